@@ -280,11 +280,12 @@ fn three_members() {
         lead!("32379"),
     ];
     let before = &[
-        // Members are added only while all have been healthy for five seconds.
+        // A member adds others only when it has been connected to all for five seconds, and any of the three may be asked.
         (
             "038",
-            "until etcdctl --endpoints=127.0.0.1:12379 member add m4 --peer-urls=http://127.0.0.1:12380 2>&1 | grep exists; \
-             do sleep 0.1; done",
+            "for at in 127.0.0.1:12379 127.0.0.1:22379 127.0.0.1:32379; do \
+             until etcdctl --endpoints=$at member add m4 --peer-urls=http://127.0.0.1:12380 2>&1 | grep exists; \
+             do sleep 0.1; done; done",
         ),
         (
             "051",
