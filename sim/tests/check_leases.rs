@@ -113,6 +113,23 @@ fn a_lease_does_not_end_early() {
 }
 
 #[test]
+fn a_deletion_without_an_answer_excuses_one_end() {
+    let mut tale = Tale::new();
+    tale.open(0, delete("a"));
+    // Three leases of ten seconds have the key in turn, and each time it is gone at once.
+    for turn in 0..3 {
+        let (at, lease, revision) = (100 * turn as u64, 7 + turn, 1 + 2 * turn);
+        let answer = pb::LeaseGrantResponse { header: header(revision), ..granted(lease, 10) };
+        tale.ok((at + 10, at + 20), grant(lease, 10), answer)
+            .ok((at + 30, at + 40), leased("a", "1", lease), done_put(revision + 1))
+            .ok((at + 50, at + 60), get("a"), found(revision + 2, vec![]));
+    }
+    wrong(&tale, "lease/early", "ended at revision");
+    tale.open(1, delete("a")).open(2, delete("a"));
+    right(&tale);
+}
+
+#[test]
 fn what_has_ended_stays_so() {
     let ended = || {
         let mut tale = tale();

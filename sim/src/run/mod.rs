@@ -58,9 +58,6 @@ pub const CALM: Micros = 5_000_000;
 /// From the end of the faults on, so long later leases are granted that then end.
 const LEASES_AFTER: Micros = 16_000_000;
 
-/// How much sooner than its TTL a lease may end by what ticks are coarse.
-const LEASE_EARLY_MAX: Micros = 1_000_000;
-
 /// How late a lease may end in the calm: the leader notices, proposes, and commits.
 const LEASE_LATE_MAX: Micros = 5_000_000;
 
@@ -408,7 +405,6 @@ fn settings<H: Host>(world: &World<H>, plan: &Plan, end: Micros) {
     let turns = granted / plan.knobs.tuning.revokes_max;
     let settings = Settings {
         clock_drift_ppm: 2 * plan.knobs.drift_ppm,
-        lease_early_max: Time(LEASE_EARLY_MAX),
         lease_late_max: Time(LEASE_LATE_MAX + 4 * election + turns as Micros * REVOKED_EVERY),
         lease_checkpoint: Some(Time(plan.knobs.lease_checkpoint_ms * 1_000)),
         calm_from: (!world.is_doomed()).then_some(Time(plan.calm_from)),

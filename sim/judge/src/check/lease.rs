@@ -74,6 +74,27 @@ fn led_since(history: &History) -> Option<Micros> {
     }
 }
 
+/// Matches ends of leases that seem early with deletions that were not answered. A deletion is done once at most, so it
+/// excuses one end. For each deletion that is used up, this holds all that could excuse the same end.
+#[derive(Default)]
+struct Excuses(BTreeMap<u64, Vec<u64>>);
+
+impl Excuses {
+    /// Uses up one of `deletions`; false if other ends need all of them.
+    fn take(&mut self, deletions: Vec<u64>) -> bool {
+        self.augment(deletions, &mut BTreeSet::new())
+    }
+
+    fn augment(&mut self, deletions: Vec<u64>, tried: &mut BTreeSet<u64>) -> bool {
+        let free = deletions.iter().copied().find(|deletion| {
+            tried.insert(*deletion)
+                && self.0.get(deletion).cloned().is_none_or(|other| self.augment(other, tried))
+        });
+        self.0.extend(free.map(|deletion| (deletion, deletions)));
+        free.is_some()
+    }
+}
+
 struct Leases<'a> {
     history: &'a History,
     timeline: &'a Timeline,
@@ -81,6 +102,7 @@ struct Leases<'a> {
     attached: BTreeMap<i64, Vec<Attached<'a>>>,
     /// Calls without an answer that may have deleted keys.
     open_deletions: Vec<(&'a Op, Vec<Span>)>,
+    excuses: Excuses,
     /// Lists of all leases.
     lists: Vec<&'a Op>,
     /// The last answered read or write to begin.
@@ -106,6 +128,7 @@ impl<'a> Leases<'a> {
             lives,
             attached,
             open_deletions,
+            excuses: Excuses::default(),
             lists,
             latest,
             nameless,
@@ -222,10 +245,9 @@ impl<'a> Leases<'a> {
     fn never_early(&mut self, lease: i64, life: &Life<'a>) {
         for revision in life.ends.iter().filter(|revision| **revision <= self.timeline.sound_until) {
             let Some(gone) = self.timeline.seen.first(*revision) else { continue };
-            if self.deleted_otherwise(lease, *revision, gone) {
-                continue;
-            }
-            if let Some((shown, ttl)) = self.alive(life, gone, gone) {
+            if let Some((shown, ttl)) = self.alive(life, gone, gone)
+                && !self.excuses.take(self.deletions(lease, *revision, gone))
+            {
                 let text = format!(
                     "lease {lease:x} ended at revision {revision}, seen at {gone}, and {} at {} gave it {ttl} more",
                     describe(shown),
@@ -261,8 +283,8 @@ impl<'a> Leases<'a> {
         }
     }
 
-    /// Whether an open call may have deleted the lease's keys instead of its end.
-    fn deleted_otherwise(&self, lease: i64, revision: i64, gone: Micros) -> bool {
+    /// The open calls that may have deleted the lease's keys instead of its end, by their ids.
+    fn deletions(&self, lease: i64, revision: i64, gone: Micros) -> Vec<u64> {
         let gone_keys: Vec<&Bytes> = self
             .attached
             .get(&lease)
@@ -273,14 +295,15 @@ impl<'a> Leases<'a> {
             .collect();
         let deletes =
             |spans: &[Span]| gone_keys.iter().all(|key| spans.iter().any(|span| span.contains(key)));
-        self.open_deletions.iter().any(|(op, spans)| op.start <= gone && deletes(spans))
+        let fitting = self.open_deletions.iter().filter(|(op, spans)| op.start <= gone && deletes(spans));
+        fitting.map(|(op, _)| op.id).collect()
     }
 
     /// The first time that the lease was certainly gone for good: its end was seen, or its revocation was answered.
     fn gone(&self, lease: i64, life: &Life<'a>) -> Option<Micros> {
         let sound = life.ends.iter().filter(|revision| **revision <= self.timeline.sound_until);
         let seen = sound.filter_map(|revision| Some((*revision, self.timeline.seen.first(*revision)?)));
-        let ends = seen.filter(|(revision, gone)| !self.deleted_otherwise(lease, *revision, *gone));
+        let ends = seen.filter(|(revision, gone)| self.deletions(lease, *revision, *gone).is_empty());
         let ended = ends.map(|(_, gone)| gone).min();
         let revoked =
             life.revocations.iter().filter(|op| op.outcome.reply().is_some()).filter_map(|op| op.end).min();
