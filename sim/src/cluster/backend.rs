@@ -24,6 +24,8 @@ pub struct Brought {
     pub term: u64,
     /// The state hash there.
     pub hash: Option<u64>,
+    /// The store's revision there, if the batch made one.
+    pub revision: Option<i64>,
     /// The configuration, as its row has it, if it changed.
     pub config: Option<Bytes>,
     /// The revision up to which history may go from now on, if that changed.
@@ -65,6 +67,11 @@ impl SimBackend {
     }
 }
 
+/// The main part of a revision as the tables hold it.
+fn main_revision(bytes: &[u8]) -> Option<i64> {
+    bytes.first_chunk().copied().map(i64::from_be_bytes)
+}
+
 impl Tables for SimBackend {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
         // What the keeper reads of live tables may change between two rows.
@@ -99,10 +106,12 @@ impl Backend for SimBackend {
             index,
             term: number(b"term").unwrap_or(0),
             hash: number(b"kontiki_state_hash"),
+            revision: batch.writes.iter().rev().find_map(|write| match write {
+                Write::Put(Table::Rev, key, _) => main_revision(key),
+                Write::Put(..) | Write::Delete(..) | Write::DeleteRange(..) => None,
+            }),
             config: row(b"confState"),
-            compacted: row(b"scheduledCompactRev")
-                .and_then(|at| at.first_chunk().copied())
-                .map(i64::from_be_bytes),
+            compacted: row(b"scheduledCompactRev").and_then(|at| main_revision(&at)),
         });
         let gone = |write: &Write| {
             matches!(write, Write::Delete(Table::Rev, _) | Write::DeleteRange(Table::Rev, ..))

@@ -43,7 +43,7 @@ impl<H: Host> World<H> {
     pub(super) fn on_batch(&self, address: Address, incarnation: u32) -> OnBatch {
         let world = self.clone();
         Arc::new(move |change| {
-            let Brought { index, term, hash, config, compacted } = match change {
+            let Brought { index, term, hash, revision, config, compacted } = match change {
                 Change::Brought(brought) => brought,
                 Change::Compacted => return world.moments.come(Moment::Compacts, address),
                 Change::Flushed => return world.moments.come(Moment::Flushes, address),
@@ -64,7 +64,6 @@ impl<H: Host> World<H> {
             }
             let config = config.and_then(|row| serde_json::from_slice::<Configuration>(&row).ok());
             world.record(|history| {
-                let (revision, snapshot) = (None, false);
                 history.applied.push(Applied {
                     at,
                     node,
@@ -73,7 +72,7 @@ impl<H: Host> World<H> {
                     term,
                     hash,
                     revision,
-                    snapshot,
+                    snapshot: false,
                 });
                 if let Some(config) = config {
                     history.configs.push(ConfigFact { at, node, index, config });
