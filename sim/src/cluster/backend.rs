@@ -41,6 +41,8 @@ pub enum Change {
     Compacted,
     /// They were flushed.
     Flushed,
+    /// A flush failed.
+    NotFlushed,
     /// They were replaced.
     Replaced,
 }
@@ -132,6 +134,7 @@ impl Backend for SimBackend {
     fn flush(&self) -> Result<(), Fault> {
         self.stops.here(Work::Keep);
         if self.pace.is_full() {
+            (self.on_batch)(Change::NotFlushed);
             return Err(Fault::io("flush the tables", io::ErrorKind::StorageFull.into()));
         }
         self.tables.flush()?;

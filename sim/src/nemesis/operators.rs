@@ -104,9 +104,6 @@ impl<H: Host> Nemesis<H> {
 
     /// Takes a member out of the cluster; true if it is certain that it is out.
     async fn remove(&self, member: Address, id: NodeId) -> bool {
-        if self.world.voters().len() < 3 {
-            self.world.doom();
-        }
         let leaving = || lock(&self.leaving);
         leaving().insert(id);
         self.world.moments.come(Moment::Asked, member);

@@ -219,14 +219,15 @@ pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
     stir(world);
     world.until(plan.calm_from + SETTLE).await;
     phase("judged");
-    if !plan.knobs.one_operator && !has_quorum(world) {
-        world.doom();
+    let doomed = !plan.knobs.one_operator && !has_quorum(world);
+    if doomed {
+        world.probe.count("liveness excused: operators left no quorum");
     }
     if let Some(member) = votes_and_serves(world).pop() {
         let client = Client::new(world.clone(), 901, PATIENCE).as_root();
         client.call(member, pb::LeaseLeasesRequest {}).await;
     }
-    if !world.is_doomed() {
+    if !doomed {
         prove_alive(world, plan).await;
         peace::lead_in_peace(world, plan).await;
         if !lost.disturbs_elections(plan) {
@@ -238,8 +239,8 @@ pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
     end = end.max(world.host.now() + CALM);
     census(world).await;
     world.until(end).await;
-    settings(world, plan, end);
-    if !world.is_doomed() {
+    settings(world, plan, end, doomed);
+    if !doomed {
         match Rng::of(plan.seed, "newer").below(20) {
             0 => from_a_newer_version(world).await,
             1 => one_is_apart(world, plan).await,
@@ -393,7 +394,7 @@ impl Lost {
     }
 }
 
-fn settings<H: Host>(world: &World<H>, plan: &Plan, end: Micros) {
+fn settings<H: Host>(world: &World<H>, plan: &Plan, end: Micros, doomed: bool) {
     let excused = world.excused();
     let sound = |member: &u32| world.id(*member).is_some() && !excused.contains(member);
     let calm_members: Vec<u32> = world.living().into_iter().filter(sound).collect();
@@ -407,7 +408,7 @@ fn settings<H: Host>(world: &World<H>, plan: &Plan, end: Micros) {
         clock_drift_ppm: 2 * plan.knobs.drift_ppm,
         lease_late_max: Time(LEASE_LATE_MAX + 4 * election + turns as Micros * REVOKED_EVERY),
         lease_checkpoint: Some(Time(plan.knobs.lease_checkpoint_ms * 1_000)),
-        calm_from: (!world.is_doomed()).then_some(Time(plan.calm_from)),
+        calm_from: (!doomed).then_some(Time(plan.calm_from)),
         settle_max: Time(SETTLE),
         calm_op_max: Time(5_000_000),
         lag_max: 0,

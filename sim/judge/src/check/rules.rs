@@ -27,7 +27,7 @@ pub fn in_plain_words(rule: &str) -> &'static str {
 }
 
 /// Longest names first where one begins another.
-const WORDS: [(&str, &str); 51] = [
+const WORDS: &[(&str, &str)] = &[
     (
         "linear/stale",
         "Whoever asks after a write was acknowledged must see that write. Here an answer was older than what \
@@ -134,6 +134,7 @@ const WORDS: [(&str, &str); 51] = [
         "raft/",
         "Raft's own rules: one leader a term, logs that agree, nothing committed is lost, nothing promised before it is durable.",
     ),
+    ("disk/final", "A member stops when its disk fails to make something durable. Here it went on."),
     ("backup/stale", "A backup has all that its member had shown before. Here it is of an older moment."),
     (
         "backup/",

@@ -5,6 +5,7 @@ use kontiki::server::Running;
 use super::{Slot, World};
 use crate::{
     base::units::{Address, Micros},
+    check,
     cluster::{probe::Event, seams::SimRuntime},
     drivers::host::Host,
     history,
@@ -12,6 +13,13 @@ use crate::{
 
 /// How often somebody looks whether a member has stopped.
 const LOOKED_EVERY: Micros = 10_000;
+
+/// Why a newcomer may fail to start: the members have changed since it was told of them, or too few answer. Its operator
+/// tries again.
+const NOT_ADMITTED: [&str; 2] = ["error validating peerURLs", "cannot fetch cluster info"];
+
+/// How long a member may go on after a flush of its tables has failed.
+const STOPS_WITHIN: Micros = 200_000;
 
 /// How a process ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,16 +56,45 @@ impl<H: Host> World<H> {
 
     /// A process ended by itself.
     pub(super) fn ended(&self, address: Address, why: String) {
-        // One that has never been up was told of a cluster that is not so any more; its operator tries again.
-        let excused =
-            |slot: &mut Slot<H>| slot.excused || slot.disk.is_off() || slot.id.is_none() && slot.existing;
-        let excused = self.slot(address, excused).unwrap_or(true);
+        let excuse = |slot: &mut Slot<H>| {
+            let joins = slot.id.is_none() && slot.existing;
+            if slot.disk.is_off() {
+                Some("end excused: the power was off")
+            } else if slot.excused {
+                Some("end excused: a fault of its disk")
+            } else if joins && NOT_ADMITTED.iter().any(|reason| why.contains(reason)) {
+                Some("end excused: a newcomer was not admitted")
+            } else {
+                None
+            }
+        };
+        let Some(excuse) = self.slot(address, excuse) else { return };
         self.probe.event(|| Event::Exit { member: address, why: why.clone() });
         self.slot(address, |slot| slot.last_words = Some(why.clone()));
-        if !excused {
-            self.fail(format!("member {address} ended by itself: {why}"));
+        match excuse {
+            Some(excuse) => self.probe.count(excuse),
+            None => self.fail(format!("member {address} ended by itself: {why}")),
         }
         self.clear(address, None);
+    }
+
+    /// A flush of a member's tables has failed. It has to stop: nobody knows what its disk holds now.
+    pub(super) fn demand_stop(&self, address: Address) {
+        self.probe.count("flush failed");
+        let (Some(process), Some(id)) = (self.process(address), self.id(address)) else { return };
+        let world = self.clone();
+        let outlive = async move {
+            // In steps, and in its own process: time does not count while that stands still.
+            for _ in 0..STOPS_WITHIN / LOOKED_EVERY {
+                world.host.sleep(LOOKED_EVERY).await;
+            }
+            let stops = world.slot(address, |slot| slot.stop.is_none()).unwrap_or(true);
+            let leaves = world.record(|history| check::members::removed(history, address, id.0)).is_none();
+            if !stops && !leaves {
+                world.fail(format!("disk/final: a flush of member {address} has failed, and it goes on"));
+            }
+        };
+        self.host.spawn(process, Box::pin(outlive));
     }
 
     /// Ends the process at an address, from outside.

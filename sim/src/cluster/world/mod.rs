@@ -86,8 +86,6 @@ struct State<H: Host> {
     history: History,
     /// What should never be, found while the run goes.
     failures: Vec<String>,
-    /// Why nobody can demand that the cluster lives on, if so.
-    doomed: bool,
     /// How many promises members have made to each other.
     promises: u64,
     /// To which revisions members have compacted.
@@ -157,7 +155,6 @@ impl<H: Host> World<H> {
             slots: BTreeMap::new(),
             history: History::default(),
             failures: Vec::new(),
-            doomed: false,
             promises: 0,
             compacted: BTreeSet::new(),
             roomy: false,
@@ -358,17 +355,6 @@ impl<H: Host> World<H> {
     /// It is counted on again.
     pub fn take_back(&self, address: Address) {
         self.slot(address, |slot| slot.given_up = false);
-    }
-
-    /// The cluster may be dead for good, as raft has it: of two voters one was removed, and may have been the only one
-    /// to know that this is committed.
-    pub fn doom(&self) {
-        self.lock().doomed = true;
-    }
-
-    /// Whether it may be dead.
-    pub fn is_doomed(&self) -> bool {
-        self.lock().doomed
     }
 
     /// Notes what should never be.

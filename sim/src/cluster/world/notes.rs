@@ -47,6 +47,7 @@ impl<H: Host> World<H> {
                 Change::Brought(brought) => brought,
                 Change::Compacted => return world.moments.come(Moment::Compacts, address),
                 Change::Flushed => return world.moments.come(Moment::Flushes, address),
+                Change::NotFlushed => return world.demand_stop(address),
                 Change::Replaced => return world.moments.come(Moment::Installs, address),
             };
             if config.is_some() {
