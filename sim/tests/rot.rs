@@ -59,3 +59,11 @@ fn a_misdirected_write_is_noticed_at_both_ends() {
     let stopped = all.get("member stopped by damage").copied().unwrap_or(0);
     assert!(stopped > 4 && all.get("damage in the log").is_some_and(|count| *count >= stopped), "{all:?}");
 }
+
+#[test]
+fn lost_tables_are_made_anew_or_their_member_is_replaced() {
+    let all = total(6, |n| Fault::LoseTables { who: Who::At(1 + (n % 3) as u32), down: DOWN });
+    for what in ["damage to the tables", "damage that cost nothing"] {
+        assert!(all.get(what).is_some_and(|count| *count > 0), "{what}: {all:?}");
+    }
+}

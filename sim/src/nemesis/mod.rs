@@ -16,7 +16,7 @@ use std::{
     sync::{Arc, Mutex, PoisonError, atomic::AtomicU32},
 };
 
-use kontiki::{types::NodeId, wire::etcdserverpb as pb};
+use kontiki::{runtime::Clock as _, types::NodeId, wire::etcdserverpb as pb};
 
 use crate::{
     base::{
@@ -219,6 +219,7 @@ impl<H: Host> Nemesis<H> {
                 self.alone(member, self.start_without_disk(member)).await;
                 world.start(member);
             }
+            Fault::CrashLoop { rounds, up, .. } => self.crash_loop(member, *rounds, *up).await,
             Fault::Pause { span, .. } => {
                 if let Some(process) = world.process(member) {
                     world.host.pause(process, true);
@@ -314,9 +315,27 @@ impl<H: Host> Nemesis<H> {
             Fault::Misdirect { from, to, down, .. } => {
                 self.damage(member, rot::misdirect(*from, *to), *down).await;
             }
+            Fault::LoseTables { down, .. } => {
+                self.damage(member, rot::lose_tables(world.clone(), member), *down).await
+            }
             // Whoever has no copy of what it promised elsewhere keeps its disk.
             Fault::DiskError { .. } => {}
             other => unreachable!("{other:?} is not of a disk"),
+        }
+    }
+
+    async fn crash_loop(&self, member: Address, rounds: u8, up: Micros) {
+        let world = &self.world;
+        let Some(clock) = world.clock(member) else { return };
+        let began = clock.unix_millis();
+        for _ in 0..rounds {
+            if world.host.now() >= self.calm_from || !world.living().contains(&member) {
+                return;
+            }
+            world.crash(member, End::Kill);
+            clock.jump_wall(began as i64 - clock.unix_millis() as i64);
+            world.start(member);
+            self.wait(up).await;
         }
     }
 

@@ -25,7 +25,7 @@ use kontiki::storage::{MemDisk, SECTOR};
 use super::{Nemesis, OPERATOR_MAX};
 use crate::{
     base::units::{Address, Micros},
-    cluster::world::End,
+    cluster::world::{End, World},
     drivers::host::Host,
 };
 
@@ -71,6 +71,8 @@ pub(super) enum Part {
     Body,
     /// The saved index, which the tables have all of.
     Index,
+    /// All tables. A start makes them anew if the log has all that they had.
+    Tables,
 }
 
 impl Part {
@@ -81,13 +83,14 @@ impl Part {
             Self::Description => "damage to a snapshot's description",
             Self::Body => "damage to a snapshot's body",
             Self::Index => "damage to the saved index",
+            Self::Tables => "damage to the tables",
         }
     }
 
     /// Whether a member can do without it.
     const fn is_needed(self) -> bool {
         match self {
-            Self::Log | Self::Body => true,
+            Self::Log | Self::Body | Self::Tables => true,
             Self::Free | Self::Description | Self::Index => false,
         }
     }
@@ -174,6 +177,14 @@ pub(super) fn misdirect(from: u64, to: u64) -> Damage {
         }
         disk.misdirect(from, to).ok()?;
         Some(Part::Log)
+    })
+}
+
+/// An operator moves the tables away, as the error for damaged ones says.
+pub(super) fn lose_tables<H: Host>(world: World<H>, member: Address) -> Damage {
+    Box::new(move |_, _| {
+        world.lose_tables(member);
+        Some(Part::Tables)
     })
 }
 

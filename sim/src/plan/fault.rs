@@ -79,6 +79,9 @@ pub enum Fault {
     Crash { who: Who, power: bool, down: Micros },
     /// The power goes in one of the disk's next operations.
     CrashInDisk { who: Who, operation: u64, down: Micros },
+    /// A process dies time after time, `up` after each start. Its wall clock shows the same at each start, as on a machine
+    /// without a battery.
+    CrashLoop { who: Who, rounds: u8, up: Micros },
     /// All members crash at once.
     CrashAll { power: bool, down: Micros },
     /// A process stands still and knows nothing of it.
@@ -123,6 +126,8 @@ pub enum Fault {
     Rot { who: Who, file: u64, offset: u64, mask: u8, down: Micros },
     /// A sector of the log turns out to have been written over another one; the member is down meanwhile.
     Misdirect { who: Who, from: u64, to: u64, down: Micros },
+    /// A member's tables are moved away while it is down. Its log stays.
+    LoseTables { who: Who, down: Micros },
     /// A clock runs at another rate.
     ClockRate { who: Who, rate: u64, span: Micros },
     /// A wall clock jumps.
@@ -183,6 +188,7 @@ impl Fault {
             Self::Crash { power: false, .. } => "kill",
             Self::Crash { power: true, .. } => "power loss",
             Self::CrashInDisk { .. } => "power loss in a disk operation",
+            Self::CrashLoop { .. } => "crash loop",
             Self::CrashAll { .. } => "all crash",
             Self::Pause { .. } => "pause",
             Self::Isolate { inbound: true, outbound: true, .. } => "isolation",
@@ -197,6 +203,7 @@ impl Fault {
             Self::SlowDisk { .. } => "slow disk",
             Self::Rot { .. } => "rot",
             Self::Misdirect { .. } => "misdirected write",
+            Self::LoseTables { .. } => "tables lost",
             Self::ClockRate { .. } => "clock rate",
             Self::WallJump { .. } => "wall clock jump",
             Self::MoveLeader { .. } => "leader moved",
@@ -222,6 +229,7 @@ impl Fault {
             | Self::DiskError { down, .. }
             | Self::Rot { down, .. }
             | Self::Misdirect { down, .. }
+            | Self::LoseTables { down, .. }
             | Self::Move { down, .. }
             | Self::Flags { down, .. }
             | Self::Replace { down, .. } => *down,
@@ -236,7 +244,9 @@ impl Fault {
             | Self::Hold { span, .. }
             | Self::Rush { span, .. }
             | Self::ClockRate { span, .. } => *span,
-            Self::Seesaw { rounds, span, .. } => *span * *rounds as Micros,
+            Self::Seesaw { rounds, span, .. } | Self::CrashLoop { rounds, up: span, .. } => {
+                *span * *rounds as Micros
+            }
             Self::WallJump { .. }
             | Self::MoveLeader { .. }
             | Self::Join { .. }
@@ -252,6 +262,7 @@ impl Fault {
         match self {
             Self::Crash { who, .. }
             | Self::CrashInDisk { who, .. }
+            | Self::CrashLoop { who, .. }
             | Self::Pause { who, .. }
             | Self::Isolate { who, .. }
             | Self::Hold { who, .. }
@@ -261,6 +272,7 @@ impl Fault {
             | Self::SlowDisk { who, .. }
             | Self::Rot { who, .. }
             | Self::Misdirect { who, .. }
+            | Self::LoseTables { who, .. }
             | Self::ClockRate { who, .. }
             | Self::WallJump { who, .. }
             | Self::Replace { who, .. }

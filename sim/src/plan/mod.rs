@@ -42,6 +42,7 @@ impl Plan {
                     | Fault::Leave { .. }
                     | Fault::Rot { .. }
                     | Fault::Misdirect { .. }
+                    | Fault::LoseTables { .. }
             )
         };
         self.faults.iter().any(|fault| changes(&fault.what))

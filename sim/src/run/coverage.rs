@@ -64,10 +64,11 @@ const OTHER_CALLS: [&str; 23] = [
     "Resign",
 ];
 
-const FAULTS: [&str; 30] = [
+const FAULTS: [&str; 32] = [
     "kill",
     "power loss",
     "power loss in a disk operation",
+    "crash loop",
     "all crash",
     "pause",
     "isolation",
@@ -82,6 +83,7 @@ const FAULTS: [&str; 30] = [
     "slow disk",
     "rot",
     "misdirected write",
+    "tables lost",
     "clock rate",
     "wall clock jump",
     "leader moved",
@@ -98,10 +100,11 @@ const FAULTS: [&str; 30] = [
 ];
 
 /// Those of one member.
-const TARGETED: [&str; 22] = [
+const TARGETED: [&str; 24] = [
     "kill",
     "power loss",
     "power loss in a disk operation",
+    "crash loop",
     "pause",
     "isolation",
     "one-way isolation",
@@ -110,6 +113,7 @@ const TARGETED: [&str; 22] = [
     "slow disk",
     "rot",
     "misdirected write",
+    "tables lost",
     "clock rate",
     "wall clock jump",
     "member replaced",

@@ -54,6 +54,11 @@ impl<H: Host> World<H> {
         self.slot(address, |slot| slot.excused = true);
     }
 
+    /// Takes the tables away from a member that is down.
+    pub fn lose_tables(&self, address: Address) {
+        self.slot(address, |slot| slot.tables = MemBackend::new());
+    }
+
     /// Its disk turned out to be whole.
     pub fn forgive(&self, address: Address) {
         self.slot(address, |slot| slot.excused = false);

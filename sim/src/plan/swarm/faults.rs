@@ -20,7 +20,7 @@ const FAULTS_MAX: usize = 120;
 const RUSHES_MAX: usize = 24;
 
 /// Kinds by weight: a kind's number stands for each of its shares.
-const KINDS: u64 = 36;
+const KINDS: u64 = 38;
 
 /// The kinds of members that join.
 const GROWTH: [u64; 2] = [28, 29];
@@ -172,6 +172,13 @@ fn at_once(rng: &Rng, knobs: &Knobs, mood: &Mood, kind: u64) -> Vec<Fault> {
             vec![rush_along(rng, mood, &fault), fault]
         }
         33 => behind(rng, knobs, mood),
+        36 => vec![Fault::LoseTables { who: who(rng, knobs), down: rng.log_between(10 * MS, 2 * SECOND) }],
+        37 => {
+            let (rounds, up) =
+                (rng.between(2, 6) as u8, rng.log_between(mood.election / 8, 3 * mood.election));
+            let fault = Fault::CrashLoop { who: who(rng, knobs), rounds, up };
+            vec![rush_along(rng, mood, &fault), fault]
+        }
         _ => change(rng, knobs, mood, kind),
     }
 }
