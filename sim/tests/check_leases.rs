@@ -130,6 +130,13 @@ fn a_deletion_without_an_answer_excuses_one_end() {
 }
 
 #[test]
+fn renewals_are_answered_in_their_order() {
+    let mut tale = tale();
+    tale.ok((6 * SECOND, 6 * SECOND + 1), renew(7), renewed(8, 10));
+    wrong(&tale, "lease/order", "answered for lease 8");
+}
+
+#[test]
 fn what_has_ended_stays_so() {
     let ended = || {
         let mut tale = tale();

@@ -10,7 +10,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
-use kontiki::{error::Refusal, wire::etcdserverpb as pb};
+use kontiki::{error::Refusal, server::api::Api, wire::etcdserverpb as pb};
 use prost::Message as _;
 use tonic::Status;
 
@@ -19,8 +19,11 @@ use crate::{
         lock::lock,
         units::{Address, CLIENTS, Micros},
     },
-    cluster::{probe::Event, world::World},
-    drivers::host::{Host, Proof},
+    cluster::{
+        probe::Event,
+        world::{SimHandle, World},
+    },
+    drivers::host::{Host, Process, Proof},
     history::{Call, Op, Outcome, Reply},
 };
 
@@ -224,9 +227,33 @@ impl<H: Host> Client<H> {
 
     /// Calls a member once, whoever the client is.
     pub async fn call_once(&self, member: Address, call: Call) -> Outcome {
+        let noted = self.note_call(member, &call);
+        let answer = self.within(self.exchange(member, call, self.shown().0)).await;
+        self.note_answer(noted, answer)
+    }
+
+    /// Renews leases on one stream, without waiting in between. In the history each is a call of its own.
+    pub async fn renew_together(&self, member: Address, leases: &[i64]) {
+        let note = |&id| self.note_call(member, &pb::LeaseKeepAliveRequest { id }.into());
+        let noted: Vec<_> = leases.iter().map(note).collect();
+        let proof = self.shown().0;
+        let exchange = async {
+            let (process, api) = self.reach(member).await?;
+            let renewed = self.world.host.renew(process, member, api, leases.to_vec(), proof).await;
+            self.travel(member, CLIENTS).await;
+            renewed
+        };
+        let answers = self.within(exchange).await.map(|all| all.unwrap_or_else(|status| vec![Err(status)]));
+        let mut answers = answers.into_iter().flatten();
+        for noted in noted {
+            self.note_answer(noted, answers.next().map(|answer| answer.map(Reply::from)));
+        }
+    }
+
+    /// Notes that a call begins. Gives its place in the history, and its name.
+    fn note_call(&self, member: Address, call: &Call) -> (u64, &'static str) {
         let world = &self.world;
-        let (proof, user) = self.shown();
-        let start = world.time();
+        let (start, user) = (world.time(), self.shown().1);
         let place = world.record(|history| {
             let id = history.ops.len() as u64;
             history.ops.push(Op {
@@ -247,8 +274,17 @@ impl<H: Host> Client<H> {
             member,
             text: format!("{call:?}"),
         });
-        let name = call.name();
-        let outcome = match self.within(self.exchange(member, call, proof)).await {
+        (place, call.name())
+    }
+
+    /// Notes how a call has ended.
+    fn note_answer(
+        &self,
+        (place, name): (u64, &'static str),
+        answer: Option<Result<Reply, Status>>,
+    ) -> Outcome {
+        let world = &self.world;
+        let outcome = match answer {
             Some(Ok(reply)) => Outcome::Ok(reply),
             Some(Err(status)) => Outcome::from_status(status.code() as i32, status.message()),
             None => Outcome::Unknown(Outcome::NO_ANSWER.into()),
@@ -282,20 +318,22 @@ impl<H: Host> Client<H> {
 
     /// Request there, answer back. Never ends if one of them is lost.
     async fn exchange(&self, member: Address, call: Call, proof: Option<Proof>) -> Result<Reply, Status> {
-        let world = &self.world;
-        self.travel(CLIENTS, member).await;
-        let Some((process, api)) = world.api(member) else {
-            return Err(Status::unavailable("connection refused"));
-        };
+        let (process, api) = self.reach(member).await?;
         if let Call::Txn(request) = &call
             && let Err(error) = pb::TxnRequest::decode(&request.encode_to_vec()[..])
         {
             // What gRPC can't decode gets to no handler.
             return Err(Status::internal(error.to_string()));
         }
-        let answer = world.host.call(process, member, api, call, proof).await;
+        let answer = self.world.host.call(process, member, api, call, proof).await;
         self.travel(member, CLIENTS).await;
         answer
+    }
+
+    /// The way of a request to a member's services.
+    async fn reach(&self, member: Address) -> Result<(Process, Api<SimHandle<H>>), Status> {
+        self.travel(CLIENTS, member).await;
+        self.world.api(member).ok_or_else(|| Status::unavailable("connection refused"))
     }
 
     /// A way over a link; without end if the link is cut or loses what travels.

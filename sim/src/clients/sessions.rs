@@ -383,6 +383,10 @@ impl<H: Host> Life<H> {
         let pause = (self.step.ttl as u64 * SECOND / 100 * u64::from(self.step.renew_percent)).max(1_000);
         for _ in 0..self.step.renewals {
             self.world.host.sleep(pause).await;
+            if self.step.together && !self.is_over() {
+                self.client.renew_together(self.member, &leases).await;
+                continue;
+            }
             for id in leases.clone() {
                 if self.is_over() {
                     return;

@@ -112,6 +112,10 @@ impl<H: Host> Worker<H> {
             }
             Action::Revoke { lease } => pb::LeaseRevokeRequest { id: self.shared.lease(lease) }.into(),
             Action::KeepAlive { lease } => pb::LeaseKeepAliveRequest { id: self.shared.lease(lease) }.into(),
+            Action::KeepAlives { leases } => {
+                let leases: Vec<i64> = leases.into_iter().map(|slot| self.shared.lease(slot)).collect();
+                return self.client.renew_together(self.member, &leases).await;
+            }
             Action::TimeToLive { lease, keys } => {
                 pb::LeaseTimeToLiveRequest { id: self.shared.lease(lease), keys }.into()
             }

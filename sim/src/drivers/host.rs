@@ -2,6 +2,7 @@
 
 use std::{future::Future, pin::Pin};
 
+use futures_util::{Stream, StreamExt as _, stream};
 use kontiki::{
     server::api::{Api, CommonName, MemberApi},
     wire::etcdserverpb as pb,
@@ -43,6 +44,25 @@ pub fn with_proof<T>(message: T, proof: Option<&Proof>) -> tonic::Request<T> {
         None => {}
     }
     request
+}
+
+/// What came back on a stream of renewals.
+pub type Renewed = Vec<Result<pb::LeaseKeepAliveResponse, Status>>;
+
+/// A stream of renewals. It stays open: its end would end the renewals with it.
+pub fn renewals(leases: Vec<i64>) -> impl Stream<Item = pb::LeaseKeepAliveRequest> + Send + Sync + Unpin {
+    let requests: Vec<_> = leases.into_iter().map(|id| pb::LeaseKeepAliveRequest { id }).collect();
+    stream::iter(requests).chain(stream::pending())
+}
+
+/// The answer on a stream with one renewal.
+pub fn only_renewal(mut renewed: Renewed) -> Result<Reply, Status> {
+    renewed.pop().unwrap_or_else(|| Err(connection_reset())).map(Reply::from)
+}
+
+/// What a client sees whose member has gone.
+pub fn connection_reset() -> Status {
+    Status::unavailable("connection reset")
 }
 
 /// What proves who a client is.
@@ -95,6 +115,16 @@ pub trait Host: Clone + Send + Sync + 'static {
         call: Call,
         proof: Option<Proof>,
     ) -> impl Future<Output = Result<Reply, Status>> + Send;
+
+    /// Has the member at an address renew leases on one stream. Gives its answers, up to the first error.
+    fn renew<M: MemberApi>(
+        &self,
+        process: Process,
+        address: Address,
+        api: Api<M>,
+        leases: Vec<i64>,
+        proof: Option<Proof>,
+    ) -> impl Future<Output = Result<Renewed, Status>> + Send;
 
     /// Opens a stream of watches with the member at an address: what comes goes to `responses`, until the stream ends.
     fn watch<M: MemberApi>(

@@ -306,6 +306,9 @@ pub struct SessionsStep {
     pub renewals: u8,
     /// How much of the TTL passes between renewals.
     pub renew_percent: u8,
+    /// Whether they are renewed on one stream.
+    #[serde(default)]
+    pub together: bool,
     /// Whether they are renewed once more when they have just ended, and their revocation may be on its way.
     #[serde(default)]
     pub late: bool,
@@ -396,6 +399,10 @@ pub enum Action {
     },
     KeepAlive {
         lease: u8,
+    },
+    /// Several renewals on one stream.
+    KeepAlives {
+        leases: Vec<u8>,
     },
     TimeToLive {
         lease: u8,

@@ -126,6 +126,10 @@ fn action(rng: &Rng, knobs: &Knobs, mood: &Mood) -> Action {
         },
         8 => Action::Grant { lease, ttl: rng.log_between(1, 12) as i64 },
         9 => Action::Revoke { lease },
+        10 if rng.chance(400_000) => {
+            let leases = (0..rng.between(2, 6)).map(|_| rng.below(mood.leases.into()) as u8);
+            Action::KeepAlives { leases: leases.collect() }
+        }
         10 => Action::KeepAlive { lease },
         11 => Action::TimeToLive { lease, keys: rng.chance(700_000) },
         12 => Action::Leases,
@@ -313,6 +317,7 @@ fn sessions(rng: &Rng, mood: &Mood) -> SessionsStep {
         renew_first: rng.chance(300_000),
         renewals: if rng.chance(300_000) { 0 } else { rng.log_between(1, 12) as u8 },
         renew_percent: *rng.pick(&[20, 33, 60, 85, 95]),
+        together: rng.chance(400_000),
         late: rng.chance(400_000),
         revoke: rng.chance(400_000),
     }

@@ -164,6 +164,13 @@ impl<'a> Leases<'a> {
                 self.lives.entry(request.id).or_default().open_grants.push(op);
             }
             (Call::LeaseKeepAlive(request), Outcome::Ok(Reply::LeaseKeepAlive(reply))) => {
+                if reply.id != request.id {
+                    self.tell(
+                        "lease/order",
+                        format!("{} was answered for lease {:x}", describe(op), reply.id),
+                        &[op],
+                    );
+                }
                 let life = self.lives.entry(request.id).or_default();
                 if reply.ttl > 0 {
                     life.renewals.push((op, seconds(reply.ttl)));

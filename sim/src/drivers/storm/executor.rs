@@ -39,7 +39,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    drivers::host::{Host, Process, Proof, Work},
+    drivers::host::{Host, Process, Proof, Renewed, Work},
     history::{Call, Reply},
 };
 
@@ -368,7 +368,18 @@ impl Host for Executor {
         call: Call,
         proof: Option<Proof>,
     ) -> impl Future<Output = Result<Reply, Status>> + Send {
-        handlers::call(self, process, api, call, proof)
+        handlers::run_in(self, process, async move { handlers::dispatch(&api, call, proof.as_ref()).await })
+    }
+
+    fn renew<M: MemberApi>(
+        &self,
+        process: Process,
+        _address: Address,
+        api: Api<M>,
+        leases: Vec<i64>,
+        proof: Option<Proof>,
+    ) -> impl Future<Output = Result<Renewed, Status>> + Send {
+        handlers::run_in(self, process, async move { handlers::renew(&api, leases, proof.as_ref()).await })
     }
 
     fn watch<M: MemberApi>(

@@ -16,30 +16,28 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 use crate::{
-    drivers::host::{Host, Process, Proof, with_proof},
+    drivers::host::{Host, Process, Proof, Renewed, connection_reset, only_renewal, renewals, with_proof},
     history::{Call, Reply},
 };
 
-/// Has a process answer a call.
-pub(super) async fn call<H: Host, M: MemberApi>(
+/// Has a process run a handler.
+pub(super) async fn run_in<H: Host, T: Send + 'static>(
     host: &H,
     process: Process,
-    api: Api<M>,
-    call: Call,
-    proof: Option<Proof>,
-) -> Result<Reply, Status> {
+    handler: impl Future<Output = Result<T, Status>> + Send + 'static,
+) -> Result<T, Status> {
     let (mut reply, answered) = oneshot::channel();
     let answering = async move {
         // As behind a connection: a client that has gone takes its handler along.
         let answer = tokio::select! {
             biased;
             () = reply.closed() => return,
-            answer = dispatch(&api, call, proof.as_ref()) => answer,
+            answer = handler => answer,
         };
         drop(reply.send(answer));
     };
     host.spawn(process, Box::pin(answering));
-    answered.await.unwrap_or_else(|_| Err(Status::unavailable("connection reset")))
+    answered.await.unwrap_or_else(|_| Err(connection_reset()))
 }
 
 /// The member's end of a watch's stream.
@@ -77,7 +75,11 @@ macro_rules! dispatch {
 }
 
 /// Runs a call in its handler.
-async fn dispatch<M: MemberApi>(api: &Api<M>, call: Call, proof: Option<&Proof>) -> Result<Reply, Status> {
+pub(super) async fn dispatch<M: MemberApi>(
+    api: &Api<M>,
+    call: Call,
+    proof: Option<&Proof>,
+) -> Result<Reply, Status> {
     dispatch! { api, call, proof;
         Range => Kv::range;
         Put => Kv::put;
@@ -124,14 +126,17 @@ async fn dispatch<M: MemberApi>(api: &Api<M>, call: Call, proof: Option<&Proof>)
         Leader => Election::leader;
         Resign => Election::resign;
         ;
-        Call::LeaseKeepAlive(request) => {
-            // Left open: a stream that ends would end the renewal with it.
-            let requests = stream::iter([Ok(request)]).chain(stream::pending());
-            let mut renewed = api.keep_alive_over(with_proof(requests.boxed(), proof)).await?.into_inner();
-            match renewed.next().await {
-                Some(response) => response.map(Reply::from),
-                None => Err(Status::unavailable("connection reset")),
-            }
-        },
+        Call::LeaseKeepAlive(request) => only_renewal(renew(api, vec![request.id], proof).await?),
     }
+}
+
+/// Renews leases on one stream.
+pub(super) async fn renew<M: MemberApi>(
+    api: &Api<M>,
+    leases: Vec<i64>,
+    proof: Option<&Proof>,
+) -> Result<Renewed, Status> {
+    let count = leases.len();
+    let renewed = api.keep_alive_over(with_proof(renewals(leases).map(Ok).boxed(), proof)).await?;
+    Ok(renewed.into_inner().take(count).collect().await)
 }

@@ -29,7 +29,7 @@ use tonic::{
 use crate::{
     base::units::Address,
     drivers::{
-        host::{Proof, with_proof},
+        host::{Proof, Renewed, only_renewal, renewals, with_proof},
         storm::forward,
     },
     history::{Call, Reply},
@@ -59,7 +59,8 @@ fn unavailable(error: tonic::transport::Error) -> Status {
     Status::unavailable(error.to_string())
 }
 
-fn channel(address: Address) -> Result<Channel, Status> {
+/// A connection to the member at an address.
+pub(super) fn channel(address: Address) -> Result<Channel, Status> {
     let endpoint = Endpoint::from_shared(format!("http://10.0.0.{address}:{PORT}")).map_err(unavailable)?;
     Ok(endpoint.connect_lazy())
 }
@@ -71,16 +72,7 @@ macro_rules! remote {
                 .$method(with_proof(request, $proof.as_ref()))
                 .await
                 .map(|response| Reply::from(response.into_inner())),)*
-            Call::LeaseKeepAlive(request) => {
-                // Left open: a stream that ends would end the renewal with it.
-                let requests = stream::iter([request]).chain(stream::pending());
-                let requests = with_proof(requests, $proof.as_ref());
-                let mut renewed = LeaseClient::new($channel).lease_keep_alive(requests).await?.into_inner();
-                match renewed.next().await {
-                    Some(response) => response.map(Reply::from),
-                    None => Err(Status::unavailable("connection reset")),
-                }
-            }
+            Call::LeaseKeepAlive(request) => only_renewal(renew($channel, vec![request.id], $proof).await?),
         }
     };
 }
@@ -134,6 +126,18 @@ pub(super) async fn call(address: Address, call: Call, proof: Option<Proof>) -> 
         Leader => ElectionClient::leader;
         Resign => ElectionClient::resign;
     }
+}
+
+/// Renews leases on one stream.
+pub(super) async fn renew(
+    channel: Channel,
+    leases: Vec<i64>,
+    proof: Option<Proof>,
+) -> Result<Renewed, Status> {
+    let count = leases.len();
+    let renewed =
+        LeaseClient::new(channel).lease_keep_alive(with_proof(renewals(leases), proof.as_ref())).await?;
+    Ok(renewed.into_inner().take(count).collect().await)
 }
 
 /// Watches over a stream with the member at an address.

@@ -25,7 +25,7 @@ use crate::{
         lock::lock,
         units::{Address, Micros},
     },
-    drivers::host::{Host, Process, Proof, Work},
+    drivers::host::{Host, Process, Proof, Renewed, Work},
     history::{Call, Reply},
 };
 
@@ -162,6 +162,17 @@ impl Host for MadsimHost {
         proof: Option<Proof>,
     ) -> Result<Reply, Status> {
         grpc::call(address, call, proof).await
+    }
+
+    async fn renew<M: MemberApi>(
+        &self,
+        _process: Process,
+        address: Address,
+        _api: Api<M>,
+        leases: Vec<i64>,
+        proof: Option<Proof>,
+    ) -> Result<Renewed, Status> {
+        grpc::renew(grpc::channel(address)?, leases, proof).await
     }
 
     fn watch<M: MemberApi>(
