@@ -8,6 +8,8 @@ pub mod link;
 mod mood;
 pub mod swarm;
 
+use std::time::Duration;
+
 use kontiki::server::settings::Tuning;
 use serde::{Deserialize, Serialize};
 
@@ -81,6 +83,9 @@ pub struct Knobs {
     pub auth: bool,
     /// Whether tokens name their user and revision themselves, so that no member need remember them.
     pub signed_tokens: bool,
+    /// How long a token lasts, in seconds; 0 for longer than any run.
+    #[serde(default)]
+    pub token_ttl: u64,
     /// So many clients, the first ones, show certificates with their users' names and never log in.
     #[serde(default)]
     pub certified: u32,
@@ -118,6 +123,11 @@ pub struct Knobs {
 }
 
 impl Knobs {
+    /// How long a token lasts.
+    pub const fn token_life(&self) -> Duration {
+        Duration::from_secs(if self.token_ttl == 0 { 3_600 } else { self.token_ttl })
+    }
+
     /// The flags of a member that has none of its own.
     pub const fn flags(&self) -> Flags {
         Flags {

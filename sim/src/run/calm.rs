@@ -132,6 +132,24 @@ pub(super) async fn outlive_a_leader<H: Host>(world: &World<H>, plan: &Plan) {
     client.call(heir, pb::LeaseRevokeRequest { id: lease.id }).await;
 }
 
+/// In the calm a simple token lasts while it is used. Any token ends when it is not.
+pub(super) async fn outlive_a_token<H: Host>(world: &World<H>, plan: &Plan) {
+    let life = plan.knobs.token_ttl * 1_000_000;
+    let Some(member) = votes_and_serves(world).pop().filter(|_| plan.knobs.auth && life > 0) else { return };
+    let client = Client::new(world.clone(), 911, PATIENCE).as_root();
+    if !client.log_in(member).await {
+        return;
+    }
+    world.probe.count("token outlived");
+    let get = pb::RangeRequest { key: "token".into(), serializable: true, ..Default::default() };
+    let uses = if plan.knobs.signed_tokens { 1 } else { 6 };
+    for pause in std::iter::repeat_n(life / 4, uses).chain([2 * life]) {
+        world.host.sleep(pause).await;
+        let outcome = client.call_once(member, get.clone().into()).await;
+        world.fail_if(check::auth::authz::token_life(pause > life, &outcome));
+    }
+}
+
 /// The members that vote and are counted on.
 pub(super) fn votes_and_serves<H: Host>(world: &World<H>) -> Vec<Address> {
     // One that never came to join was an operator's: it was told of members that had changed since.

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use self::{
     calm::{
         PATIENCE, census, hand_to_the_lost, has_quorum, lead_in_turn, leases_in_the_calm, outlive_a_leader,
-        prove_alive, stir, votes_and_serves,
+        outlive_a_token, prove_alive, stir, votes_and_serves,
     },
     coverage::Coverage,
 };
@@ -229,6 +229,7 @@ pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
     }
     if !doomed {
         prove_alive(world, plan).await;
+        outlive_a_token(world, plan).await;
         peace::lead_in_peace(world, plan).await;
         if !lost.disturbs_elections(plan) {
             hand_to_the_lost(world, plan).await;
@@ -408,6 +409,7 @@ fn settings<H: Host>(world: &World<H>, plan: &Plan, end: Micros, doomed: bool) {
         clock_drift_ppm: 2 * plan.knobs.drift_ppm,
         lease_late_max: Time(LEASE_LATE_MAX + 4 * election + turns as Micros * REVOKED_EVERY),
         lease_checkpoint: Some(Time(plan.knobs.lease_checkpoint_ms * 1_000)),
+        token_life_min: Time(plan.knobs.token_life().as_secs() * (1_000_000 - plan.knobs.drift_ppm)),
         calm_from: (!doomed).then_some(Time(plan.calm_from)),
         settle_max: Time(SETTLE),
         calm_op_max: Time(5_000_000),

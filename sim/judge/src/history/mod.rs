@@ -174,6 +174,8 @@ pub struct Settings {
     pub lease_late_max: Micros,
     /// How often the log is told how long leases still last; none if that is not judged.
     pub lease_checkpoint: Option<Micros>,
+    /// How long a token lasts at least, by the fastest clock.
+    pub token_life_min: Micros,
     /// When the faults ended for good and a quorum was healthy; none if that never came.
     pub calm_from: Option<Micros>,
     /// From `calm_from` on for this long, nothing is demanded yet.
@@ -204,6 +206,7 @@ impl Default for Settings {
             lease_early_max: Micros(0),
             lease_late_max: Micros::from_secs(10),
             lease_checkpoint: None,
+            token_life_min: Micros::from_secs(200),
             calm_from: None,
             settle_max: Micros::from_secs(10),
             calm_op_max: Micros::from_secs(5),

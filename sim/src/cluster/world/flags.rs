@@ -76,7 +76,12 @@ impl<H: Host> World<H> {
             },
             password_hasher: self.hasher.clone(),
             tuning: knobs.tuning,
-            token_signer: if knobs.signed_tokens { Some(Arc::new(PlainSigner)) } else { None },
+            token_ttl: knobs.token_life(),
+            token_signer: if knobs.signed_tokens {
+                Some(Arc::new(PlainSigner(knobs.token_life())))
+            } else {
+                None
+            },
             limits: Limits {
                 request_bytes_max: knobs.request_bytes_max,
                 lease_ttl_min: knobs.lease_ttl_min,

@@ -1,23 +1,24 @@
 //! Tokens and passwords at the price of a simulation: nobody attacks them here.
 
-use std::{collections::BTreeMap, sync::Mutex};
+use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
 use kontiki::server::settings::{Bcrypt, PasswordHasher, TokenSigner};
 
 use crate::base::lock::lock;
 
-/// Tokens that say whose they are and of which authorization revision. Nobody forges them here.
+/// Tokens that last so long, and say whose they are and of which authorization revision. Nobody forges them here.
 #[derive(Debug)]
-pub(super) struct PlainSigner;
+pub(super) struct PlainSigner(pub Duration);
 
 impl TokenSigner for PlainSigner {
-    fn sign(&self, user: &str, revision: u64, _unix_seconds: u64) -> Option<String> {
-        Some(format!("{user} {revision}"))
+    fn sign(&self, user: &str, revision: u64, unix_seconds: u64) -> Option<String> {
+        Some(format!("{user} {revision} {}", unix_seconds + self.0.as_secs()))
     }
 
-    fn verify(&self, token: &str, _unix_seconds: u64) -> Option<(String, u64)> {
-        let (user, revision) = token.rsplit_once(' ')?;
-        Some((user.to_owned(), revision.parse().ok()?))
+    fn verify(&self, token: &str, unix_seconds: u64) -> Option<(String, u64)> {
+        let (rest, end) = token.rsplit_once(' ')?;
+        let (user, revision) = rest.rsplit_once(' ')?;
+        (unix_seconds <= end.parse().ok()?).then_some((user.to_owned(), revision.parse().ok()?))
     }
 }
 

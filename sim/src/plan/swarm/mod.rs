@@ -94,6 +94,7 @@ fn knobs(rng: &Rng, members: u32) -> Knobs {
         lease_checkpoint_ms: rng.log_between(500, 300_000),
         auth: rng.chance(300_000),
         signed_tokens: rng.chance(250_000),
+        token_ttl: if rng.chance(400_000) { rng.log_between(2, 10) } else { 0 },
         certified: 0,
         sync,
         link: Link {

@@ -10,7 +10,7 @@ use crate::plan::{Knobs, USUAL_DISK, link::Link};
 pub type Change = fn(&mut Knobs);
 
 /// Makes one knob plain each, the most telling first.
-pub const CHANGES: [(&str, Change); 30] = [
+pub const CHANGES: [(&str, Change); 31] = [
     ("1 member", |knobs| knobs.members = 1),
     ("3 members", |knobs| knobs.members = knobs.members.min(3)),
     ("5 members", |knobs| knobs.members = knobs.members.min(5)),
@@ -37,6 +37,7 @@ pub const CHANGES: [(&str, Change); 30] = [
     ("nobody is a user", |knobs| knobs.auth = false),
     ("no certificates", |knobs| knobs.certified = 0),
     ("simple tokens", |knobs| knobs.signed_tokens = false),
+    ("tokens that last", |knobs| knobs.token_ttl = 0),
     ("rare progress", |knobs| knobs.watch_progress_ms = 60_000),
     ("etcd's smallest lease", |knobs| knobs.lease_ttl_min = 1),
     ("etcd's pace of lease checkpoints", |knobs| knobs.lease_checkpoint_ms = 300_000),

@@ -13,7 +13,7 @@
 //! What goes through the log, or reads behind a barrier, is judged by the moments of its own span. What a member decides
 //! by what it has applied may be as old as the token that it was shown. Denials of an old authorization revision are
 //! always believed: a member that lags gives them. Who shows a certificate is a user without ever having been given a
-//! token. Left out: that tokens end after some time.
+//! token.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,9 +35,6 @@ use crate::{
     },
     history::{Call, Fact, History, Micros, Op, Outcome, Reply, WatchLog},
 };
-
-/// Tokens that idle for this long may have been forgotten.
-const TOKEN_LIVES: Micros = Micros::from_secs(200);
 
 /// A token: the call that gave it.
 #[derive(Clone, Copy, Debug)]
@@ -320,7 +317,7 @@ impl<'a> Judge<'a> {
     fn may_be_unknown(&self, token: Token<'_>, op: &Op) -> bool {
         let (given, end) = (token.op.start, op.end.unwrap_or(op.start));
         let Some(_) = token.index else { return true };
-        if end.since(token.op.end.unwrap_or(given)) > TOKEN_LIVES
+        if end.since(given) > self.history.settings.token_life_min
             || self.facts.may_end_tokens(op.user.as_deref().unwrap_or_default(), given, end)
         {
             return true;
@@ -472,6 +469,13 @@ impl<'a> Judge<'a> {
 /// Calls that name a user, which is refused with the same words if it is empty.
 fn is_about_names(call: &Call) -> bool {
     matches!(call, Call::UserAdd(request) if request.name.is_empty())
+}
+
+/// A token lasts while it is used, and ends when it is not: how a call ended whose token was `idle` for too long, or not.
+pub fn token_life(idle: bool, outcome: &Outcome) -> Option<String> {
+    let ended = matches!(outcome, Outcome::Refused { message, .. } if *message == Refusal::InvalidAuthToken.to_string());
+    let what = if idle { "was idle for longer than it lasts" } else { "was used all the time" };
+    (ended != idle).then(|| format!("authz/token-life: a token {what}, and the answer is {outcome:?}"))
 }
 
 /// Checks who was let in.
