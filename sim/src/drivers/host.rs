@@ -76,6 +76,9 @@ pub enum Proof {
 
 /// Runs tasks on virtual time, all in one thread.
 pub trait Host: Clone + Send + Sync + 'static {
+    /// Whether a member takes each call for one of another connection. It is fair between connections, not within one.
+    const CONNECTS_FOR_EACH_CALL: bool;
+
     /// The time.
     fn now(&self) -> Micros;
 

@@ -16,7 +16,7 @@ use crate::{
     clients::client::Client,
     cluster::world::World,
     drivers::host::{Host, Process},
-    history::{Micros as Time, Outcome},
+    history::{Micros as Time, Outcome, Reply},
     plan::{Knobs, Plan},
 };
 
@@ -77,8 +77,39 @@ pub(super) async fn lead_in_peace<H: Host>(world: &World<H>, plan: &Plan) {
         let reading = read_all(world.clone(), client.clone(), leader, until);
         world.host.spawn(Process::WORLD, Box::pin(reading));
     }
+    if H::CONNECTS_FOR_EACH_CALL && knobs.read > 0 {
+        read_little(world, &client, leader, until).await;
+    }
     world.until(until).await;
     world.fail_if(liveness::leads_on((leader, term), leads(world)));
+    if knobs.read > 0 && knobs.compaction_pause_ms == 0 {
+        compact_under_a_reader(world, &client, leader).await;
+    }
+}
+
+/// Who reads a little more than one piece waits for pieces of the long reads, and not for the whole of them.
+async fn read_little<H: Host>(world: &World<H>, client: &Client<H>, member: Address, until: Micros) {
+    let knobs = &world.knobs;
+    let range_end = format!("peace{:03}", knobs.tuning.chunk_keys_max + 1).into();
+    let range = pb::RangeRequest { key: "peace".into(), range_end, serializable: true, ..Default::default() };
+    let long_read = Time(KEYS as Micros * knobs.read + 2 * knobs.link.delay.1);
+    while world.host.now() < until {
+        world.host.sleep(election(knobs)).await;
+        let began = world.time();
+        client.call_once(member, range.clone().into()).await;
+        world.fail_if(liveness::takes_turns(world.time().since(began), long_read));
+    }
+}
+
+/// A physical compaction waits for a read of what it removes. It is answered when that read is over.
+async fn compact_under_a_reader<H: Host>(world: &World<H>, client: &Client<H>, member: Address) {
+    world.probe.count("compaction under a reader");
+    let reading = read_all(world.clone(), client.clone(), member, world.host.now() + election(&world.knobs));
+    world.host.spawn(Process::WORLD, Box::pin(reading));
+    let put = client.call(member, pb::PutRequest { key: "peace000".into(), ..Default::default() }).await;
+    if let Some(header) = put.reply().and_then(Reply::header) {
+        client.call(member, pb::CompactionRequest { revision: header.revision, physical: true }).await;
+    }
 }
 
 async fn read_all<H: Host>(world: World<H>, client: Client<H>, member: Address, until: Micros) {

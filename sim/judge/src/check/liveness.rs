@@ -41,6 +41,12 @@ pub fn leads_on(before: (u32, u64), now: Option<(u32, u64)>) -> Option<String> {
     })
 }
 
+/// How long a short read took beside long ones, and how long one of those takes alone.
+pub fn takes_turns(took: Micros, long_read: Micros) -> Option<String> {
+    (took > long_read)
+        .then(|| format!("liveness/fair: a short read took {took}, and a long one alone takes {long_read}"))
+}
+
 fn refused_by_learner(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Unknown(text) if *text == Refusal::NotSupportedForLearner.to_string())
 }

@@ -155,6 +155,10 @@ const WORDS: &[(&str, &str)] = &[
         "liveness/leader",
         "Whoever leads goes on to while nothing is wrong, however much clients read. Here it lost its place.",
     ),
+    (
+        "liveness/fair",
+        "Clients take turns, however much one of them reads. Here one waited for all that another read.",
+    ),
     ("liveness", "When all faults are over, the cluster answers again within a bound. Here it did not."),
     ("panic", "A member's process never panics, whatever peers, clients and disks do to it. Here it did."),
     (

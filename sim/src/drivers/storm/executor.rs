@@ -303,6 +303,8 @@ impl Task {
 }
 
 impl Host for Executor {
+    const CONNECTS_FOR_EACH_CALL: bool = true;
+
     fn now(&self) -> Micros {
         self.0.now.load(Relaxed)
     }

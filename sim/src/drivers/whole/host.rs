@@ -83,6 +83,8 @@ impl MadsimHost {
 }
 
 impl Host for MadsimHost {
+    const CONNECTS_FOR_EACH_CALL: bool = false;
+
     fn now(&self) -> Micros {
         TimeHandle::current().elapsed().as_micros() as Micros
     }

@@ -13,7 +13,7 @@ const KINDS: [u64; 4] = [0, 0, 1, 2];
 /// Some clusters have a quota, or keep little history.
 pub fn knobs(rng: &Rng, knobs: &mut Knobs) {
     if rng.chance(120_000) {
-        knobs.quota_bytes = rng.log_between(20_000, 300_000);
+        knobs.quota_bytes = rng.log_between(2_000, 300_000);
     }
     if rng.chance(150_000) {
         knobs.retention_ms = rng.log_between(1_000, 10_000);
