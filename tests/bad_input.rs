@@ -545,19 +545,32 @@ async fn signals_that_mean_nothing_do_not_end_it() {
 /// In a container the server is the first process, which no signal ends unless it ends by itself.
 #[tokio::test]
 async fn the_first_process_of_a_container_ends_with_0_when_it_is_asked_to_stop() {
-    const UNSHARE: [&str; 3] = ["--pid", "--fork", "--kill-child"];
     let site = Site::new();
+    stop_as_first_process(&site.flags(), "ready to serve client requests").await;
+}
+
+#[tokio::test]
+async fn the_first_process_of_a_container_can_be_stopped_while_it_starts() {
+    let site = Site::new();
+    // It waits for DNS to know this name. No server is asked: a name has no empty parts.
+    let flags = site.flags_but(&[("--initial-cluster", "one=http://not..yet:2380")]);
+    stop_as_first_process(&flags, "failed to resolve URL Host").await;
+}
+
+/// Starts a server as process 1, and sends it SIGTERM when it has logged `text`.
+async fn stop_as_first_process(flags: &[String], text: &str) {
+    const UNSHARE: [&str; 3] = ["--pid", "--fork", "--kill-child"];
     let may = std::process::Command::new("unshare").args(UNSHARE).arg("true").stderr(Stdio::null()).status();
     if !may.is_ok_and(|status| status.success()) {
         println!("skipped: no right to start a first process");
         return;
     }
-    let inner = command(&site.flags());
+    let inner = command(flags);
     let mut outer = Command::new("unshare");
     outer.args(UNSHARE).arg(inner.as_std().get_program()).args(inner.as_std().get_args());
     outer.env_clear().stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
     let mut running = spawned(outer);
-    timeout(PATIENCE, running.line_with("ready to serve client requests")).await.expect("it starts in time");
+    timeout(PATIENCE, running.line_with(text)).await.expect("it starts in time");
     let outer = running.child.id().expect("it runs");
     let children = fs::read_to_string(format!("/proc/{outer}/task/{outer}/children")).expect("it has one");
     let first = children.trim().parse().ok().and_then(Pid::from_raw).expect("a process");

@@ -1,8 +1,20 @@
 //! Runs the server: opens the ports, starts the member, and stops both at a signal or a fault.
 
-use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    time::Duration,
+};
 
 use axum::Router;
+use signal_hook::{
+    consts::{SIGINT, SIGTERM},
+    flag,
+};
 use tokio::{
     signal::unix::{SignalKind, signal},
     sync::watch,
@@ -46,10 +58,28 @@ const CLOSE_MAX: Duration = Duration::from_secs(30);
 
 /// Serves until a signal comes, the member is removed, or a fault stops it.
 pub async fn serve(config: Config, set_level: SetLevel) -> Ended {
+    let starting = end_first_process_at_signals();
     match Server::start(config, set_level).await {
-        Ok(server) => server.run().await,
+        Ok(server) => {
+            let signals = signals();
+            starting.store(false, SeqCst);
+            server.run(signals).await
+        }
         Err(fault) => Ended::Exit(Exit::Fault(fault)),
     }
+}
+
+/// A start may take long, and a signal ends it at once. The kernel sees to that, but not for the first process of a
+/// container. That one ends itself with 0, until the returned flag is cleared.
+fn end_first_process_at_signals() -> Arc<AtomicBool> {
+    let starting = Arc::new(AtomicBool::new(true));
+    if std::process::id() == 1 {
+        for signal in [SIGTERM, SIGINT] {
+            // This fails only for signals that can't be caught.
+            let _ = flag::register_conditional_shutdown(signal, 0, starting.clone());
+        }
+    }
+    starting
 }
 
 /// What stopped the server.
@@ -165,10 +195,10 @@ impl Server {
         self.listeners.spawn(listen::serve(port, service, options, until(stopped.clone())));
     }
 
-    async fn run(mut self) -> Ended {
+    async fn run(mut self, signals: impl Future<Output = i32>) -> Ended {
         let handle = self.running.handle.clone();
         // One listener for all rounds of the loop. With one for each, a signal between two rounds would be lost.
-        let mut signals = pin!(signals());
+        let mut signals = pin!(signals);
         let ended = loop {
             tokio::select! {
                 biased;
