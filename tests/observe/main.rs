@@ -27,13 +27,23 @@ async fn ask(port: u16, what: &str, body: &'static str) -> Response<Bytes> {
 
 /// The same, for an answer in some encoding.
 async fn ask_for(port: u16, what: &str, body: &'static str, encoding: &str) -> Response<Bytes> {
+    ask_with(port, what, body, (header::ACCEPT_ENCODING, encoding)).await
+}
+
+/// The same, with any header.
+async fn ask_with(
+    port: u16,
+    what: &str,
+    body: &'static str,
+    (name, value): (header::HeaderName, &str),
+) -> Response<Bytes> {
     let asked = async {
         let stream = TcpStream::connect(("127.0.0.1", port)).await.expect("it listens");
         let (mut client, connection) = http1::handshake(TokioIo::new(stream)).await.expect("it speaks HTTP");
         tokio::spawn(connection);
         let (method, path) = what.split_once(' ').expect("a method and a path");
         let request = Request::builder().method(method).uri(path).header(header::HOST, "localhost");
-        let request = request.header(header::ACCEPT_ENCODING, encoding);
+        let request = request.header(name, value);
         let request = request.body(Full::new(Bytes::from(body))).expect("a request");
         let (head, body) = client.send_request(request).await.expect("an answer").into_parts();
         Response::from_parts(head, body.collect().await.expect("a body").to_bytes())
@@ -135,6 +145,25 @@ async fn the_level_of_the_log_can_be_changed() {
     };
     timeout(PATIENCE, debugging).await.expect("connections are told at this level");
     assert_eq!(ask(server.port, "GET /config/local/log", "").await.status(), 405);
+}
+
+#[tokio::test]
+async fn with_authorization_only_root_changes_the_level_of_the_log() {
+    const ROOT: &str = r#"{"name":"root","password":"r"}"#;
+    const GUEST: &str = r#"{"name":"guest","password":"g"}"#;
+    let server = Server::start().await;
+    let grant = r#"{"user":"root","role":"root"}"#;
+    for (path, body) in [("user/add", ROOT), ("user/add", GUEST), ("user/grant", grant), ("enable", "{}")] {
+        assert_eq!(ask(server.port, &format!("POST /v3/auth/{path}"), body).await.status(), 200, "{path}");
+    }
+    let (change, level) = ("PUT /config/local/log", r#"{"Level":"ERROR"}"#);
+    assert_eq!(ask(server.port, change, level).await.status(), 403);
+    for (user, status) in [(GUEST, 403), (ROOT, 204)] {
+        let answer = ask(server.port, "POST /v3/auth/authenticate", user).await;
+        let answer: serde_json::Value = serde_json::from_slice(answer.body()).expect("it is JSON");
+        let token = (header::AUTHORIZATION, answer["token"].as_str().expect("a token"));
+        assert_eq!(ask_with(server.port, change, level, token).await.status(), status, "{user}");
+    }
 }
 
 #[tokio::test]

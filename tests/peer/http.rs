@@ -56,6 +56,10 @@ impl HttpService for Moody {
         self.mood().learner
     }
 
+    async fn is_root(&self, _token: &str) -> bool {
+        true
+    }
+
     async fn probe_read(&self, linearizable: bool) -> Result<(), String> {
         let mood = self.mood();
         let error = if linearizable { mood.linearizable } else { mood.serializable };

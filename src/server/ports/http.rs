@@ -84,6 +84,9 @@ pub trait HttpService: Send + Sync + 'static {
     /// Reads one key as root, within the request timeout. The error's text says why that failed.
     async fn probe_read(&self, linearizable: bool) -> Result<(), String>;
 
+    /// Whether the holder of a token may do what root may. Anybody may while authorization is off.
+    async fn is_root(&self, token: &str) -> bool;
+
     /// The state of raft that `/debug/vars` shows.
     async fn raft_vars(&self) -> RaftVars;
 }
@@ -358,6 +361,13 @@ impl Endpoints {
         let Some(set_level) = &self.set_level else { return not_found() };
         if request.method() != Method::PUT {
             return not_allowed("PUT");
+        }
+        let token = request.headers().get(header::AUTHORIZATION).and_then(|token| token.to_str().ok());
+        let token = token.unwrap_or_default().trim_start_matches("Bearer ").to_owned();
+        if !self.service.is_root(&token).await {
+            let text =
+                "authorization is on: send a token of a user with the role root in the header Authorization";
+            return go_error(StatusCode::FORBIDDEN, text);
         }
         let body = axum::body::to_bytes(request.into_body(), BODY_BYTES_MAX).await.unwrap_or_default();
         let asked: Option<serde_json::Value> = serde_json::from_slice(&body).ok();

@@ -9,6 +9,7 @@ use super::{
     http::{HttpService, RaftVars},
 };
 use crate::{
+    auth::Need,
     error::Refusal,
     membership::Member,
     mvcc::RangeRequest,
@@ -61,6 +62,11 @@ impl HttpService for Handle<Production> {
 
     fn is_learner(&self) -> bool {
         self.shared.is_learner()
+    }
+
+    async fn is_root(&self, token: &str) -> bool {
+        let permitted = async { self.permits(&self.who(token).await?, &[Need::Root]).await };
+        self.auth_revision().is_none() || permitted.await.is_ok()
     }
 
     async fn probe_read(&self, linearizable: bool) -> Result<(), String> {
