@@ -48,3 +48,13 @@ fn three_restored_members_form_a_cluster() {
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
     assert_eq!(servers[0].ctl(&["alarm", "list"]), "");
 }
+
+#[test]
+fn a_restore_compares_peer_urls_by_their_addresses() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (saved, data) = (saved(), dir.path().join("data"));
+    // The resolver takes this for 127.0.0.1, without DNS.
+    let cluster = "--initial-cluster=default=http://127.1:2380";
+    let own = "--initial-advertise-peer-urls=http://127.0.0.1:2380";
+    utl(&["snapshot", "restore", text(&saved), "--data-dir", text(&data), cluster, own]);
+}

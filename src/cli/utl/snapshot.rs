@@ -20,7 +20,7 @@ use crate::{
     interchange::{self, Checksum, NewMember, bbolt::Database},
     membership::{Roster, urls::Url},
     mvcc::{self, StoreOptions},
-    server::settings::Config,
+    server::{discovery, settings::Config},
     storage::{OsDisk, OsFile, RocksBackend},
     types::Revision,
 };
@@ -125,13 +125,15 @@ pub fn restore(flags: &Flags) -> Outcome {
 fn founders(flags: &Flags) -> Result<Roster, Failure> {
     let refused = |error: String| Failure::new(Exit::Error, error);
     let peers = flags.text("initial-advertise-peer-urls");
-    let config = Config {
+    let mut config = Config {
         name: flags.text("name").into(),
         initial_cluster: flags.text("initial-cluster").into(),
         initial_cluster_token: flags.text("initial-cluster-token").into(),
         advertise_peer: Url::parse_list(peers).map_err(|error| refused(error.to_string()))?,
         ..Config::default()
     };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.map_err(|error| refused(error.to_string()))?.block_on(discovery::take_given_urls(&mut config));
     config.initial_roster().map_err(|error| refused(error.to_string()))
 }
 

@@ -64,7 +64,7 @@ pub async fn find_members(config: &mut Config, again: bool) -> Result<(), Fault>
 
 /// `--initial-cluster` may have a host's name where this member advertises its address, or the other way round. If both lead
 /// to the same place, this member advertises what all members are given.
-async fn take_given_urls(config: &mut Config) {
+pub async fn take_given_urls(config: &mut Config) {
     let members = config.initial_members().unwrap_or_default();
     let given = members.get(&config.name).into_iter().flatten().filter_map(|url| Url::parse(url).ok());
     let unresolved = |url| Own { url, addresses: Vec::new() };
