@@ -38,6 +38,14 @@ async fn run(words: &[&str]) -> (Option<i32>, String, String) {
 }
 
 #[tokio::test]
+async fn scripts_of_etcdctl_complete_words() {
+    assert_eq!(run(&["__completeNoDesc", "member", "pro"]).await.1, "promote\n:4\n");
+    assert_eq!(run(&["__completeNoDesc", "get", "a", "--keys"]).await.1, "--keys-only\n:4\n");
+    assert_eq!(run(&["__complete", "snapshot", "save", ""]).await.1, ":0\n");
+    assert!(run(&["__complete", "mem"]).await.1.starts_with("member\t"));
+}
+
+#[tokio::test]
 async fn lines_that_need_no_server() {
     assert_eq!(
         run(&["version"]).await,

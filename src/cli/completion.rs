@@ -8,7 +8,7 @@ use super::{
     emit,
     fail::{Exit, Failure, Outcome},
     gnu_flags::{Flag, Flags, Kind},
-    tree::Command,
+    tree::{Command, Program},
 };
 
 /// What follows the command's name.
@@ -35,6 +35,31 @@ pub fn print<A>(program: &'static Command<A>, flags: &Flags) -> Outcome {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut described(program), program.name, &mut script);
     emit(script.into())
+}
+
+/// Answers a script that etcd's own program wrote, which may still be installed. Such a script runs the program with
+/// `__complete` and the words typed so far. None if `line` is anything else.
+pub fn answer<A>(program: &Program<A>, line: &[String]) -> Option<Outcome> {
+    let [hidden, typed @ .., begun] = line else { return None };
+    let explains = match hidden.as_str() {
+        "__complete" => true,
+        "__completeNoDesc" => false,
+        _ => return None,
+    };
+    let choices: Vec<(String, &str)> = match program.find(typed) {
+        Ok(found) if begun.starts_with('-') => {
+            found.flags().map(|flag| (format!("--{}", flag.name), flag.about)).collect()
+        }
+        Ok(found) => found.command().children.iter().map(|child| (child.name.into(), child.about)).collect(),
+        Err(_) => Vec::new(),
+    };
+    let fitting = choices.iter().filter(|(word, about)| word.starts_with(begun) && !about.is_empty());
+    let lines: String = fitting
+        .map(|(word, about)| if explains { format!("{word}\t{about}\n") } else { format!("{word}\n") })
+        .collect();
+    // The last line tells the shell whether to offer names of files (0) or not (4).
+    let directive = if lines.is_empty() { 0 } else { 4 };
+    Some(emit(format!("{lines}:{directive}\n").into()))
 }
 
 /// A command as clap describes it, with all below it.

@@ -57,7 +57,7 @@ use crate::wire::etcdserverpb::{self as pb, downgrade_request::DowngradeAction};
 /// Runs a line, without the program's name; returns the exit code.
 pub fn main(line: &[String]) -> i32 {
     let outcome = match std::env::var("ETCDCTL_API").unwrap_or_default().as_str() {
-        "" | "3" => run(line),
+        "" | "3" => completion::answer(&tree::PROGRAM, line).unwrap_or_else(|| run(line)),
         other => {
             tell!("unsupported API version: {other}");
             Err(Failure::silent(Exit::Error))

@@ -28,7 +28,7 @@ use crate::{error::Fault, go, storage::Paths};
 
 /// Runs a line, without the program's name; returns the exit code.
 pub fn main(line: &[String]) -> i32 {
-    fail::code(run(line))
+    fail::code(completion::answer(&PROGRAM, line).unwrap_or_else(|| run(line)))
 }
 
 fn run(line: &[String]) -> Outcome {
