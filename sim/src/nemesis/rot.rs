@@ -38,8 +38,11 @@ const REPLACE_EVERY: Micros = 1_000_000;
 /// How far beyond a log's last byte that is not zero its last record may reach: its checksum and its padding.
 const TRAILING_ZEROS_MAX: u64 = 16;
 
-/// What a member that finds damage says: what is wrong, and what is to be done.
-const CLEAR: [&str; 3] = ["corrupt", "/data/member/", "add it again"];
+/// What a member that finds damage says is wrong: one of these.
+const WRONG: [&str; 2] = ["corrupt", "the tables in"];
+
+/// It also says where, and what is to be done.
+const CLEAR: [&str; 2] = ["/data/member/", "add it again"];
 
 /// What it says of a disk that fails besides, or lost its power.
 const OTHER_FAULTS: [&str; 5] = [
@@ -52,7 +55,8 @@ const OTHER_FAULTS: [&str; 5] = [
 
 /// A member whose disk was damaged says so, and what is to be done, unless something else was wrong besides.
 fn unclear(member: Address, words: &str) -> Option<String> {
-    let clear = CLEAR.iter().all(|part| words.contains(part));
+    let clear =
+        WRONG.iter().any(|part| words.contains(part)) && CLEAR.iter().all(|part| words.contains(part));
     let other = OTHER_FAULTS.iter().any(|part| words.contains(part));
     (!clear && !other)
         .then(|| format!("member {member}'s disk was damaged, and all that it says is: {words}"))
@@ -183,6 +187,8 @@ pub(super) fn misdirect(from: u64, to: u64) -> Damage {
 /// An operator moves the tables away, as the error for damaged ones says.
 pub(super) fn lose_tables<H: Host>(world: World<H>, member: Address) -> Damage {
     Box::new(move |_, _| {
+        // One that has never been up has none.
+        world.id(member)?;
         world.lose_tables(member);
         Some(Part::Tables)
     })
