@@ -80,9 +80,9 @@ pub(crate) struct Facts {
 }
 
 impl Facts {
-    /// Creates the facts of a start. Request ids are made as in etcd: 16 bits of the member's id, 40 bits of the
-    /// time in milliseconds, and 8 bits to count from.
-    pub fn new(me: NodeId, unix_millis: u64, view: View, applied: Index) -> Self {
+    /// Creates the facts of a start. Request ids begin with 16 bits of the member's id, as in etcd. The rest counts from
+    /// a `random` number, and not from the time: after a clock was set back, a new request would get the answer to an old one.
+    pub fn new(me: NodeId, random: u64, view: View, applied: Index) -> Self {
         let (leader, leader_seen) = watch::channel(None);
         Self {
             leader,
@@ -94,7 +94,7 @@ impl Facts {
             last: AtomicU64::new(0),
             commit: AtomicU64::new(0),
             applied: AtomicU64::new(applied.0),
-            requests: AtomicU64::new((me.0 & 0xffff) << 48 | (unix_millis & 0xff_ffff_ffff) << 8),
+            requests: AtomicU64::new((me.0 & 0xffff) << 48 | random >> 17),
         }
     }
 
@@ -142,7 +142,7 @@ impl Facts {
         self.view.send_replace(Arc::new(view));
     }
 
-    /// A request id that no other member and no earlier start of this one has used.
+    /// A new request id. That a given request of an earlier start had the same is as likely as one in 2^47.
     pub fn new_request_id(&self) -> u64 {
         self.requests.fetch_add(1, Relaxed) + 1
     }

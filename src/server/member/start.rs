@@ -126,7 +126,7 @@ pub async fn start<R: Runtime>(runtime: R, options: MemberOptions) -> Result<Run
         exits,
         sessions: Sessions::new(&runtime, &options),
         readers: Readers::start(&runtime, options.readers),
-        facts: Facts::new(me, runtime.clock().unix_millis(), view, restored.applied),
+        facts: Facts::new(me, runtime.entropy().next_u64(), view, restored.applied),
         stats: Arc::new(Stats::default()),
         foreseen,
         runtime: runtime.clone(),
