@@ -13,4 +13,5 @@ mod etcd;
 mod free_port;
 mod moving;
 mod recorded;
+mod releases;
 mod server;
