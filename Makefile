@@ -17,7 +17,7 @@ SIM = CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-sim" RUSTFLAGS="--cfg madsim"
 
 # What a recipe prints may be read by a script: `$(make build)`.
 .SILENT:
-.PHONY: help run build test check fmt sim sim-build storm zoo demo bench fuzz mutants chaos judges
+.PHONY: help run build test check fmt sim sim-build storm zoo demo bench fuzz mutants chaos upgrade judges
 help: ## What there is
 	grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 10
 
@@ -61,6 +61,10 @@ chaos: ## Real members in namespaces under every fault: make chaos MINUTES=5 [ME
 	KONTIKI_BIN="$(or $(ETCD),$$CARGO_TARGET_DIR/release/kontiki)" KONTIKI_CHAOS_SEED="$(or $(SEED),$$(date +%s))" \
 	KONTIKI_CHAOS_SECONDS=$$((60 * $(or $(MINUTES),3))) KONTIKI_CHAOS_CALM=40 KONTIKI_CHAOS_MEMBERS=$(or $(MEMBERS),3) \
 	KONTIKI_CHAOS_HISTORY="$$CARGO_TARGET_DIR/chaos" cargo test --locked --test kill9 -- --exact chaos::chaos --nocapture
+
+upgrade: ## Members go from an older release to this build and back, under faults: make upgrade BEFORE=/path/to/kontiki
+	$(DEPS); KONTIKI_BIN_BEFORE="$(or $(realpath $(BEFORE)),$(error BEFORE has to name the binary of an older release))" \
+	cargo test --locked --test kill9 -- --nocapture
 
 judges: ## etcd's and Kubernetes' own tests, with Go: make judges [SUITE="common e2e kubernetes robustness"] [TESTS=REGEX]
 	$(DEPS); cargo build --locked --release --bin kontiki; k="$$CARGO_TARGET_DIR/release/kontiki"; cd tests/go; worse=0; \

@@ -196,7 +196,7 @@ macro_rules! guides {
     };
 }
 
-guides! { backup disaster errors etcd install kubernetes members move_to_tls run tls tuning }
+guides! { backup disaster errors etcd install kubernetes members move_to_tls run tls tuning upgrade }
 
 /// Runs scenarios with our server and client, and with etcd's in the place of each and of both.
 #[test]

@@ -152,6 +152,11 @@ fn program() -> String {
     env::var("KONTIKI_BIN").unwrap_or_else(|_| env!("CARGO_BIN_EXE_kontiki").to_owned())
 }
 
+/// The same, but every other time the release that `KONTIKI_BIN_BEFORE` names, if there is one.
+fn program_in_turn(turn: usize) -> String {
+    env::var("KONTIKI_BIN_BEFORE").ok().filter(|_| turn % 2 == 1).unwrap_or_else(program)
+}
+
 /// Whether the program has a flag: some of etcd's versions lack what others have.
 pub fn has_flag(flag: &str) -> bool {
     let help = std::process::Command::new(program()).arg("--help").output().expect("the program runs");
@@ -222,7 +227,7 @@ impl Cluster {
         member.starts += 1;
         let mut child = self
             .site
-            .command(at, &program())
+            .command(at, &program_in_turn(at + member.starts as usize))
             .args(["--name", name, "--initial-cluster", &initial, "--data-dir"])
             .arg(&member.dir)
             .args(["--listen-client-urls", client_url, "--advertise-client-urls", client_url])

@@ -4,7 +4,8 @@
 //! revision on, resumed after each crash, sees each event once and in order; leases that are kept alive stay, others
 //! end. Short by default; `KONTIKI_KILL9_SECONDS` makes each storm longer, `KONTIKI_KILL9_SEED` repeats its draws, and
 //! `KONTIKI_KILL9_PORTS` says where its ports begin. The simulator's oracles judge what clients saw, too;
-//! `KONTIKI_KILL9_HISTORY=PREFIX` keeps it in files for `sim check`.
+//! `KONTIKI_KILL9_HISTORY=PREFIX` keeps it in files for `sim check`. With `KONTIKI_BIN_BEFORE`, the binary of an older
+//! release, both releases run in one cluster: each start upgrades its member, or takes it back.
 
 // These are processes, clocks and files in earnest.
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, missing_docs)]
