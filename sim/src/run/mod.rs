@@ -178,7 +178,7 @@ pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
     for address in world.addresses() {
         world.start(address);
     }
-    let mut end = plan.calm_from + SETTLE + CALM;
+    let end = plan.calm_from + SETTLE + CALM;
     Nemesis::new(world.clone(), plan).unleash(plan);
     // Still open when the run ends.
     witness(world, plan, end + SETTLE);
@@ -219,6 +219,11 @@ pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
     stir(world);
     world.until(plan.calm_from + SETTLE).await;
     phase("judged");
+    examine(world, plan, &lost, end).await;
+}
+
+/// The cluster has had its time to settle. Now it has to show what it can, until `end` at least.
+async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micros) {
     let doomed = !plan.knobs.one_operator && !has_quorum(world);
     if doomed {
         world.probe.count("liveness excused: operators left no quorum");
@@ -237,7 +242,7 @@ pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
             outlive_a_leader(world, plan).await;
         }
     }
-    end = end.max(world.host.now() + CALM);
+    let end = end.max(world.host.now() + CALM);
     census(world).await;
     world.until(end).await;
     settings(world, plan, end, doomed);
