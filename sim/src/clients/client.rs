@@ -11,7 +11,6 @@ use std::{
 };
 
 use kontiki::{error::Refusal, server::api::Api, wire::etcdserverpb as pb};
-use prost::Message as _;
 use tonic::Status;
 
 use crate::{
@@ -319,12 +318,6 @@ impl<H: Host> Client<H> {
     /// Request there, answer back. Never ends if one of them is lost.
     async fn exchange(&self, member: Address, call: Call, proof: Option<Proof>) -> Result<Reply, Status> {
         let (process, api) = self.reach(member).await?;
-        if let Call::Txn(request) = &call
-            && let Err(error) = pb::TxnRequest::decode(&request.encode_to_vec()[..])
-        {
-            // What gRPC can't decode gets to no handler.
-            return Err(Status::internal(error.to_string()));
-        }
         let answer = self.world.host.call(process, member, api, call, proof).await;
         self.travel(member, CLIENTS).await;
         answer

@@ -94,8 +94,8 @@ fn admin(rng: &Rng, mood: &Mood, calm_from: Micros) -> Vec<Step> {
     steps
 }
 
-/// How many transactions are within each other at most.
-const NESTED_MAX: u64 = 64;
+/// How many transactions are within each other at most: more than a member takes.
+const NESTED_MAX: u64 = 140;
 
 const STEP_KINDS: u8 = 20;
 
