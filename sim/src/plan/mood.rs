@@ -164,12 +164,16 @@ fn permitted(rng: &Rng, knobs: &Knobs, mood: &Mood) -> Action {
         return action(rng, knobs, &own);
     }
     let key = rng.between(mood.own.into(), u64::from(mood.keys) - 1) as u8;
-    let forbidden = match rng.below(3) {
+    // Somebody else's key; or the old value of an own one, which is forbidden to who may only write.
+    let forbidden = match rng.below(5) {
         0 => OpStep::Put(PutStep { key, ..put(rng, mood) }),
         1 => OpStep::Range(RangeStep { span: Span::Key(key), rev: Rev::Now, ..range(rng, &own, false) }),
-        _ => OpStep::Delete { span: Span::Key(key), prev_kv: rng.chance(400_000) },
+        2 => OpStep::Delete { span: Span::Key(key), prev_kv: rng.chance(400_000) },
+        3 => OpStep::Put(PutStep { prev_kv: true, ..put(rng, &own) }),
+        _ => OpStep::Delete { span: span(rng, &own), prev_kv: true },
     };
-    let mut around = txn(rng, &own, 2);
+    // To who may only read, or only write, a drawn transaction is mostly forbidden by itself.
+    let mut around = if rng.chance(500_000) { txn(rng, &own, 2) } else { TxnStep::default() };
     let branch = if rng.chance(500_000) { &mut around.success } else { &mut around.failure };
     branch.push(match rng.chance(500_000) {
         true => OpStep::Txn(TxnStep { success: vec![forbidden], ..TxnStep::default() }),
@@ -332,8 +336,8 @@ fn users(rng: &Rng, mood: &Mood) -> Vec<AuthStep> {
     let mut steps = vec![AuthStep::UserAdd { user: 0 }, AuthStep::GrantRole { user: 0, role: 0 }];
     for role in 1..=ROLES as u8 {
         steps.push(AuthStep::RoleAdd { role });
-        // Each key of users' own by itself; one of the roles may read them, or write them, and no more.
-        let access = if role == 1 { 2 } else { rng.below(3) as i32 };
+        // Each key of users' own by itself; one role may read them, one may write them, and one both.
+        let access = i32::from(role) - 1;
         steps.extend((0..mood.own).map(|key| AuthStep::Permit { role, span: Span::Key(key), access }));
         if mood.own == 0 {
             steps.push(permit(rng, mood, role));
