@@ -1,6 +1,6 @@
 //! What is asked of a cluster when all faults are over.
 
-use kontiki::wire::etcdserverpb as pb;
+use kontiki::{types::NodeId, wire::etcdserverpb as pb};
 
 use crate::{
     base::{
@@ -11,7 +11,7 @@ use crate::{
     clients::client::Client,
     cluster::world::{End, World},
     drivers::host::{Host, Process},
-    history::{Micros as Time, Outcome, Reply},
+    history::{Call, Micros as Time, Op, Outcome, Reply},
     plan::Plan,
 };
 
@@ -147,6 +147,20 @@ pub(super) async fn outlive_a_token<H: Host>(world: &World<H>, plan: &Plan) {
         world.host.sleep(pause).await;
         let outcome = client.call_once(member, get.clone().into()).await;
         world.fail_if(check::auth::authz::token_life(pause > life, &outcome));
+    }
+}
+
+/// Whoever was removed may come back at any time. Each member turns it away, whatever starts and snapshots came since.
+pub(super) fn remember_the_removed<H: Host>(world: &World<H>) {
+    let removal = |op: &Op| match (&op.call, &op.outcome) {
+        (Call::MemberRemove(request), Outcome::Ok(_)) => Some(NodeId(request.id)),
+        _ => None,
+    };
+    let removed: Vec<NodeId> = world.record(|history| history.ops.iter().filter_map(removal).collect());
+    for member in votes_and_serves(world) {
+        for id in removed.iter().filter(|id| !world.net.turns_away(member, **id)) {
+            world.fail(format!("members/removed: member {member} would let {id} in, which was removed"));
+        }
     }
 }
 

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use self::{
     calm::{
         PATIENCE, census, hand_to_the_lost, has_quorum, lead_in_turn, leases_in_the_calm, outlive_a_leader,
-        outlive_a_token, prove_alive, stir, votes_and_serves,
+        outlive_a_token, prove_alive, remember_the_removed, stir, votes_and_serves,
     },
     coverage::Coverage,
 };
@@ -234,6 +234,7 @@ async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micro
     }
     if !doomed {
         prove_alive(world, plan).await;
+        remember_the_removed(world);
         outlive_a_token(world, plan).await;
         peace::lead_in_peace(world, plan).await;
         if !lost.disturbs_elections(plan) {

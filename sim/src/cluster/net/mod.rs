@@ -345,12 +345,17 @@ impl<H: Host> Net<H> {
                 !self.link(address, *peer).cut && !self.link(*peer, address).cut && self.listens(*peer, *port)
             };
             for (peer, _) in known.into_iter().filter(reached) {
-                let theirs = self.lock().endpoints.get(&peer).map(|endpoint| endpoint.peers.clone());
-                if theirs.is_some_and(|theirs| lock(&theirs).removed.contains(&id)) {
+                if self.turns_away(peer, id) {
                     self.tell(address, PeerEvent::Removed);
                 }
             }
         }
+    }
+
+    /// Whether the member at an address tells `id`, should it dial, that it was removed.
+    pub fn turns_away(&self, address: Address, id: NodeId) -> bool {
+        let theirs = self.lock().endpoints.get(&address).map(|endpoint| endpoint.peers.clone());
+        theirs.is_some_and(|theirs| lock(&theirs).removed.contains(&id))
     }
 
     /// Whether a port is one at which whoever is at an address listens, if somebody is.

@@ -22,7 +22,7 @@ use crate::{
     check,
     cluster::backend::{Brought, Change, OnBatch},
     drivers::host::Host,
-    history::{Applied, Boot, ConfigFact, Configuration, Fact, MessageFact, Micros, Op},
+    history::{Applied, Boot, ConfigFact, Configuration, Fact, LogFact, MessageFact, Micros, Op},
     plan::Moment,
 };
 
@@ -46,7 +46,10 @@ impl<H: Host> World<H> {
             let Brought { index, term, hash, revision, config, compacted } = match change {
                 Change::Brought(brought) => brought,
                 Change::Compacted => return world.moments.come(Moment::Compacts, address),
-                Change::Flushed => return world.moments.come(Moment::Flushes, address),
+                Change::Flushed => {
+                    world.look_at_checkpoint(address);
+                    return world.moments.come(Moment::Flushes, address);
+                }
                 Change::NotFlushed => return world.demand_stop(address),
                 Change::Replaced => return world.moments.come(Moment::Installs, address),
             };
@@ -80,6 +83,16 @@ impl<H: Host> World<H> {
                 }
             });
         })
+    }
+
+    /// Judges a member's newest checkpoint. Most are replaced before any start reads them.
+    fn look_at_checkpoint(&self, address: Address) {
+        let dir = Path::new(DATA).join("member/snap");
+        let snapshots = self.disk(address).and_then(|disk| snapshot_file::list_snapshots(&disk, &dir).ok());
+        if let Some(newest) = snapshots.unwrap_or_default().first() {
+            let named = LogFact { term: newest.term.0, index: newest.index.0 };
+            self.fail_if(self.record(|history| check::raft::misnamed(address, named, &history.applied)));
+        }
     }
 
     /// Members have compacted, maybe by themselves: whether a client's request did it shows in its answer. One that lags

@@ -101,6 +101,14 @@ fn applied_entries<'a>(history: &'a History, found: &mut Found) -> BTreeMap<u64,
     first
 }
 
+/// A checkpoint names the last entry that it holds, with the term that this entry was applied with.
+pub fn misnamed(member: u32, LogFact { term, index }: LogFact, applied: &[Applied]) -> Option<String> {
+    let known = applied.iter().rfind(|applied| applied.index == index)?.term;
+    (known != term).then(|| {
+        format!("raft/checkpoint: member {member} says that entry {index} is of term {term}, not {known}")
+    })
+}
+
 /// The newest term that any member had sent in, by time.
 fn terms_by_time(history: &History) -> Vec<(Micros, u64)> {
     let mut steps: Vec<(Micros, u64)> = Vec::new();
