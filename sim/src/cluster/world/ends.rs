@@ -1,6 +1,6 @@
 //! How members' processes end: by themselves, as they are asked to, or from outside.
 
-use kontiki::server::Running;
+use kontiki::{server::Running, types::NodeId};
 
 use super::{Slot, World};
 use crate::{
@@ -8,7 +8,7 @@ use crate::{
     check,
     cluster::{probe::Event, seams::SimRuntime},
     drivers::host::Host,
-    history,
+    history::{self, Call, Op},
 };
 
 /// How often somebody looks whether a member has stopped.
@@ -56,6 +56,7 @@ impl<H: Host> World<H> {
 
     /// A process ended by itself.
     pub(super) fn ended(&self, address: Address, why: String) {
+        let mistaken = self.is_taken_for_a_removed_one(&why);
         let excuse = |slot: &mut Slot<H>| {
             let joins = slot.id.is_none() && slot.existing;
             if slot.disk.is_off() {
@@ -64,6 +65,8 @@ impl<H: Host> World<H> {
                 Some("end excused: a fault of its disk")
             } else if joins && NOT_ADMITTED.iter().any(|reason| why.contains(reason)) {
                 Some("end excused: a newcomer was not admitted")
+            } else if joins && mistaken {
+                Some("end excused: a newcomer was taken for whom it replaces")
             } else {
                 None
             }
@@ -76,6 +79,13 @@ impl<H: Host> World<H> {
             None => self.fail(format!("member {address} ended by itself: {why}")),
         }
         self.clear(address, None);
+    }
+
+    /// A member that lags still lists a removed one at the URL of its successor, which is refused then, as with etcd.
+    fn is_taken_for_a_removed_one(&self, why: &str) -> bool {
+        let names = |id| why.contains(&format!("member {} has already been bootstrapped", NodeId(id)));
+        let removes = |op: &Op| matches!(&op.call, Call::MemberRemove(asked) if names(asked.id));
+        self.record(|history| history.ops.iter().any(removes))
     }
 
     /// A flush of a member's tables has failed. It has to stop: nobody knows what its disk holds now.
