@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use self::{
     calm::{
-        PATIENCE, census, hand_to_the_lost, has_quorum, lead_in_turn, leases_in_the_calm, outlive_a_leader,
+        PATIENCE, census, doom, hand_to_the_lost, lead_in_turn, leases_in_the_calm, outlive_a_leader,
         outlive_a_token, prove_alive, remember_the_removed, stir, votes_and_serves,
     },
     coverage::Coverage,
@@ -224,10 +224,7 @@ pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
 
 /// The cluster has had its time to settle. Now it has to show what it can, until `end` at least.
 async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micros) {
-    let doomed = !plan.knobs.one_operator && !has_quorum(world);
-    if doomed {
-        world.probe.count("liveness excused: operators left no quorum");
-    }
+    let doomed = doom(world, plan).inspect(|why| world.probe.count(why)).is_some();
     if let Some(member) = votes_and_serves(world).pop() {
         let client = Client::new(world.clone(), 901, PATIENCE).as_root();
         client.call(member, pb::LeaseLeasesRequest {}).await;
