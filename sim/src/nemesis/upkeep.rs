@@ -108,7 +108,8 @@ impl<H: Host> Nemesis<H> {
     async fn disarm(&self) {
         for NodeId(member_id) in self.full() {
             let (action, alarm) = (AlarmAction::Deactivate.into(), pb::AlarmType::Nospace.into());
-            self.operator.call(self.anybody(), pb::AlarmRequest { action, member_id, alarm }).await;
+            let asked = self.world.leader().unwrap_or_else(|| self.anybody());
+            self.operator.call(asked, pb::AlarmRequest { action, member_id, alarm }).await;
         }
         self.world.host.sleep(LOOKED_EVERY / 2).await;
     }
