@@ -7,7 +7,7 @@ DEPS = deps="$$(.ci/deps)"; eval "$$deps"
 # the second build makes up for it. Inlining less saves a fifth of the library's time; a request takes 5 % more instructions.
 # RocksDB's library has a copy of LZ4, so the crate's own is not compiled.
 # With huge pages, rustc has a quarter of the page faults.
-QUICK = export RUSTFLAGS="-C no-vectorize-slp -C llvm-args=-inline-threshold=40"; deps="$$(.ci/deps soon)"; eval "$$deps"; \
+QUICK = export RUSTFLAGS="-C llvm-args=-inline-threshold=40"; deps="$$(.ci/deps soon)"; eval "$$deps"; \
 	build="env MALLOC_CONF=thp:always cargo build --locked --profile quick --config target.$$(rustc -vV | sed -n 's/host: //p').lz4.rustc-link-lib=[]"; \
 	$$build --lib --keep-going || echo "make: trying again when clang and RocksDB are there" >&2; \
 	$(DEPS); $$build --bin kontiki
