@@ -292,6 +292,14 @@ fn rocks_keeps_what_was_written_over_a_close() {
     assert_eq!(all(&open(dir.path())), before);
 }
 
+#[test]
+fn rocks_leaves_no_files_of_a_replacement_that_failed() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut batches = [Err(Fault::corrupt("it is cut off"))].into_iter();
+    assert!(open(dir.path()).replace(&mut batches).is_err());
+    assert!(!dir.path().join("tables-1.new").exists());
+}
+
 /// The space of replaced tables comes back when their last reader is gone, at the latest at the next start.
 #[test]
 fn rocks_keeps_one_of_the_tables_that_replaced_each_other() {

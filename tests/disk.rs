@@ -5,10 +5,15 @@
 
 use std::{io, path::Path};
 
-use kontiki::storage::{Disk, DiskFile, MemDisk, OpenMode, OsDisk};
+use kontiki::storage::{Disk, DiskFile, MemDisk, OpenMode, OsDisk, SyncOption, snapshot_file};
 use proptest::prelude::*;
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
+
+/// The disk as the server has it.
+fn real() -> impl Disk {
+    SyncOption::new(OsDisk, true)
+}
 
 /// What is done with a file.
 #[derive(Clone, Debug)]
@@ -62,11 +67,11 @@ proptest! {
     fn the_simulated_disk_does_what_the_real_one_does(steps in prop::collection::vec(any_step(), 1..40)) {
         let (home, simulated) = (tempfile::tempdir()?, MemDisk::new());
         let dir = home.path().join("one/two");
-        OsDisk.create_dir_all(&dir)?;
+        real().create_dir_all(&dir)?;
         simulated.create_dir_all(&dir)?;
         for step in &steps {
             let kind = |error: io::Error| error.kind();
-            prop_assert_eq!(take(&simulated, &dir, step).map_err(kind), take(&OsDisk, &dir, step).map_err(kind));
+            prop_assert_eq!(take(&simulated, &dir, step).map_err(kind), take(&real(), &dir, step).map_err(kind));
         }
     }
 }
@@ -74,8 +79,8 @@ proptest! {
 /// Linux refuses to sync these two, so its refusal shows that it was asked.
 #[test]
 fn syncs_reach_the_kernel() {
-    let mut file = OsDisk.open(Path::new("/dev/null"), OpenMode::Write).expect("it is there");
-    for synced in [file.sync(), OsDisk.sync_dir(Path::new("/proc"))] {
+    let mut file = real().open(Path::new("/dev/null"), OpenMode::Write).expect("it is there");
+    for synced in [file.sync(), real().sync_dir(Path::new("/proc"))] {
         assert_eq!(synced.map_err(|error| error.kind()), Err(io::ErrorKind::InvalidInput));
     }
 }
@@ -83,13 +88,29 @@ fn syncs_reach_the_kernel() {
 #[test]
 fn a_file_is_not_taken_for_a_directory() {
     let file = tempfile::NamedTempFile::new().expect("a file");
-    let made = OsDisk.create_dir_all(file.path());
+    let made = real().create_dir_all(file.path());
     assert_eq!(made.map_err(|error| error.kind()), Err(io::ErrorKind::AlreadyExists));
 }
 
 #[test]
 fn room_is_counted_in_bytes() {
     let dir = tempfile::tempdir().expect("a directory");
-    assert!(OsDisk.room(dir.path()).expect("it is there") > 1 << 20);
-    assert_eq!(OsDisk.room(Path::new("/proc")).expect("it is there"), 0);
+    assert!(real().room(dir.path()).expect("it is there") > 1 << 20);
+    assert_eq!(real().room(Path::new("/proc")).expect("it is there"), 0);
+}
+
+#[test]
+fn old_and_half_written_snapshots_are_removed() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let [old, new] = [1, 2].map(|index| format!("{:016x}-{index:016x}.snap", 1));
+    for name in [&old, &new, "tmp0.half"] {
+        real().open(&dir.path().join(name), OpenMode::Create).expect("there is room");
+    }
+    let left = |snapshots_max| {
+        snapshot_file::remove_leftovers(&real(), dir.path()).expect("they are ours");
+        snapshot_file::purge_snapshots(&real(), dir.path(), snapshots_max).expect("they are ours");
+        real().list(dir.path()).expect("it is there")
+    };
+    assert_eq!(left(0), [old, new.clone()], "0 keeps all");
+    assert_eq!(left(1), [new]);
 }

@@ -165,3 +165,35 @@ fn batches<D: Disk>(
     let payloads = FramesReader::new(file, path.to_owned(), state::SNAPSHOT_MAGIC, None);
     Ok(payloads.map(|payload| state::decode_rows(payload?)))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        storage::MemDisk,
+        table::{Table, Write},
+    };
+
+    #[test]
+    fn a_body_counts_only_if_it_is_whole_and_of_its_index() {
+        let (disk, paths) = (MemDisk::new(), Paths::new(Path::new("/data"), None));
+        disk.create_dir_all(&paths.snap).expect("a directory");
+        let of_seven = || Batch {
+            writes: vec![Write::Put(
+                Table::Meta,
+                "consistent_index".into(),
+                7_u64.to_be_bytes().to_vec().into(),
+            )],
+        };
+        for index in [Index(7), Index(8)] {
+            assert!(!is_received(&disk, &paths, index).expect("the disk answers"));
+            keep_body(&disk, &paths.received(index), [Ok(of_seven())].into_iter()).expect("there is room");
+            assert!(is_received(&disk, &paths, index).expect("the disk answers"));
+            assert_eq!(Paths::received_index(&Paths::received_name(index)), Some(index));
+        }
+        verify(&disk, &paths, Index(7)).expect("it is whole");
+        assert!(matches!(verify(&disk, &paths, Index(8)), Err(Fault::Corrupt(_))));
+        disk.rot(&paths.received(Index(7)), 20, 1).expect("it is so long");
+        assert!(matches!(verify(&disk, &paths, Index(7)), Err(Fault::Corrupt(_))));
+    }
+}
