@@ -26,6 +26,20 @@ pub(crate) fn applied_index(tables: &impl Tables) -> Result<Index, Fault> {
     Ok(state::position(tables)?.last.index)
 }
 
+/// What a body leaves free on the disk: two segments of the log.
+const ROOM_MIN: u64 = 128 << 20;
+
+/// Checks that a body in `dir` may grow. A member stops if its log finds the disk full.
+pub(crate) fn check_room(disk: &impl Disk, dir: &Path) -> Result<(), Fault> {
+    match disk.room(dir) {
+        Ok(room) if room < ROOM_MIN => {
+            Err(Fault::Refused(format!("the disk has room for {room} bytes only, which this member needs")))
+        }
+        Ok(_) => Ok(()),
+        Err(error) => Err(Fault::io("look how full the disk is", error)),
+    }
+}
+
 /// Writes the tables in `view` as a body, in frames of about `frame_bytes_max` bytes. Before each, it asks `room` whether the
 /// disk may take more.
 pub(crate) fn write_body(

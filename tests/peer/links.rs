@@ -14,7 +14,7 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::support::{CLUSTER, Node, PATIENCE, eventually, listen};
+use crate::support::{CLUSTER, Node, PATIENCE, eventually, listen, raw_bytes};
 
 fn message(from: u64, to: u64, term: u64, body: Body) -> Message {
     Message { from: NodeId(from), to: NodeId(to), term: Term(term), body }
@@ -323,14 +323,36 @@ async fn a_member_that_became_etcds_is_not_sent_a_body_of_ours() {
     one.end().await;
 }
 
+/// What a sender posts to member 2: a snapshot's message, and a body of so many bytes.
+fn posted_snapshot(from: u64, bytes: usize) -> Vec<u8> {
+    let wire = kontiki::wire::raft::encode_message(&snapshot(from, 2, 0x2a).0);
+    [&(wire.len() as u64).to_be_bytes()[..], &wire, &vec![7; bytes]].concat()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshots_of_strangers_take_neither_memory_nor_labels() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let two = Node::start(2, CLUSTER, 0, dir.path()).await;
+    let cluster = CLUSTER.to_string();
+    let headers =
+        [("X-Server-Version", "3.5.1"), ("X-Min-Cluster-Version", "3.0.0"), ("X-Etcd-Cluster-ID", &cluster)];
+    let post = async |body: &[u8]| raw_bytes(two.address, "POST /raft/snapshot", &headers, body).await;
+    let answer = post(&(100_u64 << 20).to_be_bytes()).await;
+    assert!(answer.body.contains("the message is too long"), "{}", answer.body);
+    for stranger in [7, 8] {
+        assert_eq!(post(&posted_snapshot(stranger, 100)).await.status, 204);
+    }
+    let page = String::from_utf8(two.metrics.render()).expect("text");
+    assert!(page.contains("etcd_network_snapshot_receive_success{From=\"unknown\"} 2"), "{page}");
+    two.end().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sender_that_dies_half_way_leaves_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut two = Node::start(2, CLUSTER, 0, dir.path()).await;
-    let wire = kontiki::wire::raft::encode_message(&snapshot(1, 2, 0x2a).0);
-    let mut body = (wire.len() as u64).to_be_bytes().to_vec();
-    body.extend_from_slice(&wire);
-    body.extend_from_slice(&[7; 200_000]);
+    two.peers.add_peer(NodeId(1), vec!["http://127.0.0.1:1".into()]);
+    let body = posted_snapshot(1, 200_000);
     let mut stream = TcpStream::connect(two.address).await.expect("it listens");
     let head = format!(
         "POST /raft/snapshot HTTP/1.1\r\nHost: x\r\nX-Server-From: 1\r\nX-Server-Version: 3.5.1\r\n\

@@ -23,9 +23,6 @@ use crate::{
     types::{Index, NodeId, Term},
 };
 
-/// What a snapshot for a peer leaves free on the disk: two segments of the log.
-const ROOM_MIN: u64 = 128 << 20;
-
 /// Does the keeper's jobs one by one.
 pub(crate) struct Keeper<R: Runtime> {
     pub shared: Arc<Shared<R>>,
@@ -173,13 +170,7 @@ impl<R: Runtime> Keeper<R> {
         let snapshot = snapshot_body::describe(&view)?;
         let disk = self.shared.runtime.disk();
         let path = self.shared.paths.outgoing(to, snapshot.meta.last.index);
-        let mut room = || match disk.room(&self.shared.paths.snap) {
-            Ok(room) if room < ROOM_MIN => Err(Fault::Refused(format!(
-                "the disk has room for {room} bytes only, which this member needs"
-            ))),
-            Ok(_) => Ok(()),
-            Err(error) => Err(Fault::io("look how full the disk is", error)),
-        };
+        let mut room = || snapshot_body::check_room(&disk, &self.shared.paths.snap);
         if self.shared.peers.takes_kontiki_snapshots(to) {
             snapshot_body::write_body(&disk, &path, &view, self.frame_bytes_max, &mut room)?;
         } else {

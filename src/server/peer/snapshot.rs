@@ -30,7 +30,7 @@ use tokio::{
 };
 
 use super::{
-    FRAME_BYTES_MAX, Shared,
+    Shared,
     dial::{self, Connection},
     frames::put_framed,
 };
@@ -38,11 +38,13 @@ use crate::{
     raft::{Body as RaftBody, Message, Snapshot},
     runtime::PeerEvent,
     state::SNAPSHOT_MAGIC,
-    storage::{OsDisk, Paths, StagedFile},
+    storage::{OsDisk, Paths, StagedFile, snapshot_body},
     types::{NodeId, Term},
     wire::raftpb,
 };
 
+/// The largest message in front of a body. It lists the members; one of etcd also has what the v2 API stored.
+const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// A body is read and written in pieces of this size.
 const CHUNK_BYTES: usize = 64 * 1024;
 /// How many pieces may wait for the disk.
@@ -160,6 +162,10 @@ pub(super) type Refused = (StatusCode, String);
 /// Receives a snapshot's POST. The caller has checked that the sender belongs to this cluster.
 pub(super) async fn receive(shared: &Shared, mut body: Body) -> Result<(), Refused> {
     let failed = |what: String| (StatusCode::BAD_REQUEST, what);
+    let _room = shared
+        .receives
+        .try_acquire()
+        .map_err(|_| (StatusCode::INTERNAL_SERVER_ERROR, "other snapshots are being received".to_owned()))?;
     let mut buffer = BytesMut::new();
     let message = loop {
         if let Some(message) = take_message(&mut buffer).map_err(failed)? {
@@ -178,10 +184,6 @@ pub(super) async fn receive(shared: &Shared, mut body: Body) -> Result<(), Refus
     if shared.is_removed(from) {
         return Err((StatusCode::FORBIDDEN, "removed member".into()));
     }
-    let _room = shared
-        .receives
-        .try_acquire()
-        .map_err(|_| (StatusCode::INTERNAL_SERVER_ERROR, "other snapshots are being received".to_owned()))?;
     while buffer.len() < SNAPSHOT_MAGIC.len()
         && let Some(more) = next_piece(&mut body, shared.local.link_timeout)
             .await
@@ -190,7 +192,8 @@ pub(super) async fn receive(shared: &Shared, mut body: Body) -> Result<(), Refus
         buffer.extend_from_slice(&more);
     }
     let name = Paths::arriving_name(snapshot.meta.last.index, &buffer);
-    let label = from.to_string();
+    // Anybody can invent senders, and each label stays for ever.
+    let label = shared.target(from).map_or_else(|| "unknown".into(), |_| from.to_string());
     let network = &shared.metrics.network;
     let under_way = network.snapshot_receives.with_label_values(&[&label]);
     under_way.inc();
@@ -232,7 +235,7 @@ fn take_message(buffer: &mut BytesMut) -> Result<Option<Message>, String> {
     let Some(len) = buffer.get(..8).and_then(|len| len.try_into().ok()).map(u64::from_be_bytes) else {
         return Ok(None);
     };
-    let len = usize::try_from(len).ok().filter(|len| *len <= FRAME_BYTES_MAX);
+    let len = usize::try_from(len).ok().filter(|len| *len <= MESSAGE_BYTES_MAX);
     let len = len.ok_or_else(|| decode_text("the message is too long"))?;
     if buffer.len() < 8 + len {
         return Ok(None);
@@ -272,7 +275,7 @@ async fn keep(shared: &Shared, name: &str, first: Bytes, mut body: Body) -> Resu
     let started = Instant::now();
     let writing = tokio::task::spawn_blocking(move || {
         let file = StagedFile::create(OsDisk, &dir, &name, number)?;
-        write_file(file, queue, is_whole, |seconds| fsync_seconds.observe(seconds))
+        write_file(file, &dir, queue, is_whole, |seconds| fsync_seconds.observe(seconds))
     });
     let reading = async {
         let mut piece = Some(first);
@@ -298,11 +301,13 @@ async fn keep(shared: &Shared, name: &str, first: Bytes, mut body: Body) -> Resu
 /// Writes the pieces to the file. Blocks, so it needs a thread that may block.
 fn write_file(
     mut file: StagedFile<OsDisk>,
+    dir: &Path,
     mut queue: mpsc::Receiver<Bytes>,
     whole: oneshot::Receiver<()>,
     synced: impl Fn(f64),
 ) -> io::Result<PathBuf> {
     while let Some(piece) = queue.blocking_recv() {
+        snapshot_body::check_room(&OsDisk, dir).map_err(io::Error::other)?;
         file.write(&piece)?;
     }
     if whole.blocking_recv().is_err() {
