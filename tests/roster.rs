@@ -180,7 +180,11 @@ fn a_member_lives_and_dies() {
     let name = r#""name":"d\u003c\u0026\u003e","clientURLs":["http://d:3"]"#;
     assert_eq!(store.text(Table::Members, &hex), json(&format!(r#"["http://d:2"],"isLearner":true,{name}"#)));
 
+    let founders: Vec<NodeId> = store.roster.voters().map(|member| member.id).collect();
+    assert!(!store.roster.may_leave(founders[0], &[id].into()), "the word of a learner is not enough");
+
     store.apply(&promotion(9, id)).unwrap();
+    assert!(store.roster.may_leave(founders[0], &[id].into()));
     assert_eq!(store.text(Table::Members, &hex), json(&format!(r#"["http://d:2"],{name}"#)));
     assert_eq!(store.roster.voters().count(), 4);
 
@@ -188,6 +192,11 @@ fn a_member_lives_and_dies() {
     assert_eq!(store.text(Table::Members, &hex), None);
     assert_eq!(store.text(Table::MembersRemoved, &hex).as_deref(), Some("removed"));
     assert!(store.roster.is_removed(id) && store.roster.removed().eq([id]));
+    assert!(
+        !store.roster.may_leave(id, &[founders[0]].into()),
+        "the other two are a quorum, and may need it"
+    );
+    assert!(store.roster.may_leave(id, &[founders[0], founders[1]].into()));
     assert!(!store.roster.set_attributes(id, "late", &[], &mut Batch::default()));
 
     let mut batch = Batch::default();

@@ -250,6 +250,17 @@ impl Roster {
         self.removed.contains(&id)
     }
 
+    /// Whether the removed member `me` may stop, when the peers in `aware` have turned it away.
+    ///
+    /// A voter that has not heard of the removal still counts `me`, and may need it for a quorum. So a member that has
+    /// applied its removal stays until each quorum has a voter that knows. One that has not applied it may have a list of long
+    /// ago, and takes the word of one voter.
+    pub fn may_leave(&self, me: NodeId, aware: &BTreeSet<NodeId>) -> bool {
+        let voters = aware.iter().filter(|id| self.member(**id).is_none_or(|peer| !peer.learner)).count();
+        let needed = if self.is_removed(me) { self.voters().count().div_ceil(2) } else { 1 };
+        voters >= needed
+    }
+
     /// The ids that were removed.
     pub fn removed(&self) -> impl Iterator<Item = NodeId> {
         self.removed.iter().copied()

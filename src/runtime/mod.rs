@@ -195,6 +195,6 @@ pub enum PeerEvent {
         /// The file with the body.
         body: PathBuf,
     },
-    /// A peer says that this member was removed from the cluster.
-    Removed,
+    /// This peer says that this member was removed from the cluster.
+    TurnedAwayBy(NodeId),
 }

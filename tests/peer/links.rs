@@ -395,7 +395,7 @@ async fn a_removed_member_is_told() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut nodes = linked(&[1, 2], dir.path()).await;
     nodes[0].peers.remove_peer(NodeId(2));
-    assert_eq!(nodes[1].event().await, PeerEvent::Removed);
+    assert_eq!(nodes[1].event().await, PeerEvent::TurnedAwayBy(NodeId(1)));
     for node in nodes {
         node.end().await;
     }

@@ -11,7 +11,7 @@ use crate::{
     clients::client::Client,
     cluster::world::{End, World},
     drivers::host::{Host, Process},
-    history::{Call, Fact, Micros as Time, Op, Outcome, Reply},
+    history::{Call, Micros as Time, Op, Outcome, Reply},
     plan::Plan,
 };
 
@@ -198,28 +198,7 @@ pub(super) async fn write_and_read<H: Host>(
 
 /// Why nobody can demand that the cluster lives on, if so.
 pub(super) fn doom<H: Host>(world: &World<H>, plan: &Plan) -> Option<&'static str> {
-    if has_quorum(world) {
-        None
-    } else if leader_of_two_has_left(world) {
-        Some("liveness excused: the leader of two was removed unheard")
-    } else {
-        (!plan.knobs.one_operator).then_some("liveness excused: operators left no quorum")
-    }
-}
-
-/// Whether of two voters the leader was removed, and has ended before the other heard that this is committed. The other one
-/// waits for its vote then, as with etcd, until an operator forces a new cluster.
-fn leader_of_two_has_left<H: Host>(world: &World<H>) -> bool {
-    let voters = world.voters();
-    let has_left = |member: &Address| {
-        let Some(NodeId(id)) = world.id(*member).filter(|_| !world.runs(*member)) else { return false };
-        world.record(|history| {
-            let last = history.messages.iter().rfind(|message| matches!(message.fact, Fact::Append { .. }));
-            last.is_some_and(|append| append.from == id)
-                && check::members::removed(history, *member, id).is_none()
-        })
-    };
-    voters.len() == 2 && voters.iter().any(has_left)
+    (!has_quorum(world) && !plan.knobs.one_operator).then_some("liveness excused: operators left no quorum")
 }
 
 /// Whether so many of the voters run as make a quorum. Operators that do not wait for each other may add more voters

@@ -158,12 +158,12 @@ impl<R: Runtime> Applier<R> {
         });
     }
 
-    /// Updates the peer links to match the roster. If this member was removed, it stops.
+    /// Updates the peer links to match the roster.
     fn members_changed(&self) {
         let (me, roster) = (self.shared.me, self.machine.roster());
         point_links(&self.shared.peers, me, roster, &[]);
         if roster.is_removed(me) {
-            self.shared.exits.tell(Exit::Removed);
+            tracing::warn!("this member was removed; it stops when the others know that");
         }
     }
 

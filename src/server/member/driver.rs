@@ -12,6 +12,7 @@
 //! ```
 
 use std::{
+    collections::BTreeSet,
     sync::{Arc, Weak},
     task::{Context, Poll},
     time::Duration,
@@ -51,6 +52,8 @@ pub(crate) struct Core<R: Runtime> {
     /// The last entry that the node refused because this version can't apply it. It is kept so that it is logged
     /// only once.
     unfit: Index,
+    /// The peers that have said that this member was removed.
+    turned_away_by: BTreeSet<NodeId>,
 }
 
 /// The core, and the workers' reports that it has not handled yet.
@@ -183,7 +186,16 @@ impl<R: Runtime> Core<R> {
     ) -> Self {
         let clock = shared.runtime.clock();
         let next_tick = clock.now().after(tick_ms);
-        Self { node, next_tick, clock, tick_ms, log, shared, unfit: Index(0) }
+        Self {
+            node,
+            next_tick,
+            clock,
+            tick_ms,
+            log,
+            shared,
+            unfit: Index(0),
+            turned_away_by: BTreeSet::new(),
+        }
     }
 
     /// Passes events to the node, then carries out its effects.
@@ -230,7 +242,12 @@ impl<R: Runtime> Core<R> {
                 self.node.step(Event::SnapshotArrived);
                 drop(self.shared.keeper.send(KeepJob::Verify { from, term, snapshot, body }));
             }
-            PeerEvent::Removed => self.shared.exits.tell(Exit::Removed),
+            PeerEvent::TurnedAwayBy(peer) => {
+                self.turned_away_by.insert(peer);
+                if self.shared.facts.view().roster.may_leave(self.shared.me, &self.turned_away_by) {
+                    self.shared.exits.tell(Exit::Removed);
+                }
+            }
         }
     }
 

@@ -39,7 +39,7 @@ async fn work(shared: Arc<Shared>, peer: Arc<Peer>, parcels: Arc<Mutex<mpsc::Rec
         drop(parcel);
         let url = peer.url();
         let size = body.len();
-        match post(&shared, &url, &mut kept, body).await {
+        match post(&shared, &peer, &url, &mut kept, body).await {
             Ok(()) => peer.counters.sent_bytes.inc_by(size as u64),
             Err(error) => {
                 tracing::debug!(peer = %peer.id, url, %error, "a POST failed");
@@ -52,7 +52,13 @@ async fn work(shared: Arc<Shared>, peer: Arc<Peer>, parcels: Arc<Mutex<mpsc::Rec
     }
 }
 
-async fn post(shared: &Shared, url: &str, kept: &mut Option<Connection>, body: Vec<u8>) -> io::Result<()> {
+async fn post(
+    shared: &Shared,
+    peer: &Peer,
+    url: &str,
+    kept: &mut Option<Connection>,
+    body: Vec<u8>,
+) -> io::Result<()> {
     let mut connection = match kept.take() {
         Some(connection) => connection,
         None => Connection::open(url, &shared.local).await?,
@@ -68,7 +74,7 @@ async fn post(shared: &Shared, url: &str, kept: &mut Option<Connection>, body: V
             Ok(())
         }
         StatusCode::FORBIDDEN => {
-            shared.deliver(PeerEvent::Removed).await;
+            shared.deliver(PeerEvent::TurnedAwayBy(peer.id)).await;
             Err(io::Error::other("this member was removed"))
         }
         _ => Err(io::Error::other(format!("{status}: {}", text.trim_end()))),

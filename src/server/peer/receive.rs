@@ -51,7 +51,7 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>, kind: StreamKind) 
         match end {
             Ok(never) => match never {},
             Err(End::Removed) => {
-                shared.deliver(PeerEvent::Removed).await;
+                shared.deliver(PeerEvent::TurnedAwayBy(peer.id)).await;
                 return;
             }
             Err(End::Broken(error)) => {

@@ -37,10 +37,18 @@ fn added(op: &Op) -> Option<Violation> {
     })
 }
 
+/// The members whose removal somebody has asked for.
+pub fn asked_to_leave(history: &History) -> impl Iterator<Item = u64> {
+    history.ops.iter().filter_map(|op| match &op.call {
+        Call::MemberRemove(asked) => Some(asked.id),
+        _ => None,
+    })
+}
+
 /// A member stopped because it was removed, by what it says: somebody has asked for that.
 pub fn removed(history: &History, member: u32, id: u64) -> Option<String> {
-    let removes = |op: &Op| matches!(&op.call, Call::MemberRemove(asked) if asked.id == id);
-    (!history.ops.iter().any(removes))
+    asked_to_leave(history)
+        .all(|asked| asked != id)
         .then(|| format!("member {member} stopped as removed, and nobody had removed it"))
 }
 

@@ -340,13 +340,13 @@ impl<H: Host> Net<H> {
     async fn dial(self, address: Address, id: NodeId, peers: Peers) {
         loop {
             self.host.sleep(DIAL_EVERY).await;
-            let known: Vec<(Address, u16)> = lock(&peers).places.values().copied().collect();
-            let reached = |(peer, port): &(Address, u16)| {
+            let known = lock(&peers).places.clone();
+            let reached = |(_, (peer, port)): &(NodeId, (Address, u16))| {
                 !self.link(address, *peer).cut && !self.link(*peer, address).cut && self.listens(*peer, *port)
             };
-            for (peer, _) in known.into_iter().filter(reached) {
+            for (by, (peer, _)) in known.into_iter().filter(reached) {
                 if self.turns_away(peer, id) {
-                    self.tell(address, PeerEvent::Removed);
+                    self.tell(address, PeerEvent::TurnedAwayBy(by));
                 }
             }
         }
@@ -492,7 +492,7 @@ impl<H: Host> Net<H> {
             // Who sent it may be gone, and another be at its address.
             let there = self.lock().endpoints.get(&from).map(|endpoint| endpoint.id);
             if there == Some(message.from) {
-                self.tell(from, PeerEvent::Removed);
+                self.tell(from, PeerEvent::TurnedAwayBy(message.to));
             }
             return;
         }

@@ -8,7 +8,7 @@ use crate::{
     check,
     cluster::{probe::Event, seams::SimRuntime},
     drivers::host::Host,
-    history::{self, Call, Op},
+    history,
 };
 
 /// How often somebody looks whether a member has stopped.
@@ -84,8 +84,7 @@ impl<H: Host> World<H> {
     /// A member that lags still lists a removed one at the URL of its successor, which is refused then, as with etcd.
     fn is_taken_for_a_removed_one(&self, why: &str) -> bool {
         let names = |id| why.contains(&format!("member {} has already been bootstrapped", NodeId(id)));
-        let removes = |op: &Op| matches!(&op.call, Call::MemberRemove(asked) if names(asked.id));
-        self.record(|history| history.ops.iter().any(removes))
+        self.record(|history| check::members::asked_to_leave(history).any(names))
     }
 
     /// A flush of a member's tables has failed. It has to stop: nobody knows what its disk holds now.
@@ -99,7 +98,8 @@ impl<H: Host> World<H> {
                 world.host.sleep(LOOKED_EVERY).await;
             }
             let stops = world.slot(address, |slot| slot.stop.is_none()).unwrap_or(true);
-            let leaves = world.record(|history| check::members::removed(history, address, id.0)).is_none();
+            let leaves =
+                world.record(|history| check::members::asked_to_leave(history).any(|asked| asked == id.0));
             if !stops && !leaves {
                 world.fail(format!("disk/final: a flush of member {address} has failed, and it goes on"));
             }
