@@ -102,8 +102,14 @@ fn whoever_campaigns_has_its_vote_on_its_disk_and_counts_by_what_is_due() {
     {
         assert!(raft::unsynced(&asks, &disk).is_some_and(|text| text.contains(lacks)), "{lacks}");
     }
-    let config = |index| ConfigFact { at: Micros(1), node: 2, index, config: Configuration::default() };
-    let configs = [config(0), config(5)];
+    let config = |index, voters| ConfigFact {
+        at: Micros(1),
+        node: 2,
+        index,
+        config: Configuration { voters, ..Configuration::default() },
+    };
+    let configs = [config(0, vec![1]), config(5, vec![1, 2]), config(9, vec![1, 2])];
+    assert_eq!(raft::unapplied(1, 9, 6, &configs), None, "the change at 9 was refused");
     assert_eq!(raft::unapplied(1, 7, 5, &configs), None);
     assert_eq!(raft::unapplied(1, 4, 3, &configs), None, "it does not know of it");
     assert!(raft::unapplied(1, 5, 4, &configs).is_some_and(|text| text.contains("the members at 5")));

@@ -223,8 +223,9 @@ pub fn unsynced(promise: &MessageFact, disk: &Boot) -> Option<String> {
 /// A member asks for votes, or whether it would get them: it has applied all changes of the members that it knows to be
 /// committed. Else it counts by a configuration that the cluster may have left.
 pub fn unapplied(node: u64, committed: u64, applied: u64, configs: &[ConfigFact]) -> Option<String> {
-    // A configuration is noted at the end of the entries that were applied with its change.
-    let own = configs.iter().rev().find(|config| config.node == node && config.index <= applied);
+    // A configuration is noted at the end of the entries that were applied with its change. Any member's note
+    // counts: this one may have got there by a snapshot.
+    let own = configs.iter().filter(|config| config.index <= applied).max_by_key(|config| config.index);
     let differs = |config: &ConfigFact| own.is_none_or(|own| own.config != config.config);
     let change = configs
         .iter()
