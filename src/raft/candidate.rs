@@ -68,6 +68,7 @@ impl Candidate {
         if self.asked || !common.promises_kept(self.last.index) {
             return Next::Stay;
         }
+        assert!(self.last == common.log.last(), "the log stays as it is during a campaign");
         self.asked = true;
         self.votes.insert(common.id(), true);
         let term = common.term;

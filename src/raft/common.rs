@@ -172,6 +172,8 @@ impl Common {
 
     /// Takes over a snapshot of this term's leader, and its configuration.
     pub fn restore(&mut self, snapshot: Snapshot) {
+        assert!(snapshot.meta.last.index > self.members_index, "a configuration never goes back");
+        assert!(snapshot.meta.config.contains(self.id()), "a snapshot lists the member that takes it");
         self.members_index = snapshot.meta.last.index;
         self.members = snapshot.meta.config.clone();
         self.log.restore(snapshot);
@@ -183,7 +185,52 @@ impl Common {
 
     /// Sends with another term than this member's: 0, or that of a pre-vote.
     pub fn send_in(&mut self, term: Term, to: NodeId, body: Body) {
-        self.out.messages.push(Message { from: self.options.id, to, term, body });
+        let message = Message { from: self.options.id, to, term, body };
+        self.check_sent(&message);
+        self.out.messages.push(message);
+    }
+
+    /// A message says only what is true, and promises only what would be true after a crash.
+    fn check_sent(&self, Message { from, to, term, body }: &Message) {
+        let log = &self.log;
+        let voted_for = |id: &NodeId| *term == self.term && log.vote_durable(*term, Some(*id));
+        assert!(to != from, "nobody writes to itself");
+        match body {
+            Body::Vote { pre: true, .. } => assert!(*term > self.term, "a pre-vote begins no term"),
+            Body::Vote { pre: false, last, .. } => {
+                assert!(voted_for(from), "a candidate asks when its own vote is durable");
+                assert!(last.index <= log.durable(), "a candidate shows a log that is durable");
+            }
+            Body::VoteReply { pre: false, granted: true } => {
+                assert!(voted_for(to), "a vote is given when it is durable");
+            }
+            Body::AppendAccepted { matched } => {
+                assert!(*matched <= log.durable(), "entries are accepted when they are durable");
+            }
+            Body::AppendRejected { prev, hint } => {
+                assert!(*prev > log.commit(), "what is committed is never rejected");
+                assert!(hint.index <= *prev, "a hint leads back");
+            }
+            Body::Append { commit, .. } | Body::Heartbeat { commit, .. } => {
+                assert!(voted_for(from), "a leader was elected with its own durable vote");
+                assert!(
+                    *commit <= log.commit_told(),
+                    "others hear of a change when a restart would know of it"
+                );
+            }
+            Body::Snapshot(snapshot) => {
+                assert!(snapshot.meta.last.index <= log.commit(), "a snapshot holds what is committed");
+            }
+            Body::TimeoutNow => assert!(self.members.is_voter(*to), "only a voter is told to campaign"),
+            Body::ReadIndexReply { .. } => {
+                assert!(self.committed_in_term(), "a leader answers reads when it knows what is committed");
+            }
+            Body::VoteReply { .. }
+            | Body::HeartbeatReply { .. }
+            | Body::Propose { .. }
+            | Body::TransferLeader { .. }
+            | Body::ReadIndex { .. } => {}
+        }
     }
 
     /// Passes proposals on to the leader.
@@ -205,6 +252,7 @@ impl Common {
     /// Sends a message. If it accepts all that the message before it accepts, it takes that one's place: one write
     /// often makes several acceptances true.
     fn send_latest(&mut self, message: Message) {
+        self.check_sent(&message);
         let accepted = |message: &Message| match message.body {
             Body::AppendAccepted { matched } => Some((message.to, message.term, matched)),
             _ => None,

@@ -55,6 +55,8 @@ impl Leader {
         let unapplied = common.log.changes(common.members_index, common.log.commit());
         assert!(unapplied.is_empty(), "nobody campaigns with a committed change to apply");
         let last = common.log.last().index;
+        assert!(common.promises_kept(last), "a leader was elected with a log that is durable");
+        assert!(common.log.last().term < common.term, "nobody else has led in this term");
         let others = common.members.members().filter(|id| *id != common.id());
         let peers = others.map(|id| (id, Progress::new(last.next(), false))).collect();
         let mut leader = Self {
@@ -90,6 +92,7 @@ impl Leader {
         let index = common.log.last().index.next();
         if let Payload::Change(_) = &payload {
             assert!(self.last_change <= common.log.applied(), "one change at a time");
+            assert!(common.committed_in_term(), "a change follows a committed entry of this term");
             self.last_change = index;
         }
         common.log.append(Entry { term: common.term, index, payload });
@@ -382,6 +385,11 @@ impl Leader {
                         break;
                     }
                     Plan::Append { entries } => {
+                        assert!(common.members.contains(id), "only members get entries");
+                        assert!(
+                            peer.next.prev() <= common.log.last().index,
+                            "an append goes on from the log"
+                        );
                         let prev = peer.next.prev();
                         let Some(term) = common.log.term_at(prev) else { break };
                         let prev = LogId { term, index: prev };

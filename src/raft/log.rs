@@ -131,6 +131,13 @@ impl Log {
         assert!(self.durable <= self.offered && self.offered <= last, "what is durable was written");
         assert!(self.uncommitted_bytes <= self.bytes, "the log holds what is not committed");
         assert!(self.commit < last || self.uncommitted_bytes == 0, "all of it is committed");
+        assert!(self.entries.is_empty() == (self.bytes == 0), "the bytes are those of the entries");
+        assert!(self.handed <= self.durable.max(self.base.index), "what is applied stays durable");
+        assert!(self.commit_durable <= self.commit, "a restart knows no more than this member does");
+        assert!(self.change <= self.commit, "the newest change is committed");
+        assert!(self.durable_vote.0 <= self.written.term, "a term is durable after it was written");
+        let covered = self.writes.back().map_or(self.durable, |write| write.covers);
+        assert!(covered <= self.offered, "no write vouches for entries that were replaced");
     }
 
     pub fn base(&self) -> LogId {
@@ -255,6 +262,7 @@ impl Log {
             return Err(first);
         }
         self.truncate_from(first);
+        assert!(self.durable < first, "new entries are durable when their own write is");
         entries.into_iter().skip(at).for_each(|entry| self.append(entry));
         self.check();
         Ok(())
@@ -295,6 +303,7 @@ impl Log {
     pub fn restore(&mut self, snapshot: Snapshot) {
         let last = snapshot.meta.last;
         assert!(last.index > self.commit, "a snapshot never takes back what is committed");
+        assert!(!self.installing(), "one snapshot at a time");
         self.cut_back(self.commit);
         self.entries.clear();
         self.bytes = 0;

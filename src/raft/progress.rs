@@ -95,6 +95,7 @@ impl Progress {
     }
 
     pub fn await_snapshot(&mut self) {
+        assert!(!matches!(self.pace, Pace::Snapshot { .. }), "a peer waits for one snapshot at a time");
         self.pace = Pace::Snapshot { sent: None, ticks: 0 };
     }
 
@@ -157,6 +158,8 @@ impl Progress {
 
     /// Entries up to `last` are on their way.
     pub fn sent(&mut self, last: Index, size: usize) {
+        let waits = matches!(self.pace, Pace::Probe { waiting: true } | Pace::Snapshot { .. });
+        assert!(!waits, "nothing is sent behind a probe or a snapshot");
         match &mut self.pace {
             Pace::Probe { waiting } => *waiting = true,
             Pace::Replicate { inflight, bytes } => {

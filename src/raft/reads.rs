@@ -58,6 +58,7 @@ impl Rounds {
 
     /// Opens a round for all that wait, with an index that covers all that was committed until now.
     pub fn open(&mut self, index: Index) {
+        assert!(!self.waiting.is_empty(), "a round is for somebody");
         self.last += 1;
         assert!(self.open.back().is_none_or(|round| round.index <= index), "a commit index never goes back");
         let askers = std::mem::take(&mut self.waiting);
@@ -83,6 +84,7 @@ impl Rounds {
             done.push(round);
         }
         assert!(self.count >= self.waiting.len(), "reads are counted until they are answered");
+        assert!(!self.idle() || self.count == self.waiting.len(), "answered reads count no more");
         done
     }
 
@@ -133,6 +135,10 @@ impl Questions {
 
     /// The reads that wait go out under this id, and all earlier ones with them.
     pub fn ask(&mut self, context: Bytes) {
+        assert!(
+            self.asked.iter().all(|asked| asked.context != context),
+            "no older answer fits a new question"
+        );
         let ids = std::mem::take(&mut self.waiting);
         self.asked.push_back(Question { context, ids });
         (self.ticks, self.overdue) = (0, false);
@@ -142,6 +148,7 @@ impl Questions {
         {
             next.ids.splice(0..0, oldest.ids);
         }
+        assert!(self.asked.len() <= QUESTIONS_MAX, "questions do not pile up");
     }
 
     /// After `ticks_max` ticks without an answer another question is due.
