@@ -136,6 +136,39 @@ pub enum Reply {
     Done,
 }
 
+impl Reply {
+    /// Checks that the client and the watches hear the same of an entry. `revision` is the store's after it.
+    pub(super) fn check(&self, revision: Revision, events: &[Event]) {
+        assert!(
+            events.iter().all(|event| event.at.main == revision),
+            "an entry's events are of one revision"
+        );
+        let deleted = events.iter().filter(|event| event.deleted).count();
+        match self {
+            Self::Put(put) => {
+                assert!(put.revision == revision, "a put is answered with its own revision");
+                assert!((events.len(), deleted) == (1, 0), "a put writes one key");
+            }
+            Self::Delete(delete) => {
+                assert!(delete.revision == revision, "a deletion is answered with its own revision");
+                assert!(delete.deleted == deleted as i64, "each deleted key has an event");
+            }
+            Self::Txn(txn) => {
+                assert!(txn.revision == revision, "a transaction is answered with its own revision")
+            }
+            Self::LeaseRevoke => assert!(deleted == events.len(), "the end of a lease writes no key"),
+            Self::Range(_)
+            | Self::Compact
+            | Self::LeaseGrant { .. }
+            | Self::LeaseCheckpoint
+            | Self::Alarms(_)
+            | Self::Members(_)
+            | Self::Auth(_)
+            | Self::Done => assert!(events.is_empty(), "only writes change keys"),
+        }
+    }
+}
+
 /// The answer to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Replied {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{
     AlarmKind, Alarms, Applied, Command, ConfChange, Replied, Reply, Request, STATE_HASH_EVERY, State,
-    meta::Meta,
+    index_in, meta::Meta,
 };
 use crate::lease::LeaseChange;
 use crate::{
@@ -177,6 +177,10 @@ impl<T: Tables> Machine<T> {
         if meta.applied > before {
             meta.store(!applied.changes.is_empty(), &mut batch);
         }
+        assert!(
+            batch.is_empty() || index_in(&batch) == Some(meta.applied),
+            "rows are written with their index"
+        );
         applied.index = meta.applied;
         applied.term = meta.term;
         applied.revision = writer.revision();
@@ -268,7 +272,7 @@ impl Core {
         batch: &mut Batch,
         applied: &mut Applied,
     ) -> Result<(), Fault> {
-        let before = (writer.revision(), batch.writes.len(), applied.events.len());
+        let (before, writes, events) = (writer.revision(), batch.writes.len(), applied.events.len());
         let (id, command, reply) = match task {
             Task::Nothing => return Ok(()),
             Task::Change(change) => {
@@ -290,8 +294,16 @@ impl Core {
             }
         };
         let revision = writer.revision();
-        let unchanged = (revision, batch.writes.len(), applied.events.len()) == before;
-        assert!(reply.is_ok() || unchanged, "{command} was refused at {index}, and has changed something");
+        let (writes, events) = (&batch.writes[writes..], &applied.events[events..]);
+        let due = if events.is_empty() { before } else { before.next() };
+        assert!(revision == due, "{command} at {index} makes one revision if it changes keys, or else none");
+        assert!(writes.len() >= events.len(), "each event has its row");
+        match &reply {
+            Ok(reply) => reply.check(revision, events),
+            Err(_) => {
+                assert!(writes.is_empty(), "{command} was refused at {index}, and has changed something")
+            }
+        }
         if id != 0 {
             applied.replies.push(Replied { id, command, revision, reply });
         }
@@ -326,6 +338,10 @@ impl Core {
         if *kind == ChangeKind::Update {
             return;
         }
+        assert!(
+            *kind != ChangeKind::Remove || self.roster.is_removed(*node),
+            "a removed id never comes back"
+        );
         let listed = self.roster.member(*node).map(|member| member.learner);
         let config = &self.meta.config;
         let configured = config.contains(*node).then(|| config.is_learner(*node));
@@ -393,7 +409,12 @@ impl Core {
                 Ok(Reply::Done)
             }
             Command::Auth(action) => {
+                let writes = batch.writes.len();
                 let done = AuthStore::act(&mut self.auth, action, index, batch);
+                assert!(
+                    action.changes() || batch.writes.len() == writes,
+                    "readers hear of each change of the users"
+                );
                 applied.auth_changed |= done.is_ok() && action.changes();
                 let done = done.map(|(outcome, session)| {
                     applied.sessions.extend(session);
@@ -416,6 +437,7 @@ impl Core {
         let keys = self.leases.revoke(id, batch)?;
         let deleted = writer.delete_keys(&keys, &mut self.leases, batch, &mut applied.events)?;
         assert!(deleted == keys.len() as i64, "lease {id} had {} keys, and {deleted} were there", keys.len());
+        assert!(self.leases.get(id).is_none(), "lease {id} goes with its keys");
         applied.leases.push(LeaseChange::Revoked(id));
         Ok(Reply::LeaseRevoke)
     }

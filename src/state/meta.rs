@@ -103,6 +103,7 @@ impl Meta {
             }
             self.hash = Some(hasher.digest());
         }
+        assert!(index > self.applied && term >= self.term, "the tables never go back along the log");
         self.applied = index;
         self.term = term;
     }

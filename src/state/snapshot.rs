@@ -34,6 +34,7 @@ pub fn position(tables: &impl Tables) -> Result<SnapshotMeta, Fault> {
 pub fn put_position(at: &SnapshotMeta, hash: Option<u64>, batch: &mut Batch) {
     let SnapshotMeta { last, config } = at.clone();
     Meta { applied: last.index, term: last.term, hash, config }.store(true, batch);
+    assert!(index_in(batch) == Some(last.index), "the index is read as it was written");
 }
 
 /// The applied index in a batch of [`Rows`]. Only the last batch has it.
@@ -58,6 +59,7 @@ pub struct Rows<'t, T: Tables> {
 impl<'t, T: Tables> Rows<'t, T> {
     /// Reads `tables` in batches of about `batch_bytes_max` bytes; one row may be larger.
     pub fn new(tables: &'t T, batch_bytes_max: usize) -> Self {
+        assert!(batch_bytes_max > 0, "a batch has room for a row");
         Self { tables, batch_bytes_max, next: Some((0, Vec::new())) }
     }
 
@@ -81,6 +83,8 @@ impl<'t, T: Tables> Rows<'t, T> {
             }
             Ok(Scan::Continue)
         })?;
+        assert!(rest.as_deref().is_none_or(|rest| rest > start), "the next batch begins behind this one");
+        assert!(index_in(batch).is_none(), "the applied index comes last");
         self.next = Some(match rest {
             Some(key) => (at, key),
             None => (at + 1, Vec::new()),
@@ -117,6 +121,7 @@ pub fn encode_rows(batch: &Batch, out: &mut BytesMut) {
     out.reserve(batch.writes.iter().map(size).sum());
     for write in &batch.writes {
         let Write::Put(table, key, value) = write else { unreachable!("rows are put") };
+        assert!(Table::ALL[*table as usize] == *table, "a row is read into the table that it came from");
         out.put_u8(*table as u8);
         put_bytes(out, key);
         put_bytes(out, value);
