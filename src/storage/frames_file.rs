@@ -82,6 +82,7 @@ impl<F: DiskFile> FramesReader<F> {
     fn read(&mut self) -> Result<Option<Bytes>, Fault> {
         loop {
             if let Some(payload) = self.frames.next_frame().map_err(|broken| self.corrupt(broken))? {
+                assert!(!payload.is_empty(), "an empty frame is the end");
                 return Ok(Some(payload));
             }
             let mut read = vec![0; READ_BYTES];

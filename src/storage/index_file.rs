@@ -49,6 +49,7 @@ pub(crate) fn write<T: Tables>(
     store: &Store<T>,
     cut: &mut Cut,
 ) -> Result<SavedIndexName, NotWritten> {
+    assert!(cut.at() <= store.revision(), "a saved index is not ahead of its tables");
     let path = path_of(&paths.index, cut.at());
     let written = write_to(disk, &path, &paths.index, store, cut);
     if written.is_err() {

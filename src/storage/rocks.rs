@@ -145,6 +145,7 @@ fn fill(
     batches: &mut dyn Iterator<Item = Result<Batch, Fault>>,
 ) -> Result<(), Fault> {
     let db = means.open(path)?;
+    assert!(db.latest_sequence_number() == 0, "a snapshot fills tables that nobody has written to");
     for batch in batches {
         write(&db, path, rocks_batch(&db, &batch?))?;
     }
@@ -281,6 +282,7 @@ impl Inner {
         options.set_exclusive_manual_compaction(false);
         loop {
             let mut waiting = self.waiting_for_defragmentation();
+            assert!(waiting.is_some(), "one thread defragments at a time");
             let served = waiting.as_mut().map(std::mem::take).unwrap_or_default();
             if served.is_empty() {
                 *waiting = None;
@@ -488,6 +490,7 @@ impl Backend for RocksBackend {
 
     fn clear(&self) -> Result<(), Fault> {
         let inner = &*self.inner;
+        assert!(!inner.replaced.load(Ordering::Acquire), "replaced tables stay as their readers know them");
         let mut batch = WriteBatch::default();
         for table in Table::ALL {
             if let Some(end) = inner.past_last_key(table)? {
@@ -501,6 +504,7 @@ impl Backend for RocksBackend {
         inner.flush()?;
         for table in Table::ALL {
             inner.db().compact_range_cf(inner.family(table), None::<&[u8]>, None::<&[u8]>);
+            assert!(inner.past_last_key(table)?.is_none(), "no row is left in {table:?}");
         }
         Ok(())
     }

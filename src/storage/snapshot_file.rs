@@ -50,11 +50,13 @@ pub fn list_snapshots<D: Disk>(disk: &D, dir: &Path) -> Result<Vec<LogId>, Fault
 pub fn write_snapshot<D: Disk>(disk: &D, dir: &Path, snapshot: &Snapshot) -> Result<PathBuf, Fault> {
     let data = raftpb::Snapshot::from(snapshot).encode_to_vec();
     let file = walpb::SnapshotFile { crc: crc32c::crc32c(&data), data: Some(data.into()) };
-    let name = snapshot_name(snapshot.meta.last);
+    let (name, file) = (snapshot_name(snapshot.meta.last), Bytes::from(file.encode_to_vec()));
+    assert!(parse_name(&name) == Some(snapshot.meta.last), "a start finds the snapshot {name}");
+    assert!(decode_snapshot(file.clone()).as_ref() == Ok(snapshot), "a snapshot is read as it was written");
     let write = || {
         disk.create_dir_all(dir)?;
         let mut out = StagedFile::create(disk.clone(), dir, &name, 0)?;
-        out.write(&file.encode_to_vec())?;
+        out.write(&file)?;
         out.sync()?;
         out.keep()
     };
@@ -76,7 +78,7 @@ pub fn read_snapshot<D: Disk>(disk: &D, path: &Path) -> Result<Snapshot, Fault> 
 fn decode_snapshot(bytes: Bytes) -> Result<Snapshot, String> {
     let file = walpb::SnapshotFile::decode(bytes).map_err(|error| error.to_string())?;
     let data = file.data.unwrap_or_default();
-    if data.is_empty() || file.crc == 0 {
+    if data.is_empty() {
         return Err("it is empty".to_owned());
     }
     if crc32c::crc32c(&data) != file.crc {

@@ -101,6 +101,7 @@ impl TablesDir {
 
     /// Removes all tables except these, which are open.
     pub fn tidy(&self, disk: &impl Disk) -> io::Result<()> {
+        assert!(Self::current(disk, &self.home)? == *self, "the newest tables stay");
         for name in disk.list(&self.home)? {
             match number_in(&name) {
                 Some(number) if number == self.number && !name.ends_with(STAGING) => {}

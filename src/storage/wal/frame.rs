@@ -143,6 +143,16 @@ impl Encoder {
         let flag = if pad == 0 { 0 } else { 0x80 | pad };
         self.out[head..head + 8].copy_from_slice(&(len as u64 | flag << 56).to_le_bytes());
         self.out.resize(self.out.len() + pad as usize, 0);
+        let durable = durable.filter(|_| self.stamped);
+        self.check_last(head, Record { kind, crc: self.chain, data, durable, ours: self.stamped });
+    }
+
+    /// Reads the last record, at `head` of the batch, as a start will. One that it refused would count as a torn end.
+    fn check_last(&self, head: usize, written: Record<'_>) {
+        let (body, end) = frame(&self.out, head).ok().flatten().expect("a frame is read as it was written");
+        assert!(end == self.out.len(), "the next frame is looked for where it is written");
+        let read = parse(body).map(|fields| checked(fields, self.seq, self.start as usize + head));
+        assert!(read == Some(Ok(written)), "a record is read as it was written");
     }
 }
 
@@ -258,6 +268,7 @@ impl<'a> Reader<'a> {
             .map_err(
                 |what| if self.has_hole(offset + 8, end) { Damage::Hole } else { Damage::Garbage(what) },
             )?;
+        assert!(end > offset && end.is_multiple_of(8), "frames follow each other at multiples of 8");
         self.offset = end;
         Ok(Some((offset, record)))
     }

@@ -150,6 +150,8 @@ impl Findings {
             found.tail = bytes;
         }
         assert!(found.durable <= found.end, "a torn end begins behind what was durable");
+        assert!(found.end <= found.tail.len() as u64, "the log ends in its last segment");
+        assert!(found.metadata.is_some(), "a log says whose it is");
         Ok(found)
     }
 
@@ -190,6 +192,7 @@ impl Pass<'_> {
 
     /// Returns the crc chain at the segment's end.
     fn run(&mut self, chain: Option<u32>, tail: bool) -> Result<u32, Fault> {
+        assert!(self.found.torn.is_none(), "no segment follows a torn end");
         let mut reader = Reader::new(self.bytes, self.name.seq, chain);
         let damage = loop {
             match reader.next() {
@@ -307,6 +310,8 @@ impl Replay {
             return Err(format!("entry {} where {due} should be", entry.index));
         }
         self.entries.truncate(at as usize);
+        let last = self.entries.last().map_or(self.start.index, |last| last.index);
+        assert!(entry.index == last.next(), "entries are read without a gap, as they were written");
         self.entries.push(entry);
         Ok(())
     }
@@ -431,5 +436,7 @@ pub(super) fn conclude<D: Disk>(
     if hard_state.term < last.term {
         hard_state = HardState { term: last.term, vote: None, commit: hard_state.commit };
     }
+    assert!(start.last.index <= hard_state.commit, "a log begins with a committed snapshot");
+    assert!(hard_state == found.hard || hard_state.term > found.hard.term, "a start forgets no vote");
     Ok(Recovered { identity, hard_state, snapshot_records, start, entries, repaired: None })
 }

@@ -28,7 +28,9 @@ impl Name {
     }
 
     pub fn path(self, dir: &Path) -> PathBuf {
-        dir.join(self.text())
+        let text = self.text();
+        assert!(Self::parse(&text) == Some(self), "a start finds the segment {text}");
+        dir.join(text)
     }
 }
 
@@ -57,6 +59,7 @@ pub(super) fn list<D: Disk>(disk: &D, dir: &Path) -> Result<Vec<Name>, Fault> {
 /// The newest segments without a gap in their numbers. Purging removes the oldest ones, and a crash may bring some of
 /// them back.
 pub(super) fn newest_run(names: &[Name]) -> &[Name] {
+    assert!(names.is_sorted(), "the newest segment is the last");
     let gap = names.windows(2).rposition(|pair| pair[0].seq + 1 != pair[1].seq);
     &names[gap.map_or(0, |at| at + 1)..]
 }

@@ -232,6 +232,7 @@ impl<D: Disk> Wal<D> {
         // After a crash, a term without a state counts as one in which this member has not voted.
         let term = entries.last().map_or(Term(0), |entry| entry.term);
         assert!(term <= self.hard.term, "an entry of term {term} is written in term {}", self.hard.term);
+        assert!(entries.is_sorted_by_key(|entry| entry.term), "a start refuses terms that go down");
         self.last = last;
         self.write(batch)?;
         if sync {
@@ -247,6 +248,8 @@ impl<D: Disk> Wal<D> {
         let (commit, last) = (self.hard.commit, self.last);
         assert!(commit <= last, "the log says that {commit} is committed, and ends at {last}");
         assert!(self.durable <= self.offset, "what is durable was written");
+        assert!(self.snapshot <= commit, "a start ignores a snapshot that is not committed");
+        assert!(self.offset > 0, "a segment has a head");
         let follows = self.held.last().is_none_or(|(name, _)| name.seq + 1 == self.name.seq);
         assert!(follows, "the segments in use have no gap");
     }
@@ -394,6 +397,8 @@ impl<D: Disk> Wal<D> {
             return Ok(());
         }
         assert_eq!(batch.start, self.offset, "a batch goes where the last one ended");
+        assert_eq!(batch.seq, self.name.seq, "a batch is checksummed for its segment");
+        assert!(self.poison.is_none(), "nothing is written behind a failed write");
         let written = self.tail.write_at(self.offset, &batch.out);
         self.poisoning("writing", written)?;
         self.written += batch.out.len() as u64;
@@ -416,6 +421,7 @@ impl<D: Disk> Wal<D> {
         self.tail.sync()?;
         assert!(self.offset.is_multiple_of(8), "a segment ends with a whole frame");
         let name = Name { seq: self.name.seq + 1, index: self.last.next() };
+        assert!(name.index > self.snapshot, "a start reads the segment that has its snapshot");
         let staging = self.dir.join(format!("{}.tmp", name.seq % 2));
         let mut tail = self.disk.open(&staging, OpenMode::Truncate)?;
         let mut head = Encoder::new(name.seq, 0, self.chain);
