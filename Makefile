@@ -4,10 +4,10 @@ SHELL := /bin/bash
 # Said twice so that a failure of .ci/deps ends the recipe.
 DEPS = deps="$$(.ci/deps)"; eval "$$deps"
 # Clang is installed and RocksDB built while cargo compiles all that needs neither. Should clang come too late for a crate,
-# the second build makes up for it. Inlining less saves a fifth of the library's time; a request takes 5 % more instructions.
+# the second build makes up for it.
 # RocksDB's library has a copy of LZ4, so the crate's own is not compiled.
 # With huge pages, rustc has a quarter of the page faults.
-QUICK = export RUSTFLAGS="-C llvm-args=-inline-threshold=40"; deps="$$(.ci/deps soon)"; eval "$$deps"; \
+QUICK = export RUSTC_WORKSPACE_WRAPPER="$$PWD/.ci/quick-rustc"; deps="$$(.ci/deps soon)"; eval "$$deps"; \
 	build="env MALLOC_CONF=thp:always cargo build --locked --profile quick --config target.$$(rustc -vV | sed -n 's/host: //p').lz4.rustc-link-lib=[]"; \
 	$$build --lib --keep-going || echo "make: trying again when clang and RocksDB are there" >&2; \
 	$(DEPS); $$build --bin kontiki
