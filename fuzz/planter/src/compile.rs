@@ -40,6 +40,21 @@ pub fn compile(folder: &Path, arguments: &[String], places: &Places) -> anyhow::
     }
 }
 
+/// Builds the simulator, apart from the tests: with madsim nearly every crate is another.
+pub fn simulator(folder: &Path) -> anyhow::Result<Binary> {
+    let target = PathBuf::from(std::env::var("CARGO_TARGET_DIR")? + "-sim");
+    let output = Command::new("cargo")
+        .args(["build", "--quiet", "--profile", "sim", "-p", "sim"])
+        .current_dir(folder)
+        .env("CARGO_TARGET_DIR", &target)
+        .env("RUSTFLAGS", "--cfg madsim")
+        .output()?;
+    if !output.status.success() {
+        bail!("the simulator does not compile:\n{}", String::from_utf8_lossy(&output.stderr));
+    }
+    Ok(Binary { name: "sim".into(), path: target.join("sim/sim") })
+}
+
 fn cargo(folder: &Path, command: &[&str], more: &[String], places: &Places) -> anyhow::Result<Outcome> {
     let output = Command::new("cargo")
         .args(command)

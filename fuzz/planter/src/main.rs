@@ -8,9 +8,10 @@
 //!                                  └─────────┘
 //! ```
 //!
-//! Usage: `planter [--again] CRATE REPORT [ARGUMENTS OF cargo test]...`, with the list of mutants on standard input. It
+//! Usage: `planter [--again] [--seeds N] [--seconds N] CRATE REPORT [ARGUMENTS OF cargo test]...`, with the list of mutants on standard input. It
 //! changes the crate's source, so that must be a copy. A line of the report is a mutant's name and what became of it. With
 //! `--again`, what is planted stays, and those that survived by the report are shown to the tests as they are now.
+//! `--seeds` of the simulator judge before the tests do. Seeds and tests get so many `--seconds` each for a mutant.
 //!
 //! Left out: mutants of constants and of constant functions, where nothing can be switched at run time, and of functions
 //! that return an `impl Trait`. They are reported as `left`; cargo-mutants itself can try them.
@@ -20,14 +21,16 @@ mod judge;
 mod plant;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     fmt,
     fs::{self, OpenOptions},
     io::Write as _,
     path::Path,
+    time::Duration,
 };
 
 use anyhow::{Context as _, bail};
+use judge::Jury;
 use plant::Mutant;
 
 /// What becomes of a mutant.
@@ -35,8 +38,8 @@ use plant::Mutant;
 enum Fate {
     /// A test failed: which.
     Caught(String),
-    /// All tests that come by it pass: how many.
-    Survives(usize),
+    /// So many tests passed, of those that come by it. For the others there was no time.
+    Survives { passed: usize, of: usize },
     /// A test did not end.
     TimedOut(String),
     /// It does not compile.
@@ -49,8 +52,8 @@ impl fmt::Display for Fate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Caught(test) => write!(f, "caught by {test}"),
-            Self::Survives(0) => write!(f, "SURVIVES, no test comes by"),
-            Self::Survives(tests) => write!(f, "SURVIVES, {tests} tests come by"),
+            Self::Survives { of: 0, .. } => write!(f, "SURVIVES, no test comes by"),
+            Self::Survives { passed, of } => write!(f, "SURVIVES {passed} of {of} tests that come by"),
             Self::TimedOut(test) => write!(f, "timed out in {test}"),
             Self::Unviable => write!(f, "unviable"),
             Self::Left => write!(f, "left"),
@@ -143,8 +146,14 @@ fn build(
 fn main() -> anyhow::Result<()> {
     let mut arguments = std::env::args().skip(1).peekable();
     let again = arguments.next_if(|argument| argument == "--again").is_some();
+    let mut number =
+        |flag| arguments.next_if_eq(flag).and_then(|_| arguments.next()).map(|n| n.parse::<u64>());
+    let seeds = number("--seeds").transpose()?;
+    let patience = number("--seconds").transpose()?.map_or(Duration::MAX, Duration::from_secs);
     let (Some(folder), Some(report)) = (arguments.next(), arguments.next()) else {
-        bail!("usage: planter [--again] CRATE REPORT [ARGUMENTS OF cargo test]... <MUTANTS");
+        bail!(
+            "usage: planter [--again] [--seeds N] [--seconds N] CRATE REPORT [ARGUMENTS OF cargo test]... <MUTANTS"
+        );
     };
     let arguments: Vec<String> = arguments.collect();
     let folder = Path::new(&folder);
@@ -162,10 +171,36 @@ fn main() -> anyhow::Result<()> {
         binaries = build(folder, &arguments, &mutants, &mut fates)?;
     }
     let mut out = OpenOptions::new().create(true).append(true).open(&report)?;
-    judge::judge(folder, &binaries, &mutants, &mut fates, &mut |mutant, fate| {
-        writeln!(out, "{}: {fate}", mutant.name)
-    })?;
+    let mut juries = Vec::new();
+    if let Some(seeds) = seeds {
+        juries.push(Jury::of_seeds(folder, &compile::simulator(folder)?, seeds)?);
+    }
+    juries.push(Jury::of_tests(folder, &binaries)?);
+    for (n, mutant) in mutants.iter().enumerate() {
+        if let Entry::Vacant(open) = fates.entry(n) {
+            let fate = open.insert(judge(&mut juries, n, mutant, patience)?);
+            writeln!(out, "{}: {fate}", mutant.name)?;
+            if !matches!(fate, Fate::Caught(_)) {
+                eprintln!("{n} of {}: {}: {fate}", mutants.len(), mutant.name);
+            }
+        }
+    }
+    conclude(&report, &mutants, &fates)
+}
 
+fn judge(juries: &mut [Jury], n: usize, mutant: &Mutant, patience: Duration) -> anyhow::Result<Fate> {
+    let (mut all_passed, mut all) = (0, 0);
+    for jury in juries {
+        match jury.judge(n, &mutant.file, patience)? {
+            Fate::Survives { passed, of } => (all_passed, all) = (all_passed + passed, all + of),
+            fate => return Ok(fate),
+        }
+    }
+    Ok(Fate::Survives { passed: all_passed, of: all })
+}
+
+/// Writes the whole report, and prints the survivors and the figures of each file.
+fn conclude(report: &str, mutants: &[Mutant], fates: &BTreeMap<usize, Fate>) -> anyhow::Result<()> {
     let mut out = fs::File::create(report)?;
     let mut table: BTreeMap<&str, [usize; 5]> = BTreeMap::new();
     for (n, mutant) in mutants.iter().enumerate() {
@@ -173,13 +208,13 @@ fn main() -> anyhow::Result<()> {
         writeln!(out, "{}: {fate}", mutant.name)?;
         let column = match fate {
             Fate::Caught(_) => 0,
-            Fate::Survives(_) => 1,
+            Fate::Survives { .. } => 1,
             Fate::TimedOut(_) => 2,
             Fate::Unviable => 3,
             Fate::Left => 4,
         };
         table.entry(&mutant.file).or_default()[column] += 1;
-        if matches!(fate, Fate::Survives(_) | Fate::Left) {
+        if matches!(fate, Fate::Survives { .. } | Fate::Left) {
             println!("{}: {fate}", mutant.name);
         }
     }
@@ -190,7 +225,7 @@ fn main() -> anyhow::Result<()> {
              {left} left"
         );
     }
-    if fates.values().any(|fate| matches!(fate, Fate::Survives(_))) {
+    if fates.values().any(|fate| matches!(fate, Fate::Survives { .. })) {
         std::process::exit(1);
     }
     Ok(())

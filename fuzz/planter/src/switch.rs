@@ -1,5 +1,5 @@
-//! Which mutant is alive: the one whose number is in `MUTANT`. With `record` there none is, and the numbers of those
-//! that are come by are appended to the file named in `MUTANTS_SEEN`.
+//! Which mutant is alive: the one whose number is in the crate's file `alive`. With `record` there none is, and the numbers
+//! of those that are come by are appended to the file `seen`. These are files because tests start servers without an environment.
 #![allow(clippy::all, missing_docs)]
 
 use std::{
@@ -9,17 +9,18 @@ use std::{
     sync::{LazyLock, Mutex},
 };
 
+const ALIVE_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/alive");
+const SEEN_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/seen");
 const RECORD: u32 = u32::MAX;
 
-static ALIVE: LazyLock<u32> = LazyLock::new(|| match std::env::var("MUTANT") {
+static ALIVE: LazyLock<u32> = LazyLock::new(|| match std::fs::read_to_string(ALIVE_FILE) {
     Ok(text) if text == "record" => RECORD,
-    Ok(text) => text.parse().expect("MUTANT is a number or `record`"),
+    Ok(text) => text.parse().expect("it is a number or `record`"),
     Err(_) => RECORD - 1,
 });
 
 static SEEN: LazyLock<Mutex<(BTreeSet<u32>, File)>> = LazyLock::new(|| {
-    let path = std::env::var("MUTANTS_SEEN").expect("MUTANTS_SEEN says where");
-    let file = OpenOptions::new().create(true).append(true).open(path).expect("it can be written");
+    let file = OpenOptions::new().create(true).append(true).open(SEEN_FILE).expect("it can be written");
     Mutex::new((BTreeSet::new(), file))
 });
 
@@ -36,6 +37,7 @@ pub fn on(mutant: u32) -> bool {
 fn record(mutant: u32) {
     let mut seen = SEEN.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
     if seen.0.insert(mutant) {
-        writeln!(seen.1, "{mutant}").expect("it can be written");
+        // In one write: several processes append.
+        seen.1.write_all(format!("{mutant}\n").as_bytes()).expect("it can be written");
     }
 }
