@@ -193,6 +193,10 @@ impl<H: Host> Nemesis<H> {
         if !known || !asks || up || !first || !self.rng.chance(200_000) {
             return;
         }
+        // Nobody could tell that from a new cluster whose other members come later.
+        if self.world.could_found_anew(member) {
+            return self.world.probe.count("start without a disk left out: it would look like a new cluster");
+        }
         self.world.probe.count("founder started without its disk");
         self.world.probe.event(|| Event::Fault { member, text: "started without its disk".into() });
         self.world.give_up(member);

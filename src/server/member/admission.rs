@@ -19,6 +19,7 @@
 //! | `new`, after the disk was lost | votes and entries | one of the others knows: refused |
 //! | the same, while others are down or lag behind | the same | it waits until at least one answer must come from a member that knows |
 //! | the same, within the moment before its first start was published | votes of that moment | **nothing** |
+//! | the same, while all who answer have never heard from a leader, and are a majority with it | everything | **nothing**, as with etcd: it looks like a new cluster |
 //! | `new`, after most members lost their disks | everything | **nothing**: it is a new cluster |
 //! | `new`, after the disk of the one first member was lost and others had joined | everything | **nothing**: its flags name no other member to ask |
 //! | `existing`, after the disk was lost | votes and entries | as for `new` |

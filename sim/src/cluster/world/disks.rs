@@ -5,7 +5,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use kontiki::storage::{Disk, MemBackend, MemDisk};
+use kontiki::{
+    membership::Roster,
+    storage::{Disk, MemBackend, MemDisk},
+};
 
 use super::{DATA, World, name};
 use crate::{
@@ -78,6 +81,16 @@ impl<H: Host> World<H> {
     /// Whether the flags of the member at an address name others, whom it can ask.
     pub fn is_told_of_others(&self, address: Address) -> bool {
         self.slot(address, |slot| slot.cluster.len() > 1).unwrap_or(false)
+    }
+
+    /// Whether `member` would be a majority with founders that may never have heard from a leader: their tables know of
+    /// nobody who has started.
+    pub fn could_found_anew(&self, member: Address) -> bool {
+        let knows = |roster: Roster| roster.members().any(|member| !member.client_urls.is_empty());
+        let state = self.lock();
+        let founders = state.slots.iter().filter(|(address, slot)| **address != member && !slot.existing);
+        let unaware = founders.filter(|(_, slot)| !Roster::load(&slot.tables).is_ok_and(knows)).count();
+        unaware >= self.knobs.members as usize / 2
     }
 
     /// Whether some member runs without its disk now.
