@@ -70,7 +70,8 @@ impl<H: Host> Nemesis<H> {
             self.world.start(member);
             self.world.until(self.world.host.now() + START_MAX).await;
         }
-        while !self.full().is_empty() && self.world.host.now() < self.calm_from + 2 * OPERATOR_MAX {
+        // An alarm from before may be committed only when there is a leader again.
+        while self.world.host.now() < self.calm_from + 2 * OPERATOR_MAX {
             self.disarm().await;
         }
     }
