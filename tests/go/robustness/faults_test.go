@@ -73,7 +73,10 @@ func (r trial) run(t *testing.T) {
 	clients := r.history(t)
 	require.NoError(t, client.CheckEndOfTestHashKV(t.Context(), r.cluster))
 	kept.SetClientReports(clients)
-	require.NoError(t, kept.SaveEtcdData())
+	// The copy is evidence, and is not judged. RocksDB may remove a file while it is made.
+	if err := kept.SaveEtcdData(); err != nil {
+		t.Log("the copy of the members' data is incomplete:", err)
+	}
 	logged, err := report.PersistedRequestsCluster(r.log, r.cluster)
 	require.NoError(t, err)
 	verdict := validate.ValidateAndReturnVisualize(r.log, validate.Config{ExpectRevisionUnique: unique}, clients, logged, judgeLimit)
