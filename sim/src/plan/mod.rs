@@ -117,6 +117,9 @@ pub struct Knobs {
     /// How large the store may grow; 0 for as large as it wants to. Operators make room when it is full.
     #[serde(default)]
     pub quota_bytes: u64,
+    /// Whether a member advertises another client URL at every second start.
+    #[serde(default)]
+    pub two_client_urls: bool,
     /// What no flag of a server sets.
     #[serde(default)]
     pub tuning: Tuning,

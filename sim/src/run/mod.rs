@@ -5,6 +5,7 @@
 
 mod calm;
 pub mod coverage;
+mod duties;
 mod peace;
 mod stuck;
 
@@ -231,6 +232,7 @@ async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micro
     }
     if !doomed {
         prove_alive(world, plan).await;
+        duties::are_done(world).await;
         remember_the_removed(world);
         outlive_a_token(world, plan).await;
         peace::lead_in_peace(world, plan).await;

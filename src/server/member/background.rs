@@ -6,6 +6,7 @@ use std::{sync::Arc, time::Duration};
 use super::{context::Shared, exit::Exit, handle::Handle, jobs::KeepJob};
 use crate::{
     auth::Who,
+    membership::Roster,
     node::{Compactor, Retention},
     runtime::{Clock, Runtime},
     server::api::MemberApi as _,
@@ -20,21 +21,22 @@ const RETRY: Duration = Duration::from_millis(500);
 /// The version that members of this release agree on.
 pub(crate) const CLUSTER_VERSION: &str = "3.5.0";
 
-/// Publishes this member's name and client URLs, until the member list shows them.
+/// Publishes this member's name and client URLs whenever the member list shows others. One look at the start is not
+/// enough: the log may hold what an earlier start published with other flags, and that is applied later.
 pub(crate) async fn publish<R: Runtime>(handle: Handle<R>, name: String, client_urls: Vec<String>) {
     let id = handle.shared.me;
-    loop {
-        let known = handle.shared.facts.view();
-        if known.roster.member(id).is_some_and(|m| m.name == name && m.client_urls == client_urls) {
-            return;
-        }
+    let mut views = handle.shared.facts.views();
+    let is_stale = |roster: &Roster| match roster.member(id) {
+        Some(listed) => listed.name != name || listed.client_urls != client_urls,
+        None => !roster.is_removed(id),
+    };
+    while views.wait_for(|view| is_stale(&view.roster)).await.is_ok() {
         let command =
             Command::SetMemberAttributes { id, name: name.clone(), client_urls: client_urls.clone() };
         // A refused proposal is tried again. The cause may be that there is no leader, or that a learner is not
         // known yet.
-        if handle.propose(Who::default(), command).await.is_err() {
-            handle.sleep(RETRY).await;
-        }
+        let _ = handle.propose(Who::default(), command).await;
+        handle.sleep(RETRY).await;
     }
 }
 

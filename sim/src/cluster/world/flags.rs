@@ -45,6 +45,16 @@ impl<H: Host> World<H> {
         self.lock().roomy = true;
     }
 
+    /// The client URLs that the member at an address advertises.
+    pub fn client_urls(&self, address: Address) -> Vec<String> {
+        self.slot(address, |slot| self.client_urls_of(address, slot)).unwrap_or_default()
+    }
+
+    fn client_urls_of(&self, address: Address, slot: &Slot<H>) -> Vec<String> {
+        let port = if self.knobs.two_client_urls && slot.incarnation % 2 == 1 { 4001 } else { 2379 };
+        vec![format!("http://10.0.0.{address}:{port}")]
+    }
+
     pub(super) fn options(&self, address: Address, slot: &Slot<H>, roomy: bool) -> MemberOptions {
         let knobs = &self.knobs;
         let election_ms = knobs.tick_ms * knobs.election_ticks;
@@ -53,7 +63,7 @@ impl<H: Host> World<H> {
         let port = slot.ports.last().copied().unwrap_or(PEER_PORT);
         MemberOptions {
             peer_urls: vec![peer_url_at(address, port)],
-            client_urls: vec![format!("http://10.0.0.{address}:2379")],
+            client_urls: self.client_urls_of(address, slot),
             cluster,
             existing,
             tick_ms: knobs.tick_ms,

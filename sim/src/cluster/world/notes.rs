@@ -107,6 +107,11 @@ impl<H: Host> World<H> {
         }
     }
 
+    /// The newest revision to which any member has begun to compact; -1 before the first, as stores have it.
+    pub fn compacted(&self) -> i64 {
+        self.lock().compacted.last().copied().unwrap_or(-1)
+    }
+
     /// Notes what the log of a member that starts now recovers, read from a copy of its disk.
     pub(super) fn note_boot(&self, address: Address) {
         let found = self

@@ -51,6 +51,7 @@ impl Swarm {
             faults = faults::faults(&rng, &knobs, calm_from);
             upkeep::knobs(&operators, &mut knobs);
             faults.extend(upkeep::work(&operators, &knobs, calm_from));
+            knobs.two_client_urls = operators.chance(150_000);
             faults.sort_by_key(|fault| fault.at);
         }
         let clients = clients(&rng, &knobs, calm_from, self.steps_max);
@@ -115,6 +116,7 @@ fn knobs(rng: &Rng, members: u32) -> Knobs {
         stops: (0, 0),
         read: 0,
         retention_ms: 0,
+        two_client_urls: false,
         quota_bytes: 0,
         tuning: Tuning::default(),
     }

@@ -10,7 +10,7 @@ use crate::plan::{Knobs, USUAL_DISK, link::Link};
 pub type Change = fn(&mut Knobs);
 
 /// Makes one knob plain each, the most telling first.
-pub const CHANGES: [(&str, Change); 31] = [
+pub const CHANGES: [(&str, Change); 32] = [
     ("1 member", |knobs| knobs.members = 1),
     ("3 members", |knobs| knobs.members = knobs.members.min(3)),
     ("5 members", |knobs| knobs.members = knobs.members.min(5)),
@@ -32,6 +32,7 @@ pub const CHANGES: [(&str, Change); 31] = [
     ("etcd's largest request", |knobs| knobs.request_bytes_max = 1_572_864),
     ("threads that nobody overtakes", |knobs| knobs.stops = (0, 0)),
     ("reads that take no time", |knobs| knobs.read = 0),
+    ("one client URL", |knobs| knobs.two_client_urls = false),
     ("all history kept", |knobs| knobs.retention_ms = 0),
     ("no quota", |knobs| knobs.quota_bytes = 0),
     ("nobody is a user", |knobs| knobs.auth = false),

@@ -1,0 +1,55 @@
+//! What a member owes although no client asks for it. In the calm it has done all of it.
+
+use futures_util::FutureExt as _;
+use kontiki::{server::api::MemberApi as _, types::Revision};
+
+use super::calm::votes_and_serves;
+use crate::{
+    base::units::{Address, Micros},
+    cluster::world::{World, name},
+    drivers::host::Host,
+};
+
+/// How long members may take: some times the longest retention.
+const DONE_WITHIN: Micros = 60_000_000;
+
+const LOOK_EVERY: Micros = 500_000;
+
+/// A compaction that pauses longer between its steps may take any time.
+const COMPACTION_PAUSE_MAX_MS: u64 = 10;
+
+/// Waits until each member that is counted on has done its duties, and fails the run if that takes too long.
+pub(super) async fn are_done<H: Host>(world: &World<H>) {
+    let members = votes_and_serves(world);
+    let revisions = members.iter().filter_map(|member| Some(world.handle(*member)?.header().revision));
+    let Some(written) = revisions.min() else { return };
+    let until = world.host.now() + DONE_WITHIN;
+    for member in members {
+        while let Some(duty) = undone(world, member, written) {
+            if world.host.now() >= until {
+                return world.fail(format!("liveness/duty: member {member} {duty}"));
+            }
+            world.host.sleep(LOOK_EVERY).await;
+        }
+    }
+}
+
+/// What a member has yet to do, when the cluster has reached the revision `written`.
+fn undone<H: Host>(world: &World<H>, member: Address, written: Revision) -> Option<String> {
+    let handle = world.handle(member)?;
+    let listed = handle.members().into_iter().find(|listed| listed.id == handle.header().member)?;
+    let (listed, flags) = ((listed.name, listed.client_urls), (name(member), world.client_urls(member)));
+    if listed != flags {
+        return Some(format!("is listed as {listed:?}, and its flags say {flags:?}"));
+    }
+    if handle.status().cluster_version.is_none() {
+        return Some("knows no version of the cluster".into());
+    }
+    let compacted = Revision(world.compacted());
+    if world.knobs.retention_ms > 0 && compacted < written {
+        return Some(format!("keeps revisions {compacted} to {written} longer than its retention"));
+    }
+    let finished = handle.compaction_finished(compacted).now_or_never().is_some();
+    (!finished && world.knobs.compaction_pause_ms <= COMPACTION_PAUSE_MAX_MS)
+        .then(|| format!("has not finished the compaction to {compacted}"))
+}
