@@ -22,4 +22,9 @@ impl Member {
     pub fn is_started(&self) -> bool {
         !self.name.is_empty()
     }
+
+    /// Whether it has published client URLs, which proves that it has taken part.
+    pub fn has_published(&self) -> bool {
+        !self.client_urls.is_empty()
+    }
 }

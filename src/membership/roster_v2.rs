@@ -125,7 +125,7 @@ fn member_node(member: &Member) -> Node {
     let path = format!("/0/members/{}", member.id);
     let raft = RaftAttributes { peer_urls: filled(&member.peer_urls), learner: member.learner };
     let mut files = vec![Node::file(format!("{path}/raftAttributes"), encode(&raft))];
-    if member.is_started() || !member.client_urls.is_empty() {
+    if member.is_started() || member.has_published() {
         let attributes = Attributes { name: member.name.clone(), client_urls: filled(&member.client_urls) };
         files.push(Node::file(format!("{path}/attributes"), encode(&attributes)));
     }

@@ -219,7 +219,7 @@ impl<H: Host> Nemesis<H> {
         let lists =
             self.world.living().into_iter().filter_map(|other| self.world.handle(other)).map(|h| h.members());
         let mut lists = lists.peekable();
-        let known = |list: Vec<Member>| list.iter().any(|m| m.id == id && !m.client_urls.is_empty());
+        let known = |list: Vec<Member>| list.iter().any(|m| m.id == id && m.has_published());
         lists.peek().is_some() && lists.all(known)
     }
 

@@ -73,12 +73,6 @@ pub(super) fn sorted(urls: &[String]) -> Urls {
     urls
 }
 
-/// Whether a member has ever taken part: then it has client URLs. A name proves nothing, because the first members
-/// have names from the start.
-fn has_started(member: &Member) -> bool {
-    !member.client_urls.is_empty()
-}
-
 /// Tells the operator how to replace a member that may have forgotten votes and entries.
 fn already_bootstrapped(id: NodeId) -> String {
     format!(
@@ -117,10 +111,10 @@ impl Founder {
             .filter(|(cluster, _)| *cluster == self.cluster)
             .map(|(_, members)| members)
             .collect();
-        if lists.iter().any(|list| list.iter().any(|member| member.id == self.id && has_started(member))) {
+        if lists.iter().any(|list| list.iter().any(|member| member.id == self.id && member.has_published())) {
             return Verdict::Refused(already_bootstrapped(self.id));
         }
-        let alive: Vec<_> = lists.iter().filter(|list| list.iter().any(has_started)).collect();
+        let alive: Vec<_> = lists.iter().filter(|list| list.iter().any(Member::has_published)).collect();
         if alive.iter().any(|list| list.iter().all(|member| member.id != self.id)) {
             return Verdict::Refused(format!(
                 "member {} has been removed from the cluster: add it again (member add), and start it with an empty \
@@ -206,7 +200,6 @@ fn own_id(name: &str, cluster: &BTreeMap<String, Vec<String>>, members: &[Member
     }
     let mine = sorted(cluster.get(name).map_or(&[], Vec::as_slice));
     match members.iter().find(|m| sorted(&m.peer_urls) == mine) {
-        Some(me) if me.is_started() => Err(already_bootstrapped(me.id)),
         Some(me) => Ok(me.id),
         None => Err(format!("the cluster has no member at {}: add it first (member add)", mine.join(","))),
     }

@@ -53,8 +53,9 @@ impl<R: Runtime> Handle<R> {
         let _ = leader.wait_for(Option::is_some).await;
         let me = self.shared.me;
         let mut views = self.shared.facts.views();
-        let _ =
-            views.wait_for(|view| view.roster.member(me).is_some_and(|m| !m.client_urls.is_empty())).await;
+        let _ = views
+            .wait_for(|view| view.roster.member(me).is_some_and(membership::Member::has_published))
+            .await;
     }
 
     /// The members, for other members that ask which of them have started.

@@ -75,7 +75,7 @@ impl<H: Host> World<H> {
     /// Whether the member at an address has founded a cluster and waits until the others let it take part.
     pub fn waits(&self, address: Address) -> bool {
         let up = self.slot(address, |slot| slot.up.clone().filter(|_| !slot.existing)).flatten();
-        up.is_some_and(|handle| handle.members_known().iter().all(|m| m.client_urls.is_empty()))
+        up.is_some_and(|handle| handle.members_known().iter().all(|m| !m.has_published()))
     }
 
     /// Whether the flags of the member at an address name others, whom it can ask.
@@ -86,7 +86,7 @@ impl<H: Host> World<H> {
     /// Whether `member` would be a majority with founders that may never have heard from a leader: their tables know of
     /// nobody who has started.
     pub fn could_found_anew(&self, member: Address) -> bool {
-        let knows = |roster: Roster| roster.members().any(|member| !member.client_urls.is_empty());
+        let knows = |roster: Roster| roster.members().any(|member| member.has_published());
         let state = self.lock();
         let founders = state.slots.iter().filter(|(address, slot)| **address != member && !slot.existing);
         let unaware = founders.filter(|(_, slot)| !Roster::load(&slot.tables).is_ok_and(knows)).count();
