@@ -147,7 +147,6 @@ async fn watch(server: &mut Server, key: &str, end: &str) -> String {
 }
 
 #[tokio::test]
-#[ignore = "needs a real etcd to compare with: set ETCD_BIN"]
 async fn authorization_off() {
     use AuthAsk::*;
     let asks = [
@@ -207,7 +206,7 @@ async fn authorization_off() {
         Enable,
         Status,
     ];
-    replay(10, asks.map(|ask| Ask::Auth(ask).into()).to_vec()).await;
+    replay("authorization_off", asks.map(|ask| Ask::Auth(ask).into()).to_vec()).await;
 }
 
 fn reads(key: &str, end: &str) -> Ask {
@@ -241,7 +240,6 @@ fn users() -> Vec<Call> {
 }
 
 #[tokio::test]
-#[ignore = "needs a real etcd to compare with: set ETCD_BIN"]
 async fn what_users_may_do_with_keys() {
     let prev = |key: &str| Ask::Put(pb::PutRequest { prev_kv: true, ..put_of(key, "2") });
     let prev_delete =
@@ -306,11 +304,10 @@ async fn what_users_may_do_with_keys() {
         Ask::Auth(AuthAsk::Watch("\0", "\0")).into(),
         compact(3, false).into(),
     ]);
-    replay(17, calls).await;
+    replay("what_users_may_do_with_keys", calls).await;
 }
 
 #[tokio::test]
-#[ignore = "needs a real etcd to compare with: set ETCD_BIN"]
 async fn what_users_may_do_with_users() {
     use AuthAsk::*;
     let unnamed = "ERR InvalidArgument \"etcdserver: user name is empty\"";
@@ -409,5 +406,5 @@ async fn what_users_may_do_with_users() {
         Ask::Auth(RoleGrant("s", READ, "b", "a")).late("since 3.5.8", invalid),
         Ask::Auth(RoleGrant("s", READ, "", "")).late("since 3.5.8", invalid),
     ]);
-    replay(18, calls).await;
+    replay("what_users_may_do_with_users", calls).await;
 }

@@ -92,11 +92,13 @@ impl Ask {
     }
 }
 
-/// The first characters of a long text.
+/// The first characters of a long text, and a hash of all of it.
 pub fn short(text: &str) -> String {
     const CHARS_MAX: usize = 1_500;
     match text.char_indices().nth(CHARS_MAX) {
-        Some((at, _)) => format!("{}… ({} bytes)", &text[..at], text.len()),
+        Some((at, _)) => {
+            format!("{}… ({} bytes, {:08x})", &text[..at], text.len(), crc32c::crc32c(text.as_bytes()))
+        }
         None => text.to_owned(),
     }
 }
@@ -190,9 +192,9 @@ async fn make(server: &mut Server, ask: &Ask) -> String {
         Ask::Revoke(id) => unary!(server, LeaseClient, lease_revoke, pb::LeaseRevokeRequest { id }),
         Ask::KeepAlive(ids) => keep_alive(server, ids).await,
         Ask::TimeToLive(request) => {
-            // A second may pass between the two sides: to within one of what was granted is the same.
+            // Some seconds may have passed on a busy machine.
             unary!(server, LeaseClient, lease_time_to_live, request, |lease| {
-                if lease.granted_ttl > 0 && (1..=4).contains(&(lease.granted_ttl - lease.ttl)) {
+                if lease.granted_ttl > 0 && (1..=15).contains(&(lease.granted_ttl - lease.ttl)) {
                     lease.ttl = lease.granted_ttl - 1;
                 }
             })

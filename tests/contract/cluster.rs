@@ -6,7 +6,6 @@ use crate::{
 };
 
 #[tokio::test]
-#[ignore = "needs a real etcd to compare with: set ETCD_BIN"]
 async fn members() {
     let mut calls: Vec<Call> = vec![Ask::MemberList(false).into(), Ask::MemberList(true).into()];
     calls.push(Ask::MemberAdd(vec![]).into());
@@ -38,5 +37,5 @@ async fn members() {
         Ask::MemberList(true).into(),
         Ask::MemberUpdate(SELF, vec![]).note("without URLs"),
     ]);
-    replay(7, calls).await;
+    replay("members", calls).await;
 }

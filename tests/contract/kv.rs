@@ -100,7 +100,6 @@ fn if_(key: &str, target: CompareTarget, result: CompareResult, operand: Option<
 const ALL: [&str; 2] = ["\0", "\0"];
 
 #[tokio::test]
-#[ignore = "needs a real etcd to compare with: set ETCD_BIN"]
 async fn reads() {
     let rr = |f: fn(&mut RangeRequest)| {
         let mut request = range("r/", "r0");
@@ -144,7 +143,8 @@ async fn reads() {
             calls.extend([0, 2].map(|limit| sort(order, target, limit).note("sorting")));
         }
     }
-    calls.push(rr(|r| r.sort_order = 9).note("an unknown order is none"));
+    let refused = r#"ERR InvalidArgument "etcdserver: invalid sort option""#;
+    calls.push(rr(|r| r.sort_order = 9).late("an unknown order is refused, as by 3.6", refused));
     calls.extend([
         rr(|r| r.min_mod_revision = 9).note("filters; the count is not filtered"),
         rr(|r| r.max_mod_revision = 9).into(),
@@ -161,11 +161,10 @@ async fn reads() {
     calls.extend([1, 7, 9, 10].map(|revision| {
         Ask::Range(RangeRequest { revision, ..range("r/", "r0") }).note("ranges in the past")
     }));
-    replay(0, calls).await;
+    replay("reads", calls).await;
 }
 
 #[tokio::test]
-#[ignore = "needs a real etcd to compare with: set ETCD_BIN"]
 async fn writes() {
     let with = |key: &str, value: &str, f: fn(&mut PutRequest)| {
         let mut request = put_of(key, value);
@@ -202,11 +201,10 @@ async fn writes() {
         delete("\0", "\0").note("all"),
         Ask::Range(range("\0", "\0")).into(),
     ];
-    replay(1, calls).await;
+    replay("writes", calls).await;
 }
 
 #[tokio::test]
-#[ignore = "needs a real etcd to compare with: set ETCD_BIN"]
 async fn transactions() {
     let dup = |ops: Vec<RequestOp>| then(ops).note("keys written twice");
     let put_n = || vec![p("n1", "v")];
@@ -242,7 +240,7 @@ async fn transactions() {
     calls.extend(compares());
     calls.extend(failing());
     calls.extend(sizes());
-    replay(2, calls).await;
+    replay("transactions", calls).await;
 }
 
 /// What etcd lets a transaction do to one key, each followed by a look at what became of it.
@@ -374,7 +372,6 @@ fn sizes() -> Vec<Call> {
 }
 
 #[tokio::test]
-#[ignore = "needs a real etcd to compare with: set ETCD_BIN"]
 async fn compactions() {
     let mut calls: Vec<Call> = Vec::new();
     for i in 2..=20 {
@@ -411,11 +408,10 @@ async fn compactions() {
         Ask::HashKv(0).into(),
         Ask::Range(range("\0", "\0")).into(),
     ]);
-    replay(3, calls).await;
+    replay("compactions", calls).await;
 }
 
 #[tokio::test]
-#[ignore = "needs a real etcd to compare with: set ETCD_BIN"]
 async fn large_requests() {
     let big = |n: usize| put("big", &"x".repeat(n));
     let calls: Vec<Call> = vec![
@@ -425,5 +421,5 @@ async fn large_requests() {
         Ask::Range(RangeRequest { keys_only: true, ..range("big", "") }).into(),
         get("big").into(),
     ];
-    replay(4, calls).await;
+    replay("large_requests", calls).await;
 }

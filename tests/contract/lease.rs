@@ -21,7 +21,6 @@ fn put_with(key: &str, lease: i64) -> Ask {
 }
 
 #[tokio::test]
-#[ignore = "needs a real etcd to compare with: set ETCD_BIN"]
 async fn leases() {
     let calls: Vec<Call> = vec![
         grant(1, 100).into(),
@@ -63,11 +62,10 @@ async fn leases() {
         Ask::Range(range("k", "l")).into(),
         Ask::HashKv(0).into(),
     ];
-    replay(5, calls).await;
+    replay("leases", calls).await;
 }
 
 #[tokio::test]
-#[ignore = "needs a real etcd to compare with: set ETCD_BIN"]
 async fn keep_alives() {
     let calls: Vec<Call> = vec![
         grant(30, 20).into(),
@@ -85,5 +83,5 @@ async fn keep_alives() {
         left(31, true).into(),
         put_with("exp", 31).into(),
     ];
-    replay(6, calls).await;
+    replay("keep_alives", calls).await;
 }

@@ -177,7 +177,6 @@ fn leader(rev: i64) -> Option<LeaderKey> {
 }
 
 #[tokio::test]
-#[ignore = "needs a real etcd to compare with: set ETCD_BIN"]
 async fn locks() {
     use Turns::{Lock, LockAndLeave, LockBehind, Unlock};
     let unlock = |key| turn(Unlock(key));
@@ -209,11 +208,10 @@ async fn locks() {
         unlock("minus/-7").into(),
         Ask::Range(range("lock", "o")).note("all that is left with a name of ours"),
     ];
-    replay(15, calls).await;
+    replay("locks", calls).await;
 }
 
 #[tokio::test]
-#[ignore = "needs a real etcd to compare with: set ETCD_BIN"]
 async fn elections() {
     use Turns::{Campaign, CampaignBehind, Leader, Observe, Proclaim, Resign};
     let calls: Vec<Call> = vec![
@@ -248,5 +246,5 @@ async fn elections() {
         turn(Campaign("", 101, "v")).into(),
         turn(Leader("")).into(),
     ];
-    replay(16, calls).await;
+    replay("elections", calls).await;
 }

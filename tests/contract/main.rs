@@ -1,17 +1,16 @@
-//! The contract: each call is made on a real etcd and on kontiki, and what they answer is compared field by
-//! field and byte by byte.
+//! The contract: Kontiki answers each call as etcd 3.5.1 does, field by field and byte by byte.
 //!
-//! The calls are those of recorded sessions with etcd 3.5.1, and of what was found since. Each test starts a
-//! fresh single member of both on loopback ports and replays one session on both. What can't be equal is made
-//! so first (`call.rs`): cluster and member ids, terms, ports, sizes, ids that a server picks. Where we follow
-//! a later version than 3.5.1, a session says what it expects instead.
+//! Each test plays one session on a fresh single member. What can't be equal is made so first (`call.rs`): cluster and
+//! member ids, terms, ports, sizes, ids that a server picks. Where we follow a later version than 3.5.1, a session says what
+//! it expects instead.
+//!
+//! etcd's answers are in `fixtures/contract`. With `ETCD_BIN` that etcd answers instead. After a change of a session:
 //!
 //! ```text
-//! ETCD_BIN=/path/to/etcd cargo test --test contract -- --ignored
+//! ETCD_BIN=/path/to/etcd KONTIKI_RECORD=1 cargo test --test contract
 //! ```
 //!
-//! `KONTIKI_BIN` takes another binary than the one of this build: with `KONTIKI_BIN=$ETCD_BIN` the harness
-//! checks itself. `CONTRACT_PORTS` is the first port used (25100); a test takes two for each side.
+//! `KONTIKI_BIN` takes another binary than the one of this build.
 //! Left out: what takes 3.5.1 down (unknown sort targets and alarm actions); clusters of several members.
 
 #![cfg(not(madsim))]
@@ -24,6 +23,8 @@
 mod auth;
 mod call;
 mod cluster;
+#[path = "../free_port/mod.rs"]
+mod free_port;
 mod kv;
 mod lease;
 mod lock;
@@ -34,23 +35,26 @@ mod server;
 mod watch;
 
 use call::Call;
-use server::Pair;
+use server::Answers;
 
 /// Replays `calls` on both sides and fails with all differences at once.
-async fn replay(test: u16, calls: Vec<Call>) {
-    let mut pair = Pair::start(test).await;
+async fn replay(name: &str, calls: Vec<Call>) {
+    let Answers { etcd, ours } = Answers::to(name, async |server| {
+        let mut answers = Vec::new();
+        for call in &calls {
+            answers.push(call::run(server, &call.ask).await);
+        }
+        answers
+    })
+    .await;
+    assert_eq!(etcd.len(), calls.len(), "the session has changed: record it again");
     let mut differences = Vec::new();
-    for (i, call) in calls.iter().enumerate() {
-        let etcd = call::run(&mut pair.etcd, &call.ask).await;
-        let ours = call::run(&mut pair.kontiki, &call.ask).await;
-        let wanted = call.late.unwrap_or(&etcd);
-        if ours != wanted && !(pair.self_check && ours == etcd) {
+    for (i, ((call, etcd), ours)) in calls.iter().zip(&etcd).zip(&ours).enumerate() {
+        if ours != call.late.unwrap_or(etcd) {
             differences.push(format!(
-                "#{i} {}\n   asked   {}\n   etcd    {}\n   kontiki {}",
+                "#{i} {}\n   asked   {}\n   etcd    {etcd}\n   kontiki {ours}",
                 call.note,
                 call::short(&format!("{:?}", call.ask)),
-                call::short(&etcd),
-                call::short(&ours),
             ));
         }
     }

@@ -20,7 +20,6 @@ fn alarm(action: i32, member_id: u64, alarm: i32) -> Ask {
 }
 
 #[tokio::test]
-#[ignore = "needs a real etcd to compare with: set ETCD_BIN"]
 async fn alarms() {
     let calls: Vec<Call> = vec![
         put("x", "1").into(),
@@ -56,11 +55,10 @@ async fn alarms() {
         alarm(DEACTIVATE, 77, CORRUPT).into(),
         put("a", "d").into(),
     ];
-    replay(8, calls).await;
+    replay("alarms", calls).await;
 }
 
 #[tokio::test]
-#[ignore = "needs a real etcd to compare with: set ETCD_BIN"]
 async fn upkeep() {
     let downgrade =
         |action, version: &str| Ask::Downgrade(DowngradeRequest { action, version: version.into() });
@@ -85,5 +83,5 @@ async fn upkeep() {
         downgrade(9, "3.4").into(),
         Ask::Status.into(),
     ];
-    replay(9, calls).await;
+    replay("upkeep", calls).await;
 }

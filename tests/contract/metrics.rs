@@ -1,7 +1,10 @@
 //! What `/metrics` shows after the same calls: the same families, of the same types, with the same labels, and
 //! where it is decided by the calls, with the same values.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
 
 use kontiki::wire::etcdserverpb::{
     LeaseGrantRequest, WatchCreateRequest, WatchRequest, watch_client::WatchClient,
@@ -13,7 +16,7 @@ use tokio_stream::StreamExt;
 use crate::{
     call::{self, Ask},
     kv::{compact, delete, get, p, put, range, then},
-    server::{Pair, Server},
+    server::{Answers, Server},
 };
 
 /// What only Go, bbolt, the v2 store or etcd's proxy has.
@@ -54,12 +57,14 @@ const EQUAL: [&str; 24] = [
     "etcd_server_proposals_pending",
 ];
 
-/// What the calls make more than 0, without deciding how much.
-const POSITIVE: [&str; 16] = [
+/// What the calls make more than 0, if not at once.
+const POSITIVE: [&str; 18] = [
     "etcd_debugging_lease_renewed_total",
     "etcd_debugging_mvcc_db_compaction_last",
     "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_count",
+    "etcd_debugging_mvcc_db_compaction_keys_total",
     "etcd_debugging_mvcc_range_total",
+    "etcd_debugging_mvcc_watcher_total",
     "etcd_debugging_server_lease_expired_total",
     "etcd_disk_backend_commit_duration_seconds_count",
     "etcd_disk_backend_defrag_duration_seconds_count",
@@ -120,6 +125,14 @@ impl Page {
         }
         labels
     }
+
+    /// What is compared, a line for each fact.
+    fn facts(&self) -> Vec<String> {
+        let types = self.types.iter().map(|(family, kind)| format!("{family} is a {kind}"));
+        let labels = self.labels().into_iter().map(|(sample, labels)| format!("{sample} has {labels:?}"));
+        let values = EQUAL.map(|name| format!("{name} = {:?}", self.value(name)));
+        types.chain(labels).chain(values).filter(|fact| shown(fact)).collect()
+    }
 }
 
 fn shown(family: &str) -> bool {
@@ -137,7 +150,7 @@ async fn watch(server: &Server) -> tonic::Streaming<kontiki::wire::etcdserverpb:
     frames
 }
 
-async fn used(server: &mut Server) -> Page {
+async fn used(server: &mut Server) -> Vec<String> {
     let mut frames = watch(server).await;
     let grant = |id, ttl| Ask::Grant(LeaseGrantRequest { id, ttl });
     for ask in [
@@ -169,43 +182,21 @@ async fn used(server: &mut Server) -> Page {
     }
     let frame = frames.message().await.expect("a frame").expect("a frame");
     assert_eq!(frame.events.len(), 1);
-    // Counts of watches, and of what etcd does beside a call, come a little later.
-    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
-    let page = Page::of(server).await;
-    drop(frames);
-    page
+    let until = Instant::now() + Duration::from_secs(30);
+    loop {
+        let page = Page::of(server).await;
+        let Some(zero) = POSITIVE.iter().find(|name| page.value(name).is_none_or(|n| n <= 0.0)) else {
+            return page.facts();
+        };
+        assert!(Instant::now() < until, "{zero} counts nothing");
+        // Another process: there is no event to wait for.
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 }
 
 #[tokio::test]
-#[ignore = "needs a real etcd to compare with: set ETCD_BIN"]
 async fn metrics() {
-    let Pair { mut etcd, mut kontiki, .. } = Pair::start(17).await;
-    let (etcd, ours) = tokio::join!(used(&mut etcd), used(&mut kontiki));
-    let mut differences = Vec::new();
-    for (family, kind) in etcd.types.iter().filter(|(family, _)| shown(family)) {
-        match ours.types.get(family) {
-            Some(own) if own == kind => {}
-            own => differences.push(format!("{family} is a {kind}, not {own:?}")),
-        }
-    }
-    let own_labels = ours.labels();
-    for (sample, labels) in etcd.labels().into_iter().filter(|(sample, _)| shown(sample)) {
-        match own_labels.get(sample) {
-            Some(own) if *own == labels => {}
-            own => differences.push(format!("{sample} has the labels {labels:?}, not {own:?}")),
-        }
-    }
-    for name in EQUAL {
-        let (etcd, ours) = (etcd.value(name), ours.value(name));
-        if etcd != ours {
-            differences.push(format!("{name} is {etcd:?}, not {ours:?}"));
-        }
-    }
-    for name in POSITIVE {
-        let (etcd, ours) = (etcd.value(name), ours.value(name));
-        if etcd.is_none_or(|n| n <= 0.0) || ours.is_none_or(|n| n <= 0.0) {
-            differences.push(format!("{name} is {etcd:?} and {ours:?}: both were to count"));
-        }
-    }
-    assert!(differences.is_empty(), "\n{}\n", differences.join("\n"));
+    let Answers { mut etcd, ours } = Answers::to("metrics", used).await;
+    etcd.retain(|fact| !ours.contains(fact));
+    assert!(etcd.is_empty(), "only with etcd: {etcd:#?}");
 }

@@ -9,7 +9,7 @@ use prost::Message;
 use tonic::{Request, codegen::http::uri::PathAndQuery, metadata::MetadataValue};
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
-use crate::server::{Pair, Server};
+use crate::server::{Answers, Server};
 
 async fn raw(server: &Server, path: &'static str, body: &'static [u8]) -> String {
     let mut grpc = tonic::client::Grpc::new(server.channel.clone());
@@ -47,38 +47,39 @@ async fn with_metadata(server: &Server, key: &'static str, value: &'static str) 
     }
 }
 
-#[tokio::test]
-#[ignore = "needs a real etcd to compare with: set ETCD_BIN"]
-async fn protocol() {
-    let pair = Pair::start(11).await;
+async fn session(server: &mut Server) -> Vec<String> {
+    const RANGE: &str = "/etcdserverpb.KV/Range";
+    let mut answers = Vec::new();
     for path in [
         "/etcdserverpb.KV/Nope",
         "/nosuch.Svc/M",
         "/etcdserverpb.kv/Range",
         "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
     ] {
-        assert_eq!(raw(&pair.kontiki, path, b"").await, raw(&pair.etcd, path, b"").await, "{path}");
+        answers.push(raw(server, path, b"").await);
     }
     // An empty body is a request without a key; an unknown field is skipped.
     for body in [&b""[..], &b"\x0a\x01a"[..], &b"\x0a\x01a\xf8\x07\x01"[..]] {
-        let path = "/etcdserverpb.KV/Range";
-        assert_eq!(raw(&pair.kontiki, path, body).await, raw(&pair.etcd, path, body).await, "{body:?}");
+        answers.push(raw(server, RANGE, body).await);
     }
     // The library's own words are behind the ones that are compared.
-    let garbage = raw(&pair.kontiki, "/etcdserverpb.KV/Range", b"\x0a\x7f").await;
-    assert!(garbage.starts_with("ERR Internal \"grpc: error unmarshalling request: "), "{garbage}");
-    let garbage = raw(&pair.etcd, "/etcdserverpb.KV/Range", b"\x0a\x7f").await;
+    let garbage = raw(server, RANGE, b"\x0a\x7f").await;
     assert!(garbage.starts_with("ERR Internal \"grpc: error unmarshalling request: "), "{garbage}");
     for service in ["", "etcdserverpb.KV"] {
-        assert_eq!(health(&pair.kontiki, service).await, health(&pair.etcd, service).await, "{service}");
+        answers.push(health(server, service).await);
     }
-    for (key, value) in [("hasleader", "true"), ("hasleader", "no"), ("client-api-version", "3.5")] {
-        let (ours, etcd) =
-            (with_metadata(&pair.kontiki, key, value).await, with_metadata(&pair.etcd, key, value).await);
-        assert_eq!(ours, etcd, "{key}: {value}");
+    for (key, value) in
+        [("hasleader", "true"), ("hasleader", "no"), ("client-api-version", "3.5"), ("token", "no.token")]
+    {
+        answers.push(with_metadata(server, key, value).await);
     }
-    if !pair.self_check {
-        // 3.5.1 refuses a token that it does not know even while authorization is off; 3.5.10 does not.
-        assert_eq!(with_metadata(&pair.kontiki, "token", "no.token").await, "OK 0");
-    }
+    answers
+}
+
+#[tokio::test]
+async fn protocol() {
+    let Answers { mut etcd, ours } = Answers::to("protocol", session).await;
+    // 3.5.1 refuses a token that it does not know even while authorization is off; 3.5.10 does not.
+    *etcd.last_mut().expect("answers") = "OK 0".into();
+    assert_eq!(ours, etcd);
 }

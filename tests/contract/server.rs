@@ -1,7 +1,7 @@
-//! Starts a member of each kind and ends it again.
+//! Plays a session on Kontiki, and gets what etcd answers to it.
 
 use std::{
-    env,
+    env, fs,
     process::{Child, Command, Stdio},
     time::{Duration, Instant},
 };
@@ -12,6 +12,8 @@ use tonic::{
     Request,
     transport::{Channel, Endpoint},
 };
+
+use crate::{call::short, free_port::free_port};
 
 /// A running member.
 pub struct Server {
@@ -25,32 +27,38 @@ pub struct Server {
     pub token: String,
 }
 
-/// The judge and the judged.
-pub struct Pair {
-    pub etcd: Server,
-    pub kontiki: Server,
-    /// Both sides are the same program.
-    pub self_check: bool,
+/// What both say in one session, a line for each answer.
+pub struct Answers {
+    pub etcd: Vec<String>,
+    pub ours: Vec<String>,
 }
 
-impl Pair {
-    pub async fn start(test: u16) -> Self {
-        let etcd = env::var("ETCD_BIN").expect("ETCD_BIN has to name a real etcd");
-        let kontiki = env::var("KONTIKI_BIN").unwrap_or_else(|_| env!("CARGO_BIN_EXE_kontiki").to_owned());
-        let base = env::var("CONTRACT_PORTS").map_or(25_100, |text| text.parse::<u16>().expect("a port"));
-        let port = base + 4 * test;
-        let self_check = etcd == kontiki;
-        let (etcd, kontiki) = tokio::join!(Server::start(&etcd, port), Server::start(&kontiki, port + 2));
-        Self { etcd, kontiki, self_check }
+impl Answers {
+    /// Plays the session whose record has this `name`.
+    pub async fn to(name: &str, session: impl AsyncFn(&mut Server) -> Vec<String>) -> Self {
+        let of = async |program: String| -> Vec<String> {
+            session(&mut Server::start(&program).await).await.iter().map(|line| short(line)).collect()
+        };
+        let ours = of(env::var("KONTIKI_BIN").unwrap_or_else(|_| env!("CARGO_BIN_EXE_kontiki").into())).await;
+        let path = format!("{}/tests/fixtures/contract/{name}.txt", env!("CARGO_MANIFEST_DIR"));
+        let Ok(program) = env::var("ETCD_BIN") else {
+            let recorded = fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
+            return Self { etcd: recorded.lines().map(Into::into).collect(), ours };
+        };
+        let etcd = of(program).await;
+        if env::var_os("KONTIKI_RECORD").is_some() {
+            fs::write(path, etcd.join("\n") + "\n").expect("the record is written");
+        }
+        Self { etcd, ours }
     }
 }
 
 impl Server {
-    async fn start(program: &str, port: u16) -> Self {
+    async fn start(program: &str) -> Self {
         let dir = tempfile::tempdir().expect("a directory for the data");
-        let client_url = format!("http://127.0.0.1:{port}");
-        let peer_url = format!("http://127.0.0.1:{}", port + 1);
-        let log = std::fs::File::create(dir.path().join("log")).expect("a file for the log");
+        let client_url = format!("http://127.0.0.1:{}", free_port());
+        let peer_url = format!("http://127.0.0.1:{}", free_port());
+        let log = fs::File::create(dir.path().join("log")).expect("a file for the log");
         let child = Command::new(program)
             .args(["--name", "contract", "--data-dir"])
             .arg(dir.path().join("data"))
@@ -87,7 +95,7 @@ impl Server {
         let until = Instant::now() + Duration::from_secs(30);
         loop {
             if let Ok(Some(exit)) = self.child.try_wait() {
-                let log = std::fs::read_to_string(self._dir.path().join("log")).unwrap_or_default();
+                let log = fs::read_to_string(self._dir.path().join("log")).unwrap_or_default();
                 panic!("{program} ended: {exit}\n{log}");
             }
             let validate = pb::DowngradeRequest { action: 0, version: "3.4.0".to_owned() };

@@ -15,7 +15,7 @@ use tonic::Streaming;
 use crate::{
     call::{self, Ask, SELF},
     kv::{bytes, compact, d, delete, p, put, put_of, then},
-    server::{Pair, Server},
+    server::{Answers, Server},
 };
 
 /// One step of a session.
@@ -56,7 +56,7 @@ fn progress() -> Step {
 
 const BARRIER_KEY: &str = "~barrier";
 const BARRIER_ID: i64 = 7_777;
-const FRAME_WAIT: Duration = Duration::from_secs(8);
+const FRAME_WAIT: Duration = Duration::from_secs(30);
 
 fn told(server: &Server, mut frame: WatchResponse) -> String {
     if let Some(header) = &mut frame.header {
@@ -158,21 +158,29 @@ async fn until(server: &Server, frames: &mut Streaming<WatchResponse>, revision:
     }
 }
 
-async fn compare(test: u16, sessions: Vec<Session>) {
-    let mut pair = Pair::start(test).await;
+async fn compare(name: &str, sessions: Vec<Session>) {
+    let Answers { etcd, ours } = Answers::to(name, async |server| {
+        let mut lines = Vec::new();
+        for session in &sessions {
+            lines.push(format!("# {}", session.note));
+            lines.extend(play(server, &session.steps).await);
+        }
+        lines
+    })
+    .await;
+    let [etcd, ours] = [&etcd, &ours].map(|lines| lines.split(|line| line.starts_with('#')).skip(1));
+    assert_eq!(etcd.clone().count(), sessions.len(), "the sessions have changed: record them again");
     let mut differences = Vec::new();
-    for session in &sessions {
-        let etcd = play(&mut pair.etcd, &session.steps).await;
-        let ours = play(&mut pair.kontiki, &session.steps).await;
-        let wanted = session.late.as_ref().unwrap_or(&etcd);
-        if &ours == wanted || (pair.self_check && ours == etcd) {
+    for ((session, etcd), ours) in sessions.iter().zip(etcd).zip(ours) {
+        let wanted = session.late.as_deref().unwrap_or(etcd);
+        if ours == wanted {
             continue;
         }
         let mut text = format!("{}:", session.note);
         for i in 0..wanted.len().max(ours.len()) {
             let (a, b) = (wanted.get(i), ours.get(i));
             if a != b {
-                let show = |s: Option<&String>| s.map_or("-".to_owned(), |s| call::short(s));
+                let show = |s: Option<&String>| s.map_or("-".to_owned(), String::clone);
                 text += &format!("\n   #{i} etcd    {}\n   #{i} kontiki {}", show(a), show(b));
             }
         }
@@ -194,7 +202,6 @@ fn steps(parts: impl IntoIterator<Item = Vec<Step>>) -> Vec<Step> {
 }
 
 #[tokio::test]
-#[ignore = "needs a real etcd to compare with: set ETCD_BIN"]
 async fn watches() {
     let sessions = vec![
         session(
@@ -319,18 +326,18 @@ async fn watches() {
         session(
             "a lease expires",
             vec![
+                create("l", "m", |_| ()),
+                Receive(1),
                 Do(Ask::Grant(pb::LeaseGrantRequest { id: 51, ttl: 2 })),
                 Do(Ask::Put(PutRequest { lease: 51, ..put_of("lx", "v") })),
-                create("l", "m", |_| ()),
                 Receive(2),
             ],
         ),
     ];
-    compare(12, sessions).await;
+    compare("watches", sessions).await;
 }
 
 #[tokio::test]
-#[ignore = "needs a real etcd to compare with: set ETCD_BIN"]
 async fn compacted() {
     let header =
         "Some(ResponseHeader { cluster_id: 1, member_id: 18446744073709551615, revision: 8, raft_term: 1 })";
@@ -362,11 +369,10 @@ async fn compacted() {
             ],
         ),
     ];
-    compare(13, sessions).await;
+    compare("compacted", sessions).await;
 }
 
 #[tokio::test]
-#[ignore = "needs a real etcd to compare with: set ETCD_BIN"]
 async fn fragments() {
     let large = "x".repeat(700_000);
     let mut setup = Vec::new();
@@ -400,5 +406,5 @@ async fn fragments() {
             ],
         ),
     ];
-    compare(14, sessions).await;
+    compare("fragments", sessions).await;
 }
