@@ -65,14 +65,23 @@ impl<H: Host> Nemesis<H> {
             }
         }
         self.world.lift_quotas();
-        for member in self.world.living().into_iter().filter(|member| self.world.runs(*member)) {
-            self.world.crash(member, End::Kill);
-            self.world.start(member);
-            self.world.until(self.world.host.now() + START_MAX).await;
-        }
-        // An alarm from before may be committed only when there is a leader again.
-        while self.world.host.now() < self.calm_from + 2 * OPERATOR_MAX {
+        // An alarm from before may be committed only when there is a leader again. A member whose removal fails is back late.
+        loop {
+            self.restart_those_with_a_quota().await;
             self.disarm().await;
+            if self.world.host.now() >= self.calm_from + 2 * OPERATOR_MAX {
+                return;
+            }
+        }
+    }
+
+    async fn restart_those_with_a_quota(&self) {
+        for member in self.world.living() {
+            if self.world.handle(member).is_some_and(|handle| handle.limits().quota_bytes_max < u64::MAX) {
+                self.world.crash(member, End::Kill);
+                self.world.start(member);
+                self.world.until(self.world.host.now() + START_MAX).await;
+            }
         }
     }
 
