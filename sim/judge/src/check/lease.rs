@@ -234,7 +234,7 @@ impl<'a> Leases<'a> {
     fn certain(&self, op: &Op, ttl: Micros) -> Micros {
         let settings = &self.history.settings;
         let drift = ttl.0 / 1_000_000 * settings.clock_drift_ppm;
-        Micros((op.start.0 + ttl.0).saturating_sub(drift + settings.lease_early_max.0))
+        Micros((op.start.0 + ttl.0).saturating_sub(drift))
     }
 
     /// The grant or renewal that shows that the lease, gone at `gone`, should have lived: one that was over when

@@ -54,7 +54,7 @@ fn until(
             _ => continue,
         };
         let ttl = u64::try_from(ttl).unwrap_or(0);
-        let less = ttl * settings.clock_drift_ppm + settings.lease_early_max.0;
+        let less = ttl * settings.clock_drift_ppm;
         lives = lives.max(Micros((op.start.0 + ttl * 1_000_000).saturating_sub(less)));
     }
     if held.lease != 0 {

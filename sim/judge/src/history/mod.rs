@@ -168,8 +168,6 @@ pub struct Settings {
     /// What the members' clocks may run apart, in parts per million of the time that passes: a lease may end sooner
     /// by that much of its TTL.
     pub clock_drift_ppm: u64,
-    /// How much sooner still, whatever its TTL: jumps of clocks, and how coarse ticks are.
-    pub lease_early_max: Micros,
     /// How late a lease may end while the cluster is calm.
     pub lease_late_max: Micros,
     /// How often the log is told how long leases still last; none if that is not judged.
@@ -203,7 +201,6 @@ impl Default for Settings {
             first_revision: 1,
             txn_ops_max: 128,
             clock_drift_ppm: 0,
-            lease_early_max: Micros(0),
             lease_late_max: Micros::from_secs(10),
             lease_checkpoint: None,
             token_life_min: Micros::from_secs(200),
