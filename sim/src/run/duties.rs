@@ -1,12 +1,16 @@
 //! What a member owes although no client asks for it. In the calm it has done all of it.
 
 use futures_util::FutureExt as _;
-use kontiki::{server::api::MemberApi as _, types::Revision};
+use kontiki::{
+    server::{api::MemberApi as _, settings::MemberOptions},
+    storage::{Disk as _, Paths, snapshot_file::list_snapshots},
+    types::Revision,
+};
 
 use super::calm::votes_and_serves;
 use crate::{
     base::units::{Address, Micros},
-    cluster::world::{World, name},
+    cluster::world::{DATA, SimHandle, World},
     drivers::host::Host,
 };
 
@@ -37,14 +41,21 @@ pub(super) async fn are_done<H: Host>(world: &World<H>) {
 /// What a member has yet to do, when the cluster has reached the revision `written`.
 fn undone<H: Host>(world: &World<H>, member: Address, written: Revision) -> Option<String> {
     let handle = world.handle(member)?;
+    unpublished(&handle, world.started_with(member)?)
+        .or_else(|| uncompacted(world, &handle, written))
+        .or_else(|| untidy(world, member, &handle))
+}
+
+fn unpublished<H: Host>(handle: &SimHandle<H>, options: MemberOptions) -> Option<String> {
     let listed = handle.members().into_iter().find(|listed| listed.id == handle.header().member)?;
-    let (listed, flags) = ((listed.name, listed.client_urls), (name(member), world.client_urls(member)));
+    let (listed, flags) = ((listed.name, listed.client_urls), (options.name, options.client_urls));
     if listed != flags {
         return Some(format!("is listed as {listed:?}, and its flags say {flags:?}"));
     }
-    if handle.status().cluster_version.is_none() {
-        return Some("knows no version of the cluster".into());
-    }
+    handle.status().cluster_version.is_none().then(|| "knows no version of the cluster".into())
+}
+
+fn uncompacted<H: Host>(world: &World<H>, handle: &SimHandle<H>, written: Revision) -> Option<String> {
     let compacted = Revision(world.compacted());
     if world.knobs.retention_ms > 0 && compacted < written {
         return Some(format!("keeps revisions {compacted} to {written} longer than its retention"));
@@ -52,4 +63,18 @@ fn undone<H: Host>(world: &World<H>, member: Address, written: Revision) -> Opti
     let finished = handle.compaction_finished(compacted).now_or_never().is_some();
     (!finished && world.knobs.compaction_pause_ms <= COMPACTION_PAUSE_MAX_MS)
         .then(|| format!("has not finished the compaction to {compacted}"))
+}
+
+/// What would fill a disk in time: a log without checkpoints, and bodies of snapshots that were sent.
+fn untidy<H: Host>(world: &World<H>, member: Address, handle: &SimHandle<H>) -> Option<String> {
+    let (disk, dir) = (world.disk(member)?, Paths::new(DATA.as_ref(), None).snap);
+    let newest = list_snapshots(&disk, &dir).ok()?.first().map_or(0, |last| last.index.0);
+    let applied = handle.status().applied.0;
+    if applied >= newest + world.started_with(member)?.snapshot_entries {
+        return Some(format!("has applied {applied} entries, and its last checkpoint is at {newest}"));
+    }
+    let served = votes_and_serves(world).into_iter().filter_map(|peer| world.id(peer));
+    let served: Vec<String> = served.map(|id| id.to_string()).collect();
+    let body = disk.list(&dir).ok()?.into_iter().find(|file| served.iter().any(|id| file.contains(id)))?;
+    Some(format!("keeps {body}, which its peer does not need"))
 }

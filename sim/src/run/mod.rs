@@ -250,6 +250,7 @@ async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micro
         match Rng::of(plan.seed, "newer").below(20) {
             0 => from_a_newer_version(world).await,
             1 => one_is_apart(world, plan).await,
+            2..=7 => peace::stop_the_leader(world, plan).await,
             _ => {}
         }
     }

@@ -60,6 +60,20 @@ fn is_steady(knobs: &Knobs) -> bool {
     knobs.link.loss == 0 && slowest * 4 < election(knobs) && knobs.drift_ppm <= 20_000
 }
 
+/// The last thing that happens: the leader is asked to stop. It hands over, so another leads without an election timeout.
+pub(super) async fn stop_the_leader<H: Host>(world: &World<H>, plan: &Plan) {
+    let (voters, serve) = (world.voters(), votes_and_serves(world));
+    let whole = voters.len() >= 3 && voters.iter().all(|voter| serve.contains(voter));
+    let Some((leader, term)) = leads(world).filter(|_| whole && is_steady(&plan.knobs)) else { return };
+    world.probe.count("leader stopped in peace");
+    // It applies nothing any more.
+    world.record(|history| history.settings.calm_nodes.clear());
+    world.stop(leader, PATIENCE).await;
+    if voters.iter().all(|voter| world.term(*voter) <= Some(term)) {
+        world.fail(format!("liveness/hand-over: member {leader} has stopped, and nobody campaigns"));
+    }
+}
+
 /// Clients read much and write little, nothing goes wrong, and whoever leads goes on to.
 pub(super) async fn lead_in_peace<H: Host>(world: &World<H>, plan: &Plan) {
     let knobs = &plan.knobs;

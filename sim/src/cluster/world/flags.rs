@@ -45,14 +45,9 @@ impl<H: Host> World<H> {
         self.lock().roomy = true;
     }
 
-    /// The client URLs that the member at an address advertises.
-    pub fn client_urls(&self, address: Address) -> Vec<String> {
-        self.slot(address, |slot| self.client_urls_of(address, slot)).unwrap_or_default()
-    }
-
-    fn client_urls_of(&self, address: Address, slot: &Slot<H>) -> Vec<String> {
-        let port = if self.knobs.two_client_urls && slot.incarnation % 2 == 1 { 4001 } else { 2379 };
-        vec![format!("http://10.0.0.{address}:{port}")]
+    /// What the last process at an address was started with.
+    pub fn started_with(&self, address: Address) -> Option<MemberOptions> {
+        self.slot(address, |slot| slot.started_with.clone()).flatten()
     }
 
     pub(super) fn options(&self, address: Address, slot: &Slot<H>, roomy: bool) -> MemberOptions {
@@ -61,9 +56,10 @@ impl<H: Host> World<H> {
         let (cluster, existing) = (slot.cluster.clone(), slot.existing);
         let flags = slot.flags.unwrap_or_else(|| knobs.flags());
         let port = slot.ports.last().copied().unwrap_or(PEER_PORT);
+        let client_port = if knobs.two_client_urls && slot.incarnation % 2 == 1 { 4001 } else { 2379 };
         MemberOptions {
             peer_urls: vec![peer_url_at(address, port)],
-            client_urls: self.client_urls_of(address, slot),
+            client_urls: vec![format!("http://10.0.0.{address}:{client_port}")],
             cluster,
             existing,
             tick_ms: knobs.tick_ms,

@@ -106,6 +106,7 @@ struct Slot<H: Host> {
     ports: BTreeSet<u16>,
     /// Flags of its own.
     flags: Option<Flags>,
+    started_with: Option<MemberOptions>,
     /// Known after the first start.
     id: Option<NodeId>,
     /// How often the member of this id was started.
@@ -212,6 +213,7 @@ impl<H: Host> World<H> {
             existing,
             ports: BTreeSet::from([PEER_PORT]),
             flags: None,
+            started_with: None,
             id: None,
             incarnation: 0,
             process: None,
@@ -421,7 +423,9 @@ impl<H: Host> World<H> {
                 stops,
                 ports: slot.ports.clone(),
             };
-            Some((runtime, self.options(address, slot, roomy)))
+            let options = self.options(address, slot, roomy);
+            slot.started_with = Some(options.clone());
+            Some((runtime, options))
         });
         if let Some((runtime, options)) = started.flatten() {
             self.probe.event(|| Event::Start { member: address });
