@@ -293,6 +293,23 @@ fn rocks_keeps_what_was_written_over_a_close() {
 }
 
 #[test]
+fn rocks_removes_replaced_tables_after_their_last_reader() {
+    let dir = tempfile::tempdir().unwrap();
+    let old = open(dir.path()).replace(&mut std::iter::empty()).unwrap();
+    let (path, reader) = (old.path().to_owned(), old.snapshot().unwrap());
+    let _new = old.replace(&mut std::iter::empty()).unwrap();
+    drop(old);
+    assert!(path.exists());
+    drop(reader);
+    // A thread removes them, and tells nobody.
+    let is_gone = |_| {
+        std::thread::sleep(std::time::Duration::from_millis(10));
+        !path.exists()
+    };
+    assert!((0..6_000).any(is_gone));
+}
+
+#[test]
 fn rocks_leaves_no_files_of_a_replacement_that_failed() {
     let dir = tempfile::tempdir().unwrap();
     let mut batches = [Err(Fault::corrupt("it is cut off"))].into_iter();

@@ -290,6 +290,10 @@ async fn flags_of_another_cluster_do_not_count_but_are_warned_of() {
     assert_eq!(site.count().await, KEYS as i64);
     running.kill().await;
 
+    let running = site.start().await;
+    assert!(!running.log.contains(r#""msg":"the data directory"#), "{}", running.log);
+    running.kill().await;
+
     // Who does not give them is not told that they are ignored, whatever their defaults are.
     let mut flags = site.flags_but(&[("--name", "default")]);
     let at = flags.iter().position(|f| f == "--initial-cluster").expect("it is given");

@@ -125,6 +125,29 @@ async fn members_register_in_another_cluster() {
 }
 
 #[tokio::test]
+async fn a_member_logs_in_at_the_registry_and_waits_for_one_that_comes_late() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let (peer, url) = (http(&free().await), http(&free().await));
+    let mut flags = alone(&folder.path().join("registry"), &url, &peer);
+    flags.push("--bcrypt-cost=4".into());
+    let registry = Server::with(folder.path(), &url, flags).await;
+    for line in ["put /_etcd/registry/blue/_config/size 2", "user add root:secret", "auth enable"] {
+        registry.ctl(Vec::new(), line).await.expect(line);
+    }
+    let spawn = async |name, password: &str| {
+        let (peer, client) = (http(&free().await), http(&free().await));
+        let discovery = [("endpoints", &*url), ("token", "blue"), ("user", "root"), ("password", password)]
+            .map(|(flag, value)| format!("--discovery-{flag}={value}"));
+        Server::spawn(folder.path(), &client, member(folder.path(), name, &peer, &client, &discovery))
+    };
+    spawn("m0", "wrong").await.log("authentication failed").await;
+    let mut first = spawn("m1", "secret").await;
+    first.log("waiting for peers from discovery service").await;
+    let _late = spawn("m2", "secret").await;
+    first.log("ready to serve client requests").await;
+}
+
+#[tokio::test]
 async fn members_register_in_a_discovery_service() {
     let folder = tempfile::tempdir().expect("a folder");
     let service = directory::serve("3").await;

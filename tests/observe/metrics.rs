@@ -132,3 +132,19 @@ async fn no_watch_stream_is_left_of_clients_that_went() {
     let one = ["etcd_debugging_mvcc_watch_stream_total 1"];
     wait_for(server.port, &one, |line, asked| line == asked).await;
 }
+
+/// Each label is a series that Prometheus has to keep.
+#[tokio::test]
+async fn clients_cannot_make_up_labels() {
+    let server = Server::start().await;
+    let mut client = KvClient::new(channel(server.port));
+    let odd = ["odd".to_owned(), "1234.5678".to_owned()];
+    for version in odd.clone().into_iter().chain((0..200).map(|minor| format!("9.{minor}"))) {
+        let mut request = tonic::Request::new(RangeRequest { key: "k".into(), ..Default::default() });
+        request.metadata_mut().insert("client-api-version", version.parse().expect("plain text"));
+        client.range(request).await.expect("a range");
+    }
+    let page = ask(server.port, "GET /metrics", "").await;
+    let is_label = |version: &str| text(&page).contains(&format!("client_api_version=\"{version}\""));
+    assert!(is_label("9.0") && !is_label("9.199") && !odd.iter().any(|version| is_label(version)));
+}

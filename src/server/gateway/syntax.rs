@@ -211,11 +211,22 @@ mod tests {
             (r#"{"key":nil}"#, "invalid character 'i' in literal null (expecting 'u')"),
             ("{\"key\":\"a\nb\"}", "invalid character '\\n' in string literal"),
             (r#"{"key":"\q"}"#, "invalid character 'q' in string escape code"),
+            (r#"{"key":"\u00e4"}"#, ""),
+            (r#"{"key":"\u00g4"}"#, "invalid character 'g' in \\u hexadecimal character escape"),
             (r#"{"key":'a'}"#, "invalid character '\\'' looking for beginning of value"),
             (r#"{"key":"#, "unexpected EOF"),
         ];
         for (text, said) in cases {
             assert_eq!(complaint(text.as_bytes()).unwrap_or_default(), said, "{text}");
+        }
+    }
+
+    #[test]
+    fn nesting_has_a_limit() {
+        for (open, close) in [("[", "]"), (r#"{"a":"#, "}")] {
+            let nested = |depth| format!("{}1{}", open.repeat(depth), close.repeat(depth));
+            assert_eq!(complaint(nested(50).as_bytes()), None);
+            assert!(complaint(nested(1_000_000).as_bytes()).is_some());
         }
     }
 }

@@ -322,4 +322,14 @@ mod tests {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/src/server/member/scripts/recovery");
         goldenscript::run(&mut Runner, path).expect("the script runs");
     }
+
+    #[test]
+    fn a_vote_a_later_term_or_a_snapshot_is_more_than_a_founding() {
+        let (hard, start) = (HardState { term: Term(1), ..HardState::default() }, SnapshotMeta::default());
+        assert!(is_only_founded(&hard, &start, &[]));
+        assert!(!is_only_founded(&HardState { vote: Some(NodeId(1)), ..hard }, &start, &[]));
+        assert!(!is_only_founded(&HardState { term: Term(2), ..hard }, &start, &[]));
+        let last = LogId { term: Term(1), index: Index(3) };
+        assert!(!is_only_founded(&hard, &SnapshotMeta { last, ..start }, &[]));
+    }
 }

@@ -121,5 +121,7 @@ mod tests {
         assert_eq!((one.len(), two.len()), (16, 16));
         assert!((one.clone() + &two).bytes().all(|byte| byte.is_ascii_alphabetic()));
         assert_ne!(one, two);
+        let many: String = (0..100).map(|_| new_nonce(&entropy)).collect();
+        assert!(('a'..='z').chain('A'..='Z').all(|letter| many.contains(letter)), "{many}");
     }
 }

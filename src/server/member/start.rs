@@ -290,3 +290,20 @@ fn node_config(options: &MemberOptions, me: crate::types::NodeId, seed: u64) -> 
         },
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::NodeId;
+
+    /// The node has defaults of its own, with which a cluster works, too.
+    #[test]
+    fn the_flags_for_elections_reach_the_node() {
+        let mut options =
+            MemberOptions { election_ticks: 50, pre_vote: false, ..MemberOptions::new("m", "data".into()) };
+        options.limits.lease_ttl_min = 8;
+        let NodeOptions { raft, expirer, .. } = node_config(&options, NodeId(1), 0);
+        assert_eq!((raft.election_ticks, raft.persist_ticks_max, raft.pre_vote), (50, 50, false));
+        assert_eq!(expirer.ttl_min, 8);
+    }
+}

@@ -229,3 +229,17 @@ pub fn is_unsent(status: &Status) -> bool {
     }
     false
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A write that may have arrived must not be sent again.
+    #[test]
+    fn only_a_refused_connection_has_surely_carried_nothing() {
+        let failed = |kind| Status::from_error(Box::new(io::Error::from(kind)));
+        assert!(is_unsent(&failed(io::ErrorKind::ConnectionRefused)));
+        assert!(!is_unsent(&failed(io::ErrorKind::ConnectionReset)));
+        assert!(!is_unsent(&Status::unavailable("connection refused")));
+    }
+}

@@ -375,3 +375,80 @@ fn check_signature_12(
         false => Err(CertificateError::BadSignature.into()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{
+        BasicConstraints, CertificateParams, CustomExtension, DnType, ExtendedKeyUsagePurpose as Usage,
+        GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints, date_time_ymd,
+    };
+
+    use super::*;
+
+    type Change = fn(&mut CertificateParams);
+
+    fn authority(name: &str, change: Change) -> CertificateParams {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        change(&mut params);
+        params
+    }
+
+    /// Checks a client's certificate that is a CA's, too, and so is left to the code here. A `forged` one names the root,
+    /// and another key has signed it.
+    #[allow(deprecated, reason = "the provider of `tls`")]
+    fn checked(root: Change, shown: Change, forged: bool) -> Result<(), CertificateError> {
+        let key = || KeyPair::generate().expect("a key");
+        let (root, root_key) = (authority("root", root), key());
+        let roots = Roots::new(vec![root.self_signed(&root_key).expect("it signs").into()]).expect("a root");
+        let issuer = Issuer::new(root, if forged { key() } else { root_key });
+        let shown = authority("client", shown).signed_by(&key(), &issuer).expect("it signs");
+        let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+        let in_2020 = UnixTime::since_unix_epoch(std::time::Duration::from_secs(1_600_000_000));
+        roots.check(shown.der(), &[], in_2020, Purpose::Client, &algorithms)
+    }
+
+    fn expire(params: &mut CertificateParams) {
+        params.not_after = date_time_ymd(2000, 1, 1);
+    }
+
+    fn extend(params: &mut CertificateParams, critical: bool) {
+        let mut unknown = CustomExtension::from_oid_content(&[1, 2, 3, 4], vec![5, 0]);
+        unknown.set_criticality(critical);
+        params.custom_extensions.push(unknown);
+    }
+
+    #[test]
+    fn a_certificate_is_good_for_its_purpose_and_its_time() {
+        let shown = |change| checked(|_| (), change, false);
+        assert_eq!(shown(|_| ()), Ok(()));
+        assert_eq!(shown(|p| p.extended_key_usages = vec![Usage::ClientAuth]), Ok(()));
+        assert_eq!(shown(|p| p.extended_key_usages = vec![Usage::Any]), Ok(()));
+        assert_eq!(shown(|p| extend(p, false)), Ok(()));
+        assert_eq!(
+            shown(|p| p.extended_key_usages = vec![Usage::ServerAuth]),
+            Err(CertificateError::InvalidPurpose)
+        );
+        assert_eq!(shown(|p| extend(p, true)), Err(CertificateError::UnhandledCriticalExtension));
+        assert!(shown(expire).is_err());
+    }
+
+    #[test]
+    fn only_a_root_that_may_sign_vouches_for_it() {
+        assert_eq!(checked(|_| (), |_| (), true), Err(CertificateError::UnknownIssuer));
+        let unfit: [Change; 4] = [
+            expire,
+            |root| root.is_ca = IsCa::ExplicitNoCa,
+            |root| root.key_usages = vec![KeyUsagePurpose::DigitalSignature],
+            |root| {
+                let permitted_subtrees = vec![GeneralSubtree::DnsName("example.test".into())];
+                root.name_constraints =
+                    Some(NameConstraints { permitted_subtrees, excluded_subtrees: Vec::new() });
+            },
+        ];
+        for root in unfit {
+            assert_eq!(checked(root, |_| (), false), Err(CertificateError::UnknownIssuer));
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! What a process of the server keeps on its disk, and what it tells of itself, while an operator looks after it.
+#![cfg(not(madsim))]
+#![allow(clippy::disallowed_methods, reason = "the operator's files")]
+
+#[path = "tls/support.rs"]
+mod support;
+
+use std::{fs, time::Duration};
+
+use kontiki::wire::etcdserverpb::{
+    self as pb, auth_client::AuthClient, kv_client::KvClient, maintenance_client::MaintenanceClient,
+};
+use support::{PATIENCE, Server, alone, ctl, free};
+use tempfile::TempDir;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+    time::{sleep, timeout},
+};
+use tonic::{Request, transport::Channel};
+
+/// A data directory, and the URLs of the member that runs on it.
+struct Site {
+    folder: TempDir,
+    client: String,
+    peer: String,
+}
+
+impl Site {
+    async fn new() -> Self {
+        let [client, peer] = [free().await, free().await].map(|address| format!("http://{address}"));
+        Self { folder: tempfile::tempdir().expect("a folder"), client, peer }
+    }
+
+    fn spawn(&self, more: &str) -> Server {
+        let mut flags = alone(self.folder.path(), &self.client, &self.peer);
+        flags.extend(more.split_whitespace().map(Into::into));
+        Server::spawn(self.folder.path(), &self.client, flags)
+    }
+
+    async fn start(&self, more: &str) -> Server {
+        let mut server = self.spawn(more);
+        server.log("ready to serve client requests").await;
+        server
+    }
+
+    async fn ctl(&self, words: &str) -> String {
+        ctl(&self.client, Vec::new(), words).await.unwrap_or_else(|error| panic!("{words}: {error}"))
+    }
+
+    fn channel(&self) -> Channel {
+        Channel::from_shared(self.client.clone()).expect("a URL").connect_lazy()
+    }
+
+    /// Puts the keys 0, 1 and so on.
+    async fn fill(&self, keys: usize) {
+        let mut kv = KvClient::new(self.channel());
+        for key in 0..keys {
+            kv.put(pb::PutRequest { key: key.to_string().into(), ..Default::default() })
+                .await
+                .expect("a put");
+        }
+    }
+
+    async fn status(&self) -> pb::StatusResponse {
+        let status = MaintenanceClient::new(self.channel()).status(pb::StatusRequest {}).await;
+        status.expect("it answers").into_inner()
+    }
+
+    async fn metric(&self, name: &str) -> u64 {
+        let mut stream = TcpStream::connect(&self.client["http://".len()..]).await.expect("it listens");
+        stream.write_all(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n").await.expect("it reads");
+        let mut page = String::new();
+        stream.read_to_string(&mut page).await.expect("a page");
+        page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).expect(name)
+    }
+}
+
+async fn until(what: &str, holds: impl AsyncFn() -> bool) {
+    let held = async {
+        while !holds().await {
+            // Another process: there is no event to wait for.
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(PATIENCE, held).await.expect(what);
+}
+
+#[tokio::test]
+async fn a_restart_counts_the_keys_and_begins_a_term() {
+    let site = Site::new().await;
+    let server = site.start("--snapshot-count=5").await;
+    site.fill(30).await;
+    let before = site.status().await;
+    server.kill().await;
+    let _server = site.start("").await;
+    site.fill(1).await;
+    let status = site.status().await;
+    assert!(status.raft_term > before.raft_term && status.raft_index > before.raft_index, "{status:?}");
+    assert_eq!(status.header.expect("a header").raft_term, status.raft_term);
+    assert_eq!(site.metric("etcd_debugging_mvcc_keys_total").await, 30);
+    assert_eq!(site.metric("etcd_server_leader_changes_seen_total").await, 1);
+}
+
+/// The tables know the first URL, and only the log knows the second.
+#[tokio::test]
+async fn a_client_url_can_be_taken_back() {
+    let site = Site::new().await;
+    let server = site.start("--snapshot-count=5").await;
+    site.fill(30).await;
+    server.kill().await;
+    for url in ["http://other:1", &site.client] {
+        let server = site.start(&format!("--advertise-client-urls={url}")).await;
+        site.fill(1).await;
+        until("the URL is listed", async || site.ctl("member list").await.contains(url)).await;
+        server.kill().await;
+    }
+}
+
+#[tokio::test]
+async fn old_checkpoints_and_leftovers_are_removed() {
+    let site = Site::new().await;
+    let _server = site.start("--snapshot-count=5 --max-snapshots=2").await;
+    let dir = site.folder.path().join("data/member/snap");
+    let [old, awaited] = [1, u64::MAX].map(|index| dir.join(format!("{index:016x}.snap.kontiki")));
+    for body in [&old, &awaited] {
+        fs::write(body, "a body that was received").expect("a file");
+    }
+    until("there were five checkpoints", async || {
+        site.fill(5).await;
+        site.metric("etcd_debugging_snap_save_total_duration_seconds_count").await >= 5
+    })
+    .await;
+    until("two and a body are left", async || fs::read_dir(&dir).expect("a folder").count() == 3).await;
+    assert!(awaited.exists() && !old.exists());
+}
+
+#[tokio::test]
+async fn a_physical_compaction_is_done_when_it_is_answered() {
+    let site = Site::new().await;
+    let _server = site.start("--compaction-batch-limit=1 --compaction-sleep-interval=20ms").await;
+    let hash = async || {
+        let answer = MaintenanceClient::new(site.channel()).hash(pb::HashRequest {}).await;
+        answer.expect("it answers").into_inner().hash
+    };
+    site.fill(20).await;
+    site.fill(20).await;
+    let before = hash().await;
+    site.ctl("--command-timeout=60s compaction --physical 41").await;
+    assert_eq!(site.metric("etcd_debugging_mvcc_db_compaction_keys_total").await, 20);
+    assert_ne!(hash().await, before);
+}
+
+#[tokio::test]
+async fn a_store_that_grows_meets_its_quota() {
+    let site = Site::new().await;
+    let _server = site.start("--quota-backend-bytes=3000000").await;
+    let mut kv = KvClient::new(site.channel());
+    let put = pb::PutRequest { key: "k".into(), value: vec![7; 500_000].into(), ..Default::default() };
+    kv.put(put.clone()).await.expect("there is room");
+    for _ in 0..10 {
+        if let Err(refused) = kv.put(put.clone()).await {
+            return assert_eq!(refused.message(), "etcdserver: mvcc: database space exceeded");
+        }
+    }
+    panic!("it takes five million bytes");
+}
+
+#[tokio::test]
+async fn tokens_differ_and_end_with_authorization() {
+    let site = Site::new().await;
+    let _server = site.start("--bcrypt-cost=4").await;
+    site.ctl("user add root:secret").await;
+    site.ctl("auth enable").await;
+    let log_in = async || {
+        let root = pb::AuthenticateRequest { name: "root".into(), password: "secret".into() };
+        AuthClient::new(site.channel()).authenticate(root).await.expect("root").into_inner().token
+    };
+    let (token, other) = (log_in().await, log_in().await);
+    // What follows the dot can be guessed.
+    assert_ne!(token.split('.').next(), other.split('.').next());
+    let read = async || {
+        let mut request = Request::new(pb::RangeRequest { key: "k".into(), ..Default::default() });
+        request.metadata_mut().insert("token", token.parse().expect("plain text"));
+        KvClient::new(site.channel()).range(request).await
+    };
+    read().await.expect("the token is good");
+    site.ctl("--user=root:secret auth disable").await;
+    site.ctl("auth enable").await;
+    assert_eq!(read().await.expect_err("it has ended").message(), "etcdserver: invalid auth token");
+}
+
+#[tokio::test]
+async fn a_learner_says_so_and_takes_no_write() {
+    let (voter, learner) = (Site::new().await, Site::new().await);
+    let _voter = voter.start("").await;
+    voter.ctl(&format!("member add new --learner --peer-urls={}", learner.peer)).await;
+    let cluster = format!("--initial-cluster=default={},new={}", voter.peer, learner.peer);
+    let _learner = learner.start(&format!("--name=new {cluster} --initial-cluster-state=existing")).await;
+    assert!(learner.status().await.is_learner && !voter.status().await.is_learner);
+    let put = pb::PutRequest { key: "k".into(), ..Default::default() };
+    let refused = KvClient::new(learner.channel()).put(put).await.expect_err("it only follows");
+    assert_eq!(refused.message(), "etcdserver: rpc not supported for learner");
+}
+
+#[tokio::test]
+async fn a_founder_that_waits_says_for_whom() {
+    let (founder, stranger, silent) = (Site::new().await, Site::new().await, Site::new().await);
+    let _stranger = stranger.start("").await;
+    let cluster = format!("default={},stranger={},silent={}", founder.peer, stranger.peer, silent.peer);
+    let mut founder = founder.spawn(&format!("--initial-cluster={cluster}"));
+    let mismatch = founder.log("the member at this URL belongs to another cluster").await;
+    assert!(mismatch.contains(&stranger.peer), "{mismatch}");
+    let waits = founder.log("waiting for other members").await;
+    assert!(waits.contains(&format!(r#""silent":"{}""#, silent.peer)), "{waits}");
+}
