@@ -39,7 +39,7 @@ use crate::{
     },
     cluster::{
         probe::{Event, Traced},
-        world::World,
+        world::{End, World},
     },
     drivers::{
         host::{Host, Process},
@@ -261,6 +261,10 @@ fn mend<H: Host>(world: &World<H>) {
     for address in world.living() {
         if let Some(disk) = world.disk(address) {
             disk.heal();
+            // A process may not have noticed that its machine has no power.
+            if disk.is_off() {
+                world.crash(address, End::Power);
+            }
         }
         if let Some(process) = world.process(address) {
             world.host.pause(process, false);
