@@ -56,7 +56,9 @@ impl<H: Host> World<H> {
 
     /// A process ended by itself.
     pub(super) fn ended(&self, address: Address, why: String) {
-        let mistaken = self.is_taken_for_a_removed_one(&why);
+        // A member that lags still lists a removed one at the URL of its successor, which is refused then, as with etcd.
+        let mistaken = self.names_a_removed_one(&why, "has already been bootstrapped");
+        let removed = self.names_a_removed_one(&why, "has been removed from the cluster");
         let excuse = |slot: &mut Slot<H>| {
             let joins = slot.id.is_none() && slot.existing;
             if slot.disk.is_off() {
@@ -67,6 +69,9 @@ impl<H: Host> World<H> {
                 Some("end excused: a newcomer was not admitted")
             } else if joins && mistaken {
                 Some("end excused: a newcomer was taken for whom it replaces")
+            } else if removed {
+                slot.given_up = true;
+                Some("end excused: a founder was removed before it took part")
             } else {
                 None
             }
@@ -81,9 +86,9 @@ impl<H: Host> World<H> {
         self.clear(address, None);
     }
 
-    /// A member that lags still lists a removed one at the URL of its successor, which is refused then, as with etcd.
-    fn is_taken_for_a_removed_one(&self, why: &str) -> bool {
-        let names = |id| why.contains(&format!("member {} has already been bootstrapped", NodeId(id)));
+    /// Whether `why` says `what` of a member whose removal was asked for.
+    fn names_a_removed_one(&self, why: &str, what: &str) -> bool {
+        let names = |id| why.contains(&format!("member {} {what}", NodeId(id)));
         self.record(|history| check::members::asked_to_leave(history).any(names))
     }
 
