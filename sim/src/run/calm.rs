@@ -5,7 +5,7 @@ use kontiki::{types::NodeId, wire::etcdserverpb as pb};
 use crate::{
     base::{
         rng::Rng,
-        units::{Address, Micros},
+        units::{Address, Micros, PEER_PORT},
     },
     check,
     clients::client::Client,
@@ -150,13 +150,30 @@ pub(super) async fn outlive_a_token<H: Host>(world: &World<H>, plan: &Plan) {
     }
 }
 
-/// Whoever was removed may come back at any time. Each member turns it away, whatever starts and snapshots came since.
-pub(super) fn remember_the_removed<H: Host>(world: &World<H>) {
+/// The members whose removal was acknowledged.
+fn removed<H: Host>(world: &World<H>) -> Vec<NodeId> {
     let removal = |op: &Op| match (&op.call, &op.outcome) {
         (Call::MemberRemove(request), Outcome::Ok(_)) => Some(NodeId(request.id)),
         _ => None,
     };
-    let removed: Vec<NodeId> = world.record(|history| history.ops.iter().filter_map(removal).collect());
+    world.record(|history| history.ops.iter().filter_map(removal).collect())
+}
+
+/// A removed member stops when the others turn it away. If they have moved, it may not find them: its operator stops it.
+pub(super) fn stop_those_left_behind<H: Host>(world: &World<H>) {
+    let (removed, living) = (removed(world), world.living());
+    for member in living.iter().filter(|member| world.id(**member).is_some_and(|id| removed.contains(&id))) {
+        if living.iter().any(|other| other != member && world.port(*other) != PEER_PORT) {
+            world.probe.count("liveness excused: a removed member was left behind by a move");
+            world.give_up(*member);
+            world.crash(*member, End::Kill);
+        }
+    }
+}
+
+/// Whoever was removed may come back at any time. Each member turns it away, whatever starts and snapshots came since.
+pub(super) fn remember_the_removed<H: Host>(world: &World<H>) {
+    let removed = removed(world);
     for member in votes_and_serves(world) {
         for id in removed.iter().filter(|id| !world.net.turns_away(member, **id)) {
             world.fail(format!("members/removed: member {member} would let {id} in, which was removed"));

@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use self::{
     calm::{
         PATIENCE, census, doom, hand_to_the_lost, lead_in_turn, leases_in_the_calm, outlive_a_leader,
-        outlive_a_token, prove_alive, remember_the_removed, stir, votes_and_serves,
+        outlive_a_token, prove_alive, remember_the_removed, stir, stop_those_left_behind, votes_and_serves,
     },
     coverage::Coverage,
 };
@@ -217,6 +217,7 @@ pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
     world.until(plan.calm_from + LEASES_AFTER).await;
     leases_in_the_calm(world, plan);
     world.until(plan.calm_from + SETTLE - PATIENCE).await;
+    stop_those_left_behind(world);
     stir(world);
     world.until(plan.calm_from + SETTLE).await;
     phase("judged");
