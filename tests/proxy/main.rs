@@ -11,9 +11,9 @@ use futures_util::future::join_all;
 use kontiki::{
     server::net::{Security, without_scheme},
     wire::etcdserverpb::{
-        LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, WatchCreateRequest, WatchRequest,
-        WatchResponse, kv_client::KvClient, lease_client::LeaseClient, watch_client::WatchClient,
-        watch_request::RequestUnion,
+        LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, WatchCancelRequest,
+        WatchCreateRequest, WatchRequest, WatchResponse, kv_client::KvClient, lease_client::LeaseClient,
+        watch_client::WatchClient, watch_request::RequestUnion,
     },
 };
 use rcgen::{CertificateParams, DistinguishedName};
@@ -23,7 +23,7 @@ use tokio::{
     net::TcpStream,
     time::{sleep, timeout},
 };
-use tokio_stream::StreamExt;
+use tokio_stream::{StreamExt, wrappers::UnboundedReceiverStream};
 use tonic::{Streaming, transport::Channel};
 
 async fn member(folder: &Path) -> Server {
@@ -228,6 +228,37 @@ async fn many_watches_are_one_for_the_cluster() {
     assert_eq!(values(&mut past, "4").await, ["4"]);
     shows(&proxy.url, "/proxy/metrics", "etcd_grpc_proxy_watchers_coalescing_total 10").await;
     shows(&member.url, "/metrics", "etcd_debugging_mvcc_watcher_total 1").await;
+}
+
+#[tokio::test]
+async fn a_watch_through_a_proxy_is_refused_canceled_and_compacted_as_at_a_member() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let member = member(folder.path()).await;
+    let proxy = proxy(folder.path(), "grpc-proxy start", &member.url).await;
+    for line in ["put k1 1", "put k1 2", "put k1 3", "compaction 3"] {
+        say(&proxy.url, line).await.expect(line);
+    }
+    let create = |watch_id, start_revision| {
+        let range = WatchCreateRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+        RequestUnion::CreateRequest(WatchCreateRequest { watch_id, start_revision, prev_kv: true, ..range })
+    };
+    let session = async |url| {
+        let (requests, sent) = tokio::sync::mpsc::unbounded_channel();
+        let opened = WatchClient::new(channel(url).await).watch(UnboundedReceiverStream::new(sent)).await;
+        let (mut answers, mut heard) = (opened.expect("a stream").into_inner(), Vec::new());
+        let cancel = RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 7 });
+        for (request, frames) in [(create(7, 4), 2), (create(7, 0), 1), (cancel, 1), (create(8, 2), 2)] {
+            requests.send(WatchRequest { request_union: Some(request) }).expect("it is open");
+            for _ in 0..frames {
+                let answer = timeout(PATIENCE, answers.message()).await.expect("in time");
+                let mut answer = answer.expect("it answers").expect("it goes on");
+                assert!(answer.header.take().is_some(), "{answer:?}");
+                heard.push(answer);
+            }
+        }
+        heard
+    };
+    assert_eq!(session(&proxy.url).await, session(&member.url).await);
 }
 
 #[tokio::test]
