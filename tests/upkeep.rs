@@ -19,6 +19,10 @@ use tokio::{
 };
 use tonic::{Request, transport::Channel};
 
+const CHECKPOINTS: &str = "etcd_debugging_snap_save_total_duration_seconds_count";
+
+const ENDED: &str = "etcdserver: invalid auth token";
+
 /// A data directory, and the URLs of the member that runs on it.
 struct Site {
     folder: TempDir,
@@ -60,6 +64,26 @@ impl Site {
                 .await
                 .expect("a put");
         }
+    }
+
+    /// Adds a learner. Returns its flags.
+    async fn add(&self, learner: &Self) -> String {
+        self.ctl(&format!("member add new --learner --peer-urls={}", learner.peer)).await;
+        let cluster = format!("default={},new={}", self.peer, learner.peer);
+        format!("--name=new --initial-cluster={cluster} --initial-cluster-state=existing")
+    }
+
+    async fn log_in(&self) -> String {
+        let root = pb::AuthenticateRequest { name: "root".into(), password: "secret".into() };
+        AuthClient::new(self.channel()).authenticate(root).await.expect("root").into_inner().token
+    }
+
+    /// Reads what this member has. The error is the text of a refusal.
+    async fn read(&self, token: &str) -> Result<(), String> {
+        let range = pb::RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
+        let mut request = Request::new(range);
+        request.metadata_mut().insert("token", token.parse().expect("plain text"));
+        KvClient::new(self.channel()).range(request).await.map(drop).map_err(|error| error.message().into())
     }
 
     async fn status(&self) -> pb::StatusResponse {
@@ -128,7 +152,7 @@ async fn old_checkpoints_and_leftovers_are_removed() {
     }
     until("there were five checkpoints", async || {
         site.fill(5).await;
-        site.metric("etcd_debugging_snap_save_total_duration_seconds_count").await >= 5
+        site.metric(CHECKPOINTS).await >= 5
     })
     .await;
     until("two and a body are left", async || fs::read_dir(&dir).expect("a folder").count() == 3).await;
@@ -172,31 +196,51 @@ async fn tokens_differ_and_end_with_authorization() {
     let _server = site.start("--bcrypt-cost=4").await;
     site.ctl("user add root:secret").await;
     site.ctl("auth enable").await;
-    let log_in = async || {
-        let root = pb::AuthenticateRequest { name: "root".into(), password: "secret".into() };
-        AuthClient::new(site.channel()).authenticate(root).await.expect("root").into_inner().token
-    };
-    let (token, other) = (log_in().await, log_in().await);
+    let (token, other) = (site.log_in().await, site.log_in().await);
     // What follows the dot can be guessed.
     assert_ne!(token.split('.').next(), other.split('.').next());
-    let read = async || {
-        let mut request = Request::new(pb::RangeRequest { key: "k".into(), ..Default::default() });
-        request.metadata_mut().insert("token", token.parse().expect("plain text"));
-        KvClient::new(site.channel()).range(request).await
-    };
-    read().await.expect("the token is good");
+    assert_eq!(site.read(&token).await, Ok(()));
     site.ctl("--user=root:secret auth disable").await;
     site.ctl("auth enable").await;
-    assert_eq!(read().await.expect_err("it has ended").message(), "etcdserver: invalid auth token");
+    assert_eq!(site.read(&token).await, Err(ENDED.into()));
+}
+
+/// The learner knows the token from its log. Of the new password it hears only by a snapshot.
+#[tokio::test]
+async fn a_token_does_not_outlive_its_password_in_a_member_that_was_behind() {
+    let (voter, learner) = (Site::new().await, Site::new().await);
+    let leader = voter.start("--bcrypt-cost=4 --snapshot-count=20").await;
+    let flags = voter.add(&learner).await;
+    let behind = learner.start(&flags).await;
+    voter.ctl("user add root:secret").await;
+    voter.ctl("auth enable").await;
+    let token = voter.log_in().await;
+    // With a later entry, its log notes that the token is committed.
+    let later = voter.log_in().await;
+    until("it knows the tokens", async || learner.read(&later).await.is_ok()).await;
+    behind.kill().await;
+
+    let (name, password) = ("root".into(), "secret".into());
+    let mut change = Request::new(pb::AuthUserChangePasswordRequest { name, password, ..Default::default() });
+    change.metadata_mut().insert("token", token.parse().expect("plain text"));
+    AuthClient::new(voter.channel()).user_change_password(change).await.expect("root may");
+    until("the log has a checkpoint", async || {
+        voter.log_in().await;
+        voter.metric(CHECKPOINTS).await >= 2
+    })
+    .await;
+    // After a start it sends no entry from before that.
+    leader.kill().await;
+    let _voter = voter.start("").await;
+    let _learner = learner.start(&flags).await;
+    until("the token has ended", async || learner.read(&token).await == Err(ENDED.into())).await;
 }
 
 #[tokio::test]
 async fn a_learner_says_so_and_takes_no_write() {
     let (voter, learner) = (Site::new().await, Site::new().await);
     let _voter = voter.start("").await;
-    voter.ctl(&format!("member add new --learner --peer-urls={}", learner.peer)).await;
-    let cluster = format!("--initial-cluster=default={},new={}", voter.peer, learner.peer);
-    let _learner = learner.start(&format!("--name=new {cluster} --initial-cluster-state=existing")).await;
+    let _learner = learner.start(&voter.add(&learner).await).await;
     assert!(learner.status().await.is_learner && !voter.status().await.is_learner);
     let put = pb::PutRequest { key: "k".into(), ..Default::default() };
     let refused = KvClient::new(learner.channel()).put(put).await.expect_err("it only follows");

@@ -256,6 +256,7 @@ async fn a_watch_through_a_proxy_is_refused_canceled_and_compacted_as_at_a_membe
                 heard.push(answer);
             }
         }
+        assert_eq!(heard.last().expect("frames").compact_revision, 3);
         heard
     };
     assert_eq!(session(&proxy.url).await, session(&member.url).await);
