@@ -11,7 +11,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     KeyUsagePurpose,
 };
-use rustls::{crypto::ring, pki_types::UnixTime};
+use rustls::{crypto::aws_lc_rs, pki_types::UnixTime};
 
 use super::certificates::{self, FileError};
 use crate::server::settings::TlsFiles;
@@ -24,7 +24,7 @@ const YEAR: Duration = Duration::from_secs(365 * 86_400);
 pub fn self_signed(folder: &Path, hosts: Vec<String>, years: u64) -> Result<TlsFiles, FileError> {
     let text = |name: &str| folder.join(name).display().to_string();
     let (cert, key) = (text("cert.pem"), text("key.pem"));
-    let found = certificates::identity(&cert, &key, &ring::default_provider());
+    let found = certificates::identity(&cert, &key, &aws_lc_rs::default_provider());
     if !found.is_ok_and(|found| certificates::is_current(&found.cert[0], UnixTime::now()).is_ok()) {
         make(folder, &cert, &key, hosts, years)?;
     }

@@ -21,7 +21,7 @@ use std::{
 use rustls::{
     ClientConfig, ServerConfig, SupportedProtocolVersion,
     client::Resumption,
-    crypto::{CryptoProvider, ring},
+    crypto::{CryptoProvider, aws_lc_rs},
     pki_types::ServerName,
     server::NoServerSessionStorage,
     sign::{CertifiedKey, SingleCertAndKey},
@@ -156,13 +156,13 @@ impl Tls {
         Ok(Loaded { stamps, provider, server, shown, roots })
     }
 
-    /// ring's cryptography, with the cipher suites that are allowed.
+    /// AWS-LC's cryptography, with the cipher suites that are allowed.
     #[allow(
         deprecated,
         reason = "it lacks post-quantum key exchange; the other library takes cmake to build"
     )]
     fn provider(&self) -> CryptoProvider {
-        let mut provider = ring::default_provider();
+        let mut provider = aws_lc_rs::default_provider();
         if !self.rules.cipher_suites.is_empty() {
             let allowed = self.rules.known_suites();
             provider.cipher_suites.retain(|suite| {

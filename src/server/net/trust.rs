@@ -404,7 +404,7 @@ mod tests {
         let roots = Roots::new(vec![root.self_signed(&root_key).expect("it signs").into()]).expect("a root");
         let issuer = Issuer::new(root, if forged { key() } else { root_key });
         let shown = authority("client", shown).signed_by(&key(), &issuer).expect("it signs");
-        let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+        let algorithms = rustls::crypto::aws_lc_rs::default_provider().signature_verification_algorithms;
         let in_2020 = UnixTime::since_unix_epoch(std::time::Duration::from_secs(1_600_000_000));
         roots.check(shown.der(), &[], in_2020, Purpose::Client, &algorithms)
     }
