@@ -119,7 +119,9 @@ fn keys(
     let (sign, verify): (ReadKey<EncodingKey>, ReadKey<DecodingKey>) = match method {
         Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512 => {
             let secret = private.filter(|key| !key.is_empty()).ok_or("priv-key is missing")?;
-            return Ok((Some(EncodingKey::from_secret(secret)), DecodingKey::from_secret(secret)));
+            let signing = EncodingKey::from_secret(secret).map_err(|error| bad("priv-key", error))?;
+            let verifying = DecodingKey::from_secret(secret).map_err(|error| bad("priv-key", error))?;
+            return Ok((Some(signing), verifying));
         }
         Algorithm::RS256
         | Algorithm::RS384
