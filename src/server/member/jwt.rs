@@ -131,6 +131,7 @@ fn keys(
         | Algorithm::PS512 => (EncodingKey::from_rsa_pem, DecodingKey::from_rsa_pem),
         Algorithm::ES256 | Algorithm::ES384 => (EncodingKey::from_ec_pem, DecodingKey::from_ec_pem),
         Algorithm::EdDSA => (EncodingKey::from_ed_pem, DecodingKey::from_ed_pem),
+        _ => return Err(format!("the sign-method {method:?} is not supported")),
     };
     let public =
         public.ok_or("pub-key is missing; it is needed to read tokens, also where they are signed")?;
