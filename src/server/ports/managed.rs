@@ -1,0 +1,1 @@
+//! `kontiki managed`: a server with managed membership.
