@@ -352,6 +352,7 @@ fn version_text() -> String {
 fn usage() -> String {
     "Usage:\n\n  \
      kontiki [flags]\n    Run a server. The flags and the ETCD_ variables are etcd's.\n\n  \
+     kontiki managed [flags]\n    Run a server that bootstraps, joins and leaves the cluster of --initial-cluster by itself.\n\n  \
      kontiki ctl COMMAND\n    Talk to a cluster, as etcdctl does.\n\n  \
      kontiki utl COMMAND\n    Work on a data directory or a snapshot, as etcdutl does.\n\n  \
      kontiki bench COMMAND\n    Put load on a cluster and measure it.\n\n  \

@@ -7,6 +7,8 @@ mod files;
 pub mod http;
 pub mod listen;
 #[cfg(not(fuzzing))]
+pub(crate) mod managed;
+#[cfg(not(fuzzing))]
 mod notify;
 #[cfg(not(fuzzing))]
 mod open;
