@@ -1,5 +1,7 @@
 //! etcd's database files, read and made into members: on simulated disks that fail, and against a file of a real etcd.
 
+#[path = "interchange/bbolt.rs"]
+mod bbolt;
 mod saved;
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};

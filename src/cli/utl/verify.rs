@@ -36,6 +36,11 @@ pub fn verify(flags: &Flags) -> Outcome {
         Ok(source) => {
             // If the log can't be read, a finding says so.
             let _ = tell_missing(&source, flags);
+            if let Source::File(database) = &source
+                && let Ok(Some(warning)) = database.warning_for_etcd()
+            {
+                tell!("Warning: {warning}.");
+            }
             findings.extend(examine(&Arc::new(source)));
         }
         Err(Failure { text, .. }) => {

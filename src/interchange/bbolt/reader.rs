@@ -20,6 +20,9 @@ use crate::{
 /// The highest number of levels that a tree may have. A real one has less than ten.
 const DEPTH_MAX: usize = 64;
 
+/// The longest key that bbolt writes.
+const KEY_BYTES_MAX: usize = 32_768;
+
 /// A bbolt file. As [`Tables`], it has etcd's buckets; a missing one is empty.
 pub struct Database<F> {
     file: F,
@@ -100,6 +103,34 @@ impl<F: DiskFile> Database<F> {
     /// The size of the database in bytes. The file may be larger.
     pub fn size(&self) -> u64 {
         self.meta.pages * self.meta.page_bytes
+    }
+
+    /// Says why etcd would fail on this file although it can be read here, and what to do. None if it would not.
+    /// Reads the whole file.
+    pub fn warning_for_etcd(&self) -> Result<Option<String>, Fault> {
+        for (name, tree) in &self.buckets {
+            let (file, bucket) = (&self.name, bucket_text(name));
+            let mut leaves = Leaves { database: self, path: Vec::new(), pages_left: self.meta.pages };
+            let mut next = Some(leaves.first(tree, b"")?);
+            while let Some(leaf) = next {
+                if leaves.path.iter().any(|(branch, _)| branch.count < 2) {
+                    return Ok(Some(format!(
+                        "{file} has a branch page with one child in {bucket}, at which etcd would crash when it \
+                         compacts; Kontiki can use the file. For etcd, restore it and run `etcdutl defrag --data-dir \
+                         DIR` before the first start"
+                    )));
+                }
+                if (0..leaf.count).any(|at| leaf.key(at).len() > KEY_BYTES_MAX) {
+                    return Ok(Some(format!(
+                        "{file} has a name of more than {KEY_BYTES_MAX} bytes in {bucket}, which etcd can neither \
+                         change nor defragment; Kontiki can use the file. For etcd, delete that user or role and save \
+                         a new snapshot"
+                    )));
+                }
+                next = leaves.next()?;
+            }
+        }
+        Ok(None)
     }
 
     /// Calls `row` with each key and value of a bucket from `start` on, in order, until it stops.

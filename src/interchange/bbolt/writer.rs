@@ -7,7 +7,7 @@
 //! last        the leaf of the root bucket: bucket names to their roots
 //! ```
 //!
-//! The file has no free pages.
+//! The file has no free pages, and each branch has at least two children. `tests/go/bbolt` checks it with the real bbolt.
 
 use std::io;
 
@@ -148,9 +148,11 @@ impl<F: DiskFile> Writer<F> {
         let mut level = Vec::new();
         let mut page = Page::default();
         let mut first = Vec::new();
-        for (key, child) in children {
-            // A branch with one child would not make the level smaller. Two children fit, whatever their size.
-            if page.elements.len() >= 2 && !page.fits(key.len(), 0) {
+        let last = children.len() - 1;
+        for (at, (key, child)) in children.into_iter().enumerate() {
+            // bbolt panics when it rebalances below a branch with one child. So a branch takes its first two children
+            // and the last one of the level whatever their size, and overflows into the next page if it must.
+            if page.elements.len() >= 2 && at < last && !page.fits(key.len(), 0) {
                 level
                     .push((std::mem::take(&mut first), self.write_page(&std::mem::take(&mut page), BRANCH)?));
             }
@@ -164,6 +166,7 @@ impl<F: DiskFile> Writer<F> {
     }
 
     fn write_page(&mut self, page: &Page, flags: u16) -> io::Result<u64> {
+        assert!(flags != BRANCH || page.elements.len() >= 2, "a branch page has fewer than two children");
         let id = self.next_page;
         let bytes = page.encode(id, flags);
         self.file.write_at(id * PAGE as u64, &bytes)?;
