@@ -2,10 +2,11 @@
 
 #[cfg(not(any(madsim, fuzzing)))]
 fn main() {
-    use kontiki::cli::{self, Role};
+    use kontiki::cli::{self, Role, server::check_takeover};
 
     let args: Vec<String> = std::env::args_os().map(cli::words::text).collect();
     std::process::exit(match cli::role(&args) {
+        (Role::Server, rest) if check_takeover::is_asked(rest) => check_takeover::main(rest),
         (Role::Server, rest) => cli::run_server(rest),
         (Role::Ctl, rest) => cli::ctl::main(rest),
         (Role::Bench, rest) => cli::bench::main(rest),

@@ -3,6 +3,9 @@
 //! As with etcd, a flag and its variable together are an error; an unknown variable is a warning; a malformed
 //! flag ends with 2 and the usage, anything else that is wrong with 1 and a line of the log.
 
+#[cfg(not(fuzzing))]
+pub mod check_takeover;
+
 use std::{
     collections::BTreeMap,
     env::consts::{ARCH, OS},
@@ -353,6 +356,7 @@ fn usage() -> String {
     "Usage:\n\n  \
      kontiki [flags]\n    Run a server. The flags and the ETCD_ variables are etcd's.\n\n  \
      kontiki managed [flags]\n    Run a server that bootstraps, joins and leaves the cluster of --initial-cluster by itself.\n\n  \
+     kontiki --check-takeover [flags]\n    List what stands in the way of --take-over-etcd with these flags. It changes nothing; etcd may run.\n\n  \
      kontiki ctl COMMAND\n    Talk to a cluster, as etcdctl does.\n\n  \
      kontiki utl COMMAND\n    Work on a data directory or a snapshot, as etcdutl does.\n\n  \
      kontiki bench COMMAND\n    Put load on a cluster and measure it.\n\n  \

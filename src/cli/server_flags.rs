@@ -547,7 +547,7 @@ static IGNORED: &[F] = &[
     ignored("raft-write-timeout", Duration),
     flag(
         "v2-deprecation",
-        Value::Choice(&["not-yet", "write-only", "write-only-drop-data", "gone"], |_, _| {}),
+        Value::Choice(&["not-yet", "write-only", "write-only-drop-data", "gone"], Config::set_v2_deprecation),
         "",
     )
     .by_default("write-only"),

@@ -46,13 +46,20 @@ impl fmt::Display for Handed {
     }
 }
 
-/// Makes Kontiki's directory `to` from etcd's directory `from`. etcd must be stopped. `open` opens the new tables.
-pub fn take_over<D: Disk, B: Backend>(
-    disk: &D,
-    from: &Paths,
-    to: &Paths,
-    open: impl FnOnce(&Path) -> Result<B, Fault>,
-) -> Result<Handed, Fault> {
+/// What the data directory of an etcd holds.
+pub(super) struct EtcdMember<F> {
+    pub database: Database<F>,
+    /// The snapshot after which `log` begins.
+    pub snapshot: Option<Snapshot>,
+    pub log: Recovered,
+    /// The members as of `at`, the last entry that the database has applied.
+    pub roster: Roster,
+    pub at: SnapshotMeta,
+    pub handed: Handed,
+}
+
+/// Opens etcd's database and reads its log. Checks that they belong together.
+pub(super) fn read_etcd_member<D: Disk>(disk: &D, from: &Paths) -> Result<EtcdMember<D::File>, Fault> {
     let snapshot_records = wal::survey(disk, &from.wal)?.snapshot_records;
     let database = newest_database(disk, from, &snapshot_records)?;
     let applied = state::position(&database)?;
@@ -68,6 +75,20 @@ pub fn take_over<D: Disk, B: Backend>(
         )));
     }
     let (roster, at) = members_at(&log, snapshot.as_ref(), &applied)?;
+    let handed =
+        Handed { node: log.identity.node, cluster: log.identity.cluster, applied: at.last.index, last };
+    Ok(EtcdMember { database, snapshot, log, roster, at, handed })
+}
+
+/// Makes Kontiki's directory `to` from etcd's directory `from`. etcd must be stopped. `open` opens the new tables.
+pub fn take_over<D: Disk, B: Backend>(
+    disk: &D,
+    from: &Paths,
+    to: &Paths,
+    open: impl FnOnce(&Path) -> Result<B, Fault>,
+) -> Result<Handed, Fault> {
+    let EtcdMember { database, log, roster, at, handed, .. } = read_etcd_member(disk, from)?;
+    drop(log);
     let fault = |error| Fault::io(format!("make {}", to.member.display()), error);
     disk.create_dir_all(&to.snap).map_err(fault)?;
     let backend = open(&to.backend)?;
@@ -77,7 +98,7 @@ pub fn take_over<D: Disk, B: Backend>(
     backend.flush()?;
     drop(backend);
     copy_log(disk, from, to)?;
-    Ok(Handed { node: log.identity.node, cluster: log.identity.cluster, applied: at.last.index, last })
+    Ok(handed)
 }
 
 /// Makes etcd's directory `to` from Kontiki's directory `from`, whose tables are `tables`.

@@ -10,6 +10,7 @@
 //! ```
 //!
 //! [`take_over`] and [`hand_over`] convert whole data directories of stopped members, which keep their identity.
+//! [`inspect`] finds out beforehand what a takeover would meet.
 //! [`adopt`] converts the snapshot that a leader of etcd sends to a member that is far behind.
 //!
 //! [`bbolt`] knows the file format. [`write_database`] and [`Reborn`] know which rows to keep. [`make_member`] adds
@@ -24,6 +25,7 @@ pub mod bbolt;
 mod examine;
 mod for_etcd;
 mod handover;
+mod inspect;
 mod member;
 mod reborn;
 mod sweep;
@@ -33,6 +35,7 @@ pub use backup::{Checksum, Summary, check_version, checksum, has_checksum, summa
 pub use examine::{Finding, examine};
 pub(crate) use for_etcd::ForEtcd;
 pub use handover::{Handed, caught_up, hand_over, take_over};
+pub use inspect::{Inspection, inspect};
 pub use member::{NewMember, make_member};
 pub use reborn::Reborn;
 pub use sweep::{Plan, Sweep};

@@ -1,7 +1,6 @@
 //! Snapshots both ways between Kontiki and a real etcd, with all that is in them.
 //!
-//! Ignored unless asked for: `ETCD_BIN=/path/to/etcd cargo test --test utl -- --ignored`, with an `etcd` of 3.5 to 3.7 that
-//! has its `etcdctl` and `etcdutl` beside it.
+//! Those that need etcd are ignored unless asked for: `ETCD_BIN=$(tools/build-etcd) cargo test --test utl -- --ignored`.
 
 use std::{
     env,
@@ -14,7 +13,7 @@ pub fn etcd() -> PathBuf {
     env::var_os("ETCD_BIN").map(PathBuf::from).expect("ETCD_BIN has to name a real etcd")
 }
 
-fn beside(name: &str) -> PathBuf {
+pub fn beside(name: &str) -> PathBuf {
     etcd().with_file_name(name)
 }
 
@@ -54,7 +53,7 @@ pub fn contents(server: &Server) -> Vec<String> {
     all
 }
 
-fn restored(data: &Path) -> Vec<String> {
+pub fn restored(data: &Path) -> Vec<String> {
     let flags = [
         "--initial-cluster",
         "default=http://localhost:2380",
@@ -112,6 +111,51 @@ fn a_snapshot_from_here_is_restored_by_etcd() {
     assert!(server.ctl(&["put", "x", "y"]).contains("OK"));
 }
 
+/// Unpacks a backup of Kontiki 0.1.0 that has a branch page with one child.
+fn old_backup(dir: &Path) -> PathBuf {
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/branch-with-one-child.tar.gz");
+    succeed("tar", ["-xzf", archive, "--no-same-owner", "-C", text(dir)]);
+    dir.join("backup.db")
+}
+
+fn assert_compacts(program: &Path, data: &Path) {
+    let server = Server::start(program, data, &restored(data));
+    server.ctl(&["compaction", "--physical", "4"]);
+    assert_eq!(server.ctl(&["get", "last", "--print-value-only"]), "new\n");
+    assert_eq!(server.ctl(&["get", "--prefix", "k", "--keys-only"]).split_whitespace().count(), 123);
+}
+
+#[test]
+fn an_old_backup_that_would_crash_etcd_is_warned_of_and_restored_here() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (backup, data) = (old_backup(dir.path()), dir.path().join("data"));
+    for command in [&["verify"][..]] {
+        let done = run(std::process::Command::new(kontiki()).arg("utl").args(command).arg(&backup));
+        assert!(done.code == Some(0) && done.err.contains("a branch page with one child"), "{done:?}");
+    }
+    utl(&["snapshot", "restore", text(&backup), "--data-dir", text(&data)]);
+    assert_compacts(&kontiki(), &data);
+}
+
+#[test]
+#[ignore = "needs a real etcd"]
+fn etcd_compacts_such_a_backup_if_it_is_defragmented_or_written_anew() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (backup, path) = (old_backup(dir.path()), |name: &str| dir.path().join(name));
+    succeed(beside("etcdutl"), ["snapshot", "restore", text(&backup), "--data-dir", text(&path("old"))]);
+    succeed(beside("etcdutl"), ["defrag", "--data-dir", text(&path("old"))]);
+    assert_compacts(&etcd(), &path("old"));
+
+    utl(&["snapshot", "restore", text(&backup), "--data-dir", text(&path("ours"))]);
+    let server = Server::start(&kontiki(), &path("ours"), &restored(&path("ours")));
+    server.ctl(&["snapshot", "save", text(&path("new.db"))]);
+    succeed(
+        beside("etcdutl"),
+        ["snapshot", "restore", text(&path("new.db")), "--data-dir", text(&path("new"))],
+    );
+    assert_compacts(&etcd(), &path("new"));
+}
+
 /// Both ways without an etcd: what is written for it is what is taken over.
 #[test]
 fn a_data_directory_goes_over_and_comes_back() {
@@ -135,7 +179,7 @@ fn a_data_directory_goes_over_and_comes_back() {
 }
 
 /// What is exported for etcd is a directory of etcd.
-fn exported(dir: &Path) -> (PathBuf, Vec<String>) {
+pub fn exported(dir: &Path) -> (PathBuf, Vec<String>) {
     let (ours, theirs) = (dir.join("ours"), dir.join("theirs"));
     let server = Server::start(&kontiki(), &ours, &alone());
     fill(&server);

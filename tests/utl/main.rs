@@ -15,3 +15,4 @@ mod moving;
 mod recorded;
 mod releases;
 mod server;
+mod takeover;

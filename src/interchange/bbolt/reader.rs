@@ -44,6 +44,25 @@ impl<F: DiskFile> Database<F> {
     /// # Errors
     /// [`Fault::Corrupt`] with bbolt's text (`invalid database`) if it is not such a file.
     pub fn open(file: F, name: &str) -> Result<Self, Fault> {
+        let meta = Self::read_meta(&file, name)?;
+        let mut database = Self { file, name: name.to_owned(), meta, buckets: BTreeMap::new() };
+        database.find_buckets()?;
+        Ok(database)
+    }
+
+    /// Moves on to the newest transaction, and returns whether there was a newer one. If so, a running etcd may have
+    /// overwritten the pages that were read since the last call.
+    pub(crate) fn refresh(&mut self) -> Result<bool, Fault> {
+        let meta = Self::read_meta(&self.file, &self.name)?;
+        let changed = meta.txid != self.meta.txid;
+        if changed {
+            self.meta = meta;
+            self.find_buckets()?;
+        }
+        Ok(changed)
+    }
+
+    fn read_meta(file: &F, name: &str) -> Result<Meta, Fault> {
         let cannot_read = |error| Fault::io(format!("read {name}"), error);
         let read = |offset: u64| {
             let mut bytes = vec![0; PAGE];
@@ -79,9 +98,7 @@ impl<F: DiskFile> Database<F> {
                 "{name} is incomplete: it has {length} bytes instead of {due}"
             )));
         }
-        let mut database = Self { file, name: name.to_owned(), meta, buckets: BTreeMap::new() };
-        database.find_buckets()?;
-        Ok(database)
+        Ok(meta)
     }
 
     fn find_buckets(&mut self) -> Result<(), Fault> {

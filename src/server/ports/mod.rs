@@ -15,6 +15,8 @@ mod open;
 #[cfg(not(fuzzing))]
 mod peers;
 #[cfg(not(fuzzing))]
+pub(crate) mod preflight;
+#[cfg(not(fuzzing))]
 mod production;
 pub(super) mod profiles;
 mod query;

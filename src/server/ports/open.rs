@@ -104,7 +104,7 @@ impl Transport {
 
 /// The address that connections to peers start from (`SetMemberLocalAddr`): the first advertised one that is not a
 /// loopback address. Peers may check certificates by address. Then a machine with several addresses must use this one.
-fn source(config: &Config) -> Option<IpAddr> {
+pub(super) fn source(config: &Config) -> Option<IpAddr> {
     if !config.gates.enabled(SET_MEMBER_LOCAL_ADDR) {
         return None;
     }

@@ -6,17 +6,28 @@
 //!   DATA/member             etcd's  ◀─────┘ swap, in one step
 //! ```
 //!
-//! Until the swap, nothing of etcd's is changed. After it, `DATA/etcd.old` is a data directory as etcd left it, and etcd
-//! can start on it.
+//! Nothing is converted unless the checks of `preflight` pass. Until the swap, nothing of etcd's is changed. After it,
+//! `DATA/etcd.old` is a data directory as etcd left it, and etcd can start on it.
 //!
 //! A log in a directory of its own stays there, because both programs write the same format. Then `etcd.old/wal` is a copy
 //! of it.
 #![allow(clippy::disallowed_methods)] // it works on files of production only
 
-use std::{fs::File, path::Path, sync::Arc, time::Duration};
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::{MetadataExt as _, lchown},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
-use rustix::fs::{CWD, FlockOperation, RenameFlags, flock, renameat_with};
+use rustix::{
+    fs::{CWD, FlockOperation, RenameFlags, flock, renameat_with},
+    process::geteuid,
+};
+use tokio::task::spawn_blocking;
 
+use super::preflight::{self, Report};
 use crate::{
     error::Fault,
     go,
@@ -29,75 +40,129 @@ use crate::{
     storage::{Disk as _, OsDisk, Paths, RocksBackend},
 };
 
-/// Refuses to take part beside members of etcd 3.4. At an entry that they do not know, they panic, and at each start again;
-/// Kontiki writes such entries, as etcd 3.5 does.
+/// Refuses to join a cluster that has members of etcd 3.4.
 pub async fn check_others(config: &Config, tls: &Arc<Tls>) -> Result<(), Fault> {
-    const ANSWER_MAX: Duration = Duration::from_secs(2);
     let members = config.initial_members().unwrap_or_default();
     for (name, urls) in members.iter().filter(|(name, _)| **name != config.name) {
-        let Ok(Versions { server, .. }) = version_of(tls, urls, ANSWER_MAX).await else { continue };
-        let mut parts = server.split('.').map(|part| part.parse::<u32>().unwrap_or(0));
-        if (parts.next(), parts.next()) < (Some(3), Some(5)) {
-            return Err(Fault::Refused(format!(
-                "member {name} runs etcd {server}, which would end for good at what this version writes to the log: \
-                 upgrade all members to etcd 3.5 or newer first"
-            )));
-        }
+        let Ok(Versions { server, .. }) = version_of(tls, urls, preflight::PEER_TIMEOUT).await else {
+            continue;
+        };
+        preflight::check_peer_version(name, &server).map_err(Fault::Refused)?;
     }
     Ok(())
 }
 
-/// Takes the data directory over if `--take-over-etcd` asks for it and the directory is etcd's.
+/// Takes the data directory over if `--take-over-etcd` asks for it and the directory is etcd's. The caller has opened
+/// the ports and read the certificates and keys.
 pub async fn at_start(config: &Config, tls: &Arc<Tls>) -> Result<(), Fault> {
     let (data, wal) = (config.data_dir.clone(), config.wal_dir.clone());
     let paths = Paths::new(&data, wal.as_deref());
     if !config.take_over_etcd || !paths.snap.join("db").exists() || paths.backend.exists() {
         return Ok(());
     }
-    check_others(config, tls).await?;
     tracing::info!(data_dir = %data.display(), "taking over the data directory of etcd");
-    // It reads and writes the whole store.
-    let working = tokio::task::spawn_blocking(move || take_over(&data, wal.as_deref()));
-    let taken =
-        working.await.map_err(|error| Fault::Refused(format!("the takeover broke off: {error}")))??;
+    // The first step reads the whole store, and the second writes it.
+    let broke_off = |error| Fault::Refused(format!("the takeover broke off: {error}"));
+    let preparing = spawn_blocking(move || Takeover::prepare(&data, wal.as_deref()));
+    let mut takeover = preparing.await.map_err(broke_off)??;
+    takeover.report.check_settings(config);
+    takeover.report.check_peers(tls).await;
+    takeover.report.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    let taken = spawn_blocking(move || takeover.finish(None)).await.map_err(broke_off)??;
     tracing::info!("{taken}");
     Ok(())
 }
 
 /// Makes the member in `data` Kontiki's, and keeps etcd's files beside it. Its log is in `wal` if that is given. If this
 /// fails, etcd's files are where they were. Returns what the operator should know.
+///
+/// If root calls it, the new files get the owner of etcd's, as whom the server will run.
 pub fn take_over(data: &Path, wal: Option<&Path>) -> Result<String, Fault> {
-    let from = Paths::new(data, wal);
-    let _lock = lock(&from)?;
-    let (part, old) = (data.join("takeover.part"), data.join("etcd.old"));
-    if old.exists() {
-        return Err(Fault::Refused(format!("{} exists already: move it away first", old.display())));
+    let mut takeover = Takeover::prepare(data, wal)?;
+    takeover.report.check_v2_keys();
+    let owner = fs::metadata(&takeover.from.member).ok().map(|found| (found.uid(), found.gid()));
+    let owner = owner.filter(|(user, _)| geteuid().is_root() && *user != 0);
+    let warnings: String =
+        takeover.report.warnings.iter().map(|text| format!("Warning: {text}.\n")).collect();
+    Ok(warnings + &takeover.finish(owner)?)
+}
+
+/// A directory that etcd is locked out of, with what the checks have found.
+struct Takeover {
+    from: Paths,
+    /// Where the new directory is made.
+    part: PathBuf,
+    report: Report,
+    _lock: File,
+}
+
+impl Takeover {
+    fn prepare(data: &Path, wal: Option<&Path>) -> Result<Self, Fault> {
+        let from = preflight::paths(data, wal);
+        let _lock = lock(&from)?;
+        let part = data.join("takeover.part");
+        // A takeover that was killed has left it.
+        remove(&part)?;
+        let mut report = Report::default();
+        report.check_directory(&from);
+        Ok(Self { from, part, report, _lock })
     }
-    // A takeover that was killed has left it.
-    remove(&part)?;
-    let converted = convert(&from, &part, wal.is_some()).and_then(|handed| {
-        swap(&from, &part, &old)?;
-        Ok(handed)
-    });
-    match converted {
-        Ok(handed) => {
-            let synced = OsDisk.sync_dir(&old).and_then(|()| OsDisk.sync_dir(data));
-            synced.map_err(|error| Fault::io(format!("sync {}", data.display()), error))?;
-            Ok(format!(
-                "{} is Kontiki's now: {handed}. {} is as etcd left it: start etcd on it only if all members go back to \
-                 that time. Otherwise the way back is kontiki utl export",
-                data.display(),
-                old.display()
-            ))
-        }
-        Err(fault) => {
-            remove(&part)?;
-            Err(Fault::Refused(format!(
-                "{} is not taken over, and nothing of etcd's was changed: {fault}",
-                data.display()
-            )))
+
+    /// Converts the directory, unless a check has found a problem. The new files go to `owner` if there is one.
+    fn finish(self, owner: Option<(u32, u32)>) -> Result<String, Fault> {
+        let (data, part, old) = (&self.from.data, &self.part, self.from.data.join(preflight::OLD));
+        let converted = || {
+            if !self.report.problems.is_empty() {
+                return Err(Fault::Refused(self.report.problems.join("; also: ")));
+            }
+            try_swap(part)?;
+            let handed = convert(&self.from, part, preflight::has_own_wal_dir(&self.from))?;
+            if let Some(owner) = owner {
+                chown_all(part, owner)
+                    .map_err(|error| Fault::io(format!("chown {}", part.display()), error))?;
+            }
+            swap(&self.from, part, &old)?;
+            Ok(handed)
+        };
+        match converted() {
+            Ok(handed) => {
+                let synced = OsDisk.sync_dir(&old).and_then(|()| OsDisk.sync_dir(data));
+                synced.map_err(|error| Fault::io(format!("sync {}", data.display()), error))?;
+                Ok(format!(
+                    "{} is Kontiki's now: {handed}. {} is as etcd left it: start etcd on it only if all members go back \
+                     to that time. Otherwise the way back is kontiki utl export",
+                    data.display(),
+                    old.display()
+                ))
+            }
+            Err(fault) => {
+                remove(part)?;
+                Err(Fault::Refused(format!(
+                    "{} is not taken over, and nothing of etcd's was changed: {fault}",
+                    data.display()
+                )))
+            }
         }
     }
+}
+
+/// Swaps two empty directories in `part`, so that a file system that can't is found out before the long conversion.
+fn try_swap(part: &Path) -> Result<(), Fault> {
+    let (one, other) = (part.join("one"), part.join("other"));
+    let made = OsDisk.create_dir_all(&one).and_then(|()| OsDisk.create_dir_all(&other));
+    made.map_err(|error| Fault::io(format!("make {}", part.display()), error))?;
+    renameat_with(CWD, &one, CWD, &other, RenameFlags::EXCHANGE)
+        .map_err(|error| Fault::Refused(preflight::cannot_swap(&error.to_string())))?;
+    remove(part)
+}
+
+fn chown_all(path: &Path, (user, group): (u32, u32)) -> io::Result<()> {
+    if path.symlink_metadata()?.is_dir() {
+        for entry in fs::read_dir(path)? {
+            chown_all(&entry?.path(), (user, group))?;
+        }
+    }
+    lchown(path, Some(user), Some(group))
 }
 
 /// Makes sure that etcd does not run on the directory, until the result is dropped.

@@ -13,6 +13,7 @@ mod options;
 mod tls;
 mod tracing;
 mod tuning;
+mod v2;
 
 pub use config::Config;
 pub use credentials::{Bcrypt, PasswordHasher, TokenSigner};

@@ -1,0 +1,162 @@
+//! `kontiki --check-takeover [flags]`: lists what stands in the way of a takeover, and changes nothing.
+//!
+//! It reads flags, variables and the configuration file as the server does, but goes on after one that is wrong.
+
+use std::{collections::BTreeMap, io::Write as _};
+
+use serde_json::Value as Json;
+
+use super::{FILE_FLAG, PREFIX, Stop, all_flags, read_env, read_file};
+use crate::{
+    cli::{
+        flags::{FlagError, ValueError, split, wrong_value},
+        logging, words,
+    },
+    server::{
+        ports::preflight::{self, Report},
+        settings::{Config, Logging},
+    },
+};
+
+fn is_the_flag(arg: &str) -> bool {
+    matches!(arg.strip_suffix("=true").unwrap_or(arg), "--check-takeover" | "-check-takeover")
+}
+
+/// Whether the server's arguments ask for the check.
+pub fn is_asked(args: &[String]) -> bool {
+    args.iter().any(|arg| is_the_flag(arg))
+}
+
+/// Runs the check and prints its result. Returns the exit code: 1 if there is a problem.
+pub fn main(args: &[String]) -> i32 {
+    let args: Vec<String> = args.iter().filter(|arg| !is_the_flag(arg)).cloned().collect();
+    let env = std::env::vars_os().map(|(name, value)| (words::text(name), words::text(value))).collect();
+    let mut report = Report::default();
+    let config = read_config(&args, &env, &mut report);
+    if let Some(config) = &config {
+        // The server's own log may be a file, which must not be made. Warnings of certificates come this way.
+        let log =
+            logging::start(&Logging { level: "warn".into(), format: "console".into(), ..Logging::default() });
+        match log.and_then(|_| tokio::runtime::Builder::new_current_thread().enable_all().build()) {
+            Ok(runtime) => {
+                let found = runtime.block_on(preflight::check(config));
+                // A lookup of a peer's name may still be waiting.
+                runtime.shutdown_background();
+                report.problems.extend(found.problems);
+                report.warnings.extend(found.warnings);
+                report.inspection = found.inspection;
+            }
+            Err(error) => report.problems.push(format!("the check can't start: {error}")),
+        }
+    }
+    // If nobody reads it, the exit code still says the result.
+    let _ = std::io::stdout().write_all(text(&report, config.as_ref()).as_bytes());
+    i32::from(!report.problems.is_empty())
+}
+
+fn text(report: &Report, config: Option<&Config>) -> String {
+    let warnings = report.warnings.iter().map(|text| format!("warning: {text}\n"));
+    let problems = report.problems.iter().map(|text| format!("problem: {text}\n"));
+    let data =
+        config.map_or_else(|| "the data directory".into(), |config| config.data_dir.display().to_string());
+    let verdict = match (report.problems.len(), &report.inspection) {
+        (0, Some(found)) => {
+            format!(
+                "{data} can be taken over: member {} of cluster {}\n",
+                found.handed.node, found.handed.cluster
+            )
+        }
+        (0, None) => format!("{data} is Kontiki's already\n"),
+        (1, _) => format!("{data} can't be taken over: 1 problem\n"),
+        (count, _) => format!("{data} can't be taken over: {count} problems\n"),
+    };
+    warnings.chain(problems).chain([verdict]).collect()
+}
+
+/// The options without those that are wrong. None if the configuration file is wrong: all options are in it.
+fn read_config(args: &[String], env: &BTreeMap<String, String>, report: &mut Report) -> Option<Config> {
+    let mut config = Config::default();
+    let mut file = env.get("ETCD_CONFIG_FILE").cloned().unwrap_or_default();
+    let mut unsupported = read_flags(args, &mut config, &mut file, &mut report.problems);
+    if file.is_empty() {
+        for (name, value) in env.iter().filter(|(name, _)| name.starts_with(PREFIX)) {
+            let mut refused = None;
+            match read_env(&mut config, &BTreeMap::from([(name.clone(), value.clone())]), &mut refused) {
+                // Its value may be a password.
+                Ok(notes) if notes.iter().any(|note| note.level == "warn") => {
+                    report.warnings.push(format!("the variable {name} is ignored"));
+                }
+                Ok(_) => {}
+                Err(stop) => report.problems.push(reason(&stop)),
+            }
+            unsupported.extend(refused);
+        }
+        report.problems.extend(unsupported.iter().map(|flag| format!("--{flag} is not supported yet")));
+    } else {
+        config = Config::default();
+        let notes = read_file(&mut config, &file).map_err(|stop| report.problems.push(reason(&stop))).ok()?;
+        for note in notes.iter().filter(|note| note.level == "warn") {
+            let keys = note.fields.last().map(|(_, keys)| keys.to_string()).unwrap_or_default();
+            report.warnings.push(format!("{}: {keys}", note.message));
+        }
+    }
+    if let Err(error) = config.check() {
+        report.problems.push(error.to_string());
+        if config.data_dir.as_os_str().is_empty() {
+            config.data_dir = format!("{}.etcd", config.name).into();
+        }
+    }
+    Some(config)
+}
+
+/// Takes in one flag at a time. Returns those that this server does not support.
+fn read_flags(
+    mut args: &[String],
+    config: &mut Config,
+    file: &mut String,
+    problems: &mut Vec<String>,
+) -> Vec<&'static str> {
+    let (flags, mut unsupported) = (all_flags(), Vec::new());
+    let mut read = |words: &[String]| {
+        split(&flags, words, &mut |flag, value| {
+            config.given.insert(flag.name);
+            match flag.value.set(config, value) {
+                Ok(()) if flag.name == FILE_FLAG => value.clone_into(file),
+                Ok(()) => {}
+                Err(ValueError::Malformed(why)) => return Err(wrong_value(flag, value, why)),
+                Err(ValueError::Unsupported) => unsupported.push(flag.name),
+            }
+            Ok(())
+        })
+    };
+    while let [first, rest @ ..] = args {
+        let (result, taken) = match (read(&args[..1]), rest.first()) {
+            (Err(FlagError::NoValue(_)), Some(_)) => (read(&args[..2]), 2),
+            (unknown @ Err(FlagError::Unknown(_)), Some(next))
+                if !first.contains('=') && !next.starts_with('-') =>
+            {
+                (unknown, 2)
+            }
+            (result, _) => (result, 1),
+        };
+        match result {
+            Ok(words) => problems.extend(words.iter().map(|word| format!("{word:?} is not a valid flag"))),
+            Err(error) => problems.push(error.to_string()),
+        }
+        args = &args[taken..];
+    }
+    unsupported
+}
+
+/// Why the server would not start, in one line.
+fn reason(stop: &Stop) -> String {
+    let note = match stop {
+        Stop::Say(text) | Stop::Usage(text) => return text.clone(),
+        Stop::Refuse(notes) => notes.last().expect("a refusal ends with its reason"),
+    };
+    match note.fields.first() {
+        Some(("error", Json::String(error))) => error.clone(),
+        Some((_, detail)) => format!("{}: {detail}", note.message),
+        None => note.message.clone(),
+    }
+}

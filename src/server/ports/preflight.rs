@@ -1,0 +1,367 @@
+//! Checks what a takeover and the start after it will need: directory, disk, flags, certificates, keys and peers.
+//!
+//! No check writes, listens or takes a lock, so [`check`] can run beside etcd. A takeover runs the same checks before it
+//! converts anything.
+#![allow(clippy::disallowed_methods)] // it looks at files of production only
+
+use std::{
+    fs,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use rustix::{
+    fs::{Access, access, statvfs},
+    process::geteuid,
+};
+
+use super::open::source;
+use crate::{
+    go,
+    interchange::{self, Inspection},
+    server::{
+        member::jwt,
+        net::Tls,
+        peer::version_of,
+        settings::{Config, JOURNAL, TlsFiles},
+    },
+    state::AlarmKind,
+    storage::{OsDisk, Paths, wal::WalOptions},
+};
+
+/// Where etcd's files are kept after a takeover, in the data directory.
+pub(super) const OLD: &str = "etcd.old";
+
+/// How long a peer may take to report its version.
+pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// File systems that are known to have `RENAME_EXCHANGE`, and known not to have it.
+const SWAPPING: [&str; 8] = ["bcachefs", "btrfs", "ext3", "ext4", "f2fs", "overlay", "tmpfs", "xfs"];
+const NOT_SWAPPING: [&str; 6] = ["9p", "ceph", "cifs", "nfs", "nfs4", "smb3"];
+
+/// What the checks have found.
+#[derive(Debug, Default)]
+pub(crate) struct Report {
+    /// Each of these stops a takeover.
+    pub problems: Vec<String>,
+    pub warnings: Vec<String>,
+    /// None if the directory can't be read, or is Kontiki's already.
+    pub inspection: Option<Inspection>,
+}
+
+/// Runs all checks.
+pub(crate) async fn check(config: &Config) -> Report {
+    let mut report = Report::default();
+    let peer_tls = report.check_files(config);
+    let paths = paths(&config.data_dir, config.wal_dir.as_deref());
+    let database = paths.snap.join("db");
+    match fs::metadata(&database) {
+        _ if paths.backend.exists() => {}
+        Ok(found) => {
+            let (owner, user) = (found.uid(), geteuid().as_raw());
+            if owner != user {
+                report.warnings.push(format!(
+                    "etcd's files belong to user {owner}, and permissions were checked for user {user}: run the \
+                     check as the user of the service"
+                ));
+            }
+            report.check_file_system(&paths);
+            report.check_directory(&paths);
+        }
+        Err(error) => report.problems.push(format!(
+            "{} is not a data directory of etcd (open {}: {}): give etcd's --data-dir",
+            paths.data.display(),
+            database.display(),
+            go::io_text(&error)
+        )),
+    }
+    report.check_settings(config);
+    if let Some(tls) = peer_tls {
+        report.check_peers(&tls).await;
+    }
+    report
+}
+
+/// The paths of a member. A `wal` that is another name for the log's usual place counts as not given.
+pub(super) fn paths(data: &Path, wal: Option<&Path>) -> Paths {
+    let usual = real(&Paths::new(data, None).member).join("wal");
+    Paths::new(data, wal.filter(|wal| real(wal) != usual))
+}
+
+pub(super) fn has_own_wal_dir(paths: &Paths) -> bool {
+    paths.wal != Paths::new(&paths.data, None).wal
+}
+
+/// Refuses a peer of etcd 3.4 or older. At an entry that it does not know, it panics, and at each start again; Kontiki
+/// writes such entries, as etcd 3.5 does.
+pub(super) fn check_peer_version(name: &str, version: &str) -> Result<(), String> {
+    if !is_before_3_5(version) {
+        return Ok(());
+    }
+    Err(format!(
+        "member {} runs etcd {}, which would end for good at what this version writes to the log: upgrade all members \
+         to etcd 3.5 or newer first",
+        name.escape_debug(),
+        version.escape_debug()
+    ))
+}
+
+fn is_before_3_5(version: &str) -> bool {
+    let mut parts = version.split('.').map(|part| part.parse::<u32>().unwrap_or(0));
+    (parts.next(), parts.next()) < (Some(3), Some(5))
+}
+
+pub(super) fn cannot_swap(why: &str) -> String {
+    format!(
+        "its file system can't swap two directories ({why}): move the data directory to a local disk, or add a new \
+         member in this one's place"
+    )
+}
+
+impl Report {
+    /// Checks etcd's directory: its layout, the permissions, all of its data, and the room for a copy.
+    pub(super) fn check_directory(&mut self, paths: &Paths) {
+        let old = paths.data.join(OLD);
+        if old.symlink_metadata().is_ok() {
+            self.problems.push(format!("{} exists already: move it away first", old.display()));
+        }
+        self.check_layout(paths);
+        let mut written = vec![paths.data.clone(), paths.member.clone()];
+        if has_own_wal_dir(paths) && paths.wal.exists() {
+            written.push(paths.wal.clone());
+            written.extend(files(&paths.wal, "wal").into_iter().max());
+        }
+        self.problems.extend(written.iter().filter_map(|path| unwritable(path)));
+        match interchange::inspect(&OsDisk, paths) {
+            Ok(mut found) => {
+                self.problems.append(&mut found.problems);
+                self.check_room(paths, found.data_bytes);
+                for alarm in &found.alarms {
+                    let kind = if alarm.kind == AlarmKind::NoSpace { "NOSPACE" } else { "CORRUPT" };
+                    let member = alarm.member;
+                    self.warnings
+                        .push(format!("member {member} has raised the alarm {kind}, which stays raised"));
+                }
+                self.inspection = Some(found);
+            }
+            Err(fault) => self.problems.push(fault.to_string()),
+        }
+    }
+
+    /// A takeover replaces `member` as a whole, so whatever is mounted or linked there would stay with etcd's files.
+    fn check_layout(&mut self, paths: &Paths) {
+        let member = real(&paths.member);
+        for (point, _) in mounts().iter().filter(|(point, _)| point.starts_with(&member)) {
+            self.problems.push(format!(
+                "{} is a mount point, and a takeover replaces that directory: mount the disk at the data directory \
+                 itself, or, if it holds the log, outside of {} and name it with --wal-dir",
+                point.display(),
+                paths.member.display()
+            ));
+        }
+        if has_own_wal_dir(paths)
+            && (paths.wal.starts_with(&paths.member) || real(&paths.wal).starts_with(&member))
+        {
+            self.problems.push(format!(
+                "--wal-dir {} is inside {}, which a takeover replaces: move the log out of it",
+                paths.wal.display(),
+                paths.member.display()
+            ));
+        }
+        let log = (!has_own_wal_dir(paths)).then_some(&paths.wal);
+        for link in [&paths.member, &paths.snap].into_iter().chain(log).filter(|path| path.is_symlink()) {
+            self.warnings.push(format!(
+                "{} is a link to {}, and will be a directory on the disk of {}; --wal-dir keeps a log on another disk",
+                link.display(),
+                real(link).display(),
+                paths.data.display()
+            ));
+        }
+    }
+
+    /// Judges the file system by its type. A takeover tries a swap instead, for which it has to write.
+    fn check_file_system(&mut self, paths: &Paths) {
+        let data = real(&paths.data);
+        let above = mounts().into_iter().filter(|(point, _)| data.starts_with(point));
+        let kind = above.max_by_key(|(point, _)| point.components().count()).map(|(_, kind)| kind);
+        let kind = kind.as_deref().unwrap_or("unknown");
+        if NOT_SWAPPING.contains(&kind) {
+            self.problems.push(format!("{}: {}", data.display(), cannot_swap(kind)));
+        } else if !SWAPPING.contains(&kind) {
+            self.warnings.push(format!(
+                "the file system of {} ({kind}) may be unable to swap two directories; the takeover tries that first",
+                data.display()
+            ));
+        }
+    }
+
+    /// The data are counted uncompressed, and the server will reserve one more segment of its log.
+    fn check_room(&mut self, paths: &Paths, data_bytes: u64) {
+        let copied = [files(&paths.wal, "wal"), files(&paths.snap, "snap")].concat();
+        let copied: u64 = copied.iter().filter_map(|file| Some(fs::metadata(file).ok()?.len())).sum();
+        let needed = data_bytes + copied + WalOptions::default().segment_bytes;
+        let data = paths.data.display();
+        match statvfs(&paths.data).map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)) {
+            Ok(free) if free < needed => self.problems.push(format!(
+                "the disk of {data} has {} free, and a takeover needs {} for a copy of the data and the log: make room",
+                go::human_size(free),
+                go::human_size(needed)
+            )),
+            Ok(_) => {}
+            Err(error) => self.warnings.push(format!("the free space of {data} is not known: {error}")),
+        }
+    }
+
+    /// Checks that no keys of the v2 API would be lost.
+    pub(super) fn check_v2_keys(&mut self) {
+        let Some(keys) = self.inspection.as_ref().map(|found| &found.v2_keys) else { return };
+        if let Some(first) = keys.first() {
+            self.problems.push(format!(
+                "etcd has keys of the v2 API ({} in all, such as {first:?}), which Kontiki does not keep: copy them to \
+                 the v3 API and delete them, or drop them by starting the server with --take-over-etcd \
+                 --v2-deprecation=write-only-drop-data",
+                keys.len()
+            ));
+        }
+    }
+
+    /// Checks the flags that the server would act on only after the conversion.
+    pub(super) fn check_settings(&mut self, config: &Config) {
+        if config.tracing.enabled
+            && let Err(error) = format!("http://{}", config.tracing.address).parse::<hyper::Uri>()
+        {
+            self.problems.push(format!("--distributed-tracing-address: {error}"));
+        }
+        if !config.may_drop_v2_keys() {
+            self.check_v2_keys();
+        }
+        let Some(found) = &self.inspection else { return };
+        if found.data_bytes >= config.quota_bytes() {
+            self.problems.push(format!(
+                "the store has {} bytes, and its quota is {}, so the first write would raise the alarm NOSPACE: raise \
+                 --quota-backend-bytes, or compact first",
+                found.data_bytes,
+                config.quota_bytes()
+            ));
+        }
+        if config.force_new_cluster && found.roster.member(found.handed.node).is_some_and(|me| me.learner) {
+            self.problems
+                .push("--force-new-cluster: this member is a learner, so it can't form a cluster".into());
+        }
+    }
+
+    /// Asks the other members for their versions, with this member's certificate.
+    pub(super) async fn check_peers(&mut self, tls: &Arc<Tls>) {
+        let Some(found) = &self.inspection else { return };
+        let peers: Vec<_> = found.roster.members().filter(|member| member.id != found.handed.node).collect();
+        let answers = join_all(peers.iter().map(|peer| version_of(tls, &peer.peer_urls, PEER_TIMEOUT))).await;
+        let none_answers = answers.iter().all(Result::is_err);
+        for (peer, answer) in peers.iter().zip(answers) {
+            let name = if peer.name.is_empty() { peer.id.to_string() } else { peer.name.clone() };
+            let error = match answer {
+                Ok(versions) => {
+                    self.problems.extend(check_peer_version(&name, &versions.server).err());
+                    continue;
+                }
+                Err(error) => error.to_string(),
+            };
+            let is_tls = error.contains("tls: ") || error.contains("x509: ");
+            let unreachable = format!("member {} can't be reached ({error})", name.escape_debug());
+            if none_answers && is_tls {
+                self.problems.push(format!(
+                    "{unreachable}: check --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
+                ));
+            } else if found.roster.version().is_some_and(is_before_3_5) {
+                self.problems.push(format!(
+                    "{unreachable}, and the cluster's version is before 3.5: upgrade all members to etcd 3.5 or newer \
+                     first"
+                ));
+            } else {
+                self.warnings
+                    .push(format!("{unreachable}: the cluster may have no quorum while this one is down"));
+            }
+        }
+    }
+
+    /// Reads the files that a server reads before it takes over. Returns the TLS for peers, if it can be used.
+    fn check_files(&mut self, config: &Config) -> Option<Arc<Tls>> {
+        self.problems.extend(jwt::of_flag(&config.auth_token).err().map(|fault| fault.to_string()));
+        let is_file = |name: &&String| !["default", "stdout", "stderr", JOURNAL].contains(&name.as_str());
+        for name in config.logging.outputs.iter().filter(is_file) {
+            let file = Path::new(name.strip_prefix("file://").unwrap_or(name));
+            let directory = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+            let problem = unwritable(if file.exists() { file } else { directory });
+            self.problems.extend(problem.map(|why| format!("--log-outputs: {why}")));
+        }
+        let listeners = [&config.listen_client, &config.listen_client_http, &config.listen_metrics];
+        if listeners.into_iter().flatten().any(|url| url.scheme().is_tls()) {
+            self.check_tls("clients", &config.client_tls, config);
+        }
+        let peers = self.check_tls("peers", &config.peer_tls, config)?;
+        Some(Arc::new(peers.dialling_from(source(config))))
+    }
+
+    fn check_tls(&mut self, side: &str, files: &TlsFiles, config: &Config) -> Option<Tls> {
+        let load = |files: TlsFiles| {
+            let tls = Tls::new(files, config.tls.clone());
+            tls.load().map(|()| tls).map_err(|error| format!("TLS for {side}: {error}"))
+        };
+        let none = TlsFiles::default;
+        // The server would make a certificate, which no peer asks for.
+        let automatic = files.auto && files.cert.is_empty();
+        let first = match load(if automatic { TlsFiles { trust_any: true, ..none() } } else { files.clone() })
+        {
+            Ok(tls) => return Some(tls),
+            Err(first) => first,
+        };
+        // A load ends at the first file that is wrong. To name all, each is loaded alone.
+        let TlsFiles { cert, key, client_cert, client_key, trusted_ca, crl, .. } = files.clone();
+        let parts = [
+            TlsFiles { cert, key, ..none() },
+            TlsFiles { client_cert, client_key, ..none() },
+            TlsFiles { trusted_ca, ..none() },
+            TlsFiles { crl, ..none() },
+        ];
+        let others: Vec<_> =
+            parts.into_iter().filter_map(|part| load(part).err()).filter(|p| *p != first).collect();
+        self.problems.push(first);
+        self.problems.extend(others);
+        None
+    }
+}
+
+/// The path without links, if it exists.
+fn real(path: &Path) -> PathBuf {
+    path.canonicalize().unwrap_or_else(|_| path.to_owned())
+}
+
+/// The files in a directory that have this extension. None if it can't be read, which other checks report.
+fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
+    let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    paths.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()
+}
+
+fn unwritable(path: &Path) -> Option<String> {
+    let error = access(path, Access::WRITE_OK).err()?;
+    Some(format!(
+        "user {} can't write to {}: {}",
+        geteuid().as_raw(),
+        path.display(),
+        go::io_text(&error.into())
+    ))
+}
+
+/// The mount points with the types of their file systems, in the order they were mounted. Empty without `/proc`.
+fn mounts() -> Vec<(PathBuf, String)> {
+    let table = fs::read("/proc/self/mounts").unwrap_or_default();
+    let mount = |line: &str| {
+        let mut fields = line.split(' ').skip(1);
+        let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
+        let point = escapes.iter().fold(fields.next()?.to_owned(), |text, (from, to)| text.replace(from, to));
+        Some((PathBuf::from(point), fields.next()?.to_owned()))
+    };
+    String::from_utf8_lossy(&table).lines().filter_map(mount).collect()
+}
