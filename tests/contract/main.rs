@@ -4,10 +4,11 @@
 //! member ids, terms, ports, sizes, ids that a server picks. Where we follow a later version than 3.5.1, a session says what
 //! it expects instead.
 //!
-//! etcd's answers are in `fixtures/contract`. With `ETCD_BIN` that etcd answers instead. After a change of a session:
+//! etcd's answers are in `fixtures/contract`. With `ETCD_BIN`, the `etcd-3.5.1` beside it answers instead. After a change of
+//! a session:
 //!
 //! ```text
-//! ETCD_BIN=/path/to/etcd KONTIKI_RECORD=1 cargo test --test contract
+//! ETCD_BIN=$(tools/build-etcd) KONTIKI_RECORD=1 cargo test --test contract
 //! ```
 //!
 //! `KONTIKI_BIN` takes another binary than the one of this build.

@@ -2,6 +2,7 @@
 
 use std::{
     env, fs,
+    path::Path,
     process::{Child, Command, Stdio},
     time::{Duration, Instant},
 };
@@ -45,7 +46,7 @@ impl Answers {
             let recorded = fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"));
             return Self { etcd: recorded.lines().map(Into::into).collect(), ours };
         };
-        let etcd = of(program).await;
+        let etcd = of(Path::new(&program).with_file_name("etcd-3.5.1").display().to_string()).await;
         if env::var_os("KONTIKI_RECORD").is_some() {
             fs::write(path, etcd.join("\n") + "\n").expect("the record is written");
         }
@@ -99,7 +100,11 @@ impl Server {
                 panic!("{program} ended: {exit}\n{log}");
             }
             let validate = pb::DowngradeRequest { action: 0, version: "3.4.0".to_owned() };
-            if client.downgrade(validate).await.is_ok()
+            if client
+                .downgrade(validate)
+                .await
+                .err()
+                .is_none_or(|e| e.code() == tonic::Code::FailedPrecondition)
                 && let Ok(status) = client.status(pb::StatusRequest {}).await
                 && status.get_ref().leader != 0
             {
