@@ -67,7 +67,8 @@ pub(super) async fn stop_the_leader<H: Host>(world: &World<H>, plan: &Plan) {
     let Some((leader, term)) = leads(world).filter(|_| whole && is_steady(&plan.knobs)) else { return };
     world.probe.count("leader stopped in peace");
     // It applies nothing any more.
-    world.record(|history| history.settings.calm_nodes.clear());
+    let stopped = world.id(leader).map(|id| id.0);
+    world.record(|history| history.settings.calm_nodes.retain(|node| Some(*node) != stopped));
     world.stop(leader, PATIENCE).await;
     if voters.iter().all(|voter| world.term(*voter) <= Some(term)) {
         world.fail(format!("liveness/hand-over: member {leader} has stopped, and nobody campaigns"));
