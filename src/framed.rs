@@ -14,8 +14,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 /// The length of a magic.
 pub const MAGIC_BYTES: usize = 8;
 const HEAD_BYTES: usize = 8;
-/// A larger frame is refused before it is read.
-const FRAME_BYTES_MAX: usize = 256 << 20;
+/// A larger frame is refused before it is read. One holds a batch of rows, of which the last may have a value of 2 GiB.
+const FRAME_BYTES_MAX: usize = (2 << 30) + (256 << 20);
 
 /// What is wrong with a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -32,7 +32,7 @@ pub fn frame(checksum: &mut u32, fill: impl FnOnce(&mut BytesMut)) -> Bytes {
     let mut out = BytesMut::zeroed(HEAD_BYTES);
     fill(&mut out);
     *checksum = crc32c::crc32c_append(*checksum, &out[HEAD_BYTES..]);
-    let length = u32::try_from(out.len() - HEAD_BYTES).expect("a frame is a few megabytes");
+    let length = u32::try_from(out.len() - HEAD_BYTES).expect("a frame is below 4 GiB");
     assert!(length > 0, "an empty frame is the end");
     out[..4].copy_from_slice(&length.to_le_bytes());
     out[4..HEAD_BYTES].copy_from_slice(&checksum.to_le_bytes());

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use kontiki::{
     error::Fault,
+    raft::{Entry, Payload},
     storage::{
         Disk, EIO, ENOSPC, MemDisk, SECTOR,
         wal::{self, Recovered, Wal, WalOptions},
@@ -316,13 +317,11 @@ fn a_lost_sector_or_a_missing_segment_is_not_a_shorter_log() {
 fn an_entry_is_below_the_limit() {
     let disk = MemDisk::new();
     let mut wal = Wal::create(disk, &dir(), IDENTITY, WalOptions::default()).expect("create");
-    // Beside its payload an entry takes some bytes.
-    let of = |len: u64| entry(1, 1, len as usize);
-    let beside = 11;
-    let most = wal::RECORD_MAX - 64 - beside;
-    let refused = wal.append(&[of(most + 1)], None, true);
+    // Zeros that nobody reads take no memory.
+    let payload = Payload::Command(vec![0; wal::RECORD_MAX as usize].into());
+    let refused = wal.append(&[Entry { payload, ..entry(1, 1, 1) }], None, true);
     assert!(matches!(refused, Err(Fault::Refused(what)) if what.contains("entry 1 has")));
-    wal.append(&[of(most)], Some(hard(1, 0)), true).expect("it is taken");
+    wal.append(&[entry(1, 1, 11 << 20)], Some(hard(1, 0)), true).expect("it is taken");
 }
 
 #[test]

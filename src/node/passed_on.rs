@@ -17,10 +17,10 @@ pub(super) struct PassedOn {
 }
 
 impl PassedOn {
-    /// Keeps a message, if there is room for it.
+    /// Keeps a message, if there is room for it. One that is alone may have any size.
     pub fn keep(&mut self, message: Message, deadline: Instant, bytes_max: usize) {
         let bytes = size(&message);
-        if self.bytes + bytes <= bytes_max {
+        if self.messages.is_empty() || self.bytes + bytes <= bytes_max {
             self.bytes += bytes;
             self.messages.push_back((deadline, message));
         }

@@ -15,8 +15,9 @@ use prost::encoding::{WireType, decode_key, decode_varint};
 use super::{command, raft};
 use crate::{error::Refusal, raft::Payload};
 
-/// How many bytes of payload fit into one record of the log, together with the other fields of entry and record.
-pub const PAYLOAD_BYTES_MAX: usize = 10 * 1024 * 1024 - 256;
+/// The largest payload of an entry: protobuf's limit for a message, so no etcd commits a larger one.
+/// `--max-request-bytes` limits what this member's own clients may propose.
+pub const PAYLOAD_BYTES_MAX: usize = i32::MAX as usize;
 
 /// Refuses a payload that may not enter the log.
 pub fn check(payload: &Payload) -> Result<(), Refusal> {
@@ -94,7 +95,7 @@ mod tests {
     use crate::{
         mvcc::{Op, PutRequest, TxnRequest, check_txn},
         state::{Command, Request},
-        types::{LeaseId, NodeId},
+        types::LeaseId,
         wire::nested::TXN_LEVELS_MAX,
     };
 
@@ -131,15 +132,11 @@ mod tests {
 
     #[test]
     fn what_the_log_can_not_hold_is_refused() {
-        let room = PAYLOAD_BYTES_MAX - {
-            let Payload::Command(bytes) = encoded(Command::Put(put())).1 else { unreachable!("a command") };
-            bytes.len()
-        };
-        let sized = |len| encoded(Command::Put(PutRequest { value: vec![b'v'; len].into(), ..put() })).1;
-        assert_eq!(check(&sized(room - 16)), Ok(()));
-        assert_eq!(check(&sized(room + 16)), Err(Refusal::RequestTooLarge));
-        let change = crate::membership::update(1, NodeId(1), &["u".repeat(PAYLOAD_BYTES_MAX)]);
-        assert_eq!(check(&Payload::Change(change)), Err(Refusal::RequestTooLarge));
+        let put = PutRequest { value: vec![b'v'; 11 << 20].into(), ..put() };
+        assert_eq!(check(&encoded(Command::Put(put)).1), Ok(()));
+        // Zeros that nobody reads take no memory.
+        let beyond = Payload::Command(vec![0; PAYLOAD_BYTES_MAX + 1].into());
+        assert_eq!(check(&beyond), Err(Refusal::RequestTooLarge));
     }
 
     #[test]

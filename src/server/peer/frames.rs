@@ -17,8 +17,8 @@ use crate::{
     },
 };
 
-/// The longest frame, in bytes; etcd's limit.
-pub const FRAME_BYTES_MAX: usize = 512 << 20;
+/// The longest frame: an append may end with an entry of 2 GiB. etcd sets no limit on appends.
+pub const FRAME_BYTES_MAX: usize = (2 << 30) + (256 << 20);
 
 const LINK_HEARTBEAT: u8 = 0;
 const SHORT_APPEND: u8 = 1;

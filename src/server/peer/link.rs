@@ -34,7 +34,7 @@ use crate::{
 const STREAM_QUEUE_MAX: usize = 4096;
 /// The most messages that wait for POSTs.
 const POST_QUEUE_MAX: usize = 64;
-/// The most bytes that wait for one peer, over all its queues.
+/// While this many bytes wait for one peer, over all its queues, appends to it are dropped.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// The most lease renewals that wait for one leader.
 pub(super) const RENEWALS_MAX: usize = 64 * 1024;
@@ -255,8 +255,9 @@ impl Peer {
         let size = weight(&message);
         let queued = self.queued.fetch_add(size, Ordering::Relaxed);
         let parcel = Parcel { message, size, queued: Arc::clone(&self.queued) };
-        // The limit on bytes holds only for appends. Heartbeats, votes and the like must always pass.
-        if kind == StreamKind::Append && queued + size > QUEUE_BYTES_MAX {
+        // The limit on bytes holds only for appends. Heartbeats, votes and the like must always pass. So must an entry
+        // that is larger than the limit, or the peer would never get past it.
+        if kind == StreamKind::Append && queued >= QUEUE_BYTES_MAX {
             return false;
         }
         let state = self.lock();

@@ -508,6 +508,8 @@ impl Config {
             let bytes = self.request_bytes_max;
             warnings
                 .push(format!("max request size of {bytes} exceeds the recommended {REQUEST_BYTES_WARNED}"));
+        }
+        if self.request_bytes_max > PAYLOAD_BYTES_MAX as u64 {
             warnings
                 .push(format!("requests above {PAYLOAD_BYTES_MAX} bytes are refused: the log takes no more"));
         }

@@ -181,13 +181,29 @@ fn frame(bytes: &[u8], offset: usize) -> Result<Option<(&[u8], usize)>, Damage> 
     }
     let whole = len.saturating_add(pad);
     if whole > rest.len() as u64 {
-        return Err(if whole >= super::RECORD_MAX {
-            Damage::Garbage("a length field is wrong")
-        } else {
-            Damage::Cut
-        });
+        let plausible = whole < LARGE_RECORD || whole < super::RECORD_MAX && confirms_length(rest, len);
+        return Err(if plausible { Damage::Cut } else { Damage::Garbage("a length field is wrong") });
     }
     Ok(Some((&rest[..len as usize], offset + 8 + whole as usize)))
+}
+
+/// A record of this size or more counts as cut off only if its first fields confirm its length. Otherwise one flipped bit
+/// in a length field would pass for a torn write, and all records after it would be dropped.
+pub(super) const LARGE_RECORD: u64 = 10 << 20;
+
+/// Whether `start` can be the beginning of an entry's record of `len` bytes. Zeros may never have been written.
+fn confirms_length(start: &[u8], len: u64) -> bool {
+    /// The most bytes that a record has besides its data.
+    const OVERHEAD: u64 = 64;
+    /// The most bytes that a record has before its data.
+    const FIRST_FIELDS: usize = 14;
+    let data_len = || {
+        let mut rest = start.strip_prefix(&[TAG_TYPE, Kind::Entry as u8, TAG_CRC])?;
+        decode_varint(&mut rest).ok()?;
+        decode_varint(&mut rest.strip_prefix(&[TAG_DATA])?).ok()
+    };
+    data_len().is_some_and(|data| data < len && len - data <= OVERHEAD)
+        || start.iter().skip(FIRST_FIELDS).all(|byte| *byte == 0)
 }
 
 /// A parsed record whose checksums have not been checked yet.

@@ -58,8 +58,8 @@ use crate::{
     types::{ClusterId, Index, NodeId},
 };
 
-/// Records are smaller than this: etcd 3.5.1 refuses larger ones.
-pub const RECORD_MAX: u64 = 10 * 1024 * 1024;
+/// Records are smaller than this: protobuf's limit of 2 GiB for a request, and room for the fields around it.
+pub const RECORD_MAX: u64 = (2 << 30) + 256;
 
 // The largest proposal fits into a record, together with the entry's and the record's other fields.
 const _: () = assert!(crate::wire::accept::PAYLOAD_BYTES_MAX as u64 + 128 <= RECORD_MAX);

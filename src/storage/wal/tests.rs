@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{
     Identity, RECORD_MAX, Wal, WalOptions,
-    frame::{Encoder, Kind, Reader},
+    frame::{Encoder, Kind, LARGE_RECORD, Reader},
     segment::{self, Name},
 };
 use crate::{
@@ -17,7 +17,6 @@ use crate::{
     storage::MemDisk,
     types::{ClusterId, Index, NodeId, Term},
     wire::{
-        accept::PAYLOAD_BYTES_MAX,
         raft::{NUMBER_MAX, decode_entry, encode_entry},
         raftpb, walpb,
     },
@@ -178,16 +177,31 @@ fn a_length_is_below_the_limit() {
         let bytes = [&whole[..reader.offset], &len.to_le_bytes(), &[1; 64]].concat();
         Wal::open(etcds(&bytes), &dir(), options()).map(|(_, found)| found.repaired)
     };
-    for len in [RECORD_MAX - 8, RECORD_MAX - 16, 1 << 20] {
+    for len in [LARGE_RECORD - 8, LARGE_RECORD - 16, 1 << 20] {
         assert!(with(len).expect("cut").is_some_and(|what| what.contains("ends inside a record")), "{len}");
     }
-    for len in [RECORD_MAX, RECORD_MAX + 8, 1 << 40] {
+    for len in [LARGE_RECORD, LARGE_RECORD + 8, RECORD_MAX, 1 << 40] {
         assert!(matches!(with(len), Err(Fault::Corrupt(what)) if what.contains("a length field is wrong")));
     }
     // A length's flag says how many zeros follow it.
     assert!(
         matches!(with(1 << 20 | 0x81 << 56), Err(Fault::Corrupt(what)) if what.contains("a length field"))
     );
+}
+
+#[test]
+fn a_large_record_of_etcd_that_is_cut_off_is_torn() {
+    let whole = fixture("wal-0.wal");
+    let mut reader = Reader::new(&whole, 0, None);
+    while reader.next().expect("sound").is_some() {}
+    let mut large = Encoder::new(0, reader.offset as u64, reader.chain.expect("it has records"));
+    large.stamped = false;
+    large.push(Kind::Entry, Some(&vec![7; LARGE_RECORD as usize]), None);
+    for written in [8, 12, 4096, large.out.len() - 8] {
+        let bytes = [&whole[..reader.offset], &large.out[..written]].concat();
+        let (_, found) = Wal::open(etcds(&bytes), &dir(), options()).expect("a torn write");
+        assert!(found.repaired.is_some_and(|what| what.contains("ends inside a record")), "{written}");
+    }
 }
 
 /// The last two of wal-0's records are an entry at 3152 and a state at 3200; damage them in several ways.
@@ -325,12 +339,12 @@ fn zeros_at_the_end_are_not_used() {
 }
 
 #[test]
-fn the_largest_payload_that_may_be_proposed_fits_into_a_record() {
+fn a_large_entry_is_recovered() {
     let (disk, dir) = (MemDisk::new(), Path::new("/wal"));
     let identity = Identity { node: NodeId(u64::MAX), cluster: ClusterId(u64::MAX) };
     let mut wal = Wal::create(disk.clone(), dir, identity, WalOptions::default()).expect("a new log");
     let term = Term(NUMBER_MAX);
-    let payload = Payload::Command(vec![7; PAYLOAD_BYTES_MAX].into());
+    let payload = Payload::Command(vec![7; LARGE_RECORD as usize + 1].into());
     let entries = [Entry { term, index: Index(1), payload }];
     let hard = HardState { term, vote: None, commit: Index(1) };
     wal.append(&entries, Some(hard), true).expect("there is room");

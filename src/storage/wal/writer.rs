@@ -214,15 +214,14 @@ impl<D: Disk> Wal<D> {
         for (at, entry) in entries.iter().enumerate() {
             let follows = if at == 0 { entry.index <= last.next() } else { entry.index == last.next() };
             assert!(follows, "entry {} after {last} leaves a gap", entry.index);
-            let data = encode_entry(entry);
-            if data.len() as u64 + 64 > RECORD_MAX {
+            let size = entry.payload.size() as u64;
+            if size + 128 > RECORD_MAX {
                 return Err(Fault::Refused(format!(
-                    "entry {} has {} bytes; the log takes less than {RECORD_MAX}",
-                    entry.index,
-                    data.len()
+                    "entry {} has {size} bytes; the log takes less than {RECORD_MAX}",
+                    entry.index
                 )));
             }
-            batch.push(Kind::Entry, Some(&data), durable.take());
+            batch.push(Kind::Entry, Some(&encode_entry(entry)), durable.take());
             last = entry.index;
         }
         if let Some(hard) = hard.filter(|hard| *hard != HardState::default()) {
