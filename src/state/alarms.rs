@@ -22,7 +22,7 @@ impl Alarms {
         let mut active = BTreeSet::new();
         tables.scan(Table::Alarm, b"", None, &mut |key, _| match decode(key) {
             Some(alarm) => {
-                active.insert(alarm);
+                active.extend(alarm);
                 Ok(Scan::Continue)
             }
             None => Err(Table::Alarm.unreadable(key, "it is no alarm")),
@@ -79,24 +79,25 @@ fn encode(alarm: Alarm) -> Vec<u8> {
         out.push(2 << 3);
         put_varint(&mut out, kind);
     }
-    assert!(decode(&out) == Some(alarm), "{alarm:?} is read as it was written");
+    assert!(decode(&out) == Some(Some(alarm)), "{alarm:?} is read as it was written");
     out
 }
 
-fn decode(mut bytes: &[u8]) -> Option<Alarm> {
-    let mut alarm = Alarm { member: NodeId(0), kind: AlarmKind::None };
+/// None if the key is no alarm. Some(None) for one whose type has no name: etcd stores any number that a client sends.
+fn decode(mut bytes: &[u8]) -> Option<Option<Alarm>> {
+    let (mut member, mut kind) = (NodeId(0), Some(AlarmKind::None));
     while !bytes.is_empty() {
         match take_varint(&mut bytes)? {
-            8 => alarm.member = NodeId(take_varint(&mut bytes)?),
+            8 => member = NodeId(take_varint(&mut bytes)?),
             16 => {
-                alarm.kind = match take_varint(&mut bytes)? {
-                    1 => AlarmKind::NoSpace,
-                    2 => AlarmKind::Corrupt,
-                    _ => return None,
+                kind = match take_varint(&mut bytes)? {
+                    1 => Some(AlarmKind::NoSpace),
+                    2 => Some(AlarmKind::Corrupt),
+                    _ => None,
                 }
             }
             _ => return None,
         }
     }
-    Some(alarm)
+    Some(kind.map(|kind| Alarm { member, kind }))
 }

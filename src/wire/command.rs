@@ -21,8 +21,8 @@ use crate::{
 const MEMBERS_PREFIX: &str = "/0/members/";
 const ATTRIBUTES_SUFFIX: &str = "/attributes";
 const VERSION_PATH: &str = "/0/version";
-/// Where the v2 API keeps its keys. The v3 API does not see them.
-const V2_KEYS_PREFIX: &str = "/1";
+/// Where the v2 API keeps its keys, and its users and roles. The v3 API does not see them.
+const V2_PREFIXES: [&str; 2] = ["/1", "/2"];
 
 /// Encodes a request.
 pub fn encode(request: &Request) -> Bytes {
@@ -99,7 +99,7 @@ pub fn decode(bytes: &Bytes) -> Result<Request, Fault> {
         let request = legacy_request(legacy)?;
         return Ok(Request { user: header.username, auth_revision: header.auth_revision, ..request });
     }
-    let command = match operation(wire)? {
+    let command = match operation(wire) {
         Some(command) => command,
         None => return Err(Fault::corrupt(no_operation(bytes))),
     };
@@ -121,8 +121,8 @@ fn deep(bytes: &Bytes) -> Option<Result<Request, Fault>> {
 }
 
 /// The operation of a request. None if it has no known one.
-fn operation(wire: internalpb::InternalRaftRequest) -> Result<Option<Command>, Fault> {
-    let found = if let Some(range) = wire.range {
+fn operation(wire: internalpb::InternalRaftRequest) -> Option<Command> {
+    if let Some(range) = wire.range {
         Some(Command::Range(kv::range(range)))
     } else if let Some(put) = wire.put {
         Some(Command::Put(kv::put(put)))
@@ -140,7 +140,7 @@ fn operation(wire: internalpb::InternalRaftRequest) -> Result<Option<Command>, F
         let checkpoints = checkpoint.checkpoints.into_iter();
         Some(Command::LeaseCheckpoint(checkpoints.map(|one| (LeaseId(one.id), one.remaining_ttl)).collect()))
     } else if let Some(alarm) = wire.alarm {
-        Some(alarm_from_wire(&alarm)?)
+        Some(alarm_from_wire(&alarm).unwrap_or(Command::Nothing))
     } else if let Some(set) = wire.cluster_version_set {
         Some(Command::SetClusterVersion(set.ver))
     } else if let Some(set) = wire.cluster_member_attr_set {
@@ -154,8 +154,7 @@ fn operation(wire: internalpb::InternalRaftRequest) -> Result<Option<Command>, F
         Some(Command::SetDowngrade { enabled: set.enabled, version: set.ver })
     } else {
         auth::from_wire(wire).map(Command::Auth)
-    };
-    Ok(found)
+    }
 }
 
 /// Names the fields of a request without a known operation.
@@ -194,20 +193,20 @@ fn alarm_to_wire(action: AlarmAction, alarm: Alarm) -> pb::AlarmRequest {
     pb::AlarmRequest { action: action.into(), member_id: alarm.member.0, alarm: kind.into() }
 }
 
-fn alarm_from_wire(wire: &pb::AlarmRequest) -> Result<Command, Fault> {
-    let action = match pb::alarm_request::AlarmAction::try_from(wire.action) {
-        Ok(pb::alarm_request::AlarmAction::Get) => AlarmAction::Get,
-        Ok(pb::alarm_request::AlarmAction::Activate) => AlarmAction::Activate,
-        Ok(pb::alarm_request::AlarmAction::Deactivate) => AlarmAction::Deactivate,
-        Err(_) => return Err(Fault::corrupt(format!("the alarm action {} is not known", wire.action))),
+/// None for an action or a type that has no name. etcd commits any number that a client sends, and none of them affects
+/// which requests it applies.
+fn alarm_from_wire(wire: &pb::AlarmRequest) -> Option<Command> {
+    let action = match pb::alarm_request::AlarmAction::try_from(wire.action).ok()? {
+        pb::alarm_request::AlarmAction::Get => AlarmAction::Get,
+        pb::alarm_request::AlarmAction::Activate => AlarmAction::Activate,
+        pb::alarm_request::AlarmAction::Deactivate => AlarmAction::Deactivate,
     };
-    let kind = match pb::AlarmType::try_from(wire.alarm) {
-        Ok(pb::AlarmType::None) => AlarmKind::None,
-        Ok(pb::AlarmType::Nospace) => AlarmKind::NoSpace,
-        Ok(pb::AlarmType::Corrupt) => AlarmKind::Corrupt,
-        Err(_) => return Err(Fault::corrupt(format!("the alarm type {} is not known", wire.alarm))),
+    let kind = match pb::AlarmType::try_from(wire.alarm).ok()? {
+        pb::AlarmType::None => AlarmKind::None,
+        pb::AlarmType::Nospace => AlarmKind::NoSpace,
+        pb::AlarmType::Corrupt => AlarmKind::Corrupt,
     };
-    Ok(Command::Alarm { action, alarm: Alarm { member: NodeId(wire.member_id), kind } })
+    Some(Command::Alarm { action, alarm: Alarm { member: NodeId(wire.member_id), kind } })
 }
 
 /// A member's attributes, in the value of a v2 request.
@@ -228,7 +227,9 @@ fn legacy_request(legacy: internalpb::LegacyRequest) -> Result<Request, Fault> {
         "PUT" if path.starts_with(MEMBERS_PREFIX) && path.ends_with(ATTRIBUTES_SUFFIX) => {
             attributes(path, &legacy.val)?
         }
-        "PUT" | "POST" | "DELETE" if path.starts_with(V2_KEYS_PREFIX) => Command::Nothing,
+        "PUT" | "POST" | "DELETE" if V2_PREFIXES.iter().any(|prefix| path.starts_with(prefix)) => {
+            Command::Nothing
+        }
         _ => return Err(Fault::corrupt(format!("the v2 request {method:?} of {path:?} is not known"))),
     };
     Ok(Request { id: legacy.id, user: String::new(), auth_revision: 0, command })
