@@ -1,11 +1,20 @@
-//! The tables as a member of etcd is to have them.
+//! The database and the log as a member of etcd is to have them: without lease checkpoints.
 
 use bytes::Bytes;
 
 use crate::{
     error::Fault,
     lease::codec,
+    membership::Roster,
+    raft::{Entry, HardState, Payload, Snapshot},
+    state::{self, Command},
+    storage::{
+        Disk, Paths, snapshot_file,
+        wal::{Recovered, Wal, WalOptions},
+    },
     table::{RowFn, Table, Tables},
+    types::Index,
+    wire::command,
 };
 
 /// Tables whose leases have their whole time left. A leader of etcd would renew a lease only to what a checkpoint has left
@@ -13,8 +22,11 @@ use crate::{
 pub(crate) struct ForEtcd<'t, T>(pub &'t T);
 
 fn row(table: Table, value: &[u8]) -> Option<Vec<u8>> {
-    let (id, ttl, _) = codec::decode(value).filter(|_| table == Table::Lease)?;
-    Some(codec::encode(id, ttl, 0))
+    if table != Table::Lease {
+        return None;
+    }
+    let (id, ttl, remaining) = codec::decode(value)?;
+    (remaining > 0).then(|| codec::encode(id, ttl, 0))
 }
 
 impl<T: Tables> Tables for ForEtcd<'_, T> {
@@ -35,6 +47,57 @@ impl<T: Tables> Tables for ForEtcd<'_, T> {
             None => take(key, value),
         })
     }
+}
+
+impl<T: Tables> ForEtcd<'_, T> {
+    /// Replaces the copy of `log` in `to` if etcd must not replay it, or send it to other members: if it has lease
+    /// checkpoints, or a downgrade. An older etcd panics at the cluster version that was set before the downgrade.
+    ///
+    /// The new log begins with a snapshot of the tables. The checkpoints in the entries after it become 0, which stands for
+    /// the whole TTL. There are such entries only if the member was killed.
+    pub fn rewrite_log<D: Disk>(&self, disk: &D, to: &Paths, log: &Recovered) -> Result<(), Fault> {
+        const BATCH_ENTRIES: usize = 1_000;
+        let roster = Roster::load(self.0)?;
+        let must_go = |entry: &Entry| match request(entry).map(|request| request.command) {
+            Some(Command::LeaseCheckpoint(leases)) => leases.iter().any(|(_, remaining)| *remaining > 0),
+            Some(Command::SetDowngrade { enabled, .. }) => enabled,
+            _ => false,
+        };
+        if !log.entries.iter().any(must_go) {
+            return Ok(());
+        }
+        let snapshot = Snapshot { meta: state::position(self.0)?, data: roster.to_snapshot().into() };
+        let applied = snapshot.meta.last.index;
+        disk.remove_dir_all(&to.wal)
+            .map_err(|error| Fault::io(format!("remove {}", to.wal.display()), error))?;
+        let mut wal = Wal::create(disk.clone(), &to.wal, log.identity, WalOptions::default())?;
+        let hard = HardState { commit: applied, ..log.hard_state };
+        wal.append(&[], Some(HardState { commit: Index(0), ..hard }), false)?;
+        if applied > Index(0) {
+            snapshot_file::write_snapshot(disk, &to.snap, &snapshot)?;
+            wal.save_snapshot_record(&snapshot.meta, Some(hard))?;
+        }
+        let tail = log.entries.iter().filter(|entry| entry.index > applied).map(without_checkpoints);
+        for batch in tail.collect::<Vec<_>>().chunks(BATCH_ENTRIES) {
+            wal.append(batch, None, false)?;
+        }
+        wal.append(&[], Some(HardState { commit: applied.max(log.hard_state.commit), ..hard }), true)
+    }
+}
+
+/// The request of an entry. One that can't be decoded here is left for etcd to judge.
+fn request(entry: &Entry) -> Option<state::Request> {
+    match &entry.payload {
+        Payload::Command(bytes) => command::decode(bytes).ok(),
+        Payload::Empty | Payload::Change(_) => None,
+    }
+}
+
+fn without_checkpoints(entry: &Entry) -> Entry {
+    let Some(mut request) = request(entry) else { return entry.clone() };
+    let Command::LeaseCheckpoint(leases) = &mut request.command else { return entry.clone() };
+    leases.iter_mut().for_each(|(_, remaining)| *remaining = 0);
+    Entry { payload: Payload::Command(command::encode(&request)), ..*entry }
 }
 
 #[cfg(test)]

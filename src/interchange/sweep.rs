@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{OWN_META_PREFIX, bbolt::Writer};
+use super::{ForEtcd, OWN_META_PREFIX, bbolt::Writer};
 use crate::{
     error::Fault,
     storage::DiskFile,
@@ -192,7 +192,8 @@ pub(super) struct Rows {
 }
 
 impl Rows {
-    /// Writes rows until `enough` returns true. Returns whether there are more.
+    /// Writes rows until `enough` returns true. Returns whether there are more. Any database may end up at
+    /// etcd, so none has lease checkpoints.
     pub(super) fn put<F: DiskFile>(
         &mut self,
         view: &impl Tables,
@@ -205,7 +206,7 @@ impl Rows {
                 writer.begin_bucket(table.name());
             }
             let mut rest = None;
-            view.scan(table, &self.next, None, &mut |key, value| {
+            ForEtcd(view).scan(table, &self.next, None, &mut |key, value| {
                 if enough() {
                     rest = Some(key.to_vec());
                     return Ok(Scan::Stop);
