@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 mod intake;
+mod mixed;
+mod transfer;
 
 use super::{
     effect::{Answer, Effect, Lead, Persist, Status},
@@ -40,6 +42,9 @@ pub struct Node<W> {
     proposals: Proposals<W>,
     reads: Reads<W>,
     transfers: Vec<Transfer<W>>,
+    /// When this member last began a transfer because its removal was proposed.
+    removal_transfer: Option<Instant>,
+    etcd: mixed::EtcdMembers,
     /// Answers of a leader that was removed, which wait until the others know of that.
     farewells: Vec<(W, Result<Answer, Refusal>)>,
     leases: Leases<W>,
@@ -91,6 +96,8 @@ impl<W> Node<W> {
             proposals: Proposals::default(),
             reads: Reads::default(),
             transfers: Vec::new(),
+            removal_transfer: None,
+            etcd: mixed::EtcdMembers::default(),
             farewells: Vec::new(),
             unsaved: None,
             installing: None,
@@ -225,6 +232,7 @@ impl<W> Node<W> {
             self.effects.push(Effect::Answer(waiter, Err(Refusal::Timeout)));
         }
         self.look_at_leases();
+        self.clear_lease_checkpoints();
     }
 
     fn look_at_leases(&mut self) {
@@ -371,26 +379,6 @@ impl<W> Node<W> {
         }
     }
 
-    fn transfer_to(&mut self, to: NodeId, waiter: W) {
-        let refusal = if !self.leads() {
-            Some(Refusal::NotLeader)
-        } else if !self.raft.configuration().is_voter(to) {
-            Some(Refusal::BadLeaderTransferee)
-        } else {
-            None
-        };
-        if let Some(refusal) = refusal {
-            return self.effects.push(Effect::Answer(waiter, Err(refusal)));
-        }
-        if to == self.raft.id() {
-            return self.effects.push(Effect::Answer(waiter, Ok(Answer::Transferred)));
-        }
-        let deadline = self.now.after(self.options.request_timeout_ms);
-        // Raft gives up an earlier one for this. Who asked for that still waits: its member may have been told to lead.
-        self.transfers.push(Transfer { to, waiter, deadline });
-        self.input(Input::Transfer(to));
-    }
-
     fn forget_expired(&mut self) {
         let proposals = &self.proposals;
         self.unproposed.retain(|(id, _)| proposals.waits(*id));
@@ -478,7 +466,7 @@ impl<W> Node<W> {
         }
         // Between two ticks the time is that of the first.
         let options = ExpirerOptions { slack_ms: self.options.tick_ms, ..self.options.expirer };
-        self.leases.lead(options, self.options.election_ms(), self.now);
+        self.leases.lead(options, self.options.election_ms(), self.now, !self.has_etcd_members());
     }
 
     fn persisted(&mut self, id: PersistId) {

@@ -32,7 +32,8 @@ pub enum Effect<W> {
     Checkpoint,
     /// Propose the revocation of leases that have run out in this term.
     RevokeLeases(Term, Vec<LeaseId>),
-    /// Propose, in this term, how many seconds leases have left; 0 stands for all that were granted.
+    /// Propose, in this term, how many seconds leases have left; 0 stands for all that were granted. A follower of
+    /// etcd asks for this, too, only with 0.
     CheckpointLeases(Term, Vec<(LeaseId, i64)>),
     /// Answer a client.
     Answer(W, Result<Answer, Refusal>),

@@ -14,6 +14,8 @@ type Renewed = Vec<Option<i64>>;
 pub(super) struct Leases<W> {
     /// All: seconds granted, seconds left at the last checkpoint (0 for none).
     all: BTreeMap<LeaseId, (i64, i64)>,
+    /// Those that have a checkpoint.
+    checkpointed: BTreeSet<LeaseId>,
     /// When they end; a leader's alone.
     expirer: Option<Expirer>,
     /// Renewals that wait, because a checkpoint in the log still says that the lease has less time left. If they were
@@ -46,8 +48,9 @@ pub(super) struct Outcome<W> {
 impl<W> Leases<W> {
     /// All leases, with seconds granted and remaining.
     pub fn new(all: Vec<(LeaseId, i64, i64)>) -> Self {
+        let checkpointed = all.iter().filter(|(_, _, left)| *left > 0).map(|(id, ..)| *id).collect();
         let all = all.into_iter().map(|(id, ttl, left)| (id, (ttl, left))).collect();
-        Self { all, expirer: None, held: Vec::new() }
+        Self { all, checkpointed, expirer: None, held: Vec::new() }
     }
 
     /// A snapshot brought other leases.
@@ -56,12 +59,19 @@ impl<W> Leases<W> {
             self.expirer.is_none(),
             "a leader has the leases that came before its term, and needs no snapshot"
         );
-        self.all = Self::new(all).all;
+        Self { all: self.all, checkpointed: self.checkpointed, .. } = Self::new(all);
     }
 
-    /// This member leads from now on: each lease lasts as long as it has left, and `extend_ms` more.
-    pub fn lead(&mut self, options: ExpirerOptions, extend_ms: u64, now: Instant) {
-        let leases = self.all.iter().map(|(&id, &(ttl, left))| (id, ttl, left));
+    /// The leases that have a checkpoint.
+    pub fn checkpointed(&self) -> impl Iterator<Item = LeaseId> {
+        self.checkpointed.iter().copied()
+    }
+
+    /// This member leads from now on: each lease lasts as long as it has left, and `extend_ms` more. If the checkpoints are
+    /// not `trusted`, each has its whole TTL left.
+    pub fn lead(&mut self, options: ExpirerOptions, extend_ms: u64, now: Instant, trusted: bool) {
+        let left = |ttl, left| if trusted || left == 0 { left } else { ttl };
+        let leases = self.all.iter().map(|(&id, &(ttl, checkpoint))| (id, ttl, left(ttl, checkpoint)));
         self.expirer = Some(Expirer::new(options, leases, extend_ms, now));
     }
 
@@ -84,9 +94,15 @@ impl<W> Leases<W> {
             }
             LeaseChange::Revoked(id) => {
                 assert!(self.all.remove(&id).is_some(), "lease {id} is revoked, and it is not there");
+                self.checkpointed.remove(&id);
             }
             LeaseChange::Checkpointed(id, left) => {
                 self.all.get_mut(&id).expect("only a lease that is there is checkpointed").1 = left;
+                if left > 0 {
+                    self.checkpointed.insert(id);
+                } else {
+                    self.checkpointed.remove(&id);
+                }
             }
         }
         if let Some(expirer) = &mut self.expirer {

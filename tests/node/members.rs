@@ -280,7 +280,12 @@ impl Members {
                 self.own += 1;
                 let left: Vec<String> = left.iter().map(|(id, left)| format!("{}={left}", id.0)).collect();
                 let payload = format!("{} checkpoint {}", 1_000_000 + self.own, left.join(" ")).into();
-                self.member(id).node.step(Event::Request(Request::AsLeader { term, payload }));
+                let own = 1_000_000 + self.own;
+                let node = &mut self.member(id).node;
+                node.step(Event::Request(match node.raft().leader() == Some(id) {
+                    true => Request::AsLeader { term, payload },
+                    false => Request::Propose { id: own, payload, waiter: own },
+                }));
             }
             Effect::Corrupt(term, member) => self.say(id, format!("accuses {member} in term {term}")),
             Effect::Answer(waiter, answer) => {

@@ -14,6 +14,8 @@
 //! snapshot ID from=ID term=T index=N         a snapshot comes in, of whatever age
 //! built ID to=ID [failed]                    a snapshot that a held keeper was asked for is there
 //! checked ID [unfit]                         a held keeper has read a snapshot that came in
+//! etcd ID                                    all see that it runs etcd
+//! unreachable ID peer=ID                     its link to a peer broke
 //! state ID                  waiting          who got no answer yet
 //! ```
 
@@ -262,7 +264,9 @@ impl Runner {
                 let flushed = Some(Index(next(args, "the index")?));
                 members.event(id, Event::Applied(Report { flushed, ..Report::default() }));
             }
+            "unreachable" => members.event(id, Event::Unreachable(NodeId(named(args, "peer")?))),
             "join" => members.join(id),
+            "etcd" => members.all.values_mut().for_each(|member| member.node.set_runs_etcd(id, true)),
             "spoil" => {
                 let how = args.next_pos().map_or(Ok(1), |arg| arg.parse())?;
                 members.member(id).state.spoiled = how;

@@ -48,9 +48,12 @@ impl<W> Node<W> {
     pub(super) fn propose_for_peer(&mut self, message: Message, deadline: Instant) {
         let changes = matches!(&message.body, Body::Propose { payloads }
             if payloads.iter().any(|payload| matches!(payload, Payload::Change(_))));
-        if self.raft.takes_proposals(changes) {
+        let from_member = self.raft.configuration().contains(message.from);
+        let deferred = matches!(&message.body, Body::Propose { payloads }
+            if from_member && payloads.iter().any(|payload| self.defers_own_removal(payload)));
+        if self.raft.takes_proposals(changes) && !deferred {
             self.input(Input::Receive(message));
-        } else if self.raft.configuration().contains(message.from) {
+        } else if from_member {
             self.passed_on.keep(message, deadline, self.options.raft.inflight_bytes_max);
         }
     }
@@ -72,12 +75,15 @@ impl<W> Node<W> {
             }
             self.unproposed.drain(..count);
         }
-        while let Some((id, payload)) = self.unproposed_changes.front() {
-            match self.raft.step(Input::Propose(vec![payload.clone()])) {
+        while let Some((id, payload)) = self.unproposed_changes.front().cloned() {
+            if self.defers_own_removal(&payload) {
+                break;
+            }
+            match self.raft.step(Input::Propose(vec![payload])) {
                 Ok(()) => {}
                 // It would be refused at any time, so the changes behind it need not wait.
                 Err(StepError::ChangeIllegal(_)) => {
-                    if let Some(waiter) = self.proposals.take(*id) {
+                    if let Some(waiter) = self.proposals.take(id) {
                         self.effects.push(Effect::Answer(waiter, Err(Refusal::NotEnoughStartedMembers)));
                     }
                 }

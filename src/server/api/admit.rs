@@ -33,7 +33,9 @@ pub(super) fn admit<M: MemberApi>(
         return Err(Refusal::InvalidClientApiVersion);
     }
     if wants_leader(metadata) && member.leader().borrow().is_none() {
-        return Err(Refusal::NoLeader);
+        // Go's client gives up a watch at "no leader". At "server stopped" it tries another endpoint.
+        let stopped = member.leader().has_changed().is_err();
+        return Err(if stopped { Refusal::Stopped } else { Refusal::NoLeader });
     }
     Ok(())
 }
@@ -43,8 +45,8 @@ pub(super) fn wants_leader(metadata: &MetadataMap) -> bool {
     metadata.get("hasleader").is_some_and(|value| value.as_bytes() == b"true")
 }
 
-/// Waits until a stream must end, and returns why: the member stops, or the client wants a leader and there was
-/// none for too long.
+/// Waits until a stream must end, and returns why: the member stops or was removed, or the client wants a leader and
+/// there was none for too long.
 pub(super) fn cut<M: MemberApi>(
     member: &M,
     wants_leader: bool,

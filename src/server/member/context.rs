@@ -1,7 +1,7 @@
 //! What all parts of a member share: facts that any task can read at once, and the channels to the workers.
 
 use std::sync::{
-    Arc,
+    Arc, Mutex, PoisonError,
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
@@ -66,7 +66,11 @@ pub(crate) struct View {
 /// Facts that the workers publish and any task can read.
 pub(crate) struct Facts {
     pub leader: watch::Sender<Option<NodeId>>,
+    /// The leader, for clients. The channel closes when this member is rejected as removed, which ends their streams.
     pub leader_seen: watch::Receiver<Option<NodeId>>,
+    leader_for_clients: Mutex<Option<watch::Sender<Option<NodeId>>>>,
+    /// The index of an entry that the current leader sent and this member can't take; 0 if there is none.
+    rejected: AtomicU64,
     /// The revision up to which old versions have been removed from the tables.
     pub compacted: watch::Sender<Revision>,
     /// The revision up to which a compaction was requested.
@@ -83,10 +87,12 @@ impl Facts {
     /// Creates the facts of a start. Request ids begin with 16 bits of the member's id, as in etcd. The rest counts from
     /// a `random` number, and not from the time: after a clock was set back, a new request would get the answer to an old one.
     pub fn new(me: NodeId, random: u64, view: View, applied: Index) -> Self {
-        let (leader, leader_seen) = watch::channel(None);
+        let (leader_for_clients, leader_seen) = watch::channel(None);
         Self {
-            leader,
+            leader: watch::Sender::new(None),
             leader_seen,
+            leader_for_clients: Mutex::new(Some(leader_for_clients)),
+            rejected: AtomicU64::new(0),
             compacted: watch::Sender::new(Revision(0)),
             compact: watch::Sender::new(Revision(0)),
             view: watch::Sender::new(Arc::new(view)),
@@ -122,7 +128,34 @@ impl Facts {
 
     pub fn note_lead(&self, lead: Lead) {
         self.term.store(lead.term.0, Relaxed);
-        self.leader.send_if_modified(|leader| std::mem::replace(leader, lead.leader) != lead.leader);
+        // Another leader may not have that entry.
+        self.rejected.store(0, Relaxed);
+        let for_clients = self.leader_for_clients.lock().unwrap_or_else(PoisonError::into_inner);
+        for sender in for_clients.iter().chain([&self.leader]) {
+            sender.send_if_modified(|leader| std::mem::replace(leader, lead.leader) != lead.leader);
+        }
+    }
+
+    /// The other members reject this one as removed.
+    pub fn note_removed(&self) {
+        if let Some(sender) = self.leader_for_clients.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            sender.send_replace(None);
+        }
+    }
+
+    pub fn note_rejected(&self, index: Index) {
+        self.rejected.store(index.0, Relaxed);
+    }
+
+    /// Fails while this member can't get past an entry of the leader. If that entry is not committed either, reads still
+    /// succeed, so they do not show it.
+    pub fn check_progress(&self) -> Result<(), String> {
+        match Index(self.rejected.load(Relaxed)) {
+            index if index > self.applied() => {
+                Err(format!("entry {index} of the leader can't be applied; the member's log says why"))
+            }
+            _ => Ok(()),
+        }
     }
 
     pub fn note_applied(&self, index: Index) {

@@ -35,6 +35,7 @@ use crate::{
     runtime::{Clock, PeerEvent, PeerNet, Runtime},
     state::{Alarm, AlarmAction, AlarmKind, Command},
     types::{Index, Instant, LeaseId, NodeId, Term},
+    wire::nested::TXN_LEVELS_MAX,
 };
 
 /// How many events of peers, and how many of clients, one round passes to the node before it carries out the
@@ -224,10 +225,21 @@ impl<R: Runtime> Core<R> {
         if now.since(next) >= self.tick_ms && self.leads() {
             self.shared.stats.heartbeat_failures.add(1);
         }
+        self.detect_etcd_members();
         self.node.step(Event::Tick(now));
         drop(self.shared.hub.send(HubJob::Tick(now)));
         // After a pause of the process, the missed ticks are skipped.
         next.after(self.tick_ms).max(now)
+    }
+
+    /// Reports to the node which of the connected members run etcd.
+    fn detect_etcd_members(&mut self) {
+        let peers = &self.shared.peers;
+        for id in self.shared.facts.view().roster.members().map(|member| member.id) {
+            if id != self.shared.me && peers.active_since(id).is_some() {
+                self.node.set_runs_etcd(id, !peers.takes_kontiki_snapshots(id));
+            }
+        }
     }
 
     fn peer_event(&mut self, event: PeerEvent) {
@@ -245,6 +257,7 @@ impl<R: Runtime> Core<R> {
             PeerEvent::TurnedAwayBy(peer) => {
                 self.turned_away_by.insert(peer);
                 if self.shared.facts.view().roster.may_leave(self.shared.me, &self.turned_away_by) {
+                    self.shared.facts.note_removed();
                     self.shared.exits.tell(Exit::Removed);
                 }
             }
@@ -303,7 +316,7 @@ impl<R: Runtime> Core<R> {
             Effect::Answer(waiter, answer) => drop(waiter.send(answer)),
             Effect::Unfit(leader, index) => self.tell_unfit(leader, index),
             Effect::Diverged(how) => self.shared.exits.tell(Exit::Fault(Fault::corrupt(format!(
-                "{how}: the logs of the two members contradict each other. Remove this member from the cluster, and add it again with an empty data directory"
+                "{how}: the logs of the two members contradict each other. Keep this data directory: if the other members lost their disks and started anew, it is the only copy of the data. In that case stop them, and start this member with --force-new-cluster. Only if the others have the right data, remove this member from the cluster, move its data directory aside, and add it again"
             )))),
             Effect::Lead(lead) => {
                 let before = *self.shared.facts.leader.borrow();
@@ -324,8 +337,16 @@ impl<R: Runtime> Core<R> {
         if view.roster.members().any(foreign) {
             left.retain(|(_, seconds)| *seconds == 0);
         }
-        if !left.is_empty() {
-            self.propose_own(term, Command::LeaseCheckpoint(left));
+        if left.is_empty() {
+            return;
+        }
+        if self.node.raft().leader() == Some(self.shared.me) {
+            return self.propose_own(term, Command::LeaseCheckpoint(left));
+        }
+        // A follower may clear checkpoints under any leader. The node asks again if this is lost, so nobody waits for it.
+        if left.iter().all(|(_, seconds)| *seconds == 0) {
+            let (id, payload) = self.shared.encode(Who::member(), Command::LeaseCheckpoint(left));
+            self.node.step(Event::Request(Request::Propose { id, payload, waiter: oneshot::channel().0 }));
         }
     }
 
@@ -334,10 +355,11 @@ impl<R: Runtime> Core<R> {
     }
 
     fn tell_unfit(&mut self, leader: NodeId, index: Index) {
+        self.shared.facts.note_rejected(index);
         if std::mem::replace(&mut self.unfit, index) != index {
             tracing::error!(
                 %leader, %index,
-                "the leader sent an entry that this version of Kontiki does not know. This member gets no further entries until it runs the same version as the leader"
+                "the leader sent an entry that this version of Kontiki does not know: an operation of a newer version, a transaction nested more than {TXN_LEVELS_MAX} levels deep, or a name of a user or role that is not UTF-8. This member is unhealthy and gets no further entries until it runs the same version as the leader. If that is etcd, `kontiki utl export` makes a data directory for it"
             );
         }
     }

@@ -1,0 +1,75 @@
+//! Leadership transfers: those that an operator asks for, and the one before the leader's own removal.
+
+use super::Node;
+use crate::{
+    error::Refusal,
+    membership::{Change, ChangeKind},
+    node::{Answer, Effect, waiters::Transfer},
+    raft::{Input, Payload, PeerState},
+    types::NodeId,
+};
+
+impl<W> Node<W> {
+    pub(super) fn transfer_to(&mut self, to: NodeId, waiter: W) {
+        let refusal = if !self.leads() {
+            Some(Refusal::NotLeader)
+        } else if !self.raft.configuration().is_voter(to) {
+            Some(Refusal::BadLeaderTransferee)
+        } else {
+            None
+        };
+        if let Some(refusal) = refusal {
+            return self.effects.push(Effect::Answer(waiter, Err(refusal)));
+        }
+        if to == self.raft.id() {
+            return self.effects.push(Effect::Answer(waiter, Ok(Answer::Transferred)));
+        }
+        let deadline = self.now.after(self.options.request_timeout_ms);
+        // Raft gives up an earlier one for this. Who asked for that still waits: its member may have been told to lead.
+        self.transfers.push(Transfer { to, waiter, deadline });
+        self.input(Input::Transfer(to));
+    }
+
+    /// Whether a proposal has to wait because it removes this member, which is to transfer its leadership first. Begins that
+    /// transfer. So the cluster does not go without a leader for an election timeout.
+    ///
+    /// There is one attempt. If it fails, or there is no transferee, the leader commits its own removal.
+    pub(super) fn defers_own_removal(&mut self, payload: &Payload) -> bool {
+        let me = self.raft.id();
+        if !removes(payload, me) {
+            return false;
+        }
+        let recent = |then| self.now.since(then) < self.options.request_timeout_ms;
+        if self.removal_transfer.is_some_and(recent) {
+            return !self.leads() && !self.new_leader_takes_changes();
+        }
+        let Some(transferee) = self.best_transferee().filter(|_| self.raft.takes_proposals(true)) else {
+            return false;
+        };
+        self.removal_transfer = Some(self.now);
+        self.input(Input::Transfer(transferee));
+        true
+    }
+
+    /// A leader that runs etcd drops a configuration change until it has applied all entries of earlier terms. It has done
+    /// so shortly after it commits one of its own.
+    fn new_leader_takes_changes(&self) -> bool {
+        let settled = |since| self.now.since(since) >= 2 * self.options.tick_ms;
+        self.raft.committed_in_term() && self.led_since.is_some_and(settled)
+    }
+
+    /// Of the other voters that the log is being replicated to, the one that has most of it. None on a follower.
+    fn best_transferee(&self) -> Option<NodeId> {
+        let peers = self.raft.peers().into_iter().filter(|(id, peer)| {
+            *id != self.raft.id()
+                && self.raft.configuration().is_voter(*id)
+                && peer.state == PeerState::Replicate
+        });
+        peers.max_by_key(|(_, peer)| (peer.matched, peer.recent_active)).map(|(id, _)| id)
+    }
+}
+
+fn removes(payload: &Payload, member: NodeId) -> bool {
+    matches!(payload, Payload::Change(Change::Single { step, .. })
+        if step.kind == ChangeKind::Remove && step.node == member)
+}
