@@ -1,35 +1,41 @@
 # Adds a host that is new in the inventory: ansible-playbook -i hosts add.yml --limit m4
+- name: Prepare the hosts
+  hosts: kontiki
+  become: true
+  gather_facts: false
+  any_errors_fatal: true
+  vars:
+    kontiki_playbook: add
+  tasks:
+    - name: Check
+      ansible.builtin.import_role: {name: kontiki, tasks_from: plan}
+
+    - name: Prepare
+      ansible.builtin.import_role: {name: kontiki, tasks_from: prepare}
+
 - name: Add members one after the other
   hosts: kontiki
   become: true
   gather_facts: false
+  any_errors_fatal: true
   serial: 1
   vars:
     state: existing
+    cluster: "{{ added.cluster }}"
   tasks:
-    - name: Look for a member that stays
-      ansible.builtin.include_tasks: other.yml
-
-    - name: Tell the cluster
-      ansible.builtin.command: etcdctl member add {{ inventory_hostname }} --learner --peer-urls https://{{ address }}:2380
-      delegate_to: "{{ other }}"
-      environment: "{{ hostvars[other].etcdctl }}"
+    - name: Add it as a learner
+      kontiki_member: {state: added, name: "{{ inventory_hostname }}", peer_url: "{{ kontiki_peer_url }}"}
+      delegate_to: "{{ kontiki_plan.other }}"
+      environment: "{{ hostvars[kontiki_plan.other].etcdctl }}"
       register: added
-      # A cluster that has just changed refuses the next change for some seconds.
-      until: added.rc == 0
-      retries: 15
-      delay: 1
 
     - name: Start it
-      ansible.builtin.include_role: {name: kontiki}
-      vars:
-        cluster: "{{ added.stdout | regex_search('ETCD_INITIAL_CLUSTER=\"(.*)\"', '\\1') | first }}"
+      ansible.builtin.import_role: {name: kontiki, tasks_from: start}
 
-    - name: Let it vote, once it has all data
-      ansible.builtin.command: etcdctl member promote {{ added.stdout.split()[1] }}
-      delegate_to: "{{ other }}"
-      environment: "{{ hostvars[other].etcdctl }}"
-      register: promoted
-      until: promoted.rc == 0
-      retries: 600
-      delay: 1
+    - name: Promote it, once it has all data
+      kontiki_member: {state: voter, id: "{{ added.id }}", timeout: "{{ serving_timeout | default(600) }}"}
+      delegate_to: "{{ kontiki_plan.other }}"
+      environment: "{{ hostvars[kontiki_plan.other].etcdctl }}"
+
+    - name: Wait until it serves
+      ansible.builtin.import_role: {name: kontiki, tasks_from: serving}

@@ -1,26 +1,58 @@
 # Saves a backup in the vault: ansible-playbook -i hosts backup.yml
 - name: Back up
-  hosts: kontiki[0]
+  hosts: kontiki
   become: true
   gather_facts: false
+  any_errors_fatal: true
   vars:
+    kontiki_playbook: backup
     saved: /var/backups/kontiki.db
   tasks:
-    - name: Save and verify a snapshot
-      ansible.builtin.shell: |
-        set -e
-        etcdctl snapshot save {{ saved }}
-        etcdutl verify {{ saved }}
-        chown "${SUDO_USER:-root}" {{ saved }}
-      environment: "{{ etcdctl }}"
+    - name: Check
+      ansible.builtin.import_role: {name: kontiki, tasks_from: plan}
 
-    # Without `become`, which would hold the whole file in memory.
-    - name: Fetch it
-      ansible.builtin.fetch:
-        src: "{{ saved }}"
-        dest: "{{ vault }}/{{ lookup('pipe', 'date +%Y-%m-%dT%H-%M-%S') }}.db"
-        flat: true
-      become: false
+    - name: Back up one member
+      run_once: true
+      block:
+        - name: Warn of a backup without a quorum
+          ansible.builtin.debug:
+            msg: No member has a quorum. The backup is of {{ kontiki_plan.source }}, and may lack the newest writes.
+          when: not kontiki_plan.current
 
-    - name: Delete it there
-      ansible.builtin.file: {path: "{{ saved }}", state: absent}
+        - name: Name it
+          ansible.builtin.set_fact:
+            fetched: "{{ kontiki_vault }}/{{ now().strftime('%Y-%m-%dT%H-%M-%S') }}.db"
+
+        - name: Make the vault
+          ansible.builtin.file: {path: "{{ kontiki_vault }}", state: directory, mode: "0700"}
+          delegate_to: localhost
+          become: false
+
+        - name: Save and verify a snapshot
+          ansible.builtin.shell: |
+            set -eu
+            umask 077
+            etcdctl snapshot save {{ saved | quote }}
+            etcdutl verify {{ saved | quote }}
+            chown "${SUDO_USER:-$(id -u)}" {{ saved | quote }}
+          delegate_to: "{{ kontiki_plan.source }}"
+          environment: "{{ hostvars[kontiki_plan.source].etcdctl }}"
+
+        # Without `become`, which would hold the whole file in memory.
+        - name: Fetch it
+          ansible.builtin.fetch: {src: "{{ saved }}", dest: "{{ fetched }}.part", flat: true}
+          delegate_to: "{{ kontiki_plan.source }}"
+          become: false
+
+        - name: Give it its name, now that it is complete
+          ansible.builtin.shell: |
+            set -eu
+            chmod 600 {{ (fetched + '.part') | quote }}
+            sync {{ (fetched + '.part') | quote }}
+            mv --backup=numbered {{ (fetched + '.part') | quote }} {{ fetched | quote }}
+          delegate_to: localhost
+          become: false
+
+        - name: Delete the member's copy
+          ansible.builtin.file: {path: "{{ saved }}", state: absent}
+          delegate_to: "{{ kontiki_plan.source }}"

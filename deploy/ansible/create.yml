@@ -1,12 +1,32 @@
-# Founds a cluster of all hosts: ansible-playbook -i hosts create.yml
-- name: Found the cluster
+# Bootstraps a cluster of all hosts: ansible-playbook -i hosts create.yml
+# If any host has a cluster's data, it bootstraps nothing: it writes the settings and starts the members of that cluster.
+- name: Start the cluster
   hosts: kontiki
   become: true
   gather_facts: false
+  any_errors_fatal: true
   vars:
-    state: new
+    kontiki_playbook: create
+    state: "{{ kontiki_plan.state }}"
     cluster: "{{ all_members }}"
-  roles: [kontiki]
-  post_tasks:
+  tasks:
+    - name: Check
+      ansible.builtin.import_role: {name: kontiki, tasks_from: plan}
+
+    - name: Prepare all hosts
+      ansible.builtin.import_role: {name: kontiki, tasks_from: prepare}
+
+    - name: Start all members
+      ansible.builtin.import_role: {name: kontiki, tasks_from: start}
+
+# A play of its own, so that one member's failure does not leave the others at the state `new`.
+- name: Finish the bootstrap
+  hosts: kontiki
+  become: true
+  gather_facts: false
+  tasks:
     - name: Wait until it serves
-      ansible.builtin.include_role: {name: kontiki, tasks_from: serving}
+      ansible.builtin.import_role: {name: kontiki, tasks_from: serving}
+
+    - name: Record that the cluster exists
+      ansible.builtin.import_role: {name: kontiki, tasks_from: existing}

@@ -1,33 +1,41 @@
-# Takes a host out of the cluster, and deletes its data: ansible-playbook -i hosts delete.yml --limit m4
-# Its machine may be lost already: then the last tasks fail, and the cluster goes on without it.
+# Takes a host out of the cluster, and moves its data aside: ansible-playbook -i hosts delete.yml --limit m4
+# Its machine may be lost already: then only the member is removed.
 - name: Delete members one after the other
   hosts: kontiki
   become: true
   gather_facts: false
+  any_errors_fatal: true
   serial: 1
+  vars:
+    kontiki_playbook: delete
   tasks:
-    - name: Look for a member that stays
-      ansible.builtin.include_tasks: other.yml
+    # Anew for each host, and for all that are still to come.
+    - name: Check
+      ansible.builtin.import_role: {name: kontiki, tasks_from: plan}
 
-    - name: Look for it among the members
-      ansible.builtin.shell: etcdctl member list | grep 'https://{{ address }}:2380' | cut -d, -f1
-      delegate_to: "{{ other }}"
-      environment: "{{ hostvars[other].etcdctl }}"
-      register: id
-      changed_when: false
+    - name: Remove the member
+      kontiki_member: {state: removed, id: "{{ kontiki_plan.ids[inventory_hostname] }}"}
+      delegate_to: "{{ kontiki_plan.other }}"
+      environment: "{{ hostvars[kontiki_plan.other].etcdctl }}"
+      when: kontiki_plan.ids[inventory_hostname] | length > 0
 
-    - name: Tell the cluster
-      ansible.builtin.command: etcdctl member remove {{ id.stdout }}
-      delegate_to: "{{ other }}"
-      environment: "{{ hostvars[other].etcdctl }}"
-      when: id.stdout | length > 0
-      register: removed
-      until: removed.rc == 0
-      retries: 15
-      delay: 1
+    - name: Report a host that could not be inspected
+      ansible.builtin.debug:
+        msg: >-
+          {{ inventory_hostname }} is no member now, but its service and its data are as they were
+          ({{ kontiki_plan.unknown[inventory_hostname] }}). If it comes back, run this playbook again.
+      when: inventory_hostname in kontiki_plan.unknown
 
-    - name: Stop it
-      ansible.builtin.systemd: {name: kontiki, enabled: false, state: stopped}
+    - name: Clean up the host
+      when: inventory_hostname in kontiki_plan.hosts
+      block:
+        - name: Stop it
+          ansible.builtin.systemd: {name: kontiki, enabled: false, state: stopped}
+          when: kontiki_here.has_package or kontiki_here.contents != 'none'
 
-    - name: Delete its data
-      ansible.builtin.file: {path: "{{ data }}", state: absent}
+        - name: Move its data aside
+          kontiki_data: {state: aside, data: "{{ kontiki_here.data }}", wal: "{{ kontiki_here.wal }}"}
+          register: aside
+
+        - name: Report where the data is
+          ansible.builtin.debug: {var: aside.moved_to}

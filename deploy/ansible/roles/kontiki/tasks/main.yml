@@ -1,13 +1,12 @@
 # Installs the server, its certificate and its settings, and starts it. `state` is new, or existing to join a cluster, and
 # `cluster` has its members.
-- name: Install the package
-  ansible.builtin.import_tasks: package.yml
+- name: Make a plan, unless the playbook has one
+  ansible.builtin.import_tasks: plan.yml
+  vars: {kontiki_playbook: certificates}
+  when: kontiki_plan is not defined
 
-- name: Give it a certificate
-  ansible.builtin.import_tasks: certificate.yml
-
-- name: Write the settings
-  ansible.builtin.template: {src: etcd.j2, dest: /etc/default/etcd, mode: "0644"}
+- name: Prepare the host
+  ansible.builtin.import_tasks: prepare.yml
 
 - name: Start the member
-  ansible.builtin.systemd: {name: kontiki, enabled: true, state: started, no_block: true}
+  ansible.builtin.import_tasks: start.yml

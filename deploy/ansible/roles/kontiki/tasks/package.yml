@@ -1,8 +1,6 @@
 # Installs the package, unless it is there. A member that runs starts anew.
-- name: Copy the package
-  ansible.builtin.copy: {src: "{{ package }}", dest: /var/cache/kontiki.deb, mode: "0644"}
-  register: copied
+- name: Copy and check the package
+  ansible.builtin.import_tasks: package_check.yml
 
 - name: Install it
-  ansible.builtin.command: apt-get install --yes --reinstall --allow-downgrades /var/cache/kontiki.deb
-  when: copied is changed
+  ansible.builtin.import_tasks: package_install.yml

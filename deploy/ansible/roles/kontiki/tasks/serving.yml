@@ -1,9 +1,3 @@
-# Waits until the member serves.
-- name: Ask the member
-  ansible.builtin.command: etcdctl endpoint health
+- name: Wait until the member serves
+  kontiki_member: {state: serving, timeout: "{{ serving_timeout | default(600) }}"}
   environment: "{{ etcdctl }}"
-  register: health
-  until: health.rc == 0
-  retries: 600
-  delay: 1
-  changed_when: false
