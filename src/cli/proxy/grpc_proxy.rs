@@ -45,7 +45,7 @@ fn check(flags: &Flags) -> Result<(), Failure> {
 }
 
 /// How clients speak TLS with the proxy; None if they don't.
-fn secure(flags: &Flags) -> Result<Option<Arc<Secure>>, Failure> {
+fn client_tls(flags: &Flags) -> Result<Option<Arc<Tls>>, Failure> {
     let rules = TlsRules {
         cipher_suites: flags.list("listen-cipher-suites"),
         min_version: flags.text("tls-min-version").into(),
@@ -76,7 +76,7 @@ fn secure(flags: &Flags) -> Result<Option<Arc<Secure>>, Failure> {
     };
     let tls = Tls::new(files, rules);
     tls.load().map_err(refused)?;
-    Ok(Some(Arc::new(Secure::new(Arc::new(tls), "client", false))))
+    Ok(Some(Arc::new(tls)))
 }
 
 /// The cluster, as the flags describe it.
@@ -103,23 +103,38 @@ async fn reach(flags: &Flags) -> Result<Reach, Failure> {
     })
 }
 
-async fn listen(url: &str, secure: &Option<Arc<Secure>>) -> Result<Port, Failure> {
-    let parsed = Url::parse(url).map_err(refused)?;
-    let listener = Listener::bind(&parsed, false).await;
-    let listener = listener.map_err(|error| refused(format!("listen tcp {}: {error}", parsed.address())))?;
-    Ok(Port { listener, secure: secure.clone(), plain: secure.is_none(), names_are_users: false })
+async fn listen(url: &Url, secure: Option<Secure>) -> Result<Port, Failure> {
+    let listener = Listener::bind(url, false).await;
+    let listener = listener.map_err(|error| refused(format!("listen tcp {}: {error}", url.address())))?;
+    Ok(Port { listener, plain: secure.is_none(), secure: secure.map(Arc::new), names_are_users: false })
+}
+
+/// Opens the port of `--metrics-addr`. Its scheme says whether it has TLS.
+async fn listen_for_metrics(url: &str, tls: Option<Arc<Tls>>) -> Result<Port, Failure> {
+    let url = Url::parse(url).map_err(refused)?;
+    let secure = match (url.scheme().is_tls(), tls) {
+        (false, _) => None,
+        // As in etcd, a metrics port checks that a certificate is valid for the client's address.
+        (true, Some(tls)) => Some(Secure::new(tls, "client", true)),
+        (true, None) => {
+            return Err(refused(format!(
+                "cannot listen on TLS for {}: KeyFile and CertFile are not presented; \
+                 --metrics-addr needs --cert-file and --key-file, or --auto-tls",
+                url.address()
+            )));
+        }
+    };
+    listen(&url, secure).await
 }
 
 pub async fn start(flags: &Flags) -> Result<Infallible, Failure> {
     check(flags)?;
-    let secure = secure(flags)?;
-    let port = listen(&format!("http://{}", flags.text("listen-addr")), &secure).await?;
+    let tls = client_tls(flags)?;
+    let url = Url::parse(&format!("http://{}", flags.text("listen-addr"))).map_err(refused)?;
+    let port = listen(&url, tls.clone().map(|tls| Secure::new(tls, "client", false))).await?;
     let metrics = match flags.text("metrics-addr") {
         "" => None,
-        url => {
-            let secure = secure.filter(|_| url.starts_with("https://"));
-            Some(listen(url, &secure).await?)
-        }
+        url => Some(listen_for_metrics(url, tls).await?),
     };
     let limit = |name| usize::try_from(flags.int(name)).unwrap_or(usize::MAX);
     let proxy = Proxy::start(Options {
@@ -143,7 +158,7 @@ pub async fn start(flags: &Flags) -> Result<Infallible, Failure> {
         ..ServeOptions::default()
     };
     if let Some(port) = metrics {
-        tokio::spawn(serve(port, proxy.clone(), options, std::future::pending()));
+        tokio::spawn(serve(port, proxy.metrics_port(), options, std::future::pending()));
     }
     tracing::info!(address = flags.text("listen-addr"), "started gRPC proxy");
     notify("READY=1");

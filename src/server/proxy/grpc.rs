@@ -6,7 +6,7 @@
 //! | watches | `watch`, where clients share them |
 //! | leases | `lease`, where renewals share a stream |
 //! | the list of members | `register`: the proxies stand in for the members |
-//! | all other RPCs | the cluster, as they are |
+//! | all other RPCs of etcd's API | the cluster, as they are |
 //! | `/health`, `/metrics`, `/proxy/…` | `pages` |
 
 use std::{
@@ -136,6 +136,51 @@ impl Proxy {
             in_namespace: !namespace.is_none(),
         }))
     }
+
+    /// The service of `--metrics-addr`.
+    pub(crate) fn metrics_port(&self) -> MetricsPort {
+        MetricsPort(Arc::clone(&self.0))
+    }
+}
+
+/// The service of a proxy's metrics port: metrics and health, and nothing else. That port may have no TLS.
+#[derive(Clone)]
+pub(crate) struct MetricsPort(Arc<Services>);
+
+impl PerConnection for MetricsPort {
+    fn over(&self, _: &Connection) -> Self {
+        self.clone()
+    }
+}
+
+impl Service<Request<Incoming>> for MetricsPort {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Incoming>) -> Self::Future {
+        let (services, (head, _)) = (Arc::clone(&self.0), request.into_parts());
+        Box::pin(async move { Ok(services.pages.monitoring(head.method, head.uri.path()).await) })
+    }
+}
+
+/// The services whose requests are forwarded unchanged. No other path may be: the cluster would serve it under the
+/// proxy's certificate, and past its namespace.
+const FORWARDED: [&str; 6] = [
+    "etcdserverpb.Auth",
+    "etcdserverpb.Cluster",
+    "etcdserverpb.Maintenance",
+    "grpc.health.v1.Health",
+    "v3electionpb.Election",
+    "v3lockpb.Lock",
+];
+
+fn is_forwarded(service: &str, method: &str) -> bool {
+    FORWARDED.contains(&service) && method.bytes().all(|byte| byte.is_ascii_alphanumeric())
 }
 
 /// Answers who the members are.
@@ -167,7 +212,8 @@ impl Services {
                 let members = MemberList(self.register.clone());
                 Ok(Grpc::new(Codec::default()).unary(members, request).await)
             }
-            (_, _) => return self.upstream.forward(request).await,
+            _ if is_forwarded(service, method) => return self.upstream.forward(request).await,
+            _ => return Status::unimplemented("unknown service or method").into_http(),
         };
         match answer {
             Ok(answer) => answer,

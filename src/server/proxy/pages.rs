@@ -47,6 +47,11 @@ impl Pages {
         if let Some(name) = path.strip_prefix(profiles::PATH).filter(|_| self.profiles) {
             return profiles::serve(name, uri.query()).await;
         }
+        self.monitoring(method, path).await
+    }
+
+    /// Metrics and health.
+    pub(super) async fn monitoring(&self, method: Method, path: &str) -> Response<Body> {
         match path {
             "/metrics" => self.members_page().await,
             "/proxy/metrics" => answer(StatusCode::OK, metrics::CONTENT_TYPE, self.page.render()),
@@ -94,8 +99,12 @@ impl Pages {
         let connection = tokio::spawn(connection);
         let request = Request::get(path).header(header::HOST, host).body(Body::empty());
         let sent = sender.send_request(request.map_err(io::Error::other)?).await;
-        let body = Limited::new(sent.map_err(io::Error::other)?.into_body(), PAGE_BYTES_MAX).collect().await;
+        let (head, body) = sent.map_err(io::Error::other)?.into_parts();
+        let body = Limited::new(body, PAGE_BYTES_MAX).collect().await;
         connection.abort();
+        if head.status != StatusCode::OK {
+            return Err(io::Error::other(format!("the member answers {}", head.status)));
+        }
         Ok(body.map_err(io::Error::other)?.to_bytes())
     }
 }
