@@ -3,7 +3,8 @@
 //!
 //! - Reads are tried up to a hundred times while the answer is Unavailable.
 //! - Writes are tried again only if they can't have left this process, or if a learner refused them.
-//! - If a token is no longer valid, the client asks for a new one, and tries again.
+//! - If a token is no longer valid, the client asks an endpoint for a new one, and tries again there: the other
+//!   endpoints may not accept that token.
 //! - Each failed try is one JSON line on standard error.
 
 use std::{
@@ -13,6 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use prost::Message;
 use tokio::time::Instant;
 use tonic::{Code, Request, Status, metadata::AsciiMetadataValue};
@@ -162,11 +164,17 @@ impl Client {
 
     /// Fetches a token if there is a user. If authentication is off on the server, there is none, and that is no error.
     pub async fn log_in(&self) -> Result<(), CallError> {
+        self.log_in_at(None).await
+    }
+
+    /// The same, and tries this endpoint first.
+    async fn log_in_at(&self, first: Option<Picked>) -> Result<(), CallError> {
         let Some((name, password)) = self.settings.user.clone() else { return Ok(()) };
         let request = pb::AuthenticateRequest { name, password };
         let deadline = Some(Instant::now() + self.pool.reach().dial_timeout);
         let request = request.encode_to_vec().into();
-        let answer = self.tries(deadline, Retry::Once, pb::AuthenticateRequest::PATH, &request, &mut 0).await;
+        let path = pb::AuthenticateRequest::PATH;
+        let answer = self.tries(deadline, Retry::Once, path, &request, &mut 0, first).await;
         let token = match answer {
             Ok(response) => {
                 AsciiMetadataValue::try_from(decoded::<pb::AuthenticateResponse>(response)?.token).ok()
@@ -203,11 +211,20 @@ impl Client {
         request
     }
 
-    /// The same for a stream, which is not tried again: if the token is in doubt, a new one is fetched first.
-    pub async fn stream_request<M>(&self, message: M) -> Request<M> {
+    /// The same for a stream to `picked`, which is not tried again. If the token may come from another endpoint, a new one
+    /// is fetched from `picked` first. etcd's client logs in before each stream.
+    pub async fn stream_request<M>(&self, picked: &Picked, message: M) -> Request<M> {
+        if self.pool.reach().endpoints.len() > 1 {
+            lock(&self.login).doubtful = true;
+        }
+        self.short_stream_request(picked, message).await
+    }
+
+    /// The same for a stream that the caller can open again. A new token is fetched only if this one is in doubt.
+    pub async fn short_stream_request<M>(&self, picked: &Picked, message: M) -> Request<M> {
         if lock(&self.login).doubtful {
             // If this fails, the stream does so too, and says why.
-            let _ = self.log_in().await;
+            let _ = self.log_in_at(Some(picked.clone())).await;
         }
         self.request(message)
     }
@@ -241,12 +258,13 @@ impl Client {
         };
         within("trying to send", &message, request_max)?;
         let deadline = timeout.map(|timeout| Instant::now() + timeout);
-        let mut attempt = 0;
+        let (mut attempt, mut issuer) = (0, None);
         loop {
-            let answer = self.tries(deadline, retry, path, &message, &mut attempt).await;
+            let answer = self.tries(deadline, retry, path, &message, &mut attempt, issuer.take()).await;
             match answer {
                 Err(error) if self.is_stale(&error) && attempt < TRIES_MAX => {
-                    self.log_in().await?;
+                    issuer = self.pick().now_or_never();
+                    self.log_in_at(issuer.clone()).await?;
                     self.pause(attempt).await;
                 }
                 Ok(answer) => {
@@ -259,7 +277,7 @@ impl Client {
     }
 
     /// Whether a new token helps.
-    fn is_stale(&self, error: &CallError) -> bool {
+    pub fn is_stale(&self, error: &CallError) -> bool {
         // Authorization may have been turned on since this client asked for a token.
         let nameless = self.settings.user.is_some() && error.says(Refusal::UserEmpty);
         let stale = nameless || STALE_TOKEN.iter().any(|refusal| error.says(*refusal));
@@ -267,7 +285,8 @@ impl Client {
         stale && self.settings.token.is_none()
     }
 
-    /// Tries until there is an answer, or an error after which it makes no sense or is not safe to go on.
+    /// Tries until there is an answer, or an error after which it makes no sense or is not safe to go on. The first try
+    /// goes to `first`, if there is one.
     async fn tries(
         &self,
         deadline: Option<Instant>,
@@ -275,9 +294,10 @@ impl Client {
         path: &'static str,
         message: &Bytes,
         attempt: &mut u32,
+        mut first: Option<Picked>,
     ) -> Result<Bytes, CallError> {
         loop {
-            let error = match self.attempt(deadline, path, message.clone()).await {
+            let error = match self.attempt(deadline, path, message.clone(), first.take()).await {
                 Ok(response) => return Ok(response),
                 Err((error, true)) if error.code() == Code::Unavailable => continue,
                 Err((error, _)) => error,
@@ -309,13 +329,17 @@ impl Client {
         deadline: Option<Instant>,
         path: &'static str,
         message: Bytes,
+        picked: Option<Picked>,
     ) -> Result<Bytes, (CallError, bool)> {
         let mut request = self.request(message);
         if let Some(deadline) = deadline {
             request.set_timeout(deadline.saturating_duration_since(Instant::now()));
         }
         let call = async {
-            let picked = self.pick().await;
+            let picked = match picked {
+                Some(picked) => picked,
+                None => self.pick().await,
+            };
             let answer = unary::call(picked.channel.clone(), path, request).await;
             answer.map_err(|status| {
                 let transport = is_transport(&status);

@@ -182,7 +182,7 @@ pub async fn get(context: Context) -> Outcome {
 /// Reads a range in pieces, and puts them together.
 async fn read_pieces(session: &Session, request: pb::RangeRequest) -> Result<pb::RangeResponse, CallError> {
     let picked = session.client.pick().await;
-    let request = session.client.stream_request(request).await;
+    let request = session.client.stream_request(&picked, request).await;
     let mut client = KvClient::new(picked.channel).max_decoding_message_size(usize::MAX);
     let mut pieces = client.range_stream(request).await?.into_inner();
     let mut whole = pb::RangeResponse::default();

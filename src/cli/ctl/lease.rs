@@ -100,11 +100,12 @@ pub async fn keep_alive(context: Context) -> Outcome {
 
 /// Renews a lease once, on a stream of its own.
 pub(super) async fn renew_once(session: &Session, id: i64) -> Result<pb::LeaseKeepAliveResponse, CallError> {
+    let mut is_first_refusal = true;
     loop {
         let picked = session.client.pick().await;
         // A proxy ends the stream when its requests end.
         let once = tokio_stream::once(pb::LeaseKeepAliveRequest { id }).chain(tokio_stream::pending());
-        let request = session.client.stream_request(once).await;
+        let request = session.client.short_stream_request(&picked, once).await;
         let answer = match LeaseClient::new(picked.channel.clone()).lease_keep_alive(request).await {
             Ok(stream) => stream.into_inner().message().await,
             Err(status) => Err(status),
@@ -117,7 +118,10 @@ pub(super) async fn renew_once(session: &Session, id: i64) -> Result<pb::LeaseKe
             Err(status) => {
                 // The token may have expired: the next try gets a new one.
                 session.client.broken(&picked);
-                return Err(status.into());
+                let error = CallError::from(status);
+                if !session.client.is_stale(&error) || !std::mem::take(&mut is_first_refusal) {
+                    return Err(error);
+                }
             }
         }
         tokio::time::sleep(REOPEN_PAUSE).await;
@@ -131,7 +135,7 @@ async fn renew(session: &Session, id: i64) -> Outcome {
         let (sender, receiver) = mpsc::channel(1);
         // The channel is new, so it has room.
         let _ = sender.try_send(pb::LeaseKeepAliveRequest { id });
-        let request = session.client.stream_request(ReceiverStream::new(receiver)).await;
+        let request = session.client.stream_request(&picked, ReceiverStream::new(receiver)).await;
         let mut client = LeaseClient::new(picked.channel.clone());
         if let Ok(Ok(stream)) = tokio::time::timeout_at(deadline, client.lease_keep_alive(request)).await {
             let mut stream = stream.into_inner();

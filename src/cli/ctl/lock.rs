@@ -257,7 +257,7 @@ async fn observed(
 ) -> Result<Streaming<election::LeaderResponse>, Failure> {
     loop {
         let picked = session.client.pick().await;
-        let request = session.client.stream_request(request.clone()).await;
+        let request = session.client.stream_request(&picked, request.clone()).await;
         match ElectionClient::new(picked.channel.clone()).observe(request).await {
             Ok(stream) => return Ok(stream.into_inner()),
             Err(status) if status.code() == Code::Unavailable || is_transport(&status) => {

@@ -165,7 +165,7 @@ impl Mirror {
         let picked = self.source.client.pick().await;
         // A proxy ends the stream when its requests end.
         let once = tokio_stream::once(create).chain(tokio_stream::pending());
-        let mut request = self.source.client.stream_request(once).await;
+        let mut request = self.source.client.stream_request(&picked, once).await;
         request.metadata_mut().insert("hasleader", AsciiMetadataValue::from_static("true"));
         let mut client = WatchClient::new(picked.channel.clone()).max_decoding_message_size(usize::MAX);
         let Ok(stream) = client.watch(request).await else {

@@ -295,7 +295,8 @@ impl Hub {
         if self.progress_due {
             let _ = requests.send(progress_request());
         }
-        let mut request = self.session.client.stream_request(UnboundedReceiverStream::new(receiver)).await;
+        let mut request =
+            self.session.client.stream_request(&picked, UnboundedReceiverStream::new(receiver)).await;
         self.progress_due = false;
         request.metadata_mut().insert("hasleader", AsciiMetadataValue::from_static("true"));
         let mut client = WatchClient::new(picked.channel.clone()).max_decoding_message_size(usize::MAX);
