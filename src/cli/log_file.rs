@@ -8,6 +8,7 @@
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Write as _},
+    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
     thread::JoinHandle,
     time::Duration,
@@ -31,9 +32,11 @@ pub(super) struct LogFile {
 }
 
 impl LogFile {
-    /// Opens the file to write behind what it holds.
+    /// Opens the file to write behind what it holds. A new file gets etcd's mode: 0600 if it will be rotated, and else
+    /// what the umask leaves.
     pub fn open(path: &Path, rotation: Option<LogRotation>) -> io::Result<Self> {
-        let file = OpenOptions::new().create(true).append(true).open(path)?;
+        let mode = if rotation.is_some() { 0o600 } else { 0o666 };
+        let file = OpenOptions::new().create(true).append(true).mode(mode).open(path)?;
         let bytes = file.metadata()?.len();
         Ok(Self { path: path.into(), file, bytes, rotation, compressing: None })
     }
@@ -59,7 +62,10 @@ impl LogFile {
             // Somebody else has moved it away.
             Ok(()) | Err(_) => {}
         }
-        *self = Self { compressing: self.compressing.take(), ..Self::open(&self.path, Some(rotation))? };
+        // The operator may have given the file another mode, which the next one keeps.
+        let next = Self::open(&self.path, Some(rotation))?;
+        copy_mode(&self.file, &next.file);
+        *self = Self { compressing: self.compressing.take(), ..next };
         let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let names = fs::read_dir(dir)?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
         let mut names = Names::of(&self.path).older(names.collect());
@@ -83,12 +89,20 @@ impl LogFile {
 /// The end of a compressed file's name.
 const ZIPPED: &str = ".gz";
 
-/// Puts a compressed file in the place of a file.
+fn copy_mode(from: &File, to: &File) {
+    // If it fails, the new file stays private to its owner.
+    let _ = from.metadata().and_then(|found| to.set_permissions(found.permissions()));
+}
+
+/// Puts a compressed file with the same mode in the place of a file.
 fn compress(path: &Path) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(ZIPPED);
-    let mut zipped = GzEncoder::new(File::create(&name)?, Compression::default());
-    let written = io::copy(&mut File::open(path)?, &mut zipped).and_then(|_| zipped.finish()?.sync_all());
+    let mut plain = File::open(path)?;
+    let file = OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(&name)?;
+    copy_mode(&plain, &file);
+    let mut zipped = GzEncoder::new(file, Compression::default());
+    let written = io::copy(&mut plain, &mut zipped).and_then(|_| zipped.finish()?.sync_all());
     fs::remove_file(if written.is_ok() { path } else { Path::new(&name) })?;
     written
 }
@@ -138,7 +152,7 @@ impl Names {
 
 #[cfg(test)]
 mod tests {
-    use std::{path::Path, time::Duration};
+    use std::{fs::Permissions, os::unix::fs::PermissionsExt as _, path::Path, time::Duration};
 
     use flate2::read::GzDecoder;
 
@@ -180,11 +194,12 @@ mod tests {
     }
 
     #[test]
-    fn older_files_are_compressed_if_asked_for() {
+    fn older_files_are_compressed_if_asked_for_and_keep_their_mode() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("etcd.log");
         let rotation = LogRotation { megabytes_max: 1, compress: true, ..LogRotation::default() };
         let mut log = LogFile::open(&path, Some(rotation)).expect("a file");
+        std::fs::set_permissions(&path, Permissions::from_mode(0o640)).expect("it is there");
         for letter in [b'a', b'b'] {
             log.write_all(&vec![letter; 700 << 10]).expect("it is written");
         }
@@ -192,6 +207,8 @@ mod tests {
         let names = std::fs::read_dir(dir.path()).expect("it is there");
         let older: Vec<_> = names.map(|name| name.expect("a name").path()).filter(|p| *p != path).collect();
         assert!(older.len() == 1 && older[0].extension().is_some_and(|end| end == "gz"), "{older:?}");
+        let mode = |path: &Path| path.metadata().expect("it is there").permissions().mode() & 0o777;
+        assert_eq!([mode(&path), mode(&older[0])], [0o640; 2]);
         let file = std::fs::File::open(&older[0]).expect("it is there");
         assert!(std::io::read_to_string(GzDecoder::new(file)).expect("it is gzip") == "a".repeat(700 << 10));
     }

@@ -10,8 +10,9 @@ use std::{
 };
 
 use rustix::{
-    fs::{FallocateFlags, FlockOperation, fallocate, fcntl_lock, statvfs},
+    fs::{FallocateFlags, FlockOperation, Mode, fallocate, fcntl_lock, statvfs},
     io::Errno,
+    process::umask,
 };
 
 use super::{Disk, DiskFile, OpenMode};
@@ -24,6 +25,15 @@ const FILE_MODE: u32 = 0o600;
 /// The machine's own files.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OsDisk;
+
+impl OsDisk {
+    /// Makes all that this process creates from now on private to its owner. RocksDB opens its files by itself, and its C
+    /// API has no option for their mode.
+    #[cfg_attr(fuzzing, allow(dead_code))]
+    pub(crate) fn restrict_umask() {
+        umask(Mode::RWXG | Mode::RWXO);
+    }
+}
 
 /// A file opened by [`OsDisk`].
 #[derive(Debug)]

@@ -24,7 +24,11 @@ use super::{
     output::{Format, Printed, Unsupported},
     tree::{API_VERSION, VERSION, misused, usage},
 };
-use crate::{error::Fault, go, storage::Paths};
+use crate::{
+    error::Fault,
+    go,
+    storage::{OsDisk, Paths},
+};
 
 /// Runs a line, without the program's name; returns the exit code.
 pub fn main(line: &[String]) -> i32 {
@@ -50,6 +54,7 @@ fn run(line: &[String]) -> Outcome {
     if !missing.is_empty() {
         return Err(misused(&found, format!("required flag(s) {} not set", missing.join(", "))));
     }
+    OsDisk::restrict_umask();
     match action {
         Action::SnapshotStatus => snapshot::status(&flags),
         Action::SnapshotRestore => snapshot::restore(&flags),

@@ -36,6 +36,9 @@ pub fn status(flags: &Flags) -> Outcome {
     }
     let database = Database::open(open(path)?, path)?;
     let summary = interchange::summarize(&database)?;
+    if let Some(warning) = database.warning_for_etcd()? {
+        tell!("Warning: {warning}.");
+    }
     const COLUMNS: [Column; 4] = [
         Column("HASH", "Hash", "hash"),
         Column("REVISION", "Revision", "revision"),
@@ -75,6 +78,8 @@ pub fn hash_kv(flags: &Flags) -> Outcome {
 
 /// `snapshot restore`. Unless a flag names the directory, the member's name does.
 pub fn restore(flags: &Flags) -> Outcome {
+    // `ctl snapshot restore` starts here.
+    OsDisk::restrict_umask();
     let [path] = flags.args.as_slice() else {
         return Err(Failure::args("snapshot restore requires exactly one argument"));
     };
