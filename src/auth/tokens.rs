@@ -1,4 +1,8 @@
 //! Simple tokens: 16 letters, a dot, and the index of the entry that issued the token.
+//!
+//! Since 3.5.3 etcd writes the index of the preceding entry there: it takes its consistent index, which moves only after
+//! the entry is applied. Earlier versions and Kontiki write the entry's own. Each etcd accepts only its own form; both are
+//! accepted here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -72,6 +76,13 @@ impl Tokens {
     /// The user of a token. This counts as a use, so the token's time begins again.
     pub fn user_of(&mut self, token: &str, now: Instant) -> Option<String> {
         self.sweep(now);
+        let own_form;
+        let token = if self.tokens.contains_key(token) {
+            token
+        } else {
+            own_form = shifted(token, 1)?;
+            &own_form
+        };
         let held = self.tokens.get_mut(token)?;
         let end = now.after(self.ttl_ms);
         if end.since(held.end) >= NOTE_MS {
@@ -107,6 +118,22 @@ impl Tokens {
 pub fn index_of(token: &str) -> Option<Index> {
     let (_, index) = token.split_once('.')?;
     index.bytes().all(|byte| byte.is_ascii_digit()).then(|| index.parse().ok().map(Index))?
+}
+
+/// The token of the same login as etcd 3.5.3 and later writes it. None if `token` is not a simple token.
+pub(crate) fn with_preceding_index(token: &str) -> Option<String> {
+    shifted(token, -1)
+}
+
+/// Whether a version of etcd writes the index of the preceding entry into its tokens.
+pub(crate) fn uses_preceding_index(etcd_version: [u32; 3]) -> bool {
+    etcd_version >= [3, 5, 3]
+}
+
+fn shifted(token: &str, by: i64) -> Option<String> {
+    let (nonce, digits) = token.split_once('.')?;
+    let index = index_of(token).filter(|index| index.0.to_string() == digits)?;
+    Some(format!("{nonce}.{}", index.0.checked_add_signed(by)?))
 }
 
 #[cfg(test)]
@@ -153,6 +180,20 @@ mod tests {
         assert_eq!(tokens.user_of("b.2", Instant(5_001)), None);
         assert!(tokens.user_of("a.1", Instant(5_001)).is_some());
         assert_eq!((tokens.len(), tokens.ends.len()), (2, 2));
+    }
+
+    #[test]
+    fn both_forms_are_one_token() {
+        let mut tokens = Tokens::new(1_000);
+        tokens.note(issued("a.10", "u"), Instant(0));
+        assert_eq!(with_preceding_index("a.10").as_deref(), Some("a.9"));
+        assert_eq!(tokens.user_of("a.9", Instant(900)).as_deref(), Some("u"));
+        assert_eq!(tokens.user_of("a.10", Instant(1_800)).as_deref(), Some("u"));
+        for other in ["a.8", "a.11", "a.09", "b.9", "a", "a.18446744073709551615"] {
+            assert_eq!(tokens.user_of(other, Instant(1_800)), None, "{other}");
+        }
+        tokens.note(Session::Ended("u".into()), Instant(1_800));
+        assert_eq!(tokens.user_of("a.9", Instant(1_800)), None);
     }
 
     #[test]

@@ -135,6 +135,37 @@ pub trait PeerNet: Clone + Send + Sync + 'static {
         id: NodeId,
         question: Question,
     ) -> impl Future<Output = Option<Result<PeerAnswer, Refusal>>> + Send;
+
+    /// [`PeerNet::ask`] with the token of the client that the request comes from. Only a promotion carries it, as in
+    /// etcd: permissions for leases are checked by the member that the client talks to.
+    fn ask_with_token(
+        &self,
+        id: NodeId,
+        question: Question,
+        _token: Option<&str>,
+    ) -> impl Future<Output = Option<Result<PeerAnswer, Refusal>>> + Send {
+        self.ask(id, question)
+    }
+
+    /// Asks a leader that runs Kontiki whether a learner is ready to be promoted. None if no answer came.
+    fn check_promotion(
+        &self,
+        _leader: NodeId,
+        _learner: NodeId,
+    ) -> impl Future<Output = Option<Result<(), Refusal>>> + Send {
+        std::future::ready(None)
+    }
+
+    /// Asks a peer which version of etcd it reports, such as `3.7.4`. None if no answer came.
+    fn server_version(&self, _id: NodeId) -> impl Future<Output = Option<String>> + Send {
+        std::future::ready(None)
+    }
+
+    /// The version of etcd (major, minor, patch) that a peer ran when it last connected. None if it ran Kontiki, or has not
+    /// connected yet.
+    fn etcd_version(&self, _id: NodeId) -> Option<[u32; 3]> {
+        None
+    }
 }
 
 /// What a member asks the leader to do for its clients.

@@ -1,6 +1,8 @@
 //! The authorization service: users and roles. All requests go through the log, even those that only read, as in
 //! etcd. Permissions are checked when the entry is applied.
 
+use std::net::SocketAddr;
+
 use tonic::{Request, Response, Status};
 
 use super::{
@@ -22,6 +24,9 @@ type Answer<T> = Result<Response<T>, Status>;
 
 /// bcrypt heeds no more of a password.
 const PASSWORD_BYTES_MAX: usize = 72;
+
+/// The log shows no more of a name that a client has sent.
+const LOGGED_NAME_BYTES_MAX: usize = 256;
 
 impl<M: MemberApi> Api<M> {
     /// Proposes an action, and waits until it is applied.
@@ -72,6 +77,21 @@ impl<M: MemberApi> Api<M> {
             false => Err(Refusal::AuthFailed),
         }
     }
+
+    fn log_failed_login(&self, user: &str, refusal: Refusal) {
+        let remote = self.connection.remote();
+        let remote = remote.map(|address| SocketAddr::new(address.ip().to_canonical(), address.port()));
+        if matches!(refusal, Refusal::AuthFailed | Refusal::NoPasswordUser)
+            && self.failed_logins.admit(&self.member, remote.map(|address| address.ip()))
+        {
+            tracing::warn!(
+                user = &user[..user.floor_char_boundary(LOGGED_NAME_BYTES_MAX)],
+                remote_addr = remote.map_or_else(|| "unix".into(), |address| address.to_string()),
+                error = %refusal,
+                "invalid authentication was requested"
+            );
+        }
+    }
 }
 
 #[tonic::async_trait]
@@ -107,7 +127,8 @@ impl<M: MemberApi> Auth for Api<M> {
         client.member.read_barrier().await?;
         loop {
             let asker = Asker { user: name.clone(), connection: self.connection.clone() };
-            let checked = self.check_password(&password, asker).await?;
+            let checked = self.check_password(&password, asker).await;
+            let checked = checked.inspect_err(|refusal| self.log_failed_login(&name, *refusal))?;
             let action = Action::Authenticate { user: name.clone(), nonce: self.member.new_nonce() };
             // A token in the request does not matter: the password proves who the user is.
             let (reply, header) = self.member.propose(Who::default(), Command::Auth(action)).await?;

@@ -24,6 +24,9 @@ pub(super) use admit::OnLearner;
 /// The metadata keys that may hold a token: etcd's, and the one that the JSON gateway passes on.
 const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
 
+/// The metadata key by which etcd recognizes requests from grpc-gateway.
+const GATEWAY_KEY: &str = "grpcgateway-accept";
+
 /// The common name in the certificate that a client's connection has proved. The listener puts it into a request's
 /// extensions, but only if it asks for certificates and checks them (`--client-cert-auth`). If the request has a
 /// token too, the token counts.
@@ -40,7 +43,10 @@ pub(super) struct Credentials {
 impl Credentials {
     fn of<T>(request: &Request<T>) -> Self {
         let token = token(request.metadata()).map(Arc::from);
-        Self { token, name: request.extensions().get::<CommonName>().cloned() }
+        // A JSON gateway in front of this member shows its own certificate, whoever its client is.
+        let name = request.extensions().get::<CommonName>();
+        let name = name.filter(|_| !request.metadata().contains_key(GATEWAY_KEY));
+        Self { token, name: name.cloned() }
     }
 }
 
@@ -73,6 +79,11 @@ impl<'m, M: MemberApi> Client<'m, M> {
 
     pub fn credentials(&self) -> Credentials {
         self.credentials.clone()
+    }
+
+    /// The token that the client has sent, if any.
+    pub fn token(&self) -> Option<&str> {
+        self.credentials.token.as_deref()
     }
 
     /// Returns the client's user; nobody while authorization is off.

@@ -81,7 +81,8 @@ impl<M: MemberApi> Cluster for Api<M> {
     ) -> Result<Response<pb::MemberPromoteResponse>, Status> {
         let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
         client.need(&[Need::Root]).await?;
-        let (_, members) = self.member.member_promote(NodeId(request.get_ref().id)).await?;
+        let id = NodeId(request.get_ref().id);
+        let (_, members) = self.member.member_promote_with_token(id, client.token()).await?;
         let members = convert::members(members);
         Ok(Response::new(pb::MemberPromoteResponse { header: self.cluster_header(), members }))
     }

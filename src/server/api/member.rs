@@ -184,6 +184,16 @@ pub trait MemberApi: Clone + Send + Sync + 'static {
     /// Makes a learner a voter.
     fn member_promote(&self, id: NodeId) -> impl Future<Output = MembersReply> + Send;
 
+    /// [`MemberApi::member_promote`] for a client that was found to be root. A follower forwards its token to the leader;
+    /// a user by certificate has none.
+    fn member_promote_with_token(
+        &self,
+        id: NodeId,
+        _token: Option<&str>,
+    ) -> impl Future<Output = MembersReply> + Send {
+        self.member_promote(id)
+    }
+
     /// Transfers leadership to `to`. Only the leader can.
     fn move_leader(&self, to: NodeId) -> impl Future<Output = Result<(), Refusal>> + Send;
 

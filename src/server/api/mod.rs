@@ -31,6 +31,7 @@ mod error;
 mod kv;
 mod lease;
 mod lock;
+mod log_limit;
 mod maintenance;
 mod member;
 #[cfg(not(madsim))]
@@ -44,7 +45,7 @@ mod timer;
 #[cfg(not(madsim))]
 mod told;
 mod turns;
-mod version;
+pub(crate) mod version;
 mod watch;
 mod watch_stream;
 
@@ -53,6 +54,7 @@ pub use budget::Charge;
 pub use client::CommonName;
 #[cfg(not(madsim))]
 pub use edge::*;
+pub(crate) use log_limit::LogLimit;
 pub use member::*;
 #[cfg(not(madsim))]
 pub use spans::Spans;
@@ -71,13 +73,15 @@ pub struct Api<M> {
     member: M,
     budget: Arc<Budget>,
     connection: Connection,
+    failed_logins: Arc<LogLimit>,
 }
 
 impl<M: MemberApi> Api<M> {
     /// The services of `member`.
     pub fn new(member: M) -> Self {
         let budget = Budget::new(member.limits().range_bytes_max);
-        Self { member, budget, connection: Connection::default() }
+        let failed_logins = LogLimit::new("failed logins");
+        Self { member, budget, connection: Connection::default(), failed_logins }
     }
 }
 

@@ -1,5 +1,8 @@
 //! A running member, as the API's handlers use it.
 
+mod promotion;
+mod tokens;
+
 use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -15,7 +18,7 @@ use super::{
     watch_worker::HubJob,
 };
 use crate::{
-    auth::{self, AuthStore, Need, Who},
+    auth::{AuthStore, Need, Who},
     error::Refusal,
     lease::Book,
     membership::{self, Change, Connectivity},
@@ -112,7 +115,7 @@ impl<R: Runtime> Handle<R> {
 
     /// Asks the leader, whichever member that is. If it does not answer, or there is none yet, asks again until the
     /// request's time is up.
-    async fn ask_leader(&self, question: Question) -> Result<PeerAnswer, Refusal> {
+    async fn ask_leader(&self, question: Question, token: Option<&str>) -> Result<PeerAnswer, Refusal> {
         let sleep = |ms| api::MemberApi::sleep(self, Duration::from_millis(ms));
         let timeout = sleep(self.shared.settings.request_timeout_ms());
         let asked = async {
@@ -128,7 +131,7 @@ impl<R: Runtime> Handle<R> {
                 let answer = if known == self.shared.me {
                     Some(self.answer_as_leader(&question).await)
                 } else {
-                    self.shared.peers.ask(known, question.clone()).await
+                    self.shared.peers.ask_with_token(known, question.clone(), token).await
                 };
                 match answer {
                     None | Some(Err(Refusal::Timeout)) => unsure = true,
@@ -195,25 +198,6 @@ impl<R: Runtime> Handle<R> {
         });
         let ttl_min = self.shared.settings.limits.lease_ttl_min;
         Ok(found.await?.map(|(granted, keys)| LeaseInfo { ttl, granted: granted.max(ttl_min), keys }))
-    }
-
-    /// Makes a learner a voter, as the leader.
-    pub(crate) async fn promote_here(&self, id: NodeId) -> Result<Vec<membership::Member>, Refusal> {
-        let Answer::Progress(matched) = self.shared.ask(|waiter| Request::Progress { waiter }).await? else {
-            return Err(Refusal::Stopped);
-        };
-        let roster = &self.shared.facts.view().roster;
-        let change = membership::promotion(self.shared.facts.new_request_id(), id);
-        roster.check(&change, self.shared.settings.learners_max)?;
-        if !membership::has_caught_up(id, self.shared.me, &matched) {
-            return Err(Refusal::LearnerNotReady);
-        }
-        if self.shared.settings.strict_reconfig_check {
-            roster.may_promote()?;
-        }
-        let members = self.change(change).await?;
-        self.shared.stats.promotions.add(1);
-        Ok(members)
     }
 
     async fn change(&self, change: Change) -> Result<Vec<membership::Member>, Refusal> {
@@ -411,22 +395,7 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
     }
 
     async fn who(&self, token: &str) -> Result<Who, Refusal> {
-        let shared = &self.shared;
-        if let Some(signer) = shared.sessions.signer() {
-            let signed = signer.verify(token, self.unix_seconds());
-            let (user, revision) = signed.ok_or(Refusal::InvalidAuthToken)?;
-            return Ok(Who { user, revision });
-        }
-        let given = auth::index_of(token).ok_or(Refusal::InvalidAuthToken)?;
-        // This member has not applied the entry that created the token. The entry was committed before the client
-        // got the token, so the read barrier waits for it.
-        if given > shared.facts.applied() {
-            self.read_barrier().await?;
-        }
-        // Read the revision first, then the user. If the token is valid now, it was valid at that revision too.
-        let revision = self.users().await.revision();
-        let user = shared.sessions.user_of(token, shared.runtime.clock().now());
-        Ok(Who { user: user.ok_or(Refusal::InvalidAuthToken)?, revision })
+        self.check_token(token).await
     }
 
     async fn permits(&self, who: &Who, needs: &[Need]) -> Result<(), Refusal> {
@@ -447,7 +416,7 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
 
     fn token(&self, simple: String, user: &str, revision: u64) -> Result<String, Refusal> {
         match self.shared.sessions.signer() {
-            None => Ok(simple),
+            None => Ok(self.in_form_of_peers(simple)),
             Some(signer) => signer.sign(user, revision, self.unix_seconds()).ok_or(Refusal::VerifyOnly),
         }
     }
@@ -473,7 +442,7 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
                 renewed => return Ok(renewed?.into_iter().map(|ttl| ttl.unwrap_or(0)).collect()),
             }
         }
-        let asked = ids.iter().map(|&id| self.ask_leader(Question::RenewLease(id)));
+        let asked = ids.iter().map(|&id| self.ask_leader(Question::RenewLease(id), None));
         let answers = try_join_all(asked).await?;
         let seconds = answers.into_iter().map(|answer| match answer {
             PeerAnswer::Renewed(ttl) => Ok(ttl.unwrap_or(0)),
@@ -483,7 +452,7 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
     }
 
     async fn lease_info(&self, id: LeaseId, keys: bool) -> Result<Option<LeaseInfo>, Refusal> {
-        match self.ask_leader(Question::LeaseInfo(id, keys)).await? {
+        match self.ask_leader(Question::LeaseInfo(id, keys), None).await? {
             PeerAnswer::Lease(info) => Ok(info),
             PeerAnswer::Renewed(_) | PeerAnswer::Members(_) => Err(Refusal::Stopped),
         }
@@ -526,7 +495,16 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
         if self.shared.settings.strict_reconfig_check {
             roster.may_remove(id, &self.connectivity())?;
         }
-        Ok((None, self.change(change).await?))
+        let mut leader = self.shared.facts.leader_seen.clone();
+        let removes_itself = id == self.shared.me && leader.has_changed().is_ok();
+        tokio::select! {
+            biased;
+            members = self.change(change) => Ok((None, members?)),
+            // The leader may close its links to this member before this one has learned that the entry is committed.
+            _ = async { while leader.changed().await.is_ok() {} }, if removes_itself => {
+                Ok((None, api::MemberApi::members(self).into_iter().filter(|member| member.id != id).collect()))
+            }
+        }
     }
 
     async fn member_update(&self, id: NodeId, peer_urls: Vec<String>) -> MembersReply {
@@ -535,10 +513,11 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
     }
 
     async fn member_promote(&self, id: NodeId) -> MembersReply {
-        match self.ask_leader(Question::Promote(id)).await? {
-            PeerAnswer::Members(members) => Ok((None, members)),
-            PeerAnswer::Renewed(_) | PeerAnswer::Lease(_) => Err(Refusal::Stopped),
-        }
+        self.member_promote_with_token(id, None).await
+    }
+
+    async fn member_promote_with_token(&self, id: NodeId, token: Option<&str>) -> MembersReply {
+        Ok((None, self.promote_learner(id, token).await?))
     }
 
     async fn move_leader(&self, to: NodeId) -> Result<(), Refusal> {

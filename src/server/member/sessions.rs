@@ -11,7 +11,7 @@ use crate::{
     error::Refusal,
     runtime::{Entropy, Runtime},
     server::{
-        api::Asker,
+        api::{Asker, LogLimit},
         settings::{MemberOptions, PasswordHasher, TokenSigner},
     },
     types::Instant,
@@ -31,6 +31,8 @@ pub(crate) struct Sessions {
     passwords: Aside,
     hasher: Arc<dyn PasswordHasher>,
     signer: Option<Arc<dyn TokenSigner>>,
+    /// Limits the log's lines about invalid tokens.
+    pub invalid_tokens: Arc<LogLimit>,
 }
 
 impl Sessions {
@@ -40,6 +42,7 @@ impl Sessions {
             passwords: Aside::start(runtime, "password", PASSWORD_WORKERS, PASSWORDS_WAITING_MAX),
             hasher: options.password_hasher.clone(),
             signer: options.token_signer.clone(),
+            invalid_tokens: LogLimit::new("invalid auth tokens"),
         }
     }
 

@@ -5,7 +5,10 @@ use std::{io, sync::Arc, time::Duration};
 use axum::body::Body;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
-use hyper::{HeaderMap, Method, StatusCode};
+use hyper::{
+    HeaderMap, Method, StatusCode,
+    header::{AUTHORIZATION, HeaderValue},
+};
 use prost::Message as _;
 use serde::Deserialize;
 use thiserror::Error;
@@ -111,19 +114,38 @@ impl Answer {
         let text = String::from_utf8_lossy(&self.body);
         io::Error::other(format!("{}: {}", self.status, text.trim_end()))
     }
+
+    /// The refusal whose text the body is. Any other body is unexpected.
+    fn refusal<T>(&self) -> Result<io::Result<T>, Refusal> {
+        match Refusal::of_text(String::from_utf8_lossy(&self.body).trim_end()) {
+            Some(refusal) => Err(refusal),
+            None => Ok(Err(self.unknown())),
+        }
+    }
 }
 
-async fn ask(
-    tls: &Arc<Tls>,
-    url: &str,
+/// A request that can be sent more than once.
+struct PeerRequest<'a> {
     method: Method,
-    path: &str,
+    path: &'a str,
+    headers: HeaderMap,
     body: Bytes,
-    timeout: Duration,
-) -> io::Result<Answer> {
+}
+
+impl<'a> PeerRequest<'a> {
+    fn get(path: &'a str) -> Self {
+        Self { method: Method::GET, path, headers: HeaderMap::new(), body: Bytes::new() }
+    }
+
+    fn post(path: &'a str, body: Bytes) -> Self {
+        Self { method: Method::POST, body, ..Self::get(path) }
+    }
+}
+
+async fn ask(tls: &Arc<Tls>, url: &str, request: &PeerRequest<'_>, timeout: Duration) -> io::Result<Answer> {
     let exchange = async {
         let mut connection = Connection::open_within(tls, url, timeout, timeout).await?;
-        ask_on(&mut connection, method, path, body, timeout).await
+        ask_on(&mut connection, request, timeout).await
     };
     tokio::time::timeout(timeout, exchange).await?
 }
@@ -131,13 +153,12 @@ async fn ask(
 /// Asks over an open connection. The connection can be used again after the whole answer has arrived.
 async fn ask_on(
     connection: &mut Connection,
-    method: Method,
-    path: &str,
-    body: Bytes,
+    request: &PeerRequest<'_>,
     timeout: Duration,
 ) -> io::Result<Answer> {
+    let PeerRequest { method, path, headers, body } = request;
     let kind = (!body.is_empty()).then_some("application/protobuf");
-    let request = dial::request(method, path, HeaderMap::new(), kind, Body::from(body));
+    let request = dial::request(method.clone(), path, headers.clone(), kind, Body::from(body.clone()));
     let (head, body) = connection.send(request, timeout).await?.into_parts();
     let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await.map_err(io::Error::other)?.to_bytes();
     Ok(Answer { status: head.status, headers: head.headers, body })
@@ -147,16 +168,14 @@ async fn ask_on(
 async fn ask_any<T>(
     tls: &Arc<Tls>,
     urls: &[String],
-    method: Method,
-    path: &str,
-    body: Bytes,
+    request: PeerRequest<'_>,
     timeout: Duration,
     read: impl Fn(&Answer) -> Result<io::Result<T>, Refusal>,
 ) -> Result<T, ClientError> {
     let none = io::Error::from(io::ErrorKind::NotFound);
     let mut last = ClientError::Unreachable { url: String::new(), error: none };
     for url in urls {
-        let error = match ask(tls, url, method.clone(), path, body.clone(), timeout).await {
+        let error = match ask(tls, url, &request, timeout).await {
             Err(error) => error,
             Ok(answer) => match read(&answer)? {
                 Ok(found) => return Ok(found),
@@ -175,7 +194,7 @@ pub async fn cluster_members(
     urls: &[String],
     timeout: Duration,
 ) -> Result<ClusterView, ClientError> {
-    ask_any(tls, urls, Method::GET, "/members", Bytes::new(), timeout, |answer| Ok(view(answer))).await
+    ask_any(tls, urls, PeerRequest::get("/members"), timeout, |answer| Ok(view(answer))).await
 }
 
 fn view(answer: &Answer) -> io::Result<ClusterView> {
@@ -189,6 +208,17 @@ fn view(answer: &Answer) -> io::Result<ClusterView> {
     Ok(ClusterView { cluster, members: members.into_iter().map(Into::into).collect() })
 }
 
+/// Posts `body` to `path` at one peer URL. Returns the status and the body of the response.
+pub(crate) async fn post_to(
+    tls: &Arc<Tls>,
+    url: &str,
+    path: &str,
+    body: Bytes,
+    timeout: Duration,
+) -> io::Result<(StatusCode, Bytes)> {
+    ask(tls, url, &PeerRequest::post(path, body), timeout).await.map(|answer| (answer.status, answer.body))
+}
+
 /// Asks a peer, by its URLs, for its versions.
 pub async fn version_of(tls: &Arc<Tls>, urls: &[String], timeout: Duration) -> Result<Versions, ClientError> {
     #[derive(Deserialize)]
@@ -198,7 +228,7 @@ pub async fn version_of(tls: &Arc<Tls>, urls: &[String], timeout: Duration) -> R
         etcdcluster: String,
         storage: Option<String>,
     }
-    ask_any(tls, urls, Method::GET, "/version", Bytes::new(), timeout, |answer| {
+    ask_any(tls, urls, PeerRequest::get("/version"), timeout, |answer| {
         if answer.status != StatusCode::OK {
             return Ok(Err(answer.unknown()));
         }
@@ -219,8 +249,25 @@ pub async fn promote_on(
     id: NodeId,
     timeout: Duration,
 ) -> Result<Vec<Member>, ClientError> {
+    promote_with_token(tls, urls, id, None, timeout).await
+}
+
+/// [`promote_on`] with the client's token, which the leader checks while authorization is on.
+pub(super) async fn promote_with_token(
+    tls: &Arc<Tls>,
+    urls: &[String],
+    id: NodeId,
+    token: Option<&str>,
+    timeout: Duration,
+) -> Result<Vec<Member>, ClientError> {
     let path = format!("/members/promote/{}", id.0);
-    ask_any(tls, urls, Method::POST, &path, Bytes::new(), timeout, |answer| {
+    let mut request = PeerRequest::post(&path, Bytes::new());
+    if let Some(token) = token {
+        let mut value = HeaderValue::from_str(token).map_err(|_| Refusal::InvalidAuthToken)?;
+        value.set_sensitive(true);
+        request.headers.insert(AUTHORIZATION, value);
+    }
+    ask_any(tls, urls, request, timeout, |answer| {
         let text = String::from_utf8_lossy(&answer.body);
         match answer.status {
             StatusCode::OK => {
@@ -235,8 +282,24 @@ pub async fn promote_on(
             StatusCode::PRECONDITION_FAILED if text.contains("can only promote a learner") => {
                 Err(Refusal::MemberNotLearner)
             }
+            StatusCode::FORBIDDEN => answer.refusal(),
             _ => Ok(Err(answer.unknown())),
         }
+    })
+    .await
+}
+
+/// Asks a leader that runs Kontiki, by its peer URLs, whether a learner is ready to be promoted.
+pub(super) async fn check_promotion_on(
+    tls: &Arc<Tls>,
+    urls: &[String],
+    id: NodeId,
+    timeout: Duration,
+) -> Result<(), ClientError> {
+    let path = format!("/kontiki/promotable/{}", id.0);
+    ask_any(tls, urls, PeerRequest::get(&path), timeout, |answer| match answer.status {
+        StatusCode::NO_CONTENT => Ok(Ok(())),
+        _ => answer.refusal(),
     })
     .await
 }
@@ -286,16 +349,17 @@ impl Renewer {
     }
 
     async fn ask(&mut self, url: &str, path: &str, body: Bytes, timeout: Duration) -> io::Result<Answer> {
+        let request = PeerRequest::post(path, body);
         if let Some((to, mut connection)) = self.kept.take()
             && to == url
             // If the connection has been closed meanwhile, ask again: renewing twice does no harm.
-            && let Ok(answer) = ask_on(&mut connection, Method::POST, path, body.clone(), timeout).await
+            && let Ok(answer) = ask_on(&mut connection, &request, timeout).await
         {
             self.kept = Some((to, connection));
             return Ok(answer);
         }
         let mut connection = Connection::open_within(&self.tls, url, timeout, timeout).await?;
-        let answer = ask_on(&mut connection, Method::POST, path, body, timeout).await?;
+        let answer = ask_on(&mut connection, &request, timeout).await?;
         self.kept = Some((url.into(), connection));
         Ok(answer)
     }
@@ -330,7 +394,7 @@ pub async fn lease_info_on(
 ) -> Result<LeaseInfo, ClientError> {
     let question = internal::LeaseRequest { time_to_live: Some(LeaseTimeToLiveRequest { id: id.0, keys }) };
     let body = question.encode_to_vec().into();
-    ask_any(tls, urls, Method::POST, "/leases/internal", body, timeout, |answer| {
+    ask_any(tls, urls, PeerRequest::post("/leases/internal", body), timeout, |answer| {
         lease_status(answer)?;
         if answer.status != StatusCode::OK {
             return Ok(Err(answer.unknown()));

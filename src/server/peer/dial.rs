@@ -68,6 +68,14 @@ fn version(text: &str) -> (u32, u32) {
     (parts.next().unwrap_or(0), parts.next().unwrap_or(0))
 }
 
+/// The version of etcd that sent these headers. None if Kontiki did.
+pub(super) fn etcd_version(headers: &HeaderMap) -> Option<[u32; 3]> {
+    let text = text(headers, VERSION).filter(|_| !headers.contains_key(KONTIKI))?;
+    // A version may go on, as in 3.6.0-rc.1.
+    let mut parts = text.split(['.', '-', '+']).map(|part| part.parse().ok());
+    Some([parts.next()??, parts.next()??, parts.next()??])
+}
+
 /// A connection for one request at a time. Dropping it closes it.
 pub(super) struct Connection {
     sender: http1::SendRequest<Body>,

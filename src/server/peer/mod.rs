@@ -41,8 +41,11 @@ use std::{
 };
 
 use bodies::Bodies;
+#[cfg(not(fuzzing))]
+pub(crate) use client::post_to;
 pub use client::{ClientError, ClusterView, Renewer, cluster_members, lease_info_on, promote_on, version_of};
 pub use frames::{FRAME_BYTES_MAX, Frame, FrameError, FrameReader, FrameWriter, StreamKind};
+use hyper::HeaderMap;
 use link::Peer;
 pub use serve::{HashKv, PeerService, peer_router};
 use tokio::{
@@ -95,6 +98,8 @@ struct Table {
     /// Senders that are not in the member list, or not yet. They are answered by POST.
     remotes: BTreeMap<NodeId, Arc<Peer>>,
     removed: BTreeSet<NodeId>,
+    /// The versions of the peers that run etcd.
+    etcd_versions: BTreeMap<NodeId, [u32; 3]>,
 }
 
 pub(super) struct Shared {
@@ -128,6 +133,15 @@ impl Shared {
     fn target(&self, id: NodeId) -> Option<Arc<Peer>> {
         let table = self.read();
         table.peers.get(&id).or_else(|| table.remotes.get(&id)).cloned()
+    }
+
+    /// Records what a peer runs, by the headers with which a stream opens.
+    fn record_version(&self, id: NodeId, headers: &HeaderMap) {
+        let mut table = self.write();
+        match dial::etcd_version(headers).filter(|_| table.peers.contains_key(&id)) {
+            Some(version) => table.etcd_versions.insert(id, version),
+            None => table.etcd_versions.remove(&id),
+        };
     }
 
     /// Remembers an unknown sender by the URLs that it shows, so that it can be answered.
@@ -253,6 +267,7 @@ impl PeerNet for HttpPeers {
     fn remove_peer(&self, id: NodeId) {
         let mut table = self.shared.write();
         table.removed.insert(id);
+        table.etcd_versions.remove(&id);
         let links = [table.peers.remove(&id), table.remotes.remove(&id)];
         drop(table);
         for peer in links.into_iter().flatten() {
@@ -277,7 +292,33 @@ impl PeerNet for HttpPeers {
         self.shared.peer(id)?.active_since()
     }
 
+    async fn server_version(&self, id: NodeId) -> Option<String> {
+        let urls = self.shared.peer(id)?.urls();
+        Some(version_of(&self.shared.local.tls, &urls, ASK_TIMEOUT).await.ok()?.server)
+    }
+
+    fn etcd_version(&self, id: NodeId) -> Option<[u32; 3]> {
+        self.shared.read().etcd_versions.get(&id).copied()
+    }
+
+    async fn check_promotion(&self, leader: NodeId, learner: NodeId) -> Option<Result<(), Refusal>> {
+        let urls = self.shared.peer(leader)?.urls();
+        answered(
+            leader,
+            client::check_promotion_on(&self.shared.local.tls, &urls, learner, ASK_TIMEOUT).await,
+        )
+    }
+
     async fn ask(&self, id: NodeId, question: Question) -> Option<Result<PeerAnswer, Refusal>> {
+        self.ask_with_token(id, question, None).await
+    }
+
+    async fn ask_with_token(
+        &self,
+        id: NodeId,
+        question: Question,
+        token: Option<&str>,
+    ) -> Option<Result<PeerAnswer, Refusal>> {
         let urls = self.shared.peer(id)?.urls();
         let tls = &self.shared.local.tls;
         let answer = match question {
@@ -293,17 +334,22 @@ impl PeerNet for HttpPeers {
                     info => info.map(|info| PeerAnswer::Lease(Some(info))),
                 }
             }
-            Question::Promote(learner) => {
-                promote_on(tls, &urls, learner, ASK_TIMEOUT).await.map(PeerAnswer::Members)
-            }
+            Question::Promote(learner) => client::promote_with_token(tls, &urls, learner, token, ASK_TIMEOUT)
+                .await
+                .map(PeerAnswer::Members),
         };
-        match answer {
-            Ok(answer) => Some(Ok(answer)),
-            Err(ClientError::Refused(refusal)) => Some(Err(refusal)),
-            Err(ClientError::Unreachable { url, error }) => {
-                tracing::debug!(%id, url, %error, "a peer gave no answer");
-                None
-            }
+        answered(id, answer)
+    }
+}
+
+/// A peer's answer or refusal; None if neither came.
+fn answered<T>(id: NodeId, answer: Result<T, ClientError>) -> Option<Result<T, Refusal>> {
+    match answer {
+        Ok(answer) => Some(Ok(answer)),
+        Err(ClientError::Refused(refusal)) => Some(Err(refusal)),
+        Err(ClientError::Unreachable { url, error }) => {
+            tracing::debug!(%id, url, %error, "a peer gave no answer");
+            None
         }
     }
 }

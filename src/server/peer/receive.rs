@@ -102,6 +102,7 @@ async fn stream(shared: &Shared, peer: &Peer, kind: StreamKind, url: &str) -> Re
         return Err(End::Refused(OTHER_CLUSTER.into()));
     }
     peer.set_kontiki(response.headers().contains_key(dial::KONTIKI));
+    shared.record_version(peer.id, response.headers());
     peer.set_incoming(shared, kind, true);
     read(shared, peer, kind, response.into_body()).await
 }

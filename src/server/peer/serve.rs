@@ -9,7 +9,10 @@ use axum::{
     response::Response,
     routing::any,
 };
-use hyper::{HeaderMap, Method, StatusCode, header::HeaderValue};
+use hyper::{
+    HeaderMap, Method, StatusCode,
+    header::{AUTHORIZATION, HeaderValue},
+};
 use prost::Message as _;
 use serde_json::json;
 
@@ -59,6 +62,17 @@ pub trait PeerService: Send + Sync + 'static {
     /// Promotes a learner, on the leader. Returns the members after the change.
     async fn promote(&self, id: NodeId) -> Result<Vec<Member>, Refusal>;
 
+    /// Refuses a forwarded request unless its token is that of a user with the role root. All pass while authorization
+    /// is off.
+    async fn require_root(&self, _token: Option<&str>) -> Result<(), Refusal> {
+        Ok(())
+    }
+
+    /// Checks on the leader that a learner is ready to be promoted. Changes nothing.
+    async fn check_promotion(&self, _id: NodeId) -> Result<(), Refusal> {
+        Err(Refusal::UnknownMethod)
+    }
+
     /// Renews leases, on the leader. Returns the seconds that each has, None for a lease that does not exist, and 0 for one
     /// that is over and not revoked yet.
     async fn renew_leases(&self, ids: Vec<LeaseId>) -> Result<Vec<Option<i64>>, Refusal>;
@@ -97,6 +111,7 @@ pub fn peer_router(peers: &HttpPeers, service: Arc<dyn PeerService>) -> Router {
         .route("/leases", any(renew_lease))
         .route("/leases/internal", any(lease_info))
         .route("/kontiki/leases", any(renew_leases))
+        .route("/kontiki/promotable/{id}", any(check_promotion))
         .route("/version", any(version))
         .fallback(async || not_found())
         .with_state(port)
@@ -169,6 +184,7 @@ fn open_stream(port: &Port, request: &Request) -> Result<Response, (StatusCode, 
     if dial::text(request.headers(), dial::TO) != Some(shared.local.id.to_string().as_str()) {
         return Err((StatusCode::PRECONDITION_FAILED, "to field mismatch".into()));
     }
+    shared.record_version(from, request.headers());
     Ok(Response::new(Body::new(peer.attach(shared, kind))))
 }
 
@@ -269,7 +285,15 @@ async fn promote(State(port): State<Port>, request: Request) -> Response {
         let text = format!("member {id} not found in cluster");
         return port.marked(go_error(StatusCode::NOT_FOUND, &text));
     };
-    let response = match port.service.promote(NodeId(id)).await {
+    // A value that is not text counts as an invalid token, not as a missing one.
+    let token = request.headers().get(AUTHORIZATION).filter(|value| !value.is_empty());
+    let token = token.map(|value| value.to_str().unwrap_or_default());
+    let token = token.map(|token| token.strip_prefix("Bearer ").unwrap_or(token).to_owned());
+    let promoted = async {
+        port.service.require_root(token.as_deref()).await?;
+        port.service.promote(NodeId(id)).await
+    };
+    let response = match promoted.await {
         Ok(members) => answer(StatusCode::OK, "application/json", members_json(members)),
         Err(refusal) => {
             let (status, text) = promote_refusal(refusal);
@@ -277,6 +301,20 @@ async fn promote(State(port): State<Port>, request: Request) -> Response {
         }
     };
     port.marked(response)
+}
+
+/// Kontiki's own request: whether a learner is ready to be promoted. A refusal is sent as its text.
+async fn check_promotion(State(port): State<Port>, request: Request) -> Response {
+    if request.method() != Method::GET {
+        return not_allowed("GET");
+    }
+    let Ok(id) = request.uri().path().trim_start_matches("/kontiki/promotable/").parse() else {
+        return not_found();
+    };
+    port.marked(match port.service.check_promotion(NodeId(id)).await {
+        Ok(()) => no_content(),
+        Err(refusal) => go_error(StatusCode::PRECONDITION_FAILED, &refusal.to_string()),
+    })
 }
 
 /// The texts that etcd's members send each other. etcd's code looks for them.
@@ -289,6 +327,17 @@ fn promote_refusal(refusal: Refusal) -> (StatusCode, String) {
     }
     if refusal == Refusal::LearnerNotReady {
         return (StatusCode::PRECONDITION_FAILED, refusal.to_string());
+    }
+    // etcd answers 500 here too, and its members treat both alike. Kontiki's pass the reason on to their client.
+    if matches!(
+        refusal,
+        Refusal::UserEmpty
+            | Refusal::UserNotFound
+            | Refusal::InvalidAuthToken
+            | Refusal::AuthOldRevision
+            | Refusal::PermissionDenied
+    ) {
+        return (StatusCode::FORBIDDEN, refusal.to_string());
     }
     (StatusCode::INTERNAL_SERVER_ERROR, json!({"message": "Internal Server Error"}).to_string())
 }

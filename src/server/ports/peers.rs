@@ -1,4 +1,5 @@
-//! The service of the peer port: what members ask each other. Without TLS it also has the client API, as in etcd 3.5.
+//! The service of the peer port: what members ask each other. As in etcd 3.5 it also has the client API, but only where
+//! peers have no TLS and clients need no certificate.
 
 use std::{
     convert::Infallible,
@@ -19,14 +20,23 @@ use super::{
 use crate::server::{
     api::{Connection, Grpc, PerConnection},
     member::Handle,
+    settings::Config,
 };
+
+type ClientApi = PortService<Grpc<Handle<Production>>>;
 
 /// The service of the peer port.
 #[derive(Clone)]
 pub(super) struct PeerPort {
-    pub(super) members: Router,
-    /// The client API. None if peers have certificates.
-    pub(super) clients: Option<PortService<Grpc<Handle<Production>>>>,
+    members: Router,
+    clients: Option<ClientApi>,
+}
+
+impl PeerPort {
+    pub(super) fn new(config: &Config, members: Router, clients: &ClientApi) -> Self {
+        let serves_clients = !config.peer_tls.is_given() && !config.client_tls.asks_for_certificates();
+        Self { members, clients: serves_clients.then(|| clients.clone()) }
+    }
 }
 
 impl PerConnection for PeerPort {

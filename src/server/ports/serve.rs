@@ -11,6 +11,7 @@ use std::{
 };
 
 use axum::Router;
+use futures_util::future::BoxFuture;
 use signal_hook::{
     consts::{SIGINT, SIGTERM},
     flag,
@@ -40,7 +41,7 @@ use crate::{
     server::{
         api::{Grpc, PerConnection, Spans},
         discovery, gateway,
-        member::{Exit, Running, jwt, start},
+        member::{Exit, Handle, Running, jwt, start},
         net::{Secure, Tls},
         peer,
         settings::{
@@ -58,12 +59,27 @@ const CLOSE_MAX: Duration = Duration::from_secs(30);
 
 /// Serves until a signal comes, the member is removed, or a fault stops it.
 pub async fn serve(config: Config, set_level: SetLevel) -> Ended {
+    serve_with(config, set_level, None).await
+}
+
+/// What managed membership adds to a server.
+pub(super) trait Hooks: Send + Sync {
+    /// The member has started. Returns the routes to add to the peer port.
+    fn started(&self, handle: &Handle<Production>) -> Result<Router, Fault>;
+    /// Awaited after the member is ready, before it serves clients.
+    fn before_serving(&self) -> BoxFuture<'_, ()>;
+    /// Awaited after a signal, while the member still serves.
+    fn before_stopping(&self) -> BoxFuture<'_, ()>;
+}
+
+/// As [`serve`], with hooks.
+pub(super) async fn serve_with(config: Config, set_level: SetLevel, hooks: Option<&dyn Hooks>) -> Ended {
     let starting = end_first_process_at_signals();
-    match Server::start(config, set_level).await {
+    match Server::start(config, set_level, hooks).await {
         Ok(server) => {
             let signals = signals();
             starting.store(false, SeqCst);
-            server.run(signals).await
+            server.run(signals, hooks).await
         }
         Err(fault) => Ended::Exit(Exit::Fault(fault)),
     }
@@ -71,7 +87,7 @@ pub async fn serve(config: Config, set_level: SetLevel) -> Ended {
 
 /// A start may take long, and a signal ends it at once. The kernel sees to that, but not for the first process of a
 /// container. That one ends itself with 0, until the returned flag is cleared.
-fn end_first_process_at_signals() -> Arc<AtomicBool> {
+pub(super) fn end_first_process_at_signals() -> Arc<AtomicBool> {
     let starting = Arc::new(AtomicBool::new(true));
     if std::process::id() == 1 {
         for signal in [SIGTERM, SIGINT] {
@@ -104,30 +120,30 @@ struct Server {
 type ServeClients = Box<dyn FnOnce(&mut Server) + Send>;
 
 impl Server {
-    async fn start(mut config: Config, set_level: SetLevel) -> Result<Self, Fault> {
+    async fn start(
+        mut config: Config,
+        set_level: SetLevel,
+        hooks: Option<&dyn Hooks>,
+    ) -> Result<Self, Fault> {
         tell_settings(&config);
         let connections = Connections::prepare();
         // Open the ports first. If one is in use, the server stops before it has written anything.
         let sockets = Sockets::bind(&config).await?;
+        // As with etcd, the modes of unix sockets and of the log's file follow the operator's umask. Both exist by now.
+        OsDisk::restrict_umask();
         let tls = Transport::prepare(&config)?;
-        let election = Duration::from_millis(config.election_ms);
-        let disk = SyncOption::new(OsDisk, !config.unsafe_no_fsync);
-        let runtime = Production::new(election, config.extensive_metrics, Arc::clone(&tls.peers), disk);
+        let runtime = production(&config, &tls);
         settle_members(&mut config, &runtime.disk(), &tls.peers).await?;
         let config = &config;
         let options = options(config)?;
         takeover::at_start(config, &tls.peers).await?;
-        let spans = config.tracing.enabled.then(|| Spans::start(&config.tracing)).transpose();
-        let spans = spans.map_err(|e| Fault::Refused(format!("--distributed-tracing-address: {e}")))?;
+        let spans = start_tracing(config)?;
         let running = start(runtime.clone(), options).await?;
         let (stop, stopped) = watch::channel(false);
-        let mut server =
-            Self { running, listeners: JoinSet::new(), stop, clients: None, spans: spans.clone() };
+        let listeners = JoinSet::new();
+        let mut server = Self { running, listeners, stop, clients: None, spans: spans.clone() };
         let handle = server.running.handle.clone();
-        handle.feed_metrics();
-        for (name, stage, on) in config.gates.all() {
-            handle.metrics().server.feature_enabled.with_label_values(&[name, stage]).set(on.into());
-        }
+        start_metrics(&handle, config);
         tell_addresses(config);
 
         let grpc = Grpc::with_spans(handle.clone(), spans);
@@ -149,8 +165,7 @@ impl Server {
             true => http::client_router(grpc, endpoints(false)),
             false => http::grpc_router(grpc, endpoints(false)),
         };
-        let members = peer::peer_router(handle.peers(), Arc::new(handle.clone()));
-        let peers = PeerPort { members, clients: (!config.peer_tls.is_given()).then(|| all.clone()) };
+        let peers = PeerPort::new(config, peer_routes(&handle, hooks)?, &all);
         let secure = Arc::new(Secure::new(tls.peers, "peer", !config.peer_tls.skip_client_san));
         for bound in sockets.peers {
             server.listen(bound.port(&secure, false), peers.clone(), peer_options(connections), &stopped);
@@ -195,8 +210,14 @@ impl Server {
         self.listeners.spawn(listen::serve(port, service, options, until(stopped.clone())));
     }
 
-    async fn run(mut self, signals: impl Future<Output = i32>) -> Ended {
+    async fn run(mut self, signals: impl Future<Output = i32>, hooks: Option<&dyn Hooks>) -> Ended {
         let handle = self.running.handle.clone();
+        let ready = async || {
+            handle.ready().await;
+            if let Some(hooks) = hooks {
+                hooks.before_serving().await;
+            }
+        };
         // One listener for all rounds of the loop. With one for each, a signal between two rounds would be lost.
         let mut signals = pin!(signals);
         let ended = loop {
@@ -204,7 +225,7 @@ impl Server {
                 biased;
                 exit = self.running.exit() => break Ended::Exit(exit),
                 signal = &mut signals => break Ended::Signal(signal),
-                () = handle.ready(), if self.clients.is_some() => {
+                () = ready(), if self.clients.is_some() => {
                     if let Some(start) = self.clients.take() {
                         start(&mut self);
                     }
@@ -219,6 +240,9 @@ impl Server {
             return ended;
         }
         if matches!(ended, Ended::Signal(_)) {
+            if let Some(hooks) = hooks {
+                hooks.before_stopping().await;
+            }
             self.running.handle.hand_over().await;
         }
         self.stop.send_replace(true);
@@ -235,6 +259,29 @@ impl Server {
         }
         tracing::info!("this member has stopped");
         ended
+    }
+}
+
+fn production(config: &Config, tls: &Transport) -> Production {
+    let election = Duration::from_millis(config.election_ms);
+    let disk = SyncOption::new(OsDisk, !config.unsafe_no_fsync);
+    Production::new(election, config.extensive_metrics, Arc::clone(&tls.peers), disk)
+}
+
+fn start_tracing(config: &Config) -> Result<Option<Arc<Spans>>, Fault> {
+    let spans = config.tracing.enabled.then(|| Spans::start(&config.tracing)).transpose();
+    spans.map_err(|e| Fault::Refused(format!("--distributed-tracing-address: {e}")))
+}
+
+fn peer_routes(handle: &Handle<Production>, hooks: Option<&dyn Hooks>) -> Result<Router, Fault> {
+    let routes = peer::peer_router(handle.peers(), Arc::new(handle.clone()));
+    Ok(routes.merge(hooks.map_or(Ok(Router::new()), |hooks| hooks.started(handle))?))
+}
+
+fn start_metrics(handle: &Handle<Production>, config: &Config) {
+    handle.feed_metrics();
+    for (name, stage, on) in config.gates.all() {
+        handle.metrics().server.feature_enabled.with_label_values(&[name, stage]).set(on.into());
     }
 }
 
@@ -280,7 +327,7 @@ pub fn signals() -> impl Future<Output = i32> {
     }
 }
 
-fn peer_options(connections: Connections) -> ServeOptions {
+pub(super) fn peer_options(connections: Connections) -> ServeOptions {
     ServeOptions {
         write_timeout: Some(Duration::from_secs(5)),
         grace: Duration::from_millis(100),

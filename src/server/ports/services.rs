@@ -72,6 +72,7 @@ impl HttpService for Handle<Production> {
     async fn probe_read(&self, linearizable: bool) -> Result<(), String> {
         let text = |refusal: Refusal| refusal.to_string();
         if linearizable {
+            self.shared.facts.check_progress()?;
             let limit = Duration::from_millis(self.shared.settings.request_timeout_ms());
             timeout(limit, self.read_barrier()).await.unwrap_or(Err(Refusal::Timeout)).map_err(text)?;
         }
@@ -115,6 +116,18 @@ impl PeerService for Handle<Production> {
 
     async fn promote(&self, id: NodeId) -> Result<Vec<Member>, Refusal> {
         self.promote_here(id).await
+    }
+
+    async fn require_root(&self, token: Option<&str>) -> Result<(), Refusal> {
+        if self.auth_revision().is_none() {
+            return Ok(());
+        }
+        let who = self.who(token.ok_or(Refusal::UserEmpty)?).await?;
+        self.permits(&who, &[Need::Root]).await
+    }
+
+    async fn check_promotion(&self, id: NodeId) -> Result<(), Refusal> {
+        self.check_promotion_here(id).await
     }
 
     async fn renew_leases(&self, ids: Vec<LeaseId>) -> Result<Vec<Option<i64>>, Refusal> {

@@ -1,0 +1,94 @@
+//! Limits the rate of log lines that any client can cause, and reports how many were suppressed.
+
+use std::{
+    collections::BTreeMap,
+    net::IpAddr,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use super::MemberApi;
+
+const WINDOW: Duration = Duration::from_secs(1);
+/// Lines in a window.
+const LINES_MAX: u32 = 10;
+/// Lines in a window about one address, so that a noisy client hides no other.
+const LINES_PER_SOURCE_MAX: u32 = 3;
+
+/// The limit for one kind of line.
+#[derive(Debug)]
+pub(crate) struct LogLimit {
+    /// What the lines report, in the plural.
+    events: &'static str,
+    window: Mutex<Window>,
+}
+
+impl LogLimit {
+    pub fn new(events: &'static str) -> Arc<Self> {
+        Arc::new(Self { events, window: Mutex::default() })
+    }
+
+    /// Whether a line about `source` may be logged now. One that may not is counted, and the count is logged a window
+    /// later.
+    pub fn admit(self: &Arc<Self>, member: &impl MemberApi, source: Option<IpAddr>) -> bool {
+        let mut window = self.window();
+        if window.admit(member.micros(), source) {
+            return true;
+        }
+        let is_first = window.suppressed == 1;
+        drop(window);
+        if is_first {
+            let (this, window_over) = (Arc::clone(self), member.sleep(WINDOW));
+            member.spawn(async move {
+                window_over.await;
+                let suppressed = std::mem::take(&mut this.window().suppressed);
+                tracing::warn!(suppressed, "too many {} to log each of them", this.events);
+            });
+        }
+        false
+    }
+
+    fn window(&self) -> MutexGuard<'_, Window> {
+        self.window.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[derive(Debug, Default)]
+struct Window {
+    end_micros: u64,
+    /// The lines of this window, by source.
+    lines: BTreeMap<Option<IpAddr>, u32>,
+    /// The lines that were suppressed since the count was last logged.
+    suppressed: u64,
+}
+
+impl Window {
+    fn admit(&mut self, now_micros: u64, source: Option<IpAddr>) -> bool {
+        if now_micros >= self.end_micros {
+            self.end_micros = now_micros + WINDOW.as_micros() as u64;
+            self.lines.clear();
+        }
+        let of_source = self.lines.get(&source).copied().unwrap_or(0);
+        if of_source >= LINES_PER_SOURCE_MAX || self.lines.values().sum::<u32>() >= LINES_MAX {
+            self.suppressed += 1;
+            return false;
+        }
+        self.lines.insert(source, of_source + 1);
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_are_limited_by_source_and_in_all() {
+        let mut window = Window::default();
+        let mut admit = |micros, last: u8| window.admit(micros, Some([127, 0, 0, last].into()));
+        assert_eq!((0..50).filter(|_| admit(5, 1)).count(), 3);
+        assert_eq!((2..52).filter(|last| admit(1_000_004, *last)).count(), 7);
+        assert!(admit(1_000_005, 1));
+        assert_eq!((window.suppressed, window.lines.len()), (90, 1));
+    }
+}

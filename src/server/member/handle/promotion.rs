@@ -1,0 +1,83 @@
+//! Promotes learners. Only the leader knows whether a learner has caught up, so a follower forwards the request to it,
+//! together with the client's token.
+//!
+//! A user by certificate has no token. For such a user the follower only asks the leader whether the learner is ready,
+//! and proposes the change itself, as it does any other change of the members.
+
+use super::Handle;
+use crate::{
+    error::Refusal,
+    membership::{self, Member},
+    node::{Answer, Request},
+    runtime::{PeerAnswer, PeerNet, Question, Runtime},
+    server::api::MemberApi as _,
+    types::NodeId,
+};
+
+impl<R: Runtime> Handle<R> {
+    /// Promotes a learner for a client that was found to be root, whichever member leads.
+    pub(super) async fn promote_learner(
+        &self,
+        id: NodeId,
+        token: Option<&str>,
+    ) -> Result<Vec<Member>, Refusal> {
+        let by_certificate = token.is_none() && self.auth_revision().is_some();
+        if by_certificate
+            && let Some(leader) = self.known_leader()
+            && self.shared.peers.etcd_version(leader).is_some()
+        {
+            tracing::warn!(
+                %leader,
+                "can't forward a promotion: the leader runs etcd, which needs a token; \
+                 send the request to the leader, or log in with a password"
+            );
+            return Err(Refusal::NotLeader);
+        }
+        match self.ask_leader(Question::Promote(id), token).await {
+            Ok(PeerAnswer::Members(members)) => Ok(members),
+            Ok(PeerAnswer::Renewed(_) | PeerAnswer::Lease(_)) => Err(Refusal::Stopped),
+            Err(Refusal::UserEmpty) if by_certificate => {
+                let leader = self.known_leader().ok_or(Refusal::NoLeader)?;
+                match self.shared.peers.check_promotion(leader, id).await {
+                    Some(Ok(())) => self.propose_promotion(id).await,
+                    None | Some(Err(Refusal::NotLeader)) => Err(Refusal::LeaderChanged),
+                    Some(Err(refusal)) => Err(refusal),
+                }
+            }
+            Err(refusal) => Err(refusal),
+        }
+    }
+
+    fn known_leader(&self) -> Option<NodeId> {
+        *self.shared.facts.leader.borrow()
+    }
+
+    /// Makes a learner a voter, as the leader.
+    pub(crate) async fn promote_here(&self, id: NodeId) -> Result<Vec<Member>, Refusal> {
+        self.check_promotion_here(id).await?;
+        self.propose_promotion(id).await
+    }
+
+    /// Checks as the leader that a learner is ready to be promoted.
+    pub(crate) async fn check_promotion_here(&self, id: NodeId) -> Result<(), Refusal> {
+        let Answer::Progress(matched) = self.shared.ask(|waiter| Request::Progress { waiter }).await? else {
+            return Err(Refusal::Stopped);
+        };
+        let roster = &self.shared.facts.view().roster;
+        // The change is not proposed, so it needs no request id.
+        roster.check(&membership::promotion(0, id), self.shared.settings.learners_max)?;
+        if !membership::has_caught_up(id, self.shared.me, &matched) {
+            return Err(Refusal::LearnerNotReady);
+        }
+        if self.shared.settings.strict_reconfig_check {
+            roster.may_promote()?;
+        }
+        Ok(())
+    }
+
+    async fn propose_promotion(&self, id: NodeId) -> Result<Vec<Member>, Refusal> {
+        let members = self.change(membership::promotion(self.shared.facts.new_request_id(), id)).await?;
+        self.shared.stats.promotions.add(1);
+        Ok(members)
+    }
+}
