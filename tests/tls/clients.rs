@@ -72,11 +72,11 @@ async fn an_unknown_kind_of_signature_is_told() {
     let pem = fs::read_to_string(ca.file("alice.pem")).expect("a file");
     let text: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
     let mut der = BASE64_STANDARD.decode(text).expect("base64");
-    // ECDSA with SHA-384 becomes ECDSA with SHA-512. The id stands in the signed part, and before the signature.
-    let id = [0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 3];
+    // ECDSA with SHA-2 becomes ECDSA with SHA-224. The id stands in the signed part, and before the signature.
+    let id = [0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3];
     let places: Vec<_> = (0..der.len()).filter(|at| der[*at..].starts_with(&id)).collect();
     assert_eq!(places.len(), 2);
-    places.into_iter().for_each(|at| der[at + 7] = 4);
+    places.into_iter().for_each(|at| der[at + 7] = 1);
     let text = BASE64_STANDARD.encode(der);
     let pem = format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n");
     fs::write(ca.file("alice.pem"), pem).expect("a file");
@@ -89,12 +89,12 @@ async fn an_unknown_kind_of_signature_is_told() {
 #[tokio::test]
 async fn a_certificate_of_another_host_is_told() {
     let (ca, folder) = (Authority::new(), tempfile::tempdir().expect("a folder"));
-    ca.issue("other", &["other.example"]);
+    ca.issue("other", &["other.example", "127.0.0.9"]);
     let flags = vec![ca.flag("cert-file", "other.pem"), ca.flag("key-file", "other.key")];
     let server = Server::start(folder.path(), flags).await;
     let refused =
         server.ctl(ca.client(""), "get a").await.expect_err("it is not the host that was asked for");
-    assert!(refused.contains("x509: certificate is valid for other.example, not 127.0.0.1"), "{refused}");
+    assert!(refused.contains("x509: certificate is valid for 127.0.0.9, not 127.0.0.1"), "{refused}");
 }
 
 #[tokio::test]
@@ -170,7 +170,9 @@ async fn files_are_read_again_when_they_change() {
     let mut params = named("alice", &[]);
     params.serial_number = Some(SerialNumber::from(77_u64));
     ca.issue_as("alice", params);
-    ca.issue("bob", &["bob.example"]);
+    let mut params = named("bob", &["bob.example"]);
+    params.serial_number = Some(SerialNumber::from(0_u64));
+    ca.issue_as("bob", params);
     ca.revoke(&[5]);
     let hosts = "--client-cert-allowed-hostname=bob.example,alice.example".into();
     flags.extend([ca.flag("trusted-ca-file", "ca.pem"), ca.flag("client-crl-file", "revoked.crl")]);

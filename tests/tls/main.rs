@@ -2,8 +2,11 @@
 #![cfg(not(madsim))]
 #![allow(clippy::disallowed_methods, reason = "the operator's files")]
 
+mod auto;
 mod clients;
 #[path = "../discovery/dns.rs"]
 mod dns;
+mod go_verdicts;
 mod peers;
 mod support;
+mod tokens;

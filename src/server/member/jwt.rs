@@ -1,16 +1,25 @@
 //! Signed tokens, which no member has to store (`--auth-token jwt,…`). They are JSON web tokens with etcd's claims:
 //! the user, the authorization revision, and the time when they expire. The permission check refuses a token of an
 //! older revision, as it does for simple tokens.
-//!
-//! Not supported: ES512, which the library lacks; a private RSA or ECDSA key without its public one; ECDSA keys
-//! that are not in PKCS #8.
 
-use std::{str::FromStr, sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Once},
+    time::Duration,
+};
 
-use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
-use serde::{Deserialize, Serialize};
+use serde_json::json;
 
-use crate::{error::Fault, go, server::settings::TokenSigner};
+use crate::{
+    error::Fault,
+    go,
+    server::{
+        net::pki::jwt::{Keys, TokenError},
+        settings::TokenSigner,
+    },
+};
+
+/// The audience that a token must be for, if it names any and `aud` is not given.
+const AUDIENCE_DEFAULT: &str = "etcd";
 
 /// How long a token lives if `ttl` is not given.
 const TTL_DEFAULT: Duration = Duration::from_secs(300);
@@ -36,43 +45,32 @@ fn pairs(options: &str) -> Result<Vec<(&str, &str)>, String> {
 
 /// The keys and how they are used.
 struct Jwt {
-    method: Algorithm,
-    /// None if this member only verifies tokens.
-    signing: Option<EncodingKey>,
-    verifying: DecodingKey,
+    keys: Keys,
     ttl: Duration,
+    audience: String,
+    audience_warning: Once,
 }
 
 impl std::fmt::Debug for Jwt {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Jwt").field("method", &self.method).field("ttl", &self.ttl).finish_non_exhaustive()
+        f.debug_struct("Jwt")
+            .field("ttl", &self.ttl)
+            .field("audience", &self.audience)
+            .finish_non_exhaustive()
     }
-}
-
-/// The claims of a new token, in etcd's order.
-#[derive(Serialize)]
-struct Claims<'a> {
-    exp: u64,
-    revision: u64,
-    username: &'a str,
-}
-
-/// The claims of a token that is verified. Other programs may have signed it, so `exp` may be missing.
-#[derive(Deserialize)]
-struct Told {
-    exp: Option<f64>,
-    revision: f64,
-    username: String,
 }
 
 impl Jwt {
     fn of_options(options: &str) -> Result<Self, String> {
-        let (mut public, mut private, mut method, mut ttl) = (None, None, None, TTL_DEFAULT);
-        for (name, value) in pairs(options)? {
+        let (mut public, mut private, mut method) = (Vec::new(), Vec::new(), None);
+        let (mut ttl, mut audience) = (TTL_DEFAULT, AUDIENCE_DEFAULT);
+        // An empty value means the default, as in etcd.
+        for (name, value) in pairs(options)?.into_iter().filter(|(_, value)| !value.is_empty()) {
             match name {
-                "pub-key" => public = Some(read(value)?),
-                "priv-key" => private = Some(read(value)?),
-                "sign-method" => method = Some(value.to_owned()),
+                "pub-key" => public = read(value)?,
+                "priv-key" => private = read(value)?,
+                "sign-method" => method = Some(value),
+                "aud" => audience = value,
                 "ttl" => {
                     let nanos = go::parse_nanoseconds(value).ok().and_then(|nanos| u64::try_from(nanos).ok());
                     ttl = Duration::from_nanos(
@@ -82,19 +80,8 @@ impl Jwt {
                 other => tracing::warn!(option = other, "unknown option of --auth-token jwt"),
             }
         }
-        let method = method.ok_or("sign-method is missing")?;
-        let method = Algorithm::from_str(&method)
-            .map_err(|_| format!("the sign-method {method:?} is not known, or not supported"))?;
-        let (signing, verifying) = keys(method, public.as_deref(), private.as_deref())?;
-        let jwt = Self { method, signing, verifying, ttl };
-        // A member must be able to verify its own tokens.
-        match jwt.sign("", 0, 0) {
-            Some(token) if jwt.verify(&token, 0).is_none() => {
-                Err("priv-key and pub-key do not belong together".into())
-            }
-            None if jwt.signing.is_some() => Err(format!("priv-key can't sign with {method:?}")),
-            Some(_) | None => Ok(jwt),
-        }
+        let keys = Keys::new(method.ok_or("sign-method is missing")?, &private, &public)?;
+        Ok(Self { keys, ttl, audience: audience.into(), audience_warning: Once::new() })
     }
 }
 
@@ -105,56 +92,26 @@ fn read(path: &str) -> Result<Vec<u8>, String> {
     std::fs::read(path).map_err(|error| format!("{path}: {error}"))
 }
 
-/// Reads a key in PEM.
-type ReadKey<K> = fn(&[u8]) -> jsonwebtoken::errors::Result<K>;
-
-fn keys(
-    method: Algorithm,
-    public: Option<&[u8]>,
-    private: Option<&[u8]>,
-) -> Result<(Option<EncodingKey>, DecodingKey), String> {
-    let bad = |what: &str, error: jsonwebtoken::errors::Error| {
-        format!("{what} can't be used as a key for {method:?}: {error}")
-    };
-    let (sign, verify): (ReadKey<EncodingKey>, ReadKey<DecodingKey>) = match method {
-        Algorithm::HS256 | Algorithm::HS384 | Algorithm::HS512 => {
-            let secret = private.filter(|key| !key.is_empty()).ok_or("priv-key is missing")?;
-            let signing = EncodingKey::from_secret(secret).map_err(|error| bad("priv-key", error))?;
-            let verifying = DecodingKey::from_secret(secret).map_err(|error| bad("priv-key", error))?;
-            return Ok((Some(signing), verifying));
-        }
-        Algorithm::RS256
-        | Algorithm::RS384
-        | Algorithm::RS512
-        | Algorithm::PS256
-        | Algorithm::PS384
-        | Algorithm::PS512 => (EncodingKey::from_rsa_pem, DecodingKey::from_rsa_pem),
-        Algorithm::ES256 | Algorithm::ES384 => (EncodingKey::from_ec_pem, DecodingKey::from_ec_pem),
-        Algorithm::EdDSA => (EncodingKey::from_ed_pem, DecodingKey::from_ed_pem),
-        _ => return Err(format!("the sign-method {method:?} is not supported")),
-    };
-    let public =
-        public.ok_or("pub-key is missing; it is needed to read tokens, also where they are signed")?;
-    let signing = private.map(sign).transpose().map_err(|error| bad("priv-key", error))?;
-    Ok((signing, verify(public).map_err(|error| bad("pub-key", error))?))
-}
-
 impl TokenSigner for Jwt {
     fn sign(&self, user: &str, revision: u64, unix_seconds: u64) -> Option<String> {
-        let claims =
-            Claims { exp: unix_seconds.saturating_add(self.ttl.as_secs()), revision, username: user };
-        jsonwebtoken::encode(&Header::new(self.method), &claims, self.signing.as_ref()?).ok()
+        // `unix_seconds` is rounded down. So a fraction is rounded up, or such a token would be expired when it is made.
+        let ttl = self.ttl.as_secs() + u64::from(self.ttl.subsec_nanos() > 0);
+        let claims = json!({"exp": unix_seconds.saturating_add(ttl), "revision": revision, "username": user});
+        self.keys.sign(claims.to_string().as_bytes())
     }
 
     fn verify(&self, token: &str, unix_seconds: u64) -> Option<(String, u64)> {
-        let mut rules = Validation::new(self.method);
-        // The code below checks the expiry, by the member's clock.
-        rules.validate_exp = false;
-        rules.validate_aud = false;
-        rules.required_spec_claims.clear();
-        let told = jsonwebtoken::decode::<Told>(token, &self.verifying, &rules).ok()?.claims;
-        let over = told.exp.is_some_and(|exp| exp < unix_seconds as f64);
-        (!over).then_some((told.username, told.revision as u64))
+        let verified = self.keys.verify(token, &self.audience, unix_seconds);
+        let log = |error: &TokenError| {
+            match error {
+            // etcd accepts these tokens, so their owner will not expect the refusal.
+            TokenError::Audience(_) if !self.audience_warning.is_completed() => self.audience_warning.call_once(|| {
+                tracing::warn!(%error, "refused a JWT token; to accept its audience, add aud=NAME to --auth-token");
+            }),
+            _ => tracing::debug!(%error, "failed to parse a JWT token"),
+        }
+        };
+        verified.inspect_err(log).ok()
     }
 }
 
@@ -174,8 +131,8 @@ mod tests {
     fn a_token_says_who_until_it_ends() {
         let jwt = with_secret("s", "sign-method=HS256,ttl=1m").expect("good options");
         let token = jwt.sign("u", 7, 1_000).expect("signed");
-        assert_eq!(jwt.verify(&token, 1_060), Some(("u".into(), 7)));
-        assert_eq!(jwt.verify(&token, 1_061), None);
+        assert_eq!(jwt.verify(&token, 1_059), Some(("u".into(), 7)));
+        assert_eq!(jwt.verify(&token, 1_060), None);
         assert_eq!(jwt.verify("nonsense", 1_000), None);
         let other = with_secret("t", "sign-method=HS256").expect("good options");
         assert_eq!(other.verify(&token, 1_000), None);
@@ -189,11 +146,11 @@ mod tests {
         assert_eq!(why(""), "sign-method is missing");
         assert_eq!(why("sign-method=HS256"), "priv-key is missing");
         assert_eq!(why("x"), "\"x\" is no option: use name=value");
-        assert_eq!(why("sign-method=ES512"), "the sign-method \"ES512\" is not known, or not supported");
-        assert!(why("sign-method=RS256").starts_with("pub-key is missing"));
+        assert!(why("sign-method=none").starts_with("unknown sign-method \"none\""));
+        assert!(why("sign-method=RS256,priv-key=,ttl=").starts_with("priv-key is missing"));
         assert!(why("priv-key=/nosuch").starts_with("/nosuch: "));
         let why = with_secret("s", "sign-method=RS256,pub-key=/dev/null").expect_err("these are no keys");
-        assert!(why.starts_with("priv-key can't be used as a key for RS256"), "{why}");
+        assert!(why.starts_with("priv-key: there is no private key in it"), "{why}");
         assert!(of_flag("simple").is_ok_and(|signer| signer.is_none()));
         assert!(of_flag("paper").is_err() && of_flag("simple,x").is_err());
     }

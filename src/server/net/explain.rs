@@ -6,8 +6,6 @@ use rustls::{
     AlertDescription as Alert, CertificateError, Error as TlsError, InvalidMessage, PeerIncompatible,
 };
 
-use super::certificates::date;
-
 /// Gives an error the text of its cause, if the cause is a TLS error.
 pub fn explained(error: io::Error) -> io::Error {
     match explanation(&error) {
@@ -55,47 +53,18 @@ fn text(error: &TlsError) -> String {
     }
 }
 
+/// Handshakes of [`Tls`](super::Tls) fail with the verifier's own, more exact text instead.
 fn certificate(error: &CertificateError) -> String {
-    let seconds = |time: &rustls::pki_types::UnixTime| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
-    let dated = |now, relation: &str, limit| {
-        format!("{EXPIRED}: current time {} is {relation} {}", date(seconds(now)), date(seconds(limit)))
-    };
     match error {
-        CertificateError::ExpiredContext { time, not_after } => dated(time, "after", not_after),
-        CertificateError::NotValidYetContext { time, not_before } => dated(time, "before", not_before),
-        CertificateError::Expired | CertificateError::NotValidYet => EXPIRED.into(),
+        CertificateError::Expired
+        | CertificateError::ExpiredContext { .. }
+        | CertificateError::NotValidYet
+        | CertificateError::NotValidYetContext { .. } => {
+            "x509: certificate has expired or is not yet valid".into()
+        }
         CertificateError::UnknownIssuer => "x509: certificate signed by unknown authority".into(),
-        CertificateError::NotValidForNameContext { expected, presented } => {
-            let presented: Vec<&str> = presented.iter().map(|name| bare(name)).collect();
-            match presented.is_empty() {
-                true => {
-                    format!("x509: certificate is not valid for any names, but wanted {}", expected.to_str())
-                }
-                false => format!(
-                    "x509: certificate is valid for {}, not {}",
-                    presented.join(", "),
-                    expected.to_str()
-                ),
-            }
-        }
-        // The certificate is trusted, but not on the operator's lists of names and hosts.
-        CertificateError::NotValidForName => "client certificate authentication failed".into(),
-        CertificateError::InvalidPurpose => "x509: certificate specifies an incompatible key usage".into(),
-        CertificateError::UnsupportedSignatureAlgorithmContext { .. } => {
-            "x509: cannot verify signature: algorithm unimplemented; sign RSA keys with SHA-256, SHA-384 or SHA-512, \
-             ECDSA keys with SHA-256 or SHA-384"
-                .into()
-        }
         other => format!("x509: {other}"),
     }
-}
-
-const EXPIRED: &str = "x509: certificate has expired or is not yet valid";
-
-/// Removes the kind that webpki writes around a name: `DnsName("a")`.
-fn bare(name: &str) -> &str {
-    let inner = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')'));
-    inner.unwrap_or(name).trim_matches('"')
 }
 
 fn alert_name(alert: Alert) -> String {

@@ -13,6 +13,8 @@ mod explain;
 mod frames;
 mod greeting;
 mod pings;
+#[doc(hidden)]
+pub mod pki;
 mod pool;
 mod repaired;
 mod self_signed;

@@ -5,7 +5,13 @@
     reason = "files beside a member's, dated by the wall clock"
 )]
 
-use std::{fs, io::Write, os::unix::fs::OpenOptionsExt, path::Path, time::Duration};
+use std::{
+    fs,
+    io::{self, Write},
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
@@ -18,21 +24,61 @@ use crate::server::settings::TlsFiles;
 
 const YEAR: Duration = Duration::from_secs(365 * 86_400);
 
-/// Returns the files of a self-signed certificate for `hosts` in `folder`. Creates it if it is missing, has expired, or is
-/// etcd's, whose keys can't be used here.
-#[allow(deprecated, reason = "only what reads keys is used")]
+const FILES: [&str; 2] = ["cert.pem", "key.pem"];
+
+/// Returns the files of a self-signed certificate for `hosts` in `folder`.
+///
+/// A pair that is there is used as it is, because clients may trust it. If it has expired, is damaged or lacks a half, it
+/// is moved to `replaced-N` in `folder`, and a new one is created. No file is ever overwritten.
 pub fn self_signed(folder: &Path, hosts: Vec<String>, years: u64) -> Result<TlsFiles, FileError> {
-    let text = |name: &str| folder.join(name).display().to_string();
-    let (cert, key) = (text("cert.pem"), text("key.pem"));
-    let found = certificates::identity(&cert, &key, &aws_lc_rs::default_provider());
-    if !found.is_ok_and(|found| certificates::is_current(&found.cert[0], UnixTime::now()).is_ok()) {
-        make(folder, &cert, &key, hosts, years)?;
+    let [cert, key] = FILES.map(|name| folder.join(name).display().to_string());
+    let failed = |error: io::Error| FileError::content(&folder.display().to_string(), error);
+    let unusable = match certificates::identity(&cert, &key, &aws_lc_rs::default_provider()) {
+        Ok((leaf, _)) if leaf.not_after >= certificates::unix_seconds(UnixTime::now()) => None,
+        Ok(_) => Some("the certificate has expired".to_owned()),
+        // A file that can't be read may well be sound.
+        Err(FileError::Open { path, why }) if Path::new(&path).exists() => {
+            return Err(FileError::Open { path, why });
+        }
+        Err(error) => Some(error.to_string()),
+    };
+    if let Some(reason) = unusable {
+        // This may create the data directory, too. etcd's mode is the same for all of them.
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed)?;
+        if let Some(kept) = move_aside(folder).map_err(failed)? {
+            let to = kept.display().to_string();
+            tracing::warn!(reason, to, "moved aside a self-signed certificate that can't be used");
+        }
+        make(&cert, &key, hosts, years)?;
+        fs::File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed)?;
     }
     Ok(TlsFiles { cert, key, auto: true, trust_any: true, ..TlsFiles::default() })
 }
 
-fn make(folder: &Path, cert: &str, key: &str, hosts: Vec<String>, years: u64) -> Result<(), FileError> {
+/// Moves the files that exist into a new directory, and returns that. None if there are no files.
+fn move_aside(folder: &Path) -> io::Result<Option<PathBuf>> {
+    let found: Vec<_> = FILES.iter().filter(|name| folder.join(name).symlink_metadata().is_ok()).collect();
+    if found.is_empty() {
+        return Ok(None);
+    }
+    let mut number = 1_u64;
+    let kept = loop {
+        let kept = folder.join(format!("replaced-{number}"));
+        match fs::DirBuilder::new().mode(0o700).create(&kept) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
+            created => break created.map(|()| kept)?,
+        }
+    };
+    for name in found {
+        fs::rename(folder.join(name), kept.join(name))?;
+    }
+    fs::File::open(&kept)?.sync_all()?;
+    Ok(Some(kept))
+}
+
+fn make(cert: &str, key: &str, hosts: Vec<String>, years: u64) -> Result<(), FileError> {
     let wrong = |error: rcgen::Error| FileError::content(cert, format!("can't make a certificate: {error}"));
+    let hosts: Vec<String> = hosts.iter().map(|host| host.trim_matches(['[', ']']).to_owned()).collect();
     let mut params = CertificateParams::new(hosts).map_err(wrong)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, "etcd");
@@ -45,7 +91,6 @@ fn make(folder: &Path, cert: &str, key: &str, hosts: Vec<String>, years: u64) ->
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     let pair = KeyPair::generate().map_err(wrong)?;
     let made = params.self_signed(&pair).map_err(wrong)?;
-    fs::create_dir_all(folder).map_err(|error| FileError::content(&folder.display().to_string(), error))?;
     write(key, &pair.serialize_pem(), 0o600)?;
     write(cert, &made.pem(), 0o644)?;
     tracing::warn!(file = cert, years, "made a self-signed certificate");
@@ -53,6 +98,7 @@ fn make(folder: &Path, cert: &str, key: &str, hosts: Vec<String>, years: u64) ->
 }
 
 fn write(path: &str, text: &str, mode: u32) -> Result<(), FileError> {
-    let file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(path);
-    file.and_then(|mut file| file.write_all(text.as_bytes())).map_err(|error| FileError::content(path, error))
+    let file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
+    let written = file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
+    written.map_err(|error| FileError::content(path, error))
 }

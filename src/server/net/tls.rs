@@ -12,7 +12,7 @@
 
 use std::{
     io,
-    net::IpAddr,
+    net::{IpAddr, Ipv4Addr},
     os::unix::fs::MetadataExt,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
@@ -33,7 +33,7 @@ use super::{
     certificates::{self, FileError},
     explain::explained,
     stream::{Socket, Stream},
-    trust::{Guard, Roots, naming_revoked},
+    trust::{Guard, Roots, with_rejection},
 };
 use crate::{
     membership::urls::Scheme,
@@ -96,7 +96,7 @@ impl Tls {
         Self { from, ..self }
     }
 
-    /// Reads the files now, for callers that must know at once whether they can be used.
+    /// Reads the files now, for callers that must know at once whether they can be used. Writes nothing.
     pub fn load(&self) -> Result<(), FileError> {
         let loaded = self.read()?;
         *lock(&self.loaded) = Some(Arc::new(loaded));
@@ -125,8 +125,8 @@ impl Tls {
         let identity = |certificate: &str, key: &str| match certificate.is_empty() {
             true => Ok(None),
             false => {
-                let found = certificates::identity(certificate, key, &provider)?;
-                certificates::announce(certificate, &found.cert[0]);
+                let (leaf, found) = certificates::identity(certificate, key, &provider)?;
+                certificates::announce(certificate, &leaf);
                 Ok(Some(found))
             }
         };
@@ -142,7 +142,7 @@ impl Tls {
             revoked: Arc::new(revoked),
             names: self.files.allowed_names.clone(),
             hosts: self.files.allowed_hosts.clone(),
-            algorithms: provider.signature_verification_algorithms,
+            server: String::new(),
         };
         let asked = self.files.asks_for_certificates();
         let guard = asked.then(|| guard(roots.clone().unwrap_or_else(system_roots)));
@@ -157,10 +157,6 @@ impl Tls {
     }
 
     /// AWS-LC's cryptography, with the cipher suites that are allowed.
-    #[allow(
-        deprecated,
-        reason = "it lacks post-quantum key exchange; the other library takes cmake to build"
-    )]
     fn provider(&self) -> CryptoProvider {
         let mut provider = aws_lc_rs::default_provider();
         if !self.rules.cipher_suites.is_empty() {
@@ -248,11 +244,9 @@ impl Tls {
         let loaded = self.current().await?;
         let config = loaded.server.clone().ok_or_else(|| io::Error::other("there is no certificate"))?;
         let handshake = tokio_rustls::TlsAcceptor::from(config).accept(socket).into_fallible();
-        let (error, socket) = match naming_revoked(handshake).await {
+        let (error, socket) = match with_rejection(handshake).await {
             (Ok(accepted), _) => return Ok(TlsStream::Server(accepted)),
-            (Err((_, socket)), Some(serial)) => {
-                (io::Error::other(format!("transport: certificate serial {serial} revoked")), socket)
-            }
+            (Err((error, socket)), Some(why)) => (io::Error::new(error.kind(), why), socket),
             (Err(failed), None) => failed,
         };
         socket.see_off().await;
@@ -286,16 +280,24 @@ impl Tls {
             "" => address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']),
             name => name,
         };
-        let name = ServerName::try_from(host.to_owned());
-        let name =
-            name.map_err(|_| io::Error::other(format!("{host:?} is no name that a certificate can be for")))?;
-        let config = self.client_config(&loaded, protocol).await?;
-        let connecting = TlsConnector::from(Arc::new(config)).connect(name, socket);
-        let connected = tokio::time::timeout(HANDSHAKE_MAX, connecting).await?.map_err(explained)?;
-        Ok(Stream::Tls(Box::new(TlsStream::Client(connected))))
+        // The guard checks the host. This name is only sent (SNI), and rustls refuses some, such as numbers. With an
+        // address it sends none.
+        let name = ServerName::try_from(host.to_owned()).unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+        let config = self.client_config(&loaded, host, protocol).await?;
+        let connecting = with_rejection(TlsConnector::from(Arc::new(config)).connect(name, socket));
+        match tokio::time::timeout(HANDSHAKE_MAX, connecting).await? {
+            (Ok(connected), _) => Ok(Stream::Tls(Box::new(TlsStream::Client(connected)))),
+            (Err(error), Some(why)) => Err(io::Error::new(error.kind(), why)),
+            (Err(error), None) => Err(explained(error)),
+        }
     }
 
-    async fn client_config(&self, loaded: &Loaded, protocol: Option<&str>) -> io::Result<ClientConfig> {
+    async fn client_config(
+        &self,
+        loaded: &Loaded,
+        host: &str,
+        protocol: Option<&str>,
+    ) -> io::Result<ClientConfig> {
         let roots = match &loaded.roots {
             _ if self.files.trust_any => None,
             Some(roots) => Some(Arc::clone(roots)),
@@ -306,7 +308,7 @@ impl Tls {
             revoked: Arc::default(),
             names: self.files.allowed_names.clone(),
             hosts: self.files.allowed_hosts.clone(),
-            algorithms: loaded.provider.signature_verification_algorithms,
+            server: host.into(),
         };
         let builder = ClientConfig::builder_with_provider(Arc::clone(&loaded.provider));
         let builder = builder.with_protocol_versions(&self.versions()).map_err(io::Error::other)?;

@@ -1,0 +1,228 @@
+//! One certificate: what it says, and the checks that need no chain.
+
+use std::net::IpAddr;
+
+use x509_parser::{prelude::FromDer, x509::X509Name};
+
+use super::{
+    der::{BIT_STRING, CONSTRUCTED, INTEGER, PRIMITIVE, Reader, SET},
+    extensions::Extensions,
+    names::matches_host,
+    public_key::{Algorithm, PublicKey},
+};
+
+const COMMON_NAME: &[u8] = b"\x55\x04\x03";
+
+/// How many names of a certificate an error lists.
+const NAMES_LISTED_MAX: usize = 100;
+
+#[derive(Clone, Debug)]
+pub struct Certificate {
+    pub(super) der: Vec<u8>,
+    /// The part that the issuer has signed.
+    signed: Vec<u8>,
+    signature: Vec<u8>,
+    algorithm: Result<Algorithm, &'static str>,
+    is_version_3: bool,
+    /// Big-endian, without leading zeros.
+    pub(crate) serial: Vec<u8>,
+    /// Issuer and subject are compared as they are encoded.
+    pub(super) issuer: Vec<u8>,
+    pub(crate) subject: Vec<u8>,
+    /// The subject, for messages.
+    pub(crate) subject_text: String,
+    /// The last one, if the subject has several.
+    pub(crate) common_name: Option<String>,
+    /// In seconds since 1970. Both ends belong to the period of validity.
+    pub(crate) not_before: i64,
+    pub(crate) not_after: i64,
+    pub(crate) key: PublicKey,
+    pub(super) extensions: Extensions,
+}
+
+/// The encoded fields of a certificate (RFC 5280, 4.1). x509-parser's reader accepts and refuses other times and extensions
+/// than Go's.
+struct Fields<'a> {
+    signed: &'a [u8],
+    /// One less than the version's name.
+    version: i64,
+    serial: &'a [u8],
+    algorithm: (&'a [u8], &'a [u8]),
+    issuer: &'a [u8],
+    validity: Reader<'a>,
+    subject: &'a [u8],
+    key: &'a [u8],
+    extensions: Option<&'a [u8]>,
+    /// Behind the signed part the algorithm is named again.
+    outer_algorithm: (&'a [u8], &'a [u8]),
+    signature: &'a [u8],
+}
+
+impl<'a> Fields<'a> {
+    fn read(der: &'a [u8]) -> Option<Self> {
+        let mut whole = Reader(der);
+        let mut outer = whole.sequence().filter(|_| whole.0.is_empty())?;
+        let signed = outer.raw_sequence()?;
+        let mut inner = Reader(signed).sequence()?;
+        let version =
+            inner.optional(CONSTRUCTED)?.map_or(Some(0), |version| Reader(version).integer(INTEGER))?;
+        Some(Self {
+            signed,
+            version,
+            serial: inner.read(INTEGER)?,
+            algorithm: inner.algorithm()?,
+            issuer: inner.raw_sequence()?,
+            validity: inner.sequence()?,
+            subject: inner.raw_sequence()?,
+            key: inner.raw_sequence()?,
+            extensions: if version == 2 {
+                // The unique identifiers of issuer and subject.
+                inner.optional(PRIMITIVE + 1)?;
+                inner.optional(PRIMITIVE + 2)?;
+                inner.optional(CONSTRUCTED + 3)?
+            } else {
+                None
+            },
+            outer_algorithm: outer.algorithm()?,
+            signature: outer.read(BIT_STRING)?,
+        })
+    }
+}
+
+impl Certificate {
+    pub fn parse(der: &[u8]) -> Result<Self, String> {
+        let mut fields = Fields::read(der).ok_or("x509: malformed certificate")?;
+        if !(0..=2).contains(&fields.version) {
+            return Err("x509: invalid version".into());
+        }
+        match fields.serial {
+            [0x80..=0xff, ..] => {
+                return Err("x509: negative serial number; issue the certificate again".into());
+            }
+            [] | [0, 0..0x80, ..] => return Err("x509: malformed serial number".into()),
+            _ => {}
+        }
+        if fields.algorithm != fields.outer_algorithm {
+            return Err("x509: inner and outer signature algorithm identifiers don't match".into());
+        }
+        let name = |der| common_name(der).ok_or("x509: invalid RDNSequence: a malformed issuer or subject");
+        let (_, common_name) = (name(fields.issuer)?, name(fields.subject)?);
+        Ok(Self {
+            der: der.into(),
+            signed: fields.signed.into(),
+            signature: fields.signature.strip_prefix(&[0]).ok_or("x509: malformed signature")?.into(),
+            algorithm: Algorithm::of_identifier(fields.algorithm.0, fields.algorithm.1),
+            is_version_3: fields.version == 2,
+            serial: without_leading_zeros(fields.serial),
+            issuer: fields.issuer.into(),
+            subject: fields.subject.into(),
+            subject_text: X509Name::from_der(fields.subject)
+                .map(|(_, name)| name.to_string())
+                .unwrap_or_default(),
+            common_name,
+            not_before: fields.validity.time().ok_or("x509: malformed validity")?,
+            not_after: fields.validity.time().ok_or("x509: malformed validity")?,
+            key: PublicKey::from_spki(fields.key)?,
+            extensions: fields.extensions.map(Extensions::parse).transpose()?.unwrap_or_default(),
+        })
+    }
+
+    pub(crate) fn dns_names(&self) -> &[String] {
+        &self.extensions.names.dns
+    }
+
+    /// IPv4 addresses are returned as such, even if they are stored as IPv6.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = IpAddr> {
+        self.extensions.names.addresses.iter().map(IpAddr::to_canonical)
+    }
+
+    /// Checks that `issuer` may sign certificates, and has signed this one.
+    pub(super) fn check_signed_by(&self, issuer: &Self) -> Result<(), String> {
+        let refused = |why| {
+            Err(format!(
+                "x509: invalid signature: parent certificate cannot sign this kind of certificate: {why}"
+            ))
+        };
+        // Before version 3 a certificate can't say whether it is a CA.
+        if !issuer.extensions.basic_constraints.map_or(!issuer.is_version_3, |constraints| constraints.is_ca)
+        {
+            return refused("it lacks basicConstraints=CA:TRUE");
+        }
+        if issuer.extensions.lacks_cert_sign {
+            return refused("its keyUsage lacks keyCertSign");
+        }
+        issuer.key.verify(self.algorithm?, &self.signed, &self.signature)
+    }
+
+    /// Checks that the certificate is for a host name or an IP address. The common name does not count.
+    pub fn check_host(&self, host: &str) -> Result<(), String> {
+        let unbracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+        let address = unbracketed.unwrap_or(host).parse::<IpAddr>().ok();
+        let matches = match address {
+            Some(address) => self.addresses().any(|named| named == address.to_canonical()),
+            None => self.dns_names().iter().any(|name| matches_host(name, host)),
+        };
+        if matches {
+            return Ok(());
+        }
+        let valid: Vec<String> = match address {
+            Some(_) => self.addresses().map(|address| address.to_string()).collect(),
+            None => self.dns_names().iter().map(|name| name.escape_debug().to_string()).collect(),
+        };
+        let is_common_name = self.common_name.as_ref().is_some_and(|name| matches_host(name, host));
+        Err(match valid.len() {
+            _ if is_common_name && self.extensions.raw_names.is_none() => {
+                "x509: certificate relies on legacy Common Name field, use SANs instead".into()
+            }
+            0 if address.is_some() => {
+                format!("x509: cannot validate certificate for {host} because it doesn't contain any IP SANs")
+            }
+            0 => format!("x509: certificate is not valid for any names, but wanted to match {host}"),
+            1..NAMES_LISTED_MAX => format!("x509: certificate is valid for {}, not {host}", valid.join(", ")),
+            count => format!("x509: certificate is valid for {count} names, but none matched {host}"),
+        })
+    }
+}
+
+/// Returns the last common name of an encoded name, if it has one. None if any of its attributes is malformed.
+fn common_name(name: &[u8]) -> Option<Option<String>> {
+    let attribute = |set: &mut Reader<'_>| {
+        let mut fields = set.sequence()?;
+        let (kind, (tag, value)) = (fields.oid()?, fields.any()?);
+        Some(Some(text(tag, value)?).filter(|_| kind == COMMON_NAME))
+    };
+    let sets = Reader(name).sequence()?.list(|sets| Reader(sets.read(SET)?).list(attribute))?;
+    Some(sets.into_iter().flatten().flatten().next_back())
+}
+
+/// Decodes the string types that names may have.
+fn text(tag: u8, bytes: &[u8]) -> Option<String> {
+    let latin_1 = || bytes.iter().copied().map(char::from).collect();
+    let printable = |byte: &u8| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte);
+    match tag {
+        // UTF8String, NumericString, PrintableString, T61String, IA5String.
+        0x0c => String::from_utf8(bytes.into()).ok(),
+        0x12 => bytes.iter().all(|byte| byte.is_ascii_digit() || *byte == b' ').then(latin_1),
+        0x13 => bytes.iter().all(printable).then(latin_1),
+        0x14 => Some(latin_1()),
+        0x16 => bytes.is_ascii().then(latin_1),
+        // BMPString, which may end with a zero.
+        0x1e => {
+            let (units, []) = bytes.strip_suffix(&[0, 0]).unwrap_or(bytes).as_chunks() else { return None };
+            let character = |unit: &[u8; 2]| match u16::from_be_bytes(*unit) {
+                0xfdd0..=0xfdef | 0xfffe.. => None,
+                point => char::from_u32(point.into()),
+            };
+            units.iter().map(character).collect()
+        }
+        _ => None,
+    }
+}
+
+pub(crate) fn without_leading_zeros(serial: &[u8]) -> Vec<u8> {
+    serial.iter().copied().skip_while(|byte| *byte == 0).collect()
+}
+
+pub(crate) fn rfc3339(unix_seconds: i64) -> String {
+    prost_types::Timestamp { seconds: unix_seconds, nanos: 0 }.to_string()
+}

@@ -1,0 +1,241 @@
+//! Reads the extensions of a certificate.
+
+use std::{collections::BTreeSet, net::IpAddr};
+
+use x509_parser::asn1_rs;
+
+use super::{
+    der::{BIT_STRING, CONSTRUCTED, INTEGER, OCTET_STRING, PRIMITIVE, Reader},
+    names::{is_domain, mailbox, uri_host},
+};
+
+/// The tags of a `GeneralName`.
+const EMAIL: u8 = PRIMITIVE + 1;
+const DNS: u8 = PRIMITIVE + 2;
+const URI: u8 = PRIMITIVE + 6;
+const IP: u8 = PRIMITIVE + 7;
+
+const AUTHORITY_INFO_ACCESS: &[u8] = b"\x2b\x06\x01\x05\x05\x07\x01\x01";
+
+/// The content of an object identifier.
+pub(super) type Oid = Vec<u8>;
+
+/// Names of the four kinds that count. `A` is an address, or in a constraint a network.
+#[derive(Clone, Debug)]
+pub(super) struct Names<A> {
+    pub(super) dns: Vec<String>,
+    pub(super) emails: Vec<String>,
+    pub(super) uris: Vec<String>,
+    pub(super) addresses: Vec<A>,
+}
+
+impl<A> Default for Names<A> {
+    fn default() -> Self {
+        Self { dns: Vec::new(), emails: Vec::new(), uris: Vec::new(), addresses: Vec::new() }
+    }
+}
+
+impl<A> Names<A> {
+    pub(super) fn count(&self) -> usize {
+        self.dns.len() + self.emails.len() + self.uris.len() + self.addresses.len()
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Network {
+    pub(super) address: IpAddr,
+    pub(super) prefix: u32,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct BasicConstraints {
+    pub(super) is_ca: bool,
+    pub(super) path_length: Option<usize>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Extensions {
+    pub(super) basic_constraints: Option<BasicConstraints>,
+    /// Whether key usages are listed, and `keyCertSign` is not among them.
+    pub(super) lacks_cert_sign: bool,
+    pub(super) extended_key_usages: Vec<Oid>,
+    pub(super) names: Names<IpAddr>,
+    /// The encoding of the alternative names.
+    pub(super) raw_names: Option<Vec<u8>>,
+    pub(super) permitted: Names<Network>,
+    pub(super) excluded: Names<Network>,
+    pub(super) subject_key_id: Vec<u8>,
+    pub(super) authority_key_id: Vec<u8>,
+    pub(super) policies: BTreeSet<Oid>,
+    /// From the issuer's policy to the subject's.
+    pub(super) policy_mappings: Vec<(Oid, Oid)>,
+    pub(super) require_explicit_policy: Option<usize>,
+    pub(super) inhibit_policy_mapping: Option<usize>,
+    pub(super) inhibit_any_policy: Option<usize>,
+    /// A critical extension that is not understood. The certificate can be read, but is not valid.
+    pub(super) unhandled: Option<String>,
+}
+
+impl Extensions {
+    /// Reads the sequence of all extensions.
+    pub(super) fn parse(der: &[u8]) -> Result<Self, String> {
+        let extensions = Reader(der).sequence().and_then(|extensions| {
+            extensions.list(|extensions| {
+                let mut fields = extensions.sequence()?;
+                Some((fields.oid()?, fields.flag()?, fields.read(OCTET_STRING)?))
+            })
+        });
+        let (mut all, mut seen) = (Self::default(), BTreeSet::new());
+        for (oid, critical, value) in extensions.ok_or("x509: malformed extensions")? {
+            let name = asn1_rs::Oid::new(oid.into());
+            if !seen.insert(oid) {
+                return Err(format!("x509: certificate contains duplicate extension with OID \"{name}\""));
+            }
+            if critical && matches!(oid, [0x55, 0x1d, 14 | 35] | AUTHORITY_INFO_ACCESS) {
+                return Err(format!("x509: extension {name} incorrectly marked critical"));
+            }
+            let handled =
+                all.read(oid, Reader(value)).ok_or_else(|| format!("x509: malformed extension {name}"))?;
+            if critical && !handled {
+                all.unhandled = Some(name.to_string());
+            }
+        }
+        Ok(all)
+    }
+
+    /// Returns whether the extension is understood, or None if it is malformed.
+    fn read(&mut self, oid: &[u8], mut value: Reader<'_>) -> Option<bool> {
+        match oid {
+            [0x55, 0x1d, 14] => self.subject_key_id = value.read(OCTET_STRING)?.into(),
+            [0x55, 0x1d, 15] => self.lacks_cert_sign = lacks_cert_sign(value)?,
+            [0x55, 0x1d, 17] => {
+                (self.raw_names, self.names) = (Some(value.0.into()), alternative_names(value)?);
+                return Some(self.names.count() > 0);
+            }
+            [0x55, 0x1d, 19] => self.basic_constraints = Some(basic_constraints(value)?),
+            [0x55, 0x1d, 30] => return self.read_name_constraints(value),
+            [0x55, 0x1d, 31] => drop(value.sequence()?.list(distribution_point)?),
+            [0x55, 0x1d, 32] => {
+                let policies = value.sequence()?.list(|policies| policies.sequence()?.policy_oid())?;
+                self.policies = policies.iter().map(|policy| policy.to_vec()).collect();
+                return (self.policies.len() == policies.len()).then_some(true);
+            }
+            [0x55, 0x1d, 33] => {
+                self.policy_mappings = value.sequence()?.list(|mappings| {
+                    let mut pair = mappings.sequence()?;
+                    Some((pair.policy_oid()?.into(), pair.policy_oid()?.into()))
+                })?;
+            }
+            [0x55, 0x1d, 35] => {
+                self.authority_key_id = value.sequence()?.optional(PRIMITIVE)?.unwrap_or_default().into();
+            }
+            [0x55, 0x1d, 36] => {
+                let mut fields = value.sequence()?;
+                if fields.next_is(PRIMITIVE) {
+                    self.require_explicit_policy = fields.integer(PRIMITIVE)?.try_into().ok();
+                }
+                if fields.next_is(PRIMITIVE + 1) {
+                    self.inhibit_policy_mapping = fields.integer(PRIMITIVE + 1)?.try_into().ok();
+                }
+            }
+            [0x55, 0x1d, 37] => {
+                self.extended_key_usages = value.sequence()?.list(|usages| usages.oid().map(Vec::from))?;
+            }
+            [0x55, 0x1d, 54] => self.inhibit_any_policy = value.integer(INTEGER)?.try_into().ok(),
+            AUTHORITY_INFO_ACCESS => drop(value.sequence()?.list(|methods| methods.sequence()?.oid())?),
+            _ => return Some(false),
+        }
+        Some(true)
+    }
+
+    fn read_name_constraints(&mut self, mut value: Reader<'_>) -> Option<bool> {
+        let mut fields = value.sequence()?;
+        let permitted = fields.optional(CONSTRUCTED)?.unwrap_or_default();
+        let excluded = fields.optional(CONSTRUCTED + 1)?.unwrap_or_default();
+        if !value.0.is_empty() || !fields.0.is_empty() || permitted.is_empty() && excluded.is_empty() {
+            return None;
+        }
+        let is_subtree = |text: &String| text != "." && is_domain(text.strip_prefix('.').unwrap_or(text));
+        let is_email =
+            |text: &String| if text.contains('@') { mailbox(text).is_some() } else { is_subtree(text) };
+        let is_uri = |text: &String| is_subtree(text) && text.parse::<IpAddr>().is_err();
+        let mut handled = true;
+        for (subtrees, names) in [(permitted, &mut self.permitted), (excluded, &mut self.excluded)] {
+            for (tag, base) in Reader(subtrees).list(|subtrees| subtrees.sequence()?.any())? {
+                match tag {
+                    DNS => names.dns.push(ascii(base).filter(is_subtree)?),
+                    EMAIL => names.emails.push(ascii(base).filter(is_email)?),
+                    URI => names.uris.push(ascii(base).filter(is_uri)?),
+                    IP => names.addresses.push(network(base)?),
+                    _ => handled = false,
+                }
+            }
+        }
+        Some(handled)
+    }
+}
+
+fn lacks_cert_sign(mut value: Reader<'_>) -> Option<bool> {
+    let (unused, bytes) = value.read(BIT_STRING)?.split_first()?;
+    let padded_with_zeros =
+        bytes.last().map_or(*unused == 0, |last| last.trailing_zeros() >= u32::from(*unused));
+    let byte = |at: usize| bytes.get(at).copied().unwrap_or(0);
+    // There are nine usages, and `keyCertSign` is the sixth.
+    let lacks = (byte(0) != 0 || byte(1) >= 0x80) && byte(0) & 0x04 == 0;
+    (*unused < 8 && padded_with_zeros).then_some(lacks)
+}
+
+fn basic_constraints(mut value: Reader<'_>) -> Option<BasicConstraints> {
+    let mut fields = value.sequence()?;
+    let is_ca = fields.flag()?;
+    let path_length =
+        if fields.next_is(INTEGER) { Some(fields.integer(INTEGER)?.try_into().ok()?) } else { None };
+    Some(BasicConstraints { is_ca, path_length })
+}
+
+fn alternative_names(mut value: Reader<'_>) -> Option<Names<IpAddr>> {
+    let mut names = Names::default();
+    for (tag, name) in value.sequence()?.list(Reader::any)? {
+        match tag {
+            DNS => names.dns.push(ascii(name)?),
+            EMAIL => names.emails.push(ascii(name)?),
+            URI => names.uris.push(ascii(name).filter(|uri| uri_host(uri).is_some())?),
+            IP => names.addresses.push(address(name)?),
+            _ => {}
+        }
+    }
+    Some(names)
+}
+
+/// Only checks the form: revocation lists are never fetched.
+fn distribution_point(points: &mut Reader<'_>) -> Option<()> {
+    match points.sequence()?.optional(CONSTRUCTED)? {
+        Some(name) => Reader(name).read(CONSTRUCTED).map(drop),
+        None => Some(()),
+    }
+}
+
+fn ascii(bytes: &[u8]) -> Option<String> {
+    bytes.is_ascii().then(|| String::from_utf8_lossy(bytes).into_owned())
+}
+
+fn address(bytes: &[u8]) -> Option<IpAddr> {
+    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+}
+
+/// Reads an address that is followed by its mask.
+fn network(bytes: &[u8]) -> Option<Network> {
+    let (base, mask) = bytes.split_at(bytes.len() / 2);
+    let (address, mask) = (address(base)?, left_aligned(address(mask)?));
+    let prefix = mask.leading_ones();
+    (prefix == mask.count_ones()).then_some(Network { address, prefix })
+}
+
+/// The bits of an address, with its first bit as the highest.
+pub(super) fn left_aligned(address: IpAddr) -> u128 {
+    match address {
+        IpAddr::V4(address) => u128::from(address.to_bits()) << 96,
+        IpAddr::V6(address) => address.to_bits(),
+    }
+}

@@ -1,0 +1,256 @@
+//! Signs and verifies JSON Web Tokens (RFC 7519) with all of etcd's sign methods.
+//!
+//! A token is accepted if both golang-jwt and the RFCs accept it. Nothing in it is parsed before its signature is
+//! verified, and its header never chooses the key or the method.
+
+use aws_lc_rs::{
+    hmac,
+    rand::SystemRandom,
+    signature::{
+        self as aws, ParsedPublicKey, RsaParameters, RsaPssSaltLength, RsaSignatureEncoding,
+        VerificationAlgorithm,
+    },
+};
+use base64::{
+    Engine, alphabet,
+    engine::{GeneralPurpose, general_purpose::NO_PAD},
+};
+use serde_json::{Map, Value, json};
+use thiserror::Error;
+
+use super::{
+    certificate::Certificate,
+    pem,
+    private_key::PrivateKey,
+    public_key::{Curve, PublicKey},
+};
+
+const BASE64: GeneralPurpose =
+    GeneralPurpose::new(&alphabet::URL_SAFE, NO_PAD.with_decode_allow_trailing_bits(true));
+
+/// Dates are numbers of seconds up to this. Larger ones overflow in etcd.
+const DATE_MAX: f64 = 9e18;
+
+/// Older Go libraries sign with the longest salt that fits, and etcd still accepts that.
+static PS256_LONG_SALT: RsaParameters =
+    aws::RSA_PSS_2048_8192_SHA256.with_pss_salt_length(RsaPssSaltLength::Max);
+static PS384_LONG_SALT: RsaParameters =
+    aws::RSA_PSS_2048_8192_SHA384.with_pss_salt_length(RsaPssSaltLength::Max);
+static PS512_LONG_SALT: RsaParameters =
+    aws::RSA_PSS_2048_8192_SHA512.with_pss_salt_length(RsaPssSaltLength::Max);
+
+/// Why a token is refused.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum TokenError {
+    #[error("token is malformed")]
+    Malformed,
+    #[error("token signature is invalid")]
+    Signature,
+    #[error("token names another signing method, or has a critical header")]
+    Header,
+    #[error("token has invalid claims: {0} is invalid")]
+    Claim(&'static str),
+    #[error("token is expired")]
+    Expired,
+    #[error("token is not valid yet")]
+    NotValidYet,
+    #[error("token is for the audience {0}")]
+    Audience(Value),
+}
+
+enum Method {
+    Hmac(hmac::Algorithm),
+    /// How it signs, and all the ways in which it verifies.
+    Rsa(&'static RsaSignatureEncoding, Vec<&'static dyn VerificationAlgorithm>),
+    Ecdsa(Curve, &'static dyn VerificationAlgorithm),
+    Ed25519,
+}
+
+impl Method {
+    fn named(name: &str) -> Option<Self> {
+        Some(match name {
+            "HS256" => Self::Hmac(hmac::HMAC_SHA256),
+            "HS384" => Self::Hmac(hmac::HMAC_SHA384),
+            "HS512" => Self::Hmac(hmac::HMAC_SHA512),
+            "RS256" => Self::Rsa(&aws::RSA_PKCS1_SHA256, vec![&aws::RSA_PKCS1_2048_8192_SHA256]),
+            "RS384" => Self::Rsa(&aws::RSA_PKCS1_SHA384, vec![&aws::RSA_PKCS1_2048_8192_SHA384]),
+            "RS512" => Self::Rsa(&aws::RSA_PKCS1_SHA512, vec![&aws::RSA_PKCS1_2048_8192_SHA512]),
+            "PS256" => {
+                Self::Rsa(&aws::RSA_PSS_SHA256, vec![&aws::RSA_PSS_2048_8192_SHA256, &PS256_LONG_SALT])
+            }
+            "PS384" => {
+                Self::Rsa(&aws::RSA_PSS_SHA384, vec![&aws::RSA_PSS_2048_8192_SHA384, &PS384_LONG_SALT])
+            }
+            "PS512" => {
+                Self::Rsa(&aws::RSA_PSS_SHA512, vec![&aws::RSA_PSS_2048_8192_SHA512, &PS512_LONG_SALT])
+            }
+            "ES256" => Self::Ecdsa(Curve::P256, &aws::ECDSA_P256_SHA256_FIXED),
+            "ES384" => Self::Ecdsa(Curve::P384, &aws::ECDSA_P384_SHA384_FIXED),
+            "ES512" => Self::Ecdsa(Curve::P521, &aws::ECDSA_P521_SHA512_FIXED),
+            "EdDSA" => Self::Ed25519,
+            _ => return None,
+        })
+    }
+
+    /// None if the key is not of this method's kind.
+    fn verifiers(&self, key: &PublicKey) -> Option<Vec<ParsedPublicKey>> {
+        let parse = |algorithm, key: &[u8]| ParsedPublicKey::new(algorithm, key).ok();
+        match (self, key) {
+            (Self::Rsa(_, algorithms), PublicKey::Rsa { der, .. }) => {
+                algorithms.iter().map(|algorithm| parse(*algorithm, der)).collect()
+            }
+            (Self::Ecdsa(curve, algorithm), PublicKey::Ecdsa(found, point)) if curve == found => {
+                Some(vec![parse(*algorithm, point)?])
+            }
+            (Self::Ed25519, PublicKey::Ed25519(key)) => Some(vec![parse(&aws::ED25519, key)?]),
+            _ => None,
+        }
+    }
+}
+
+enum Material {
+    Secret(Box<hmac::Key>),
+    /// Without a private key, tokens can only be verified.
+    Pair {
+        private: Option<PrivateKey>,
+        verifiers: Vec<ParsedPublicKey>,
+    },
+}
+
+/// A sign method with its keys.
+pub struct Keys {
+    name: String,
+    method: Method,
+    material: Material,
+}
+
+impl Keys {
+    /// Takes the content of the files `priv-key` and `pub-key`. An empty one counts as not given.
+    pub fn new(name: &str, private: &[u8], public: &[u8]) -> Result<Self, String> {
+        let method = Method::named(name).ok_or_else(|| {
+            format!("unknown sign-method {name:?}: use HS, RS, PS or ES with 256, 384 or 512, or EdDSA")
+        })?;
+        if let Method::Hmac(algorithm) = method {
+            if private.is_empty() {
+                return Err("priv-key is missing".into());
+            }
+            let material = Material::Secret(Box::new(hmac::Key::new(algorithm, private)));
+            return Ok(Self { name: name.into(), method, material });
+        }
+        let private = (!private.is_empty()).then(|| PrivateKey::from_pem(private)).transpose();
+        let private = private.map_err(|why| format!("priv-key: {why}"))?;
+        let public = (!public.is_empty()).then(|| public_key(public)).transpose();
+        let public = public.map_err(|why| format!("pub-key: {why}"))?;
+        let public = match (private.as_ref().map(PrivateKey::public_key), public) {
+            (Some(own), Some(given)) if own != given => {
+                return Err("priv-key and pub-key do not belong together".into());
+            }
+            (own, given) => own.or(given).ok_or("priv-key is missing; pub-key alone only verifies tokens")?,
+        };
+        let verifiers = method.verifiers(&public).ok_or_else(|| {
+            format!(
+                "the key does not fit sign-method {name}: RS and PS need RSA, ES256 P-256, ES384 P-384, ES512 \
+                 P-521, and EdDSA Ed25519"
+            )
+        })?;
+        Ok(Self { name: name.into(), method, material: Material::Pair { private, verifiers } })
+    }
+
+    /// Makes a token of a JSON object. None if there is no private key.
+    pub fn sign(&self, claims: &[u8]) -> Option<String> {
+        let header = json!({"alg": self.name, "typ": "JWT"}).to_string();
+        let signed = format!("{}.{}", BASE64.encode(header), BASE64.encode(claims));
+        let message = signed.as_bytes();
+        let signature = match &self.material {
+            Material::Secret(secret) => BASE64.encode(hmac::sign(secret, message)),
+            Material::Pair { private, .. } => match private.as_ref()? {
+                PrivateKey::Rsa(pair) => {
+                    let Method::Rsa(encoding, _) = self.method else { return None };
+                    let mut signature = vec![0; pair.public_modulus_len()];
+                    pair.sign(encoding, &SystemRandom::new(), message, &mut signature).ok()?;
+                    BASE64.encode(signature)
+                }
+                PrivateKey::Ecdsa(_, pair) => BASE64.encode(pair.sign(&SystemRandom::new(), message).ok()?),
+                PrivateKey::Ed25519(pair) => BASE64.encode(pair.try_sign(message).ok()?),
+            },
+        };
+        Some(format!("{signed}.{signature}"))
+    }
+
+    /// Returns the user and the auth revision of a token. If it names audiences, `audience` must be one of them. `now` is
+    /// in seconds since 1970.
+    pub fn verify(&self, token: &str, audience: &str, now: u64) -> Result<(String, u64), TokenError> {
+        let (signed, signature) = token.rsplit_once('.').ok_or(TokenError::Malformed)?;
+        let (header, claims) = signed.split_once('.').ok_or(TokenError::Malformed)?;
+        let signature = BASE64.decode(signature).map_err(|_| TokenError::Malformed)?;
+        let is_signed = match &self.material {
+            Material::Secret(secret) => hmac::verify(secret, signed.as_bytes(), &signature).is_ok(),
+            Material::Pair { verifiers, .. } => {
+                verifiers.iter().any(|key| key.verify_sig(signed.as_bytes(), &signature).is_ok())
+            }
+        };
+        if !is_signed {
+            return Err(TokenError::Signature);
+        }
+        let header = object(header)?;
+        // No extension is known here, so a critical one makes the token invalid (RFC 7515, 4.1.11).
+        if header.get("alg").and_then(Value::as_str) != Some(&self.name) || header.contains_key("crit") {
+            return Err(TokenError::Header);
+        }
+        let claims = object(claims)?;
+        check_registered_claims(&claims, audience, now)?;
+        let user = claims.get("username").and_then(Value::as_str).ok_or(TokenError::Claim("username"))?;
+        let revision = claims.get("revision").and_then(|revision| {
+            revision
+                .as_u64()
+                .or(revision.as_f64().filter(|number| *number >= 0.0).map(|number| number as u64))
+        });
+        Ok((user.into(), revision.ok_or(TokenError::Claim("revision"))?))
+    }
+}
+
+/// Reads the first public key of a PEM file: a key alone, or a certificate.
+fn public_key(file: &[u8]) -> Result<PublicKey, String> {
+    let key = pem::blocks(file).iter().find_map(|block| {
+        let key = PublicKey::from_spki(&block.der).ok().or_else(|| PublicKey::from_pkcs1(&block.der));
+        key.or_else(|| Certificate::parse(&block.der).ok().map(|certificate| certificate.key))
+    });
+    let key = key.ok_or("there is no public key in it (PEM, BEGIN PUBLIC KEY or BEGIN CERTIFICATE)")?;
+    key.check_supported()?;
+    Ok(key)
+}
+
+fn object(segment: &str) -> Result<Map<String, Value>, TokenError> {
+    let bytes = BASE64.decode(segment).map_err(|_| TokenError::Malformed)?;
+    serde_json::from_slice(&bytes).map_err(|_| TokenError::Malformed)
+}
+
+/// The claims of RFC 7519, 4.1. All are optional.
+fn check_registered_claims(claims: &Map<String, Value>, audience: &str, now: u64) -> Result<(), TokenError> {
+    let date = |name: &'static str| {
+        let seconds = |value: &Value| value.as_f64().filter(|seconds| seconds.abs() <= DATE_MAX);
+        claims.get(name).map(|value| seconds(value).ok_or(TokenError::Claim(name))).transpose()
+    };
+    if date("exp")?.is_some_and(|expiry| now as f64 >= expiry.floor()) {
+        return Err(TokenError::Expired);
+    }
+    if date("nbf")?.is_some_and(|begin| (now as f64) < begin.floor()) {
+        return Err(TokenError::NotValidYet);
+    }
+    // The time of issue may lie in the future: the members' clocks differ.
+    date("iat")?;
+    for name in ["iss", "sub", "jti"] {
+        if claims.get(name).is_some_and(|value| !value.is_string()) {
+            return Err(TokenError::Claim(name));
+        }
+    }
+    let Some(named) = claims.get("aud") else { return Ok(()) };
+    let audiences = named.as_array().map_or(std::slice::from_ref(named), Vec::as_slice);
+    if !audiences.iter().all(Value::is_string) {
+        return Err(TokenError::Claim("aud"));
+    }
+    match audiences.iter().any(|found| found == audience) {
+        true => Ok(()),
+        false => Err(TokenError::Audience(named.clone())),
+    }
+}

@@ -1,0 +1,42 @@
+//! Finds the blocks of a PEM file as Go does: text around them, headers and malformed blocks are skipped.
+
+use base64::{
+    Engine, alphabet,
+    engine::{GeneralPurpose, general_purpose::PAD},
+};
+
+const BASE64: GeneralPurpose =
+    GeneralPurpose::new(&alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
+
+pub(crate) struct Block {
+    /// What follows `BEGIN`.
+    pub(crate) label: String,
+    pub(crate) der: Vec<u8>,
+    /// Whether the label or a header says that a password protects it.
+    pub(crate) encrypted: bool,
+}
+
+pub(crate) fn blocks(file: &[u8]) -> Vec<Block> {
+    let file = String::from_utf8_lossy(file);
+    let mut blocks = Vec::new();
+    let mut open: Option<(&str, Vec<&str>)> = None;
+    for line in file.lines().map(str::trim_ascii_end) {
+        let label = |prefix| line.strip_prefix(prefix)?.strip_suffix("-----");
+        if let Some(begun) = label("-----BEGIN ") {
+            open = Some((begun, Vec::new()));
+        } else if let Some(ended) = label("-----END ") {
+            let closed = open.take().filter(|(begun, _)| *begun == ended);
+            blocks.extend(closed.and_then(|(label, lines)| decode(label, &lines)));
+        } else if let Some((_, lines)) = &mut open {
+            lines.push(line);
+        }
+    }
+    blocks
+}
+
+fn decode(label: &str, lines: &[&str]) -> Option<Block> {
+    let (headers, body) = lines.split_at(lines.iter().take_while(|line| line.contains(':')).count());
+    let body: String = body.iter().flat_map(|line| line.split_ascii_whitespace()).collect();
+    let encrypted = label.contains("ENCRYPTED") || headers.iter().any(|line| line.contains("ENCRYPTED"));
+    Some(Block { label: label.into(), der: BASE64.decode(body).ok()?, encrypted })
+}

@@ -1,0 +1,75 @@
+//! Certificate policies (RFC 5280, 6.1).
+//!
+//! etcd asks for no particular policy. So a chain fails only if one of its certificates requires an explicit policy, and
+//! none is valid from the top to the leaf. That needs only the lowest level of the RFC's policy tree.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{certificate::Certificate, extensions::Extensions};
+
+const ANY_POLICY: &[u8] = b"\x55\x1d\x20\x00";
+
+type Policies<'a> = BTreeSet<&'a [u8]>;
+
+/// `chain` begins with the leaf. The policies of its last, trusted certificate do not count.
+pub(super) fn are_valid(chain: &[&Certificate]) -> bool {
+    let [leaf, intermediates @ .., _] = chain else { return true };
+    // How many more certificates may follow until each of these rules applies.
+    let (mut until_explicit, mut until_no_mapping, mut until_no_any) =
+        (chain.len(), chain.len(), chain.len());
+    // The policies that the next certificate may continue. None after a certificate without any.
+    let mut expected = Some(Policies::from([ANY_POLICY]));
+    for certificate in intermediates.iter().rev() {
+        let extensions = &certificate.extensions;
+        let is_self_issued = certificate.issuer == certificate.subject;
+        expected = continued(expected, extensions, until_no_any > 0 || is_self_issued);
+        if let Some(valid) = &mut expected {
+            let mappings = &extensions.policy_mappings;
+            if until_no_mapping == 0 {
+                for (from, _) in mappings {
+                    valid.remove(from.as_slice());
+                }
+            } else if mappings.iter().any(|(from, to)| from == ANY_POLICY || to == ANY_POLICY) {
+                return false;
+            } else {
+                *valid = mapped(valid, extensions);
+            }
+        }
+        for (left, limit) in [
+            (&mut until_explicit, extensions.require_explicit_policy),
+            (&mut until_no_mapping, extensions.inhibit_policy_mapping),
+            (&mut until_no_any, extensions.inhibit_any_policy),
+        ] {
+            *left = left.saturating_sub(usize::from(!is_self_issued)).min(limit.unwrap_or(usize::MAX));
+        }
+    }
+    let is_required = until_explicit <= 1 || leaf.extensions.require_explicit_policy == Some(0);
+    !is_required
+        || continued(expected, &leaf.extensions, until_no_any > 0).is_some_and(|valid| !valid.is_empty())
+}
+
+/// The policies that are still valid with this certificate.
+fn continued<'a>(
+    expected: Option<Policies<'a>>,
+    extensions: &'a Extensions,
+    any_counts: bool,
+) -> Option<Policies<'a>> {
+    let expected = expected.filter(|_| !extensions.policies.is_empty())?;
+    let named = extensions.policies.iter().map(Vec::as_slice).filter(|policy| *policy != ANY_POLICY);
+    let mut valid: Policies<'a> =
+        named.filter(|policy| expected.contains(policy) || expected.contains(ANY_POLICY)).collect();
+    if any_counts && extensions.policies.contains(ANY_POLICY) {
+        valid.extend(expected);
+    }
+    Some(valid)
+}
+
+/// What the valid policies are called below this certificate. A mapping of a policy that only `anyPolicy` covers adds
+/// nothing, because `anyPolicy` stays valid.
+fn mapped<'a>(valid: &Policies<'a>, extensions: &'a Extensions) -> Policies<'a> {
+    let mut targets = BTreeMap::<&[u8], Vec<&[u8]>>::new();
+    for (from, to) in &extensions.policy_mappings {
+        targets.entry(from).or_default().push(to);
+    }
+    valid.iter().flat_map(|policy| targets.remove(policy).unwrap_or_else(|| vec![policy])).collect()
+}

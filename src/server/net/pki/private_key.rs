@@ -1,0 +1,151 @@
+//! Reads private keys, for TLS and for tokens: PKCS #1, PKCS #8 or SEC 1, whichever of them the PEM label names.
+//!
+//! Like Go, this takes only the secret numbers from the file. Tools differ in the optional parts around them.
+
+use aws_lc_rs::{
+    encoding::AsDer,
+    rsa::{KeyPairComponents, PublicKeyComponents},
+    signature::{self as aws, EcdsaKeyPair, Ed25519KeyPair, KeyPair, RsaKeyPair},
+};
+use x509_parser::num_bigint::BigUint;
+
+use super::{
+    der::{CONSTRUCTED, INTEGER, OCTET_STRING, Reader, SEQUENCE},
+    pem,
+    public_key::{Curve, ECDSA, ED25519, PublicKey, RSA, bits_of, check_rsa_size, unsupported},
+};
+
+const MALFORMED: &str = "tls: failed to parse private key";
+
+#[derive(Debug)]
+pub enum PrivateKey {
+    Rsa(RsaKeyPair),
+    /// Signs as tokens need it: two numbers of fixed length.
+    Ecdsa(Curve, EcdsaKeyPair),
+    Ed25519(Ed25519KeyPair),
+}
+
+impl PrivateKey {
+    /// Reads the first private key of a PEM file.
+    pub fn from_pem(file: &[u8]) -> Result<Self, String> {
+        let is_key =
+            |block: &pem::Block| block.label == "PRIVATE KEY" || block.label.ends_with(" PRIVATE KEY");
+        let block = pem::blocks(file).into_iter().find(is_key);
+        let block = block.ok_or("there is no private key in it (PEM, BEGIN PRIVATE KEY)")?;
+        if block.encrypted {
+            return Err("the private key is encrypted; decrypt it with `openssl pkey`".into());
+        }
+        if block.label.starts_with("OPENSSH") {
+            return Err(
+                "the private key is in OpenSSH's format; convert it with `ssh-keygen -p -m PKCS8`".into()
+            );
+        }
+        Self::from_der(&block.der)
+    }
+
+    pub fn from_der(der: &[u8]) -> Result<Self, String> {
+        // All three formats begin with a version. They differ in the tag that follows it.
+        let mut fields = Reader(der).sequence().ok_or(MALFORMED)?;
+        fields.integer(INTEGER).ok_or(MALFORMED)?;
+        if fields.next_is(INTEGER) {
+            return Self::from_pkcs1(der);
+        }
+        if fields.next_is(OCTET_STRING) {
+            return Self::from_sec1(der, None);
+        }
+        let (algorithm, parameters) = fields.algorithm().ok_or(MALFORMED)?;
+        let key = fields.read(OCTET_STRING).ok_or(MALFORMED)?;
+        match (algorithm, parameters) {
+            (RSA, _) => Self::from_pkcs1(key),
+            (ECDSA, _) => Self::from_sec1(key, Reader(parameters).oid()),
+            (ED25519, []) => {
+                let seed = Reader(key).read(OCTET_STRING).filter(|seed| seed.len() == 32).ok_or(MALFORMED)?;
+                Ed25519KeyPair::from_seed_unchecked(seed).map(Self::Ed25519).map_err(|_| MALFORMED.into())
+            }
+            _ => Err(unsupported("this kind of key")),
+        }
+    }
+
+    fn from_pkcs1(der: &[u8]) -> Result<Self, String> {
+        let mut outer = Reader(der);
+        let mut fields = outer.sequence().filter(|_| outer.0.is_empty()).ok_or(MALFORMED)?;
+        fields.integer(INTEGER).filter(|version| *version <= 1).ok_or(MALFORMED)?;
+        let mut numbers = Vec::new();
+        while fields.next_is(INTEGER) {
+            numbers.push(fields.positive().ok_or(MALFORMED)?);
+        }
+        if fields.next_is(SEQUENCE) {
+            return Err(unsupported("RSA with more than two primes"));
+        }
+        let [n, e, d, p, q, crt @ ..] = numbers.as_slice() else { return Err(MALFORMED.into()) };
+        check_rsa_size(bits_of(n))?;
+        let [d_p, d_q, q_inverse] = match crt {
+            [d_p, d_q, q_inverse] => [d_p.to_vec(), d_q.to_vec(), q_inverse.to_vec()],
+            _ if numbers.iter().any(|number| number.len() > n.len()) => return Err(MALFORMED.into()),
+            _ => crt_values(d, p, q).ok_or(MALFORMED)?,
+        };
+        let components = KeyPairComponents::<&[u8], &[u8]> {
+            public_key: PublicKeyComponents { n, e },
+            d,
+            p,
+            q,
+            dP: &d_p,
+            dQ: &d_q,
+            qInv: &q_inverse,
+        };
+        RsaKeyPair::from_components(&components).map(Self::Rsa).map_err(|why| format!("{MALFORMED}: {why}"))
+    }
+
+    /// `curve` is the identifier from PKCS #8, if the key is wrapped in that.
+    fn from_sec1<'a>(der: &'a [u8], curve: Option<&'a [u8]>) -> Result<Self, String> {
+        let mut fields = Reader(der).sequence().ok_or(MALFORMED)?;
+        fields.integer(INTEGER).filter(|version| *version == 1).ok_or(MALFORMED)?;
+        let scalar = fields.read(OCTET_STRING).ok_or(MALFORMED)?;
+        let curve = curve.or_else(|| Reader(fields.read(CONSTRUCTED)?).oid());
+        let curve = curve.ok_or_else(|| unsupported("a curve without a name"))?;
+        let curve = Curve::of_oid(curve).ok_or_else(|| unsupported("this elliptic curve"))?;
+        // Some tools add zeros in front of the number, others remove them.
+        let scalar = &scalar[scalar.iter().take_while(|byte| **byte == 0).count()..];
+        let padding = vec![0; curve.size().checked_sub(scalar.len()).ok_or(MALFORMED)?];
+        let size = curve.size() as u8;
+        let header = [SEQUENCE, size + 5, INTEGER, 1, 1, OCTET_STRING, size];
+        let algorithm = match curve {
+            Curve::P256 => &aws::ECDSA_P256_SHA256_FIXED_SIGNING,
+            Curve::P384 => &aws::ECDSA_P384_SHA384_FIXED_SIGNING,
+            Curve::P521 => &aws::ECDSA_P521_SHA512_FIXED_SIGNING,
+        };
+        let pair = EcdsaKeyPair::from_private_key_der(algorithm, &[&header[..], &padding, scalar].concat());
+        pair.map(|pair| Self::Ecdsa(curve, pair)).map_err(|_| MALFORMED.into())
+    }
+
+    pub(crate) fn public_key(&self) -> PublicKey {
+        match self {
+            Self::Rsa(pair) => {
+                let key = pair.public_key();
+                let bits = bits_of(key.modulus().big_endian_without_leading_zero());
+                PublicKey::Rsa { der: key.as_ref().into(), bits }
+            }
+            Self::Ecdsa(curve, pair) => PublicKey::Ecdsa(*curve, pair.public_key().as_ref().into()),
+            Self::Ed25519(pair) => PublicKey::Ed25519(pair.public_key().as_ref().into()),
+        }
+    }
+
+    /// The key in the form that rustls loads.
+    pub(crate) fn to_pkcs8(&self) -> Result<Vec<u8>, String> {
+        let der = match self {
+            Self::Rsa(pair) => pair.as_der().map(|der| der.as_ref().to_vec()),
+            Self::Ecdsa(_, pair) => pair.to_pkcs8v1().map(|der| der.as_ref().to_vec()),
+            Self::Ed25519(pair) => pair.to_pkcs8v1().map(|der| der.as_ref().to_vec()),
+        };
+        der.map_err(|_| "the private key can't be encoded".into())
+    }
+}
+
+/// Computes the three numbers that PKCS #1 has behind the primes, for a key that lacks them.
+fn crt_values(d: &[u8], p: &[u8], q: &[u8]) -> Option<[Vec<u8>; 3]> {
+    let [d, p, q] = [d, p, q].map(BigUint::from_bytes_be);
+    if p.bits() < 2 || q.bits() < 2 {
+        return None;
+    }
+    Some([&d % (&p - 1_u8), &d % (&q - 1_u8), q.modinv(&p)?].map(|number| number.to_bytes_be()))
+}

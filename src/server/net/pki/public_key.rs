@@ -1,0 +1,221 @@
+//! Public keys, and the signatures that they verify.
+
+use aws_lc_rs::signature::{self as aws, UnparsedPublicKey, VerificationAlgorithm};
+
+use super::der::{BIT_STRING, CONSTRUCTED, INTEGER, NULL, Reader};
+
+pub(super) const RSA: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01";
+pub(super) const ECDSA: &[u8] = b"\x2a\x86\x48\xce\x3d\x02\x01";
+pub(super) const ED25519: &[u8] = b"\x2b\x65\x70";
+/// The identifiers of signature algorithms are these and one more byte.
+const RSA_SIGNATURES: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x01";
+const ECDSA_SIGNATURES: &[u8] = b"\x2a\x86\x48\xce\x3d\x04\x03";
+const ECDSA_WITH_SHA1: &[u8] = b"\x2a\x86\x48\xce\x3d\x04\x01";
+const MGF1: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x01\x08";
+const SHA2: &[u8] = b"\x60\x86\x48\x01\x65\x03\x04\x02";
+const P224: &[u8] = b"\x2b\x81\x04\x00\x21";
+
+/// The sizes of RSA keys that AWS-LC can use for everything. Go has the same maximum.
+pub(super) const RSA_BITS_MIN: usize = 2_048;
+pub(super) const RSA_BITS_MAX: usize = 8_192;
+
+/// Why a key can't be used, with the remedy.
+pub(super) fn unsupported(key: &str) -> String {
+    format!(
+        "{key} is not supported; use RSA with {RSA_BITS_MIN} to {RSA_BITS_MAX} bits, ECDSA on P-256, P-384 or \
+         P-521, or Ed25519"
+    )
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Curve {
+    P256,
+    P384,
+    P521,
+}
+
+impl Curve {
+    pub(super) fn of_oid(oid: &[u8]) -> Option<Self> {
+        match oid {
+            b"\x2a\x86\x48\xce\x3d\x03\x01\x07" => Some(Self::P256),
+            b"\x2b\x81\x04\x00\x22" => Some(Self::P384),
+            b"\x2b\x81\x04\x00\x23" => Some(Self::P521),
+            _ => None,
+        }
+    }
+
+    /// The length of a coordinate, and of a private key, in bytes.
+    pub(super) fn size(self) -> usize {
+        match self {
+            Self::P256 => 32,
+            Self::P384 => 48,
+            Self::P521 => 66,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Hash {
+    Sha256,
+    Sha384,
+    Sha512,
+}
+
+/// A signature algorithm.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Algorithm {
+    RsaPkcs1(Hash),
+    RsaPss(Hash),
+    Ecdsa(Hash),
+    Ed25519,
+}
+
+impl Algorithm {
+    /// The algorithm of a certificate's signature, or why such a signature does not count.
+    pub(super) fn of_identifier(oid: &[u8], parameters: &[u8]) -> Result<Self, &'static str> {
+        const INSECURE: &str =
+            "x509: cannot verify signature: insecure algorithm (MD5 or SHA-1); sign with SHA-256 or stronger";
+        const UNKNOWN: &str = "x509: cannot verify signature: algorithm unimplemented; sign with SHA-256, \
+                               SHA-384 or SHA-512, and with RSA-PSS use a salt as long as the hash";
+        match oid.split_last().map(|(last, family)| (family, *last)) {
+            Some((RSA_SIGNATURES, 4 | 5)) => Err(INSECURE),
+            Some((RSA_SIGNATURES, 10)) => pss_hash(parameters).map(Self::RsaPss).ok_or(UNKNOWN),
+            Some((RSA_SIGNATURES, 11)) => Ok(Self::RsaPkcs1(Hash::Sha256)),
+            Some((RSA_SIGNATURES, 12)) => Ok(Self::RsaPkcs1(Hash::Sha384)),
+            Some((RSA_SIGNATURES, 13)) => Ok(Self::RsaPkcs1(Hash::Sha512)),
+            Some((ECDSA_SIGNATURES, 2)) => Ok(Self::Ecdsa(Hash::Sha256)),
+            Some((ECDSA_SIGNATURES, 3)) => Ok(Self::Ecdsa(Hash::Sha384)),
+            Some((ECDSA_SIGNATURES, 4)) => Ok(Self::Ecdsa(Hash::Sha512)),
+            _ if oid == ECDSA_WITH_SHA1 => Err(INSECURE),
+            _ if oid == ED25519 && parameters.is_empty() => Ok(Self::Ed25519),
+            _ => Err(UNKNOWN),
+        }
+    }
+}
+
+/// Reads `RSASSA-PSS-params`. The mask must use the same hash as the message, and the salt be as long as the hash.
+fn pss_hash(parameters: &[u8]) -> Option<Hash> {
+    let hash_of = |identifier| {
+        let (oid, parameters) = Reader(identifier).algorithm()?;
+        match (oid.strip_prefix(SHA2)?, parameters) {
+            ([1], [] | NULL) => Some((Hash::Sha256, 32)),
+            ([2], [] | NULL) => Some((Hash::Sha384, 48)),
+            ([3], [] | NULL) => Some((Hash::Sha512, 64)),
+            _ => None,
+        }
+    };
+    let mut fields = Reader(parameters).sequence()?;
+    let (hash, length) = hash_of(fields.read(CONSTRUCTED)?)?;
+    let (mask, mask_hash) = Reader(fields.read(CONSTRUCTED + 1)?).algorithm()?;
+    let salt = Reader(fields.read(CONSTRUCTED + 2)?).integer(INTEGER)?;
+    let trailer =
+        fields.optional(CONSTRUCTED + 3)?.map_or(Some(1), |field| Reader(field).integer(INTEGER))?;
+    (mask == MGF1 && hash_of(mask_hash)?.0 == hash && salt == length && trailer == 1).then_some(hash)
+}
+
+/// Equal keys have equal values, whatever they were read from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PublicKey {
+    Rsa {
+        /// In the form of PKCS #1.
+        der: Vec<u8>,
+        bits: usize,
+    },
+    /// With its point, not compressed.
+    Ecdsa(Curve, Vec<u8>),
+    Ed25519(Vec<u8>),
+    /// A certificate may have such a key, but it verifies nothing.
+    Unsupported(&'static str),
+}
+
+impl PublicKey {
+    /// Reads a `SubjectPublicKeyInfo`.
+    pub(super) fn from_spki(der: &[u8]) -> Result<Self, String> {
+        let fields = Reader(der)
+            .sequence()
+            .and_then(|mut fields| Some((fields.algorithm()?, fields.read(BIT_STRING)?.strip_prefix(&[0])?)));
+        match fields.ok_or("x509: malformed spki")? {
+            ((RSA, NULL), key) => Self::from_pkcs1(key).ok_or_else(|| "x509: invalid RSA public key".into()),
+            ((RSA, _), _) => Err("x509: RSA key missing NULL parameters".into()),
+            ((ECDSA, parameters), point) => {
+                let explicit = || unsupported("x509: invalid ECDSA parameters: a curve without a name");
+                let oid = Reader(parameters).oid().ok_or_else(explicit)?;
+                match Curve::of_oid(oid) {
+                    Some(curve) if point.len() == 1 + 2 * curve.size() && point[0] == 4 => {
+                        Ok(Self::Ecdsa(curve, point.into()))
+                    }
+                    Some(_) => Err("x509: the ECDSA public key is not an uncompressed point".into()),
+                    None if oid == P224 => Ok(Self::Unsupported("ECDSA on P-224")),
+                    None => Err(unsupported("x509: this elliptic curve")),
+                }
+            }
+            ((ED25519, []), key) if key.len() == 32 => Ok(Self::Ed25519(key.into())),
+            ((ED25519, _), _) => Err("x509: invalid Ed25519 public key".into()),
+            _ => Ok(Self::Unsupported("this kind of key")),
+        }
+    }
+
+    pub(super) fn from_pkcs1(der: &[u8]) -> Option<Self> {
+        let mut fields = Reader(der).sequence()?;
+        let modulus = fields.positive()?;
+        fields.integer(INTEGER).filter(|exponent| *exponent > 0 && fields.0.is_empty())?;
+        Some(Self::Rsa { der: der.into(), bits: bits_of(modulus) })
+    }
+
+    /// Checks that the key can be used in handshakes and for tokens. A CA may also have a shorter RSA key.
+    pub(crate) fn check_supported(&self) -> Result<(), String> {
+        match self {
+            Self::Rsa { bits, .. } => check_rsa_size(*bits),
+            Self::Ecdsa(..) | Self::Ed25519(_) => Ok(()),
+            Self::Unsupported(kind) => Err(unsupported(kind)),
+        }
+    }
+
+    /// Verifies a signature of a certificate or of a handshake.
+    pub(crate) fn verify(
+        &self,
+        algorithm: Algorithm,
+        message: &[u8],
+        signature: &[u8],
+    ) -> Result<(), String> {
+        use {Algorithm::*, Curve::*, Hash::*};
+        let (verifier, key): (&'static dyn VerificationAlgorithm, _) = match (self, algorithm) {
+            (Self::Rsa { der, .. }, RsaPkcs1(Sha256)) => {
+                (&aws::RSA_PKCS1_1024_8192_SHA256_FOR_LEGACY_USE_ONLY, der)
+            }
+            (Self::Rsa { der, .. }, RsaPkcs1(Sha384)) => (&aws::RSA_PKCS1_2048_8192_SHA384, der),
+            (Self::Rsa { der, .. }, RsaPkcs1(Sha512)) => {
+                (&aws::RSA_PKCS1_1024_8192_SHA512_FOR_LEGACY_USE_ONLY, der)
+            }
+            (Self::Rsa { der, .. }, RsaPss(Sha256)) => (&aws::RSA_PSS_2048_8192_SHA256, der),
+            (Self::Rsa { der, .. }, RsaPss(Sha384)) => (&aws::RSA_PSS_2048_8192_SHA384, der),
+            (Self::Rsa { der, .. }, RsaPss(Sha512)) => (&aws::RSA_PSS_2048_8192_SHA512, der),
+            (Self::Ecdsa(P256, point), Ecdsa(Sha256)) => (&aws::ECDSA_P256_SHA256_ASN1, point),
+            (Self::Ecdsa(P256, point), Ecdsa(Sha384)) => (&aws::ECDSA_P256_SHA384_ASN1, point),
+            (Self::Ecdsa(P256, point), Ecdsa(Sha512)) => (&aws::ECDSA_P256_SHA512_ASN1, point),
+            (Self::Ecdsa(P384, point), Ecdsa(Sha256)) => (&aws::ECDSA_P384_SHA256_ASN1, point),
+            (Self::Ecdsa(P384, point), Ecdsa(Sha384)) => (&aws::ECDSA_P384_SHA384_ASN1, point),
+            (Self::Ecdsa(P384, point), Ecdsa(Sha512)) => (&aws::ECDSA_P384_SHA512_ASN1, point),
+            (Self::Ecdsa(P521, point), Ecdsa(Sha256)) => (&aws::ECDSA_P521_SHA256_ASN1, point),
+            (Self::Ecdsa(P521, point), Ecdsa(Sha384)) => (&aws::ECDSA_P521_SHA384_ASN1, point),
+            (Self::Ecdsa(P521, point), Ecdsa(Sha512)) => (&aws::ECDSA_P521_SHA512_ASN1, point),
+            (Self::Ed25519(key), Ed25519) => (&aws::ED25519, key),
+            (Self::Unsupported(kind), _) => return Err(unsupported(kind)),
+            _ => return Err("the signature is for another kind of key".into()),
+        };
+        let verified = UnparsedPublicKey::new(verifier, key).verify(message, signature);
+        verified.map_err(|_| self.check_supported().err().unwrap_or_else(|| "the signature is wrong".into()))
+    }
+}
+
+/// The size of a big-endian number that does not begin with a zero byte.
+pub(super) fn bits_of(number: &[u8]) -> usize {
+    number.len() * 8 - number.first().map_or(0, |first| first.leading_zeros() as usize)
+}
+
+pub(super) fn check_rsa_size(bits: usize) -> Result<(), String> {
+    match bits {
+        RSA_BITS_MIN..=RSA_BITS_MAX => Ok(()),
+        _ => Err(unsupported(&format!("RSA with {bits} bits"))),
+    }
+}
