@@ -12,6 +12,7 @@ mod log;
 mod machines;
 mod member;
 mod peers;
+mod pki;
 mod snapshots;
 
 #[path = "../../tests/raft/cluster.rs"]
@@ -40,10 +41,11 @@ mod watch_books;
 use model as watch_model;
 
 /// All targets. Bytes that run out end one.
-pub const TARGETS: [&str; 23] = [
+pub const TARGETS: [&str; 26] = [
     "authority",
     "bbolt",
     "bbolt_bytes",
+    "chains",
     "frames_bytes",
     "frames_round",
     "lease",
@@ -54,6 +56,7 @@ pub const TARGETS: [&str; 23] = [
     "node_cluster",
     "options",
     "peer_port",
+    "pki_bytes",
     "raft_alone",
     "raft_cluster",
     "raft_wire",
@@ -61,6 +64,7 @@ pub const TARGETS: [&str; 23] = [
     "snap_file",
     "snap_stream",
     "state",
+    "tokens",
     "wal_bytes",
     "wal_mutated",
     "watch",
@@ -74,6 +78,7 @@ pub fn run(target: &str, data: &[u8]) {
         "authority" => clients::authority(&mut u),
         "bbolt" => bbolt::bbolt(&mut u),
         "bbolt_bytes" => bbolt::bbolt_bytes(&mut u),
+        "chains" => pki::chains(&mut u),
         "frames_bytes" => peers::frames_bytes(&mut u),
         "frames_round" => peers::frames_round(&mut u),
         "lease" => machines::lease(&mut u),
@@ -84,6 +89,10 @@ pub fn run(target: &str, data: &[u8]) {
         "node_cluster" => machines::node_cluster(&mut u),
         "options" => clients::options(&mut u),
         "peer_port" => peers::peer_port(&mut u),
+        "pki_bytes" => {
+            pki::pki_bytes(data);
+            Ok(())
+        }
         "raft_alone" => machines::raft_alone(&mut u),
         "raft_cluster" => {
             machines::raft_cluster(data);
@@ -94,6 +103,7 @@ pub fn run(target: &str, data: &[u8]) {
         "snap_file" => snapshots::snap_file(&mut u),
         "snap_stream" => snapshots::snap_stream(&mut u),
         "state" => machines::state(&mut u),
+        "tokens" => pki::tokens(&mut u),
         "wal_bytes" => log::wal_bytes(&mut u),
         "wal_mutated" => log::wal_mutated(&mut u),
         "watch" => machines::watch(&mut u),
