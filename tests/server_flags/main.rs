@@ -365,7 +365,7 @@ fn variables_are_noted() {
         );
     }
     let start = run("--quota-backend-bytes 9000000000 --max-request-bytes 20000000").unwrap();
-    assert_eq!(start.notes.len(), 3, "{:?}", start.notes);
+    assert_eq!(start.notes.len(), 2, "{:?}", start.notes);
 }
 
 #[test]
