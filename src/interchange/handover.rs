@@ -114,8 +114,9 @@ pub fn hand_over<D: Disk>(disk: &D, from: &Paths, to: &Paths, tables: &impl Tabl
     let path = to.snap.join("db");
     let fault = |error| Fault::io(format!("make {}", path.display()), error);
     disk.create_dir_all(&to.snap).map_err(fault)?;
-    write_database(disk.open(&path, OpenMode::Truncate).map_err(fault)?, &ForEtcd(tables))?;
+    write_database(disk.open(&path, OpenMode::Truncate).map_err(fault)?, tables)?;
     copy_log(disk, from, to)?;
+    ForEtcd(tables).rewrite_log(disk, to, &log)?;
     Ok(Handed { node: log.identity.node, cluster: log.identity.cluster, applied, last })
 }
 
