@@ -129,7 +129,7 @@ fn assert_compacts(program: &Path, data: &Path) {
 fn an_old_backup_that_would_crash_etcd_is_warned_of_and_restored_here() {
     let dir = tempfile::tempdir().expect("a directory");
     let (backup, data) = (old_backup(dir.path()), dir.path().join("data"));
-    for command in [&["verify"][..]] {
+    for command in [&["verify"][..], &["snapshot", "status"]] {
         let done = run(std::process::Command::new(kontiki()).arg("utl").args(command).arg(&backup));
         assert!(done.code == Some(0) && done.err.contains("a branch page with one child"), "{done:?}");
     }

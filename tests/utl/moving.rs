@@ -270,6 +270,22 @@ fn moving_in_by_directories_and_out_again_under_load() {
     check(&cluster, load);
 }
 
+/// The same move with TLS, passwords, leases and watches, as etcd's own client sees it: `tests/go/migration`.
+/// `KONTIKI_BIN` takes another binary than the one of this build.
+#[test]
+#[ignore = "needs a real etcd and Go"]
+fn clients_of_etcd_lose_nothing_while_the_cluster_moves_in_and_out() {
+    let program = std::env::var_os("KONTIKI_BIN").map_or_else(kontiki, PathBuf::from);
+    let absolute = |path: PathBuf| std::path::absolute(path).expect("a path");
+    let mut go = std::process::Command::new("go");
+    go.args(["test", "-count=1", "-v", "./migration"])
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/go"));
+    let output = go.env("KONTIKI_BIN", absolute(program)).env("ETCD_BIN", absolute(etcd())).output();
+    let output = output.expect("Go is installed");
+    println!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success());
+}
+
 /// Ends the load. All members have to agree, and have each write that was acknowledged.
 fn check(cluster: &Cluster, load: Load) {
     let written = load.end();
