@@ -521,15 +521,13 @@ async fn lost_tables_are_rebuilt_from_a_log_that_has_everything() {
 
 /// Containers may have the one right without the other.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn who_may_lock_memory_need_not_raise_its_limit() {
     let rights = rustix::thread::capabilities(None).expect("its rights").effective;
     // In a user namespace of its own, the process only seems to have the right.
     let users = fs::read_to_string("/proc/self/uid_map").expect("it is there");
     let is_first = users.split_whitespace().eq(["0", "0", "4294967295"]);
-    if !rights.contains(rustix::thread::CapabilitySet::IPC_LOCK) || !is_first {
-        println!("skipped: no right to lock memory");
-        return;
-    }
+    assert!(rights.contains(rustix::thread::CapabilitySet::IPC_LOCK) && is_first, "no right to lock memory");
     let site = Site { options: &["--memory-mlock"], ..Site::new() };
     site.start().await.kill().await;
 }
@@ -548,12 +546,14 @@ async fn signals_that_mean_nothing_do_not_end_it() {
 
 /// In a container the server is the first process, which no signal ends unless it ends by itself.
 #[tokio::test]
+#[ignore = "needs root"]
 async fn the_first_process_of_a_container_ends_with_0_when_it_is_asked_to_stop() {
     let site = Site::new();
     stop_as_first_process(&site.flags(), "ready to serve client requests").await;
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn the_first_process_of_a_container_can_be_stopped_while_it_starts() {
     let site = Site::new();
     // It waits for DNS to know this name. No server is asked: a name has no empty parts.
@@ -565,10 +565,7 @@ async fn the_first_process_of_a_container_can_be_stopped_while_it_starts() {
 async fn stop_as_first_process(flags: &[String], text: &str) {
     const UNSHARE: [&str; 3] = ["--pid", "--fork", "--kill-child"];
     let may = std::process::Command::new("unshare").args(UNSHARE).arg("true").stderr(Stdio::null()).status();
-    if !may.is_ok_and(|status| status.success()) {
-        println!("skipped: no right to start a first process");
-        return;
-    }
+    assert!(may.is_ok_and(|status| status.success()), "no right to start a first process");
     let inner = command(flags);
     let mut outer = Command::new("unshare");
     outer.args(UNSHARE).arg(inner.as_std().get_program()).args(inner.as_std().get_args());
@@ -612,13 +609,11 @@ impl Drop for SmallDisk {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_full_disk_stops_the_member_and_loses_nothing() {
     const VALUE: usize = 256 * 1024;
     let site = Site { options: &["--snapshot-count", "20"], ..Site::new() };
-    let Some(disk) = SmallDisk::mount(&site.data(), 100) else {
-        println!("skipped: no right to mount a small disk");
-        return;
-    };
+    let disk = SmallDisk::mount(&site.data(), 100).expect("the right to mount a small disk");
     let mut running = site.start().await;
     let mut acknowledged = 0;
     let mut client = site.kv();

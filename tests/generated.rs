@@ -12,7 +12,7 @@
 //! [`OURS`] names what neither answers. To see all of an answer, or to write the file anew, run all three:
 //!
 //! ```text
-//! ETCD_BIN=/path/to/etcd-3.5.1 ETCD_LATER_BIN=/path/to/etcd-3.7.4 cargo test --test generated -- --ignored --nocapture
+//! ETCD_BIN=$(tools/build-etcd) cargo test --test generated -- --ignored --nocapture
 //! ```
 //!
 //! `KONTIKI_RECORD=1` writes the file. `KONTIKI_SHOW=1` prints also where only the two versions differ.
@@ -31,7 +31,7 @@ mod own;
 #[path = "generated/requests.rs"]
 mod requests;
 
-use std::{env, fs, time::Duration};
+use std::{env, fs, path::Path, time::Duration};
 
 use ask::Client;
 use futures_util::future;
@@ -106,10 +106,10 @@ async fn answers_are_those_recorded() {
 }
 
 #[tokio::test]
-#[ignore = "ETCD_BIN and ETCD_LATER_BIN have to name etcd 3.5.1 and 3.7.4"]
+#[ignore = "needs a real etcd, with etcd-3.5.1 beside it"]
 async fn answers_are_those_of_running_etcds() {
-    let program = |name| env::var(name).unwrap_or_else(|_| panic!("{name} has to name an etcd"));
-    let programs = [program("ETCD_BIN"), program("ETCD_LATER_BIN")];
+    let later = env::var("ETCD_BIN").expect("ETCD_BIN has to name a real etcd");
+    let programs = [Path::new(&later).with_file_name("etcd-3.5.1").display().to_string(), later];
     let (mut lines, mut differ) = (String::new(), 0);
     for session in SESSIONS {
         // 3.5.1 permits much that later versions don't.

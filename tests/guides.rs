@@ -5,8 +5,8 @@
 //! them also run in its place.
 //!
 //! Each guide gets namespaces of its own, with a loopback network, an empty `/usr/local` and an empty `/var/lib`; its
-//! processes end with it. That takes root or user namespaces, and `unshare` and `ip`; without them the test says so and
-//! runs nothing. In a guide:
+//! processes end with it. That takes root or user namespaces, and `unshare` and `ip`, so the guides are ignored unless
+//! asked for: `cargo test --test guides -- --ignored`. In a guide:
 //!
 //! - A block marked `sh` is run. A block marked `text` behind it is what it prints; `…` stands for anything.
 //! - `<!-- after run.md#three-members -->` runs the commands of another guide's section first.
@@ -32,6 +32,7 @@ const FURNISH: &str = "ip link set lo up && mount -t tmpfs none /usr/local && mo
 const PRELUDE: &str = r#"
 set -euo pipefail -m
 cd "$GUIDE"
+unset ETCD_BIN
 export PATH="$GUIDE/bin:/usr/local/bin:$PATH" ETCDCTL_COMMAND_TIMEOUT=60s ETCDCTL_DIAL_TIMEOUT=60s
 "#;
 
@@ -99,10 +100,10 @@ fn apart(commands: &str) -> Command {
     process
 }
 
-/// The folder with etcd's programs, if there is one.
-fn real_etcd() -> Option<PathBuf> {
-    let program = PathBuf::from(std::env::var_os("ETCD_BIN")?);
-    Some(program.parent().expect("it is the path of a file").to_owned())
+/// The folder with etcd's programs.
+fn real_etcd() -> PathBuf {
+    let program = PathBuf::from(std::env::var_os("ETCD_BIN").expect("ETCD_BIN has to name a real etcd"));
+    program.parent().expect("it is the path of a file").to_owned()
 }
 
 fn follow(name: &str) {
@@ -111,9 +112,11 @@ fn follow(name: &str) {
 
 /// Runs a guide with the servers and clients of other folders than ours. `etcdutl` goes with the server.
 fn follow_with(name: &str, server: Option<&Path>, client: Option<&Path>) {
-    if !apart("").output().is_ok_and(|output| output.status.success()) {
-        return eprintln!("docs/{name} is not tried: it takes root or user namespaces, `unshare` and `ip`");
-    }
+    let tried = apart("").output();
+    assert!(
+        tried.as_ref().is_ok_and(|output| output.status.success()),
+        "docs/{name} takes root or user namespaces, `unshare` and `ip`: {tried:?}"
+    );
     let dir = tempfile::tempdir().expect("a directory");
     let bin = dir.path().join("bin");
     fs::create_dir(&bin).expect("it is new");
@@ -179,6 +182,7 @@ fn file(test: &str) -> String {
 macro_rules! guides {
     ($($name:ident)*) => {
         $(#[test]
+        #[ignore = "needs root or user namespaces, unshare and ip"]
         fn $name() {
             follow(&file(stringify!($name)));
         })*
@@ -198,11 +202,17 @@ macro_rules! guides {
 
 guides! { backup disaster errors etcd install kubernetes members move_to_tls run tls tuning upgrade }
 
-/// Runs scenarios with our server and client, and with etcd's in the place of each and of both.
 #[test]
-fn servers_and_clients_go_with_etcds() {
+#[ignore = "needs root or user namespaces, unshare and ip"]
+fn scenarios() {
     follow("../tests/scenarios.md");
-    let Some(etcd) = real_etcd() else { return };
+}
+
+/// Runs scenarios with etcd's server in the place of ours, with its client, and with both.
+#[test]
+#[ignore = "needs a real etcd, root or user namespaces, unshare and ip"]
+fn servers_and_clients_go_with_etcds() {
+    let etcd = real_etcd();
     for (server, client) in [(Some(&*etcd), None), (None, Some(&*etcd)), (Some(&*etcd), Some(&*etcd))] {
         for name in ["run.md", "tls.md", "members.md", "../tests/scenarios.md"] {
             eprintln!("{name} with the server of {server:?} and the client of {client:?}");

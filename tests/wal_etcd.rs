@@ -1,7 +1,7 @@
 //! The log against a real etcd: one starts on a log that we wrote, and we open a log that one wrote.
 //!
-//! Ignored unless asked for: `ETCD_BIN=/path/to/etcd cargo test --test wal_etcd -- --ignored`, with an `etcd` of 3.5 that
-//! has its `etcdctl` beside it. Set `ETCD_PORT` to the first of four free ports (21000 if unset).
+//! Ignored unless asked for: `ETCD_BIN=$(tools/build-etcd) cargo test --test wal_etcd -- --ignored`.
+//! Set `ETCD_PORT` to the first of four free ports (21000 if unset).
 
 #![allow(clippy::disallowed_methods, reason = "the processes under test have real files")]
 
@@ -108,7 +108,7 @@ fn put(key: &str, value: &str, id: u64) -> Payload {
 }
 
 #[test]
-#[ignore = "needs ETCD_BIN"]
+#[ignore = "needs a real etcd"]
 fn etcd_starts_on_our_log() {
     let bin = binaries();
     let data = tempfile::tempdir().expect("a directory");
@@ -148,7 +148,7 @@ fn etcd_starts_on_our_log() {
 }
 
 #[test]
-#[ignore = "needs ETCD_BIN"]
+#[ignore = "needs a real etcd"]
 fn we_open_etcds_log() {
     let bin = binaries();
     let data = tempfile::tempdir().expect("a directory");

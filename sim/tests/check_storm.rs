@@ -230,11 +230,11 @@ fn processor_time() -> Option<Duration> {
 fn a_million_calls_take_seconds() {
     let storm = Storm { ops: 1_000_000, keys: 5_000, clients: 200, lost: 1, watched: true };
     let history = generate(&storm, 7);
-    let began = processor_time();
+    #[allow(clippy::disallowed_types, reason = "it measures the check, and is no part of it")]
+    let (began, clock) = (processor_time(), std::time::Instant::now());
     let report = check::all(&history);
     assert!(report.is_clean(), "{}", text(&report.violations));
-    let (Some(began), Some(ended)) = (began, processor_time()) else { return };
-    let took = ended - began;
+    let took = processor_time().zip(began).map_or_else(|| clock.elapsed(), |(ended, began)| ended - began);
     println!("{} calls in {took:?} of one processor, {} looked at", history.ops.len(), report.looked_at);
     assert!(took.as_secs() < 30, "{took:?}");
 }

@@ -64,14 +64,12 @@ fn a_page_has_a_limit_and_says_what_is_missing() {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn a_browser_shows_it() {
-    let Some(browser) = ["chromium", "chromium-browser"]
+    let browser = ["chromium", "chromium-browser"]
         .into_iter()
         .find(|name| Command::new(name).arg("--version").output().is_ok_and(|done| done.status.success()))
-    else {
-        eprintln!("not tried: there is no Chromium here");
-        return;
-    };
+        .expect("Chromium is installed");
     let folder = std::env::temp_dir().join(format!("kontiki-report-{}", std::process::id()));
     std::fs::create_dir_all(&folder).expect("a folder");
     let file = folder.join("page.html");

@@ -54,6 +54,7 @@ fn number(name: &str, default: u64) -> u64 {
 }
 
 #[test]
+#[ignore = "needs root, ip and tc"]
 fn chaos() {
     let chaos = Chaos {
         slot: 3,
@@ -75,15 +76,16 @@ fn chaos_on_loopback() {
 }
 
 impl Chaos {
-    /// In a network of its own, if there can be one.
+    /// In a network of its own.
     fn run(&self) -> History {
-        let net = Net::new(self.slot, self.members).map(Arc::new);
-        match &net {
-            Ok(net) if net.netem => println!("a network of namespaces; tc's netem delays and loses"),
-            Ok(_) => println!("a network of namespaces; this kernel has no netem: bad lines are htb's"),
-            Err(why) => println!("no network of our own, so only kills and pauses ({why})"),
+        let net =
+            Net::new(self.slot, self.members).unwrap_or_else(|why| panic!("no network of our own: {why}"));
+        if net.netem {
+            println!("a network of namespaces; tc's netem delays and loses");
+        } else {
+            println!("a network of namespaces; this kernel has no netem: bad lines are htb's");
         }
-        self.on(net.ok())
+        self.on(Some(Arc::new(net)))
     }
 
     fn on(&self, net: Option<Arc<Net>>) -> History {

@@ -1,4 +1,4 @@
-//! The links to a real etcd. Needs its binary: `KONTIKI_ETCD=/path/to/etcd cargo test --test peer -- --ignored`.
+//! The links to a real etcd. Needs its binary: `ETCD_BIN=$(tools/build-etcd) cargo test --test peer -- --ignored`.
 
 use std::{
     process::{Child, Command, Stdio},
@@ -31,9 +31,9 @@ async fn free_port() -> u16 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd's binary in KONTIKI_ETCD"]
+#[ignore = "needs a real etcd"]
 async fn etcd_takes_us_for_a_member_and_elects_itself_with_our_vote() {
-    let binary = std::env::var("KONTIKI_ETCD").expect("KONTIKI_ETCD names etcd's binary");
+    let binary = std::env::var("ETCD_BIN").expect("ETCD_BIN has to name a real etcd");
     let dir = tempfile::tempdir().expect("a directory");
     let (peer, client, ours) = (free_port().await, free_port().await, free_port().await);
     let etcd_url = format!("http://127.0.0.1:{peer}");
