@@ -18,9 +18,9 @@ SIM = CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-sim" RUSTFLAGS="--cfg madsim"
 
 # What a recipe prints may be read by a script: `$(make build)`.
 .SILENT:
-.PHONY: help run build test check fmt sim sim-build storm zoo demo bench fuzz mutants chaos upgrade judges
+.PHONY: help run build test test-ignored test-deploy lint check fmt sim sim-build storm zoo demo bench fuzz mutants chaos upgrade judges
 help: ## What there is
-	grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 10
+	grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
 
 run: ## Build and serve on 127.0.0.1:2379 (data in ./default.etcd)
 	$(QUICK); echo "make: in another terminal: $$CARGO_TARGET_DIR/quick/kontiki ctl put hello world" >&2; \
@@ -29,9 +29,17 @@ run: ## Build and serve on 127.0.0.1:2379 (data in ./default.etcd)
 build: ## Build the release binary and say where it is
 	$(DEPS); cargo build --locked --release --bin kontiki; echo "$$CARGO_TARGET_DIR/release/kontiki"
 
-test: ## The whole suite
+test: ## All tests that need nothing but Rust; the others are listed as ignored
 	$(DEPS); cargo test --locked --workspace; $(MAKE) --no-print-directory sim; \
 	.ci/agree "$$CARGO_TARGET_DIR/debug/sim" "$$CARGO_TARGET_DIR-sim/sim/sim"
+
+test-ignored: ## The tests that need real etcd, Go, root or another program: tools/install-test-deps gets these
+	$(DEPS); ETCD_BIN="$${ETCD_BIN:-$$(tools/build-etcd)}"; export ETCD_BIN; \
+	cargo test --locked --workspace --tests --no-fail-fast -- --ignored
+
+# The selection of `make test` gives the binary that it has built; `cargo build` would build another, with other features.
+test-deploy: ## The Debian package and the plays, in containers; as root, after tools/install-test-deps
+	$(DEPS); cargo test --locked --workspace --tests --no-run --quiet; deploy/test "$$CARGO_TARGET_DIR/debug/kontiki"
 
 sim: ## The simulator's slice: seeds on both drivers, each oracle against wrong histories
 	$(DEPS); $(SIM) cargo test --locked --profile sim -p sim
@@ -51,6 +59,9 @@ check: ## Formatting, lints, and whether the patches of the zoo apply
 	$(DEPS); cargo fmt --all --check; cargo clippy --locked --workspace --all-targets -- -D warnings; \
 	sim/zoo/check.sh --apply
 
+lint: ## shellcheck, gofmt and go vet
+	tools/lint
+
 fuzz: ## Every fuzz target for a while: make fuzz SECONDS=600
 	fuzz/run --seconds $(or $(SECONDS),60)
 
@@ -61,11 +72,11 @@ chaos: ## Real members in namespaces under every fault: make chaos MINUTES=5 [ME
 	$(DEPS); $(if $(ETCD),,cargo build --locked --release --bin kontiki;) \
 	KONTIKI_BIN="$(or $(ETCD),$$CARGO_TARGET_DIR/release/kontiki)" KONTIKI_CHAOS_SEED="$(or $(SEED),$$(date +%s))" \
 	KONTIKI_CHAOS_SECONDS=$$((60 * $(or $(MINUTES),3))) KONTIKI_CHAOS_CALM=40 KONTIKI_CHAOS_MEMBERS=$(or $(MEMBERS),3) \
-	KONTIKI_CHAOS_HISTORY="$$CARGO_TARGET_DIR/chaos" cargo test --locked --test kill9 -- --exact chaos::chaos --nocapture
+	KONTIKI_CHAOS_HISTORY="$$CARGO_TARGET_DIR/chaos" cargo test --locked --test kill9 -- --ignored --exact chaos::chaos --nocapture
 
 upgrade: ## Members go from an older release to this build and back, under faults: make upgrade BEFORE=/path/to/kontiki
 	$(DEPS); KONTIKI_BIN_BEFORE="$(or $(realpath $(BEFORE)),$(error BEFORE has to name the binary of an older release))" \
-	cargo test --locked --test kill9 -- --nocapture
+	cargo test --locked --test kill9 -- --include-ignored --nocapture
 
 judges: ## etcd's and Kubernetes' own tests, with Go: make judges [SUITE="common e2e kubernetes robustness"] [TESTS=REGEX]
 	$(DEPS); cargo build --locked --release --bin kontiki; k="$$CARGO_TARGET_DIR/release/kontiki"; cd tests/go; worse=0; \
