@@ -150,6 +150,11 @@ pub enum Fault {
     Refused(String),
 }
 
+/// What to do with a member whose data can't be used. It never has the holder of the only copy delete it.
+pub(crate) const REPLACE_OR_SALVAGE: &str = "If the other members are healthy, remove this member, move its data directory \
+    aside and add it again. If not, keep the directory, which may be the only copy: `kontiki utl salvage` makes a backup of \
+    what is left.";
+
 impl Fault {
     /// An I/O fault. `what` names the operation and the file.
     pub fn io(what: impl Into<String>, source: std::io::Error) -> Self {

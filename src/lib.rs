@@ -2,6 +2,8 @@
 //!
 //! What decides is pure code (`membership`, `raft`, `node`, `mvcc`, `watch`, `lease`, `auth`, `state`); what does
 //! I/O is thin (`storage`, `runtime`, `server`). `ARCHITECTURE.md` has the map.
+// These builds leave out the offline commands, which alone use some of the storage.
+#![cfg_attr(any(madsim, fuzzing), allow(dead_code, unused_imports))]
 
 pub mod auth;
 pub mod error;

@@ -391,6 +391,28 @@ fn rocks_names_a_damaged_file() {
     assert!(text.contains(path.file_name().unwrap().to_str().unwrap()), "{text}");
 }
 
+/// 22 KiB, and each row with its header in a page of bbolt. The meta table does not count.
+fn bytes_in_use(tables: &impl Tables) -> u64 {
+    let counted =
+        all(tables).into_iter().filter(|(table, _)| *table != Table::Meta).flat_map(|(_, rows)| rows);
+    counted.fold(22 << 10, |sum, (key, value)| sum + 16 + (key.len() + value.len()) as u64)
+}
+
+#[test]
+fn rocks_creates_no_database_over_table_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let backend = open(dir.path());
+    backend.write(batch(&[put(Table::Rev, "key", "value")])).unwrap();
+    backend.flush().unwrap();
+    drop(backend);
+    let (table, current) = (file_ending(dir.path(), ".sst"), dir.path().join("CURRENT"));
+    fs::rename(&current, dir.path().join("aside")).unwrap();
+    assert!(matches!(RocksBackend::open(dir.path(), &RocksOptions::default()), Err(Fault::Corrupt(_))));
+    assert!(table.exists());
+    fs::rename(dir.path().join("aside"), &current).unwrap();
+    assert_eq!(rows(&open(dir.path()), Table::Rev, b"", None), pairs(&[("key", "value")]));
+}
+
 fn any_write() -> impl Strategy<Value = Write> {
     let table = (0..Table::ALL.len()).prop_map(|n| Table::ALL[n]);
     let key = || prop::collection::vec(0u8..4, 0..4).prop_map(Bytes::from);
@@ -442,6 +464,7 @@ proptest! {
                 }
             }
             prop_assert_eq!(all(&mem), all(&rocks));
+            prop_assert_eq!(rocks.size_in_use().unwrap(), bytes_in_use(&mem));
         }
         let (start, end) = ([1u8, 2], [3u8]);
         for table in Table::ALL {
@@ -449,6 +472,8 @@ proptest! {
             prop_assert_eq!(mem.get(table, &start).unwrap(), rocks.get(table, &start).unwrap());
         }
         drop(rocks);
-        prop_assert_eq!(all(&mem), all(&open(dir.path())), "a clean close loses nothing");
+        let rocks = open(dir.path());
+        prop_assert_eq!(all(&mem), all(&rocks), "a clean close loses nothing");
+        prop_assert_eq!(rocks.size_in_use().unwrap(), bytes_in_use(&mem));
     }
 }

@@ -447,6 +447,7 @@ def varint(number):
 
 
 RULES = [
+    (r',"storageVersion":"3\.5\.0","dbSizeQuota":\d+,"downgradeInfo":\{\}', ""),
     (r'"(raftIndex|raftAppliedIndex|dbSize|dbSizeInUse|raftTerm)":\d+', r'"\1":N'),
     (r'"raft_term":\d+', '"raft_term":N'),
     (r'("RaftTerm"|"RaftIndex"|"RaftAppliedIndex"|"DBSize") : [1-9]\d*', r"\1 : N"),

@@ -49,7 +49,9 @@ fn case(text: &str) -> Case<'_> {
 
 /// What differs from one cluster to the next: long numbers, and these fields.
 fn masked(line: &str) -> String {
-    let mut text = line.to_owned();
+    // The recordings are of etcd 3.5, whose status lacks these fields.
+    let mut text =
+        line.replace(r#","storageVersion":"3.5.0","dbSizeQuota":"2147483648","downgradeInfo":{}"#, "");
     for field in OWN {
         let name = format!("\"{field}\":\"");
         if let Some((before, rest)) = line.split_once(&name)

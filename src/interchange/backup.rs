@@ -48,6 +48,24 @@ pub fn checksum<F: DiskFile>(file: &F, name: &str) -> Result<Checksum, Fault> {
         return Ok(Checksum::Missing);
     }
     let body = length - HASH_BYTES;
+    let found = digest(file, body, name)?;
+    let mut expected = vec![0; HASH_BYTES as usize];
+    let read = file.read_at(body, &mut expected).map_err(cannot_read)?;
+    expected.truncate(read);
+    Ok(if found == expected { Checksum::Right } else { Checksum::Wrong { expected, found } })
+}
+
+/// Makes a backup of a database file. Durable on return.
+pub(crate) fn append_checksum<F: DiskFile>(mut file: F, name: &str) -> Result<(), Fault> {
+    let cannot_write = |error| Fault::io(format!("write {name}"), error);
+    let length = file.len().map_err(cannot_write)?;
+    let hash = digest(&file, length, name)?;
+    file.write_at(length, &hash).and_then(|()| file.sync()).map_err(cannot_write)
+}
+
+/// The SHA-256 of the first `body` bytes.
+fn digest<F: DiskFile>(file: &F, body: u64, name: &str) -> Result<Vec<u8>, Fault> {
+    let cannot_read = |error| Fault::io(format!("read {name}"), error);
     let mut hash = Sha256::new();
     let mut bytes = vec![0; READ_BYTES];
     let mut offset = 0;
@@ -60,11 +78,7 @@ pub fn checksum<F: DiskFile>(file: &F, name: &str) -> Result<Checksum, Fault> {
         hash.update(&bytes[..read]);
         offset += read as u64;
     }
-    let mut expected = vec![0; HASH_BYTES as usize];
-    let read = file.read_at(body, &mut expected).map_err(cannot_read)?;
-    expected.truncate(read);
-    let found = hash.finalize().to_vec();
-    Ok(if found == expected { Checksum::Right } else { Checksum::Wrong { expected, found } })
+    Ok(hash.finalize().to_vec())
 }
 
 /// What `snapshot status` says about a database.

@@ -54,7 +54,10 @@ pub fn examine<T: Tables>(tables: &Arc<T>) -> Vec<Finding> {
     let members = Roster::load(tables).map(|roster| roster.members().count().to_string());
     findings.push(Finding::of("members", members));
     findings.push(Finding::of("alarms", Alarms::load(tables).map(|_| "can be read".to_owned())));
-    let at = state::position(tables).map(|at| format!("index {}, term {}", at.last.index, at.last.term));
+    let meta = tables.scan(Table::Meta, b"", None, &mut |_, _| Ok(Scan::Continue));
+    let at = meta
+        .and_then(|()| state::position(tables))
+        .map(|at| format!("index {}, term {}", at.last.index, at.last.term));
     findings.push(Finding::of("applied", at));
     findings
 }
@@ -64,7 +67,10 @@ fn revisions(tables: &impl Tables) -> Vec<Finding> {
     const PART: &str = "keys";
     let (mut count, mut newest, mut broken) = (0_u64, Revision(0), 0_usize);
     let mut findings = Vec::new();
-    let raised = mvcc::compaction_revision(tables, SCHEDULED).unwrap_or_default();
+    let raised = mvcc::compaction_revision(tables, SCHEDULED).unwrap_or_else(|fault| {
+        findings.push(Finding::of("compaction", Err(fault)));
+        Revision(0)
+    });
     let read = tables.scan(Table::Rev, b"", None, &mut |row, bytes| {
         count += 1;
         match check(row, bytes, raised) {

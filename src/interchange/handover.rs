@@ -5,12 +5,12 @@
 
 use std::{fmt, io, path::Path};
 
-use super::{ForEtcd, Reborn, bbolt::Database, check_version, write_database};
+use super::{ForEtcd, Reborn, bbolt::Database, check_version, replay, write_database};
 use crate::{
     error::Fault,
     membership::{Configuration, Roster},
     raft::{Entry, LogId, Payload, Snapshot, SnapshotMeta},
-    state::{self, Command, Machine, MachineOptions, Rows},
+    state::{self, Command, MachineOptions, Rows},
     storage::{
         Backend, Disk, DiskFile, OpenMode, Paths, snapshot_file,
         wal::{self, Recovered},
@@ -129,7 +129,6 @@ pub fn caught_up<D: Disk, B: Backend>(
     tables: &impl Tables,
     copy: B,
 ) -> Result<B, Fault> {
-    const RUN_ENTRIES: usize = 1_000;
     for batch in Rows::new(tables, COPY_BYTES) {
         copy.write(batch?)?;
     }
@@ -138,15 +137,7 @@ pub fn caught_up<D: Disk, B: Backend>(
     if applied < log.start.last.index {
         return Err(older_tables(from));
     }
-    let undecided =
-        |entry: &Entry| entry.index > log.hard_state.commit && matches!(entry.payload, Payload::Change(_));
-    let end = log.entries.iter().position(undecided).unwrap_or(log.entries.len());
-    let mut machine = Machine::open(copy.clone(), MachineOptions::default())?;
-    for run in log.entries[..end].chunks(RUN_ENTRIES) {
-        let (batch, _) = machine.apply(run, &command::decode)?;
-        copy.write(batch)?;
-        machine.publish();
-    }
+    replay::replay(copy.clone(), replay::acknowledged(&log.entries, log.hard_state.commit), B::write)?;
     Ok(copy)
 }
 

@@ -28,9 +28,12 @@ mod handover;
 mod inspect;
 mod member;
 mod reborn;
+pub(crate) mod replay;
+pub(crate) mod salvage;
 mod sweep;
 
 pub use adopt::adopt;
+pub(crate) use backup::append_checksum;
 pub use backup::{Checksum, Summary, check_version, checksum, has_checksum, summarize};
 pub use examine::{Finding, examine};
 pub(crate) use for_etcd::ForEtcd;

@@ -18,7 +18,7 @@ use super::{
     rows::decode,
 };
 use crate::{
-    error::{Fault, Refusal},
+    error::{Fault, REPLACE_OR_SALVAGE, Refusal},
     table::{Table, Tables},
     types::{LeaseId, Revision, SubRevision},
 };
@@ -180,6 +180,11 @@ impl<T: Tables> Store<T> {
         }
     }
 
+    /// Goes on with other `tables` that have the same rows.
+    pub(crate) fn rebind(&mut self, tables: T) {
+        self.tables = tables;
+    }
+
     /// The newest published revision.
     pub fn revision(&self) -> Revision {
         Revision(self.published.load(Ordering::Acquire))
@@ -283,8 +288,7 @@ impl<T: Tables> Store<T> {
             return Ok(bytes);
         }
         Err(Fault::corrupt(format!(
-            "revision {}.{} is in the index but not in the tables; restore this member from a snapshot or \
-             remove its data and let it join again",
+            "revision {}.{} is in the index but not in the tables. {REPLACE_OR_SALVAGE}",
             at.main, at.sub
         ))
         .into())

@@ -61,6 +61,12 @@ pub trait Runtime: Clone + Send + Sync + 'static {
     /// Opens the tables in a directory, and makes them if they do not exist.
     fn open_backend(&self, dir: &Path) -> Result<Self::Backend, Fault>;
 
+    /// Opens the tables in a directory for reading, and changes nothing there. None if it has none. A start reads through
+    /// these until it is sure to go on.
+    fn read_backend(&self, dir: &Path) -> Result<Option<Self::Backend>, Fault> {
+        self.open_backend(dir).map(Some)
+    }
+
     /// Opens the links of the member `local`. What arrives over them goes to `inbox`.
     fn open_peers(&self, local: &Local, inbox: mpsc::Sender<PeerEvent>) -> Result<Self::PeerNet, Fault>;
 

@@ -91,6 +91,12 @@ impl<T: Tables> Machine<T> {
         Ok((Self { tables, store, core }, unusable))
     }
 
+    /// Goes on with other `tables` that have the same rows. No reader may have got the state yet.
+    pub(crate) fn rebind(&mut self, tables: T) {
+        self.tables = Arc::new(tables);
+        Arc::get_mut(&mut self.store).expect("nobody reads yet").rebind(self.tables.clone());
+    }
+
     /// The state for readers. After a change of users or roles, readers need a new one.
     pub fn state(&self) -> State<T> {
         State::new(self.tables.clone(), self.store.clone(), self.core.auth.clone())

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::{
-    error::Fault,
+    error::{Fault, REPLACE_OR_SALVAGE},
     membership::Configuration,
     raft::Entry,
     table::{Batch, Table, Tables, Write},
@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// etcd's name of the row with the applied index; 8 bytes, big endian.
-pub(super) const INDEX_KEY: &[u8] = b"consistent_index";
+pub(crate) const INDEX_KEY: &[u8] = b"consistent_index";
 const TERM_KEY: &[u8] = b"term";
 const CONFIG_KEY: &[u8] = b"confState";
 /// Kontiki's own row, with the state hash; 8 bytes, big endian.
@@ -58,8 +58,7 @@ impl Meta {
         }
         Err(Fault::corrupt(format!(
             "entry {} of the log is of term {}, and the tables have applied one of term {}: the log and the tables do \
-             not belong together; put back the data directory as it was, or remove this member from the cluster and \
-             add it again with an empty one",
+             not belong together; put back the data directory as it was if you can. {REPLACE_OR_SALVAGE}",
             entry.index, entry.term, self.term
         )))
     }

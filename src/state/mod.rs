@@ -32,7 +32,7 @@
 mod alarms;
 mod command;
 mod machine;
-mod meta;
+pub(crate) mod meta;
 mod snapshot;
 #[allow(clippy::module_inception, reason = "it is what the module is about")]
 mod state;

@@ -38,12 +38,18 @@ pub trait Backend: Tables + Clone + 'static {
     /// disk does not need room for both.
     fn clear(&self) -> Result<(), Fault>;
 
-    /// Bytes on disk (or in memory). The quota is checked against this number.
+    /// etcd's `dbSize`: the bytes on disk and in memory, and at least [`Backend::size_in_use`].
     fn size(&self) -> Result<u64, Fault>;
 
-    /// How many bytes of [`Backend::size`] hold live data.
+    /// The uncompressed bytes of all rows. The quota is checked against this number before each write.
     fn size_in_use(&self) -> Result<u64, Fault>;
 
-    /// Gives unused space back in the background, and then calls `done`.
+    /// Gives unused space back in the background, and then calls `done`; [`Backend::check`] says whether it failed.
+    /// Returns [`Fault::Refused`] if the disk has no room for that.
     fn defragment(&self, done: Done) -> Result<(), Fault>;
+
+    /// Returns the fault of work in the background, if any has failed.
+    fn check(&self) -> Result<(), Fault> {
+        Ok(())
+    }
 }

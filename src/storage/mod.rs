@@ -9,6 +9,7 @@ mod mem;
 mod mem_disk;
 #[cfg(not(madsim))]
 mod os_disk;
+mod overlay;
 mod paths;
 #[cfg(not(any(madsim, fuzzing)))]
 mod rocks;
@@ -27,6 +28,7 @@ pub use mem::MemBackend;
 pub use mem_disk::{EIO, ENOSPC, MemDisk, MemFile, SECTOR};
 #[cfg(not(madsim))]
 pub use os_disk::{OsDisk, OsFile};
+pub(crate) use overlay::Overlay;
 pub use paths::Paths;
 #[cfg(not(any(madsim, fuzzing)))]
 pub use rocks::{RocksBackend, RocksOptions};

@@ -33,6 +33,11 @@ impl OsDisk {
     pub(crate) fn restrict_umask() {
         umask(Mode::RWXG | Mode::RWXO);
     }
+
+    /// Makes the name of a file or directory durable.
+    pub(crate) fn sync_parent(self, path: &Path) -> io::Result<()> {
+        self.sync_dir(path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new(".")))
+    }
 }
 
 /// A file opened by [`OsDisk`].
@@ -53,7 +58,7 @@ impl Disk for OsDisk {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => return Ok(()),
             Err(error) => return Err(error),
         }
-        self.sync_dir(if parent.as_os_str().is_empty() { Path::new(".") } else { parent })
+        self.sync_parent(path)
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {

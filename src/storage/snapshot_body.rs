@@ -7,7 +7,7 @@ use super::{
     frames_file::{FramesReader, FramesWriter},
 };
 use crate::{
-    error::Fault,
+    error::{Fault, REPLACE_OR_SALVAGE},
     membership::Roster,
     raft::Snapshot,
     state::{self, Rows},
@@ -101,6 +101,11 @@ pub(crate) fn verify(disk: &impl Disk, paths: &Paths, index: Index) -> Result<()
     }
 }
 
+/// Like [`verify`], for a snapshot that the log names: the fault says what to do.
+pub(crate) fn check_received(disk: &impl Disk, paths: &Paths, index: Index) -> Result<(), Fault> {
+    verify(disk, paths, index).map_err(|fault| not_whole(paths, index, fault))
+}
+
 /// Replaces `old` by tables made from the body of the snapshot at `index`, then removes the body.
 pub(crate) fn install<B: Backend>(
     disk: &impl Disk,
@@ -108,19 +113,18 @@ pub(crate) fn install<B: Backend>(
     old: &B,
     index: Index,
 ) -> Result<B, Fault> {
-    verify(disk, paths, index).map_err(|fault| not_whole(paths, index, fault))?;
+    check_received(disk, paths, index)?;
     replace(disk, paths, old, index)
 }
 
 /// Like [`install`], for a start. Nobody reads the old tables then, and the log has gone beyond them. So this empties
-/// them first, and the disk does not need room for both.
+/// them first, and the disk does not need room for both. The caller has called [`check_received`].
 pub(crate) fn install_at_start<B: Backend>(
     disk: &impl Disk,
     paths: &Paths,
     old: &B,
     index: Index,
 ) -> Result<B, Fault> {
-    verify(disk, paths, index).map_err(|fault| not_whole(paths, index, fault))?;
     old.clear()?;
     replace(disk, paths, old, index)
 }
@@ -138,8 +142,7 @@ fn replace<B: Backend>(disk: &impl Disk, paths: &Paths, old: &B, index: Index) -
 fn not_whole(paths: &Paths, index: Index, fault: Fault) -> Fault {
     match fault {
         Fault::Corrupt(why) => Fault::corrupt(format!(
-            "the snapshot {} is corrupt: {why}. Nothing was changed. Remove this member from its cluster, empty its data \
-             directory, add it again.",
+            "the snapshot {} is corrupt: {why}. Nothing was changed. {REPLACE_OR_SALVAGE}",
             paths.received(index).display()
         )),
         fault @ (Fault::Io { .. } | Fault::Refused(_)) => fault,
@@ -162,8 +165,8 @@ pub(crate) fn tables_missing(disk: &impl Disk, paths: &Paths, base: Index) -> Fa
         ));
     }
     Fault::corrupt(format!(
-        "the log begins after index {base}, and the tables in {} end before that: put the tables back, or remove \
-         this member from the cluster and add it again with an empty data directory",
+        "the log begins after index {base}, and the tables in {} end before that: put the tables back if you can. \
+         {REPLACE_OR_SALVAGE}",
         paths.backend.display()
     ))
 }

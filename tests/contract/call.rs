@@ -222,6 +222,8 @@ async fn make(server: &mut Server, ask: &Ask) -> String {
             status.version = status.version.split('.').next().unwrap_or_default().to_owned();
             status.db_size = i64::from(status.db_size > 0);
             status.db_size_in_use = i64::from(status.db_size_in_use > 0);
+            // The recordings are of etcd 3.5, which lacks these.
+            (status.storage_version, status.db_size_quota, status.downgrade_info) = Default::default();
             status.raft_term = u64::from(status.raft_term > 0);
             let applied = status.raft_applied_index == status.raft_index;
             (status.raft_index, status.raft_applied_index) = (0, u64::from(applied));

@@ -11,6 +11,7 @@ static RULES: LazyLock<Vec<(Regex, &'static str)>> = LazyLock::new(|| {
         (r"localhost:", "127.0.0.1:"),
         // Later versions say it.
         (r"added as learner to", "added to"),
+        (r#","storageVersion":"3\.5\.0","dbSizeQuota":\d+,"downgradeInfo":\{\}"#, ""),
         (r"memberID:\d+", "memberID:ID"),
         (r"\bMember +", "Member "),
         (r"\b[0-9a-f]{13,16}\b|\b\d{15,20}\b", "ID"),

@@ -8,6 +8,7 @@
 )]
 
 mod cluster;
+mod damage;
 mod etcd;
 #[path = "../free_port/mod.rs"]
 mod free_port;
@@ -15,4 +16,6 @@ mod moving;
 mod recorded;
 mod releases;
 mod server;
+mod space;
 mod takeover;
+mod vanished;

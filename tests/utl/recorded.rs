@@ -52,10 +52,10 @@ fn masked(text: &str) -> String {
     out
 }
 
-/// Without what only that server had: its size, its version.
+/// Without what only that server had: its size, its version, and the fields that etcd 3.6 added.
 fn masked_status(text: &str) -> String {
     let Ok(Value::Array(mut list)) = serde_json::from_str(text) else { return masked(text) };
-    for name in ["version", "dbSize", "dbSizeInUse"] {
+    for name in ["version", "dbSize", "dbSizeInUse", "storageVersion", "dbSizeQuota", "downgradeInfo"] {
         for status in list.iter_mut().filter_map(|one| one.get_mut("Status")) {
             status.as_object_mut().expect("an object").remove(name);
         }

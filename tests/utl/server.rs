@@ -2,9 +2,11 @@
 
 use std::{
     ffi::OsStr,
-    io::{BufRead, BufReader, Read},
+    io::{BufRead, BufReader, Write},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
+    sync::{Arc, Mutex},
+    time::{Duration, Instant},
 };
 
 pub use super::free_port::free_port;
@@ -42,10 +44,42 @@ pub fn utl(args: &[&str]) -> String {
     succeed(KONTIKI, ["utl"].iter().chain(args))
 }
 
+/// Whether `holds` comes true within half a minute.
+pub fn soon(mut holds: impl FnMut() -> bool) -> bool {
+    let end = Instant::now() + Duration::from_secs(30);
+    while !holds() {
+        if Instant::now() > end {
+            return false;
+        }
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    true
+}
+
+/// Bytes that do not compress.
+pub fn noise(bytes: usize) -> Vec<u8> {
+    let mut noise = vec![0; bytes];
+    rand::fill(&mut noise[..]);
+    noise
+}
+
+/// All files below `dir`, sorted.
+pub fn files(dir: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(dir).expect("a directory") {
+        let path = entry.expect("an entry").path();
+        found.extend(if path.is_dir() { files(&path) } else { vec![path] });
+    }
+    found.sort();
+    found
+}
+
 /// A server that serves; it is killed when it is dropped.
 pub struct Server {
     child: Child,
     pub client: String,
+    /// What it has logged since it began to serve.
+    log: Arc<Mutex<String>>,
 }
 
 impl Server {
@@ -71,21 +105,60 @@ impl Server {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::piped());
-        Self { child: command.spawn().expect("it starts"), client }
+        Self { child: command.spawn().expect("it starts"), client, log: Arc::default() }
     }
 
     /// Returns what the server logged until it served.
     pub fn wait(&mut self) -> String {
+        self.try_wait().unwrap_or_else(|log| panic!("it stopped:\n{log}"))
+    }
+
+    /// The same; the error is the log of a server that stopped instead.
+    pub fn try_wait(&mut self) -> Result<String, String> {
         let mut log = BufReader::new(self.child.stderr.take().expect("it is taken once"));
         let (mut line, mut all) = (String::new(), String::new());
         while !line.contains("ready to serve client requests") {
             line.clear();
-            assert_ne!(log.read_line(&mut line).expect("its log"), 0, "it stopped:\n{all}");
+            if log.read_line(&mut line).expect("its log") == 0 {
+                return Err(all);
+            }
             all.push_str(&line);
         }
         // Drained, so that it never waits for us.
-        std::thread::spawn(move || log.read_to_end(&mut Vec::new()));
-        all
+        let kept = self.log.clone();
+        let keep = move |line: String| kept.lock().expect("no test panics with it").push_str(&(line + "\n"));
+        std::thread::spawn(move || log.lines().map_while(Result::ok).for_each(keep));
+        Ok(all)
+    }
+
+    /// Waits until the server, which serves, has logged a line with all of `parts`.
+    #[track_caller]
+    pub fn logs(&self, parts: &[&str]) {
+        let log = || self.log.lock().expect("no test panics with it").clone();
+        let has = || log().lines().any(|line| parts.iter().all(|part| line.contains(part)));
+        assert!(soon(has), "no line has {parts:?}:\n{}", log());
+    }
+
+    /// Waits until the server has ended by itself; its exit code.
+    #[track_caller]
+    pub fn ends(&mut self) -> Option<i32> {
+        assert!(soon(|| self.child.try_wait().expect("it is ours").is_some()), "it goes on");
+        self.child.wait().expect("it has ended").code()
+    }
+
+    /// `kontiki ctl` at this server, which may fail.
+    pub fn try_ctl(&self, args: &[&str]) -> Done {
+        run(Command::new(KONTIKI).args(["ctl", "--endpoints", &self.client]).args(args))
+    }
+
+    /// Puts a value that is too long for a command line; whether that succeeded.
+    pub fn put(&self, key: &str, value: &[u8]) -> bool {
+        let mut ctl = Command::new(KONTIKI);
+        ctl.args(["ctl", "--command-timeout=30s", "--endpoints", &self.client, "put", key]);
+        let mut ctl =
+            ctl.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it runs");
+        ctl.stdin.take().expect("a pipe").write_all(value).expect("it reads all");
+        ctl.wait().expect("it ends").success()
     }
 
     /// `kontiki ctl` at this server, which has to succeed.

@@ -62,7 +62,10 @@ pub async fn save(context: Context) -> Outcome {
     let named = fetched.and_then(|()| {
         OsDisk
             .rename(Path::new(&part), Path::new(&path))
-            .map_err(|error| format!("could not rename {part} to {path} ({})", go::io_text(&error)))
+            .map_err(|error| format!("could not rename {part} to {path} ({})", go::io_text(&error)))?;
+        OsDisk
+            .sync_parent(Path::new(&path))
+            .map_err(|error| format!("could not sync the directory of {path} ({})", go::io_text(&error)))
     });
     if let Err(text) = named {
         // If this fails, the file stays. Its name says that it is only a part.

@@ -317,7 +317,7 @@ fn hex_member_list(response: &pb::MemberListResponse) -> String {
 }
 
 fn status(status: &pb::StatusResponse) -> String {
-    Object::new()
+    let object = Object::new()
         .header(&status.header)
         .text("version", &status.version)
         .number("dbSize", status.db_size)
@@ -328,7 +328,11 @@ fn status(status: &pb::StatusResponse) -> String {
         .texts("errors", &status.errors)
         .number("dbSizeInUse", status.db_size_in_use)
         .bool("isLearner", status.is_learner)
-        .end()
+        .text("storageVersion", &status.storage_version)
+        .number("dbSizeQuota", status.db_size_quota);
+    let Some(info) = &status.downgrade_info else { return object.end() };
+    let info = Object::new().bool("enabled", info.enabled).text("targetVersion", &info.target_version);
+    object.always("downgradeInfo", info.end()).end()
 }
 
 fn hash(hash: &pb::HashKvResponse) -> String {

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{member_paths, wal_dir};
+use super::{member_paths, stopped::Stopped, verify::check_newest_snapshot, wal_dir};
 use crate::{
     cli::{
         emit,
@@ -12,7 +12,7 @@ use crate::{
     error::Fault,
     go, interchange,
     server::ports::takeover,
-    storage::{Disk as _, OsDisk, Paths, RocksBackend},
+    storage::{Disk as _, OsDisk, Paths},
 };
 
 /// Makes a failure with exit code 1.
@@ -26,7 +26,21 @@ pub struct Staging(pub PathBuf);
 impl Staging {
     /// Removes what an earlier try has left.
     pub fn new(dir: &Path) -> Result<Self, Failure> {
-        let path = dir.join("handover.part");
+        Self::at(dir.join("handover.part"))
+    }
+
+    /// Makes an empty directory beside the file that is to be made in it.
+    pub fn beside(file: &Path) -> Result<Self, Failure> {
+        let mut path = file.as_os_str().to_owned();
+        path.push(".salvage.part");
+        let staging = Self::at(path.into())?;
+        OsDisk
+            .create_dir_all(&staging.0)
+            .map_err(|error| Fault::io(format!("make {}", staging.0.display()), error))?;
+        Ok(staging)
+    }
+
+    fn at(path: PathBuf) -> Result<Self, Failure> {
         if path.exists() {
             OsDisk
                 .remove_dir_all(&path)
@@ -60,7 +74,10 @@ pub fn export(flags: &Flags) -> Outcome {
     if output.join("member").exists() {
         return Err(failed(format!("{} holds a member already", output.display())));
     }
-    let tables = RocksBackend::open(&from.backend, &Default::default())?;
+    let member = Stopped::open(&from)?;
+    let log = member.log()?;
+    check_newest_snapshot(&from, &log.snapshot_records)?;
+    let tables = member.flushed();
     let staging = Staging::new(output)?;
     let to = Paths::new(&staging.0, None);
     let handed = interchange::hand_over(&OsDisk, &from, &to, &tables)?;

@@ -1,10 +1,10 @@
 //! `keys`: shows how many bytes the keys of each prefix take.
 
-use std::{collections::BTreeMap, path::Path};
+use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::{format, member_paths, show, source::Source};
+use super::{format, show, source::Source};
 use crate::{
     cli::{
         fail::{Failure, Outcome},
@@ -14,8 +14,6 @@ use crate::{
     },
     error::Fault,
     mvcc::KvRef,
-    state,
-    storage::{OsDisk, wal},
     table::{Scan, Table, Tables},
     types::SubRevision,
 };
@@ -104,19 +102,6 @@ fn sums(tables: &impl Tables, separator: &[u8], depth: usize) -> Result<Vec<(Vec
     Ok(sums.sorted())
 }
 
-/// Says how much of a member's log its tables lack.
-pub(super) fn tell_missing(source: &Source, flags: &Flags) -> Result<(), Fault> {
-    let Source::Member(tables) = source else { return Ok(()) };
-    let applied = state::position(tables)?.last.index;
-    let log = member_paths(flags, Path::new(&flags.args[0])).wal;
-    let committed = wal::survey(&OsDisk, &log)?.hard_state.commit;
-    if committed > applied {
-        let missing = committed.0 - applied.0;
-        tell!("{missing} entries are in the log only, and not counted: a start of the member applies them");
-    }
-    Ok(())
-}
-
 pub fn keys(flags: &Flags) -> Outcome {
     // The table is the default, because this command is about comparing columns.
     let format = if flags.given("write-out") { format(flags)? } else { Format::Table };
@@ -125,8 +110,7 @@ pub fn keys(flags: &Flags) -> Outcome {
     if separator.is_empty() {
         return Err(Failure::args("--separator must not be empty"));
     }
-    let source = Source::open(&flags.args[0])?;
-    tell_missing(&source, flags)?;
+    let source = Source::open(flags)?;
     let rows: Vec<_> = sums(&source, separator.as_bytes(), depth)?
         .iter()
         .map(|(prefix, sum)| {

@@ -169,8 +169,10 @@ pub fn log(flags: &Flags) -> Outcome {
         return Err(Failure::new(Exit::BadFeature, "log has the formats simple and json"));
     }
     let path = Path::new(&flags.args[0]);
-    let inside = Paths::new(path, None).wal;
-    let log = read(if inside.is_dir() { &inside } else { path })?;
+    let paths = Paths::new(path, None);
+    let paths = if paths.wal.is_dir() { paths } else { Paths::new(path, Some(path)) };
+    wal::check_end(&OsDisk, &paths)?;
+    let log = read(&paths.wal)?;
     let number =
         |name| u64::try_from(flags.int(name)).map_err(|_| Failure::args(format!("--{name} is an index")));
     let (from, to) = (Index(number("from")?), Index(number("to")?));
@@ -190,6 +192,11 @@ pub fn log(flags: &Flags) -> Outcome {
         emit(line(format, entry, &told, entry.index <= log.hard_state.commit).into())?;
     }
     Ok(())
+}
+
+/// An entry as the simple format has it, without the end of the line.
+pub(super) fn summary(entry: &Entry) -> String {
+    line(Format::Simple, entry, &tell(entry), false).trim_end().to_owned()
 }
 
 fn line(format: Format, entry: &Entry, told: &Told, committed: bool) -> String {

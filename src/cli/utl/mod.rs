@@ -8,8 +8,10 @@ mod events;
 mod keys;
 mod log;
 mod offline;
+mod salvage;
 pub(super) mod snapshot;
 mod source;
+mod stopped;
 mod tree;
 mod verify;
 
@@ -73,6 +75,7 @@ fn run(line: &[String]) -> Outcome {
         Action::Export => directory::export(&flags),
         Action::Defrag => offline::defrag(&flags),
         Action::Backup => offline::backup(&flags),
+        Action::Salvage => salvage::salvage(&flags),
         Action::Migrate => offline::migrate(&flags),
         Action::Version => emit(format!("etcdutl version: {VERSION}\nAPI version: {API_VERSION}\n").into()),
         Action::Completion => completion::print(PROGRAM.root, &flags),

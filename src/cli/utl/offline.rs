@@ -1,6 +1,10 @@
 //! `defrag`, `backup` and `migrate`: make a stopped member's directory smaller, copy it, or leave it as it is.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{
+    collections::BTreeMap,
+    os::unix::fs::{MetadataExt as _, chown},
+    path::Path,
+};
 
 use rustix::fs::{CWD, FlockOperation, RenameFlags, fcntl_lock, renameat_with};
 
@@ -8,6 +12,7 @@ use super::{
     directory::{Staging, failed},
     events::{self, Field},
     member_paths,
+    stopped::Stopped,
 };
 use crate::{
     cli::{
@@ -44,29 +49,38 @@ fn kontikis_paths(flags: &Flags) -> Result<Paths, Failure> {
     Err(failed(text))
 }
 
-/// Waits until no server uses the directory. The lock is held as long as the returned file is open.
-fn wait_for_lock(paths: &Paths) -> Result<std::fs::File, Failure> {
+/// Waits until no server uses the directory. Only a command that `writes` needs a file system that can be written.
+fn wait_for_server(paths: &Paths, writes: bool) -> Result<(), Failure> {
     let cannot =
         |error: std::io::Error| failed(format!("lock {}: {}", paths.wal.display(), go::io_text(&error)));
     let names = OsDisk.list(&paths.wal).map_err(cannot)?;
     let newest = names.iter().rfind(|name| name.ends_with(".wal"));
     let newest = newest.ok_or_else(|| failed(format!("there is no log in {}", paths.wal.display())))?;
-    let open = std::fs::OpenOptions::new().read(true).write(true).open(paths.wal.join(newest));
+    let open = std::fs::OpenOptions::new().read(true).write(writes).open(paths.wal.join(newest));
     let file = open.map_err(cannot)?;
-    if fcntl_lock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
+    let (at_once, waiting) = match writes {
+        true => (FlockOperation::NonBlockingLockExclusive, FlockOperation::LockExclusive),
+        false => (FlockOperation::NonBlockingLockShared, FlockOperation::LockShared),
+    };
+    if fcntl_lock(&file, at_once).is_err() {
         tell!(
             "waiting for etcd to close and release its lock on {:?}. To defrag a running etcd instance, omit --data-dir.",
             paths.backend.display().to_string()
         );
-        fcntl_lock(&file, FlockOperation::LockExclusive).map_err(|error| cannot(error.into()))?;
+        fcntl_lock(&file, waiting).map_err(|error| cannot(error.into()))?;
     }
-    Ok(file)
+    Ok(())
 }
 
 /// `defrag` writes the tables anew, without what was overwritten or deleted, and replaces the old ones.
 pub fn defrag(flags: &Flags) -> Outcome {
     let paths = kontikis_paths(flags)?;
-    let _lock = wait_for_lock(&paths)?;
+    wait_for_server(&paths, true)?;
+    let member = Stopped::open(&paths)?;
+    // The old files are deleted, so they must hold nothing that is not copied.
+    RocksBackend::check_manifest(&paths.backend)?;
+    member.log()?;
+    let Some(old) = member.backend() else { return Ok(()) };
     let path = paths.backend.display().to_string();
     let tell = |message: &str, size: u64, used: u64| {
         let fields = [
@@ -78,16 +92,18 @@ pub fn defrag(flags: &Flags) -> Outcome {
         ];
         events::info("utl/offline.rs", message, &fields);
     };
-    let old = open_tables(&paths.backend)?;
     tell("defragmenting", old.size()?, old.size_in_use()?);
     let staging = Staging::new(&paths.member)?;
     let new = open_tables(&staging.0)?;
     for batch in Rows::new(&old.snapshot()?, BATCH_BYTES) {
         new.write(batch?)?;
     }
+    old.pass_on_compressed_size(&new)?;
     new.flush()?;
     let (size, used) = (new.size()?, new.size_in_use()?);
-    drop((old, new));
+    drop(new);
+    give_to_owner_of(&paths.backend, &staging.0)
+        .map_err(|error| failed(format!("chown {}: {}", staging.0.display(), go::io_text(&error))))?;
     renameat_with(CWD, &staging.0, CWD, &paths.backend, RenameFlags::EXCHANGE)
         .map_err(std::io::Error::from)
         .and_then(|()| OsDisk.sync_dir(&paths.member))
@@ -96,11 +112,22 @@ pub fn defrag(flags: &Flags) -> Outcome {
     Ok(())
 }
 
+/// Gives `new` and its files the owner of `old`, so that the member can open what root has written.
+fn give_to_owner_of(old: &Path, new: &Path) -> std::io::Result<()> {
+    let (owner, made) = (old.metadata()?, new.metadata()?);
+    if owner.uid() == made.uid() {
+        return Ok(());
+    }
+    let mut files = OsDisk.list(new)?.into_iter().map(|name| new.join(name)).chain([new.to_owned()]);
+    files.try_for_each(|file| chown(file, Some(owner.uid()), Some(owner.gid())))
+}
+
 /// `backup` copies the whole directory, log included, as a member of a cluster of its own.
 pub fn backup(flags: &Flags) -> Outcome {
     const NAME: &str = "etcdctl-v2-backup";
     let paths = kontikis_paths(flags)?;
-    let _lock = wait_for_lock(&paths)?;
+    wait_for_server(&paths, false)?;
+    let source = Stopped::open(&paths)?;
     let cluster =
         BTreeMap::from([(NAME.to_owned(), vec!["http://use-flag--force-new-cluster:2080".to_owned()])]);
     // The new cluster has its own token, so that the copy never connects to its old cluster.
@@ -110,10 +137,7 @@ pub fn backup(flags: &Flags) -> Outcome {
     let wal = Some(flags.text("backup-wal-dir")).filter(|dir| !dir.is_empty()).map(Into::into);
     let member = NewMember { data: flags.text("backup-dir").into(), wal, founders, me, bump: 0 };
     member.check_target(&OsDisk)?;
-    let staging = Staging::new(&paths.member)?;
-    let tables =
-        interchange::caught_up(&OsDisk, &paths, &open_tables(&paths.backend)?, open_tables(&staging.0)?)?;
-    interchange::make_member(&OsDisk, &member, &tables, open_tables)?;
+    interchange::make_member(&OsDisk, &member, &source.acknowledged()?, open_tables)?;
     Ok(())
 }
 

@@ -57,9 +57,8 @@ pub fn status(flags: &Flags) -> Outcome {
 /// `hashkv`: the hash that `endpoint hashkv` shows for the same history.
 pub fn hash_kv(flags: &Flags) -> Outcome {
     let format = format(flags)?;
-    let path = &flags.args[0];
     let store =
-        mvcc::Store::open(Source::open(path)?, StoreOptions { unread_bytes_max: 0, ..Default::default() })?;
+        mvcc::Store::open(Source::open(flags)?, StoreOptions { unread_bytes_max: 0, ..Default::default() })?;
     let hash = store.hash_kv(Revision(flags.int("rev"))).map_err(|error| match error {
         // Without the prefix of errors that come from a server.
         mvcc::Error::Refused(refusal) => {

@@ -1,15 +1,19 @@
 //! What the commands read: a snapshot, or the data directory of a stopped member of Kontiki or etcd.
 
-use std::path::Path;
+use std::{path::Path, sync::Arc};
 
 use bytes::Bytes;
 
+use super::{member_paths, stopped::Stopped};
 use crate::{
-    cli::fail::{Exit, Failure},
+    cli::{
+        fail::{Exit, Failure},
+        gnu_flags::Flags,
+    },
     error::Fault,
     go,
     interchange::bbolt::Database,
-    storage::{Disk as _, OpenMode, OsDisk, OsFile, Paths, RocksBackend},
+    storage::{Disk as _, OpenMode, OsDisk, OsFile, Overlay, Paths},
     table::{RowFn, Table, Tables},
 };
 
@@ -24,49 +28,58 @@ pub fn open(path: &str) -> Result<OsFile, Failure> {
 pub enum Source {
     /// etcd's database, in a file of its own or in a data directory.
     File(Database<OsFile>),
-    /// The tables of a data directory of Kontiki.
-    Member(RocksBackend),
+    /// The tables of a data directory of Kontiki, which stays locked.
+    Member(Arc<Overlay>, #[allow(dead_code, reason = "it holds the lock")] Box<Stopped>),
 }
 
 impl Source {
-    /// Opens what `path` names.
-    pub fn open(path: &str) -> Result<Self, Failure> {
-        if Path::new(path).is_dir() {
-            return Ok(Self::of_member(path)?);
+    /// Opens what the command's argument names. Of a member, the committed entries of its log count, too.
+    pub fn open(flags: &Flags) -> Result<Self, Failure> {
+        let path = &flags.args[0];
+        if !Path::new(path).is_dir() {
+            return Ok(Self::File(Database::open(open(path)?, path)?));
         }
-        Ok(Self::File(Database::open(open(path)?, path)?))
-    }
-
-    /// Opens the tables in a data directory. The fault is a refusal if they can't be looked at, and may be sound.
-    pub fn of_member(path: &str) -> Result<Self, Fault> {
-        let paths = Paths::new(Path::new(path), None);
-        let database = paths.snap.join("db").display().to_string();
-        if paths.backend.is_dir() {
-            Ok(Self::Member(RocksBackend::open(&paths.backend, &Default::default())?))
-        } else if Path::new(&database).exists() {
-            let file = OsDisk.open(Path::new(&database), OpenMode::Read);
-            let file = file.map_err(|error| Fault::io(format!("open {database}"), error))?;
-            Ok(Self::File(Database::open(file, &database)?))
+        let paths = member_paths(flags, Path::new(path));
+        if !paths.backend.is_dir() {
+            return Ok(Self::File(etcds_database(&paths)?));
+        }
+        let member = Stopped::open(&paths)?;
+        let tables = if paths.wal.exists() || flags.given("wal-dir") {
+            member.committed()?
         } else {
-            let text =
-                format!("{path} is no data directory: it has neither member/kontiki nor member/snap/db");
-            Err(Fault::Refused(text))
-        }
+            tell!("{path} has no log, so its newest changes may be missing: name the log with --wal-dir");
+            member.flushed()
+        };
+        Ok(Self::Member(tables, Box::new(member)))
     }
+}
+
+/// Opens the database in a data directory of etcd. The fault is a refusal if there is none.
+pub fn etcds_database(paths: &Paths) -> Result<Database<OsFile>, Fault> {
+    let database = paths.snap.join("db");
+    let name = database.display().to_string();
+    if !database.exists() {
+        let path = paths.data.display();
+        let text = format!("{path} is no data directory: it has neither member/kontiki nor member/snap/db");
+        return Err(Fault::Refused(text));
+    }
+    let file = OsDisk.open(&database, OpenMode::Read);
+    let file = file.map_err(|error| Fault::io(format!("open {name}"), error))?;
+    Database::open(file, &name)
 }
 
 impl Tables for Source {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
         match self {
             Self::File(database) => database.get(table, key),
-            Self::Member(tables) => tables.get(table, key),
+            Self::Member(tables, _) => tables.get(table, key),
         }
     }
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, row: &mut RowFn<'_>) -> Result<(), Fault> {
         match self {
             Self::File(database) => database.scan(table, start, end, row),
-            Self::Member(tables) => tables.scan(table, start, end, row),
+            Self::Member(tables, _) => tables.scan(table, start, end, row),
         }
     }
 }

@@ -21,6 +21,7 @@ pub enum Action {
     Export,
     Defrag,
     Backup,
+    Salvage,
     Migrate,
     Version,
     Completion,
@@ -33,6 +34,7 @@ impl Action {
         match self {
             Self::SnapshotRestore | Self::Import | Self::Defrag => &["data-dir"],
             Self::Backup => &["backup-dir", "data-dir"],
+            Self::Salvage => &["data-dir", "output"],
             Self::Migrate => &["data-dir", "target-version"],
             Self::Export => &["data-dir", "output-dir"],
             Self::SnapshotStatus
@@ -147,6 +149,13 @@ const COMMANDS: &[Command] = &[
         Action::Export,
     ),
     leaf(
+        "salvage",
+        "",
+        "Makes a backup of what is sound in a damaged data directory, and says what is lost",
+        &[DATA_DIR, Flag::new("output", Kind::Text, "", "Backup file to make"), WAL_DIR],
+        Action::Salvage,
+    ),
+    leaf(
         "verify",
         "<snapshot or data directory>",
         "Checks all data, and names what is damaged, down to the key",
@@ -169,7 +178,7 @@ const COMMANDS: &[Command] = &[
         "hashkv",
         "<snapshot or data directory>",
         "Shows the hash of the key history",
-        &[Flag::new("rev", Kind::Int, "0", "Hash up to this revision; 0 for the newest")],
+        &[Flag::new("rev", Kind::Int, "0", "Hash up to this revision; 0 for the newest"), WAL_DIR],
         Action::HashKv,
     ),
     leaf(

@@ -1,12 +1,11 @@
 //! `verify`: checks a snapshot or a stopped member's data directory for damage.
 
-use std::{path::Path, sync::Arc};
+use std::{io, path::Path, sync::Arc};
 
 use super::{
-    format,
-    keys::tell_missing,
-    member_paths, show,
-    source::{Source, open},
+    format, member_paths, show,
+    source::{etcds_database, open},
+    stopped::Stopped,
 };
 use crate::{
     cli::{
@@ -15,38 +14,22 @@ use crate::{
         report::{self, Cell, Column, Count},
     },
     error::Fault,
-    interchange::{self, Checksum, Finding, examine},
-    storage::{OsDisk, Paths, snapshot_file, wal},
+    interchange::{self, Checksum, Finding, bbolt::Database, examine},
+    raft::SnapshotMeta,
+    storage::{OsDisk, OsFile, Paths, RocksBackend, index_file, snapshot_file, wal},
+    types::Index,
 };
 
 /// Runs the command. It fails if anything is damaged.
 pub fn verify(flags: &Flags) -> Outcome {
     let format = format(flags)?;
     let path = &flags.args[0];
-    let (mut findings, source) = if Path::new(path).is_dir() {
-        let source = match Source::of_member(path) {
-            Err(fault @ Fault::Refused(_)) => return Err(fault.into()),
-            source => source.map_err(Failure::from),
-        };
-        (directory(&member_paths(flags, Path::new(path))), source)
+    let findings = if Path::new(path).is_dir() {
+        directory(&member_paths(flags, Path::new(path)))?
     } else {
-        (vec![hash(path)?], Source::open(path))
+        let file = open(path)?;
+        [vec![hash(path)?], tables(Database::open(file, path))?].concat()
     };
-    match source {
-        Ok(source) => {
-            // If the log can't be read, a finding says so.
-            let _ = tell_missing(&source, flags);
-            if let Source::File(database) = &source
-                && let Ok(Some(warning)) = database.warning_for_etcd()
-            {
-                tell!("Warning: {warning}.");
-            }
-            findings.extend(examine(&Arc::new(source)));
-        }
-        Err(Failure { text, .. }) => {
-            findings.push(Finding { part: "tables", result: Err(text.unwrap_or_default()) });
-        }
-    }
     let rows: Vec<_> = findings
         .iter()
         .map(|Finding { part, result }| {
@@ -79,9 +62,81 @@ fn hash(path: &str) -> Result<Finding, Failure> {
     Ok(Finding { part: "sha256", result })
 }
 
+/// Fails if the fault does not mean damage: the data could not be looked at, and may be sound.
+fn finding(part: &'static str, fault: Fault) -> Result<Finding, Fault> {
+    match &fault {
+        Fault::Refused(_) => Err(fault),
+        Fault::Io { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => Err(fault),
+        Fault::Io { .. } | Fault::Corrupt(_) => Ok(Finding::of(part, Err(fault))),
+    }
+}
+
+/// Checks a database of etcd.
+fn tables(opened: Result<Database<OsFile>, Fault>) -> Result<Vec<Finding>, Fault> {
+    let database = match opened {
+        Ok(database) => database,
+        Err(fault) => return Ok(vec![finding("tables", fault)?]),
+    };
+    if let Ok(Some(warning)) = database.warning_for_etcd() {
+        tell!("Warning: {warning}.");
+    }
+    Ok(examine(&Arc::new(database)))
+}
+
+/// Checks a data directory of Kontiki or of etcd.
+fn directory(paths: &Paths) -> Result<Vec<Finding>, Fault> {
+    if !paths.backend.is_dir() {
+        let found = tables(etcds_database(paths))?;
+        return Ok([log_and_snapshots(paths), found].concat());
+    }
+    let member = match Stopped::open(paths) {
+        Ok(member) => member,
+        Err(fault) => {
+            let found = finding("tables", fault)?;
+            return Ok([log_and_snapshots(paths), vec![found]].concat());
+        }
+    };
+    let mut findings = log_and_snapshots(paths);
+    let log_is_sound = findings.iter().all(|finding| finding.part != "log" || finding.result.is_ok());
+    let flushed = member.flushed();
+    let fits = match log_is_sound.then(|| member.log()) {
+        Some(Ok(log)) => check_newest_snapshot(paths, &log.snapshot_records),
+        // A received snapshot that waits for the next start is no damage.
+        Some(Err(Fault::Refused(_))) | None => Ok(()),
+        Some(Err(fault)) => Err(fault),
+    };
+    let index = index_file::open(&OsDisk, paths, &flushed)
+        .and_then(|pieces| pieces.into_iter().flatten().try_for_each(|piece| piece.map(drop)));
+    let checks = [
+        ("tables", RocksBackend::check_manifest(&paths.backend)),
+        ("tables", member.backend().map_or(Ok(()), RocksBackend::check_openable)),
+        ("log and tables", fits),
+        ("key index", index),
+    ];
+    findings.extend(
+        checks.into_iter().filter_map(|(part, checked)| Some(Finding::of(part, Err(checked.err()?)))),
+    );
+    findings.extend(examine(&flushed));
+    Ok(findings)
+}
+
+/// Checks the file of the newest snapshot. Kontiki starts without it; etcd does not.
+pub(super) fn check_newest_snapshot(paths: &Paths, records: &[SnapshotMeta]) -> Result<(), Fault> {
+    let newest = records.iter().map(|record| record.last).max_by_key(|last| last.index);
+    let Some(newest) = newest.filter(|last| last.index > Index(0)) else { return Ok(()) };
+    let read = snapshot_file::read_snapshot(&OsDisk, &paths.snap.join(snapshot_file::snapshot_name(newest)));
+    read.map(drop).map_err(|fault| {
+        Fault::corrupt(format!(
+            "{fault}. No data is lost, and the member writes a new file at its next snapshot. Until then etcd can't \
+             start on an export; it can restore a backup"
+        ))
+    })
+}
+
 /// Checks the log and the snapshots' files.
-fn directory(paths: &Paths) -> Vec<Finding> {
+fn log_and_snapshots(paths: &Paths) -> Vec<Finding> {
     let log = wal::survey(&OsDisk, &paths.wal);
+    let log = log.and_then(|survey| wal::check_end(&OsDisk, paths).map(|()| survey));
     let snapshot_records = log.as_ref().map(|survey| survey.snapshot_records.clone()).unwrap_or_default();
     let told = log.map(|survey| match survey.torn {
         None => format!("committed up to index {}", survey.hard_state.commit),

@@ -30,6 +30,9 @@ use crate::{
     },
 };
 
+/// The version of etcd whose schema the tables and backups have.
+const STORAGE_VERSION: &str = "3.5.0";
+
 /// How many bytes of a snapshot one message carries.
 const BLOB_BYTES: usize = 32 * 1024;
 
@@ -69,7 +72,7 @@ impl<M: MemberApi> Maintenance for Api<M> {
     ) -> Result<Response<pb::StatusResponse>, Status> {
         let client = Client::admit(&self.member, &request, OnLearner::Serve)?;
         client.need(&[Need::User]).await?;
-        let status = self.member.status();
+        let (status, downgrade) = (self.member.status(), self.member.downgrade_target());
         Ok(Response::new(pb::StatusResponse {
             header: convert::now(&self.member),
             version: COMPAT_VERSION.to_owned(),
@@ -81,7 +84,13 @@ impl<M: MemberApi> Maintenance for Api<M> {
             errors: errors(&status),
             db_size_in_use: i64::try_from(status.db_size_in_use).unwrap_or(i64::MAX),
             is_learner: status.learner,
-            ..Default::default()
+            storage_version: STORAGE_VERSION.to_owned(),
+            // A negative flag turns the quota off.
+            db_size_quota: i64::try_from(self.member.limits().quota_bytes_max).unwrap_or(-1),
+            downgrade_info: Some(pb::DowngradeInfo {
+                enabled: downgrade.is_some(),
+                target_version: downgrade.unwrap_or_default(),
+            }),
         }))
     }
 

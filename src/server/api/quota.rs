@@ -44,6 +44,11 @@ pub(super) async fn check<M: MemberApi>(member: &M, cost: u64) -> Result<(), Ref
     }
     let alarm = Alarm { member: member.header().member, kind: AlarmKind::NoSpace };
     if !member.status().alarms.contains(&alarm) {
+        tracing::warn!(
+            db_size_in_use = member.db_size(),
+            quota_backend_bytes = member.limits().quota_bytes_max,
+            "message exceeded backend quota; raising alarm"
+        );
         // The write is refused even if this fails. The alarm tells the other members; the next write tries to raise
         // it again.
         let _ = member.propose(Who::default(), Command::Alarm { action: AlarmAction::Activate, alarm }).await;

@@ -8,7 +8,7 @@ use super::{
     driver::{Reports, Way},
     exit::Exit,
     jobs::ApplyJob,
-    slow,
+    slow, space,
     stats::During,
     watch_worker::HubJob,
 };
@@ -152,10 +152,9 @@ impl<R: Runtime> Applier<R> {
     }
 
     fn renew_view(&self) {
-        self.shared.facts.set_view(View {
-            roster: self.machine.roster().clone(),
-            alarms: self.machine.alarms().get(AlarmKind::None),
-        });
+        let alarms = self.machine.alarms().get(AlarmKind::None);
+        space::log_alarms(&self.shared.facts.view().alarms, &alarms);
+        self.shared.facts.set_view(View { roster: self.machine.roster().clone(), alarms });
     }
 
     /// Updates the peer links to match the roster.

@@ -3,14 +3,15 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{context::Shared, exit::Exit, handle::Handle, jobs::KeepJob};
+use super::{aside::Aside, context::Shared, exit::Exit, handle::Handle, jobs::KeepJob};
 use crate::{
     auth::Who,
+    error::Fault,
     membership::Roster,
     node::{Compactor, Retention},
     runtime::{Clock, Runtime},
-    server::api::MemberApi as _,
-    state::Command,
+    server::api::{Asker, MemberApi as _},
+    state::{Command, State},
     storage::Backend,
     types::NodeId,
 };
@@ -76,18 +77,15 @@ pub(crate) async fn compact<R: Runtime>(shared: Arc<Shared<R>>) {
     let mut asked = shared.facts.compact.subscribe();
     let clock = shared.runtime.clock();
     let mut began = clock.micros();
+    // A step blocks: the tables read each row that it deletes, to count its bytes.
+    let worker = Aside::start(&shared.runtime, "compactor", 1, 1);
     loop {
         let start = clock.micros();
         let state = shared.state();
-        let (store, tables) = (state.store(), state.tables());
-        let step = store.compact_step(shared.settings.compaction_batch);
-        let written = step.and_then(|batch| match batch {
-            Some(batch) => {
-                shared.stats.compaction_keys.add(batch.deletes());
-                tables.write(batch).map(|()| true)
-            }
-            None => Ok(false),
-        });
+        let store = state.store();
+        let (member, stepped) = (shared.clone(), state.clone());
+        let step = move || Some(compact_step(&member, &stepped));
+        let Ok(written) = worker.run(Asker::default(), step).await else { return };
         match written {
             Ok(true) => {
                 shared.stats.compaction_pause_time.tell(clock.micros().saturating_sub(start) as f64);
@@ -124,4 +122,11 @@ pub(crate) async fn compact<R: Runtime>(shared: Arc<Shared<R>>) {
             Err(fault) => return shared.exits.tell(Exit::Fault(fault)),
         }
     }
+}
+
+/// Writes the next deletions of a compaction. Returns whether there were any.
+fn compact_step<R: Runtime>(shared: &Shared<R>, state: &State<R::Backend>) -> Result<bool, Fault> {
+    let Some(batch) = state.store().compact_step(shared.settings.compaction_batch)? else { return Ok(false) };
+    shared.stats.compaction_keys.add(batch.deletes());
+    state.tables().write(batch).map(|()| true)
 }

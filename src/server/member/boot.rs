@@ -7,17 +7,18 @@ use super::{
     directory::{self, Begin, Contents},
     founding,
     log_worker::SnapshotFiles,
-    recovery::{self, Foreseen, Tables},
+    recovery::{self, Foreseen},
+    space, stored,
 };
 use crate::{
     error::Fault,
     membership::{Change, Member, Roster},
-    mvcc::SavedIndexName,
+    mvcc::{SavedIndexName, Unusable},
     node::Start,
     raft::{Entry, HardState, Payload, Restored, SnapshotMeta},
     runtime::{Clock, Runtime},
     server::settings::MemberOptions,
-    state::{Machine, MachineOptions},
+    state::{AlarmKind, Machine, MachineOptions},
     storage::{
         Backend, Disk, OpenMode, Paths, index_file, snapshot_body, snapshot_file,
         wal::{self, Recovered, Wal, WalOptions},
@@ -33,6 +34,7 @@ pub(crate) struct Booted<R: Runtime> {
     pub me: NodeId,
     pub cluster: ClusterId,
     pub wal: Wal<R::Disk>,
+    pub end: wal::EndMark<<R::Disk as Disk>::File>,
     pub files: SnapshotFiles<R::Disk>,
     pub machine: Machine<R::Backend>,
     pub restored: Restored,
@@ -71,6 +73,7 @@ pub(crate) async fn boot<R: Runtime>(
         founding::begin(&disk, paths)?;
     }
     let identity = wal::Identity { node: joined.id, cluster: joined.cluster };
+    wal::forget_end(&disk, paths)?;
     let mut wal = Wal::create(disk.clone(), &paths.wal, identity, wal_options(options))?;
     let entries: Vec<Entry> = first
         .into_iter()
@@ -87,23 +90,28 @@ pub(crate) async fn boot<R: Runtime>(
     tracing::info!(local_member_id = %joined.id, cluster_id = %joined.cluster, "starting local member");
     let start = SnapshotMeta::default();
     let backend = runtime.open_backend(&paths.backend)?;
-    let found = Found { backend, hard, start, entries };
+    let found = Found { backend, machine: None, hard, start, entries };
     finish(runtime, options, paths, joined, founds, wal, found)
 }
 
 /// Whether the log holds only what a founder writes before it takes part. It holds more if etcd ran on it since.
 fn is_only_founded(disk: &impl Disk, options: &MemberOptions, paths: &Paths) -> Result<bool, Fault> {
-    let (_, log) = Wal::open(disk.clone(), &paths.wal, wal_options(options))?;
+    let (_, log) = Wal::lock(disk.clone(), &paths.wal, wal_options(options))?;
     Ok(recovery::is_only_founded(&log.hard_state, &log.start, &log.entries))
 }
 
 /// The state that a start continues from: what the disk holds.
-struct Found<B> {
+struct Found<B: Backend> {
     backend: B,
+    /// The state machine, if it was opened on the same tables while they were read-only.
+    machine: Option<Opened<B>>,
     hard: HardState,
     start: SnapshotMeta,
     entries: Vec<Entry>,
 }
+
+/// A state machine, and why it could not use the saved key index.
+type Opened<B> = (Machine<B>, Option<Unusable>);
 
 fn wal_options(options: &MemberOptions) -> WalOptions {
     WalOptions { segment_bytes: options.segment_bytes, wals_max: options.wals_max, ..WalOptions::default() }
@@ -158,6 +166,7 @@ async fn join<R: Runtime>(runtime: &R, options: &MemberOptions) -> Result<Joined
     admission::join(&options.name, &options.cluster, &heard).map_err(Fault::Refused)
 }
 
+/// Goes on from the data directory. All that can refuse it comes before the first write.
 fn restart<R: Runtime>(
     runtime: &R,
     options: &MemberOptions,
@@ -165,26 +174,27 @@ fn restart<R: Runtime>(
     founds: bool,
 ) -> Result<Booted<R>, Fault> {
     let disk = runtime.disk();
-    let backend = runtime.open_backend(&paths.backend)?;
-    let applied = snapshot_body::applied_index(&backend)?;
+    let tables = runtime.read_backend(&paths.backend)?;
+    let applied = tables.as_ref().map_or(Ok(Index(0)), snapshot_body::applied_index)?;
     let from = recovery::read_from(&snapshot_file::list_snapshots(&disk, &paths.snap)?, applied);
-    let wal_options = WalOptions { from, ..wal_options(options) };
-    let (mut wal, mut recovered) = Wal::open(disk.clone(), &paths.wal, wal_options.clone())?;
+    let read =
+        |start| Wal::lock(disk.clone(), &paths.wal, WalOptions { from, start, ..wal_options(options) });
+    let (locked, recovered) = stored::read_log(&disk, paths, applied, read)?;
+    let base = recovered.start.last.index;
+    let machine = if applied < base {
+        snapshot_body::check_received(&disk, paths, base)?;
+        drop(tables);
+        None
+    } else {
+        tables.map(|tables| open_machine(&disk, options, paths, &tables)).transpose()?
+    };
+    let backend = runtime.open_backend(&paths.backend)?;
+    let wal = locked.repair()?;
     if let Some(repaired) = &recovered.repaired {
         tracing::warn!(repaired, "a crash left a torn end of the log; it was cut off");
     }
-    let base = recovered.start.last.index;
-    let received = applied < base && snapshot_body::is_received(&disk, paths, base)?;
-    let missing = || snapshot_body::tables_missing(&disk, paths, base);
-    match recovery::tables(applied, base, &recovered.snapshot_records, received) {
-        Tables::Ready | Tables::Install => {}
-        Tables::Lost => return Err(missing()),
-        Tables::Rebuild(start) => {
-            drop(wal);
-            let wal_options = WalOptions { start: Some(start), ..wal_options };
-            (wal, recovered) = Wal::open(disk.clone(), &paths.wal, wal_options).map_err(|_| missing())?;
-            tracing::warn!(%applied, "the tables are older than the newest snapshot; they are rebuilt from the log");
-        }
+    if recovered.snapshot_records.iter().any(|record| record.last.index > base) {
+        tracing::warn!(%applied, "the tables are older than the newest snapshot; they are rebuilt from the log");
     }
     let Recovered { identity, hard_state: hard, start, entries, .. } = recovered;
     let wal::Identity { node: me, cluster } = identity;
@@ -192,7 +202,7 @@ fn restart<R: Runtime>(
         local_member_id = %me, cluster_id = %cluster, commit_index = %hard.commit, "restarting local member"
     );
     warn_of_ignored(options, me, cluster);
-    let found = Found { backend, hard, start, entries };
+    let found = Found { backend, machine, hard, start, entries };
     let joined = Joined { id: me, cluster, others: Vec::new() };
     finish(runtime, options, paths, joined, founds, wal, found)
 }
@@ -228,12 +238,21 @@ fn finish<R: Runtime>(
     mut wal: Wal<R::Disk>,
     found: Found<R::Backend>,
 ) -> Result<Booted<R>, Fault> {
-    let Found { mut backend, mut hard, start: snapshot, mut entries } = found;
+    let Found { mut backend, machine, mut hard, start: snapshot, mut entries } = found;
     let base = snapshot.last.index;
     if snapshot_body::applied_index(&backend)? < base {
         backend = snapshot_body::install_at_start(&runtime.disk(), paths, &backend, base)?;
     }
-    let machine = open_machine(&runtime.disk(), options, paths, &backend)?;
+    let (mut machine, unusable) = match machine {
+        Some(opened) => opened,
+        None => open_machine(&runtime.disk(), options, paths, &backend)?,
+    };
+    machine.rebind(backend.clone());
+    if let Some(why) = unusable {
+        tracing::warn!(%why, "the saved key index can't be used; it was read from the tables, which takes longer");
+        backend.write(SavedIndexName::forget())?;
+    }
+    space::log_alarms(&[], &machine.alarms().get(AlarmKind::None));
     let applied = machine.applied();
     let config = machine.configuration().clone();
     // A change of the commit index alone is not synced to the log, so the tables may be ahead of it.
@@ -251,8 +270,9 @@ fn finish<R: Runtime>(
     let Joined { id: me, cluster, others: remotes } = joined;
     let founder = founds.then(|| Founder { id: me, cluster, members: foreseen.members.clone() });
     let restored = Restored { hard, snapshot, entries, applied, config };
+    let end = wal::EndMark::open(&runtime.disk(), paths)?;
     let files = SnapshotFiles { disk: runtime.disk(), dir: paths.snap.clone(), max: options.snapshots_max };
-    Ok(Booted { me, cluster, wal, files, machine, restored, start, remotes, foreseen, founder })
+    Ok(Booted { me, cluster, wal, end, files, machine, restored, start, remotes, foreseen, founder })
 }
 
 /// Opens the state machine, with the saved key index if there is one.
@@ -261,14 +281,9 @@ fn open_machine<B: Backend>(
     options: &MemberOptions,
     paths: &Paths,
     backend: &B,
-) -> Result<Machine<B>, Fault> {
+) -> Result<Opened<B>, Fault> {
     let config = MachineOptions { learners_max: options.learners_max, store: options.tuning.store() };
     let mut saved = index_file::open(disk, paths, backend)?;
     let pieces = saved.as_mut().map(|pieces| pieces as &mut dyn Iterator<Item = _>);
-    let (machine, unusable) = Machine::open_from(backend.clone(), config, pieces)?;
-    if let Some(why) = unusable {
-        tracing::warn!(%why, "the saved key index can't be used; it was read from the tables, which takes longer");
-        backend.write(SavedIndexName::forget())?;
-    }
-    Ok(machine)
+    Machine::open_from(backend.clone(), config, pieces)
 }

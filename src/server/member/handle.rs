@@ -13,7 +13,7 @@ use super::{
     backups,
     context::Shared,
     jobs::{ApplyJob, BackupJob, KeepJob},
-    sessions,
+    sessions, space,
     stats::During,
     watch_worker::HubJob,
 };
@@ -246,7 +246,7 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
     fn status(&self) -> Status {
         let shared = &self.shared;
         let view = shared.facts.view();
-        let size = self.db_size();
+        let size = shared.exits.check(shared.state().tables().size()).unwrap_or(0);
         let used = shared.exits.check(shared.state().tables().size_in_use()).unwrap_or(0);
         Status {
             leader: *shared.facts.leader.borrow(),
@@ -263,7 +263,8 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
     }
 
     fn db_size(&self) -> u64 {
-        self.shared.exits.check(self.shared.state().tables().size()).unwrap_or(0)
+        let used = self.shared.exits.check(self.shared.state().tables().size_in_use()).unwrap_or(0);
+        used.saturating_sub(self.shared.stats.quota_allowance.get())
     }
 
     fn is_learner(&self) -> bool {
@@ -525,17 +526,7 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
     }
 
     async fn defragment(&self) -> Result<(), Refusal> {
-        let shared = &self.shared;
-        let _under_way = During::of(&shared.stats.defrags);
-        let clock = shared.runtime.clock();
-        let start = clock.micros();
-        let (ended, end) = oneshot::channel();
-        // Sending fails if the client has given up.
-        let begun = shared.state().tables().defragment(Box::new(move || _ = ended.send(())));
-        shared.exits.check(begun).ok_or(Refusal::Stopped)?;
-        end.await.map_err(|_| Refusal::Stopped)?;
-        shared.stats.defrag_time.tell(clock.micros().saturating_sub(start) as f64);
-        Ok(())
+        space::defragment(&self.shared).await
     }
 
     async fn hash(&self, connection: Connection) -> Result<u32, Refusal> {

@@ -13,12 +13,16 @@ use crate::{
     node::{Event, Persist, Report},
     raft::{PersistId, Snapshot},
     runtime::Runtime,
-    storage::{Disk, snapshot_file, wal::Wal},
+    storage::{
+        Disk, snapshot_file,
+        wal::{EndMark, Wal},
+    },
 };
 
 /// Writes the log and the snapshot files beside it.
 pub(crate) struct LogWorker<R: Runtime> {
     pub wal: Wal<R::Disk>,
+    pub end: EndMark<<R::Disk as Disk>::File>,
     pub files: SnapshotFiles<R::Disk>,
     pub driver: Reports<R>,
     pub exits: Exits,
@@ -59,6 +63,7 @@ impl<R: Runtime> LogWorker<R> {
     }
 
     fn try_work(&mut self, jobs: Vec<LogJob>) -> Result<(), Fault> {
+        let before = self.wal.extent();
         let mut checkpoint = None;
         let mut done: Option<PersistId> = None;
         let mut entries = 0;
@@ -82,7 +87,7 @@ impl<R: Runtime> LogWorker<R> {
         if let Some(snapshot) = checkpoint {
             self.checkpoint(&snapshot)?;
         }
-        Ok(())
+        self.end.set(before)
     }
 
     fn append(&mut self, persist: Persist) -> Result<(), Fault> {

@@ -34,10 +34,12 @@ mod reads;
 mod recovery;
 mod sessions;
 mod slow;
+mod space;
 mod start;
 // Only production builds export these counts.
 #[cfg_attr(any(madsim, fuzzing), allow(dead_code))]
 pub(super) mod stats;
+pub(crate) mod stored;
 mod watch_worker;
 
 /// The locks of [`handover`], in whose place its test puts others.

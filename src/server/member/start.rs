@@ -32,7 +32,10 @@ use crate::{
     runtime::{Clock, Entropy, Local, PeerEvent, Runtime, Task},
     server::{api::MemberApi as _, settings::MemberOptions},
     state::{AlarmKind, Current},
-    storage::{Paths, wal::Wal},
+    storage::{
+        Disk, Paths,
+        wal::{EndMark, Wal},
+    },
     watch::{Hub, HubOptions},
     wire,
 };
@@ -105,7 +108,8 @@ pub async fn start<R: Runtime>(runtime: R, options: MemberOptions) -> Result<Run
     let (backups_tx, backups_rx) = mpsc::unbounded_channel();
     let (hub_tx, hub_rx) = mpsc::unbounded_channel();
 
-    let Booted { me, cluster, wal, files, machine, restored, start, remotes, foreseen, founder } = booted;
+    let Booted { me, cluster, wal, end, files, machine, restored, start, remotes, foreseen, founder } =
+        booted;
     let local = Local { id: me, cluster, peer_urls: options.peer_urls.clone(), snap_dir: paths.snap.clone() };
     let peers = runtime.open_peers(&local, peer_tx)?;
     let view = View { roster: machine.roster().clone(), alarms: machine.alarms().get(AlarmKind::None) };
@@ -139,7 +143,7 @@ pub async fn start<R: Runtime>(runtime: R, options: MemberOptions) -> Result<Run
     })?;
 
     let driver = Driver::new(Core::new(node, options.tick_ms, log_tx.clone(), shared.clone()));
-    let mut log = log_worker(&shared, wal, files, &driver);
+    let mut log = log_worker(&shared, wal, end, files, &driver);
     runtime.spawn_worker("log", log_rx, LOG_BATCH_MAX, move |jobs| log.work(jobs));
     let mut applier = Applier {
         machine,
@@ -194,11 +198,13 @@ async fn drive<R: Runtime>(
 fn log_worker<R: Runtime>(
     shared: &Arc<Shared<R>>,
     wal: Wal<R::Disk>,
+    end: EndMark<<R::Disk as Disk>::File>,
     files: SnapshotFiles<R::Disk>,
     driver: &Arc<Driver<R>>,
 ) -> LogWorker<R> {
     LogWorker {
         wal,
+        end,
         files,
         driver: driver.way_in(),
         exits: shared.exits.clone(),

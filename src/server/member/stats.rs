@@ -130,6 +130,8 @@ pub(crate) struct Stats {
     pub txns: Count,
     pub put_bytes: Count,
     pub keys: Count,
+    /// Bytes in use that do not count against the quota, after an upgrade.
+    pub quota_allowance: Count,
     pub hash_time: Observed,
     pub hash_kv_time: Observed,
     pub compaction_keys: Count,

@@ -148,9 +148,10 @@ fn mvcc(shared: &Shared<Production>, metrics: &Metrics) {
     catch_up(&mvcc.txn, &stats.txns);
     mvcc.put_bytes.set(gauge(stats.put_bytes.get()));
     mvcc.keys.set(gauge(stats.keys.get()));
-    // If the size can't be read, the metric stays as it is. The next write will find out what is wrong.
+    // If the size can't be read, the member stops, and the metric stays as it is.
     let state = shared.state();
-    if let (Ok(size), Ok(used)) = (state.tables().size(), state.tables().size_in_use()) {
+    let sizes = state.tables().size().and_then(|size| Ok((size, state.tables().size_in_use()?)));
+    if let Some((size, used)) = shared.exits.check(sizes) {
         mvcc.db_size.set(gauge(size));
         mvcc.db_size_in_use.set(gauge(used));
     }

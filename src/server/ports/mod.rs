@@ -20,11 +20,15 @@ pub(crate) mod preflight;
 mod production;
 pub(super) mod profiles;
 mod query;
+#[cfg(not(fuzzing))]
+mod quota_grace;
 mod redirect;
 #[cfg(not(fuzzing))]
 mod serve;
 #[cfg(not(fuzzing))]
 mod services;
+#[cfg(not(fuzzing))]
+mod storage_watch;
 #[cfg(not(fuzzing))]
 pub mod takeover;
 

@@ -82,6 +82,12 @@ impl Runtime for Production {
         RocksBackend::open(dir, &Default::default())
     }
 
+    fn read_backend(&self, dir: &Path) -> Result<Option<RocksBackend>, Fault> {
+        let tables = RocksBackend::open_read_only(dir, &Default::default())?;
+        tables.as_ref().map_or(Ok(()), RocksBackend::check_openable)?;
+        Ok(tables)
+    }
+
     fn open_peers(&self, local: &Local, inbox: mpsc::Sender<PeerEvent>) -> Result<HttpPeers, Fault> {
         let clock = self.clock.clone();
         let own = peer::Local {

@@ -143,6 +143,7 @@ impl Server {
         let listeners = JoinSet::new();
         let mut server = Self { running, listeners, stop, clients: None, spans: spans.clone() };
         let handle = server.running.handle.clone();
+        handle.watch_storage()?;
         start_metrics(&handle, config);
         tell_addresses(config);
 

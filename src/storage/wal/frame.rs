@@ -289,6 +289,20 @@ impl<'a> Reader<'a> {
         Ok(Some((offset, record)))
     }
 
+    /// Goes on behind the first frame before `end` that can be parsed, with that frame's checksum as the chain; or at
+    /// `end`. Returns the kind of the record that was skipped, if it was only one and its own check confirms that.
+    pub fn skip_damage(&mut self, end: usize) -> Option<Kind> {
+        let damaged = self.offset;
+        for at in (damaged..end).step_by(8) {
+            if let Some((record, next)) = unverified(self.bytes, self.seq, at) {
+                (self.offset, self.chain) = (next, Some(record.crc));
+                return (at == damaged && record.ours).then_some(record.kind);
+            }
+        }
+        self.offset = end.next_multiple_of(8);
+        None
+    }
+
     fn verify(&mut self, record: Record<'a>) -> Result<Record<'a>, &'static str> {
         const WRONG: &str = "a record's checksum is wrong";
         let chain = match (record.kind, self.chain) {
@@ -318,16 +332,18 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// The record at `at` without a look at the crc chain, and where the next frame is.
+fn unverified(bytes: &[u8], seq: u64, at: usize) -> Option<(Record<'_>, usize)> {
+    let (body, next) = frame(bytes, at).ok()?.filter(|(body, _)| body.first() == Some(&TAG_TYPE))?;
+    Some((checked(parse(body)?, seq, at).ok()?, next))
+}
+
 /// The furthest durable offset in any of our records at or after `from`, even if there is damage in between.
 pub(super) fn furthest_durable(bytes: &[u8], seq: u64, from: usize) -> Option<u64> {
     let mut furthest = None;
     let mut at = from.next_multiple_of(8);
     while at < bytes.len() {
-        if let Ok(Some((body, _))) = frame(bytes, at)
-            && body.first() == Some(&TAG_TYPE)
-            && let Some(fields) = parse(body)
-            && let Ok(record) = checked(fields, seq, at)
-        {
+        if let Some((record, _)) = unverified(bytes, seq, at) {
             furthest = furthest.max(record.durable);
         }
         at += 8;

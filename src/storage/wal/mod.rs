@@ -37,8 +37,10 @@
 //! after it wrote a received snapshot's record and before it wrote the state, and entries follow, the log is refused as
 //! having a gap.
 
+mod extent;
 mod frame;
 mod recover;
+mod salvage;
 mod segment;
 #[cfg(test)]
 mod tests;
@@ -49,6 +51,8 @@ use std::path::Path;
 pub use recover::{Recovered, Survey, read, survey};
 pub use writer::Wal;
 
+pub(crate) use extent::{EndMark, check_end, forget_end};
+pub(crate) use salvage::{Remains, salvage};
 pub(super) use segment::hex;
 
 use super::{Disk, OpenMode};

@@ -12,7 +12,7 @@ use super::{
     segment::{self, Name},
 };
 use crate::{
-    error::Fault,
+    error::{Fault, REPLACE_OR_SALVAGE},
     raft::{Entry, HardState, LogId, SnapshotMeta},
     storage::{Disk, OpenMode},
     types::{ClusterId, Index, NodeId, Term},
@@ -101,7 +101,7 @@ pub(super) struct Findings {
 /// Says where the damage is and what to do about it.
 fn corrupt(dir: &Path, name: Name, offset: u64, last: Index, what: &str) -> Fault {
     Fault::corrupt(format!(
-        "the log is corrupt: {what} in {} at offset {offset}, after index {last}. Nothing was changed. If the other members are healthy, remove this member, empty its data directory and add it again. If this is the only member, restore the file from a copy, or restore a snapshot.",
+        "the log is corrupt: {what} in {} at offset {offset}, after index {last}. Nothing was changed. {REPLACE_OR_SALVAGE}",
         name.path(dir).display()
     ))
 }
@@ -414,7 +414,7 @@ pub(super) fn conclude<D: Disk>(
     let mut hard_state = found.hard;
     if hard_state.commit > last.index {
         return Err(Fault::corrupt(format!(
-            "the log in {} ends at index {}, but {} was committed: entries are missing. If the other members are healthy, remove this member, empty its data directory and add it again. If this is the only member, restore a snapshot",
+            "the log in {} ends at index {}, but {} was committed: entries are missing. Nothing was changed. {REPLACE_OR_SALVAGE}",
             dir.display(),
             last.index,
             hard_state.commit

@@ -75,9 +75,8 @@ pub(super) fn read<D: Disk>(disk: &D, path: &Path, mode: OpenMode) -> Result<(D:
 /// The length of `bytes` without the zeros at the end.
 pub(super) fn used(bytes: &[u8]) -> usize {
     // A segment is mostly reserved zeros, so whole blocks of them are skipped at once.
-    const BLOCK: usize = 64;
-    let zeros =
-        bytes.rchunks_exact(BLOCK).take_while(|block| block.iter().fold(0, |all, byte| all | byte) == 0);
+    const BLOCK: usize = 1024;
+    let zeros = bytes.rchunks_exact(BLOCK).take_while(|block| *block == [0; BLOCK]);
     let rest = &bytes[..bytes.len() - zeros.count() * BLOCK];
     rest.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1)
 }

@@ -7,6 +7,7 @@ use prost::Message as _;
 
 use super::{
     Identity, RECORD_MAX, Recovered, WalOptions,
+    extent::Extent,
     frame::{Encoder, Kind},
     recover::{self, Findings},
     segment::{self, Name},
@@ -44,6 +45,23 @@ pub struct Wal<D: Disk> {
     /// The newest snapshot of which the log has a record.
     snapshot: Index,
     poison: Option<String>,
+}
+
+/// A log that is locked and read, but not yet open for writing.
+pub(crate) struct Locked<D: Disk> {
+    wal: Wal<D>,
+    found: Findings,
+}
+
+impl<D: Disk> Locked<D> {
+    /// The second half of [`Wal::open`]: it cuts off a torn end, and makes the rest durable.
+    pub fn repair(self) -> Result<Wal<D>, Fault> {
+        let Self { mut wal, found } = self;
+        wal.settle(&found)?;
+        assert!(wal.is_synced(), "all that was read is durable, or later records would lie");
+        wal.check();
+        Ok(wal)
+    }
 }
 
 impl<D: Disk> Wal<D> {
@@ -103,6 +121,12 @@ impl<D: Disk> Wal<D> {
     /// [`Fault::Corrupt`] for damage that a crash does not explain, a gap between entries, or a commit index beyond the
     /// last entry; nothing is changed then. [`Fault::Refused`] if another process has the log, or there is none.
     pub fn open(disk: D, dir: &Path, options: WalOptions) -> Result<(Self, Recovered), Fault> {
+        let (locked, recovered) = Self::lock(disk, dir, options)?;
+        Ok((locked.repair()?, recovered))
+    }
+
+    /// The first half of [`Wal::open`]: it locks and reads the log, and changes nothing.
+    pub(crate) fn lock(disk: D, dir: &Path, options: WalOptions) -> Result<(Locked<D>, Recovered), Fault> {
         let fault = |error| Fault::io(format!("opening the log in {}", dir.display()), error);
         let mut held = Vec::new();
         for name in segment::newest_run(&segment::list(&disk, dir)?) {
@@ -121,7 +145,7 @@ impl<D: Disk> Wal<D> {
             return Err(Fault::Refused(format!("there is no log in {}", dir.display())));
         };
         let last = recovered.entries.last().map_or(recovered.start.last.index, |entry| entry.index);
-        let mut wal = Self {
+        let wal = Self {
             disk,
             dir: dir.to_owned(),
             options,
@@ -143,11 +167,8 @@ impl<D: Disk> Wal<D> {
             written: 0,
             poison: None,
         };
-        wal.settle(&found)?;
-        assert!(wal.is_synced(), "all that was read is durable, or later records would lie");
-        wal.check();
-        recovered.repaired = found.torn.map(|torn| torn.what);
-        Ok((wal, recovered))
+        recovered.repaired = found.torn.clone().map(|torn| torn.what);
+        Ok((Locked { wal, found }, recovered))
     }
 
     /// Makes what was read durable, and the rest zeros. Before this, it may only be in the page cache, but later
@@ -356,6 +377,11 @@ impl<D: Disk> Wal<D> {
             self.poisoning("syncing the directory of", synced)?;
         }
         Ok(removed)
+    }
+
+    /// How far the log is durable now.
+    pub(crate) fn extent(&self) -> Extent {
+        Extent { seq: self.name.seq, durable: self.durable }
     }
 
     /// The last hard state written.

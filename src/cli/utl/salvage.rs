@@ -1,0 +1,145 @@
+//! `salvage`: makes a backup of what is sound in a damaged data directory, and says what is lost.
+
+use std::{fmt::Write as _, path::Path};
+
+use super::{
+    directory::{Staging, failed},
+    log, member_paths,
+};
+use crate::{
+    cli::{emit, fail::Outcome, gnu_flags::Flags},
+    error::Fault,
+    interchange::{self, ForEtcd, salvage::Salvaged},
+    storage::{
+        Disk as _, MemBackend, OpenMode, OsDisk, Paths, RocksBackend, snapshot_file,
+        wal::{self, Remains},
+    },
+    types::{Index, Term},
+};
+
+/// How many damaged places and lost entries are listed. The others are only counted.
+const LISTED_MAX: usize = 100;
+
+/// Runs the command. It succeeds if it has made a backup, whatever is lost.
+pub fn salvage(flags: &Flags) -> Outcome {
+    let (data, output) = (Path::new(flags.text("data-dir")), Path::new(flags.text("output")));
+    let paths = member_paths(flags, data);
+    if !paths.backend.exists() && (paths.snap.join("db").exists() || !paths.member.exists()) {
+        return Err(failed(format!("{} is not a data directory of Kontiki", data.display())));
+    }
+    if output.exists() {
+        return Err(failed(format!("{} exists already: name a new file", output.display())));
+    }
+    let _lock = RocksBackend::lock_shared(&paths.backend)?;
+    let log = wal::salvage(&OsDisk, &paths)?;
+    let scratch = Staging::beside(output)?;
+    let mut damage = log.damage.clone();
+    let Some(saved) = best(&paths, &log, &scratch.0, &mut damage) else {
+        return Err(failed(format!("nothing can be saved of {}:\n{}", data.display(), damage.join("\n"))));
+    };
+    let (part, fault) =
+        (scratch.0.join("backup"), |error| Fault::io(format!("write {}", output.display()), error));
+    interchange::write_database(
+        OsDisk.open(&part, OpenMode::Truncate).map_err(fault)?,
+        &ForEtcd(&saved.tables),
+    )?;
+    interchange::append_checksum(
+        OsDisk.open(&part, OpenMode::Write).map_err(fault)?,
+        &part.to_string_lossy(),
+    )?;
+    OsDisk.rename(&part, output).and_then(|()| OsDisk.sync_parent(output)).map_err(fault)?;
+    emit(report(output, &saved, &log, &damage).into())
+}
+
+/// Tries the tables, the log alone, and the table files without their MANIFEST. The newest revision wins, and a sound
+/// state wins over one with holes.
+fn best(paths: &Paths, log: &Remains, scratch: &Path, damage: &mut Vec<String>) -> Option<Salvaged> {
+    let opened = RocksBackend::open_read_only(&paths.backend, &Default::default());
+    let cut = RocksBackend::check_manifest(&paths.backend).err();
+    let mut tries = Vec::new();
+    let unopened = match opened {
+        Ok(tables) => {
+            tries.extend(tables.map(|tables| Salvaged::of(tables, Vec::new(), log)));
+            None
+        }
+        Err(fault) => Some(cause(&fault)),
+    };
+    damage.extend(cut.iter().map(cause).chain(unopened.clone()));
+    let is_whole = |saved: &Salvaged| saved.lost.is_empty() && saved.applied >= log.last_index();
+    if cut.is_some() || !tries.iter().flatten().any(is_whole) {
+        if has_all_history(paths, log) {
+            tries.push(Salvaged::of(MemBackend::new(), Vec::new(), log));
+        }
+        if cut.is_some() || unopened.is_some() {
+            // A sound MANIFEST that names a file which RocksDB can't open: its rows are gone.
+            let gone = unopened.filter(|why| cut.is_none() && why.contains(".sst"));
+            tries.push(repaired(paths, log, scratch, gone.is_some()));
+        }
+    }
+    let found = tries.into_iter().filter_map(|tried| tried.map_err(|fault| damage.push(cause(&fault))).ok());
+    let found = found.filter(|saved| saved.applied > Index(0) || !saved.lost.is_empty());
+    // Of equal ones, the first is taken.
+    found.min_by_key(|saved| std::cmp::Reverse((saved.revision, saved.lost.is_empty(), saved.applied)))
+}
+
+fn repaired(paths: &Paths, log: &Remains, scratch: &Path, lacks_a_file: bool) -> Result<Salvaged, Fault> {
+    let (tables, unreadable) = RocksBackend::open_repaired(&paths.backend, scratch)?;
+    let mut files: Vec<String> = unreadable.iter().map(|name| format!("the table file {name}")).collect();
+    if lacks_a_file && files.is_empty() {
+        files.push("the table file named above".into());
+    }
+    let lost = files.iter().map(|file| {
+        format!(
+            "all rows of {file}. They may be keys, leases, users or roles, or say that authentication is on"
+        )
+    });
+    Salvaged::of(tables, lost.collect(), log)
+}
+
+/// Whether the log begins with the cluster. A restored member has a snapshot of term 1, whose data were never in it.
+fn has_all_history(paths: &Paths, log: &Remains) -> bool {
+    let files = snapshot_file::list_snapshots(&OsDisk, &paths.snap).unwrap_or_default();
+    let restored = log.snapshots.iter().chain(&files).any(|snapshot| snapshot.term == Term(1));
+    log.entries.contains_key(&Index(1)) && !restored
+}
+
+/// A fault's text without its advice, which is to run this command.
+fn cause(fault: &Fault) -> String {
+    let text = fault.to_string();
+    [". Stop this member", ". A start of"].iter().fold(text, |text, advice| match text.split_once(advice) {
+        Some((cause, _)) => cause.to_owned(),
+        None => text,
+    })
+}
+
+fn report(output: &Path, saved: &Salvaged, log: &Remains, damage: &[String]) -> String {
+    let Salvaged { applied, revision, .. } = saved;
+    let mut out = String::new();
+    list(&mut out, "Damaged: ", damage.iter().cloned());
+    let _ = writeln!(out, "Backup saved at {}: revision {revision}, index {applied}.", output.display());
+    list(&mut out, "Lost: ", saved.lost.iter().cloned());
+    let last = log.last_index().max(*applied);
+    if last > *applied {
+        let _ = writeln!(out, "Lost: the entries {} to {last} of the log.", applied.next());
+        let readable = log.entries.range(applied.next()..).map(|(_, entry)| log::summary(entry));
+        list(&mut out, "  readable, but not applied: ", readable);
+    }
+    if log.open_end {
+        let _ = writeln!(out, "Lost: the entries after {last}, if the log had any.");
+    }
+    out + if saved.lost.is_empty() && last == *applied && !log.open_end {
+        "Nothing is lost. Restore the backup with `kontiki utl snapshot restore`.\n"
+    } else {
+        "Restore the backup with `kontiki utl snapshot restore --bump-revision 1000000000 --mark-compacted`, so that \
+         clients notice that data has gone back.\n"
+    }
+}
+
+fn list(out: &mut String, label: &str, mut lines: impl Iterator<Item = String>) {
+    for line in lines.by_ref().take(LISTED_MAX) {
+        let _ = writeln!(out, "{label}{line}");
+    }
+    if let more @ 1.. = lines.count() {
+        let _ = writeln!(out, "{label}{more} more");
+    }
+}

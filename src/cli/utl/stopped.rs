@@ -1,0 +1,74 @@
+//! The data directory of a stopped member of Kontiki, opened so that nothing in it changes.
+
+use std::{fs::File, sync::Arc};
+
+use crate::{
+    error::Fault,
+    interchange::replay::{acknowledged, replay},
+    raft::Entry,
+    server::member::stored::read_log,
+    state,
+    storage::{
+        MemBackend, OsDisk, Overlay, Paths, RocksBackend, snapshot_body,
+        wal::{self, Recovered},
+    },
+};
+
+/// A stopped member. No server can start on it while this lives.
+pub struct Stopped {
+    paths: Paths,
+    /// None if the directory has no tables with data. The log may have all of it.
+    backend: Option<RocksBackend>,
+    _lock: Option<File>,
+}
+
+impl Stopped {
+    pub fn open(paths: &Paths) -> Result<Self, Fault> {
+        let _lock = RocksBackend::lock_shared(&paths.backend)?;
+        let backend = RocksBackend::open_read_only(&paths.backend, &Default::default())?;
+        Ok(Self { paths: paths.clone(), backend, _lock })
+    }
+
+    pub fn backend(&self) -> Option<&RocksBackend> {
+        self.backend.as_ref()
+    }
+
+    /// The tables as they were last flushed.
+    pub fn flushed(&self) -> Arc<Overlay> {
+        self.backend.clone().map_or_else(|| Overlay::new(MemBackend::new()), Overlay::new)
+    }
+
+    /// The log from where the tables end. Fails where a start would.
+    pub fn log(&self) -> Result<Recovered, Fault> {
+        let applied = state::position(&self.flushed())?.last.index;
+        let read = |start| Ok(((), wal::read(&OsDisk, &self.paths.wal, start)?));
+        let ((), log) = read_log(&OsDisk, &self.paths, applied, read)?;
+        if applied < log.start.last.index {
+            snapshot_body::check_received(&OsDisk, &self.paths, log.start.last.index)?;
+            return Err(Fault::Refused(format!(
+                "the tables in {} are older than a snapshot that the member has received: start the server once, and \
+                 stop it",
+                self.paths.backend.display()
+            )));
+        }
+        Ok(log)
+    }
+
+    /// The tables with the committed entries that only the log has.
+    pub fn committed(&self) -> Result<Arc<Overlay>, Fault> {
+        let log = self.log()?;
+        self.with(&log.entries[..log.entries.partition_point(|entry| entry.index <= log.hard_state.commit)])
+    }
+
+    /// The tables with all entries of which clients may have been told that they succeeded.
+    pub fn acknowledged(&self) -> Result<Arc<Overlay>, Fault> {
+        let log = self.log()?;
+        self.with(acknowledged(&log.entries, log.hard_state.commit))
+    }
+
+    fn with(&self, entries: &[Entry]) -> Result<Arc<Overlay>, Fault> {
+        let tables = self.flushed();
+        replay(tables.clone(), entries, |to, batch| to.write(batch))?;
+        Ok(tables)
+    }
+}

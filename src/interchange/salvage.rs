@@ -1,0 +1,147 @@
+//! Joins what can be read of damaged tables with what can be read of the log, and says what is missing.
+//!
+//! Entries are applied only as far as they follow without a gap. So from sound tables comes a state that the store once
+//! had. From tables with unreadable rows it does not: a key may be missing, be older, or be back after its deletion.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use bytes::Bytes;
+
+use super::replay::{acknowledged, replay};
+use crate::{
+    error::Fault,
+    mvcc::{self, SCHEDULED},
+    raft::Entry,
+    state,
+    storage::{Overlay, wal::Remains},
+    table::{RowFn, Scan, Table, Tables},
+    types::{Index, Revision, SubRevision},
+};
+
+/// The state that can be saved from one set of tables.
+pub(crate) struct Salvaged {
+    pub tables: Arc<Overlay>,
+    /// The last entry that is in it.
+    pub applied: Index,
+    pub revision: Revision,
+    /// The rows that are missing. Empty if the tables are sound.
+    pub lost: Vec<String>,
+}
+
+impl Salvaged {
+    /// Reads all of `tables`, and applies the entries of `log` that follow. `lost` is what is known to be missing of them.
+    pub fn of(tables: impl Tables + 'static, mut lost: Vec<String>, log: &Remains) -> Result<Self, Fault> {
+        let readable = Arc::new(Readable { tables, holes: Mutex::default() });
+        for table in Table::ALL {
+            readable.scan(table, b"", None, &mut |_, _| Ok(Scan::Continue))?;
+        }
+        let holes = readable.holes().clone();
+        let tables = Overlay::new(readable);
+        // Without leases, users or the applied index, an entry could do anything.
+        if lost.is_empty() && holes.keys().all(|(table, _)| *table == Table::Rev) {
+            let applied = state::position(&tables)?.last.index;
+            let following = log.entries.range(applied.next()..).zip(applied.0 + 1..);
+            let entries: Vec<Entry> = following
+                .map_while(|((index, entry), due)| (index.0 == due).then(|| entry.clone()))
+                .collect();
+            replay(tables.clone(), acknowledged(&entries, log.commit), |to, batch| to.write(batch))?;
+        }
+        lost.extend(holes.into_iter().map(|((table, after), next)| describe(table, &after, next)));
+        let mut revision = mvcc::compaction_revision(&tables, SCHEDULED)?.max(Revision(1));
+        tables.scan(Table::Rev, b"", None, &mut |row, _| {
+            revision = revision.max(main_of(row));
+            Ok(Scan::Continue)
+        })?;
+        Ok(Self { applied: state::position(&tables)?.last.index, tables, revision, lost })
+    }
+}
+
+fn main_of(row: &[u8]) -> Revision {
+    SubRevision::from_key(row).map_or(Revision(0), |(at, _)| at.main)
+}
+
+fn describe(table: Table, after: &[u8], next: Option<Revision>) -> String {
+    let what = match table {
+        Table::Rev => {
+            let until = next.map_or(String::new(), |next| format!(" and before revision {next}"));
+            return format!("changes of keys after revision {}{until}", main_of(after));
+        }
+        Table::Auth => "whether authentication is on: check it before clients connect",
+        Table::AuthRoles => "roles",
+        Table::AuthUsers => "users",
+        Table::Lease => "leases: their keys will not expire",
+        Table::Alarm => "alarms",
+        Table::Meta => "the applied index and the compaction",
+        Table::Cluster | Table::Members | Table::MembersRemoved => "members, which a restore replaces anyway",
+    };
+    format!("rows of the table {} ({what})", table.name())
+}
+
+/// Each stretch that can't be read: its table, the last key before it, and the revision at which reading goes on.
+type Holes = BTreeMap<(Table, Vec<u8>), Option<Revision>>;
+
+/// Tables without their unreadable rows.
+struct Readable<T> {
+    tables: T,
+    holes: Mutex<Holes>,
+}
+
+impl<T: Tables> Readable<T> {
+    fn holes(&self) -> MutexGuard<'_, Holes> {
+        self.holes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A revision after `damaged` at which a scan can begin: the first one, if there is only one damaged stretch.
+    fn next_readable(&self, damaged: Revision) -> Option<Revision> {
+        let reads =
+            |main| self.tables.scan(Table::Rev, &key_of(main), None, &mut |_, _| Ok(Scan::Stop)).is_ok();
+        let (mut bad, mut step) = (damaged.0, 1_i64);
+        let mut good = loop {
+            match bad.checked_add(step)? {
+                main if reads(main) => break main,
+                main => (bad, step) = (main, step.checked_mul(2)?),
+            }
+        };
+        while good - bad > 1 {
+            let middle = bad.midpoint(good);
+            *(if reads(middle) { &mut good } else { &mut bad }) = middle;
+        }
+        Some(Revision(good))
+    }
+}
+
+fn key_of(main: i64) -> Vec<u8> {
+    SubRevision { main: Revision(main), sub: 0 }.to_key(false)
+}
+
+impl<T: Tables> Tables for Readable<T> {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+        // A scan has noted the hole.
+        Ok(self.tables.get(table, key).unwrap_or(None))
+    }
+
+    fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, row: &mut RowFn<'_>) -> Result<(), Fault> {
+        let mut from = start.to_vec();
+        loop {
+            let (mut last, mut taken) = (from.clone(), Ok(()));
+            let read = self.tables.scan(table, &from, end, &mut |key, value| {
+                key.clone_into(&mut last);
+                row(key, value).or_else(|fault| {
+                    taken = Err(fault);
+                    Ok(Scan::Stop)
+                })
+            });
+            if read.is_ok() {
+                return taken;
+            }
+            // Only revisions have keys that can be guessed.
+            let next = if table == Table::Rev { self.next_readable(main_of(&last).next()) } else { None };
+            self.holes().insert((table, last), next);
+            let Some(next) = next else { return Ok(()) };
+            from = key_of(next.0);
+        }
+    }
+}

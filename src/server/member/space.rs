@@ -1,0 +1,45 @@
+//! Disk space: defragmentation, and the log lines for alarms.
+
+use tokio::sync::oneshot;
+
+use super::{context::Shared, stats::During};
+use crate::{
+    error::{Fault, Refusal},
+    runtime::{Clock as _, Runtime},
+    state::{Alarm, AlarmKind},
+    storage::Backend as _,
+};
+
+/// Rewrites the tables while the member serves. If that fails, the member stops.
+pub(super) async fn defragment<R: Runtime>(shared: &Shared<R>) -> Result<(), Refusal> {
+    let _under_way = During::of(&shared.stats.defrags);
+    let (clock, state) = (shared.runtime.clock(), shared.state());
+    let start = clock.micros();
+    let (ended, end) = oneshot::channel();
+    // Sending fails if the client has given up.
+    let begun = state.tables().defragment(Box::new(move || _ = ended.send(())));
+    if let Err(Fault::Refused(error)) = &begun {
+        tracing::warn!(error, "failed to defragment");
+        return Err(Refusal::NoSpace);
+    }
+    shared.exits.check(begun).ok_or(Refusal::Stopped)?;
+    end.await.map_err(|_| Refusal::Stopped)?;
+    shared.exits.check(state.tables().check()).ok_or(Refusal::Stopped)?;
+    shared.stats.defrag_time.tell(clock.micros().saturating_sub(start) as f64);
+    Ok(())
+}
+
+/// Logs the alarms that have come and gone, with etcd's messages.
+pub(super) fn log_alarms(before: &[Alarm], now: &[Alarm]) {
+    let name = |alarm: &Alarm| match alarm.kind {
+        AlarmKind::None => "NONE",
+        AlarmKind::NoSpace => "NOSPACE",
+        AlarmKind::Corrupt => "CORRUPT",
+    };
+    for alarm in now.iter().filter(|alarm| !before.contains(alarm)) {
+        tracing::warn!(alarm = name(alarm), from = %alarm.member, "alarm raised");
+    }
+    for alarm in before.iter().filter(|alarm| !now.contains(alarm)) {
+        tracing::warn!(alarm = name(alarm), from = %alarm.member, "alarm disarmed");
+    }
+}

@@ -1,0 +1,138 @@
+//! Tables with changes that stay in memory, so that a stopped member's log can be applied without writing to its disk.
+
+use std::{
+    collections::BTreeMap,
+    ops::Bound,
+    sync::{Arc, PoisonError, RwLock},
+};
+
+use bytes::Bytes;
+
+use crate::{
+    error::Fault,
+    table::{Batch, RowFn, Scan, Table, Tables, Write},
+};
+
+/// The changed rows of each table; None for a deleted one.
+type Changes = BTreeMap<Table, BTreeMap<Bytes, Option<Bytes>>>;
+
+/// `base` as it would be after some batches.
+pub(crate) struct Overlay {
+    base: Arc<dyn Tables>,
+    changes: RwLock<Changes>,
+}
+
+impl Overlay {
+    pub fn new(base: impl Tables + 'static) -> Arc<Self> {
+        Arc::new(Self { base: Arc::new(base), changes: RwLock::default() })
+    }
+
+    pub fn write(&self, batch: Batch) -> Result<(), Fault> {
+        let set = |table, key, value| {
+            let mut changes = self.changes.write().unwrap_or_else(PoisonError::into_inner);
+            changes.entry(table).or_default().insert(key, value);
+        };
+        for write in batch.writes {
+            match write {
+                Write::Put(table, key, value) => set(table, key, Some(value)),
+                Write::Delete(table, key) => set(table, key, None),
+                Write::DeleteRange(table, start, end) => {
+                    let mut keys = Vec::new();
+                    self.scan(table, &start, Some(&end), &mut |key, _| {
+                        keys.push(Bytes::copy_from_slice(key));
+                        Ok(Scan::Continue)
+                    })?;
+                    keys.into_iter().for_each(|key| set(table, key, None));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Tables for Overlay {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+        let changes = self.changes.read().unwrap_or_else(PoisonError::into_inner);
+        match changes.get(&table).and_then(|rows| rows.get(key)) {
+            Some(changed) => Ok(changed.clone()),
+            None => self.base.get(table, key),
+        }
+    }
+
+    fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, row: &mut RowFn<'_>) -> Result<(), Fault> {
+        let changes = self.changes.read().unwrap_or_else(PoisonError::into_inner);
+        let Some(rows) = changes.get(&table).filter(|_| end.is_none_or(|end| start < end)) else {
+            return self.base.scan(table, start, end, row);
+        };
+        let bounds = (Bound::Included(start), end.map_or(Bound::Unbounded, Bound::Excluded));
+        let mut changed = rows.range::<[u8], _>(bounds).peekable();
+        // Passes on the changed rows up to a row of the base, and then that one unless it is changed. None is the end.
+        let mut merge = |base: Option<(&[u8], &[u8])>| {
+            let mut base = base;
+            let until = base.map(|(key, _)| key);
+            while let Some((key, value)) = changed.next_if(|(key, _)| until.is_none_or(|until| *key <= until))
+            {
+                base = base.filter(|(base, _)| base != key);
+                if let Some(value) = value
+                    && row(key, value)? == Scan::Stop
+                {
+                    return Ok(Scan::Stop);
+                }
+            }
+            base.map_or(Ok(Scan::Continue), |(key, value)| row(key, value))
+        };
+        let mut last = Scan::Continue;
+        self.base.scan(table, start, end, &mut |key, value| {
+            last = merge(Some((key, value)))?;
+            Ok(last)
+        })?;
+        if last == Scan::Continue {
+            merge(None)?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::storage::{Backend as _, MemBackend};
+
+    fn any_key() -> impl Strategy<Value = Bytes> {
+        prop::collection::vec(0u8..3, 0..3).prop_map(Bytes::from)
+    }
+
+    fn any_batch() -> impl Strategy<Value = Batch> {
+        let write = (any_key(), any_key(), 0..6u8).prop_map(|(key, other, kind)| match kind {
+            0 => Write::DeleteRange(Table::Rev, key, other),
+            1 | 2 => Write::Delete(Table::Rev, key),
+            _ => Write::Put(Table::Rev, key, other),
+        });
+        prop::collection::vec(write, 0..12).prop_map(|writes| Batch { writes })
+    }
+
+    proptest! {
+        #[test]
+        fn it_reads_as_tables_that_took_the_batch(
+            first in any_batch(), second in any_batch(), start in any_key(), end in prop::option::of(any_key()), most in 1..9usize
+        ) {
+            let (base, model) = (MemBackend::new(), MemBackend::new());
+            base.write(first.clone())?;
+            let overlay = Overlay::new(base);
+            overlay.write(second.clone())?;
+            model.write(first)?;
+            model.write(second)?;
+            let read = |tables: &dyn Tables| {
+                let mut rows = Vec::new();
+                let scanned = tables.scan(Table::Rev, &start, end.as_deref(), &mut |key, value| {
+                    rows.push((key.to_vec(), value.to_vec()));
+                    Ok(if rows.len() < most { Scan::Continue } else { Scan::Stop })
+                });
+                scanned.and_then(|()| Ok((rows, tables.get(Table::Rev, &start)?))).expect("it is in memory")
+            };
+            prop_assert_eq!(read(&overlay), read(&model));
+        }
+    }
+}

@@ -1,0 +1,378 @@
+//! One RocksDB database: its options, the ways to open it, and its errors as faults.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use bytes::Bytes;
+use rocksdb::{
+    BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor,
+    CompactOptions, DBCompressionType, DBRawIterator, DBWithThreadMode, DEFAULT_COLUMN_FAMILY_NAME,
+    ErrorKind, FlushOptions, LogLevel, Options, ReadOptions, SingleThreaded, WaitForCompactOptions,
+    WriteBatch, WriteOptions, properties,
+};
+
+use super::files;
+use crate::{
+    error::{Fault, REPLACE_OR_SALVAGE},
+    storage::{Disk as _, OsDisk},
+    table::{Batch, RowFn, Scan, Table, Write},
+};
+
+pub(super) type Db = DBWithThreadMode<SingleThreaded>;
+
+/// How much memory and how many threads RocksDB may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RocksOptions {
+    /// Bytes of the block cache, which all tables share.
+    pub block_cache_max: usize,
+    /// Bytes of one memtable of the revision table. Up to three are in memory while they are flushed.
+    pub write_buffer_max: usize,
+    /// How many flushes and compactions may run at once.
+    pub background_jobs_max: i32,
+    /// How many files RocksDB keeps open.
+    pub open_files_max: i32,
+}
+
+impl Default for RocksOptions {
+    fn default() -> Self {
+        Self {
+            block_cache_max: 64 << 20,
+            write_buffer_max: 32 << 20,
+            background_jobs_max: 2,
+            open_files_max: 512,
+        }
+    }
+}
+
+/// The options and the block cache, which all databases of a member share.
+#[derive(Clone)]
+pub(super) struct SharedOptions {
+    options: RocksOptions,
+    cache: Cache,
+}
+
+impl SharedOptions {
+    pub fn new(options: &RocksOptions) -> Self {
+        Self { options: *options, cache: Cache::new_lru_cache(options.block_cache_max) }
+    }
+
+    fn families(&self) -> impl Iterator<Item = ColumnFamilyDescriptor> {
+        let tables = Table::ALL.map(|table| (table.name(), table));
+        // The default column family has one row, which changes as often as those of the meta table.
+        let all = tables.into_iter().chain([(DEFAULT_COLUMN_FAMILY_NAME, Table::Meta)]);
+        all.map(|(name, like)| {
+            ColumnFamilyDescriptor::new(name, family_options(like, &self.options, &self.cache))
+        })
+    }
+}
+
+/// An open database.
+pub(super) struct Database {
+    pub db: Db,
+    pub path: PathBuf,
+}
+
+impl Database {
+    /// Creates a database, or completes one whose creation was interrupted. RocksDB deletes the table files that a new
+    /// database does not list, so `path` must have none.
+    pub fn create(path: &Path, shared: &SharedOptions) -> Result<Self, Fault> {
+        assert!(files::table_files(path)?.is_empty(), "a database is never created over table files");
+        OsDisk
+            .create_dir_all(path)
+            .map_err(|error| Fault::io(format!("create {}", path.display()), error))?;
+        let mut options = db_options(&shared.options);
+        options.create_if_missing(true);
+        options.create_missing_column_families(true);
+        Self::opened(path, Db::open_cf_descriptors(&options, path, shared.families()))
+    }
+
+    /// Opens an existing database for writing.
+    pub fn open(path: &Path, shared: &SharedOptions) -> Result<Self, Fault> {
+        files::check_current(path)?;
+        Self::opened(path, Db::open_cf_descriptors(&db_options(&shared.options), path, shared.families()))
+    }
+
+    /// Opens a database without writing anything, not even a lock. None if there is no data in `path`: no database, or
+    /// one whose creation was interrupted.
+    pub fn open_read_only(path: &Path, shared: &SharedOptions) -> Result<Option<Self>, Fault> {
+        let blank = files::table_files(path)?.is_empty();
+        match files::check_current(path) {
+            Err(Fault::Corrupt(_)) if blank => return Ok(None),
+            checked => checked?,
+        }
+        let options = db_options(&shared.options);
+        match Db::open_cf_descriptors_read_only(&options, path, shared.families(), false) {
+            Err(error) if blank && lacks_a_table(&error) => Ok(None),
+            opened => Self::opened(path, opened).map(Some),
+        }
+    }
+
+    /// Writes a new MANIFEST that lists the readable table files in `path`, and opens the result. RocksDB moves the other
+    /// files to `path/lost`.
+    pub fn repair(path: &Path, shared: &SharedOptions) -> Result<Self, Fault> {
+        let mut options = db_options(&shared.options);
+        Db::repair(&options, path).map_err(|error| fault("repair", path, error))?;
+        // An empty table has no file, so the repair does not know of it.
+        options.create_missing_column_families(true);
+        let mut family = Options::default();
+        family.set_disable_auto_compactions(true);
+        let families = Table::ALL.map(|table| (table.name(), family.clone()));
+        Self::opened(path, Db::open_cf_with_opts(&options, path, families))
+    }
+
+    fn opened(path: &Path, db: Result<Db, rocksdb::Error>) -> Result<Self, Fault> {
+        Ok(Self { db: db.map_err(|error| fault("open", path, error))?, path: path.to_owned() })
+    }
+
+    pub fn family(&self, table: Table) -> &ColumnFamily {
+        family(&self.db, table)
+    }
+
+    /// The column family that belongs to no table.
+    pub fn default_family(&self) -> &ColumnFamily {
+        self.db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME).expect("each database has a default column family")
+    }
+
+    pub fn fault(&self, doing: &str, error: rocksdb::Error) -> Fault {
+        fault(doing, &self.path, error)
+    }
+
+    pub fn encode(&self, batch: &Batch) -> WriteBatch {
+        rocks_batch(&self.db, batch)
+    }
+
+    pub fn write(&self, batch: WriteBatch) -> Result<(), Fault> {
+        let mut options = WriteOptions::default();
+        options.disable_wal(true);
+        self.db.write_opt(batch, &options).map_err(|error| self.fault("write to", error))
+    }
+
+    pub fn flush(&self) -> Result<(), Fault> {
+        let mut options = FlushOptions::default();
+        options.set_wait(true);
+        let mut families = Table::ALL.map(|table| self.family(table)).to_vec();
+        families.push(self.default_family());
+        self.db.flush_cfs_opt(&families, &options).map_err(|error| self.fault("flush", error))
+    }
+
+    /// Rewrites the files of `table` up to the key `end`, without their deleted rows. RocksDB's call returns no error:
+    /// [`Database::check`] has it.
+    pub fn compact(&self, table: Table, end: Option<&[u8]>) {
+        let mut options = CompactOptions::default();
+        options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        // Automatic compactions may run meanwhile, so that this one delays nobody.
+        options.set_exclusive_manual_compaction(false);
+        self.db.compact_range_cf_opt(self.family(table), None::<&[u8]>, end, &options);
+    }
+
+    /// Returns the error of a flush or compaction that failed since the database was opened.
+    pub fn check(&self) -> Result<(), Fault> {
+        // This call returns the error at once if there is one. Otherwise there is no need to wait.
+        let mut options = WaitForCompactOptions::default();
+        options.set_timeout(1);
+        match self.db.wait_for_compact(&options) {
+            Err(error) if error.kind() != ErrorKind::TimedOut => return Err(self.fault("compact", error)),
+            Ok(()) | Err(_) => {}
+        }
+        // RocksDB forgets an error from which it has recovered, such as a full disk, but it keeps the count.
+        let failed = self.db.property_int_value(properties::BACKGROUND_ERRORS);
+        if failed.map_err(|error| self.fault("measure", error))?.unwrap_or(0) == 0 {
+            return Ok(());
+        }
+        let why = format!("a flush or compaction failed; {} has the cause", self.path.join("LOG").display());
+        Err(Fault::io(format!("compact {}", self.path.display()), io::Error::other(why)))
+    }
+
+    /// The last key of the table; None if the table is empty.
+    pub fn last_key(&self, table: Table) -> Result<Option<Bytes>, Fault> {
+        let mut rows = self.db.raw_iterator_cf(self.family(table));
+        rows.seek_to_last();
+        let last = rows.key().map(Bytes::copy_from_slice);
+        rows.status().map_err(|error| self.fault("read", error))?;
+        Ok(last)
+    }
+
+    /// The bytes of the table files, which are compressed, and of the memtables.
+    pub fn allocated(&self) -> Result<u64, Fault> {
+        let mut sum = 0;
+        for table in Table::ALL {
+            for property in [properties::LIVE_SST_FILES_SIZE, properties::CUR_SIZE_ALL_MEM_TABLES] {
+                let value = self.db.property_int_value_cf(self.family(table), property);
+                sum += value.map_err(|error| self.fault("measure", error))?.unwrap_or(0);
+            }
+        }
+        Ok(sum)
+    }
+
+    pub fn get(&self, table: Table, key: &[u8], options: &ReadOptions) -> Result<Option<Bytes>, Fault> {
+        let value = self.db.get_pinned_cf_opt(self.family(table), key, options);
+        let value = value.map_err(|error| self.fault("read", error))?;
+        Ok(value.map(|value| Bytes::copy_from_slice(&value)))
+    }
+
+    pub fn scan(
+        &self,
+        table: Table,
+        start: &[u8],
+        end: Option<&[u8]>,
+        mut options: ReadOptions,
+        row: &mut RowFn<'_>,
+    ) -> Result<(), Fault> {
+        if end.is_some_and(|end| start >= end) {
+            return Ok(());
+        }
+        if let Some(end) = end {
+            options.set_iterate_upper_bound(end);
+        }
+        let mut rows: DBRawIterator<'_> = self.db.raw_iterator_cf_opt(self.family(table), options);
+        rows.seek(start);
+        while let Some((key, value)) = rows.item() {
+            match row(key, value)? {
+                Scan::Continue => rows.next(),
+                Scan::Stop => break,
+            }
+        }
+        // An iterator also stops when a read fails.
+        rows.status().map_err(|error| self.fault("read", error))
+    }
+}
+
+fn db_options(options: &RocksOptions) -> Options {
+    let mut db = Options::default();
+    db.set_atomic_flush(true);
+    db.set_max_background_jobs(options.background_jobs_max);
+    db.set_max_open_files(options.open_files_max);
+    db.set_paranoid_checks(true);
+    // Writes data back steadily, so that a flush's fsync does not delay the log's fsync on the same disk.
+    db.set_bytes_per_sync(1 << 20);
+    db.set_keep_log_file_num(2);
+    db.set_max_log_file_size(4 << 20);
+    db.set_log_level(LogLevel::Warn);
+    db.set_stats_dump_period_sec(0);
+    db.set_stats_persist_period_sec(0);
+    db.set_skip_stats_update_on_db_open(true);
+    db
+}
+
+fn family_options(table: Table, options: &RocksOptions, cache: &Cache) -> Options {
+    let mut blocks = BlockBasedOptions::default();
+    blocks.set_block_cache(cache);
+    blocks.set_block_size(16 << 10);
+    blocks.set_format_version(5);
+    // Index blocks count against the cache's budget instead of taking memory outside it.
+    blocks.set_cache_index_and_filter_blocks(true);
+    blocks.set_cache_index_and_filter_blocks_with_high_priority(true);
+    blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
+    // No bloom filters: the index in memory asks only for revisions that exist.
+    let mut family = Options::default();
+    family.set_block_based_table_factory(&blocks);
+    family.set_compression_type(DBCompressionType::Lz4);
+    family.set_level_compaction_dynamic_level_bytes(true);
+    match table {
+        Table::Rev => {
+            family.set_write_buffer_size(options.write_buffer_max);
+            family.set_max_write_buffer_number(3);
+            family.set_target_file_size_base(64 << 20);
+            family.set_max_bytes_for_level_base(256 << 20);
+        }
+        Table::Alarm
+        | Table::Auth
+        | Table::AuthRoles
+        | Table::AuthUsers
+        | Table::Cluster
+        | Table::Lease
+        | Table::Members
+        | Table::MembersRemoved
+        | Table::Meta => {
+            // These tables are small. They are flushed together with the revisions, and rarely alone.
+            family.set_write_buffer_size(8 << 20);
+            family.set_max_write_buffer_number(3);
+            family.set_arena_block_size(64 << 10);
+        }
+    }
+    family
+}
+
+fn family(db: &Db, table: Table) -> &ColumnFamily {
+    db.cf_handle(table.name()).expect("open makes a column family for each table")
+}
+
+fn rocks_batch(db: &Db, batch: &Batch) -> WriteBatch {
+    let mut rocks = WriteBatch::default();
+    for write in &batch.writes {
+        match write {
+            Write::Put(table, key, value) => rocks.put_cf(family(db, *table), key, value),
+            Write::Delete(table, key) => rocks.delete_cf(family(db, *table), key),
+            Write::DeleteRange(table, start, end) if start < end => {
+                rocks.delete_range_cf(family(db, *table), start, end);
+            }
+            Write::DeleteRange(..) => {}
+        }
+    }
+    rocks
+}
+
+/// Turns an error of RocksDB into a fault that tells the operator what to do. RocksDB's text names the file if there is
+/// one.
+fn fault(doing: &str, path: &Path, error: rocksdb::Error) -> Fault {
+    let dir = path.display();
+    let text = error.to_string();
+    match error.kind() {
+        // RocksDB calls each table file that it can't open corrupt.
+        ErrorKind::Corruption if text.contains("Permission denied") => {
+            Fault::io(format!("{doing} {dir}"), io::Error::new(io_kind(&text), text))
+        }
+        ErrorKind::Corruption => damaged(path, &text),
+        ErrorKind::InvalidArgument if lacks_a_table(&error) => damaged(path, &text),
+        ErrorKind::IOError if doing == "open" && text.contains("No such file") => damaged(path, &text),
+        ErrorKind::IOError if is_locked(&text) => Fault::Refused(format!(
+            "{dir} is in use by another process ({text}). Stop that process, or give this member a data directory \
+             of its own."
+        )),
+        ErrorKind::NotFound
+        | ErrorKind::NotSupported
+        | ErrorKind::InvalidArgument
+        | ErrorKind::IOError
+        | ErrorKind::MergeInProgress
+        | ErrorKind::Incomplete
+        | ErrorKind::ShutdownInProgress
+        | ErrorKind::TimedOut
+        | ErrorKind::Aborted
+        | ErrorKind::Busy
+        | ErrorKind::Expired
+        | ErrorKind::TryAgain
+        | ErrorKind::CompactionTooLarge
+        | ErrorKind::ColumnFamilyDropped
+        | ErrorKind::Unknown => Fault::io(format!("{doing} {dir}"), io::Error::new(io_kind(&text), text)),
+    }
+}
+
+/// The fault for a database with a missing or damaged file.
+pub(super) fn damaged(path: &Path, why: &str) -> Fault {
+    let dir = path.display();
+    Fault::corrupt(format!(
+        "{dir}: the tables are damaged ({why}). Stop this member, move the directory {dir} away and start again: the \
+         tables are rebuilt, if the log still has all entries. If it has not, put the directory back. {REPLACE_OR_SALVAGE}"
+    ))
+}
+
+fn lacks_a_table(error: &rocksdb::Error) -> bool {
+    error.as_ref().contains("Column family not found")
+}
+
+/// RocksDB has no error code for a lock that is held, only two sentences: one for this process, one for another.
+fn is_locked(text: &str) -> bool {
+    text.contains("lock hold by current process") || text.contains("While lock file")
+}
+
+fn io_kind(text: &str) -> io::ErrorKind {
+    if text.contains("No space left on device") {
+        io::ErrorKind::StorageFull
+    } else if text.contains("Permission denied") {
+        io::ErrorKind::PermissionDenied
+    } else {
+        io::ErrorKind::Other
+    }
+}

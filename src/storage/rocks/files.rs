@@ -1,0 +1,132 @@
+//! The files of a database, seen without RocksDB. RocksDB deletes each table file that its MANIFEST does not list, so
+//! these checks come before it may write.
+#![allow(clippy::disallowed_methods, reason = "RocksDB's files are not behind the Disk seam")]
+
+use std::{
+    fs::{self, File},
+    io,
+    path::Path,
+};
+
+use rustix::{
+    fs::{FlockOperation, fcntl_lock},
+    io::Errno,
+};
+
+use super::database::damaged;
+use crate::{
+    error::Fault,
+    storage::{Disk as _, OsDisk},
+};
+
+fn failed(doing: &str, path: &Path) -> impl Fn(io::Error) -> Fault + use<> {
+    let what = format!("{doing} {}", path.display());
+    move |error| Fault::io(what.clone(), error)
+}
+
+/// The names of the table files in `dir`; none if `dir` is missing.
+pub(super) fn table_files(dir: &Path) -> Result<Vec<String>, Fault> {
+    match OsDisk.list(dir) {
+        Ok(names) => Ok(names.into_iter().filter(|name| name.ends_with(".sst")).collect()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) => Err(failed("list", dir)(error)),
+    }
+}
+
+/// Fails with [`Fault::Corrupt`] if `CURRENT`, which names the MANIFEST, is missing.
+pub(super) fn check_current(dir: &Path) -> Result<(), Fault> {
+    let current = dir.join("CURRENT");
+    match current.try_exists().map_err(failed("stat", &current))? {
+        true => Ok(()),
+        false => Err(damaged(dir, &format!("{} is missing", current.display()))),
+    }
+}
+
+/// Fails with [`Fault::Corrupt`] if the MANIFEST ends inside a record.
+pub(super) fn check_manifest(dir: &Path) -> Result<(), Fault> {
+    let Ok(name) = fs::read_to_string(dir.join("CURRENT")) else { return Ok(()) };
+    let manifest = dir.join(name.trim_end());
+    // RocksDB's own error says more about a file that is missing.
+    if fs::read(&manifest).map_or(true, |bytes| ends_with_a_record(&bytes)) {
+        return Ok(());
+    }
+    Err(Fault::corrupt(format!(
+        "{} ends inside a record, through damage or a power loss, so the tables have gone back to an earlier state. A \
+         start of the member restores the rest if the log still has it; otherwise `kontiki utl salvage` does",
+        manifest.display()
+    )))
+}
+
+/// Walks RocksDB's log format: blocks of 32 KiB with fragments of checksum (4), length (2), type (1) and data.
+fn ends_with_a_record(bytes: &[u8]) -> bool {
+    const BLOCK: usize = 32 << 10;
+    const HEADER: usize = 7;
+    const FIRST: u8 = 2;
+    const MIDDLE: u8 = 3;
+    let mut complete = true;
+    for block in bytes.chunks(BLOCK) {
+        let mut rest = block;
+        while let Some((&[.., low, high, kind], data)) = rest.split_first_chunk::<HEADER>() {
+            let Some(behind) = data.get(usize::from(u16::from_le_bytes([low, high]))..) else { return false };
+            (complete, rest) = (kind != FIRST && kind != MIDDLE, behind);
+        }
+        // A full block ends with padding.
+        complete &= rest.is_empty() || block.len() == BLOCK;
+    }
+    complete
+}
+
+/// If the MANIFEST is cut, keeps hard links to the table files in `aside`, in place of those of an earlier time. RocksDB is
+/// about to delete the newest ones.
+pub(super) fn keep_if_manifest_is_cut(dir: &Path, aside: &Path) -> Result<(), Fault> {
+    if check_manifest(dir).is_ok() {
+        return Ok(());
+    }
+    let names = table_files(dir)?;
+    let keep = || {
+        if aside.try_exists()? {
+            fs::remove_dir_all(aside)?;
+        }
+        OsDisk.create_dir_all(aside)?;
+        for name in &names {
+            let (file, kept) = (dir.join(name), aside.join(name));
+            fs::hard_link(&file, &kept).or_else(|_| fs::copy(&file, &kept).map(drop))?;
+        }
+        OsDisk.sync_dir(aside)
+    };
+    keep().map_err(failed("keep the table files in", aside))?;
+    tracing::warn!(
+        path = %aside.display(),
+        "the backend's MANIFEST ends inside a record; its table files are kept here, and can be removed once the member is healthy"
+    );
+    Ok(())
+}
+
+/// Makes symbolic links in `to` to the table files in `dir`.
+pub(super) fn link_table_files(dir: &Path, to: &Path) -> Result<(), Fault> {
+    let dir = std::path::absolute(dir).map_err(failed("resolve", dir))?;
+    for name in table_files(&dir)? {
+        std::os::unix::fs::symlink(dir.join(&name), to.join(&name)).map_err(failed("link in", to))?;
+    }
+    Ok(())
+}
+
+/// Takes a shared lock of the file that RocksDB locks when it opens the database for writing. None if there is no such
+/// file.
+pub(super) fn lock_shared(dir: &Path) -> Result<Option<File>, Fault> {
+    let path = dir.join("LOCK");
+    let file = match File::open(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        opened => opened.map_err(failed("open", &path))?,
+    };
+    match fcntl_lock(&file, FlockOperation::NonBlockingLockShared) {
+        Ok(()) => Ok(Some(file)),
+        Err(Errno::AGAIN | Errno::ACCESS) => Err(Fault::Refused(format!(
+            "{} is in use by another process. Stop that process first, or save a snapshot and use that.",
+            dir.display()
+        ))),
+        // No server can run on a file system without locks.
+        Err(Errno::NOLCK | Errno::NOSYS | Errno::OPNOTSUPP) => Ok(None),
+        Err(error) => Err(failed("lock", &path)(error.into())),
+    }
+}

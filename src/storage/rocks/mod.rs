@@ -1,0 +1,328 @@
+//! Tables in RocksDB, one column family each.
+//!
+//! RocksDB's own write-ahead log is off, because raft's log does the same work. With atomic flush, a crash leaves a
+//! prefix of the batches across all column families; `tests/backend_crash.rs` proves this with a killed process. Tables
+//! from a snapshot get a database of their own beside the old one (`tables_dir`).
+//!
+//! The options are tuned for appends in order of revision. Files of the revision table do not overlap, so compaction
+//! mostly moves them.
+
+mod compaction;
+mod database;
+mod files;
+mod usage;
+
+use std::{
+    fs::File,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+};
+
+use bytes::Bytes;
+use rocksdb::{ReadOptions, SnapshotWithThreadMode, WriteBatch};
+use self_cell::self_cell;
+
+pub use self::database::RocksOptions;
+use self::{
+    compaction::Compactions,
+    database::{Database, Db, SharedOptions},
+    usage::Usage,
+};
+use super::{Backend, Done, OsDisk, tables_dir::TablesDir};
+use crate::{
+    error::Fault,
+    table::{Batch, OneMoment, RowFn, Table, Tables},
+};
+
+/// Tables in a directory of RocksDB. Clones share it; it is closed when the last one is dropped.
+#[derive(Clone)]
+pub struct RocksBackend {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    /// None only while this is being dropped.
+    database: Option<Database>,
+    place: TablesDir,
+    /// The options and the cache, which the tables that replace these use, too.
+    shared: SharedOptions,
+    /// None if the database is read-only.
+    usage: Option<Usage>,
+    compactions: Compactions,
+    /// Whether newer tables have replaced these.
+    replaced: AtomicBool,
+}
+
+fn current(home: &Path) -> Result<TablesDir, Fault> {
+    TablesDir::current(&OsDisk, home)
+        .map_err(|error| Fault::io(format!("look for tables in {}", home.display()), error))
+}
+
+impl RocksBackend {
+    /// Opens the tables in `path`. Creates them only if `path` is missing or holds no data.
+    ///
+    /// Returns [`Fault::Refused`] if another process has the directory open, and [`Fault::Corrupt`] if files are
+    /// damaged.
+    pub fn open(path: &Path, options: &RocksOptions) -> Result<Self, Fault> {
+        let (place, shared) = (current(path)?, SharedOptions::new(options));
+        let dir = place.path();
+        let database = if dir == path && files::table_files(path)?.is_empty() {
+            Database::create(path, &shared)?
+        } else {
+            files::keep_if_manifest_is_cut(&dir, &path.with_extension("broken"))?;
+            Database::open(&dir, &shared)?
+        };
+        let backend = Self::writable(database, place, shared)?;
+        // The tables are open, so no other process uses this directory.
+        if let Err(error) = backend.inner.place.tidy(&OsDisk) {
+            tracing::warn!(%error, "replaced tables could not be removed from {}", path.display());
+        }
+        Ok(backend)
+    }
+
+    /// Opens the tables in `path` without changing anything; None if it holds no data. No other process may write them
+    /// meanwhile: see [`RocksBackend::lock_shared`].
+    pub(crate) fn open_read_only(path: &Path, options: &RocksOptions) -> Result<Option<Self>, Fault> {
+        let (place, shared) = (current(path)?, SharedOptions::new(options));
+        let dir = place.path();
+        match Database::open_read_only(&dir, &shared)? {
+            Some(database) => Ok(Some(Self::new(database, place, shared, None))),
+            None if dir == path => Ok(None),
+            None => Err(database::damaged(&dir, "the table files are missing")),
+        }
+    }
+
+    /// Reads the table files in `path` without their MANIFEST, through links in the empty directory `scratch`. Nothing in
+    /// `path` is changed. Also returns the names of the files that can't be read.
+    pub(crate) fn open_repaired(path: &Path, scratch: &Path) -> Result<(Self, Vec<String>), Fault> {
+        let shared = SharedOptions::new(&RocksOptions::default());
+        files::link_table_files(&current(path)?.path(), scratch)?;
+        let database = Database::repair(scratch, &shared)?;
+        let unreadable = files::table_files(&scratch.join("lost"))?;
+        Ok((Self::new(database, current(scratch)?, shared, None), unreadable))
+    }
+
+    /// Keeps servers away from the tables in `path` until the result is dropped. Refuses if one runs there. It writes
+    /// nothing.
+    pub(crate) fn lock_shared(path: &Path) -> Result<Option<File>, Fault> {
+        files::lock_shared(&current(path)?.path())
+    }
+
+    fn writable(database: Database, place: TablesDir, shared: SharedOptions) -> Result<Self, Fault> {
+        let usage = Usage::open(&database)?;
+        Ok(Self::new(database, place, shared, Some(usage)))
+    }
+
+    fn new(database: Database, place: TablesDir, shared: SharedOptions, usage: Option<Usage>) -> Self {
+        let (compactions, replaced) = (Compactions::default(), AtomicBool::new(false));
+        let inner = Inner { database: Some(database), place, shared, usage, compactions, replaced };
+        Self { inner: Arc::new(inner) }
+    }
+
+    /// The directory of the database.
+    pub fn path(&self) -> &Path {
+        &self.inner.database().path
+    }
+
+    /// Fails if the MANIFEST of the tables in `path` ends inside a record. RocksDB then goes back to an earlier state.
+    pub(crate) fn check_manifest(path: &Path) -> Result<(), Fault> {
+        files::check_manifest(&current(path)?.path())
+    }
+
+    /// Reads what [`RocksBackend::open`] reads: the count of bytes, and the newest revision.
+    pub(crate) fn check_openable(&self) -> Result<(), Fault> {
+        let database = self.inner.database();
+        database.last_key(Table::Rev)?;
+        let mut rows = database.db.iterator_cf(database.default_family(), rocksdb::IteratorMode::Start);
+        rows.try_for_each(|row| row.map(drop)).map_err(|error| database.fault("read", error))
+    }
+
+    /// Fails if the file that names the database's MANIFEST is gone.
+    pub(crate) fn check_present(&self) -> Result<(), Fault> {
+        files::check_current(self.path())
+    }
+
+    /// The size as releases measured it that counted compressed bytes. None unless one of them wrote these tables, and
+    /// after [`RocksBackend::forget_compressed_size`].
+    pub(crate) fn compressed_size(&self) -> Result<Option<u64>, Fault> {
+        let database = self.inner.database();
+        usage::is_upgraded(database)?.then(|| database.allocated()).transpose()
+    }
+
+    /// From now on only the uncompressed size counts.
+    pub(crate) fn forget_compressed_size(&self) -> Result<(), Fault> {
+        self.inner.usage()?.set_upgraded(self.inner.database(), false)
+    }
+
+    /// Passes the [`RocksBackend::compressed_size`] on to the tables that take the place of these.
+    pub(crate) fn pass_on_compressed_size(&self, to: &Self) -> Result<(), Fault> {
+        to.inner.usage()?.set_upgraded(to.inner.database(), usage::is_upgraded(self.inner.database())?)
+    }
+}
+
+impl Inner {
+    fn database(&self) -> &Database {
+        self.database.as_ref().expect("only the drop takes it")
+    }
+
+    fn usage(&self) -> Result<&Usage, Fault> {
+        let read_only =
+            || Fault::Refused(format!("{} is open for reading only", self.place.path().display()));
+        self.usage.as_ref().ok_or_else(read_only)
+    }
+
+    /// Writes all of `batches` to a new database and closes it. Durable on return.
+    fn fill(
+        &self,
+        path: &Path,
+        batches: &mut dyn Iterator<Item = Result<Batch, Fault>>,
+    ) -> Result<(), Fault> {
+        let database = Database::create(path, &self.shared)?;
+        let usage = Usage::open(&database)?;
+        for batch in batches {
+            usage.write(&database, &batch?)?;
+        }
+        usage.set_upgraded(&database, usage::is_upgraded(self.database())?)?;
+        database.flush()
+    }
+}
+
+/// Closes and removes replaced tables in a thread of its own: the last reader is often a task that must not wait.
+impl Drop for Inner {
+    fn drop(&mut self) {
+        if !*self.replaced.get_mut() {
+            return;
+        }
+        let (db, place) = (self.database.take(), self.place.clone());
+        let close = move || {
+            drop(db);
+            if let Err(error) = place.remove(&OsDisk) {
+                tracing::warn!(%error, "replaced tables stay in {} until the next start", place.path().display());
+            }
+        };
+        // If no thread can be started, the tables are closed here, and the next start removes them.
+        drop(thread::Builder::new().name("old tables".into()).spawn(close));
+    }
+}
+
+type DbSnapshot<'d> = SnapshotWithThreadMode<'d, Db>;
+
+self_cell! {
+    /// A consistent view of RocksDB at one moment. It keeps its database open.
+    pub struct RocksView {
+        owner: Arc<Inner>,
+        #[not_covariant]
+        dependent: DbSnapshot,
+    }
+}
+
+fn options_at(snapshot: &DbSnapshot<'_>) -> ReadOptions {
+    let mut options = ReadOptions::default();
+    options.set_snapshot(snapshot);
+    // One long read must not evict the blocks that others read often.
+    options.fill_cache(false);
+    options
+}
+
+impl Tables for RocksView {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+        self.with_dependent(|inner, snapshot| inner.database().get(table, key, &options_at(snapshot)))
+    }
+
+    fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, row: &mut RowFn<'_>) -> Result<(), Fault> {
+        self.with_dependent(|inner, snapshot| {
+            inner.database().scan(table, start, end, options_at(snapshot), row)
+        })
+    }
+}
+
+impl OneMoment for RocksView {}
+
+impl Tables for RocksBackend {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+        self.inner.database().get(table, key, &ReadOptions::default())
+    }
+
+    fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, row: &mut RowFn<'_>) -> Result<(), Fault> {
+        self.inner.database().scan(table, start, end, ReadOptions::default(), row)
+    }
+}
+
+impl Backend for RocksBackend {
+    type View = RocksView;
+
+    fn write(&self, batch: Batch) -> Result<(), Fault> {
+        self.inner.usage()?.write(self.inner.database(), &batch)
+    }
+
+    fn flush(&self) -> Result<(), Fault> {
+        self.inner.database().flush()
+    }
+
+    fn snapshot(&self) -> Result<RocksView, Fault> {
+        Ok(RocksView::new(self.inner.clone(), |inner| inner.database().db.snapshot()))
+    }
+
+    fn replace(&self, batches: &mut dyn Iterator<Item = Result<Batch, Fault>>) -> Result<Self, Fault> {
+        let Inner { place, shared, replaced, .. } = &*self.inner;
+        assert!(
+            !replaced.load(Ordering::Acquire),
+            "tables are replaced once; who comes later replaces the newer"
+        );
+        let next = place.next();
+        let cannot = |error| Fault::io(format!("replace the tables in {}", self.path().display()), error);
+        let staging = next.stage(&OsDisk).map_err(cannot)?;
+        if let Err(fault) = self.inner.fill(&staging, batches) {
+            // If this fails, the next start removes the directory.
+            let _ = next.give_up(&OsDisk);
+            return Err(fault);
+        }
+        next.establish(&OsDisk).map_err(cannot)?;
+        replaced.store(true, Ordering::Release);
+        Self::writable(Database::open(&next.path(), shared)?, next, shared.clone())
+    }
+
+    fn clear(&self) -> Result<(), Fault> {
+        let (inner, database) = (&*self.inner, self.inner.database());
+        assert!(!inner.replaced.load(Ordering::Acquire), "replaced tables stay as their readers know them");
+        let mut batch = WriteBatch::default();
+        for table in Table::ALL {
+            if let Some(last) = database.last_key(table)? {
+                batch.delete_range_cf(database.family(table), Vec::new(), [&last[..], &[0]].concat());
+            }
+        }
+        if batch.is_empty() {
+            return Ok(());
+        }
+        inner.usage()?.clear(database, batch)?;
+        database.flush()?;
+        for table in Table::ALL {
+            database.compact(table, None);
+            assert!(database.last_key(table)?.is_none(), "no row is left in {table:?}");
+        }
+        database.check()
+    }
+
+    fn size(&self) -> Result<u64, Fault> {
+        Ok(self.inner.database().allocated()?.max(self.size_in_use()?))
+    }
+
+    fn size_in_use(&self) -> Result<u64, Fault> {
+        match &self.inner.usage {
+            Some(usage) => Ok(usage.bytes()),
+            None => usage::measure(self.inner.database()),
+        }
+    }
+
+    fn defragment(&self, done: Done) -> Result<(), Fault> {
+        self.start_defragmentation(done)
+    }
+
+    fn check(&self) -> Result<(), Fault> {
+        self.inner.database().check()
+    }
+}

@@ -1,0 +1,217 @@
+//! Counts the bytes of all rows, uncompressed: etcd's `dbSizeInUse`, and about what a backup takes.
+//!
+//! The count is a row of the default column family, written with each batch, so it is exact after a crash. It names the
+//! applied index that it belongs to. If a release that does not count has written since, the rows are counted anew.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+};
+
+use bytes::{Buf as _, Bytes};
+use rocksdb::{ReadOptions, WriteBatch};
+
+use super::database::Database;
+use crate::{
+    error::Fault,
+    state::{self, meta::INDEX_KEY},
+    table::{Batch, Scan, Table, Write},
+};
+
+/// What a row takes in a page of bbolt besides its key and value.
+const ROW_BYTES: u64 = 16;
+
+/// A new member of etcd has a file of five or six pages. This stands for the meta table, too, which is not counted.
+const EMPTY_BYTES: u64 = 22 << 10;
+
+const KEY: &[u8] = b"usage";
+
+/// The stored row: these fields in order, 8 bytes each, big endian.
+#[derive(Clone, Copy, Debug, Default)]
+struct Count {
+    applied: u64,
+    rows: u64,
+    /// Bytes of deleted revisions that are still in the table files.
+    deleted: u64,
+    /// Whether the tables come from a release that counted compressed bytes.
+    upgraded: bool,
+}
+
+impl Count {
+    /// The stored count, if it belongs to the rows.
+    fn stored(database: &Database) -> Result<Option<Self>, Fault> {
+        // Both rows are of one moment.
+        let moment = database.db.snapshot();
+        let read = |family, key| moment.get_cf(family, key).map_err(|error| database.fault("read", error));
+        let Some(row) = read(database.default_family(), KEY)? else { return Ok(None) };
+        let applied = index(read(database.family(Table::Meta), INDEX_KEY)?.as_deref());
+        let mut row = &row[..];
+        let mut next = || row.try_get_u64().ok();
+        let mut decode =
+            || Some(Self { applied: next()?, rows: next()?, deleted: next()?, upgraded: next()? != 0 });
+        Ok(decode().filter(|count| count.applied == applied))
+    }
+
+    /// The stored count, or else that of a scan.
+    fn load(database: &Database) -> Result<Self, Fault> {
+        if let Some(count) = Self::stored(database)? {
+            return Ok(count);
+        }
+        let mut rows = 0;
+        for table in Table::ALL.into_iter().filter(|table| *table != Table::Meta) {
+            let mut options = ReadOptions::default();
+            options.fill_cache(false);
+            database.scan(table, b"", None, options, &mut |key, value| {
+                rows += row_bytes(key, value);
+                Ok(Scan::Continue)
+            })?;
+        }
+        let applied = index(database.get(Table::Meta, INDEX_KEY, &ReadOptions::default())?.as_deref());
+        Ok(Self { applied, rows, deleted: database.allocated()?.saturating_sub(rows), upgraded: rows > 0 })
+    }
+
+    fn encode(self) -> Vec<u8> {
+        [self.applied, self.rows, self.deleted, self.upgraded.into()].map(u64::to_be_bytes).concat()
+    }
+}
+
+fn index(row: Option<&[u8]>) -> u64 {
+    row.and_then(|mut row| row.try_get_u64().ok()).unwrap_or(0)
+}
+
+fn row_bytes(key: &[u8], value: &[u8]) -> u64 {
+    ROW_BYTES + key.len() as u64 + value.len() as u64
+}
+
+/// The bytes in use of a database that is not written.
+pub(super) fn measure(database: &Database) -> Result<u64, Fault> {
+    Ok(EMPTY_BYTES + Count::load(database)?.rows)
+}
+
+/// Whether the tables come from a release that counted compressed bytes.
+pub(super) fn is_upgraded(database: &Database) -> Result<bool, Fault> {
+    Ok(Count::stored(database)?.is_none_or(|count| count.upgraded))
+}
+
+/// The count of a database that is open for writing. All writes go through it.
+pub(super) struct Usage {
+    /// Locked while a batch is written, so that counts reach the database in their order.
+    count: Mutex<Count>,
+    /// No revision is beyond this key. So a new revision needs no look-up of a row that it might replace.
+    last_revision: Mutex<Bytes>,
+    /// A copy of [`Count::rows`] for the quota, which reads it before each write.
+    rows: AtomicU64,
+}
+
+/// Ignores that a thread panicked with the lock: that stops the process anyway.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Usage {
+    pub fn open(database: &Database) -> Result<Self, Fault> {
+        let count = Count::load(database)?;
+        let last_revision = Mutex::new(database.last_key(Table::Rev)?.unwrap_or_default());
+        let usage = Self { count: Mutex::new(count), last_revision, rows: AtomicU64::new(count.rows) };
+        if Count::stored(database)?.is_none() {
+            usage.commit(database, WriteBatch::default(), |_| {})?;
+        }
+        Ok(usage)
+    }
+
+    pub fn bytes(&self) -> u64 {
+        EMPTY_BYTES + self.rows.load(Ordering::Relaxed)
+    }
+
+    /// Bytes of deleted revisions that are still in the table files.
+    pub fn deleted(&self) -> u64 {
+        lock(&self.count).deleted
+    }
+
+    /// Notes that a rewrite of the files has dropped deleted revisions.
+    pub fn freed(&self, bytes: u64) {
+        let mut count = lock(&self.count);
+        count.deleted = count.deleted.saturating_sub(bytes);
+    }
+
+    pub fn set_upgraded(&self, database: &Database, upgraded: bool) -> Result<(), Fault> {
+        self.commit(database, WriteBatch::default(), |count| count.upgraded = upgraded)
+    }
+
+    /// Writes a batch that deletes all rows.
+    pub fn clear(&self, database: &Database, batch: WriteBatch) -> Result<(), Fault> {
+        self.commit(database, batch, |count| *count = Count { upgraded: count.upgraded, ..Count::default() })
+    }
+
+    /// Writes a batch with the new count. Batches that are written at the same time must not change the same row.
+    pub fn write(&self, database: &Database, batch: &Batch) -> Result<(), Fault> {
+        let (mut added, mut removed, mut deleted) = (0, 0, 0);
+        for ((table, key), bytes) in sizes_after(database, batch)? {
+            added += bytes;
+            if table == Table::Rev && self.is_new_revision(&key) {
+                continue;
+            }
+            let before = database.db.get_pinned_cf(database.family(table), &key);
+            let before = before.map_err(|error| database.fault("read", error))?;
+            let before = before.map_or(0, |value| row_bytes(&key, &value));
+            removed += before;
+            deleted += if table == Table::Rev { before } else { 0 };
+        }
+        let applied = state::index_in(batch);
+        self.commit(database, database.encode(batch), |count| {
+            count.applied = applied.map_or(count.applied, |applied| applied.0);
+            count.rows = (count.rows + added).saturating_sub(removed);
+            count.deleted += deleted;
+        })
+    }
+
+    fn is_new_revision(&self, key: &Bytes) -> bool {
+        let mut last = lock(&self.last_revision);
+        let new = *key > *last;
+        if new {
+            *last = key.clone();
+        }
+        new
+    }
+
+    fn commit(
+        &self,
+        database: &Database,
+        mut batch: WriteBatch,
+        change: impl FnOnce(&mut Count),
+    ) -> Result<(), Fault> {
+        let mut count = lock(&self.count);
+        change(&mut count);
+        batch.put_cf(database.default_family(), KEY, count.encode());
+        database.write(batch)?;
+        self.rows.store(count.rows, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+/// The bytes that each counted row of the batch has afterwards; 0 if it is deleted.
+fn sizes_after(database: &Database, batch: &Batch) -> Result<BTreeMap<(Table, Bytes), u64>, Fault> {
+    let mut sizes = BTreeMap::new();
+    for write in &batch.writes {
+        match write {
+            Write::Put(Table::Meta, ..)
+            | Write::Delete(Table::Meta, _)
+            | Write::DeleteRange(Table::Meta, ..) => {}
+            Write::Put(table, key, value) => _ = sizes.insert((*table, key.clone()), row_bytes(key, value)),
+            Write::Delete(table, key) => _ = sizes.insert((*table, key.clone()), 0),
+            Write::DeleteRange(table, start, end) if start < end => {
+                let written = sizes.range_mut((*table, start.clone())..(*table, end.clone()));
+                written.for_each(|(_, bytes)| *bytes = 0);
+                database.scan(*table, start, Some(end), ReadOptions::default(), &mut |key, _| {
+                    sizes.insert((*table, Bytes::copy_from_slice(key)), 0);
+                    Ok(Scan::Continue)
+                })?;
+            }
+            Write::DeleteRange(..) => {}
+        }
+    }
+    Ok(sizes)
+}

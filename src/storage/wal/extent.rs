@@ -1,0 +1,106 @@
+//! Notices a log that has lost its end: its newest segment is missing, or cut short. By its own bytes, such a log looks
+//! like one that a crash has left.
+//!
+//! So the durable offset that each batch carries is also written to a file of its own, without a sync. Whatever a crash
+//! leaves of that file is a lower bound, or fails its checksum and is ignored. etcd and earlier releases only append to
+//! the log, so the bound holds after they have run.
+
+use std::{io, path::PathBuf};
+
+use bytes::Buf as _;
+
+use super::segment;
+use crate::{
+    error::{Fault, REPLACE_OR_SALVAGE},
+    storage::{Disk, DiskFile, OpenMode, Paths, read_all},
+};
+
+/// How far the log reaches at least. The file has these fields and their CRC-32C, big endian.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Extent {
+    /// The number of a segment.
+    pub seq: u64,
+    /// How many of its bytes are durable.
+    pub durable: u64,
+}
+
+impl Extent {
+    fn encode(self) -> Vec<u8> {
+        let mut bytes = [self.seq, self.durable].map(u64::to_be_bytes).concat();
+        bytes.extend(crc32c::crc32c(&bytes).to_be_bytes());
+        bytes
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut rest = bytes;
+        let extent = Self { seq: rest.try_get_u64().ok()?, durable: rest.try_get_u64().ok()? };
+        (extent.encode() == bytes).then_some(extent)
+    }
+}
+
+fn path(paths: &Paths) -> PathBuf {
+    paths.member.join("kontiki-wal-end")
+}
+
+/// The file with the extent, open for writing.
+pub(crate) struct EndMark<F> {
+    file: F,
+    path: PathBuf,
+    marked: Option<Extent>,
+}
+
+impl<F: DiskFile> EndMark<F> {
+    pub fn open(disk: &impl Disk<File = F>, paths: &Paths) -> Result<Self, Fault> {
+        let path = path(paths);
+        let file = disk.open(&path, OpenMode::Create);
+        let file = file.map_err(|error| Fault::io(format!("opening {}", path.display()), error))?;
+        Ok(Self { file, path, marked: None })
+    }
+
+    pub fn set(&mut self, extent: Extent) -> Result<(), Fault> {
+        if self.marked.replace(extent) == Some(extent) {
+            return Ok(());
+        }
+        let written = self.file.write_at(0, &extent.encode());
+        written.map_err(|error| Fault::io(format!("writing {}", self.path.display()), error))
+    }
+}
+
+/// Removes the mark of an earlier log, before a new one is made. Durable on return.
+pub(crate) fn forget_end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
+    let path = path(paths);
+    match disk.remove_file(&path).and_then(|()| disk.sync_dir(&paths.member)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(Fault::io(format!("removing {}", path.display()), error))
+        }
+        Ok(()) | Err(_) => Ok(()),
+    }
+}
+
+/// Fails unless the log reaches the marked extent. It changes nothing. Call it before the log is opened for writing:
+/// closing a segment releases this process's lock of it.
+pub(crate) fn check_end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
+    let corrupt = |what| format!("the log is corrupt: {what}. Nothing was changed. {REPLACE_OR_SALVAGE}");
+    missing_end(disk, paths)?.map_or(Ok(()), |what| Err(Fault::corrupt(corrupt(what))))
+}
+
+/// What is missing of the log's end, if anything.
+pub(super) fn missing_end(disk: &impl Disk, paths: &Paths) -> Result<Option<String>, Fault> {
+    let fault = |path: &std::path::Path, error| Fault::io(format!("reading {}", path.display()), error);
+    let marked = match disk.open(&path(paths), OpenMode::Read).and_then(|file| read_all(&file)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+        read => Extent::decode(&read.map_err(|error| fault(&path(paths), error))?),
+    };
+    let Some(Extent { seq, durable }) = marked else { return Ok(None) };
+    let Some(tail) = segment::list(disk, &paths.wal)?.pop() else { return Ok(None) };
+    let path = tail.path(&paths.wal);
+    if tail.seq < seq {
+        return Ok(Some(format!("the segment {seq:016x}-*.wal, after {}, is missing", path.display())));
+    }
+    let length =
+        disk.open(&path, OpenMode::Read).and_then(|file| file.len()).map_err(|error| fault(&path, error))?;
+    let cut = tail.seq == seq && length < durable;
+    Ok(cut.then(|| {
+        format!("{} is cut short: it has {length} bytes, and {durable} were durable", path.display())
+    }))
+}

@@ -1,0 +1,139 @@
+//! Reads what is sound of a damaged log. After damage it goes on at the next record that can be found.
+
+use std::collections::BTreeMap;
+
+use prost::Message as _;
+
+use super::{
+    extent::missing_end,
+    frame::{Kind, Reader, Record},
+    segment::{self, Name},
+};
+use crate::{
+    error::Fault,
+    raft::{Entry, LogId},
+    storage::{Disk, OpenMode, Paths},
+    types::{Index, Term},
+    wire::{raft::decode_entry, raftpb, walpb},
+};
+
+/// What is left of a log.
+#[derive(Debug, Default)]
+pub(crate) struct Remains {
+    /// The entries that can be read and were not replaced. There may be gaps.
+    pub entries: BTreeMap<Index, Entry>,
+    /// The highest commit index that can be read.
+    pub commit: Index,
+    /// The snapshots of which a record can be read.
+    pub snapshots: Vec<LogId>,
+    /// What is damaged, and where.
+    pub damage: Vec<String>,
+    /// Whether an unreadable part after the last entry may have held more entries.
+    pub open_end: bool,
+    /// The commit index before that part.
+    commit_before_gap: Index,
+}
+
+/// Reads the log of a member. It fails only if the files can't be listed.
+pub(crate) fn salvage(disk: &impl Disk, paths: &Paths) -> Result<Remains, Fault> {
+    let mut remains = Remains::default();
+    if !super::exists(disk, &paths.wal)? {
+        remains.gap(format!("there is no log in {}; --wal-dir names another place", paths.wal.display()));
+        return Ok(remains);
+    }
+    let mut due = None;
+    for name in segment::list(disk, &paths.wal)? {
+        let path = name.path(&paths.wal);
+        if due.replace(name.seq + 1).is_some_and(|due| due != name.seq) {
+            remains.gap(format!("the segment before {} is missing", path.display()));
+        }
+        match segment::read(disk, &path, OpenMode::Read) {
+            Ok((_, bytes)) => remains.segment(name, &bytes, &path.display().to_string()),
+            Err(fault) => remains.gap(fault.to_string()),
+        }
+    }
+    if let Some(what) = missing_end(disk, paths).unwrap_or_else(|fault| Some(fault.to_string())) {
+        remains.gap(what);
+    }
+    Ok(remains)
+}
+
+impl Remains {
+    /// The highest index that the log is known to have had.
+    pub fn last_index(&self) -> Index {
+        let snapshots = self.snapshots.iter().map(|snapshot| snapshot.index);
+        snapshots.chain(self.entries.keys().next_back().copied()).fold(self.commit, Index::max)
+    }
+
+    /// Notes damage that may have held entries.
+    fn gap(&mut self, what: String) {
+        self.damage.push(what);
+        if !std::mem::replace(&mut self.open_end, true) {
+            self.commit_before_gap = self.commit;
+        }
+    }
+
+    fn segment(&mut self, name: Name, bytes: &[u8], path: &str) {
+        let used = segment::used(bytes);
+        if used == 0 {
+            return self.gap(format!("{path} is empty"));
+        }
+        let mut reader = Reader::new(bytes, name.seq, None);
+        loop {
+            let offset = reader.offset;
+            let (what, kind) = match reader.next() {
+                Ok(Some((_, record))) => match self.take(record) {
+                    Ok(()) => continue,
+                    Err(what) => (what, Some(record.kind)),
+                },
+                Ok(None) if offset >= used => return,
+                Ok(None) => ("a sector of a record is empty".to_owned(), reader.skip_damage(used)),
+                Err(damage) => (damage.text().to_owned(), reader.skip_damage(used)),
+            };
+            let what = format!("{what} in {path} at offset {offset}");
+            match kind {
+                Some(Kind::State | Kind::Crc | Kind::Metadata) => self.damage.push(what),
+                Some(Kind::Entry | Kind::Snapshot) | None => self.gap(what),
+            }
+        }
+    }
+
+    fn take(&mut self, record: Record<'_>) -> Result<(), String> {
+        let data = record.data.unwrap_or_default();
+        let undecodable = |error: &dyn std::fmt::Display| format!("a record can't be decoded ({error})");
+        match record.kind {
+            Kind::Crc | Kind::Metadata => {}
+            Kind::Entry => self.entry(decode_entry(data).map_err(|error| undecodable(&error))?),
+            Kind::State => {
+                let state = raftpb::HardState::decode(data).map_err(|error| undecodable(&error))?;
+                self.commit = self.commit.max(Index(state.commit));
+            }
+            Kind::Snapshot => {
+                let snapshot = walpb::Snapshot::decode(data).map_err(|error| undecodable(&error))?;
+                let last = LogId { term: Term(snapshot.term), index: Index(snapshot.index) };
+                // A received snapshot has replaced the log.
+                if self.entries.get(&last.index).is_none_or(|entry| entry.term != last.term) {
+                    self.drop_older(self.commit, last.term);
+                }
+                self.snapshots.push(last);
+            }
+        }
+        Ok(())
+    }
+
+    fn entry(&mut self, entry: Entry) {
+        // Entries in the gap may have replaced uncommitted ones of earlier terms.
+        if std::mem::take(&mut self.open_end) {
+            self.drop_older(self.commit_before_gap, entry.term);
+        }
+        drop(self.entries.split_off(&entry.index));
+        self.entries.insert(entry.index, entry);
+    }
+
+    /// Drops the entries after `commit`, unless the leader of `term` has written behind them.
+    fn drop_older(&mut self, commit: Index, term: Term) {
+        if self.entries.values().next_back().is_some_and(|last| last.term < term) {
+            drop(self.entries.split_off(&commit.next()));
+        }
+    }
+}
