@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -124,9 +125,14 @@ func checkTakeover(c *cluster, kontiki string, m *member) {
 	require.NoError(c.t, err, "%s", output)
 	require.Contains(c.t, string(output), "can be taken over")
 	wrong := []string{"--check-takeover", "--peer-cert-file", c.file("stranger.pem"), "--peer-key-file", c.file("stranger.key")}
-	output, err = c.command(kontiki, m, wrong...).CombinedOutput()
-	require.Error(c.t, err, "%s", output)
-	require.Contains(c.t, string(output), "check --peer-cert-file")
+	// On a busy machine the peers may not answer in time, which is only a warning.
+	c.until("the check finds the wrong certificate", func(context.Context) error {
+		output, err := c.command(kontiki, m, wrong...).CombinedOutput()
+		if err == nil || !strings.Contains(string(output), "check --peer-cert-file") {
+			return fmt.Errorf("%v: %s", err, output)
+		}
+		return nil
+	})
 }
 
 // progress waits until count more puts have succeeded.
