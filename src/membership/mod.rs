@@ -2,6 +2,7 @@
 
 mod change;
 mod config;
+pub mod managed;
 mod member;
 mod quorum;
 mod roster;

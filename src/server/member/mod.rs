@@ -29,6 +29,7 @@ mod jobs;
 pub(super) mod jwt;
 mod log_worker;
 mod maintenance;
+pub mod managed;
 mod quorum_watch;
 mod reads;
 mod recovery;

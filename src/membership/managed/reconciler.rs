@@ -1,0 +1,283 @@
+//! Decides how a running member brings its cluster closer to its list, one change at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::report::{
+    List, Managed, Reports, Urls, empty, explain_no_quorum, has_quorum, is_expected, is_replica, label,
+    lists, overlap, report_of, running, urls_of,
+};
+use crate::{
+    membership::Member,
+    types::{ClusterId, Instant, NodeId},
+};
+
+/// How long a member must be unreachable before it is removed without having been dropped from a list.
+pub const UNREACHABLE_MS: u64 = 15_000;
+
+/// How long leaders must report this member's removal before it gives up. Until a quorum of the others has learned of
+/// the removal, they may need its vote.
+const REMOVED_MS: u64 = 3_000;
+
+/// What a member knows without a probe. It is taken before the probes, so no report is older than a member in it.
+#[derive(Clone, Debug, Default)]
+pub struct Local {
+    /// Its id.
+    pub id: NodeId,
+    /// Its cluster.
+    pub cluster: ClusterId,
+    /// The members, as far as it has applied the log.
+    pub members: Vec<Member>,
+    /// Whether a linearizable read has just confirmed them.
+    pub confirmed: bool,
+    /// The peers that it has a raft connection to.
+    pub connected: BTreeSet<NodeId>,
+    /// How many learners the cluster may have.
+    pub learners_max: usize,
+}
+
+/// What a running member does next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Nothing.
+    Idle,
+    /// Propose this learner.
+    Add(Member),
+    /// Propose to remove a member, for this reason.
+    Remove(NodeId, &'static str),
+    /// Propose its own promotion.
+    Promote,
+    /// It was removed: stop, and move the data aside.
+    Retire,
+    /// Something is wrong that it must not change. The text says what the operator can do.
+    Wait(String),
+}
+
+/// What a member does that is asked to stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Leave {
+    /// Stop: it is expected back, or it is out, or the rest has no quorum either way.
+    Stop,
+    /// Propose its own removal, and decide again.
+    RemoveSelf,
+    /// It has applied its removal. Keep voting until a leader among the others has, too.
+    Linger,
+}
+
+/// The state of a running member's decisions.
+#[derive(Clone, Debug)]
+pub struct Reconciler {
+    list: List,
+    listed: BTreeSet<NodeId>,
+    /// Set from the first managed start of a data directory until the first decision with a quorum.
+    adopting: bool,
+    unreachable_since: BTreeMap<NodeId, Instant>,
+    removed_since: Option<Instant>,
+}
+
+impl Local {
+    fn me(&self) -> Option<&Member> {
+        self.members.iter().find(|member| member.id == self.id)
+    }
+
+    fn voters(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| !member.learner)
+    }
+
+    fn responds(&self, member: &Member, reports: &Reports) -> bool {
+        member.id == self.id || report_of(reports, self.cluster, member).is_some()
+    }
+
+    fn keeps_quorum_without(&self, id: NodeId, reports: &Reports) -> bool {
+        has_quorum(self.voters().filter(|member| member.id != id), |member| self.responds(member, reports))
+    }
+
+    fn managed_peers<'a>(&self, reports: &'a Reports) -> impl Iterator<Item = &'a Managed> {
+        let cluster = self.cluster;
+        running(reports)
+            .filter(move |(_, peer)| peer.cluster == cluster)
+            .filter_map(|(_, peer)| peer.managed.as_ref())
+    }
+
+    fn is_removed_by_leader(&self, reports: &Reports) -> bool {
+        self.managed_peers(reports).any(|peer| peer.leads && peer.caller_removed)
+    }
+}
+
+impl Reconciler {
+    /// `listed` is what [`Self::listed`] returned in an earlier run. It is None if the data directory was last used without
+    /// managed membership.
+    pub fn new(list: List, listed: Option<BTreeSet<NodeId>>) -> Self {
+        let (adopting, listed) = (listed.is_none(), listed.unwrap_or_default());
+        Self { list, listed, adopting, unreachable_since: BTreeMap::new(), removed_since: None }
+    }
+
+    /// The members that are or were on this member's list. The next run needs them.
+    pub fn listed(&self) -> &BTreeSet<NodeId> {
+        &self.listed
+    }
+
+    /// Records the members that are on the list, and forgets those that were removed.
+    pub fn observe(&mut self, local: &Local) {
+        if local.confirmed {
+            self.listed.retain(|id| local.members.iter().any(|member| member.id == *id));
+        }
+        self.listed
+            .extend(local.members.iter().filter(|member| lists(&self.list, member)).map(|member| member.id));
+    }
+
+    /// The members that the operator took off this member's list. One that is off its own list has no say.
+    pub fn dropped(&self, me: NodeId, members: &[Member]) -> BTreeSet<NodeId> {
+        let has_say = members.iter().any(|member| member.id == me && lists(&self.list, member));
+        let dropped =
+            |member: &&Member| has_say && self.listed.contains(&member.id) && !lists(&self.list, member);
+        members.iter().filter(dropped).map(|member| member.id).collect()
+    }
+
+    /// Whether there is nothing to decide, unless a process without data calls. Then no probe is needed.
+    pub fn is_steady(&self, local: &Local) -> bool {
+        let fine = |member: &Member| {
+            member.id == local.id && !member.learner || local.connected.contains(&member.id)
+        };
+        let timing = !self.unreachable_since.is_empty() || self.removed_since.is_some();
+        !self.adopting && !timing && local.me().is_some() && local.members.iter().all(fine)
+    }
+
+    /// Whom to probe: the other members, and those on its list.
+    pub fn targets(&self, local: &Local) -> BTreeSet<Urls> {
+        let own = local.me().map(urls_of).unwrap_or_default();
+        let all = local.members.iter().map(urls_of).chain(self.list.values().cloned());
+        all.filter(|urls| !overlap(urls, &own)).collect()
+    }
+
+    /// Decides from one round of probes, which went to its targets and to its recent callers.
+    pub fn step(&mut self, now: Instant, local: &Local, reports: &Reports) -> Step {
+        self.removed_since = local.is_removed_by_leader(reports).then(|| self.removed_since.unwrap_or(now));
+        if let Some(since) = self.removed_since {
+            return if now.since(since) >= REMOVED_MS { Step::Retire } else { Step::Idle };
+        }
+        let responds = |member: &Member| local.responds(member, reports);
+        let unreachable =
+            |member: &&Member| local.confirmed && !responds(member) && !local.connected.contains(&member.id);
+        let since =
+            |member: &Member| (member.id, self.unreachable_since.get(&member.id).copied().unwrap_or(now));
+        self.unreachable_since = local.members.iter().filter(unreachable).map(since).collect();
+        let Some(me) = local.me() else { return Step::Idle };
+        if !has_quorum(local.voters(), responds) {
+            return Step::Wait(explain_no_quorum(&self.list, &local.members, reports, responds));
+        }
+        if !local.confirmed {
+            return Step::Idle;
+        }
+        if !lists(&self.list, me) {
+            return Step::Wait(
+                "this member is not in --initial-cluster: it leaves the cluster when it is stopped".into(),
+            );
+        }
+        if me.learner {
+            // Once it has published, others know that its id is used.
+            return if me.has_published() { Step::Promote } else { Step::Idle };
+        }
+        let removal = self.remove_unlisted(now, local, reports);
+        self.adopting &= removal.is_some();
+        removal.or_else(|| self.admit(now, local, reports)).unwrap_or(Step::Idle)
+    }
+
+    fn is_long_unreachable(&self, now: Instant, member: &Member) -> bool {
+        self.unreachable_since.get(&member.id).is_some_and(|since| now.since(*since) >= UNREACHABLE_MS)
+    }
+
+    /// Removes a member that was scaled away.
+    fn remove_unlisted(&self, now: Instant, local: &Local, reports: &Reports) -> Option<Step> {
+        let (listed, unlisted): (Vec<&Member>, Vec<&Member>) =
+            local.members.iter().partition(|member| lists(&self.list, member));
+        let unreachable = |member: &Member| self.unreachable_since.contains_key(&member.id);
+        let peers = listed.iter().filter(|member| member.id != local.id);
+        let peers: Option<Vec<_>> = peers.map(|member| report_of(reports, local.cluster, member)).collect();
+        let all_managed = peers.as_ref().is_some_and(|peers| peers.iter().all(|peer| peer.managed.is_some()));
+        // Nobody recorded the earlier lists. A replica beyond this list that runs would show that it is outdated.
+        let adopts = self.adopting
+            && peers.is_some()
+            && unlisted.iter().all(|member| unreachable(member) || !is_replica(&self.list, member));
+        unlisted.iter().filter(|member| unreachable(member)).find_map(|member| {
+            if self.listed.contains(&member.id) {
+                return Some(Step::Remove(member.id, "it was taken off --initial-cluster, and has stopped"));
+            }
+            let others = local.managed_peers(reports).map(|peer| &peer.list);
+            let wanted =
+                others.chain(empty(reports).map(|(_, other)| &other.list)).any(|list| lists(list, member));
+            let agreed = adopts || all_managed && self.is_long_unreachable(now, member);
+            (agreed && !wanted && is_replica(&self.list, member)).then_some(Step::Remove(
+                member.id,
+                "it is unreachable, and no member has it in --initial-cluster",
+            ))
+        })
+    }
+
+    /// Makes room for a process without data, or adds it.
+    fn admit(&self, now: Instant, local: &Local, reports: &Reports) -> Option<Step> {
+        let learners: Vec<&Member> = local.members.iter().filter(|member| member.learner).collect();
+        let mut blocked = None;
+        for (urls, newcomer) in empty(reports) {
+            let added = local.members.iter().any(|member| member.id == newcomer.id);
+            let is_there = newcomer.list.get(&newcomer.name) == Some(urls);
+            if added || !is_there || newcomer.joins != Some(local.cluster) || !is_expected(&self.list, urls) {
+                continue;
+            }
+            let moved = |member: &Member| {
+                member.name == newcomer.name && self.unreachable_since.contains_key(&member.id)
+            };
+            let old = local.members.iter().find(|member| overlap(&member.peer_urls, urls) || moved(member));
+            // The newcomer takes the id of a voter that never started.
+            if old.is_some_and(|old| !old.learner && !old.is_started() && urls_of(old) == *urls) {
+                continue;
+            }
+            if learners.len() >= local.learners_max && !old.is_some_and(|old| old.learner) {
+                blocked = Some(newcomer);
+                continue;
+            }
+            match old {
+                None => {
+                    let learner = Member {
+                        id: newcomer.id,
+                        peer_urls: urls.clone(),
+                        learner: true,
+                        ..Member::default()
+                    };
+                    return Some(Step::Add(learner));
+                }
+                Some(old) if !local.responds(old, reports) => {
+                    return Some(Step::Remove(old.id, "it has lost its data, and joins as a new member"));
+                }
+                Some(_) => {}
+            }
+        }
+        let blocked = blocked?;
+        let ours = |member: &Member| lists(&self.list, member) || is_replica(&self.list, member);
+        if let Some(learner) =
+            learners.iter().find(|member| ours(member) && self.is_long_unreachable(now, member))
+        {
+            return Some(Step::Remove(learner.id, "it is an unreachable learner, and another waits to join"));
+        }
+        let names: Vec<String> = learners.iter().map(|member| label(member)).collect();
+        Some(Step::Wait(format!(
+            "{} waits to join, because the cluster has as many learners as --max-learners allows ({}). If this lasts, \
+             promote or remove one",
+            blocked.name,
+            names.join(", ")
+        )))
+    }
+
+    /// Decides from one round of probes whether a member that is asked to stop leaves its cluster first.
+    pub fn leave(&self, local: &Local, reports: &Reports) -> Leave {
+        if local.is_removed_by_leader(reports) {
+            return Leave::Stop;
+        }
+        let Some(me) = local.me() else {
+            let needed = has_quorum(local.voters(), |member| local.responds(member, reports));
+            return if needed && self.listed.contains(&local.id) { Leave::Linger } else { Leave::Stop };
+        };
+        let dropped =
+            !lists(&self.list, me) || local.managed_peers(reports).any(|peer| peer.dropped.contains(&me.id));
+        if dropped && local.keeps_quorum_without(me.id, reports) { Leave::RemoveSelf } else { Leave::Stop }
+    }
+}
