@@ -20,6 +20,7 @@
 //! | [`clients`] | what clients do |
 //! | [`nemesis`] | what goes wrong, and what operators do |
 //! | [`run`] | one run, from the first start to the verdict |
+//! | [`managed`] | runs of another kind: pods with managed membership |
 //! | [`tools`] | the command line, reports, shrinking, the zoo |
 //!
 //! Invariant: a run is a function of its plan. What could leak into it from outside is listed in [`drivers::leaks`].
@@ -28,6 +29,7 @@ pub mod base;
 pub mod clients;
 pub mod cluster;
 pub mod drivers;
+pub mod managed;
 pub mod nemesis;
 pub mod plan;
 pub mod run;

@@ -2,8 +2,8 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
-use sim::tools::cli::Command;
+use clap::{Parser, Subcommand};
+use sim::tools::{cli, managed::Managed};
 
 /// Kontiki's simulator: the shipped server under seeded faults.
 #[derive(Debug, Parser)]
@@ -13,8 +13,20 @@ struct Arguments {
     command: Command,
 }
 
+#[derive(Debug, Subcommand)]
+enum Command {
+    #[command(flatten)]
+    Plans(Box<cli::Command>),
+    /// Runs seeds of managed membership: pods that scale, restart and lose volumes.
+    Managed(Managed),
+}
+
 fn main() -> ExitCode {
-    match Arguments::parse().command.execute() {
+    let done = match Arguments::parse().command {
+        Command::Plans(command) => command.execute(),
+        Command::Managed(managed) => Ok(managed.execute()),
+    };
+    match done {
         Ok(code) => code,
         Err(error) => {
             eprintln!("sim: {error:#}");

@@ -13,6 +13,9 @@ const SEEDS: u64 = 60;
 /// The part of all revisions that the oracles have to judge with certainty: that nothing was found in the rest says little.
 const JUDGED_MIN: f64 = 0.9;
 
+/// Seeds of managed membership that must be clean.
+const MANAGED_SEEDS: u64 = 60;
+
 /// Seeds that are run twice.
 const TWICE: u64 = 10;
 
@@ -39,6 +42,26 @@ fn a_seed_is_the_same_run_every_time() {
         assert_eq!(hashes[0], hashes[1], "seed {seed}");
         assert_ne!(beside.join().expect("it ends"), hashes[0]);
     }
+}
+
+#[test]
+fn managed_membership_is_clean_and_repeatable() {
+    let outcomes: Vec<_> = (0..MANAGED_SEEDS).map(sim::managed::run).collect();
+    for (seed, outcome) in outcomes.iter().enumerate() {
+        assert!(outcome.violations.is_empty(), "seed {seed}:\n{}", outcome.log.join("\n"));
+    }
+    for reached in [
+        "grow",
+        "shrink",
+        "shrink in two steps",
+        "lose a minority of the volumes",
+        "lose all volumes but one",
+        "data of a removed member moved aside",
+        "writes acknowledged",
+    ] {
+        assert!(outcomes.iter().any(|outcome| outcome.counts.contains_key(reached)), "never: {reached}");
+    }
+    assert_eq!(sim::managed::run(0), outcomes[0]);
 }
 
 #[test]

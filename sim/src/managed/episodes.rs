@@ -1,0 +1,260 @@
+//! What the operator does, and what goes wrong meanwhile.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::{join, join_all};
+
+use super::{
+    oracles::{Client, PODS_MAX},
+    pods::{Pods, SECOND},
+};
+use crate::{
+    base::{
+        rng::Rng,
+        units::{Address, Micros},
+    },
+    cluster::world::End,
+    drivers::host::{Host, Process},
+};
+
+const EPISODES: u32 = 5;
+
+/// How long faults go on in an episode. A member that no list has is removed if it is unreachable for much longer.
+const FAULTS_FOR: Micros = 9 * SECOND;
+
+/// The longest pause of writes without faults: a rolling update restarts members, and a leader may be among them.
+const GAP_MAX: Micros = 15 * SECOND;
+
+struct Operator {
+    pods: Pods,
+    client: Client,
+    rng: Rng,
+    /// Whether the present episode has faults.
+    faulty: bool,
+}
+
+/// Installs the set, and goes through the episodes.
+pub(super) async fn run(pods: Pods, rng: Rng) {
+    let client = Client::new(pods.clone());
+    pods.host.spawn(Process::WORLD, Box::pin(pods.clone().kubelet()));
+    pods.host.spawn(Process::WORLD, Box::pin(client.clone().write(Rng::of(rng.bits(), "writes"))));
+    let mut operator =
+        Operator { pods: pods.clone(), client: client.clone(), faulty: rng.chance(700_000), rng };
+    let mut replicas = *operator.rng.pick(&[1, 1, 2, 3, 3, 3, 5]);
+    operator.install(replicas).await;
+    let mut ids = client.converge(replicas).await;
+    for _ in 0..EPISODES {
+        if pods.has_failed() {
+            return;
+        }
+        operator.faulty = operator.rng.chance(700_000);
+        client.take_longest_gap();
+        let target = *operator.rng.pick(&[1, 1, 2, 3, 3, 3, 4, 5, 5, PODS_MAX]);
+        let (mut replaced, mut available) = (BTreeSet::new(), !operator.faulty);
+        match operator.rng.below(6) {
+            0 if replicas >= 3 => replaced = operator.lose_minority(replicas).await,
+            1 if replicas >= 2 => (replaced, available) = (operator.lose_quorum(replicas).await, false),
+            _ if target > replicas => {
+                replaced = operator.grow(replicas, target).await;
+                replicas = target;
+            }
+            _ if target < replicas => {
+                operator.shrink(replicas, target).await;
+                replicas = target;
+            }
+            _ => operator.restart_all(replicas).await,
+        }
+        let before = std::mem::replace(&mut ids, client.converge(replicas).await);
+        for (pod, (old, new)) in (1..).zip(before.iter().zip(&ids)) {
+            if old != new && !replaced.contains(&pod) {
+                pods.fail(format!("identity: m{pod} was member {old} and is {new} now"));
+            }
+        }
+        let gap = client.take_longest_gap();
+        if available && gap > GAP_MAX {
+            pods.fail(format!("available: no write for {} s, without a fault", gap / SECOND));
+        }
+    }
+}
+
+impl Operator {
+    fn begin(&self, episode: &'static str, detail: String) {
+        self.pods.probe.count(episode);
+        self.pods.log(format!(
+            "=== {episode} {detail}, {}",
+            if self.faulty { "with faults" } else { "without faults" }
+        ));
+    }
+
+    fn delay(&self, max: Micros) -> Micros {
+        if self.rng.chance(400_000) { 0 } else { self.rng.below(max) }
+    }
+
+    fn any(&self, replicas: u32) -> Address {
+        self.rng.between(1, replicas.into()) as Address
+    }
+
+    /// Kills pods and cuts links for a while, if the episode has faults. Then all works again.
+    async fn faults(&self, replicas: u32) {
+        let (pods, rng) = (&self.pods, &self.rng);
+        let until = pods.host.now() + if self.faulty { FAULTS_FOR } else { 0 };
+        let pause_max = rng.between(SECOND / 2, 4 * SECOND);
+        while pods.host.now() < until {
+            let (pod, left) = (self.any(replicas), until - pods.host.now());
+            match rng.below(7) {
+                0..=2 => {
+                    let end = *rng.pick(&[End::Kill, End::Power]);
+                    pods.log(format!("m{pod} is killed: {end:?}"));
+                    pods.kill(pod, end, self.delay(left));
+                }
+                3 => pods.disk(pod).crash_at(pods.disk(pod).operations() + rng.below(40)),
+                4 | 5 => {
+                    let side: Vec<Address> =
+                        (1..=replicas).filter(|other| *other == pod || rng.chance(250_000)).collect();
+                    let one_way = rng.chance(250_000);
+                    pods.log(format!("{side:?} are cut off, one way: {one_way}"));
+                    for (inside, outside) in side.iter().flat_map(|a| (1..=PODS_MAX).map(move |b| (*a, b))) {
+                        if !side.contains(&outside) {
+                            pods.net.set_link(inside, outside, |link| link.cut = true);
+                            pods.net.set_link(outside, inside, |link| link.cut |= !one_way);
+                        }
+                    }
+                }
+                _ => {
+                    pods.log("the network heals".into());
+                    pods.net.heal(pods.net.usual());
+                }
+            }
+            pods.host.sleep(rng.below(pause_max).min(left) + 1).await;
+        }
+        pods.net.heal(pods.net.usual());
+        for pod in 1..=PODS_MAX {
+            if pods.disk(pod).is_off() {
+                pods.kill(pod, End::Power, 0);
+            }
+            pods.disk(pod).heal();
+        }
+    }
+
+    /// A rolling update of pods 1 to `replicas` to a list of `listed`, from the last to the first.
+    async fn roll(&self, replicas: u32, listed: u32) {
+        for pod in (1..=replicas).rev().filter(|pod| self.pods.listed(*pod) != Some(listed)) {
+            self.pods.delete(pod).await;
+            self.pods.create(pod, listed, self.delay(SECOND));
+            self.until_serving(pod).await;
+        }
+    }
+
+    /// Gives up after a while: a pod that is off its list stays unready once it has been removed.
+    async fn until_serving(&self, pod: Address) {
+        let until = self.pods.host.now() + 30 * SECOND;
+        while self.pods.serving(pod).is_none() && self.pods.host.now() < until {
+            self.pods.host.sleep(SECOND / 10).await;
+        }
+    }
+
+    async fn install(&self, replicas: u32) {
+        self.begin("install", replicas.to_string());
+        // The first pods may be from before the operator changed their mind.
+        let early = if self.rng.chance(250_000) { self.any(replicas) } else { replicas };
+        for pod in 1..=replicas {
+            self.pods.create(pod, if pod <= early { early } else { replicas }, self.delay(6 * SECOND));
+        }
+        self.faults(replicas).await;
+    }
+
+    /// Returns the pod that lost its volume meanwhile, if one did.
+    async fn grow(&self, from: u32, to: u32) -> BTreeSet<Address> {
+        self.begin("grow", format!("{from} to {to}"));
+        for pod in from + 1..=to {
+            self.pods.create(pod, to, self.delay(4 * SECOND));
+        }
+        let victim = self.any(to);
+        let loses =
+            self.faulty && from >= 3 && self.pods.listed(victim) > Some(1) && self.rng.chance(400_000);
+        let update = async {
+            self.pods.host.sleep(self.rng.below(6 * SECOND)).await;
+            if loses {
+                self.pods.lose_volume(victim, self.delay(2 * SECOND));
+            }
+            // Otherwise the old pods keep their outdated lists.
+            if self.rng.chance(600_000) {
+                self.roll(from, to).await;
+            }
+        };
+        join(update, self.faults(to)).await;
+        loses.then_some(victim).into_iter().collect()
+    }
+
+    async fn shrink(&self, from: u32, to: u32) {
+        let delete = || join_all((to + 1..=from).map(|pod| self.pods.delete(pod)));
+        if to > from / 2 {
+            self.begin("shrink", format!("{from} to {to}"));
+            let update = async {
+                delete().await;
+                self.roll(to, to).await;
+            };
+            join(update, self.faults(from)).await;
+        } else {
+            self.begin("shrink in two steps", format!("{from} to {to}"));
+            join(self.roll(from, to), self.faults(from)).await;
+            // The second step needs a healthy cluster.
+            self.pods.host.sleep(10 * SECOND).await;
+            delete().await;
+        }
+        for pod in (to + 1..=from).filter(|_| self.rng.chance(300_000)) {
+            self.pods.lose_volume(pod, 0);
+        }
+    }
+
+    async fn restart_all(&self, replicas: u32) {
+        self.begin("restart all", replicas.to_string());
+        let restart = |pod| async move {
+            let listed = self.pods.listed(pod).unwrap_or(replicas);
+            self.pods.delete(pod).await;
+            self.pods.create(pod, listed, self.delay(4 * SECOND));
+        };
+        join(join_all((1..=replicas).map(restart)), self.faults(replicas)).await;
+    }
+
+    async fn lose_minority(&mut self, replicas: u32) -> BTreeSet<Address> {
+        let lost: BTreeSet<Address> = (0..(replicas - 1) / 2).map(|_| self.any(replicas)).collect();
+        // If an outdated list has none but these, only a call from the others keeps them from bootstrapping.
+        let all_lost =
+            |pod: &Address| (1..=self.pods.listed(*pod).unwrap_or(0)).all(|other| lost.contains(&other));
+        if lost.iter().any(all_lost) {
+            self.pods.probe.count("all on a list lose their volumes");
+            self.faulty = false;
+        }
+        self.begin("lose a minority of the volumes", format!("{lost:?}"));
+        lost.iter().for_each(|pod| self.pods.lose_volume(*pod, self.delay(3 * SECOND)));
+        self.faults(replicas).await;
+        lost
+    }
+
+    /// Loses all volumes but one. The pods must wait and say so, until the operator forces a new cluster.
+    async fn lose_quorum(&self, replicas: u32) -> BTreeSet<Address> {
+        let survivor = self.any(replicas);
+        self.begin("lose all volumes but one", format!("at m{survivor}"));
+        self.roll(replicas, replicas).await;
+        // No majority is left to vouch for the last writes, so the survivor gets all of them first.
+        self.client.pause(true);
+        self.pods.host.sleep(2 * SECOND).await;
+        self.client.converge(replicas).await;
+        let lost: BTreeSet<Address> = (1..=replicas).filter(|pod| *pod != survivor).collect();
+        self.pods.kill(survivor, End::Kill, self.delay(12 * SECOND));
+        lost.iter().for_each(|pod| self.pods.lose_volume(*pod, self.delay(2 * SECOND)));
+        self.client.pause(false);
+        self.faults(replicas).await;
+        self.pods.host.sleep(20 * SECOND).await;
+        for pod in 1..=replicas {
+            let why = self.pods.waiting_for(pod).unwrap_or_default();
+            if !why.contains(&format!("with data: m{survivor};")) || !why.contains("force-new-cluster") {
+                self.pods.fail(format!("converges: m{pod} does not tell the operator what to do: {why:?}"));
+            }
+        }
+        self.pods.force_new_cluster(survivor);
+        self.faults(replicas).await;
+        lost
+    }
+}

@@ -1,0 +1,160 @@
+//! A client that writes all the time, and the checks after an episode.
+
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Mutex},
+};
+
+use kontiki::{
+    server::api::{Api, MemberApi as _},
+    types::NodeId,
+    wire::etcdserverpb as pb,
+};
+
+use super::pods::{Pods, SECOND};
+use crate::{
+    base::{
+        lock::lock,
+        rng::Rng,
+        units::{Address, Micros, address_of},
+    },
+    drivers::host::Host,
+    history::{Call, Reply},
+};
+
+/// The most pods that a run has.
+pub(super) const PODS_MAX: Address = 7;
+
+/// How long the members may take to become the pods, once the faults have ended.
+const CONVERGES_WITHIN: Micros = 90 * SECOND;
+
+/// What the client has seen. Clones are the same one.
+#[derive(Clone)]
+pub(super) struct Client {
+    pods: Pods,
+    seen: Arc<Mutex<Seen>>,
+}
+
+#[derive(Default)]
+struct Seen {
+    acknowledged: BTreeSet<String>,
+    revision: i64,
+    last_write: Micros,
+    longest_gap: Micros,
+    paused: bool,
+}
+
+impl Client {
+    pub fn new(pods: Pods) -> Self {
+        Self { pods, seen: Arc::default() }
+    }
+
+    async fn call(&self, address: Address, call: Call) -> Option<Reply> {
+        let (process, api) = (self.pods.process(address)?, Api::new(self.pods.serving(address)?));
+        tokio::select! {
+            biased;
+            reply = self.pods.host.call(process, address, api, call, None) => reply.ok(),
+            () = self.pods.host.sleep(SECOND) => None,
+        }
+    }
+
+    /// Writes new keys, one after the other, for ever.
+    pub async fn write(self, rng: Rng) {
+        for number in 0_u64.. {
+            self.pods.host.sleep(rng.between(SECOND / 10, SECOND / 2)).await;
+            let serving: Vec<Address> =
+                (1..=PODS_MAX).filter(|pod| self.pods.serving(*pod).is_some()).collect();
+            if serving.is_empty() || lock(&self.seen).paused {
+                continue;
+            }
+            let (address, key) = (*rng.pick(&serving), format!("k{number}"));
+            let put = pb::PutRequest { key: key.clone().into(), ..Default::default() };
+            let Some(Reply::Put(reply)) = self.call(address, put.into()).await else { continue };
+            let (revision, now) = (reply.header.map_or(0, |header| header.revision), self.pods.host.now());
+            let mut seen = lock(&self.seen);
+            if revision <= seen.revision {
+                self.pods.fail(format!(
+                    "not-empty: m{address} is at revision {revision}, after {}",
+                    seen.revision
+                ));
+            }
+            seen.acknowledged.insert(key);
+            seen.longest_gap = seen.longest_gap.max(now - seen.last_write);
+            (seen.revision, seen.last_write) = (revision, now);
+            self.pods.probe.count("writes acknowledged");
+        }
+    }
+
+    pub fn pause(&self, paused: bool) {
+        lock(&self.seen).paused = paused;
+    }
+
+    /// The longest time without an acknowledged write since the last call.
+    pub fn take_longest_gap(&self) -> Micros {
+        let (mut seen, now) = (lock(&self.seen), self.pods.host.now());
+        let open = now - std::mem::replace(&mut seen.last_write, now);
+        std::mem::take(&mut seen.longest_gap).max(open)
+    }
+
+    /// Whether pods 1 to `replicas` serve, and each of them knows exactly these as the members, all voters.
+    fn has_converged(&self, replicas: u32) -> bool {
+        let id = |pod| self.pods.serving(pod).map(|handle| (handle.header().member, Some(pod), false));
+        let Some(wanted) = (1..=replicas).map(id).collect::<Option<BTreeSet<_>>>() else { return false };
+        (1..=replicas).filter_map(|pod| self.pods.serving(pod)).all(|handle| {
+            let members = handle.members().into_iter();
+            members
+                .map(|m| (m.id, m.peer_urls.first().and_then(|url| address_of(url)), m.learner))
+                .collect::<BTreeSet<_>>()
+                == wanted
+        })
+    }
+
+    /// Whether each pod answers a linearizable read. It must have all acknowledged writes.
+    async fn all_read(&self, replicas: u32) -> bool {
+        for pod in 1..=replicas {
+            let mut missing = lock(&self.seen).acknowledged.clone();
+            let all = pb::RangeRequest {
+                key: "k".into(),
+                range_end: "l".into(),
+                keys_only: true,
+                ..Default::default()
+            };
+            let Some(Reply::Range(reply)) = self.call(pod, all.into()).await else { return false };
+            for found in reply.kvs.iter().filter_map(|kv| kv.decode_kv().ok()) {
+                missing.remove(&*String::from_utf8_lossy(&found.key));
+            }
+            if let Some(key) = missing.first() {
+                self.pods.fail(format!(
+                    "durable: m{pod} lacks {} acknowledged writes, such as {key}",
+                    missing.len()
+                ));
+            }
+        }
+        true
+    }
+
+    /// Waits until the members are the pods, and all have the data. Returns their ids.
+    pub async fn converge(&self, replicas: u32) -> Vec<NodeId> {
+        let until = self.pods.host.now() + CONVERGES_WITHIN;
+        while !(self.has_converged(replicas) && self.all_read(replicas).await && self.has_converged(replicas))
+        {
+            if self.pods.host.now() > until {
+                let describe = |pod| {
+                    let members = self.pods.serving(pod).map(|handle| handle.members().len());
+                    format!(
+                        "m{pod} serves with {members:?} members, and waits for {:?}",
+                        self.pods.waiting_for(pod)
+                    )
+                };
+                self.pods.fail(format!(
+                    "converges: {}",
+                    (1..=replicas).map(describe).collect::<Vec<_>>().join("; ")
+                ));
+                return Vec::new();
+            }
+            self.pods.host.sleep(SECOND / 2).await;
+        }
+        self.pods.log(format!("converged to {replicas}"));
+        (1..=replicas).filter_map(|pod| Some(self.pods.serving(pod)?.header().member)).collect()
+    }
+}

@@ -1,0 +1,399 @@
+//! The pods with their volumes, and the kubelet that restarts them.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard},
+};
+
+use kontiki::{
+    error::Fault,
+    membership::{
+        Member,
+        managed::{List, Probe as Request, Report, Urls},
+    },
+    runtime::Question,
+    server::{
+        self, Exit,
+        api::MemberApi as _,
+        member::managed::{ClientRequest, Manager, Start, Transport},
+        settings::MemberOptions,
+    },
+    storage::{Disk as _, MemBackend, MemDisk, OpenMode},
+    types::ClusterId,
+};
+use tokio::sync::oneshot;
+
+use super::Outcome;
+use crate::{
+    base::{
+        lock::lock,
+        rng::Rng,
+        units::{Address, Micros, PEER_PORT, address_of, peer_url},
+    },
+    cluster::{
+        backend::SimBackend,
+        clock::{SimClock, TRUE_RATE},
+        moments::Moments,
+        net::{Answering, Net, Served},
+        pace::Pace,
+        probe::Probe,
+        seams::SimRuntime,
+        threads::Stops,
+        world::{DATA, End, SimHandle, name},
+    },
+    drivers::{
+        host::{Host, Process},
+        storm::Executor,
+    },
+    plan::{Knobs, link::Link, swarm::Swarm},
+};
+
+pub(super) const SECOND: Micros = 1_000_000;
+
+/// How long a pod may take to stop before it is killed; Kubernetes' default.
+const TERMINATION_GRACE: Micros = 30 * SECOND;
+
+pub(super) type Handle = SimHandle<Executor>;
+type PodManager = Arc<Manager<SimRuntime<Executor>, Probes>>;
+
+/// The StatefulSet. Clones are the same one.
+#[derive(Clone)]
+pub(super) struct Pods {
+    pub host: Executor,
+    pub net: Net<Executor>,
+    pub probe: Probe,
+    rng: Rng,
+    knobs: Arc<Knobs>,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    pods: BTreeMap<Address, Pod>,
+    cluster: Option<ClusterId>,
+    violations: Vec<String>,
+    log: Vec<String>,
+}
+
+#[derive(Default)]
+struct Pod {
+    disk: MemDisk,
+    tables: MemBackend,
+    /// How many members its list has; None if the pod does not exist.
+    listed: Option<u32>,
+    /// When the kubelet starts it, if it does not run.
+    starts_at: Micros,
+    process: Option<Process>,
+    manager: Option<PodManager>,
+    /// Set while it serves clients.
+    serving: Option<Handle>,
+    signal: Option<oneshot::Sender<()>>,
+}
+
+/// Probes over the simulated network.
+struct Probes {
+    pods: Pods,
+    from: Address,
+}
+
+impl Transport for Probes {
+    async fn probe(&self, urls: Urls, probe: Request) -> Option<Report> {
+        let (net, to) = (&self.pods.net, address_of(urls.first()?)?);
+        let Some(there) = net.passage(self.from, to) else { return std::future::pending().await };
+        net.travel(there).await;
+        let manager = self.pods.with(to, |pod| pod.manager.clone());
+        let report = manager.and_then(|manager| manager.report(&probe));
+        let Some(back) = net.passage(to, self.from) else { return std::future::pending().await };
+        net.travel(back).await;
+        report
+    }
+
+    async fn request(&self, _: Vec<String>, request: ClientRequest) -> Result<(), String> {
+        self.pods
+            .fail(format!("exits: m{} uses the client API among managed members: {request:?}", self.from));
+        Err("it has no credentials".into())
+    }
+}
+
+struct PeerPort(Handle);
+
+impl Served for PeerPort {
+    fn answer(&self, question: Question) -> Answering {
+        let handle = self.0.clone();
+        Box::pin(async move { handle.answer_as_leader(&question).await })
+    }
+
+    fn cluster(&self) -> (ClusterId, Vec<Member>) {
+        (self.0.header().cluster, self.0.members_known())
+    }
+}
+
+impl Pods {
+    pub fn new(host: Executor, seed: u64) -> Self {
+        let (rng, clock) = (Rng::of(seed, "managed pods"), host.clone());
+        let probe = Probe::new(move || clock.now(), false);
+        let knobs = Swarm { fair_weather: true, ..Swarm::default() }.plan(seed).knobs;
+        let link = Link { delay: (100, rng.log_between(500, 40_000)), ..Link::default() };
+        let draws = Rng::of(seed, "managed network");
+        let net = Net::new(host.clone(), draws, probe.clone(), link, Arc::new(|_| {}), Moments::default());
+        Self { host, net, probe, rng, knobs: Arc::new(knobs), state: Arc::default() }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    fn with<T>(&self, address: Address, act: impl FnOnce(&mut Pod) -> T) -> T {
+        act(self.state().pods.entry(address).or_default())
+    }
+
+    pub fn log(&self, text: String) {
+        let now = self.host.now();
+        self.state().log.push(format!("{:>4}.{:03} {text}", now / SECOND, now % SECOND / 1_000));
+    }
+
+    pub fn fail(&self, violation: String) {
+        self.log(format!("VIOLATION {violation}"));
+        self.state().violations.push(violation);
+    }
+
+    pub fn has_failed(&self) -> bool {
+        !self.state().violations.is_empty()
+    }
+
+    /// Creates a pod whose list has `listed` members. It starts after `delay`.
+    pub fn create(&self, address: Address, listed: u32, delay: Micros) {
+        self.log(format!("m{address} is created with a list of {listed}"));
+        let starts_at = self.host.now() + delay;
+        self.with(address, |pod| (pod.listed, pod.starts_at) = (Some(listed), starts_at));
+    }
+
+    /// Deletes a pod, and waits until it has stopped. Its volume stays.
+    pub async fn delete(&self, address: Address) {
+        self.log(format!("m{address} is deleted"));
+        let signal = self.with(address, |pod| {
+            pod.listed = None;
+            pod.signal.take()
+        });
+        let until = self.host.now() + TERMINATION_GRACE;
+        let signalled = signal.is_some_and(|signal| signal.send(()).is_ok());
+        while signalled && self.process(address).is_some() && self.host.now() < until {
+            self.host.sleep(10_000).await;
+        }
+        self.kill(address, End::Kill, 0);
+    }
+
+    /// Ends a pod's process. The kubelet starts another after `delay`.
+    pub fn kill(&self, address: Address, end: End, delay: Micros) {
+        let starts_at = self.host.now() + delay;
+        let (process, _held) = self.with(address, |pod| {
+            pod.starts_at = starts_at;
+            (pod.process.take(), (pod.manager.take(), pod.serving.take(), pod.signal.take()))
+        });
+        let Some(process) = process else { return };
+        self.net.close(address);
+        self.host.kill(process);
+        self.with(address, |pod| {
+            match end == End::Power || pod.disk.is_off() {
+                true => pod.disk.crash(|choices| self.rng.below(choices)),
+                false => pod.disk.disown(),
+            }
+            pod.tables = pod.tables.crash(self.rng.below(pod.tables.unflushed() as u64 + 1) as usize);
+        });
+    }
+
+    /// Gives a pod an empty volume.
+    pub fn lose_volume(&self, address: Address, delay: Micros) {
+        self.log(format!("m{address} loses its volume"));
+        self.kill(address, End::Kill, delay);
+        self.with(address, |pod| (pod.disk, pod.tables) = (MemDisk::new(), MemBackend::new()));
+    }
+
+    /// Does what a pod without a quorum tells the operator to do.
+    pub fn force_new_cluster(&self, address: Address) {
+        self.log(format!("the operator forces a new cluster at m{address}"));
+        let (disk, data) = (self.disk(address), Path::new(DATA));
+        let created =
+            disk.open(&data.join("force-new-cluster"), OpenMode::Create).and_then(|_| disk.sync_dir(data));
+        created.expect("the disk works between episodes");
+    }
+
+    pub fn disk(&self, address: Address) -> MemDisk {
+        self.with(address, |pod| pod.disk.clone())
+    }
+
+    pub fn listed(&self, address: Address) -> Option<u32> {
+        self.with(address, |pod| pod.listed)
+    }
+
+    pub fn process(&self, address: Address) -> Option<Process> {
+        self.with(address, |pod| pod.process)
+    }
+
+    pub fn serving(&self, address: Address) -> Option<Handle> {
+        self.with(address, |pod| pod.serving.clone())
+    }
+
+    pub fn waiting_for(&self, address: Address) -> Option<String> {
+        self.with(address, |pod| pod.manager.clone())?.waiting_for()
+    }
+
+    /// Starts each pod that exists and does not run, for ever.
+    pub async fn kubelet(self) {
+        loop {
+            let addresses: Vec<Address> = self.state().pods.keys().copied().collect();
+            for address in addresses {
+                if self.disk(address).is_off() && self.process(address).is_some() {
+                    self.log(format!("m{address} loses power in a disk operation"));
+                    self.kill(address, End::Power, 0);
+                }
+                let now = self.host.now();
+                let due = self.with(address, |pod| {
+                    pod.listed.filter(|_| pod.process.is_none() && pod.starts_at <= now)
+                });
+                if let Some(listed) = due {
+                    let process = self.host.start(address);
+                    self.with(address, |pod| pod.process = Some(process));
+                    self.host.spawn(process, Box::pin(self.clone().container(address, process, listed)));
+                }
+            }
+            self.host.sleep(self.rng.between(20_000, 200_000)).await;
+        }
+    }
+
+    fn runtime(&self, address: Address, process: Process) -> SimRuntime<Executor> {
+        let bits = self.rng.bits();
+        let (stops, pace) = (Stops::new(Rng::of(bits, "stops"), 0, 0), Pace::new(&self.knobs));
+        let tables = self.with(address, |pod| pod.tables.clone());
+        SimRuntime {
+            host: self.host.clone(),
+            process,
+            address,
+            disk: self.disk(address),
+            backend: SimBackend::new(tables, Arc::new(|_| {}), stops.clone(), 0, pace.clone()),
+            clock: SimClock::new(self.host.clone(), 0, TRUE_RATE),
+            pace,
+            net: self.net.clone(),
+            rng: Rng::of(bits, "member"),
+            stops,
+            ports: [PEER_PORT].into(),
+        }
+    }
+
+    fn options(&self, address: Address, listed: u32) -> MemberOptions {
+        MemberOptions {
+            peer_urls: vec![peer_url(address)],
+            client_urls: vec![format!("http://10.0.0.{address}:2379")],
+            cluster: (1..=listed).map(|other| (name(other), vec![peer_url(other)])).collect::<List>(),
+            pre_vote: self.knobs.pre_vote,
+            snapshot_entries: self.knobs.snapshot_entries,
+            catchup_entries: self.knobs.catchup_entries,
+            segment_bytes: 64 << 10,
+            ..MemberOptions::new(&name(address), PathBuf::from(DATA))
+        }
+    }
+
+    /// One run of a pod's process, as `kontiki managed` goes through it.
+    async fn container(self, address: Address, process: Process, listed: u32) {
+        let options = self.options(address, listed);
+        let manager = Manager::new(
+            self.runtime(address, process),
+            Probes { pods: self.clone(), from: address },
+            &options,
+        );
+        let exit = self
+            .serve(address, process, options, &manager)
+            .await
+            .unwrap_or_else(|fault| Some(Exit::Fault(fault)));
+        let again = exit.as_ref().map_or(Ok(false), |exit| manager.finish(exit));
+        self.log(format!("m{address} exits: {exit:?}, starts over: {again:?}"));
+        match (&exit, &again) {
+            (Some(Exit::Fault(fault)), Ok(false)) | (_, Err(fault)) if !self.disk(address).is_off() => {
+                self.fail(format!("exits: m{address} stopped: {fault}"));
+            }
+            (Some(Exit::Removed), Ok(_)) => self.probe.count("data of a removed member moved aside"),
+            _ => {}
+        }
+        self.kill(address, End::Kill, if matches!(again, Ok(true)) { 0 } else { SECOND });
+    }
+
+    /// Returns why the server stopped; None after a signal.
+    async fn serve(
+        &self,
+        address: Address,
+        process: Process,
+        mut options: MemberOptions,
+        manager: &PodManager,
+    ) -> Result<Option<Exit>, Fault> {
+        let start = manager.prepare()?;
+        self.with(address, |pod| pod.manager = Some(manager.clone()));
+        let start = match start {
+            Some(start) => start,
+            None => {
+                // In production the tables are in the data directory.
+                self.with(address, |pod| pod.tables = MemBackend::new());
+                manager.wait_for_cluster().await
+            }
+        };
+        let (what, existing) = match start {
+            Start::Restart { force_new_cluster } => {
+                options.force_new_cluster = force_new_cluster;
+                ("restarts", true)
+            }
+            Start::Bootstrap(list) => {
+                options.cluster = list;
+                ("bootstraps", false)
+            }
+            Start::Join(list) => {
+                options.cluster = list;
+                ("joins", true)
+            }
+        };
+        self.probe.count(what);
+        // A real start takes a while, and answers no probe.
+        self.host.sleep(self.rng.log_between(1_000, SECOND)).await;
+        let mut running =
+            server::start(self.runtime(address, process), MemberOptions { existing, ..options }).await?;
+        let handle = running.handle.clone();
+        self.log(format!("m{address} {what} as {}", handle.header().member));
+        manager.attach(&handle)?;
+        self.net.serve(address, Arc::new(PeerPort(handle.clone())));
+        let (signal, signalled) = oneshot::channel();
+        self.with(address, |pod| pod.signal = Some(signal));
+        self.host.spawn(
+            process,
+            Box::pin(self.clone().open_client_port(address, handle.clone(), manager.clone())),
+        );
+        tokio::select! {
+            biased;
+            exit = running.exit() => return Ok(Some(exit)),
+            Ok(()) = signalled => {}
+        }
+        manager.leave().await;
+        handle.hand_over().await;
+        running.stop().await;
+        handle.close().await;
+        Ok(None)
+    }
+
+    async fn open_client_port(self, address: Address, handle: Handle, manager: PodManager) {
+        handle.ready().await;
+        manager.settled().await;
+        let cluster = handle.header().cluster;
+        let first = *self.state().cluster.get_or_insert(cluster);
+        if cluster != first {
+            self.fail(format!("one-cluster: m{address} serves cluster {cluster}, others served {first}"));
+        }
+        self.log(format!("m{address} serves"));
+        self.with(address, |pod| pod.serving = Some(handle));
+    }
+
+    /// Ends all processes.
+    pub fn end(&self) -> Outcome {
+        let addresses: Vec<Address> = self.state().pods.keys().copied().collect();
+        addresses.into_iter().for_each(|address| self.kill(address, End::Kill, 0));
+        let State { violations, log, .. } = std::mem::take(&mut *self.state());
+        Outcome { violations, log, counts: self.probe.counts(), hash: self.probe.hash() }
+    }
+}
