@@ -46,6 +46,7 @@ metadata:
 spec:
   serviceName: kontiki
   replicas: 3
+  # A new cluster starts only when all of its pods run.
   podManagementPolicy: Parallel
   selector:
     matchLabels: *labels
@@ -74,7 +75,7 @@ spec:
         - name: kontiki
           image: kontiki:latest
           imagePullPolicy: IfNotPresent
-          # It finds its place by itself, also after it has lost its disk.
+          # Managed membership: docs/kubernetes.md says how to scale, and what happens when a volume is lost.
           command: [kontiki-member]
           args:
             - --listen-peer-urls=http://0.0.0.0:2380

@@ -4,6 +4,12 @@ image: kontiki:latest
 # Members: 3 go on when one is lost, 5 when two are.
 replicas: 3
 
+# How many of the pods stay members; all if 0. To scale down to half or fewer, set this first, and replicas after the rollout.
+members: 0
+
+# Lets an upgrade scale down to half or fewer at once, which loses the quorum unless the members were removed before.
+forceScaleDown: false
+
 # Size and class of each member's volume; the cluster's default class if empty.
 storage: 8Gi
 storageClass: ""

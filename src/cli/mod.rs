@@ -1,6 +1,7 @@
 //! The command line: which command is meant, and the server's flags.
 //!
-//! `kontiki [flags]` is the server, `kontiki ctl …` and `kontiki utl …` are etcdctl and etcdutl, `kontiki bench …`
+//! `kontiki [flags]` is the server, and `kontiki managed [flags]` the same with managed membership.
+//! `kontiki ctl …` and `kontiki utl …` are etcdctl and etcdutl, `kontiki bench …`
 //! is the load generator, `kontiki gateway …` and `kontiki grpc-proxy …` are etcd's proxies. Called through a link named
 //! `etcd`, `etcdctl` or `etcdutl`, the binary is that command. [`server::parse`] reads the server's flags without starting
 //! anything.
@@ -90,6 +91,8 @@ pub fn role(args: &[String]) -> (Role, &[String]) {
 #[cfg(not(fuzzing))]
 pub fn run_server(args: &[String]) -> i32 {
     outlive_signals();
+    let managed = args.first().is_some_and(|word| word == "managed");
+    let args = &args[usize::from(managed)..];
     let variables = std::env::vars_os().map(|(name, value)| (words::text(name), words::text(value)));
     let start = match server::parse(args, &variables.collect()) {
         Ok(start) => start,
@@ -133,7 +136,10 @@ pub fn run_server(args: &[String]) -> i32 {
         }
     };
     // Boxed, it is compiled once, and not for each kind of runtime.
-    let ended = runtime.block_on(ports::serve(start.config, set_level).boxed_local());
+    let ended = runtime.block_on(match managed {
+        true => ports::managed::serve(start.config, set_level).boxed_local(),
+        false => ports::serve(start.config, set_level).boxed_local(),
+    });
     // Whoever is still at work there has nobody left to work for.
     runtime.shutdown_background();
     match ended {

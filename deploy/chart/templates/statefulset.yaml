@@ -4,7 +4,19 @@
 {{- $peer := ternary "https" "http" (ne .Values.tls.peer "") }}
 {{- $members := list }}
 {{- $clients := list }}
-{{- range until (int .Values.replicas) }}
+{{- $replicas := int .Values.replicas }}
+{{- $listed := int (.Values.members | default $replicas) }}
+{{- if gt $listed $replicas }}
+{{- fail "members must not exceed replicas" }}
+{{- end }}
+{{- /* The pods that stop must leave a quorum, unless they know that they are to leave the cluster. */}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $release }}
+{{- $before := int (dig "metadata" "annotations" "kontiki/members" .spec.replicas .) }}
+{{- if and (gt $replicas 0) (le (mul 2 $replicas) (min $before (int .spec.replicas))) (not $.Values.forceScaleDown) }}
+{{- fail (printf "scaling from %d members to %d at once loses the quorum: first upgrade with replicas=%d,members=%d, wait for the rollout, then set replicas=%d" $before $replicas (int .spec.replicas) $replicas $replicas) }}
+{{- end }}
+{{- end }}
+{{- range until $listed }}
 {{- $members = append $members (printf "%s-%d=%s://%s-%d.%s:2380" $release . $peer $release . $domain) }}
 {{- $clients = append $clients (printf "%s://%s-%d.%s:2379" $client $release . $domain) }}
 {{- end }}
@@ -13,9 +25,11 @@ kind: StatefulSet
 metadata:
   name: {{ $release }}
   labels: {{ include "labels" . }}
+  annotations: {kontiki/members: {{ $listed | quote }}}
 spec:
   serviceName: {{ $release }}
   replicas: {{ .Values.replicas }}
+  # A new cluster starts only when all of its pods run.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {{ include "labels" . }}

@@ -1,0 +1,39 @@
+//! The chart, as Helm renders it.
+
+use std::{env, process::Command};
+
+use serde::Deserialize as _;
+use serde_yaml_ng::{Deserializer, Value};
+
+/// The StatefulSet with some values set, or Helm's error.
+fn render(values: &str) -> Result<Value, String> {
+    let mut helm = Command::new(env::var_os("HELM").unwrap_or_else(|| "helm".into()));
+    helm.args(["template", "db", concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/chart"), "--set", values]);
+    let output = helm.output().expect("helm runs");
+    if !output.status.success() {
+        return Err(String::from_utf8_lossy(&output.stderr).into_owned());
+    }
+    let mut documents =
+        Deserializer::from_slice(&output.stdout).map(|document| Value::deserialize(document).unwrap());
+    Ok(documents.find(|document| document["kind"] == "StatefulSet").expect("a StatefulSet")["spec"].clone())
+}
+
+fn listed(set: &Value) -> usize {
+    let variables = set["template"]["spec"]["containers"][0]["env"].as_sequence().unwrap();
+    let cluster = variables.iter().find(|variable| variable["name"] == "CLUSTER").unwrap();
+    cluster["value"].as_str().unwrap().split(',').count()
+}
+
+#[test]
+#[ignore = "needs helm (HELM, or on the PATH)"]
+fn the_second_step_of_a_scale_down_restarts_no_pod() {
+    let five = render("replicas=5,tls.peer=tls,tls.client=tls").unwrap();
+    assert_eq!((five["replicas"].as_u64(), listed(&five)), (Some(5), 5));
+    assert_eq!(five["podManagementPolicy"], "Parallel");
+    let (first, second) = (render("replicas=3,members=1").unwrap(), render("replicas=1,members=1").unwrap());
+    assert_eq!((first["replicas"].as_u64(), listed(&first)), (Some(3), 1));
+    assert_eq!(first["template"], second["template"]);
+    assert_eq!(second["template"], render("replicas=1").unwrap()["template"]);
+    assert_eq!(render("replicas=0").unwrap()["replicas"].as_u64(), Some(0));
+    assert!(render("replicas=3,members=5").unwrap_err().contains("members must not exceed replicas"));
+}

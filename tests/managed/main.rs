@@ -1,0 +1,10 @@
+//! Managed membership: its decisions as tables, real processes started through `deploy/member`, and the chart.
+#![cfg(not(madsim))]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "the operator's files and clock")]
+
+mod chart;
+mod decisions;
+mod pods;
+mod set;
+#[path = "../tls/support.rs"]
+mod support;
