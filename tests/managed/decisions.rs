@@ -129,6 +129,8 @@ fn a_process_without_data() {
         };
         assert!(decided.contains(expected), "m{me} of {listed} after {round}: {decided}");
     }
+    assert!(Newcomer::needs_new_id(&reports("1=removed/1* 2=down")));
+    assert!(!Newcomer::needs_new_id(&reports("1=runs/1* 2=etcd/1*")));
     let told = Newcomer { state: empty(1, "1"), token: "token".into(), may_bootstrap: false };
     assert!(matches!(told.decide(&Reports::new()), Decision::Wait(why) if why.contains("is existing")));
 }

@@ -87,7 +87,7 @@ async fn no_second_cluster_is_bootstrapped() {
     set.stop(&[1], Signal::TERM).await;
     (2..=3).for_each(|pod| set.start(pod, 3));
     set.until_logged(3, "which may hold the data of a cluster").await;
-    for (body, status) in [("{", "400"), (r#"{"peer_urls":[]}"#, "200")] {
+    for (body, status) in [("{", "400"), (r#"{"peer_urls":[],"id":1}"#, "200")] {
         let response = set.http(3, 1, "POST /kontiki/membership", body).await.unwrap();
         assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{response}");
     }

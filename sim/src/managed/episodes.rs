@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::{join, join_all};
+use kontiki::server::api::MemberApi as _;
 
 use super::{
     oracles::{Client, PODS_MAX},
@@ -11,7 +12,7 @@ use super::{
 use crate::{
     base::{
         rng::Rng,
-        units::{Address, Micros},
+        units::{Address, Micros, address_of},
     },
     cluster::world::End,
     drivers::host::{Host, Process},
@@ -20,7 +21,7 @@ use crate::{
 const EPISODES: u32 = 5;
 
 /// How long faults go on in an episode. A member that no list has is removed if it is unreachable for much longer.
-const FAULTS_FOR: Micros = 9 * SECOND;
+const FAULTS_FOR: Micros = 8 * SECOND;
 
 /// The longest pause of writes without faults: a rolling update restarts members, and a leader may be among them.
 const GAP_MAX: Micros = 15 * SECOND;
@@ -169,6 +170,9 @@ impl Operator {
         for pod in from + 1..=to {
             self.pods.create(pod, to, self.delay(4 * SECOND));
         }
+        if self.faulty && self.rng.chance(300_000) {
+            self.isolate_a_learner(from).await;
+        }
         let victim = self.any(to);
         let loses =
             self.faulty && from >= 3 && self.pods.listed(victim) > Some(1) && self.rng.chance(400_000);
@@ -184,6 +188,26 @@ impl Operator {
         };
         join(update, self.faults(to)).await;
         loses.then_some(victim).into_iter().collect()
+    }
+
+    /// Cuts off the next learner as soon as it is added, for so long that the others remove it.
+    async fn isolate_a_learner(&self, replicas: u32) {
+        let (pods, until) = (&self.pods, self.pods.host.now() + 6 * SECOND);
+        while pods.host.now() < until {
+            let serving: Vec<_> = (1..=replicas).filter_map(|pod| pods.serving(pod)).collect();
+            let learner = serving.iter().flat_map(|pod| pod.members()).find(|member| member.learner);
+            if let Some(learner) = learner.and_then(|member| address_of(member.peer_urls.first()?)) {
+                pods.probe.count("learner cut off");
+                pods.log(format!("the learner m{learner} is cut off"));
+                for other in 1..=PODS_MAX {
+                    pods.net.set_link(learner, other, |link| link.cut = true);
+                    pods.net.set_link(other, learner, |link| link.cut = true);
+                }
+                pods.host.sleep(35 * SECOND).await;
+                return pods.net.heal(pods.net.usual());
+            }
+            pods.host.sleep(SECOND / 50).await;
+        }
     }
 
     async fn shrink(&self, from: u32, to: u32) {

@@ -16,8 +16,8 @@
 //!   that it is bootstrapping the same cluster, which has never had a leader. It knows of those on its list, on their lists,
 //!   and of those that called it while it listened. What this can't cover: all processes on a list have lost their data,
 //!   and no member beyond that list reaches any of them.
-//! - **No forgotten promise.** Once a cluster has had a leader, a process without data joins with an id that it drew at its
-//!   start, so that no other data directory has voted or acknowledged under it. It takes an id that others chose only if
+//! - **No forgotten promise.** Once a cluster has had a leader, a process without data joins with an id that it drew
+//!   itself, so that no other data directory has voted or acknowledged under it. It takes an id that others chose only if
 //!   that member has never started, and the server's admission checks that again.
 //! - **No lost write.** Every change is an entry of the log, so a quorum that has all acknowledged writes commits it. Nothing
 //!   forces a new cluster unless the operator does. Data is moved aside only after its member's removal was committed.

@@ -57,6 +57,11 @@ impl Newcomer {
         lists.flat_map(List::values).cloned().chain(members).filter(|urls| !overlap(urls, &own)).collect()
     }
 
+    /// Whether it was added and removed again before it could start. A removed id is never added again.
+    pub fn needs_new_id(reports: &Reports) -> bool {
+        running(reports).any(|(_, other)| other.managed.as_ref().is_some_and(|other| other.caller_removed))
+    }
+
     /// Decides from one round of probes, which went to its targets and to its recent callers.
     pub fn decide(&self, reports: &Reports) -> Decision {
         if self.peer_urls().is_empty() {

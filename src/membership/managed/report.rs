@@ -21,8 +21,8 @@ pub type Reports = BTreeMap<Urls, Option<Report>>;
 pub struct Probe {
     /// Where the caller can be probed in turn.
     pub peer_urls: Urls,
-    /// The caller's id, if it is a running member.
-    pub id: Option<NodeId>,
+    /// The caller's id: its member's, or the one that it drew for joining.
+    pub id: NodeId,
 }
 
 /// The state of a process.

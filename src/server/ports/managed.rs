@@ -56,7 +56,7 @@ const PATH: &str = "/kontiki/membership";
 const PROBE_BYTES_MAX: usize = 4096;
 
 /// How long one of a peer's URLs may take to respond.
-const PROBE_MAX: Duration = Duration::from_millis(1_500);
+const PROBE_MAX: Duration = Duration::from_secs(5);
 
 /// For how many URLs the errors of probes are logged.
 const ERRORS_MAX: usize = 64;

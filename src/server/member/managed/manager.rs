@@ -30,20 +30,22 @@ use crate::{
     types::{Instant, NodeId},
 };
 
-/// How long a probe, a linearizable read or a proposal may take before the next round.
+/// How long a probe may take. It includes a DNS lookup and a TLS handshake.
+const PROBE_MS: u64 = 6_000;
+/// How long a linearizable read or a proposal may take before the next round.
 const ATTEMPT_MS: u64 = 2_000;
 /// The pause between rounds while a change is expected soon, and otherwise.
 const SHORT_PAUSE_MS: u64 = 200;
 const LONG_PAUSE_MS: u64 = 800;
 /// How long a caller is remembered, and how many are.
-const CALLER_MS: u64 = 10_000;
+const CALLER_MS: u64 = 12_000;
 const CALLERS_MAX: usize = 32;
 /// How long an initial member waits to be admitted before it decides again.
 const BOOTSTRAP_MS: u64 = 15_000;
 /// How long clients wait at a start for the changes that this member is about to make.
 const SETTLE_MS: u64 = 5_000;
 /// How long a member tries to leave. Kubernetes kills it after 30 s.
-const LEAVE_MS: u64 = 15_000;
+const LEAVE_MS: u64 = 20_000;
 /// How long a wait lasts before it is logged, and until it is logged again.
 const LOG_AFTER_MS: u64 = 3_000;
 const LOG_AGAIN_MS: u64 = 60_000;
@@ -122,7 +124,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
     pub fn new(runtime: R, transport: T, options: &MemberOptions) -> Arc<Self> {
         let sorted = |urls: &Urls| urls.iter().cloned().collect::<BTreeSet<_>>().into_iter().collect();
         let list: List = options.cluster.iter().map(|(name, urls)| (name.clone(), sorted(urls))).collect();
-        let id = NodeId(runtime.entropy().next_u64().max(1));
+        let id = draw_id(&runtime);
         let state = Empty { name: options.name.clone(), list: list.clone(), id, ..Empty::default() };
         let state = State {
             newcomer: Newcomer { state, token: options.token.clone(), may_bootstrap: !options.existing },
@@ -189,12 +191,16 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         loop {
             let listened = self.now().since(began) >= LISTEN_MS;
             let targets = self.state().newcomer.targets(&reports);
-            reports = self.probe_all(targets, None).await;
+            let id = self.state().newcomer.state.id;
+            reports = self.probe_all(targets, id).await;
             let decision = {
                 let mut state = self.state();
                 // Whoever called during this round is unreachable until it has been probed.
                 for urls in state.callers.keys() {
                     reports.entry(urls.clone()).or_default();
+                }
+                if Newcomer::needs_new_id(&reports) {
+                    state.newcomer.state.id = draw_id(&self.runtime);
                 }
                 state.newcomer.state.listened = listened;
                 let decision = state.newcomer.decide(&reports);
@@ -288,8 +294,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
     /// Answers a probe. None while the server starts.
     pub fn report(&self, probe: &Probe) -> Option<Report> {
         let handle = self.state().handle.clone();
-        // A running member looks for callers without data; one without data, for all that it may not know of.
-        if handle.is_none() || probe.id.is_none() {
+        // Members are probed anyway.
+        if handle.as_ref().is_none_or(|handle| handle.shared.facts.view().roster.member(probe.id).is_none()) {
             self.note_caller(probe.peer_urls.clone());
         }
         let state = self.state();
@@ -310,7 +316,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
             list: self.list.clone(),
             leads: *facts.leader.borrow() == Some(shared.me),
             dropped: state.reconciler.dropped(shared.me, &members),
-            caller_removed: probe.id.is_some_and(|id| facts.view().roster.is_removed(id)),
+            caller_removed: facts.view().roster.is_removed(probe.id),
         };
         Some(Report::Running(Running {
             cluster: shared.cluster,
@@ -321,13 +327,13 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
     }
 
     /// Probes the targets and the recent callers, all at once.
-    async fn probe_all(&self, mut targets: BTreeSet<Urls>, id: Option<NodeId>) -> Reports {
+    async fn probe_all(&self, mut targets: BTreeSet<Urls>, id: NodeId) -> Reports {
         let now = self.now();
         self.state().callers.retain(|_, last| now.since(*last) < CALLER_MS);
         targets.extend(self.state().callers.keys().cloned());
         let probes = targets.into_iter().map(|urls| async move {
             let probe = Probe { peer_urls: self.peer_urls.clone(), id };
-            let report = self.within(ATTEMPT_MS, self.transport.probe(urls.clone(), probe)).await;
+            let report = self.within(PROBE_MS, self.transport.probe(urls.clone(), probe)).await;
             (urls, report.flatten())
         });
         join_all(probes).await.into_iter().collect()
@@ -386,7 +392,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
             let local = self.local(handle, confirmed);
             self.observe(&local)?;
             let targets = self.state().reconciler.targets(&local);
-            let reports = self.probe_all(targets, Some(local.id)).await;
+            let reports = self.probe_all(targets, local.id).await;
             let step = self.state().reconciler.step(self.now(), &local, &reports);
             self.log_wait(if let Step::Wait(why) = &step { Some(why.clone()) } else { None });
             if forced && confirmed {
@@ -456,7 +462,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
             loop {
                 let local = self.local(&handle, false);
                 let targets = self.state().reconciler.targets(&local);
-                let reports = self.probe_all(targets, Some(local.id)).await;
+                let reports = self.probe_all(targets, local.id).await;
                 let leave = self.state().reconciler.leave(&local, &reports);
                 if leave == Leave::Stop {
                     return;
@@ -490,6 +496,10 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
             Exit::Fault(_) => Ok(false),
         }
     }
+}
+
+fn draw_id(runtime: &impl Runtime) -> NodeId {
+    NodeId(runtime.entropy().next_u64().max(1))
 }
 
 /// Logs a step, and returns the change that it proposes, if any.

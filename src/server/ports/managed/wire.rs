@@ -16,7 +16,7 @@ pub(super) const URLS_MAX: usize = 8;
 #[derive(Serialize, Deserialize)]
 struct ProbeJson {
     peer_urls: Vec<String>,
-    id: Option<u64>,
+    id: u64,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -40,12 +40,12 @@ fn encode(value: &impl Serialize) -> Vec<u8> {
 }
 
 pub(super) fn encode_probe(probe: Probe) -> Vec<u8> {
-    encode(&ProbeJson { peer_urls: probe.peer_urls, id: probe.id.map(|id| id.0) })
+    encode(&ProbeJson { peer_urls: probe.peer_urls, id: probe.id.0 })
 }
 
 pub(super) fn decode_probe(bytes: &[u8]) -> Option<Probe> {
     let ProbeJson { peer_urls, id } = serde_json::from_slice(bytes).ok()?;
-    (peer_urls.len() <= URLS_MAX).then(|| Probe { peer_urls, id: id.map(NodeId) })
+    (peer_urls.len() <= URLS_MAX).then(|| Probe { peer_urls, id: NodeId(id) })
 }
 
 pub(super) fn encode_report(report: Report) -> Vec<u8> {
