@@ -2,7 +2,7 @@
 //! revisions after an MVCC compaction.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, MutexGuard, PoisonError},
     thread,
 };
 
@@ -20,21 +20,10 @@ const DELETED_MIN: u64 = 1 << 20;
 /// A rewrite copies the rows that stay. It begins when it frees one byte for this many of those.
 const COPIED_PER_FREED_MAX: u64 = 4;
 
-/// Who waits for the next defragmentation; None while the thread does not run.
-#[derive(Default)]
-pub(super) struct Compactions(Mutex<Option<Vec<Done>>>);
-
-impl Compactions {
-    /// Ignores that a thread panicked with the lock: that stops the process anyway.
-    fn lock(&self) -> MutexGuard<'_, Option<Vec<Done>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl RocksBackend {
     pub(super) fn start_defragmentation(&self, done: Done) -> Result<(), Fault> {
         self.check_room()?;
-        let mut waiting = self.inner.compactions.lock();
+        let mut waiting = self.inner.waiting_for_defragmentation();
         if waiting.is_none() {
             self.start_thread(None)?;
         }
@@ -49,7 +38,7 @@ impl RocksBackend {
         if usage.deleted() < DELETED_MIN.max(usage.bytes() / COPIED_PER_FREED_MAX) {
             return Ok(());
         }
-        let mut waiting = self.inner.compactions.lock();
+        let mut waiting = self.inner.waiting_for_defragmentation();
         if waiting.is_none() {
             self.check_room()?;
             self.start_thread(Some(compacted))?;
@@ -88,10 +77,15 @@ impl RocksBackend {
 }
 
 impl Inner {
+    /// Ignores that a thread panicked with the lock: that stops the process anyway.
+    fn waiting_for_defragmentation(&self) -> MutexGuard<'_, Option<Vec<Done>>> {
+        self.defragmenting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Defragments until nobody waits any more. What was deleted before somebody asked is given back to them.
     fn defragment(&self) {
         loop {
-            let mut waiting = self.compactions.lock();
+            let mut waiting = self.waiting_for_defragmentation();
             assert!(waiting.is_some(), "one thread defragments at a time");
             let served = waiting.as_mut().map(std::mem::take).unwrap_or_default();
             if served.is_empty() {

@@ -13,9 +13,9 @@ use rocksdb::{
     WriteBatch, WriteOptions, properties,
 };
 
-use super::files;
+use super::files::{self, damaged};
 use crate::{
-    error::{Fault, REPLACE_OR_SALVAGE},
+    error::Fault,
     storage::{Disk as _, OsDisk},
     table::{Batch, RowFn, Scan, Table, Write},
 };
@@ -347,15 +347,6 @@ fn fault(doing: &str, path: &Path, error: rocksdb::Error) -> Fault {
         | ErrorKind::ColumnFamilyDropped
         | ErrorKind::Unknown => Fault::io(format!("{doing} {dir}"), io::Error::new(io_kind(&text), text)),
     }
-}
-
-/// The fault for a database with a missing or damaged file.
-pub(super) fn damaged(path: &Path, why: &str) -> Fault {
-    let dir = path.display();
-    Fault::corrupt(format!(
-        "{dir}: the tables are damaged ({why}). Stop this member, move the directory {dir} away and start again: the \
-         tables are rebuilt, if the log still has all entries. If it has not, put the directory back. {REPLACE_OR_SALVAGE}"
-    ))
 }
 
 fn lacks_a_table(error: &rocksdb::Error) -> bool {

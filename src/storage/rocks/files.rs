@@ -13,11 +13,19 @@ use rustix::{
     io::Errno,
 };
 
-use super::database::damaged;
 use crate::{
-    error::Fault,
+    error::{Fault, REPLACE_OR_SALVAGE},
     storage::{Disk as _, OsDisk},
 };
+
+/// The fault for a database with a missing or damaged file.
+pub(super) fn damaged(path: &Path, why: &str) -> Fault {
+    let dir = path.display();
+    Fault::corrupt(format!(
+        "{dir}: the tables are damaged ({why}). Stop this member, move the directory {dir} away and start again: the \
+         tables are rebuilt, if the log still has all entries. If it has not, put the directory back. {REPLACE_OR_SALVAGE}"
+    ))
+}
 
 fn failed(doing: &str, path: &Path) -> impl Fn(io::Error) -> Fault + use<> {
     let what = format!("{doing} {}", path.display());

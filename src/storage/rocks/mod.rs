@@ -16,7 +16,7 @@ use std::{
     fs::File,
     path::Path,
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering},
     },
     thread,
@@ -28,7 +28,6 @@ use self_cell::self_cell;
 
 pub use self::database::RocksOptions;
 use self::{
-    compaction::Compactions,
     database::{Database, Db, SharedOptions},
     usage::Usage,
 };
@@ -52,7 +51,8 @@ struct Inner {
     shared: SharedOptions,
     /// None if the database is read-only.
     usage: Option<Usage>,
-    compactions: Compactions,
+    /// Who waits for the next defragmentation; None while no files are rewritten.
+    defragmenting: Mutex<Option<Vec<Done>>>,
     /// Whether newer tables have replaced these.
     replaced: AtomicBool,
 }
@@ -92,7 +92,7 @@ impl RocksBackend {
         match Database::open_read_only(&dir, &shared)? {
             Some(database) => Ok(Some(Self::new(database, place, shared, None))),
             None if dir == path => Ok(None),
-            None => Err(database::damaged(&dir, "the table files are missing")),
+            None => Err(files::damaged(&dir, "the table files are missing")),
         }
     }
 
@@ -118,8 +118,8 @@ impl RocksBackend {
     }
 
     fn new(database: Database, place: TablesDir, shared: SharedOptions, usage: Option<Usage>) -> Self {
-        let (compactions, replaced) = (Compactions::default(), AtomicBool::new(false));
-        let inner = Inner { database: Some(database), place, shared, usage, compactions, replaced };
+        let (defragmenting, replaced) = (Mutex::default(), AtomicBool::new(false));
+        let inner = Inner { database: Some(database), place, shared, usage, defragmenting, replaced };
         Self { inner: Arc::new(inner) }
     }
 
