@@ -26,6 +26,8 @@ pub(super) const URLS: HeaderName = HeaderName::from_static("x-peerurls");
 pub(super) const TO: HeaderName = HeaderName::from_static("x-raft-to");
 /// Kontiki's own header: the sender accepts Kontiki's snapshot bodies, or this body is one.
 pub(super) const KONTIKI: HeaderName = HeaderName::from_static("x-kontiki-snapshot");
+/// The value of [`KONTIKI`]. Releases that send 1 forward a promotion without the client's token.
+pub(super) const KONTIKI_LEVEL: HeaderValue = HeaderValue::from_static("2");
 
 /// The oldest cluster that this version can be part of.
 pub(super) const MIN_CLUSTER_VERSION: &str = "3.0.0";
@@ -39,7 +41,7 @@ pub(super) fn own_headers(local: &Local) -> HeaderMap {
         (MIN_VERSION, HeaderValue::from_static(MIN_CLUSTER_VERSION)),
         (CLUSTER, value(&local.cluster.to_string())),
         (URLS, value(&local.peer_urls.join(","))),
-        (KONTIKI, HeaderValue::from_static("1")),
+        (KONTIKI, KONTIKI_LEVEL),
     ])
 }
 
@@ -74,6 +76,11 @@ pub(super) fn etcd_version(headers: &HeaderMap) -> Option<[u32; 3]> {
     // A version may go on, as in 3.6.0-rc.1.
     let mut parts = text.split(['.', '-', '+']).map(|part| part.parse().ok());
     Some([parts.next()??, parts.next()??, parts.next()??])
+}
+
+/// Whether a release of Kontiki sent these headers that checks a promotion's user itself, and forwards no token.
+pub(super) fn forwards_no_token(headers: &HeaderMap) -> bool {
+    text(headers, KONTIKI) == Some("1")
 }
 
 /// A connection for one request at a time. Dropping it closes it.

@@ -100,6 +100,8 @@ struct Table {
     removed: BTreeSet<NodeId>,
     /// The versions of the peers that run etcd.
     etcd_versions: BTreeMap<NodeId, [u32; 3]>,
+    /// The peers that forward promotions without a token. While there is one, such a promotion is accepted.
+    tokenless: BTreeSet<NodeId>,
 }
 
 pub(super) struct Shared {
@@ -141,6 +143,10 @@ impl Shared {
         match dial::etcd_version(headers).filter(|_| table.peers.contains_key(&id)) {
             Some(version) => table.etcd_versions.insert(id, version),
             None => table.etcd_versions.remove(&id),
+        };
+        match dial::forwards_no_token(headers) && table.peers.contains_key(&id) {
+            true => table.tokenless.insert(id),
+            false => table.tokenless.remove(&id),
         };
     }
 
@@ -268,6 +274,7 @@ impl PeerNet for HttpPeers {
         let mut table = self.shared.write();
         table.removed.insert(id);
         table.etcd_versions.remove(&id);
+        table.tokenless.remove(&id);
         let links = [table.peers.remove(&id), table.remotes.remove(&id)];
         drop(table);
         for peer in links.into_iter().flatten() {

@@ -164,7 +164,7 @@ async fn stream(State(port): State<Port>, request: Request) -> Response {
     if let Ok(version) = HeaderValue::from_str(&port.shared.local.server_version) {
         headers.insert(dial::VERSION, version);
     }
-    headers.insert(dial::KONTIKI, HeaderValue::from_static("1"));
+    headers.insert(dial::KONTIKI, dial::KONTIKI_LEVEL);
     port.marked(response)
 }
 
@@ -290,7 +290,9 @@ async fn promote(State(port): State<Port>, request: Request) -> Response {
     let token = token.map(|value| value.to_str().unwrap_or_default());
     let token = token.map(|token| token.strip_prefix("Bearer ").unwrap_or(token).to_owned());
     let promoted = async {
-        port.service.require_root(token.as_deref()).await?;
+        if token.is_some() || port.shared.read().tokenless.is_empty() {
+            port.service.require_root(token.as_deref()).await?;
+        }
         port.service.promote(NodeId(id)).await
     };
     let response = match promoted.await {
