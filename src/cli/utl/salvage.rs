@@ -9,7 +9,7 @@ use super::{
 use crate::{
     cli::{emit, fail::Outcome, gnu_flags::Flags},
     error::Fault,
-    interchange::{self, ForEtcd, salvage::Salvaged},
+    interchange::{self, salvage::Salvaged},
     storage::{
         Disk as _, MemBackend, OpenMode, OsDisk, Paths, RocksBackend, snapshot_file,
         wal::{self, Remains},
@@ -39,10 +39,7 @@ pub fn salvage(flags: &Flags) -> Outcome {
     };
     let (part, fault) =
         (scratch.0.join("backup"), |error| Fault::io(format!("write {}", output.display()), error));
-    interchange::write_database(
-        OsDisk.open(&part, OpenMode::Truncate).map_err(fault)?,
-        &ForEtcd(&saved.tables),
-    )?;
+    interchange::write_database(OsDisk.open(&part, OpenMode::Truncate).map_err(fault)?, &saved.tables)?;
     interchange::append_checksum(
         OsDisk.open(&part, OpenMode::Write).map_err(fault)?,
         &part.to_string_lossy(),
