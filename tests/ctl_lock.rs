@@ -212,17 +212,16 @@ async fn a_mirror_copies_and_follows() {
 }
 
 #[tokio::test]
-async fn a_downgrade_is_cancelled_once() {
+async fn a_downgrade_below_the_oldest_version_is_refused() {
     let server = Server::start().await;
     // The leader decides on the cluster's version a moment after its start.
-    while run(&server, &["downgrade", "validate", "3.4"]).await.0 != Some(0) {}
+    while run(&server, &["downgrade", "validate", "3.4"]).await.2.contains("cluster version not found") {}
     for (command, answer) in [
-        ("enable", "Downgrade enable success, cluster version 3.5.0\n"),
-        ("enable", "Error: etcdserver: cluster has a downgrade job in progress\n"),
-        ("cancel", "Downgrade cancel success, cluster version 3.5.0\n"),
+        ("validate", "Move all members to etcd 3.5 first\n"),
+        ("enable", "Move all members to etcd 3.5 first\n"),
         ("cancel", "Error: etcdserver: no inflight downgrade job\n"),
     ] {
-        let target: &[&str] = if command == "enable" { &["3.4"] } else { &[] };
+        let target: &[&str] = if command == "cancel" { &[] } else { &["3.4"] };
         let (_, out, error) = run(&server, &[&["downgrade", command], target].concat()).await;
         assert!((out + &error).ends_with(answer), "{command}: {error}");
     }

@@ -72,9 +72,7 @@ async fn upkeep() {
         Ask::MoveLeader(SELF).into(),
         Ask::MoveLeader(0).into(),
         Ask::MoveLeader(5).into(),
-        downgrade(0, "3.4").into(),
-        downgrade(0, "3.4.0").into(),
-        downgrade(0, "3.4.9").into(),
+        // Left out: 3.4, which etcd accepts and Kontiki refuses (`tests/ctl_lock.rs`).
         downgrade(0, "").into(),
         downgrade(0, "x").into(),
         downgrade(0, "3.5").into(),

@@ -16,7 +16,7 @@ use super::{
     admit::{cut, wants_leader},
     client::{Client, OnLearner},
     convert, error,
-    version::Version,
+    version::{TOO_OLD, Version},
 };
 use crate::{
     auth::Need,
@@ -189,16 +189,19 @@ impl<M: MemberApi> Maintenance for Api<M> {
 impl<M: MemberApi> Api<M> {
     /// Checks the target version of a downgrade. It must be one minor version below the cluster's, and no other
     /// downgrade may be under way.
-    async fn downgrade_to(&self, target: &str) -> Result<Version, Refusal> {
+    async fn downgrade_to(&self, target: &str) -> Result<Version, Status> {
         self.member.read_barrier().await?;
         let target = Version::of_target(target).ok_or(Refusal::WrongDowngradeFormat)?;
         let cluster = self.member.status().cluster_version.as_deref().and_then(Version::of_target);
         let cluster = cluster.ok_or(Refusal::ClusterVersionUnavailable)?;
         if Some(target) != cluster.one_minor_down() {
-            return Err(Refusal::InvalidDowngradeTarget);
+            return Err(Refusal::InvalidDowngradeTarget.into());
         }
         if self.member.downgrade_target().is_some() {
-            return Err(Refusal::DowngradeInProgress);
+            return Err(Refusal::DowngradeInProgress.into());
+        }
+        if target < Version::OLDEST {
+            return Err(Status::failed_precondition(format!("etcdserver: {TOO_OLD}")));
         }
         Ok(target)
     }

@@ -1,16 +1,19 @@
-//! A cluster's version, for the checks of a downgrade.
+//! A cluster's version, and the steps of a downgrade.
 
 use std::fmt;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Version {
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Version {
     major: u64,
     minor: u64,
 }
 
 impl Version {
+    /// The oldest etcd that can apply the entries that Kontiki writes.
+    pub(crate) const OLDEST: Self = Self { major: 3, minor: 5 };
+
     /// Reads `X.Y` or `X.Y.Z`. What follows the minor version must be valid, but is ignored.
-    pub(super) fn of_target(text: &str) -> Option<Self> {
+    pub(crate) fn of_target(text: &str) -> Option<Self> {
         let numbers = text.split(['-', '+']).next()?;
         let mut parts = numbers.split('.').map(number);
         let (major, minor) = (parts.next()??, parts.next()??);
@@ -32,6 +35,41 @@ impl fmt::Display for Version {
     }
 }
 
+/// Why the cluster can't go below [`Version::OLDEST`].
+pub(crate) const TOO_OLD: &str = "can't downgrade below 3.5: etcd 3.4 panics at entries that Kontiki writes. \
+                                  Move all members to etcd 3.5 first";
+
+/// What is to be done about the cluster's version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Nothing, for now.
+    Wait,
+    /// Propose this cluster version.
+    Set(Version),
+    /// The downgrade is complete: disable it.
+    Finish,
+    /// The downgrade's target is [`TOO_OLD`].
+    Unsupported,
+}
+
+/// The next step for a cluster whose downgrade has this `target`. `etcd` has the version of each member that is not known
+/// to run Kontiki, None if it did not answer.
+///
+/// These are the rules of etcd's version monitor, except that members of Kontiki fit each version from 3.5 on. They report
+/// 3.5, so a leader that runs etcd would neither begin a downgrade to 3.6 nor finish it.
+pub(crate) fn next_step(cluster: Version, target: Option<Version>, etcd: &[Option<Version>]) -> Step {
+    match target {
+        // A leader that ran etcd began a downgrade to 3.4, which was cancelled.
+        None if cluster < Version::OLDEST && etcd.iter().all(|v| *v >= Some(Version::OLDEST)) => {
+            Step::Set(Version::OLDEST)
+        }
+        Some(target) if target < Version::OLDEST => Step::Unsupported,
+        Some(target) if cluster.one_minor_down() == Some(target) => Step::Set(target),
+        Some(target) if cluster == target && etcd.iter().all(|v| *v == Some(target)) => Step::Finish,
+        None | Some(_) => Step::Wait,
+    }
+}
+
 /// Accepts digits only. The standard parser would also accept a sign.
 fn number(text: &str) -> Option<u64> {
     if text.bytes().all(|c| c.is_ascii_digit()) { text.parse().ok() } else { None }
@@ -48,6 +86,25 @@ mod tests {
         }
         for text in ["", "3", "3.", "3.4.", "3.4.0.1", "v3.4", "+3.4", "a.b"] {
             assert_eq!(Version::of_target(text), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_downgrade_lowers_the_version_and_then_waits_for_the_members_of_etcd() {
+        let v = |minor| Version { major: 3, minor };
+        for (cluster, target, etcd, step) in [
+            (7, None, vec![Some(7)], Step::Wait),
+            (7, Some(6), vec![Some(7), None], Step::Set(v(6))),
+            (6, Some(6), vec![Some(6), Some(7)], Step::Wait),
+            (6, Some(6), vec![Some(6), None], Step::Wait),
+            (6, Some(6), vec![Some(6), Some(6)], Step::Finish),
+            (6, Some(6), vec![], Step::Finish),
+            (5, Some(4), vec![Some(5)], Step::Unsupported),
+            (4, None, vec![Some(5)], Step::Set(v(5))),
+            (4, None, vec![None], Step::Wait),
+        ] {
+            let etcd: Vec<_> = etcd.into_iter().map(|minor: Option<u64>| minor.map(v)).collect();
+            assert_eq!(next_step(v(cluster), target.map(v), &etcd), step, "{cluster} {target:?} {etcd:?}");
         }
     }
 

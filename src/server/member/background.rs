@@ -9,8 +9,11 @@ use crate::{
     error::Fault,
     membership::Roster,
     node::{Compactor, Retention},
-    runtime::{Clock, Runtime},
-    server::api::{Asker, MemberApi as _},
+    runtime::{Clock, PeerNet, Runtime},
+    server::api::{
+        Asker, MemberApi as _,
+        version::{self, Step, Version},
+    },
     state::{Command, State},
     storage::Backend,
     types::NodeId,
@@ -41,8 +44,13 @@ pub(crate) async fn publish<R: Runtime>(handle: Handle<R>, name: String, client_
     }
 }
 
-/// Proposes the cluster's version whenever this member leads and no version is set.
+/// Has the cluster's version decided, and changed by downgrades.
 pub(crate) async fn decide_version<R: Runtime>(handle: Handle<R>) {
+    futures_util::future::join(set_initial_version(&handle), monitor_downgrade(&handle)).await;
+}
+
+/// Proposes the cluster's version whenever this member leads and no version is set.
+async fn set_initial_version<R: Runtime>(handle: &Handle<R>) {
     let mut leader = handle.shared.facts.leader.subscribe();
     let leads = |leader: &Option<NodeId>| *leader == Some(handle.shared.me);
     while leader.wait_for(leads).await.is_ok() {
@@ -51,6 +59,50 @@ pub(crate) async fn decide_version<R: Runtime>(handle: Handle<R>) {
         }
         let _ = handle.propose(Who::default(), Command::SetClusterVersion(CLUSTER_VERSION.into())).await;
         handle.sleep(RETRY).await;
+    }
+}
+
+/// Carries out downgrades. Followers do so, too, because their leader may run etcd: see [`version::next_step`].
+async fn monitor_downgrade<R: Runtime>(handle: &Handle<R>) {
+    const WARN_EVERY_MS: u64 = 60_000;
+    let Shared { facts, peers, me, runtime, .. } = &*handle.shared;
+    let cluster_version = |roster: &Roster| roster.version().and_then(Version::of_target);
+    let is_due = |roster: &Roster| {
+        roster.downgrade_target().is_some() || cluster_version(roster).is_some_and(|v| v < Version::OLDEST)
+    };
+    let (mut views, mut warn_at) = (facts.views(), runtime.clock().now());
+    while views.wait_for(|view| is_due(&view.roster)).await.is_ok() {
+        handle.sleep(RETRY).await;
+        let others: Vec<NodeId> = facts.view().roster.members().map(|m| m.id).filter(|id| id != me).collect();
+        let mut etcd = Vec::new();
+        for id in others.into_iter().filter(|id| !peers.takes_kontiki_snapshots(*id)) {
+            etcd.push(peers.server_version(id).await.as_deref().and_then(Version::of_target));
+        }
+        // A member that replays its log sees downgrades that have ended.
+        if handle.read_barrier().await.is_err() {
+            continue;
+        }
+        let view = facts.view();
+        let Some(cluster) = cluster_version(&view.roster) else { continue };
+        let target = view.roster.downgrade_target().and_then(Version::of_target);
+        let (command, done) = match version::next_step(cluster, target, &etcd) {
+            Step::Set(version) => {
+                (Command::SetClusterVersion(version.to_string()), "updated cluster version")
+            }
+            Step::Finish => (
+                Command::SetDowngrade { enabled: false, version: String::new() },
+                "the cluster has been downgraded",
+            ),
+            Step::Unsupported if runtime.clock().now() >= warn_at => {
+                warn_at = runtime.clock().now().after(WARN_EVERY_MS);
+                tracing::warn!("a downgrade is enabled, but {}, or run `downgrade cancel`", version::TOO_OLD);
+                continue;
+            }
+            Step::Unsupported | Step::Wait => continue,
+        };
+        if handle.propose(Who::default(), command).await.is_ok() {
+            tracing::info!(cluster_version = facts.view().roster.version(), "{done}");
+        }
     }
 }
 
