@@ -1,0 +1,50 @@
+//! Downgrades of a cluster that came from etcd 3.7.
+
+use super::cluster::{Cluster, contains, eventually, http, kontiki, real};
+
+/// Member 0 runs etcd, and member 1 was taken over.
+fn from_etcd() -> Cluster {
+    let mut cluster = Cluster::start(&[real("etcd"), real("etcd")], &[]);
+    await_version(&cluster, "3.7.0");
+    cluster.stop(1);
+    cluster.resume(1, &kontiki(), &["--take-over-etcd"]);
+    cluster
+}
+
+fn await_version(cluster: &Cluster, version: &str) {
+    for n in 0..2 {
+        eventually(|| contains(cluster.get(n, "/version"), &format!(r#""etcdcluster":"{version}""#)));
+    }
+}
+
+fn is_enabled(cluster: &Cluster, n: usize) -> bool {
+    http(&cluster.members[n].peer, "GET /downgrade/enabled HTTP/1.0", &[]).contains("true")
+}
+
+#[test]
+#[ignore = "needs a real etcd"]
+fn a_downgrade_is_carried_out_and_can_be_cancelled_whoever_leads() {
+    for (leader, other) in [(0, 1), (1, 0)] {
+        let cluster = from_etcd();
+        cluster.lead(leader);
+        cluster.ctl(other, &["downgrade", "enable", "3.6"]);
+        await_version(&cluster, "3.6.0");
+        eventually(|| contains(cluster.get(0, "/version"), r#""storage":"3.6.0""#));
+        assert!(is_enabled(&cluster, 0), "member 0 still runs 3.7");
+        cluster.ctl(leader, &["downgrade", "cancel"]);
+        assert!(!is_enabled(&cluster, 0) && !is_enabled(&cluster, 1));
+    }
+}
+
+#[test]
+#[ignore = "needs a real etcd"]
+fn a_downgrade_is_complete_when_no_newer_etcd_is_left() {
+    let mut cluster = from_etcd();
+    cluster.ctl(0, &["downgrade", "enable", "3.6"]);
+    await_version(&cluster, "3.6.0");
+    cluster.stop(0);
+    cluster.resume(0, &kontiki(), &["--take-over-etcd"]);
+    eventually(|| if is_enabled(&cluster, 0) { Err("it is still enabled".into()) } else { Ok(()) });
+    cluster.ctl(0, &["downgrade", "enable", "3.5"]);
+    await_version(&cluster, "3.5.0");
+}
