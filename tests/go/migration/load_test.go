@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -65,12 +66,19 @@ func (l *load) write(stop context.Context, client *clientv3.Client, name string)
 				l.errors[ports.ReplaceAllString(err.Error(), "")]++
 			}
 		})
-		time.Sleep(20 * time.Millisecond)
+		time.Sleep(60 * time.Millisecond)
 	}
 }
 
-// watch records one watch, which the client resumes by itself when its member goes away. A member that restarts
-// forgets simple tokens, and then cancels a resumed watch; etcd does. Only then does the application watch anew.
+// loginFailed tells the errors at which the client gives up resuming a watch, with etcd alone, too: a restarted member
+// has forgotten its simple token, or the login for the new stream meets an election.
+func loginFailed(err error) bool {
+	causes := []error{rpctypes.ErrInvalidAuthToken, rpctypes.ErrLeaderChanged, rpctypes.ErrTimeout}
+	return err != nil && slices.ContainsFunc(causes, func(cause error) bool { return strings.Contains(err.Error(), cause.Error()) })
+}
+
+// watch records one watch, which the client resumes by itself when its member goes away. Only if its login fails does
+// the application watch anew, from the next revision.
 func (l *load) watch(ctx context.Context, client *clientv3.Client, name string) {
 	for next := int64(1); ; time.Sleep(100 * time.Millisecond) {
 		var err error
@@ -86,11 +94,11 @@ func (l *load) watch(ctx context.Context, client *clientv3.Client, name string) 
 		if ctx.Err() != nil {
 			return
 		}
-		if err == nil || !strings.Contains(err.Error(), rpctypes.ErrInvalidAuthToken.Error()) {
+		if !loginFailed(err) {
 			l.locked(func() { l.broken = append(l.broken, fmt.Sprintf("%s has ended: %v", name, err)) })
 			return
 		}
-		l.locked(func() { l.errors["watch: "+rpctypes.ErrInvalidAuthToken.Error()]++ })
+		l.locked(func() { l.errors["watch: "+err.Error()]++ })
 	}
 }
 

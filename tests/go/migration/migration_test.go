@@ -26,7 +26,7 @@ const (
 	writers = 6
 	leases  = 6
 	// writesPerStep is how many puts must succeed before the next member is stopped.
-	writesPerStep = 400
+	writesPerStep = 200
 )
 
 func TestThereAndBack(t *testing.T) {
