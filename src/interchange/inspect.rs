@@ -23,7 +23,7 @@ use crate::{
     mvcc::{self, SCHEDULED},
     raft::{Entry, Payload},
     state::{Alarm, AlarmKind, Alarms},
-    storage::{Disk, DiskFile, Paths},
+    storage::{Disk, DiskFile, EMPTY_BYTES, Paths, row_bytes},
     table::{Scan, Table, Tables},
     wire::{command, internalpb},
 };
@@ -32,10 +32,6 @@ use crate::{
 const PIECE_BYTES: u64 = 256 << 10;
 const PIECE_TRIES: usize = 1_000;
 const DIRECTORY_TRIES: usize = 4;
-
-/// What the quota counts for each row besides its key and value, and for an empty database.
-const ROW_OVERHEAD_BYTES: u64 = 16;
-const EMPTY_BYTES: u64 = 16 << 10;
 
 /// What [`inspect`] has found.
 #[derive(Debug)]
@@ -141,7 +137,7 @@ fn check_piece(tables: &impl Tables, table: Table, start: &[u8]) -> Result<(u64,
             rest = Some(key.to_vec());
             return Ok(Scan::Stop);
         }
-        bytes += (key.len() + value.len()) as u64 + ROW_OVERHEAD_BYTES;
+        bytes += row_bytes(key, value);
         if table == Table::Rev {
             examine::check(key, value, compacted).map_err(Fault::corrupt)?;
         } else if table == Table::Lease && lease::codec::decode(value).is_none() {

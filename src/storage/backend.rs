@@ -5,6 +5,16 @@ use crate::{
     table::{Batch, OneMoment, Tables},
 };
 
+/// What the quota counts for an empty store: a new member of etcd has a file of five or six pages. This stands for the
+/// meta table, too, whose rows are not counted.
+pub(crate) const EMPTY_BYTES: u64 = 22 << 10;
+
+/// What the quota counts for a row: its size in a page of bbolt.
+pub(crate) fn row_bytes(key: &[u8], value: &[u8]) -> u64 {
+    const HEADER_BYTES: u64 = 16;
+    HEADER_BYTES + (key.len() + value.len()) as u64
+}
+
 /// What is called when something has ended.
 pub type Done = Box<dyn FnOnce() + Send>;
 

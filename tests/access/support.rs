@@ -209,7 +209,7 @@ impl Client {
     }
 
     /// The same where only success matters.
-    pub async fn send(&self, path: &str, message: impl Message + Send + 'static) -> Result<(), String> {
+    pub async fn send(&self, path: &str, message: impl Message + 'static) -> Result<(), String> {
         self.call(path, message).await
     }
 

@@ -148,7 +148,7 @@ impl Sound {
         let whole = rows_of_backup(&saved) == self.rows;
         let admits = salvage.out.contains("Lost: ");
         assert!(admits != salvage.out.contains("Nothing is lost"), "{what}: {salvage:?}");
-        assert!((whole || admits) && (whole || !good), "{what}: {salvage:?}");
+        assert!(whole || admits && !good, "{what}: {salvage:?}");
         assert!(contents(data) == before, "{what}: verify or salvage has changed the directory");
 
         let defragmented = out.path().join("defragmented");

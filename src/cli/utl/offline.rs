@@ -49,25 +49,21 @@ fn kontikis_paths(flags: &Flags) -> Result<Paths, Failure> {
     Err(failed(text))
 }
 
-/// Waits until no server uses the directory. Only a command that `writes` needs a file system that can be written.
-fn wait_for_server(paths: &Paths, writes: bool) -> Result<(), Failure> {
+/// Waits until no server uses the directory.
+fn wait_for_server(paths: &Paths) -> Result<(), Failure> {
     let cannot =
         |error: std::io::Error| failed(format!("lock {}: {}", paths.wal.display(), go::io_text(&error)));
     let names = OsDisk.list(&paths.wal).map_err(cannot)?;
     let newest = names.iter().rfind(|name| name.ends_with(".wal"));
     let newest = newest.ok_or_else(|| failed(format!("there is no log in {}", paths.wal.display())))?;
-    let open = std::fs::OpenOptions::new().read(true).write(writes).open(paths.wal.join(newest));
+    let open = std::fs::OpenOptions::new().read(true).open(paths.wal.join(newest));
     let file = open.map_err(cannot)?;
-    let (at_once, waiting) = match writes {
-        true => (FlockOperation::NonBlockingLockExclusive, FlockOperation::LockExclusive),
-        false => (FlockOperation::NonBlockingLockShared, FlockOperation::LockShared),
-    };
-    if fcntl_lock(&file, at_once).is_err() {
+    if fcntl_lock(&file, FlockOperation::NonBlockingLockShared).is_err() {
         tell!(
             "waiting for etcd to close and release its lock on {:?}. To defrag a running etcd instance, omit --data-dir.",
             paths.backend.display().to_string()
         );
-        fcntl_lock(&file, waiting).map_err(|error| cannot(error.into()))?;
+        fcntl_lock(&file, FlockOperation::LockShared).map_err(|error| cannot(error.into()))?;
     }
     Ok(())
 }
@@ -75,7 +71,7 @@ fn wait_for_server(paths: &Paths, writes: bool) -> Result<(), Failure> {
 /// `defrag` writes the tables anew, without what was overwritten or deleted, and replaces the old ones.
 pub fn defrag(flags: &Flags) -> Outcome {
     let paths = kontikis_paths(flags)?;
-    wait_for_server(&paths, true)?;
+    wait_for_server(&paths)?;
     let member = Stopped::open(&paths)?;
     // The old files are deleted, so they must hold nothing that is not copied.
     RocksBackend::check_manifest(&paths.backend)?;
@@ -126,7 +122,7 @@ fn give_to_owner_of(old: &Path, new: &Path) -> std::io::Result<()> {
 pub fn backup(flags: &Flags) -> Outcome {
     const NAME: &str = "etcdctl-v2-backup";
     let paths = kontikis_paths(flags)?;
-    wait_for_server(&paths, false)?;
+    wait_for_server(&paths)?;
     let source = Stopped::open(&paths)?;
     let cluster =
         BTreeMap::from([(NAME.to_owned(), vec!["http://use-flag--force-new-cluster:2080".to_owned()])]);

@@ -18,14 +18,9 @@ use super::database::Database;
 use crate::{
     error::Fault,
     state::{self, meta::INDEX_KEY},
+    storage::{EMPTY_BYTES, row_bytes},
     table::{Batch, Scan, Table, Write},
 };
-
-/// What a row takes in a page of bbolt besides its key and value.
-const ROW_BYTES: u64 = 16;
-
-/// A new member of etcd has a file of five or six pages. This stands for the meta table, too, which is not counted.
-const EMPTY_BYTES: u64 = 22 << 10;
 
 const KEY: &[u8] = b"usage";
 
@@ -80,10 +75,6 @@ impl Count {
 
 fn index(row: Option<&[u8]>) -> u64 {
     row.and_then(|mut row| row.try_get_u64().ok()).unwrap_or(0)
-}
-
-fn row_bytes(key: &[u8], value: &[u8]) -> u64 {
-    ROW_BYTES + key.len() as u64 + value.len() as u64
 }
 
 /// The bytes in use of a database that is not written.

@@ -45,7 +45,7 @@ pub(super) fn encode_probe(probe: Probe) -> Vec<u8> {
 
 pub(super) fn decode_probe(bytes: &[u8]) -> Option<Probe> {
     let ProbeJson { peer_urls, id } = serde_json::from_slice(bytes).ok()?;
-    (peer_urls.len() <= URLS_MAX).then(|| Probe { peer_urls, id: NodeId(id) })
+    (peer_urls.len() <= URLS_MAX).then_some(Probe { peer_urls, id: NodeId(id) })
 }
 
 pub(super) fn encode_report(report: Report) -> Vec<u8> {
