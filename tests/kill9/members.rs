@@ -124,8 +124,11 @@ async fn without_tables(cluster: &mut Cluster) {
     cluster.start(2, &[0, 1, 2], &[]);
     let (code, log) = cluster.ended(2).await;
     assert_eq!(code, Some(1), "{log}");
-    assert!(log.contains("put the tables back, or remove this member from the cluster"), "{log}");
-    fs::remove_dir_all(&tables).expect("it can be removed");
+    assert!(
+        log.contains("put the tables back if you can. If the other members are healthy, remove"),
+        "{log}"
+    );
+    assert!(!tables.exists(), "a start that refuses creates no database");
     fs::rename(&aside, &tables).expect("it can be moved");
     cluster.start(2, &[0, 1, 2], &[]);
     cluster.ready().await;
