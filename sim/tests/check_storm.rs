@@ -1,8 +1,6 @@
 //! Generated histories: of a store that is right, with calls that overlap and get lost. Then with one thing wrong.
 mod support;
 
-use std::time::Duration;
-
 use kontiki::wire::etcdserverpb::{self as pb, compare::CompareTarget, request_op::Request};
 use sim::{
     check::{self, kv::model::Model},
@@ -221,11 +219,14 @@ fn spoilt_storms_do_not() {
 }
 
 /// The processor time of this thread: others may share the machine. None where the system doesn't tell.
-fn processor_time() -> Option<Duration> {
+#[cfg(madsim)]
+fn processor_time() -> Option<std::time::Duration> {
     let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
-    text.split_whitespace().next()?.parse().ok().map(Duration::from_nanos)
+    text.split_whitespace().next()?.parse().ok().map(std::time::Duration::from_nanos)
 }
 
+/// In the optimized build only: the other one takes a minute for it.
+#[cfg(madsim)]
 #[test]
 fn a_million_calls_take_seconds() {
     let storm = Storm { ops: 1_000_000, keys: 5_000, clients: 200, lost: 1, watched: true };
