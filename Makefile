@@ -18,7 +18,7 @@ SIM = CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-sim" RUSTFLAGS="--cfg madsim"
 
 # What a recipe prints may be read by a script: `$(make build)`.
 .SILENT:
-.PHONY: help run build test test-ignored test-deploy lint check fmt sim sim-build storm zoo demo bench fuzz mutants chaos upgrade judges
+.PHONY: help run build test test-build test-ignored test-deploy lint check fmt sim sim-build sim-test-build storm zoo demo bench fuzz mutants chaos upgrade judges
 help: ## What there is
 	grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
 
@@ -37,12 +37,18 @@ test-ignored: ## The tests that need real etcd, Go, root or another program: too
 	$(DEPS); ETCD_BIN="$${ETCD_BIN:-$$(tools/build-etcd)}"; export ETCD_BIN; \
 	cargo test --locked --workspace --tests --no-fail-fast -- --ignored
 
-# The selection of `make test` gives the binary that it has built; `cargo build` would build another, with other features.
-test-deploy: ## The Debian package and the plays, in containers; as root, after tools/install-test-deps
-	$(DEPS); cargo test --locked --workspace --tests --no-run --quiet; deploy/test "$$CARGO_TARGET_DIR/debug/kontiki"
+# With the selection of `make test`; `cargo build` would build another binary, with other features.
+test-build:
+	$(DEPS); cargo test --locked --workspace --tests --no-run --quiet
+
+test-deploy: test-build ## The Debian package and the plays, in containers; as root, after tools/install-test-deps
+	$(DEPS); deploy/test "$$CARGO_TARGET_DIR/debug/kontiki"
 
 sim: ## The simulator's slice: seeds on both drivers, each oracle against wrong histories
 	$(DEPS); $(SIM) cargo test --locked --profile sim -p sim
+
+sim-test-build:
+	$(DEPS); $(SIM) cargo test --locked --profile sim -p sim --no-run --quiet
 
 sim-build: ## Build the simulator and say where it is
 	$(DEPS); $(SIM) cargo build --locked --profile sim -p sim; echo "$$CARGO_TARGET_DIR-sim/sim/sim"
