@@ -1,16 +1,9 @@
 # `make run` and `make test` are all that a fresh machine needs; the other targets are for daily work.
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
-# Said twice so that a failure of .ci/deps ends the recipe.
-DEPS = deps="$$(.ci/deps)"; eval "$$deps"
-# Clang is installed and RocksDB built while cargo compiles all that needs neither. Should clang come too late for a crate,
-# the second build makes up for it.
-# RocksDB's library has a copy of LZ4, so the crate's own is not compiled.
-# With huge pages, rustc has a quarter of the page faults.
-QUICK = export RUSTC_WORKSPACE_WRAPPER="$$PWD/.ci/quick-rustc"; deps="$$(.ci/deps soon)"; eval "$$deps"; \
-	build="env MALLOC_CONF=thp:always cargo build --locked --profile quick --config target.$$(rustc -vV | sed -n 's/host: //p').lz4.rustc-link-lib=[]"; \
-	$$build --lib --keep-going || echo "make: trying again when clang and RocksDB are there" >&2; \
-	$(DEPS); $$build --bin kontiki
+# Said twice so that a failure of tools/setup ends the recipe.
+DEPS = deps="$$(tools/setup)"; eval "$$deps"
+RELEASE = $(DEPS); cargo build --locked --release --bin kontiki
 DATA ?= default.etcd
 SEEDS ?= 0..
 # Built apart: with madsim nearly every crate is another.
@@ -23,15 +16,15 @@ help: ## What there is
 	grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
 
 run: ## Build and serve on 127.0.0.1:2379 (data in ./default.etcd)
-	$(QUICK); echo "make: in another terminal: $$CARGO_TARGET_DIR/quick/kontiki ctl put hello world" >&2; \
-	exec "$$CARGO_TARGET_DIR/quick/kontiki" --data-dir $(DATA)
+	$(RELEASE); echo "make: in another terminal: $$CARGO_TARGET_DIR/release/kontiki ctl put hello world" >&2; \
+	exec "$$CARGO_TARGET_DIR/release/kontiki" --data-dir $(DATA)
 
 build: ## Build the release binary and say where it is
-	$(DEPS); cargo build --locked --release --bin kontiki; echo "$$CARGO_TARGET_DIR/release/kontiki"
+	$(RELEASE); echo "$$CARGO_TARGET_DIR/release/kontiki"
 
 test: ## All tests that need nothing but Rust; the others are listed as ignored
 	$(DEPS); cargo test --locked --workspace; $(MAKE) --no-print-directory sim; \
-	.ci/agree "$$CARGO_TARGET_DIR/debug/sim" "$$CARGO_TARGET_DIR-sim/sim/sim"
+	tools/sim-agree "$$CARGO_TARGET_DIR/debug/sim" "$$CARGO_TARGET_DIR-sim/sim/sim"
 
 test-ignored: ## The tests that need real etcd, Go, root or another program: tools/install-test-deps gets these
 	$(DEPS); ETCD_BIN="$${ETCD_BIN:-$$(tools/build-etcd)}"; export ETCD_BIN; \
@@ -85,7 +78,7 @@ upgrade: ## Members go from an older release to this build and back, under fault
 	cargo test --locked --test kill9 -- --include-ignored --nocapture
 
 judges: ## etcd's and Kubernetes' own tests, with Go: make judges [SUITE="common e2e kubernetes robustness"] [TESTS=REGEX]
-	$(DEPS); cargo build --locked --release --bin kontiki; k="$$CARGO_TARGET_DIR/release/kontiki"; cd tests/go; worse=0; \
+	$(RELEASE); k="$$CARGO_TARGET_DIR/release/kontiki"; cd tests/go; worse=0; \
 	for suite in $(or $(SUITE),common e2e kubernetes robustness); do \
 	go run . -server "$$k" -ctl "$$k" -utl "$$k" -out "$$CARGO_TARGET_DIR/judges" "$$suite" '$(TESTS)' || worse=1; done; exit $$worse
 
@@ -93,7 +86,7 @@ fmt: ## Format
 	cargo fmt --all
 
 demo: ## Three members on loopback, until Ctrl-C
-	$(QUICK); exec .ci/demo "$$CARGO_TARGET_DIR/quick/kontiki"
+	$(RELEASE); exec tools/demo "$$CARGO_TARGET_DIR/release/kontiki"
 
 bench: ## Against real etcd: make bench ETCD=/path/to/etcd
-	$(DEPS); cargo build --locked --release --bin kontiki; exec python3 tests/bench_compare.py --etcd "$(ETCD)" --kontiki "$$CARGO_TARGET_DIR/release/kontiki"
+	$(RELEASE); exec python3 tools/bench/compare.py --etcd "$(ETCD)" --kontiki "$$CARGO_TARGET_DIR/release/kontiki"

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures kontiki against etcd on this machine and prints a Markdown table.
 
-    bench_compare.py --etcd PATH/etcd --kontiki PATH/kontiki [--quick] [--members 1,3] [--loads put-1,range]
+    compare.py --etcd PATH/etcd --kontiki PATH/kontiki [--quick] [--members 1,3] [--loads put-1,range]
 
 Both get the same loads from `kontiki bench`, in turn, in several rounds that begin with another one each time;
 the table holds medians. Servers run on loopback, with fresh data in a temporary directory for each round.

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Stalls a disk under kontiki and etcd, and measures the reads meanwhile and how long a leader holds on.
 
-    bench_stall.py --etcd PATH/etcd --kontiki PATH/kontiki [--seconds 6]
+    stall.py --etcd PATH/etcd --kontiki PATH/kontiki [--seconds 6]
 
 As root. Each member's data is on an ext4 file system of its own, in a file behind a loop device. One is frozen
 (`fsfreeze`), so that writes to it stand still and do not fail, as on a disk that is stuck; then it is thawed.
@@ -22,7 +22,7 @@ import tempfile
 import threading
 import time
 
-import bench_compare
+import compare
 
 LEAD_MAX = 30  # seconds that a leader on a stuck disk is waited for
 
@@ -62,7 +62,7 @@ class Disks:
 
 def members(command, disks, base, program):
     """Members on the disks, in place of the temporary directory."""
-    cluster = bench_compare.Cluster.__new__(bench_compare.Cluster)
+    cluster = compare.Cluster.__new__(compare.Cluster)
     cluster.dir = None
     cluster.start(command, len(disks.mounts), base, program, disks.mounts)
     return cluster

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures memory with many keys, and how long a restart takes, kontiki against etcd; prints a Markdown table.
 
-    bench_restart.py --etcd PATH/etcd --kontiki PATH/kontiki [--keys 1000000] [--value 256]
+    restart.py --etcd PATH/etcd --kontiki PATH/kontiki [--keys 1000000] [--value 256]
 
 One member each, in turn. It is filled, killed (`kill -9`), started again, stopped with SIGTERM and started once
 more. A start takes from the process's begin to the first `/health`, which is a linearizable read.
