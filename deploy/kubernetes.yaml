@@ -75,7 +75,7 @@ spec:
         - name: kontiki
           image: kontiki:latest
           imagePullPolicy: IfNotPresent
-          # Managed membership: docs/kubernetes.md says how to scale, and what happens when a volume is lost.
+          # Managed membership: docs/guides/kubernetes.md says how to scale, and what happens when a volume is lost.
           command: [kontiki-member]
           args:
             - --listen-peer-urls=http://0.0.0.0:2380
