@@ -28,7 +28,7 @@ pub enum Code {
 
 macro_rules! refusals {
     ($($name:ident, $code:ident, $text:literal;)*) => {
-        /// Why a request was refused, with etcd's text (`docs/errors.md`).
+        /// Why a request was refused, with etcd's text (`docs/reference/errors.md`).
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
         #[allow(missing_docs)]
         pub enum Refusal {
