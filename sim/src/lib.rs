@@ -16,7 +16,7 @@
 //! | [`history`], [`check`] | what was seen, and the oracles that judge it: a crate of their own, `judge` |
 //! | [`plan`] | what may happen in a run, and how it is drawn from the seed |
 //! | [`drivers`] | what runs the tasks of a simulated cluster |
-//! | [`cluster`] | members with their disks, tables and clocks, and the network between them |
+//! | [`cluster`] | members with their disks, backends and clocks, and the network between them |
 //! | [`clients`] | what clients do |
 //! | [`nemesis`] | what goes wrong, and what operators do |
 //! | [`run`] | one run, from the first start to the verdict |

@@ -1,4 +1,4 @@
-//! The simulator's command: `run`, `replay`, and what a failing seed needs.
+//! The simulator's command: `run`, `replay`, and the tools for a failing seed.
 
 use std::process::ExitCode;
 

@@ -19,7 +19,7 @@ use crate::{
     history::{Call, Outcome},
 };
 
-/// Calls of one rush.
+/// Calls per burst.
 const CALLS_MAX: u64 = 60;
 
 /// The clients' numbers begin here.
@@ -28,7 +28,7 @@ const NUMBERS: u32 = 1_000;
 /// The leases' ids begin here.
 const LEASES: i64 = 1_000_000;
 
-/// How a rush is.
+/// The parameters of a request burst.
 #[derive(Clone, Copy, Debug)]
 pub struct Rush {
     /// Half of the calls go there, the others elsewhere.

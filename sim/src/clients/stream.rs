@@ -306,7 +306,7 @@ impl<'a, H: Host> Stream<'a, H> {
             let known = self.ids.get(&response.watch_id).copied();
             if known.is_none() {
                 world.fail(format!(
-                    "watch/stray: client {} heard of watch {}, which it never had, on a stream of member {}",
+                    "watch/stray: client {} received a response for unknown watch {} on a stream of member {}",
                     self.client.number, response.watch_id, self.member
                 ));
             }
@@ -314,7 +314,7 @@ impl<'a, H: Host> Stream<'a, H> {
         };
         let at = world.time();
         let client = self.client.number;
-        world.probe.event(|| Event::Watch { client, text: format!("#{heard:?} hears {response:?}") });
+        world.probe.event(|| Event::Watch { client, text: format!("#{heard:?} receives {response:?}") });
         if response.canceled && !response.created {
             self.canceled(&response);
         }
@@ -339,7 +339,7 @@ impl<'a, H: Host> Stream<'a, H> {
         let now = self.world.host.now();
         let Some(one) = self.wanted.iter_mut().find(|one| matches!(one.phase, Phase::Asked(_))) else {
             self.world.fail(format!(
-                "watch/stray: member {} created a watch for client {}, which had not asked for one",
+                "watch/stray: member {} created a watch for client {}, which had not requested one",
                 self.member, self.client.number
             ));
             return Vec::new();
@@ -456,12 +456,12 @@ mod tests {
         });
         assert_eq!(
             unknown,
-            ["watch/stray: client 5 heard of watch 8, which it never had, on a stream of member 3"]
+            ["watch/stray: client 5 received a response for unknown watch 8 on a stream of member 3"]
         );
         let unasked = failures(|stream| stream.hear(created.clone()));
         assert_eq!(
             unasked,
-            ["watch/stray: member 3 created a watch for client 5, which had not asked for one"]
+            ["watch/stray: member 3 created a watch for client 5, which had not requested one"]
         );
     }
 }

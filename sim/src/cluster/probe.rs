@@ -240,7 +240,7 @@ impl Probe {
         let mut seen = self.lock();
         if seen.kept.is_some() {
             let traced = Traced { at: (seen.now)(), event: event() };
-            seen.kept.as_mut().expect("it was looked at just now").push(traced);
+            seen.kept.as_mut().expect("the trace is kept").push(traced);
         }
     }
 

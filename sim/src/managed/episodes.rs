@@ -274,7 +274,7 @@ impl Operator {
         for pod in 1..=replicas {
             let why = self.pods.waiting_for(pod).unwrap_or_default();
             if !why.contains(&format!("with data: m{survivor};")) || !why.contains("force-new-cluster") {
-                self.pods.fail(format!("converges: m{pod} does not tell the operator what to do: {why:?}"));
+                self.pods.fail(format!("converges: m{pod} reports no remedy to the operator: {why:?}"));
             }
         }
         self.pods.force_new_cluster(survivor);

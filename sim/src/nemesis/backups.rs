@@ -80,7 +80,7 @@ impl<H: Host> Nemesis<H> {
                 history.ops.push(Op { id, client: Op::OPERATOR, member: 0, user, start, end, call, outcome });
             });
         } else {
-            world.fail(format!("backup/serves: the cluster that was restored at {address} does not"));
+            world.fail(format!("backup/serves: the cluster restored at {address} does not serve requests"));
         }
         new.failures().into_iter().for_each(|failure| world.fail(failure));
         new.end();

@@ -1,4 +1,4 @@
-//! Carries out a plan's faults. Each is a task of its own that begins, waits, and mends what it broke.
+//! Carries out a plan's faults. Each is a task of its own that begins, waits, and heals what it broke.
 //!
 //! **Fault atlas.** A fault that may cost what a member promised (rot, a wiped disk) is carried out only while the
 //! rest of the cluster holds every committed byte: such members are replaced, or stay down, and are always fewer than
@@ -385,7 +385,7 @@ impl<H: Host> Nemesis<H> {
         self.set_links(member, ways, to(self.world.net.usual()));
     }
 
-    /// Carries out a fault right behind a moment, if one comes before the calm.
+    /// Carries out a fault right behind a moment, if one comes before the liveness phase.
     async fn wait_for(&self, on: Moment, skip: u64, after: Micros, what: Fault) {
         let coming = self.world.moments.next(on, skip);
         let come = tokio::select! {
@@ -453,7 +453,7 @@ impl<H: Host> Nemesis<H> {
         };
         set(worse);
         self.wait(span).await;
-        // In the calm, which has just come, they are better.
+        // In the liveness phase, which has just come, they are better.
         set(self.world.net.usual());
         self.mended(0, fault);
     }

@@ -207,7 +207,7 @@ impl<H: Host> Nemesis<H> {
             && !handle.members().is_empty()
         {
             self.world
-                .fail(format!("members/forgetful: {member} takes part, and has lost all that it promised"));
+                .fail(format!("members/forgetful: {member} rejoined under its old id after losing its disk"));
         }
         self.world.crash(member, End::Kill);
         self.world.mount(member, disk);

@@ -56,7 +56,7 @@ impl<H: Host> Nemesis<H> {
         self.world.start(member);
     }
 
-    /// Looks after a store that may grow only so far, until the calm; then it may grow as it wants to.
+    /// Looks after a store that may grow only so far, until the liveness phase; then it may grow as it wants to.
     pub(super) async fn keep_room(&self) {
         while self.world.host.now() < self.calm_from {
             self.wait(self.rng.between(LOOKED_EVERY, 4 * LOOKED_EVERY)).await;

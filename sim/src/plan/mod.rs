@@ -5,8 +5,8 @@
 
 mod fault;
 pub mod link;
-mod mood;
 pub mod swarm;
+mod workload;
 
 use std::time::Duration;
 
@@ -282,7 +282,7 @@ pub struct StreamStep {
     pub watches: Vec<WatchStep>,
     /// How long it is kept, whatever happens to its member; none for to the end of the run.
     pub span_micros: Option<Micros>,
-    /// How long its client takes for each response, until the calm.
+    /// How long its client takes for each response, until the liveness phase.
     pub slow: Micros,
     /// How often it asks for its progress; 0 for never.
     pub ask_progress: Micros,

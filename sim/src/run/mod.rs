@@ -1,12 +1,12 @@
-//! One run: the storm, then the calm, then the oracles.
+//! One run: the fault phase, then the liveness phase, then the oracles.
 //!
 //! **Safety first**: until `calm_from` anything may fail. **Then liveness**: all faults end, whoever is down starts,
 //! and within the bounds of [`Settings`] every member has to serve and to agree.
 
-mod calm;
+mod availability;
+mod convergence;
 pub mod coverage;
-mod duties;
-mod peace;
+mod liveness;
 mod stuck;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -20,11 +20,11 @@ use kontiki::{
 use serde::{Deserialize, Serialize};
 
 use self::{
-    calm::{
-        PATIENCE, census, doom, hand_to_the_lost, lead_in_turn, leases_in_the_calm, outlive_a_leader,
+    coverage::Coverage,
+    liveness::{
+        PATIENCE, census, doom, grant_expiring_leases, hand_to_the_lost, lead_in_turn, outlive_a_leader,
         outlive_a_token, prove_alive, remember_the_removed, stir, stop_those_left_behind, votes_and_serves,
     },
-    coverage::Coverage,
 };
 use crate::{
     base::{
@@ -53,13 +53,13 @@ use crate::{
 /// From the end of the faults on, so long nothing is demanded.
 pub const SETTLE: Micros = 30_000_000;
 
-/// How long the calm goes on after that.
+/// How long the liveness phase goes on after that.
 pub const CALM: Micros = 5_000_000;
 
 /// From the end of the faults on, so long later leases are granted that then end.
 const LEASES_AFTER: Micros = 16_000_000;
 
-/// How late a lease may end in the calm: the leader notices, proposes, and commits.
+/// How late a lease may end in the liveness phase: the leader notices, proposes, and commits.
 const LEASE_LATE_MAX: Micros = 5_000_000;
 
 /// How often a leader proposes to end some leases more.
@@ -206,16 +206,16 @@ pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
     if !plan.changes_members() && gone.is_empty() {
         lost.go(world, &all);
     }
-    mend(world);
+    heal(world);
     if plan.changes_members() {
         world.until(plan.calm_from + 2 * OPERATOR_MAX).await;
         lost.go(world, &world.voters());
     } else if plan.knobs.quota_bytes == 0 {
         // Whose members change, or have lost their disks, may wait for an operator, and so may a store that is full.
-        world.host.spawn(Process::WORLD, Box::pin(peace::writes_soon(world.clone(), plan.clone())));
+        world.host.spawn(Process::WORLD, Box::pin(availability::writes_soon(world.clone(), plan.clone())));
     }
     world.until(plan.calm_from + LEASES_AFTER).await;
-    leases_in_the_calm(world, plan);
+    grant_expiring_leases(world, plan);
     world.until(plan.calm_from + SETTLE - PATIENCE).await;
     stop_those_left_behind(world);
     stir(world);
@@ -233,10 +233,10 @@ async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micro
     }
     if !doomed {
         prove_alive(world, plan).await;
-        duties::are_done(world).await;
+        convergence::are_done(world).await;
         remember_the_removed(world);
         outlive_a_token(world, plan).await;
-        peace::lead_in_peace(world, plan).await;
+        availability::lead_under_load(world, plan).await;
         if !lost.disturbs_elections(plan) {
             hand_to_the_lost(world, plan).await;
             lead_in_turn(world, plan).await;
@@ -251,14 +251,14 @@ async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micro
         match Rng::of(plan.seed, "newer").below(20) {
             0 => from_a_newer_version(world).await,
             1 => one_is_apart(world, plan).await,
-            2..=7 => peace::stop_the_leader(world, plan).await,
+            2..=7 => availability::stop_the_leader(world, plan).await,
             _ => {}
         }
     }
 }
 
 /// Whoever is down starts, and nobody's disk or process has a fault any more.
-fn mend<H: Host>(world: &World<H>) {
+fn heal<H: Host>(world: &World<H>) {
     for address in world.living() {
         if let Some(disk) = world.disk(address) {
             disk.heal();
@@ -286,7 +286,7 @@ async fn one_is_apart<H: Host>(world: &World<H>, plan: &Plan) {
     let leader = world.leader().filter(|leader| serve.contains(leader) && rng.chance(500_000));
     let apart = leader.unwrap_or_else(|| *rng.pick(&serve));
     world.probe.count("member with another state");
-    world.probe.event(|| Event::Fault { member: apart, text: "its state counts as another".into() });
+    world.probe.event(|| Event::Fault { member: apart, text: "its state hash is made to diverge".into() });
     world.addresses().into_iter().for_each(|member| world.excuse(member));
     // What is accused stops to apply.
     let beyond = world.record(|history| {
@@ -356,7 +356,7 @@ fn witness<H: Host>(world: &World<H>, plan: &Plan, until: Micros) {
     world.host.spawn(Process::WORLD, Box::pin(watching));
 }
 
-/// Who stays lost when all else is mended: a cluster has to live on with what is left of it.
+/// Who stays lost when all other faults are healed: a cluster has to live on with what is left of it.
 struct Lost {
     rng: Rng,
     any: bool,

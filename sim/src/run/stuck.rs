@@ -21,7 +21,7 @@ pub(super) fn guarded<T>(seed: u64, now: impl Fn() -> Micros + Send, run: impl F
         scope.spawn(move || {
             if let Some(at) = stands_still(&over, LOOK_EVERY, now) {
                 let at = Duration::from_micros(at);
-                eprintln!("seed {seed} hangs: at {at:?} something began that never ends");
+                eprintln!("seed {seed} hangs: a task that began at {at:?} never yields");
                 std::process::exit(1);
             }
         });

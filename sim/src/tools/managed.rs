@@ -12,10 +12,10 @@ pub struct Managed {
     /// The first seed.
     #[arg(long, default_value_t = 0)]
     seed: u64,
-    /// How many seeds.
+    /// Number of seeds.
     #[arg(long, default_value_t = 1)]
     count: u64,
-    /// Print what happened in each run.
+    /// Print each run's event log.
     #[arg(long)]
     log: bool,
 }

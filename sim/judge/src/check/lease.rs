@@ -61,7 +61,8 @@ fn leads(fact: &Fact) -> bool {
     matches!(fact, Fact::Heartbeat { .. } | Fact::Append { .. })
 }
 
-/// From when on a leader counts the time of all leases: in the calm, its own election's, if messages were recorded.
+/// From when on a leader counts the time of all leases: in the liveness phase, its own election's, if
+/// messages were recorded.
 fn led_since(history: &History) -> Option<Micros> {
     let calm = history.settings.calm_from?;
     let leading = history.messages.iter().filter(|message| leads(&message.fact));
@@ -109,7 +110,7 @@ struct Leases<'a> {
     latest: Option<&'a Op>,
     /// Whether a grant without an answer left its id to the cluster.
     nameless: bool,
-    /// From when on a leader counts their time in the calm.
+    /// From when on a leader counts their time in the liveness phase.
     led_since: Option<Micros>,
     found: Vec<Violation>,
 }
@@ -344,7 +345,7 @@ impl<'a> Leases<'a> {
         }
     }
 
-    /// In the calm, a lease that nobody renews ends.
+    /// In the liveness phase, a lease that nobody renews ends.
     fn ends(&mut self, lease: i64, life: &Life<'a>) {
         let settings = &self.history.settings;
         let Some(calm) = self.led_since else { return };
@@ -375,7 +376,7 @@ impl<'a> Leases<'a> {
         self.timeline.whole && self.timeline.model.leased(lease).is_some()
     }
 
-    /// In the calm, a change of the leader gives a lease no more time than has passed since the log was told of it.
+    /// In the liveness phase, a leader change extends a lease by no more than the time since its checkpoint.
     fn goes_on(&mut self, lease: i64, life: &Life<'a>) {
         let settings = &self.history.settings;
         let (Some(calm), Some(interval)) = (settings.calm_from, settings.lease_checkpoint) else { return };

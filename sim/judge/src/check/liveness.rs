@@ -30,14 +30,14 @@ pub fn serves(member: u32, outcome: &Outcome, since: Micros) -> Option<String> {
 
 /// All faults have ended so long ago, and no write was taken since. What was the last answer?
 pub fn writes_soon(since: Micros, last: Option<&Outcome>) -> String {
-    format!("liveness/soon: most members are healthy since {since}, and no write was taken: {last:?}")
+    format!("liveness/soon: a quorum is healthy since {since}, and no write succeeded: {last:?}")
 }
 
 /// Who led, in which term, and who leads now, when nothing went wrong in between.
 pub fn leads_on(before: (u32, u64), now: Option<(u32, u64)>) -> Option<String> {
     let (member, term) = before;
     (now != Some(before)).then(|| {
-        format!("liveness/leader: member {member} led in term {term} and lost that without a fault: now it is {now:?}")
+        format!("liveness/leader: member {member} led in term {term} and was deposed without a fault: now it is {now:?}")
     })
 }
 
@@ -63,7 +63,7 @@ fn calls(history: &History) -> Vec<Violation> {
         let lives = settings.calm_members.is_empty() || settings.calm_members.contains(&op.member);
         lives && op.start >= from && op.start.after(settings.calm_op_max) <= settings.ended
     };
-    // One member is started again in the calm.
+    // One member is started again in the liveness phase.
     let ended = |op: &Op| {
         let at = |node: u64| history.ups.iter().any(|up| (up.node, up.member) == (node, op.member));
         let during = |at: Micros| op.start <= at && op.end.is_none_or(|end| at <= end);
@@ -117,7 +117,7 @@ fn convergence(history: &History) -> Vec<Violation> {
     settings.calm_nodes.iter().filter(behind).map(tell).collect()
 }
 
-/// Checks the calm.
+/// Checks the liveness phase.
 pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = calls(history);
     violations.extend(convergence(history));

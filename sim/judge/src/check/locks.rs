@@ -140,7 +140,7 @@ fn turns(history: &History, timeline: &Timeline) -> Vec<Violation> {
         });
         if !was_first {
             let text = format!(
-                "{} was told that it is its turn, and its key {} was never the oldest of its line",
+                "{} succeeded, and its key {} was never the oldest of its queue",
                 describe(op),
                 show(key)
             );
@@ -180,7 +180,7 @@ fn leaders(history: &History, timeline: &Timeline) -> Vec<Violation> {
         let told = reply.kv.as_ref().and_then(Kv::from_raw);
         if oldest != told.as_ref() {
             let told = told.as_ref().map_or("nobody".to_owned(), show_kv);
-            let text = format!("{} was told of {told}, who did not lead at revision {at}", describe(op));
+            let text = format!("{} returned {told}, who did not lead at revision {at}", describe(op));
             violations.push(violation("locks/leader", text, &[op]));
         }
     }

@@ -16,7 +16,7 @@
 //! | [`locks`] | one holds at a time, in turn |
 //! | [`authz`] | what is answered was permitted, and what is denied was not |
 //! | [`revision`] | headers name one cluster, and never go back |
-//! | [`liveness`] | in the calm, calls are answered and members come to the same state |
+//! | [`liveness`] | in the liveness phase, calls are answered and members come to the same state |
 //!
 //! What no history tells, such as who was made to differ, is judged while the run goes, by functions beside the oracle
 //! whose rule it is ([`state_hash::blame`], [`liveness::rest`], [`backup`]).

@@ -21,7 +21,7 @@ pub fn is_broken(rule: &str, violations: &[String]) -> bool {
 pub fn in_plain_words(rule: &str) -> &'static str {
     let known = WORDS.iter().find(|(name, _)| rule == *name);
     known.or_else(|| WORDS.iter().find(|(name, _)| rule.starts_with(name))).map_or(
-        "Something happened that no correct cluster would ever show; the sentence below says what.",
+        "The history has something that no correct cluster would produce; see the violation below.",
         |(_, words)| words,
     )
 }
@@ -30,8 +30,8 @@ pub fn in_plain_words(rule: &str) -> &'static str {
 const WORDS: &[(&str, &str)] = &[
     (
         "linear/stale",
-        "Whoever asks after a write was acknowledged must see that write. Here an answer was older than what \
-         somebody already knew.",
+        "A read that starts after a write was acknowledged must see that write. Here a response was older than a \
+         revision that a client had already seen.",
     ),
     (
         "linear/write-in-the-past",
@@ -45,11 +45,8 @@ const WORDS: &[(&str, &str)] = &[
         "linear/serializable",
         "A serializable read may be old, but it shows the store as it once was. Here it shows a state that never was.",
     ),
-    (
-        "linear/refused-but-done",
-        "What is refused has no effect. Here a refused call did something all the same.",
-    ),
-    ("linear/refused", "A call is refused only where its reason holds. Here it was refused without one."),
+    ("linear/refused-but-done", "A rejected request has no effect. Here one changed the store."),
+    ("linear/refused", "A request is rejected only for a valid reason. Here there was none."),
     (
         "linear/unexplained-revision",
         "Every change comes from some client's call. Here the store changed and no call explains it: a write \
@@ -60,55 +57,55 @@ const WORDS: &[(&str, &str)] = &[
         "A read shows exactly the store as of its revision. Here it shows something else: an acknowledged write \
          is missing or wrong.",
     ),
-    ("linear/write", "A write's answer says what the write did. Here it says something else."),
+    ("linear/write", "A write's response describes what the write did. Here it does not."),
     (
         "linear/",
         "All clients together see one store that each call changes at one moment. Here no such order exists.",
     ),
     (
         "watch/reliable",
-        "A watch misses nothing. Here it was told of a later revision without ever hearing of an earlier event.",
+        "A watch misses nothing. Here it received a later revision, but not an earlier event.",
     ),
     (
         "watch/late",
-        "An open watch hears of every event in the end. Here it never did, with the cluster in peace.",
+        "An open watch eventually receives every event. Here it did not, although the cluster was healthy.",
     ),
     (
         "watch/ordered",
         "A watch gets events in the order of their revisions. Here one came after a later one.",
     ),
     ("watch/unique", "A watch gets each event once. Here it came twice."),
-    ("watch/atomic", "All events of one revision come together. Here they came apart without a word of it."),
+    ("watch/atomic", "All events of one revision come together. Here they were split, but not as fragments."),
     (
         "watch/bookmark",
-        "A progress notice promises that all up to it has been told. Here something older came after it.",
+        "A progress notification promises that all earlier events were sent. Here an older event came after it.",
     ),
-    ("watch/prev-kv", "A watch that asks for it is told what was there before. Here that is wrong."),
-    ("watch/event", "A watch is told what really happened. Here it was told something else."),
-    ("watch/compact", "A watch is ended by a compaction only if what it wants is gone. Here it was not."),
+    ("watch/prev-kv", "A watch with prev_kv receives the previous key-value. Here that is wrong."),
+    ("watch/event", "A watch receives the events that happened. Here it received others."),
     (
-        "watch/",
-        "A watch is told every event in its range, once, in order, and what it is told is true. Here it was not.",
+        "watch/compact",
+        "A watch is canceled as compacted only if its next revision is compacted. Here it was not.",
     ),
+    ("watch/", "A watch receives every event in its range, once, in order and unchanged. Here it did not."),
     (
         "compaction/young",
-        "History that is to be kept for a while is not compacted before. Here a member did so by itself.",
+        "Auto-compaction keeps history for the retention period. Here a member compacted it sooner.",
     ),
     ("compaction/gone", "What was compacted can't be read any more. Here it still was."),
     (
         "compaction/",
-        "Only what was compacted is refused as compacted, and only what is not yet is refused as future.",
+        "Only compacted revisions are rejected as compacted, and only future revisions as future.",
     ),
-    ("lease/early", "A lease lives as long as it was granted and renewed for. Here it ended sooner."),
-    ("lease/immortal", "A lease that nobody renews ends. Here it went on."),
+    ("lease/early", "A lease lives as long as it was granted and renewed for. Here it expired sooner."),
+    ("lease/immortal", "A lease that is not renewed expires. Here it did not."),
     (
         "lease/",
-        "A lease ends when its time is over, not before; its keys go with it; what has ended stays so.",
+        "A lease expires after its TTL, not before; its keys are deleted with it; it never comes back.",
     ),
     ("locks/exclusive", "One client at a time holds a lock. Here two did."),
     (
         "locks/turn",
-        "Who is told that it is its turn is the first in line. Here it was not, or had lost its place.",
+        "A lock or election goes to the first waiter in the queue. Here it went to another, or to one that had left.",
     ),
     ("locks/", "A lock goes to whoever has waited longest. Here it did not."),
     ("authz/permitted", "Nobody reads or changes what no role of theirs permits. Here somebody did."),
@@ -116,17 +113,17 @@ const WORDS: &[(&str, &str)] = &[
     ("authz/watch", "A watch is made only for who may read all of its range. Here it was otherwise."),
     (
         "authz/",
-        "Who is who, and who may do what, is what the last changes of users and roles made it. Here it was not.",
+        "Authentication and permissions follow the latest changes of users and roles. Here they did not.",
     ),
     ("raft/one-leader", "A term has at most one leader. Here it had two."),
     ("raft/one-vote", "A member votes once a term, and remembers it through a crash. Here it voted twice."),
     (
         "raft/durable",
-        "What a member promised is on its disk first. Here a crash took away something that it had promised.",
+        "A member persists votes and entries before it acknowledges them. Here a crash lost one.",
     ),
     (
         "raft/synced",
-        "A member promises only what its disk would still hold if the power went in that moment. Here the disk did not.",
+        "A member acknowledges only what would survive a power loss at that moment. Here it was not synced yet.",
     ),
     ("raft/committed", "What is committed never changes. Here it did."),
     ("raft/leader-completeness", "A new leader has all that was committed. Here it lacked some of it."),
@@ -145,19 +142,19 @@ const WORDS: &[(&str, &str)] = &[
     ("state/", "Members that have applied the same entries are in the same state. Here two differ."),
     (
         "members/",
-        "Members are what was asked for, and whoever lists them names those by which raft counts. Here it did not.",
+        "Membership follows the requested changes, and the member list matches Raft's configuration. Here it did not.",
     ),
     (
         "liveness/soon",
-        "As soon as most members are healthy and connected, the cluster takes writes again. Here it took none.",
+        "Once a quorum is healthy and connected, the cluster accepts writes again. Here it accepted none.",
     ),
     (
         "liveness/leader",
-        "Whoever leads goes on to while nothing is wrong, however much clients read. Here it lost its place.",
+        "Without faults a leader keeps its leadership, under any read load. Here it lost it.",
     ),
     (
         "liveness/fair",
-        "Clients take turns, however much one of them reads. Here one waited for all that another read.",
+        "Reads are scheduled fairly among clients. Here one client waited for all of another's reads.",
     ),
     ("liveness", "When all faults are over, the cluster answers again within a bound. Here it did not."),
     ("panic", "A member's process never panics, whatever peers, clients and disks do to it. Here it did."),

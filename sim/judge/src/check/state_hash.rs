@@ -117,7 +117,8 @@ pub fn blame(apart: u64, accused: &[u64]) -> Option<String> {
 pub fn stopped_by_the_unknown(run: &[bool]) -> Option<String> {
     let any = run.iter().any(|runs| !runs);
     any.then(|| {
-        "state/unknown-operation: a peer passed on what no member here knows, and one stopped".to_owned()
+        "state/unknown-operation: a peer forwarded an unknown operation to the members, and one stopped"
+            .to_owned()
     })
 }
 

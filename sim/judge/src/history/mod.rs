@@ -185,9 +185,11 @@ pub struct Settings {
     pub lag_max: u64,
     /// The ids of the members that live to the end; the others were given up.
     pub calm_nodes: Vec<u64>,
-    /// The same members by the recorder's numbers: only calls to these must be answered in the calm; all if empty.
+    /// The same members by the recorder's numbers: only calls to these must be answered in the liveness
+    /// phase; all if empty.
     pub calm_members: Vec<u32>,
-    /// In the calm, how long a watch with `progress_notify` may be without any response; none if that is not judged.
+    /// In the liveness phase, how long a watch with `progress_notify` may be without any response; none if
+    /// that is not judged.
     pub progress_max: Option<Micros>,
     /// How long history is kept at least while nobody asks for a compaction; none if that is not judged.
     pub retention: Option<Micros>,

@@ -50,7 +50,7 @@ impl<H: Host> World<H> {
         running.stop().await;
         handle.close().await;
         self.probe.count("clean stop");
-        self.probe.event(|| Event::Exit { member: address, why: "it was asked to stop".into() });
+        self.probe.event(|| Event::Exit { member: address, why: "graceful shutdown".into() });
         self.clear(address, Some(End::Kill));
     }
 
@@ -106,7 +106,8 @@ impl<H: Host> World<H> {
             let leaves =
                 world.record(|history| check::members::asked_to_leave(history).any(|asked| asked == id.0));
             if !stops && !leaves {
-                world.fail(format!("disk/final: a flush of member {address} has failed, and it goes on"));
+                world
+                    .fail(format!("disk/final: member {address} keeps running after a failed backend flush"));
             }
         };
         self.host.spawn(process, Box::pin(outlive));

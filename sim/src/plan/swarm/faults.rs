@@ -16,7 +16,7 @@ use crate::{
 /// Faults of one run: more would only hide each other.
 const FAULTS_MAX: usize = 120;
 
-/// Rushes of one run: they cost more than all else.
+/// Request bursts per run: they cost more than all else.
 const RUSHES_MAX: usize = 24;
 
 /// Kinds by weight: a kind's number stands for each of its shares.
@@ -76,7 +76,7 @@ pub fn faults(rng: &Rng, knobs: &Knobs, calm_from: Micros) -> Vec<Timed<Fault>> 
     if mood.kinds.is_empty() {
         return faults;
     }
-    // A cluster starts in peace, sometimes.
+    // A cluster starts without faults, sometimes.
     let mut at = if rng.chance(700_000) { 2 * SECOND } else { 0 };
     let mut rushes = 0;
     while faults.len() < FAULTS_MAX {
@@ -89,7 +89,7 @@ pub fn faults(rng: &Rng, knobs: &Knobs, calm_from: Micros) -> Vec<Timed<Fault>> 
             break;
         }
         for Timed { at: after, what } in fault(rng, knobs, &mood, *rng.pick(&mood.kinds)) {
-            // With a rush of its own, a fault needs no other.
+            // With a burst of its own, a fault needs no other.
             let presses = matches!(what, Fault::Rush { .. });
             let pressed = !presses && rng.chance(mood.rush);
             if rushes == RUSHES_MAX && presses {
@@ -121,7 +121,7 @@ fn press(rng: &Rng, who: Who, span: Micros) -> Fault {
     Fault::Rush { who, pause: rng.log_between(span / 60, span / 8), span, looks, leases }
 }
 
-/// A rush for as long as a fault lasts.
+/// A request burst for as long as a fault lasts.
 fn rush_along(rng: &Rng, mood: &Mood, fault: &Fault) -> Fault {
     let span = fault.span().max(mood.election);
     press(rng, target(fault), span)

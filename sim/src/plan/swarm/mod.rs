@@ -9,7 +9,7 @@ mod upkeep;
 
 use kontiki::server::settings::Tuning;
 
-use super::{Knobs, Plan, link::Link, mood::clients};
+use super::{Knobs, Plan, link::Link, workload::clients};
 use crate::base::{rng::Rng, units::Micros};
 
 const MS: Micros = 1_000;
@@ -100,7 +100,7 @@ fn knobs(rng: &Rng, members: u32) -> Knobs {
         sync,
         link: Link {
             delay: (rng.log_between(50, 1_000), rng.log_between(1_000, delay_max)),
-            // Some networks are never good, until the calm.
+            // Some networks are never good, until the liveness phase.
             late: if rng.chance(200_000) { rng.log_between(1_000, 100_000) as u32 } else { 0 },
             twice: if rng.chance(200_000) { rng.log_between(1_000, 100_000) as u32 } else { 0 },
             echoes: if rng.chance(200_000) { rng.log_between(1_000, 300_000) as u32 } else { 0 },

@@ -16,20 +16,20 @@ use clap::Subcommand;
 /// What the simulator can do.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Runs seeds and judges them.
+    /// Runs seeds and checks each history with the oracles.
     Run(run::Run),
-    /// Runs one seed and prints what happened, line by line.
+    /// Runs one seed and prints its trace.
     Replay(run::Replay),
-    /// Cuts a failing run down to the few events that matter.
+    /// Minimizes a failing run.
     Shrink(shrink::Shrink),
-    /// Writes one self-contained page that shows a run.
+    /// Writes a self-contained HTML page that shows a run.
     Report(report::Report),
-    /// Judges a recorded history.
+    /// Checks a recorded history with the oracles.
     Check(run::Check),
     /// Runs one plan on madsim: what `run --driver whole` starts for each seed.
     #[command(hide = true)]
     One(run::One),
-    /// Plants historic bugs, and counts how many are caught.
+    /// Applies known bugs as patches, and counts how many the simulator catches.
     Zoo(zoo::Zoo),
 }
 

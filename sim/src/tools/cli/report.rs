@@ -15,10 +15,10 @@ use crate::tools::report;
 pub struct Report {
     #[command(flatten)]
     source: Source,
-    /// Where the page goes.
+    /// Output file for the HTML page.
     #[arg(long)]
     out: Option<PathBuf>,
-    /// How many messages, batches and watch responses the page holds at most.
+    /// Maximum number of messages, batches and watch responses on the page.
     #[arg(long, default_value_t = report::EVENTS_MAX)]
     events_max: usize,
 }
@@ -33,7 +33,7 @@ impl Report {
         source::write(&out, &page)?;
         println!("{} ({} kB): open it in a browser", out.display(), page.len() / 1024);
         match verdict.violations.first() {
-            Some(violation) => println!("it shows: {violation}"),
+            Some(violation) => println!("violation: {violation}"),
             None => println!("nothing is wrong in this run"),
         }
         Ok(ExitCode::SUCCESS)

@@ -40,31 +40,31 @@ const FAULTS_SHOWN_MAX: usize = 4;
 const UNDECIDED_ALWAYS: u64 = 3;
 const UNDECIDED_EACH: u64 = 50;
 
-/// Runs seeds and judges them.
+/// Runs seeds and checks each history with the oracles.
 #[derive(Debug, Args)]
 pub struct Run {
     /// One seed.
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
-    /// Seeds from A on and before B, as A..B; without an end, as A.., until it is stopped.
+    /// The seeds A..B, excluding B; A.. runs until interrupted.
     #[arg(long, value_parser = seeds, default_value = "0..100")]
     seeds: (u64, u64),
-    /// How many at once.
+    /// Number of parallel runs.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
-    /// Go on after a violation.
+    /// Continue after a violation.
     #[arg(long)]
     keep_going: bool,
-    /// Run each seed twice and compare all that happened.
+    /// Run each seed twice and compare the hashes, to check determinism.
     #[arg(long)]
     twice: bool,
     /// Print the result as JSON, and nothing else.
     #[arg(long)]
     json: bool,
-    /// Say which combinations were reached, and which never were.
+    /// Print which combinations of calls, outcomes and faults were covered.
     #[arg(long)]
     coverage: bool,
-    /// End when the runs have taken so many seconds of processors.
+    /// Stop after this many CPU seconds.
     #[arg(long)]
     cpu_seconds: Option<u64>,
     #[command(flatten)]
@@ -76,16 +76,16 @@ pub struct Run {
 pub struct Replay {
     #[command(flatten)]
     source: Source,
-    /// Only what has to do with this member.
+    /// Show only the events of this member.
     #[arg(long)]
     member: Option<u32>,
-    /// Without messages between members.
+    /// Omit messages between members.
     #[arg(long)]
     quiet: bool,
 }
 
 fn seeds(text: &str) -> Result<(u64, u64), String> {
-    let wrong = || format!("{text:?} is no range of seeds: write A..B");
+    let wrong = || format!("{text:?} is not a seed range: expected A..B");
     let (from, to) = text.split_once("..").ok_or_else(wrong)?;
     let from = from.parse().map_err(|_| wrong())?;
     let to = if to.is_empty() { u64::MAX } else { to.parse().map_err(|_| wrong())? };
@@ -132,14 +132,14 @@ pub fn once(driver: Driver, plan: &Plan) -> anyhow::Result<Verdict> {
 /// Runs a plan on madsim in a process of its own, as `replay` does: tokio draws the order in which it wakes those who
 /// watch a value from a generator that counts the threads of the process.
 fn elsewhere(plan: &Plan) -> anyhow::Result<Verdict> {
-    let own = std::env::current_exe().context("find the own program")?;
+    let own = std::env::current_exe().context("find the simulator's executable")?;
     let mut child = Command::new(own)
         .args(["one"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
         .context("start a process for the run")?;
-    let input = child.stdin.take().context("the process takes no plan")?;
+    let input = child.stdin.take().context("the run's process has no stdin")?;
     serde_json::to_writer(input, plan)?;
     let output = child.wait_with_output()?;
     serde_json::from_slice(&output.stdout)
@@ -153,7 +153,7 @@ pub struct One {}
 impl One {
     /// Does it.
     pub fn execute(&self) -> anyhow::Result<ExitCode> {
-        let plan = serde_json::from_reader(std::io::stdin()).context("what comes in is no plan")?;
+        let plan = serde_json::from_reader(std::io::stdin()).context("stdin is not a valid plan")?;
         println!("{}", serde_json::to_string(&alone(Driver::Whole, &plan, false)?)?);
         Ok(ExitCode::SUCCESS)
     }
@@ -322,7 +322,7 @@ impl Run {
         self.print(&totals, began.elapsed())?;
         if totals.is_blind() {
             eprintln!(
-                "sim: the oracles gave up {} searches: that nothing was found there tells little",
+                "sim: the oracles gave up {} searches, so the result is inconclusive",
                 totals.undecided
             );
         }
@@ -374,8 +374,8 @@ impl Run {
             return Ok(());
         }
         println!(
-            "{} runs, {} failed, in {:.1} s ({:.1} runs/s): {:.0} s simulated, {per_second:.0} for each second \
-             of a processor; oracles took {:.1} s",
+            "{} runs, {} failed, in {:.1} s ({:.1} runs/s): {:.0} s simulated, {per_second:.0} per CPU second; \
+             oracles took {:.1} s",
             totals.runs,
             totals.failed.len(),
             took.as_secs_f64(),
@@ -384,13 +384,13 @@ impl Run {
             totals.judged.as_secs_f64(),
         );
         println!(
-            "{:.2} % of {} revisions judged; undecided searches: {}",
+            "{:.2} % of {} revisions checked; undecided searches: {}",
             totals.judged_share() * 100.0,
             totals.revisions.1,
             totals.undecided
         );
         if totals.runs > 1 {
-            text::table("what happened", totals.counts.iter().map(|(what, n)| (what.clone(), *n)));
+            text::table("events", totals.counts.iter().map(|(what, n)| (what.clone(), *n)));
             text::table("calls", totals.outcomes.iter().map(|(what, n)| (what.clone(), *n)));
         }
         if self.coverage {

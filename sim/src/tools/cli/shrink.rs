@@ -16,15 +16,15 @@ use super::{
 };
 use crate::{check::rules, plan::Plan, tools::shrink};
 
-/// Cuts a failing run down to the few events that matter.
+/// Minimizes a failing run.
 #[derive(Debug, Args)]
 pub struct Shrink {
     #[command(flatten)]
     source: Source,
-    /// Where the small plan goes.
+    /// Output file for the minimized plan.
     #[arg(long)]
     out: Option<PathBuf>,
-    /// Seconds to spend.
+    /// Time limit in seconds.
     #[arg(long, default_value_t = 300)]
     budget: u64,
 }

@@ -9,7 +9,7 @@ use crate::plan::{Plan, swarm::Swarm};
 /// What runs the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Driver {
-    /// The event loop: fast.
+    /// The simulator's own event loop, without gRPC: fast.
     Storm,
     /// madsim, with gRPC: thorough.
     Whole,
@@ -18,19 +18,19 @@ pub enum Driver {
 /// What kind of runs.
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 pub struct SwarmArguments {
-    /// What runs the server.
+    /// The executor that runs the server.
     #[arg(long, value_enum, default_value_t = Driver::Storm)]
     driver: Driver,
-    /// Virtual seconds with faults, at most.
+    /// Maximum length of the fault phase, in virtual seconds.
     #[arg(long, default_value_t = 40)]
     stormy: u64,
-    /// Steps of all clients together, at most.
+    /// Maximum number of client steps, over all clients.
     #[arg(long, default_value_t = 1_000)]
     steps: u64,
-    /// How many members; 0 for a drawn number.
+    /// Cluster size; 0 lets the seed choose.
     #[arg(long, default_value_t = 0)]
     members: u32,
-    /// Without faults.
+    /// Inject no faults.
     #[arg(long)]
     fair_weather: bool,
 }
@@ -86,7 +86,7 @@ pub struct Source {
     /// The seed.
     #[arg(required_unless_present = "plan", conflicts_with = "plan")]
     seed: Option<u64>,
-    /// A plan from a file, instead of a seed's.
+    /// Read the plan from a JSON file instead of generating it from a seed.
     #[arg(long)]
     plan: Option<PathBuf>,
     #[command(flatten)]
@@ -101,7 +101,7 @@ impl Source {
     pub fn plan(&self) -> anyhow::Result<Plan> {
         match &self.plan {
             Some(path) => serde_json::from_str(&read(path)?)
-                .with_context(|| format!("{} holds no plan", path.display())),
+                .with_context(|| format!("{} is not a valid plan", path.display())),
             None => Ok(self.swarm.swarm().plan(self.seed.unwrap_or_default())),
         }
     }

@@ -15,16 +15,16 @@ use crate::tools::zoo::{Catch, End, Patch, Row, Scratch, score};
 /// Plants historic bugs, one after the other, and counts how many the simulator catches with its standard settings.
 #[derive(Debug, Args)]
 pub struct Zoo {
-    /// Only these rows.
+    /// Run only these patches, by id.
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Processor seconds to spend on each row.
+    /// CPU seconds to spend on each patch.
     #[arg(long, default_value_t = 600)]
     budget: u64,
-    /// Processor seconds for the run without a patch; 0 for none.
+    /// CPU seconds for the control run without a patch; 0 skips it.
     #[arg(long, default_value_t = 600)]
     control: u64,
-    /// Runs at once.
+    /// Number of parallel runs.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
     /// The first seed.
@@ -112,10 +112,10 @@ impl Zoo {
 fn cache() -> anyhow::Result<PathBuf> {
     let own = std::env::var_os("KONTIKI_CACHE").map(PathBuf::from);
     let cache = own.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".cache/kontiki")));
-    Ok(cache.context("neither KONTIKI_CACHE nor HOME says where builds are kept")?.join("zoo"))
+    Ok(cache.context("no cache directory: set KONTIKI_CACHE or HOME, or pass --scratch")?.join("zoo"))
 }
 
-/// The table in sim/zoo/SCORE.md, which is written anew after each row: a pass takes long.
+/// The table in sim/zoo/SCORE.md, which is written anew after each row: a full run takes long.
 struct Table {
     rows: BTreeMap<String, Row>,
     file: PathBuf,

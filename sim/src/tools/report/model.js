@@ -138,7 +138,7 @@ function title(item) {
     case 'mark': return ref.member ? `member ${ref.member} ${ref.text}` : ref.text;
     case 'fault': return `${ref.name}${ref.member ? ` of member ${ref.member}` : ''}`;
     case 'call': return item.end ? `${clientName.get(ref.client)}'s ${ref.asks}: ${ref.got}`
-      : `${clientName.get(ref.client)} asks member ${ref.member}: ${ref.asks}`;
+      : `${clientName.get(ref.client)} calls member ${ref.member}: ${ref.asks}`;
     case 'watch': return `${clientName.get(ref.client)} opens a ${ref.asks} at member ${ref.member}`;
     default: return `${clientName.get(ref.client)}'s watch ${ref.id} hears ${item.text}`;
   }
@@ -163,7 +163,7 @@ function describe(item) {
     box.append(html('pre', ref.text));
   } else if (item.kind === 'watch' || item.kind === 'heard') {
     row(`watch ${ref.id} of ${clientName.get(ref.client)} at member ${ref.member}: ${ref.asks}`);
-    if (ref.resumes !== null) row(`carries on watch ${ref.resumes}`);
+    if (ref.resumes !== null) row(`resumes watch ${ref.resumes}`);
     const near = ref.heard.filter(([at]) => Math.abs(at - item.at) < 2e6).slice(0, 12);
     box.append(html('pre', near.map(([at, text]) => `${brief(at)}  ${text}`).join('\n')));
   } else if (ref.term) row(`term ${ref.term}`);

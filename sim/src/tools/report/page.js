@@ -82,7 +82,7 @@ function drawAxis() {
   diagram.append(group);
   for (const [at, name] of story.phases) {
     if (!visible(at, at) || at === 0) continue;
-    const words = { calm: 'faults end here', judged: 'all must be well from here on' }[name] || name;
+    const words = { calm: 'faults end here', judged: 'liveness is checked from here on' }[name] || name;
     diagram.append(make('line', { x1: x(at), x2: x(at), y1: 16, y2: height, class: 'grid', 'stroke-width': 3 }));
     diagram.append(make('text', { x: x(at) + 5, y: height - 4, class: 'faint' }, words));
   }
@@ -435,7 +435,7 @@ function fillLegend() {
   for (const how of ['ok', 'refused', 'unknown']) {
     entry([make('rect', { x: 2, y: 2, width: 30, height: 10, class: `call ${how}` })], `call, ${how === 'unknown' ? 'outcome unknown' : how}`);
   }
-  entry([make('line', { x1: 2, x2: 32, y1: 7, y2: 7, class: 'watch' }), make('circle', { cx: 16, cy: 7, r: 4, class: 'heard' })], 'watch and what it hears');
+  entry([make('line', { x1: 2, x2: 32, y1: 7, y2: 7, class: 'watch' }), make('circle', { cx: 16, cy: 7, r: 4, class: 'heard' })], 'watch and its responses');
   $('legend').append(html('span', 'c12: knows that index 12 is committed'), html('span', 'a12: has applied index 12'));
 }
 function fillMenus() {

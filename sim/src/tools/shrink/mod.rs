@@ -4,7 +4,7 @@
 //! rule is still broken; whether by the same cause is for the reader to see, and rarely is it not.
 //!
 //! ```text
-//!  calm sooner ─▶ fewer clients ─▶ fewer faults ─▶ fewer steps ─▶ plain knobs ─▶ plain steps ─┐
+//!  end sooner  ─▶ fewer clients ─▶ fewer faults ─▶ fewer steps ─▶ plain knobs ─▶ plain steps ─┐
 //!       ▲                                                                                     │
 //!       └──────────────────────────── as long as something goes ◀─────────────────────────────┘
 //! ```
@@ -95,7 +95,7 @@ impl Shrinker<'_> {
     fn calm_sooner(&mut self) {
         let mut low = 0;
         while let Some(calm_from) = middle(low, self.plan.calm_from) {
-            match self.take("calm sooner", ends_at(&self.plan, calm_from)) {
+            match self.take("shorter fault phase", ends_at(&self.plan, calm_from)) {
                 Some(true) => {}
                 Some(false) => low = calm_from,
                 None => return,

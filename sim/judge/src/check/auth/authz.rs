@@ -394,7 +394,7 @@ impl<'a> Judge<'a> {
                 }
             };
             if wrong {
-                let text = format!("{} was refused as nobody's, and came from {who}", describe(op));
+                let text = format!("{} was refused as unauthenticated, and came from {who}", describe(op));
                 self.tell("authz/nobody", text, op);
             }
         }
@@ -409,7 +409,7 @@ impl<'a> Judge<'a> {
             self.tell("authz/token", text, op);
         }
         if is(Refusal::AuthOldRevision) && !self.facts.may_have_changed(end) {
-            let text = format!("{} was refused as of an old revision, and there was none", describe(op));
+            let text = format!("{} was refused for an old auth revision, and there was none", describe(op));
             self.tell("authz/denied", text, op);
         }
     }

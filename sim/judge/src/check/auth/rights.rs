@@ -287,7 +287,7 @@ impl Facts {
             }
             if !(least..=most).contains(&revision) {
                 let text = format!(
-                    "{} was told revision {revision}, and the changes that were made make it {least} to {most}",
+                    "{} returned auth revision {revision}, and the changes that were made make it {least} to {most}",
                     describe(op)
                 );
                 self.found.push(violation("authz/revision", text, &[op]));

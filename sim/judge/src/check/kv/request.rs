@@ -285,7 +285,7 @@ pub fn describe(op: &Op) -> String {
         Call::LeaseGrant(request) => format!("grant of lease {:x} for {} s", request.id, request.ttl),
         Call::LeaseRevoke(request) => format!("revocation of lease {:x}", request.id),
         Call::LeaseKeepAlive(request) => format!("renewal of lease {:x}", request.id),
-        Call::LeaseTimeToLive(request) => format!("question for lease {:x}", request.id),
+        Call::LeaseTimeToLive(request) => format!("TimeToLive of lease {:x}", request.id),
         other => other.name().to_owned(),
     };
     format!("client {}'s {what} (call {}, member {})", op.client, op.id, op.member)

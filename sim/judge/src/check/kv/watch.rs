@@ -144,7 +144,7 @@ impl Walk<'_> {
             self.bookmark = self.bookmark.max(revision);
             return;
         }
-        self.nothing_between(next, revision, "was told that all was told up to");
+        self.nothing_between(next, revision, "was notified of progress up to revision");
         self.bookmark = self.bookmark.max(revision);
         self.next = Some(revision + 1);
     }
@@ -219,8 +219,7 @@ impl Walk<'_> {
                 return self.tell("watch/unique", format!("got {} twice", show_kv(&event.kv)));
             }
             if fresh {
-                let text =
-                    format!("got revision {revision} in two responses without being told that more comes");
+                let text = format!("got revision {revision} in two responses without the fragment flag");
                 self.tell("watch/atomic", text);
             }
             return self.events.push(event);
@@ -322,7 +321,7 @@ impl Walk<'_> {
         }
     }
 
-    /// A question for the progress, or a wish to be canceled, that was never answered in the calm.
+    /// A progress or cancel request that got no response in the liveness phase.
     fn unanswered(&mut self, settings: &Settings, calm: Micros, ahead: &BTreeSet<u64>) {
         let due = |asked: Micros| asked.max(calm).after(settings.calm_op_max) < settings.ended;
         self.at = settings.ended;
@@ -345,7 +344,7 @@ impl Walk<'_> {
         }
     }
 
-    /// What the calm owes a watch that is open to the end. `ahead`: the streams with watches that have not begun.
+    /// What a watch that is open to the end must have received. `ahead`: the streams with watches that have not begun.
     fn late(&mut self, history: &History, ahead: &BTreeSet<u64>) {
         let settings = &history.settings;
         let (Some(calm), Some(next)) = (settings.calm_from, self.next) else { return };

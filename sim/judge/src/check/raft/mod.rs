@@ -215,9 +215,7 @@ pub fn unsynced(promise: &MessageFact, disk: &Boot) -> Option<String> {
         }
         _ => return None,
     };
-    Some(format!(
-        "raft/synced: {from:x} makes a promise to {to:x} in term {term}, and its disk lacks {lacks}"
-    ))
+    Some(format!("raft/synced: {from:x} sent to {to:x} in term {term} before its disk had {lacks}"))
 }
 
 /// A member asks for votes, or whether it would get them: it has applied all changes of the members that it knows to be

@@ -1,4 +1,4 @@
-//! What is asked of a cluster when all faults are over.
+//! The liveness phase: what a cluster must be able to do once all faults have ended.
 
 use kontiki::{types::NodeId, wire::etcdserverpb as pb};
 
@@ -18,7 +18,7 @@ use crate::{
 /// How long those wait for an answer who prove that members are alive.
 pub(super) const PATIENCE: Micros = 7_000_000;
 
-/// Within what time a member that was stopped in the calm is back.
+/// Within what time a member that was stopped in the liveness phase is back.
 pub(super) const RESTART_MAX: Micros = 3_000_000;
 
 /// Within how many election timeouts there is a leader again if that cost the old one its quorum.
@@ -33,7 +33,7 @@ pub(super) const CHECKPOINT_SHOWN_MAX: Micros = 3_000_000;
 /// How long a lease lasts that is to outlive its leader, in seconds.
 pub(super) const OUTLIVING_TTL: i64 = 300;
 
-/// In the calm each voter that is counted on can lead, and what it leads makes progress.
+/// In the liveness phase each voter that is counted on can lead, and what it leads makes progress.
 pub(super) async fn lead_in_turn<H: Host>(world: &World<H>, plan: &Plan) {
     if !Rng::of(plan.seed, "turns").chance(500_000) {
         return;
@@ -59,7 +59,7 @@ pub(super) fn stir<H: Host>(world: &World<H>) {
 }
 
 /// Leases that nobody renews, and that end close to each other.
-pub(super) fn leases_in_the_calm<H: Host>(world: &World<H>, plan: &Plan) {
+pub(super) fn grant_expiring_leases<H: Host>(world: &World<H>, plan: &Plan) {
     let rng = Rng::of(plan.seed, "calm leases");
     let serve = votes_and_serves(world);
     if serve.is_empty() || !rng.chance(400_000) {
@@ -98,7 +98,7 @@ pub(super) async fn hand_to_the_lost<H: Host>(world: &World<H>, plan: &Plan) {
     write_and_read(world, plan, &client, leader).await;
 }
 
-/// In the calm a lease outlives its leader, and the next one knows how much of it is left.
+/// In the liveness phase a lease outlives its leader, and the next one knows how much of it is left.
 pub(super) async fn outlive_a_leader<H: Host>(world: &World<H>, plan: &Plan) {
     let interval = plan.knobs.lease_checkpoint_ms * 1_000;
     let rng = Rng::of(plan.seed, "outlives");
@@ -132,7 +132,7 @@ pub(super) async fn outlive_a_leader<H: Host>(world: &World<H>, plan: &Plan) {
     client.call(heir, pb::LeaseRevokeRequest { id: lease.id }).await;
 }
 
-/// In the calm a simple token lasts while it is used. Any token ends when it is not.
+/// In the liveness phase a simple token lasts while it is used. Any token ends when it is not.
 pub(super) async fn outlive_a_token<H: Host>(world: &World<H>, plan: &Plan) {
     let life = plan.knobs.token_ttl * 1_000_000;
     let Some(member) = votes_and_serves(world).pop().filter(|_| plan.knobs.auth && life > 0) else { return };
@@ -176,7 +176,7 @@ pub(super) fn remember_the_removed<H: Host>(world: &World<H>) {
     let removed = removed(world);
     for member in votes_and_serves(world) {
         for id in removed.iter().filter(|id| !world.net.turns_away(member, **id)) {
-            world.fail(format!("members/removed: member {member} would let {id} in, which was removed"));
+            world.fail(format!("members/removed: member {member} would admit the removed member {id}"));
         }
     }
 }
@@ -190,7 +190,7 @@ pub(super) fn votes_and_serves<H: Host>(world: &World<H>) -> Vec<Address> {
     world.living().into_iter().filter(|member| !gone(member) && !world.learns(*member)).collect()
 }
 
-/// In the calm each member that is counted on answers a write and a read.
+/// In the liveness phase each member that is counted on answers a write and a read.
 pub(super) async fn prove_alive<H: Host>(world: &World<H>, plan: &Plan) {
     let client = Client::new(world.clone(), 900, PATIENCE).as_root();
     for member in votes_and_serves(world) {

@@ -6,7 +6,7 @@ use kontiki::wire::etcdserverpb::{
     request_op::Request,
 };
 
-use super::calm::{PATIENCE, votes_and_serves};
+use super::liveness::{PATIENCE, votes_and_serves};
 use crate::{
     base::{
         rng::Rng,
@@ -23,7 +23,7 @@ use crate::{
 /// Within so many election timeouts, and a while besides, a healthy majority takes a write.
 const SOON: (Micros, Micros) = (14, 5_000_000);
 
-/// How many keys there are to be read in peace.
+/// How many keys there are for the read load.
 const KEYS: usize = 100;
 
 /// How many clients read all of them, over and over.
@@ -60,7 +60,8 @@ fn is_steady(knobs: &Knobs) -> bool {
     knobs.link.loss == 0 && slowest * 4 < election(knobs) && knobs.drift_ppm <= 20_000
 }
 
-/// The last thing that happens: the leader is asked to stop. It hands over, so another leads without an election timeout.
+/// The last thing that happens: the leader is asked to stop. It transfers leadership, so another leads
+/// without an election timeout.
 pub(super) async fn stop_the_leader<H: Host>(world: &World<H>, plan: &Plan) {
     let (voters, serve) = (world.voters(), votes_and_serves(world));
     let whole = voters.len() >= 3 && voters.iter().all(|voter| serve.contains(voter));
@@ -71,12 +72,12 @@ pub(super) async fn stop_the_leader<H: Host>(world: &World<H>, plan: &Plan) {
     world.record(|history| history.settings.calm_nodes.retain(|node| Some(*node) != stopped));
     world.stop(leader, PATIENCE).await;
     if voters.iter().all(|voter| world.term(*voter) <= Some(term)) {
-        world.fail(format!("liveness/hand-over: member {leader} has stopped, and nobody campaigns"));
+        world.fail(format!("liveness/hand-over: member {leader} stopped without transferring leadership"));
     }
 }
 
 /// Clients read much and write little, nothing goes wrong, and whoever leads goes on to.
-pub(super) async fn lead_in_peace<H: Host>(world: &World<H>, plan: &Plan) {
+pub(super) async fn lead_under_load<H: Host>(world: &World<H>, plan: &Plan) {
     let knobs = &plan.knobs;
     if !is_steady(knobs) || knobs.read == 0 && !Rng::of(plan.seed, "peace").chance(200_000) {
         return;

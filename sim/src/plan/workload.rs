@@ -1,4 +1,4 @@
-//! Draws what the clients of a run do.
+//! Draws a run's workload: a profile, and from it the steps of each client.
 
 use super::{
     Action, AuthStep, CompareStep, Knobs, OpStep, PutStep, RangeStep, Rev, SessionsStep, Span, Step,
@@ -12,9 +12,9 @@ use crate::base::{
 const MS: Micros = 1_000;
 const SECOND: Micros = 1_000_000;
 
-/// How a run's clients are.
+/// A run's workload profile.
 #[derive(Clone)]
-struct Mood {
+struct Profile {
     keys: u8,
     /// Of these keys the first, which users may touch; 0 where their permissions are drawn.
     own: u8,
@@ -43,7 +43,7 @@ pub fn clients(rng: &Rng, knobs: &Knobs, calm_from: Micros, steps_max: u64) -> V
     }
     let keys = rng.log_between(1, 24) as u8;
     let modest = knobs.auth && keys > 1 && rng.chance(500_000);
-    let mood = Mood {
+    let profile = Profile {
         keys,
         own: if modest { (keys / 2).min(OWN_KEYS_MAX) } else { 0 },
         single: false,
@@ -64,32 +64,33 @@ pub fn clients(rng: &Rng, knobs: &Knobs, calm_from: Micros, steps_max: u64) -> V
             if knobs.auth {
                 steps.push(Step { wait: 0, action: Action::Become { user } });
             }
-            let modest = mood.own > 0 && user.is_some_and(|user| user > 0);
+            let modest = profile.own > 0 && user.is_some_and(|user| user > 0);
             for _ in 0..each {
                 let wait = rng.below(pause * 2);
-                let action = if modest { permitted(rng, knobs, &mood) } else { action(rng, knobs, &mood) };
+                let action =
+                    if modest { permitted(rng, knobs, &profile) } else { action(rng, knobs, &profile) };
                 steps.push(Step { wait, action });
             }
             steps
         })
         .collect();
     if knobs.auth {
-        all.push(admin(rng, &mood, calm_from));
+        all.push(admin(rng, &profile, calm_from));
     }
     all
 }
 
 /// Who sets up users and roles, and goes on changing them.
-fn admin(rng: &Rng, mood: &Mood, calm_from: Micros) -> Vec<Step> {
+fn admin(rng: &Rng, profile: &Profile, calm_from: Micros) -> Vec<Step> {
     let begin = Step { wait: rng.below(calm_from / 2), action: Action::Become { user: Some(0) } };
     let mut steps = vec![begin];
     let at_once = |step| Step { wait: rng.below(20 * MS), action: Action::Auth(step) };
-    steps.extend(users(rng, mood).into_iter().map(at_once));
+    steps.extend(users(rng, profile).into_iter().map(at_once));
     // Where users do what they may, that hardly changes.
-    let changes = if mood.own > 0 { rng.log_between(1, 8) } else { rng.log_between(4, 120) };
+    let changes = if profile.own > 0 { rng.log_between(1, 8) } else { rng.log_between(4, 120) };
     let pause = (calm_from / changes).max(MS);
     for _ in 0..changes {
-        steps.push(Step { wait: rng.below(pause * 2), action: Action::Auth(auth(rng, mood)) });
+        steps.push(Step { wait: rng.below(pause * 2), action: Action::Auth(auth(rng, profile)) });
     }
     steps
 }
@@ -102,23 +103,23 @@ const STEP_KINDS: u8 = 20;
 /// What a run may be about: leases, compaction of keys that come and go, watches behind a compaction, turns.
 const THEMES: [&[u8]; 4] = [&[8, 10, 11, 18, 18], &[0, 0, 4, 7, 16], &[0, 7, 13, 14], &[15, 17, 18]];
 
-fn action(rng: &Rng, knobs: &Knobs, mood: &Mood) -> Action {
+fn action(rng: &Rng, knobs: &Knobs, profile: &Profile) -> Action {
     if knobs.auth && rng.chance(30_000) {
         return match rng.chance(500_000) {
             true => Action::Become { user: somebody(rng) },
-            false => Action::Auth(auth(rng, mood)),
+            false => Action::Auth(auth(rng, profile)),
         };
     }
-    let lease = rng.below(mood.leases.into()) as u8;
-    match *rng.pick(&mood.kinds) {
-        0 | 1 => Action::Put(put(rng, mood)),
-        2 | 3 => Action::Range(range(rng, mood, true)),
-        4 => Action::Delete { span: span(rng, mood), prev_kv: rng.chance(400_000) },
+    let lease = rng.below(profile.leases.into()) as u8;
+    match *rng.pick(&profile.kinds) {
+        0 | 1 => Action::Put(put(rng, profile)),
+        2 | 3 => Action::Range(range(rng, profile, true)),
+        4 => Action::Delete { span: span(rng, profile), prev_kv: rng.chance(400_000) },
         5 | 6 if rng.chance(10_000) => Action::Nest {
-            key: rng.below(mood.keys.into()) as u8,
+            key: rng.below(profile.keys.into()) as u8,
             depth: rng.log_between(2, NESTED_MAX) as u8,
         },
-        5 | 6 => Action::Txn(txn(rng, mood, 0)),
+        5 | 6 => Action::Txn(txn(rng, profile, 0)),
         7 => Action::Compact {
             rev: revision(rng, 30_000),
             physical: rng.chance(300_000),
@@ -127,13 +128,13 @@ fn action(rng: &Rng, knobs: &Knobs, mood: &Mood) -> Action {
         8 => Action::Grant { lease, ttl: rng.log_between(1, 12) as i64 },
         9 => Action::Revoke { lease },
         10 if rng.chance(400_000) => {
-            let leases = (0..rng.between(2, 6)).map(|_| rng.below(mood.leases.into()) as u8);
+            let leases = (0..rng.between(2, 6)).map(|_| rng.below(profile.leases.into()) as u8);
             Action::KeepAlives { leases: leases.collect() }
         }
         10 => Action::KeepAlive { lease },
         11 => Action::TimeToLive { lease, keys: rng.chance(700_000) },
         12 => Action::Leases,
-        13 | 14 => Action::Watch(stream(rng, mood)),
+        13 | 14 => Action::Watch(stream(rng, profile)),
         15 => Action::Lock {
             name: rng.below(2) as u8,
             ttl: rng.log_between(1, 12) as i64,
@@ -149,7 +150,7 @@ fn action(rng: &Rng, knobs: &Knobs, mood: &Mood) -> Action {
             0 => Action::Leader { name: rng.below(2) as u8 },
             _ => Action::Turn(turn(rng)),
         },
-        18 => Action::Sessions(sessions(rng, mood)),
+        18 => Action::Sessions(sessions(rng, profile)),
         _ => Action::Move { to: rng.between(1, knobs.members.into()) as Address },
     }
 }
@@ -158,15 +159,15 @@ fn action(rng: &Rng, knobs: &Knobs, mood: &Mood) -> Action {
 const OWN_KEYS_MAX: u8 = 6;
 
 /// What a user may do, or that with one forbidden thing inside.
-fn permitted(rng: &Rng, knobs: &Knobs, mood: &Mood) -> Action {
-    let own = Mood { keys: mood.own, single: true, ..mood.clone() };
+fn permitted(rng: &Rng, knobs: &Knobs, profile: &Profile) -> Action {
+    let own = Profile { keys: profile.own, single: true, ..profile.clone() };
     if !rng.chance(100_000) {
         return action(rng, knobs, &own);
     }
-    let key = rng.between(mood.own.into(), u64::from(mood.keys) - 1) as u8;
+    let key = rng.between(profile.own.into(), u64::from(profile.keys) - 1) as u8;
     // Somebody else's key; or the old value of an own one, which is forbidden to who may only write.
     let forbidden = match rng.below(5) {
-        0 => OpStep::Put(PutStep { key, ..put(rng, mood) }),
+        0 => OpStep::Put(PutStep { key, ..put(rng, profile) }),
         1 => OpStep::Range(RangeStep { span: Span::Key(key), rev: Rev::Now, ..range(rng, &own, false) }),
         2 => OpStep::Delete { span: Span::Key(key), prev_kv: rng.chance(400_000) },
         3 => OpStep::Put(PutStep { prev_kv: true, ..put(rng, &own) }),
@@ -182,9 +183,9 @@ fn permitted(rng: &Rng, knobs: &Knobs, mood: &Mood) -> Action {
     Action::Txn(around)
 }
 
-fn span(rng: &Rng, mood: &Mood) -> Span {
-    let any = || rng.below(mood.keys.into()) as u8;
-    if mood.single {
+fn span(rng: &Rng, profile: &Profile) -> Span {
+    let any = || rng.below(profile.keys.into()) as u8;
+    if profile.single {
         return Span::Key(any());
     }
     match rng.below(10) {
@@ -209,11 +210,11 @@ fn revision(rng: &Rng, ahead: u32) -> Rev {
     }
 }
 
-fn put(rng: &Rng, mood: &Mood) -> PutStep {
-    let lease = rng.chance(250_000).then(|| rng.below(mood.leases.into()) as u8);
+fn put(rng: &Rng, profile: &Profile) -> PutStep {
+    let lease = rng.chance(250_000).then(|| rng.below(profile.leases.into()) as u8);
     PutStep {
-        key: rng.below(mood.keys.into()) as u8,
-        size: rng.log_between(1, mood.values) as u32,
+        key: rng.below(profile.keys.into()) as u8,
+        size: rng.log_between(1, profile.values) as u32,
         lease,
         prev_kv: rng.chance(300_000),
         ignore_value: rng.chance(50_000),
@@ -221,44 +222,44 @@ fn put(rng: &Rng, mood: &Mood) -> PutStep {
     }
 }
 
-fn range(rng: &Rng, mood: &Mood, alone: bool) -> RangeStep {
+fn range(rng: &Rng, profile: &Profile, alone: bool) -> RangeStep {
     let bound = || rng.chance(60_000).then(|| revision(rng, 50_000));
     RangeStep {
-        span: span(rng, mood),
+        span: span(rng, profile),
         rev: if rng.chance(700_000) { Rev::Now } else { revision(rng, 50_000) },
         limit: if rng.chance(250_000) { rng.log_between(1, 8) as i64 } else { 0 },
         sort: if rng.chance(250_000) { (rng.below(3) as i32, rng.below(5) as i32) } else { (0, 0) },
-        serializable: alone && rng.chance(mood.serializable),
+        serializable: alone && rng.chance(profile.serializable),
         keys_only: rng.chance(80_000),
         count_only: rng.chance(80_000),
         bounds: [bound(), bound(), bound(), bound()],
     }
 }
 
-fn txn(rng: &Rng, mood: &Mood, depth: u32) -> TxnStep {
-    let compares = (0..rng.below(3)).map(|_| compare(rng, mood)).collect();
+fn txn(rng: &Rng, profile: &Profile, depth: u32) -> TxnStep {
+    let compares = (0..rng.below(3)).map(|_| compare(rng, profile)).collect();
     // No key may be put twice on one way through; what etcd refuses is worth asking for now and then.
     let ops = || {
         let count = rng.log_between(1, 5) - u64::from(rng.chance(200_000));
         (0..count)
-            .map(|_| match rng.below(if depth < 2 && mood.nested { 8 } else { 7 }) {
-                0..3 => OpStep::Put(put(rng, mood)),
-                3..5 => OpStep::Range(range(rng, mood, false)),
-                5 | 6 => OpStep::Delete { span: span(rng, mood), prev_kv: rng.chance(400_000) },
-                _ => OpStep::Txn(txn(rng, mood, depth + 1)),
+            .map(|_| match rng.below(if depth < 2 && profile.nested { 8 } else { 7 }) {
+                0..3 => OpStep::Put(put(rng, profile)),
+                3..5 => OpStep::Range(range(rng, profile, false)),
+                5 | 6 => OpStep::Delete { span: span(rng, profile), prev_kv: rng.chance(400_000) },
+                _ => OpStep::Txn(txn(rng, profile, depth + 1)),
             })
             .collect()
     };
     TxnStep { compares, success: ops(), failure: ops() }
 }
 
-fn compare(rng: &Rng, mood: &Mood) -> CompareStep {
+fn compare(rng: &Rng, profile: &Profile) -> CompareStep {
     let rev = if rng.chance(400_000) { Rev::Now } else { revision(rng, 50_000) };
     CompareStep {
         span: if rng.chance(800_000) {
-            Span::Key(rng.below(mood.keys.into()) as u8)
+            Span::Key(rng.below(profile.keys.into()) as u8)
         } else {
-            span(rng, mood)
+            span(rng, profile)
         },
         result: rng.below(4) as i32,
         target: rng.below(5) as i32,
@@ -268,17 +269,17 @@ fn compare(rng: &Rng, mood: &Mood) -> CompareStep {
 }
 
 /// A stream of watches.
-fn stream(rng: &Rng, mood: &Mood) -> StreamStep {
+fn stream(rng: &Rng, profile: &Profile) -> StreamStep {
     let count = if rng.chance(500_000) { 1 } else { rng.between(2, 5) };
     StreamStep {
-        watches: (0..count).map(|_| watch(rng, mood)).collect(),
+        watches: (0..count).map(|_| watch(rng, profile)).collect(),
         span_micros: (!rng.chance(300_000)).then(|| rng.log_between(SECOND, 40 * SECOND)),
         slow: if rng.chance(250_000) { rng.log_between(MS, SECOND) } else { 0 },
         ask_progress: if rng.chance(250_000) { rng.log_between(20 * MS, 5 * SECOND) } else { 0 },
     }
 }
 
-fn watch(rng: &Rng, mood: &Mood) -> WatchStep {
+fn watch(rng: &Rng, profile: &Profile) -> WatchStep {
     let rev = match rng.below(10) {
         0..4 => Rev::Now,
         4..7 => revision(rng, 0),
@@ -287,7 +288,7 @@ fn watch(rng: &Rng, mood: &Mood) -> WatchStep {
     };
     WatchStep {
         wait: if rng.chance(500_000) { 0 } else { rng.log_between(MS, 5 * SECOND) },
-        span: span(rng, mood),
+        span: span(rng, profile),
         rev,
         prev_kv: rng.chance(500_000),
         progress: rng.chance(400_000),
@@ -313,11 +314,11 @@ fn turn(rng: &Rng) -> TurnStep {
     }
 }
 
-fn sessions(rng: &Rng, mood: &Mood) -> SessionsStep {
+fn sessions(rng: &Rng, profile: &Profile) -> SessionsStep {
     SessionsStep {
         count: rng.log_between(1, 5) as u8,
         ttl: rng.log_between(1, 12) as i64,
-        key: rng.below(mood.keys.into()) as u8,
+        key: rng.below(profile.keys.into()) as u8,
         renew_first: rng.chance(300_000),
         renewals: if rng.chance(300_000) { 0 } else { rng.log_between(1, 12) as u8 },
         renew_percent: *rng.pick(&[20, 33, 60, 85, 95]),
@@ -332,15 +333,15 @@ const USERS: u64 = 3;
 const ROLES: u64 = 3;
 
 /// Users, roles and what they may, from nothing to authorization that is on.
-fn users(rng: &Rng, mood: &Mood) -> Vec<AuthStep> {
+fn users(rng: &Rng, profile: &Profile) -> Vec<AuthStep> {
     let mut steps = vec![AuthStep::UserAdd { user: 0 }, AuthStep::GrantRole { user: 0, role: 0 }];
     for role in 1..=ROLES as u8 {
         steps.push(AuthStep::RoleAdd { role });
         // Each key of users' own by itself; one role may read them, one may write them, and one both.
         let access = i32::from(role) - 1;
-        steps.extend((0..mood.own).map(|key| AuthStep::Permit { role, span: Span::Key(key), access }));
-        if mood.own == 0 {
-            steps.push(permit(rng, mood, role));
+        steps.extend((0..profile.own).map(|key| AuthStep::Permit { role, span: Span::Key(key), access }));
+        if profile.own == 0 {
+            steps.push(permit(rng, profile, role));
         }
     }
     for user in 1..=USERS as u8 {
@@ -351,20 +352,20 @@ fn users(rng: &Rng, mood: &Mood) -> Vec<AuthStep> {
     steps
 }
 
-fn permit(rng: &Rng, mood: &Mood, role: u8) -> AuthStep {
-    let span = if rng.chance(300_000) { Span::All } else { span(rng, mood) };
+fn permit(rng: &Rng, profile: &Profile, role: u8) -> AuthStep {
+    let span = if rng.chance(300_000) { Span::All } else { span(rng, profile) };
     AuthStep::Permit { role, span, access: *rng.pick(&[0, 1, 2, 2]) }
 }
 
 /// A change of users or roles, or a question; what can't be done is asked for as well.
-fn auth(rng: &Rng, mood: &Mood) -> AuthStep {
+fn auth(rng: &Rng, profile: &Profile) -> AuthStep {
     let user = rng.between(1, USERS) as u8;
     let role = rng.between(1, ROLES) as u8;
     let any_user = if rng.chance(50_000) { 0 } else { user };
     let any_role = if rng.chance(50_000) { 0 } else { role };
     match rng.below(20) {
-        0 | 1 => permit(rng, mood, role),
-        2 => AuthStep::Forbid { role, span: span(rng, mood) },
+        0 | 1 => permit(rng, profile, role),
+        2 => AuthStep::Forbid { role, span: span(rng, profile) },
         3 => AuthStep::Forbid { role, span: Span::All },
         4 | 5 => AuthStep::GrantRole { user, role: any_role },
         6 | 7 => AuthStep::RevokeRole { user: any_user, role: any_role },

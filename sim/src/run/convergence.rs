@@ -1,4 +1,4 @@
-//! What a member owes although no client asks for it. In the calm it has done all of it.
+//! Convergence checks: background work that each member must finish in the liveness phase, without a client request.
 
 use futures_util::FutureExt as _;
 use kontiki::{
@@ -7,7 +7,7 @@ use kontiki::{
     types::Revision,
 };
 
-use super::calm::votes_and_serves;
+use super::liveness::votes_and_serves;
 use crate::{
     base::units::{Address, Micros},
     cluster::world::{DATA, SimHandle, World},
@@ -22,16 +22,16 @@ const LOOK_EVERY: Micros = 500_000;
 /// A compaction that pauses longer between its steps may take any time.
 const COMPACTION_PAUSE_MAX_MS: u64 = 10;
 
-/// Waits until each member that is counted on has done its duties, and fails the run if that takes too long.
+/// Waits until each member that is counted on has converged, and fails the run if that takes too long.
 pub(super) async fn are_done<H: Host>(world: &World<H>) {
     let members = votes_and_serves(world);
     let revisions = members.iter().filter_map(|member| Some(world.handle(*member)?.header().revision));
     let Some(written) = revisions.min() else { return };
     let until = world.host.now() + DONE_WITHIN;
     for member in members {
-        while let Some(duty) = undone(world, member, written) {
+        while let Some(pending) = undone(world, member, written) {
             if world.host.now() >= until {
-                return world.fail(format!("liveness/duty: member {member} {duty}"));
+                return world.fail(format!("liveness/duty: member {member} {pending}"));
             }
             world.host.sleep(LOOK_EVERY).await;
         }
@@ -52,7 +52,7 @@ fn unpublished<H: Host>(handle: &SimHandle<H>, options: MemberOptions) -> Option
     if listed != flags {
         return Some(format!("is listed as {listed:?}, and its flags say {flags:?}"));
     }
-    handle.status().cluster_version.is_none().then(|| "knows no version of the cluster".into())
+    handle.status().cluster_version.is_none().then(|| "has no cluster version".into())
 }
 
 fn uncompacted<H: Host>(world: &World<H>, handle: &SimHandle<H>, written: Revision) -> Option<String> {
@@ -76,5 +76,5 @@ fn untidy<H: Host>(world: &World<H>, member: Address, handle: &SimHandle<H>) -> 
     let served = votes_and_serves(world).into_iter().filter_map(|peer| world.id(peer));
     let served: Vec<String> = served.map(|id| id.to_string()).collect();
     let body = disk.list(&dir).ok()?.into_iter().find(|file| served.iter().any(|id| file.contains(id)))?;
-    Some(format!("keeps {body}, which its peer does not need"))
+    Some(format!("keeps the snapshot file {body}, which its peer no longer needs"))
 }
