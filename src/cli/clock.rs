@@ -5,7 +5,7 @@ use std::time::Duration;
 use time::OffsetDateTime;
 
 /// The time since 1970.
-#[allow(clippy::disallowed_types, reason = "a time stamp for people")]
+#[allow(clippy::disallowed_types, reason = "wall-clock time, for display only")]
 pub fn now() -> Duration {
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default()
 }

@@ -14,7 +14,7 @@ use super::{
 /// What follows the command's name.
 pub const FORM: &str = "[bash|zsh|fish|powershell]";
 /// One line about it.
-pub const ABOUT: &str = "Prints a shell's completion script";
+pub const ABOUT: &str = "Prints the completion script for a shell";
 
 /// Prints the script of the shell that was named.
 pub fn print<A>(program: &'static Command<A>, flags: &Flags) -> Outcome {

@@ -12,93 +12,97 @@ pub static DISCOVERY: &[Flag<Config>] = &[
     flag(
         "discovery-srv",
         Value::Text(|c, v| v.clone_into(&mut c.discovery.srv)),
-        "domain whose SRV records _etcd-server._tcp and _etcd-server-ssl._tcp name the first members",
+        "domain to query for the initial members (SRV records _etcd-server._tcp and _etcd-server-ssl._tcp)",
     ),
     flag(
         "discovery-srv-name",
         Value::Text(|c, v| v.clone_into(&mut c.discovery.srv_name)),
-        "what follows the name of the service there: _etcd-server-NAME._tcp",
+        "service name suffix for the SRV query: _etcd-server-NAME._tcp",
     ),
     flag(
         "discovery-endpoints",
         Value::List(|c, v| c.discovery.registry.endpoints = v),
-        "client URLs of another cluster, in which the first members of this one register",
+        "client URLs of the discovery service, an etcd cluster in which the initial members register",
     ),
     flag(
         "discovery-token",
         Value::Text(|c, v| v.clone_into(&mut c.discovery.registry.token)),
-        "what they register under; the size is in /_etcd/registry/TOKEN/_config/size",
+        "discovery token; the cluster size is read from /_etcd/registry/TOKEN/_config/size",
     ),
     flag(
         "discovery",
         Value::Text(|c, v| v.clone_into(&mut c.discovery.url)),
-        "URL of a discovery service of etcd's v2 API, with a token",
+        "v2 discovery URL, including the token",
     ),
     flag(
         "discovery-proxy",
         Value::Text(|c, v| v.clone_into(&mut c.discovery.proxy)),
-        "HTTP proxy on the way to --discovery",
+        "HTTP proxy for requests to --discovery",
     ),
     flag(
         "discovery-fallback",
         Value::Choice(&["exit", "proxy"], |c, v| c.discovery.falls_back = v == "proxy"),
-        "what a member does that comes too late: exit, and nothing else",
+        "behavior when the discovered cluster is already full; only exit is supported",
     )
     .by_default("exit"),
     flag(
         "discovery-dial-timeout",
         Value::Duration(|c, v| c.discovery.registry.dial_timeout = v),
-        "how long a connection there may take to open",
+        "timeout for connecting to the discovery service",
     )
     .by_default("2s"),
     flag(
         "discovery-request-timeout",
         Value::Duration(|c, v| c.discovery.registry.request_timeout = v),
-        "how long a request there may take",
+        "timeout for a request to the discovery service",
     )
     .by_default("5s"),
     flag(
         "discovery-keepalive-time",
         Value::Duration(|c, v| c.discovery.registry.keepalive_time = v),
-        "idle time after which a connection there is probed",
+        "idle time before a keepalive ping is sent to the discovery service",
     )
     .by_default("2s"),
     flag(
         "discovery-keepalive-timeout",
         Value::Duration(|c, v| c.discovery.registry.keepalive_timeout = v),
-        "how long a probe may go unanswered",
+        "timeout for a keepalive ping to the discovery service",
     )
     .by_default("6s"),
     flag(
         "discovery-insecure-transport",
         Value::Bool(|c, v| c.discovery.registry.insecure_transport = v),
-        "speak TLS there only if something asks for it",
+        "connect to the discovery service without TLS, unless another option requires it",
     )
     .by_default("true"),
     flag(
         "discovery-insecure-skip-tls-verify",
         Value::Bool(|c, v| c.discovery.registry.trust_any = v),
-        "take any certificate there (for tests only)",
+        "skip verification of the discovery service's certificate (for tests only)",
     ),
     flag(
         "discovery-cert",
         Value::Text(|c, v| v.clone_into(&mut c.discovery.registry.cert)),
-        "certificate that is shown there",
+        "TLS client certificate file for the discovery service",
     ),
-    flag("discovery-key", Value::Text(|c, v| v.clone_into(&mut c.discovery.registry.key)), "its key"),
+    flag(
+        "discovery-key",
+        Value::Text(|c, v| v.clone_into(&mut c.discovery.registry.key)),
+        "private key file for --discovery-cert",
+    ),
     flag(
         "discovery-cacert",
         Value::Text(|c, v| v.clone_into(&mut c.discovery.registry.trusted_ca)),
-        "CAs that are trusted there",
+        "CA bundle for verifying the discovery service's certificate",
     ),
     flag(
         "discovery-user",
         Value::Text(|c, v| v.clone_into(&mut c.discovery.registry.user)),
-        "user there, as NAME or NAME:PASSWORD",
+        "user for the discovery service, as NAME or NAME:PASSWORD",
     ),
     flag(
         "discovery-password",
         Value::Text(|c, v| v.clone_into(&mut c.discovery.registry.password)),
-        "that user's password",
+        "password for --discovery-user",
     ),
 ];

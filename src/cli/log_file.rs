@@ -3,7 +3,7 @@
 //! `etcd.log` becomes `etcd-2026-11-21T02-05-10.824.log`, as with etcd, so what collects its logs finds these, too. The
 //! thread that has something to say rotates the file: it renames and removes. A thread of its own compresses older files, if
 //! that is asked for: `etcd-2026-11-21T02-05-10.824.log.gz`.
-#![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "the log is no file of the member's")]
+#![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "log files are not member state")]
 
 use std::{
     fs::{self, File, OpenOptions},

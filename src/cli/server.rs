@@ -51,7 +51,7 @@ impl Note {
         let mut line = String::new();
         let mut put = |name: &str, value: &Json| {
             let comma = if line.is_empty() { '{' } else { ',' };
-            write!(line, "{comma}{}:{value}", json!(name)).expect("a string takes all that is written to it");
+            write!(line, "{comma}{}:{value}", json!(name)).expect("failed to write to a string");
         };
         put("level", &json!(self.level));
         put("ts", &json!(time));
@@ -164,7 +164,7 @@ fn read_file(config: &mut Config, path: &str) -> Result<Vec<Note>, Stop> {
     let mut notes = vec![Note::new("info", loaded, vec![("path", json!(path))])];
     if !unknown.is_empty() {
         let fields = vec![("path", json!(path)), ("keys", json!(unknown))];
-        notes.push(Note::new("warn", "unknown keys of the configuration file are ignored", fields));
+        notes.push(Note::new("warn", "ignoring unknown keys in the configuration file", fields));
     }
     Ok(notes)
 }
@@ -222,7 +222,7 @@ static OWN_FLAGS: &[Flag<Config>] = &[
         name: FILE_FLAG,
         value: Value::Ignored(Shape::Text),
         default: "",
-        help: "read all options from this file (YAML or JSON); flags and variables are ignored",
+        help: "read all options from this YAML or JSON file; flags and environment variables are then ignored",
     },
 ];
 
@@ -298,17 +298,15 @@ fn variable(flag: &str) -> String {
 const LATER: [(&str, &str); 3] = [
     (
         "max-snapshots",
-        "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8 of etcd. This server goes on taking it",
+        "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8 of etcd. This server still \
+         accepts it",
     ),
     (
         "v2-deprecation",
         "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring \
          user input",
     ),
-    (
-        "bootstrap-defrag-threshold-megabytes",
-        "Skipping defragmentation: the tables are compacted while the server runs",
-    ),
+    ("bootstrap-defrag-threshold-megabytes", "Skipping defragmentation: the backend is compacted online"),
 ];
 
 /// What is said of the options that were given and change nothing: why, or else that they tune what is not here.
@@ -316,10 +314,10 @@ fn idle_notes(config: &Config) -> Vec<Note> {
     let idle = FLAGS.iter().copied().flatten().filter(|flag| {
         matches!(flag.value, Value::Ignored(_)) && LATER.iter().all(|(later, _)| *later != flag.name)
     });
-    let (told, others): (Vec<_>, Vec<_>) =
+    let (explained, others): (Vec<_>, Vec<_>) =
         idle.filter(|flag| config.given.contains(flag.name)).partition(|flag| !flag.help.is_empty());
-    let told = told.iter().map(|flag| (format!("--{}", flag.name), flag.help));
-    let mut notes: Vec<Note> = told
+    let explained = explained.iter().map(|flag| (format!("--{}", flag.name), flag.help));
+    let mut notes: Vec<Note> = explained
         .chain(config.gates.idle())
         .map(|(option, why)| {
             Note::new("info", &format!("{option} has no effect on this server: {why}"), Vec::new())
@@ -332,7 +330,7 @@ fn idle_notes(config: &Config) -> Vec<Note> {
         let fields = vec![("options", json!(names))];
         notes.push(Note::new(
             "info",
-            "these options of etcd have no effect: they tune something that this server does not have",
+            "these etcd options have no effect: they tune components that this server does not have",
             fields,
         ));
     }
@@ -356,12 +354,12 @@ fn usage() -> String {
     "Usage:\n\n  \
      kontiki [flags]\n    Run a server. The flags and the ETCD_ variables are etcd's.\n\n  \
      kontiki managed [flags]\n    Run a server that bootstraps, joins and leaves the cluster of --initial-cluster by itself.\n\n  \
-     kontiki --check-takeover [flags]\n    List what stands in the way of --take-over-etcd with these flags. It changes nothing; etcd may run.\n\n  \
-     kontiki ctl COMMAND\n    Talk to a cluster, as etcdctl does.\n\n  \
+     kontiki --check-takeover [flags]\n    List the problems that would block --take-over-etcd with these flags. Read-only; etcd may be running.\n\n  \
+     kontiki ctl COMMAND\n    Send requests to a cluster, as etcdctl does.\n\n  \
      kontiki utl COMMAND\n    Work on a data directory or a snapshot, as etcdutl does.\n\n  \
-     kontiki bench COMMAND\n    Put load on a cluster and measure it.\n\n  \
+     kontiki bench COMMAND\n    Benchmark a cluster.\n\n  \
      kontiki --version\n    Print the versions.\n\n  \
-     kontiki -h | --help\n    List the flags. Each command has a --help of its own.\n"
+     kontiki -h | --help\n    List the flags. Each command has its own --help.\n"
         .into()
 }
 

@@ -76,7 +76,7 @@ pub struct Found<A: 'static> {
 impl<A> Found<A> {
     /// The command itself.
     pub fn command(&self) -> &'static Command<A> {
-        self.path.last().expect("a path begins with the root")
+        self.path.last().expect("command path is empty")
     }
 
     /// All flags that it knows, its own and its parents'.

@@ -146,7 +146,7 @@ async fn range(
     match raw::range(channel.clone(), request).await? {
         came if came as u64 == count => Ok(()),
         // It would measure nothing.
-        _ => Err(Status::not_found("not all keys are there; use --fill")),
+        _ => Err(Status::not_found("some keys are missing; use --fill")),
     }
 }
 
@@ -192,7 +192,7 @@ async fn renewals(
     let mut stream = None;
     let mut waiting = Some(receiver);
     while let Some(due) = shared.ticket().await {
-        let gone = || Status::unavailable("the stream of renewals ended");
+        let gone = || Status::unavailable("lease keep-alive stream closed");
         sender.send(request).await.map_err(|_| gone())?;
         if let Some(receiver) = waiting.take() {
             stream = Some(client.lease_keep_alive(ReceiverStream::new(receiver)).await?.into_inner());

@@ -6,102 +6,102 @@ use clap::{Args, Parser, Subcommand};
 
 use crate::go::parse_duration;
 
-/// Puts load on an etcd or kontiki endpoint and says what it took.
+/// Benchmarks an etcd or Kontiki cluster and reports throughput and latency.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "kontiki bench", no_binary_name = true)]
 pub struct BenchOptions {
-    /// What to do.
+    /// The workload to run.
     #[command(subcommand)]
     pub load: Load,
-    /// How much of it, and where.
+    /// Options common to all workloads.
     #[command(flatten)]
     pub common: Common,
 }
 
-/// What to do.
+/// The workload to run.
 #[derive(Clone, Debug, PartialEq, Subcommand)]
 pub enum Load {
     /// Writes keys.
     Put,
-    /// Writes keys, several in a transaction.
+    /// Writes several keys per transaction.
     TxnPut {
-        /// Writes in each transaction.
+        /// Number of puts per transaction.
         #[arg(long, default_value_t = 1)]
         txn_ops: u64,
     },
     /// Reads keys.
     Range {
-        /// Keys in each read.
+        /// Number of keys per range request.
         #[arg(long, default_value_t = 1)]
         range_keys: u64,
-        /// Read what the asked member has, without a quorum.
+        /// Use serializable reads, which the member serves without a quorum.
         #[arg(long)]
         serializable: bool,
     },
-    /// Watches a key with each client while one more client writes to it; an operation is an event that arrived.
+    /// Watches one key from every client while another client writes it; each received event is an operation.
     Watch,
-    /// Renews leases, one for each client.
+    /// Sends lease keep-alives, with one lease per client.
     KeepAlive,
     /// Reads and writes single keys.
     Mixed {
-        /// Reads among a hundred operations.
+        /// Percentage of operations that are reads.
         #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(0..=100))]
         read_percent: u32,
-        /// Read what the asked member has, without a quorum.
+        /// Use serializable reads, which the member serves without a quorum.
         #[arg(long)]
         serializable: bool,
     },
 }
 
-/// How much, and where.
+/// Options common to all workloads.
 #[derive(Clone, Debug, Args)]
 pub struct Common {
-    /// Members to talk to; connections go to them in turn.
+    /// gRPC endpoints; connections are assigned round-robin.
     #[arg(long, global = true, value_delimiter = ',', default_value = "127.0.0.1:2379")]
     pub endpoints: Vec<String>,
-    /// CA certificates to check the servers' certificates with; asks for TLS.
+    /// CA bundle for verifying server certificates; enables TLS.
     #[arg(long, global = true, default_value = "")]
     pub cacert: String,
-    /// Certificate to show to the servers.
+    /// TLS client certificate file.
     #[arg(long, global = true, default_value = "")]
     pub cert: String,
-    /// Its private key.
+    /// Private key file for --cert.
     #[arg(long, global = true, default_value = "")]
     pub key: String,
-    /// Clients, each with one operation under way.
+    /// Number of clients, each with one request in flight.
     #[arg(long, global = true, default_value_t = 1)]
     pub clients: usize,
-    /// Connections, which the clients share.
+    /// Number of connections, shared by the clients.
     #[arg(long, global = true, default_value_t = 1)]
     pub conns: usize,
-    /// Operations in all; for `watch`, writes.
+    /// Total number of operations; for `watch`, of writes.
     #[arg(long, global = true, default_value_t = 10_000)]
     pub total: u64,
-    /// Stop after this time instead, such as 10s.
+    /// Run for this duration, such as 10s, instead of --total operations.
     #[arg(long, global = true, value_parser = parse_duration)]
     pub duration: Option<Duration>,
-    /// Operations a second, in all; 0 for as many as it takes. Latency then counts from when one was due.
+    /// Total operations per second; 0 for no limit. With a limit, latency counts from the scheduled send time.
     #[arg(long, global = true, default_value_t = 0)]
     pub rate: u64,
-    /// Bytes of a key.
+    /// Key size in bytes.
     #[arg(long, global = true, default_value_t = 16)]
     pub key_size: usize,
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, global = true, default_value_t = 256)]
     pub val_size: usize,
-    /// Different keys.
+    /// Number of distinct keys.
     #[arg(long, global = true, default_value_t = 10_000)]
     pub key_space_size: u64,
-    /// Take keys one after the other rather than at random.
+    /// Use keys in sequential order instead of at random.
     #[arg(long, global = true)]
     pub sequential_keys: bool,
     /// Write every key of the key space before measuring.
     #[arg(long, global = true)]
     pub fill: bool,
-    /// Process of a server, whose CPU time and memory count; may be repeated.
+    /// PID of a server whose CPU time and memory are reported; may be repeated.
     #[arg(long = "server-pid", global = true)]
     pub server_pids: Vec<u32>,
-    /// Threads of the load generator; 0 for one a core.
+    /// Number of load generator threads; 0 for one per core.
     #[arg(long, global = true, default_value_t = 0)]
     pub threads: usize,
     /// Print the result as one JSON object.

@@ -52,7 +52,7 @@ impl Tally {
 }
 
 fn empty() -> Histogram<u32> {
-    Histogram::new_with_bounds(1_000, LATENCY_MAX.as_nanos() as u64, 2).expect("the bounds are in order")
+    Histogram::new_with_bounds(1_000, LATENCY_MAX.as_nanos() as u64, 2).expect("invalid histogram bounds")
 }
 
 /// CPU time and memory of some processes.

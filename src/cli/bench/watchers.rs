@@ -101,7 +101,7 @@ pub async fn count_events(
                     tally.done("event", due.elapsed());
                 }
             }
-            Ok(None) => tally.failed("the watch ended".into()),
+            Ok(None) => tally.failed("watch stream closed".into()),
             Err(status) => tally.failed(status.message().to_string()),
         }
         if !tally.errors.is_empty() {

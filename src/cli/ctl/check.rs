@@ -220,7 +220,7 @@ impl Check {
 
     /// The memory that the first endpoint's process uses, in bytes.
     async fn memory(&self, when: &str) -> Result<f64, Failure> {
-        let endpoint = self.session.settings.endpoints.first().expect("who is connected has one");
+        let endpoint = self.session.settings.endpoints.first().expect("session has no endpoints");
         let read = self.session.settings.security.get(endpoint, "/metrics").await;
         let found = read.map_err(|error| format!("fetch error: {error}")).and_then(|text| {
             let resident = text.lines().find_map(|line| line.strip_prefix("process_resident_memory_bytes "));
@@ -285,7 +285,7 @@ pub async fn datascale(context: Context) -> Outcome {
     let revision = check.delete().await?;
     check.tidy(Some(revision)).await?;
     if !whole {
-        return Err(Failure::new(Exit::Error, "interrupted; the keys were deleted again"));
+        return Err(Failure::new(Exit::Error, "interrupted; the test keys were deleted"));
     }
     let errors = tally.borrow().errors();
     if !errors.is_empty() {

@@ -140,10 +140,9 @@ pub async fn settle(flags: &mut Flags, ignore: &[&str]) -> Result<(Settings, Box
         keepalive_timeout: flags.duration("keepalive-timeout"),
         bytes_max: (limit(flags, "max-request-bytes", 2 << 20), limit(flags, "max-recv-bytes", usize::MAX)),
         user,
-        token: (!token.is_empty())
-            .then(|| token.parse())
-            .transpose()
-            .map_err(|_| Failure::args("--auth-jwt-token is no plain text"))?,
+        token: (!token.is_empty()).then(|| token.parse()).transpose().map_err(|_| {
+            Failure::args("--auth-jwt-token contains characters that are invalid in a header")
+        })?,
     };
     Ok((settings, output::printer(format, flags.on("hex"))))
 }

@@ -89,7 +89,7 @@ impl<'s> Place<'s> {
             outcome = &mut running => return outcome,
             () = expiry(self.session, self.lease, self.ttl, &self.until) => {}
         }
-        tell!("the lease has expired: another client may hold the lock while the command goes on");
+        tell!("lease expired: another client may acquire the lock while the command is still running");
         running.await
     }
 

@@ -97,7 +97,7 @@ async fn fetch(session: &Session, endpoint: &str, file: OsFile) -> Result<(), St
     let mut checked = Checked { file, offset: 0, hash: Sha256::new(), tail: Vec::new() };
     // The progress bar appears only on a terminal.
     let style = ProgressStyle::with_template("{bar:40} {decimal_bytes}/{decimal_total_bytes} {eta}")
-        .expect("the template is ours");
+        .expect("invalid progress bar template");
     let bar = ProgressBar::no_length().with_style(style);
     while let Some(message) = stream.message().await.map_err(call_failed)? {
         checked.write(&message.blob)?;
@@ -143,7 +143,7 @@ impl Checked {
             return Err(format!("sha256 checksum not found [bytes: {}]", self.offset));
         }
         if self.hash.finalize().as_slice() != self.tail {
-            return Err("the snapshot was damaged on its way: its sha256 differs from the server's".into());
+            return Err("snapshot corrupted in transit: its sha256 differs from the server's".into());
         }
         self.file.sync().map_err(|error| format!("could not sync the snapshot ({})", go::io_text(&error)))?;
         Ok(self.offset)

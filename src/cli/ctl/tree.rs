@@ -78,125 +78,135 @@ pub type Found = tree::Found<Action>;
 
 /// Flags that each command accepts; also settable as `ETCDCTL_<NAME>`.
 pub const GLOBAL_FLAGS: &[Flag] = &[
-    Flag::new("auth-jwt-token", Kind::Text, "", "token to show to the servers instead of a user's password"),
-    Flag::new("cacert", Kind::Text, "", "CA certificates to check the servers' certificates with"),
-    Flag::new("cert", Kind::Text, "", "certificate to show to the servers"),
-    Flag::new("command-timeout", Kind::Duration, "5s", "how long a command may take once connected"),
+    Flag::new(
+        "auth-jwt-token",
+        Kind::Text,
+        "",
+        "JWT to authenticate with, instead of a user name and password",
+    ),
+    Flag::new("cacert", Kind::Text, "", "CA bundle for verifying server certificates"),
+    Flag::new("cert", Kind::Text, "", "TLS client certificate file"),
+    Flag::new("command-timeout", Kind::Duration, "5s", "command timeout, not counting the time to connect"),
     Flag::switch("debug", "print the effective settings to standard error"),
-    Flag::new("dial-timeout", Kind::Duration, "2s", "how long a connection may take to open"),
-    Flag::new("discovery-srv", Kind::Text, "", "domain whose SRV records name the endpoints").short('d'),
-    Flag::new("discovery-srv-name", Kind::Text, "", "service to ask for in those records"),
-    Flag::new("endpoints", Kind::List, "127.0.0.1:2379", "members to talk to, separated by commas"),
-    Flag::switch("hex", "print keys and values byte by byte, as \\xNN"),
-    Flag::new("insecure-discovery", Kind::Bool, "true", "accept SRV records that name endpoints without TLS"),
-    Flag::switch("insecure-skip-tls-verify", "take any server certificate (for tests only)"),
+    Flag::new("dial-timeout", Kind::Duration, "2s", "timeout for establishing a connection"),
+    Flag::new("discovery-srv", Kind::Text, "", "domain to query for SRV records that list the endpoints")
+        .short('d'),
+    Flag::new("discovery-srv-name", Kind::Text, "", "service name suffix for the SRV query"),
+    Flag::new("endpoints", Kind::List, "127.0.0.1:2379", "comma-separated gRPC endpoints"),
+    Flag::switch("hex", "print keys and values hex-encoded, as \\xNN"),
+    Flag::new("insecure-discovery", Kind::Bool, "true", "accept non-TLS endpoints from SRV records"),
+    Flag::switch("insecure-skip-tls-verify", "skip server certificate verification (for tests only)"),
     Flag::new(
         "insecure-transport",
         Kind::Bool,
         "true",
-        "connect without TLS, unless another option needs it",
+        "connect without TLS, unless another option requires it",
     ),
-    Flag::new("keepalive-time", Kind::Duration, "2s", "idle time after which a connection is probed"),
-    Flag::new("keepalive-timeout", Kind::Duration, "6s", "how long a probe may go unanswered"),
-    Flag::new("key", Kind::Text, "", "private key of the certificate in --cert"),
-    Flag::new("max-recv-bytes", Kind::Int, "0", "largest answer to take, in bytes; 0 for any"),
-    Flag::new("max-request-bytes", Kind::Int, "0", "largest request to send, in bytes; 0 for 2 MiB"),
-    Flag::new("password", Kind::Text, "", "password of --user, which is then a name only"),
-    Flag::new("user", Kind::Text, "", "user as name[:password]"),
+    Flag::new("keepalive-time", Kind::Duration, "2s", "idle time before a keepalive ping is sent"),
+    Flag::new("keepalive-timeout", Kind::Duration, "6s", "timeout for a keepalive ping"),
+    Flag::new("key", Kind::Text, "", "private key file for --cert"),
+    Flag::new("max-recv-bytes", Kind::Int, "0", "maximum response size in bytes; 0 for no limit"),
+    Flag::new("max-request-bytes", Kind::Int, "0", "maximum request size in bytes; 0 for 2 MiB"),
+    Flag::new("password", Kind::Text, "", "password for --user, which is then a name only"),
+    Flag::new("user", Kind::Text, "", "user to authenticate as, in the form name[:password]"),
     Flag::new("write-out", Kind::Text, "simple", "output format: simple, json, fields, protobuf or table")
         .short('w'),
 ];
 
-const CONSISTENCY: Flag = Flag::new("consistency", Kind::Text, "l", "linearizable (l) or serializable (s)");
+const CONSISTENCY: Flag =
+    Flag::new("consistency", Kind::Text, "l", "read consistency: linearizable (l) or serializable (s)");
 
 const GET: &[Flag] = &[
     CONSISTENCY,
     Flag::switch("count-only", "return only the number of keys"),
-    Flag::switch("from-key", "all keys from the given one on, in byte order"),
+    Flag::switch("from-key", "match keys greater than or equal to the given key, in byte order"),
     Flag::switch("keys-only", "return keys without values"),
-    Flag::new("limit", Kind::Int, "0", "the most keys to return; 0 for all"),
-    Flag::new("max-create-rev", Kind::Int, "0", "only keys created at this revision or before"),
-    Flag::new("max-mod-rev", Kind::Int, "0", "only keys changed last at this revision or before"),
-    Flag::new("min-create-rev", Kind::Int, "0", "only keys created at this revision or after"),
-    Flag::new("min-mod-rev", Kind::Int, "0", "only keys changed last at this revision or after"),
-    Flag::new("order", Kind::Text, "", "ASCEND or DESCEND"),
-    Flag::switch("prefix", "all keys that start with the given one"),
+    Flag::new("limit", Kind::Int, "0", "maximum number of keys to return; 0 for no limit"),
+    Flag::new("max-create-rev", Kind::Int, "0", "only keys with a create revision at or below this one"),
+    Flag::new("max-mod-rev", Kind::Int, "0", "only keys with a mod revision at or below this one"),
+    Flag::new("min-create-rev", Kind::Int, "0", "only keys with a create revision at or above this one"),
+    Flag::new("min-mod-rev", Kind::Int, "0", "only keys with a mod revision at or above this one"),
+    Flag::new("order", Kind::Text, "", "sort order: ASCEND or DESCEND"),
+    Flag::switch("prefix", "match keys with the given prefix"),
     Flag::switch("print-value-only", "print values without their keys (simple output only)"),
-    Flag::new("rev", Kind::Int, "0", "read as of this revision; 0 for now"),
-    Flag::new("sort-by", Kind::Text, "", "CREATE, KEY, MODIFY, VALUE or VERSION"),
+    Flag::new("rev", Kind::Int, "0", "revision to read at; 0 for the latest"),
+    Flag::new("sort-by", Kind::Text, "", "sort target: CREATE, KEY, MODIFY, VALUE or VERSION"),
     Flag::switch(
         "stream",
-        "read in pieces, as etcd 3.7 can; without another order, and without limits for revisions",
+        "stream the result in chunks (RangeStream, etcd 3.7); custom sorting and revision filters are \
+         unsupported",
     ),
 ];
 
 const PUT: &[Flag] = &[
-    Flag::switch("ignore-lease", "keep the key's lease as it is"),
-    Flag::switch("ignore-value", "keep the key's value as it is"),
-    Flag::new("lease", Kind::Text, "0", "lease to attach, in hexadecimal"),
-    Flag::switch("prev-kv", "return the previous value"),
+    Flag::switch("ignore-lease", "keep the key's current lease"),
+    Flag::switch("ignore-value", "keep the key's current value"),
+    Flag::new("lease", Kind::Text, "0", "ID of the lease to attach, in hexadecimal"),
+    Flag::switch("prev-kv", "return the previous key-value pair"),
 ];
 
 const DEL: &[Flag] = &[
-    Flag::switch("from-key", "all keys from the given one on, in byte order"),
-    Flag::switch("prefix", "all keys that start with the given one"),
-    Flag::switch("prev-kv", "return the deleted keys and values"),
-    Flag::switch(
-        "range",
-        "accepted for etcd's sake: with it, etcdctl 3.7 does not wait before it deletes a range",
-    ),
+    Flag::switch("from-key", "match keys greater than or equal to the given key, in byte order"),
+    Flag::switch("prefix", "match keys with the given prefix"),
+    Flag::switch("prev-kv", "return the deleted key-value pairs"),
+    Flag::switch("range", "accepted for compatibility: makes etcdctl 3.7 delete a range without a delay"),
 ];
 
 const WATCH: &[Flag] = &[
     Flag::switch("interactive", "read watch requests from standard input").short('i'),
-    Flag::switch("prefix", "all keys that start with the given one"),
-    Flag::switch("prev-kv", "show the previous value with each event"),
-    Flag::switch("progress-notify", "ask the server for progress regularly"),
-    Flag::new("rev", Kind::Int, "0", "first revision to watch; 0 for future changes"),
+    Flag::switch("prefix", "match keys with the given prefix"),
+    Flag::switch("prev-kv", "include the previous key-value pair in each event"),
+    Flag::switch("progress-notify", "request periodic progress notifications"),
+    Flag::new("rev", Kind::Int, "0", "revision to start watching from; 0 for future changes only"),
 ];
 
-const PEER_URLS: Flag = Flag::new("peer-urls", Kind::Text, "", "the member's peer URLs, separated by commas");
+const PEER_URLS: Flag = Flag::new("peer-urls", Kind::Text, "", "comma-separated peer URLs of the member");
 
 const DEFRAG: &[Flag] = &[
-    Flag::switch("cluster", "all endpoints of the cluster's member list"),
-    Flag::new("data-dir", Kind::Text, "", "directory of a stopped member"),
+    Flag::switch("cluster", "use all endpoints from the cluster's member list"),
+    Flag::new("data-dir", Kind::Text, "", "data directory of a stopped member"),
 ];
 
 const MIRROR: &[Flag] = &[
-    Flag::new("prefix", Kind::Text, "", "only keys that start with this"),
-    Flag::new("rev", Kind::Int, "0", "begin with this revision; 0 copies all keys first"),
-    Flag::new("max-txn-ops", Kind::Int, "128", "the most changes in one transaction of the destination"),
-    Flag::new("dest-prefix", Kind::Text, "", "the prefix that replaces --prefix at the destination"),
+    Flag::new("prefix", Kind::Text, "", "mirror only keys with this prefix"),
+    Flag::new("rev", Kind::Int, "0", "revision to start mirroring from; 0 copies all keys first"),
+    Flag::new(
+        "max-txn-ops",
+        Kind::Int,
+        "128",
+        "maximum number of operations per transaction at the destination",
+    ),
+    Flag::new("dest-prefix", Kind::Text, "", "prefix that replaces --prefix at the destination"),
     Flag::switch("no-dest-prefix", "remove --prefix from the keys at the destination"),
-    Flag::new("dest-cert", Kind::Text, "", "certificate to show to the destination"),
-    Flag::new("dest-key", Kind::Text, "", "private key of that certificate"),
-    Flag::new("dest-cacert", Kind::Text, "", "CA certificates to check the destination's certificate with"),
+    Flag::new("dest-cert", Kind::Text, "", "TLS client certificate file for the destination"),
+    Flag::new("dest-key", Kind::Text, "", "private key file for --dest-cert"),
+    Flag::new("dest-cacert", Kind::Text, "", "CA bundle for verifying the destination's certificate"),
     Flag::new(
         "dest-insecure-transport",
         Kind::Bool,
         "true",
-        "connect without TLS, unless another option needs it",
+        "connect without TLS, unless another option requires it",
     ),
-    Flag::new("dest-user", Kind::Text, "", "user at the destination as name[:password]"),
-    Flag::new("dest-password", Kind::Text, "", "password of --dest-user, which is then a name only"),
+    Flag::new("dest-user", Kind::Text, "", "user for the destination, in the form name[:password]"),
+    Flag::new("dest-password", Kind::Text, "", "password for --dest-user, which is then a name only"),
 ];
 
 const LEASES: &[Command] = &[
-    leaf("grant", "<ttl>", "Grants a lease for a number of seconds", &[], Action::LeaseGrant),
+    leaf("grant", "<ttl>", "Grants a lease with a TTL in seconds", &[], Action::LeaseGrant),
     leaf("revoke", "<leaseID>", "Revokes a lease and deletes its keys", &[], Action::LeaseRevoke),
     leaf(
         "timetolive",
         "<leaseID> [options]",
-        "Shows how long a lease still lasts",
-        &[Flag::switch("keys", "show the keys that are attached to it too")],
+        "Shows the remaining TTL of a lease",
+        &[Flag::switch("keys", "also list the keys attached to the lease")],
         Action::LeaseTimeToLive,
     ),
-    leaf("list", "", "Lists the leases", &[], Action::LeaseList),
+    leaf("list", "", "Lists all leases", &[], Action::LeaseList),
     leaf(
         "keep-alive",
         "[options] <leaseID>",
-        "Renews a lease for as long as this runs",
-        &[Flag::switch("once", "renew it once only")],
+        "Keeps a lease alive until interrupted",
+        &[Flag::switch("once", "renew the lease once and exit")],
         Action::LeaseKeepAlive,
     ),
 ];
@@ -206,61 +216,67 @@ const MEMBERS: &[Command] = &[
         "add",
         "<memberName> [options]",
         "Adds a member to the cluster",
-        &[Flag::switch("learner", "add it as a learner, which does not vote"), PEER_URLS],
+        &[Flag::switch("learner", "add the member as a non-voting learner"), PEER_URLS],
         Action::MemberAdd,
     ),
     leaf("remove", "<memberID>", "Removes a member from the cluster", &[], Action::MemberRemove),
     leaf(
         "update",
         "<memberID> [options]",
-        "Changes a member's peer URLs",
+        "Updates a member's peer URLs",
         &[PEER_URLS],
         Action::MemberUpdate,
     ),
-    leaf("list", "", "Lists the members", &[CONSISTENCY], Action::MemberList),
-    leaf("promote", "<memberID>", "Makes a learner a voter", &[], Action::MemberPromote),
+    leaf("list", "", "Lists all members", &[CONSISTENCY], Action::MemberList),
+    leaf("promote", "<memberID>", "Promotes a learner to a voting member", &[], Action::MemberPromote),
 ];
 
 const ENDPOINTS: &[Command] = &[
-    leaf("health", "", "Checks that each endpoint commits and has no alarm", &[], Action::EndpointHealth),
+    leaf("health", "", "Checks the health of each endpoint, including alarms", &[], Action::EndpointHealth),
     Command {
-        more: "The simple format has one line for each endpoint: endpoint, ID, version, size of the store,\n\
-               is leader, is learner, raft term, raft index, raft applied index, errors.",
+        more: "The simple format has one line for each endpoint: endpoint, ID, version, DB size,\nis leader, \
+             is learner, raft term, raft index, raft applied index, errors.",
         ..leaf("status", "", "Shows each endpoint's status", &[], Action::EndpointStatus)
     },
     leaf(
         "hashkv",
         "",
-        "Shows the hash of each endpoint's key history",
-        &[Flag::new("rev", Kind::Int, "0", "hash up to this revision; 0 for the newest")],
+        "Prints the KV history hash of each endpoint",
+        &[Flag::new("rev", Kind::Int, "0", "hash up to this revision; 0 for the latest")],
         Action::EndpointHashKv,
     ),
 ];
 
 const ALARMS: &[Command] = &[
-    leaf("disarm", "", "Clears all alarms", &[], Action::AlarmDisarm),
-    leaf("list", "", "Lists the alarms", &[], Action::AlarmList),
+    leaf("disarm", "", "Disarms all alarms", &[], Action::AlarmDisarm),
+    leaf("list", "", "Lists all alarms", &[], Action::AlarmList),
 ];
 
 const SNAPSHOT: &[Command] = &[
-    leaf("save", "<filename>", "Saves a snapshot of one member", &[], Action::SnapshotSave),
+    leaf("save", "<filename>", "Saves a snapshot of one member to a file", &[], Action::SnapshotSave),
     leaf(
         "restore",
         "<filename> [options]",
-        "Makes a member of a new cluster from a snapshot (now in etcdutl)",
+        "Restores a snapshot into a new data directory (deprecated: use etcdutl)",
         utl::RESTORE,
         Action::SnapshotRestore,
     ),
-    leaf("status", "<filename>", "Shows what a snapshot holds (now in etcdutl)", &[], Action::SnapshotStatus),
+    leaf(
+        "status",
+        "<filename>",
+        "Shows a snapshot's hash, revision, key count and size (deprecated: use etcdutl)",
+        &[],
+        Action::SnapshotStatus,
+    ),
 ];
 
 /// The flags of both checks, which differ in the prefix only.
 const fn check_flags(prefix: &'static str) -> [Flag; 4] {
     [
-        Flag::new("load", Kind::Text, "s", "s (small), m (medium), l (large) or xl (xLarge)"),
-        Flag::new("prefix", Kind::Text, prefix, "where to write; no key may be there yet"),
-        Flag::switch("auto-compact", "compact the history afterwards"),
-        Flag::switch("auto-defrag", "defragment the endpoints afterwards"),
+        Flag::new("load", Kind::Text, "s", "workload size: s (small), m (medium), l (large) or xl (xLarge)"),
+        Flag::new("prefix", Kind::Text, prefix, "prefix for the test keys; it must be empty of keys"),
+        Flag::switch("auto-compact", "compact the key history after the test"),
+        Flag::switch("auto-defrag", "defragment the endpoints after the test"),
     ]
 }
 
@@ -270,14 +286,21 @@ const CHECK_DATASCALE: [Flag; 4] = check_flags("/etcdctl-check-datascale/");
 const CHECKS: &[Command] = &[
     Command {
         more: "Writes for a minute: 150, 1,000, 8,000 or 15,000 keys a second, from 50, 200, 500 or 1,000 clients.",
-        ..leaf("perf", "[options]", "Says whether the cluster takes a load", &CHECK_PERF, Action::CheckPerf)
+        ..leaf(
+            "perf",
+            "[options]",
+            "Checks the cluster's write throughput and latency",
+            &CHECK_PERF,
+            Action::CheckPerf,
+        )
     },
     Command {
-        more: "Writes 10,000, 100,000, 1,000,000 or 3,000,000 keys of 1 KiB, and asks the first endpoint's metrics.",
+        more: "Writes 10,000, 100,000, 1,000,000 or 3,000,000 keys of 1 KiB, and reads the first endpoint's \
+             metrics.",
         ..leaf(
             "datascale",
             "[options]",
-            "Says how much memory keys take on a server",
+            "Measures a server's memory usage for a given number of keys",
             &CHECK_DATASCALE,
             Action::CheckDatascale,
         )
@@ -288,12 +311,18 @@ const DOWNGRADES: &[Command] = &[
     leaf(
         "validate",
         "<TARGET_VERSION>",
-        "Says whether the cluster could go there",
+        "Checks whether the cluster can be downgraded to the target version",
         &[],
         Action::DowngradeValidate,
     ),
-    leaf("enable", "<TARGET_VERSION>", "Begins to go there", &[], Action::DowngradeEnable),
-    leaf("cancel", "", "Stays at this version", &[], Action::DowngradeCancel),
+    leaf(
+        "enable",
+        "<TARGET_VERSION>",
+        "Starts a downgrade to the target version",
+        &[],
+        Action::DowngradeEnable,
+    ),
+    leaf("cancel", "", "Cancels the downgrade in progress", &[], Action::DowngradeCancel),
 ];
 
 const COMMANDS: &[Command] = &[
@@ -309,79 +338,89 @@ const COMMANDS: &[Command] = &[
         "txn",
         "[options]",
         "Runs one transaction, read from standard input",
-        &[Flag::switch("interactive", "prompt for each part").short('i')],
+        &[Flag::switch("interactive", "prompt for the compares and the success and failure requests")
+            .short('i')],
         Action::Txn,
     ),
     leaf(
         "compaction",
         "[options] <revision>",
-        "Removes the history before a revision",
-        &[Flag::switch("physical", "wait until the history is removed from the store")],
+        "Compacts the key history up to a revision",
+        &[Flag::switch(
+            "physical",
+            "wait until the compacted revisions are physically removed from the backend",
+        )],
         Action::Compaction,
     ),
-    group("alarm", "Commands about alarms", &[], ALARMS),
-    leaf("defrag", "", "Frees unused disk space of the endpoints' stores", DEFRAG, Action::Defrag),
+    group("alarm", "Manages alarms", &[], ALARMS),
+    leaf("defrag", "", "Defragments the backend of each endpoint to free disk space", DEFRAG, Action::Defrag),
     group(
         "endpoint",
-        "Commands about single endpoints",
-        &[Flag::switch("cluster", "all endpoints of the cluster's member list")],
+        "Queries individual endpoints",
+        &[Flag::switch("cluster", "use all endpoints from the cluster's member list")],
         ENDPOINTS,
     ),
-    leaf("move-leader", "<memberID>", "Hands leadership to another member", &[], Action::MoveLeader),
+    leaf("move-leader", "<memberID>", "Transfers leadership to another member", &[], Action::MoveLeader),
     leaf(
         "watch",
         "[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
-        "Shows changes as they happen",
+        "Watches keys or prefixes for events",
         WATCH,
         Action::Watch,
     ),
     leaf("version", "", "Prints the version", &[], Action::Version),
-    group("lease", "Commands about leases", &[], LEASES),
+    group("lease", "Manages leases", &[], LEASES),
     Command {
-        more: "Without a command, the lock is held until this is interrupted. A command finds the lock's key in\n\
-               ETCD_LOCK_KEY and its revision in ETCD_LOCK_REV, and its exit code is this one's.",
+        more: "Without a command, the lock is held until the process is interrupted. A command gets the \
+             lock's key in\nETCD_LOCK_KEY and its revision in ETCD_LOCK_REV, and its exit code is passed \
+             through.",
         ..leaf(
             "lock",
             "<lockname> [exec-command arg1 arg2 ...]",
-            "Holds a named lock",
-            &[Flag::new("ttl", Kind::Int, "10", "seconds after which the lock is free if this process dies")],
+            "Acquires a named lock",
+            &[Flag::new(
+                "ttl",
+                Kind::Int,
+                "10",
+                "session TTL in seconds: the lock is released this long after the process dies",
+            )],
             Action::Lock,
         )
     },
     leaf(
         "elect",
         "<election-name> [proposal]",
-        "Takes part in an election, or observes it",
-        &[Flag::switch("listen", "only show who leads").short('l')],
+        "Campaigns in or observes a leader election",
+        &[Flag::switch("listen", "observe the election without campaigning").short('l')],
         Action::Elect,
     ),
     leaf(
         "make-mirror",
         "[options] <destination>",
-        "Copies keys to another cluster, and then all their changes",
+        "Mirrors keys and their updates to another cluster",
         MIRROR,
         Action::MakeMirror,
     ),
-    group("check", "Commands that measure a cluster", &[], CHECKS),
-    group("member", "Commands about the cluster's members", &[], MEMBERS),
-    group("snapshot", "Commands about snapshots", &[], SNAPSHOT),
+    group("check", "Runs performance checks against a cluster", &[], CHECKS),
+    group("member", "Manages cluster membership", &[], MEMBERS),
+    group("snapshot", "Manages snapshots", &[], SNAPSHOT),
     Command {
         form: "<enable or disable>",
-        ..group("auth", "Turns authorization on or off", &[], users::AUTH)
+        ..group("auth", "Enables or disables authentication", &[], users::AUTH)
     },
-    group("user", "Commands about users", &[], users::USERS),
-    group("role", "Commands about roles", &[], users::ROLES),
-    group("downgrade", "Commands about the way to an older version", &[], DOWNGRADES),
+    group("user", "Manages users", &[], users::USERS),
+    group("role", "Manages roles", &[], users::ROLES),
+    group("downgrade", "Manages cluster version downgrades", &[], DOWNGRADES),
     leaf("completion", completion::FORM, completion::ABOUT, &[], Action::Completion),
-    leaf("help", "[command]", "Shows how a command is used", &[], Action::Help),
-    leaf("options", "", "Shows the flags that every command takes", &[], Action::Options),
+    leaf("help", "[command]", "Shows help for a command", &[], Action::Help),
+    leaf("options", "", "Lists the global flags", &[], Action::Options),
 ];
 
 /// The root of all commands.
 pub static ROOT: Command = Command {
     name: "etcdctl",
     form: "",
-    about: "A client of etcd's v3 API",
+    about: "A command-line client for the etcd v3 API",
     more: "",
     flags: &[],
     shared: GLOBAL_FLAGS,
@@ -428,7 +467,7 @@ pub fn usage(found: &Found) -> String {
     if !command.more.is_empty() {
         block("DESCRIPTION", &command.more.lines().map(String::from).collect::<Vec<_>>());
     }
-    let help = Flag::switch("help", "show this").short('h');
+    let help = Flag::switch("help", "show this help").short('h');
     let own = command.flags.iter().chain(command.shared).copied().chain([help]);
     let _ = writeln!(out, "OPTIONS:\n{}", flag_lines(own));
     if !root {

@@ -94,7 +94,9 @@ fn parse_compare(line: &str) -> Result<pb::Compare, Failure> {
         "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number()?)),
         "val" | "value" => (CompareTarget::Value, TargetUnion::Value(Bytes::from(value))),
         // Every version of etcdctl crashes on this target.
-        "lease" => return Err(Failure::new(Exit::BadConnection, "bad value: leases can't be compared here")),
+        "lease" => {
+            return Err(Failure::new(Exit::BadConnection, "bad value: lease comparisons are not supported"));
+        }
         other => return Err(bad(format!("malformed comparison: {line} (unknown target {other})"))),
     };
     let result = match op.unwrap_or_default() {

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// A failure that etcd reports on standard output.
-fn told(text: String) -> Failure {
+fn failure(text: String) -> Failure {
     println!("{text}");
     Failure::silent(Exit::Error)
 }
@@ -35,27 +35,28 @@ pub async fn start(flags: &Flags) -> Result<Infallible, Failure> {
     if targets.is_empty() {
         for endpoint in flags.list("endpoints") {
             let (host, port) = host_port(without_scheme(&endpoint))
-                .ok_or_else(|| told(format!("error parsing endpoint {endpoint:?}")))?;
+                .ok_or_else(|| failure(format!("error parsing endpoint {endpoint:?}")))?;
             targets.push(Target { priority: 0, weight: 0, host: host.into(), port });
         }
     }
     let listen = flags.text("listen-addr");
     let (host, port) =
-        host_port(listen).ok_or_else(|| told(format!("failed to validate listen address: {listen}")))?;
+        host_port(listen).ok_or_else(|| failure(format!("failed to validate listen address: {listen}")))?;
     // No host means all of this machine's.
     let host = if host.is_empty() { "0.0.0.0" } else { host };
-    let own = addresses(host).await.ok_or_else(|| told(format!("failed to resolve listen host: {host}")))?;
+    let own =
+        addresses(host).await.ok_or_else(|| failure(format!("failed to resolve listen host: {host}")))?;
     for Target { host, port: theirs, .. } in &targets {
         let found = addresses(host).await;
-        let found = found.ok_or_else(|| told(format!("failed to resolve endpoint host: {host}")))?;
+        let found = found.ok_or_else(|| failure(format!("failed to resolve endpoint host: {host}")))?;
         if let Some(same) = found.intersection(&own).next().filter(|_| *theirs == port) {
-            return Err(told(format!(
+            return Err(failure(format!(
                 "SRV or endpoint ({host}:{theirs}->{same}:{theirs}) should not resolve to the gateway listen addr ({listen})"
             )));
         }
     }
     if targets.is_empty() {
-        return Err(told("no endpoints found".into()));
+        return Err(failure("no endpoints found".into()));
     }
     let listener = TcpListener::bind((host, port))
         .await

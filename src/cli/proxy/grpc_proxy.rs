@@ -163,5 +163,5 @@ pub async fn start(flags: &Flags) -> Result<Infallible, Failure> {
     tracing::info!(address = flags.text("listen-addr"), "started gRPC proxy");
     notify("READY=1");
     serve(port, proxy, options, std::future::pending()).await;
-    Err(refused("the listener has ended"))
+    Err(refused("listener closed unexpectedly"))
 }

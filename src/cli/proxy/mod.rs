@@ -104,7 +104,7 @@ async fn discover(flags: &Flags) -> Result<Vec<Endpoint>, Failure> {
         if !endpoint.tls {
             tracing::warn!(
                 endpoint = url,
-                "an endpoint without TLS is not used; --insecure-discovery allows it"
+                "ignoring discovered non-TLS endpoint; --insecure-discovery allows it"
             );
             continue;
         }
@@ -113,7 +113,7 @@ async fn discover(flags: &Flags) -> Result<Vec<Endpoint>, Failure> {
             Ok(Err(error)) => {
                 tracing::warn!(endpoint = url, %error, "failed to validate discovered endpoints")
             }
-            Err(_) => tracing::warn!(endpoint = url, "a discovered endpoint does not answer"),
+            Err(_) => tracing::warn!(endpoint = url, "discovered endpoint is unreachable"),
         }
     }
     tracing::info!(srv_server = domain, endpoints = urls(&good), "using validated discovered SRV endpoints");

@@ -14,14 +14,16 @@ pub enum Action {
     GrpcProxy,
 }
 
-const LISTEN: Flag = Flag::new("listen-addr", Kind::Text, "127.0.0.1:23790", "Where clients are served");
-const SRV: Flag = Flag::new("discovery-srv", Kind::Text, "", "Domain whose SRV records name the endpoints");
+const LISTEN: Flag =
+    Flag::new("listen-addr", Kind::Text, "127.0.0.1:23790", "Address to listen on for clients");
+const SRV: Flag =
+    Flag::new("discovery-srv", Kind::Text, "", "Domain to query for SRV records that list the endpoints");
 const SRV_NAME: Flag =
-    Flag::new("discovery-srv-name", Kind::Text, "", "What follows the name of the service in those records");
+    Flag::new("discovery-srv-name", Kind::Text, "", "Service name suffix for the SRV query");
 const INSECURE_DISCOVERY: Flag =
-    Flag::switch("insecure-discovery", "Take endpoints without TLS from those records, too");
+    Flag::switch("insecure-discovery", "Accept non-TLS endpoints from SRV records");
 const ENDPOINTS: Flag =
-    Flag::new("endpoints", Kind::List, "127.0.0.1:2379", "Members of the cluster, separated by commas");
+    Flag::new("endpoints", Kind::List, "127.0.0.1:2379", "Comma-separated endpoints of the cluster");
 
 const GATEWAY: &[Flag] = &[
     LISTEN,
@@ -29,8 +31,8 @@ const GATEWAY: &[Flag] = &[
     SRV_NAME,
     INSECURE_DISCOVERY,
     ENDPOINTS,
-    Flag::new("retry-delay", Kind::Duration, "1m0s", "How long a member that did not answer is left alone"),
-    Flag::new("trusted-ca-file", Kind::Text, "", "Read by etcd, which does not use it either"),
+    Flag::new("retry-delay", Kind::Duration, "1m0s", "Delay before retrying an unreachable endpoint"),
+    Flag::new("trusted-ca-file", Kind::Text, "", "Accepted for compatibility; has no effect, as in etcd"),
 ];
 
 const GRPC_PROXY: &[Flag] = &[
@@ -43,52 +45,80 @@ const GRPC_PROXY: &[Flag] = &[
         "endpoints-auto-sync-interval",
         Kind::Duration,
         "0s",
-        "How often the members are looked up; 0 for never",
+        "Interval for syncing the endpoints with the member list; 0 disables it",
     ),
     Flag::new(
         "dial-keepalive-time",
         Kind::Duration,
         "0s",
-        "Idle time after which a member is probed; 0 for never",
+        "Idle time before a keepalive ping is sent to a member; 0 disables it",
     ),
-    Flag::new("dial-keepalive-timeout", Kind::Duration, "20s", "How long a probe may go unanswered"),
-    Flag::switch("permit-without-stream", "Probe members also while no request is under way"),
-    Flag::new("advertise-client-url", Kind::Text, "127.0.0.1:23790", "Where clients are told to connect"),
-    Flag::new("resolver-prefix", Kind::Text, "", "Prefix under which this proxy and others register"),
-    Flag::new("resolver-ttl", Kind::Int, "0", "Seconds that the entry stays when the proxy has gone"),
-    Flag::new("namespace", Kind::Text, "", "Prefix of the keys that clients see, and see without it"),
-    Flag::new("metrics-addr", Kind::Text, "", "URL where metrics and health are served, too"),
-    Flag::new("data-dir", Kind::Text, "default.proxy", "Where --auto-tls keeps its certificate"),
-    Flag::new("max-send-bytes", Kind::Int, "1572864", "Bytes of a request"),
-    Flag::new("max-recv-bytes", Kind::Int, "2147483647", "Bytes of an answer of the cluster"),
-    Flag::new("grpc-keepalive-min-time", Kind::Duration, "5s", "The least time between a client's pings"),
+    Flag::new("dial-keepalive-timeout", Kind::Duration, "20s", "Timeout for a keepalive ping to a member"),
+    Flag::switch("permit-without-stream", "Send keepalive pings to members even without active streams"),
+    Flag::new("advertise-client-url", Kind::Text, "127.0.0.1:23790", "Address to advertise to clients"),
+    Flag::new("resolver-prefix", Kind::Text, "", "Key prefix under which proxies register their endpoints"),
+    Flag::new("resolver-ttl", Kind::Int, "0", "TTL of this proxy's registration, in seconds"),
+    Flag::new("namespace", Kind::Text, "", "Prefix added to all client keys, and stripped from responses"),
+    Flag::new("metrics-addr", Kind::Text, "", "Additional URL that serves metrics and health"),
+    Flag::new("data-dir", Kind::Text, "default.proxy", "Directory for the --auto-tls certificate"),
+    Flag::new("max-send-bytes", Kind::Int, "1572864", "Maximum request size in bytes"),
+    Flag::new(
+        "max-recv-bytes",
+        Kind::Int,
+        "2147483647",
+        "Maximum size of a response from the cluster, in bytes",
+    ),
+    Flag::new(
+        "grpc-keepalive-min-time",
+        Kind::Duration,
+        "5s",
+        "Minimum interval between a client's keepalive pings",
+    ),
     Flag::new(
         "grpc-keepalive-interval",
         Kind::Duration,
         "2h0m0s",
-        "Time between pings to clients; 0 for none",
+        "Interval of keepalive pings to clients; 0 disables them",
     ),
-    Flag::new("grpc-keepalive-timeout", Kind::Duration, "20s", "How long an answer to them may take"),
-    Flag::new("max-concurrent-streams", Kind::Int, "4294967295", "Streams of one client connection"),
-    Flag::new("cert", Kind::Text, "", "Certificate that the members are shown"),
-    Flag::new("key", Kind::Text, "", "Its key"),
-    Flag::new("cacert", Kind::Text, "", "CAs of the members' certificates"),
-    Flag::switch("insecure-skip-tls-verify", "Take any certificate of a member (for tests only)"),
-    Flag::new("cert-file", Kind::Text, "", "Certificate that clients are shown"),
-    Flag::new("key-file", Kind::Text, "", "Its key"),
-    Flag::new("trusted-ca-file", Kind::Text, "", "CAs of clients' certificates; asks for these, too"),
-    Flag::new("client-crl-file", Kind::Text, "", "Clients' certificates that were revoked"),
-    Flag::switch("auto-tls", "Make a certificate for clients"),
-    Flag::new("self-signed-cert-validity", Kind::Int, "1", "Years that it is valid"),
+    Flag::new("grpc-keepalive-timeout", Kind::Duration, "20s", "Timeout for a keepalive ping to a client"),
+    Flag::new(
+        "max-concurrent-streams",
+        Kind::Int,
+        "4294967295",
+        "Maximum concurrent streams per client connection",
+    ),
+    Flag::new("cert", Kind::Text, "", "TLS client certificate file for connections to the cluster"),
+    Flag::new("key", Kind::Text, "", "Private key file for --cert"),
+    Flag::new("cacert", Kind::Text, "", "CA bundle for verifying the members' certificates"),
+    Flag::switch(
+        "insecure-skip-tls-verify",
+        "Skip verification of the members' certificates (for tests only)",
+    ),
+    Flag::new("cert-file", Kind::Text, "", "TLS server certificate file for client connections"),
+    Flag::new("key-file", Kind::Text, "", "Private key file for --cert-file"),
+    Flag::new(
+        "trusted-ca-file",
+        Kind::Text,
+        "",
+        "CA bundle for verifying client certificates; makes them required",
+    ),
+    Flag::new("client-crl-file", Kind::Text, "", "Certificate revocation list (CRL) for client certificates"),
+    Flag::switch("auto-tls", "Generate a self-signed certificate for client connections"),
+    Flag::new(
+        "self-signed-cert-validity",
+        Kind::Int,
+        "1",
+        "Validity of the self-signed certificate, in years",
+    ),
     Flag::new(
         "listen-cipher-suites",
         Kind::List,
         "",
-        "Cipher suites of TLS 1.2 by Go's names; all by default",
+        "Allowed TLS 1.2 cipher suites, by their Go names; all by default",
     ),
-    Flag::new("tls-min-version", Kind::Text, "TLS1.2", "TLS1.2 or TLS1.3"),
-    Flag::new("tls-max-version", Kind::Text, "", "TLS1.2 or TLS1.3"),
-    Flag::switch("debug", "Log more"),
+    Flag::new("tls-min-version", Kind::Text, "TLS1.2", "Minimum TLS version: TLS1.2 or TLS1.3"),
+    Flag::new("tls-max-version", Kind::Text, "", "Maximum TLS version: TLS1.2 or TLS1.3"),
+    Flag::switch("debug", "Enable debug logging"),
     Flag::switch("enable-pprof", "Serve profiles for `go tool pprof` under /debug/pprof/"),
     Flag::switch("experimental-serializable-ordering", "Not supported yet"),
     Flag::new("experimental-leasing-prefix", Kind::Text, "", "Not supported yet"),
@@ -105,13 +135,13 @@ static ROOT: Command<Action> = Command {
     children: &[
         group(
             "gateway",
-            "Passes TCP connections on to the members of a cluster",
+            "Forwards TCP connections to the members of a cluster",
             &[],
             &[leaf("start", "", "Start the gateway", GATEWAY, Action::Gateway)],
         ),
         group(
             "grpc-proxy",
-            "Stands between clients and a cluster, and has many of them look like few",
+            "Proxies the gRPC API, coalescing client requests to reduce the load on the cluster",
             &[],
             &[leaf("start", "", "Start the proxy", GRPC_PROXY, Action::GrpcProxy)],
         ),

@@ -46,7 +46,7 @@ pub fn main(args: &[String]) -> i32 {
                 report.warnings.extend(found.warnings);
                 report.inspection = found.inspection;
             }
-            Err(error) => report.problems.push(format!("the check can't start: {error}")),
+            Err(error) => report.problems.push(format!("failed to start the check: {error}")),
         }
     }
     // If nobody reads it, the exit code still says the result.
@@ -66,7 +66,7 @@ fn text(report: &Report, config: Option<&Config>) -> String {
                 found.handed.node, found.handed.cluster
             )
         }
-        (0, None) => format!("{data} is Kontiki's already\n"),
+        (0, None) => format!("{data} is already a Kontiki data directory\n"),
         (1, _) => format!("{data} can't be taken over: 1 problem\n"),
         (count, _) => format!("{data} can't be taken over: {count} problems\n"),
     };
@@ -84,7 +84,7 @@ fn read_config(args: &[String], env: &BTreeMap<String, String>, report: &mut Rep
             match read_env(&mut config, &BTreeMap::from([(name.clone(), value.clone())]), &mut refused) {
                 // Its value may be a password.
                 Ok(notes) if notes.iter().any(|note| note.level == "warn") => {
-                    report.warnings.push(format!("the variable {name} is ignored"));
+                    report.warnings.push(format!("environment variable {name} is ignored"));
                 }
                 Ok(_) => {}
                 Err(stop) => report.problems.push(reason(&stop)),
@@ -152,7 +152,7 @@ fn read_flags(
 fn reason(stop: &Stop) -> String {
     let note = match stop {
         Stop::Say(text) | Stop::Usage(text) => return text.clone(),
-        Stop::Refuse(notes) => notes.last().expect("a refusal ends with its reason"),
+        Stop::Refuse(notes) => notes.last().expect("startup refusal has no reason"),
     };
     match note.fields.first() {
         Some(("error", Json::String(error))) => error.clone(),

@@ -36,7 +36,7 @@ impl Staging {
         let staging = Self::at(path.into())?;
         OsDisk
             .create_dir_all(&staging.0)
-            .map_err(|error| Fault::io(format!("make {}", staging.0.display()), error))?;
+            .map_err(|error| Fault::io(format!("create {}", staging.0.display()), error))?;
         Ok(staging)
     }
 
@@ -60,8 +60,8 @@ impl Drop for Staging {
 /// `import` makes the directory Kontiki's, and keeps the old one beside it.
 pub fn import(flags: &Flags) -> Outcome {
     let data = Path::new(flags.text("data-dir"));
-    let told = takeover::take_over(data, wal_dir(flags, data).as_deref())?;
-    emit(format!("{told}.\n").into())
+    let report = takeover::take_over(data, wal_dir(flags, data).as_deref())?;
+    emit(format!("{report}.\n").into())
 }
 
 /// `export` makes a new directory for etcd.
@@ -69,10 +69,10 @@ pub fn export(flags: &Flags) -> Outcome {
     let (data, output) = (Path::new(flags.text("data-dir")), Path::new(flags.text("output-dir")));
     let from = member_paths(flags, data);
     if !from.backend.is_dir() {
-        return Err(failed(format!("{} is not a data directory of Kontiki", data.display())));
+        return Err(failed(format!("{} is not a Kontiki data directory", data.display())));
     }
     if output.join("member").exists() {
-        return Err(failed(format!("{} holds a member already", output.display())));
+        return Err(failed(format!("{} already contains a member", output.display())));
     }
     let member = Stopped::open(&from)?;
     let log = member.log()?;
@@ -85,6 +85,6 @@ pub fn export(flags: &Flags) -> Outcome {
     OsDisk
         .rename(&to.member, &place)
         .and_then(|()| OsDisk.sync_dir(output))
-        .map_err(|error| Fault::io(format!("make {}", place.display()), error))?;
+        .map_err(|error| Fault::io(format!("create {}", place.display()), error))?;
     emit(format!("etcd can start on {}: {handed}.\n", output.display()).into())
 }

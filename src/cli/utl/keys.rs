@@ -97,7 +97,7 @@ fn sums(tables: &impl Tables, separator: &[u8], depth: usize) -> Result<Vec<(Vec
             sums.add(prefix(kv.key, separator, depth), &kv, tombstone, stored);
             Ok(Scan::Continue)
         }
-        _ => Err(Fault::corrupt(format!("the revision {row:02x?} can't be read"))),
+        _ => Err(Fault::corrupt(format!("failed to decode revision {row:02x?}"))),
     })?;
     Ok(sums.sorted())
 }

@@ -44,7 +44,7 @@ const KINDS: [&str; 17] = [
 ];
 
 /// The description of an entry.
-struct Told {
+struct Description {
     kind: &'static str,
     /// What the entry does, without values.
     detail: String,
@@ -62,7 +62,7 @@ fn range_text(range: &KeyRange) -> String {
     }
 }
 
-fn tell_op(op: &Op, keys: &mut Vec<KeyRange>) -> String {
+fn describe_op(op: &Op, keys: &mut Vec<KeyRange>) -> String {
     match op {
         Op::Range(request) => format!("range {}", range_text(&request.range)),
         Op::Put(request) => {
@@ -78,7 +78,8 @@ fn tell_op(op: &Op, keys: &mut Vec<KeyRange>) -> String {
             format!("delete {}", range_text(&request.range))
         }
         Op::Txn(request) => {
-            let mut list = |ops: &[Op]| ops.iter().map(|op| tell_op(op, keys)).collect::<Vec<_>>().join("; ");
+            let mut list =
+                |ops: &[Op]| ops.iter().map(|op| describe_op(op, keys)).collect::<Vec<_>>().join("; ");
             let (success, failure) = (list(&request.success), list(&request.failure));
             format!("if {} hold {{{success}}} else {{{failure}}}", request.compare.len())
         }
@@ -86,9 +87,9 @@ fn tell_op(op: &Op, keys: &mut Vec<KeyRange>) -> String {
     }
 }
 
-fn tell_command(command: &Command, keys: &mut Vec<KeyRange>) -> (&'static str, String) {
+fn describe_command(command: &Command, keys: &mut Vec<KeyRange>) -> (&'static str, String) {
     let op = |kind, op: Op, keys: &mut Vec<KeyRange>| {
-        let text = tell_op(&op, keys);
+        let text = describe_op(&op, keys);
         // Do not repeat the kind in the detail.
         (kind, text.strip_prefix(kind).map_or(text.clone(), |rest| rest.trim_start().to_owned()))
     };
@@ -115,28 +116,29 @@ fn tell_command(command: &Command, keys: &mut Vec<KeyRange>) -> (&'static str, S
     }
 }
 
-fn tell(entry: &Entry) -> Told {
-    let mut told = Told { kind: "leader", detail: String::new(), keys: Vec::new(), user: String::new() };
+fn describe(entry: &Entry) -> Description {
+    let mut described =
+        Description { kind: "leader", detail: String::new(), keys: Vec::new(), user: String::new() };
     match &entry.payload {
         Payload::Empty => {}
         Payload::Change(change) => {
-            told.kind = "member";
-            told.detail = match change {
+            described.kind = "member";
+            described.detail = match change {
                 Change::Single { step, context, .. } => {
                     format!("{:?} {} {}", step.kind, step.node, String::from_utf8_lossy(context))
                 }
-                Change::Joint { steps, .. } => format!("{} steps at once", steps.len()),
+                Change::Joint { steps, .. } => format!("{} changes (joint consensus)", steps.len()),
             };
         }
         Payload::Command(bytes) => match command::decode(bytes) {
             Ok(request) => {
-                (told.kind, told.detail) = tell_command(&request.command, &mut told.keys);
-                told.user = request.user;
+                (described.kind, described.detail) = describe_command(&request.command, &mut described.keys);
+                described.user = request.user;
             }
-            Err(fault) => (told.kind, told.detail) = ("unknown", fault.to_string()),
+            Err(fault) => (described.kind, described.detail) = ("unknown", fault.to_string()),
         },
     }
-    told
+    described
 }
 
 /// Whether a range has a key that begins with `prefix`.
@@ -166,42 +168,47 @@ fn read(dir: &Path) -> Result<wal::Recovered, Failure> {
 pub fn log(flags: &Flags) -> Outcome {
     let format = format(flags)?;
     if !matches!(format, Format::Simple | Format::Json) {
-        return Err(Failure::new(Exit::BadFeature, "log has the formats simple and json"));
+        return Err(Failure::new(Exit::BadFeature, "log supports only the output formats simple and json"));
     }
     let path = Path::new(&flags.args[0]);
     let paths = Paths::new(path, None);
     let paths = if paths.wal.is_dir() { paths } else { Paths::new(path, Some(path)) };
     wal::check_end(&OsDisk, &paths)?;
     let log = read(&paths.wal)?;
-    let number =
-        |name| u64::try_from(flags.int(name)).map_err(|_| Failure::args(format!("--{name} is an index")));
+    let number = |name| {
+        u64::try_from(flags.int(name))
+            .map_err(|_| Failure::args(format!("--{name} must be a non-negative Raft index")))
+    };
     let (from, to) = (Index(number("from")?), Index(number("to")?));
     if let Some(unknown) = flags.list("type").iter().find(|kind| !KINDS.contains(&kind.as_str())) {
-        return Err(Failure::args(format!("--type {unknown} is none of {}", KINDS.join(", "))));
+        return Err(Failure::args(format!(
+            "--type {unknown} is invalid; expected one of {}",
+            KINDS.join(", ")
+        )));
     }
     let (kinds, prefix) = (flags.list("type"), Bytes::from(flags.text("prefix").to_owned()));
     for entry in &log.entries {
         if entry.index < from || (to.0 > 0 && entry.index > to) {
             continue;
         }
-        let told = tell(entry);
-        let of_kind = kinds.is_empty() || kinds.iter().any(|kind| kind == told.kind);
-        if !of_kind || !(prefix.is_empty() || told.keys.iter().any(|range| touches(range, &prefix))) {
+        let described = describe(entry);
+        let of_kind = kinds.is_empty() || kinds.iter().any(|kind| kind == described.kind);
+        if !of_kind || !(prefix.is_empty() || described.keys.iter().any(|range| touches(range, &prefix))) {
             continue;
         }
-        emit(line(format, entry, &told, entry.index <= log.hard_state.commit).into())?;
+        emit(line(format, entry, &described, entry.index <= log.hard_state.commit).into())?;
     }
     Ok(())
 }
 
 /// An entry as the simple format has it, without the end of the line.
 pub(super) fn summary(entry: &Entry) -> String {
-    line(Format::Simple, entry, &tell(entry), false).trim_end().to_owned()
+    line(Format::Simple, entry, &describe(entry), false).trim_end().to_owned()
 }
 
-fn line(format: Format, entry: &Entry, told: &Told, committed: bool) -> String {
+fn line(format: Format, entry: &Entry, described: &Description, committed: bool) -> String {
     let Entry { index, term, .. } = entry;
-    let Told { kind, detail, user, .. } = told;
+    let Description { kind, detail, user, .. } = described;
     if format == Format::Json {
         let (detail, user) = (string(detail), string(user));
         return format!(
@@ -245,7 +252,7 @@ mod tests {
                 "if 0 hold {put \"a\" (6 bytes, lease 10)} else {delete \"b\" to \"c\"}",
             ),
         ] {
-            assert_eq!(tell_command(&command, &mut Vec::new()), (kind, detail.to_owned()));
+            assert_eq!(describe_command(&command, &mut Vec::new()), (kind, detail.to_owned()));
         }
     }
 

@@ -42,9 +42,12 @@ fn kontikis_paths(flags: &Flags) -> Result<Paths, Failure> {
         return Ok(paths);
     }
     let text = if paths.snap.join("db").exists() {
-        format!("{} is of etcd: use its own etcdutl, or take it over with etcdutl import", data.display())
+        format!(
+            "{} is an etcd data directory: use etcd's own etcdutl, or convert it with etcdutl import",
+            data.display()
+        )
     } else {
-        format!("{} is no data directory", data.display())
+        format!("{} is not a data directory", data.display())
     };
     Err(failed(text))
 }
@@ -55,7 +58,7 @@ fn wait_for_server(paths: &Paths) -> Result<(), Failure> {
         |error: std::io::Error| failed(format!("lock {}: {}", paths.wal.display(), go::io_text(&error)));
     let names = OsDisk.list(&paths.wal).map_err(cannot)?;
     let newest = names.iter().rfind(|name| name.ends_with(".wal"));
-    let newest = newest.ok_or_else(|| failed(format!("there is no log in {}", paths.wal.display())))?;
+    let newest = newest.ok_or_else(|| failed(format!("no WAL found in {}", paths.wal.display())))?;
     let open = std::fs::OpenOptions::new().read(true).open(paths.wal.join(newest));
     let file = open.map_err(cannot)?;
     if fcntl_lock(&file, FlockOperation::NonBlockingLockShared).is_err() {
@@ -127,11 +130,11 @@ pub fn backup(flags: &Flags) -> Outcome {
     let cluster =
         BTreeMap::from([(NAME.to_owned(), vec!["http://use-flag--force-new-cluster:2080".to_owned()])]);
     // The new cluster has its own token, so that the copy never connects to its old cluster.
-    let founders = Roster::initial(&cluster, &format!("backup {}", flags.text("backup-dir")))
+    let initial = Roster::initial(&cluster, &format!("backup {}", flags.text("backup-dir")))
         .map_err(|error| failed(error.to_string()))?;
-    let me = founders.members().map(|member| member.id).next().expect("it has one member");
+    let me = initial.members().map(|member| member.id).next().expect("invalid single-member cluster");
     let wal = Some(flags.text("backup-wal-dir")).filter(|dir| !dir.is_empty()).map(Into::into);
-    let member = NewMember { data: flags.text("backup-dir").into(), wal, founders, me, bump: 0 };
+    let member = NewMember { data: flags.text("backup-dir").into(), wal, founders: initial, me, bump: 0 };
     member.check_target(&OsDisk)?;
     interchange::make_member(&OsDisk, &member, &source.acknowledged()?, open_tables)?;
     Ok(())

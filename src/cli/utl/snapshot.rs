@@ -83,19 +83,20 @@ pub fn restore(flags: &Flags) -> Outcome {
         return Err(Failure::args("snapshot restore requires exactly one argument"));
     };
     let bump = u64::try_from(flags.int("bump-revision"))
-        .map_err(|_| Failure::args("--bump-revision takes a number that is not negative"))?;
+        .map_err(|_| Failure::args("--bump-revision must not be negative"))?;
     if (bump > 0) != flags.on("mark-compacted") {
         return Err(Failure::args("--mark-compacted required if --revision-bump > 0"));
     }
-    let founders = founders(flags)?;
+    let initial = initial_members(flags)?;
     let name = flags.text("name");
-    let me = founders.members().find(|member| member.name == name).map(|member| member.id);
-    let me = me.expect("the founders were checked for this name");
+    let me = initial.members().find(|member| member.name == name).map(|member| member.id);
+    let me = me.expect("member name is not among the initial members");
     let data = match flags.text("data-dir") {
         "" => &format!("{name}.etcd"),
         data => data,
     };
-    let member = NewMember { data: data.into(), wal: wal_dir(flags, Path::new(data)), founders, me, bump };
+    let member =
+        NewMember { data: data.into(), wal: wal_dir(flags, Path::new(data)), founders: initial, me, bump };
     member.check_target(&OsDisk)?;
 
     let dir = |name: &str| Path::new(data).join("member").join(name).display().to_string();
@@ -126,7 +127,7 @@ pub fn restore(flags: &Flags) -> Outcome {
 }
 
 /// Reads the new cluster from the flags. This member must be in it, at the URLs that it advertises.
-fn founders(flags: &Flags) -> Result<Roster, Failure> {
+fn initial_members(flags: &Flags) -> Result<Roster, Failure> {
     let refused = |error: String| Failure::new(Exit::Error, error);
     let peers = flags.text("initial-advertise-peer-urls");
     let mut config = Config {

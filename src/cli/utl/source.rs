@@ -29,7 +29,7 @@ pub enum Source {
     /// etcd's database, in a file of its own or in a data directory.
     File(Database<OsFile>),
     /// The tables of a data directory of Kontiki, which stays locked.
-    Member(Arc<Overlay>, #[allow(dead_code, reason = "it holds the lock")] Box<Stopped>),
+    Member(Arc<Overlay>, #[allow(dead_code, reason = "it holds the file lock")] Box<Stopped>),
 }
 
 impl Source {
@@ -47,7 +47,7 @@ impl Source {
         let tables = if paths.wal.exists() || flags.given("wal-dir") {
             member.committed()?
         } else {
-            tell!("{path} has no log, so its newest changes may be missing: name the log with --wal-dir");
+            tell!("{path} has no WAL, so its latest changes may be missing: specify the WAL with --wal-dir");
             member.flushed()
         };
         Ok(Self::Member(tables, Box::new(member)))
@@ -60,7 +60,8 @@ pub fn etcds_database(paths: &Paths) -> Result<Database<OsFile>, Fault> {
     let name = database.display().to_string();
     if !database.exists() {
         let path = paths.data.display();
-        let text = format!("{path} is no data directory: it has neither member/kontiki nor member/snap/db");
+        let text =
+            format!("{path} is not a data directory: it has neither member/kontiki nor member/snap/db");
         return Err(Fault::Refused(text));
     }
     let file = OsDisk.open(&database, OpenMode::Read);

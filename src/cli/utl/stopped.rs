@@ -46,8 +46,8 @@ impl Stopped {
         if applied < log.start.last.index {
             snapshot_body::check_received(&OsDisk, &self.paths, log.start.last.index)?;
             return Err(Fault::Refused(format!(
-                "the tables in {} are older than a snapshot that the member has received: start the server once, and \
-                 stop it",
+                "the backend in {} is older than a snapshot that the member has received: start the server \
+                 once, then stop it",
                 self.paths.backend.display()
             )));
         }

@@ -55,34 +55,34 @@ type Command = tree::Command<Action>;
 
 /// Flags of `snapshot restore`, which etcdctl has, too.
 pub const RESTORE: &[Flag] = &[
-    Flag::new("bump-revision", Kind::Int, "0", "How much to add to the newest revision of the snapshot"),
-    Flag::new("data-dir", Kind::Text, "", "Directory to create; it must be empty or missing"),
+    Flag::new("bump-revision", Kind::Int, "0", "Amount to add to the snapshot's latest revision"),
+    Flag::new("data-dir", Kind::Text, "", "Data directory to create; it must be empty or not exist"),
     Flag::new(
         "initial-advertise-peer-urls",
         Kind::Text,
         "http://localhost:2380",
-        "This member's peer URLs, separated by commas",
+        "Comma-separated peer URLs of this member",
     ),
     Flag::new(
         "initial-cluster",
         Kind::Text,
         "default=http://localhost:2380",
-        "All members of the new cluster as name=URL, separated by commas",
+        "Initial members of the new cluster, as comma-separated name=URL pairs",
     ),
     Flag::new(
         "initial-cluster-token",
         Kind::Text,
         "etcd-cluster",
-        "Another token for each cluster; clusters with the same URLs then differ",
+        "Unique token per cluster, so that clusters with the same URLs get different IDs",
     ),
-    Flag::new("initial-memory-map-size", Kind::Int, "0", "Accepted as etcdutl does; it has no effect"),
+    Flag::new("initial-memory-map-size", Kind::Int, "0", "Accepted for compatibility; has no effect"),
     Flag::switch(
         "mark-compacted",
-        "Compact all revisions before the raised one (required with --bump-revision)",
+        "Mark all revisions before the bumped one as compacted (required with --bump-revision)",
     ),
     Flag::new("name", Kind::Text, "default", "This member's name"),
     Flag::switch("skip-hash-check", "Accept a snapshot without a hash, such as a copied db file"),
-    Flag::new("wal-dir", Kind::Text, "", "Directory for the log, if not in --data-dir"),
+    Flag::new("wal-dir", Kind::Text, "", "WAL directory to create, if not inside --data-dir"),
 ];
 
 const SNAPSHOT: &[Command] = &[
@@ -91,94 +91,105 @@ const SNAPSHOT: &[Command] = &[
     leaf(
         "restore",
         "<filename> --data-dir {output dir} [options]",
-        "Makes a member of a new cluster from a snapshot",
+        "Restores a snapshot into the data directory of a new cluster's member",
         RESTORE,
         Action::SnapshotRestore,
     ),
-    leaf("status", "<filename>", "Shows what a snapshot holds", &[], Action::SnapshotStatus),
+    leaf(
+        "status",
+        "<filename>",
+        "Shows a snapshot's hash, revision, key count and size",
+        &[],
+        Action::SnapshotStatus,
+    ),
 ];
 
 const DATA_DIR: Flag = Flag::new("data-dir", Kind::Text, "", "Data directory of a stopped member");
 
-const WAL_DIR: Flag =
-    Flag::new("wal-dir", Kind::Text, "", "Directory of its log, if it is not in --data-dir");
+const WAL_DIR: Flag = Flag::new("wal-dir", Kind::Text, "", "WAL directory, if not inside the data directory");
 
 const COMMANDS: &[Command] = &[
     leaf(
         "backup",
         "",
-        "Copies a stopped member's data into a cluster of its own",
+        "Copies a stopped member's data into a new single-member data directory",
         &[
-            Flag::new("backup-dir", Kind::Text, "", "Data directory to make"),
-            Flag::new("backup-wal-dir", Kind::Text, "", "Directory for its log, if not in --backup-dir"),
+            Flag::new("backup-dir", Kind::Text, "", "Data directory to create"),
+            Flag::new(
+                "backup-wal-dir",
+                Kind::Text,
+                "",
+                "WAL directory to create, if not inside --backup-dir",
+            ),
             DATA_DIR,
             WAL_DIR,
-            Flag::new(
-                "with-v3",
-                Kind::Bool,
-                "true",
-                "Accepted for etcd's sake; there is nothing else to copy",
-            ),
+            Flag::new("with-v3", Kind::Bool, "true", "Accepted for compatibility; v3 data is always copied"),
         ],
         Action::Backup,
     ),
-    leaf("defrag", "", "Frees unused disk space of a stopped member", &[DATA_DIR, WAL_DIR], Action::Defrag),
+    leaf(
+        "defrag",
+        "",
+        "Defragments a stopped member's backend to free disk space",
+        &[DATA_DIR, WAL_DIR],
+        Action::Defrag,
+    ),
     leaf(
         "migrate",
         "",
-        "Says that a data directory suits a version of etcd",
+        "Checks that a data directory is compatible with an etcd version",
         &[
             DATA_DIR,
-            Flag::switch("force", "Accepted for etcd's sake"),
-            Flag::new("target-version", Kind::Text, "", "The version, as X.Y"),
+            Flag::switch("force", "Accepted for compatibility; has no effect"),
+            Flag::new("target-version", Kind::Text, "", "Target etcd version, as X.Y"),
         ],
         Action::Migrate,
     ),
     leaf(
         "import",
         "",
-        "Takes over the data directory of a stopped etcd",
+        "Converts a stopped etcd member's data directory to Kontiki's format",
         &[DATA_DIR, WAL_DIR],
         Action::Import,
     ),
     leaf(
         "export",
         "",
-        "Makes a data directory for etcd",
-        &[DATA_DIR, Flag::new("output-dir", Kind::Text, "", "Where to make it"), WAL_DIR],
+        "Exports a stopped member's data as an etcd data directory",
+        &[DATA_DIR, Flag::new("output-dir", Kind::Text, "", "Data directory to create for etcd"), WAL_DIR],
         Action::Export,
     ),
     leaf(
         "salvage",
         "",
-        "Makes a backup of what is sound in a damaged data directory, and says what is lost",
-        &[DATA_DIR, Flag::new("output", Kind::Text, "", "Backup file to make"), WAL_DIR],
+        "Saves the intact data of a corrupt data directory as a backup, and reports what is lost",
+        &[DATA_DIR, Flag::new("output", Kind::Text, "", "Backup file to create"), WAL_DIR],
         Action::Salvage,
     ),
     leaf(
         "verify",
         "<snapshot or data directory>",
-        "Checks all data, and names what is damaged, down to the key",
+        "Checks all data for corruption, and reports it down to the key",
         &[WAL_DIR],
         Action::Verify,
     ),
     leaf(
         "log",
         "<data directory>",
-        "Prints the entries of a member's log",
+        "Prints the Raft entries in a member's WAL",
         &[
-            Flag::new("from", Kind::Int, "0", "First index"),
+            Flag::new("from", Kind::Int, "0", "First index to print"),
             Flag::new("prefix", Kind::Text, "", "Only entries that may change keys with this prefix"),
-            Flag::new("to", Kind::Int, "0", "Last index; 0 for all"),
-            Flag::new("type", Kind::List, "", "Only these types, such as put or member"),
+            Flag::new("to", Kind::Int, "0", "Last index to print; 0 for no limit"),
+            Flag::new("type", Kind::List, "", "Only entries of these types, such as put or member"),
         ],
         Action::Log,
     ),
     leaf(
         "hashkv",
         "<snapshot or data directory>",
-        "Shows the hash of the key history",
-        &[Flag::new("rev", Kind::Int, "0", "Hash up to this revision; 0 for the newest"), WAL_DIR],
+        "Prints the KV history hash",
+        &[Flag::new("rev", Kind::Int, "0", "Hash up to this revision; 0 for the latest"), WAL_DIR],
         Action::HashKv,
     ),
     leaf(
@@ -186,22 +197,22 @@ const COMMANDS: &[Command] = &[
         "<snapshot or data directory>",
         "Counts keys and their sizes by prefix",
         &[
-            Flag::new("depth", Kind::Int, "1", "How many parts of a key make a prefix"),
-            Flag::new("separator", Kind::Text, "/", "The text that ends each part of a key"),
+            Flag::new("depth", Kind::Int, "1", "Number of key segments that form a prefix"),
+            Flag::new("separator", Kind::Text, "/", "Separator between key segments"),
             WAL_DIR,
         ],
         Action::Keys,
     ),
-    group("snapshot", "Commands about snapshots", &[], SNAPSHOT),
+    group("snapshot", "Manages snapshots", &[], SNAPSHOT),
     leaf("version", "", "Prints the version", &[], Action::Version),
     leaf("completion", completion::FORM, completion::ABOUT, &[], Action::Completion),
-    leaf("help", "[command]", "Shows how a command is used", &[], Action::Help),
+    leaf("help", "[command]", "Shows help for a command", &[], Action::Help),
 ];
 
 static ROOT: Command = Command {
     name: "etcdutl",
     form: "",
-    about: "Works on snapshots and data directories, without a server",
+    about: "Offline tools for snapshots and data directories",
     more: "",
     flags: &[],
     shared: &[Flag::new(

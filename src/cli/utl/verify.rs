@@ -48,16 +48,18 @@ pub fn verify(flags: &Flags) -> Outcome {
     show(report::print(format, &COLUMNS, Count::Many, &rows))?;
     match findings.iter().filter(|finding| finding.result.is_err()).count() {
         0 => Ok(()),
-        bad => Err(Failure::new(Exit::Error, format!("{path} is damaged: {bad} findings"))),
+        bad => Err(Failure::new(Exit::Error, format!("{path} is corrupt: {bad} findings"))),
     }
 }
 
 /// Checks a snapshot's hash. A copy of a database has none, which is no damage.
 fn hash(path: &str) -> Result<Finding, Failure> {
     let result = match interchange::checksum(&open(path)?, path)? {
-        Checksum::Right => Ok("the bytes are those that were saved".to_owned()),
-        Checksum::Missing => Ok("there is none: a copy of a database, or cut short".to_owned()),
-        Checksum::Wrong { .. } => Err("the file has changed since it was saved".to_owned()),
+        Checksum::Right => Ok("checksum matches".to_owned()),
+        Checksum::Missing => Ok("no checksum: the file is a database copy, or is truncated".to_owned()),
+        Checksum::Wrong { .. } => {
+            Err("checksum mismatch: the file has changed since it was saved".to_owned())
+        }
     };
     Ok(Finding { part: "sha256", result })
 }
@@ -138,11 +140,11 @@ fn log_and_snapshots(paths: &Paths) -> Vec<Finding> {
     let log = wal::survey(&OsDisk, &paths.wal);
     let log = log.and_then(|survey| wal::check_end(&OsDisk, paths).map(|()| survey));
     let snapshot_records = log.as_ref().map(|survey| survey.snapshot_records.clone()).unwrap_or_default();
-    let told = log.map(|survey| match survey.torn {
+    let status = log.map(|survey| match survey.torn {
         None => format!("committed up to index {}", survey.hard_state.commit),
-        Some(torn) => format!("committed up to index {}; a crash left {torn}", survey.hard_state.commit),
+        Some(torn) => format!("committed up to index {}; torn write: {torn}", survey.hard_state.commit),
     });
-    let mut findings = vec![Finding::of("log", told)];
+    let mut findings = vec![Finding::of("log", status)];
     let files = || -> Result<Vec<Finding>, Fault> {
         let files = snapshot_file::list_snapshots(&OsDisk, &paths.snap)?;
         // Only the snapshots that the log names count.

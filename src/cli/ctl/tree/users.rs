@@ -4,13 +4,17 @@ use super::{Action, Command, leaf};
 use crate::cli::gnu_flags::{Flag, Kind};
 
 pub(super) const AUTH: &[Command] = &[
-    leaf("enable", "", "Turns authorization on", &[], Action::AuthEnable),
-    leaf("disable", "", "Turns authorization off", &[], Action::AuthDisable),
-    leaf("status", "", "Shows whether authorization is on", &[], Action::AuthStatus),
+    leaf("enable", "", "Enables authentication", &[], Action::AuthEnable),
+    leaf("disable", "", "Disables authentication", &[], Action::AuthDisable),
+    leaf("status", "", "Shows whether authentication is enabled", &[], Action::AuthStatus),
 ];
 
-const INTERACTIVE: Flag =
-    Flag::new("interactive", Kind::Bool, "true", "ask for the password; else take it from standard input");
+const INTERACTIVE: Flag = Flag::new(
+    "interactive",
+    Kind::Bool,
+    "true",
+    "prompt for the password; if false, read it from standard input",
+);
 
 pub(super) const USERS: &[Command] = &[
     leaf(
@@ -20,7 +24,10 @@ pub(super) const USERS: &[Command] = &[
         &[
             INTERACTIVE,
             Flag::new("new-user-password", Kind::Text, "", "the user's password"),
-            Flag::switch("no-password", "a user without a password, known by its certificate's common name"),
+            Flag::switch(
+                "no-password",
+                "create a user without a password, who authenticates by certificate common name (CN)",
+            ),
         ],
         Action::UserAdd,
     ),
@@ -29,36 +36,36 @@ pub(super) const USERS: &[Command] = &[
         "get",
         "<user name> [options]",
         "Shows a user's roles",
-        &[Flag::switch("detail", "show what the roles permit, too")],
+        &[Flag::switch("detail", "also show the permissions of each role")],
         Action::UserGet,
     ),
-    leaf("list", "", "Lists the users", &[], Action::UserList),
+    leaf("list", "", "Lists all users", &[], Action::UserList),
     leaf("passwd", "<user name> [options]", "Changes a user's password", &[INTERACTIVE], Action::UserPasswd),
-    leaf("grant-role", "<user name> <role name>", "Gives a user a role", &[], Action::UserGrantRole),
-    leaf("revoke-role", "<user name> <role name>", "Takes a role from a user", &[], Action::UserRevokeRole),
+    leaf("grant-role", "<user name> <role name>", "Grants a role to a user", &[], Action::UserGrantRole),
+    leaf("revoke-role", "<user name> <role name>", "Revokes a role from a user", &[], Action::UserRevokeRole),
 ];
 
 const PERMISSION: &[Flag] = &[
-    Flag::switch("from-key", "all keys from the given one on, in byte order"),
-    Flag::switch("prefix", "all keys that start with the given one"),
+    Flag::switch("from-key", "match keys greater than or equal to the given key, in byte order"),
+    Flag::switch("prefix", "match keys with the given prefix"),
 ];
 
 pub(super) const ROLES: &[Command] = &[
     leaf("add", "<role name>", "Adds a role", &[], Action::RoleAdd),
     leaf("delete", "<role name>", "Deletes a role", &[], Action::RoleDelete),
-    leaf("get", "<role name>", "Shows what a role permits", &[], Action::RoleGet),
-    leaf("list", "", "Lists the roles", &[], Action::RoleList),
+    leaf("get", "<role name>", "Shows a role's permissions", &[], Action::RoleGet),
+    leaf("list", "", "Lists all roles", &[], Action::RoleList),
     leaf(
         "grant-permission",
         "[options] <role name> <permission type> <key> [endkey]",
-        "Lets a role read, write or readwrite keys",
+        "Grants a role read, write or readwrite permission on keys",
         PERMISSION,
         Action::RoleGrantPermission,
     ),
     leaf(
         "revoke-permission",
         "<role name> <key> [endkey]",
-        "Takes a permission from a role",
+        "Revokes a permission from a role",
         PERMISSION,
         Action::RoleRevokePermission,
     ),
