@@ -39,7 +39,7 @@ const REPLACE_EVERY: Micros = 1_000_000;
 const TRAILING_ZEROS_MAX: u64 = 16;
 
 /// What a member that finds damage says is wrong: one of these.
-const WRONG: [&str; 2] = ["corrupt", "the tables in"];
+const WRONG: [&str; 2] = ["corrupt", "the backend in"];
 
 /// It also says where, and what is to be done.
 const CLEAR: [&str; 2] = ["/data/member/", "add it again"];
@@ -48,7 +48,7 @@ const CLEAR: [&str; 2] = ["/data/member/", "add it again"];
 const OTHER_FAULTS: [&str; 5] = [
     "os error",
     "no storage space",
-    "the power is off",
+    "simulated power failure",
     "from before the crash",
     "could not retrieve cluster information",
 ];
@@ -262,7 +262,7 @@ mod tests {
         assert_eq!(unclear(1, said), None);
         // It may have died of something else.
         assert_eq!(unclear(1, "os error 28"), None);
-        assert_eq!(unclear(1, "flush the tables: no storage space"), None);
+        assert_eq!(unclear(1, "flush the backend: no storage space"), None);
         for less in ["/data/member/wal/0.wal is corrupt", "something is corrupt: add it again", "no"] {
             let wrong = unclear(1, less).expect("it lacks something");
             assert_eq!(wrong, format!("member 1's disk was damaged, and all that it says is: {less}"));
