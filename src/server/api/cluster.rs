@@ -31,7 +31,7 @@ impl<M: MemberApi> Cluster for Api<M> {
         let urls = urls::normalize(&request.get_ref().peer_ur_ls).map_err(|_| Refusal::BadMemberUrls)?;
         client.need(&[Need::Root]).await?;
         let (added, members) = self.member.member_add(urls, request.get_ref().is_learner).await?;
-        let Some(added) = added else { return Err(error::internal("the member added is not named")) };
+        let Some(added) = added else { return Err(error::internal("MemberAdd response has no member")) };
         Ok(Response::new(pb::MemberAddResponse {
             header: self.cluster_header(),
             member: Some(convert::member(added)),

@@ -34,8 +34,8 @@ use super::{
     budget::Charge,
     error,
     meter::{Intake, Metered, Taken},
+    request_summary,
     spans::Spans,
-    told,
 };
 use crate::wire::{
     etcdserverpb::{
@@ -232,7 +232,7 @@ impl Future for Answer {
         let Ok(mut response) = ready!(self.inner.as_mut().poll(cx));
         let took = self.started.elapsed();
         if took > self.expected {
-            self.tell_slow(took, &response);
+            self.log_slow(took, &response);
         }
         // A status among the headers means that there is no message: a handler or tonic refused the request.
         if let Some(status) = Status::from_header_map(response.headers()) {
@@ -252,7 +252,7 @@ impl Future for Answer {
 
 impl Answer {
     /// Logs a request that took long, with etcd's words.
-    fn tell_slow(&self, took: Duration, response: &http::Response<Body>) {
+    fn log_slow(&self, took: Duration, response: &http::Response<Body>) {
         let code = Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code());
         let (service, method) = split(self.uri.path());
         let first = self.taken.first();
@@ -260,8 +260,8 @@ impl Answer {
             "time spent" = ?took,
             remote = self.taken.remote().map(|remote| remote.to_string()),
             "response type" = self.uri.path(),
-            "request size" = told::size(first),
-            "request content" = told::content(service, method, first),
+            "request size" = request_summary::size(first),
+            "request content" = request_summary::content(service, method, first),
             ?code,
             "expected-duration" = ?self.expected,
             "request stats"

@@ -12,7 +12,7 @@ use super::{
     admit::{cut, wants_leader},
     client::{Client, Credentials, OnLearner},
     convert, error,
-    turns::{self, Place, Wish},
+    wait_queue::{self, Claim, Place},
 };
 use crate::{
     error::Refusal,
@@ -32,17 +32,17 @@ impl<M: MemberApi> Election for Api<M> {
     ) -> Result<Response<pb::CampaignResponse>, Status> {
         let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
         let pb::CampaignRequest { name, lease, value } = request.into_inner();
-        let wish = Wish {
+        let claim = Claim {
             name: name.clone(),
             lease: LeaseId(lease),
             value,
             overwrite: true,
             lost: Refusal::NotElected,
         };
-        let turn = turns::take_turn(&client, wish).await.map_err(error::without_code)?;
-        let Place { key, created, lease } = turn.place;
+        let acquired = wait_queue::acquire(&client, claim).await.map_err(error::without_code)?;
+        let Place { key, created, lease } = acquired.place;
         let leader = Some(pb::LeaderKey { name, key, rev: created.0, lease: lease.0 });
-        Ok(Response::new(pb::CampaignResponse { header: Some(convert::full(turn.taken)), leader }))
+        Ok(Response::new(pb::CampaignResponse { header: Some(convert::full(acquired.taken)), leader }))
     }
 
     async fn proclaim(
@@ -54,9 +54,9 @@ impl<M: MemberApi> Election for Api<M> {
         let proclaimed = async {
             let mut place = place_of(leader)?;
             if place.lease == LeaseId(0) {
-                place.lease = turns::new_session(&client).await?;
+                place.lease = wait_queue::new_session(&client).await?;
             }
-            match turns::put_at(&client, &place, value).await? {
+            match wait_queue::put_at(&client, &place, value).await? {
                 (true, header) => Ok(header),
                 (false, _) => Err(Refusal::NotElected),
             }
@@ -71,8 +71,8 @@ impl<M: MemberApi> Election for Api<M> {
     ) -> Result<Response<pb::LeaderResponse>, Status> {
         let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
         let name = request.into_inner().name;
-        match turns::first_of(&client, &name).await.map_err(error::without_code)? {
-            (Some(kv), header) => Ok(Response::new(told(header, RawKeyValue::encode(&kv)))),
+        match wait_queue::first_of(&client, &name).await.map_err(error::without_code)? {
+            (Some(kv), header) => Ok(Response::new(leader_response(header, RawKeyValue::encode(&kv)))),
             (None, _) => Err(error::without_code(Refusal::NobodyElected)),
         }
     }
@@ -95,7 +95,7 @@ impl<M: MemberApi> Election for Api<M> {
     ) -> Result<Response<pb::ResignResponse>, Status> {
         let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
         let leader = request.into_inner().leader;
-        let resigned = async { turns::leave(&client, &place_of(leader)?).await };
+        let resigned = async { wait_queue::leave(&client, &place_of(leader)?).await };
         let header = resigned.await.map_err(error::without_code)?;
         Ok(Response::new(pb::ResignResponse { header: Some(convert::full(header)) }))
     }
@@ -106,7 +106,7 @@ fn place_of(leader: Option<pb::LeaderKey>) -> Result<Place, Refusal> {
     Ok(Place { key, created: Revision(rev), lease: LeaseId(lease) })
 }
 
-fn told(header: Header, kv: RawKeyValue) -> pb::LeaderResponse {
+fn leader_response(header: Header, kv: RawKeyValue) -> pb::LeaderResponse {
     pb::LeaderResponse { header: Some(convert::full(header)), kv: Some(kv) }
 }
 
@@ -122,9 +122,9 @@ fn observe<M: MemberApi>(
         let client = Client::new(&member, credentials);
         loop {
             let (header, leader) = elected(&client, &name).await.map_err(error::without_code)?;
-            yield told(header, RawKeyValue::encode(&leader));
+            yield leader_response(header, RawKeyValue::encode(&leader));
             let create = Create::of(KeyRange::single(leader.key), header.revision.next());
-            let mut watch = turns::open(&client, create).await.map_err(error::without_code)?;
+            let mut watch = wait_queue::open(&client, create).await.map_err(error::without_code)?;
             'led: loop {
                 let frame = watch.frame().await.ok_or_else(|| error::without_code(Refusal::Stopped))?;
                 // The watch's start was compacted, so values may be missing. The next round reads the newest.
@@ -136,7 +136,7 @@ fn observe<M: MemberApi>(
                         break 'led;
                     }
                     let header = Header { revision: frame.revision, ..member.header() };
-                    yield told(header, RawKeyValue(event.kv.0));
+                    yield leader_response(header, RawKeyValue(event.kv.0));
                 }
             }
         }
@@ -162,12 +162,12 @@ fn observe<M: MemberApi>(
 /// Returns the leader, or waits for the first one. The header is of the revision at which it led.
 async fn elected<M: MemberApi>(client: &Client<'_, M>, name: &[u8]) -> Result<(Header, KeyValue), Refusal> {
     loop {
-        let (found, header) = turns::first_of(client, name).await?;
+        let (found, header) = wait_queue::first_of(client, name).await?;
         if let Some(leader) = found {
             return Ok((header, leader));
         }
-        let create = Create { no_delete: true, ..Create::of(turns::line(name), header.revision.next()) };
-        let mut watch = turns::open(client, create).await?;
+        let create = Create { no_delete: true, ..Create::of(wait_queue::line(name), header.revision.next()) };
+        let mut watch = wait_queue::open(client, create).await?;
         loop {
             let frame = watch.frame().await.ok_or(Refusal::Stopped)?;
             if frame.canceled {

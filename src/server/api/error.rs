@@ -16,7 +16,7 @@ pub(super) fn internal(what: &'static str) -> Status {
 }
 
 /// The text for a member that answers with another command's reply.
-pub(super) const OTHER_REPLY: &str = "the member answered another command";
+pub(super) const OTHER_REPLY: &str = "unexpected response type for the request";
 
 /// The status of a refusal by the lock and election services, without its code. etcd serves them through an
 /// internal client, whose errors have lost their codes.

@@ -6,7 +6,7 @@ use super::{
     Api, MemberApi,
     client::{Client, OnLearner},
     convert, error,
-    turns::{self, Wish},
+    wait_queue::{self, Claim},
 };
 use crate::{
     error::Refusal,
@@ -21,16 +21,16 @@ impl<M: MemberApi> Lock for Api<M> {
     async fn lock(&self, request: Request<pb::LockRequest>) -> Result<Response<pb::LockResponse>, Status> {
         let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
         let pb::LockRequest { name, lease } = request.into_inner();
-        let wish = Wish {
+        let claim = Claim {
             name,
             lease: LeaseId(lease),
             value: bytes::Bytes::new(),
             overwrite: false,
             lost: Refusal::SessionExpired,
         };
-        let turn = turns::take_turn(&client, wish).await.map_err(error::without_code)?;
-        let header = Some(convert::full(turn.found_first));
-        Ok(Response::new(pb::LockResponse { header, key: turn.place.key }))
+        let acquired = wait_queue::acquire(&client, claim).await.map_err(error::without_code)?;
+        let header = Some(convert::full(acquired.found_first));
+        Ok(Response::new(pb::LockResponse { header, key: acquired.place.key }))
     }
 
     async fn unlock(

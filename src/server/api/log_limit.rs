@@ -42,7 +42,7 @@ impl LogLimit {
             member.spawn(async move {
                 window_over.await;
                 let suppressed = std::mem::take(&mut this.window().suppressed);
-                tracing::warn!(suppressed, "too many {} to log each of them", this.events);
+                tracing::warn!(suppressed, "too many {}; suppressed log messages", this.events);
             });
         }
         false

@@ -30,7 +30,7 @@ use crate::{
     },
 };
 
-/// The version of etcd whose schema the tables and backups have.
+/// The version of etcd whose schema the backend and backups have.
 const STORAGE_VERSION: &str = "3.5.0";
 
 /// How many bytes of a snapshot one message carries.
@@ -248,7 +248,7 @@ fn blobs(body: SnapshotBody) -> impl Stream<Item = Result<pb::SnapshotResponse, 
             let blob_bytes = BLOB_BYTES.min(usize::try_from(remaining_bytes).unwrap_or(BLOB_BYTES));
             if held.len() < blob_bytes {
                 let Some(piece) = pieces.recv().await else {
-                    yield Err(error::internal("the snapshot broke off"));
+                    yield Err(error::internal("snapshot stream ended unexpectedly"));
                     return;
                 };
                 held.extend_from_slice(&piece);

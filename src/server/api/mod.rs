@@ -1,7 +1,8 @@
 //! etcd's gRPC API: thin async handlers between tonic and a running member.
 //!
 //! A handler checks what can be checked without state, in etcd's order, turns the message into our own
-//! types, asks the [`MemberApi`], and turns the answer back. It decides nothing that replicas must agree on.
+//! types, calls the [`MemberApi`], and converts the response. Handlers make local decisions (admission, the quota
+//! check, the memory budget of ranges), but none that replicas must agree on.
 //!
 //! ```text
 //!   bytes ──tonic──► admit (learner, hasleader) ──► check (keys, sizes, duplicates) ──► MemberApi ──► message
@@ -38,14 +39,15 @@ mod member;
 mod meter;
 mod quota;
 #[cfg(not(madsim))]
+mod request_summary;
+#[cfg(not(madsim))]
+#[cfg_attr(not(feature = "distributed-tracing"), path = "no_spans.rs")]
 mod spans;
 mod stages;
 mod status;
 mod timer;
-#[cfg(not(madsim))]
-mod told;
-mod turns;
 pub(crate) mod version;
+mod wait_queue;
 mod watch;
 mod watch_stream;
 

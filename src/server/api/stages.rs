@@ -28,7 +28,7 @@ pub enum Stage {
     Propose,
     /// A quorum has it on its disks.
     Commit,
-    /// This member's tables have it.
+    /// This member's backend has it.
     Apply,
     /// A quorum has confirmed the leader, and this member has applied all that was committed.
     Confirm,

@@ -109,7 +109,7 @@ where
                             let reason = format!("rpc error: code = {:?} desc = {refusal}", refusal.code());
                             request = WatchRequest::Refused(reason);
                         }
-                        watches.tell(WatchInput::Asked { stream: watches.id, request, taken });
+                        watches.send(WatchInput::Asked { stream: watches.id, request, taken });
                     }
                 }
                 Step::Asked(Some(Err(status)), _) => {
@@ -131,7 +131,7 @@ where
                         let _timer = Timer::start(&member, work);
                         yield Ok(kv::watch_response(frame, convert::full(member.header())));
                     }
-                    watches.tell(WatchInput::Drained(watches.id, count));
+                    watches.send(WatchInput::Drained(watches.id, count));
                 }
             }
         }

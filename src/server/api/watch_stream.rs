@@ -27,42 +27,42 @@ pub enum WatchInput {
     Closed(StreamId),
 }
 
-/// One client's stream, as [`MemberApi::open_watch`] gives it. Dropping it tells the hub.
+/// One client's stream, as [`MemberApi::open_watch`] gives it. Dropping it notifies the hub.
 pub struct WatchStream {
     pub(super) id: StreamId,
-    tell: Box<dyn Fn(WatchInput) + Send + Sync>,
+    send: Box<dyn Fn(WatchInput) + Send + Sync>,
     pub(super) frames: mpsc::UnboundedReceiver<Frame>,
     pub(super) requests: Arc<Semaphore>,
 }
 
 impl WatchStream {
-    /// Creates the stream `id`. `tell` passes input to the hub, and `frames` receives the frames that the hub
+    /// Creates the stream `id`. `send` passes input to the hub, and `frames` receives the frames that the hub
     /// sends. The hub's credit limits how many frames wait there. When the hub drops its end of `frames`, the
     /// stream ends.
     pub fn new(
         id: StreamId,
-        tell: impl Fn(WatchInput) + Send + Sync + 'static,
+        send: impl Fn(WatchInput) + Send + Sync + 'static,
         frames: mpsc::UnboundedReceiver<Frame>,
     ) -> Self {
-        Self { id, tell: Box::new(tell), frames, requests: Arc::new(Semaphore::new(REQUESTS_MAX)) }
+        Self { id, send: Box::new(send), frames, requests: Arc::new(Semaphore::new(REQUESTS_MAX)) }
     }
 
-    pub(super) fn tell(&self, input: WatchInput) {
-        (self.tell)(input);
+    pub(super) fn send(&self, input: WatchInput) {
+        (self.send)(input);
     }
 
     /// Sends a request to the hub, once there is room for it.
     pub(super) async fn ask(&self, request: WatchRequest) {
         // The semaphore is never closed; if it were, nothing would be asked.
         if let Ok(taken) = self.requests.clone().acquire_owned().await {
-            self.tell(WatchInput::Asked { stream: self.id, request, taken });
+            self.send(WatchInput::Asked { stream: self.id, request, taken });
         }
     }
 
     /// Returns the next frame; None if the hub has ended.
     pub(super) async fn frame(&mut self) -> Option<Frame> {
         let frame = self.frames.recv().await?;
-        self.tell(WatchInput::Drained(self.id, 1));
+        self.send(WatchInput::Drained(self.id, 1));
         Some(frame)
     }
 }
@@ -75,6 +75,6 @@ impl fmt::Debug for WatchStream {
 
 impl Drop for WatchStream {
     fn drop(&mut self) {
-        self.tell(WatchInput::Closed(self.id));
+        self.send(WatchInput::Closed(self.id));
     }
 }

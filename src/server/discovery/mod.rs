@@ -6,7 +6,7 @@
 //!   --discovery ───────────── a v2 service (v2.rs) ────┴▶ registry.rs┘
 //! ```
 //!
-//! `names` and `registry` decide who founds the cluster; the others carry bytes. Only a member without a log asks.
+//! `names` and `registry` decide who the initial members are; the others carry bytes. Only a member without a log asks.
 
 mod names;
 mod registry;
@@ -95,7 +95,7 @@ async fn look_up(own: &mut Own) {
                 own.addresses = found;
                 return;
             }
-            Err(error) => tracing::warn!(url = %own.url, error, "failed to resolve URL Host; trying again"),
+            Err(error) => tracing::warn!(url = %own.url, error, "failed to resolve URL Host; retrying"),
         }
         sleep(LOOKUP_PAUSE).await;
     }

@@ -1,7 +1,7 @@
-//! Who founds a cluster: what follows from a registry in which its members write themselves down.
+//! Derives the initial cluster from a discovery registry in which the members register.
 //!
 //! The one who sets the registry up writes how many members there are to be. Each member then adds an entry of its own.
-//! Those who came first found the cluster, as many as there are to be; whoever comes later is turned away. All members
+//! The earliest, up to that size, bootstrap the cluster; later ones are rejected. All members
 //! read the same entries in the same order, so all come to the same result.
 
 use std::collections::BTreeMap;
@@ -122,7 +122,7 @@ mod tests {
             Ok(match registry.next(&me.value) {
                 Ok(Next::Register) => "registers".into(),
                 Ok(Next::Wait(missing)) => format!("waits for {missing} more"),
-                Ok(Next::Found(cluster)) => format!("founds {cluster}"),
+                Ok(Next::Found(cluster)) => format!("bootstraps {cluster}"),
                 Err(error) => format!("refused: {error}"),
             })
         }

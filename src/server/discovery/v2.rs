@@ -84,8 +84,8 @@ fn target(url: &str) -> Option<(Scheme, String, Uri)> {
 impl Directory {
     /// The directory at `url`. `registered` says whether the member `me` may have an entry there.
     pub(super) fn new(url: &str, proxy: &str, me: &str, registered: bool) -> Result<Self, String> {
-        let (scheme, address, uri) =
-            target(url).ok_or_else(|| format!("--discovery={url} is no URL such as https://HOST/TOKEN"))?;
+        let (scheme, address, uri) = target(url)
+            .ok_or_else(|| format!("invalid --discovery={url}: expected a URL such as https://HOST/TOKEN"))?;
         let proxy = match proxy {
             "" => None,
             proxy => {
@@ -114,7 +114,7 @@ impl Directory {
         let head = String::from_utf8_lossy(&head);
         match head.split(' ').nth(1) {
             Some("200") => self.tls.greet(socket, address, None).await,
-            _ => Err(io::Error::other(format!("the proxy says {:?}", head.lines().next()))),
+            _ => Err(io::Error::other(format!("proxy CONNECT failed: {:?}", head.lines().next()))),
         }
     }
 

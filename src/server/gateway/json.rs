@@ -24,7 +24,7 @@ impl Json {
     /// Converts an encoded message to JSON.
     pub fn encode(&self, message: Bytes) -> Result<String, Status> {
         let wrong = |error: &dyn std::fmt::Display| {
-            Status::internal(format!("an answer can't be shown as JSON: {error}"))
+            Status::internal(format!("failed to marshal response to JSON: {error}"))
         };
         let message = DynamicMessage::decode(self.0.clone(), message).map_err(|error| wrong(&error))?;
         let mut text = Vec::new();

@@ -21,17 +21,17 @@
 //! | the same, within the moment before its first start was published | votes of that moment | **nothing** |
 //! | the same, while all who answer have never heard from a leader, and are a majority with it | everything | **nothing**, as with etcd: it looks like a new cluster |
 //! | `new`, after most members lost their disks | everything | **nothing**: it is a new cluster |
-//! | `new`, after the disk of the one first member was lost and others had joined | everything | **nothing**: its flags name no other member to ask |
+//! | `new`, after the disk of the only initial member was lost and others had joined | everything | **nothing**: its flags name no other member to ask |
 //! | `existing`, after the disk was lost | votes and entries | as for `new` |
 //! | `existing`, a member that was removed | | it is not in the list: refused |
 //! | none of the others can be reached | anything | `new` waits, `existing` is refused |
-//! | a directory whose log or tables are gone | votes and entries | refused (`directory`, `recovery`) |
+//! | a directory whose WAL or backend is gone | votes and entries | refused (`directory`, `recovery`) |
 //! | a directory that another member uses, or etcd | | the lock of the log's segments: refused |
 //! | a directory of another member of the cluster | nothing | it uses the ids in the log, not the flags, and logs a warning |
 //! | a copy of a directory, both in use | whatever the other one promises | **nothing** |
 //! | an older copy of its own directory | what came after the copy | **nothing**, as with etcd: remove the member and add it anew |
 //! | a restored backup | what came after the backup | all members are restored, and form a new cluster: give it a new token |
-//! | one member restored again, after its cluster lived on | votes and entries | `utl snapshot restore` leaves the founding marker: as for `new` |
+//! | one member restored again, after its cluster lived on | votes and entries | `utl snapshot restore` leaves the bootstrap marker: as for `new` |
 //! | `--force-new-cluster` | what only others had | only the operator: the others must not start again on their old directories |
 
 use std::collections::BTreeMap;
@@ -50,14 +50,14 @@ pub(super) type Heard = BTreeMap<Urls, (ClusterId, Vec<Member>)>;
 
 /// A member that has written the first log of a new cluster, and does not take part yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Founder {
+pub(super) struct InitialMember {
     pub id: NodeId,
     pub cluster: ClusterId,
-    /// The cluster's first members.
+    /// The cluster's initial members.
     pub members: Vec<Member>,
 }
 
-/// Whether a founder may take part.
+/// Whether an initial member may take part.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Admitted,
@@ -73,12 +73,13 @@ pub(super) fn sorted(urls: &[String]) -> Urls {
     urls
 }
 
-/// Tells the operator how to replace a member that may have forgotten votes and entries.
+/// Explains how to replace a member that may have lost votes and entries.
 fn already_bootstrapped(id: NodeId) -> String {
     format!(
-        "member {id} has already been bootstrapped: it has taken part in the cluster, and its data directory is new. It may \
-         have forgotten votes and entries. Remove it from the cluster (member remove {id}), add it again (member add), and \
-         start it with an empty data directory and --initial-cluster-state existing"
+        "member {id} has already been bootstrapped: it has run in this cluster before, but its data \
+         directory is new, so it may have lost votes and raft log entries. Remove it from the cluster \
+         (member remove {id}), add it again (member add), and start it with an empty data directory and \
+         --initial-cluster-state existing"
     )
 }
 
@@ -91,8 +92,8 @@ fn missing(me: NodeId, members: &[Member], has_answered: impl Fn(&Urls) -> bool)
     voters.div_ceil(2).saturating_sub(answered)
 }
 
-impl Founder {
-    /// Returns the members to ask: the first members, at the URLs that the answers give for them, and those that
+impl InitialMember {
+    /// Returns the members to ask: the initial members, at the URLs that the answers give for them, and those that
     /// joined later.
     pub fn whom(&self, heard: &Heard) -> Vec<Urls> {
         let lists = heard.values().filter(|(cluster, _)| *cluster == self.cluster);
@@ -123,8 +124,8 @@ impl Founder {
             ));
         }
         let majority = self.members.iter().filter(|member| !member.learner).count() / 2 + 1;
-        let to_found = majority.saturating_sub(lists.len() + 1);
-        match alive.iter().map(|list| missing(self.id, list, is_ours)).max().unwrap_or(to_found) {
+        let to_bootstrap = majority.saturating_sub(lists.len() + 1);
+        match alive.iter().map(|list| missing(self.id, list, is_ours)).max().unwrap_or(to_bootstrap) {
             0 => Verdict::Admitted,
             missing => Verdict::Waits(missing),
         }
@@ -173,8 +174,8 @@ pub(super) fn join(
             return Ok(Joined { id: me, cluster: *id, others });
         }
         refused = Some(format!(
-            "cannot fetch cluster info from peer urls: {missing} more of the other members must answer. Member {me} may \
-             have taken part before, with another data directory, and only they can know: start them first"
+            "cannot fetch cluster info from peer urls: {missing} more of the other members must respond to \
+             confirm that member {me} has not run before with another data directory: start them first"
         ));
     }
     let silence = "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs";
@@ -214,8 +215,8 @@ mod tests {
     use super::*;
 
     /// ```text
-    /// founder ID MEMBERS [ID=MEMBERS|other]...    whether a founder may take part, and whom it asks next
-    /// join ID MEMBERS [ID=MEMBERS]...             who joins with this --initial-cluster
+    /// initial_member ID MEMBERS [ID=MEMBERS|other]...    whether it may take part, and whom it asks next
+    /// join ID MEMBERS [ID=MEMBERS]...                    who joins with this --initial-cluster
     /// ```
     /// `ID=` is what that member answers. MEMBERS are numbers with a comma between: `1*` has started, `2~` learns.
     struct Runner;
@@ -261,9 +262,9 @@ mod tests {
                     Err(why) => format!("refused: {why}"),
                 });
             }
-            let founder = Founder { id, cluster: ClusterId(1), members: list };
-            let asks: Vec<String> = founder.whom(&heard).iter().map(|urls| urls.join(",")).collect();
-            Ok(match founder.judge(&heard) {
+            let initial_member = InitialMember { id, cluster: ClusterId(1), members: list };
+            let asks: Vec<String> = initial_member.whom(&heard).iter().map(|urls| urls.join(",")).collect();
+            Ok(match initial_member.judge(&heard) {
                 Verdict::Admitted => "takes part".into(),
                 Verdict::Refused(why) => format!("refused: {why}"),
                 Verdict::Waits(more) => format!("waits for {more} more, and asks {}", asks.join(" ")),

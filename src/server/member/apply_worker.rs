@@ -70,7 +70,7 @@ impl<R: Runtime> Applier<R> {
         }
         if let Err(fault) = act(self) {
             self.failed = true;
-            self.shared.exits.tell(Exit::Fault(fault));
+            self.shared.exits.report(Exit::Fault(fault));
         }
     }
 
@@ -89,7 +89,7 @@ impl<R: Runtime> Applier<R> {
                 self.shared.stats.logged.applied(begun, applied.replies.iter().map(|replied| replied.id));
             }
             let took = Duration::from_micros(clock.micros().saturating_sub(start));
-            stats.apply_time.tell_run(&applied.replies, took);
+            stats.apply_time.observe_run(&applied.replies, took);
             let entries = (applied.index.0 - before.0) as usize;
             if slow::is_slow(took, entries, self.slow) {
                 stats.slow_applies.add(1);
@@ -140,10 +140,10 @@ impl<R: Runtime> Applier<R> {
         let way = Way::of(replies.len());
         let report =
             Report { index, state_hash, state_hashes, replies, leases, changes, ..Report::default() };
-        self.driver.tell(Event::Applied(report), way);
+        self.driver.send(Event::Applied(report), way);
     }
 
-    /// Publishes the machine's current tables, index and users to readers.
+    /// Publishes the machine's current backend, index and users to readers.
     fn show_state(&self) {
         if !self.machine.auth().enabled() {
             self.shared.sessions.end_all();
@@ -162,7 +162,9 @@ impl<R: Runtime> Applier<R> {
         let (me, roster) = (self.shared.me, self.machine.roster());
         point_links(&self.shared.peers, me, roster, &[]);
         if roster.is_removed(me) {
-            tracing::warn!("this member was removed; it stops when the others know that");
+            tracing::warn!(
+                "this member was removed from the cluster; stopping once its peers know of the removal"
+            );
         }
     }
 
@@ -171,9 +173,12 @@ impl<R: Runtime> Applier<R> {
         let shared = self.shared.clone();
         let _under_way = During::of(&shared.stats.snapshot_applies);
         let (disk, old) = (shared.runtime.disk(), self.machine.tables());
-        let tables = snapshot_body::install(&disk, &shared.paths, old, index)?;
-        self.machine = Machine::open(tables, self.machine.options())?;
-        assert!(self.machine.applied() == index, "the snapshot at {index} brings the state to that index");
+        let backend = snapshot_body::install(&disk, &shared.paths, old, index)?;
+        self.machine = Machine::open(backend, self.machine.options())?;
+        assert!(
+            self.machine.applied() == index,
+            "applied index is not {index} after installing the snapshot at that index"
+        );
         // The entries that the snapshot stands for may have changed passwords, and so ended tokens.
         shared.sessions.end_all();
         self.show_state();
@@ -189,7 +194,7 @@ impl<R: Runtime> Applier<R> {
             leases_replaced: Some(self.machine.leases().seconds().collect()),
             ..Report::default()
         };
-        self.driver.tell(Event::Applied(report), Way::Task);
+        self.driver.send(Event::Applied(report), Way::Task);
         Ok(())
     }
 }

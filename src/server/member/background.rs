@@ -3,7 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{aside::Aside, context::Shared, exit::Exit, handle::Handle, jobs::KeepJob};
+use super::{blocking_pool::BlockingPool, context::Shared, exit::Exit, handle::Handle, jobs::MaintenanceJob};
 use crate::{
     auth::Who,
     error::Fault,
@@ -19,7 +19,7 @@ use crate::{
     types::NodeId,
 };
 
-/// How long a duty waits before it tries again.
+/// How long a background task waits before it tries again.
 const RETRY: Duration = Duration::from_millis(500);
 
 /// The version that members of this release agree on.
@@ -117,20 +117,20 @@ pub(crate) async fn auto_compact<R: Runtime>(handle: Handle<R>, retention: Reten
         if let Some(revision) = compactor.look(clock.now(), handle.shared.state().store().revision(), leads) {
             // If this compaction is refused, or lost with its leader, the next one covers it.
             if let Err(refusal) = handle.propose(Who::default(), Command::Compact { revision }).await {
-                tracing::warn!(%revision, %refusal, "an automatic compaction was refused");
+                tracing::warn!(%revision, %refusal, "failed auto compaction");
             }
         }
     }
 }
 
-/// Removes compacted revisions from the tables, step by step. Revisions that a reader still needs stay until the
+/// Removes compacted revisions from the backend, step by step. Revisions that a reader still needs stay until the
 /// reader is done.
 pub(crate) async fn compact<R: Runtime>(shared: Arc<Shared<R>>) {
     let mut asked = shared.facts.compact.subscribe();
     let clock = shared.runtime.clock();
     let mut began = clock.micros();
-    // A step blocks: the tables read each row that it deletes, to count its bytes.
-    let worker = Aside::start(&shared.runtime, "compactor", 1, 1);
+    // A step blocks: the backend reads each row that it deletes, to count its bytes.
+    let worker = BlockingPool::start(&shared.runtime, "compactor", 1, 1);
     loop {
         let start = clock.micros();
         let state = shared.state();
@@ -140,7 +140,7 @@ pub(crate) async fn compact<R: Runtime>(shared: Arc<Shared<R>>) {
         let Ok(written) = worker.run(Asker::default(), step).await else { return };
         match written {
             Ok(true) => {
-                shared.stats.compaction_pause_time.tell(clock.micros().saturating_sub(start) as f64);
+                shared.stats.compaction_pause_time.observe(clock.micros().saturating_sub(start) as f64);
                 clock.sleep(shared.settings.compaction_pause).await;
             }
             Ok(false) if store.compaction_finished() < store.compacted() => {
@@ -156,14 +156,14 @@ pub(crate) async fn compact<R: Runtime>(shared: Arc<Shared<R>>) {
                 let finished = store.compaction_finished();
                 if shared.facts.compacted.send_replace(finished) < finished {
                     let took = clock.micros().saturating_sub(began);
-                    shared.stats.compaction_total_time.tell(took as f64);
+                    shared.stats.compaction_total_time.observe(took as f64);
                     shared.stats.compaction_last.set(clock.unix_millis() / 1000);
                     tracing::info!(
                         compact_revision = %finished,
                         took = ?Duration::from_micros(took),
                         "finished scheduled compaction"
                     );
-                    let _ = shared.keeper.send(KeepJob::Compacted);
+                    let _ = shared.maintenance.send(MaintenanceJob::Compacted);
                 }
                 drop(state);
                 if asked.changed().await.is_err() {
@@ -171,7 +171,7 @@ pub(crate) async fn compact<R: Runtime>(shared: Arc<Shared<R>>) {
                 }
                 began = clock.micros();
             }
-            Err(fault) => return shared.exits.tell(Exit::Fault(fault)),
+            Err(fault) => return shared.exits.report(Exit::Fault(fault)),
         }
     }
 }

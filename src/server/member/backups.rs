@@ -1,7 +1,7 @@
-//! Backups: each is one consistent view of the tables, read as fast as its client takes it.
+//! Backups: each is one consistent view of the backend, read as fast as its client takes it.
 //!
 //! A separate worker reads for all backups in turns, so that they delay neither checkpoints nor requests. Nothing
-//! is copied: a backup needs disk space only for data that is removed from the tables while it lasts.
+//! is copied: a backup needs disk space only for data that is removed from the backend while it lasts.
 
 use std::{
     sync::{Arc, Weak},
@@ -50,10 +50,10 @@ impl<R: Runtime> Backups<R> {
                 BackupJob::Begin(reply) if reply.is_closed() => {}
                 BackupJob::Begin(reply) => {
                     let begun = self.begin().map(Sweep::new);
-                    drop(reply.send(begun.map_err(|fault| told(&fault))));
+                    drop(reply.send(begun.map_err(|fault| refusal_for(&fault))));
                 }
                 BackupJob::Read(mut backup, reply) => {
-                    let piece = backup.next_piece(self.piece_bytes_max).map_err(|fault| told(&fault));
+                    let piece = backup.next_piece(self.piece_bytes_max).map_err(|fault| refusal_for(&fault));
                     drop(reply.send((backup, piece.unwrap_or_default())));
                 }
             }
@@ -77,8 +77,8 @@ impl<R: Runtime> Backups<R> {
 }
 
 /// Turns a fault into an error for the client. A failed backup does not stop the member.
-fn told(fault: &Fault) -> Refusal {
-    tracing::error!(error = %fault, "a snapshot for a client can't be made");
+fn refusal_for(fault: &Fault) -> Refusal {
+    tracing::error!(error = %fault, "failed to create database snapshot for client");
     Refusal::BackupFailed
 }
 
@@ -96,7 +96,7 @@ pub(crate) async fn hand_out<R: Runtime>(
             biased;
             room = pieces.reserve() => room,
             () = clock.sleep(IDLE_MAX) => {
-                return tracing::warn!("a snapshot for a client was given up: the client has stopped reading");
+                return tracing::warn!("aborted sending database snapshot: the client has stopped reading");
             }
         };
         let (reply, read) = oneshot::channel();

@@ -1,11 +1,11 @@
-//! Boots a member from its data directory: founds a new cluster, joins one, or restarts.
+//! Boots a member from its data directory: bootstraps a new cluster, joins one, or restarts.
 
 use std::{path::Path, time::Duration};
 
 use super::{
-    admission::{self, Founder, Joined, sorted},
+    admission::{self, InitialMember, Joined, sorted},
+    bootstrap,
     directory::{self, Begin, Contents},
-    founding,
     log_worker::SnapshotFiles,
     recovery::{self, Foreseen},
     space, stored,
@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// How long a joining member waits for each answer of the others.
-const JOIN_ANSWER_MAX: Duration = Duration::from_secs(5);
+const JOIN_RESPONSE_MAX: Duration = Duration::from_secs(5);
 
 /// A member, ready to start.
 pub(crate) struct Booted<R: Runtime> {
@@ -41,13 +41,13 @@ pub(crate) struct Booted<R: Runtime> {
     pub start: Start,
     /// Members that the log does not list yet, with the URLs to reach them until it does.
     pub remotes: Vec<Member>,
-    /// The members that the log knows. Others may ask for them before the tables have caught up.
+    /// The members that the log knows. Others may ask for them before the backend has caught up.
     pub foreseen: Foreseen,
     /// Set if the member must first ask the others whether it may take part.
-    pub founder: Option<Founder>,
+    pub initial_member: Option<InitialMember>,
 }
 
-/// Checks what the data directory holds, then founds a cluster, joins one or restarts.
+/// Checks what the data directory holds, then bootstraps a cluster, joins one or restarts.
 pub(crate) async fn boot<R: Runtime>(
     runtime: &R,
     options: &MemberOptions,
@@ -58,19 +58,19 @@ pub(crate) async fn boot<R: Runtime>(
     let contents = look(&disk, paths)?;
     let begin = directory::begin(contents).map_err(|unfit| unfit.explain(paths))?;
     prepare_dirs(&disk, paths)?;
-    if begin == Begin::Again && !(contents.founding && is_only_founded(&disk, options, paths)?) {
-        return restart(runtime, options, paths, contents.founding);
+    if begin == Begin::Again && !(contents.bootstrapping && is_only_bootstrapped(&disk, options, paths)?) {
+        return restart(runtime, options, paths, contents.bootstrapping);
     }
     let (joined, first) =
-        if options.existing { (join(runtime, options).await?, Vec::new()) } else { found(options)? };
-    if contents.founding {
+        if options.existing { (join(runtime, options).await?, Vec::new()) } else { new_cluster(options)? };
+    if contents.bootstrapping {
         // The member never took part, so it begins anew: its flags may have changed.
-        founding::undo(&disk, paths)?;
+        bootstrap::undo(&disk, paths)?;
     }
-    // One that founds alone has nobody to ask. It needs the marker, too: a crash may leave its log without any entry.
-    let founds = !first.is_empty();
-    if founds {
-        founding::begin(&disk, paths)?;
+    // A sole initial member has no peer to ask. It needs the marker, too: a crash may leave its WAL empty.
+    let bootstraps = !first.is_empty();
+    if bootstraps {
+        bootstrap::begin(&disk, paths)?;
     }
     let identity = wal::Identity { node: joined.id, cluster: joined.cluster };
     wal::forget_end(&disk, paths)?;
@@ -84,26 +84,26 @@ pub(crate) async fn boot<R: Runtime>(
     if let Some(last) = entries.last() {
         hard = HardState { term: last.term, vote: None, commit: last.index };
         wal.append(&entries, Some(hard), true)?;
-    } else if contents.founding {
-        founding::end(&disk, paths)?;
+    } else if contents.bootstrapping {
+        bootstrap::end(&disk, paths)?;
     }
     tracing::info!(local_member_id = %joined.id, cluster_id = %joined.cluster, "starting local member");
     let start = SnapshotMeta::default();
     let backend = runtime.open_backend(&paths.backend)?;
     let found = Found { backend, machine: None, hard, start, entries };
-    finish(runtime, options, paths, joined, founds, wal, found)
+    finish(runtime, options, paths, joined, bootstraps, wal, found)
 }
 
-/// Whether the log holds only what a founder writes before it takes part. It holds more if etcd ran on it since.
-fn is_only_founded(disk: &impl Disk, options: &MemberOptions, paths: &Paths) -> Result<bool, Fault> {
+/// Whether the log holds only what an initial member writes before it takes part. It holds more if etcd ran on it since.
+fn is_only_bootstrapped(disk: &impl Disk, options: &MemberOptions, paths: &Paths) -> Result<bool, Fault> {
     let (_, log) = Wal::lock(disk.clone(), &paths.wal, wal_options(options))?;
-    Ok(recovery::is_only_founded(&log.hard_state, &log.start, &log.entries))
+    Ok(recovery::is_only_bootstrapped(&log.hard_state, &log.start, &log.entries))
 }
 
 /// The state that a start continues from: what the disk holds.
 struct Found<B: Backend> {
     backend: B,
-    /// The state machine, if it was opened on the same tables while they were read-only.
+    /// The state machine, if it was opened on the same backend while it was read-only.
     machine: Option<Opened<B>>,
     hard: HardState,
     start: SnapshotMeta,
@@ -133,19 +133,18 @@ fn prepare_dirs(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
 
 /// Checks what the data directory holds, and changes nothing.
 fn look(disk: &impl Disk, paths: &Paths) -> Result<Contents, Fault> {
-    let has =
-        |path: &Path| disk.exists(path).map_err(|e| Fault::io(format!("look at {}", path.display()), e));
+    let has = |path: &Path| disk.exists(path).map_err(|e| Fault::io(format!("stat {}", path.display()), e));
     Ok(Contents {
         log: wal::exists(disk, &paths.wal)?,
-        tables: has(&paths.backend)?,
+        backend: has(&paths.backend)?,
         etcd: has(&paths.snap.join("db"))?,
-        founding: has(&paths.founding)?,
+        bootstrapping: has(&paths.founding)?,
         restoring: has(&paths.restoring)?,
     })
 }
 
 /// For a new cluster: returns this member's identity, and the membership changes that its log begins with.
-fn found(options: &MemberOptions) -> Result<(Joined, Vec<Change>), Fault> {
+fn new_cluster(options: &MemberOptions) -> Result<(Joined, Vec<Change>), Fault> {
     let roster =
         Roster::initial(&options.cluster, &options.token).map_err(|e| Fault::Refused(e.to_string()))?;
     let id = roster.members().find(|m| m.name == options.name).map(|m| m.id).ok_or_else(|| {
@@ -162,7 +161,7 @@ fn found(options: &MemberOptions) -> Result<(Joined, Vec<Change>), Fault> {
 /// For a running cluster: asks its members for their list, and finds this member in it.
 async fn join<R: Runtime>(runtime: &R, options: &MemberOptions) -> Result<Joined, Fault> {
     let others = options.cluster.iter().filter(|(name, _)| **name != options.name);
-    let heard = founding::ask(runtime, others.map(|(_, urls)| sorted(urls)), JOIN_ANSWER_MAX).await;
+    let heard = bootstrap::ask(runtime, others.map(|(_, urls)| sorted(urls)), JOIN_RESPONSE_MAX).await;
     admission::join(&options.name, &options.cluster, &heard).map_err(Fault::Refused)
 }
 
@@ -171,11 +170,11 @@ fn restart<R: Runtime>(
     runtime: &R,
     options: &MemberOptions,
     paths: &Paths,
-    founds: bool,
+    bootstraps: bool,
 ) -> Result<Booted<R>, Fault> {
     let disk = runtime.disk();
-    let tables = runtime.read_backend(&paths.backend)?;
-    let applied = tables.as_ref().map_or(Ok(Index(0)), snapshot_body::applied_index)?;
+    let read_only = runtime.read_backend(&paths.backend)?;
+    let applied = read_only.as_ref().map_or(Ok(Index(0)), snapshot_body::applied_index)?;
     let from = recovery::read_from(&snapshot_file::list_snapshots(&disk, &paths.snap)?, applied);
     let read =
         |start| Wal::lock(disk.clone(), &paths.wal, WalOptions { from, start, ..wal_options(options) });
@@ -183,18 +182,18 @@ fn restart<R: Runtime>(
     let base = recovered.start.last.index;
     let machine = if applied < base {
         snapshot_body::check_received(&disk, paths, base)?;
-        drop(tables);
+        drop(read_only);
         None
     } else {
-        tables.map(|tables| open_machine(&disk, options, paths, &tables)).transpose()?
+        read_only.map(|backend| open_machine(&disk, options, paths, &backend)).transpose()?
     };
     let backend = runtime.open_backend(&paths.backend)?;
     let wal = locked.repair()?;
     if let Some(repaired) = &recovered.repaired {
-        tracing::warn!(repaired, "a crash left a torn end of the log; it was cut off");
+        tracing::warn!(repaired, "repaired WAL: truncated a torn write left by a crash");
     }
     if recovered.snapshot_records.iter().any(|record| record.last.index > base) {
-        tracing::warn!(%applied, "the tables are older than the newest snapshot; they are rebuilt from the log");
+        tracing::warn!(%applied, "backend is older than the latest snapshot; rebuilding it from the WAL");
     }
     let Recovered { identity, hard_state: hard, start, entries, .. } = recovered;
     let wal::Identity { node: me, cluster } = identity;
@@ -204,7 +203,7 @@ fn restart<R: Runtime>(
     warn_of_ignored(options, me, cluster);
     let found = Found { backend, machine, hard, start, entries };
     let joined = Joined { id: me, cluster, others: Vec::new() };
-    finish(runtime, options, paths, joined, founds, wal, found)
+    finish(runtime, options, paths, joined, bootstraps, wal, found)
 }
 
 /// Warns if the flags contradict the data directory. The directory counts, as with etcd.
@@ -214,27 +213,29 @@ fn warn_of_ignored(options: &MemberOptions, me: NodeId, cluster: ClusterId) {
         // The cluster's id does not follow from that. Nor does it from a default.
         return;
     }
-    match found(options) {
+    match new_cluster(options) {
         Ok((meant, _)) if meant.cluster == cluster && meant.id == me => {}
         Ok((meant, _)) if meant.cluster == cluster => tracing::warn!(
             member = %me, name = options.name, meant = %meant.id,
-            "the data directory belongs to another member than --name says; this server runs as the member in the data directory"
+            "--name does not match the member in the data directory; starting as the member in the data \
+             directory"
         ),
         Ok(_) | Err(_) => tracing::warn!(
             member = %me, cluster = %cluster,
-            "the data directory exists already, so --initial-cluster and --initial-cluster-token are ignored. They name another cluster than the data directory. To start a new cluster, use a new --data-dir"
+            "the data directory is already initialized, so --initial-cluster and --initial-cluster-token are \
+             ignored. They describe a different cluster. To start a new cluster, use a new --data-dir"
         ),
     }
 }
 
-/// Brings the tables to the index where the log begins, and opens the state machine. If the member `founds`, it must
-/// first ask the others whether it may take part.
+/// Brings the backend to the index where the WAL begins, and opens the state machine. If the member `bootstraps`, it
+/// must first ask the others whether it may take part.
 fn finish<R: Runtime>(
     runtime: &R,
     options: &MemberOptions,
     paths: &Paths,
     joined: Joined,
-    founds: bool,
+    bootstraps: bool,
     mut wal: Wal<R::Disk>,
     found: Found<R::Backend>,
 ) -> Result<Booted<R>, Fault> {
@@ -249,13 +250,13 @@ fn finish<R: Runtime>(
     };
     machine.rebind(backend.clone());
     if let Some(why) = unusable {
-        tracing::warn!(%why, "the saved key index can't be used; it was read from the tables, which takes longer");
+        tracing::warn!(%why, "failed to load the saved key index; rebuilt it from the backend, which takes longer");
         backend.write(SavedIndexName::forget())?;
     }
     space::log_alarms(&[], &machine.alarms().get(AlarmKind::None));
     let applied = machine.applied();
     let config = machine.configuration().clone();
-    // A change of the commit index alone is not synced to the log, so the tables may be ahead of it.
+    // A change of the commit index alone is not synced to the WAL, so the backend may be ahead of it.
     hard.commit = hard.commit.max(applied);
     if options.force_new_cluster {
         let removals = recovery::force_alone(&mut entries, &mut hard, &config, joined.id)?;
@@ -268,11 +269,12 @@ fn finish<R: Runtime>(
     };
     let foreseen = Foreseen::of(machine.roster(), applied, hard.commit, &entries, options.learners_max);
     let Joined { id: me, cluster, others: remotes } = joined;
-    let founder = founds.then(|| Founder { id: me, cluster, members: foreseen.members.clone() });
+    let initial_member =
+        bootstraps.then(|| InitialMember { id: me, cluster, members: foreseen.members.clone() });
     let restored = Restored { hard, snapshot, entries, applied, config };
     let end = wal::EndMark::open(&runtime.disk(), paths)?;
     let files = SnapshotFiles { disk: runtime.disk(), dir: paths.snap.clone(), max: options.snapshots_max };
-    Ok(Booted { me, cluster, wal, end, files, machine, restored, start, remotes, foreseen, founder })
+    Ok(Booted { me, cluster, wal, end, files, machine, restored, start, remotes, foreseen, initial_member })
 }
 
 /// Opens the state machine, with the saved key index if there is one.

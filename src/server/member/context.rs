@@ -9,9 +9,9 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{
-    aside::Readers,
+    blocking_pool::Readers,
     exit::Exits,
-    jobs::{ApplyJob, BackupJob, KeepJob, Waiter},
+    jobs::{ApplyJob, BackupJob, MaintenanceJob, Waiter},
     recovery::Foreseen,
     sessions::Sessions,
     stats::Stats,
@@ -38,12 +38,12 @@ pub(crate) struct Shared<R: Runtime> {
     pub me: NodeId,
     pub cluster: ClusterId,
     pub settings: MemberOptions,
-    /// The tables, index and users that readers see.
+    /// The backend, index and users that readers see.
     pub current: Arc<Current<R::Backend>>,
     pub peers: R::PeerNet,
     pub driver: mpsc::UnboundedSender<Event<Waiter>>,
     pub applier: mpsc::UnboundedSender<ApplyJob<R>>,
-    pub keeper: mpsc::UnboundedSender<KeepJob>,
+    pub maintenance: mpsc::UnboundedSender<MaintenanceJob>,
     pub backups: mpsc::UnboundedSender<BackupJob<R>>,
     pub hub: mpsc::UnboundedSender<HubJob>,
     pub audience: Arc<Audience>,
@@ -71,7 +71,7 @@ pub(crate) struct Facts {
     leader_for_clients: Mutex<Option<watch::Sender<Option<NodeId>>>>,
     /// The index of an entry that the current leader sent and this member can't take; 0 if there is none.
     rejected: AtomicU64,
-    /// The revision up to which old versions have been removed from the tables.
+    /// The revision up to which old versions have been removed from the backend.
     pub compacted: watch::Sender<Revision>,
     /// The revision up to which a compaction was requested.
     pub compact: watch::Sender<Revision>,
@@ -152,7 +152,7 @@ impl Facts {
     pub fn check_progress(&self) -> Result<(), String> {
         match Index(self.rejected.load(Relaxed)) {
             index if index > self.applied() => {
-                Err(format!("entry {index} of the leader can't be applied; the member's log says why"))
+                Err(format!("cannot apply entry {index} from the leader; see the server log for the cause"))
             }
             _ => Ok(()),
         }

@@ -1,31 +1,31 @@
 //! Decides whose data directory this is, and how a start continues from it, before anything in it is changed.
 //!
-//! | log | our tables | etcd's tables | what a start does |
+//! | WAL | our backend | etcd's backend | what a start does |
 //! |---|---|---|---|
-//! | no | no | no | begins anew: founds a cluster or joins one |
+//! | no | no | no | bootstraps a cluster or joins one |
 //! | yes | yes | any | continues |
-//! | yes | no | no | continues, and rebuilds the tables from the log |
+//! | yes | no | no | continues, and rebuilds the backend from the WAL |
 //! | no | yes | any | refuses: the votes are lost |
 //! | any | no | yes | refuses: it is etcd's |
 //!
-//! A directory into which a restore was broken off has none of these, and is refused.
+//! A directory into which a restore was interrupted has none of these, and is refused.
 //!
-//! If etcd ran on this directory for a while, its tables lie beside ours. The log then holds what etcd did.
+//! If etcd ran on this directory for a while, its backend lies beside ours. The WAL then holds what etcd did.
 
 use crate::{error::Fault, storage::Paths};
 
 /// The contents of a data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Contents {
-    /// Segments of a log, written by Kontiki or by etcd.
+    /// WAL segments, written by Kontiki or by etcd.
     pub log: bool,
-    /// Kontiki's tables.
-    pub tables: bool,
+    /// Kontiki's backend.
+    pub backend: bool,
     /// `member/snap/db`, which only etcd and its tools write.
     pub etcd: bool,
-    /// The marker of a founder that has not taken part yet: its log holds no promise.
-    pub founding: bool,
-    /// What a restore made that did not end.
+    /// The marker of an initial member that has not taken part yet: its log holds no promise.
+    pub bootstrapping: bool,
+    /// The leftovers of an incomplete restore.
     pub restoring: bool,
 }
 
@@ -43,14 +43,14 @@ pub(super) enum Begin {
 pub(super) enum Unfit {
     /// The directory is etcd's.
     Etcds,
-    /// There are tables without a log.
+    /// There is a backend without a WAL.
     NoLog,
-    /// There is the beginning of a member, from a restore that did not end.
+    /// There is the beginning of a member, from an incomplete restore.
     HalfRestored,
 }
 
 impl Unfit {
-    /// Tells the operator what is wrong and what to do.
+    /// Explains what is wrong and what to do.
     pub fn explain(self, paths: &Paths) -> Fault {
         let data = paths.data.display();
         Fault::Refused(match self {
@@ -60,8 +60,8 @@ impl Unfit {
                  restore it (kontiki utl snapshot restore FILE --data-dir NEW)"
             ),
             Self::NoLog => format!(
-                "{data} holds a member's tables, but {} holds no log: put the log back, or move the data directory \
-                 away and add the member to the cluster anew",
+                "{data} has a backend database, but {} has no WAL: put the WAL back, or move the data \
+                 directory away and add the member to the cluster again",
                 paths.wal.display()
             ),
             Self::HalfRestored => {
@@ -69,7 +69,8 @@ impl Unfit {
                 let log =
                     if paths.wal.starts_with(&paths.data) { String::new() } else { format!(" and {wal}") };
                 format!(
-                    "the restore of a snapshot into {data} did not end: remove {part}{log}, and run the restore again"
+                    "snapshot restore into {data} did not complete: remove {part}{log}, and run the restore \
+                     again"
                 )
             }
         })
@@ -79,12 +80,12 @@ impl Unfit {
 /// Decides by the table above.
 pub(super) fn begin(contents: Contents) -> Result<Begin, Unfit> {
     match contents {
-        Contents { etcd: true, tables: false, .. } => Err(Unfit::Etcds),
+        Contents { etcd: true, backend: false, .. } => Err(Unfit::Etcds),
         // The log may have been made already, in a directory of its own.
-        Contents { restoring: true, tables: false, .. } => Err(Unfit::HalfRestored),
+        Contents { restoring: true, backend: false, .. } => Err(Unfit::HalfRestored),
         Contents { log: true, .. } => Ok(Begin::Again),
-        Contents { founding: true, .. } => Ok(Begin::Anew),
-        Contents { tables: true, .. } => Err(Unfit::NoLog),
+        Contents { bootstrapping: true, .. } => Ok(Begin::Anew),
+        Contents { backend: true, .. } => Err(Unfit::NoLog),
         Contents { .. } => Ok(Begin::Anew),
     }
 }
@@ -99,27 +100,27 @@ mod tests {
             let has = |what| text.split(' ').any(|word| word == what);
             begin(Contents {
                 log: has("log"),
-                tables: has("tables"),
+                backend: has("backend"),
                 etcd: has("etcd"),
-                founding: has("founding"),
+                bootstrapping: has("bootstrapping"),
                 restoring: has("restoring"),
             })
         };
         for (contents, expected) in [
             ("", Ok(Begin::Anew)),
-            ("log tables", Ok(Begin::Again)),
+            ("log backend", Ok(Begin::Again)),
             ("log", Ok(Begin::Again)),
-            ("log tables etcd", Ok(Begin::Again)),
+            ("log backend etcd", Ok(Begin::Again)),
             ("log etcd", Err(Unfit::Etcds)),
             ("etcd", Err(Unfit::Etcds)),
-            ("tables", Err(Unfit::NoLog)),
-            ("tables etcd", Err(Unfit::NoLog)),
+            ("backend", Err(Unfit::NoLog)),
+            ("backend etcd", Err(Unfit::NoLog)),
             // A crash came between the marker and the log.
-            ("tables founding", Ok(Begin::Anew)),
-            ("log tables founding", Ok(Begin::Again)),
+            ("backend bootstrapping", Ok(Begin::Anew)),
+            ("log backend bootstrapping", Ok(Begin::Again)),
             ("restoring", Err(Unfit::HalfRestored)),
             ("log restoring", Err(Unfit::HalfRestored)),
-            ("log tables restoring", Ok(Begin::Again)),
+            ("log backend restoring", Ok(Begin::Again)),
         ] {
             assert_eq!(of(contents), expected, "{contents}");
         }

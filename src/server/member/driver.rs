@@ -24,7 +24,7 @@ use super::{
     context::Shared,
     exit::Exit,
     handover::Handover,
-    jobs::{ApplyJob, KeepJob, LogJob, Waiter},
+    jobs::{ApplyJob, LogJob, MaintenanceJob, Waiter},
     watch_worker::HubJob,
 };
 use crate::{
@@ -85,7 +85,7 @@ impl Way {
 }
 
 impl<R: Runtime> Reports<R> {
-    pub fn tell(&self, event: Event<Waiter>, way: Way) {
+    pub fn send(&self, event: Event<Waiter>, way: Way) {
         let Some(driver) = self.0.upgrade() else { return };
         driver.shared.report(event);
         match way {
@@ -160,7 +160,7 @@ impl<R: Runtime> Driver<R> {
                 Ok(core) => core,
                 Err(poisoned) => {
                     // A worker panicked while it held the lock, so the node may be in an inconsistent state.
-                    poisoned.into_inner().broken("a worker panicked while it had the node");
+                    poisoned.into_inner().broken("a worker panicked while holding the raft node lock");
                     return;
                 }
             };
@@ -247,18 +247,18 @@ impl<R: Runtime> Core<R> {
             PeerEvent::Message(message) => self.node.step(Event::Message(message)),
             PeerEvent::Unreachable(peer) => self.node.step(Event::Unreachable(peer)),
             PeerEvent::SnapshotSent { to, ok } => {
-                drop(self.shared.keeper.send(KeepJob::Sent(to)));
+                drop(self.shared.maintenance.send(MaintenanceJob::Sent(to)));
                 self.node.step(Event::SnapshotSent { to, ok });
             }
             PeerEvent::SnapshotReceived { from, term, snapshot, body } => {
                 self.node.step(Event::SnapshotArrived);
-                drop(self.shared.keeper.send(KeepJob::Verify { from, term, snapshot, body }));
+                drop(self.shared.maintenance.send(MaintenanceJob::Verify { from, term, snapshot, body }));
             }
             PeerEvent::TurnedAwayBy(peer) => {
                 self.turned_away_by.insert(peer);
                 if self.shared.facts.view().roster.may_leave(self.shared.me, &self.turned_away_by) {
                     self.shared.facts.note_removed();
-                    self.shared.exits.tell(Exit::Removed);
+                    self.shared.exits.report(Exit::Removed);
                 }
             }
         }
@@ -282,12 +282,12 @@ impl<R: Runtime> Core<R> {
     fn broken(&self, what: &str) {
         self.shared
             .exits
-            .tell(Exit::Fault(Fault::Refused(format!("{what}: this is a bug, please report it"))));
+            .report(Exit::Fault(Fault::Refused(format!("{what}: this is a bug, please report it"))));
     }
 
     fn apply(&self, job: ApplyJob<R>) {
         if self.shared.applier.send(job).is_err() {
-            self.broken("the applier's worker has ended");
+            self.broken("apply worker exited unexpectedly");
         }
     }
 
@@ -295,28 +295,34 @@ impl<R: Runtime> Core<R> {
         match effect {
             Effect::Persist(persist) => {
                 if self.log.send(LogJob::Append(persist)).is_err() {
-                    self.broken("the log's worker has ended");
+                    self.broken("WAL worker exited unexpectedly");
                 }
             }
             Effect::Apply(entries) => self.apply(ApplyJob::Apply(entries)),
             Effect::Install(snapshot) => self.apply(ApplyJob::Install(snapshot)),
-            Effect::Discard(index) => drop(self.shared.keeper.send(KeepJob::Discard(index))),
+            Effect::Discard(index) => drop(self.shared.maintenance.send(MaintenanceJob::Discard(index))),
             Effect::Send(messages) => self.shared.peers.send(messages),
             Effect::SendSnapshot(message) => {
                 let body = self.shared.paths.body_of(&message);
                 self.shared.peers.send_snapshot(message.to, message, body);
             }
-            Effect::Unsent(to) => drop(self.shared.keeper.send(KeepJob::Sent(to))),
-            Effect::BuildSnapshot(to) => drop(self.shared.keeper.send(KeepJob::BuildSnapshot(to))),
-            Effect::Checkpoint => drop(self.shared.keeper.send(KeepJob::Checkpoint)),
+            Effect::Unsent(to) => drop(self.shared.maintenance.send(MaintenanceJob::Sent(to))),
+            Effect::BuildSnapshot(to) => {
+                drop(self.shared.maintenance.send(MaintenanceJob::BuildSnapshot(to)))
+            }
+            Effect::Checkpoint => drop(self.shared.maintenance.send(MaintenanceJob::Checkpoint)),
             Effect::RevokeLeases(term, ids) => self.revoke(term, ids),
             Effect::CheckpointLeases(term, left) => self.checkpoint_leases(term, left),
             Effect::Corrupt(term, member) => self.alarm(term, member),
             // Sending fails if the client has disconnected. It needs no answer then.
             Effect::Answer(waiter, answer) => drop(waiter.send(answer)),
-            Effect::Unfit(leader, index) => self.tell_unfit(leader, index),
-            Effect::Diverged(how) => self.shared.exits.tell(Exit::Fault(Fault::corrupt(format!(
-                "{how}: the logs of the two members contradict each other. Keep this data directory: if the other members lost their disks and started anew, it is the only copy of the data. In that case stop them, and start this member with --force-new-cluster. Only if the others have the right data, remove this member from the cluster, move its data directory aside, and add it again"
+            Effect::Unfit(leader, index) => self.warn_unfit(leader, index),
+            Effect::Diverged(how) => self.shared.exits.report(Exit::Fault(Fault::corrupt(format!(
+                "{how}: the raft logs of the two members have diverged. Keep this data directory: if the \
+                 other members lost their disks and bootstrapped again, it is the only copy of the data. In \
+                 that case stop them, and start this member with --force-new-cluster. Only if the others \
+                 have the right data, remove this member from the cluster, move its data directory aside, \
+                 and add it again"
             )))),
             Effect::Lead(lead) => {
                 let before = *self.shared.facts.leader.borrow();
@@ -354,12 +360,16 @@ impl<R: Runtime> Core<R> {
         *self.shared.facts.leader.borrow() == Some(self.shared.me)
     }
 
-    fn tell_unfit(&mut self, leader: NodeId, index: Index) {
+    fn warn_unfit(&mut self, leader: NodeId, index: Index) {
         self.shared.facts.note_rejected(index);
         if std::mem::replace(&mut self.unfit, index) != index {
             tracing::error!(
                 %leader, %index,
-                "the leader sent an entry that this version of Kontiki does not know: an operation of a newer version, a transaction nested more than {TXN_LEVELS_MAX} levels deep, or a name of a user or role that is not UTF-8. This member is unhealthy and gets no further entries until it runs the same version as the leader. If that is etcd, `kontiki utl export` makes a data directory for it"
+                "the leader sent an entry that this version of Kontiki does not support: an operation of a \
+                 newer version, a transaction nested more than {TXN_LEVELS_MAX} levels deep, or a user or \
+                 role name that is not UTF-8. This member is unhealthy and accepts no further entries until \
+                 it runs the same version as the leader. If the leader runs etcd, `kontiki utl export` \
+                 writes a data directory for etcd"
             );
         }
     }
@@ -371,7 +381,9 @@ impl<R: Runtime> Core<R> {
         }
         tracing::error!(
             %member,
-            "the data of this member differ from those of the majority; raising a CORRUPT alarm for it. Remove the member from the cluster, add it again with an empty data directory, then disarm the alarm"
+            "data inconsistency: the member's hash differs from the majority's; raising a CORRUPT alarm for \
+             it. Remove the member from the cluster, add it again with an empty data directory, then disarm \
+             the alarm"
         );
         self.propose_own(term, Command::Alarm { action: AlarmAction::Activate, alarm });
     }

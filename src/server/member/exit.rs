@@ -25,13 +25,13 @@ impl Exits {
         (Self(sender), receiver)
     }
 
-    pub fn tell(&self, exit: Exit) {
+    pub fn report(&self, exit: Exit) {
         // Nobody receives this after the first report.
         let _ = self.0.send(exit);
     }
 
     /// Returns the value, or reports the fault and returns None.
     pub fn check<T>(&self, result: Result<T, Fault>) -> Option<T> {
-        result.map_err(|fault| self.tell(Exit::Fault(fault))).ok()
+        result.map_err(|fault| self.report(Exit::Fault(fault))).ok()
     }
 }

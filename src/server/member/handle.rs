@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::{
     backups,
     context::Shared,
-    jobs::{ApplyJob, BackupJob, KeepJob},
+    jobs::{ApplyJob, BackupJob, MaintenanceJob},
     sessions, space,
     stats::During,
     watch_worker::HubJob,
@@ -76,19 +76,19 @@ impl<R: Runtime> Handle<R> {
         }
         let view = shared.facts.view();
         let voters = view.roster.voters().map(|m| m.id).filter(|id| *id != me);
-        let heir = voters.filter_map(|id| Some((shared.peers.active_since(id)?, id))).min();
-        if let Some((_, heir)) = heir {
-            let handed = shared.ask(|waiter| Request::Transfer { to: heir, waiter });
+        let transferee = voters.filter_map(|id| Some((shared.peers.active_since(id)?, id))).min();
+        if let Some((_, transferee)) = transferee {
+            let transfer = shared.ask(|waiter| Request::Transfer { to: transferee, waiter });
             // If the transfer fails, the others hold an election.
-            tokio::select! { biased; _ = handed => {}, () = api::MemberApi::sleep(self, HAND_OVER_MAX) => {} }
+            tokio::select! { biased; _ = transfer => {}, () = api::MemberApi::sleep(self, LEADER_TRANSFER_MAX) => {} }
         }
     }
 
     /// Called after a stop. Saves what makes the next start quick.
     pub async fn close(&self) {
         let (done, closed) = oneshot::channel();
-        if self.shared.keeper.send(KeepJob::Close(done)).is_ok() {
-            // The keeper has reported its fault itself, and the member has stopped anyway.
+        if self.shared.maintenance.send(MaintenanceJob::Close(done)).is_ok() {
+            // The maintenance worker has reported its fault itself, and the member has stopped anyway.
             let _ = closed.await;
         }
     }
@@ -229,7 +229,7 @@ impl<R: Runtime> Handle<R> {
 }
 
 /// How long a stop waits for leadership to move.
-const HAND_OVER_MAX: Duration = Duration::from_secs(1);
+const LEADER_TRANSFER_MAX: Duration = Duration::from_secs(1);
 
 /// How many milliseconds pass before a question is asked again that the leader did not answer.
 const LEADER_RETRY_MS: u64 = 100;
@@ -296,12 +296,12 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
     fn took(&self, work: Work, micros: u64) {
         let (stats, micros) = (&self.shared.stats, micros as f64);
         match work {
-            Work::Request(kind, success) => stats.request_time.tell((kind, success, micros)),
-            Work::WatchCreated => stats.watch_created_time.tell(micros),
+            Work::Request(kind, success) => stats.request_time.observe((kind, success, micros)),
+            Work::WatchCreated => stats.watch_created_time.observe(micros),
             Work::WatchEvents(events) => {
-                stats.watch_sent_time.tell(micros);
+                stats.watch_sent_time.observe(micros);
                 if events > 0 {
-                    stats.watch_event_time.tell(micros / events as f64);
+                    stats.watch_event_time.observe(micros / events as f64);
                 }
             }
         }
@@ -333,9 +333,9 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
         let found = self.read_range(request, charge).await;
         let took = clock.micros().saturating_sub(start) as f64;
         if found.is_ok() {
-            stats.range_time.tell(took)
+            stats.range_time.observe(took)
         } else {
-            stats.failed_range_time.tell(took)
+            stats.failed_range_time.observe(took)
         }
         found
     }

@@ -1,4 +1,4 @@
-//! The jobs of a member's workers, and the channel for an answer.
+//! The jobs of a member's workers, and the channel for a response.
 
 use std::path::PathBuf;
 
@@ -19,7 +19,7 @@ use crate::{
 /// Sends the node's answer to the task that waits for it.
 pub(crate) type Waiter = oneshot::Sender<Result<Answer, Refusal>>;
 
-/// Jobs of the log's worker.
+/// Jobs of the WAL worker.
 pub(crate) enum LogJob {
     /// Write this, and report when it is durable.
     Append(Persist),
@@ -41,9 +41,9 @@ pub(crate) enum ApplyJob<R: Runtime> {
 /// A function that reads the state machine.
 pub(crate) type Look<R> = Box<dyn FnOnce(&Machine<<R as Runtime>::Backend>) + Send>;
 
-/// Jobs of the keeper.
-pub(crate) enum KeepJob {
-    /// Flush the tables, then name a snapshot of them in the log.
+/// Jobs of the maintenance worker.
+pub(crate) enum MaintenanceJob {
+    /// Flush the backend, then record a snapshot of it in the WAL.
     Checkpoint,
     /// A compaction has finished. It may have made the saved index useless.
     Compacted,

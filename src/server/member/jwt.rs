@@ -30,7 +30,7 @@ pub(crate) fn of_flag(value: &str) -> Result<Option<Arc<dyn TokenSigner>>, Fault
     match value.split_once(',').unwrap_or((value, "")) {
         ("" | "simple", options) => pairs(options).map(|_| None).map_err(refused),
         ("jwt", options) => Ok(Some(Arc::new(Jwt::of_options(options).map_err(refused)?))),
-        (other, _) => Err(refused(format!("unknown kind of token {other:?}: use simple or jwt"))),
+        (other, _) => Err(refused(format!("unknown token type {other:?}: use simple or jwt"))),
     }
 }
 
@@ -38,7 +38,7 @@ pub(crate) fn of_flag(value: &str) -> Result<Option<Arc<dyn TokenSigner>>, Fault
 fn pairs(options: &str) -> Result<Vec<(&str, &str)>, String> {
     let options = options.split(',').filter(|option| !option.is_empty());
     let pairs = options.map(|option| {
-        option.split_once('=').ok_or_else(|| format!("{option:?} is no option: use name=value"))
+        option.split_once('=').ok_or_else(|| format!("invalid option {option:?}: use name=value"))
     });
     pairs.collect()
 }
@@ -106,7 +106,7 @@ impl TokenSigner for Jwt {
             match error {
             // etcd accepts these tokens, so their owner will not expect the refusal.
             TokenError::Audience(_) if !self.audience_warning.is_completed() => self.audience_warning.call_once(|| {
-                tracing::warn!(%error, "refused a JWT token; to accept its audience, add aud=NAME to --auth-token");
+                tracing::warn!(%error, "rejected a JWT token; to accept its audience, add aud=NAME to --auth-token");
             }),
             _ => tracing::debug!(%error, "failed to parse a JWT token"),
         }
@@ -145,12 +145,12 @@ mod tests {
         let why = |options: &str| Jwt::of_options(options).expect_err("it is wrong");
         assert_eq!(why(""), "sign-method is missing");
         assert_eq!(why("sign-method=HS256"), "priv-key is missing");
-        assert_eq!(why("x"), "\"x\" is no option: use name=value");
+        assert_eq!(why("x"), "invalid option \"x\": use name=value");
         assert!(why("sign-method=none").starts_with("unknown sign-method \"none\""));
         assert!(why("sign-method=RS256,priv-key=,ttl=").starts_with("priv-key is missing"));
         assert!(why("priv-key=/nosuch").starts_with("/nosuch: "));
         let why = with_secret("s", "sign-method=RS256,pub-key=/dev/null").expect_err("these are no keys");
-        assert!(why.starts_with("priv-key: there is no private key in it"), "{why}");
+        assert!(why.starts_with("priv-key: no private key found"), "{why}");
         assert!(of_flag("simple").is_ok_and(|signer| signer.is_none()));
         assert!(of_flag("paper").is_err() && of_flag("simple,x").is_err());
     }
@@ -183,6 +183,6 @@ mod tests {
         assert_eq!(reader.verify(&token, 1_000), Some(("u".into(), 7)));
         assert_eq!(with_pair(None, STRANGE).expect("as well").verify(&token, 1_000), None);
         let why = with_pair(Some(PRIVATE), STRANGE).expect_err("they are no pair");
-        assert_eq!(why, "priv-key and pub-key do not belong together");
+        assert_eq!(why, "priv-key and pub-key do not match");
     }
 }

@@ -58,7 +58,7 @@ impl<R: Runtime> LogWorker<R> {
         }
         if let Err(fault) = self.try_work(jobs) {
             self.failed = true;
-            self.exits.tell(Exit::Fault(fault));
+            self.exits.report(Exit::Fault(fault));
         }
     }
 
@@ -82,7 +82,7 @@ impl<R: Runtime> LogWorker<R> {
         }
         self.stats.wal_bytes.set(self.wal.written());
         if let Some(id) = done {
-            self.driver.tell(Event::Persisted(id), Way::of(entries));
+            self.driver.send(Event::Persisted(id), Way::of(entries));
         }
         if let Some(snapshot) = checkpoint {
             self.checkpoint(&snapshot)?;
@@ -109,7 +109,7 @@ impl<R: Runtime> LogWorker<R> {
         self.wal.purge()?;
         self.files.purge()?;
         let report = Report { flushed: Some(index), ..Report::default() };
-        self.driver.tell(Event::Applied(report), Way::Task);
+        self.driver.send(Event::Applied(report), Way::Task);
         Ok(())
     }
 }

@@ -1,11 +1,11 @@
-//! The keeper: does long work on the tables, so that applying and appending do not wait for it.
+//! The maintenance worker: does long work on the backend, so that applying and appending do not wait for it.
 
 use std::{path::Path, sync::Arc};
 
 use super::{
     context::Shared,
     exit::Exit,
-    jobs::{KeepJob, LogJob},
+    jobs::{LogJob, MaintenanceJob},
 };
 use crate::{
     error::Fault,
@@ -23,47 +23,47 @@ use crate::{
     types::{Index, NodeId, Term},
 };
 
-/// Does the keeper's jobs one by one.
-pub(crate) struct Keeper<R: Runtime> {
+/// Does the maintenance worker's jobs one by one.
+pub(crate) struct MaintenanceWorker<R: Runtime> {
     pub shared: Arc<Shared<R>>,
     pub log: tokio::sync::mpsc::UnboundedSender<LogJob>,
     /// About how many bytes a frame of a snapshot's body has.
     pub frame_bytes_max: usize,
 }
 
-impl<R: Runtime> Keeper<R> {
-    pub fn work(&mut self, jobs: Vec<KeepJob>) {
+impl<R: Runtime> MaintenanceWorker<R> {
+    pub fn work(&mut self, jobs: Vec<MaintenanceJob>) {
         for job in jobs {
             if let Err(fault) = self.job(job) {
-                self.shared.exits.tell(Exit::Fault(fault));
+                self.shared.exits.report(Exit::Fault(fault));
             }
         }
     }
 
-    fn job(&mut self, job: KeepJob) -> Result<(), Fault> {
+    fn job(&mut self, job: MaintenanceJob) -> Result<(), Fault> {
         match job {
-            KeepJob::Checkpoint => self.checkpoint(),
-            KeepJob::Compacted => self.compacted(),
+            MaintenanceJob::Checkpoint => self.checkpoint(),
+            MaintenanceJob::Compacted => self.compacted(),
             // Sending fails if the caller has given up.
-            KeepJob::Close(done) => self.close().map(|()| _ = done.send(())),
-            KeepJob::BuildSnapshot(to) => self.build(to),
-            KeepJob::Verify { from, term, snapshot, body } => self.verify(from, term, snapshot, &body),
+            MaintenanceJob::Close(done) => self.close().map(|()| _ = done.send(())),
+            MaintenanceJob::BuildSnapshot(to) => self.build(to),
+            MaintenanceJob::Verify { from, term, snapshot, body } => self.verify(from, term, snapshot, &body),
             // A snapshot that is not applied yet may have been received again, and be needed now.
-            KeepJob::Discard(index) if index > self.shared.facts.applied() => Ok(()),
-            KeepJob::Discard(index) => self.remove(&self.shared.paths.received(index)),
-            KeepJob::Sent(to) => self.remove_outgoing(to),
+            MaintenanceJob::Discard(index) if index > self.shared.facts.applied() => Ok(()),
+            MaintenanceJob::Discard(index) => self.remove(&self.shared.paths.received(index)),
+            MaintenanceJob::Sent(to) => self.remove_outgoing(to),
         }
     }
 
     fn checkpoint(&self) -> Result<(), Fault> {
         let state = self.shared.state();
-        // Described before the flush, so that the flushed tables reach at least this index. Read from one view,
+        // Described before the flush, so that the flushed backend reaches at least this index. Read from one view,
         // because entries are applied meanwhile.
         let snapshot = snapshot_body::describe(&state.tables().snapshot()?)?;
         self.save_index(&state, Occasion::Checkpoint)?;
         self.flush(state.tables())?;
         if let Err(error) = self.remove_received(snapshot.meta.last.index) {
-            tracing::warn!(%error, "old snapshots could not be removed; the next checkpoint tries again");
+            tracing::warn!(%error, "failed to purge old snapshots; retrying at the next checkpoint");
         }
         let _ = self.log.send(LogJob::Checkpoint(snapshot));
         Ok(())
@@ -79,15 +79,15 @@ impl<R: Runtime> Keeper<R> {
         self.flush(state.tables())
     }
 
-    fn flush(&self, tables: &R::Backend) -> Result<(), Fault> {
+    fn flush(&self, backend: &R::Backend) -> Result<(), Fault> {
         let Shared { runtime, paths, .. } = &*self.shared;
-        let named = SavedIndexName::load(tables)?;
-        tables.flush()?;
-        // Older files may be removed only now: the tables that no longer name them are durable.
+        let named = SavedIndexName::load(backend)?;
+        backend.flush()?;
+        // Older files may be removed only now: the backend that no longer references them is durable.
         if let Some(name) = named
             && let Err(error) = index_file::purge(&runtime.disk(), paths, name.at)
         {
-            tracing::warn!(%error, "old files of the key index could not be removed; the next checkpoint tries again");
+            tracing::warn!(%error, "failed to purge old key index files; retrying at the next checkpoint");
         }
         Ok(())
     }
@@ -95,9 +95,9 @@ impl<R: Runtime> Keeper<R> {
     /// Saves the key index if enough has changed. A failure does not stop the member: its next start takes longer.
     fn save_index(&self, state: &State<R::Backend>, occasion: Occasion) -> Result<(), Fault> {
         let Shared { runtime, paths, .. } = &*self.shared;
-        let (store, tables) = (state.store(), state.tables());
+        let (store, backend) = (state.store(), state.tables());
         let changed = Changed {
-            saved: SavedIndexName::load(tables)?.map(|name| name.at),
+            saved: SavedIndexName::load(backend)?.map(|name| name.at),
             now: store.revision(),
             compacted: store.compacted(),
             keys: self.shared.stats.keys.get(),
@@ -108,16 +108,16 @@ impl<R: Runtime> Keeper<R> {
         let Some(mut cut) = store.cut()? else { return Ok(()) };
         match index_file::write(&runtime.disk(), paths, store, &mut cut) {
             Ok(name) => {
-                tables.write(name.batch())?;
+                backend.write(name.batch())?;
                 assert!(
-                    SavedIndexName::load(tables)? == Some(name),
-                    "the tables name what a start is to read"
+                    SavedIndexName::load(backend)? == Some(name),
+                    "backend does not reference the key index file that was just saved"
                 );
                 Ok(())
             }
             Err(NotWritten::Overtaken) => Ok(()),
             Err(NotWritten::Failed(error)) => {
-                tracing::warn!(%error, "the key index could not be saved; the next start takes longer");
+                tracing::warn!(%error, "failed to save the key index; the next start will take longer");
                 Ok(())
             }
         }
@@ -131,7 +131,7 @@ impl<R: Runtime> Keeper<R> {
                 Ok(())
             }
             Err(error) => {
-                tracing::warn!(%from, %error, "a received snapshot can't be used; the sender will try again");
+                tracing::warn!(%from, %error, "failed to verify received snapshot; the sender will retry");
                 let _ = self.shared.driver.send(Event::SnapshotUnfit);
                 self.remove(body)
             }
@@ -145,7 +145,7 @@ impl<R: Runtime> Keeper<R> {
         if body == received {
             return snapshot_body::verify(&disk, paths, index);
         }
-        tracing::info!(%index, "the leader sent a database of etcd; it is converted");
+        tracing::info!(%index, "received an etcd database snapshot from the leader; converting it");
         interchange::adopt(&disk, body, snapshot, &received)?;
         self.remove(body)
     }
@@ -155,7 +155,7 @@ impl<R: Runtime> Keeper<R> {
     fn build(&self, to: NodeId) -> Result<(), Fault> {
         let built = self.try_build(to);
         if let Err(error) = &built {
-            tracing::warn!(%to, %error, "no snapshot could be made for a member that is behind; this member tries again");
+            tracing::warn!(%to, %error, "failed to create snapshot for a slow follower; will retry");
             // If this fails, too, the next try removes it.
             let _ = self.remove_outgoing(to);
         }
@@ -184,8 +184,8 @@ impl<R: Runtime> Keeper<R> {
         Ok(snapshot)
     }
 
-    /// Removes the bodies of received snapshots that the tables have gone beyond. A crash, or another leader, may have left
-    /// them.
+    /// Removes the bodies of received snapshots that the backend has passed. A crash or a leader change may have
+    /// left them.
     fn remove_received(&self, until: Index) -> Result<(), Fault> {
         self.remove_snapshots(|name| Paths::received_index(name).is_some_and(|index| index <= until))
     }

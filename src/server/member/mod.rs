@@ -3,25 +3,25 @@
 //! ```text
 //!            api, peer port ── Handle ──▶ driver ── node
 //!                  ▲               ▲       │  │
-//!      frames      │    replies    │       │  └▶ log_worker ── log, snapshot files
+//!      frames      │    replies    │       │  └▶ log_worker ── WAL, snapshot files
 //!   watch_worker ◀─┼─ events ─ apply_worker ◀──┘
 //!                  └─── reads ──▶ store       maintenance: flushes, snapshots; backups
-//!                       └ long ones ─▶ aside
+//!                       └ long ones ─▶ blocking_pool
 //! ```
 //!
 //! Invariant: after a fault, a worker does nothing more, and the member stops.
 
 mod admission;
 mod apply_worker;
-mod aside;
 mod background;
 mod backups;
+mod blocking_pool;
 mod boot;
+mod bootstrap;
 pub(super) mod context;
 mod directory;
 mod driver;
 mod exit;
-mod founding;
 mod handle;
 mod handover;
 mod jobs;

@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// The longest pause between two lines about a missing leader.
-const TOLD_AGAIN_MAX: Duration = Duration::from_secs(60);
+const LOG_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 /// Runs until the member stops.
 pub(super) async fn run<R: Runtime>(shared: Arc<Shared<R>>) {
@@ -18,8 +18,8 @@ pub(super) async fn run<R: Runtime>(shared: Arc<Shared<R>>) {
     let mut leader = shared.facts.leader.subscribe();
     let (mut known, mut since) = (None, clock.now());
     let mut pause = shared.settings.limits.leaderless_max;
-    // Whether the log knows that a leader is missing.
-    let mut told = false;
+    // Whether the missing leader has been logged.
+    let mut warned = false;
     loop {
         let now = *leader.borrow_and_update();
         if let Some(text) = changed(shared.me, known, now, shared.facts.term()) {
@@ -27,10 +27,10 @@ pub(super) async fn run<R: Runtime>(shared: Arc<Shared<R>>) {
             let name = now.and_then(|id| Some(view.roster.member(id)?.name.as_str()));
             tracing::info!(leader = name, "{text}");
             let seconds = clock.now().since(since) / 1_000;
-            if told && now.is_some() {
-                tracing::info!(seconds, "the cluster has a leader again, after so many seconds without");
+            if warned && now.is_some() {
+                tracing::info!(seconds, "leader elected");
             }
-            told = false;
+            warned = false;
             (since, pause) = (clock.now(), shared.settings.limits.leaderless_max);
         }
         known = now;
@@ -43,9 +43,9 @@ pub(super) async fn run<R: Runtime>(shared: Arc<Shared<R>>) {
                 let connected = view.roster.voters().map(|m| m.id).filter(|id| connected(*id)).collect();
                 if let Some(text) = leaderless(&view.roster, &connected) {
                     tracing::warn!(seconds = clock.now().since(since) / 1_000, "{text}");
-                    told = true;
+                    warned = true;
                 }
-                pause = (2 * pause).min(TOLD_AGAIN_MAX);
+                pause = (2 * pause).min(LOG_INTERVAL_MAX);
             }
         }
     }
@@ -75,7 +75,8 @@ fn leaderless(roster: &Roster, connected: &BTreeSet<NodeId>) -> Option<String> {
         lost.map(|m| format!("{} ({}, {})", m.name, m.id, m.peer_urls.join(" "))).collect();
     Some(if connected.len() < quorum {
         format!(
-            "no leader: the quorum is missing. {} of {voters} voters are connected and {quorum} are needed; not connected: {}",
+            "no leader: no quorum. {} of {voters} voters are connected and {quorum} are needed; not \
+             connected: {}",
             connected.len(),
             lost.join(", ")
         )
@@ -94,17 +95,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn leaders_are_told_in_the_words_of_etcd() {
+    fn leaders_are_logged_in_the_words_of_etcd() {
         let [one, two] = [NodeId(0xa1), NodeId(0xb2)];
-        let told = |before, now| changed(one, before, now, Term(7)).unwrap_or_default();
-        assert_eq!(told(None, Some(two)), "raft.node: a1 elected leader b2 at term 7");
-        assert_eq!(told(Some(two), None), "raft.node: a1 lost leader b2 at term 7");
-        assert_eq!(told(Some(two), Some(one)), "raft.node: a1 changed leader from b2 to a1 at term 7");
-        assert_eq!(told(Some(two), Some(two)), "");
+        let text = |before, now| changed(one, before, now, Term(7)).unwrap_or_default();
+        assert_eq!(text(None, Some(two)), "raft.node: a1 elected leader b2 at term 7");
+        assert_eq!(text(Some(two), None), "raft.node: a1 lost leader b2 at term 7");
+        assert_eq!(text(Some(two), Some(one)), "raft.node: a1 changed leader from b2 to a1 at term 7");
+        assert_eq!(text(Some(two), Some(two)), "");
     }
 
     #[test]
-    fn who_is_lost_is_told() {
+    fn disconnected_voters_are_named() {
         let cluster: BTreeMap<_, _> =
             (1..=3).map(|n| (format!("n{n}"), vec![format!("http://10.0.0.{n}:2380")])).collect();
         let roster = Roster::initial(&cluster, "token").expect("a cluster");

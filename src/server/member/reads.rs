@@ -1,5 +1,5 @@
 //! Reads of the store that may take long. The request's own task reads the first piece, which is enough for most.
-//! Workers read the rest ([`super::aside`]), so that other requests do not wait for it.
+//! Workers read the rest ([`super::blocking_pool`]), so that other requests do not wait for it.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ impl<R: Runtime> Reading<R> {
     fn step(&mut self) -> Result<Option<(RangeResponse, Charge)>, mvcc::Error> {
         let Some(mut chunk) = self.cursor.next_chunk()? else {
             return Err(Fault::Refused(
-                "a range went on behind its end; this is a bug: please report it".into(),
+                "range cursor read past its end; this is a bug: please report it".into(),
             )
             .into());
         };

@@ -13,67 +13,70 @@ use crate::{
     wire,
 };
 
-/// Returns where to begin reading the log: at the newest snapshot that the tables include. `snapshots` are sorted,
+/// Returns where to begin reading the log: at the newest snapshot that the backend includes. `snapshots` are sorted,
 /// the newest first.
 pub(super) fn read_from(snapshots: &[LogId], applied: Index) -> Index {
     snapshots.iter().map(|last| last.index).find(|index| *index <= applied).unwrap_or_default()
 }
 
-/// How the tables are brought to the index where the log begins.
+/// How the backend is brought to the index where the log begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Tables {
-    /// They include that index already.
+pub(super) enum BackendRecovery {
+    /// It includes that index already.
     Ready,
     /// A snapshot was received from a peer; the start installs it.
     Install,
-    /// The log is read again from this older snapshot record, because the tables lack the entries after it.
+    /// The log is read again from this older snapshot record, because the backend lacks the entries after it.
     Rebuild(LogId),
-    /// Impossible: entries between the tables and the log are missing.
+    /// Impossible: entries between the backend and the log are missing.
     Lost,
 }
 
-/// Decides how the tables reach `base`, the snapshot record where the log begins. `snapshot_records` are all that the
+/// Decides how the backend reaches `base`, the snapshot record where the log begins. `snapshot_records` are all that the
 /// log has. `received` says whether the body of the snapshot at `base` is on the disk.
-pub(super) fn tables(
+pub(super) fn backend_recovery(
     applied: Index,
     base: Index,
     snapshot_records: &[SnapshotMeta],
     received: bool,
-) -> Tables {
+) -> BackendRecovery {
     if applied >= base {
-        return Tables::Ready;
+        return BackendRecovery::Ready;
     }
     if received {
-        return Tables::Install;
+        return BackendRecovery::Install;
     }
     // A restored member's log begins with a snapshot of term 1. What that held was never in the log. In a cluster that was
-    // founded, term 1 has only the founders' entries.
+    // bootstrapped, term 1 has only the initial members' entries.
     let restored = |record: &SnapshotMeta| record.last.term == Term(1) && record.last.index > applied;
     if snapshot_records.iter().any(restored) {
-        return Tables::Lost;
+        return BackendRecovery::Lost;
     }
     let older = snapshot_records.iter().map(|record| record.last).filter(|last| last.index <= applied).max();
-    older.map_or(Tables::Lost, Tables::Rebuild)
+    older.map_or(BackendRecovery::Lost, BackendRecovery::Rebuild)
 }
 
-/// Whether a log holds only what a founder writes before it takes part: no vote, and no proposed entry.
-pub(super) fn is_only_founded(hard: &HardState, start: &SnapshotMeta, entries: &[Entry]) -> bool {
-    let founds = |entry: &Entry| matches!(entry.payload, Payload::Change(_)) && entry.term.0 == 1;
-    start.last == LogId::default() && hard.vote.is_none() && hard.term.0 <= 1 && entries.iter().all(founds)
+/// Whether a log holds only what an initial member writes before it takes part: no vote, and no proposed entry.
+pub(super) fn is_only_bootstrapped(hard: &HardState, start: &SnapshotMeta, entries: &[Entry]) -> bool {
+    let bootstraps = |entry: &Entry| matches!(entry.payload, Payload::Change(_)) && entry.term.0 == 1;
+    start.last == LogId::default()
+        && hard.vote.is_none()
+        && hard.term.0 <= 1
+        && entries.iter().all(bootstraps)
 }
 
-/// The members according to the whole log. Other members may ask for them right after a start, while the tables are
+/// The members according to the whole log. Other members may ask for them right after a start, while the backend is
 /// still behind the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Foreseen {
-    /// The last entry that the list has taken in. Once it is applied, the tables know at least as much. What comes behind
-    /// it may never be committed: for that, a member may be needed that still has to learn from the tables that it is one.
+    /// The last entry that the list has taken in. Once it is applied, the backend knows at least as much. Later
+    /// entries may never be committed: that may need a member that has yet to learn from its backend that it is one.
     pub until: Index,
     pub members: Vec<Member>,
 }
 
 impl Foreseen {
-    /// Reads the entries that the tables have not applied yet.
+    /// Reads the entries that the backend has not applied yet.
     ///
     /// Who is a member is decided by committed changes only: one that joins takes its id from this list, and with the id
     /// of a change that is never committed nobody would talk to it. That a member has started counts without a commit:
@@ -112,7 +115,7 @@ impl Foreseen {
                         }
                         let before = roster.member(id).cloned();
                         roster.set_attributes(id, &name, &client_urls, &mut unused);
-                        // Each member tells its own at each start. Mostly that is nothing new.
+                        // Each member publishes its own at each start. Mostly that is nothing new.
                         if roster.member(id) != before.as_ref() {
                             until = entry.index;
                         }
@@ -146,7 +149,7 @@ pub(super) fn force_alone(
     }
     if !config.is_voter(me) {
         return Err(Fault::Refused(format!(
-            "--force-new-cluster: this member ({me}) is no voter of its cluster, so it can't form a new one"
+            "--force-new-cluster: this member ({me}) is not a voting member, so it cannot form a new cluster"
         )));
     }
     let others: Vec<NodeId> = config.members().filter(|node| *node != me).collect();
@@ -185,10 +188,10 @@ mod tests {
     };
 
     /// ```text
-    /// start applied=N base=N [snapshots=N,N] [records=N,N] [restored=N] [received]   what a start does with its tables
-    /// founded [ENTRY]...                                              whether a log has nothing but a founding
+    /// start applied=N base=N [snapshots=N,N] [records=N,N] [restored=N] [received]   what a start does with its backend
+    /// bootstrapped [ENTRY]...                                         whether a log has only bootstrap entries
     /// alone ME voters=N,N [learners=N,N] commit=N [ENTRY]...          --force-new-cluster
-    /// members commit=N [ENTRY]...                                     whom others are told of; `N*` has started
+    /// members commit=N [ENTRY]...                                     the member list that peers get; `N*` has started
     /// ```
     /// An ENTRY is `TERM.INDEX:WHAT`; what is `put`, `+N`, `-N`, `~N` or `*N`: a voter added, a member removed, a learner
     /// added, a member that says that it has started.
@@ -273,11 +276,11 @@ mod tests {
                     .map(|last| SnapshotMeta { last, ..SnapshotMeta::default() })
                     .collect();
                 let received = rest.iter().any(|word| word == "received");
-                let how = match tables(applied, base, &snapshot_records, received) {
-                    Tables::Rebuild(last) => format!("rebuild from record {}", last.index),
+                let how = match backend_recovery(applied, base, &snapshot_records, received) {
+                    BackendRecovery::Rebuild(last) => format!("rebuild from record {}", last.index),
                     other => format!("{other:?}").to_lowercase(),
                 };
-                write!(out, "read the log from {}; tables: {how}", read_from(&snapshots, applied))?;
+                write!(out, "read the log from {}; backend: {how}", read_from(&snapshots, applied))?;
                 return Ok(out);
             }
             let (me, rest) = match command.name.as_str() {
@@ -287,8 +290,8 @@ mod tests {
             let mut entries = rest.iter().map(|text| entry(text)).collect::<Result<Vec<_>, _>>()?;
             let term = entries.last().map_or(Term(0), |last| last.term);
             let mut hard = HardState { term, vote: None, commit };
-            if command.name == "founded" {
-                return Ok(is_only_founded(&hard, &SnapshotMeta::default(), &entries).to_string());
+            if command.name == "bootstrapped" {
+                return Ok(is_only_bootstrapped(&hard, &SnapshotMeta::default(), &entries).to_string());
             }
             if command.name == "members" {
                 let known = Foreseen::of(&Roster::default(), applied, commit, &entries, 1);
@@ -324,12 +327,12 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_a_later_term_or_a_snapshot_is_more_than_a_founding() {
+    fn a_vote_a_later_term_or_a_snapshot_is_more_than_a_bootstrap() {
         let (hard, start) = (HardState { term: Term(1), ..HardState::default() }, SnapshotMeta::default());
-        assert!(is_only_founded(&hard, &start, &[]));
-        assert!(!is_only_founded(&HardState { vote: Some(NodeId(1)), ..hard }, &start, &[]));
-        assert!(!is_only_founded(&HardState { term: Term(2), ..hard }, &start, &[]));
+        assert!(is_only_bootstrapped(&hard, &start, &[]));
+        assert!(!is_only_bootstrapped(&HardState { vote: Some(NodeId(1)), ..hard }, &start, &[]));
+        assert!(!is_only_bootstrapped(&HardState { term: Term(2), ..hard }, &start, &[]));
         let last = LogId { term: Term(1), index: Index(3) };
-        assert!(!is_only_founded(&hard, &SnapshotMeta { last, ..start }, &[]));
+        assert!(!is_only_bootstrapped(&hard, &SnapshotMeta { last, ..start }, &[]));
     }
 }

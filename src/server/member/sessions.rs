@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 
-use super::aside::Aside;
+use super::blocking_pool::BlockingPool;
 use crate::{
     auth::{Session, Tokens},
     error::Refusal,
@@ -28,7 +28,7 @@ const NONCE_LETTERS: usize = 16;
 
 pub(crate) struct Sessions {
     tokens: Mutex<Tokens>,
-    passwords: Aside,
+    passwords: BlockingPool,
     hasher: Arc<dyn PasswordHasher>,
     signer: Option<Arc<dyn TokenSigner>>,
     /// Limits the log's lines about invalid tokens.
@@ -39,7 +39,7 @@ impl Sessions {
     pub fn new<R: Runtime>(runtime: &R, options: &MemberOptions) -> Self {
         Self {
             tokens: Mutex::new(Tokens::new(options.token_ttl.as_millis() as u64)),
-            passwords: Aside::start(runtime, "password", PASSWORD_WORKERS, PASSWORDS_WAITING_MAX),
+            passwords: BlockingPool::start(runtime, "password", PASSWORD_WORKERS, PASSWORDS_WAITING_MAX),
             hasher: options.password_hasher.clone(),
             signer: options.token_signer.clone(),
             invalid_tokens: LogLimit::new("invalid auth tokens"),

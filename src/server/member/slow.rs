@@ -45,7 +45,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_told_by_command() {
+    fn requests_are_counted_by_command() {
         let replied = |command, reply| Replied { id: 1, command, revision: Revision(2), reply };
         let replies = vec![
             replied("LeaseRevoke", Ok(Reply::LeaseRevoke)),

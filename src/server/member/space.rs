@@ -10,7 +10,7 @@ use crate::{
     storage::Backend as _,
 };
 
-/// Rewrites the tables while the member serves. If that fails, the member stops.
+/// Defragments the backend while the member serves. If that fails, the member stops.
 pub(super) async fn defragment<R: Runtime>(shared: &Shared<R>) -> Result<(), Refusal> {
     let _under_way = During::of(&shared.stats.defrags);
     let (clock, state) = (shared.runtime.clock(), shared.state());
@@ -25,7 +25,7 @@ pub(super) async fn defragment<R: Runtime>(shared: &Shared<R>) -> Result<(), Ref
     shared.exits.check(begun).ok_or(Refusal::Stopped)?;
     end.await.map_err(|_| Refusal::Stopped)?;
     shared.exits.check(state.tables().check()).ok_or(Refusal::Stopped)?;
-    shared.stats.defrag_time.tell(clock.micros().saturating_sub(start) as f64);
+    shared.stats.defrag_time.observe(clock.micros().saturating_sub(start) as f64);
     Ok(())
 }
 

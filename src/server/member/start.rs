@@ -5,20 +5,20 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    admission::Founder,
+    admission::InitialMember,
     apply_worker::{self, Applier},
-    aside::Readers,
     background,
     backups::Backups,
+    blocking_pool::Readers,
     boot::{self, Booted},
+    bootstrap,
     context::{Facts, Shared, View},
     driver::{Core, Driver},
     exit::{Exit, Exits},
-    founding,
     handle::Handle,
     jobs::Waiter,
     log_worker::{LogWorker, SnapshotFiles},
-    maintenance::Keeper,
+    maintenance::MaintenanceWorker,
     quorum_watch,
     sessions::Sessions,
     stats::Stats,
@@ -49,7 +49,7 @@ pub struct Running<R: Runtime> {
     leaving: bool,
     stop: oneshot::Sender<()>,
     driver: Task,
-    duties: Vec<Task>,
+    background_tasks: Vec<Task>,
 }
 
 impl<R: Runtime> Running<R> {
@@ -73,8 +73,8 @@ impl<R: Runtime> Running<R> {
 
     /// Stops the member: it accepts nothing new, and writes to the log what is on its way there.
     pub async fn stop(self) {
-        for duty in self.duties {
-            duty.abort();
+        for task in self.background_tasks {
+            task.abort();
         }
         let _ = self.stop.send(());
         // When the driver ends, the workers' queues close, except for senders that the handle still holds.
@@ -91,7 +91,7 @@ const PEER_EVENTS_MAX: usize = 16 * 1024;
 /// How many jobs a worker takes at once.
 const LOG_BATCH_MAX: usize = 1024;
 const APPLY_BATCH_MAX: usize = 1024;
-const KEEP_BATCH_MAX: usize = 1;
+const MAINTENANCE_BATCH_MAX: usize = 1;
 const BACKUP_BATCH_MAX: usize = 1;
 const HUB_BATCH_MAX: usize = 4096;
 
@@ -104,11 +104,11 @@ pub async fn start<R: Runtime>(runtime: R, options: MemberOptions) -> Result<Run
     let (peer_tx, peer_rx) = mpsc::channel(PEER_EVENTS_MAX);
     let (log_tx, log_rx) = mpsc::unbounded_channel();
     let (applier_tx, applier_rx) = mpsc::unbounded_channel();
-    let (keeper_tx, keeper_rx) = mpsc::unbounded_channel();
+    let (maintenance_tx, maintenance_rx) = mpsc::unbounded_channel();
     let (backups_tx, backups_rx) = mpsc::unbounded_channel();
     let (hub_tx, hub_rx) = mpsc::unbounded_channel();
 
-    let Booted { me, cluster, wal, end, files, machine, restored, start, remotes, foreseen, founder } =
+    let Booted { me, cluster, wal, end, files, machine, restored, start, remotes, foreseen, initial_member } =
         booted;
     let local = Local { id: me, cluster, peer_urls: options.peer_urls.clone(), snap_dir: paths.snap.clone() };
     let peers = runtime.open_peers(&local, peer_tx)?;
@@ -123,7 +123,7 @@ pub async fn start<R: Runtime>(runtime: R, options: MemberOptions) -> Result<Run
         peers,
         driver: driver_tx,
         applier: applier_tx,
-        keeper: keeper_tx,
+        maintenance: maintenance_tx,
         backups: backups_tx,
         hub: hub_tx,
         audience: Arc::default(),
@@ -139,7 +139,7 @@ pub async fn start<R: Runtime>(runtime: R, options: MemberOptions) -> Result<Run
     let options = &shared.settings;
     shared.stats.keys.set(shared.count_keys()?);
     let node = Node::new(node_config, restored, start).map_err(|e| {
-        Fault::corrupt(format!("{e}: this member can't start from the log in {}", shared.paths.wal.display()))
+        Fault::corrupt(format!("{e}: cannot restart from the WAL in {}", shared.paths.wal.display()))
     })?;
 
     let driver = Driver::new(Core::new(node, options.tick_ms, log_tx.clone(), shared.clone()));
@@ -154,37 +154,35 @@ pub async fn start<R: Runtime>(runtime: R, options: MemberOptions) -> Result<Run
         failed: false,
     };
     runtime.spawn_worker("applier", applier_rx, APPLY_BATCH_MAX, move |jobs| applier.work(jobs));
-    let mut keeper = Keeper {
-        shared: shared.clone(),
-        log: log_tx,
-        frame_bytes_max: options.tuning.snapshot_frame_bytes_max,
-    };
-    runtime.spawn_worker("keeper", keeper_rx, KEEP_BATCH_MAX, move |jobs| keeper.work(jobs));
+    let frame_bytes_max = options.tuning.snapshot_frame_bytes_max;
+    let mut maintenance = MaintenanceWorker { shared: shared.clone(), log: log_tx, frame_bytes_max };
+    runtime.spawn_worker("keeper", maintenance_rx, MAINTENANCE_BATCH_MAX, move |jobs| maintenance.work(jobs));
     let mut backups = Backups::new(shared.clone(), options.tuning.backup_piece_bytes_max);
     runtime.spawn_worker("backups", backups_rx, BACKUP_BATCH_MAX, move |jobs| backups.work(jobs));
     let mut hub = hub_worker(&shared);
     runtime.spawn_worker("watch", hub_rx, HUB_BATCH_MAX, move |jobs: Vec<HubJob>| hub.work(jobs));
 
     let (stop, stopped) = oneshot::channel();
-    let driver = Task::start(&runtime, drive(driver, shared.clone(), founder, (driver_rx, peer_rx), stopped));
+    let driver =
+        Task::start(&runtime, drive(driver, shared.clone(), initial_member, (driver_rx, peer_rx), stopped));
     let handle = Handle { shared };
-    let duties = start_duties(&handle);
-    Ok(Running { handle, exits: exited, leaving: false, stop, driver, duties })
+    let background_tasks = start_background_tasks(&handle);
+    Ok(Running { handle, exits: exited, leaving: false, stop, driver, background_tasks })
 }
 
-/// Runs the driver. A founder must be admitted first; until then its node handles no events.
+/// Runs the driver. An initial member must be admitted first; until then its node handles no events.
 async fn drive<R: Runtime>(
     driver: Arc<Driver<R>>,
     shared: Arc<Shared<R>>,
-    founder: Option<Founder>,
+    initial_member: Option<InitialMember>,
     (requests, peer_events): (mpsc::UnboundedReceiver<Event<Waiter>>, mpsc::Receiver<PeerEvent>),
     mut stopped: oneshot::Receiver<()>,
 ) {
-    if let Some(founder) = founder {
+    if let Some(initial_member) = initial_member {
         let admitted = tokio::select! {
             biased;
             _ = &mut stopped => return,
-            admitted = founding::admit(&shared.runtime, &shared.paths, &founder) => admitted,
+            admitted = bootstrap::admit(&shared.runtime, &shared.paths, &initial_member) => admitted,
         };
         if shared.exits.check(admitted).is_none() {
             return;
@@ -246,7 +244,7 @@ fn hub_worker<R: Runtime>(shared: &Arc<Shared<R>>) -> HubWorker<R> {
     }
 }
 
-fn start_duties<R: Runtime>(handle: &Handle<R>) -> Vec<Task> {
+fn start_background_tasks<R: Runtime>(handle: &Handle<R>) -> Vec<Task> {
     let (runtime, options) = (&handle.shared.runtime, &handle.shared.settings);
     vec![
         Task::start(

@@ -67,7 +67,7 @@ impl<T> Observed<T> {
         drop(self.0.set(Box::new(listener)));
     }
 
-    pub fn tell(&self, value: T) {
+    pub fn observe(&self, value: T) {
         if let Some(listener) = self.0.get() {
             listener(value);
         }
@@ -75,24 +75,24 @@ impl<T> Observed<T> {
 }
 
 impl Observed {
-    /// Does `work` and tells how long it took, in microseconds.
+    /// Does `work` and records how long it took, in microseconds.
     pub fn time<T>(&self, clock: &impl Clock, work: impl FnOnce() -> T) -> T {
         let start = clock.micros();
         let done = work();
-        self.tell(clock.micros().saturating_sub(start) as f64);
+        self.observe(clock.micros().saturating_sub(start) as f64);
         done
     }
 }
 
 impl Observed<(&'static str, bool, f64, usize)> {
-    /// Tells of a run of commands. They are applied together, so each gets an equal share of the time.
-    pub fn tell_run(&self, replies: &[Replied], took: Duration) {
+    /// Records a run of commands. They are applied together, so each gets an equal share of the time.
+    pub fn observe_run(&self, replies: &[Replied], took: Duration) {
         let share = took.as_micros() as f64 / replies.len().max(1) as f64;
         let kind =
             |replied: &Replied| (replied.command, matches!(replied.reply, Ok(_) | Err(Refusal::Compacted)));
         for alike in replies.chunk_by(|a, b| kind(a) == kind(b)) {
             let (command, done) = kind(&alike[0]);
-            self.tell((command, done, share, alike.len()));
+            self.observe((command, done, share, alike.len()));
         }
     }
 }
@@ -234,7 +234,7 @@ impl Stats {
             match change {
                 LeaseChange::Granted(_, seconds) => {
                     self.leases_granted.add(1);
-                    self.lease_ttl.tell(*seconds as f64);
+                    self.lease_ttl.observe(*seconds as f64);
                 }
                 LeaseChange::Revoked(_) => self.leases_revoked.add(1),
                 LeaseChange::Checkpointed(..) => {}
@@ -293,9 +293,9 @@ mod tests {
             replied("Compaction", Err(Refusal::Compacted)),
         ];
         let (times, heard) = (Observed::default(), Arc::new(Mutex::new(Vec::new())));
-        let told = heard.clone();
-        times.listen(move |run| told.lock().expect("nobody panics").push(run));
-        times.tell_run(&run, Duration::from_micros(10));
+        let sink = heard.clone();
+        times.listen(move |run| sink.lock().expect("nobody panics").push(run));
+        times.observe_run(&run, Duration::from_micros(10));
         let wanted = [("Put", false, 2.5, 1), ("LeaseRevoke", true, 2.5, 2), ("Compaction", true, 2.5, 1)];
         assert_eq!(*heard.lock().expect("nobody panics"), wanted);
     }

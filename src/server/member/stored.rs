@@ -1,7 +1,7 @@
-//! Reads a member's log from where its tables need it, and checks that the two fit. It changes nothing, so a start and
+//! Reads a member's WAL from where its backend needs it, and checks that the two fit. It changes nothing, so a start and
 //! the offline commands refuse the same directories, and leave them as they are.
 
-use super::recovery::{self, Tables};
+use super::recovery::{self, BackendRecovery};
 use crate::{
     error::{Fault, REPLACE_OR_SALVAGE},
     raft::LogId,
@@ -12,7 +12,8 @@ use crate::{
     types::Index,
 };
 
-/// Reads the log for tables that have applied the entry `applied`. `read` reads it from a snapshot on, or from the newest.
+/// Reads the WAL for a backend that has applied the entry `applied`. `read` reads it from a given snapshot, or
+/// from the latest.
 ///
 /// The result begins after `applied` only if the body of a received snapshot is there to bridge the gap.
 pub(crate) fn read_log<L>(
@@ -26,10 +27,10 @@ pub(crate) fn read_log<L>(
     let base = recovered.start.last.index;
     let received = applied < base && snapshot_body::is_received(disk, paths, base)?;
     let missing = || snapshot_body::tables_missing(disk, paths, base);
-    match recovery::tables(applied, base, &recovered.snapshot_records, received) {
-        Tables::Ready | Tables::Install => {}
-        Tables::Lost => return Err(missing()),
-        Tables::Rebuild(start) => {
+    match recovery::backend_recovery(applied, base, &recovered.snapshot_records, received) {
+        BackendRecovery::Ready | BackendRecovery::Install => {}
+        BackendRecovery::Lost => return Err(missing()),
+        BackendRecovery::Rebuild(start) => {
             drop(log);
             (log, recovered) = read(Some(start)).map_err(|_| missing())?;
         }
@@ -37,7 +38,8 @@ pub(crate) fn read_log<L>(
     let last = recovered.entries.last().map_or(recovered.start.last.index, |entry| entry.index);
     if last < applied {
         return Err(Fault::corrupt(format!(
-            "the log in {} ends at index {last}, but the tables have applied {applied}: entries are missing. Nothing was changed. {REPLACE_OR_SALVAGE}",
+            "the WAL in {} ends at index {last}, but the backend has applied index {applied}: entries are \
+             missing. Nothing was changed. {REPLACE_OR_SALVAGE}",
             paths.wal.display()
         )));
     }

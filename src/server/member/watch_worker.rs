@@ -104,7 +104,7 @@ impl<R: Runtime> HubWorker<R> {
             self.job(job);
         }
         if let Err(fault) = self.hand_out() {
-            self.exits.tell(Exit::Fault(fault));
+            self.exits.report(Exit::Fault(fault));
         }
     }
 
@@ -113,16 +113,16 @@ impl<R: Runtime> HubWorker<R> {
             HubJob::Open(reply) => {
                 if self.hub.streams() == 0 {
                     self.audience.set(true);
-                    // The hub was not told of changes while no stream was open. It treats them as history.
+                    // The hub was not notified of changes while no stream was open. It treats them as history.
                     self.hub.events(&[], self.store.revision());
                 }
                 let stream = self.hub.open_stream();
                 let (frames, received) = mpsc::unbounded_channel();
                 self.streams.insert(stream, frames);
                 let hub = self.again.clone();
-                let tell = move |input| _ = hub.upgrade().map(|hub| hub.send(HubJob::Input(input)));
+                let send = move |input| _ = hub.upgrade().map(|hub| hub.send(HubJob::Input(input)));
                 // If its client has left meanwhile, the stream is dropped, and tells the hub.
-                drop(reply.send(WatchStream::new(stream, tell, received)));
+                drop(reply.send(WatchStream::new(stream, send, received)));
             }
             HubJob::Input(WatchInput::Asked { stream, request, taken: _ }) => {
                 self.hub.request(stream, request, self.store.revision(), self.now);
@@ -141,7 +141,7 @@ impl<R: Runtime> HubWorker<R> {
                 let start = self.clock.micros();
                 self.hub.tick(now);
                 if progress {
-                    self.stats.watch_progress_time.tell((self.clock.micros() - start) as f64);
+                    self.stats.watch_progress_time.observe((self.clock.micros() - start) as f64);
                 }
                 if now.since(self.counted) >= COUNT_MS {
                     self.counted = now;

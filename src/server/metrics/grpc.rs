@@ -98,7 +98,7 @@ const SERVICES: [Service; 7] = [
 /// values.
 const CLIENT_VERSIONS_MAX: usize = 16;
 
-/// The label of a client that tells no version, and the versions that most clients tell.
+/// The label of a client that sends no version, and the versions that most clients send.
 const USUAL_VERSIONS: [&str; 4] = ["unknown", "3.4", "3.5", "3.6"];
 
 /// One method's counters, and those that it shares with others.
@@ -137,16 +137,16 @@ impl GrpcMetrics {
         let sent = builder.counters("grpc_server_msg_sent_total", "Messages sent to clients.", &LABELS);
         let handled = builder.counters(
             "grpc_server_handled_total",
-            "RPCs ended, by code.",
+            "RPCs completed, by status code.",
             &["grpc_type", "grpc_service", "grpc_method", "grpc_code"],
         );
         let seconds = extensive.then(|| {
             let buckets = vec![0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
-            builder.histograms("grpc_server_handling_seconds", "Time of an RPC.", &LABELS, buckets)
+            builder.histograms("grpc_server_handling_seconds", "Latency of RPCs.", &LABELS, buckets)
         });
         let client_requests = builder.counters(
             "etcd_server_client_requests_total",
-            "Requests by type and by the API version that the client names.",
+            "Client requests, by type and client API version.",
             &["type", "client_api_version"],
         );
         let received_bytes = builder.counter(

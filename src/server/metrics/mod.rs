@@ -39,8 +39,8 @@ pub(crate) struct Builder<'a>(&'a Registry);
 
 impl Builder<'_> {
     fn add<C: Collector + Clone + 'static>(&self, made: prometheus::Result<C>) -> C {
-        let collector = made.expect("names and buckets in this file are well formed");
-        self.0.register(Box::new(collector.clone())).expect("each name in this file stands once");
+        let collector = made.expect("invalid metric name or buckets");
+        self.0.register(Box::new(collector.clone())).expect("duplicate metric name");
         collector
     }
 
@@ -98,21 +98,23 @@ families! {
     /// The member and its part in the cluster.
     RaftMetrics {
         has_leader: IntGauge = gauge("etcd_server_has_leader", "Whether a leader is known: 1 or 0.");
-        is_leader: IntGauge = gauge("etcd_server_is_leader", "Whether this member leads: 1 or 0.");
+        is_leader: IntGauge = gauge("etcd_server_is_leader", "Whether this member is the leader: 1 or 0.");
         is_learner: IntGauge = gauge("etcd_server_is_learner", "Whether this member is a learner: 1 or 0.");
-        leader_changes: IntCounter = counter("etcd_server_leader_changes_seen_total", "Changes of leader seen.");
+        leader_changes: IntCounter =
+            counter("etcd_server_leader_changes_seen_total", "Leader changes seen by this member.");
         heartbeat_failures: IntCounter =
             counter("etcd_server_heartbeat_send_failures_total", "Heartbeats that the leader sent too late.");
         proposals_committed: IntGauge = gauge("etcd_server_proposals_committed_total", "The commit index.");
         proposals_applied: IntGauge = gauge("etcd_server_proposals_applied_total", "The applied index.");
-        proposals_pending: IntGauge = gauge("etcd_server_proposals_pending", "Proposals that wait for a result.");
+        proposals_pending: IntGauge = gauge("etcd_server_proposals_pending", "Pending proposals.");
         proposals_failed: IntCounter = counter("etcd_server_proposals_failed_total", "Proposals that failed.");
         slow_read_indexes: IntCounter = counter(
-            "etcd_server_slow_read_indexes_total", "Linearizable reads whose confirmation was late once.");
-        read_indexes_failed: IntCounter =
-            counter("etcd_server_read_indexes_failed_total", "Linearizable reads that got no confirmation.");
+            "etcd_server_slow_read_indexes_total", "Linearizable reads whose read index request timed out.");
+        read_indexes_failed: IntCounter = counter(
+            "etcd_server_read_indexes_failed_total",
+            "Linearizable reads whose read index request failed, timeouts excluded.");
         learner_promote_failures: IntCounterVec = counters(
-            "etcd_server_learner_promote_failures", "Learners that were not promoted, by reason.", &["Reason"]);
+            "etcd_server_learner_promote_failures", "Failed learner promotions, by reason.", &["Reason"]);
         learner_promote_successes: IntCounter =
             counter("etcd_server_learner_promote_successes", "Learners promoted.");
     }
@@ -125,71 +127,71 @@ families! {
         version: IntGaugeVec = gauges("etcd_server_version", "1 for the server's version.", &["server_version"]);
         cluster_version: IntGaugeVec = gauges(
             "etcd_cluster_version", "1 for the cluster's version, MAJOR.MINOR.", &["cluster_version"]);
-        health_success: IntCounter = counter("etcd_server_health_success", "Good answers of /health.");
-        health_failures: IntCounter = counter("etcd_server_health_failures", "Bad answers of /health.");
+        health_success: IntCounter = counter("etcd_server_health_success", "Successful /health checks.");
+        health_failures: IntCounter = counter("etcd_server_health_failures", "Failed /health checks.");
         healthcheck: IntGaugeVec = gauges(
-            "etcd_server_healthcheck", "The newest result of a check of livez or readyz: 1 or 0.",
+            "etcd_server_healthcheck", "The latest result of each livez and readyz check: 1 or 0.",
             &["type", "name"]);
         healthchecks: IntCounterVec = counters(
-            "etcd_server_healthchecks_total", "Results of the checks of livez and readyz.",
+            "etcd_server_healthchecks_total", "Results of livez and readyz checks, by status.",
             &["type", "name", "status"]);
-        quota_bytes: IntGauge = gauge("etcd_server_quota_backend_bytes", "The quota of the store in bytes.");
+        quota_bytes: IntGauge = gauge("etcd_server_quota_backend_bytes", "The backend quota in bytes.");
         slow_applies: IntCounter =
-            counter("etcd_server_slow_apply_total", "Entries that took longer to apply than the warning limit.");
+            counter("etcd_server_slow_apply_total", "Entries that took longer to apply than the warning threshold.");
         apply_seconds: HistogramVec = histograms(
             "etcd_server_apply_duration_seconds", "Time to apply an entry.", &["version", "op", "success"],
             doubling(0.0001, 20));
         snapshot_apply_in_progress: IntGauge = gauge(
-            "etcd_server_snapshot_apply_in_progress_total", "1 while a received snapshot is taken over.");
+            "etcd_server_snapshot_apply_in_progress_total", "1 while a received snapshot is being applied.");
         range_seconds: HistogramVec = histograms(
-            "etcd_server_range_duration_seconds", "Time of a range.", &["success"], doubling(0.0001, 20));
+            "etcd_server_range_duration_seconds", "Latency of range requests.", &["success"], doubling(0.0001, 20));
         request_seconds: HistogramVec = histograms(
             "etcd_server_request_duration_seconds",
-            "Time of a request, from its check to its result: of writes, ranges and transactions that only read.",
+            "Latency of writes, ranges and read-only transactions, from validation to result.",
             &["type", "success"], doubling(0.001, 14));
         watch_control_seconds: Histogram = histogram(
             "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds",
-            "Time to send the answer to the creation of a watch.", doubling(0.001, 14));
+            "Time to send the response to a watch create request.", doubling(0.001, 14));
         watch_stream_seconds: Histogram = histogram(
             "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds",
-            "Time to send the events of a watch that are sent together, or its progress.", doubling(0.001, 14));
+            "Time to send a batch of watch events or a progress notification.", doubling(0.001, 14));
         watch_event_seconds: Histogram = histogram(
             "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds",
-            "The same time divided by the number of events. Progress does not count.", doubling(0.001, 14));
+            "Time to send a batch of watch events, per event. Excludes progress notifications.", doubling(0.001, 14));
         watch_progress_seconds: Histogram = histogram(
             "etcd_debugging_server_watch_send_loop_progress_duration_seconds",
-            "Time to find the watches that get progress.", doubling(0.001, 14));
+            "Time to find the watchers that are due a progress notification.", doubling(0.001, 14));
         alarms: IntGaugeVec = gauges(
             "etcd_debugging_server_alarms", "1 for each active alarm.", &["server_id", "alarm_type"]);
         feature_enabled: IntGaugeVec = gauges(
             "etcd_server_feature_enabled", "Whether a feature gate is on: 1 or 0.", &["name", "stage"]);
-        auth_revision: IntGauge = gauge("etcd_debugging_auth_revision", "The revision of users and roles.");
+        auth_revision: IntGauge = gauge("etcd_debugging_auth_revision", "The revision of the auth store.");
     }
 }
 
 families! {
-    /// Log, tables and snapshots on the disk.
+    /// WAL, backend and snapshots on the disk.
     DiskMetrics {
         wal_fsync: Histogram = histogram(
-            "etcd_disk_wal_fsync_duration_seconds", "Time of a sync of the log.", doubling(0.001, 14));
+            "etcd_disk_wal_fsync_duration_seconds", "Latency of WAL fsyncs.", doubling(0.001, 14));
         wal_write: Histogram = histogram(
-            "etcd_disk_wal_write_duration_seconds", "Time of a write to the log.", doubling(0.001, 14));
-        wal_write_bytes: IntGauge = gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the log.");
+            "etcd_disk_wal_write_duration_seconds", "Latency of WAL writes.", doubling(0.001, 14));
+        wal_write_bytes: IntGauge = gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the WAL.");
         backend_commit: Histogram = histogram(
-            "etcd_disk_backend_commit_duration_seconds", "Time of a commit of the tables.", doubling(0.001, 14));
+            "etcd_disk_backend_commit_duration_seconds", "Latency of backend commits.", doubling(0.001, 14));
         backend_snapshot: Histogram = histogram(
-            "etcd_disk_backend_snapshot_duration_seconds", "Time that a snapshot of the tables was held.",
+            "etcd_disk_backend_snapshot_duration_seconds", "Time that a backend snapshot was held open.",
             doubling(0.01, 17));
         backend_defrag: Histogram = histogram(
-            "etcd_disk_backend_defrag_duration_seconds", "Time of a defragmentation.", doubling(0.1, 13));
+            "etcd_disk_backend_defrag_duration_seconds", "Duration of backend defragmentations.", doubling(0.1, 13));
         defrag_inflight: IntGauge = gauge("etcd_disk_defrag_inflight", "1 while defragmenting.");
         snap_fsync: Histogram = histogram(
-            "etcd_snap_fsync_duration_seconds", "Time of a sync of a snapshot file.", doubling(0.001, 14));
+            "etcd_snap_fsync_duration_seconds", "Latency of snapshot file fsyncs.", doubling(0.001, 14));
         snap_db_fsync: Histogram = histogram(
-            "etcd_snap_db_fsync_duration_seconds", "Time of a sync of a received snapshot's body.",
+            "etcd_snap_db_fsync_duration_seconds", "Latency of fsyncs of received database snapshots.",
             doubling(0.001, 14));
         snap_db_save: Histogram = histogram(
-            "etcd_snap_db_save_total_duration_seconds", "Time to receive and keep a snapshot's body.",
+            "etcd_snap_db_save_total_duration_seconds", "Time to receive and save a database snapshot.",
             doubling(0.1, 10));
         snap_save: Histogram = histogram(
             "etcd_debugging_snap_save_total_duration_seconds", "Time to write a snapshot file.",
@@ -206,9 +208,9 @@ families! {
         active_peers: IntGaugeVec = gauges(
             "etcd_network_active_peers", "1 for each peer that is connected.", &["Local", "Remote"]);
         known_peers: IntGaugeVec = gauges(
-            "etcd_network_known_peers", "1 for each peer of the configuration.", &["Local", "Remote"]);
+            "etcd_network_known_peers", "1 for each peer in the cluster configuration.", &["Local", "Remote"]);
         disconnected_peers: IntCounterVec = counters(
-            "etcd_network_disconnected_peers_total", "Links to peers that broke.", &["Local", "Remote"]);
+            "etcd_network_disconnected_peers_total", "Peer disconnections.", &["Local", "Remote"]);
         peer_sent_bytes: IntCounterVec =
             counters("etcd_network_peer_sent_bytes_total", "Bytes sent to a peer.", &["To"]);
         peer_received_bytes: IntCounterVec =
@@ -216,9 +218,9 @@ families! {
         peer_sent_failures: IntCounterVec = counters(
             "etcd_network_peer_sent_failures_total", "Messages to a peer that were dropped.", &["To"]);
         peer_received_failures: IntCounterVec = counters(
-            "etcd_network_peer_received_failures_total", "Receptions from a peer that failed.", &["From"]);
+            "etcd_network_peer_received_failures_total", "Failures to receive from a peer.", &["From"]);
         peer_round_trip: HistogramVec = histograms(
-            "etcd_network_peer_round_trip_time_seconds", "Round trip to a peer.", &["To"], doubling(0.0001, 16));
+            "etcd_network_peer_round_trip_time_seconds", "Round-trip time to a peer.", &["To"], doubling(0.0001, 16));
         snapshot_sends: IntGaugeVec = gauges(
             "etcd_network_snapshot_send_inflights_total", "Snapshots being sent.", &["To"]);
         snapshot_send_success: IntCounterVec =
@@ -233,53 +235,56 @@ families! {
         snapshot_receive_success: IntCounterVec =
             counters("etcd_network_snapshot_receive_success", "Snapshots received.", &["From"]);
         snapshot_receive_failures: IntCounterVec =
-            counters("etcd_network_snapshot_receive_failures", "Snapshots that did not come whole.", &["From"]);
+            counters("etcd_network_snapshot_receive_failures", "Snapshots that could not be received.", &["From"]);
         snapshot_receive_seconds: HistogramVec = histograms(
             "etcd_network_snapshot_receive_total_duration_seconds", "Time to receive a snapshot.", &["From"],
             doubling(0.1, 10));
         stream_failures: IntCounterVec = counters(
-            "etcd_network_server_stream_failures_total", "Clients' streams that broke.", &["Type", "API"]);
+            "etcd_network_server_stream_failures_total", "Client streams that failed.", &["Type", "API"]);
     }
 }
 
 families! {
     /// The store of keys.
     MvccMetrics {
-        range: IntCounter = counter("etcd_mvcc_range_total", "Ranges.");
-        put: IntCounter = counter("etcd_mvcc_put_total", "Puts.");
-        delete: IntCounter = counter("etcd_mvcc_delete_total", "Deletions of ranges.");
+        range: IntCounter = counter("etcd_mvcc_range_total", "Range operations.");
+        put: IntCounter = counter("etcd_mvcc_put_total", "Put operations.");
+        delete: IntCounter = counter("etcd_mvcc_delete_total", "Delete operations.");
         txn: IntCounter = counter("etcd_mvcc_txn_total", "Transactions of more than one operation.");
-        range_debugging: IntCounter = counter("etcd_debugging_mvcc_range_total", "Ranges, by the older name.");
-        db_size: IntGauge = gauge("etcd_mvcc_db_total_size_in_bytes", "Bytes that the store takes.");
-        db_size_in_use: IntGauge = gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes in use of them.");
-        open_reads: IntGauge = gauge("etcd_mvcc_db_open_read_transactions", "Reads under way.");
+        range_debugging: IntCounter =
+            counter("etcd_debugging_mvcc_range_total", "Range operations; the older name of etcd_mvcc_range_total.");
+        db_size: IntGauge =
+            gauge("etcd_mvcc_db_total_size_in_bytes", "Size of the backend database in bytes.");
+        db_size_in_use: IntGauge =
+            gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of the backend database that are in use.");
+        open_reads: IntGauge = gauge("etcd_mvcc_db_open_read_transactions", "Open read transactions.");
         hash_seconds: Histogram =
-            histogram("etcd_mvcc_hash_duration_seconds", "Time of Hash.", doubling(0.01, 15));
+            histogram("etcd_mvcc_hash_duration_seconds", "Latency of Hash requests.", doubling(0.01, 15));
         hash_rev_seconds: Histogram =
-            histogram("etcd_mvcc_hash_rev_duration_seconds", "Time of HashKV.", doubling(0.01, 15));
-        keys: IntGauge = gauge("etcd_debugging_mvcc_keys_total", "Keys.");
-        current_revision: IntGauge = gauge("etcd_debugging_mvcc_current_revision", "The newest revision.");
+            histogram("etcd_mvcc_hash_rev_duration_seconds", "Latency of HashKV requests.", doubling(0.01, 15));
+        keys: IntGauge = gauge("etcd_debugging_mvcc_keys_total", "Keys in the store.");
+        current_revision: IntGauge = gauge("etcd_debugging_mvcc_current_revision", "The current revision.");
         compact_revision: IntGauge = gauge("etcd_debugging_mvcc_compact_revision", "The compacted revision.");
         put_bytes: IntGauge = gauge(
             "etcd_debugging_mvcc_total_put_size_in_bytes", "Bytes of keys and values that were put.");
         compaction_keys: IntCounter = counter(
-            "etcd_debugging_mvcc_db_compaction_keys_total", "Revisions that compactions dropped.");
+            "etcd_debugging_mvcc_db_compaction_keys_total", "Key revisions removed by compaction.");
         compaction_last: IntGauge = gauge(
-            "etcd_debugging_mvcc_db_compaction_last", "When the newest compaction ended, seconds since 1970.");
+            "etcd_debugging_mvcc_db_compaction_last", "Unix time in seconds at which the last compaction finished.");
         compaction_pause_ms: Histogram = histogram(
-            "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds", "Time of one step of a compaction.",
+            "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds", "Duration of one compaction batch.",
             doubling(1.0, 13));
         compaction_total_ms: Histogram = histogram(
-            "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds", "Time of a compaction.",
+            "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds", "Duration of a whole compaction.",
             doubling(100.0, 14));
         index_compaction_pause_ms: Histogram = histogram(
             "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds",
-            "Time that a compaction held the index.", doubling(0.5, 14));
+            "Time that a compaction locked the key index.", doubling(0.5, 14));
         events: IntCounter = counter("etcd_debugging_mvcc_events_total", "Events sent to watchers.");
         pending_events: IntGauge = gauge("etcd_debugging_mvcc_pending_events_total", "Events not yet sent.");
-        watch_streams: IntGauge = gauge("etcd_debugging_mvcc_watch_stream_total", "Open streams of watches.");
-        watchers: IntGauge = gauge("etcd_debugging_mvcc_watcher_total", "Watchers.");
-        slow_watchers: IntGauge = gauge("etcd_debugging_mvcc_slow_watcher_total", "Watchers that are behind.");
+        watch_streams: IntGauge = gauge("etcd_debugging_mvcc_watch_stream_total", "Open watch streams.");
+        watchers: IntGauge = gauge("etcd_debugging_mvcc_watcher_total", "Active watchers.");
+        slow_watchers: IntGauge = gauge("etcd_debugging_mvcc_slow_watcher_total", "Slow (unsynced) watchers.");
     }
 }
 
@@ -287,11 +292,11 @@ families! {
     /// Leases.
     LeaseMetrics {
         granted: IntCounter = counter("etcd_debugging_lease_granted_total", "Leases granted.");
-        renewed: IntCounter = counter("etcd_debugging_lease_renewed_total", "Renewals that the leader handled.");
+        renewed: IntCounter = counter("etcd_debugging_lease_renewed_total", "Lease renewals handled by the leader.");
         revoked: IntCounter = counter("etcd_debugging_lease_revoked_total", "Leases revoked.");
         expired: IntCounter = counter("etcd_debugging_server_lease_expired_total", "Leases that expired.");
         ttl: Histogram =
-            histogram("etcd_debugging_lease_ttl_total", "Seconds granted.", doubling(1.0, 24));
+            histogram("etcd_debugging_lease_ttl_total", "TTLs of granted leases in seconds.", doubling(1.0, 24));
     }
 }
 
@@ -302,7 +307,7 @@ pub struct Metrics {
     pub raft: RaftMetrics,
     /// The server around it.
     pub server: ServerMetrics,
-    /// Log, tables and snapshots on the disk.
+    /// WAL, backend and snapshots on the disk.
     pub disk: DiskMetrics,
     /// The links.
     pub network: NetworkMetrics,
@@ -370,7 +375,7 @@ impl Metrics {
 fn page(registry: &Registry) -> Vec<u8> {
     let mut page = Vec::with_capacity(128 * 1024);
     if let Err(error) = TextEncoder::new().encode(&registry.gather(), &mut page) {
-        tracing::warn!(%error, "metrics can't be rendered");
+        tracing::warn!(%error, "failed to encode metrics");
     }
     page
 }

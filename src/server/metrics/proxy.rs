@@ -8,13 +8,13 @@ families! {
     /// A proxy's cache, and the watches that its clients share.
     ProxyMetrics {
         watchers_coalescing: IntGauge = gauge(
-            "etcd_grpc_proxy_watchers_coalescing_total", "Watches that share another one's watch of the cluster.");
+            "etcd_grpc_proxy_watchers_coalescing_total", "Watchers coalesced into a shared upstream watch.");
         events_coalescing: IntCounter = counter(
-            "etcd_grpc_proxy_events_coalescing_total", "Copies of the cluster's answers to shared watches.");
-        cache_keys: IntGauge = gauge("etcd_grpc_proxy_cache_keys_total", "Answers to ranges in the cache.");
-        cache_hits: IntGauge = gauge("etcd_grpc_proxy_cache_hits_total", "Ranges answered from the cache.");
+            "etcd_grpc_proxy_events_coalescing_total", "Upstream watch responses copied to coalesced watchers.");
+        cache_keys: IntGauge = gauge("etcd_grpc_proxy_cache_keys_total", "Range responses in the cache.");
+        cache_hits: IntGauge = gauge("etcd_grpc_proxy_cache_hits_total", "Range requests served from the cache.");
         cache_misses: IntGauge = gauge(
-            "etcd_grpc_proxy_cache_misses_total", "Serializable ranges that the cache had no answer for.");
+            "etcd_grpc_proxy_cache_misses_total", "Serializable range requests that missed the cache.");
     }
 }
 

@@ -50,7 +50,7 @@ impl Secure {
         let error = match accepted {
             Ok(Ok(accepted)) => return Some(accepted),
             Ok(Err(error)) => explained(error),
-            Err(_) => io::Error::new(io::ErrorKind::TimedOut, "the handshake was not over after 10 s"),
+            Err(_) => io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out after 10 s"),
         };
         let source = remote.map(|address| address.ip().to_canonical());
         let remote = remote.map(|address| address.to_string()).unwrap_or_default();
@@ -58,9 +58,14 @@ impl Secure {
         // The client closed the connection at once, or only checked whether the port is open. That needs no
         // warning.
         if error == SILENT {
-            tracing::debug!(remote, "a connection to a TLS port was closed before its handshake");
-        } else if let Some(untold) = self.refusals.tell(source, &error) {
-            tracing::warn!("remote-addr" = remote, error, untold, "rejected connection on {from} endpoint");
+            tracing::debug!(remote, "connection closed before the TLS handshake");
+        } else if let Some(suppressed) = self.refusals.should_log(source, &error) {
+            tracing::warn!(
+                "remote-addr" = remote,
+                error,
+                untold = suppressed,
+                "rejected connection on {from} endpoint"
+            );
         }
         None
     }
@@ -141,59 +146,63 @@ async fn check_source(shown: &CertificateDer<'_>, source: IpAddr) -> Result<(), 
 #[derive(Debug)]
 struct Refusals {
     start: Instant,
-    told: Mutex<Told>,
+    window: Mutex<LogWindow>,
 }
 
 impl Refusals {
     fn new() -> Self {
-        Self { start: Instant::now(), told: Mutex::default() }
+        Self { start: Instant::now(), window: Mutex::default() }
     }
 
     /// Returns None if this rejection must not be logged. Otherwise returns how many were not logged since the last
     /// line.
-    fn tell(&self, source: Option<IpAddr>, error: &str) -> Option<u64> {
+    fn should_log(&self, source: Option<IpAddr>, error: &str) -> Option<u64> {
         let second = self.start.elapsed().as_secs();
-        self.told.lock().unwrap_or_else(PoisonError::into_inner).tell(second, source, error)
+        self.window.lock().unwrap_or_else(PoisonError::into_inner).should_log(second, source, error)
     }
 }
 
-/// What was logged in a second: one line for the same source with the same error, and [`Told::LINES_MAX`] in all.
+/// What was logged in a second: one line for the same source with the same error, and [`LogWindow::LINES_MAX`] in all.
 #[derive(Debug, Default)]
-struct Told {
+struct LogWindow {
     second: u64,
     lines: BTreeSet<(Option<IpAddr>, String)>,
     /// How many rejections were not logged since the last line.
-    untold: u64,
+    suppressed: u64,
 }
 
-impl Told {
+impl LogWindow {
     const LINES_MAX: usize = 10;
 
-    fn tell(&mut self, second: u64, source: Option<IpAddr>, error: &str) -> Option<u64> {
+    fn should_log(&mut self, second: u64, source: Option<IpAddr>, error: &str) -> Option<u64> {
         if self.second != second {
             (self.second, self.lines) = (second, BTreeSet::new());
         }
         if self.lines.len() >= Self::LINES_MAX || !self.lines.insert((source, error.to_owned())) {
-            self.untold += 1;
+            self.suppressed += 1;
             return None;
         }
-        Some(std::mem::take(&mut self.untold))
+        Some(std::mem::take(&mut self.suppressed))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Told;
+    use super::LogWindow;
 
     #[test]
     fn a_noisy_client_hides_no_other() {
-        let mut told = Told::default();
-        let mut tell = |second, last, error| told.tell(second, Some([127, 0, 0, last].into()), error);
-        assert_eq!(tell(0, 1, "EOF"), Some(0));
-        assert_eq!(tell(0, 1, "EOF"), None);
-        assert_eq!(tell(0, 2, "EOF"), Some(1));
-        assert_eq!(tell(0, 1, "expired"), Some(0));
-        assert_eq!((3..100).filter(|last| tell(0, *last, "EOF").is_some()).count(), Told::LINES_MAX - 3);
-        assert_eq!(tell(1, 1, "EOF"), Some(90));
+        let mut window = LogWindow::default();
+        let mut should_log =
+            |second, last, error| window.should_log(second, Some([127, 0, 0, last].into()), error);
+        assert_eq!(should_log(0, 1, "EOF"), Some(0));
+        assert_eq!(should_log(0, 1, "EOF"), None);
+        assert_eq!(should_log(0, 2, "EOF"), Some(1));
+        assert_eq!(should_log(0, 1, "expired"), Some(0));
+        assert_eq!(
+            (3..100).filter(|last| should_log(0, *last, "EOF").is_some()).count(),
+            LogWindow::LINES_MAX - 3
+        );
+        assert_eq!(should_log(1, 1, "EOF"), Some(90));
     }
 }

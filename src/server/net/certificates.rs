@@ -56,7 +56,7 @@ fn certificate_blocks(path: &str, is_wanted: fn(&str) -> bool) -> Result<Vec<Vec
     let blocks = pem::blocks(&read(path)?).into_iter().filter(|block| is_wanted(&block.label));
     let found: Vec<_> = blocks.map(|block| block.der).collect();
     match found.is_empty() {
-        true => Err(FileError::content(path, "there is no certificate in it (PEM, BEGIN CERTIFICATE)")),
+        true => Err(FileError::content(path, "no certificate found (PEM, BEGIN CERTIFICATE)")),
         false => Ok(found),
     }
 }
@@ -106,14 +106,15 @@ pub(super) fn revoked(path: &str) -> Result<BTreeSet<Vec<u8>>, FileError> {
         .filter(|line| line.starts_with("-----BEGIN X509 CRL"))
         .count();
     if begun != blocks.len() {
-        return Err(FileError::content(path, "it has a revocation list whose PEM block is malformed"));
+        return Err(FileError::content(path, "malformed PEM block in certificate revocation list"));
     }
     let lists: Vec<&[u8]> =
         if blocks.is_empty() { vec![&bytes] } else { blocks.iter().map(|block| &block.der[..]).collect() };
     let mut serials = BTreeSet::new();
     for list in lists {
-        let (_, list) = CertificateRevocationList::from_der(list)
-            .map_err(|error| FileError::content(path, format!("it is no revocation list: {error}")))?;
+        let (_, list) = CertificateRevocationList::from_der(list).map_err(|error| {
+            FileError::content(path, format!("failed to parse certificate revocation list: {error}"))
+        })?;
         serials.extend(
             list.iter_revoked_certificates().map(|revoked| without_leading_zeros(revoked.raw_serial())),
         );
@@ -152,9 +153,9 @@ pub(super) fn announce(path: &str, certificate: &Certificate) {
     let why = if now > certificate.not_after {
         format!("expired: it was valid until {until}")
     } else if now < certificate.not_before {
-        format!("not valid yet: it will be from {}", rfc3339(certificate.not_before))
+        format!("not valid yet: it is valid from {}", rfc3339(certificate.not_before))
     } else {
         return tracing::info!(file = path, subject, until, "loaded a certificate");
     };
-    tracing::warn!(file = path, subject, "the certificate is {why}; others will refuse it");
+    tracing::warn!(file = path, subject, "the certificate is {why}; clients and peers will reject it");
 }

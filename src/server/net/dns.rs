@@ -109,7 +109,7 @@ impl Servers {
             addresses.push(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), PORT));
         }
         if let Ok(server) = std::env::var(SERVER) {
-            let wrong = |_| format!("{SERVER}={server:?} is no ADDRESS:PORT of a DNS server");
+            let wrong = |_| format!("invalid {SERVER}={server:?}: expected the ADDRESS:PORT of a DNS server");
             addresses = vec![server.parse().map_err(wrong)?];
         }
         let patience = Duration::from_secs(conf.timeout.max(1).into());

@@ -110,13 +110,13 @@ impl Security {
             target = target.origin(origin);
         }
         let tls = Arc::clone(&self.tls);
-        let (tell, greeted) = oneshot::channel();
-        let mut tell = Some(tell);
+        let (report, greeted) = oneshot::channel();
+        let mut report = Some(report);
         let connector = tower::service_fn(move |_: Uri| {
-            let (tls, address, tell) = (Arc::clone(&tls), address.clone(), tell.take());
+            let (tls, address, report) = (Arc::clone(&tls), address.clone(), report.take());
             async move {
                 let stream = tls.dial(scheme, &address, Some("h2")).await?;
-                Ok::<_, io::Error>(TokioIo::new(Greeted::new(stream, tell)))
+                Ok::<_, io::Error>(TokioIo::new(Greeted::new(stream, report)))
             }
         });
         Ok((configure(target).connect_with_connector(connector).await?, greeted))

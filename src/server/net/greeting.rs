@@ -19,13 +19,13 @@ const SETTINGS: u8 = 4;
 /// A connection that tells how its first read went.
 pub struct Greeted {
     stream: Stream,
-    tell: Option<oneshot::Sender<io::Result<()>>>,
+    report: Option<oneshot::Sender<io::Result<()>>>,
 }
 
 impl Greeted {
-    /// `tell` may be None if nobody asks.
-    pub fn new(stream: Stream, tell: Option<oneshot::Sender<io::Result<()>>>) -> Self {
-        Self { stream, tell }
+    /// `report` is None if nobody waits for the result.
+    pub fn new(stream: Stream, report: Option<oneshot::Sender<io::Result<()>>>) -> Self {
+        Self { stream, report }
     }
 }
 
@@ -34,7 +34,7 @@ fn judge(bytes: &[u8]) -> io::Result<()> {
     match bytes {
         [] => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "EOF")),
         // Three bytes have the frame's length.
-        [_, _, _, kind, ..] if *kind != SETTINGS => Err(io::Error::other("it does not speak HTTP/2")),
+        [_, _, _, kind, ..] if *kind != SETTINGS => Err(io::Error::other("the server does not speak HTTP/2")),
         _ => Ok(()),
     }
 }
@@ -47,16 +47,16 @@ impl AsyncRead for Greeted {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = ready!(Pin::new(&mut self.stream).poll_read(context, buffer));
-        let Some(tell) = self.tell.take() else { return Poll::Ready(read) };
+        let Some(report) = self.report.take() else { return Poll::Ready(read) };
         // Nobody listens any more if it took too long.
         match read {
             Ok(()) => {
-                let _ = tell.send(judge(&buffer.filled()[before..]));
+                let _ = report.send(judge(&buffer.filled()[before..]));
                 Poll::Ready(Ok(()))
             }
             Err(error) => {
                 let kind = error.kind();
-                let _ = tell.send(Err(explained(error)));
+                let _ = report.send(Err(explained(error)));
                 Poll::Ready(Err(kind.into()))
             }
         }

@@ -32,7 +32,7 @@ pub(super) struct Pings {
     open: BTreeSet<u32>,
     last: Option<Instant>,
     /// Whether the client was sent headers or data since its last ping.
-    told: bool,
+    data_sent: bool,
     strikes: u32,
 }
 
@@ -44,7 +44,7 @@ impl Pings {
             written: Frames::default(),
             open: BTreeSet::new(),
             last: None,
-            told: false,
+            data_sent: false,
             strikes: 0,
         }
     }
@@ -65,7 +65,7 @@ impl Pings {
                 let too_soon = self.last.is_some_and(|last| now < last + apart);
                 self.last = Some(now);
                 self.strikes =
-                    if std::mem::take(&mut self.told) { 0 } else { self.strikes + u32::from(too_soon) };
+                    if std::mem::take(&mut self.data_sent) { 0 } else { self.strikes + u32::from(too_soon) };
             }
             _ => {}
         }
@@ -77,7 +77,7 @@ impl Pings {
         while let Some(frame) = self.written.next(bytes, &mut at) {
             match frame.kind {
                 DATA | HEADERS => {
-                    self.told = true;
+                    self.data_sent = true;
                     if frame.flags & END_OR_ACK != 0 {
                         self.open.remove(&frame.stream);
                     }

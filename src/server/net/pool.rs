@@ -185,7 +185,7 @@ impl Reach {
             Ok(Ok(Ok(()))) => return Ok(channel),
             Ok(Ok(Err(error))) => error.to_string(),
             Ok(Err(_)) => "the connection was closed".into(),
-            Err(_) => "the server does not answer".into(),
+            Err(_) => "the server did not respond".into(),
         };
         Err(format!("error reading server preface: {why}"))
     }

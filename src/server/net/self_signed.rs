@@ -47,7 +47,7 @@ pub fn self_signed(folder: &Path, hosts: Vec<String>, years: u64) -> Result<TlsF
         fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed)?;
         if let Some(kept) = move_aside(folder).map_err(failed)? {
             let to = kept.display().to_string();
-            tracing::warn!(reason, to, "moved aside a self-signed certificate that can't be used");
+            tracing::warn!(reason, to, "moved aside an unusable self-signed certificate");
         }
         make(&cert, &key, hosts, years)?;
         fs::File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed)?;
@@ -77,7 +77,8 @@ fn move_aside(folder: &Path) -> io::Result<Option<PathBuf>> {
 }
 
 fn make(cert: &str, key: &str, hosts: Vec<String>, years: u64) -> Result<(), FileError> {
-    let wrong = |error: rcgen::Error| FileError::content(cert, format!("can't make a certificate: {error}"));
+    let wrong =
+        |error: rcgen::Error| FileError::content(cert, format!("failed to generate a certificate: {error}"));
     let hosts: Vec<String> = hosts.iter().map(|host| host.trim_matches(['[', ']']).to_owned()).collect();
     let mut params = CertificateParams::new(hosts).map_err(wrong)?;
     params.distinguished_name = DistinguishedName::new();
@@ -93,7 +94,7 @@ fn make(cert: &str, key: &str, hosts: Vec<String>, years: u64) -> Result<(), Fil
     let made = params.self_signed(&pair).map_err(wrong)?;
     write(key, &pair.serialize_pem(), 0o600)?;
     write(cert, &made.pem(), 0o644)?;
-    tracing::warn!(file = cert, years, "made a self-signed certificate");
+    tracing::warn!(file = cert, years, "generated a self-signed certificate");
     Ok(())
 }
 

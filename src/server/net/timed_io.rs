@@ -31,8 +31,8 @@ pub(crate) struct TimedIo {
     timeout: Option<Duration>,
     deadline: Option<Pin<Box<Sleep>>>,
     waiting: bool,
-    /// Whether the client was told that it pings too often.
-    told: bool,
+    /// Whether the client was sent a GOAWAY for too many pings.
+    goaway_sent: bool,
 }
 
 /// How many bytes are held until a flush. If there are more, they are written at once.
@@ -49,7 +49,7 @@ impl TimedIo {
             timeout,
             deadline: None,
             waiting: false,
-            told: false,
+            goaway_sent: false,
         }
     }
 
@@ -142,7 +142,7 @@ impl Write for TimedIo {
         ready!(self.write_on(context, &[]))?;
         if self.io.inner().too_many_pings() {
             // All frames so far are complete, so another one can follow them.
-            if !std::mem::replace(&mut self.told, true) {
+            if !std::mem::replace(&mut self.goaway_sent, true) {
                 self.held.extend_from_slice(CALM_DOWN);
             }
             ready!(self.write_on(context, &[]))?;

@@ -206,18 +206,18 @@ impl Tls {
         let _ = tokio::time::timeout(LOOK_MAX, looked).await;
         let loaded = lock(&self.loaded).clone();
         loaded.ok_or_else(|| match self.reading.try_lock() {
-            Ok(told) => io::Error::other(told.clone()),
-            Err(_) => io::Error::other("the files for TLS are still being read"),
+            Ok(last_error) => io::Error::other(last_error.clone()),
+            Err(_) => io::Error::other("TLS files are still being loaded"),
         })
     }
 
     /// Reads the files if they have changed.
     fn look(&self) {
         let known = lock(&self.loaded).clone();
-        let mut told = match &known {
+        let mut last_error = match &known {
             None => lock(&self.reading),
             Some(_) => match self.reading.try_lock() {
-                Ok(told) => told,
+                Ok(last_error) => last_error,
                 Err(_) => return,
             },
         };
@@ -225,15 +225,12 @@ impl Tls {
             return;
         }
         match self.load() {
-            Ok(()) => told.clear(),
+            Ok(()) => last_error.clear(),
             Err(error) => {
                 let error = error.to_string();
-                if *told != error {
-                    tracing::error!(
-                        error,
-                        "a TLS file can't be used; the server goes on with its earlier content"
-                    );
-                    *told = error;
+                if *last_error != error {
+                    tracing::error!(error, "failed to load TLS files; keeping the previous ones");
+                    *last_error = error;
                 }
             }
         }
@@ -242,7 +239,8 @@ impl Tls {
     /// Does the handshake with a client that has connected. A client that is refused is told why.
     pub(super) async fn accept(self: &Arc<Self>, socket: Socket) -> io::Result<TlsStream<Socket>> {
         let loaded = self.current().await?;
-        let config = loaded.server.clone().ok_or_else(|| io::Error::other("there is no certificate"))?;
+        let config =
+            loaded.server.clone().ok_or_else(|| io::Error::other("no server certificate configured"))?;
         let handshake = tokio_rustls::TlsAcceptor::from(config).accept(socket).into_fallible();
         let (error, socket) = match with_rejection(handshake).await {
             (Ok(accepted), _) => return Ok(TlsStream::Server(accepted)),

@@ -146,7 +146,7 @@ fn check_signature(
 ) -> Result<HandshakeSignatureValid, Error> {
     let key = parse(leaf)?.key;
     key.check_supported()
-        .map_err(|why| reject(BAD_CERTIFICATE, format!("tls: the certificate's key: {why}")))?;
+        .map_err(|why| reject(BAD_CERTIFICATE, format!("tls: invalid certificate public key: {why}")))?;
     // TLS 1.3 has no PKCS #1 signatures, and only one hash for each curve.
     let is_allowed = |algorithm: &Algorithm| match (algorithm, &key) {
         (Algorithm::RsaPkcs1(_), _) => !is_tls_13,
@@ -160,7 +160,7 @@ fn check_signature(
         SCHEMES.iter().find(|(scheme, _)| *scheme == signed.scheme).map(|(_, algorithm)| *algorithm);
     let verified = match algorithm.filter(is_allowed) {
         Some(algorithm) => key.verify(algorithm, message, signed.signature()),
-        None => Err(format!("{:?} is not allowed here", signed.scheme)),
+        None => Err(format!("signature scheme {:?} is not allowed", signed.scheme)),
     };
     match verified {
         Ok(()) => Ok(HandshakeSignatureValid::assertion()),

@@ -203,7 +203,7 @@ fn view(answer: &Answer) -> io::Result<ClusterView> {
     }
     let cluster: Option<ClusterId> =
         dial::text(&answer.headers, dial::CLUSTER).and_then(|id| id.parse().ok());
-    let cluster = cluster.ok_or_else(|| io::Error::other("the answer names no cluster"))?;
+    let cluster = cluster.ok_or_else(|| io::Error::other("response has no cluster ID"))?;
     let members: Vec<MemberJson> = serde_json::from_slice(&answer.body)?;
     Ok(ClusterView { cluster, members: members.into_iter().map(Into::into).collect() })
 }
@@ -374,12 +374,12 @@ fn renewed(answer: &Answer, ids: &[LeaseId]) -> io::Result<Vec<Option<i64>>> {
         let found = LeaseKeepAliveResponse::decode(answer.body.clone()).map_err(io::Error::other)?;
         return match found.id == id.0 {
             true => Ok(vec![Some(found.ttl)]),
-            false => Err(io::Error::other("the answer is about another lease")),
+            false => Err(io::Error::other("lease ID mismatch in response")),
         };
     }
     let found = internal::RenewResponse::decode(answer.body.clone()).map_err(io::Error::other)?;
     if found.seconds.len() != ids.len() {
-        return Err(io::Error::other("the answer is about other leases"));
+        return Err(io::Error::other("lease ID mismatch in response"));
     }
     Ok(found.renewed())
 }
@@ -404,7 +404,7 @@ pub async fn lease_info_on(
             Some(found) if found.id == id.0 => {
                 Ok(LeaseInfo { ttl: found.ttl, granted: found.granted_ttl, keys: found.keys })
             }
-            _ => Err(io::Error::other("the answer is about another lease")),
+            _ => Err(io::Error::other("lease ID mismatch in response")),
         }))
     })
     .await

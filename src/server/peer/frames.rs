@@ -58,13 +58,13 @@ impl StreamKind {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum FrameError {
     /// A frame is longer than [`FRAME_BYTES_MAX`].
-    #[error("a frame of {0} bytes")]
+    #[error("frame too large: {0} bytes")]
     TooLong(u64),
     /// A frame of the append stream has an unknown kind.
-    #[error("a frame of unknown kind {0}")]
+    #[error("unknown frame type {0}")]
     Kind(u8),
     /// A frame holds no valid message.
-    #[error("a message that can't be read: {0}")]
+    #[error("failed to decode raft message: {0}")]
     Message(#[from] WireError),
 }
 
@@ -127,7 +127,7 @@ pub(super) fn put_framed(message: &impl prost::Message, out: &mut BytesMut) {
     let len = message.encoded_len();
     out.reserve(8 + len);
     out.put_u64(len as u64);
-    message.encode(out).expect("a BytesMut grows as needed");
+    message.encode(out).expect("failed to encode into a BytesMut");
 }
 
 /// A decoded frame.

@@ -113,7 +113,7 @@ struct State {
     /// Which of the streams that this member dialled are up. `since` says since when both are.
     incoming: [bool; 2],
     since: Option<Instant>,
-    /// While they are not: since when, and the reasons that the log has told.
+    /// While they are not: since when, and the reasons that were logged.
     failing: Option<(tokio::time::Instant, BTreeSet<String>)>,
     tasks: Vec<AbortHandle>,
 }
@@ -289,14 +289,14 @@ impl Peer {
         }
     }
 
-    /// Whether the log should tell why the peer can't be reached: each reason once, and only if it lasts for `grace`.
+    /// Whether to log why the peer can't be reached: each reason once, and only if it lasts for `grace`.
     pub(super) fn is_news(&self, why: &str, grace: Duration) -> bool {
         let mut state = self.lock();
         let now = tokio::time::Instant::now();
-        let (since, told) = state.failing.get_or_insert_with(|| (now, BTreeSet::new()));
+        let (since, logged) = state.failing.get_or_insert_with(|| (now, BTreeSet::new()));
         // For a certificate that has run out, the text goes on with the time.
         let reason = why.split(": current time").next().unwrap_or(why);
-        now >= *since + grace && told.insert(reason.to_owned())
+        now >= *since + grace && logged.insert(reason.to_owned())
     }
 
     /// Records that a stream that this member dialled came up or went down.

@@ -164,7 +164,7 @@ impl Shared {
         }
         tracing::info!(
             remote_peer_id = %id, remote_peer_urls = ?urls,
-            "a peer is not in the member list yet; answers go to the URLs that it sent"
+            "added remote peer that is not in the member list yet; using the URLs that it sent"
         );
         table.remotes.insert(id, start(self, id, urls, false));
     }
@@ -355,7 +355,7 @@ fn answered<T>(id: NodeId, answer: Result<T, ClientError>) -> Option<Result<T, R
         Ok(answer) => Some(Ok(answer)),
         Err(ClientError::Refused(refusal)) => Some(Err(refusal)),
         Err(ClientError::Unreachable { url, error }) => {
-            tracing::debug!(%id, url, %error, "a peer gave no answer");
+            tracing::debug!(%id, url, %error, "no response from peer");
             None
         }
     }

@@ -42,7 +42,7 @@ async fn work(shared: Arc<Shared>, peer: Arc<Peer>, parcels: Arc<Mutex<mpsc::Rec
         match post(&shared, &peer, &url, &mut kept, body).await {
             Ok(()) => peer.counters.sent_bytes.inc_by(size as u64),
             Err(error) => {
-                tracing::debug!(peer = %peer.id, url, %error, "a POST failed");
+                tracing::debug!(peer = %peer.id, url, %error, "failed to send raft message over the pipeline");
                 kept = None;
                 peer.url_failed(&url);
                 peer.counters.sent_failures.inc();
@@ -75,7 +75,7 @@ async fn post(
         }
         StatusCode::FORBIDDEN => {
             shared.deliver(PeerEvent::TurnedAwayBy(peer.id)).await;
-            Err(io::Error::other("this member was removed"))
+            Err(io::Error::other("this member was removed from the cluster"))
         }
         _ => Err(io::Error::other(format!("{status}: {}", text.trim_end()))),
     }

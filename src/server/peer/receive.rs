@@ -19,7 +19,7 @@ use crate::runtime::PeerEvent;
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a peer can't be reached before the log tells why. It is normal while members start and stop.
-const TOLD_AFTER: Duration = Duration::from_secs(1);
+const LOG_AFTER: Duration = Duration::from_secs(1);
 
 /// How often a peer is probed, for the round trip's metric.
 const PROBE_PERIOD: Duration = Duration::from_secs(4);
@@ -58,9 +58,9 @@ pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>, kind: StreamKind) 
                 peer.url_failed(&url);
                 peer.counters.received_failures.inc();
                 let text = error.to_string();
-                if peer.is_news(&text, TOLD_AFTER) {
+                if peer.is_news(&text, LOG_AFTER) {
                     tracing::info!(
-                        remote_peer_id = %peer.id, url, error = text, "can't reach a peer; trying again"
+                        remote_peer_id = %peer.id, url, error = text, "failed to reach peer; retrying"
                     );
                 }
             }
@@ -108,16 +108,16 @@ async fn stream(shared: &Shared, peer: &Peer, kind: StreamKind, url: &str) -> Re
 }
 
 /// etcd's text, and what to do.
-const OTHER_CLUSTER: &str = "request sent was ignored by remote peer due to cluster ID mismatch: that member is of \
-                             another cluster; compare --initial-cluster and --initial-cluster-token of both members";
+const OTHER_CLUSTER: &str = "request sent was ignored by remote peer due to cluster ID mismatch: the peer \
+    belongs to another cluster; compare --initial-cluster and --initial-cluster-token of both members";
 
 /// Says why a peer did not open the stream.
 fn refusal(status: StatusCode, body: &str) -> End {
     match (status, body) {
         (StatusCode::PRECONDITION_FAILED, "cluster ID mismatch") => End::Refused(OTHER_CLUSTER.into()),
         (StatusCode::PRECONDITION_FAILED, "incompatible version") => End::Refused(
-            "request sent was ignored by remote peer due to server version incompatibility: run members of versions \
-             that go together"
+            "request sent was ignored by remote peer due to server version incompatibility: run compatible \
+             versions on all members"
                 .into(),
         ),
         // The peer does not know this member yet, or it is starting or stopping.

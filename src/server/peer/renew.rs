@@ -63,7 +63,7 @@ async fn work(peer: Arc<Peer>, renewals: Queue, mut renewer: Renewer) {
                 }
             }
             Err(ClientError::Unreachable { url, error }) => {
-                tracing::debug!(peer = %peer.id, url, %error, "the leader did not renew the leases");
+                tracing::debug!(peer = %peer.id, url, %error, "failed to forward lease renewals to the leader");
                 peer.url_failed(&url);
                 batch.clear();
             }

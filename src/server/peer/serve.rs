@@ -479,7 +479,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_are_told_as_etcd_tells_them() {
+    fn members_are_encoded_as_etcd_encodes_them() {
         let member = |id, name: &str, learner| Member {
             id: NodeId(id),
             name: name.into(),

@@ -5,9 +5,10 @@
 //! they arrive, syncs it, renames it, and syncs the directory. Only then does it report the snapshot and answer
 //! 204. If the body ends early, no file is left behind.
 //!
-//! Members of Kontiki send each other the tables as a stream of their own (`state::Rows`). A member of etcd sends and takes
-//! a copy of its database. Its first bytes tell a body's kind. etcd would stop for good on a body of Kontiki, and the
-//! program at a URL can change between two connections. So the sender asks first, on the connection that it then uses.
+//! Members of Kontiki send each other the backend in their own stream format (`state::Rows`). A member of etcd sends
+//! and takes a copy of its database. A body's first bytes identify its format. etcd would stop for good on a body of
+//! Kontiki, and the program at a URL can change between two connections. So the sender asks first, on the
+//! connection that it then uses.
 #![allow(clippy::disallowed_methods)] // only production uses this: the simulator moves bodies in its own way
 
 use std::{
@@ -66,19 +67,19 @@ pub(super) async fn send(shared: &Shared, to: NodeId, message: Message, body: Pa
             network.snapshot_send_success.with_label_values(&[&label]).inc();
             let seconds = started.elapsed().as_secs_f64();
             network.snapshot_send_seconds.with_label_values(&[&label]).observe(seconds);
-            tracing::info!(%to, seconds, "a snapshot was sent");
+            tracing::info!(%to, seconds, "sent database snapshot");
             true
         }
         Err(error) => {
             network.snapshot_send_failures.with_label_values(&[&label]).inc();
-            tracing::warn!(%to, %error, "a snapshot was not sent");
+            tracing::warn!(%to, %error, "failed to send database snapshot");
             false
         }
     }
 }
 
 async fn try_send(shared: &Shared, to: NodeId, message: Message, body: &Path) -> io::Result<()> {
-    let peer = shared.target(to).ok_or_else(|| io::Error::other("it is no peer"))?;
+    let peer = shared.target(to).ok_or_else(|| io::Error::other("unknown peer"))?;
     let mut head = BytesMut::new();
     put_framed(&raftpb::Message::from(&message), &mut head);
     let mut file = File::open(body).await?;
@@ -109,7 +110,7 @@ async fn try_send(shared: &Shared, to: NodeId, message: Message, body: &Path) ->
         peer.set_kontiki(asks_for_kontikis(&mut connection, shared).await?);
         if kontikis && !peer.is_kontiki() {
             return Err(io::Error::other(
-                "the peer is a member of etcd now: it gets a database of etcd next",
+                "the peer now runs etcd; the next snapshot will be sent in etcd's format",
             ));
         }
         let headers = dial::own_headers(&shared.local);
@@ -162,10 +163,9 @@ pub(super) type Refused = (StatusCode, String);
 /// Receives a snapshot's POST. The caller has checked that the sender belongs to this cluster.
 pub(super) async fn receive(shared: &Shared, mut body: Body) -> Result<(), Refused> {
     let failed = |what: String| (StatusCode::BAD_REQUEST, what);
-    let _room = shared
-        .receives
-        .try_acquire()
-        .map_err(|_| (StatusCode::INTERNAL_SERVER_ERROR, "other snapshots are being received".to_owned()))?;
+    let _room = shared.receives.try_acquire().map_err(|_| {
+        (StatusCode::INTERNAL_SERVER_ERROR, "too many concurrent snapshot transfers".to_owned())
+    })?;
     let mut buffer = BytesMut::new();
     let message = loop {
         if let Some(message) = take_message(&mut buffer).map_err(failed)? {
@@ -204,7 +204,7 @@ pub(super) async fn receive(shared: &Shared, mut body: Body) -> Result<(), Refus
         Ok(path) => path,
         Err(error) => {
             network.snapshot_receive_failures.with_label_values(&[&label]).inc();
-            tracing::warn!(%from, %error, "a snapshot was not received completely");
+            tracing::warn!(%from, %error, "failed to receive database snapshot");
             let text = format!("failed to save KV snapshot ({error})");
             return Err((StatusCode::INTERNAL_SERVER_ERROR, text));
         }
@@ -236,7 +236,7 @@ fn take_message(buffer: &mut BytesMut) -> Result<Option<Message>, String> {
         return Ok(None);
     };
     let len = usize::try_from(len).ok().filter(|len| *len <= MESSAGE_BYTES_MAX);
-    let len = len.ok_or_else(|| decode_text("the message is too long"))?;
+    let len = len.ok_or_else(|| decode_text("raft message is too large"))?;
     if buffer.len() < 8 + len {
         return Ok(None);
     }
@@ -251,7 +251,7 @@ fn take_message(buffer: &mut BytesMut) -> Result<Option<Message>, String> {
 async fn next_piece(body: &mut Body, timeout: Duration) -> Result<Option<Bytes>, String> {
     loop {
         let frame = tokio::time::timeout(timeout, body.frame()).await;
-        match frame.map_err(|_| "the sender stands still".to_owned())? {
+        match frame.map_err(|_| "timed out reading from the sender".to_owned())? {
             None => return Ok(None),
             Some(Err(error)) => return Err(error.to_string()),
             Some(Ok(frame)) => {

@@ -1,7 +1,7 @@
 //! Watches of clients that share a watch of the cluster.
 //!
-//! A broadcast is a watch of the cluster. A client's watch joins one that tells the present, unless that has passed the
-//! revision from which the client wants to hear. Then there is a new one. When that has told the past, the two become one.
+//! A broadcast is a watch of the cluster. A client's watch joins one that is current, unless that has passed the
+//! client's start revision. Then a new one is opened, and the two are merged once it has caught up.
 //!
 //! Invariant: a client's watch remembers what it has heard. So it hears of each revision once, whichever broadcasts it
 //! was part of.
@@ -86,7 +86,7 @@ impl Watcher {
     /// Sends an answer. A client that does not read loses its stream, so that nobody waits for it.
     fn send(&self, answer: WatchResponse) {
         if self.client.out.try_send(answer).is_err() {
-            self.client.cut(Status::cancelled("the client reads too slowly"));
+            self.client.cut(Status::cancelled("watch client is too slow to receive events"));
         }
     }
 }
@@ -96,7 +96,7 @@ pub(super) struct Broadcast {
     id: u64,
     /// The first revision that it has not heard of.
     next: i64,
-    /// Whether it has told the past, if it had to.
+    /// Whether it has caught up with the cluster.
     live: bool,
     watchers: Vec<Watcher>,
     pub(super) task: Option<AbortHandle>,
@@ -157,7 +157,7 @@ impl Broadcasts {
     }
 
     /// Tells a broadcast's watches what is new. Returns how many copies were sent beside the first.
-    pub(super) fn tell(&mut self, id: u64, news: &News) -> usize {
+    pub(super) fn publish(&mut self, id: u64, news: &News) -> usize {
         let Some(at) = self.all.iter().position(|broadcast| broadcast.id == id) else { return 0 };
         let broadcast = &mut self.all[at];
         for watcher in &mut broadcast.watchers {
@@ -169,7 +169,7 @@ impl Broadcasts {
         broadcast.live |= news.next() > news.header.revision;
         let (next, live, copies) =
             (broadcast.next, broadcast.live, broadcast.watchers.len().saturating_sub(1));
-        // One that is no further will tell all that these still wait for.
+        // One that is no further will send all that these still wait for.
         let same = |other: &Broadcast| other.id != id && other.live && other.next <= next;
         if let Some(other) = self.all.iter().position(same).filter(|_| live) {
             let watchers = std::mem::take(&mut self.all[at].watchers);
@@ -221,7 +221,7 @@ mod tests {
         Watcher { client: client.clone(), id, next, progress: false, prev_kv: false, without: Vec::new() }
     }
 
-    /// Events of some revisions, told while the cluster is at the revision `now`.
+    /// Events of some revisions, sent while the cluster is at the revision `now`.
     fn news(revisions: std::ops::RangeInclusive<i64>, now: i64) -> News {
         let header = ResponseHeader { revision: now, ..Default::default() };
         News { header, events: revisions.map(|revision| (revision, Event::default())).collect() }
@@ -233,13 +233,13 @@ mod tests {
         let mut broadcasts = Broadcasts::default();
         let first = broadcasts.add(watcher(&client, 1, 5), 4).expect("there was none").id();
         assert!(broadcasts.add(watcher(&client, 2, 7), 4).is_none());
-        assert_eq!((broadcasts.shared(), broadcasts.tell(first, &news(5..=8, 8))), (1, 1));
+        assert_eq!((broadcasts.shared(), broadcasts.publish(first, &news(5..=8, 8))), (1, 1));
         assert_eq!(sent(), [(1, 4), (2, 2)]);
-        // It has passed 6, so this one needs a watch of its own until that has told the past.
+        // It has passed 6, so this one needs a watch of its own until that has caught up.
         let second = broadcasts.add(watcher(&client, 3, 6), 8).expect("none will do").id();
-        broadcasts.tell(second, &news(6..=8, 8));
+        broadcasts.publish(second, &news(6..=8, 8));
         assert_eq!((sent(), broadcasts.next(second)), (vec![(3, 3)], None));
-        broadcasts.tell(first, &news(9..=9, 9));
+        broadcasts.publish(first, &news(9..=9, 9));
         assert_eq!(sent(), [(1, 1), (2, 1), (3, 1)]);
         broadcasts.remove(&client, Some(1));
         assert_eq!(broadcasts.next(first), Some(10));
@@ -253,11 +253,11 @@ mod tests {
         let mut broadcasts = Broadcasts::default();
         let past = broadcasts.add(watcher(&client, 1, 2), 8).expect("there was none").id();
         let present = broadcasts.add(watcher(&client, 2, 9), 8).expect("none tells the present").id();
-        broadcasts.tell(past, &news(2..=7, 10));
+        broadcasts.publish(past, &news(2..=7, 10));
         assert_eq!((broadcasts.next(past), broadcasts.next(present)), (Some(8), Some(9)));
-        broadcasts.tell(past, &news(8..=10, 10));
+        broadcasts.publish(past, &news(8..=10, 10));
         assert_eq!((broadcasts.next(past), broadcasts.next(present)), (None, Some(9)));
-        broadcasts.tell(present, &news(9..=11, 11));
+        broadcasts.publish(present, &news(9..=11, 11));
         assert_eq!(sent(), [(1, 6), (1, 3), (2, 3), (1, 1)]);
     }
 
@@ -269,10 +269,10 @@ mod tests {
         let mut broadcasts = Broadcasts::default();
         let id = broadcasts.add(watcher(&client, 1, 1), 0).expect("there was none").id();
         for revision in 1..=8 {
-            broadcasts.tell(id, &news(revision..=revision, revision));
+            broadcasts.publish(id, &news(revision..=revision, revision));
         }
         ended.try_recv().expect_err("eight fit");
-        broadcasts.tell(id, &news(9..=9, 9));
+        broadcasts.publish(id, &news(9..=9, 9));
         assert_eq!(ended.try_recv().map(|status| status.code()), Ok(tonic::Code::Cancelled));
     }
 }

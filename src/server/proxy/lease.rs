@@ -58,7 +58,7 @@ impl LeaseProxy {
             }
             let _ = lines[caller].send((id, waiter));
         }
-        renewed.await.unwrap_or_else(|_| Err(Status::unavailable("the renewal was given up")))
+        renewed.await.unwrap_or_else(|_| Err(Status::unavailable("lease keepalive was aborted")))
     }
 
     /// Renews leases in the name of `caller` until nobody asks for a while.
@@ -76,7 +76,7 @@ impl LeaseProxy {
         lines.retain(|_, line| !line.is_closed());
         drop(lines);
         while let Ok((_, waiter)) = asked.try_recv() {
-            let _ = waiter.send(Err(Status::unavailable("the renewal was given up")));
+            let _ = waiter.send(Err(Status::unavailable("lease keepalive was aborted")));
         }
     }
 
@@ -95,7 +95,7 @@ impl LeaseProxy {
         let opened = self.upstream.call(caller, (), |channel, request| {
             let sent = sent.lock().unwrap_or_else(PoisonError::into_inner).take();
             async move {
-                let sent = sent.ok_or_else(|| Status::unavailable("the cluster can't be reached"))?;
+                let sent = sent.ok_or_else(|| Status::unavailable("the cluster is unreachable"))?;
                 let request = request.map(|()| UnboundedReceiverStream::new(sent));
                 LeaseClient::new(channel).lease_keep_alive(request).await
             }
@@ -106,7 +106,8 @@ impl LeaseProxy {
             tokio::select! {
                 biased;
                 answer = answers.message() => {
-                    let answer = answer?.ok_or_else(|| Status::unavailable("the cluster ended the renewals"))?;
+                    let answer = answer?
+                        .ok_or_else(|| Status::unavailable("the cluster closed the lease keepalive stream"))?;
                     for waiter in waiting.remove(&answer.id).unwrap_or_default() {
                         let _ = waiter.send(Ok(answer));
                     }

@@ -86,7 +86,7 @@ impl Pages {
         match timeout(PAGE_MAX, self.fetch("/metrics")).await.map_err(io::Error::from).flatten() {
             Ok(page) => answer(StatusCode::OK, metrics::CONTENT_TYPE, page),
             Err(error) => {
-                tracing::debug!(%error, "no member sends its metrics");
+                tracing::debug!(%error, "failed to fetch metrics from the cluster");
                 go_error(StatusCode::INTERNAL_SERVER_ERROR, "Internal server error")
             }
         }
@@ -103,7 +103,7 @@ impl Pages {
         let body = Limited::new(body, PAGE_BYTES_MAX).collect().await;
         connection.abort();
         if head.status != StatusCode::OK {
-            return Err(io::Error::other(format!("the member answers {}", head.status)));
+            return Err(io::Error::other(format!("the member responded with {}", head.status)));
         }
         Ok(body.map_err(io::Error::other)?.to_bytes())
     }

@@ -48,7 +48,7 @@ pub async fn serve(listener: TcpListener, targets: Vec<Target>, retry: Duration)
                 tokio::spawn(Arc::clone(&gateway).pass_on(client));
             }
             Err(error) => {
-                tracing::debug!(%error, "can't accept a connection");
+                tracing::debug!(%error, "failed to accept connection");
                 sleep(ACCEPT_PAUSE).await;
             }
         }

@@ -84,7 +84,7 @@ impl Upstream {
             let members = match list.await {
                 Ok(answer) => answer.into_inner().members,
                 Err(status) => {
-                    tracing::warn!(%status, "the cluster did not name its endpoints; the known ones stay");
+                    tracing::warn!(%status, "failed to sync endpoints; keeping the current ones");
                     continue;
                 }
             };
@@ -92,7 +92,7 @@ impl Upstream {
             let endpoints: Vec<String> = voters.flat_map(|member| member.client_ur_ls).collect();
             let reach = self.pool().reach().clone();
             if !endpoints.is_empty() && endpoints != reach.endpoints {
-                tracing::info!(endpoints = endpoints.join(","), "the cluster has other endpoints now");
+                tracing::info!(endpoints = endpoints.join(","), "updated cluster endpoints");
                 self.pool.send_replace(Pool::open(Reach { endpoints, ..reach }));
             }
         }
@@ -101,7 +101,7 @@ impl Upstream {
     /// Connects to a member that answers, for HTTP/1.1. Returns the connection and the host's name.
     pub(super) async fn open_http(&self) -> io::Result<(Stream, String)> {
         let pool = self.pool();
-        let mut failed = io::Error::other("there are no endpoints");
+        let mut failed = io::Error::other("no endpoints available");
         for endpoint in &pool.reach().endpoints {
             match pool.reach().security.open(endpoint).await {
                 Ok(stream) => return Ok((stream, without_scheme(endpoint).to_owned())),

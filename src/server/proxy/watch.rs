@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   client ── Watch ──▶ stream ──▶ Hub: Broadcasts by range and token ──▶ task ── Watch ──▶ cluster
-//!          ◀────────── queue ◀────────────── tell ◀──────────────────────────
+//!          ◀────────── queue ◀─────────── publish ◀──────────────────────────
 //! ```
 
 use std::{
@@ -117,7 +117,7 @@ impl Hub {
                 Err(status) if status.message() == Refusal::NoLeader.to_string() => {
                     self.with(&topic, |broadcasts| broadcasts.cut(id, &status));
                 }
-                Err(status) => tracing::debug!(%status, "a watch of the cluster broke; it is opened again"),
+                Err(status) => tracing::debug!(%status, "upstream watch failed; reopening it"),
             }
             tokio::time::sleep(REOPEN_PAUSE).await;
         }
@@ -141,7 +141,7 @@ impl Hub {
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let opened = self.upstream.call(&topic.caller, create, |channel, request| async move {
             let (requests, sent) = mpsc::channel(1);
-            requests.try_send(request.get_ref().clone()).expect("there is room for one");
+            requests.try_send(request.get_ref().clone()).expect("new channel is full or closed");
             let request = request.map(|_| ReceiverStream::new(sent));
             let max = self.upstream.answer_bytes_max();
             let answers = WatchClient::new(channel).max_decoding_message_size(max).watch(request).await?;
@@ -174,11 +174,11 @@ impl Hub {
             for mut event in answer.events {
                 self.namespace.leave_event(&mut event);
                 let kv = event.kv.as_ref().and_then(|kv| kv.decode_kv().ok());
-                let kv = kv.ok_or_else(|| Status::internal("an event without a key-value"))?;
+                let kv = kv.ok_or_else(|| Status::internal("watch event has no key-value"))?;
                 events.push((kv.modified.0, event));
             }
             let news = News { header: answer.header.unwrap_or_default(), events };
-            let copies = self.with(topic, |broadcasts| broadcasts.tell(id, &news)).unwrap_or_default();
+            let copies = self.with(topic, |broadcasts| broadcasts.publish(id, &news)).unwrap_or_default();
             self.metrics.events_coalescing.inc_by(copies as u64);
         }
         Ok(())
@@ -276,7 +276,7 @@ impl Session {
         let created =
             WatchResponse { header: Some(header), watch_id: id, created: true, ..WatchResponse::default() };
         // Before its first event.
-        self.client.out.send(created).await.map_err(|_| "the client has gone".to_owned())?;
+        self.client.out.send(created).await.map_err(|_| "client disconnected".to_owned())?;
         let topic = Topic { caller: self.caller.clone(), key, range_end };
         let now = header.revision;
         self.watches.insert(id, (topic.clone(), header));

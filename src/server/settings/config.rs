@@ -33,7 +33,7 @@ use crate::{
     wire::accept::PAYLOAD_BYTES_MAX,
 };
 
-/// The version of etcd that clients and peers are told.
+/// The version of etcd that is reported to clients and peers.
 pub const COMPAT_VERSION: &str = "3.5.33";
 /// Kontiki's own version.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -43,8 +43,8 @@ const QUOTA_WARNED: i64 = 8 << 30;
 const REQUEST_BYTES_WARNED: u64 = 10 << 20;
 const ELECTION_MS_MAX: u64 = 50_000;
 /// The warning that `--unsafe-no-fsync` gets.
-const NO_FSYNC: &str = "--unsafe-no-fsync: the log is not synced. If the machine fails, acknowledged writes are lost, and \
-                        this member may not start again. Use it for tests only";
+const NO_FSYNC: &str = "--unsafe-no-fsync: the WAL is not synced. If the machine fails, acknowledged writes \
+    are lost, and this member may not start again. Use it for tests only";
 const NAME_DEFAULT: &str = "default";
 
 /// Whether a member without data makes a new cluster or joins one.
@@ -111,9 +111,9 @@ pub struct Config {
     pub listen_client_http: Vec<Url>,
     /// Further URLs where it serves metrics and health.
     pub listen_metrics: Vec<Url>,
-    /// The URLs that peers are told to connect to.
+    /// The URLs advertised to peers.
     pub advertise_peer: Vec<Url>,
-    /// The URLs that clients are told to connect to.
+    /// The URLs advertised to clients.
     pub advertise_client: Vec<Url>,
     /// TLS for connections with clients.
     pub client_tls: TlsFiles,
@@ -189,7 +189,7 @@ pub struct Config {
 
 impl Default for Config {
     fn default() -> Self {
-        let urls = |text: &str| Url::parse_list(text).expect("our own defaults are URLs");
+        let urls = |text: &str| Url::parse_list(text).expect("invalid default URL");
         let (peer, client) = ("http://localhost:2380", "http://localhost:2379");
         Self {
             name: NAME_DEFAULT.into(),
@@ -510,12 +510,13 @@ impl Config {
                 .push(format!("max request size of {bytes} exceeds the recommended {REQUEST_BYTES_WARNED}"));
         }
         if self.request_bytes_max > PAYLOAD_BYTES_MAX as u64 {
-            warnings
-                .push(format!("requests above {PAYLOAD_BYTES_MAX} bytes are refused: the log takes no more"));
+            warnings.push(format!(
+                "requests above {PAYLOAD_BYTES_MAX} bytes are rejected: that is the size limit of a WAL entry"
+            ));
         }
         if !(u64::from(COST_MIN)..=u64::from(COST_MAX)).contains(&self.bcrypt_cost) {
             warnings.push(format!(
-                "--bcrypt-cost={} is not from {COST_MIN} to {COST_MAX}; the default is used",
+                "--bcrypt-cost={} is out of range ({COST_MIN} to {COST_MAX}); using the default",
                 self.bcrypt_cost
             ));
         }

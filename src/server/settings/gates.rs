@@ -41,7 +41,7 @@ struct Gate {
 }
 
 const STATES_COMPARED: &str = "members compare hashes of their data with every heartbeat";
-const LEASES_REPLICATED: &str = "the remaining time of leases is always replicated and stored";
+const LEASES_REPLICATED: &str = "the remaining TTL of leases is always replicated and persisted";
 
 /// The gates of etcd 3.6 and 3.7.
 static GATES: [Gate; 9] = [
@@ -85,7 +85,7 @@ static GATES: [Gate; 9] = [
         stage: Stage::Alpha,
         default: false,
         flag: "",
-        idle: "expired leases are revoked even if the server refuses requests because of overload",
+        idle: "expired leases are revoked even while the server rejects requests because of overload",
     },
     Gate { name: SET_MEMBER_LOCAL_ADDR, stage: Stage::Alpha, default: false, flag: "", idle: "" },
     Gate {
@@ -93,7 +93,7 @@ static GATES: [Gate; 9] = [
         stage: Stage::Alpha,
         default: false,
         flag: "experimental-stop-grpc-service-on-defrag",
-        idle: "the server answers requests while it defragments the store",
+        idle: "the server keeps serving requests during defragmentation",
     },
     Gate {
         name: "TxnModeWriteWithSharedBuffer",

@@ -149,7 +149,7 @@ impl LogRotation {
 
     /// Warnings for the log: options that Kontiki does not follow.
     pub fn warnings(&self) -> Vec<String> {
-        let text = "--log-rotation-config-json: the names of rotated files have UTC, not local time";
+        let text = "--log-rotation-config-json: rotated file names use UTC, not local time";
         self.localtime.then(|| text.to_owned()).into_iter().collect()
     }
 }

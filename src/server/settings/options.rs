@@ -14,11 +14,11 @@ pub struct MemberOptions {
     pub data_dir: PathBuf,
     /// The directory of the log, if it is not in the data directory.
     pub wal_dir: Option<PathBuf>,
-    /// The URLs that peers are told to connect to.
+    /// The URLs advertised to peers.
     pub peer_urls: Vec<String>,
-    /// The URLs that clients are told to connect to.
+    /// The URLs advertised to clients.
     pub client_urls: Vec<String>,
-    /// The first members: their peer URLs by name. Only the first start of a member looks at it.
+    /// The initial members: their peer URLs by name. Only the first start of a member looks at it.
     pub cluster: BTreeMap<String, Vec<String>>,
     /// Whether the operator gave `cluster` or `token`, and is to hear of it if they contradict the data directory.
     pub cluster_given: bool,
@@ -51,7 +51,7 @@ pub struct MemberOptions {
     pub watch_progress: Duration,
     /// How often the leader writes to the log how long each lease still lasts. The next leader goes on from there.
     pub lease_checkpoint: Duration,
-    /// How many responses may wait for one watch stream. If there are more, its watches read them from the tables
+    /// How many responses may wait for one watch stream. If there are more, its watches read them from the backend
     /// later.
     pub watch_queue_max: usize,
     /// How the server compacts by itself.

@@ -216,7 +216,7 @@ pub enum TlsError {
     SuitesOf13,
     #[error("unexpected TLS cipher suite {0:?}")]
     Suite(String),
-    #[error("none of --cipher-suites={0} is supported; take ECDHE with AES-GCM or ChaCha20-Poly1305")]
+    #[error("none of --cipher-suites={0} is supported; use ECDHE with AES-GCM or ChaCha20-Poly1305")]
     NoSuite(String),
     #[error("selfSignedCertValidity is invalid,it should be greater than 0")]
     Validity,
@@ -275,8 +275,8 @@ pub(super) fn warnings(asked: &Asked<'_>) -> Vec<String> {
             }
             if files.client_cert_auth {
                 warnings.push(format!(
-                    "scheme is http or unix while certificates are asked for; who comes there needs none \
-                     ({who} url {url})"
+                    "scheme is http or unix while client cert auth is enabled; connections to this URL need \
+                     no certificate ({who} url {url})"
                 ));
             }
         }
@@ -284,13 +284,13 @@ pub(super) fn warnings(asked: &Asked<'_>) -> Vec<String> {
             warnings.push(format!("ignoring {who} auto TLS since certs given"));
         } else if files.auto && files.asks_for_certificates() {
             warnings.push(format!(
-                "with {who} auto TLS nobody is asked for a certificate, whatever the other flags say"
+                "{who} auto TLS does not request client certificates, regardless of other flags"
             ));
         }
     }
     let dropped: Vec<&str> = asked.tls.dropped_suites().collect();
     if !dropped.is_empty() {
-        warnings.push(format!("--cipher-suites: these are not supported: {}", dropped.join(",")));
+        warnings.push(format!("--cipher-suites: ignoring unsupported cipher suites: {}", dropped.join(",")));
     }
     warnings
 }

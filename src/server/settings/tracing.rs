@@ -1,4 +1,4 @@
-//! Where the stages of requests are told (`--enable-distributed-tracing`).
+//! Where the spans of requests are exported (`--enable-distributed-tracing`).
 
 /// What `--distributed-tracing-sampling-rate` counts in.
 const MILLION: i64 = 1_000_000;
@@ -18,7 +18,7 @@ pub struct Tracing {
     pub samples: i64,
 }
 
-/// Why traces can't be told so.
+/// Why the tracing flags are invalid.
 #[derive(Clone, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum TracingError {
     /// Less than none.

@@ -11,7 +11,7 @@ use crate::{lease::ExpirerOptions, mvcc::StoreOptions, raft::RaftOptions, types:
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Tuning {
-    /// How many bytes of current values stay in memory. All others are read from the tables.
+    /// How many bytes of current values stay in memory. All others are read from the backend.
     pub values_bytes_max: usize,
     /// A value that nobody has read stays in memory only while all values there take at most this many bytes.
     pub unread_bytes_max: usize,

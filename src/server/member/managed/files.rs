@@ -39,7 +39,7 @@ fn fault<'a>(action: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> Fault
 
 impl<D: Disk> Files<D> {
     fn exists(&self, path: &Path) -> Result<bool, Fault> {
-        self.disk.exists(path).map_err(fault("looking for", path))
+        self.disk.exists(path).map_err(fault("checking for", path))
     }
 
     /// Whether there is anything that a member may have promised, or an operator may have put here. Whether it is fit to
@@ -55,7 +55,7 @@ impl<D: Disk> Files<D> {
         }
         // A restored member has the marker, too.
         let is_initial =
-            |log: wal::Recovered| recovery::is_only_founded(&log.hard_state, &log.start, &log.entries);
+            |log: wal::Recovered| recovery::is_only_bootstrapped(&log.hard_state, &log.start, &log.entries);
         Ok(has_log && !wal::read(&self.disk, &paths.wal, None).is_ok_and(is_initial))
     }
 
@@ -139,7 +139,7 @@ impl<D: Disk> Files<D> {
             if separate_log {
                 let parent = wal.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
                 let moved = self.disk.rename(wal, &kept_log).and_then(|()| self.disk.sync_dir(parent));
-                moved.map_err(fault("moving aside the log of a removed member,", wal))?;
+                moved.map_err(fault("moving aside the removed member's WAL", wal))?;
             }
             let folder = kept.parent().unwrap_or(data);
             let move_member = || {
@@ -150,12 +150,12 @@ impl<D: Disk> Files<D> {
                 // An operator may move it back.
                 self.disk.remove_file(&kept.join(REMOVED))
             };
-            move_member().map_err(fault("moving aside the data of a removed member,", member))?;
+            move_member().map_err(fault("moving aside the removed member's data", member))?;
             return Ok(Some(folder.to_owned()));
         }
         Err(Fault::Refused(format!(
-            "this member was removed, and {} keeps the data of {KEPT_MAX} removed members already. If the cluster is \
-             healthy, delete some of removed-* there",
+            "this member was removed, and {} already holds the data of {KEPT_MAX} removed members. If the \
+             cluster is healthy, delete some of the removed-* directories there",
             data.display()
         )))
     }

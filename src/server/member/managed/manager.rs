@@ -211,14 +211,14 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
                 Decision::Bootstrap(list) => break self.decided(Start::Bootstrap(list)),
                 Decision::Join(list) => break self.decided(Start::Join(list)),
                 Decision::Apply(cluster) => format!(
-                    "the members of cluster {cluster} have not added this one yet. If this lasts, see their logs, and \
-                     check that they can reach it and have it in --initial-cluster"
+                    "cluster {cluster} has not added this member yet. If this persists, see the logs of its \
+                     members, and check that they can reach this member and list it in --initial-cluster"
                 ),
                 Decision::RemoveAsClient(id) => self.request(&reports, ClientRequest::Remove(id)).await,
                 Decision::AddAsClient(urls) => self.request(&reports, ClientRequest::AddLearner(urls)).await,
                 Decision::Wait(why) => why,
             };
-            self.log_wait(Some(format!("this member has no data, and waits: {why}")));
+            self.log_wait(Some(format!("this member has no data and is waiting: {why}")));
             self.sleep(if self.now().since(began) < BOOTSTRAP_MS { SHORT_PAUSE_MS } else { LONG_PAUSE_MS })
                 .await;
         }
@@ -227,7 +227,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
     fn decided(&self, start: Start) -> Start {
         match start {
             Start::Bootstrap(_) => {
-                tracing::info!("no member has data from before; bootstrapping the cluster")
+                tracing::info!("no member has existing data; bootstrapping the cluster")
             }
             Start::Join(_) | Start::Restart { .. } => {
                 tracing::info!("this member was added; joining the cluster")
@@ -249,11 +249,11 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         let done = self.transport.request(endpoints.into_iter().collect(), request).await;
         self.sleep(LONG_PAUSE_MS).await;
         match done {
-            Ok(()) => "the members are being changed through the client API".into(),
+            Ok(()) => "membership change in progress through the client API".into(),
             Err(error) => format!(
-                "no voter has managed membership, and the client API refused the change ({error}). If this lasts, \
-                 restart one voter with managed membership, or give this process ETCDCTL_USER, or remove the member \
-                 that it replaces and add it by hand"
+                "no voter has managed membership enabled, and the client API rejected the change ({error}). \
+                 If this persists, restart one voter with managed membership, or set ETCDCTL_USER for this \
+                 process, or remove the member that it replaces and add it manually"
             ),
         }
     }
@@ -350,8 +350,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         self.runtime.spawn(async move {
             match manager.reconcile(&handle).await {
                 Ok(None) => {}
-                Ok(Some(exit)) => handle.shared.exits.tell(exit),
-                Err(fault) => handle.shared.exits.tell(Exit::Fault(fault)),
+                Ok(Some(exit)) => handle.shared.exits.report(exit),
+                Err(fault) => handle.shared.exits.report(Exit::Fault(fault)),
             }
         });
         Ok(())
@@ -371,7 +371,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         let bootstraps = matches!(self.state().start, Some(Start::Bootstrap(_)));
         while !self.state().leaving {
             if bootstraps && self.now().since(began) > BOOTSTRAP_MS && self.files.is_bootstrapping()? {
-                tracing::warn!("too few initial members have started; looking for the cluster again");
+                tracing::warn!("too few initial members have started; probing peers again");
                 return Ok(Some(Exit::Stopped));
             }
             let local = self.local(handle, false);
@@ -469,7 +469,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
                 }
                 if leave == Leave::RemoveSelf {
                     handle.hand_over().await;
-                    let step = Step::Remove(local.id, "it was taken off --initial-cluster, and is stopping");
+                    let step =
+                        Step::Remove(local.id, "it was removed from --initial-cluster, and is stopping");
                     if let Some(change) = change_for(&handle, step) {
                         self.propose(&handle, change).await;
                     }

@@ -46,7 +46,7 @@ pub enum TokenError {
     Malformed,
     #[error("token signature is invalid")]
     Signature,
-    #[error("token names another signing method, or has a critical header")]
+    #[error("token has an unexpected signing method or a critical header")]
     Header,
     #[error("token has invalid claims: {0} is invalid")]
     Claim(&'static str),
@@ -143,14 +143,14 @@ impl Keys {
         let public = public.map_err(|why| format!("pub-key: {why}"))?;
         let public = match (private.as_ref().map(PrivateKey::public_key), public) {
             (Some(own), Some(given)) if own != given => {
-                return Err("priv-key and pub-key do not belong together".into());
+                return Err("priv-key and pub-key do not match".into());
             }
             (own, given) => own.or(given).ok_or("priv-key is missing; pub-key alone only verifies tokens")?,
         };
         let verifiers = method.verifiers(&public).ok_or_else(|| {
             format!(
-                "the key does not fit sign-method {name}: RS and PS need RSA, ES256 P-256, ES384 P-384, ES512 \
-                 P-521, and EdDSA Ed25519"
+                "the key type does not match sign-method {name}: RS and PS need RSA, ES256 P-256, ES384 \
+                 P-384, ES512 P-521, and EdDSA Ed25519"
             )
         })?;
         Ok(Self { name: name.into(), method, material: Material::Pair { private, verifiers } })
@@ -215,7 +215,7 @@ fn public_key(file: &[u8]) -> Result<PublicKey, String> {
         let key = PublicKey::from_spki(&block.der).ok().or_else(|| PublicKey::from_pkcs1(&block.der));
         key.or_else(|| Certificate::parse(&block.der).ok().map(|certificate| certificate.key))
     });
-    let key = key.ok_or("there is no public key in it (PEM, BEGIN PUBLIC KEY or BEGIN CERTIFICATE)")?;
+    let key = key.ok_or("no public key found (PEM, BEGIN PUBLIC KEY or BEGIN CERTIFICATE)")?;
     key.check_supported()?;
     Ok(key)
 }

@@ -31,7 +31,7 @@ impl PrivateKey {
         let is_key =
             |block: &pem::Block| block.label == "PRIVATE KEY" || block.label.ends_with(" PRIVATE KEY");
         let block = pem::blocks(file).into_iter().find(is_key);
-        let block = block.ok_or("there is no private key in it (PEM, BEGIN PRIVATE KEY)")?;
+        let block = block.ok_or("no private key found (PEM, BEGIN PRIVATE KEY)")?;
         if block.encrypted {
             return Err("the private key is encrypted; decrypt it with `openssl pkey`".into());
         }
@@ -62,7 +62,7 @@ impl PrivateKey {
                 let seed = Reader(key).read(OCTET_STRING).filter(|seed| seed.len() == 32).ok_or(MALFORMED)?;
                 Ed25519KeyPair::from_seed_unchecked(seed).map(Self::Ed25519).map_err(|_| MALFORMED.into())
             }
-            _ => Err(unsupported("this kind of key")),
+            _ => Err(unsupported("this key type")),
         }
     }
 
@@ -102,7 +102,7 @@ impl PrivateKey {
         fields.integer(INTEGER).filter(|version| *version == 1).ok_or(MALFORMED)?;
         let scalar = fields.read(OCTET_STRING).ok_or(MALFORMED)?;
         let curve = curve.or_else(|| Reader(fields.read(CONSTRUCTED)?).oid());
-        let curve = curve.ok_or_else(|| unsupported("a curve without a name"))?;
+        let curve = curve.ok_or_else(|| unsupported("an unnamed elliptic curve"))?;
         let curve = Curve::of_oid(curve).ok_or_else(|| unsupported("this elliptic curve"))?;
         // Some tools add zeros in front of the number, others remove them.
         let scalar = &scalar[scalar.iter().take_while(|byte| **byte == 0).count()..];
@@ -137,7 +137,7 @@ impl PrivateKey {
             Self::Ecdsa(_, pair) => pair.to_pkcs8v1().map(|der| der.as_ref().to_vec()),
             Self::Ed25519(pair) => pair.to_pkcs8v1().map(|der| der.as_ref().to_vec()),
         };
-        der.map_err(|_| "the private key can't be encoded".into())
+        der.map_err(|_| "failed to encode the private key".into())
     }
 }
 

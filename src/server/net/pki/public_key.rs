@@ -138,7 +138,7 @@ impl PublicKey {
             ((RSA, NULL), key) => Self::from_pkcs1(key).ok_or_else(|| "x509: invalid RSA public key".into()),
             ((RSA, _), _) => Err("x509: RSA key missing NULL parameters".into()),
             ((ECDSA, parameters), point) => {
-                let explicit = || unsupported("x509: invalid ECDSA parameters: a curve without a name");
+                let explicit = || unsupported("x509: invalid ECDSA parameters: unnamed elliptic curve");
                 let oid = Reader(parameters).oid().ok_or_else(explicit)?;
                 match Curve::of_oid(oid) {
                     Some(curve) if point.len() == 1 + 2 * curve.size() && point[0] == 4 => {
@@ -151,7 +151,7 @@ impl PublicKey {
             }
             ((ED25519, []), key) if key.len() == 32 => Ok(Self::Ed25519(key.into())),
             ((ED25519, _), _) => Err("x509: invalid Ed25519 public key".into()),
-            _ => Ok(Self::Unsupported("this kind of key")),
+            _ => Ok(Self::Unsupported("this key type")),
         }
     }
 
@@ -201,10 +201,12 @@ impl PublicKey {
             (Self::Ecdsa(P521, point), Ecdsa(Sha512)) => (&aws::ECDSA_P521_SHA512_ASN1, point),
             (Self::Ed25519(key), Ed25519) => (&aws::ED25519, key),
             (Self::Unsupported(kind), _) => return Err(unsupported(kind)),
-            _ => return Err("the signature is for another kind of key".into()),
+            _ => return Err("signature algorithm does not match the key type".into()),
         };
         let verified = UnparsedPublicKey::new(verifier, key).verify(message, signature);
-        verified.map_err(|_| self.check_supported().err().unwrap_or_else(|| "the signature is wrong".into()))
+        verified.map_err(|_| {
+            self.check_supported().err().unwrap_or_else(|| "signature verification failed".into())
+        })
     }
 }
 

@@ -1,12 +1,12 @@
-//! Waits for a turn: the common part of locks and elections.
+//! The wait queue that locks and elections share.
 //!
 //! Each client that wants a name puts a key of its own under it, `name/lease`. The client with the oldest key has
 //! the name. Each other client waits until the key just before its own is deleted, so that a release wakes one
 //! client, not all. A key lives as long as its lease, so a client that has disappeared does not block the others.
 //!
 //! Kontiki is stricter than etcd in three ways. While a call waits, the server renews the lease that it granted for
-//! the call; etcd lets it expire. If a call ends without its turn, it does not give up a place that an earlier call
-//! took. After its wait, a candidate in an election must still have its key, as a lock must.
+//! the call; etcd lets it expire. If a call ends without acquiring the name, it does not give up a place that an
+//! earlier call took. After its wait, a candidate in an election must still have its key, as a lock must.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -46,9 +46,9 @@ pub(super) struct Place {
     pub lease: LeaseId,
 }
 
-/// A turn: the place has become the first.
+/// A place that has become the first.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Turn {
+pub(super) struct Acquired {
     pub place: Place,
     /// The header of the transaction that took the place.
     pub taken: Header,
@@ -174,9 +174,9 @@ pub(super) async fn leave<M: MemberApi>(client: &Client<'_, M>, place: &Place) -
     Ok(propose_txn(client, txn).await?.1)
 }
 
-/// What a client asks for when it waits for a turn.
+/// What a client asks for when it joins a queue.
 #[derive(Clone, Debug)]
-pub(super) struct Wish {
+pub(super) struct Claim {
     /// The name to queue for.
     pub name: Bytes,
     /// The lease of the key; 0 to get a new one.
@@ -189,28 +189,28 @@ pub(super) struct Wish {
     pub lost: Refusal,
 }
 
-/// Waits for a turn. Dropping this future gives up the place.
-pub(super) async fn take_turn<M: MemberApi>(client: &Client<'_, M>, wish: Wish) -> Result<Turn, Refusal> {
-    let (answer, turn) = oneshot::channel();
+/// Waits until the claim is the first in its queue. Dropping this future gives up the place.
+pub(super) async fn acquire<M: MemberApi>(client: &Client<'_, M>, claim: Claim) -> Result<Acquired, Refusal> {
+    let (answer, acquired) = oneshot::channel();
     // This runs as a task of its own, so that it can clean up whenever the client leaves.
-    client.member.spawn(attend(client.member.clone(), client.credentials(), wish, answer));
-    turn.await.map_err(|_| Refusal::Stopped)?
+    client.member.spawn(attend(client.member.clone(), client.credentials(), claim, answer));
+    acquired.await.map_err(|_| Refusal::Stopped)?
 }
 
 async fn attend<M: MemberApi>(
     member: M,
     credentials: Credentials,
-    wish: Wish,
-    mut answer: oneshot::Sender<Result<Turn, Refusal>>,
+    claim: Claim,
+    mut answer: oneshot::Sender<Result<Acquired, Refusal>>,
 ) {
     let client = &Client::new(&member, credentials);
-    let Joined { place, new, taken, first, own_lease } = match join(client, &wish).await {
+    let Joined { place, new, taken, first, own_lease } = match join(client, &claim).await {
         Ok(joined) => joined,
         Err(refusal) => return drop(answer.send(Err(refusal))),
     };
-    let turn = async {
-        let found_first = if first { taken } else { wait(client, &wish, &place).await? };
-        Ok(Turn { place: place.clone(), taken, found_first })
+    let acquired = async {
+        let found_first = if first { taken } else { wait(client, &claim, &place).await? };
+        Ok(Acquired { place: place.clone(), taken, found_first })
     };
     let kept = async {
         if own_lease { keep_session(&member, place.lease).await } else { std::future::pending().await }
@@ -219,9 +219,9 @@ async fn attend<M: MemberApi>(
         biased;
         () = answer.closed() => Err(Refusal::WatchCanceled),
         never = kept => match never {},
-        outcome = turn => outcome,
+        outcome = acquired => outcome,
     };
-    // Give up the place before answering, as in etcd: a client that is told of a failure has no place any more.
+    // Give up the place before answering, as in etcd: a client that gets an error has no place any more.
     if new && outcome.is_err() {
         let _ = leave(client, &place).await;
     }
@@ -243,14 +243,14 @@ struct Joined {
 }
 
 /// Takes a place, or finds the one that the lease has already.
-async fn join<M: MemberApi>(client: &Client<'_, M>, wish: &Wish) -> Result<Joined, Refusal> {
-    let own_lease = wish.lease == LeaseId(0);
-    let lease = if own_lease { new_session(client).await? } else { wish.lease };
-    let key = key_of(&wish.name, lease);
-    let put = PutRequest { key: key.clone(), value: wish.value.clone(), lease, ..PutRequest::default() };
+async fn join<M: MemberApi>(client: &Client<'_, M>, claim: &Claim) -> Result<Joined, Refusal> {
+    let own_lease = claim.lease == LeaseId(0);
+    let lease = if own_lease { new_session(client).await? } else { claim.lease };
+    let key = key_of(&claim.name, lease);
+    let put = PutRequest { key: key.clone(), value: claim.value.clone(), lease, ..PutRequest::default() };
     quota::check(client.member, quota::put(&put.key, &put.value)).await?;
     let get = Op::Range(RangeRequest::of(KeyRange::single(key.clone())));
-    let oldest = Op::Range(one_of(line(&wish.name), SortOrder::Ascend, Revision(0)));
+    let oldest = Op::Range(one_of(line(&claim.name), SortOrder::Ascend, Revision(0)));
     let txn = guarded(&key, Revision(0), vec![Op::Put(put), oldest.clone()], vec![get, oldest]);
     let (done, taken) = propose_txn(client, txn).await?;
     let [mine, oldest] = &done.responses[..] else { return Err(Refusal::Stopped) };
@@ -259,11 +259,11 @@ async fn join<M: MemberApi>(client: &Client<'_, M>, wish: &Wish) -> Result<Joine
     let place = Place { key, created, lease };
     let first = found(oldest)?.is_some_and(|kv| kv.created == created);
     if let Some(older) = older
-        && wish.overwrite
-        && older.value != wish.value
-        && !put_at(client, &place, wish.value.clone()).await?.0
+        && claim.overwrite
+        && older.value != claim.value
+        && !put_at(client, &place, claim.value.clone()).await?.0
     {
-        return Err(wish.lost);
+        return Err(claim.lost);
     }
     Ok(Joined { place, new: done.succeeded, taken, first, own_lease })
 }
@@ -279,16 +279,17 @@ fn found(response: &OpResponse) -> Result<Option<KeyValue>, Refusal> {
 }
 
 /// Waits until no older key is left. Returns the header of the read that found the place to be the first.
-async fn wait<M: MemberApi>(client: &Client<'_, M>, wish: &Wish, place: &Place) -> Result<Header, Refusal> {
+async fn wait<M: MemberApi>(client: &Client<'_, M>, claim: &Claim, place: &Place) -> Result<Header, Refusal> {
     let before = Revision(place.created.0 - 1);
     loop {
-        let (ahead, header) = read_one(client, &one_of(line(&wish.name), SortOrder::Descend, before)).await?;
+        let (ahead, header) =
+            read_one(client, &one_of(line(&claim.name), SortOrder::Descend, before)).await?;
         let Some(ahead) = ahead else { break };
         gone(client, ahead.key, header.revision).await?;
     }
     // The session may have expired in the meantime, and with it the place.
     let (mine, header) = read_one(client, &RangeRequest::of(KeyRange::single(place.key.clone()))).await?;
-    if mine.is_some_and(|kv| kv.created == place.created) { Ok(header) } else { Err(wish.lost) }
+    if mine.is_some_and(|kv| kv.created == place.created) { Ok(header) } else { Err(claim.lost) }
 }
 
 /// Waits until a key that existed at revision `seen` may be gone.

@@ -1,4 +1,4 @@
-//! What a slow request asked for, as the log tells it: in protobuf's text form, with the sizes of values in their place.
+//! Summarizes a slow request for the log, in protobuf's text format, with each value replaced by its size.
 
 use std::fmt::Write as _;
 
@@ -58,7 +58,7 @@ fn write_field(field: &FieldDescriptor, value: &Value, out: &mut String) {
         Value::I64(value) => write!(out, "{name}:{value} "),
         other => write!(out, "{name}:{other:?} "),
     };
-    written.expect("a string takes all that is written to it");
+    written.expect("failed to write to a String");
 }
 
 #[cfg(test)]
@@ -76,21 +76,21 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_told_and_values_are_not() {
+    fn keys_are_logged_and_values_are_not() {
         let put = PutRequest { key: "slow".into(), value: "secret".into(), lease: 7, ..Default::default() };
-        let told = |method, body: &[u8]| content("etcdserverpb.KV", method, body).expect("it is known");
-        assert_eq!(told("Put", &body(&put)), r#"key:"slow" value_size:6 lease:7 "#);
+        let summary = |method, body: &[u8]| content("etcdserverpb.KV", method, body).expect("it is known");
+        assert_eq!(summary("Put", &body(&put)), r#"key:"slow" value_size:6 lease:7 "#);
         assert_eq!(size(&body(&put)), Some(16));
-        assert_eq!(told("Put", &body(&put)[..12]), r#"key:"slow" "#, "the first frame of several");
+        assert_eq!(summary("Put", &body(&put)[..12]), r#"key:"slow" "#, "the first frame of several");
         let range =
             RangeRequest { key: "a".into(), range_end: "\0".into(), sort_order: 2, ..Default::default() };
-        assert_eq!(told("Range", &body(&range)), r#"key:"a" range_end:"\x00" sort_order:DESCEND "#);
+        assert_eq!(summary("Range", &body(&range)), r#"key:"a" range_end:"\x00" sort_order:DESCEND "#);
         let compare =
             Compare { key: "k".into(), target_union: Some(TargetUnion::Version(0)), ..Default::default() };
         let success = vec![RequestOp { request: Some(Request::RequestPut(put)) }];
         let txn = TxnRequest { compare: vec![compare], success, failure: Vec::new() };
         assert_eq!(
-            told("Txn", &body(&txn)),
+            summary("Txn", &body(&txn)),
             r#"compare:<key:"k" version:0 > success:<request_put:<key:"slow" value_size:6 lease:7 > > "#
         );
         assert_eq!(content("etcdserverpb.Auth", "UserAdd", &body(&range)), None);

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Workers, and the jobs that wait for them.
-pub(crate) struct Aside {
+pub(crate) struct BlockingPool {
     waiting: Arc<Mutex<Waiting>>,
     workers: Vec<mpsc::UnboundedSender<()>>,
 }
@@ -32,17 +32,17 @@ const READS_WAITING_MAX: usize = 4_096;
 /// The workers for long reads (`reads`).
 pub(crate) struct Readers {
     /// For ranges, a piece at a time.
-    pub pieces: Aside,
+    pub pieces: BlockingPool,
     /// For reads that can't be interrupted, such as hashes. Separate, so that no range waits for them.
-    pub wholes: Aside,
+    pub wholes: BlockingPool,
 }
 
 impl Readers {
     /// Starts `workers` workers for ranges, and one for the other reads.
     pub fn start<R: Runtime>(runtime: &R, workers: usize) -> Self {
         Self {
-            pieces: Aside::start(runtime, "reader", workers, READS_WAITING_MAX),
-            wholes: Aside::start(runtime, "hasher", 1, READS_WAITING_MAX),
+            pieces: BlockingPool::start(runtime, "reader", workers, READS_WAITING_MAX),
+            wholes: BlockingPool::start(runtime, "hasher", 1, READS_WAITING_MAX),
         }
     }
 }
@@ -53,7 +53,7 @@ struct Job {
     step: Box<dyn FnMut() -> bool + Send>,
 }
 
-impl Aside {
+impl BlockingPool {
     /// Starts `workers` workers called `name`. Once `waiting_max` jobs wait, only clients with few waiting jobs may
     /// add more.
     pub fn start<R: Runtime>(runtime: &R, name: &str, workers: usize, waiting_max: usize) -> Self {

@@ -1,30 +1,30 @@
-//! Asks the other members, and keeps a founder from taking part until enough have answered. `admission` decides.
+//! Holds an initial member back from raft until enough peers have responded. `admission` makes the decision.
 //!
-//! A founder first writes a marker beside its log, and removes it when it is admitted. So a log with a marker holds no
-//! promise, and a start that finds the marker asks again. Until it is admitted, the member answers others that ask
-//! for its member list. It neither votes nor campaigns.
+//! An initial member first writes a marker beside its WAL, and removes it when it is admitted. So a WAL with a marker
+//! holds no vote or acknowledgement, and a start that finds the marker asks the peers again. Until it is admitted,
+//! the member serves requests for its member list, but neither votes nor campaigns.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use super::admission::{Founder, Heard, Urls, Verdict};
+use super::admission::{Heard, InitialMember, Urls, Verdict};
 use crate::{
     error::Fault,
     runtime::{Clock, Runtime},
     storage::{Disk, DiskFile, OpenMode, Paths},
 };
 
-/// How long a founder waits for each answer before it asks again; etcd's value.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// How long an initial member waits for each response before it retries; etcd's value.
+const RESPONSE_MAX: Duration = Duration::from_secs(1);
 
-/// The pause between two rounds of questions: the first, and the longest.
+/// The pause between two rounds of requests: the first, and the longest.
 const PAUSE_MS: (u64, u64) = (50, 1_000);
 
 /// After how long the wait is first logged, and the longest time until it is logged again.
-const TOLD_MS: (u64, u64) = (5_000, 60_000);
+const LOG_AFTER_MS: (u64, u64) = (5_000, 60_000);
 
-/// Writes the marker: this founder has not taken part yet.
+/// Writes the marker: this initial member has not taken part yet.
 pub(super) fn begin(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     let write = || {
         disk.open(&paths.founding, OpenMode::Truncate)?.sync()?;
@@ -42,8 +42,8 @@ pub(super) fn end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     remove().map_err(|error| Fault::io(format!("removing {}", paths.founding.display()), error))
 }
 
-/// Undoes a founding. The marker stays until there is another log, because tables without both are taken for those of a
-/// member that lost its log.
+/// Undoes a bootstrap. The marker stays until there is a new WAL, because a backend with neither is taken for that of
+/// a member that lost its WAL.
 pub(super) fn undo(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     let remove = || {
         if disk.exists(&paths.wal)? {
@@ -59,55 +59,59 @@ pub(super) fn undo(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
 pub(super) async fn ask<R: Runtime>(
     runtime: &R,
     whom: impl IntoIterator<Item = Urls>,
-    answer_max: Duration,
+    response_max: Duration,
 ) -> Heard {
-    let questions = whom.into_iter().map(|urls| {
+    let requests = whom.into_iter().map(|urls| {
         let (runtime, clock) = (runtime.clone(), runtime.clock());
         async move {
             let said = tokio::select! {
                 biased;
                 said = runtime.fetch_cluster(urls.clone()) => said,
-                () = clock.sleep(answer_max) => None,
+                () = clock.sleep(response_max) => None,
             };
             // An empty list says nothing: that member does not know its cluster yet.
             said.filter(|(_, members)| !members.is_empty()).map(|said| (urls, said))
         }
     });
-    join_all(questions).await.into_iter().flatten().collect()
+    join_all(requests).await.into_iter().flatten().collect()
 }
 
-/// Asks until the founder is admitted or refused.
-pub(super) async fn admit<R: Runtime>(runtime: &R, paths: &Paths, founder: &Founder) -> Result<(), Fault> {
+/// Asks until the initial member is admitted or refused.
+pub(super) async fn admit<R: Runtime>(
+    runtime: &R,
+    paths: &Paths,
+    initial_member: &InitialMember,
+) -> Result<(), Fault> {
     let clock = runtime.clock();
     let began = clock.now();
-    let (mut pause, mut told) = (PAUSE_MS.0, TOLD_MS.0);
+    let (mut pause, mut log_after) = (PAUSE_MS.0, LOG_AFTER_MS.0);
     let mut heard = Heard::new();
     loop {
-        heard.extend(ask(runtime, founder.whom(&heard), ANSWER_MAX).await);
-        let missing = match founder.judge(&heard) {
+        heard.extend(ask(runtime, initial_member.whom(&heard), RESPONSE_MAX).await);
+        let missing = match initial_member.judge(&heard) {
             Verdict::Admitted => return end(&runtime.disk(), paths),
             Verdict::Refused(why) => return Err(Fault::Refused(why)),
             Verdict::Waits(missing) => missing,
         };
         let waited = clock.now().since(began);
-        if waited >= told {
-            told = waited + told.min(TOLD_MS.1);
-            tell(founder, &heard, missing, waited / 1_000);
+        if waited >= log_after {
+            log_after = waited + log_after.min(LOG_AFTER_MS.1);
+            log_waiting(initial_member, &heard, missing, waited / 1_000);
         }
         clock.sleep(Duration::from_millis(pause)).await;
         pause = (2 * pause).min(PAUSE_MS.1);
     }
 }
 
-fn tell(founder: &Founder, heard: &Heard, missing: usize, seconds: u64) {
-    if let Some((urls, cluster)) = founder.strangers(heard) {
+fn log_waiting(initial_member: &InitialMember, heard: &Heard, missing: usize, seconds: u64) {
+    if let Some((urls, cluster)) = initial_member.strangers(heard) {
         tracing::warn!(
-            peer = urls.join(","), its_cluster = %cluster, our_cluster = %founder.cluster,
+            peer = urls.join(","), its_cluster = %cluster, our_cluster = %initial_member.cluster,
             "cluster ID mismatch: the member at this URL belongs to another cluster; compare --initial-cluster and \
              --initial-cluster-token of both members"
         );
     }
-    let silent: Vec<String> = founder
+    let silent: Vec<String> = initial_member
         .whom(heard)
         .iter()
         .filter(|urls| !heard.contains_key(*urls))
@@ -117,6 +121,7 @@ fn tell(founder: &Founder, heard: &Heard, missing: usize, seconds: u64) {
         seconds,
         missing,
         silent = silent.join(" "),
-        "waiting for other members: the data directory of this member is new. It takes part as soon as enough other members have confirmed that it has not taken part before"
+        "waiting for other members: the data directory is new, so this member starts raft only after enough \
+         peers confirm that it has not already been bootstrapped"
     );
 }
