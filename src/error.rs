@@ -94,7 +94,7 @@ refusals! {
     DeadlineExceeded, Unknown, "context deadline exceeded";
     Unhealthy, Unavailable, "etcdserver: unhealthy cluster";
     Corrupt, DataLoss, "etcdserver: corrupt cluster";
-    BackupFailed, Internal, "etcdserver: the backup can't be made; the member's log says why";
+    BackupFailed, Internal, "etcdserver: failed to create snapshot; see the member's log";
     NotSupportedForLearner, Unavailable, "etcdserver: rpc not supported for learner";
     BadLeaderTransferee, FailedPrecondition, "etcdserver: bad leader transferee";
     ClusterVersionUnavailable, Unavailable, "etcdserver: cluster version not found during downgrade";
@@ -151,9 +151,9 @@ pub enum Fault {
 }
 
 /// What to do with a member whose data can't be used. It never has the holder of the only copy delete it.
-pub(crate) const REPLACE_OR_SALVAGE: &str = "If the other members are healthy, remove this member, move its data directory \
-    aside and add it again. If not, keep the directory, which may be the only copy: `kontiki utl salvage` makes a backup of \
-    what is left.";
+pub(crate) const REPLACE_OR_SALVAGE: &str = "If the other members are healthy, remove this member, move its data directory aside and add it again. \
+     If not, keep the directory, which may be the only copy: `kontiki utl salvage` saves what is left as a \
+     backup.";
 
 impl Fault {
     /// An I/O fault. `what` names the operation and the file.

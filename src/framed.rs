@@ -32,8 +32,8 @@ pub fn frame(checksum: &mut u32, fill: impl FnOnce(&mut BytesMut)) -> Bytes {
     let mut out = BytesMut::zeroed(HEAD_BYTES);
     fill(&mut out);
     *checksum = crc32c::crc32c_append(*checksum, &out[HEAD_BYTES..]);
-    let length = u32::try_from(out.len() - HEAD_BYTES).expect("a frame is below 4 GiB");
-    assert!(length > 0, "an empty frame is the end");
+    let length = u32::try_from(out.len() - HEAD_BYTES).expect("frame exceeds 4 GiB");
+    assert!(length > 0, "empty frame is reserved as the end marker");
     out[..4].copy_from_slice(&length.to_le_bytes());
     out[4..HEAD_BYTES].copy_from_slice(&checksum.to_le_bytes());
     out.freeze()
@@ -76,19 +76,19 @@ impl Frames {
                 self.buffer.advance(MAGIC_BYTES);
                 *self.checksum.insert(crc32c::crc32c(self.magic))
             }
-            None => return Err(Broken("it does not begin as such a file does")),
+            None => return Err(Broken("invalid file header")),
         };
         if self.ended {
             return if self.buffer.is_empty() {
                 Ok(None)
             } else {
-                Err(Broken("there is something after its end"))
+                Err(Broken("trailing data after the end marker"))
             };
         }
         let Some(mut head) = self.buffer.get(..HEAD_BYTES) else { return Ok(None) };
         let (length, expected) = (head.get_u32_le() as usize, head.get_u32_le());
         if length > FRAME_BYTES_MAX {
-            return Err(Broken("a frame is too large"));
+            return Err(Broken("frame is too large"));
         }
         if self.buffer.len() < HEAD_BYTES + length {
             return Ok(None);
@@ -97,7 +97,7 @@ impl Frames {
         let payload = self.buffer.split_to(length).freeze();
         let checksum = crc32c::crc32c_append(checksum, &payload);
         if checksum != expected {
-            return Err(Broken("a checksum is wrong"));
+            return Err(Broken("checksum mismatch"));
         }
         self.checksum = Some(checksum);
         if length == 0 {
@@ -111,7 +111,7 @@ impl Frames {
     pub fn finish(&self) -> Result<u32, Broken> {
         match self.checksum {
             Some(checksum) if self.ended && self.buffer.is_empty() => Ok(checksum),
-            Some(_) | None => Err(Broken("its end is missing")),
+            Some(_) | None => Err(Broken("file is truncated")),
         }
     }
 }
@@ -172,19 +172,19 @@ mod tests {
         assert_eq!(head(FRAME_BYTES_MAX as u32), Ok(None));
         let mut other = Frames::new(MAGIC);
         other.push(b"another!");
-        assert_eq!(other.next_frame(), Err(Broken("it does not begin as such a file does")));
-        assert_eq!(head(FRAME_BYTES_MAX as u32 + 1), Err(Broken("a frame is too large")));
+        assert_eq!(other.next_frame(), Err(Broken("invalid file header")));
+        assert_eq!(head(FRAME_BYTES_MAX as u32 + 1), Err(Broken("frame is too large")));
     }
 
     #[test]
     fn the_end_is_what_has_nothing_behind_it() {
         let mut frames = Frames::new(MAGIC);
         frames.push(&stream(&[b"one"]));
-        assert_eq!(frames.finish(), Err(Broken("its end is missing")), "nobody has read it");
+        assert_eq!(frames.finish(), Err(Broken("file is truncated")), "nobody has read it");
         while frames.next_frame().expect("it is whole").is_some() {}
         assert!(frames.finish().is_ok());
         frames.push(b"x");
-        assert_eq!(frames.finish(), Err(Broken("its end is missing")));
+        assert_eq!(frames.finish(), Err(Broken("file is truncated")));
     }
 
     #[test]
@@ -194,7 +194,7 @@ mod tests {
         let lost = [&ab[..first.start], &ab[first.end..]].concat();
         let other = [&ba[..first.end], &ab[first.end..]].concat();
         for wrong in [lost, other] {
-            assert_eq!(read(&wrong, 100), Err(Broken("a checksum is wrong")));
+            assert_eq!(read(&wrong, 100), Err(Broken("checksum mismatch")));
         }
     }
 }

@@ -66,8 +66,8 @@ impl Table {
     /// The fault of a row that can't be read, and what to do about it.
     pub fn unreadable(self, key: &[u8], why: &str) -> Fault {
         Fault::corrupt(format!(
-            "the row {:?} of the table {} can't be read ({why}): take the tables away, so that they are rebuilt from the \
-             log or from the other members",
+            "failed to read row {:?} of bucket {} ({why}): move the backend directory away, so that it is \
+             rebuilt from the WAL or from the other members",
             String::from_utf8_lossy(key),
             self.name()
         ))

@@ -78,7 +78,7 @@ impl AuthStore {
             Some(row) => u64::from_be_bytes(
                 row.as_ref()
                     .try_into()
-                    .map_err(|_| Table::Auth.unreadable(REVISION_KEY, "it is no number"))?,
+                    .map_err(|_| Table::Auth.unreadable(REVISION_KEY, "invalid number"))?,
             ),
         };
         let mut store = Self {
@@ -246,7 +246,7 @@ fn load<V>(
             rows.insert(name, row);
             Ok(Scan::Continue)
         }
-        Some(_) | None => Err(table.unreadable(key, "it is no user or role")),
+        Some(_) | None => Err(table.unreadable(key, "invalid user or role")),
     })?;
     Ok(rows)
 }

@@ -7,7 +7,7 @@ const fn flag(name: &'static str, value: Value<Config>, help: &'static str) -> F
     Flag { name, value, default: "", help }
 }
 
-/// These flags.
+/// The flags of DNS, v2 and v3 discovery.
 pub static DISCOVERY: &[Flag<Config>] = &[
     flag(
         "discovery-srv",

@@ -34,7 +34,7 @@ impl Cell {
         Self { shown, raw }
     }
 
-    /// Bytes.
+    /// A cell for a size in bytes.
     pub fn size(bytes: u64) -> Self {
         Self { shown: go::human_size(bytes), ..Self::number(bytes) }
     }

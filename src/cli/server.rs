@@ -35,7 +35,7 @@ const PREFIX: &str = "ETCD_";
 pub struct Note {
     /// `info`, `warn` or `fatal`.
     pub level: &'static str,
-    /// What happened.
+    /// The `msg` field of the log line.
     pub message: String,
     /// The details, in order.
     pub fields: Vec<(&'static str, Json)>,
@@ -66,7 +66,7 @@ impl Note {
 /// A server to be run.
 #[derive(Debug)]
 pub struct Start {
-    /// Its options.
+    /// The configuration from flags, environment or file.
     pub config: Config,
     /// What is to be logged first.
     pub notes: Vec<Note>,

@@ -149,13 +149,13 @@ static CLUSTERING: &[F] = &[
     flag(
         "initial-advertise-peer-urls",
         Value::Urls(|c, v| c.advertise_peer = v),
-        "peer URLs to advertise to the rest of the cluster",
+        "URLs at which other members reach this one",
     )
     .by_default("http://localhost:2380"),
     flag(
         "advertise-client-urls",
         Value::Urls(|c, v| c.advertise_client = v),
-        "client URLs to advertise to clients",
+        "URLs at which clients reach this member",
     )
     .by_default("http://localhost:2379"),
     flag(

@@ -28,10 +28,11 @@ pub fn adopt<D: Disk>(disk: &D, database: &Path, snapshot: &Snapshot, body: &Pat
     let (at, of) = (state::position(&database)?.last.index, snapshot.meta.last.index);
     // etcd does not store the index of an entry that changes nothing. So the database may name an earlier one.
     if at > of {
-        return Err(Fault::corrupt(format!("{name} is at index {at}, and its snapshot at {of}")));
+        return Err(Fault::corrupt(format!("{name} is at index {at}, but its snapshot is at {of}")));
     }
-    let members = Roster::from_snapshot(&snapshot.data)
-        .map_err(|why| Fault::corrupt(format!("the members of the snapshot at {of} can't be read: {why}")))?;
+    let members = Roster::from_snapshot(&snapshot.data).map_err(|why| {
+        Fault::corrupt(format!("failed to read the members of the snapshot at index {of}: {why}"))
+    })?;
     // The server reads these when it starts on the new tables.
     Book::load(&database)?;
     AuthStore::load(&database)?;

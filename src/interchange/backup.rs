@@ -73,7 +73,7 @@ fn digest<F: DiskFile>(file: &F, body: u64, name: &str) -> Result<Vec<u8>, Fault
         let part = READ_BYTES.min(usize::try_from(body - offset).unwrap_or(READ_BYTES));
         let read = file.read_at(offset, &mut bytes[..part]).map_err(cannot_read)?;
         if read == 0 {
-            return Err(Fault::corrupt(format!("{name} became shorter while it was read")));
+            return Err(Fault::corrupt(format!("{name} was truncated while it was being read")));
         }
         hash.update(&bytes[..read]);
         offset += read as u64;

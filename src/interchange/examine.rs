@@ -49,11 +49,11 @@ pub fn examine<T: Tables>(tables: &Arc<T>) -> Vec<Finding> {
         }
         Err(fault) => findings.push(Finding::of("leases", Err(fault))),
     }
-    let on = |auth: AuthStore| format!("authorization is {}", if auth.enabled() { "on" } else { "off" });
+    let on = |auth: AuthStore| format!("authentication is {}", if auth.enabled() { "on" } else { "off" });
     findings.push(Finding::of("users and roles", AuthStore::load(tables).map(on)));
     let members = Roster::load(tables).map(|roster| roster.members().count().to_string());
     findings.push(Finding::of("members", members));
-    findings.push(Finding::of("alarms", Alarms::load(tables).map(|_| "can be read".to_owned())));
+    findings.push(Finding::of("alarms", Alarms::load(tables).map(|_| "readable".to_owned())));
     let meta = tables.scan(Table::Meta, b"", None, &mut |_, _| Ok(Scan::Continue));
     let at = meta
         .and_then(|()| state::position(tables))
@@ -87,29 +87,30 @@ fn revisions(tables: &impl Tables) -> Vec<Finding> {
     if broken > NAMED_MAX {
         findings.push(Finding::wrong(PART, format!("and {} more", broken - NAMED_MAX)));
     }
-    findings.push(Finding::of(PART, read.map(|()| format!("{count} revisions, the newest is {newest}"))));
+    findings.push(Finding::of(PART, read.map(|()| format!("{count} revisions, the latest is {newest}"))));
     findings
 }
 
 /// Checks a row. The error names the key if there is one.
 pub(super) fn check(row: &[u8], bytes: &[u8], raised: Revision) -> Result<Revision, String> {
-    let (at, tombstone) = SubRevision::from_key(row).ok_or_else(|| format!("{row:02x?} is no revision"))?;
+    let (at, tombstone) =
+        SubRevision::from_key(row).ok_or_else(|| format!("{row:02x?} is not a valid revision"))?;
     let SubRevision { main, sub } = at;
     let kv = KvRef::decode(bytes).map_err(|error| format!("revision {main}.{sub}: {error}"))?;
     let wrong =
         |why: &str| Err(format!("revision {main}.{sub}, key {:?}: {why}", String::from_utf8_lossy(kv.key)));
     // `--bump-revision` leaves an empty row at a compacted revision.
     if kv.key.is_empty() && !(bytes.is_empty() && main <= raised) {
-        return wrong("it has no name");
+        return wrong("key is empty");
     }
     if tombstone || bytes.is_empty() {
         return Ok(main);
     }
     if kv.modified != main {
-        return wrong(&format!("it says that it is of revision {}", kv.modified));
+        return wrong(&format!("stored mod revision is {}", kv.modified));
     }
     if kv.created.0 < 1 || kv.created > main || kv.version < 1 {
-        return wrong("its counts make no sense");
+        return wrong("invalid create revision or version");
     }
     Ok(main)
 }
@@ -127,8 +128,7 @@ fn leased<T: Tables>(tables: &Arc<T>, leases: &Book) -> Vec<Finding> {
         count += 1;
         if leases.get(lease).is_none() && findings.len() < NAMED_MAX {
             let key = String::from_utf8_lossy(&key).into_owned();
-            findings
-                .push(Finding::wrong(PART, format!("the lease {:x} of key {key:?} is not there", lease.0)));
+            findings.push(Finding::wrong(PART, format!("lease {:x} of key {key:?} does not exist", lease.0)));
         }
     });
     if findings.is_empty() {

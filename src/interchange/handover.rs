@@ -40,8 +40,8 @@ impl fmt::Display for Handed {
         let Self { node, cluster, applied, last } = self;
         write!(f, "member {node} of cluster {cluster}, index {applied}; ")?;
         match last.0 - applied.0 {
-            0 => f.write_str("all of its log is applied"),
-            rest => write!(f, "the last {rest} entries of its log are applied when it starts"),
+            0 => f.write_str("all WAL entries are applied"),
+            rest => write!(f, "the last {rest} WAL entries will be applied at startup"),
         }
     }
 }
@@ -69,7 +69,7 @@ pub(super) fn read_etcd_member<D: Disk>(disk: &D, from: &Paths) -> Result<EtcdMe
     let last = log.entries.last().map_or(start.index, |entry| entry.index);
     if last < applied.last.index {
         return Err(Fault::corrupt(format!(
-            "the log in {} ends at index {last}, before the database, which is at {}: entries are missing",
+            "the WAL in {} ends at index {last}, before the database's applied index {}: entries are missing",
             from.wal.display(),
             applied.last.index
         )));
@@ -89,7 +89,7 @@ pub fn take_over<D: Disk, B: Backend>(
 ) -> Result<Handed, Fault> {
     let EtcdMember { database, log, roster, at, handed, .. } = read_etcd_member(disk, from)?;
     drop(log);
-    let fault = |error| Fault::io(format!("make {}", to.member.display()), error);
+    let fault = |error| Fault::io(format!("create {}", to.member.display()), error);
     disk.create_dir_all(&to.snap).map_err(fault)?;
     let backend = open(&to.backend)?;
     for batch in Reborn::continued(&database, &roster, &at)? {
@@ -112,7 +112,7 @@ pub fn hand_over<D: Disk>(disk: &D, from: &Paths, to: &Paths, tables: &impl Tabl
     let log = wal::read(disk, &from.wal, None)?;
     let last = log.entries.last().map_or(base, |entry| entry.index);
     let path = to.snap.join("db");
-    let fault = |error| Fault::io(format!("make {}", path.display()), error);
+    let fault = |error| Fault::io(format!("create {}", path.display()), error);
     disk.create_dir_all(&to.snap).map_err(fault)?;
     write_database(disk.open(&path, OpenMode::Truncate).map_err(fault)?, tables)?;
     copy_log(disk, from, to)?;
@@ -143,7 +143,7 @@ pub fn caught_up<D: Disk, B: Backend>(
 
 fn older_tables(paths: &Paths) -> Fault {
     Fault::Refused(format!(
-        "the tables in {} are older than the newest snapshot: start the server once, and stop it",
+        "the backend in {} is older than the latest snapshot: start the server once, then stop it",
         paths.backend.display()
     ))
 }
@@ -201,7 +201,7 @@ fn members_at(
     snapshot: Option<&Snapshot>,
     database: &SnapshotMeta,
 ) -> Result<(Roster, SnapshotMeta), Fault> {
-    let unreadable = |why: String| Fault::corrupt(format!("the snapshot's members can't be read: {why}"));
+    let unreadable = |why: String| Fault::corrupt(format!("failed to read the snapshot's members: {why}"));
     let (start, first) = match snapshot {
         Some(snapshot) => (snapshot.meta.clone(), Roster::from_snapshot(&snapshot.data).map_err(unreadable)?),
         None => (SnapshotMeta::default(), Roster::default()),
@@ -211,7 +211,7 @@ fn members_at(
     let term = entries.last().map_or(start.last.term, |entry| entry.term);
     let strange = || {
         Err(Fault::corrupt(format!(
-            "log and database differ at index {applied}: they do not belong to the same data directory"
+            "WAL and database differ at index {applied}: they do not belong to the same data directory"
         )))
     };
     // Before 3.5, etcd kept no term in the database.
@@ -276,7 +276,7 @@ fn copy_log<D: Disk>(disk: &D, from: &Paths, to: &Paths) -> Result<(), Fault> {
             Fault::io(format!("copy {} to {}", source.display(), target.display()), error)
         })?;
     }
-    let fault = |error| Fault::io(format!("make {}", to.member.display()), error);
+    let fault = |error| Fault::io(format!("create {}", to.member.display()), error);
     disk.sync_dir(&to.member).map_err(fault)
 }
 

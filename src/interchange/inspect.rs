@@ -67,7 +67,7 @@ pub fn inspect<D: Disk>(disk: &D, paths: &Paths) -> Result<Inspection, Fault> {
     }
     if log.hard_state.commit > handed.last {
         problems.push(format!(
-            "the log in {} ends at index {}, but is committed up to {}: entries are missing",
+            "the WAL in {} ends at index {}, but is committed up to {}: entries are missing",
             paths.wal.display(),
             handed.last,
             log.hard_state.commit
@@ -75,7 +75,7 @@ pub fn inspect<D: Disk>(disk: &D, paths: &Paths) -> Result<Inspection, Fault> {
     }
     problems.extend(log.entries.iter().filter(|entry| entry.index > handed.applied).find_map(undecodable));
     let mut damaged = |part: &str, fault: Fault| {
-        problems.push(format!("the {part} of etcd's database can't be read: {fault}"));
+        problems.push(format!("failed to read the {part} of etcd's database: {fault}"));
     };
     let mut data_bytes = EMPTY_BYTES;
     for table in Table::ALL.into_iter().filter(|table| *table != Table::Meta) {
@@ -98,7 +98,8 @@ fn undecodable(entry: &Entry) -> Option<String> {
     let Payload::Command(bytes) = &entry.payload else { return None };
     let fault = command::decode(bytes).err()?;
     Some(format!(
-        "entry {} of the log can't be applied ({fault}): start etcd, let it apply its log, and stop it with SIGTERM",
+        "WAL entry {} cannot be applied ({fault}): start etcd, let it apply its WAL, and stop it with \
+         SIGTERM",
         entry.index
     ))
 }
@@ -114,7 +115,9 @@ fn in_one_transaction<F: DiskFile, T>(
             return result;
         }
     }
-    Err(Fault::Refused("etcd changes it faster than it can be read: check again at a quieter time".into()))
+    Err(Fault::Refused(
+        "etcd modifies it faster than it can be read: check again under lower write load".into(),
+    ))
 }
 
 /// Checks each row of a table. Returns the table's size as the quota counts it.
@@ -141,7 +144,7 @@ fn check_piece(tables: &impl Tables, table: Table, start: &[u8]) -> Result<(u64,
         if table == Table::Rev {
             examine::check(key, value, compacted).map_err(Fault::corrupt)?;
         } else if table == Table::Lease && lease::codec::decode(value).is_none() {
-            return Err(Fault::corrupt(format!("the row {key:02x?} is no lease")));
+            return Err(Fault::corrupt(format!("row {key:02x?} is not a valid lease")));
         }
         Ok(Scan::Continue)
     })?;

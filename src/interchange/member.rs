@@ -52,7 +52,7 @@ impl NewMember {
         }
     }
 
-    /// The last of the entries that add the founders, and the configuration there.
+    /// The last of the entries that add the initial members, and the configuration there.
     fn start(&self) -> SnapshotMeta {
         let voters = self.founders.members().map(|member| member.id);
         let config = Configuration::of_voters(voters);
@@ -72,8 +72,8 @@ pub fn make_member<D: Disk, B: Backend>(
     member.check_target(disk)?;
     let at = |what: &str, path: &Path, error| Fault::io(format!("{what} {}", path.display()), error);
     let staging = member.data.join(Paths::RESTORING);
-    let existed = disk.exists(&member.data).map_err(|e| at("look at", &member.data, e))?;
-    if disk.exists(&staging).map_err(|e| at("look at", &staging, e))? {
+    let existed = disk.exists(&member.data).map_err(|e| at("stat", &member.data, e))?;
+    if disk.exists(&staging).map_err(|e| at("stat", &staging, e))? {
         disk.remove_dir_all(&staging).map_err(|e| at("remove", &staging, e))?;
     }
     let built = build(disk, member, &staging, source, open).and_then(|made| {
@@ -105,7 +105,7 @@ fn build<D: Disk, B: Backend>(
 ) -> Result<PathBuf, Fault> {
     let paths = Paths::new(staging, member.wal.as_deref());
     let start = member.start();
-    let io = |error| Fault::io(format!("make {}", paths.member.display()), error);
+    let io = |error| Fault::io(format!("create {}", paths.member.display()), error);
     disk.create_dir_all(&paths.snap).map_err(io)?;
     let backend = open(&paths.backend)?;
     for batch in Reborn::new(source, &member.founders, &start, member.bump)? {

@@ -21,27 +21,27 @@
 
 mod adopt;
 mod backup;
+mod backup_stream;
 pub mod bbolt;
 mod examine;
 mod for_etcd;
 mod handover;
 mod inspect;
 mod member;
-mod reborn;
 pub(crate) mod replay;
+mod restore_rows;
 pub(crate) mod salvage;
-mod sweep;
 
 pub use adopt::adopt;
 pub(crate) use backup::append_checksum;
 pub use backup::{Checksum, Summary, check_version, checksum, has_checksum, summarize};
+pub use backup_stream::{Plan, Sweep};
 pub use examine::{Finding, examine};
 pub(crate) use for_etcd::ForEtcd;
 pub use handover::{Handed, caught_up, hand_over, take_over};
 pub use inspect::{Inspection, inspect};
 pub use member::{NewMember, make_member};
-pub use reborn::Reborn;
-pub use sweep::{Plan, Sweep};
+pub use restore_rows::Reborn;
 
 use std::io;
 
@@ -68,8 +68,8 @@ pub(crate) fn write_database_within<F: DiskFile>(
         refused = room();
         refused.is_err()
     };
-    let more = sweep::Rows::default().put(view, &mut writer, &mut full)?;
+    let more = backup_stream::Rows::default().put(view, &mut writer, &mut full)?;
     refused?;
-    assert!(!more, "all tables are put");
+    assert!(!more, "rows remain after the backup was written");
     writer.finish().map_err(fault)
 }

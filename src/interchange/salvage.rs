@@ -74,10 +74,10 @@ fn describe(table: Table, after: &[u8], next: Option<Revision>) -> String {
         Table::AuthUsers => "users",
         Table::Lease => "leases: their keys will not expire",
         Table::Alarm => "alarms",
-        Table::Meta => "the applied index and the compaction",
+        Table::Meta => "the applied index and the compact revision",
         Table::Cluster | Table::Members | Table::MembersRemoved => "members, which a restore replaces anyway",
     };
-    format!("rows of the table {} ({what})", table.name())
+    format!("rows of bucket {} ({what})", table.name())
 }
 
 /// Each stretch that can't be read: its table, the last key before it, and the revision at which reading goes on.

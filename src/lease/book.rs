@@ -57,7 +57,7 @@ impl Book {
                 book.leases.insert(id, Lease { ttl, remaining, keys: BTreeSet::new() });
                 Ok(Scan::Continue)
             }
-            _ => Err(Table::Lease.unreadable(key, "it is no lease")),
+            _ => Err(Table::Lease.unreadable(key, "invalid lease")),
         })?;
         Ok(book)
     }
@@ -137,14 +137,14 @@ impl Leases for Book {
     }
 
     fn attach(&mut self, lease: LeaseId, key: &Bytes) {
-        let lease = self.leases.get_mut(&lease).expect("the writer attaches to leases that exist");
+        let lease = self.leases.get_mut(&lease).expect("attaching a key to an unknown lease");
         // Copy the key, because it may be a slice of a whole request.
         lease.keys.insert(Bytes::copy_from_slice(key));
     }
 
     fn detach(&mut self, lease: LeaseId, key: &Bytes) {
         if let Some(lease) = self.leases.get_mut(&lease) {
-            assert!(lease.keys.remove(key), "a key is attached to the lease that it names");
+            assert!(lease.keys.remove(key), "key is not attached to its lease");
         } else if let Some(keys) = self.strays.get_mut(&lease) {
             keys.remove(key);
             if keys.is_empty() {

@@ -181,7 +181,7 @@ impl Expirer {
             self.wakes.iter().take(room).take_while(|(wake, _)| *wake <= now).map(|(_, id)| *id).collect();
         for id in &due {
             let clock = self.clocks[id];
-            assert!(clock.expiry <= now, "lease {id} ends at {:?}, and it is {now:?}", clock.expiry);
+            assert!(clock.expiry <= now, "lease {id} expired early: expiry {:?}, now {now:?}", clock.expiry);
             self.set(*id, Clock { wake: now.after(self.options.retry_ms), ending: true, ..clock });
         }
         self.window_revokes += due.len();
@@ -262,8 +262,8 @@ impl Expirer {
 
     /// A lease that is not looked at would never end.
     fn check(&self) {
-        assert!(self.wakes.len() == self.clocks.len(), "each lease is looked at once more");
-        assert!(self.checkpoints.len() <= self.clocks.len(), "a lease has one checkpoint planned at most");
+        assert!(self.wakes.len() == self.clocks.len(), "lease count differs from expiry queue length");
+        assert!(self.checkpoints.len() <= self.clocks.len(), "more checkpoints scheduled than leases");
     }
 }
 

@@ -11,10 +11,10 @@ use crate::types::NodeId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ConfigError {
     /// Only a configuration that is not joint can be changed.
-    #[error("the configuration is joint; it must be left first")]
+    #[error("already in a joint configuration; leave it first")]
     Joint,
     /// There is no joint configuration to leave.
-    #[error("the configuration is not joint")]
+    #[error("not in a joint configuration")]
     NotJoint,
     /// More than one voter would change without a joint configuration in between.
     #[error("more than one voter would change at once without a joint configuration")]
@@ -23,7 +23,7 @@ pub enum ConfigError {
     #[error("no voter would be left")]
     NoVoters,
     /// A member is listed in parts that exclude each other, or a part is there that needs another.
-    #[error("the configuration contradicts itself at member {0}")]
+    #[error("the configuration is inconsistent at member {0}")]
     Contradiction(NodeId),
 }
 
@@ -153,8 +153,8 @@ impl Configuration {
     /// The configuration after `change`, as every member works it out when it applies the entry.
     pub fn apply(&self, change: &Change) -> Result<Self, ConfigError> {
         let next = self.next(change)?;
-        assert!(next.check().is_ok(), "a legal change makes a configuration");
-        assert!(self.overlaps(&next), "each quorum meets each quorum of the next configuration");
+        assert!(next.check().is_ok(), "valid change produced an invalid configuration");
+        assert!(self.overlaps(&next), "quorums of consecutive configurations do not overlap");
         Ok(next)
     }
 

@@ -7,7 +7,7 @@ use crate::types::NodeId;
 pub struct Member {
     /// Its id.
     pub id: NodeId,
-    /// Its name; empty until it has started and said so. Most founders have theirs from the start.
+    /// Its name; empty until it has started and said so. Most initial members have theirs from the start.
     pub name: String,
     /// Where its peers reach it, sorted.
     pub peer_urls: Vec<String>,
@@ -18,7 +18,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// Whether it has a name. One that was added has none until it has started; a founder may have one before.
+    /// Whether it has a name. One that was added has none until it has started; an initial member may have one before.
     pub fn is_started(&self) -> bool {
         !self.name.is_empty()
     }

@@ -57,7 +57,7 @@ fn majority_reached<T: Ord + Copy>(voters: &BTreeSet<NodeId>, reached: &impl Fn(
     // Of n ascending values the one at (n - 1) / 2 is reached by n / 2 + 1 voters.
     let value = values.get(values.len().saturating_sub(1) / 2).copied()?;
     let count = values.iter().filter(|reached| **reached >= value).count();
-    assert!(2 * count > voters.len(), "more than half have reached it");
+    assert!(2 * count > voters.len(), "quorum index is not matched by a majority");
     Some(value)
 }
 

@@ -188,7 +188,7 @@ impl Roster {
                 roster.members.insert(member.id, member);
                 Ok(Scan::Continue)
             }
-            Ok(_) => Err(Table::Members.unreadable(key, "it is of another member")),
+            Ok(_) => Err(Table::Members.unreadable(key, "member ID does not match its key")),
             Err(why) => Err(Table::Members.unreadable(key, &why.to_string())),
         })?;
         tables.scan(Table::MembersRemoved, b"", None, &mut |key, _| match parse_hex(key) {
@@ -196,7 +196,7 @@ impl Roster {
                 roster.removed.insert(id);
                 Ok(Scan::Continue)
             }
-            None => Err(Table::MembersRemoved.unreadable(key, "it is no member's id")),
+            None => Err(Table::MembersRemoved.unreadable(key, "invalid member ID")),
         })?;
         let version = tables.get(Table::Cluster, VERSION_KEY)?;
         roster.version = version.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
@@ -407,26 +407,26 @@ impl Roster {
         let changed = match action {
             Action::Nothing => return,
             Action::Add(member) => {
-                assert!(!self.removed.contains(&member.id), "a removed member's id never comes back");
-                assert!(!self.members.contains_key(&member.id), "a member is added once");
+                assert!(!self.removed.contains(&member.id), "removed member ID is reused");
+                assert!(!self.members.contains_key(&member.id), "member is added twice");
                 self.members.entry(member.id).or_insert(member)
             }
             Action::Remove(id) => {
-                assert!(self.members.remove(&id).is_some(), "only a member is removed");
-                assert!(self.removed.insert(id), "a member is removed once");
+                assert!(self.members.remove(&id).is_some(), "removing an unknown member");
+                assert!(self.removed.insert(id), "member is removed twice");
                 batch.delete(Table::Members, hex_key(id));
                 batch.put(Table::MembersRemoved, hex_key(id), REMOVED_VALUE);
                 return;
             }
             Action::Promote(id) => {
-                let member = self.members.get_mut(&id).expect("the check has seen it");
-                assert!(member.learner, "only a learner is promoted");
+                let member = self.members.get_mut(&id).expect("validated member is missing");
+                assert!(member.learner, "promoting a member that is not a learner");
                 member.learner = false;
                 member
             }
             // etcd 3.5 up to .30 makes a voter of a learner here, in its list though not in raft.
             Action::Update(id, peer_urls) => {
-                let member = self.members.get_mut(&id).expect("the check has seen it");
+                let member = self.members.get_mut(&id).expect("validated member is missing");
                 member.peer_urls = peer_urls;
                 member
             }
@@ -528,7 +528,7 @@ fn neutralized(change: &Change) -> Change {
 fn put_member(member: &Member, batch: &mut Batch) {
     let row = json::context(member, false);
     let read = json::member(row.as_bytes());
-    assert!(read.is_ok_and(|read| read == *member), "what is stored can be read back");
+    assert!(read.is_ok_and(|read| read == *member), "stored membership does not decode");
     batch.put(Table::Members, hex_key(member.id), row);
 }
 

@@ -97,7 +97,7 @@ pub(super) fn downgrade_row(target: &str, enabled: bool) -> String {
 /// JSON as Go writes it: it escapes what could end a script in HTML. Such characters stand in strings alone,
 /// so they may be replaced anywhere.
 pub(super) fn encode(value: &impl Serialize) -> String {
-    let json = serde_json::to_string(value).expect("strings, numbers and maps by string always encode");
+    let json = serde_json::to_string(value).expect("failed to encode membership as JSON");
     json.replace('<', "\\u003c")
         .replace('>', "\\u003e")
         .replace('&', "\\u0026")

@@ -107,7 +107,7 @@ impl Roster {
     /// The roster from a snapshot of etcd's v2 store; an error says what is wrong with it.
     pub fn from_snapshot(bytes: &[u8]) -> Result<Self, String> {
         let store: Store = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
-        let tree = store.root.child("0").ok_or("it has no /0")?;
+        let tree = store.root.child("0").ok_or("v2 store has no /0 node")?;
         let mut roster = Self::default();
         for (name, node) in tree.child("members").iter().flat_map(|dir| dir.children()) {
             let member = read_member(name, node)?;

@@ -42,7 +42,7 @@ impl<T: Tables> Store<T> {
                 None => {
                     let mut batch = batch_of(&gone, target);
                     batch.put(Table::Meta, FINISHED, SubRevision { main: target, sub: 0 }.to_key(false));
-                    assert!(target > compaction.finished, "a compaction is finished once");
+                    assert!(target > compaction.finished, "compaction is already finished");
                     compaction.finished = target;
                     return Ok(Some(batch));
                 }
@@ -66,7 +66,7 @@ impl<T: Tables> Store<T> {
 fn batch_of(gone: &[(SubRevision, bool)], target: Revision) -> Batch {
     let mut batch = Batch::default();
     for (at, tombstone) in gone {
-        assert!(at.main <= target, "{} is not compacted, only {target} is", at.main);
+        assert!(at.main <= target, "deleting revision {} beyond compact revision {target}", at.main);
         batch.delete(Table::Rev, at.to_key(*tombstone));
     }
     batch

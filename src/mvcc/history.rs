@@ -69,8 +69,7 @@ impl<T: Tables> Store<T> {
 }
 
 fn event_of(row: &[u8], stored: &[u8]) -> Result<Event, Fault> {
-    let strange =
-        || Fault::corrupt(format!("the revision table has a key that is not a revision: {row:02x?}"));
+    let strange = || Fault::corrupt(format!("the key bucket has an invalid revision: {row:02x?}"));
     let (at, tombstone) = SubRevision::from_key(row).ok_or_else(strange)?;
     let kv = decode(stored, at)?;
     if tombstone {

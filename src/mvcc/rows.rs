@@ -23,7 +23,7 @@ pub(super) fn decode(bytes: &[u8], at: SubRevision) -> Result<KvRef<'_>, Fault> 
     let why = match KvRef::decode(bytes) {
         // A tombstone does not store its revision.
         Ok(kv) if kv.modified == at.main || kv.modified == Revision(0) => return Ok(kv),
-        Ok(kv) => format!("the key-value there is of revision {}", kv.modified),
+        Ok(kv) => format!("the stored key-value has mod revision {}", kv.modified),
         Err(error) => error.to_string(),
     };
     Err(Fault::corrupt(format!("revision {}.{}: {why}. {REPLACE_OR_SALVAGE}", at.main, at.sub)))
@@ -35,7 +35,7 @@ pub(crate) fn compaction_revision<T: Tables>(tables: &T, key: &[u8]) -> Result<R
     match SubRevision::from_key(&bytes) {
         Some((at, false)) => Ok(at.main),
         Some((_, true)) | None => {
-            Err(Fault::corrupt(format!("the row {} is not a revision", String::from_utf8_lossy(key))))
+            Err(Fault::corrupt(format!("row {} is not a valid revision", String::from_utf8_lossy(key))))
         }
     }
 }
@@ -58,8 +58,7 @@ pub(super) fn scan<T: Tables>(tables: &T, start: &[u8], index: &mut KeyIndex) ->
 }
 
 fn add(index: &mut KeyIndex, row: &[u8], bytes: &[u8]) -> Result<(), Fault> {
-    let strange =
-        || Fault::corrupt(format!("the revision table has a key that is not a revision: {row:02x?}"));
+    let strange = || Fault::corrupt(format!("the key bucket has an invalid revision: {row:02x?}"));
     let (at, tombstone) = SubRevision::from_key(row).ok_or_else(strange)?;
     let sub = u32::try_from(at.sub).map_err(|_| strange())?;
     let kv = decode(bytes, at)?;
@@ -77,7 +76,7 @@ fn add(index: &mut KeyIndex, row: &[u8], bytes: &[u8]) -> Result<(), Fault> {
     index.push(kv.key, head).map_err(|NotNewer| {
         let key = String::from_utf8_lossy(kv.key);
         Fault::corrupt(format!(
-            "revision {}.{} of the key {key:?} does not follow the one before it",
+            "revision {}.{} of key {key:?} does not follow its previous revision",
             at.main, at.sub
         ))
     })

@@ -75,7 +75,7 @@ pub struct Unusable(String);
 
 impl From<Malformed> for Unusable {
     fn from(_: Malformed) -> Self {
-        Self("its bytes mean nothing".into())
+        Self("invalid encoding".into())
     }
 }
 
@@ -177,14 +177,15 @@ fn load_from<T: Tables>(
 ) -> Result<(KeyIndex, Revision), Unusable> {
     let (scheduled, finished) =
         (compaction_revision(tables, SCHEDULED)?, compaction_revision(tables, FINISHED)?);
-    let first = pieces.next().ok_or_else(|| Unusable("it is empty".into()))??;
+    let first = pieces.next().ok_or_else(|| Unusable("file is empty".into()))??;
     let mut first = &first[..];
     let at = Revision(i64::try_from(take_varint(&mut first)?).map_err(|_| Malformed)?);
     let compacted = Revision((take_varint(&mut first)? as i64).wrapping_sub(1));
     let newest = scheduled.max(finished);
     if !(compacted <= finished && newest <= at.max(compacted)) {
         return Err(Unusable(format!(
-            "it is of revision {at} and of a compaction to {compacted}; the tables have been compacted to {newest} since"
+            "saved at revision {at} with compact revision {compacted}, but the backend has since been \
+             compacted to {newest}"
         )));
     }
     let mut loader = Loader::new(at, |main, sub, tombstone| head(tables, main, sub, tombstone));
@@ -220,7 +221,7 @@ fn head<T: Tables>(tables: &T, main: Revision, sub: u32, tombstone: bool) -> Res
     }
     let at = SubRevision { main, sub: i64::from(sub) };
     let row = tables.get(Table::Rev, &at.to_key(false))?;
-    let row = row.ok_or_else(|| Unusable(format!("revision {main}.{sub} is not in the tables")))?;
+    let row = row.ok_or_else(|| Unusable(format!("revision {main}.{sub} is not in the backend")))?;
     let kv = decode(&row, at)?;
     let (created, version, lease) = (kv.created, kv.version, kv.lease);
     Ok(Head { main, sub, tombstone, created, version, lease, bytes: None })

@@ -140,7 +140,7 @@ impl Drop for Pin<'_> {
 fn unpin(pins: &Mutex<Pins>, revision: Revision) {
     let waiting = {
         let mut pins = lock(pins);
-        let readers = pins.readers.get_mut(&revision).expect("each pin is let go once");
+        let readers = pins.readers.get_mut(&revision).expect("revision pin released twice");
         *readers -= 1;
         if *readers > 0 {
             return;
@@ -164,9 +164,12 @@ impl<T: Tables> Store<T> {
         let (published, compacted) = (index.published, index.compacted);
         assert!(
             finished <= compacted,
-            "a compaction to {finished} was finished, but only {compacted} accepted"
+            "finished compaction {finished} is beyond scheduled compaction {compacted}"
         );
-        assert!(compacted <= published, "compacted to {compacted} beyond the newest revision, {published}");
+        assert!(
+            compacted <= published,
+            "compact revision {compacted} is beyond current revision {published}"
+        );
         Self {
             tables,
             options,
@@ -210,8 +213,8 @@ impl<T: Tables> Store<T> {
     /// Shows readers all that the writer has done. The caller has written the batches to the tables.
     pub fn publish(&self) {
         let mut writing = lock(&self.writing);
-        assert!(writing.revision >= self.revision(), "published revisions never go back");
-        assert!(writing.compacted >= self.compacted(), "a compaction is never taken back");
+        assert!(writing.revision >= self.revision(), "published revision regressed");
+        assert!(writing.compacted >= self.compacted(), "compact revision regressed");
         let warm = std::mem::take(&mut *lock(&self.warm));
         let mut index = self.index_mut();
         index.published = writing.revision;
@@ -249,7 +252,11 @@ impl<T: Tables> Store<T> {
     /// Keeps what a reader at `revision` needs. `index` shows that the caller still has the lock under which it took
     /// its view, so no compaction came in between.
     pub(super) fn pin(&self, index: &KeyIndex, revision: Revision) -> Pin<'_> {
-        assert!(revision >= index.compacted, "{revision} is read, and {} may be gone", index.compacted);
+        assert!(
+            revision >= index.compacted,
+            "reading revision {revision} below compact revision {}",
+            index.compacted
+        );
         *lock(&self.pins).readers.entry(revision).or_default() += 1;
         Pin { pins: &self.pins, revision }
     }
@@ -288,7 +295,7 @@ impl<T: Tables> Store<T> {
             return Ok(bytes);
         }
         Err(Fault::corrupt(format!(
-            "revision {}.{} is in the index but not in the tables. {REPLACE_OR_SALVAGE}",
+            "revision {}.{} is in the key index but not in the backend. {REPLACE_OR_SALVAGE}",
             at.main, at.sub
         ))
         .into())

@@ -73,7 +73,7 @@ impl<T: Tables> Store<T> {
                 }
                 Op::Put(_) | Op::Delete(_) => {
                     let text =
-                        "a transaction with writes was taken for a read; this is a bug: please report it";
+                        "a transaction with writes was run as read-only; this is a bug: please report it";
                     return Err(Fault::Refused(text.into()).into());
                 }
                 Op::Missing => return Err(Refusal::KeyNotFound.into()),
@@ -199,7 +199,10 @@ pub(super) fn check_lease(put: &PutRequest, leases: &dyn Leases) -> Result<(), R
 }
 
 pub(super) fn no_path() -> Error {
-    Fault::Refused("a nested transaction was not compared; this is a bug: please report it".into()).into()
+    Fault::Refused(
+        "a nested transaction's compares were not evaluated; this is a bug: please report it".into(),
+    )
+    .into()
 }
 
 /// A missing key compares as zeros. It has no value, so no compare with a value holds, not even "not equal".

@@ -25,8 +25,8 @@ use crate::{
     types::{KeyRange, LeaseId, Revision, SubRevision},
 };
 
-/// What the writer relies on when it adds a revision to the index.
-const NEWEST: &str = "the next revision is newer than all in the index";
+/// Panic message for a revision that is added to the key index out of order.
+const NEWEST: &str = "new revision is not above all revisions in the key index";
 
 /// Applies writes in order. It sees its own writes before they are published. It holds no lock between calls.
 pub struct Writer<'s, T: Tables> {
@@ -240,7 +240,7 @@ impl<T: Tables> Writer<'_, T> {
         let kv = state.encode();
         let at = SubRevision { main, sub: i64::from(sub) };
         let read = decode(&kv.0, at)?;
-        assert!(read == state, "revision {main}.{sub} is read as it was written");
+        assert!(read == state, "revision {main}.{sub} does not decode to what was encoded");
         let key = kv.0.slice_ref(read.key);
         let head = Head { main, sub, tombstone: false, created, version, lease, bytes: Some(kv.0.clone()) };
         self.store.index_mut().push(&request.key, head).expect(NEWEST);
@@ -275,7 +275,7 @@ impl<T: Tables> Writer<'_, T> {
                 }
             }
         }
-        let deleted = i64::try_from(doomed.len()).expect("memory holds fewer keys than 2^63");
+        let deleted = i64::try_from(doomed.len()).expect("key count overflows i64");
         for (key, lease) in doomed {
             self.bury(&key, lease, applied)?;
         }

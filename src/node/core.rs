@@ -9,9 +9,9 @@ mod transfer;
 use super::{
     effect::{Answer, Effect, Lead, Persist, Status},
     event::{Event, Report, Request},
+    forwarded::ForwardedProposals,
     leases::{Leases, Outcome},
     options::NodeOptions,
-    passed_on::PassedOn,
     policy::LogPolicy,
     state_hashes::StateHashes,
     waiters::{Proposals, Purpose, Reader, Reads, Transfer},
@@ -38,7 +38,7 @@ pub struct Node<W> {
     /// Waits for a leader, or for the change before it.
     unproposed: VecDeque<(u64, Payload)>,
     unproposed_changes: VecDeque<(u64, Payload)>,
-    passed_on: PassedOn,
+    forwarded: ForwardedProposals,
     proposals: Proposals<W>,
     reads: Reads<W>,
     transfers: Vec<Transfer<W>>,
@@ -57,7 +57,7 @@ pub struct Node<W> {
     state_hashes: StateHashes,
     /// This leader's own state is not the quorum's: it goes on to hand over.
     unfit: bool,
-    /// When members whose state differs were last told of.
+    /// When members whose state differs were last reported.
     accused: BTreeMap<NodeId, Instant>,
     /// Peers whose snapshots are being built, each with what was applied when that began. Raft asks again and again until
     /// one is there, which may take long: once is enough.
@@ -92,7 +92,7 @@ impl<W> Node<W> {
             led_since: None,
             unproposed: VecDeque::new(),
             unproposed_changes: VecDeque::new(),
-            passed_on: PassedOn::default(),
+            forwarded: ForwardedProposals::default(),
             proposals: Proposals::default(),
             reads: Reads::default(),
             transfers: Vec::new(),
@@ -187,7 +187,7 @@ impl<W> Node<W> {
     /// count.
     fn done(&mut self, input: Input) {
         let taken = self.raft.step(input);
-        assert!(taken.is_ok(), "what is reported as done was asked for: {taken:?}");
+        assert!(taken.is_ok(), "raft rejected a completion: {taken:?}");
     }
 
     fn message(&mut self, message: Message) {
@@ -220,7 +220,7 @@ impl<W> Node<W> {
         self.input(Input::Tick);
         self.compare_state_hashes();
         self.expire_proposals();
-        self.passed_on.expire(now);
+        self.forwarded.expire(now);
         self.log.look_at_peers(|| self.raft.peers(), now);
         for reader in self.reads.expire(now) {
             self.effects.push(Effect::Answer(reader.waiter, Err(Refusal::Timeout)));
@@ -284,13 +284,13 @@ impl<W> Node<W> {
         }
         let me = self.raft.id();
         if std::mem::take(&mut self.unfit)
-            && let Some(heir) = self.raft.configuration().quorum().incoming.iter().find(|id| **id != me)
+            && let Some(transferee) = self.raft.configuration().quorum().incoming.iter().find(|id| **id != me)
         {
-            self.input(Input::Transfer(*heir));
+            self.input(Input::Transfer(*transferee));
         }
         for member in self.state_hashes.differing(me, self.raft.configuration()) {
-            let told = self.accused.get(&member);
-            if told.is_some_and(|then| self.now.since(*then) < self.options.request_timeout_ms) {
+            let reported = self.accused.get(&member);
+            if reported.is_some_and(|then| self.now.since(*then) < self.options.request_timeout_ms) {
                 continue;
             }
             self.accused.insert(member, self.now);
@@ -390,7 +390,7 @@ impl<W> Node<W> {
         self.note_lead();
         if let (Some(id), Some(snapshot)) = (persist, &snapshot) {
             let before = self.installing.as_ref().map_or(Index(0), |(_, before)| before.meta.last.index);
-            assert!(snapshot.meta.last.index > before, "a snapshot is replaced by a newer one");
+            assert!(snapshot.meta.last.index > before, "snapshot is not newer than the last one");
             self.installing = Some((id, snapshot.clone()));
         }
         self.unsaved = hard.or(self.unsaved);
@@ -471,7 +471,7 @@ impl<W> Node<W> {
 
     fn persisted(&mut self, id: PersistId) {
         if let Some((_, snapshot)) = self.installing.take_if(|(installing, _)| *installing <= id) {
-            assert!(snapshot.meta.last.index > self.raft.applied(), "a snapshot takes nothing back");
+            assert!(snapshot.meta.last.index > self.raft.applied(), "snapshot is not ahead of applied index");
             self.effects.push(Effect::Install(snapshot));
         }
         self.done(Input::Persisted(id));
@@ -493,9 +493,9 @@ impl<W> Node<W> {
         for (index, change) in changes {
             self.input(Input::ApplyChange { index, change });
         }
-        assert!(index <= self.raft.commit(), "only what is committed is applied");
+        assert!(index <= self.raft.commit(), "applied index is beyond commit index");
         let before = self.raft.applied();
-        assert!(index == Index(0) || index > before, "{index} is reported after {before}");
+        assert!(index == Index(0) || index > before, "applied index {index} is not above {before}");
         if index > before {
             self.done(Input::Applied(index));
         }
@@ -526,7 +526,7 @@ impl<W> Node<W> {
             }
         }
         if let Some(flushed) = flushed {
-            assert!(flushed <= self.raft.commit(), "only what is committed is in the tables");
+            assert!(flushed <= self.raft.commit(), "flushed index is beyond commit index");
             self.log.checkpointed(flushed);
         }
     }
@@ -567,14 +567,14 @@ impl<W> Node<W> {
     }
 
     fn keep_log_short(&mut self) {
-        // In term 1 there is nothing but the founders. A snapshot of that term is how a start knows a restored member.
+        // In term 1 there is nothing but the initial members. A snapshot of that term is how a start knows a restored member.
         let applied = self.raft.applied();
         let elected = self.raft.term_at(applied) > Some(Term(1));
         if elected && self.log.checkpoint_due(applied, &self.options) {
             self.effects.push(Effect::Checkpoint);
         }
         if let Some(index) = self.log.compact_to(applied, &self.options) {
-            assert!(index <= applied, "what is not applied stays in memory");
+            assert!(index <= applied, "compacting unapplied entries");
             self.done(Input::Compact(index));
         }
     }

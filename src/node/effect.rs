@@ -105,7 +105,7 @@ pub struct Status {
     pub peers: PeerStatuses,
 }
 
-/// Who leads.
+/// This member's view of the current leadership.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lead {
     /// The term.

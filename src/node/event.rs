@@ -21,7 +21,7 @@ pub enum Event<W> {
     Unreachable(NodeId),
     /// A snapshot went out whole, or did not.
     SnapshotSent {
-        /// To whom.
+        /// The peer that the snapshot was sent to.
         to: NodeId,
         /// Whether the other end took it.
         ok: bool,
@@ -42,7 +42,7 @@ pub enum Event<W> {
     },
     /// The snapshot that [`super::Effect::BuildSnapshot`] asked for; None if it could not be made.
     SnapshotBuilt {
-        /// For whom.
+        /// The peer that needs the snapshot.
         to: NodeId,
         /// The snapshot.
         snapshot: Option<Snapshot>,
@@ -64,7 +64,7 @@ pub enum Request<W> {
         id: u64,
         /// The encoded command.
         payload: Bytes,
-        /// Who waits.
+        /// Opaque handle of the caller, returned with the response.
         waiter: W,
     },
     /// Puts a command of the leader's own into the log, if this member still leads in `term`: a follower's would be
@@ -81,48 +81,48 @@ pub enum Request<W> {
         id: u64,
         /// The change.
         change: Change,
-        /// Who waits.
+        /// Opaque handle of the caller, returned with the response.
         waiter: W,
     },
     /// Waits until what this member has applied is not older than the request.
     Read {
-        /// Who waits.
+        /// Opaque handle of the caller, returned with the response.
         waiter: W,
     },
     /// Renews leases; only a leader can.
     RenewLeases {
-        /// Which.
+        /// The leases whose TTL starts over.
         leases: Vec<LeaseId>,
-        /// Who waits.
+        /// Opaque handle of the caller, returned with the response.
         waiter: W,
     },
     /// Asks for a lease's remaining seconds; only a leader knows.
     LeaseRemaining {
-        /// Which.
+        /// The lease to look up.
         lease: LeaseId,
-        /// Who waits.
+        /// Opaque handle of the caller, returned with the response.
         waiter: W,
     },
     /// Asks in which order the leases end; only a leader knows.
     LeaseOrder {
-        /// Who waits.
+        /// Opaque handle of the caller, returned with the response.
         waiter: W,
     },
     /// Asks how far each member has come; only a leader knows.
     Progress {
-        /// Who waits.
+        /// Opaque handle of the caller, returned with the response.
         waiter: W,
     },
     /// Asks what raft knows, for operators.
     Status {
-        /// Who waits.
+        /// Opaque handle of the caller, returned with the response.
         waiter: W,
     },
     /// Hands leadership over; only a leader can.
     Transfer {
-        /// To whom.
+        /// The transferee.
         to: NodeId,
-        /// Who waits.
+        /// Opaque handle of the caller, returned with the response.
         waiter: W,
     },
 }

@@ -55,10 +55,7 @@ impl<W> Leases<W> {
 
     /// A snapshot brought other leases.
     pub fn replace(&mut self, all: Vec<(LeaseId, i64, i64)>) {
-        assert!(
-            self.expirer.is_none(),
-            "a leader has the leases that came before its term, and needs no snapshot"
-        );
+        assert!(self.expirer.is_none(), "leases reloaded from a snapshot on an active leader");
         Self { all: self.all, checkpointed: self.checkpointed, .. } = Self::new(all);
     }
 
@@ -90,14 +87,14 @@ impl<W> Leases<W> {
     pub fn applied(&mut self, change: LeaseChange, now: Instant) -> Vec<(W, Renewed)> {
         match change {
             LeaseChange::Granted(id, ttl) => {
-                assert!(self.all.insert(id, (ttl, 0)).is_none(), "lease {id} is granted, and it is there");
+                assert!(self.all.insert(id, (ttl, 0)).is_none(), "granted lease {id} already exists");
             }
             LeaseChange::Revoked(id) => {
-                assert!(self.all.remove(&id).is_some(), "lease {id} is revoked, and it is not there");
+                assert!(self.all.remove(&id).is_some(), "revoked lease {id} does not exist");
                 self.checkpointed.remove(&id);
             }
             LeaseChange::Checkpointed(id, left) => {
-                self.all.get_mut(&id).expect("only a lease that is there is checkpointed").1 = left;
+                self.all.get_mut(&id).expect("checkpointed lease does not exist").1 = left;
                 if left > 0 {
                     self.checkpointed.insert(id);
                 } else {

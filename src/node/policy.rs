@@ -58,7 +58,7 @@ impl LogPolicy {
 
     /// A run of entries of so many bytes went to the applier.
     pub fn handed(&mut self, last: Index, bytes: u64) {
-        assert!(self.runs.back().is_none_or(|(before, _)| *before < last), "runs are handed out in order");
+        assert!(self.runs.back().is_none_or(|(before, _)| *before < last), "apply batches are out of order");
         self.bytes += bytes;
         self.runs.push_back((last, self.bytes));
     }

@@ -70,7 +70,11 @@ impl StateHashes {
 
     fn keep(&mut self, state_hash: StateHash, max: usize) {
         let before = self.own.insert(state_hash.index, state_hash.hash);
-        assert!(before.is_none_or(|hash| hash == state_hash.hash), "{} has one state", state_hash.index);
+        assert!(
+            before.is_none_or(|hash| hash == state_hash.hash),
+            "conflicting state hashes at index {}",
+            state_hash.index
+        );
         while self.own.len() > max {
             self.own.pop_first();
         }

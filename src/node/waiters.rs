@@ -32,7 +32,7 @@ impl<W> Proposals<W> {
     #[must_use]
     pub fn insert(&mut self, id: u64, waiter: W, now: Instant, deadline: Instant) -> Option<W> {
         let last = self.deadlines.back();
-        assert!(last.is_none_or(|(last, _)| *last <= deadline), "the queue is in the order of deadlines");
+        assert!(last.is_none_or(|(last, _)| *last <= deadline), "waiters are not in deadline order");
         self.deadlines.push_back((deadline, id));
         self.by_id.insert(id, (waiter, now)).map(|(older, _)| older)
     }
@@ -182,7 +182,7 @@ impl<W> Reads<W> {
             }
             out.extend(entry.remove());
         }
-        assert!(self.count >= out.len() + self.next.len(), "reads are counted until they are answered");
+        assert!(self.count >= out.len() + self.next.len(), "pending read count is too low");
         self.count -= out.len();
         out
     }

@@ -86,10 +86,10 @@ pub struct Restored {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum RestoreError {
     /// The log has a gap, or terms that go down.
-    #[error("the log has a gap or a wrong term at index {0}")]
+    #[error("the Raft log has a gap or a wrong term at index {0}")]
     Log(Index),
     /// The log ends before what is known to be committed.
-    #[error("the log ends at index {last}, before {what} at index {index}")]
+    #[error("the Raft log ends at index {last}, before {what} at index {index}")]
     Short {
         /// Where it ends.
         last: Index,
@@ -99,7 +99,7 @@ pub enum RestoreError {
         index: Index,
     },
     /// The state machine is behind the log's base.
-    #[error("the state machine is at index {applied}, before the log's base at index {base}")]
+    #[error("applied index {applied} is before the Raft log's snapshot index {base}")]
     Gap {
         /// Where the state machine is.
         applied: Index,
@@ -148,14 +148,14 @@ pub enum Input {
     Unreachable(NodeId),
     /// The snapshot that [`Ready::need_snapshot`] asked for: of the applied state, not before the log's base.
     SnapshotBuilt {
-        /// For whom.
+        /// The peer that needs the snapshot.
         to: NodeId,
         /// The snapshot.
         snapshot: Snapshot,
     },
     /// A snapshot's body has been sent (`ok`), or could not be built or sent.
     SnapshotSent {
-        /// To whom.
+        /// The peer that the snapshot was sent to.
         to: NodeId,
         /// Whether all of it was.
         ok: bool,
@@ -176,13 +176,13 @@ pub enum StepError {
     #[error("read dropped: {0}")]
     ReadDropped(Dropped),
     /// A change is on its way, or the leader has not yet committed an entry of its term.
-    #[error("another change of the configuration may be on its way")]
+    #[error("another configuration change may be pending")]
     ChangePending,
     /// The change is not legal from the configuration as it is.
-    #[error("illegal change: {0}")]
+    #[error("invalid configuration change: {0}")]
     ChangeIllegal(#[from] ConfigError),
-    /// Leadership can't go to this member.
-    #[error("{0} can't take over leadership")]
+    /// The member is not a valid transferee.
+    #[error("cannot transfer leadership to {0}")]
     BadTransferee(NodeId),
     /// A message that no correct member sends. It was ignored.
     #[error("malformed message from {from}: {what}")]
@@ -194,24 +194,24 @@ pub enum StepError {
     },
     /// A message contradicts a committed entry, or what its sender has sent before in its term. It was ignored: one
     /// such message may be from anybody.
-    #[error("{from} contradicts the entry at index {index}")]
+    #[error("{from} conflicts with the entry at index {index}")]
     Contradicted {
         /// Who sent it.
         from: NodeId,
-        /// Where.
+        /// The index of the conflicting entry.
         index: Index,
     },
     /// A leader has contradicted a committed entry for an election timeout, and agreed with none: this member's log or
     /// the leader's is not the cluster's. The message was ignored; the node should stop.
-    #[error("{from} has another entry at index {index} than the one committed here")]
+    #[error("{from} conflicts with the committed entry at index {index}")]
     Diverged {
         /// Who sent it.
         from: NodeId,
-        /// Where.
+        /// The index of the conflicting entry.
         index: Index,
     },
-    /// Nobody waits for this snapshot any more. It was not sent.
-    #[error("nobody waits for this snapshot")]
+    /// The peer no longer needs this snapshot. It was not sent.
+    #[error("snapshot is no longer needed")]
     SnapshotUnwanted,
     /// The caller asks for what its own state rules out.
     #[error("out of order: {0}")]
@@ -228,7 +228,7 @@ pub enum Dropped {
     #[error("leadership is being transferred")]
     Transferring,
     /// Too much is on its way already.
-    #[error("too much is on its way")]
+    #[error("too many in-flight requests")]
     Overload,
 }
 

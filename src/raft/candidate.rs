@@ -58,7 +58,7 @@ pub(super) struct Candidate {
 impl Candidate {
     /// Enters the next term with its own vote; `transfer` if the leader hands over.
     pub fn new(common: &mut Common, transfer: bool) -> Self {
-        assert!(common.members.is_voter(common.id()), "only voters campaign");
+        assert!(common.members.is_voter(common.id()), "non-voter is campaigning");
         common.enter(next_term(common.term), Some(common.id()));
         Self { votes: BTreeMap::new(), last: common.log.last(), transfer, asked: false }
     }
@@ -68,7 +68,7 @@ impl Candidate {
         if self.asked || !common.promises_kept(self.last.index) {
             return Next::Stay;
         }
-        assert!(self.last == common.log.last(), "the log stays as it is during a campaign");
+        assert!(self.last == common.log.last(), "log changed during a campaign");
         self.asked = true;
         self.votes.insert(common.id(), true);
         let term = common.term;
@@ -99,7 +99,7 @@ fn request_votes(common: &mut Common, term: Term, pre: bool, last: LogId, transf
 fn count(common: &Common, votes: &Votes, won: Next) -> Next {
     match common.members.quorum().vote_result(|id| votes.get(&id).copied()) {
         VoteResult::Won => {
-            assert!(votes.contains_key(&common.id()), "a winner votes for itself");
+            assert!(votes.contains_key(&common.id()), "election won without own vote");
             won
         }
         VoteResult::Lost => Next::Follow,

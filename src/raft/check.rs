@@ -35,14 +35,14 @@ pub(super) fn stranger(
     members: &Configuration,
 ) -> Option<&'static str> {
     if message.term.0 > term.0 + TERMS_AHEAD_MAX {
-        return Some("its term is too far ahead");
+        return Some("term is too far ahead");
     }
     let from = message.from;
     let known = members.contains(from) || members.members().next().is_none();
     match &message.body {
         // On the wire, its sender is the member that is to lead.
         Body::TransferLeader { .. } => None,
-        _ if from == own || from == NodeId(0) => Some("its sender is this member itself, or nobody"),
+        _ if from == own || from == NodeId(0) => Some("sender ID is zero or this member's own"),
         Body::Append { .. }
         | Body::Heartbeat { .. }
         | Body::Snapshot(_)
@@ -60,27 +60,27 @@ pub(super) fn stranger(
         | Body::AppendRejected { .. }
         | Body::VoteReply { .. }
         | Body::HeartbeatReply { .. }
-        | Body::TimeoutNow => (!known).then_some("its sender is not a member"),
+        | Body::TimeoutNow => (!known).then_some("sender is not a member"),
     }
 }
 
 /// What no correct member would send, whatever its state.
 pub(super) fn defect(term: Term, body: &Body) -> Option<&'static str> {
     if term.0 > NUMBER_MAX {
-        return Some("its term is out of range");
+        return Some("term is out of range");
     }
     match body {
         Body::Append { prev, entries, commit: _ } => {
             let mut last = *prev;
             if last.index.0 > NUMBER_MAX {
-                return Some("its index is out of range");
+                return Some("index is out of range");
             }
             if last.term > term {
-                return Some("its entries are of a later term than itself");
+                return Some("entry term is above the message term");
             }
             for entry in entries {
                 if entry.index != last.index.next() || entry.term < last.term || entry.term > term {
-                    return Some("its entries are not one log");
+                    return Some("entries have a gap or invalid terms");
                 }
                 last = LogId { term: entry.term, index: entry.index };
             }
@@ -88,7 +88,7 @@ pub(super) fn defect(term: Term, body: &Body) -> Option<&'static str> {
         Body::Snapshot(snapshot) => {
             let last = snapshot.meta.last;
             if last.index.0 > NUMBER_MAX || last.term > term || last.index == Index(0) {
-                return Some("its snapshot's index or term is out of range");
+                return Some("snapshot index or term is out of range");
             }
         }
         Body::Propose { payloads: _ }
@@ -100,7 +100,7 @@ pub(super) fn defect(term: Term, body: &Body) -> Option<&'static str> {
         | Body::AppendRejected { prev: Index(number), hint: _ }
         | Body::ReadIndexReply { index: Index(number), context: _ } => {
             if *number > NUMBER_MAX {
-                return Some("its index is out of range");
+                return Some("index is out of range");
             }
         }
         Body::Vote { .. }
@@ -109,5 +109,5 @@ pub(super) fn defect(term: Term, body: &Body) -> Option<&'static str> {
         | Body::HeartbeatReply { .. }
         | Body::TimeoutNow => {}
     }
-    (term == Term(0)).then_some("it has no term")
+    (term == Term(0)).then_some("term is missing")
 }

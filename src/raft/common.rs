@@ -60,7 +60,7 @@ pub(super) struct Common {
 impl Common {
     /// What a member starts with.
     pub fn new(options: RaftOptions, restored: Restored) -> Result<Self, RestoreError> {
-        assert!(options.id != NodeId(0), "a member has an id");
+        assert!(options.id != NodeId(0), "member ID is zero");
         assert!(options.heartbeat_ticks > 0 && options.heartbeat_ticks < options.election_ticks);
         let Restored { mut hard, snapshot, entries, applied, config: members } = restored;
         let base = snapshot.last;
@@ -152,7 +152,7 @@ impl Common {
 
     /// Goes to a newer term, with this vote in it. Nothing happens in the same term.
     pub fn enter(&mut self, term: Term, vote: Option<NodeId>) {
-        assert!(term >= self.term, "terms never go down");
+        assert!(term >= self.term, "term regressed");
         if term > self.term {
             self.term = term;
             self.vote = vote;
@@ -172,8 +172,8 @@ impl Common {
 
     /// Takes over a snapshot of this term's leader, and its configuration.
     pub fn restore(&mut self, snapshot: Snapshot) {
-        assert!(snapshot.meta.last.index > self.members_index, "a configuration never goes back");
-        assert!(snapshot.meta.config.contains(self.id()), "a snapshot lists the member that takes it");
+        assert!(snapshot.meta.last.index > self.members_index, "configuration index regressed");
+        assert!(snapshot.meta.config.contains(self.id()), "snapshot's configuration lacks this member");
         self.members_index = snapshot.meta.last.index;
         self.members = snapshot.meta.config.clone();
         self.log.restore(snapshot);
@@ -194,36 +194,36 @@ impl Common {
     fn check_sent(&self, Message { from, to, term, body }: &Message) {
         let log = &self.log;
         let voted_for = |id: &NodeId| *term == self.term && log.vote_durable(*term, Some(*id));
-        assert!(to != from, "nobody writes to itself");
+        assert!(to != from, "message addressed to self");
         match body {
-            Body::Vote { pre: true, .. } => assert!(*term > self.term, "a pre-vote begins no term"),
+            Body::Vote { pre: true, .. } => assert!(*term > self.term, "pre-vote is not for a future term"),
             Body::Vote { pre: false, last, .. } => {
-                assert!(voted_for(from), "a candidate asks when its own vote is durable");
-                assert!(last.index <= log.durable(), "a candidate shows a log that is durable");
+                assert!(voted_for(from), "vote requested before own vote is durable");
+                assert!(last.index <= log.durable(), "vote request cites non-durable entries");
             }
             Body::VoteReply { pre: false, granted: true } => {
-                assert!(voted_for(to), "a vote is given when it is durable");
+                assert!(voted_for(to), "vote granted before it is durable");
             }
             Body::AppendAccepted { matched } => {
-                assert!(*matched <= log.durable(), "entries are accepted when they are durable");
+                assert!(*matched <= log.durable(), "entries acknowledged before they are durable");
             }
             Body::AppendRejected { prev, hint } => {
-                assert!(*prev > log.commit(), "what is committed is never rejected");
-                assert!(hint.index <= *prev, "a hint leads back");
+                assert!(*prev > log.commit(), "committed entry rejected");
+                assert!(hint.index <= *prev, "reject hint is beyond the rejected index");
             }
             Body::Append { commit, .. } | Body::Heartbeat { commit, .. } => {
-                assert!(voted_for(from), "a leader was elected with its own durable vote");
+                assert!(voted_for(from), "leader's own vote is not durable");
                 assert!(
                     *commit <= log.commit_told(),
-                    "others hear of a change when a restart would know of it"
+                    "commit index sent before a configuration change's commit is durable"
                 );
             }
             Body::Snapshot(snapshot) => {
-                assert!(snapshot.meta.last.index <= log.commit(), "a snapshot holds what is committed");
+                assert!(snapshot.meta.last.index <= log.commit(), "snapshot is beyond commit index");
             }
-            Body::TimeoutNow => assert!(self.members.is_voter(*to), "only a voter is told to campaign"),
+            Body::TimeoutNow => assert!(self.members.is_voter(*to), "TimeoutNow sent to a non-voter"),
             Body::ReadIndexReply { .. } => {
-                assert!(self.committed_in_term(), "a leader answers reads when it knows what is committed");
+                assert!(self.committed_in_term(), "read index served before a commit in this term");
             }
             Body::VoteReply { .. }
             | Body::HeartbeatReply { .. }
@@ -278,7 +278,7 @@ impl Common {
             std::mem::take(&mut self.withheld).into_iter().partition(|held| self.promises_kept(held.log));
         self.withheld = withheld;
         for held in kept {
-            assert_eq!(held.message.term, self.term, "promises die with their term");
+            assert_eq!(held.message.term, self.term, "held message is from another term");
             self.send_latest(held.message);
         }
     }
@@ -301,7 +301,7 @@ impl Common {
         if pre {
             return self.send_in(term, from, Body::VoteReply { pre, granted: true });
         }
-        assert!(self.vote.is_none_or(|vote| vote == from), "a member votes once in a term");
+        assert!(self.vote.is_none_or(|vote| vote == from), "voted twice in one term");
         self.vote = Some(from);
         self.elapsed = 0;
         self.send_when_durable(from, Index(0), Body::VoteReply { pre, granted: true });

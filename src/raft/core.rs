@@ -57,22 +57,22 @@ impl Raft {
     fn check(&self, before: HardState) {
         let (now, common) = (self.hard_state(), &self.common);
         let last = common.log.last();
-        assert!(now.term >= before.term, "a term never goes back");
-        assert!(now.commit >= before.commit, "a commit index never goes back");
+        assert!(now.term >= before.term, "term regressed");
+        assert!(now.commit >= before.commit, "commit index regressed");
         let voted = now.term == before.term && before.vote.is_some();
-        assert!(!voted || now.vote == before.vote, "a member votes once in a term");
-        assert!(last.term <= now.term, "entries are of terms that have begun");
-        assert!(common.members_index <= now.commit, "the configuration is of a committed change");
-        assert!(common.commit_term <= now.term, "what is committed was so in a term that has begun");
-        assert!(common.verified <= last.index, "what the leader has sent is in the log");
+        assert!(!voted || now.vote == before.vote, "voted twice in one term");
+        assert!(last.term <= now.term, "last entry is from a future term");
+        assert!(common.members_index <= now.commit, "configuration is not committed");
+        assert!(common.commit_term <= now.term, "commit term is in the future");
+        assert!(common.verified <= last.index, "verified index is beyond the log");
         let own = Some(common.id());
         match &self.role {
-            Role::Follower(follower) => assert!(follower.leader != own, "nobody follows itself"),
+            Role::Follower(follower) => assert!(follower.leader != own, "follower is its own leader"),
             Role::PreCandidate(_) => {}
-            Role::Candidate(_) => assert!(now.vote == own, "a candidate votes for itself"),
+            Role::Candidate(_) => assert!(now.vote == own, "candidate lacks its own vote"),
             Role::Leader(_) => {
-                assert!(now.vote == own, "a leader was elected with its own vote");
-                assert!(last.term == now.term, "a leader begins with an entry of its term");
+                assert!(now.vote == own, "leader lacks its own vote");
+                assert!(last.term == now.term, "leader has no entry of its term");
             }
         }
     }
@@ -101,7 +101,7 @@ impl Raft {
             }
             Input::Compact(index) => {
                 if index > self.applied() {
-                    return Err(StepError::OutOfOrder("entries were compacted that are not applied"));
+                    return Err(StepError::OutOfOrder("compacted unapplied entries"));
                 }
                 self.common.log.compact(index);
             }
@@ -155,7 +155,7 @@ impl Raft {
 
     fn persisted(&mut self, id: PersistId) -> Result<(), StepError> {
         if !self.common.log.persisted(id) {
-            return Err(StepError::OutOfOrder("a write was acknowledged that was not asked for"));
+            return Err(StepError::OutOfOrder("acknowledged a write that was never issued"));
         }
         self.common.send_withheld();
         if let Role::Candidate(candidate) = &mut self.role {
@@ -172,10 +172,10 @@ impl Raft {
     fn applied_to(&mut self, index: Index) -> Result<(), StepError> {
         let changes = self.common.log.changes(self.applied(), index);
         if !self.common.log.applied_to(index) {
-            return Err(StepError::OutOfOrder("entries were applied that were not handed out"));
+            return Err(StepError::OutOfOrder("applied entries that were never delivered"));
         }
         let last = changes.last().copied().unwrap_or_default();
-        assert!(last <= self.common.members_index, "a change is told of before what is behind it is applied");
+        assert!(last <= self.common.members_index, "applied past an unreported configuration change");
         if let Role::Leader(leader) = &mut self.role {
             leader.leave_joint_if_due(&mut self.common);
         }
@@ -187,7 +187,7 @@ impl Raft {
             return Ok(());
         }
         if index > self.commit() {
-            return Err(StepError::OutOfOrder("a change was applied that is not committed"));
+            return Err(StepError::OutOfOrder("applied an uncommitted configuration change"));
         }
         self.common.members_index = index;
         // A change that is illegal here is so on every member, as all have the same configuration here.
@@ -242,7 +242,7 @@ impl Raft {
     fn snapshot_built(&mut self, to: NodeId, snapshot: Snapshot) -> Result<(), StepError> {
         let last = snapshot.meta.last.index;
         if last < self.common.log.base().index || last > self.commit() {
-            return Err(StepError::OutOfOrder("a snapshot was built that the log does not continue"));
+            return Err(StepError::OutOfOrder("built a snapshot that the log does not continue"));
         }
         match &mut self.role {
             Role::Leader(leader) => leader.snapshot_built(&mut self.common, to, snapshot),
@@ -258,7 +258,7 @@ impl Raft {
             defect(message.term, &message.body)
                 .or_else(|| stranger(&message, own, self.term(), &self.common.members))
         } else {
-            Some("it is for another member")
+            Some("addressed to another member")
         };
         let Message { from, to: _, term, body } = message;
         if let Some(what) = what {
@@ -416,7 +416,7 @@ impl Raft {
 
     /// A message of this term's leader came: follow it.
     fn hear_leader(&mut self, from: NodeId) -> Result<(), StepError> {
-        let second = StepError::Malformed { from, what: "it leads in a term that another member leads in" };
+        let second = StepError::Malformed { from, what: "two leaders in the same term" };
         match &self.role {
             Role::Leader(_) => return Err(second),
             Role::Follower(Follower { leader: Some(leader), .. }) if *leader != from => return Err(second),

@@ -36,7 +36,7 @@ impl Follower {
         entries: Vec<Entry>,
         commit: Index,
     ) -> Result<(), StepError> {
-        assert!(self.leader == Some(from), "only the leader changes the log");
+        assert!(self.leader == Some(from), "append from a non-leader");
         let own = common.log.term_at(prev.index);
         if own != Some(prev.term) && prev.index >= common.log.base().index {
             if prev.index <= common.log.commit().max(common.verified) {
@@ -86,7 +86,7 @@ impl Follower {
         from: NodeId,
         snapshot: Snapshot,
     ) -> Result<(), StepError> {
-        assert!(self.leader == Some(from), "only the leader replaces the log");
+        assert!(self.leader == Some(from), "snapshot from a non-leader");
         let last = snapshot.meta.last;
         // One at a time: the sender counts a snapshot as lost in time, and probes anyway.
         if common.log.installing() {
@@ -110,8 +110,8 @@ impl Follower {
         } else {
             common.restore(snapshot);
         }
-        assert!(common.log.term_at(last.index) == Some(last.term), "the log goes on from the snapshot");
-        assert!(common.log.commit() == last.index, "a snapshot commits what it holds, and no more");
+        assert!(common.log.term_at(last.index) == Some(last.term), "log does not match the snapshot");
+        assert!(common.log.commit() == last.index, "commit index differs from snapshot index");
         common.send_when_durable(from, last.index, Body::AppendAccepted { matched: last.index });
         Ok(())
     }

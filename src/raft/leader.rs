@@ -51,12 +51,12 @@ enum Plan {
 impl Leader {
     /// The winner of an election.
     pub fn elected(common: &mut Common) -> Self {
-        assert!(common.vote == Some(common.id()), "a leader has its own vote");
+        assert!(common.vote == Some(common.id()), "leader lacks its own vote");
         let unapplied = common.log.changes(common.members_index, common.log.commit());
-        assert!(unapplied.is_empty(), "nobody campaigns with a committed change to apply");
+        assert!(unapplied.is_empty(), "elected with an unapplied configuration change");
         let last = common.log.last().index;
-        assert!(common.promises_kept(last), "a leader was elected with a log that is durable");
-        assert!(common.log.last().term < common.term, "nobody else has led in this term");
+        assert!(common.promises_kept(last), "elected with non-durable entries");
+        assert!(common.log.last().term < common.term, "log already has an entry of this term");
         let others = common.members.members().filter(|id| *id != common.id());
         let peers = others.map(|id| (id, Progress::new(last.next(), false))).collect();
         let mut leader = Self {
@@ -91,8 +91,8 @@ impl Leader {
     fn append(&mut self, common: &mut Common, payload: Payload) {
         let index = common.log.last().index.next();
         if let Payload::Change(_) = &payload {
-            assert!(self.last_change <= common.log.applied(), "one change at a time");
-            assert!(common.committed_in_term(), "a change follows a committed entry of this term");
+            assert!(self.last_change <= common.log.applied(), "another configuration change is pending");
+            assert!(common.committed_in_term(), "configuration change before a commit in this term");
             self.last_change = index;
         }
         common.log.append(Entry { term: common.term, index, payload });
@@ -102,8 +102,8 @@ impl Leader {
         if common.disk_is_stuck() {
             // A leader that can't write must step down: nobody else is elected while it sends heartbeats. The voter
             // that has most of the log may campaign at once, without waiting for its timeout.
-            if let Some(heir) = self.heir(common) {
-                common.send(heir, Body::TimeoutNow);
+            if let Some(transferee) = self.best_transferee(common) {
+                common.send(transferee, Body::TimeoutNow);
             }
             return Next::Follow;
         }
@@ -278,12 +278,12 @@ impl Leader {
             let unapplied = common.log.changes(applied, index).first().copied();
             common.commit_to(unapplied.map_or(index, |change| change.min(index)));
             let behind = common.log.changes(applied, common.log.commit().prev());
-            assert!(behind.is_empty(), "nothing commits behind a change that is not applied");
+            assert!(behind.is_empty(), "committed past an unapplied configuration change");
         }
         self.confirm_reads(common);
         let commit = common.log.commit();
         if self.farewell.is_some_and(|last| last <= commit) {
-            assert!(!common.members.is_voter(own), "a leader that votes stays");
+            assert!(!common.members.is_voter(own), "stepping down while still a voter");
             self.send_appends(common);
             return Next::Follow;
         }
@@ -311,7 +311,7 @@ impl Leader {
     }
 
     fn open_round(&mut self, common: &mut Common) {
-        assert!(common.committed_in_term(), "a leader knows what is committed when an entry of its term is");
+        assert!(common.committed_in_term(), "read index before a commit in this term");
         self.rounds.open(common.log.commit());
         // A single voter needs nobody's confirmation.
         self.confirm_reads(common);
@@ -326,7 +326,7 @@ impl Leader {
         });
         for round in self.rounds.take(confirmed.unwrap_or(0)) {
             let index = round.index;
-            assert!(index <= common.log.commit(), "reads see what is committed");
+            assert!(index <= common.log.commit(), "read index is beyond commit index");
             for asker in round.askers {
                 match asker {
                     Asker::Here(id) => common.out.reads.push((id, index)),
@@ -355,7 +355,7 @@ impl Leader {
         }
         peer.recent_active = true;
         peer.accepted(matched, base);
-        assert!(peer.matched <= last, "a peer holds no more than the leader");
+        assert!(peer.matched <= last, "match index is beyond the leader's log");
         let next = self.advance_commit(common);
         if next == Next::Stay {
             self.hand_over_if_ready(common);
@@ -379,16 +379,16 @@ impl Leader {
                 match plan(peer, &common.log, peer.is_full(&common.options)) {
                     Plan::Nothing => break,
                     Plan::Snapshot => {
-                        assert!(peer.next <= base, "entries in the log are sent as entries");
+                        assert!(peer.next <= base, "snapshot sent for entries still in the log");
                         peer.await_snapshot();
                         common.out.need_snapshot.push(id);
                         break;
                     }
                     Plan::Append { entries } => {
-                        assert!(common.members.contains(id), "only members get entries");
+                        assert!(common.members.contains(id), "append sent to a non-member");
                         assert!(
                             peer.next.prev() <= common.log.last().index,
-                            "an append goes on from the log"
+                            "next index is beyond the leader's log"
                         );
                         let prev = peer.next.prev();
                         let Some(term) = common.log.term_at(prev) else { break };
@@ -424,8 +424,8 @@ impl Leader {
         Ok(())
     }
 
-    /// The voter that was heard of lately and has the most of the log.
-    fn heir(&self, common: &Common) -> Option<NodeId> {
+    /// The recently active voter with the highest match index.
+    fn best_transferee(&self, common: &Common) -> Option<NodeId> {
         let voters =
             self.peers.iter().filter(|(id, peer)| peer.recent_active && common.members.is_voter(**id));
         voters.max_by_key(|(_, peer)| peer.matched).map(|(id, _)| *id)
@@ -434,7 +434,7 @@ impl Leader {
     /// Tells the transferee to campaign once it has the whole log; again with each heartbeat, as messages get lost.
     fn hand_over_if_ready(&self, common: &mut Common) {
         let Some(target) = self.transferee() else { return };
-        assert!(common.members.is_voter(target) && target != common.id(), "another voter is to lead");
+        assert!(common.members.is_voter(target) && target != common.id(), "transferee is not another voter");
         let last = common.log.last().index;
         if self.peers.get(&target).is_some_and(|peer| peer.matched == last) {
             common.send(target, Body::TimeoutNow);
@@ -460,7 +460,7 @@ impl Leader {
         else {
             return Err(StepError::SnapshotUnwanted);
         };
-        assert!(common.members.contains(to), "peers are members");
+        assert!(common.members.contains(to), "peer is not a member");
         *sent = Some(snapshot.meta.last.index);
         *ticks = 0;
         common.send(to, Body::Snapshot(snapshot));

@@ -118,26 +118,32 @@ impl Log {
         log.offered = log.last().index;
         log.durable = log.offered;
         log.commit_to(commit);
-        assert!(log.base.index <= applied && applied <= log.commit, "restored entries were checked");
+        assert!(log.base.index <= applied && applied <= log.commit, "restored applied index is out of range");
         log
     }
 
     /// What holds after every change of the log.
     fn check(&self) {
         let last = self.last().index;
-        assert_eq!(last.0 - self.base.index.0, self.entries.len() as u64, "the log has no gap");
-        assert!(self.base.index <= self.commit && self.commit <= last, "what is committed is in the log");
-        assert!(self.applied <= self.handed && self.handed <= self.commit, "what is applied is committed");
-        assert!(self.durable <= self.offered && self.offered <= last, "what is durable was written");
-        assert!(self.uncommitted_bytes <= self.bytes, "the log holds what is not committed");
-        assert!(self.commit < last || self.uncommitted_bytes == 0, "all of it is committed");
-        assert!(self.entries.is_empty() == (self.bytes == 0), "the bytes are those of the entries");
-        assert!(self.handed <= self.durable.max(self.base.index), "what is applied stays durable");
-        assert!(self.commit_durable <= self.commit, "a restart knows no more than this member does");
-        assert!(self.change <= self.commit, "the newest change is committed");
-        assert!(self.durable_vote.0 <= self.written.term, "a term is durable after it was written");
+        assert_eq!(last.0 - self.base.index.0, self.entries.len() as u64, "gap in the log");
+        assert!(self.base.index <= self.commit && self.commit <= last, "commit index is out of range");
+        assert!(
+            self.applied <= self.handed && self.handed <= self.commit,
+            "applied index is beyond commit index"
+        );
+        assert!(
+            self.durable <= self.offered && self.offered <= last,
+            "durable index is beyond written index"
+        );
+        assert!(self.uncommitted_bytes <= self.bytes, "uncommitted size exceeds log size");
+        assert!(self.commit < last || self.uncommitted_bytes == 0, "committed log has uncommitted bytes");
+        assert!(self.entries.is_empty() == (self.bytes == 0), "log size does not match its entries");
+        assert!(self.handed <= self.durable.max(self.base.index), "applying non-durable entries");
+        assert!(self.commit_durable <= self.commit, "durable commit index is beyond commit index");
+        assert!(self.change <= self.commit, "configuration change index is beyond commit index");
+        assert!(self.durable_vote.0 <= self.written.term, "durable term is beyond written term");
         let covered = self.writes.back().map_or(self.durable, |write| write.covers);
-        assert!(covered <= self.offered, "no write vouches for entries that were replaced");
+        assert!(covered <= self.offered, "pending write covers truncated entries");
     }
 
     pub fn base(&self) -> LogId {
@@ -193,7 +199,7 @@ impl Log {
 
     /// Entries from `from` up to and with `to`, at most `bytes_max` of them or one. `from` is behind the base.
     pub fn slice(&self, from: Index, to: Index, bytes_max: usize) -> Vec<Entry> {
-        assert!(from > self.base.index, "a slice begins behind the base");
+        assert!(from > self.base.index, "slice starts at a compacted index");
         let mut size = 0;
         let mut slice = Vec::new();
         for entry in self.entries.range((from.0 - self.base.index.0 - 1) as usize..) {
@@ -203,7 +209,7 @@ impl Log {
             }
             slice.push(entry.clone());
         }
-        assert!(slice.first().is_none_or(|first| first.index == from), "a slice begins where it should");
+        assert!(slice.first().is_none_or(|first| first.index == from), "slice starts at the wrong index");
         slice
     }
 
@@ -241,8 +247,8 @@ impl Log {
 
     pub fn append(&mut self, entry: Entry) {
         let last = self.last();
-        assert_eq!(entry.index, last.index.next(), "the log has no gap");
-        assert!(entry.term >= last.term, "terms never go down along the log");
+        assert_eq!(entry.index, last.index.next(), "gap in the log");
+        assert!(entry.term >= last.term, "entry term regressed");
         self.bytes += entry.size();
         self.uncommitted_bytes += entry.size();
         self.entries.push_back(entry);
@@ -262,14 +268,14 @@ impl Log {
             return Err(first);
         }
         self.truncate_from(first);
-        assert!(self.durable < first, "new entries are durable when their own write is");
+        assert!(self.durable < first, "new entries are already marked durable");
         entries.into_iter().skip(at).for_each(|entry| self.append(entry));
         self.check();
         Ok(())
     }
 
     fn truncate_from(&mut self, first: Index) {
-        assert!(first > self.commit, "what is committed stays");
+        assert!(first > self.commit, "truncating committed entries");
         while let Some(entry) = self.entries.pop_back_if(|entry| entry.index >= first) {
             self.bytes -= entry.size();
             self.uncommitted_bytes -= entry.size();
@@ -288,7 +294,7 @@ impl Log {
 
     /// Raises the commit index, if it is a raise.
     pub fn commit_to(&mut self, index: Index) {
-        assert!(index <= self.last().index, "only what is in the log commits");
+        assert!(index <= self.last().index, "commit index is beyond the last index");
         while self.commit < index {
             self.commit = self.commit.next();
             self.uncommitted_bytes -= self.get(self.commit).map_or(0, Entry::size);
@@ -302,8 +308,8 @@ impl Log {
     /// Replaces the whole log by a snapshot that is ahead of the commit index.
     pub fn restore(&mut self, snapshot: Snapshot) {
         let last = snapshot.meta.last;
-        assert!(last.index > self.commit, "a snapshot never takes back what is committed");
-        assert!(!self.installing(), "one snapshot at a time");
+        assert!(last.index > self.commit, "snapshot is not ahead of commit index");
+        assert!(!self.installing(), "a snapshot is already being installed");
         self.cut_back(self.commit);
         self.entries.clear();
         self.bytes = 0;
@@ -314,18 +320,18 @@ impl Log {
         self.handed = last.index;
         self.installing = Some(last.index);
         self.snapshot = Some(snapshot);
-        assert!(self.durable < last.index, "a snapshot is durable when its write is");
+        assert!(self.durable < last.index, "new snapshot is already marked durable");
         self.check();
     }
 
     /// Drops entries up to `index`, which are applied.
     pub fn compact(&mut self, index: Index) {
-        assert!(index <= self.applied, "what is not applied stays");
+        assert!(index <= self.applied, "compacting unapplied entries");
         while let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= index) {
             self.bytes -= entry.size();
             self.base = LogId { term: entry.term, index: entry.index };
         }
-        assert!(self.base.index >= index, "the log begins where it was cut");
+        assert!(self.base.index >= index, "log starts before the compaction index");
         self.check();
     }
 
@@ -353,7 +359,7 @@ impl Log {
             entries.truncate(at);
         }
         self.handed = entries.last().map_or(self.handed, |entry| entry.index);
-        assert!(self.handed <= to, "only what is committed and durable is handed out");
+        assert!(self.handed <= to, "delivered entries that are not committed and durable");
         self.check();
         entries
     }
@@ -372,9 +378,9 @@ impl Log {
         let changed = self.change > written;
         if hard != self.written || changed {
             let before = self.written;
-            assert!(hard.term >= before.term && hard.commit >= before.commit, "no hard state goes back");
+            assert!(hard.term >= before.term && hard.commit >= before.commit, "hard state regressed");
             let voted = hard.term == before.term && before.vote.is_some();
-            assert!(!voted || hard.vote == before.vote, "a member votes once in a term");
+            assert!(!voted || hard.vote == before.vote, "voted twice in one term");
             self.written = hard;
             batch.hard = Some(hard);
         }
@@ -400,10 +406,10 @@ impl Log {
             return false;
         }
         while let Some(write) = self.writes.pop_front_if(|write| write.id <= id) {
-            assert!(write.term >= self.durable_vote.0, "writes become durable in their order");
+            assert!(write.term >= self.durable_vote.0, "writes completed out of order");
             self.durable = self.durable.max(write.covers);
             self.durable_vote = (write.term, write.vote);
-            assert!(write.commit >= self.commit_durable, "a commit index never goes back");
+            assert!(write.commit >= self.commit_durable, "commit index regressed");
             self.commit_durable = write.commit;
         }
         if self.installing.is_some_and(|index| index <= self.durable) {

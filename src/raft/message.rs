@@ -26,7 +26,7 @@ pub enum Payload {
 pub struct Entry {
     /// The term of the leader that made it.
     pub term: Term,
-    /// Its place.
+    /// Its position in the log.
     pub index: Index,
     /// What it asks for.
     pub payload: Payload,

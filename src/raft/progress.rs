@@ -57,15 +57,18 @@ impl Progress {
 
     /// What holds after every change.
     fn check(&self) {
-        assert!(self.matched < self.next, "what the peer holds is not sent again");
+        assert!(self.matched < self.next, "next index is not above match index");
         if let Pace::Replicate { inflight, bytes } = &self.pace {
             let (first, last) = (inflight.front(), inflight.back());
             assert!(
                 first.is_none_or(|(index, _)| *index > self.matched),
-                "what the peer holds is not under way"
+                "acknowledged entries are still in flight"
             );
-            assert!(last.is_none_or(|(index, _)| *index < self.next), "what is under way was sent");
-            assert_eq!(inflight.is_empty(), *bytes == 0, "the bytes under way are those of its appends");
+            assert!(
+                last.is_none_or(|(index, _)| *index < self.next),
+                "in-flight index is not below next index"
+            );
+            assert_eq!(inflight.is_empty(), *bytes == 0, "in-flight size does not match in-flight appends");
         }
     }
 
@@ -95,7 +98,7 @@ impl Progress {
     }
 
     pub fn await_snapshot(&mut self) {
-        assert!(!matches!(self.pace, Pace::Snapshot { .. }), "a peer waits for one snapshot at a time");
+        assert!(!matches!(self.pace, Pace::Snapshot { .. }), "a snapshot is already pending for this peer");
         self.pace = Pace::Snapshot { sent: None, ticks: 0 };
     }
 
@@ -159,7 +162,7 @@ impl Progress {
     /// Entries up to `last` are on their way.
     pub fn sent(&mut self, last: Index, size: usize) {
         let waits = matches!(self.pace, Pace::Probe { waiting: true } | Pace::Snapshot { .. });
-        assert!(!waits, "nothing is sent behind a probe or a snapshot");
+        assert!(!waits, "append sent while the peer is paused");
         match &mut self.pace {
             Pace::Probe { waiting } => *waiting = true,
             Pace::Replicate { inflight, bytes } => {
@@ -167,7 +170,7 @@ impl Progress {
                     inflight.push_back((last, size));
                     *bytes += size;
                 }
-                assert!(last.next() >= self.next, "an append goes on from the one before");
+                assert!(last.next() >= self.next, "append ends before next index");
                 self.next = last.next();
             }
             Pace::Snapshot { .. } => {}

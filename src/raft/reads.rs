@@ -58,9 +58,9 @@ impl Rounds {
 
     /// Opens a round for all that wait, with an index that covers all that was committed until now.
     pub fn open(&mut self, index: Index) {
-        assert!(!self.waiting.is_empty(), "a round is for somebody");
+        assert!(!self.waiting.is_empty(), "read round has no requests");
         self.last += 1;
-        assert!(self.open.back().is_none_or(|round| round.index <= index), "a commit index never goes back");
+        assert!(self.open.back().is_none_or(|round| round.index <= index), "read index regressed");
         let askers = std::mem::take(&mut self.waiting);
         self.open.push_back(Round { id: self.last, index, askers });
     }
@@ -83,8 +83,8 @@ impl Rounds {
             self.count -= round.askers.len();
             done.push(round);
         }
-        assert!(self.count >= self.waiting.len(), "reads are counted until they are answered");
-        assert!(!self.idle() || self.count == self.waiting.len(), "answered reads count no more");
+        assert!(self.count >= self.waiting.len(), "pending read count is too low");
+        assert!(!self.idle() || self.count == self.waiting.len(), "completed reads are still counted");
         done
     }
 
@@ -135,10 +135,7 @@ impl Questions {
 
     /// The reads that wait go out under this id, and all earlier ones with them.
     pub fn ask(&mut self, context: Bytes) {
-        assert!(
-            self.asked.iter().all(|asked| asked.context != context),
-            "no older answer fits a new question"
-        );
+        assert!(self.asked.iter().all(|asked| asked.context != context), "read index context is reused");
         let ids = std::mem::take(&mut self.waiting);
         self.asked.push_back(Question { context, ids });
         (self.ticks, self.overdue) = (0, false);
@@ -148,7 +145,7 @@ impl Questions {
         {
             next.ids.splice(0..0, oldest.ids);
         }
-        assert!(self.asked.len() <= QUESTIONS_MAX, "questions do not pile up");
+        assert!(self.asked.len() <= QUESTIONS_MAX, "too many pending read index requests");
     }
 
     /// After `ticks_max` ticks without an answer another question is due.

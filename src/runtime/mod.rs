@@ -38,15 +38,15 @@ pub struct Local {
 
 /// What production and the simulator do differently.
 pub trait Runtime: Clone + Send + Sync + 'static {
-    /// Time.
+    /// The source of time and timers.
     type Clock: Clock;
-    /// Randomness.
+    /// The source of random numbers.
     type Entropy: Entropy;
     /// Links to the other members.
     type PeerNet: PeerNet;
-    /// Files.
+    /// The file system, for the WAL and snapshots.
     type Disk: Disk;
-    /// Tables.
+    /// The key-value store that holds the applied state.
     type Backend: Backend;
 
     /// The clock.
@@ -90,7 +90,7 @@ pub trait Runtime: Clone + Send + Sync + 'static {
     );
 }
 
-/// Time.
+/// A source of time and timers.
 pub trait Clock: Clone + Send + Sync + 'static {
     /// Monotonic time since some start.
     fn now(&self) -> Instant;
@@ -107,7 +107,7 @@ pub trait Clock: Clone + Send + Sync + 'static {
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send;
 }
 
-/// Randomness.
+/// A source of random numbers.
 pub trait Entropy: Clone + Send + Sync + 'static {
     /// 64 random bits.
     fn next_u64(&self) -> u64;

@@ -25,7 +25,7 @@ impl Alarms {
                 active.extend(alarm);
                 Ok(Scan::Continue)
             }
-            None => Err(Table::Alarm.unreadable(key, "it is no alarm")),
+            None => Err(Table::Alarm.unreadable(key, "invalid alarm")),
         })?;
         Ok(Self { active })
     }
@@ -79,7 +79,7 @@ fn encode(alarm: Alarm) -> Vec<u8> {
         out.push(2 << 3);
         put_varint(&mut out, kind);
     }
-    assert!(decode(&out) == Some(Some(alarm)), "{alarm:?} is read as it was written");
+    assert!(decode(&out) == Some(Some(alarm)), "{alarm:?} does not decode to what was encoded");
     out
 }
 

@@ -141,22 +141,22 @@ impl Reply {
     pub(super) fn check(&self, revision: Revision, events: &[Event]) {
         assert!(
             events.iter().all(|event| event.at.main == revision),
-            "an entry's events are of one revision"
+            "entry's events span several revisions"
         );
         let deleted = events.iter().filter(|event| event.deleted).count();
         match self {
             Self::Put(put) => {
-                assert!(put.revision == revision, "a put is answered with its own revision");
-                assert!((events.len(), deleted) == (1, 0), "a put writes one key");
+                assert!(put.revision == revision, "put response has the wrong revision");
+                assert!((events.len(), deleted) == (1, 0), "put did not write exactly one key");
             }
             Self::Delete(delete) => {
-                assert!(delete.revision == revision, "a deletion is answered with its own revision");
-                assert!(delete.deleted == deleted as i64, "each deleted key has an event");
+                assert!(delete.revision == revision, "delete response has the wrong revision");
+                assert!(delete.deleted == deleted as i64, "deleted count differs from delete events");
             }
             Self::Txn(txn) => {
-                assert!(txn.revision == revision, "a transaction is answered with its own revision")
+                assert!(txn.revision == revision, "txn response has the wrong revision")
             }
-            Self::LeaseRevoke => assert!(deleted == events.len(), "the end of a lease writes no key"),
+            Self::LeaseRevoke => assert!(deleted == events.len(), "lease revocation wrote a key"),
             Self::Range(_)
             | Self::Compact
             | Self::LeaseGrant { .. }
@@ -164,7 +164,7 @@ impl Reply {
             | Self::Alarms(_)
             | Self::Members(_)
             | Self::Auth(_)
-            | Self::Done => assert!(events.is_empty(), "only writes change keys"),
+            | Self::Done => assert!(events.is_empty(), "non-write request produced events"),
         }
     }
 }
@@ -234,19 +234,37 @@ impl Applied {
     /// members that compare themselves on the state hashes. `published` is the revision that readers have seen.
     pub(super) fn check(&self, published: Revision) {
         let Self { events, revision, index, replies, .. } = self;
-        assert!(*revision >= published, "readers have seen {published}, and {revision} is applied");
-        assert!(replies.is_sorted_by_key(|reply| reply.revision), "later answers have later revisions");
-        assert!(replies.first().is_none_or(|reply| reply.revision >= published), "no answer is of the past");
-        assert!(replies.last().is_none_or(|reply| reply.revision <= *revision), "no answer is ahead");
-        assert!(self.changes.is_sorted_by(|a, b| a.index < b.index), "each change has an entry of its own");
-        assert!(self.changes.last().is_none_or(|change| change.index <= *index), "no change is ahead");
-        assert!(self.state_hashes.iter().all(|hash| hash.index <= *index), "no state hash is ahead");
-        assert!(self.compacted.is_none_or(|compacted| compacted <= *revision), "only the past is compacted");
-        assert!(events.is_sorted_by(|a, b| a.at < b.at), "each event has a place of its own, in order");
+        assert!(
+            *revision >= published,
+            "published revision {published} is beyond applied revision {revision}"
+        );
+        assert!(replies.is_sorted_by_key(|reply| reply.revision), "response revisions are out of order");
+        assert!(
+            replies.first().is_none_or(|reply| reply.revision >= published),
+            "response revision is stale"
+        );
+        assert!(
+            replies.last().is_none_or(|reply| reply.revision <= *revision),
+            "response revision is in the future"
+        );
+        assert!(
+            self.changes.is_sorted_by(|a, b| a.index < b.index),
+            "configuration changes are out of order"
+        );
+        assert!(
+            self.changes.last().is_none_or(|change| change.index <= *index),
+            "configuration change is beyond applied index"
+        );
+        assert!(
+            self.state_hashes.iter().all(|hash| hash.index <= *index),
+            "state hash is beyond applied index"
+        );
+        assert!(self.compacted.is_none_or(|compacted| compacted <= *revision), "compacted a future revision");
+        assert!(events.is_sorted_by(|a, b| a.at < b.at), "events are duplicated or out of order");
         // Watches take a revision without an event for one that they have missed.
         let first = events.first().map_or(revision.next(), |event| event.at.main);
-        assert!(first == published.next(), "{published} is published, and the events begin at {first}");
+        assert!(first == published.next(), "published revision is {published}, but events start at {first}");
         let last = events.last().map_or(published, |event| event.at.main);
-        assert!(last == *revision, "{revision} is applied, and the events end at {last}");
+        assert!(last == *revision, "applied revision is {revision}, but events end at {last}");
     }
 }

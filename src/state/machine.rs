@@ -94,7 +94,9 @@ impl<T: Tables> Machine<T> {
     /// Goes on with other `tables` that have the same rows. No reader may have got the state yet.
     pub(crate) fn rebind(&mut self, tables: T) {
         self.tables = Arc::new(tables);
-        Arc::get_mut(&mut self.store).expect("nobody reads yet").rebind(self.tables.clone());
+        Arc::get_mut(&mut self.store)
+            .expect("store is already shared with readers")
+            .rebind(self.tables.clone());
     }
 
     /// The state for readers. After a change of users or roles, readers need a new one.
@@ -156,13 +158,13 @@ impl<T: Tables> Machine<T> {
         let mut writer = self.store.writer();
         let before = self.core.meta.applied;
         self.core.meta.check_written(&self.tables)?;
-        assert!(writer.revision() == self.store.revision(), "what was applied before is published");
+        assert!(writer.revision() == self.store.revision(), "previous batch is not published");
         for entry in entries {
             if entry.index <= self.core.meta.applied {
                 continue;
             }
             let due = self.core.meta.applied.next();
-            assert!(entry.index == due, "entry {} is applied where {due} is due", entry.index);
+            assert!(entry.index == due, "applying entry {}, expected {due}", entry.index);
             self.core.meta.check_term(entry)?;
             let task = Task::of(entry, decode)?;
             let alone = matches!(&task, Task::Request(request) if alone(&request.command));
@@ -185,7 +187,7 @@ impl<T: Tables> Machine<T> {
         }
         assert!(
             batch.is_empty() || index_in(&batch) == Some(meta.applied),
-            "rows are written with their index"
+            "write batch lacks the applied index"
         );
         applied.index = meta.applied;
         applied.term = meta.term;
@@ -302,12 +304,12 @@ impl Core {
         let revision = writer.revision();
         let (writes, events) = (&batch.writes[writes..], &applied.events[events..]);
         let due = if events.is_empty() { before } else { before.next() };
-        assert!(revision == due, "{command} at {index} makes one revision if it changes keys, or else none");
-        assert!(writes.len() >= events.len(), "each event has its row");
+        assert!(revision == due, "{command} at {index} produced the wrong revision");
+        assert!(writes.len() >= events.len(), "fewer writes than events");
         match &reply {
             Ok(reply) => reply.check(revision, events),
             Err(_) => {
-                assert!(writes.is_empty(), "{command} was refused at {index}, and has changed something")
+                assert!(writes.is_empty(), "{command} at {index} was rejected but changed state")
             }
         }
         if id != 0 {
@@ -346,14 +348,15 @@ impl Core {
         }
         assert!(
             *kind != ChangeKind::Remove || self.roster.is_removed(*node),
-            "a removed id never comes back"
+            "removed member ID is not marked as removed"
         );
         let listed = self.roster.member(*node).map(|member| member.learner);
         let config = &self.meta.config;
         let configured = config.contains(*node).then(|| config.is_learner(*node));
         assert!(
             listed == configured,
-            "{node} learns: {listed:?} in the list, {configured:?} in the configuration"
+            "learner status of {node} differs: {listed:?} in the member list, {configured:?} in the \
+             configuration"
         );
     }
 
@@ -419,7 +422,7 @@ impl Core {
                 let done = AuthStore::act(&mut self.auth, action, index, batch);
                 assert!(
                     action.changes() || batch.writes.len() == writes,
-                    "readers hear of each change of the users"
+                    "read-only auth request changed state"
                 );
                 applied.auth_changed |= done.is_ok() && action.changes();
                 let done = done.map(|(outcome, session)| {
@@ -442,8 +445,12 @@ impl Core {
     ) -> Result<Reply, mvcc::Error> {
         let keys = self.leases.revoke(id, batch)?;
         let deleted = writer.delete_keys(&keys, &mut self.leases, batch, &mut applied.events)?;
-        assert!(deleted == keys.len() as i64, "lease {id} had {} keys, and {deleted} were there", keys.len());
-        assert!(self.leases.get(id).is_none(), "lease {id} goes with its keys");
+        assert!(
+            deleted == keys.len() as i64,
+            "lease {id} had {} keys, but {deleted} were deleted",
+            keys.len()
+        );
+        assert!(self.leases.get(id).is_none(), "lease {id} still exists after revocation");
         applied.leases.push(LeaseChange::Revoked(id));
         Ok(Reply::LeaseRevoke)
     }
@@ -517,7 +524,7 @@ fn puts(request: &TxnRequest) -> bool {
 
 fn at(index: Index, fault: Fault) -> Fault {
     match fault {
-        Fault::Corrupt(text) => Fault::Corrupt(format!("the log's entry {index}: {text}")),
+        Fault::Corrupt(text) => Fault::Corrupt(format!("Raft entry {index}: {text}")),
         Fault::Io { .. } | Fault::Refused(_) => fault,
     }
 }

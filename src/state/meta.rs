@@ -47,7 +47,11 @@ impl Meta {
     /// Checks that the tables hold what was applied before: the last batch was written, and to these tables.
     pub fn check_written(&self, tables: &impl Tables) -> Result<(), Fault> {
         let written = Index(number(tables, INDEX_KEY)?.unwrap_or_default());
-        assert!(written == self.applied, "{} is applied, and the tables are at {written}", self.applied);
+        assert!(
+            written == self.applied,
+            "applied index is {}, but the backend is at {written}",
+            self.applied
+        );
         Ok(())
     }
 
@@ -57,8 +61,8 @@ impl Meta {
             return Ok(());
         }
         Err(Fault::corrupt(format!(
-            "entry {} of the log is of term {}, and the tables have applied one of term {}: the log and the tables do \
-             not belong together; put back the data directory as it was if you can. {REPLACE_OR_SALVAGE}",
+            "WAL entry {} has term {}, but the backend applied an entry of term {}: the WAL and the backend \
+             do not belong together; put the original data directory back if you can. {REPLACE_OR_SALVAGE}",
             entry.index, entry.term, self.term
         )))
     }
@@ -75,7 +79,7 @@ impl Meta {
             let read = parse_config(&json);
             assert!(
                 read.is_ok_and(|read| read == self.config),
-                "the configuration is read as it was written"
+                "configuration does not decode to what was encoded"
             );
             batch.put(Table::Meta, CONFIG_KEY, json);
         }
@@ -102,7 +106,7 @@ impl Meta {
             }
             self.hash = Some(hasher.digest());
         }
-        assert!(index > self.applied && term >= self.term, "the tables never go back along the log");
+        assert!(index > self.applied && term >= self.term, "applied index or term regressed");
         self.applied = index;
         self.term = term;
     }
@@ -112,7 +116,7 @@ fn number(tables: &impl Tables, key: &[u8]) -> Result<Option<u64>, Fault> {
     let Some(bytes) = tables.get(Table::Meta, key)? else { return Ok(None) };
     match bytes.as_ref().try_into() {
         Ok(bytes) => Ok(Some(u64::from_be_bytes(bytes))),
-        Err(_) => Err(Table::Meta.unreadable(key, &format!("{} bytes where 8 should be", bytes.len()))),
+        Err(_) => Err(Table::Meta.unreadable(key, &format!("{} bytes, expected 8", bytes.len()))),
     }
 }
 
@@ -140,7 +144,7 @@ fn config_json(config: &Configuration) -> Vec<u8> {
         learners_next: ids(config.learners_next()),
         auto_leave: config.auto_leave(),
     };
-    serde_json::to_vec(&json).expect("numbers and a flag have JSON")
+    serde_json::to_vec(&json).expect("failed to encode the configuration as JSON")
 }
 
 fn parse_config(json: &[u8]) -> Result<Configuration, Fault> {

@@ -34,7 +34,7 @@ pub fn position(tables: &impl Tables) -> Result<SnapshotMeta, Fault> {
 pub fn put_position(at: &SnapshotMeta, hash: Option<u64>, batch: &mut Batch) {
     let SnapshotMeta { last, config } = at.clone();
     Meta { applied: last.index, term: last.term, hash, config }.store(true, batch);
-    assert!(index_in(batch) == Some(last.index), "the index is read as it was written");
+    assert!(index_in(batch) == Some(last.index), "snapshot batch has the wrong applied index");
 }
 
 /// The applied index in a batch of [`Rows`]. Only the last batch has it.
@@ -59,7 +59,7 @@ pub struct Rows<'t, T: Tables> {
 impl<'t, T: Tables> Rows<'t, T> {
     /// Reads `tables` in batches of about `batch_bytes_max` bytes; one row may be larger.
     pub fn new(tables: &'t T, batch_bytes_max: usize) -> Self {
-        assert!(batch_bytes_max > 0, "a batch has room for a row");
+        assert!(batch_bytes_max > 0, "snapshot batch size is zero");
         Self { tables, batch_bytes_max, next: Some((0, Vec::new())) }
     }
 
@@ -83,8 +83,8 @@ impl<'t, T: Tables> Rows<'t, T> {
             }
             Ok(Scan::Continue)
         })?;
-        assert!(rest.as_deref().is_none_or(|rest| rest > start), "the next batch begins behind this one");
-        assert!(index_in(batch).is_none(), "the applied index comes last");
+        assert!(rest.as_deref().is_none_or(|rest| rest > start), "snapshot batch made no progress");
+        assert!(index_in(batch).is_none(), "applied index appears before the last snapshot batch");
         self.next = Some(match rest {
             Some(key) => (at, key),
             None => (at + 1, Vec::new()),
@@ -120,8 +120,10 @@ pub fn encode_rows(batch: &Batch, out: &mut BytesMut) {
     };
     out.reserve(batch.writes.iter().map(size).sum());
     for write in &batch.writes {
-        let Write::Put(table, key, value) = write else { unreachable!("rows are put") };
-        assert!(Table::ALL[*table as usize] == *table, "a row is read into the table that it came from");
+        let Write::Put(table, key, value) = write else {
+            unreachable!("snapshot batch contains a write other than a put")
+        };
+        assert!(Table::ALL[*table as usize] == *table, "table number does not map back to its table");
         out.put_u8(*table as u8);
         put_bytes(out, key);
         put_bytes(out, value);
@@ -130,11 +132,11 @@ pub fn encode_rows(batch: &Batch, out: &mut BytesMut) {
 
 /// Decodes the batch in a payload.
 pub fn decode_rows(payload: Bytes) -> Result<Batch, Fault> {
-    take_rows(payload).ok_or_else(|| Fault::corrupt("the rows of a snapshot can't be read"))
+    take_rows(payload).ok_or_else(|| Fault::corrupt("failed to decode snapshot rows"))
 }
 
 fn put_bytes(out: &mut BytesMut, bytes: &[u8]) {
-    out.put_u32_le(u32::try_from(bytes.len()).expect("keys and values are far below 4 GiB"));
+    out.put_u32_le(u32::try_from(bytes.len()).expect("key or value exceeds 4 GiB"));
     out.put_slice(bytes);
 }
 

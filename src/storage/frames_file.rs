@@ -82,7 +82,7 @@ impl<F: DiskFile> FramesReader<F> {
     fn read(&mut self) -> Result<Option<Bytes>, Fault> {
         loop {
             if let Some(payload) = self.frames.next_frame().map_err(|broken| self.corrupt(broken))? {
-                assert!(!payload.is_empty(), "an empty frame is the end");
+                assert!(!payload.is_empty(), "empty frame is reserved as the end marker");
                 return Ok(Some(payload));
             }
             let mut read = vec![0; READ_BYTES];
@@ -94,7 +94,7 @@ impl<F: DiskFile> FramesReader<F> {
                 let checksum = self.frames.finish().map_err(|broken| self.corrupt(broken))?;
                 return match self.expected {
                     Some(expected) if expected != checksum => {
-                        Err(self.corrupt(Broken("its checksum is not the one in the tables")))
+                        Err(self.corrupt(Broken("checksum does not match the one recorded in the backend")))
                     }
                     Some(_) | None => Ok(None),
                 };

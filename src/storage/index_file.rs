@@ -49,7 +49,7 @@ pub(crate) fn write<T: Tables>(
     store: &Store<T>,
     cut: &mut Cut,
 ) -> Result<SavedIndexName, NotWritten> {
-    assert!(cut.at() <= store.revision(), "a saved index is not ahead of its tables");
+    assert!(cut.at() <= store.revision(), "saved key index is ahead of the backend");
     let path = path_of(&paths.index, cut.at());
     let written = write_to(disk, &path, &paths.index, store, cut);
     if written.is_err() {
@@ -91,7 +91,7 @@ pub(crate) fn open<D: Disk>(
 
 /// Removes all saved indexes except the one of revision `kept`.
 pub(crate) fn purge(disk: &impl Disk, paths: &Paths, kept: Revision) -> Result<(), Fault> {
-    let fault = |e| Fault::io(format!("tidy {}", paths.index.display()), e);
+    let fault = |e| Fault::io(format!("clean up {}", paths.index.display()), e);
     let names = match disk.list(&paths.index) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
         names => names.map_err(fault)?,
@@ -178,7 +178,7 @@ mod tests {
         let other = SavedIndexName { checksum: name.checksum ^ 1, ..name };
         backend.write(other.batch()).expect("memory has no faults");
         let why = start(&disk, &paths, &backend).1.expect("it is another");
-        assert!(why.contains("not the one in the tables"), "{why}");
+        assert!(why.contains("does not match the one recorded in the backend"), "{why}");
 
         purge(&disk, &paths, name.at).expect("nothing to do");
         assert!(disk.exists(&path).expect("no fault"));

@@ -111,7 +111,7 @@ impl State {
         while let Some(pending) = self.pending.pop_front() {
             self.durable.apply(pending);
         }
-        assert_eq!(self.durable.size, self.visible.size, "after a flush both moments are one");
+        assert_eq!(self.durable.size, self.visible.size, "durable and visible sizes differ after a flush");
     }
 }
 
@@ -220,10 +220,7 @@ impl Backend for MemBackend {
     }
 
     fn replace(&self, batches: &mut dyn Iterator<Item = Result<Batch, Fault>>) -> Result<Self, Fault> {
-        assert!(
-            Arc::ptr_eq(&self.found(), &self.state),
-            "tables are replaced once; who comes later replaces the newer"
-        );
+        assert!(Arc::ptr_eq(&self.found(), &self.state), "backend was already replaced through this handle");
         let new = Self { state: Arc::default(), found: self.found.clone() };
         for batch in batches {
             new.write(batch?)?;

@@ -1,6 +1,6 @@
 //! [`Disk`] over real files: positioned reads and writes, fallocate, locks, fdatasync, synced directories.
 
-#![allow(clippy::disallowed_methods, reason = "this is what stands behind the Disk seam")]
+#![allow(clippy::disallowed_methods, reason = "this is the real implementation of Disk")]
 
 use std::{
     fs::{self, File, OpenOptions},

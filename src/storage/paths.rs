@@ -23,7 +23,7 @@ pub struct Paths {
     pub backend: PathBuf,
     /// The saved key index: `member/kontiki-index`, which etcd ignores, too.
     pub index: PathBuf,
-    /// The founding marker. While it exists, this founding member has not taken part in its cluster yet, and the data
+    /// The bootstrap marker. While it exists, this initial member has not taken part in its cluster yet, and the data
     /// here holds no promise.
     pub founding: PathBuf,
     /// Where a restore makes a member. If it exists, the restore did not end.

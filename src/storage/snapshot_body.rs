@@ -32,11 +32,11 @@ const ROOM_MIN: u64 = 128 << 20;
 /// Checks that a body in `dir` may grow. A member stops if its log finds the disk full.
 pub(crate) fn check_room(disk: &impl Disk, dir: &Path) -> Result<(), Fault> {
     match disk.room(dir) {
-        Ok(room) if room < ROOM_MIN => {
-            Err(Fault::Refused(format!("the disk has room for {room} bytes only, which this member needs")))
-        }
+        Ok(room) if room < ROOM_MIN => Err(Fault::Refused(format!(
+            "not enough disk space: only {room} bytes are free, which this member needs for its WAL"
+        ))),
         Ok(_) => Ok(()),
-        Err(error) => Err(Fault::io("look how full the disk is", error)),
+        Err(error) => Err(Fault::io("check free disk space", error)),
     }
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn keep_body(
 ) -> Result<(), Fault> {
     let staging = body.with_file_name("tmp.snap.kontiki");
     let kept = write_batches(disk, &staging, batches).and_then(|mut file| {
-        let fault = |error| Fault::io(format!("keep {}", body.display()), error);
+        let fault = |error| Fault::io(format!("save {}", body.display()), error);
         file.sync().and_then(|()| disk.rename(&staging, body)).map_err(fault)?;
         body.parent().map_or(Ok(()), |dir| disk.sync_dir(dir)).map_err(fault)
     });
@@ -97,7 +97,7 @@ pub(crate) fn verify(disk: &impl Disk, paths: &Paths, index: Index) -> Result<()
     }
     match found {
         Some(found) if found == index => Ok(()),
-        _ => Err(Fault::corrupt(format!("{} belongs to another index", path.display()))),
+        _ => Err(Fault::corrupt(format!("{} belongs to a different snapshot index", path.display()))),
     }
 }
 
@@ -133,7 +133,7 @@ fn replace<B: Backend>(disk: &impl Disk, paths: &Paths, old: &B, index: Index) -
     let path = paths.received(index);
     let new = old.replace(&mut batches(disk, &path)?)?;
     let found = applied_index(&new)?;
-    assert!(found == index, "the snapshot at {index} was verified, but its tables are at {found}");
+    assert!(found == index, "verified snapshot at index {index} has a backend at index {found}");
     disk.remove_file(&path).map_err(|e| Fault::io(format!("remove {}", path.display()), e))?;
     Ok(new)
 }
@@ -152,21 +152,22 @@ fn not_whole(paths: &Paths, index: Index, fault: Fault) -> Fault {
 /// Whether the body of the snapshot at `index` has been received.
 pub(crate) fn is_received(disk: &impl Disk, paths: &Paths, index: Index) -> Result<bool, Fault> {
     let path = paths.received(index);
-    disk.exists(&path).map_err(|e| Fault::io(format!("look at {}", path.display()), e))
+    disk.exists(&path).map_err(|e| Fault::io(format!("stat {}", path.display()), e))
 }
 
 /// The fault of a start whose log begins after the last entry that the tables hold.
 pub(crate) fn tables_missing(disk: &impl Disk, paths: &Paths, base: Index) -> Fault {
     if disk.exists(&paths.snap.join("db")).unwrap_or(false) {
         return Fault::Refused(format!(
-            "the log in {} begins after index {base}, and Kontiki's tables end before that: etcd has used this directory since. Start etcd there, save a snapshot (etcdctl snapshot save FILE), and restore it into a new directory \
-             (kontiki utl snapshot restore FILE --data-dir NEW)",
+            "the WAL in {} starts after index {base}, but Kontiki's backend ends before that: etcd has used \
+             this directory since. Start etcd there, save a snapshot (etcdctl snapshot save FILE), and \
+             restore it into a new directory (kontiki utl snapshot restore FILE --data-dir NEW)",
             paths.data.display()
         ));
     }
     Fault::corrupt(format!(
-        "the log begins after index {base}, and the tables in {} end before that: put the tables back if you can. \
-         {REPLACE_OR_SALVAGE}",
+        "the WAL starts after index {base}, but the backend in {} ends before that: put the backend \
+         directory back if you can. {REPLACE_OR_SALVAGE}",
         paths.backend.display()
     ))
 }

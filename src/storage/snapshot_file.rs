@@ -51,8 +51,11 @@ pub fn write_snapshot<D: Disk>(disk: &D, dir: &Path, snapshot: &Snapshot) -> Res
     let data = raftpb::Snapshot::from(snapshot).encode_to_vec();
     let file = walpb::SnapshotFile { crc: crc32c::crc32c(&data), data: Some(data.into()) };
     let (name, file) = (snapshot_name(snapshot.meta.last), Bytes::from(file.encode_to_vec()));
-    assert!(parse_name(&name) == Some(snapshot.meta.last), "a start finds the snapshot {name}");
-    assert!(decode_snapshot(file.clone()).as_ref() == Ok(snapshot), "a snapshot is read as it was written");
+    assert!(parse_name(&name) == Some(snapshot.meta.last), "snapshot file name {name} does not parse back");
+    assert!(
+        decode_snapshot(file.clone()).as_ref() == Ok(snapshot),
+        "snapshot does not decode to what was encoded"
+    );
     let write = || {
         disk.create_dir_all(dir)?;
         let mut out = StagedFile::create(disk.clone(), dir, &name, 0)?;
@@ -79,10 +82,10 @@ fn decode_snapshot(bytes: Bytes) -> Result<Snapshot, String> {
     let file = walpb::SnapshotFile::decode(bytes).map_err(|error| error.to_string())?;
     let data = file.data.unwrap_or_default();
     if data.is_empty() {
-        return Err("it is empty".to_owned());
+        return Err("file is empty".to_owned());
     }
     if crc32c::crc32c(&data) != file.crc {
-        return Err("its checksum is wrong".to_owned());
+        return Err("checksum mismatch".to_owned());
     }
     let wire = raftpb::Snapshot::decode(data).map_err(|error| error.to_string())?;
     Snapshot::try_from(wire).map_err(|error| error.to_string())

@@ -48,7 +48,7 @@ impl<D: Disk> StagedFile<D> {
 
     /// Gives the synced file its final name, replacing a file that has it. Durable on return.
     pub fn keep(mut self) -> io::Result<PathBuf> {
-        assert!(self.synced, "a file gets its name when it is durable");
+        assert!(self.synced, "staged file renamed before it was synced");
         let path = self.dir.join(&self.name);
         self.disk.rename(&self.staging, &path)?;
         self.kept = true;

@@ -65,7 +65,7 @@ impl TablesDir {
 
     /// The directory in which these tables are to be filled. Leftovers in it are removed.
     pub fn stage(&self, disk: &impl Disk) -> io::Result<PathBuf> {
-        assert!(self.number > 0, "the first tables take nobody's place");
+        assert!(self.number > 0, "the initial backend directory cannot replace another");
         let staging = self.staging();
         found(disk.remove_dir_all(&staging))?;
         Ok(staging)
@@ -79,7 +79,7 @@ impl TablesDir {
     pub fn establish(&self, disk: &impl Disk) -> io::Result<()> {
         disk.rename(&self.staging(), &self.path())?;
         disk.sync_dir(&self.home)?;
-        assert!(Self::current(disk, &self.home)? == *self, "the newest tables are those that count");
+        assert!(Self::current(disk, &self.home)? == *self, "backend directory is not the current one");
         Ok(())
     }
 
@@ -101,7 +101,10 @@ impl TablesDir {
 
     /// Removes all tables except these, which are open.
     pub fn tidy(&self, disk: &impl Disk) -> io::Result<()> {
-        assert!(Self::current(disk, &self.home)? == *self, "the newest tables stay");
+        assert!(
+            Self::current(disk, &self.home)? == *self,
+            "current backend directory changed during cleanup"
+        );
         for name in disk.list(&self.home)? {
             match number_in(&name) {
                 Some(number) if number == self.number && !name.ends_with(STAGING) => {}

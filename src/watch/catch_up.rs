@@ -111,7 +111,7 @@ impl Hub {
         let Some(chunk) = chunk else { return Ok(()) };
         if chunk.through < from || chunk.through > to {
             let through = chunk.through;
-            return Err(Fault::corrupt(format!("history of {from}..={to} was read through {through}")));
+            return Err(Fault::corrupt(format!("history read of {from}..={to} ended at revision {through}")));
         }
         let served = self.served(leader, from, chunk.through);
         let mut frames = self.sort_out(&served, &chunk.events);

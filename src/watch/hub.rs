@@ -23,8 +23,8 @@ pub const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchSt
 /// Why a watch is refused whose range can't hold any key.
 pub const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 
-/// What a change of a watch that is behind relies on.
-const MISPLACED: &str = "a watch that is behind is found by the revision that it needs next";
+/// Panic message for an unsynced watcher that is not where it should be.
+const MISPLACED: &str = "unsynced watcher is not indexed by its next revision";
 
 /// When a watch that asked for progress gets it.
 #[derive(Clone, Copy, Debug)]
@@ -259,10 +259,13 @@ impl Hub {
         for events in events[fresh..].chunk_by(|a, b| a.at.main == b.at.main) {
             let due = seen.next();
             seen = events[0].at.main;
-            assert!(seen == due || self.streams.is_empty(), "events of {seen} come where {due} is due");
+            assert!(seen == due || self.streams.is_empty(), "got events of revision {seen}, expected {due}");
             self.publish(events);
         }
-        assert!(seen >= revision || self.streams.is_empty(), "the events up to {revision} end at {seen}");
+        assert!(
+            seen >= revision || self.streams.is_empty(),
+            "events up to revision {revision} end early, at {seen}"
+        );
         self.revision = self.revision.max(revision);
         let waiting: Vec<StreamId> = self.waiting.iter().copied().collect();
         for stream in waiting {
@@ -321,7 +324,7 @@ impl Hub {
         if std::mem::replace(&mut watch.behind, true) {
             assert!(self.behind.remove(&(old, key)), "{MISPLACED}");
         } else {
-            assert!(next >= old, "{key:?} has its events below {old}, and is to read from {next} on again");
+            assert!(next >= old, "watcher {key:?} regressed from revision {old} to {next}");
             self.synced.remove(&watch.span, key);
         }
         stream.behind.insert(key.id);
@@ -332,9 +335,9 @@ impl Hub {
     pub(super) fn catch_on(&mut self, key: WatchKey, next: Revision) {
         let Some(stream) = self.streams.get_mut(&key.stream) else { return };
         let Some(watch) = stream.watch_mut(key.id) else { return };
-        assert!(watch.behind, "a synced watch has nothing to catch up with");
+        assert!(watch.behind, "catching up a synced watcher");
         let old = std::mem::replace(&mut watch.next, next);
-        assert!(next > old, "{key:?} had its events below {old}, and now those below {next}");
+        assert!(next > old, "watcher {key:?} did not advance: from revision {old} to {next}");
         assert!(self.behind.remove(&(old, key)), "{MISPLACED}");
         if next <= self.revision {
             self.behind.insert((next, key));

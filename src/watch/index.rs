@@ -51,8 +51,8 @@ impl Span {
     }
 }
 
-/// What the removal of a watch relies on.
-const INDEXED: &str = "a synced watch is in the index, with the keys that it was created with";
+/// Panic message for a watcher that is to be removed and is not found.
+const INDEXED: &str = "synced watcher is missing from the watch index";
 
 /// The watches of one span. Usually it is one.
 #[derive(Debug)]
@@ -73,7 +73,7 @@ impl Holders {
     fn remove(&mut self, key: WatchKey) -> bool {
         match self {
             Self::One(first) => {
-                assert!(*first == key, "{key:?} is to go, and {first:?} is there");
+                assert!(*first == key, "removing watcher {key:?}, but found {first:?}");
                 true
             }
             Self::Many(all) => {
@@ -157,11 +157,11 @@ struct Tree {
 
 impl Tree {
     fn node(&self, at: u32) -> &Node {
-        self.nodes[at as usize].as_ref().expect("links lead to nodes in use")
+        self.nodes[at as usize].as_ref().expect("link to a freed tree node")
     }
 
     fn node_mut(&mut self, at: u32) -> &mut Node {
-        self.nodes[at as usize].as_mut().expect("links lead to nodes in use")
+        self.nodes[at as usize].as_mut().expect("link to a freed tree node")
     }
 
     fn find(&self, start: &[u8], end: &End) -> Link {
@@ -199,7 +199,7 @@ impl Tree {
             }
             None => {
                 self.nodes.push(Some(node));
-                u32::try_from(self.nodes.len() - 1).expect("4 billion nodes do not fit in memory")
+                u32::try_from(self.nodes.len() - 1).expect("tree node count overflows u32")
             }
         };
         let (below, above) = self.split(self.root, start, end);
@@ -218,7 +218,7 @@ impl Tree {
 
     /// The subtree without the node `gone`, which must be in it.
     fn cut(&mut self, at: Link, gone: u32) -> Link {
-        let here = at.expect("the path to a node that is there");
+        let here = at.expect("tree node to remove is missing");
         let (left, right) = (self.node(here).left, self.node(here).right);
         if here == gone {
             return self.merge(left, right);
@@ -270,7 +270,7 @@ impl Tree {
     fn refresh(&mut self, at: u32) {
         let node = self.node(at);
         let children = [node.left, node.right].into_iter().flatten().map(|child| &self.node(child).furthest);
-        let furthest = children.chain([&node.end]).max().expect("its own end, at least").clone();
+        let furthest = children.chain([&node.end]).max().expect("tree node has no range end").clone();
         self.node_mut(at).furthest = furthest;
     }
 

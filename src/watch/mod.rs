@@ -248,7 +248,7 @@ impl<T: Tables> History for Store<T> {
         match mvcc::Error::split(self.events(from, to, revisions_max, bytes_max))? {
             Ok(history) => Ok(Some(Chunk { events: history.events, through: Revision(history.next.0 - 1) })),
             Err(Refusal::Compacted) => Ok(None),
-            Err(refusal) => Err(Fault::corrupt(format!("history of {from}..={to} is refused: {refusal}"))),
+            Err(refusal) => Err(Fault::corrupt(format!("failed to read history {from}..={to}: {refusal}"))),
         }
     }
 

@@ -122,7 +122,7 @@ impl Stream {
     /// The client has taken so many frames.
     pub fn drained(&mut self, frames: usize) {
         let had = self.in_flight.len();
-        assert!(frames <= had, "{frames} frames were taken, and {had} handed out");
+        assert!(frames <= had, "{frames} frames acknowledged, but only {had} sent");
         self.in_flight_bytes -= self.in_flight.drain(..frames).sum::<usize>();
     }
 
@@ -136,10 +136,7 @@ impl Stream {
     pub fn pop(&mut self) -> Option<Queued> {
         let queued = self.queue.pop_front()?;
         self.queued_bytes -= queued.bytes();
-        assert!(
-            !self.queue.is_empty() || self.queued_bytes == 0,
-            "the bytes that are queued are those of events"
-        );
+        assert!(!self.queue.is_empty() || self.queued_bytes == 0, "empty queue has queued bytes");
         Some(queued)
     }
 
@@ -149,11 +146,15 @@ impl Stream {
         let Some(watch) = self.watch_mut(id) else { return };
         if watch.behind {
             // These were queued before it fell behind.
-            assert!(revision < watch.next, "{id:?} reads from {} on, and {revision} is queued", watch.next);
+            assert!(
+                revision < watch.next,
+                "unsynced watcher {id:?} resumes at {}, but {revision} is queued",
+                watch.next
+            );
         } else {
             assert!(
                 revision >= watch.next,
-                "{id:?} has its events below {}, and gets {revision}",
+                "watcher {id:?} expects revision {} or later, got {revision}",
                 watch.next
             );
             watch.next = revision.next();

@@ -89,8 +89,9 @@ pub fn decode(bytes: &Bytes) -> Result<Request, Fault> {
         if let Some(request) = deep(bytes) {
             return request;
         }
-        let legacy = internalpb::LegacyRequest::decode(bytes.clone())
-            .map_err(|error| Fault::corrupt(format!("{} bytes are not a request: {error}", bytes.len())))?;
+        let legacy = internalpb::LegacyRequest::decode(bytes.clone()).map_err(|error| {
+            Fault::corrupt(format!("failed to decode a request of {} bytes: {error}", bytes.len()))
+        })?;
         return legacy_request(legacy);
     };
     let header = wire.header.clone().unwrap_or_default();
@@ -171,9 +172,9 @@ fn no_operation(bytes: &Bytes) -> String {
         }
     }
     match fields.is_empty() {
-        true => "a request without an operation".into(),
+        true => "request has no operation".into(),
         false => format!(
-            "a request whose operation (field {}) is not known to this version; run one that knows it",
+            "request has an operation (field {}) unknown to this version; run a version that supports it",
             fields.join(", ")
         ),
     }
@@ -230,7 +231,7 @@ fn legacy_request(legacy: internalpb::LegacyRequest) -> Result<Request, Fault> {
         "PUT" | "POST" | "DELETE" if V2_PREFIXES.iter().any(|prefix| path.starts_with(prefix)) => {
             Command::Nothing
         }
-        _ => return Err(Fault::corrupt(format!("the v2 request {method:?} of {path:?} is not known"))),
+        _ => return Err(Fault::corrupt(format!("unknown v2 request {method:?} for {path:?}"))),
     };
     Ok(Request { id: legacy.id, user: String::new(), auth_revision: 0, command })
 }
@@ -238,9 +239,10 @@ fn legacy_request(legacy: internalpb::LegacyRequest) -> Result<Request, Fault> {
 fn attributes(path: &str, json: &str) -> Result<Command, Fault> {
     let id = path.strip_prefix(MEMBERS_PREFIX).and_then(|rest| rest.strip_suffix(ATTRIBUTES_SUFFIX));
     let id: Option<NodeId> = id.and_then(|id| id.parse().ok());
-    let id = id.ok_or_else(|| Fault::corrupt(format!("the v2 path {path:?} names no member")))?;
-    let attributes: AttributesJson = serde_json::from_str(json)
-        .map_err(|error| Fault::corrupt(format!("the attributes of member {id} can't be read: {error}")))?;
+    let id = id.ok_or_else(|| Fault::corrupt(format!("v2 path {path:?} has no member ID")))?;
+    let attributes: AttributesJson = serde_json::from_str(json).map_err(|error| {
+        Fault::corrupt(format!("failed to decode the attributes of member {id}: {error}"))
+    })?;
     let client_urls = attributes.client_urls.unwrap_or_default();
     Ok(Command::SetMemberAttributes { id, name: attributes.name, client_urls })
 }

@@ -16,7 +16,7 @@ pub use raw::RawKeyValue;
 #[cfg(not(madsim))]
 pub static DESCRIPTORS: std::sync::LazyLock<prost_reflect::DescriptorPool> = std::sync::LazyLock::new(|| {
     let bytes = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
-    prost_reflect::DescriptorPool::decode(&bytes[..]).expect("the build has written it")
+    prost_reflect::DescriptorPool::decode(&bytes[..]).expect("invalid generated file descriptor set")
 });
 
 /// Raft's messages and entries.

@@ -25,7 +25,7 @@ pub enum TxnError {
     #[error(transparent)]
     Malformed(#[from] DecodeError),
     /// It has more than [`TXN_LEVELS_MAX`] levels.
-    #[error("a transaction has more than {} levels", TXN_LEVELS_MAX)]
+    #[error("transaction is nested more than {} levels deep", TXN_LEVELS_MAX)]
     TooDeep,
 }
 

@@ -35,11 +35,11 @@ pub enum WireError {
     Unknown {
         /// Which type it is.
         what: &'static str,
-        /// Its number.
+        /// The unrecognized value on the wire.
         value: u64,
     },
     /// A message that a member only sends to itself. If it comes from a peer, etcd drops it silently.
-    #[error("message of local kind {0}")]
+    #[error("unexpected local message type {0}")]
     Local(u64),
     /// A term or index above [`NUMBER_MAX`].
     #[error("{what} {value} is out of range")]
@@ -50,7 +50,7 @@ pub enum WireError {
         value: u64,
     },
     /// The entries of an append do not follow `prev` without a gap.
-    #[error("entry {found} where {expected} should be")]
+    #[error("found entry {found}, expected {expected}")]
     Gap {
         /// The index that should come next.
         expected: Index,
@@ -58,7 +58,7 @@ pub enum WireError {
         found: Index,
     },
     /// A configuration that contradicts itself.
-    #[error("it names no configuration: {0}")]
+    #[error("invalid configuration: {0}")]
     Configuration(#[from] ConfigError),
     /// A part is missing without which the message has no meaning.
     #[error("{0} is missing")]

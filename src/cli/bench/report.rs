@@ -125,7 +125,7 @@ impl Report {
         seconds * 1e6 / (self.tally.ops().max(1)) as f64
     }
 
-    /// For people.
+    /// The report as human-readable text.
     pub fn text(&self) -> String {
         let mut out = String::new();
         let _ = writeln!(

@@ -142,7 +142,7 @@ const PUT: &[Flag] = &[
     Flag::switch("ignore-lease", "keep the key's current lease"),
     Flag::switch("ignore-value", "keep the key's current value"),
     Flag::new("lease", Kind::Text, "0", "ID of the lease to attach, in hexadecimal"),
-    Flag::switch("prev-kv", "return the previous key-value pair"),
+    Flag::switch("prev-kv", "also print the overwritten key and value"),
 ];
 
 const DEL: &[Flag] = &[

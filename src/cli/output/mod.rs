@@ -155,7 +155,7 @@ impl Unsupported {
 /// An output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// For people.
+    /// Human-readable text.
     Simple,
     /// Go's JSON of the answer, in one line.
     Json,
@@ -163,7 +163,7 @@ pub enum Format {
     Fields,
     /// The answer's bytes.
     Protobuf,
-    /// Boxes.
+    /// An ASCII table.
     Table,
 }
 

@@ -11,7 +11,7 @@ pub enum Field<'a> {
     Text(&'a str),
     /// A number.
     Number(u64),
-    /// Texts.
+    /// A list of strings.
     List(&'a [String]),
 }
 

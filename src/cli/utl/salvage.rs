@@ -25,17 +25,21 @@ pub fn salvage(flags: &Flags) -> Outcome {
     let (data, output) = (Path::new(flags.text("data-dir")), Path::new(flags.text("output")));
     let paths = member_paths(flags, data);
     if !paths.backend.exists() && (paths.snap.join("db").exists() || !paths.member.exists()) {
-        return Err(failed(format!("{} is not a data directory of Kontiki", data.display())));
+        return Err(failed(format!("{} is not a Kontiki data directory", data.display())));
     }
     if output.exists() {
-        return Err(failed(format!("{} exists already: name a new file", output.display())));
+        return Err(failed(format!("{} already exists: specify a new file", output.display())));
     }
     let _lock = RocksBackend::lock_shared(&paths.backend)?;
     let log = wal::salvage(&OsDisk, &paths)?;
     let scratch = Staging::beside(output)?;
     let mut damage = log.damage.clone();
     let Some(saved) = best(&paths, &log, &scratch.0, &mut damage) else {
-        return Err(failed(format!("nothing can be saved of {}:\n{}", data.display(), damage.join("\n"))));
+        return Err(failed(format!(
+            "nothing can be salvaged from {}:\n{}",
+            data.display(),
+            damage.join("\n")
+        )));
     };
     let (part, fault) =
         (scratch.0.join("backup"), |error| Fault::io(format!("write {}", output.display()), error));
@@ -81,13 +85,14 @@ fn best(paths: &Paths, log: &Remains, scratch: &Path, damage: &mut Vec<String>) 
 
 fn repaired(paths: &Paths, log: &Remains, scratch: &Path, lacks_a_file: bool) -> Result<Salvaged, Fault> {
     let (tables, unreadable) = RocksBackend::open_repaired(&paths.backend, scratch)?;
-    let mut files: Vec<String> = unreadable.iter().map(|name| format!("the table file {name}")).collect();
+    let mut files: Vec<String> = unreadable.iter().map(|name| format!("SST file {name}")).collect();
     if lacks_a_file && files.is_empty() {
-        files.push("the table file named above".into());
+        files.push("the SST file named above".into());
     }
     let lost = files.iter().map(|file| {
         format!(
-            "all rows of {file}. They may be keys, leases, users or roles, or say that authentication is on"
+            "all rows of {file}. They may include keys, leases, users, roles or the flag that enables \
+             authentication"
         )
     });
     Salvaged::of(tables, lost.collect(), log)
@@ -103,9 +108,11 @@ fn has_all_history(paths: &Paths, log: &Remains) -> bool {
 /// A fault's text without its advice, which is to run this command.
 fn cause(fault: &Fault) -> String {
     let text = fault.to_string();
-    [". Stop this member", ". A start of"].iter().fold(text, |text, advice| match text.split_once(advice) {
-        Some((cause, _)) => cause.to_owned(),
-        None => text,
+    [". Stop this member", ". Starting the member"].iter().fold(text, |text, advice| {
+        match text.split_once(advice) {
+            Some((cause, _)) => cause.to_owned(),
+            None => text,
+        }
     })
 }
 
@@ -117,18 +124,18 @@ fn report(output: &Path, saved: &Salvaged, log: &Remains, damage: &[String]) -> 
     list(&mut out, "Lost: ", saved.lost.iter().cloned());
     let last = log.last_index().max(*applied);
     if last > *applied {
-        let _ = writeln!(out, "Lost: the entries {} to {last} of the log.", applied.next());
+        let _ = writeln!(out, "Lost: WAL entries {} to {last}.", applied.next());
         let readable = log.entries.range(applied.next()..).map(|(_, entry)| log::summary(entry));
         list(&mut out, "  readable, but not applied: ", readable);
     }
     if log.open_end {
-        let _ = writeln!(out, "Lost: the entries after {last}, if the log had any.");
+        let _ = writeln!(out, "Lost: WAL entries after {last}, if there were any.");
     }
     out + if saved.lost.is_empty() && last == *applied && !log.open_end {
         "Nothing is lost. Restore the backup with `kontiki utl snapshot restore`.\n"
     } else {
-        "Restore the backup with `kontiki utl snapshot restore --bump-revision 1000000000 --mark-compacted`, so that \
-         clients notice that data has gone back.\n"
+        "Restore the backup with `kontiki utl snapshot restore --bump-revision 1000000000 \
+         --mark-compacted`, so that clients notice that the data was rolled back.\n"
     }
 }
 

@@ -129,7 +129,7 @@ pub(super) fn check_newest_snapshot(paths: &Paths, records: &[SnapshotMeta]) -> 
     let read = snapshot_file::read_snapshot(&OsDisk, &paths.snap.join(snapshot_file::snapshot_name(newest)));
     read.map(drop).map_err(|fault| {
         Fault::corrupt(format!(
-            "{fault}. No data is lost, and the member writes a new file at its next snapshot. Until then etcd can't \
+            "{fault}. No data is lost, and the member writes a new file at its next snapshot. Until then etcd cannot \
              start on an export; it can restore a backup"
         ))
     })

@@ -29,7 +29,7 @@ impl Header {
     /// Reads the first [`PAGE_HEADER`] bytes.
     pub fn read(bytes: &[u8]) -> Result<Self, Broken> {
         if bytes.len() < PAGE_HEADER {
-            return Err("it is incomplete");
+            return Err("page is truncated");
         }
         let kinds = u32_at(bytes, 8);
         Ok(Self {
@@ -64,17 +64,17 @@ impl Page {
         let leaf = match kind {
             LEAF => true,
             BRANCH if count > 0 => false,
-            BRANCH => return Err("it is a branch without elements"),
-            _ => return Err("it is neither a leaf nor a branch"),
+            BRANCH => return Err("branch page has no elements"),
+            _ => return Err("page is neither a leaf nor a branch"),
         };
         if PAGE_HEADER + count * ELEMENT > bytes.len() {
-            return Err("it is too small for its elements");
+            return Err("page is too small for its elements");
         }
         let page = Self { bytes, leaf, count };
         for at in 0..count {
             let (place, key, value) = page.extent(at);
             if place + key + value > page.bytes.len() as u64 {
-                return Err("an element goes beyond its end");
+                return Err("an element extends past the end of the page");
             }
         }
         Ok(page)

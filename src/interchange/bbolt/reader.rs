@@ -95,7 +95,7 @@ impl<F: DiskFile> Database<F> {
         let (length, due) = (file.len().map_err(cannot_read)?, meta.pages.saturating_mul(meta.page_bytes));
         if length < due {
             return Err(Fault::corrupt(format!(
-                "{name} is incomplete: it has {length} bytes instead of {due}"
+                "{name} is truncated: it has {length} bytes, expected {due}"
             )));
         }
         Ok(meta)
@@ -132,9 +132,9 @@ impl<F: DiskFile> Database<F> {
             while let Some(leaf) = next {
                 if leaves.path.iter().any(|(branch, _)| branch.count < 2) {
                     return Ok(Some(format!(
-                        "{file} has a branch page with one child in {bucket}, at which etcd would crash when it \
-                         compacts; Kontiki can use the file. For etcd, restore it and run `etcdutl defrag --data-dir \
-                         DIR` before the first start"
+                        "{file} has a branch page with one child in {bucket}, which would crash etcd during \
+                         compaction; Kontiki can use the file. For etcd, restore it and run `etcdutl defrag \
+                         --data-dir DIR` before the first start"
                     )));
                 }
                 if (0..leaf.count).any(|at| leaf.key(at).len() > KEY_BYTES_MAX) {
@@ -155,9 +155,7 @@ impl<F: DiskFile> Database<F> {
         let Some(tree) = self.buckets.get(bucket) else { return Ok(()) };
         self.walk(tree, start, &mut |found| {
             if found.bucket {
-                return Err(
-                    self.broken(bucket_text(bucket), "it has a bucket inside, which etcd never makes")
-                );
+                return Err(self.broken(bucket_text(bucket), "nested bucket, which etcd never creates"));
             }
             row(found.key, found.value)
         })
@@ -178,9 +176,7 @@ impl<F: DiskFile> Database<F> {
                 let found = leaf.row(at);
                 let before = if at > first { Some(leaf.key(at - 1)) } else { last.as_deref() };
                 if before.is_some_and(|before| before >= found.key) {
-                    return Err(
-                        self.broken(format!("the key {:02x?}", found.key), "keys are out of order there")
-                    );
+                    return Err(self.broken(format!("the key {:02x?}", found.key), "keys are out of order"));
                 }
                 if row(found)? == Scan::Stop {
                     return Ok(());
@@ -203,22 +199,22 @@ impl<F: DiskFile> Database<F> {
             let offset = id * self.meta.page_bytes + from as u64;
             match self.file.read_at(offset, &mut bytes[from..]) {
                 Ok(read) if from + read == bytes.len() => Ok(()),
-                Ok(_) => Err(broken("the file ends before it")),
+                Ok(_) => Err(broken("page is past the end of the file")),
                 Err(error) => Err(Fault::io(format!("read {}", self.name), error)),
             }
         };
         if id < 2 || id >= self.meta.pages {
-            return Err(broken("there is no such page"));
+            return Err(broken("page ID is out of range"));
         }
         let mut bytes = Vec::new();
         read(&mut bytes, self.meta.page_bytes)?;
         let header = Header::read(&bytes).map_err(broken)?;
         if header.id != id {
-            return Err(broken("another page is there"));
+            return Err(broken("page ID mismatch"));
         }
         if header.overflow > 0 {
             if header.overflow >= self.meta.pages - id {
-                return Err(broken("it reaches beyond the end"));
+                return Err(broken("page extends past the end of the file"));
             }
             read(&mut bytes, (1 + header.overflow) * self.meta.page_bytes)?;
         }
@@ -226,7 +222,7 @@ impl<F: DiskFile> Database<F> {
     }
 
     fn broken(&self, place: String, why: Broken) -> Fault {
-        Fault::corrupt(format!("{} is damaged at {place}: {why}", self.name))
+        Fault::corrupt(format!("{} is corrupt at {place}: {why}", self.name))
     }
 }
 
@@ -237,12 +233,12 @@ fn bucket_text(name: &[u8]) -> String {
 /// The tree that an element of the root bucket leads to.
 fn bucket(row: &Row<'_>) -> Result<Tree, Broken> {
     if !row.bucket || row.value.len() < BUCKET_HEADER {
-        return Err("it is not a bucket");
+        return Err("not a bucket");
     }
     match u64_at(row.value, 0) {
         0 => {
             let page = Page::new(Bytes::copy_from_slice(&row.value[BUCKET_HEADER..]))?;
-            if page.leaf { Ok(Tree::Inline(page)) } else { Err("its inline page is not a leaf") }
+            if page.leaf { Ok(Tree::Inline(page)) } else { Err("inline page is not a leaf") }
         }
         root => Ok(Tree::At(root)),
     }
@@ -269,7 +265,7 @@ impl<F: DiskFile> Leaves<'_, F> {
     fn descend(&mut self, mut id: u64, key: &[u8]) -> Result<Page, Fault> {
         loop {
             if self.pages_left == 0 || self.path.len() == DEPTH_MAX {
-                return Err(self.database.broken(format!("page {id}"), "the pages lead round in a circle"));
+                return Err(self.database.broken(format!("page {id}"), "page references form a cycle"));
             }
             self.pages_left -= 1;
             let page = self.database.page(id)?;

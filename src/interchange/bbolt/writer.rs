@@ -101,18 +101,18 @@ impl<F: DiskFile> Writer<F> {
     /// Starts a bucket. Its name must be above the names before it.
     pub fn begin_bucket(&mut self, name: &str) {
         assert!(self.bucket.is_none(), "a bucket is still open");
-        assert!(self.roots.last().is_none_or(|(last, _)| last.as_str() < name), "buckets come in order");
+        assert!(self.roots.last().is_none_or(|(last, _)| last.as_str() < name), "buckets are out of order");
         self.bucket = Some(Bucket { name: name.to_owned(), leaf: Page::default(), leaves: Vec::new() });
     }
 
     /// Adds a key to the open bucket. It must be above the keys before it.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        let bucket = self.bucket.as_mut().expect("keys are put between begin_bucket and end_bucket");
+        let bucket = self.bucket.as_mut().expect("put without an open bucket");
         // Counts have 16 bits. A page of the smallest elements has far fewer.
         if !bucket.leaf.fits(key.len(), value.len()) {
             self.flush_leaf()?;
         }
-        let bucket = self.bucket.as_mut().expect("flushing keeps the bucket open");
+        let bucket = self.bucket.as_mut().expect("bucket was closed by a flush");
         bucket.leaf.push(Element { flags: 0, key: key.to_vec(), value: value.to_vec(), child: 0 });
         Ok(())
     }
@@ -130,7 +130,7 @@ impl<F: DiskFile> Writer<F> {
 
     /// Ends the bucket: writes its last leaf and the branches above it.
     pub fn end_bucket(&mut self) -> io::Result<()> {
-        let open = self.bucket.as_ref().expect("a bucket is open");
+        let open = self.bucket.as_ref().expect("no bucket is open");
         if !open.leaf.elements.is_empty() || open.leaves.is_empty() {
             self.flush_leaf()?;
         }
@@ -139,7 +139,7 @@ impl<F: DiskFile> Writer<F> {
         while level.len() > 1 {
             level = self.write_branches(level)?;
         }
-        let (_, root) = level.into_iter().next().expect("a bucket has at least one leaf");
+        let (_, root) = level.into_iter().next().expect("bucket has no leaf page");
         self.roots.push((bucket.name, root));
         Ok(())
     }

@@ -108,8 +108,9 @@ impl Newcomer {
         let all: Vec<&Empty> = empty(reports).map(|(_, other)| other).chain([&self.state]).collect();
         if let Some(keeper) = all.iter().find(|process| process.keeps_removed_data) {
             return Err(format!(
-                "no member has data, but {} keeps that of a removed member, in removed-* in its data directory. Restore \
-                 a backup, or recover from that copy. To start an empty cluster, move those directories away",
+                "no member has data, but {} keeps the data of a removed member, under removed-* in its data \
+                 directory. Restore a backup, or recover from that copy. To start an empty cluster, move \
+                 those directories away",
                 keeper.name
             ));
         }
@@ -138,13 +139,17 @@ impl Newcomer {
         let includes = |list: &List| shortest.iter().all(|(name, urls)| list.get(name) == Some(urls));
         if let Some(other) = all.iter().find(|process| !includes(&process.list)) {
             return Err(format!(
-                "the --initial-cluster of {} contradicts that of another member: restart them with the same",
+                "the --initial-cluster of {} contradicts that of another member: restart them with the same \
+                 value",
                 other.name
             ));
         }
         match shortest.contains_key(&self.state.name) {
             true => Ok(shortest.clone()),
-            false => Err("the members of a shorter --initial-cluster bootstrap the cluster first".into()),
+            false => {
+                Err("waiting for the members with a shorter --initial-cluster to bootstrap the cluster"
+                    .into())
+            }
         }
     }
 
@@ -164,7 +169,7 @@ impl Newcomer {
         let members = newest.map_or(&[][..], |other| &other.members);
         if members.is_empty() {
             return Decision::Wait(
-                "the members that respond do not know their cluster yet: start the others".into(),
+                "the reachable members do not know their cluster yet: start the others".into(),
             );
         }
         let voters = || members.iter().filter(|member| !member.learner);

@@ -38,7 +38,7 @@ pub struct Local {
 /// What a running member does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Nothing.
+    /// No membership change is needed or possible yet.
     Idle,
     /// Propose this learner.
     Add(Member),
@@ -200,7 +200,10 @@ impl Reconciler {
             && unlisted.iter().all(|member| unreachable(member) || !is_replica(&self.list, member));
         unlisted.iter().filter(|member| unreachable(member)).find_map(|member| {
             if self.listed.contains(&member.id) {
-                return Some(Step::Remove(member.id, "it was taken off --initial-cluster, and has stopped"));
+                return Some(Step::Remove(
+                    member.id,
+                    "it was removed from --initial-cluster, and has stopped",
+                ));
             }
             let others = local.managed_peers(reports).map(|peer| &peer.list);
             let wanted =
@@ -256,12 +259,15 @@ impl Reconciler {
         if let Some(learner) =
             learners.iter().find(|member| ours(member) && self.is_long_unreachable(now, member))
         {
-            return Some(Step::Remove(learner.id, "it is an unreachable learner, and another waits to join"));
+            return Some(Step::Remove(
+                learner.id,
+                "it is an unreachable learner, and another member is waiting to join",
+            ));
         }
         let names: Vec<String> = learners.iter().map(|member| label(member)).collect();
         Some(Step::Wait(format!(
-            "{} waits to join, because the cluster has as many learners as --max-learners allows ({}). If this lasts, \
-             promote or remove one",
+            "{} is waiting to join, because the cluster has as many learners as --max-learners allows ({}). \
+             If this persists, promote or remove one",
             blocked.name,
             names.join(", ")
         )))

@@ -39,7 +39,7 @@ pub enum Report {
 pub struct Empty {
     /// Its name.
     pub name: String,
-    /// Its list.
+    /// The members in its `--initial-cluster`.
     pub list: List,
     /// The id that it drew for joining.
     pub id: NodeId,
@@ -69,7 +69,7 @@ pub struct Running {
 pub struct Managed {
     /// Its id.
     pub id: NodeId,
-    /// Its list.
+    /// The members in its `--initial-cluster`.
     pub list: List,
     /// Whether it is the leader.
     pub leads: bool,
@@ -175,18 +175,20 @@ pub(super) fn explain_no_quorum(
     let is_empty = |member: &Member| matches!(reports.get(&urls_of(member)), Some(Some(Report::Empty(_))));
     let (up, down): (Vec<_>, Vec<_>) = voters().partition(|member| responds(member));
     let (lost, unreachable): (Vec<_>, Vec<_>) = down.into_iter().partition(|member| is_empty(member));
-    let mut text = format!("the cluster has no quorum: {} of {} voters run", up.len(), voters().count());
+    let mut text =
+        format!("the cluster has no quorum: {} of {} voters are running", up.len(), voters().count());
     for (what, members) in [("with data", &up), ("data lost", &lost), ("unreachable", &unreachable)] {
         let names: Vec<_> = members.iter().map(|member| label(member)).collect();
         if !names.is_empty() {
             text += &format!("; {what}: {}", names.join(", "));
         }
     }
-    text += ". Delete no volume: it may hold the only copy. ";
+    text += ". Do not delete any volume: it may hold the only copy. ";
     text += if !has_quorum(voters(), |member| !is_empty(member)) {
         "Put the lost volumes back. If they are gone, "
     } else if unreachable.iter().any(|member| !lists(list, member)) {
-        "The cluster was scaled down by too many at once: scale it up again, with the old volumes. If they are gone, "
+        "The cluster was scaled down by too many members at once: scale it up again, with the old volumes. \
+         If they are gone, "
     } else {
         "Start the unreachable members. If they are gone for good, "
     };

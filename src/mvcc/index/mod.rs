@@ -284,7 +284,7 @@ impl KeyIndex {
             .leaves
             .range::<[u8], _>((Unbounded, Included(key)))
             .next_back()
-            .expect("the leaf of \"\" stays");
+            .expect("key index has no first leaf");
         (first, leaf)
     }
 
@@ -311,7 +311,7 @@ impl KeyIndex {
             .leaves
             .range_mut::<[u8], _>((Unbounded, Included(key)))
             .next_back()
-            .expect("the leaf of \"\" stays");
+            .expect("key index has no first leaf");
         let at = match leaf.binary_search_by(|entry| entry.key.as_ref().cmp(key)) {
             Ok(at) => {
                 let entry = &mut leaf[at];
@@ -410,7 +410,7 @@ impl KeyIndex {
         let mut visited = 0;
         loop {
             let first: Box<[u8]> = self.leaf_of(&next).0.into();
-            let leaf = self.leaves.get_mut(&first).expect("it was just found");
+            let leaf = self.leaves.get_mut(&first).expect("key index leaf is missing");
             let mut stopped = None;
             let held = &mut self.held;
             leaf.retain_mut(|entry| {
@@ -464,7 +464,7 @@ impl KeyIndex {
 /// Whoever looks for a key relies on the order of all leaves.
 fn check_order(left: &[Entry], right: &[Entry]) {
     let follow = left.last().zip(right.first()).is_none_or(|(last, first)| last.key < first.key);
-    assert!(follow, "the keys of a leaf are before those of the next");
+    assert!(follow, "key index leaves overlap");
 }
 
 fn insert(leaf: &mut Vec<Entry>, at: usize, entry: Entry) {

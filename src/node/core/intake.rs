@@ -54,7 +54,7 @@ impl<W> Node<W> {
         if self.raft.takes_proposals(changes) && !deferred {
             self.input(Input::Receive(message));
         } else if from_member {
-            self.passed_on.keep(message, deadline, self.options.raft.inflight_bytes_max);
+            self.forwarded.keep(message, deadline, self.options.raft.inflight_bytes_max);
         }
     }
 
@@ -63,7 +63,7 @@ impl<W> Node<W> {
         if !self.raft.takes_proposals(false) {
             return;
         }
-        for (deadline, message) in self.passed_on.take() {
+        for (deadline, message) in self.forwarded.take() {
             self.propose_for_peer(message, deadline);
         }
         while !self.unproposed.is_empty() {

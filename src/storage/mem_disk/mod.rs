@@ -234,7 +234,7 @@ fn not_found(path: &Path) -> io::Error {
 }
 
 fn power_off() -> io::Error {
-    io::Error::other("the power is off")
+    io::Error::other("simulated power failure")
 }
 
 /// Splits a path into names. The root and the working directory are the same here.
@@ -245,7 +245,7 @@ fn parts(path: &Path) -> io::Result<Vec<String>> {
             Component::RootDir | Component::CurDir => {}
             Component::Normal(part) => parts.push(part.to_string_lossy().into_owned()),
             Component::ParentDir | Component::Prefix(_) => {
-                return Err(io::Error::new(io::ErrorKind::InvalidInput, "a path with `..`"));
+                return Err(io::Error::new(io::ErrorKind::InvalidInput, "path contains `..`"));
             }
         }
     }
@@ -307,7 +307,7 @@ impl Inner {
         match self.nodes.get_mut(&number) {
             Some(Node::File(file)) => Ok(file),
             Some(Node::Dir(_)) => Err(io::Error::new(io::ErrorKind::IsADirectory, "is a directory")),
-            None => Err(io::Error::other("a dead handle")),
+            None => Err(io::Error::other("stale file handle")),
         }
     }
 
@@ -323,7 +323,9 @@ impl Inner {
     /// The directory that holds `path`, and its name there.
     fn parent(&self, path: &Path) -> io::Result<(NodeNumber, String)> {
         let mut names = parts(path)?;
-        let name = names.pop().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "no name"))?;
+        let name = names
+            .pop()
+            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "path has no file name"))?;
         let parent = path.parent().unwrap_or(Path::new(""));
         Ok((self.find(parent)?, name))
     }
@@ -492,14 +494,14 @@ impl MemFile {
         let mut inner = self.disk.inner();
         inner.on()?;
         if inner.epoch != self.epoch {
-            return Err(io::Error::other("a handle from before the crash"));
+            return Err(io::Error::other("stale file handle from before the crash"));
         }
         run(&mut inner)
     }
 
     fn change(&self, run: impl FnOnce(&mut FileNode)) -> io::Result<()> {
         if !self.writable {
-            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "opened to read"));
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "file is open read-only"));
         }
         self.with(|inner| inner.change(|inner| inner.file(self.node).map(run)))
     }

@@ -150,7 +150,7 @@ impl FileNode {
             let new = match choose(n).min(n - 1) {
                 0 => continue,
                 1 => {
-                    let newest = versions.last().expect("a dirty sector has a version");
+                    let newest = versions.last().expect("dirty sector has no version");
                     let cut = choose(SECTOR) as usize;
                     let mut torn = old;
                     torn[..cut].copy_from_slice(&newest[..cut]);

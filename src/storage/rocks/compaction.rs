@@ -57,7 +57,8 @@ impl RocksBackend {
             return Ok(());
         }
         Err(Fault::Refused(format!(
-            "rewriting {} needs up to {needed} bytes, and its disk has {room} free: free some space there",
+            "defragmenting {} needs up to {needed} bytes, but its disk has only {room} free: free up disk \
+             space",
             path.display()
         )))
     }
@@ -72,7 +73,7 @@ impl RocksBackend {
             inner.defragment();
         };
         let started = thread::Builder::new().name("defragment".into()).spawn(work);
-        started.map(drop).map_err(|error| Fault::io("start the thread that compacts", error))
+        started.map(drop).map_err(|error| Fault::io("spawn the compaction thread", error))
     }
 }
 
@@ -86,7 +87,7 @@ impl Inner {
     fn defragment(&self) {
         loop {
             let mut waiting = self.waiting_for_defragmentation();
-            assert!(waiting.is_some(), "one thread defragments at a time");
+            assert!(waiting.is_some(), "concurrent defragmentation");
             let served = waiting.as_mut().map(std::mem::take).unwrap_or_default();
             if served.is_empty() {
                 *waiting = None;

@@ -78,7 +78,7 @@ impl Database {
     /// Creates a database, or completes one whose creation was interrupted. RocksDB deletes the table files that a new
     /// database does not list, so `path` must have none.
     pub fn create(path: &Path, shared: &SharedOptions) -> Result<Self, Fault> {
-        assert!(files::table_files(path)?.is_empty(), "a database is never created over table files");
+        assert!(files::table_files(path)?.is_empty(), "creating a database over existing SST files");
         OsDisk
             .create_dir_all(path)
             .map_err(|error| Fault::io(format!("create {}", path.display()), error))?;
@@ -132,7 +132,7 @@ impl Database {
 
     /// The column family that belongs to no table.
     pub fn default_family(&self) -> &ColumnFamily {
-        self.db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME).expect("each database has a default column family")
+        self.db.cf_handle(DEFAULT_COLUMN_FAMILY_NAME).expect("default column family is missing")
     }
 
     pub fn fault(&self, doing: &str, error: rocksdb::Error) -> Fault {
@@ -181,7 +181,10 @@ impl Database {
         if failed.map_err(|error| self.fault("measure", error))?.unwrap_or(0) == 0 {
             return Ok(());
         }
-        let why = format!("a flush or compaction failed; {} has the cause", self.path.join("LOG").display());
+        let why = format!(
+            "a RocksDB flush or compaction failed; see {} for the cause",
+            self.path.join("LOG").display()
+        );
         Err(Fault::io(format!("compact {}", self.path.display()), io::Error::other(why)))
     }
 
@@ -296,7 +299,7 @@ fn family_options(table: Table, options: &RocksOptions, cache: &Cache) -> Option
 }
 
 fn family(db: &Db, table: Table) -> &ColumnFamily {
-    db.cf_handle(table.name()).expect("open makes a column family for each table")
+    db.cf_handle(table.name()).expect("column family is missing")
 }
 
 fn rocks_batch(db: &Db, batch: &Batch) -> WriteBatch {

@@ -22,8 +22,9 @@ use crate::{
 pub(super) fn damaged(path: &Path, why: &str) -> Fault {
     let dir = path.display();
     Fault::corrupt(format!(
-        "{dir}: the tables are damaged ({why}). Stop this member, move the directory {dir} away and start again: the \
-         tables are rebuilt, if the log still has all entries. If it has not, put the directory back. {REPLACE_OR_SALVAGE}"
+        "{dir}: the backend is corrupt ({why}). Stop this member, move the directory {dir} away and \
+         restart: the backend is rebuilt if the WAL still has all entries. If it does not, put the \
+         directory back. {REPLACE_OR_SALVAGE}"
     ))
 }
 
@@ -59,8 +60,9 @@ pub(super) fn check_manifest(dir: &Path) -> Result<(), Fault> {
         return Ok(());
     }
     Err(Fault::corrupt(format!(
-        "{} ends inside a record, through damage or a power loss, so the tables have gone back to an earlier state. A \
-         start of the member restores the rest if the log still has it; otherwise `kontiki utl salvage` does",
+        "{} ends inside a record, due to corruption or a power loss, so the backend has reverted to an \
+         earlier state. Starting the member restores the rest if the WAL still has it; otherwise use \
+         `kontiki utl salvage`",
         manifest.display()
     )))
 }
@@ -102,10 +104,11 @@ pub(super) fn keep_if_manifest_is_cut(dir: &Path, aside: &Path) -> Result<(), Fa
         }
         OsDisk.sync_dir(aside)
     };
-    keep().map_err(failed("keep the table files in", aside))?;
+    keep().map_err(failed("preserve the SST files in", aside))?;
     tracing::warn!(
         path = %aside.display(),
-        "the backend's MANIFEST ends inside a record; its table files are kept here, and can be removed once the member is healthy"
+        "the backend's MANIFEST ends inside a record; its SST files are preserved here, and can be removed \
+         once the member is healthy"
     );
     Ok(())
 }

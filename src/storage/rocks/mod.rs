@@ -59,7 +59,7 @@ struct Inner {
 
 fn current(home: &Path) -> Result<TablesDir, Fault> {
     TablesDir::current(&OsDisk, home)
-        .map_err(|error| Fault::io(format!("look for tables in {}", home.display()), error))
+        .map_err(|error| Fault::io(format!("look for the backend in {}", home.display()), error))
 }
 
 impl RocksBackend {
@@ -79,7 +79,7 @@ impl RocksBackend {
         let backend = Self::writable(database, place, shared)?;
         // The tables are open, so no other process uses this directory.
         if let Err(error) = backend.inner.place.tidy(&OsDisk) {
-            tracing::warn!(%error, "replaced tables could not be removed from {}", path.display());
+            tracing::warn!(%error, "failed to remove the old backend from {}", path.display());
         }
         Ok(backend)
     }
@@ -92,7 +92,7 @@ impl RocksBackend {
         match Database::open_read_only(&dir, &shared)? {
             Some(database) => Ok(Some(Self::new(database, place, shared, None))),
             None if dir == path => Ok(None),
-            None => Err(files::damaged(&dir, "the table files are missing")),
+            None => Err(files::damaged(&dir, "the SST files are missing")),
         }
     }
 
@@ -166,12 +166,11 @@ impl RocksBackend {
 
 impl Inner {
     fn database(&self) -> &Database {
-        self.database.as_ref().expect("only the drop takes it")
+        self.database.as_ref().expect("database used after it was closed")
     }
 
     fn usage(&self) -> Result<&Usage, Fault> {
-        let read_only =
-            || Fault::Refused(format!("{} is open for reading only", self.place.path().display()));
+        let read_only = || Fault::Refused(format!("{} is open read-only", self.place.path().display()));
         self.usage.as_ref().ok_or_else(read_only)
     }
 
@@ -201,11 +200,11 @@ impl Drop for Inner {
         let close = move || {
             drop(db);
             if let Err(error) = place.remove(&OsDisk) {
-                tracing::warn!(%error, "replaced tables stay in {} until the next start", place.path().display());
+                tracing::warn!(%error, "the old backend remains in {} until the next start", place.path().display());
             }
         };
         // If no thread can be started, the tables are closed here, and the next start removes them.
-        drop(thread::Builder::new().name("old tables".into()).spawn(close));
+        drop(thread::Builder::new().name("old backend".into()).spawn(close));
     }
 }
 
@@ -269,12 +268,9 @@ impl Backend for RocksBackend {
 
     fn replace(&self, batches: &mut dyn Iterator<Item = Result<Batch, Fault>>) -> Result<Self, Fault> {
         let Inner { place, shared, replaced, .. } = &*self.inner;
-        assert!(
-            !replaced.load(Ordering::Acquire),
-            "tables are replaced once; who comes later replaces the newer"
-        );
+        assert!(!replaced.load(Ordering::Acquire), "backend was already replaced through this handle");
         let next = place.next();
-        let cannot = |error| Fault::io(format!("replace the tables in {}", self.path().display()), error);
+        let cannot = |error| Fault::io(format!("replace the backend in {}", self.path().display()), error);
         let staging = next.stage(&OsDisk).map_err(cannot)?;
         if let Err(fault) = self.inner.fill(&staging, batches) {
             // If this fails, the next start removes the directory.
@@ -288,7 +284,7 @@ impl Backend for RocksBackend {
 
     fn clear(&self) -> Result<(), Fault> {
         let (inner, database) = (&*self.inner, self.inner.database());
-        assert!(!inner.replaced.load(Ordering::Acquire), "replaced tables stay as their readers know them");
+        assert!(!inner.replaced.load(Ordering::Acquire), "write to a replaced backend");
         let mut batch = WriteBatch::default();
         for table in Table::ALL {
             if let Some(last) = database.last_key(table)? {
@@ -302,7 +298,7 @@ impl Backend for RocksBackend {
         database.flush()?;
         for table in Table::ALL {
             database.compact(table, None);
-            assert!(database.last_key(table)?.is_none(), "no row is left in {table:?}");
+            assert!(database.last_key(table)?.is_none(), "{table:?} is not empty after it was cleared");
         }
         database.check()
     }

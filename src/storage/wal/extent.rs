@@ -80,7 +80,7 @@ pub(crate) fn forget_end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
 /// Fails unless the log reaches the marked extent. It changes nothing. Call it before the log is opened for writing:
 /// closing a segment releases this process's lock of it.
 pub(crate) fn check_end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
-    let corrupt = |what| format!("the log is corrupt: {what}. Nothing was changed. {REPLACE_OR_SALVAGE}");
+    let corrupt = |what| format!("the WAL is corrupt: {what}. Nothing was changed. {REPLACE_OR_SALVAGE}");
     missing_end(disk, paths)?.map_or(Ok(()), |what| Err(Fault::corrupt(corrupt(what))))
 }
 
@@ -95,12 +95,12 @@ pub(super) fn missing_end(disk: &impl Disk, paths: &Paths) -> Result<Option<Stri
     let Some(tail) = segment::list(disk, &paths.wal)?.pop() else { return Ok(None) };
     let path = tail.path(&paths.wal);
     if tail.seq < seq {
-        return Ok(Some(format!("the segment {seq:016x}-*.wal, after {}, is missing", path.display())));
+        return Ok(Some(format!("segment {seq:016x}-*.wal, after {}, is missing", path.display())));
     }
     let length =
         disk.open(&path, OpenMode::Read).and_then(|file| file.len()).map_err(|error| fault(&path, error))?;
     let cut = tail.seq == seq && length < durable;
     Ok(cut.then(|| {
-        format!("{} is cut short: it has {length} bytes, and {durable} were durable", path.display())
+        format!("{} is truncated: it has {length} bytes, but {durable} were synced", path.display())
     }))
 }

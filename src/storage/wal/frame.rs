@@ -69,7 +69,7 @@ impl Damage {
     pub fn text(self) -> &'static str {
         match self {
             Self::Cut => "the file ends inside a record",
-            Self::Hole => "a sector of a record is empty",
+            Self::Hole => "a record has a zeroed sector",
             Self::Garbage(what) => what,
         }
     }
@@ -116,9 +116,9 @@ impl Encoder {
     /// Adds a record. `durable` is how many bytes of the segment are durable, if the record is to say so.
     pub fn push(&mut self, kind: Kind, data: Option<&[u8]>, durable: Option<u64>) {
         let offset = self.end();
-        assert!(offset.is_multiple_of(8), "frames are found at multiples of 8, and not at {offset}");
+        assert!(offset.is_multiple_of(8), "WAL frame offset {offset} is not 8-byte aligned");
         let before = durable.is_none_or(|durable| durable <= offset);
-        assert!(before, "a record at {offset} says that {durable:?} bytes were durable before it");
+        assert!(before, "WAL record at {offset} claims {durable:?} synced bytes before it");
         self.chain = extend(self.chain, data.unwrap_or_default());
         let head = self.out.len();
         self.out.extend_from_slice(&[0; 8]);
@@ -149,10 +149,10 @@ impl Encoder {
 
     /// Reads the last record, at `head` of the batch, as a start will. One that it refused would count as a torn end.
     fn check_last(&self, head: usize, written: Record<'_>) {
-        let (body, end) = frame(&self.out, head).ok().flatten().expect("a frame is read as it was written");
-        assert!(end == self.out.len(), "the next frame is looked for where it is written");
+        let (body, end) = frame(&self.out, head).ok().flatten().expect("encoded WAL frame does not parse");
+        assert!(end == self.out.len(), "parsed WAL frame ends at the wrong offset");
         let read = parse(body).map(|fields| checked(fields, self.seq, self.start as usize + head));
-        assert!(read == Some(Ok(written)), "a record is read as it was written");
+        assert!(read == Some(Ok(written)), "WAL record does not decode to what was encoded");
     }
 }
 
@@ -177,12 +177,12 @@ fn frame(bytes: &[u8], offset: usize) -> Result<Option<(&[u8], usize)>, Damage> 
     let (len, flag) = (head & ((1 << 56) - 1), head >> 56);
     let pad = padding(len);
     if len == 0 || flag != (if pad == 0 { 0 } else { 0x80 | pad }) {
-        return Err(Damage::Garbage("a length field is wrong"));
+        return Err(Damage::Garbage("invalid record length"));
     }
     let whole = len.saturating_add(pad);
     if whole > rest.len() as u64 {
         let plausible = whole < LARGE_RECORD || whole < super::RECORD_MAX && confirms_length(rest, len);
-        return Err(if plausible { Damage::Cut } else { Damage::Garbage("a length field is wrong") });
+        return Err(if plausible { Damage::Cut } else { Damage::Garbage("invalid record length") });
     }
     Ok(Some((&rest[..len as usize], offset + 8 + whole as usize)))
 }
@@ -244,11 +244,11 @@ fn parse(mut buf: &[u8]) -> Option<Fields<'_>> {
 
 /// Makes a record of `fields`. If it has its own check, that must be right for this place.
 fn checked(fields: Fields<'_>, seq: u64, offset: usize) -> Result<Record<'_>, &'static str> {
-    let kind = Kind::from_number(fields.kind).ok_or("a record has an unknown type")?;
-    let crc = u32::try_from(fields.crc).map_err(|_| "a record's checksum is too long")?;
+    let kind = Kind::from_number(fields.kind).ok_or("unknown record type")?;
+    let crc = u32::try_from(fields.crc).map_err(|_| "record checksum is out of range")?;
     let ours = match fields.check {
         Some(found) if found == check(seq, offset as u64, kind, crc, fields.durable) => true,
-        Some(_) => return Err("a record's own checksum is wrong"),
+        Some(_) => return Err("per-record checksum mismatch"),
         None => false,
     };
     let durable = fields.durable.filter(|_| ours);
@@ -278,13 +278,13 @@ impl<'a> Reader<'a> {
             return Ok(None);
         };
         let record = parse(body)
-            .ok_or("a record can't be parsed")
+            .ok_or("failed to parse record")
             .and_then(|fields| checked(fields, self.seq, offset))
             .and_then(|record| self.verify(record))
             .map_err(
                 |what| if self.has_hole(offset + 8, end) { Damage::Hole } else { Damage::Garbage(what) },
             )?;
-        assert!(end > offset && end.is_multiple_of(8), "frames follow each other at multiples of 8");
+        assert!(end > offset && end.is_multiple_of(8), "WAL frame is not 8-byte aligned");
         self.offset = end;
         Ok(Some((offset, record)))
     }
@@ -304,7 +304,7 @@ impl<'a> Reader<'a> {
     }
 
     fn verify(&mut self, record: Record<'a>) -> Result<Record<'a>, &'static str> {
-        const WRONG: &str = "a record's checksum is wrong";
+        const WRONG: &str = "record checksum mismatch";
         let chain = match (record.kind, self.chain) {
             (Kind::Crc, Some(chain)) if chain != record.crc => return Err(WRONG),
             (Kind::Crc, _) => record.crc,

@@ -101,13 +101,14 @@ pub(super) struct Findings {
 /// Says where the damage is and what to do about it.
 fn corrupt(dir: &Path, name: Name, offset: u64, last: Index, what: &str) -> Fault {
     Fault::corrupt(format!(
-        "the log is corrupt: {what} in {} at offset {offset}, after index {last}. Nothing was changed. {REPLACE_OR_SALVAGE}",
+        "the WAL is corrupt: {what} in {} at offset {offset}, after index {last}. Nothing was changed. \
+         {REPLACE_OR_SALVAGE}",
         name.path(dir).display()
     ))
 }
 
 fn undecodable(what: &str, error: impl std::fmt::Display) -> String {
-    format!("{what} can't be decoded ({error})")
+    format!("failed to decode {what} ({error})")
 }
 
 impl Findings {
@@ -125,7 +126,7 @@ impl Findings {
 
     fn read<D: Disk>(disk: &D, dir: &Path, names: &[Name], first: usize) -> Result<Self, Fault> {
         let Some(tail) = names.last().copied() else {
-            return Err(Fault::Refused(format!("there is no log in {}", dir.display())));
+            return Err(Fault::Refused(format!("no WAL found in {}", dir.display())));
         };
         let mut found = Self {
             names: names.to_vec(),
@@ -149,16 +150,16 @@ impl Findings {
             found.durable = durable;
             found.tail = bytes;
         }
-        assert!(found.durable <= found.end, "a torn end begins behind what was durable");
-        assert!(found.end <= found.tail.len() as u64, "the log ends in its last segment");
-        assert!(found.metadata.is_some(), "a log says whose it is");
+        assert!(found.durable <= found.end, "torn write starts within synced WAL data");
+        assert!(found.end <= found.tail.len() as u64, "WAL end is beyond its last segment");
+        assert!(found.metadata.is_some(), "WAL has no metadata");
         Ok(found)
     }
 
     pub fn identity(&self) -> Result<Identity, Fault> {
         let bytes = self.metadata.as_deref().unwrap_or_default();
         let wire = walpb::Metadata::decode(bytes)
-            .map_err(|error| Fault::corrupt(undecodable("the log's metadata", error)))?;
+            .map_err(|error| Fault::corrupt(undecodable("the WAL metadata", error)))?;
         Ok(Identity { node: NodeId(wire.node_id), cluster: ClusterId(wire.cluster_id) })
     }
 
@@ -192,7 +193,7 @@ impl Pass<'_> {
 
     /// Returns the crc chain at the segment's end.
     fn run(&mut self, chain: Option<u32>, tail: bool) -> Result<u32, Fault> {
-        assert!(self.found.torn.is_none(), "no segment follows a torn end");
+        assert!(self.found.torn.is_none(), "WAL segment follows a torn write");
         let mut reader = Reader::new(self.bytes, self.name.seq, chain);
         let damage = loop {
             match reader.next() {
@@ -210,7 +211,7 @@ impl Pass<'_> {
         if let Some(damage) = damage {
             self.judge(end, damage, tail)?;
         } else if !self.headed {
-            return Err(self.corrupt(end, "there is no metadata"));
+            return Err(self.corrupt(end, "metadata record is missing"));
         }
         self.found.end = end as u64;
         self.found.chain = chain;
@@ -228,7 +229,7 @@ impl Pass<'_> {
         let durable =
             furthest_durable(&self.bytes[..whole], self.name.seq, end).unwrap_or(0).max(self.durable);
         if durable > end as u64 {
-            return Err(self.corrupt(end, &format!("{what} (the first {durable} bytes were durable)")));
+            return Err(self.corrupt(end, &format!("{what} (the first {durable} bytes were synced)")));
         }
         let torn = self.found.ours || matches!(damage, Damage::Cut | Damage::Hole);
         if !torn {
@@ -250,7 +251,7 @@ impl Pass<'_> {
             Kind::Crc => {}
             Kind::Metadata => {
                 if self.found.metadata.get_or_insert_with(|| data.to_vec()) != data {
-                    return Err(self.corrupt(offset, "the metadata is not that of the segments before"));
+                    return Err(self.corrupt(offset, "metadata differs from that of earlier segments"));
                 }
                 self.headed = true;
             }
@@ -265,14 +266,14 @@ impl Pass<'_> {
                     .map_err(|error| error.to_string())
                     .and_then(|wire| HardState::try_from(wire).map_err(|error| error.to_string()));
                 self.found.hard =
-                    hard.map_err(|error| self.corrupt(offset, &undecodable("a state", error)))?;
+                    hard.map_err(|error| self.corrupt(offset, &undecodable("a hard state", error)))?;
             }
             Kind::Snapshot => {
                 let snapshot = walpb::Snapshot::decode(data)
                     .map_err(|error| error.to_string())
                     .and_then(|wire| SnapshotMeta::try_from(wire).map_err(|error| error.to_string()));
                 let snapshot = snapshot
-                    .map_err(|error| self.corrupt(offset, &undecodable("a snapshot's record", error)))?;
+                    .map_err(|error| self.corrupt(offset, &undecodable("a snapshot record", error)))?;
                 self.found.last = self.found.last.max(snapshot.last.index);
                 self.found.snapshot_records.push(snapshot);
             }
@@ -280,7 +281,7 @@ impl Pass<'_> {
         self.found.ours = record.ours;
         if let Some(durable) = record.durable {
             if durable > offset as u64 {
-                return Err(self.corrupt(offset, "a durable offset lies behind its own record"));
+                return Err(self.corrupt(offset, "synced offset is beyond its own record"));
             }
             self.durable = self.durable.max(durable);
         }
@@ -307,11 +308,11 @@ impl Replay {
         let at = entry.index.0 - self.start.index.0 - 1;
         if at > self.entries.len() as u64 {
             let due = self.start.index.0 + self.entries.len() as u64 + 1;
-            return Err(format!("entry {} where {due} should be", entry.index));
+            return Err(format!("found entry {}, expected {due}", entry.index));
         }
         self.entries.truncate(at as usize);
         let last = self.entries.last().map_or(self.start.index, |last| last.index);
-        assert!(entry.index == last.next(), "entries are read without a gap, as they were written");
+        assert!(entry.index == last.next(), "gap in recovered WAL entries");
         self.entries.push(entry);
         Ok(())
     }
@@ -324,7 +325,7 @@ impl Replay {
         }
         if last.term != self.start.term {
             return Err(format!(
-                "a snapshot at {} of term {} instead of {}",
+                "snapshot at index {} has term {}, expected {}",
                 last.index, last.term, self.start.term
             ));
         }
@@ -345,7 +346,7 @@ pub(super) fn replay<D: Disk>(
 ) -> Result<Vec<Entry>, Fault> {
     let Some(first) = found.names.iter().rposition(|name| name.index <= start.index) else {
         return Err(Fault::corrupt(format!(
-            "the log in {} begins after index {}, where the snapshot ends: a segment is missing; put it back",
+            "the WAL in {} starts after index {}, where the snapshot ends: a segment is missing; put it back",
             dir.display(),
             start.index
         )));
@@ -375,7 +376,7 @@ pub(super) fn replay<D: Disk>(
                     .map_err(|error| undecodable("an entry", error))
                     .and_then(|entry| replay.entry(entry)),
                 Kind::Snapshot => walpb::Snapshot::decode(data)
-                    .map_err(|error| undecodable("a snapshot's record", error))
+                    .map_err(|error| undecodable("a snapshot record", error))
                     .and_then(|snapshot| {
                         replay.snapshot(LogId { term: Term(snapshot.term), index: Index(snapshot.index) })
                     }),
@@ -401,10 +402,10 @@ pub(super) fn conclude<D: Disk>(
         None => snapshot_records.iter().max_by_key(|snapshot| snapshot.last.index),
     };
     let Some(start) = chosen.cloned() else {
-        let wanted =
-            start.map_or_else(|| "any snapshot".to_owned(), |id| format!("the snapshot at {}", id.index));
+        let wanted = start
+            .map_or_else(|| "any snapshot".to_owned(), |id| format!("the snapshot at index {}", id.index));
         return Err(Fault::corrupt(format!(
-            "the log in {} has no record of {wanted}: if segments before {} are missing, put them back",
+            "the WAL in {} has no record of {wanted}: if segments before {} are missing, put them back",
             dir.display(),
             found.names.first().map(|name| name.text()).unwrap_or_default()
         )));
@@ -414,7 +415,8 @@ pub(super) fn conclude<D: Disk>(
     let mut hard_state = found.hard;
     if hard_state.commit > last.index {
         return Err(Fault::corrupt(format!(
-            "the log in {} ends at index {}, but {} was committed: entries are missing. Nothing was changed. {REPLACE_OR_SALVAGE}",
+            "the WAL in {} ends at index {}, but {} was committed: entries are missing. Nothing was \
+             changed. {REPLACE_OR_SALVAGE}",
             dir.display(),
             last.index,
             hard_state.commit
@@ -428,7 +430,8 @@ pub(super) fn conclude<D: Disk>(
     for LogId { term, index } in later.map(|snapshot| snapshot.last) {
         if term_at(index) != Some(term) {
             return Err(Fault::corrupt(format!(
-                "the log in {} lacks entries before index {index}: there it goes on from a snapshot of another member",
+                "the WAL in {} has no entries before index {index}: it continues there from a snapshot \
+                 received from another member",
                 dir.display()
             )));
         }
@@ -436,7 +439,10 @@ pub(super) fn conclude<D: Disk>(
     if hard_state.term < last.term {
         hard_state = HardState { term: last.term, vote: None, commit: hard_state.commit };
     }
-    assert!(start.last.index <= hard_state.commit, "a log begins with a committed snapshot");
-    assert!(hard_state == found.hard || hard_state.term > found.hard.term, "a start forgets no vote");
+    assert!(start.last.index <= hard_state.commit, "WAL starts at an uncommitted snapshot");
+    assert!(
+        hard_state == found.hard || hard_state.term > found.hard.term,
+        "WAL recovery changed the hard state without a new term"
+    );
     Ok(Recovered { identity, hard_state, snapshot_records, start, entries, repaired: None })
 }

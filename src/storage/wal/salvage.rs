@@ -38,7 +38,7 @@ pub(crate) struct Remains {
 pub(crate) fn salvage(disk: &impl Disk, paths: &Paths) -> Result<Remains, Fault> {
     let mut remains = Remains::default();
     if !super::exists(disk, &paths.wal)? {
-        remains.gap(format!("there is no log in {}; --wal-dir names another place", paths.wal.display()));
+        remains.gap(format!("no WAL found in {}; use --wal-dir if it is elsewhere", paths.wal.display()));
         return Ok(remains);
     }
     let mut due = None;
@@ -87,7 +87,7 @@ impl Remains {
                     Err(what) => (what, Some(record.kind)),
                 },
                 Ok(None) if offset >= used => return,
-                Ok(None) => ("a sector of a record is empty".to_owned(), reader.skip_damage(used)),
+                Ok(None) => ("a record has a zeroed sector".to_owned(), reader.skip_damage(used)),
                 Err(damage) => (damage.text().to_owned(), reader.skip_damage(used)),
             };
             let what = format!("{what} in {path} at offset {offset}");
@@ -100,7 +100,7 @@ impl Remains {
 
     fn take(&mut self, record: Record<'_>) -> Result<(), String> {
         let data = record.data.unwrap_or_default();
-        let undecodable = |error: &dyn std::fmt::Display| format!("a record can't be decoded ({error})");
+        let undecodable = |error: &dyn std::fmt::Display| format!("failed to decode a record ({error})");
         match record.kind {
             Kind::Crc | Kind::Metadata => {}
             Kind::Entry => self.entry(decode_entry(data).map_err(|error| undecodable(&error))?),

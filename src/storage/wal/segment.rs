@@ -29,7 +29,7 @@ impl Name {
 
     pub fn path(self, dir: &Path) -> PathBuf {
         let text = self.text();
-        assert!(Self::parse(&text) == Some(self), "a start finds the segment {text}");
+        assert!(Self::parse(&text) == Some(self), "WAL segment name {text} does not parse back");
         dir.join(text)
     }
 }
@@ -47,7 +47,8 @@ pub(super) fn list<D: Disk>(disk: &D, dir: &Path) -> Result<Vec<Name>, Fault> {
     names.sort();
     if let Some(pair) = names.windows(2).find(|pair| pair[0].seq == pair[1].seq) {
         return Err(Fault::corrupt(format!(
-            "{} and {} in {} have the same number: one of them does not belong to this log; move it away",
+            "{} and {} in {} have the same sequence number: one of them does not belong to this WAL; move \
+             it away",
             pair[0].text(),
             pair[1].text(),
             dir.display()
@@ -59,7 +60,7 @@ pub(super) fn list<D: Disk>(disk: &D, dir: &Path) -> Result<Vec<Name>, Fault> {
 /// The newest segments without a gap in their numbers. Purging removes the oldest ones, and a crash may bring some of
 /// them back.
 pub(super) fn newest_run(names: &[Name]) -> &[Name] {
-    assert!(names.is_sorted(), "the newest segment is the last");
+    assert!(names.is_sorted(), "WAL segments are not sorted");
     let gap = names.windows(2).rposition(|pair| pair[0].seq + 1 != pair[1].seq);
     &names[gap.map_or(0, |at| at + 1)..]
 }

@@ -181,11 +181,11 @@ fn a_length_is_below_the_limit() {
         assert!(with(len).expect("cut").is_some_and(|what| what.contains("ends inside a record")), "{len}");
     }
     for len in [LARGE_RECORD, LARGE_RECORD + 8, RECORD_MAX, 1 << 40] {
-        assert!(matches!(with(len), Err(Fault::Corrupt(what)) if what.contains("a length field is wrong")));
+        assert!(matches!(with(len), Err(Fault::Corrupt(what)) if what.contains("invalid record length")));
     }
     // A length's flag says how many zeros follow it.
     assert!(
-        matches!(with(1 << 20 | 0x81 << 56), Err(Fault::Corrupt(what)) if what.contains("a length field"))
+        matches!(with(1 << 20 | 0x81 << 56), Err(Fault::Corrupt(what)) if what.contains("invalid record length"))
     );
 }
 
@@ -295,10 +295,10 @@ fn with_one_more(kind: Kind, data: &[u8]) -> Result<super::Recovered, Fault> {
 #[test]
 fn what_is_wrong_with_a_sound_record_is_said() {
     for (kind, what) in
-        [(Kind::Entry, "an entry"), (Kind::State, "a state"), (Kind::Snapshot, "a snapshot's record")]
+        [(Kind::Entry, "an entry"), (Kind::State, "a hard state"), (Kind::Snapshot, "a snapshot record")]
     {
         let Err(Fault::Corrupt(text)) = with_one_more(kind, b"\xff") else { panic!("{kind:?} is taken") };
-        assert!(text.contains(&format!("{what} can't be decoded (")), "{text}");
+        assert!(text.contains(&format!("failed to decode {what} (")), "{text}");
         assert!(text.contains("after index 29"), "{text}");
     }
     let next = |index| {
@@ -310,7 +310,7 @@ fn what_is_wrong_with_a_sound_record_is_said() {
         Some(30)
     );
     let Err(Fault::Corrupt(text)) = with_one_more(Kind::Entry, &next(31)) else { panic!("it has a gap") };
-    assert!(text.contains("entry 31 where 30 should be") && text.contains("after index 29"), "{text}");
+    assert!(text.contains("found entry 31, expected 30") && text.contains("after index 29"), "{text}");
 }
 
 #[test]

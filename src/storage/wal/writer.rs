@@ -58,7 +58,7 @@ impl<D: Disk> Locked<D> {
     pub fn repair(self) -> Result<Wal<D>, Fault> {
         let Self { mut wal, found } = self;
         wal.settle(&found)?;
-        assert!(wal.is_synced(), "all that was read is durable, or later records would lie");
+        assert!(wal.is_synced(), "WAL is not synced after recovery");
         wal.check();
         Ok(wal)
     }
@@ -69,13 +69,13 @@ impl<D: Disk> Wal<D> {
     /// replace a complete one.
     pub fn create(disk: D, dir: &Path, identity: Identity, options: WalOptions) -> Result<Self, Fault> {
         if super::exists(&disk, dir)? {
-            return Err(Fault::Refused(format!("there is a log in {} already", dir.display())));
+            return Err(Fault::Refused(format!("a WAL already exists in {}", dir.display())));
         }
         let parent = dir.parent().filter(|path| !path.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let mut staging = dir.as_os_str().to_owned();
         staging.push(".tmp");
         let staging = PathBuf::from(staging);
-        let fault = |error| Fault::io(format!("making the log in {}", dir.display()), error);
+        let fault = |error| Fault::io(format!("creating the WAL in {}", dir.display()), error);
         if disk.exists(&staging).map_err(fault)? {
             disk.remove_dir_all(&staging).map_err(fault)?;
         }
@@ -127,7 +127,7 @@ impl<D: Disk> Wal<D> {
 
     /// The first half of [`Wal::open`]: it locks and reads the log, and changes nothing.
     pub(crate) fn lock(disk: D, dir: &Path, options: WalOptions) -> Result<(Locked<D>, Recovered), Fault> {
-        let fault = |error| Fault::io(format!("opening the log in {}", dir.display()), error);
+        let fault = |error| Fault::io(format!("opening the WAL in {}", dir.display()), error);
         let mut held = Vec::new();
         for name in segment::newest_run(&segment::list(&disk, dir)?) {
             let path = name.path(dir);
@@ -142,7 +142,7 @@ impl<D: Disk> Wal<D> {
             segment::lock(file, &name.path(dir))?;
         }
         let Some((name, tail)) = held.pop() else {
-            return Err(Fault::Refused(format!("there is no log in {}", dir.display())));
+            return Err(Fault::Refused(format!("no WAL found in {}", dir.display())));
         };
         let last = recovered.entries.last().map_or(recovered.start.last.index, |entry| entry.index);
         let wal = Self {
@@ -228,17 +228,17 @@ impl<D: Disk> Wal<D> {
             let commit = self.hard.commit;
             assert!(
                 first.index > commit,
-                "entry {} is written again, but {commit} is committed",
+                "overwriting entry {} at or below commit index {commit}",
                 first.index
             );
         }
         for (at, entry) in entries.iter().enumerate() {
             let follows = if at == 0 { entry.index <= last.next() } else { entry.index == last.next() };
-            assert!(follows, "entry {} after {last} leaves a gap", entry.index);
+            assert!(follows, "gap in the WAL: entry {} follows {last}", entry.index);
             let size = entry.payload.size() as u64;
             if size + 128 > RECORD_MAX {
                 return Err(Fault::Refused(format!(
-                    "entry {} has {size} bytes; the log takes less than {RECORD_MAX}",
+                    "entry {} has {size} bytes; a WAL record must be smaller than {RECORD_MAX}",
                     entry.index
                 )));
             }
@@ -251,8 +251,8 @@ impl<D: Disk> Wal<D> {
         }
         // After a crash, a term without a state counts as one in which this member has not voted.
         let term = entries.last().map_or(Term(0), |entry| entry.term);
-        assert!(term <= self.hard.term, "an entry of term {term} is written in term {}", self.hard.term);
-        assert!(entries.is_sorted_by_key(|entry| entry.term), "a start refuses terms that go down");
+        assert!(term <= self.hard.term, "entry of term {term} is written in earlier term {}", self.hard.term);
+        assert!(entries.is_sorted_by_key(|entry| entry.term), "entry terms decrease");
         self.last = last;
         self.write(batch)?;
         if sync {
@@ -266,12 +266,12 @@ impl<D: Disk> Wal<D> {
     /// What holds after each write. The next start relies on it.
     fn check(&self) {
         let (commit, last) = (self.hard.commit, self.last);
-        assert!(commit <= last, "the log says that {commit} is committed, and ends at {last}");
-        assert!(self.durable <= self.offset, "what is durable was written");
-        assert!(self.snapshot <= commit, "a start ignores a snapshot that is not committed");
-        assert!(self.offset > 0, "a segment has a head");
+        assert!(commit <= last, "commit index {commit} is beyond last WAL index {last}");
+        assert!(self.durable <= self.offset, "synced offset is beyond the write offset");
+        assert!(self.snapshot <= commit, "WAL snapshot is beyond the commit index");
+        assert!(self.offset > 0, "WAL segment has no header");
         let follows = self.held.last().is_none_or(|(name, _)| name.seq + 1 == self.name.seq);
-        assert!(follows, "the segments in use have no gap");
+        assert!(follows, "gap in WAL segment sequence");
     }
 
     /// Records that a complete snapshot is on disk. Durable on return. A snapshot holds committed entries only. So the
@@ -295,7 +295,7 @@ impl<D: Disk> Wal<D> {
         self.snapshot = self.snapshot.max(meta.last.index);
         self.write(batch)?;
         self.sync()?;
-        assert!(self.is_synced(), "a snapshot's record is durable before anybody relies on it");
+        assert!(self.is_synced(), "WAL snapshot record is not synced");
         self.cut_if_full()?;
         self.check();
         Ok(())
@@ -305,7 +305,7 @@ impl<D: Disk> Wal<D> {
     /// nor its vote in that term, nor its commit index.
     fn promise(&mut self, hard: HardState) {
         let before = std::mem::replace(&mut self.hard, hard);
-        assert!(hard.term >= before.term, "term {} follows term {}", hard.term, before.term);
+        assert!(hard.term >= before.term, "term regressed to {} from {}", hard.term, before.term);
         assert!(
             hard.term > before.term || before.vote.is_none() || hard.vote == before.vote,
             "a second vote in term {}: {:?} after {:?}",
@@ -313,7 +313,12 @@ impl<D: Disk> Wal<D> {
             hard.vote,
             before.vote
         );
-        assert!(hard.commit >= before.commit, "commit index {} follows {}", hard.commit, before.commit);
+        assert!(
+            hard.commit >= before.commit,
+            "commit index regressed to {} from {}",
+            hard.commit,
+            before.commit
+        );
     }
 
     /// Makes all that was appended durable.
@@ -321,7 +326,7 @@ impl<D: Disk> Wal<D> {
         self.usable()?;
         let synced = self.tail.sync();
         self.poisoning("syncing", synced)?;
-        assert!(self.durable <= self.offset, "what was durable stays so");
+        assert!(self.durable <= self.offset, "WAL truncated below its synced offset");
         self.durable = self.offset;
         Ok(())
     }
@@ -341,7 +346,7 @@ impl<D: Disk> Wal<D> {
     pub fn release_to(&mut self, index: Index) {
         assert!(
             index <= self.snapshot,
-            "the log before {index} goes, and its newest snapshot is at {}",
+            "releasing the WAL before {index}, beyond its latest snapshot at {}",
             self.snapshot
         );
         let before = |name: &Name| name.index < index;
@@ -352,7 +357,10 @@ impl<D: Disk> Wal<D> {
         };
         self.held.drain(..keep);
         let first = self.held.first().map_or(self.name.index, |(name, _)| name.index);
-        assert!(keep == 0 || first <= index.next(), "the entry after {index} is kept");
+        assert!(
+            keep == 0 || first <= index.next(),
+            "releasing the WAL segment that holds the entry after {index}"
+        );
     }
 
     /// Removes released segments, the oldest first, down to `wals_max`; returns how many.
@@ -398,7 +406,7 @@ impl<D: Disk> Wal<D> {
         match &self.poison {
             None => Ok(()),
             Some(why) => Err(Fault::io(
-                "the log is closed",
+                "the WAL is closed",
                 std::io::Error::other(format!("an earlier write failed: {why}")),
             )),
         }
@@ -421,9 +429,9 @@ impl<D: Disk> Wal<D> {
         if batch.out.is_empty() {
             return Ok(());
         }
-        assert_eq!(batch.start, self.offset, "a batch goes where the last one ended");
-        assert_eq!(batch.seq, self.name.seq, "a batch is checksummed for its segment");
-        assert!(self.poison.is_none(), "nothing is written behind a failed write");
+        assert_eq!(batch.start, self.offset, "WAL batch does not start at the write offset");
+        assert_eq!(batch.seq, self.name.seq, "WAL batch was encoded for another segment");
+        assert!(self.poison.is_none(), "WAL write after a failed write");
         let written = self.tail.write_at(self.offset, &batch.out);
         self.poisoning("writing", written)?;
         self.written += batch.out.len() as u64;
@@ -444,9 +452,9 @@ impl<D: Disk> Wal<D> {
     fn cut(&mut self) -> std::io::Result<()> {
         self.tail.set_len(self.offset)?;
         self.tail.sync()?;
-        assert!(self.offset.is_multiple_of(8), "a segment ends with a whole frame");
+        assert!(self.offset.is_multiple_of(8), "WAL segment ends inside a frame");
         let name = Name { seq: self.name.seq + 1, index: self.last.next() };
-        assert!(name.index > self.snapshot, "a start reads the segment that has its snapshot");
+        assert!(name.index > self.snapshot, "new WAL segment starts at or before the snapshot");
         let staging = self.dir.join(format!("{}.tmp", name.seq % 2));
         let mut tail = self.disk.open(&staging, OpenMode::Truncate)?;
         let mut head = Encoder::new(name.seq, 0, self.chain);

@@ -77,7 +77,8 @@ impl<V: OneMoment> Sweep<V> {
         let piece = self.pages.read(&self.plan.view, bytes_max)?;
         if self.pages.ended() && self.pages.sum() != (self.plan.opening.clone(), self.plan.bytes) {
             return Err(Fault::corrupt(
-                "the same tables were read twice with different results: the disk or the memory of this machine is damaged",
+                "two reads of the same backend view returned different data: this machine's disk or memory \
+                 is faulty",
             ));
         }
         Ok(Some(piece))
@@ -95,7 +96,7 @@ struct Reader {
 impl Reader {
     fn new() -> Self {
         let out = Out::default();
-        let writer = Writer::new(out.clone()).expect("nothing is written yet");
+        let writer = Writer::new(out.clone()).expect("failed to create the bbolt writer");
         Self { writer: Some(writer), out, rows: Rows::default() }
     }
 
@@ -110,7 +111,7 @@ impl Reader {
             if more {
                 self.writer = Some(writer);
             } else {
-                writer.finish().map_err(|error| Fault::io("make a backup", error))?;
+                writer.finish().map_err(|error| Fault::io("create a backup", error))?;
             }
         }
         Ok(std::mem::take(&mut self.out.lock().pages).into())
@@ -158,7 +159,7 @@ impl DiskFile for Out {
             written.opening[at..at + bytes.len()].copy_from_slice(bytes);
             return Ok(());
         }
-        assert!(offset == OPENING_BYTES + written.taken, "pages come in order");
+        assert!(offset == OPENING_BYTES + written.taken, "bbolt pages written out of order");
         written.taken += bytes.len() as u64;
         written.pages.extend_from_slice(bytes);
         Ok(())

@@ -1,4 +1,4 @@
-//! Proposals from peers that came while nobody could take them.
+//! Proposals forwarded by peers, queued while this member cannot accept them.
 
 use std::collections::VecDeque;
 
@@ -7,17 +7,17 @@ use crate::{
     types::Instant,
 };
 
-/// Proposals that wait for a leader, for the end of a hand-over, or for the change before them. A peer passes each on once:
-/// were it dropped, its client would wait in vain.
+/// Proposals that wait for a leader, for a leadership transfer to end, or for a pending configuration change. A peer
+/// forwards each only once, so dropping one would leave its client waiting until it times out.
 #[derive(Debug, Default)]
-pub(super) struct PassedOn {
-    /// Each with when its client waits no more, in that order.
+pub(super) struct ForwardedProposals {
+    /// Each with its deadline, in deadline order.
     messages: VecDeque<(Instant, Message)>,
     bytes: usize,
 }
 
-impl PassedOn {
-    /// Keeps a message, if there is room for it. One that is alone may have any size.
+impl ForwardedProposals {
+    /// Queues a message if it fits in `bytes_max`. An empty queue accepts a message of any size.
     pub fn keep(&mut self, message: Message, deadline: Instant, bytes_max: usize) {
         let bytes = size(&message);
         if self.messages.is_empty() || self.bytes + bytes <= bytes_max {
@@ -26,12 +26,12 @@ impl PassedOn {
         }
     }
 
-    /// Hands out all of them, each with its deadline.
+    /// Drains the queue.
     pub fn take(&mut self) -> VecDeque<(Instant, Message)> {
         std::mem::take(self).messages
     }
 
-    /// Forgets what nobody waits for any more.
+    /// Drops the messages whose deadline has passed.
     pub fn expire(&mut self, now: Instant) {
         while let Some((_, message)) = self.messages.pop_front_if(|(deadline, _)| *deadline <= now) {
             self.bytes -= size(&message);

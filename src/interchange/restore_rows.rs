@@ -18,7 +18,7 @@ use crate::{
 /// applied.
 pub struct Reborn<'t, T: Tables> {
     rows: Rows<'t, T>,
-    founders: &'t Roster,
+    initial_members: &'t Roster,
     at: &'t SnapshotMeta,
     bump: u64,
     compacted: Revision,
@@ -30,16 +30,21 @@ pub struct Reborn<'t, T: Tables> {
 }
 
 impl<'t, T: Tables> Reborn<'t, T> {
-    /// The rows of the backup `source`, for a cluster of `founders` whose log begins after `at`. `bump` is added to the
+    /// The rows of the backup `source`, for a cluster of `initial_members` whose log begins after `at`. `bump` is added to the
     /// newest revision, and all revisions before are then compacted. So clients notice that what they have seen may be
     /// gone.
-    pub fn new(source: &'t T, founders: &'t Roster, at: &'t SnapshotMeta, bump: u64) -> Result<Self, Fault> {
+    pub fn new(
+        source: &'t T,
+        initial_members: &'t Roster,
+        at: &'t SnapshotMeta,
+        bump: u64,
+    ) -> Result<Self, Fault> {
         const BATCH_BYTES: usize = 1 << 20;
         let compacted =
             mvcc::compaction_revision(source, SCHEDULED)?.max(mvcc::compaction_revision(source, FINISHED)?);
         let newest = SubRevision { main: compacted, sub: 0 };
         let rows = Rows::new(source, BATCH_BYTES);
-        Ok(Self { rows, founders, at, bump, compacted, newest, hash: Some(Xxh3::new()), ended: false })
+        Ok(Self { rows, initial_members, at, bump, compacted, newest, hash: Some(Xxh3::new()), ended: false })
     }
 
     /// The rows of one member's own database, for the same cluster with these `members`. `at` is the same place in its
@@ -55,7 +60,7 @@ impl<'t, T: Tables> Reborn<'t, T> {
         let Write::Put(table, key, value) = write else { return false };
         match table {
             Table::Members | Table::MembersRemoved => return false,
-            // The version, which `founders` has, too, and whether a downgrade is under way.
+            // The version, which `initial_members` has, too, and whether a downgrade is under way.
             Table::Cluster => return self.hash.is_none(),
             Table::Meta => return key == SCHEDULED || key == FINISHED,
             Table::Rev => {
@@ -84,7 +89,7 @@ impl<'t, T: Tables> Reborn<'t, T> {
         if self.bump > 0 {
             let main = i64::try_from(self.bump).ok().and_then(|bump| self.newest.main.0.checked_add(bump));
             let main = main.ok_or_else(|| {
-                Fault::Refused(format!("revision {} can't be raised by {}", self.newest.main, self.bump))
+                Fault::Refused(format!("revision {} cannot be bumped by {}", self.newest.main, self.bump))
             })?;
             // As in etcd, the key has no name, so no request can ask for it.
             let at = SubRevision { main: Revision(main), ..self.newest };
@@ -94,7 +99,7 @@ impl<'t, T: Tables> Reborn<'t, T> {
                 hash.update(&main.to_le_bytes());
             }
         }
-        self.founders.store(&mut batch);
+        self.initial_members.store(&mut batch);
         state::put_position(self.at, self.hash.as_ref().map(Xxh3::digest), &mut batch);
         Ok(batch)
     }
