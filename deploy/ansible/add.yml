@@ -7,13 +7,13 @@
   vars:
     kontiki_playbook: add
   tasks:
-    - name: Check
+    - name: Run the preflight checks
       ansible.builtin.import_role: {name: kontiki, tasks_from: plan}
 
-    - name: Prepare
+    - name: Prepare the host
       ansible.builtin.import_role: {name: kontiki, tasks_from: prepare}
 
-- name: Add members one after the other
+- name: Add members one at a time
   hosts: kontiki
   become: true
   gather_facts: false
@@ -23,19 +23,19 @@
     state: existing
     cluster: "{{ added.cluster }}"
   tasks:
-    - name: Add it as a learner
+    - name: Add the member as a learner
       kontiki_member: {state: added, name: "{{ inventory_hostname }}", peer_url: "{{ kontiki_peer_url }}"}
       delegate_to: "{{ kontiki_plan.other }}"
       environment: "{{ hostvars[kontiki_plan.other].etcdctl }}"
       register: added
 
-    - name: Start it
+    - name: Start the member
       ansible.builtin.import_role: {name: kontiki, tasks_from: start}
 
-    - name: Promote it, once it has all data
+    - name: Promote the learner once it has caught up
       kontiki_member: {state: voter, id: "{{ added.id }}", timeout: "{{ serving_timeout | default(600) }}"}
       delegate_to: "{{ kontiki_plan.other }}"
       environment: "{{ hostvars[kontiki_plan.other].etcdctl }}"
 
-    - name: Wait until it serves
+    - name: Wait until the member is ready
       ansible.builtin.import_role: {name: kontiki, tasks_from: serving}

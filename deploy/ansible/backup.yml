@@ -8,7 +8,7 @@
     kontiki_playbook: backup
     saved: /var/backups/kontiki.db
   tasks:
-    - name: Check
+    - name: Run the preflight checks
       ansible.builtin.import_role: {name: kontiki, tasks_from: plan}
 
     - name: Back up one member
@@ -16,14 +16,14 @@
       block:
         - name: Warn of a backup without a quorum
           ansible.builtin.debug:
-            msg: No member has a quorum. The backup is of {{ kontiki_plan.source }}, and may lack the newest writes.
+            msg: No member has a quorum. The backup is taken from {{ kontiki_plan.source }}, and may lack the latest writes.
           when: not kontiki_plan.current
 
-        - name: Name it
+        - name: Choose the backup file name
           ansible.builtin.set_fact:
             fetched: "{{ kontiki_vault }}/{{ now().strftime('%Y-%m-%dT%H-%M-%S') }}.db"
 
-        - name: Make the vault
+        - name: Create the vault directory
           ansible.builtin.file: {path: "{{ kontiki_vault }}", state: directory, mode: "0700"}
           delegate_to: localhost
           become: false
@@ -39,12 +39,12 @@
           environment: "{{ hostvars[kontiki_plan.source].etcdctl }}"
 
         # Without `become`, which would hold the whole file in memory.
-        - name: Fetch it
+        - name: Fetch the snapshot
           ansible.builtin.fetch: {src: "{{ saved }}", dest: "{{ fetched }}.part", flat: true}
           delegate_to: "{{ kontiki_plan.source }}"
           become: false
 
-        - name: Give it its name, now that it is complete
+        - name: Rename the completed backup
           ansible.builtin.shell: |
             set -eu
             chmod 600 {{ (fetched + '.part') | quote }}

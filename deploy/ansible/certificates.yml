@@ -7,12 +7,12 @@
   vars:
     kontiki_playbook: certificates
   tasks:
-    - name: Check
+    - name: Run the preflight checks
       ansible.builtin.import_role: {name: kontiki, tasks_from: plan}
 
-    - name: Issue a new one
+    - name: Issue a new certificate
       ansible.builtin.import_role: {name: kontiki, tasks_from: certificate}
       vars: {renew: true}
 
-    - name: See that it serves
+    - name: Check that the member is ready
       ansible.builtin.import_role: {name: kontiki, tasks_from: serving}

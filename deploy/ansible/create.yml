@@ -10,7 +10,7 @@
     state: "{{ kontiki_plan.state }}"
     cluster: "{{ all_members }}"
   tasks:
-    - name: Check
+    - name: Run the preflight checks
       ansible.builtin.import_role: {name: kontiki, tasks_from: plan}
 
     - name: Prepare all hosts
@@ -25,7 +25,7 @@
   become: true
   gather_facts: false
   tasks:
-    - name: Wait until it serves
+    - name: Wait until the member is ready
       ansible.builtin.import_role: {name: kontiki, tasks_from: serving}
 
     - name: Record that the cluster exists

@@ -18,11 +18,11 @@
           - backup is defined
           - bump | string is match('[0-9]{1,18}$')
           - mark_compacted | default(bump | int > 0) | bool == (bump | int > 0)
-        fail_msg: give -e backup=FILE, and perhaps -e bump_revision=NUMBER, which implies mark_compacted and is needed for it
+        fail_msg: pass -e backup=FILE, and optionally -e bump_revision=NUMBER; mark_compacted, if set, must be true exactly when bump_revision is above 0
         quiet: true
       run_once: true
 
-    - name: Check
+    - name: Run the preflight checks
       ansible.builtin.import_role: {name: kontiki, tasks_from: plan}
 
     # A member of the old cluster that is not in the inventory must not be taken for one of the new cluster.
@@ -37,7 +37,7 @@
 
     - name: Restore the backup beside the old data
       block:
-        - name: Make a staging directory
+        - name: Create a staging directory
           kontiki_data: {state: staging, data: "{{ kontiki_here.data }}", wal: "{{ kontiki_here.wal }}"}
           register: staging
 
@@ -46,7 +46,7 @@
           register: copied
           ignore_errors: true
 
-        - name: Restore it
+        - name: Restore the snapshot
           kontiki_data:
             state: staged
             data: "{{ kontiki_here.data }}"
@@ -62,10 +62,10 @@
           ignore_errors: true
           when: copied is success
 
-    - name: Give up if any host could not restore it
+    - name: Abort if the restore failed on any host
       when: ansible_play_hosts | map('extract', hostvars, 'staged') | reject('changed') | list | length > 0
       block:
-        - name: Free the disk
+        - name: Remove the staged files
           kontiki_data: {state: unstaged, data: "{{ kontiki_here.data }}", wal: "{{ kontiki_here.wal }}"}
 
         - name: End the play
@@ -93,5 +93,5 @@
     - name: Report where the old data is
       ansible.builtin.debug: {var: restored.moved_to}
 
-    - name: Wait until it serves
+    - name: Wait until the member is ready
       ansible.builtin.import_role: {name: kontiki, tasks_from: serving}

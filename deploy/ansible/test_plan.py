@@ -77,8 +77,8 @@ class Plans(unittest.TestCase):
             ("restore", "live live unreachable", "", "m3 could not be inspected"),
             ("restore", "live live live", "m1", "leave out --limit"),
             ("backup", "down unreachable down", "", "no member responds"),
-            ("upgrade", "live down live", "", "would cost the quorum"),
-            ("upgrade", "live live removed", "", "m3 is no member"),
+            ("upgrade", "live down live", "", "would cause quorum loss"),
+            ("upgrade", "live live removed", "", "m3 is not a member"),
         ]:
             with self.subTest(playbook=playbook, hosts=hosts, limit=limit):
                 self.assertIn(reason, decide(playbook, hosts, limit)["refusal"])

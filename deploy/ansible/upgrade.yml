@@ -28,7 +28,7 @@
     kontiki_playbook: upgrade
     kontiki_targets: ["{{ inventory_hostname }}"]
   tasks:
-    - name: Check that the others are still live
+    - name: Check that the other members are still healthy
       ansible.builtin.import_role: {name: kontiki, tasks_from: plan}
       when: kontiki_package.stdout != 'installed'
 
@@ -39,9 +39,9 @@
     - name: Install the package
       ansible.builtin.import_role: {name: kontiki, tasks_from: package_install}
 
-    - name: Start it, if it was stopped
+    - name: Start the member if it was stopped
       ansible.builtin.systemd: {name: kontiki, state: started, no_block: true}
       when: not kontiki_here.status and kontiki_here.contents == 'member'
 
-    - name: Wait until it serves
+    - name: Wait until the member is ready
       ansible.builtin.import_role: {name: kontiki, tasks_from: serving}

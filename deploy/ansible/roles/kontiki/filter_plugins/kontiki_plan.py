@@ -36,13 +36,13 @@ class Cluster:
         self.require_known(names)
         for name in names:
             if not re.fullmatch(r"[\w@+:.-]+", name) or name[0] in ".-":
-                raise Refused(f"{name!r} can't name a member and its directory: use letters, digits, dots and hyphens")
+                raise Refused(f"{name!r} is not a valid member name: use letters, digits, dots and hyphens")
             if self.hosts[name]["problem"]:
                 raise Refused(f"{name}: {self.hosts[name]['problem']}")
 
     def require_all(self, targets):
         if set(targets) != set(self.peer_urls):
-            raise Refused("this is for all hosts of the inventory: leave out --limit")
+            raise Refused("this playbook runs on all hosts of the inventory: leave out --limit")
 
     def require_one_cluster(self):
         clusters = {name: status["cluster"] for name, status in self.running.items()}
@@ -54,7 +54,7 @@ class Cluster:
         """Refuses to issue certificates that the members would not trust."""
         for name, host in self.hosts.items():
             if host["ca"] and not (self.ca and self.ca in "".join(host["ca"].split())):
-                raise Refused(f"the CA that {name} trusts is not in the vault: set `vault` to the one that made this cluster")
+                raise Refused(f"the CA that {name} trusts is not in the vault: set `vault` to the one that this cluster was created with")
 
     def require_certificates(self, names):
         if not all(self.hosts[name]["has_certificate"] for name in names):
@@ -63,7 +63,7 @@ class Cluster:
     def other(self, targets):
         """Returns a live host that the play leaves alone."""
         if set(targets) >= set(self.peer_urls):
-            raise Refused("say which hosts this is about: --limit HOST")
+            raise Refused("specify the target hosts with --limit HOST")
         self.require_one_cluster()
         for name in self.live:
             if name not in targets:
@@ -122,7 +122,7 @@ def create(cluster, targets):
         if cluster.live:
             cluster.may_join(name)
             if not cluster.member(name) or cluster.member(name)["learner"]:
-                raise Refused(f"the cluster exists, and {name} is no voter in it: run add.yml --limit {name}")
+                raise Refused(f"the cluster exists, and {name} is not a voting member: run add.yml --limit {name}")
         elif cluster.hosts[name]["contents"] == "none":
             raise Refused(
                 f"a cluster's data is on {', '.join(with_data)}, but none on {name}, and no member responds with a quorum "
@@ -139,10 +139,10 @@ def add(cluster, targets):
         cluster.may_join(name)
         member = cluster.member(name)
         if member and cluster.peer_urls[name] not in member["peer_urls"]:
-            raise Refused(f"{name} is a member already, at {','.join(member['peer_urls'])}: correct the inventory")
+            raise Refused(f"{name} is already a member, at {','.join(member['peer_urls'])}: correct the inventory")
         if not member and cluster.hosts[name]["contents"] != "none":
             raise Refused(
-                f"{name} is no member but has data in {cluster.hosts[name]['data']}: delete.yml --limit {name} moves it aside"
+                f"{name} is not a member but has data in {cluster.hosts[name]['data']}: delete.yml --limit {name} moves it aside"
             )
     return {"other": other}
 
@@ -166,7 +166,7 @@ def delete(cluster, targets):
             live = len(voters & cluster.live_ids())
             if live < quorum(len(voters)):
                 raise Refused(
-                    f"without {name}, only {live} of {len(voters)} voters would be live, which is no quorum ({cluster.errors()}). "
+                    f"without {name}, only {live} of {len(voters)} voters would be live, leaving no quorum ({cluster.errors()}). "
                     "Repair or delete the members that are down first"
                 )
     return {"other": other, "ids": ids}
@@ -198,13 +198,13 @@ def upgrade(cluster, targets):
     voters = cluster.voters()
     for name in targets:
         if cluster.live and not cluster.member(name):
-            raise Refused(f"{name} is no member: run add.yml, or take it out of the inventory")
+            raise Refused(f"{name} is not a member: run add.yml, or take it out of the inventory")
         if name in cluster.live:
             live = len(voters & cluster.live_ids() - {cluster.running[name]["id"]})
             # One or two voters have no quorum during any restart.
             if live < min(quorum(len(voters)), len(voters) - 1):
                 raise Refused(
-                    f"a restart of {name} would cost the quorum ({cluster.errors()}). "
+                    f"restarting {name} would cause quorum loss ({cluster.errors()}). "
                     "Repair the members that are down first, or upgrade them alone with --limit"
                 )
     return {}

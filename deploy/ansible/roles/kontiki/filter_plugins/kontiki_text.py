@@ -26,7 +26,7 @@ def alternative_name(address):
 def assignment(value, name):
     """Returns one variable of an EnvironmentFile."""
     if not re.fullmatch(r"[A-Za-z_]\w*", str(name), re.ASCII):
-        raise AnsibleFilterError(f"{name!r} in `settings` is not the name of a variable")
+        raise AnsibleFilterError(f"{name!r} in `settings` is not a valid environment variable name")
     text = str(value).lower() if isinstance(value, bool) else "" if value is None else str(value)
     if re.search(r"[\x00-\x1f]", text):
         raise AnsibleFilterError(f"the value of {name} has a line break or another control character")

@@ -62,7 +62,7 @@ def prepared(_, data, wal):
     if wal and not any(name.endswith(".wal") for name in dirs.names(wal)):
         # The server makes a WAL beside its place and renames it, as etcd does.
         if wal in dirs.mount_points() or dirs.names(wal):
-            raise Refused(f"a new WAL can't be made in {wal}, which is a mount point or not empty: name a directory below it")
+            raise Refused(f"cannot create a WAL in {wal}, which is a mount point or not empty: specify a subdirectory")
         make_own(os.path.dirname(wal), shared=True)
     return {"changed": False}
 
@@ -110,7 +110,7 @@ def wait_until_stopped(data):
             return
         except BlockingIOError:
             if time.monotonic() >= deadline:
-                raise Refused(f"a server outside the unit still uses {data}: stop it, and run the playbook again") from None
+                raise Refused(f"a server outside the systemd unit still uses {data}: stop it, and run the playbook again") from None
         time.sleep(0.2)
 
 

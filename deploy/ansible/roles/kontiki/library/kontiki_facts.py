@@ -22,16 +22,16 @@ def on_disk(data, wanted):
     if not all(os.path.isabs(path) and os.path.realpath(path) != "/" for path in (data, wal) if path):
         problem = f"the data directory and the WAL directory must be absolute paths other than /, not {data!r} and {wal!r}"
     elif dirs.option(actual or {}, "config-file") or dirs.option(wanted, "config-file"):
-        problem = "the member reads a configuration file, and the playbooks only know its variables"
+        problem = "the member uses a configuration file, but the playbooks only support environment variables"
     elif not agree and dirs.contents(used_data, used_wal) != "none":
         problem = (
-            f"by {dirs.SETTINGS} the member's data is in {used_data} and its WAL in {used_wal or 'there'}, but the inventory says "
-            f"{data} and {wal or 'there'}: correct `data` and `settings`"
+            f"{dirs.SETTINGS} sets the data directory {used_data} and the WAL directory {used_wal or '(default)'}, "
+            f"but the inventory sets {data} and {wal or '(default)'}: correct `data` and `settings`"
         )
     elif wal and (dirs.within(os.path.realpath(data), os.path.realpath(wal)) or dirs.within(os.path.realpath(wal), member)):
-        problem = f"the WAL directory {wal} must neither hold the data directory nor lie in its folder `member`"
+        problem = f"the WAL directory {wal} must not contain the data directory or be inside its `member` directory"
     elif os.path.islink(os.path.join(data, "member")) or any(dirs.within(mount, member) for mount in mounts):
-        problem = f"{data}/member is a link, or holds a mount point: mount the disk at {data}, or set ETCD_WAL_DIR"
+        problem = f"{data}/member is a symlink, or contains a mount point: mount the disk at {data}, or set ETCD_WAL_DIR"
     return {
         "data": data,
         "wal": wal,

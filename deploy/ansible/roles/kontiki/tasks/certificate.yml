@@ -3,7 +3,7 @@
 - name: Issue and install a certificate
   when: renew | default(false) | bool or not kontiki_here.has_certificate
   block:
-    - name: Make a key and a request
+    - name: Generate a private key and a CSR
       ansible.builtin.shell: |
         set -eu
         install -d -o etcd -m 700 {{ tls | quote }}
@@ -13,7 +13,7 @@
       register: kontiki_request
 
     # One host at a time, so that only the first one makes the CA.
-    - name: Sign it
+    - name: Sign the CSR
       ansible.builtin.shell:
         cmd: |
           set -eu
@@ -36,7 +36,7 @@
       throttle: 1
 
     # A ca.crt that is there stays: it may hold further CAs, of clients.
-    - name: Verify it, and put it in place with its key
+    - name: Verify the certificate and install it with its key
       ansible.builtin.shell:
         cmd: |
           set -eu

@@ -2,5 +2,5 @@
 - name: Copy and check the package
   ansible.builtin.import_tasks: package_check.yml
 
-- name: Install it
+- name: Install the package
   ansible.builtin.import_tasks: package_install.yml

@@ -2,10 +2,10 @@
   ansible.builtin.copy: {src: "{{ package }}", dest: /var/cache/kontiki.deb, mode: "0644"}
 
 # The checksum is written after an installation, so one that was interrupted is repeated.
-- name: See whether it is installed, or can be
+- name: Check whether the package is installed or installable
   ansible.builtin.shell: |
     set -eu
-    [ "$(dpkg-deb --field /var/cache/kontiki.deb Package)" = kontiki ] || { echo "this is no package of kontiki" >&2; exit 1; }
+    [ "$(dpkg-deb --field /var/cache/kontiki.deb Package)" = kontiki ] || { echo "this is not a kontiki package" >&2; exit 1; }
     installed="$(dpkg-query --show --showformat '${db:Status-Status} ${Version}' kontiki)" || installed=
     if [ "$installed" = "installed $(dpkg-deb --field /var/cache/kontiki.deb Version)" ] &&
       sha256sum --check --status /var/cache/kontiki.deb.sha256; then

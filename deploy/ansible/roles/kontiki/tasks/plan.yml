@@ -26,7 +26,7 @@
     ca: "{{ lookup('file', kontiki_vault + '/ca.crt') if (kontiki_vault + '/ca.crt') is file else '' }}"
   run_once: true
 
-- name: Refuse what is not safe
+- name: Fail if the operation is unsafe
   ansible.builtin.fail:
     msg: "{{ kontiki_plan.refusal }}"
   when: kontiki_plan.refusal | length > 0

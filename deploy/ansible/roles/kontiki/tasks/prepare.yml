@@ -9,9 +9,9 @@
   ansible.builtin.import_tasks: package.yml
   when: not kontiki_here.has_package or kontiki_here.contents != 'member'
 
-- name: Make the directories
+- name: Create the directories
   kontiki_data: {state: prepared, data: "{{ kontiki_here.data }}", wal: "{{ kontiki_here.wal }}"}
   when: kontiki_playbook | default('') != 'restore'
 
-- name: Give it a certificate
+- name: Issue the member's certificate
   ansible.builtin.import_tasks: certificate.yml
