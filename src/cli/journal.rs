@@ -1,4 +1,6 @@
-//! systemd's journal as an output of the log of events (`--log-outputs systemd/journal`).
+//! systemd's journal as a log output (`--log-outputs systemd/journal`).
+//!
+//! `tracing-journald` blocks while the journal is busy, drops what it can't send, and has no JSON line as `MESSAGE`.
 
 use std::{
     io::{self, Write as _},

@@ -106,7 +106,7 @@ pub fn run_server(args: &[String]) -> i32 {
     let set_level = match logging::start(&start.config.logging) {
         Ok(set_level) => set_level,
         Err(error) => {
-            eprintln!("cannot open the log of events: {error}");
+            eprintln!("failed to open the log output: {error}");
             return 1;
         }
     };
@@ -124,7 +124,7 @@ pub fn run_server(args: &[String]) -> i32 {
     {
         tracing::error!(
             %error,
-            "--memory-mlock: the memory can't be locked; allow it (ulimit -l unlimited, LimitMEMLOCK=infinity)"
+            "--memory-mlock: failed to lock the memory; allow it (ulimit -l unlimited, LimitMEMLOCK=infinity)"
         );
         return 1;
     }

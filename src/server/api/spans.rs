@@ -1,4 +1,4 @@
-//! Tells a collector of OpenTelemetry about requests: a span for each, and in it one for each of its
+//! Exports traces to an OpenTelemetry collector: a span for each request, and in it one for each of its
 //! [stages](super::Stage).
 #![allow(clippy::disallowed_types)] // spans carry the wall clock's time
 
@@ -206,10 +206,10 @@ impl opentelemetry_sdk::trace::SpanExporter for Collector {
         let result = self.exporter.export(batch).await;
         match (&result, self.lost.swap(result.is_err(), Relaxed)) {
             (Err(error), false) => {
-                tracing::warn!(%error, "the collector of --distributed-tracing-address takes no traces; they are dropped");
+                tracing::warn!(%error, "failed to export traces to --distributed-tracing-address; they are dropped");
             }
             (Ok(()), true) => {
-                tracing::info!("the collector of --distributed-tracing-address takes traces again")
+                tracing::info!("resumed exporting traces to --distributed-tracing-address")
             }
             (Err(_), true) | (Ok(()), false) => {}
         }

@@ -1,4 +1,6 @@
-//! What the service manager is told: when the process is ready, and when it stops (`sd_notify`).
+//! `sd_notify`: reports to systemd that the process is ready, or stops.
+//!
+//! The `sd-notify` crate can't send to an abstract socket (`NOTIFY_SOCKET=@name`), as etcd can.
 
 use std::{
     env,
@@ -7,11 +9,11 @@ use std::{
     os::unix::net::{SocketAddr, UnixDatagram},
 };
 
-/// Tells the service manager a state, such as `READY=1`. Without one, nobody needs to know.
+/// Sends a state, such as `READY=1`, to `NOTIFY_SOCKET`. Does nothing if that is not set.
 pub fn notify(state: &str) {
     let Some(socket) = env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else { return };
     if let Err(error) = send(&socket, state) {
-        tracing::warn!(%error, socket = %socket.display(), state, "the service manager can't be told");
+        tracing::warn!(%error, socket = %socket.display(), state, "sd_notify failed");
     }
 }
 
@@ -20,7 +22,7 @@ fn send(socket: &OsStr, state: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// The path of a socket, or `@` and the name of one that is in no folder.
+/// The path of a socket, or `@` and the name of an abstract one.
 fn address(socket: &OsStr) -> io::Result<SocketAddr> {
     #[cfg(target_os = "linux")]
     {

@@ -1,9 +1,11 @@
-//! The file that `go tool pprof` reads: the messages of its `profile.proto`, compressed.
+//! Builds the file that `go tool pprof` reads, with the `pprof` crate's messages and encoder.
+//!
+//! The crate's `Report::pprof` keeps one line for each function, which would spoil `pprof -list`.
 
 use std::{collections::BTreeMap, io::Write as _, time::Duration};
 
 use flate2::{Compression, write::GzEncoder};
-use prost::Message;
+use pprof::protos::{Function, Label, Line, Location, Message as _, Profile as File, Sample, ValueType};
 
 /// A profile that grows sample by sample.
 pub(super) struct Profile {
@@ -47,7 +49,8 @@ impl Profile {
         label: Option<(&str, &str)>,
     ) {
         let location_id = places.into_iter().map(|place| self.place(place)).collect();
-        let label = label.map(|(key, text)| Label { key: self.text(key), str: self.text(text) });
+        let label =
+            label.map(|(key, text)| Label { key: self.text(key), str: self.text(text), ..Label::default() });
         let sample = Sample { location_id, value: values.to_vec(), label: label.into_iter().collect() };
         self.file.sample.push(sample);
     }
@@ -55,12 +58,12 @@ impl Profile {
     /// The file.
     pub fn compressed(&self) -> Vec<u8> {
         let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
-        gzip.write_all(&self.file.encode_to_vec()).expect("memory takes all that is written to it");
-        gzip.finish().expect("memory takes all that is written to it")
+        gzip.write_all(&self.file.encode_to_vec()).expect("writing to memory failed");
+        gzip.finish().expect("writing to memory failed")
     }
 
     fn value_type(&mut self, (kind, unit): (&str, &str)) -> ValueType {
-        ValueType { kind: self.text(kind), unit: self.text(unit) }
+        ValueType { ty: self.text(kind), unit: self.text(unit) }
     }
 
     fn text(&mut self, text: &str) -> i64 {
@@ -83,7 +86,7 @@ impl Profile {
             line: *line,
         };
         let line = place.iter().map(line).collect();
-        self.file.location.push(Location { id, line });
+        self.file.location.push(Location { id, line, ..Location::default() });
         self.places.insert(place, id);
         id
     }
@@ -95,86 +98,11 @@ impl Profile {
         }
         let id = self.functions.len() as u64 + 1;
         let (name, filename) = (self.text(name), self.text(file));
-        self.file.function.push(Function { id, name, filename });
+        // No `system_name`: pprof would take it for one of C++, and cut what is in `<>`.
+        self.file.function.push(Function { id, name, filename, ..Function::default() });
         self.functions.insert(key, id);
         id
     }
-}
-
-/// `profile.proto`, as far as it is used. Texts are given by their places in `string_table`.
-#[derive(Clone, PartialEq, Message)]
-struct File {
-    #[prost(message, repeated, tag = "1")]
-    sample_type: Vec<ValueType>,
-    #[prost(message, repeated, tag = "2")]
-    sample: Vec<Sample>,
-    #[prost(message, repeated, tag = "4")]
-    location: Vec<Location>,
-    #[prost(message, repeated, tag = "5")]
-    function: Vec<Function>,
-    #[prost(string, repeated, tag = "6")]
-    string_table: Vec<String>,
-    #[prost(int64, tag = "9")]
-    time_nanos: i64,
-    #[prost(int64, tag = "10")]
-    duration_nanos: i64,
-    #[prost(message, optional, tag = "11")]
-    period_type: Option<ValueType>,
-    #[prost(int64, tag = "12")]
-    period: i64,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct ValueType {
-    #[prost(int64, tag = "1")]
-    kind: i64,
-    #[prost(int64, tag = "2")]
-    unit: i64,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Sample {
-    #[prost(uint64, repeated, tag = "1")]
-    location_id: Vec<u64>,
-    #[prost(int64, repeated, tag = "2")]
-    value: Vec<i64>,
-    #[prost(message, repeated, tag = "3")]
-    label: Vec<Label>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Label {
-    #[prost(int64, tag = "1")]
-    key: i64,
-    #[prost(int64, tag = "2")]
-    str: i64,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Location {
-    #[prost(uint64, tag = "1")]
-    id: u64,
-    #[prost(message, repeated, tag = "4")]
-    line: Vec<Line>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-struct Line {
-    #[prost(uint64, tag = "1")]
-    function_id: u64,
-    #[prost(int64, tag = "2")]
-    line: i64,
-}
-
-/// Without a `system_name`, which pprof takes for one of C++ and cuts what is in `<>`.
-#[derive(Clone, PartialEq, Message)]
-struct Function {
-    #[prost(uint64, tag = "1")]
-    id: u64,
-    #[prost(int64, tag = "2")]
-    name: i64,
-    #[prost(int64, tag = "4")]
-    filename: i64,
 }
 
 #[cfg(test)]

@@ -1,0 +1,35 @@
+//! Stands in for `spans` in a build without the feature `distributed-tracing`. Its types have no values.
+
+use std::sync::Arc;
+
+use hyper::{HeaderMap, Uri};
+
+use crate::server::settings::Tracing;
+
+/// The exporter of traces, which this build lacks.
+#[derive(Debug)]
+pub enum Spans {}
+
+impl Spans {
+    /// Fails.
+    pub fn start(_: &Tracing) -> Result<Arc<Self>, &'static str> {
+        Err("this build lacks the Cargo feature \"distributed-tracing\"")
+    }
+
+    /// Can't be called.
+    pub fn stop(&self) {
+        match *self {}
+    }
+
+    pub(super) fn begin(&self, _: &Uri, _: &HeaderMap) -> Option<Request> {
+        match *self {}
+    }
+}
+
+pub(super) enum Request {}
+
+impl Request {
+    pub async fn run<T>(self, _: impl Future<Output = T>) -> T {
+        match self {}
+    }
+}

@@ -1,0 +1,95 @@
+//! Takes the CPU profile and the list of threads.
+
+use std::{
+    fs,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use axum::body::Body;
+use hyper::{
+    HeaderMap, Response, StatusCode,
+    header::{self, HeaderValue},
+};
+use pprof::{ProfilerGuard, ProfilerGuardBuilder};
+
+use super::{
+    format::{Place, Profile},
+    refuse,
+};
+use crate::server::{net::answers::answer, ports::query::query_values};
+
+/// Samples for each second of CPU time, as many as Go takes.
+const SAMPLES_A_SECOND: i32 = 100;
+
+/// How long a profile is taken unless the client says otherwise; Go's default.
+const SECONDS: u64 = 30;
+
+/// Samples the CPU for as long as the query says, or until the client is gone.
+pub(super) async fn cpu(query: Option<&str>) -> Response<Body> {
+    // Its handler must not interrupt the unwinder that it uses itself.
+    let profiler = ProfilerGuardBuilder::default().frequency(SAMPLES_A_SECOND).blocklist(&["libgcc", "vdso"]);
+    // The first start reads the names of its own functions, which takes long.
+    let Ok(Ok(profiler)) = tokio::task::spawn_blocking(|| profiler.build()).await else {
+        // There is one timer for a process.
+        let text = "Could not enable CPU profiling: cpu profiling already in use";
+        return refuse(StatusCode::INTERNAL_SERVER_ERROR, text);
+    };
+    tokio::time::sleep(Duration::from_secs(seconds(query))).await;
+    // Finding the names takes seconds of work.
+    match tokio::task::spawn_blocking(move || samples(&profiler)).await {
+        Ok(Some(profile)) => file("profile", &profile),
+        Ok(None) | Err(_) => refuse(StatusCode::INTERNAL_SERVER_ERROR, "failed to read the CPU samples"),
+    }
+}
+
+fn samples(profiler: &ProfilerGuard<'_>) -> Option<Profile> {
+    let report = profiler.report().build().ok();
+    // The names of all functions take much memory.
+    backtrace::clear_symbol_cache();
+    let report = report?;
+    let period = 1_000_000_000 / i64::from(SAMPLES_A_SECOND);
+    let mut profile = Profile::new(&[("samples", "count"), ("cpu", "nanoseconds")]);
+    let start = report.timing.start_time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    profile.took(start, report.timing.duration, period);
+    for (stack, count) in &report.data {
+        let count = *count as i64;
+        let frames = stack.frames.iter().map(|symbols| {
+            let lines = symbols.iter();
+            lines.map(|s| (s.name(), s.filename().into_owned(), i64::from(s.lineno()))).collect()
+        });
+        let frames = frames.skip_while(is_profiler);
+        profile.add(frames, &[count, count * period], Some(("thread", &stack.thread_name)));
+    }
+    Some(profile)
+}
+
+/// Whether a place is in the profiler itself, which was at work when it looked.
+fn is_profiler(place: &Place) -> bool {
+    place.iter().all(|(_, file, _)| ["/pprof-", "/backtrace-"].iter().any(|crates| file.contains(crates)))
+}
+
+/// The threads of this process, each as one call of a function with its name.
+pub(super) fn threads() -> Response<Body> {
+    let mut profile = Profile::new(&[("threadcreate", "count")]);
+    let tasks = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
+    for name in tasks.filter_map(|task| fs::read_to_string(task.path().join("comm")).ok()) {
+        profile.add([vec![(name.trim_end().to_owned(), String::new(), 0)]], &[1], None);
+    }
+    file("threadcreate", &profile)
+}
+
+fn file(name: &str, profile: &Profile) -> Response<Body> {
+    let mut response = answer(StatusCode::OK, "application/octet-stream", profile.compressed());
+    let name =
+        HeaderValue::from_str(&format!("attachment; filename=\"{name}\"")).expect("invalid profile name");
+    response.headers_mut().extend(HeaderMap::from_iter([
+        (header::CONTENT_DISPOSITION, name),
+        (header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff")),
+    ]));
+    response
+}
+
+fn seconds(query: Option<&str>) -> u64 {
+    let given = query_values(query, "seconds").first().and_then(|seconds| seconds.parse().ok());
+    given.filter(|seconds| *seconds > 0).unwrap_or(SECONDS)
+}
