@@ -1,11 +1,28 @@
-//! Kontiki: a consensus store that speaks etcd's v3 API, simulation first.
+//! Kontiki: a consensus store with etcd's v3 API, built simulation first.
 //!
-//! What decides is pure code (`membership`, `raft`, `node`, `mvcc`, `watch`, `lease`, `auth`, `state`); what does
-//! I/O is thin (`storage`, `runtime`, `server`). `ARCHITECTURE.md` has the map.
+//! # The API for users
+//!
+//! [`embed`] is the API that is meant for you: start a member from a [`Config`](embed::Config), wait until it is ready,
+//! get a [`Client`](embed::Client), and stop it. Under `--cfg madsim` it has a simulated cluster to test an application
+//! against. `examples/` has a program for each.
+//!
+//! All other modules are the server's internals, public for the simulator, the fuzzer and the tests. What a release has
+//! of them keeps working, but they were not designed to be used alone. `ARCHITECTURE.md` has the map.
+//!
+//! # Features
+//!
+//! All are on by default.
+//!
+//! | feature | what it adds |
+//! |---|---|
+//! | `cli` | the `kontiki` binary and its command lines (module `cli`) |
+//! | `distributed-tracing` | traces of requests for an OpenTelemetry collector (`--enable-distributed-tracing`) |
+//! | `profiling` | CPU profiles under `/debug/pprof/` (`--enable-pprof`) |
 // These builds leave out the offline commands, which alone use some of the storage.
-#![cfg_attr(any(madsim, fuzzing), allow(dead_code, unused_imports))]
+#![cfg_attr(any(madsim, fuzzing, not(feature = "cli")), allow(dead_code, unused_imports))]
 
 pub mod auth;
+pub mod embed;
 pub mod error;
 pub mod framed;
 pub mod go;
@@ -24,5 +41,5 @@ pub mod types;
 pub mod watch;
 pub mod wire;
 
-#[cfg(not(madsim))]
+#[cfg(all(feature = "cli", not(madsim)))]
 pub mod cli;

@@ -20,11 +20,15 @@ pub(super) struct Connections {
 impl Connections {
     /// Raises the limit of open files as far as the system allows, as Go's programs do, and divides the files.
     pub fn prepare() -> Self {
-        let mut limit = getrlimit(Resource::Nofile);
-        let raised = Rlimit { current: limit.maximum, maximum: limit.maximum };
-        if setrlimit(Resource::Nofile, raised).is_ok() {
-            limit = raised;
-        }
+        let maximum = getrlimit(Resource::Nofile).maximum;
+        // If this fails, the limit stays as it is.
+        let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+        Self::within_limit()
+    }
+
+    /// Divides the files that the process may open now.
+    pub fn within_limit() -> Self {
+        let limit = getrlimit(Resource::Nofile);
         Self::of(limit.current.map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX)))
     }
 

@@ -8,6 +8,7 @@
 
 use std::{
     future::Future,
+    io,
     pin::pin,
     sync::Arc,
     task::{Context, Poll},
@@ -15,7 +16,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
+use futures_util::{
+    FutureExt as _, StreamExt as _,
+    stream::{self, BoxStream},
+};
 use hyper::{
     Request, Response,
     body::{Body, Incoming},
@@ -25,7 +29,11 @@ use hyper_util::{
     server::conn::auto,
     service::TowerToHyperService,
 };
-use tokio::{net::TcpListener, sync::watch, task::JoinSet};
+use tokio::{
+    net::{TcpListener, UnixStream},
+    sync::{mpsc, watch},
+    task::JoinSet,
+};
 use tower::Service;
 
 use crate::server::{
@@ -120,15 +128,48 @@ pub async fn serve<S, B>(
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    let port = port.into();
-    let opener = Opener {
-        secure: port.secure,
-        plain: port.plain,
-        names_are_users: port.names_are_users,
-        write_timeout: options.write_timeout,
-        ping_time_min: options.ping_time_min,
-        builder: builder(&options),
-    };
+    let Port { listener, secure, plain, names_are_users } = port.into();
+    let opener = Opener { secure, plain, names_are_users, ..Opener::plain(&options) };
+    let sockets = stream::unfold(listener, async |listener| Some((listener.accept().await, listener)));
+    serve_sockets(sockets.boxed(), opener, service, options, shutdown).await;
+}
+
+/// The server's ends of socket pairs, whose other ends are in this process, too.
+#[cfg_attr(fuzzing, allow(dead_code))]
+pub(super) type InProcess = mpsc::UnboundedReceiver<std::os::unix::net::UnixStream>;
+
+/// As [`serve`], for connections that need neither a port nor TLS.
+#[cfg_attr(fuzzing, allow(dead_code))]
+pub(super) async fn serve_in_process<S, B>(
+    mut sockets: InProcess,
+    service: S,
+    options: ServeOptions,
+    shutdown: impl Future<Output = ()>,
+) where
+    S: Service<Request<Incoming>, Response = Response<B>> + PerConnection + Clone + Send + Sync + 'static,
+    S::Future: Send + 'static,
+    S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+    B: Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    let sockets = stream::poll_fn(move |context| sockets.poll_recv(context));
+    let sockets = sockets.map(|socket| UnixStream::from_std(socket).map(Socket::Unix));
+    serve_sockets(sockets.boxed(), Opener::plain(&options), service, options, shutdown).await;
+}
+
+async fn serve_sockets<S, B>(
+    mut sockets: BoxStream<'static, io::Result<Socket>>,
+    opener: Opener,
+    service: S,
+    options: ServeOptions,
+    shutdown: impl Future<Output = ()>,
+) where
+    S: Service<Request<Incoming>, Response = Response<B>> + PerConnection + Clone + Send + Sync + 'static,
+    S::Future: Send + 'static,
+    S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+    B: Body<Data = Bytes> + Send + 'static,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
     let opener = Arc::new(opener);
     let (stop, stopped) = watch::channel(false);
     let mut connections = JoinSet::new();
@@ -138,12 +179,12 @@ pub async fn serve<S, B>(
             biased;
             () = &mut shutdown => break,
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,
-            accepted = port.listener.accept() => accepted,
+            Some(accepted) = sockets.next() => accepted,
         };
         let socket = match accepted {
             Ok(socket) => socket,
             Err(error) => {
-                tracing::debug!(%error, "can't accept a connection");
+                tracing::debug!(%error, "failed to accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -155,11 +196,11 @@ pub async fn serve<S, B>(
         // Boxed, it is compiled once, and not for each kind of runtime.
         connections.spawn(connection.boxed());
     }
-    drop(port.listener);
+    drop(sockets);
     stop.send_replace(true);
     let ended = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(options.grace, ended).await.is_err() {
-        tracing::debug!("connections are cut after the grace period");
+        tracing::debug!("closing connections after the grace period");
     }
 }
 
@@ -190,6 +231,17 @@ struct Opener {
 }
 
 impl Opener {
+    fn plain(options: &ServeOptions) -> Self {
+        Self {
+            secure: None,
+            plain: true,
+            names_are_users: false,
+            write_timeout: options.write_timeout,
+            ping_time_min: options.ping_time_min,
+            builder: builder(options),
+        }
+    }
+
     /// Makes a connection of a socket; None if its handshake fails.
     async fn open(&self, socket: Socket) -> Option<(Stream, Proof)> {
         let Some(secure) = &self.secure else { return Some((Stream::Plain(socket), Proof::default())) };
@@ -232,7 +284,7 @@ impl Opener {
             }
         };
         if let Err(error) = result {
-            tracing::debug!(error, "a connection ended early");
+            tracing::debug!(error, "connection closed with an error");
         }
         // A websocket goes on, and counts.
         tokio::select! {

@@ -29,7 +29,9 @@ use super::{
     files::Connections,
     listen::{self, Port},
     open::{self, Sockets},
-    serve::{Ended, Hooks, end_first_process_at_signals, peer_options, serve_with},
+    options::peer_options,
+    serve::{Ended, end_first_process_at_signals, serve_with},
+    server::Hooks,
 };
 use crate::{
     error::Fault,

@@ -1,6 +1,8 @@
 //! Everything that listens: sockets, TLS, HTTP endpoints, and the runtime of production.
 
 #[cfg(not(fuzzing))]
+pub(crate) mod embedded;
+#[cfg(not(fuzzing))]
 mod feed;
 #[cfg(not(fuzzing))]
 mod files;
@@ -12,6 +14,8 @@ pub(crate) mod managed;
 mod notify;
 #[cfg(not(fuzzing))]
 mod open;
+#[cfg(not(fuzzing))]
+mod options;
 #[cfg(not(fuzzing))]
 mod peers;
 #[cfg(not(fuzzing))]
@@ -26,11 +30,17 @@ mod redirect;
 #[cfg(not(fuzzing))]
 mod serve;
 #[cfg(not(fuzzing))]
+mod server;
+#[cfg(not(fuzzing))]
 mod services;
+#[cfg(not(fuzzing))]
+mod startup_log;
 #[cfg(not(fuzzing))]
 mod storage_watch;
 #[cfg(not(fuzzing))]
 pub mod takeover;
+#[cfg(not(fuzzing))]
+mod threads;
 
 #[cfg(not(fuzzing))]
 pub use notify::notify;

@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, path::Path, sync::Arc};
 
-use super::listen::Port;
+use super::listen::{InProcess, Port};
 use crate::{
     error::Fault,
     membership::urls::Url,
@@ -26,6 +26,8 @@ pub(super) struct Sockets {
     pub(super) clients: Vec<Bound>,
     pub(super) clients_http: Vec<Bound>,
     pub(super) metrics: Vec<Bound>,
+    /// The connections of a program that embeds the member.
+    pub(super) in_process: Option<InProcess>,
 }
 
 impl Sockets {
@@ -36,8 +38,20 @@ impl Sockets {
             clients: bind_all(&config.listen_client, config.reuse_port).await?,
             clients_http: bind_all(&config.listen_client_http, config.reuse_port).await?,
             metrics: bind_all(&config.listen_metrics, config.reuse_port).await?,
+            in_process: None,
         })
     }
+}
+
+/// `url` with the port that the system chose, if it has port 0 and is the URL of one of `sockets`.
+pub(super) fn resolve_port(url: &Url, sockets: &[Bound]) -> Url {
+    let resolved = || {
+        let bound = sockets.iter().find(|bound| bound.address == url.address())?;
+        let Listener::Tcp(listener) = &bound.listener else { return None };
+        let port = listener.local_addr().ok()?.port();
+        Url::parse(&format!("{}:{port}", url.to_string().strip_suffix(":0")?)).ok()
+    };
+    resolved().unwrap_or_else(|| url.clone())
 }
 
 /// Opens the sockets of some URLs.
@@ -131,7 +145,7 @@ fn hosts(urls: &[Url]) -> Vec<String> {
 
 impl Bound {
     /// Logs that clients are served here from now on.
-    pub(super) fn tell_clients(&self) {
+    pub(super) fn log_serving(&self) {
         tracing::info!(
             address = self.address,
             tls = self.secure,

@@ -1,10 +1,11 @@
 //! The runtime of production: tokio, threads, files, RocksDB, and HTTP between peers.
 //!
-//! Only this room may use clocks, threads and random numbers of the system. All others get them through the runtime.
+//! Only this module may use clocks, threads and random numbers of the system. All others get them through the runtime.
 #![allow(clippy::disallowed_types, clippy::disallowed_methods)]
 
 use std::{
     future::Future,
+    panic::AssertUnwindSafe,
     path::Path,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -13,6 +14,7 @@ use std::{
 use futures_util::FutureExt as _;
 use tokio::sync::mpsc;
 
+use super::threads::{Stop, Threads};
 use crate::{
     error::Fault,
     membership::Member,
@@ -36,6 +38,7 @@ pub struct Production {
     peer_tls: Arc<Tls>,
     disk: SyncOption<OsDisk>,
     metrics: Arc<OnceLock<Arc<Metrics>>>,
+    pub(super) threads: Arc<Threads>,
 }
 
 impl Production {
@@ -49,7 +52,20 @@ impl Production {
         disk: SyncOption<OsDisk>,
     ) -> Self {
         let clock = WallClock { start: std::time::Instant::now() };
-        Self { clock, election, extensive_metrics, peer_tls, disk, metrics: Arc::default() }
+        Self {
+            clock,
+            election,
+            extensive_metrics,
+            peer_tls,
+            disk,
+            metrics: Arc::default(),
+            threads: Arc::default(),
+        }
+    }
+
+    /// Starts its workers among `threads`.
+    pub(super) fn with_threads(self, threads: Arc<Threads>) -> Self {
+        Self { threads, ..self }
     }
 
     /// The metrics of the member `id`. Every call returns the same ones.
@@ -111,8 +127,9 @@ impl Runtime for Production {
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let alarm = self.threads.panic_alarm();
         // Boxed, a task is compiled once, and not for each kind of runtime.
-        tokio::spawn(task.boxed());
+        tokio::spawn(AssertUnwindSafe(task).catch_unwind().map(move |ended| alarm.check(ended)).boxed());
     }
 
     fn spawn_worker<T: Send + 'static>(
@@ -124,13 +141,13 @@ impl Runtime for Production {
     ) {
         // Threads that hash passwords hold no lock, so they may run at the lowest priority.
         let behind_others = name == "password";
-        let run = move || {
+        let run = move |mut stop: Stop| {
             if behind_others {
                 // On Linux, this lowers the priority of one thread only. If that fails, the hashing only takes more
                 // from the others.
                 let _ = rustix::process::setpriority_process(None, 10);
             }
-            while let Some(first) = inbox.blocking_recv() {
+            while let Some(first) = stop.recv(&mut inbox) {
                 let mut batch = vec![first];
                 while batch.len() < batch_max
                     && let Ok(next) = inbox.try_recv()
@@ -140,10 +157,7 @@ impl Runtime for Production {
                 work(batch);
             }
         };
-        std::thread::Builder::new()
-            .name(name.to_string())
-            .spawn(run)
-            .expect("a process that can't start its few threads can't run");
+        self.threads.spawn(name, run).expect("failed to start a worker thread");
     }
 }
 

@@ -10,11 +10,10 @@ use std::{
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::Arc,
-    thread,
     time::Duration,
 };
 
-use super::{Production, quota_grace::QuotaGrace};
+use super::{Production, quota_grace::QuotaGrace, threads::Stop};
 use crate::{
     error::Fault,
     server::member::{Handle, context::Shared},
@@ -29,17 +28,16 @@ impl Handle<Production> {
         let mut watch = StorageWatch::new(&self.shared.paths)?;
         watch.look(&self.shared)?;
         let member = Arc::downgrade(&self.shared);
-        let run = move || {
-            loop {
-                thread::sleep(EVERY);
+        let run = move |mut stop: Stop| {
+            while stop.sleep(EVERY) {
                 let looked = member.upgrade().and_then(|shared| shared.exits.check(watch.look(&shared)));
                 if looked.is_none() {
                     return;
                 }
             }
         };
-        let started = thread::Builder::new().name("storage watch".into()).spawn(run);
-        started.map(drop).map_err(|error| Fault::io("start the thread that watches the storage", error))
+        let started = self.shared.runtime.threads.spawn("storage watch", run);
+        started.map_err(|error| Fault::io("start the thread that watches the storage", error))
     }
 }
 

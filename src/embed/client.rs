@@ -1,0 +1,122 @@
+//! A client of etcd's v3 API.
+
+use bytes::Bytes;
+use tonic::{Request, Status, metadata::AsciiMetadataValue, transport::Channel};
+
+use crate::{
+    types::KeyValue,
+    wire::{
+        etcdserverpb::{
+            AuthenticateRequest, DeleteRangeRequest, PutRequest, RangeRequest, auth_client::AuthClient,
+            cluster_client::ClusterClient, kv_client::KvClient, lease_client::LeaseClient,
+            maintenance_client::MaintenanceClient, watch_client::WatchClient,
+        },
+        v3electionpb::election_client::ElectionClient,
+        v3lockpb::lock_client::LockClient,
+    },
+};
+
+/// A connection to one member. Clones share it.
+///
+/// [`get`](Self::get), [`put`](Self::put) and [`delete`](Self::delete) work on single keys. The rest of the API is on the
+/// generated gRPC clients, such as [`kv`](Self::kv) and [`watch`](Self::watch), with the messages of [`pb`](super::pb).
+/// Errors have etcd's codes and texts. Nothing is retried, and a write that fails may have happened.
+///
+/// ```
+/// use kontiki::embed::{Client, pb, tonic::Status};
+///
+/// async fn count_jobs(client: &Client) -> Result<i64, Status> {
+///     let range = pb::RangeRequest {
+///         key: "jobs/".into(),
+///         range_end: "jobs0".into(),
+///         count_only: true,
+///         ..Default::default()
+///     };
+///     Ok(client.kv().range(client.request(range)).await?.into_inner().count)
+/// }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Client {
+    channel: Channel,
+    token: Option<AsciiMetadataValue>,
+}
+
+/// A client over a channel of your own, to Kontiki or to etcd.
+impl From<Channel> for Client {
+    fn from(channel: Channel) -> Self {
+        Self { channel, token: None }
+    }
+}
+
+macro_rules! services {
+    ($($(#[$doc:meta])* $name:ident: $client:ident;)*) => {$(
+        $(#[$doc])*
+        pub fn $name(&self) -> $client<Channel> {
+            // As with etcd's own client, responses have no size limit.
+            $client::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
+        }
+    )*};
+}
+
+impl Client {
+    /// Reads a key, linearizably.
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<KeyValue>, Status> {
+        let range = RangeRequest { key: copy(key), ..RangeRequest::default() };
+        let found = self.kv().range(self.request(range)).await?.into_inner();
+        let decoded = found.kvs.first().map(|kv| kv.decode_kv()).transpose();
+        decoded.map_err(|_| Status::internal("the response has a malformed key-value"))
+    }
+
+    /// Writes a key. Returns the revision of the write.
+    pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<i64, Status> {
+        let put = PutRequest { key: copy(key), value: copy(value), ..PutRequest::default() };
+        let done = self.kv().put(self.request(put)).await?.into_inner();
+        Ok(done.header.ok_or_else(|| Status::internal("the response has no header"))?.revision)
+    }
+
+    /// Deletes a key. Returns whether it existed.
+    pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, Status> {
+        let delete = DeleteRangeRequest { key: copy(key), ..DeleteRangeRequest::default() };
+        Ok(self.kv().delete_range(self.request(delete)).await?.into_inner().deleted > 0)
+    }
+
+    /// Logs in, and returns a client that sends the user's token. When the token has expired, log in again.
+    pub async fn authenticate(&self, user: &str, password: &str) -> Result<Self, Status> {
+        let login = AuthenticateRequest { name: user.into(), password: password.into() };
+        let token = self.auth().authenticate(login).await?.into_inner().token;
+        let token = token.parse().map_err(|_| Status::internal("the token is not valid in a header"))?;
+        Ok(Self { channel: self.channel.clone(), token: Some(token) })
+    }
+
+    /// Makes a request for one of the gRPC clients, with this client's token if it has one.
+    pub fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        if let Some(token) = &self.token {
+            request.metadata_mut().insert("token", token.clone());
+        }
+        request
+    }
+
+    services! {
+        /// Ranges, puts, deletes, transactions and compaction.
+        kv: KvClient;
+        /// Watches.
+        watch: WatchClient;
+        /// Leases.
+        lease: LeaseClient;
+        /// Membership changes.
+        cluster: ClusterClient;
+        /// Status, alarms, snapshots and leadership transfer.
+        maintenance: MaintenanceClient;
+        /// Users and roles.
+        auth: AuthClient;
+        /// Distributed locks.
+        lock: LockClient;
+        /// Leader elections among clients.
+        election: ElectionClient;
+    }
+}
+
+fn copy(bytes: impl AsRef<[u8]>) -> Bytes {
+    Bytes::copy_from_slice(bytes.as_ref())
+}

@@ -1,0 +1,53 @@
+//! Keeps two members of one process out of each other's directories.
+//!
+//! The WAL's file lock can't: like etcd's, it belongs to the process.
+
+use std::{
+    collections::BTreeSet,
+    path::{Component, Path, PathBuf},
+    sync::{Mutex, PoisonError},
+};
+
+use crate::{error::Fault, server::settings::Config, storage::Paths};
+
+static IN_USE: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+
+/// A member's directories. They are free again when this is dropped.
+pub(super) struct Claim(BTreeSet<PathBuf>);
+
+impl Claim {
+    pub fn new(config: &Config) -> Result<Self, Fault> {
+        let paths = Paths::new(&config.data_dir, config.wal_dir.as_deref());
+        let dirs = BTreeSet::from([resolve(&paths.data)?, resolve(&paths.wal)?]);
+        let mut in_use = IN_USE.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(dir) = in_use.intersection(&dirs).next() {
+            return Err(Fault::Refused(format!(
+                "{} is in use by another member in this process: stop that member first, or use another directory",
+                dir.display()
+            )));
+        }
+        in_use.extend(dirs.iter().cloned());
+        Ok(Self(dirs))
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        IN_USE.lock().unwrap_or_else(PoisonError::into_inner).retain(|dir| !self.0.contains(dir));
+    }
+}
+
+/// The absolute path without symbolic links. Its end need not exist yet.
+fn resolve(path: &Path) -> Result<PathBuf, Fault> {
+    let absolute =
+        std::path::absolute(path).map_err(|e| Fault::io(format!("resolve {}", path.display()), e))?;
+    let mut resolved = PathBuf::new();
+    for component in absolute.components() {
+        match component {
+            Component::ParentDir => _ = resolved.pop(),
+            other => resolved.push(other),
+        }
+        resolved = resolved.canonicalize().unwrap_or(resolved);
+    }
+    Ok(resolved)
+}

@@ -1,0 +1,48 @@
+//! Runs Kontiki inside your program, as etcd's `embed` package does.
+//!
+//! ```
+//! use kontiki::embed::{self, Config};
+//!
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let dir = tempfile::tempdir()?;
+//! # let data_dir = dir.path().join("data");
+//! let member = embed::start(Config::loopback(data_dir)).await?;
+//! member.ready().await?;
+//!
+//! let client = member.client();
+//! client.put("greeting", "hello").await?;
+//! let found = client.get("greeting").await?.expect("it was just written");
+//! assert_eq!(found.value, "hello");
+//!
+//! member.stop().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! A member has its own threads, and leaves the process alone: it installs no signal handler, logger or panic hook, and
+//! changes neither the umask nor a resource limit. It logs through [`tracing`]. A process may run several members.
+//!
+//! With `RUSTFLAGS="--cfg madsim"`, this module has `sim::Cluster` in place of `start`: members on madsim's simulated
+//! network, behind the same [`Client`]. `examples/simulate.rs` shows it.
+
+mod client;
+#[cfg(not(any(madsim, fuzzing)))]
+mod data_dirs;
+#[cfg(not(any(madsim, fuzzing)))]
+mod member;
+#[cfg(madsim)]
+pub mod sim;
+
+pub use client::Client;
+#[cfg(not(any(madsim, fuzzing)))]
+pub use member::{Error, Member, start};
+/// The gRPC library whose `Request`, `Status` and `Channel` a [`Client`] uses.
+pub use tonic;
+
+pub use crate::{
+    membership::urls::Url,
+    server::settings::{Config, TlsFiles, config::InitialState},
+    types::KeyValue,
+    wire::etcdserverpb as pb,
+};

@@ -1,0 +1,209 @@
+//! A cluster on madsim, to test an application against.
+//!
+//! The members run the server's own code, on simulated disks. Clients and peers reach them over madsim's network, so
+//! its latency, loss and clogs apply, and one seed gives one run. There is no TLS, JSON gateway or HTTP endpoint.
+
+mod peers;
+mod runtime;
+
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, SocketAddr},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use madsim::{
+    net::NetSim,
+    runtime::{Handle as Simulation, NodeHandle},
+    task::NodeId,
+};
+use tonic::transport::{Endpoint, Server};
+
+use self::{peers::PeerPort, runtime::Simulated};
+use super::client::Client;
+pub use crate::server::settings::MemberOptions;
+use crate::{
+    runtime::Entropy as _,
+    server::{
+        self, Exit, Handle,
+        api::{Api, MemberApi as _},
+    },
+    storage::{MemBackend, MemDisk},
+    wire::{etcdserverpb as pb, v3electionpb, v3lockpb},
+};
+
+const CLIENT_PORT: u16 = 2379;
+const PEER_PORT: u16 = 2380;
+
+/// How often [`Cluster::leader`] looks.
+const POLL: Duration = Duration::from_millis(10);
+
+/// Simulated members, numbered from 0. Member `n` is a madsim node with the address `10.79.0.(n + 1)`, so a simulation
+/// has room for one cluster.
+///
+/// All methods panic outside a madsim runtime, and at a number that is no member's. A fault that would stop a real
+/// member panics, too, and so fails the test.
+pub struct Cluster {
+    members: Vec<Slot>,
+}
+
+/// What outlives a member's crash.
+struct Slot {
+    node: NodeId,
+    ip: IpAddr,
+    options: MemberOptions,
+    disk: MemDisk,
+    backend: Mutex<MemBackend>,
+    /// The member, while it serves clients.
+    serving: Arc<Mutex<Option<Handle<Simulated>>>>,
+}
+
+impl Cluster {
+    /// Starts a new cluster of `size` members with etcd's defaults. Does not wait for a leader: [`Self::leader`] does.
+    pub fn start(size: u8) -> Self {
+        Self::start_with(size, |_| {})
+    }
+
+    /// As [`Self::start`]; `configure` may change each member's limits and timeouts.
+    pub fn start_with(size: u8, configure: impl Fn(&mut MemberOptions)) -> Self {
+        assert!(size > 0, "a cluster needs a member");
+        let ips: BTreeMap<u8, IpAddr> = (0..size).map(|n| (n, IpAddr::from([10, 79, 0, n + 1]))).collect();
+        let urls = |ip: &IpAddr, port: u16| vec![format!("http://{ip}:{port}")];
+        let name = |n: &u8| format!("kontiki-{n}");
+        let slot = |(n, ip): (&u8, &IpAddr)| {
+            let mut options = MemberOptions {
+                cluster: ips.iter().map(|(n, ip)| (name(n), urls(ip, PEER_PORT))).collect(),
+                peer_urls: urls(ip, PEER_PORT),
+                client_urls: urls(ip, CLIENT_PORT),
+                // The simulated disk keeps a whole segment in memory.
+                segment_bytes: 1 << 20,
+                ..MemberOptions::new(&name(n), "/data".into())
+            };
+            configure(&mut options);
+            let node = Simulation::current().create_node().name(name(n)).ip(*ip).build();
+            let (disk, backend, serving) = Default::default();
+            let slot = Slot { node: node.id(), ip: *ip, options, disk, backend, serving };
+            slot.boot(&node);
+            slot
+        };
+        Self { members: ips.iter().map(slot).collect() }
+    }
+
+    /// The URL at which a member serves etcd's gRPC API, for madsim's tonic.
+    pub fn url(&self, member: usize) -> String {
+        format!("http://{}:{CLIENT_PORT}", self.members[member].ip)
+    }
+
+    /// A client of a member. Use it in a madsim node that has an IP address. Over a clogged link a call waits forever,
+    /// so set a timeout.
+    pub fn client(&self, member: usize) -> Client {
+        Endpoint::from_shared(self.url(member)).expect("invalid client URL").connect_lazy().into()
+    }
+
+    /// A member's madsim node, for faults of your own: `NetSim::clog_link`, `Handle::pause`.
+    pub fn node(&self, member: usize) -> NodeId {
+        self.members[member].node
+    }
+
+    /// Waits until a majority of the members serves clients and agrees on a leader, and returns it. Right after a
+    /// partition or a crash that is still the old one, unless it is the one that crashed.
+    pub async fn leader(&self) -> usize {
+        loop {
+            let view =
+                |slot: &Slot| lock(&slot.serving).as_ref().map(|m| (m.header().member, m.status().leader));
+            let views: Vec<_> = self.members.iter().map(view).collect();
+            let followers = |id| views.iter().flatten().filter(|(_, leader)| *leader == Some(id)).count();
+            let leads = |view: &Option<_>| {
+                view.is_some_and(|(id, leader)| leader == Some(id) && 2 * followers(id) > views.len())
+            };
+            if let Some(leader) = views.iter().position(leads) {
+                return leader;
+            }
+            madsim::time::sleep(POLL).await;
+        }
+    }
+
+    /// Cuts the links between `side` and the other members, both ways. Clients still reach all members.
+    pub fn partition(&self, side: &[usize]) {
+        let net = NetSim::current();
+        for &inside in side {
+            for outside in (0..self.members.len()).filter(|member| !side.contains(member)) {
+                net.clog_link(self.node(inside), self.node(outside));
+                net.clog_link(self.node(outside), self.node(inside));
+            }
+        }
+    }
+
+    /// Restores all links between members.
+    pub fn heal(&self) {
+        let net = NetSim::current();
+        for from in &self.members {
+            self.members.iter().for_each(|to| net.unclog_link(from.node, to.node));
+        }
+    }
+
+    /// Cuts a member's power. Of the data that it had not synced, it keeps what the seed picks.
+    pub fn crash(&self, member: usize) {
+        let slot = &self.members[member];
+        Simulation::current().kill(slot.node);
+        lock(&slot.serving).take();
+        let choose = |outcomes: u64| runtime::Seeded.next_u64() % outcomes;
+        slot.disk.crash(choose);
+        let mut backend = lock(&slot.backend);
+        *backend = backend.crash(choose(backend.unflushed() as u64 + 1) as usize);
+    }
+
+    /// Starts a member again on its disk. One that still runs is crashed first.
+    pub fn restart(&self, member: usize) {
+        self.crash(member);
+        let (slot, simulation) = (&self.members[member], Simulation::current());
+        simulation.restart(slot.node);
+        slot.boot(&simulation.get_node(slot.node).expect("madsim has lost a node"));
+    }
+}
+
+impl Slot {
+    fn boot(&self, node: &NodeHandle) {
+        let (ip, options, serving) = (self.ip, self.options.clone(), Arc::clone(&self.serving));
+        let (disk, backend) = (self.disk.clone(), lock(&self.backend).clone());
+        node.spawn(async move {
+            let name = options.name.clone();
+            let port = PeerPort::bind(SocketAddr::new(ip, PEER_PORT)).await;
+            let runtime = Simulated::new(disk, backend, port);
+            let started = server::start(runtime, options).await;
+            let mut running = started.unwrap_or_else(|fault| panic!("{name} failed to start: {fault}"));
+            let handle = running.handle.clone();
+            let clients = async {
+                handle.ready().await;
+                *lock(&serving) = Some(handle.clone());
+                serve_clients(SocketAddr::new(ip, CLIENT_PORT), Api::new(handle.clone())).await;
+            };
+            tokio::select! {
+                biased;
+                exit = running.exit() => if let Exit::Fault(fault) = exit { panic!("{name} stopped: {fault}") },
+                () = peers::serve(handle.clone()) => {}
+                () = clients => {}
+            }
+            lock(&serving).take();
+            Simulation::current().kill(madsim::plugin::node());
+        });
+    }
+}
+
+async fn serve_clients(address: SocketAddr, api: Api<Handle<Simulated>>) {
+    let server = Server::builder()
+        .add_service(pb::kv_server::KvServer::new(api.clone()))
+        .add_service(pb::watch_server::WatchServer::new(api.clone()))
+        .add_service(pb::lease_server::LeaseServer::new(api.clone()))
+        .add_service(pb::cluster_server::ClusterServer::new(api.clone()))
+        .add_service(pb::maintenance_server::MaintenanceServer::new(api.clone()))
+        .add_service(pb::auth_server::AuthServer::new(api.clone()))
+        .add_service(v3lockpb::lock_server::LockServer::new(api.clone()))
+        .add_service(v3electionpb::election_server::ElectionServer::new(api));
+    server.serve(address).await.expect("failed to listen for clients");
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,247 @@
+//! The peer transport, as datagrams on madsim's network.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use madsim::{
+    net::Endpoint,
+    rand::Rng as _,
+    task::spawn,
+    time::{TimeHandle, sleep, timeout},
+};
+use tokio::sync::mpsc;
+
+use crate::{
+    error::Refusal,
+    membership::{Member, urls::Url},
+    raft::{Body, Message},
+    runtime::{Local, PeerAnswer, PeerEvent, PeerNet, Question, Runtime},
+    server::{Handle, api::MemberApi as _},
+    storage::{MemDisk, Paths, StagedFile},
+    types::{ClusterId, Instant, NodeId},
+};
+
+/// The tag of all packets. A response has the tag that its request names.
+const PACKETS: u64 = 0;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+const PING_INTERVAL: Duration = Duration::from_millis(250);
+/// A peer whose pings stay away this long counts as disconnected.
+const SILENCE_MS_MAX: u64 = 1_000;
+
+enum Packet {
+    Raft(Message),
+    Ping(NodeId),
+    /// The answer of this peer to the ping of a member that it has removed.
+    Removed(NodeId),
+    /// With the tag for the response.
+    Request(u64, Request),
+}
+
+enum Request {
+    Cluster,
+    Forwarded(Question),
+    Snapshot(Message, Vec<u8>),
+}
+
+/// A member's socket.
+#[derive(Clone)]
+pub(super) struct PeerPort(Arc<Endpoint>);
+
+impl PeerPort {
+    pub async fn bind(address: SocketAddr) -> Self {
+        Self(Arc::new(Endpoint::bind(address).await.expect("failed to listen for peers")))
+    }
+
+    /// The cluster and its members, from the first of `urls` that responds.
+    pub async fn fetch_cluster(&self, urls: Vec<String>) -> Option<(ClusterId, Vec<Member>)> {
+        for peer in urls.iter().filter_map(|url| address(url)) {
+            if let Some(cluster) = self.call(peer, Request::Cluster).await {
+                return Some(cluster);
+            }
+        }
+        None
+    }
+
+    async fn send(&self, to: SocketAddr, tag: u64, payload: impl Send + Sync + 'static) {
+        // As any datagram, it may be lost.
+        let _ = self.0.send_to_raw(to, tag, Box::new(payload)).await;
+    }
+
+    async fn call<T: 'static>(&self, to: SocketAddr, request: Request) -> Option<T> {
+        let tag = madsim::rand::thread_rng().gen_range(PACKETS + 1..u64::MAX);
+        self.send(to, PACKETS, Packet::Request(tag, request)).await;
+        let (response, _) = timeout(RESPONSE_TIMEOUT, self.0.recv_from_raw(tag)).await.ok()?.ok()?;
+        Some(*response.downcast().expect("the response has the wrong type"))
+    }
+}
+
+/// A member's links to its peers.
+#[derive(Clone)]
+pub(super) struct Peers {
+    port: PeerPort,
+    local: Arc<Local>,
+    disk: MemDisk,
+    inbox: mpsc::Sender<PeerEvent>,
+    table: Arc<Mutex<Table>>,
+}
+
+#[derive(Default)]
+struct Table {
+    addresses: BTreeMap<NodeId, SocketAddr>,
+    removed: BTreeSet<NodeId>,
+    /// The first and the last ping of each peer's present connection.
+    pings: BTreeMap<NodeId, (Instant, Instant)>,
+}
+
+impl Peers {
+    pub fn open(port: PeerPort, local: Local, disk: MemDisk, inbox: mpsc::Sender<PeerEvent>) -> Self {
+        let peers = Self { port, local: Arc::new(local), disk, inbox, table: Arc::default() };
+        spawn(peers.clone().ping());
+        peers
+    }
+
+    fn table(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn address_of(&self, id: NodeId) -> Option<SocketAddr> {
+        self.table().addresses.get(&id).copied()
+    }
+
+    async fn ping(self) {
+        loop {
+            let peers: Vec<SocketAddr> = self.table().addresses.values().copied().collect();
+            for peer in peers {
+                self.port.send(peer, PACKETS, Packet::Ping(self.local.id)).await;
+            }
+            sleep(PING_INTERVAL).await;
+        }
+    }
+
+    /// Returns false for a member that was removed.
+    fn record_ping(&self, from: NodeId) -> bool {
+        let since = self.active_since(from).unwrap_or_else(now);
+        let mut table = self.table();
+        table.pings.insert(from, (since, now()));
+        !table.removed.contains(&from)
+    }
+
+    async fn deliver(&self, event: PeerEvent) {
+        // This fails if the member has stopped.
+        let _ = self.inbox.send(event).await;
+    }
+
+    /// Stores a snapshot's body durably, and passes the snapshot to raft.
+    async fn receive_snapshot(&self, message: Message, body: &[u8], tag: u64) -> bool {
+        let Message { from, term, body: Body::Snapshot(snapshot), .. } = message else { return false };
+        let name = Paths::received_name(snapshot.meta.last.index);
+        let store = || {
+            let mut file = StagedFile::create(self.disk.clone(), &self.local.snap_dir, &name, tag)?;
+            file.write(body)?;
+            file.sync()?;
+            file.keep()
+        };
+        let Ok(body) = store() else { return false };
+        self.deliver(PeerEvent::SnapshotReceived { from, term, snapshot, body }).await;
+        true
+    }
+}
+
+/// Handles what arrives at a member's peer port.
+pub(super) async fn serve<R: Runtime<PeerNet = Peers>>(member: Handle<R>) {
+    let port = member.shared.peers.port.clone();
+    while let Ok((packet, from)) = port.0.recv_from_raw(PACKETS).await {
+        let Ok(packet) = packet.downcast::<Packet>() else { continue };
+        spawn(handle(member.clone(), *packet, from));
+    }
+}
+
+async fn handle<R: Runtime<PeerNet = Peers>>(member: Handle<R>, packet: Packet, from: SocketAddr) {
+    let peers = &member.shared.peers;
+    let port = &peers.port;
+    match packet {
+        Packet::Raft(message) => {
+            if !peers.table().removed.contains(&message.from) {
+                peers.deliver(PeerEvent::Message(message)).await;
+            }
+        }
+        Packet::Ping(id) => {
+            if !peers.record_ping(id) {
+                port.send(from, PACKETS, Packet::Removed(peers.local.id)).await;
+            }
+        }
+        Packet::Removed(by) => peers.deliver(PeerEvent::TurnedAwayBy(by)).await,
+        Packet::Request(tag, Request::Cluster) => {
+            port.send(from, tag, (member.header().cluster, member.members_known())).await;
+        }
+        Packet::Request(tag, Request::Forwarded(question)) => {
+            port.send(from, tag, member.answer_as_leader(&question).await).await;
+        }
+        Packet::Request(tag, Request::Snapshot(message, body)) => {
+            port.send(from, tag, peers.receive_snapshot(message, &body, tag).await).await;
+        }
+    }
+}
+
+impl PeerNet for Peers {
+    fn send(&self, messages: Vec<Message>) {
+        for message in messages {
+            if let Some(to) = self.address_of(message.to) {
+                let port = self.port.clone();
+                spawn(async move { port.send(to, PACKETS, Packet::Raft(message)).await });
+            }
+        }
+    }
+
+    fn add_peer(&self, id: NodeId, urls: Vec<String>) {
+        if let Some(address) = urls.iter().find_map(|url| address(url)).filter(|_| id != self.local.id) {
+            let mut table = self.table();
+            table.removed.remove(&id);
+            table.addresses.insert(id, address);
+        }
+    }
+
+    fn remove_peer(&self, id: NodeId) {
+        let mut table = self.table();
+        table.removed.insert(id);
+        table.addresses.remove(&id);
+    }
+
+    fn takes_kontiki_snapshots(&self, _: NodeId) -> bool {
+        true
+    }
+
+    fn send_snapshot(&self, to: NodeId, message: Message, body: PathBuf) {
+        let peers = self.clone();
+        spawn(async move {
+            let ok = match (peers.address_of(to), peers.disk.contents(&body)) {
+                (Some(peer), Ok(body)) => peers.port.call(peer, Request::Snapshot(message, body)).await,
+                (None, _) | (_, Err(_)) => None,
+            };
+            peers.deliver(PeerEvent::SnapshotSent { to, ok: ok.unwrap_or(false) }).await;
+        });
+    }
+
+    fn active_since(&self, id: NodeId) -> Option<Instant> {
+        let (first, last) = self.table().pings.get(&id).copied()?;
+        (now().since(last) <= SILENCE_MS_MAX).then_some(first)
+    }
+
+    async fn ask(&self, id: NodeId, question: Question) -> Option<Result<PeerAnswer, Refusal>> {
+        self.port.call(self.address_of(id)?, Request::Forwarded(question)).await
+    }
+}
+
+/// The simulation's time. Destructors may ask after it has ended.
+pub(super) fn now() -> Instant {
+    Instant(TimeHandle::try_current().map_or(0, |time| time.elapsed().as_millis() as u64))
+}
+
+fn address(url: &str) -> Option<SocketAddr> {
+    Url::parse(url).ok()?.host_port().parse().ok()
+}

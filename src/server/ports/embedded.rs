@@ -1,0 +1,100 @@
+//! Runs the server inside another program, on a tokio runtime of its own.
+//!
+//! So the program's tasks can't delay heartbeats, and the end of that runtime ends all of the member's tasks.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+
+use super::{
+    files::Connections,
+    listen::InProcess,
+    open::{Sockets, resolve_port},
+    server::{Host, Phase, Server},
+    startup_log,
+    threads::Threads,
+};
+use crate::{
+    error::Fault,
+    membership::urls::Url,
+    server::{member::Exit, settings::Config},
+};
+
+/// What an embedded server has reached.
+pub(crate) enum Progress {
+    /// Its data directory is open, and it listens for clients at these URLs.
+    Started(Vec<Url>),
+    /// It serves clients.
+    Ready,
+}
+
+/// Serves until `stop` gets a value or is dropped, or the member stops by itself. Blocks the calling thread. On return,
+/// the member's threads have ended, and its ports and files are closed.
+pub(crate) fn run(
+    config: Config,
+    in_process: InProcess,
+    stop: oneshot::Receiver<()>,
+    report: impl Fn(Progress),
+) -> Exit {
+    let runtime =
+        match tokio::runtime::Builder::new_multi_thread().thread_name("kontiki").enable_all().build() {
+            Ok(runtime) => runtime,
+            Err(error) => return Exit::Fault(Fault::io("start the runtime", error)),
+        };
+    let threads = Arc::new(Threads::default());
+    let exit = runtime.block_on(async {
+        tokio::select! {
+            biased;
+            () = threads.panicked() => {
+                Exit::Fault(Fault::Refused("the member panicked: this is a bug, please report it".into()))
+            }
+            exit = serve(config, in_process, Arc::clone(&threads), stop, report) => exit,
+        }
+    });
+    // The network goes first: after a fault, the member must not answer any more.
+    drop(runtime);
+    threads.join();
+    exit
+}
+
+async fn serve(
+    config: Config,
+    in_process: InProcess,
+    threads: Arc<Threads>,
+    mut stop: oneshot::Receiver<()>,
+    report: impl Fn(Progress),
+) -> Exit {
+    // A start may wait for discovery or for peers.
+    let (server, client_urls) = tokio::select! {
+        biased;
+        _ = &mut stop => return Exit::Stopped,
+        started = start(config, in_process, threads) => match started {
+            Ok(started) => started,
+            Err(fault) => return Exit::Fault(fault),
+        },
+    };
+    report(Progress::Started(client_urls));
+    let peers = server.handle().peers().clone();
+    let report = |phase| match phase {
+        Phase::Ready => report(Progress::Ready),
+        Phase::Stopping => {}
+    };
+    let ended = server.run(stop, None, report).await;
+    peers.stop();
+    ended.err().unwrap_or(Exit::Stopped)
+}
+
+async fn start(
+    mut config: Config,
+    in_process: InProcess,
+    threads: Arc<Threads>,
+) -> Result<(Server, Vec<Url>), Fault> {
+    startup_log::settings(&config);
+    let sockets = Sockets { in_process: Some(in_process), ..Sockets::bind(&config).await? };
+    for url in config.listen_client.iter_mut().chain(&mut config.advertise_client) {
+        *url = resolve_port(url, &sockets.clients);
+    }
+    let client_urls = config.listen_client.clone();
+    let host = Host { sockets, connections: Connections::within_limit(), set_level: None, threads };
+    Ok((Server::start(config, host, None).await?, client_urls))
+}

@@ -1,0 +1,101 @@
+//! Turns a [`Config`] into the options of the member and of its listeners.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use super::{
+    files::Connections,
+    listen::{STREAMS_MAX, ServeOptions},
+    startup_log::texts,
+};
+use crate::{
+    error::Fault,
+    server::{
+        member::jwt,
+        settings::{Bcrypt, Config, Limits, MemberOptions, config::InitialState},
+    },
+    storage::{OsDisk, Paths, wal},
+};
+
+pub(super) fn peer_options(connections: Connections) -> ServeOptions {
+    ServeOptions {
+        write_timeout: Some(Duration::from_secs(5)),
+        grace: Duration::from_millis(100),
+        connections_max: connections.peers_max,
+        ..ServeOptions::default()
+    }
+}
+
+/// etcd's rule if the flag is not given.
+const PING_TIME_MIN: Duration = Duration::from_secs(300);
+
+pub(super) fn client_options(config: &Config, connections: Connections) -> ServeOptions {
+    let ports = config.listen_client.len() + config.listen_client_http.len() + config.listen_metrics.len();
+    let ping_time_min = config.keepalive.min_time;
+    ServeOptions {
+        // The default of the flag.
+        concurrent_streams_max: match config.concurrent_streams_max {
+            u32::MAX => STREAMS_MAX,
+            streams => streams,
+        },
+        ping_time_min: Some(if ping_time_min.is_zero() { PING_TIME_MIN } else { ping_time_min }),
+        connections_max: connections.clients_max / ports.max(1),
+        keepalive_interval: (!config.keepalive.interval.is_zero()).then_some(config.keepalive.interval),
+        keepalive_timeout: config.keepalive.timeout,
+        ..ServeOptions::default()
+    }
+}
+
+/// Turns the flags into the options of the member.
+pub(super) fn member_options(config: &Config) -> Result<MemberOptions, Fault> {
+    let cluster = match config.initial_members() {
+        Ok(members) => members,
+        // A member that has data does not need them.
+        Err(_) if wal::exists(&OsDisk, &Paths::new(&config.data_dir, config.wal_dir.as_deref()).wal)? => {
+            BTreeMap::new()
+        }
+        Err(error) => return Err(Fault::Refused(error.to_string())),
+    };
+    let limits = Limits {
+        request_bytes_max: config.request_bytes_max as usize,
+        txn_ops_max: config.txn_ops_max,
+        quota_bytes_max: config.quota_bytes(),
+        lease_ttl_min: crate::lease::ttl_min(config.election_ms),
+        leaderless_max: Duration::from_millis(3 * config.election_ms),
+        slow_request: config.warn_unary,
+        ..Limits::default()
+    };
+    let defaults = MemberOptions::new(&config.name, config.data_dir.clone());
+    Ok(MemberOptions {
+        wal_dir: config.wal_dir.clone(),
+        peer_urls: texts(&config.advertise_peer),
+        client_urls: texts(&config.advertise_client),
+        cluster,
+        cluster_given: ["initial-cluster", "initial-cluster-token"]
+            .iter()
+            .any(|flag| config.given.contains(flag)),
+        own_names: !config.discovery.srv.is_empty(),
+        token: config.initial_cluster_token.clone(),
+        existing: config.initial_state == InitialState::Existing,
+        force_new_cluster: config.force_new_cluster,
+        tick_ms: config.heartbeat_ms,
+        election_ticks: config.election_ticks(),
+        pre_vote: config.pre_vote,
+        snapshot_entries: config.snapshot_count,
+        catchup_entries: config.snapshot_catchup_entries,
+        limits,
+        strict_reconfig_check: config.strict_reconfig_check,
+        learners_max: config.learners_max,
+        retention: config.auto_compaction().map_err(|e| Fault::Refused(e.to_string()))?,
+        watch_progress: config.watch_progress_interval,
+        compaction_batch: config.compaction_batch,
+        compaction_pause: config.compaction_sleep,
+        wals_max: config.wals_max as usize,
+        snapshots_max: config.snapshots_max as usize,
+        token_signer: jwt::of_flag(&config.auth_token)?,
+        token_ttl: config.auth_token_ttl,
+        slow_apply: config.warn_apply,
+        readers: std::thread::available_parallelism().map_or(1, |processors| (processors.get() / 2).max(1)),
+        password_hasher: Arc::new(Bcrypt(u32::try_from(config.bcrypt_cost).unwrap_or(u32::MAX))),
+        ..defaults
+    })
+}

@@ -1,0 +1,289 @@
+//! A member with its listeners: starts both, and stops them in order. It changes nothing that is shared by the process.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use axum::Router;
+use futures_util::future::BoxFuture;
+use tokio::{sync::watch, task::JoinSet};
+use tower::Service;
+
+use super::{
+    Production,
+    files::Connections,
+    http::{self, Access, Endpoints},
+    listen::{self, Port, ServeOptions},
+    open::{Sockets, Transport},
+    options::{client_options, member_options, peer_options},
+    peers::PeerPort,
+    startup_log, takeover,
+    threads::Threads,
+};
+use crate::{
+    error::Fault,
+    runtime::Runtime as _,
+    server::{
+        api::{Grpc, PerConnection, Spans},
+        discovery, gateway,
+        member::{Exit, Handle, Running, start},
+        net::{Secure, Tls},
+        peer,
+        settings::{Config, SetLevel, config::InitialState},
+    },
+    storage::{Disk, OsDisk, Paths, SyncOption, wal},
+};
+
+/// A server that stops waits this long for in-flight requests.
+const GRACE: Duration = Duration::from_secs(5);
+/// Then it may take this long to flush its backend and save its index, which makes the next start fast.
+const CLOSE_MAX: Duration = Duration::from_secs(30);
+
+/// What managed membership adds to a server.
+pub(super) trait Hooks: Send + Sync {
+    /// The member has started. Returns the routes to add to the peer port.
+    fn started(&self, handle: &Handle<Production>) -> Result<Router, Fault>;
+    /// Awaited after the member is ready, before it serves clients.
+    fn before_serving(&self) -> BoxFuture<'_, ()>;
+    /// Awaited after a signal, while the member still serves.
+    fn before_stopping(&self) -> BoxFuture<'_, ()>;
+}
+
+/// What a server gets from the program that runs it.
+pub(super) struct Host {
+    pub sockets: Sockets,
+    pub connections: Connections,
+    /// Changes the log level, if the program allows that.
+    pub set_level: Option<SetLevel>,
+    pub threads: Arc<Threads>,
+}
+
+/// What a running server reports to that program.
+#[derive(Clone, Copy)]
+pub(super) enum Phase {
+    /// It serves clients from now on.
+    Ready,
+    /// It has begun to stop.
+    Stopping,
+}
+
+pub(super) struct Server {
+    running: Running<Production>,
+    listeners: JoinSet<()>,
+    stop: watch::Sender<bool>,
+    /// Starts to serve clients, once the member is ready.
+    clients: Option<ServeClients>,
+    /// Traces of requests.
+    spans: Option<Arc<Spans>>,
+}
+
+type ServeClients = Box<dyn FnOnce(&mut Server) + Send>;
+
+impl Server {
+    pub async fn start(mut config: Config, host: Host, hooks: Option<&dyn Hooks>) -> Result<Self, Fault> {
+        let Host { sockets, connections, set_level, threads } = host;
+        check_features(&config)?;
+        let tls = Transport::prepare(&config)?;
+        let runtime = production(&config, &tls).with_threads(threads);
+        find_initial_members(&mut config, &runtime.disk(), &tls.peers).await?;
+        let config = &config;
+        let options = member_options(config)?;
+        takeover::at_start(config, &tls.peers).await?;
+        let spans = start_tracing(config)?;
+        let running = start(runtime.clone(), options).await?;
+        let (stop, stopped) = watch::channel(false);
+        let listeners = JoinSet::new();
+        let mut server = Self { running, listeners, stop, clients: None, spans: spans.clone() };
+        let handle = server.running.handle.clone();
+        handle.watch_storage()?;
+        start_metrics(&handle, config);
+        startup_log::addresses(config);
+
+        let grpc = Grpc::with_spans(handle.clone(), spans);
+        let gateway = config
+            .enable_grpc_gateway
+            .then(|| gateway::router(handle.clone(), grpc.clone(), handle.metrics()));
+        let endpoints = |metrics_only: bool| {
+            Arc::new(Endpoints {
+                service: Arc::new(handle.clone()),
+                metrics: handle.metrics(),
+                access: Access { cors: config.cors.clone(), hosts: config.host_whitelist.clone() },
+                gateway: gateway.clone().filter(|_| !metrics_only),
+                profiles: config.enable_pprof,
+                set_level: set_level.clone(),
+                metrics_only,
+            })
+        };
+        let all = match config.listen_client_http.is_empty() {
+            true => http::client_router(grpc, endpoints(false)),
+            false => http::grpc_router(grpc, endpoints(false)),
+        };
+        let peers = PeerPort::new(config, peer_routes(&handle, hooks)?, &all);
+        let secure = Arc::new(Secure::new(tls.peers, "peer", !config.peer_tls.skip_client_san));
+        for bound in sockets.peers {
+            server.listen(bound.port(&secure, false), peers.clone(), peer_options(connections), &stopped);
+        }
+
+        let options = client_options(config, connections);
+        let secure = Arc::new(Secure::new(Arc::clone(&tls.clients), "client", true));
+        for bound in sockets.metrics {
+            let metrics = http::http_router::<Router>(endpoints(true));
+            server.listen(bound.port(&secure, false), metrics, options, &stopped);
+        }
+        // As in etcd, clients that connect too early wait in the queue of the listener.
+        let http_only = http::http_router::<Router>(endpoints(false));
+        let secure = Arc::new(Secure::new(tls.clients, "client", false));
+        let names_are_users = config.client_tls.client_cert_auth;
+        server.clients = Some(Box::new(move |server| {
+            for bound in sockets.clients {
+                bound.log_serving();
+                server.listen(bound.port(&secure, names_are_users), all.clone(), options, &stopped);
+            }
+            for bound in sockets.clients_http {
+                bound.log_serving();
+                server.listen(bound.port(&secure, names_are_users), http_only.clone(), options, &stopped);
+            }
+            if let Some(sockets) = sockets.in_process {
+                server.listeners.spawn(listen::serve_in_process(sockets, all, options, until(stopped)));
+            }
+        }));
+        Ok(server)
+    }
+
+    fn listen<S, B>(&mut self, port: Port, service: S, options: ServeOptions, stopped: &watch::Receiver<bool>)
+    where
+        S: Service<axum::http::Request<hyper::body::Incoming>, Response = axum::http::Response<B>>
+            + PerConnection
+            + Clone
+            + Send
+            + Sync
+            + 'static,
+        S::Future: Send + 'static,
+        S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+        B: hyper::body::Body<Data = bytes::Bytes> + Send + 'static,
+        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+    {
+        self.listeners.spawn(listen::serve(port, service, options, until(stopped.clone())));
+    }
+
+    pub fn handle(&self) -> &Handle<Production> {
+        &self.running.handle
+    }
+
+    /// Serves until `stop` completes, and returns its output; or until the member stops by itself.
+    pub async fn run<T>(
+        mut self,
+        stop: impl Future<Output = T>,
+        hooks: Option<&dyn Hooks>,
+        report: impl Fn(Phase),
+    ) -> Result<T, Exit> {
+        let handle = self.running.handle.clone();
+        let ready = async || {
+            handle.ready().await;
+            if let Some(hooks) = hooks {
+                hooks.before_serving().await;
+            }
+        };
+        // One future for all rounds of the loop. With one for each, a signal between two rounds would be lost.
+        let mut stop = pin!(stop);
+        let ended = loop {
+            tokio::select! {
+                biased;
+                exit = self.running.exit() => break Err(exit),
+                cause = &mut stop => break Ok(cause),
+                () = ready(), if self.clients.is_some() => {
+                    if let Some(start) = self.clients.take() {
+                        start(&mut self);
+                    }
+                    tracing::info!("ready to serve client requests");
+                    report(Phase::Ready);
+                }
+            }
+        };
+        report(Phase::Stopping);
+        if matches!(ended, Err(Exit::Fault(_))) {
+            // Stop at once: after a fault, nothing that this member says to peers and clients can be trusted.
+            return ended;
+        }
+        if ended.is_ok() {
+            if let Some(hooks) = hooks {
+                hooks.before_stopping().await;
+            }
+            self.running.handle.hand_over().await;
+        }
+        self.stop.send_replace(true);
+        let closed = async { while self.listeners.join_next().await.is_some() {} };
+        let _ = tokio::time::timeout(GRACE, closed).await;
+        if let Some(spans) = self.spans.take() {
+            // It blocks. If it panics, some traces are missing.
+            let _ = tokio::task::spawn_blocking(move || spans.stop()).await;
+        }
+        let handle = self.running.handle.clone();
+        self.running.stop().await;
+        if ended.is_ok() {
+            let _ = tokio::time::timeout(CLOSE_MAX, handle.close()).await;
+        }
+        tracing::info!("this member has stopped");
+        ended
+    }
+}
+
+/// Refuses options that need a Cargo feature which this build lacks.
+fn check_features(config: &Config) -> Result<(), Fault> {
+    let refuse = |flag: &str, feature: &str| {
+        Err(Fault::Refused(format!("--{flag} needs the Cargo feature {feature:?}, which this build lacks")))
+    };
+    if config.enable_pprof && !cfg!(feature = "profiling") {
+        return refuse("enable-pprof", "profiling");
+    }
+    if config.tracing.enabled && !cfg!(feature = "distributed-tracing") {
+        return refuse("enable-distributed-tracing", "distributed-tracing");
+    }
+    Ok(())
+}
+
+fn production(config: &Config, tls: &Transport) -> Production {
+    let election = Duration::from_millis(config.election_ms);
+    let disk = SyncOption::new(OsDisk, !config.unsafe_no_fsync);
+    Production::new(election, config.extensive_metrics, Arc::clone(&tls.peers), disk)
+}
+
+fn start_tracing(config: &Config) -> Result<Option<Arc<Spans>>, Fault> {
+    let spans = config.tracing.enabled.then(|| Spans::start(&config.tracing)).transpose();
+    spans.map_err(|e| Fault::Refused(format!("--distributed-tracing-address: {e}")))
+}
+
+fn peer_routes(handle: &Handle<Production>, hooks: Option<&dyn Hooks>) -> Result<Router, Fault> {
+    let routes = peer::peer_router(handle.peers(), Arc::new(handle.clone()));
+    Ok(routes.merge(hooks.map_or(Ok(Router::new()), |hooks| hooks.started(handle))?))
+}
+
+fn start_metrics(handle: &Handle<Production>, config: &Config) {
+    handle.feed_metrics();
+    for (name, stage, on) in config.gates.all() {
+        handle.metrics().server.feature_enabled.with_label_values(&[name, stage]).set(on.into());
+    }
+}
+
+/// Finds and checks the initial members before anything is written. Once there is a WAL, the flags about them are
+/// ignored.
+async fn find_initial_members(config: &mut Config, disk: &impl Disk, tls: &Arc<Tls>) -> Result<(), Fault> {
+    let paths = Paths::new(&config.data_dir, config.wal_dir.as_deref());
+    let only_bootstrapped = disk.exists(&paths.founding).unwrap_or(false);
+    if only_bootstrapped || !wal::exists(disk, &paths.wal)? {
+        discovery::find_members(config, only_bootstrapped).await?;
+        config.initial_roster().map_err(|e| Fault::Refused(e.to_string()))?;
+        if config.initial_state == InitialState::Existing {
+            takeover::check_others(config, tls).await?;
+        }
+    } else if config.discovery.is_asked() {
+        tracing::warn!("discovery token is ignored since cluster already initialized; valid logs are found");
+    }
+    tracing::info!(
+        data_dir = %paths.data.display(), wal_dir = %paths.wal.display(), "opening the data directory"
+    );
+    Ok(())
+}
+
+async fn until(mut stopped: watch::Receiver<bool>) {
+    // If the sender is gone, the server has stopped, too.
+    let _ = stopped.wait_for(|stop| *stop).await;
+}

@@ -1,0 +1,150 @@
+//! A member's threads. In a server they end with the process; a program that embeds a member ends and joins them.
+#![allow(clippy::disallowed_types, reason = "this is what stands behind the runtime's workers")]
+
+use std::{
+    io,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{Mutex, PoisonError},
+    thread::{self, JoinHandle},
+    time::{Duration, Instant},
+};
+
+use tokio::sync::{mpsc, oneshot, watch};
+
+/// The threads of one member.
+#[derive(Default)]
+pub(super) struct Threads {
+    /// Each with what asks it to end.
+    running: Mutex<Vec<(oneshot::Sender<()>, JoinHandle<()>)>>,
+    panicked: watch::Sender<bool>,
+}
+
+impl Threads {
+    /// Runs `work` on a new thread. It has to return when its [`Stop`] says so.
+    pub fn spawn(&self, name: &str, work: impl FnOnce(Stop) + Send + 'static) -> io::Result<()> {
+        let (stop, stopped) = oneshot::channel();
+        let alarm = self.panic_alarm();
+        let run = move || alarm.check(catch_unwind(AssertUnwindSafe(|| work(Stop(Some(stopped))))));
+        let thread = thread::Builder::new().name(name.into()).spawn(run)?;
+        self.running.lock().unwrap_or_else(PoisonError::into_inner).push((stop, thread));
+        Ok(())
+    }
+
+    /// Waits until each thread has done the jobs in its queue and has ended.
+    pub fn join(&self) {
+        let running = std::mem::take(&mut *self.running.lock().unwrap_or_else(PoisonError::into_inner));
+        for (stop, thread) in running {
+            let _ = stop.send(());
+            thread.thread().unpark();
+            // `spawn` has caught its panic.
+            let _ = thread.join();
+        }
+    }
+
+    pub fn panic_alarm(&self) -> PanicAlarm {
+        PanicAlarm(self.panicked.clone())
+    }
+
+    /// Completes when one of the member's threads or tasks has panicked.
+    pub async fn panicked(&self) {
+        // `self` holds a sender.
+        let _ = self.panicked.subscribe().wait_for(|panicked| *panicked).await;
+    }
+}
+
+/// Reports a panic to [`Threads::panicked`].
+pub(super) struct PanicAlarm(watch::Sender<bool>);
+
+impl PanicAlarm {
+    pub fn check(&self, ended: thread::Result<()>) {
+        if ended.is_err() {
+            self.0.send_replace(true);
+        }
+    }
+}
+
+/// Lets a thread wait, until [`Threads::join`] ends it. None once nobody can call that any more.
+pub(super) struct Stop(Option<oneshot::Receiver<()>>);
+
+impl Stop {
+    /// Waits for the next job. None if all senders are gone, or if the queue is empty and the thread is to end.
+    pub fn recv<T>(&mut self, inbox: &mut mpsc::UnboundedReceiver<T>) -> Option<T> {
+        futures_executor::block_on(async {
+            if let Some(stop) = &mut self.0 {
+                tokio::select! {
+                    biased;
+                    job = inbox.recv() => return job,
+                    asked = stop => if asked.is_ok() { return None },
+                }
+            }
+            self.0 = None;
+            inbox.recv().await
+        })
+    }
+
+    /// Waits for `duration`. False if the thread is to end.
+    pub fn sleep(&mut self, duration: Duration) -> bool {
+        let end = Instant::now() + duration;
+        loop {
+            if self.0.as_mut().is_some_and(|stop| stop.try_recv().is_ok()) {
+                return false;
+            }
+            let Some(left) = end.checked_duration_since(Instant::now()) else { return true };
+            thread::park_timeout(left);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures_executor::block_on;
+    use tokio::sync::mpsc;
+
+    use super::Threads;
+
+    #[test]
+    fn join_lets_queued_jobs_finish_and_wakes_sleepers() {
+        let threads = Threads::default();
+        let (jobs, mut inbox) = mpsc::unbounded_channel();
+        let (done, results) = std::sync::mpsc::channel();
+        let work = move |mut stop: super::Stop| {
+            while let Some(job) = stop.recv(&mut inbox) {
+                done.send(job).unwrap();
+            }
+        };
+        threads.spawn("worker", work).unwrap();
+        threads.spawn("sleeper", |mut stop| while stop.sleep(Duration::from_secs(3600)) {}).unwrap();
+        (0..100).for_each(|job| jobs.send(job).unwrap());
+        threads.join();
+        assert!(results.iter().eq(0..100));
+    }
+
+    #[test]
+    fn a_worker_outlives_its_runtime() {
+        let threads = Threads::default();
+        let (jobs, mut inbox) = mpsc::unbounded_channel();
+        let (done, results) = std::sync::mpsc::channel();
+        let (go, gate) = std::sync::mpsc::channel();
+        let work = move |mut stop: super::Stop| {
+            gate.recv().unwrap();
+            done.send(stop.recv(&mut inbox)).unwrap();
+        };
+        threads.spawn("worker", work).unwrap();
+        drop(threads);
+        go.send(()).unwrap();
+        assert!(results.recv_timeout(Duration::from_millis(50)).is_err());
+        jobs.send(7).unwrap();
+        assert_eq!(results.recv().unwrap(), Some(7));
+    }
+
+    #[test]
+    fn a_panic_is_reported() {
+        let threads = Threads::default();
+        threads.spawn("worker", |_| panic!("on purpose")).unwrap();
+        threads.join();
+        assert!(*threads.panicked.borrow());
+        block_on(threads.panicked());
+    }
+}
