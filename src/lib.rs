@@ -22,6 +22,7 @@
 #![cfg_attr(any(madsim, fuzzing, not(feature = "cli")), allow(dead_code, unused_imports))]
 
 pub mod auth;
+mod deprecated;
 pub mod embed;
 pub mod error;
 pub mod framed;

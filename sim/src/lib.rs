@@ -28,6 +28,7 @@
 pub mod base;
 pub mod clients;
 pub mod cluster;
+mod deprecated;
 pub mod drivers;
 pub mod managed;
 pub mod nemesis;
@@ -35,4 +36,5 @@ pub mod plan;
 pub mod run;
 pub mod tools;
 
+pub use deprecated::*;
 pub use judge::{check, history};

@@ -44,6 +44,8 @@ pub use needs::Need;
 pub use spans::Spans;
 pub use store::{AuthStore, Who};
 pub use tokens::{Tokens, index_of};
+
+pub use crate::deprecated::auth::*;
 pub(crate) use tokens::{uses_preceding_index, with_preceding_index};
 
 /// The user that must exist, with the role of the same name, before authorization can be turned on.

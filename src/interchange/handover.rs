@@ -123,6 +123,7 @@ pub fn hand_over<D: Disk>(disk: &D, from: &Paths, to: &Paths, tables: &impl Tabl
 /// Copies a stopped member's tables into `copy`, which is empty, and applies the entries that only its log has. Entries
 /// that are not known to be committed are applied, too, up to the first change of the members. Clients may have been
 /// told that they succeeded.
+#[deprecated = "no command uses it; start the member, or use `kontiki utl`, which reads its log without a copy"]
 pub fn caught_up<D: Disk, B: Backend>(
     disk: &D,
     from: &Paths,

@@ -38,6 +38,7 @@ pub use backup::{Checksum, Summary, check_version, checksum, has_checksum, summa
 pub use backup_stream::{Plan, Sweep};
 pub use examine::{Finding, examine};
 pub(crate) use for_etcd::ForEtcd;
+#[allow(deprecated)]
 pub use handover::{Handed, caught_up, hand_over, take_over};
 pub use inspect::{Inspection, inspect};
 pub use member::{NewMember, make_member};

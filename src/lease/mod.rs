@@ -30,6 +30,8 @@ mod expirer;
 pub use book::{Book, Lease};
 pub use expirer::{Expirer, ExpirerOptions, Renewal};
 
+pub use crate::deprecated::lease::*;
+
 use crate::types::LeaseId;
 
 /// The largest TTL in seconds, as in etcd.

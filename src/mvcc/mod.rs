@@ -63,6 +63,8 @@ pub use txn::check_revision;
 pub use values::{KvRef, Malformed};
 pub use write::Writer;
 
+pub use crate::deprecated::mvcc::*;
+
 /// Why an operation failed. The two kinds stay apart, because a refusal is a reply and a fault stops the node.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {

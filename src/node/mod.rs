@@ -46,3 +46,5 @@ pub use self::{
     event::*,
     options::NodeOptions,
 };
+
+pub use crate::deprecated::node::*;

@@ -97,3 +97,5 @@ mod reads;
 pub use self::core::Raft;
 pub use api::*;
 pub use message::*;
+
+pub use crate::deprecated::raft::*;

@@ -23,6 +23,8 @@ mod task;
 
 pub use task::Task;
 
+pub use crate::deprecated::runtime::*;
+
 /// What the links to peers need to know of this member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Local {

@@ -1,22 +1,23 @@
-//! The shells: what moves values between clients, peers, disks and the pure machines.
+//! The server: I/O around the pure modules, for clients, peers and disks.
 //!
 //! [`start`] boots a member on any [`Runtime`](crate::runtime::Runtime) and hands out its [`Handle`]. In production,
 //! [`ports`] puts listeners, links to peers and signals around it.
 //!
 //! | folder | holds | may import |
 //! |---|---|---|
-//! | `settings` | what the operator asked for | |
-//! | `metrics` | what is counted | |
+//! | `settings` | configuration | |
+//! | `metrics` | Prometheus metrics | |
 //! | `net` | what both ends of a connection need, TLS included | `settings` |
-//! | `discovery` | who the first members of a cluster are, if not the flags say it | `settings`, `net` |
+//! | `discovery` | finding the initial members by DNS or a discovery service | `settings`, `net` |
 //! | `api` | gRPC handlers over a [`MemberApi`](api::MemberApi) | `settings` |
 //! | `gateway` | the same as JSON | `api`, `net`, `metrics` |
 //! | `member` | one running member | `api`, `settings` |
 //! | `peer` | etcd's peer protocol | `api`, `net`, `metrics` |
 //! | `ports` | listeners, HTTP endpoints, signals | all of these |
-//! | `proxy` | processes between clients and a cluster | `ports`, `discovery`, `net`, `metrics` |
+//! | `proxy` | the gRPC proxy and the TCP gateway | `ports`, `discovery`, `net`, `metrics` |
 //!
-//! Invariant: nothing here decides what another replica would have to decide alike.
+//! These modules make decisions that are local to a member: admission, quota checks, timeouts, how to recover, and what to
+//! propose. What an entry does to the replicated state is decided in the pure modules, so that all members apply it alike.
 
 pub mod api;
 #[cfg(not(madsim))]
@@ -37,3 +38,5 @@ pub mod proxy;
 pub mod settings;
 
 pub use member::{Exit, Handle, Running, start};
+
+pub use crate::deprecated::server::*;

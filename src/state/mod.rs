@@ -42,3 +42,5 @@ pub use command::*;
 pub use machine::{Machine, MachineOptions};
 pub use snapshot::{Rows, SNAPSHOT_MAGIC, decode_rows, encode_rows, index_in, position, put_position};
 pub use state::{Current, State};
+
+pub use crate::deprecated::state::*;

@@ -57,6 +57,8 @@ use bytes::Bytes;
 
 pub use hub::{DUPLICATE_ID, EMPTY_RANGE, Hub};
 
+pub use crate::deprecated::watch::*;
+
 use crate::{
     error::{Fault, Refusal},
     mvcc::{self, Event, KvBytes, Store},

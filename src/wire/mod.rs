@@ -29,6 +29,8 @@ pub mod raftpb {
 #[allow(missing_docs, clippy::all)]
 pub mod walpb {
     tonic::include_proto!("walpb");
+
+    pub use crate::deprecated::walpb::*;
 }
 
 /// The payloads of the log's entries.

@@ -3,4 +3,5 @@
 //! The simulator and `tests/kill9` (real processes) fill the same [`history::History`], and the same oracles judge it.
 
 pub mod check;
+mod deprecated;
 pub mod history;

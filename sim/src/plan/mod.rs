@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::fault::{Fault, Flags, Moment, Who};
 use self::link::Link;
+pub(crate) use self::workload::clients;
 use crate::base::units::{Address, Micros};
 
 /// A whole run.

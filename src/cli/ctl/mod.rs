@@ -49,10 +49,13 @@ use super::{
     fail::{self, Exit, Failure, Outcome},
     gnu_flags::{self as flags, Flags, Refused},
     output::{self, Printer, Reply},
-    tree::{API_VERSION, VERSION},
     unary::Unary,
 };
 use crate::wire::etcdserverpb::{self as pb, downgrade_request::DowngradeAction};
+
+// Old public paths.
+pub use super::tree::{API_VERSION, VERSION};
+pub use crate::go::parse_duration;
 
 /// Runs a line, without the program's name; returns the exit code.
 pub fn main(line: &[String]) -> i32 {

@@ -65,6 +65,8 @@ pub use status::*;
 pub use timer::*;
 pub use watch_stream::*;
 
+pub use crate::deprecated::api::*;
+
 use std::sync::Arc;
 
 use budget::Budget;

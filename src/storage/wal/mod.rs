@@ -51,6 +51,8 @@ use std::path::Path;
 pub use recover::{Recovered, Survey, read, survey};
 pub use writer::Wal;
 
+pub use crate::deprecated::wal::*;
+
 pub(crate) use extent::{EndMark, check_end, forget_end};
 pub(crate) use salvage::{Remains, salvage};
 pub(super) use segment::hex;

@@ -9,7 +9,7 @@
 //! | [`raft`] | one leader a term, logs match, what is committed stays, what is acknowledged is durable |
 //! | [`members`] | members are what was asked for, and the list of them is what raft counts by |
 //! | [`state_hash`] | what has applied the same is the same |
-//! | [`linear`] | keys and transactions are linearizable; serializable reads are of some moment; nothing is done twice |
+//! | [`kv::linear`] | keys and transactions are linearizable; serializable reads are of some moment; nothing is done twice |
 //! | [`compaction`] | what is gone is refused, what is not gone is served |
 //! | [`watch`] | ordered, unique, atomic, reliable, bookmarkable, true |
 //! | [`lease`] | leases end, not early, and stay ended |
@@ -37,10 +37,7 @@ pub mod violation;
 use std::path::Path;
 
 pub use self::violation::Violation;
-use self::{
-    auth::authz,
-    kv::{compaction, linear, watch},
-};
+pub use crate::deprecated::check::*;
 use crate::history::History;
 
 /// What the oracles found.
@@ -67,17 +64,17 @@ impl Report {
 pub fn all(history: &History) -> Report {
     let responses: usize = history.watches.iter().map(|watch| watch.responses.len()).sum();
     let looked_at = history.ops.len() + responses + history.messages.len() + history.applied.len();
-    let timeline = linear::timeline(history);
+    let timeline = kv::linear::timeline(history);
     // What members do wrong shows to clients; not the other way round.
     let mut violations = raft::check(history);
     violations.extend(members::check(history));
     violations.extend(state_hash::check(history));
     violations.extend(timeline.violations.iter().cloned());
-    violations.extend(compaction::check_with(history, &timeline));
-    violations.extend(watch::check_with(history, &timeline));
+    violations.extend(kv::compaction::check_with(history, &timeline));
+    violations.extend(kv::watch::check_with(history, &timeline));
     violations.extend(lease::check_with(history, &timeline));
     violations.extend(locks::check_with(history, &timeline));
-    violations.extend(authz::check_with(history, &timeline));
+    violations.extend(auth::authz::check_with(history, &timeline));
     violations.extend(revision::check(history));
     violations.extend(liveness::check(history));
     let first = history.settings.first_revision;

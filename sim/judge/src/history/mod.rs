@@ -33,6 +33,8 @@ pub use self::{
     outcome::Outcome,
 };
 
+pub use crate::deprecated::history::*;
+
 /// Microseconds since the recording's start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]

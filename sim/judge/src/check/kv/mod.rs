@@ -14,3 +14,5 @@ mod replay;
 pub mod request;
 pub mod types;
 pub mod watch;
+
+pub use crate::deprecated::kv::*;

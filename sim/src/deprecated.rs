@@ -1,0 +1,69 @@
+//! Old public paths of modules that have moved into folders. The crate's root re-exports them, and nothing here uses them.
+
+/// Deprecated modules: `old = folder::new;` re-exports all that the new module has, and what follows in braces.
+macro_rules! moved {
+    ($($old:ident = $folder:ident::$new:ident $({ $($more:item)+ })?;)+) => {$(
+        #[doc = concat!("The old path of [`crate::", stringify!($folder), "::", stringify!($new), "`].")]
+        #[deprecated = concat!("use `", stringify!($folder), "::", stringify!($new), "`")]
+        pub mod $old {
+            #[allow(unused_imports, reason = "some modules have no public item")]
+            pub use crate::$folder::$new::*;
+            $($($more)+)?
+        }
+    )+};
+}
+
+moved! {
+    backend = cluster::backend;
+    cli = tools::cli;
+    client = clients::client { pub use crate::base::units::CLIENTS; };
+    clock = cluster::clock;
+    coverage = run::coverage;
+    host = drivers::host {
+        pub use crate::base::units::Micros;
+
+        /// A request with a client's token.
+        #[deprecated = "use `drivers::host::with_proof`"]
+        pub fn with_token<T>(message: T, token: Option<&str>) -> tonic::Request<T> {
+            with_proof(message, token.map(|token| Proof::Token(token.to_owned())).as_ref())
+        }
+    };
+    leaks = drivers::leaks;
+    lock = base::lock;
+    moments = cluster::moments;
+    net = cluster::net {
+        pub use crate::{base::units::{Address, address_of, peer_url}, plan::link::Link};
+    };
+    panics = base::panics;
+    probe = cluster::probe;
+    report = tools::report;
+    rng = base::rng;
+    rule = check::rules;
+    runtime = cluster::seams { pub use crate::cluster::pace::Pace; };
+    rush = clients::rush;
+    sessions = clients::sessions;
+    shrink = tools::shrink;
+    storm = drivers::storm;
+    stream = clients::stream;
+    swarm = plan::swarm;
+    workload = clients::worker { pub use crate::clients::names::key; };
+    world = cluster::world;
+    zoo = tools::zoo;
+}
+
+#[cfg(madsim)]
+moved! { whole = drivers::whole; }
+
+/// The old path of what draws the clients' steps.
+#[deprecated = "use `plan::swarm`, which draws a whole plan"]
+pub mod mood {
+    use crate::{
+        base::{rng::Rng, units::Micros},
+        plan::{Knobs, Step},
+    };
+
+    /// The steps of all clients of a run.
+    pub fn clients(rng: &Rng, knobs: &Knobs, calm_from: Micros, steps_max: u64) -> Vec<Vec<Step>> {
+        crate::plan::clients(rng, knobs, calm_from, steps_max)
+    }
+}
