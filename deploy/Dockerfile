@@ -3,7 +3,7 @@ FROM rust:1.95-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends busybox-static ca-certificates clang
 WORKDIR /src
 COPY . .
-RUN deploy/image "$(make build)" /image
+RUN cargo build --locked --release && deploy/image target/release/kontiki /image
 
 # As in etcd's image, the command is the program with its flags, and root runs it unless another user is asked for.
 FROM scratch
