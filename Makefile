@@ -1,92 +1,111 @@
 # `make run` and `make test` are all that a fresh machine needs; the other targets are for daily work.
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
-# Said twice so that a failure of tools/setup ends the recipe.
-DEPS = deps="$$(tools/setup)"; eval "$$deps"
-RELEASE = $(DEPS); cargo build --locked --release --bin kontiki
+# In two steps, so that a failure of tools/setup ends the recipe.
+SETUP = setup="$$(tools/setup)"; eval "$$setup"
+RELEASE = $(SETUP); cargo build --locked --release --bin kontiki
 DATA ?= default.etcd
 SEEDS ?= 0..
-# Built apart: with madsim nearly every crate is another.
+# In a target directory of its own: with madsim nearly every crate is another.
 SIM = CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-sim" RUSTFLAGS="--cfg madsim"
+# Tests of real processes mostly wait, so more of them run at once than a small machine has cores.
+export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc) + 2)))
 
 # What a recipe prints may be read by a script: `$(make build)`.
 .SILENT:
-.PHONY: help run build test test-build test-ignored test-deploy lint check fmt sim sim-build sim-test-build storm zoo demo bench fuzz mutants chaos upgrade judges
-help: ## What there is
+.PHONY: help run build test test-build test-ignored test-deploy lint check semver reference fmt sim sim-build sim-test-build
+.PHONY: storm zoo demo bench fuzz mutants chaos upgrade conformance judges
+help: ## List the targets
 	grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
 
 run: ## Build and serve on 127.0.0.1:2379 (data in ./default.etcd)
 	$(RELEASE); echo "make: in another terminal: $$CARGO_TARGET_DIR/release/kontiki ctl put hello world" >&2; \
 	exec "$$CARGO_TARGET_DIR/release/kontiki" --data-dir $(DATA)
 
-build: ## Build the release binary and say where it is
+build: ## Build the release binary with the cached RocksDB, and print its path
 	$(RELEASE); echo "$$CARGO_TARGET_DIR/release/kontiki"
-
-test: ## All tests that need nothing but Rust; the others are listed as ignored
-	$(DEPS); cargo test --locked --workspace; $(MAKE) --no-print-directory sim; \
-	tools/sim-agree "$$CARGO_TARGET_DIR/debug/sim" "$$CARGO_TARGET_DIR-sim/sim/sim"
-
-test-ignored: ## The tests that need real etcd, Go, root or another program: tools/install-test-deps gets these
-	$(DEPS); ETCD_BIN="$${ETCD_BIN:-$$(tools/build-etcd)}"; export ETCD_BIN; \
-	cargo test --locked --workspace --tests --no-fail-fast -- --ignored
-
-# With the selection of `make test`; `cargo build` would build another binary, with other features.
-test-build:
-	$(DEPS); cargo test --locked --workspace --tests --no-run --quiet
-
-test-deploy: test-build ## The Debian package and the plays, in containers; as root, after tools/install-test-deps
-	$(DEPS); deploy/test "$$CARGO_TARGET_DIR/debug/kontiki"
-
-sim: ## The simulator's slice: seeds on both drivers, each oracle against wrong histories
-	$(DEPS); $(SIM) cargo test --locked --profile sim -p sim
-
-sim-test-build:
-	$(DEPS); $(SIM) cargo test --locked --profile sim -p sim --no-run --quiet
-
-sim-build: ## Build the simulator and say where it is
-	$(DEPS); $(SIM) cargo build --locked --profile sim -p sim; echo "$$CARGO_TARGET_DIR-sim/sim/sim"
-
-storm: ## Seeds until Ctrl-C, or through SEEDS=A..B; [JOBS=1]
-	$(DEPS); $(SIM) cargo build --locked --profile sim -p sim; \
-	exec "$$CARGO_TARGET_DIR-sim/sim/sim" run --seeds "$(SEEDS)" --jobs "$(or $(JOBS),1)" --keep-going --coverage
-
-zoo: ## Historic bugs, planted one by one: how many does the simulator catch
-	$(DEPS); export CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-sim" RUSTFLAGS="--cfg madsim"; cargo build --locked --profile sim -p sim; \
-	exec "$$CARGO_TARGET_DIR/sim/sim" zoo $(ZOO)
-
-check: ## Formatting, lints, and whether the patches of the zoo apply
-	$(DEPS); cargo fmt --all --check; cargo clippy --locked --workspace --all-targets -- -D warnings; \
-	sim/zoo/check.sh --apply
-
-lint: ## shellcheck, gofmt and go vet
-	tools/lint
-
-fuzz: ## Every fuzz target for a while: make fuzz SECONDS=600
-	fuzz/run --seconds $(or $(SECONDS),60)
-
-mutants: ## Which changes of the pure modules no test sees: make mutants [MUTANTS="raft lease/book"]
-	fuzz/mutants $(MUTANTS)
-
-chaos: ## Real members in namespaces under every fault: make chaos MINUTES=5 [MEMBERS=5] [SEED=7] [ETCD=/path/to/etcd]
-	$(DEPS); $(if $(ETCD),,cargo build --locked --release --bin kontiki;) \
-	KONTIKI_BIN="$(or $(ETCD),$$CARGO_TARGET_DIR/release/kontiki)" KONTIKI_CHAOS_SEED="$(or $(SEED),$$(date +%s))" \
-	KONTIKI_CHAOS_SECONDS=$$((60 * $(or $(MINUTES),3))) KONTIKI_CHAOS_CALM=40 KONTIKI_CHAOS_MEMBERS=$(or $(MEMBERS),3) \
-	KONTIKI_CHAOS_HISTORY="$$CARGO_TARGET_DIR/chaos" cargo test --locked --test kill9 -- --ignored --exact chaos::chaos --nocapture
-
-upgrade: ## Members go from an older release to this build and back, under faults: make upgrade BEFORE=/path/to/kontiki
-	$(DEPS); KONTIKI_BIN_BEFORE="$(or $(realpath $(BEFORE)),$(error BEFORE has to name the binary of an older release))" \
-	cargo test --locked --test kill9 -- --include-ignored --nocapture
-
-judges: ## etcd's and Kubernetes' own tests, with Go: make judges [SUITE="common e2e kubernetes robustness"] [TESTS=REGEX]
-	$(RELEASE); k="$$CARGO_TARGET_DIR/release/kontiki"; cd tests/go; worse=0; \
-	for suite in $(or $(SUITE),common e2e kubernetes robustness); do \
-	go run . -server "$$k" -ctl "$$k" -utl "$$k" -out "$$CARGO_TARGET_DIR/judges" "$$suite" '$(TESTS)' || worse=1; done; exit $$worse
-
-fmt: ## Format
-	cargo fmt --all
 
 demo: ## Three members on loopback, until Ctrl-C
 	$(RELEASE); exec tools/demo "$$CARGO_TARGET_DIR/release/kontiki"
 
-bench: ## Against real etcd: make bench ETCD=/path/to/etcd
-	$(RELEASE); exec python3 tools/bench/compare.py --etcd "$(ETCD)" --kontiki "$$CARGO_TARGET_DIR/release/kontiki"
+test: ## Tests, doctests and examples that need nothing but Rust; the others are listed as ignored
+	$(SETUP); cargo test --locked --workspace; \
+	data="$$(mktemp -d)"; trap 'rm -rf "$$data"' EXIT; "$$CARGO_TARGET_DIR/debug/examples/embed" "$$data"; \
+	$(MAKE) --no-print-directory sim; tools/sim-agree "$$CARGO_TARGET_DIR/debug/sim" "$$CARGO_TARGET_DIR-sim/sim/sim"
+
+test-ignored: ## The tests that need real etcd, Go, root or another program: tools/install-test-deps gets these
+	$(SETUP); ETCD_BIN="$${ETCD_BIN:-$$(tools/build-etcd)}"; export ETCD_BIN; \
+	cargo test --locked --workspace --tests --no-fail-fast -- --ignored
+
+# With the selection of `make test`; `cargo build` would build another binary, with other features.
+test-build:
+	$(SETUP); cargo test --locked --workspace --no-run --quiet
+
+test-deploy: test-build ## The Debian package and the playbooks, in containers; as root, after tools/install-test-deps
+	$(SETUP); deploy/test "$$CARGO_TARGET_DIR/debug/kontiki"
+
+sim: ## The simulator's tests, and the example that uses madsim
+	$(SETUP); $(SIM) cargo test --locked --profile sim -p sim; \
+	MADSIM_TEST_SEED=0 MADSIM_TEST_NUM=10 $(SIM) cargo run --locked --profile sim -p kontiki --example simulate
+
+sim-test-build:
+	$(SETUP); $(SIM) cargo test --locked --profile sim -p sim --no-run --quiet; \
+	$(SIM) cargo build --locked --profile sim -p kontiki --example simulate --quiet
+
+sim-build: ## Build the simulator and print its path
+	$(SETUP); $(SIM) cargo build --locked --profile sim -p sim; echo "$$CARGO_TARGET_DIR-sim/sim/sim"
+
+storm: ## Seeds until Ctrl-C, or through SEEDS=A..B; [JOBS=1]
+	$(SETUP); $(SIM) cargo build --locked --profile sim -p sim; \
+	exec "$$CARGO_TARGET_DIR-sim/sim/sim" run --seeds "$(SEEDS)" --jobs "$(or $(JOBS),1)" --keep-going --coverage
+
+zoo: ## Plant historic bugs one by one, and count those that the simulator finds
+	$(SETUP); export CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-sim" RUSTFLAGS="--cfg madsim"; cargo build --locked --profile sim -p sim; \
+	exec "$$CARGO_TARGET_DIR/sim/sim" zoo $(ZOO)
+
+check: ## rustfmt; clippy, also without default features and under madsim; whether the zoo's patches apply
+	$(SETUP); cargo fmt --all --check; cargo clippy --locked --workspace --all-targets -- -D warnings; \
+	cargo clippy --locked --no-default-features -- -D warnings; \
+	$(SIM) cargo clippy --locked --profile sim -p sim -p judge --all-targets -- -D warnings; \
+	$(SIM) cargo clippy --locked --profile sim -p kontiki --lib --examples -- -D warnings; \
+	sim/zoo/check.sh --apply
+
+lint: ## shellcheck, ruff, mypy, gofmt, go vet and cargo deny; after tools/install-test-deps
+	tools/lint
+
+semver: ## Whether the public API still serves the users of the last release
+	$(SETUP); tools/semver
+
+reference: test-build ## Generate the pages of flags, commands and metrics; CHECK=1 only compares
+	$(SETUP); tools/generate-reference "$$CARGO_TARGET_DIR/debug/kontiki" $(if $(CHECK),--check)
+
+fmt: ## Format
+	cargo fmt --all
+
+fuzz: ## Every fuzz target for a while: make fuzz SECONDS=600
+	fuzz/run --seconds $(or $(SECONDS),60)
+
+mutants: ## Mutation testing of the pure modules: make mutants [MUTANTS="raft lease/book"]
+	fuzz/mutants $(MUTANTS)
+
+chaos: ## Real members in namespaces under every fault: make chaos MINUTES=5 [MEMBERS=5] [SEED=7] [ETCD=/path/to/etcd]
+	$(if $(ETCD),$(SETUP),$(RELEASE)); \
+	KONTIKI_BIN="$(or $(ETCD),$$CARGO_TARGET_DIR/release/kontiki)" KONTIKI_CHAOS_SEED="$(or $(SEED),$$(date +%s))" \
+	KONTIKI_CHAOS_SECONDS=$$((60 * $(or $(MINUTES),3))) KONTIKI_CHAOS_CALM=40 KONTIKI_CHAOS_MEMBERS=$(or $(MEMBERS),3) \
+	KONTIKI_CHAOS_HISTORY="$$CARGO_TARGET_DIR/chaos" cargo test --locked --workspace --test chaos -- --ignored --exact chaos::chaos --nocapture
+
+upgrade: ## Members go from an older release to this build and back, under faults: make upgrade BEFORE=/path/to/kontiki
+	$(SETUP); KONTIKI_BIN_BEFORE="$(or $(realpath $(BEFORE)),$(error BEFORE has to name the binary of an older release))" \
+	cargo test --locked --workspace --test chaos -- --include-ignored --nocapture
+
+conformance: ## etcd's and Kubernetes' own tests, with Go: make conformance [SUITE="common e2e kubernetes robustness"] [TESTS=REGEX]
+	$(RELEASE); k="$$CARGO_TARGET_DIR/release/kontiki"; cd tests/go; worse=0; \
+	for suite in $(or $(SUITE),common e2e kubernetes robustness); do \
+	go run . -server "$$k" -ctl "$$k" -utl "$$k" -out "$$CARGO_TARGET_DIR/judges" "$$suite" '$(TESTS)' || worse=1; done; exit $$worse
+
+# The deprecated name of `conformance`.
+judges: conformance
+
+bench: ## Beside real etcd: make bench [ETCD=/path/to/etcd]; without ETCD, it builds one with Go
+	$(RELEASE); etcd="$(or $(ETCD),$$(tools/build-etcd))"; \
+	exec python3 tools/bench/compare.py --etcd "$$etcd" --kontiki "$$CARGO_TARGET_DIR/release/kontiki"

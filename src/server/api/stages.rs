@@ -5,6 +5,7 @@
 //!   write:  receive ─ authorize ─ propose ─ commit ─ apply ─ answer
 //!   read:   receive ─ confirm ─ authorize ─ read ─ answer
 //! ```
+#![allow(clippy::disallowed_types, reason = "under madsim, tokio's Instant is std's on a simulated clock")]
 
 use std::{
     collections::BTreeMap,

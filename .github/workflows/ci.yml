@@ -1,0 +1,69 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+env:
+  KONTIKI_CACHE: /cache
+
+jobs:
+  check:
+    name: ${{ matrix.command }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        command: [.ci/run, make semver]
+    # The tests need Debian, root, network namespaces and containers of their own.
+    container: &debian
+      image: rust:1.95-bookworm
+      options: --privileged
+    steps: &steps
+      - uses: actions/checkout@v4
+        with:
+          # `make semver` reads the last release.
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/cache@v4
+        with:
+          path: |
+            /cache
+            /usr/local/cargo/registry
+            ~/go/pkg/mod
+          key: ${{ github.job }}-${{ strategy.job-index }}-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml', 'tests/go/go.sum') }}
+          restore-keys: ${{ github.job }}-${{ strategy.job-index }}-
+      - name: Run
+        shell: bash
+        run: |
+          tools="$(tools/install-test-deps)"
+          eval "$tools"
+          ${{ matrix.command }}
+
+  nightly:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    name: ${{ matrix.name }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          # Each night has 10,000 new seeds.
+          - name: seeds
+            command: make storm JOBS=4 SEEDS="$((GITHUB_RUN_NUMBER * 10000))..$((GITHUB_RUN_NUMBER * 10000 + 10000))"
+          - name: fuzzing
+            command: make fuzz SECONDS=300
+          - name: conformance
+            command: make conformance
+    container: *debian
+    steps: *steps
