@@ -1,4 +1,4 @@
-//! The log of events, in the form of etcd's: one JSON object a line, or plain text for a console.
+//! Logging in etcd's format: one JSON object a line, or plain text for a console.
 
 use std::{
     borrow::Cow,
@@ -171,7 +171,7 @@ fn object(fields: &[(Cow<'static, str>, Value)]) -> String {
     for (i, (name, value)) in fields.iter().enumerate() {
         let comma = if i == 0 { "" } else { "," };
         write!(text, "{comma}{}:{value}", json!(name.replace('_', "-")))
-            .expect("a string takes all that is written to it");
+            .expect("writing to a string failed");
     }
     text + "}"
 }

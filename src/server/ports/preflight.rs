@@ -102,7 +102,7 @@ pub(super) fn check_peer_version(name: &str, version: &str) -> Result<(), String
         return Ok(());
     }
     Err(format!(
-        "member {} runs etcd {}, which would end for good at what this version writes to the log: upgrade all members \
+        "member {} runs etcd {}, which would crash at every start on entries that this version writes: upgrade all members \
          to etcd 3.5 or newer first",
         name.escape_debug(),
         version.escape_debug()
@@ -166,7 +166,7 @@ impl Report {
             && (paths.wal.starts_with(&paths.member) || real(&paths.wal).starts_with(&member))
         {
             self.problems.push(format!(
-                "--wal-dir {} is inside {}, which a takeover replaces: move the log out of it",
+                "--wal-dir {} is inside {}, which a takeover replaces: move the WAL out of it",
                 paths.wal.display(),
                 paths.member.display()
             ));
@@ -174,7 +174,7 @@ impl Report {
         let log = (!has_own_wal_dir(paths)).then_some(&paths.wal);
         for link in [&paths.member, &paths.snap].into_iter().chain(log).filter(|path| path.is_symlink()) {
             self.warnings.push(format!(
-                "{} is a link to {}, and will be a directory on the disk of {}; --wal-dir keeps a log on another disk",
+                "{} is a link to {}, and will be a directory on the disk of {}; --wal-dir keeps the WAL on another disk",
                 link.display(),
                 real(link).display(),
                 paths.data.display()
@@ -206,7 +206,7 @@ impl Report {
         let data = paths.data.display();
         match statvfs(&paths.data).map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize)) {
             Ok(free) if free < needed => self.problems.push(format!(
-                "the disk of {data} has {} free, and a takeover needs {} for a copy of the data and the log: make room",
+                "the disk of {data} has {} free, and a takeover needs {} for a copy of the data and the WAL: free disk space",
                 go::human_size(free),
                 go::human_size(needed)
             )),

@@ -62,13 +62,13 @@ pub async fn at_start(config: &Config, tls: &Arc<Tls>) -> Result<(), Fault> {
     }
     tracing::info!(data_dir = %data.display(), "taking over the data directory of etcd");
     // The first step reads the whole store, and the second writes it.
-    let broke_off = |error| Fault::Refused(format!("the takeover broke off: {error}"));
+    let aborted = |error| Fault::Refused(format!("the takeover was aborted: {error}"));
     let preparing = spawn_blocking(move || Takeover::prepare(&data, wal.as_deref()));
-    let mut takeover = preparing.await.map_err(broke_off)??;
+    let mut takeover = preparing.await.map_err(aborted)??;
     takeover.report.check_settings(config);
     takeover.report.check_peers(tls).await;
     takeover.report.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-    let taken = spawn_blocking(move || takeover.finish(None)).await.map_err(broke_off)??;
+    let taken = spawn_blocking(move || takeover.finish(None)).await.map_err(aborted)??;
     tracing::info!("{taken}");
     Ok(())
 }

@@ -36,7 +36,7 @@ struct ManagedJson {
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).expect("numbers, texts and maps by text are always JSON")
+    serde_json::to_vec(value).expect("failed to encode JSON")
 }
 
 pub(super) fn encode_probe(probe: Probe) -> Vec<u8> {
