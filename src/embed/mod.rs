@@ -46,3 +46,7 @@ pub use crate::{
     types::KeyValue,
     wire::etcdserverpb as pb,
 };
+
+#[cfg(all(doctest, not(madsim)))]
+#[doc = include_str!("../../docs/guides/embedding.md")]
+struct Guide;
