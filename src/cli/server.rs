@@ -17,8 +17,7 @@ use std::{
 use serde_json::{Value as Json, json};
 
 use super::{
-    clock::rfc3339,
-    config_file,
+    clock, config_file,
     flags::{Flag, FlagError, Shape, Value, ValueError, split, wrong_value},
     server_flags::FLAGS,
 };
@@ -99,11 +98,17 @@ impl Stop {
             Self::Say(text) => (text.clone(), String::new()),
             Self::Usage(text) => (String::new(), text.clone()),
             Self::Refuse(notes) => {
-                let time = rfc3339(now);
+                let time = clock::rfc3339(now);
                 (String::new(), notes.iter().map(|note| note.line(&time) + "\n").collect())
             }
         }
     }
+}
+
+/// [`clock::rfc3339`] of milliseconds since 1970.
+#[deprecated = "use `cli::clock::rfc3339`"]
+pub fn rfc3339(unix_millis: u64) -> String {
+    clock::rfc3339(Duration::from_millis(unix_millis))
 }
 
 /// Reads the arguments (without the program's name) and the environment.

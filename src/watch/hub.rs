@@ -156,7 +156,8 @@ impl Hub {
         }
     }
 
-    fn refuse(&mut self, stream: StreamId, reason: impl Into<Cow<'static, str>>, current: Revision) {
+    /// Rejects a request to create a watch, as [`WatchRequest::Refused`] does.
+    pub fn refuse(&mut self, stream: StreamId, reason: impl Into<Cow<'static, str>>, current: Revision) {
         let frame = Frame {
             watch_id: WatchId::NONE,
             revision: current.max(self.revision),
