@@ -1,0 +1,18 @@
+//! What Kontiki's tests share: a launcher for servers and clusters, ports, certificates and waiting; the reference
+//! models; and the bodies of the fuzz targets.
+//!
+//! The crate is empty under `cfg(madsim)`. Under `cfg(fuzzing)` it has only [`models`] and [`fuzz`].
+#![cfg(not(madsim))]
+
+#[cfg(not(any(madsim, fuzzing)))]
+pub mod certs;
+#[cfg(not(any(madsim, fuzzing)))]
+pub mod cluster;
+pub mod fuzz;
+pub mod models;
+#[cfg(not(any(madsim, fuzzing)))]
+pub mod ports;
+#[cfg(not(any(madsim, fuzzing)))]
+pub mod server;
+#[cfg(not(any(madsim, fuzzing)))]
+pub mod wait;

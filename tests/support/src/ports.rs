@@ -1,0 +1,1 @@
+//! Free ports on loopback.
