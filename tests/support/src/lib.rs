@@ -3,15 +3,22 @@
 //!
 //! The crate is empty under `cfg(madsim)`. Under `cfg(fuzzing)` it has only [`models`] and [`fuzz`].
 #![cfg(not(madsim))]
+#![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "tests use real files and clocks")]
 
 #[cfg(not(any(madsim, fuzzing)))]
 pub mod certs;
 #[cfg(not(any(madsim, fuzzing)))]
 pub mod cluster;
+#[cfg(not(any(madsim, fuzzing)))]
+pub mod dns;
 pub mod fuzz;
+#[cfg(not(any(madsim, fuzzing)))]
+pub mod http;
 pub mod models;
 #[cfg(not(any(madsim, fuzzing)))]
 pub mod ports;
+#[cfg(not(any(madsim, fuzzing)))]
+pub mod process;
 #[cfg(not(any(madsim, fuzzing)))]
 pub mod server;
 #[cfg(not(any(madsim, fuzzing)))]

@@ -1,4 +1,4 @@
-//! A DNS server that knows who serves something, and the names of addresses.
+//! A DNS server with SRV and PTR records.
 
 use simple_dns::{
     CLASS, Name, Packet, RCODE, ResourceRecord,
@@ -6,7 +6,7 @@ use simple_dns::{
 };
 use tokio::net::UdpSocket;
 
-/// A record: its name, a host and its port. One without a port tells a name of an address.
+/// A record: its name, a host and its port. Port 0 makes it a PTR record.
 pub type Record = (&'static str, &'static str, u16);
 
 /// Serves until the test ends; returns its address.

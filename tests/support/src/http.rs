@@ -1,0 +1,37 @@
+//! One plain HTTP/1.0 request, with the response as text.
+
+use std::io;
+
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpStream,
+};
+
+use crate::{ports::address_of, wait::within};
+
+/// Sends `line`, such as `GET /health`, to a URL or an address. Returns the whole response, with its head.
+pub async fn request(url: &str, line: &str, body: &[u8]) -> io::Result<String> {
+    let address = address_of(url);
+    let head = format!("{line} HTTP/1.0\r\nHost: {address}\r\nContent-Length: {}\r\n\r\n", body.len());
+    let exchange = async {
+        let mut stream = TcpStream::connect(address).await?;
+        stream.write_all(&[head.as_bytes(), body].concat()).await?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await?;
+        Ok(response)
+    };
+    within(line, exchange).await
+}
+
+/// The body of the response to a GET, whatever its status.
+pub async fn get(url: &str, path: &str) -> String {
+    let response = request(url, &format!("GET {path}"), &[]).await;
+    let response = response.unwrap_or_else(|error| panic!("GET {url}{path}: {error}"));
+    response.split_once("\r\n\r\n").map_or(response.as_str(), |(_, body)| body).to_owned()
+}
+
+/// The value of a series in `/metrics`. `series` has the labels, if there are any.
+pub async fn metric(url: &str, series: &str) -> Option<f64> {
+    let page = get(url, "/metrics").await;
+    page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
+}

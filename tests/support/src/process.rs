@@ -1,0 +1,301 @@
+//! Command lines, and the processes that run them.
+
+use std::{
+    env,
+    ffi::{OsStr, OsString},
+    fs::{self, File},
+    io::{Seek as _, Write as _},
+    path::{Path, PathBuf},
+    process::{Child, Command, ExitStatus, Stdio},
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+pub use rustix::process::Signal;
+use rustix::process::{Pid, kill_process};
+use tempfile::TempDir;
+
+use crate::wait::{block_on, poll, within};
+
+/// The binary under test: the one that `KONTIKI_BIN` names, or that of this build.
+pub fn kontiki() -> PathBuf {
+    let named = env::var_os("KONTIKI_BIN").or_else(|| env::var_os("CARGO_BIN_EXE_kontiki"));
+    named.map(PathBuf::from).unwrap_or_else(|| {
+        let test = env::current_exe().expect("find the test executable");
+        let mut beside = test.ancestors().skip(1).map(|folder| folder.join("kontiki"));
+        beside.find(|path| path.is_file()).expect("kontiki is not built, and KONTIKI_BIN is not set")
+    })
+}
+
+/// `etcd`, `etcdctl`, `etcdutl` or `etcd-3.5.1`, from the directory of the binary that `ETCD_BIN` names.
+pub fn etcd(name: &str) -> PathBuf {
+    let path = PathBuf::from(env::var_os("ETCD_BIN").expect("ETCD_BIN is not set")).with_file_name(name);
+    assert!(path.exists(), "{} is missing", path.display());
+    path
+}
+
+/// `kontiki ctl` with these endpoints.
+pub fn ctl(endpoints: &str) -> Program {
+    Program::kontiki().arg("ctl").arg(format!("--endpoints={endpoints}"))
+}
+
+/// `kontiki utl` with these arguments.
+pub fn utl(args: impl IntoIterator<Item: AsRef<OsStr>>) -> Program {
+    Program::kontiki().arg("utl").args(args)
+}
+
+/// Sends a signal to a child of the test, or to a child of that. It may have exited.
+pub fn send_signal(pid: u32, signal: Signal) {
+    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("invalid process id");
+    let _ = kill_process(pid, signal);
+}
+
+/// A command line. Of the test's environment it inherits only `PATH`.
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct Program {
+    prefix: Vec<OsString>,
+    pub(crate) binary: PathBuf,
+    pub(crate) args: Vec<OsString>,
+    env: Vec<(OsString, OsString)>,
+    current_dir: Option<PathBuf>,
+    stdin: Option<Vec<u8>>,
+}
+
+impl Program {
+    /// Any binary, without arguments.
+    pub fn new(binary: impl AsRef<Path>) -> Self {
+        let env = env::var_os("PATH").map(|path| ("PATH".into(), path)).into_iter().collect();
+        let binary = binary.as_ref().into();
+        Self { prefix: Vec::new(), binary, args: Vec::new(), env, current_dir: None, stdin: None }
+    }
+
+    /// The binary under test.
+    pub fn kontiki() -> Self {
+        Self::new(kontiki())
+    }
+
+    /// Appends an argument.
+    pub fn arg(self, arg: impl AsRef<OsStr>) -> Self {
+        self.args([arg])
+    }
+
+    /// Appends arguments.
+    pub fn args(mut self, args: impl IntoIterator<Item: AsRef<OsStr>>) -> Self {
+        self.args.extend(args.into_iter().map(|arg| arg.as_ref().into()));
+        self
+    }
+
+    /// Appends the arguments of a line, split at white space.
+    pub fn line(self, line: &str) -> Self {
+        self.args(line.split_whitespace())
+    }
+
+    /// Sets an environment variable.
+    pub fn env(mut self, name: impl AsRef<OsStr>, value: impl AsRef<OsStr>) -> Self {
+        self.env.push((name.as_ref().into(), value.as_ref().into()));
+        self
+    }
+
+    /// Runs it through another command, such as `ip netns exec NAME`.
+    pub fn prefix(mut self, words: impl IntoIterator<Item: AsRef<OsStr>>) -> Self {
+        self.prefix.extend(words.into_iter().map(|word| word.as_ref().into()));
+        self
+    }
+
+    /// Sets the working directory.
+    pub fn current_dir(mut self, dir: impl AsRef<Path>) -> Self {
+        self.current_dir = Some(dir.as_ref().into());
+        self
+    }
+
+    /// Sets its standard input, which is empty otherwise.
+    pub fn stdin(mut self, bytes: impl Into<Vec<u8>>) -> Self {
+        self.stdin = Some(bytes.into());
+        self
+    }
+
+    /// The same as a [`Command`], for a test that needs pipes.
+    pub fn command(&self) -> Command {
+        let mut words = self.prefix.iter().map(OsString::as_os_str).chain([self.binary.as_os_str()]);
+        let mut command = Command::new(words.next().expect("the binary is a word"));
+        command.args(words).args(&self.args).env_clear().envs(self.env.iter().cloned()).stdin(Stdio::null());
+        if let Some(dir) = &self.current_dir {
+            command.current_dir(dir);
+        }
+        if let Some(bytes) = &self.stdin {
+            let mut file = tempfile::tempfile().expect("create a file");
+            file.write_all(bytes).and_then(|()| file.rewind()).expect("write the standard input");
+            command.stdin(file);
+        }
+        command
+    }
+
+    /// Starts it in the background.
+    pub fn spawn(&self) -> Process {
+        Process::spawn(self.command())
+    }
+
+    /// Runs it to its end.
+    pub async fn run(&self) -> Output {
+        let what = format!("{} {:?}", self.binary.display(), self.args);
+        let mut command = tokio::process::Command::from(self.command());
+        let output = within(&what, command.kill_on_drop(true).output()).await;
+        output.unwrap_or_else(|error| panic!("{what}: {error}")).into()
+    }
+
+    /// Runs it, and returns its standard output. Panics if it fails.
+    pub async fn succeed(&self) -> String {
+        let output = self.run().await;
+        assert_eq!(output.code, Some(0), "{} {:?}: {output:?}", self.binary.display(), self.args);
+        output.out
+    }
+
+    /// [`Self::run`] for a synchronous test.
+    pub fn run_blocking(&self) -> Output {
+        block_on(self.run())
+    }
+
+    /// [`Self::succeed`] for a synchronous test.
+    pub fn succeed_blocking(&self) -> String {
+        block_on(self.succeed())
+    }
+}
+
+/// How a command ended, and what it printed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Output {
+    /// The exit code; none if a signal ended it.
+    pub code: Option<i32>,
+    /// Standard output.
+    pub out: String,
+    /// Standard error.
+    pub err: String,
+}
+
+impl Output {
+    /// Standard output if it succeeded, else standard error.
+    pub fn result(self) -> Result<String, String> {
+        if self.code == Some(0) { Ok(self.out) } else { Err(self.err) }
+    }
+
+    /// The same, trimmed and with spaces for line breaks.
+    pub fn one_line(self) -> Result<String, String> {
+        let join = |text: String| text.trim().replace('\n', " ");
+        self.result().map(join).map_err(join)
+    }
+}
+
+impl From<std::process::Output> for Output {
+    fn from(output: std::process::Output) -> Self {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        Self { code: output.status.code(), out: text(&output.stdout), err: text(&output.stderr) }
+    }
+}
+
+/// A process in the background, whose output is kept in files. It is killed when it is dropped.
+#[derive(Debug)]
+pub struct Process {
+    child: Mutex<Child>,
+    output: TempDir,
+}
+
+impl Process {
+    /// Starts any command. [`Program::spawn`] is the usual way.
+    pub fn spawn(mut command: Command) -> Self {
+        let output = tempfile::tempdir().expect("create a directory");
+        let file = |name| File::create(output.path().join(name)).expect("create a file");
+        let child = command.stdout(file("stdout")).stderr(file("stderr")).spawn();
+        Self { child: Mutex::new(child.unwrap_or_else(|error| panic!("{command:?}: {error}"))), output }
+    }
+
+    fn child(&self) -> MutexGuard<'_, Child> {
+        self.child.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// While the process runs, an incomplete last line is left out.
+    fn read(&self, name: &str) -> String {
+        let running = self.status().is_none();
+        let mut bytes = fs::read(self.output.path().join(name)).expect("read the output");
+        if running {
+            bytes.truncate(bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1));
+        }
+        String::from_utf8_lossy(&bytes).into_owned()
+    }
+
+    /// Its process id.
+    pub fn pid(&self) -> u32 {
+        self.child().id()
+    }
+
+    /// The lines of its standard error so far.
+    pub fn log(&self) -> String {
+        self.read("stderr")
+    }
+
+    /// The lines of its standard output so far.
+    pub fn stdout(&self) -> String {
+        self.read("stdout")
+    }
+
+    /// Waits for a line with `text` anywhere in its log, and returns the first. Panics if it exits without one.
+    pub async fn logged(&self, text: &str) -> String {
+        self.logged_all(&[text]).await
+    }
+
+    /// The same for a line that has all of `parts`.
+    pub async fn logged_all(&self, parts: &[&str]) -> String {
+        let found = self.try_logged(parts).await;
+        found.unwrap_or_else(|log| panic!("exited ({:?}) without logging {parts:?}:\n{log}", self.status()))
+    }
+
+    /// The same, but the error is the log of a process that exited without such a line.
+    pub async fn try_logged(&self, parts: &[&str]) -> Result<String, String> {
+        poll(&format!("no line has {parts:?}"), || {
+            let exited = self.status().is_some();
+            let log = self.log();
+            match log.lines().find(|line| parts.iter().all(|part| line.contains(part))) {
+                Some(line) => Ok(Ok(line.to_owned())),
+                None if exited => Ok(Err(log)),
+                None => Err(log),
+            }
+        })
+        .await
+    }
+
+    /// How it ended; none while it runs.
+    pub fn status(&self) -> Option<ExitStatus> {
+        self.child().try_wait().expect("wait for a child")
+    }
+
+    /// Waits until it exits.
+    pub async fn exited(&self) -> ExitStatus {
+        poll("the process does not exit", || self.status().ok_or_else(|| self.log())).await
+    }
+
+    /// Sends it a signal, unless it has exited.
+    pub fn signal(&self, signal: Signal) {
+        let mut child = self.child();
+        if let Ok(None) = child.try_wait() {
+            send_signal(child.id(), signal);
+        }
+    }
+
+    /// Sends SIGTERM, and waits until it exits.
+    pub async fn stop(&self) -> ExitStatus {
+        self.signal(Signal::TERM);
+        self.exited().await
+    }
+
+    /// Sends SIGKILL, and returns when its ports and files are released.
+    pub fn kill(&self) {
+        let mut child = self.child();
+        let _ = child.kill();
+        let _ = child.wait();
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}
