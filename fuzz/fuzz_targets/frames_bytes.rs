@@ -1,2 +1,2 @@
 #![no_main]
-libfuzzer_sys::fuzz_target!(|data: &[u8]| kontiki_fuzz::run("frames_bytes", data));
+libfuzzer_sys::fuzz_target!(|data: &[u8]| support::fuzz::run("frames_bytes", data));

@@ -1,0 +1,115 @@
+//! The real disk. The simulator runs on `MemDisk`, so what it shows holds only if both behave alike, and if a sync of the
+//! real one reaches the kernel. No test with `kill -9` sees the latter: the page cache outlives a process.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "these are real files")]
+
+use std::{io, path::Path};
+
+use kontiki::storage::{Disk, DiskFile, MemDisk, OpenMode, OsDisk, SyncOption, snapshot_file};
+use proptest::prelude::*;
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+
+/// The disk as the server has it.
+fn real() -> impl Disk {
+    SyncOption::new(OsDisk, true)
+}
+
+/// What is done with a file.
+#[derive(Clone, Debug)]
+enum Step {
+    Write(OpenMode, u64, Vec<u8>),
+    Read(u64, usize),
+    SetLen(u64),
+    Allocate(u64),
+    Rename(&'static str),
+    Remove,
+}
+
+fn any_step() -> impl Strategy<Value = (&'static str, Step)> {
+    let name = || prop::sample::select(&NAMES[..]);
+    let mode = prop::sample::select(vec![OpenMode::Write, OpenMode::Create, OpenMode::Truncate]);
+    let bytes = prop::collection::vec(any::<u8>(), 1..700);
+    let step = prop_oneof![
+        3 => (mode, 0..1_200_u64, bytes).prop_map(|(mode, at, bytes)| Step::Write(mode, at, bytes)),
+        3 => (0..1_200_u64, 0..2_000_usize).prop_map(|(at, len)| Step::Read(at, len)),
+        1 => prop_oneof![Just(0), 0..2_000_u64].prop_map(Step::SetLen),
+        1 => (1..2_000_u64).prop_map(Step::Allocate),
+        1 => name().prop_map(Step::Rename),
+        1 => Just(Step::Remove),
+    ];
+    (name(), step)
+}
+
+/// Does a step. Gives what it has read, and what is there afterwards.
+fn take(disk: &impl Disk, dir: &Path, (name, step): &(&str, Step)) -> io::Result<String> {
+    let (path, mut read) = (dir.join(name), Vec::new());
+    match step {
+        Step::Write(mode, at, bytes) => disk.open(&path, *mode)?.write_at(*at, bytes)?,
+        Step::Read(at, len) => {
+            read.resize(*len, 0);
+            let len = disk.open(&path, OpenMode::Read)?.read_at(*at, &mut read)?;
+            read.truncate(len);
+        }
+        Step::SetLen(len) => disk.open(&path, OpenMode::Write)?.set_len(*len)?,
+        Step::Allocate(len) => disk.open(&path, OpenMode::Write)?.allocate(*len)?,
+        Step::Rename(to) => disk.rename(&path, &dir.join(to))?,
+        Step::Remove => disk.remove_file(&path)?,
+    }
+    let len = disk.open(&path, OpenMode::Read).and_then(|file| file.len()).ok();
+    Ok(format!("{:?} {} {len:?} {read:?}", disk.list(dir)?, disk.exists(&path)?))
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn the_simulated_disk_does_what_the_real_one_does(steps in prop::collection::vec(any_step(), 1..40)) {
+        let (home, simulated) = (tempfile::tempdir()?, MemDisk::new());
+        let dir = home.path().join("one/two");
+        real().create_dir_all(&dir)?;
+        simulated.create_dir_all(&dir)?;
+        for step in &steps {
+            let kind = |error: io::Error| error.kind();
+            prop_assert_eq!(take(&simulated, &dir, step).map_err(kind), take(&real(), &dir, step).map_err(kind));
+        }
+    }
+}
+
+/// Linux refuses to sync these two, so its refusal shows that it was asked.
+#[test]
+fn syncs_reach_the_kernel() {
+    let mut file = real().open(Path::new("/dev/null"), OpenMode::Write).expect("it is there");
+    for synced in [file.sync(), real().sync_dir(Path::new("/proc"))] {
+        assert_eq!(synced.map_err(|error| error.kind()), Err(io::ErrorKind::InvalidInput));
+    }
+}
+
+#[test]
+fn a_file_is_not_taken_for_a_directory() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let made = real().create_dir_all(file.path());
+    assert_eq!(made.map_err(|error| error.kind()), Err(io::ErrorKind::AlreadyExists));
+}
+
+#[test]
+fn room_is_counted_in_bytes() {
+    let dir = tempfile::tempdir().expect("a directory");
+    assert!(real().room(dir.path()).expect("it is there") > 1 << 20);
+    assert_eq!(real().room(Path::new("/proc")).expect("it is there"), 0);
+}
+
+#[test]
+fn old_and_half_written_snapshots_are_removed() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let [old, new] = [1, 2].map(|index| format!("{:016x}-{index:016x}.snap", 1));
+    for name in [&old, &new, "tmp0.half"] {
+        real().open(&dir.path().join(name), OpenMode::Create).expect("there is room");
+    }
+    let left = |snapshots_max| {
+        snapshot_file::remove_leftovers(&real(), dir.path()).expect("they are ours");
+        snapshot_file::purge_snapshots(&real(), dir.path(), snapshots_max).expect("they are ours");
+        real().list(dir.path()).expect("it is there")
+    };
+    assert_eq!(left(0), [old, new.clone()], "0 keeps all");
+    assert_eq!(left(1), [new]);
+}

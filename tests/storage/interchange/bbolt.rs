@@ -1,0 +1,201 @@
+//! The real bbolt judges the files that the writer makes: `tests/go/bbolt` checks each, then deletes and inserts.
+#![allow(clippy::disallowed_methods, reason = "bbolt reads real files")]
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+    sync::Arc,
+};
+
+use kontiki::{
+    interchange::{
+        Plan, Sweep,
+        bbolt::{Database, Writer},
+        examine,
+    },
+    storage::{Backend as _, Disk as _, MemBackend, OpenMode, OsDisk, OsFile},
+    table::{Batch, Scan, Table},
+};
+use sha2::{Digest, Sha256};
+
+const PAGE: usize = 4096;
+/// The length of etcd's revision keys, and how many of them a branch page holds.
+const REVISION_KEY: usize = 17;
+const FAN_OUT: usize = 123;
+
+type Rows = Vec<(Vec<u8>, Vec<u8>)>;
+
+/// Rows whose keys ascend, and end in a zero so that the judge can put others between them.
+fn rows(count: usize, key_bytes: impl Fn(usize) -> usize, value_bytes: impl Fn(usize) -> usize) -> Rows {
+    let row = |n: usize| {
+        let mut key = (n as u32).to_be_bytes().to_vec();
+        key.resize(key_bytes(n), 0);
+        (key, vec![n as u8; value_bytes(n)])
+    };
+    (0..count).map(row).collect()
+}
+
+/// Rows that fill `count` leaves, with `each` rows in a leaf.
+fn leaves(count: usize, each: usize, key_bytes: usize) -> Rows {
+    rows(count * each, |_| key_bytes, |_| ((PAGE - 16) / each - 16).saturating_sub(key_bytes))
+}
+
+/// What the judge prints for a sound file with these buckets.
+fn digest(buckets: &[(&str, Rows)]) -> String {
+    let mut hash = Sha256::new();
+    for (name, rows) in buckets {
+        let parts = rows.iter().flat_map(|(key, value)| [&key[..], value]);
+        for part in [name.as_bytes()].into_iter().chain(parts) {
+            hash.update((part.len() as u64).to_be_bytes());
+            hash.update(part);
+        }
+    }
+    format!("{:x}", hash.finalize())
+}
+
+fn open(path: &Path) -> Database<OsFile> {
+    Database::open(OsDisk.open(path, OpenMode::Read).expect("it is there"), "db").expect("a database")
+}
+
+fn write(path: &Path, buckets: &[(&str, Rows)]) {
+    let mut writer = Writer::new(OsDisk.open(path, OpenMode::Truncate).expect("a file")).expect("no fault");
+    for (name, rows) in buckets {
+        writer.begin_bucket(name);
+        rows.iter().for_each(|(key, value)| writer.put(key, value).expect("no fault"));
+        writer.end_bucket().expect("no fault");
+    }
+    assert_eq!(writer.finish().expect("no fault"), fs::metadata(path).expect("it is there").len());
+}
+
+/// bbolt's verdict on each file.
+fn judge(files: &[PathBuf]) -> Vec<String> {
+    let mut go = Command::new("go");
+    go.args(["run", "./bbolt"]).args(files).current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/go"));
+    let output = go.output().expect("Go is installed");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let verdicts: Vec<_> = String::from_utf8_lossy(&output.stdout).lines().map(str::to_owned).collect();
+    assert_eq!(verdicts.len(), files.len());
+    verdicts
+}
+
+/// Writes a file for each named bucket, between an empty bucket and a small one, and has bbolt judge them.
+fn assert_sound(shapes: impl Iterator<Item = (String, Rows)>) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (mut files, mut digests) = (Vec::new(), Vec::new());
+    for (name, shape) in shapes {
+        let buckets = [("empty", Vec::new()), ("key", shape), ("small", rows(2, |_| 8, |_| 0))];
+        let path = dir.path().join(name);
+        write(&path, &buckets);
+        assert_eq!(open(&path).warning_for_etcd().expect("it can be read"), None);
+        files.push(path);
+        digests.push(digest(&buckets));
+    }
+    let verdicts = judge(&files).into_iter().zip(digests).zip(&files);
+    let wrong: Vec<_> = verdicts.filter(|((verdict, digest), _)| verdict != digest).collect();
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+/// With these keys a branch holds 4, 3 and 2 children; the last two overflow it.
+#[test]
+#[ignore = "needs Go"]
+fn bbolt_takes_every_page_count_up_to_three_levels_of_branches() {
+    let shapes = [(1_000, 2, 4_usize), (1_300, 3, 3), (2_100, 1, 2), (32_768, 1, 2)];
+    assert_sound(shapes.into_iter().flat_map(|(key_bytes, each, fan_out)| {
+        (0..=fan_out.pow(3) + 2)
+            .map(move |count| (format!("{key_bytes}-{count}"), leaves(count, each, key_bytes)))
+    }));
+}
+
+#[test]
+#[ignore = "needs Go"]
+fn bbolt_takes_trees_of_revision_keys() {
+    let full = [2 * FAN_OUT, 3 * FAN_OUT].into_iter().flat_map(|count| count..=count + 2);
+    let counts = (0..=FAN_OUT + 2).chain(full).chain([FAN_OUT * FAN_OUT + 1]);
+    assert_sound(counts.map(|count| (count.to_string(), leaves(count, 2, REVISION_KEY))));
+}
+
+#[test]
+#[ignore = "needs Go"]
+fn bbolt_takes_overflow_pages_and_mixed_sizes() {
+    // A row alone fills one page with this value.
+    let exact = PAGE - 32 - REVISION_KEY;
+    let values = [0, exact - 1, exact, exact + 1, exact + PAGE, exact + PAGE + 1, 2 << 20];
+    let even = values.map(|bytes| (format!("value-{bytes}"), rows(3, |_| REVISION_KEY, |_| bytes)));
+    let mixed = (1..40).map(|seed| {
+        let keys = move |n: usize| [5, 17, 700, 2_040, 4_064, 9_000][(n * seed + n / 7) % 6];
+        (format!("mixed-{seed}"), rows(3 * seed, keys, |n| values[(n + n / seed) % 6]))
+    });
+    let tiny = (String::from("tiny"), rows(30_000, |_| 5, |_| 0));
+    assert_sound(even.into_iter().chain(mixed).chain([tiny]));
+}
+
+/// A client is told the length of a backup before its first byte is made.
+#[test]
+#[ignore = "needs Go"]
+fn a_streamed_backup_has_the_announced_length() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (mut files, mut digests) = (Vec::new(), Vec::new());
+    for count in [0, FAN_OUT, FAN_OUT + 1, FAN_OUT + 2] {
+        let of = |table| if table == Table::Rev { leaves(count, 2, REVISION_KEY) } else { Vec::new() };
+        let (tables, mut batch) = (MemBackend::new(), Batch::default());
+        of(Table::Rev).into_iter().for_each(|(key, value)| batch.put(Table::Rev, key, value));
+        tables.write(batch).expect("no fault");
+        let plan = Plan::new(tables.snapshot().expect("no fault")).expect("no fault");
+        let (mut sweep, mut file) = (Sweep::new(Arc::new(plan)), Vec::new());
+        while let Some(piece) = sweep.next_piece(10_000).expect("no fault") {
+            file.extend(piece);
+        }
+        assert_eq!(sweep.bytes(), file.len() as u64);
+        let path = dir.path().join(count.to_string());
+        fs::write(&path, file).expect("no fault");
+        files.push(path);
+        digests.push(digest(&Table::ALL.map(|table| (table.name(), of(table)))));
+    }
+    assert_eq!(judge(&files), digests);
+}
+
+/// Unpacks a backup of Kontiki 0.1.0 whose revisions fill 124 leaves: the last leaf has a branch of its own.
+fn old_backup(dir: &Path) -> PathBuf {
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/branch-with-one-child.tar.gz");
+    let tar = Command::new("tar").args(["-xzf", archive, "--no-same-owner", "-C"]).arg(dir).status();
+    assert!(tar.expect("tar is installed").success());
+    dir.join("backup.db")
+}
+
+#[test]
+fn an_old_backup_with_a_one_child_branch_is_read_and_warned_of() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let database = Arc::new(open(&old_backup(dir.path())));
+    let warning = database.warning_for_etcd().expect("it can be read").expect("a warning");
+    assert!(warning.contains("a branch page with one child in the bucket \"key\""), "{warning}");
+    assert!(examine(&database).iter().all(|finding| finding.result.is_ok()));
+    let mut revisions = Vec::new();
+    let mut keep = |key: &[u8], value: &[u8]| {
+        revisions.push((key.to_vec(), value.to_vec()));
+        Ok(Scan::Continue)
+    };
+    database.rows(b"key", b"", &mut keep).expect("it can be read");
+    assert_eq!(revisions.len(), 125);
+    let again = dir.path().join("again");
+    write(&again, &[("key", revisions)]);
+    assert_eq!(open(&again).warning_for_etcd().expect("it can be read"), None);
+}
+
+#[test]
+fn a_name_that_is_too_long_for_bbolt_is_warned_of() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("db");
+    write(&path, &[("authUsers", rows(1, |_| 32_769, |_| 1))]);
+    let warning = open(&path).warning_for_etcd().expect("it can be read").expect("a warning");
+    assert!(warning.contains("more than 32768 bytes in the bucket \"authUsers\""), "{warning}");
+}
+
+/// Shows that the judge can tell.
+#[test]
+#[ignore = "needs Go"]
+fn bbolt_refuses_a_branch_with_one_child() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let verdict = judge(&[old_backup(dir.path())]).remove(0);
+    assert!(verdict.contains("parent must have at least 2 children"), "{verdict}");
+}

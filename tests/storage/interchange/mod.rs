@@ -1,0 +1,189 @@
+//! etcd's database files, read and made into members: on simulated disks that fail, and against a file of a real etcd.
+
+mod bbolt;
+
+use std::{collections::BTreeMap, path::Path, sync::Arc};
+
+use kontiki::{
+    interchange::{
+        self, Checksum, NewMember, Summary, bbolt::Database, examine, make_member, write_database,
+    },
+    membership::Roster,
+    mvcc::{Store, StoreOptions},
+    state,
+    storage::{Backend as _, Disk, EIO, MemBackend, MemDisk, MemFile, OpenMode},
+    table::{Batch, Scan, Table, Tables as _},
+    types::{Index, Revision},
+};
+
+use crate::saved::{SAVED, rows};
+
+fn open(disk: &MemDisk, bytes: &[u8]) -> MemFile {
+    disk.put(Path::new("/backup"), bytes).expect("the disk is sound");
+    disk.open(Path::new("/backup"), OpenMode::Read).expect("it is there")
+}
+
+#[test]
+fn a_file_of_etcd_is_read() {
+    let disk = MemDisk::new();
+    let file = open(&disk, SAVED);
+    assert_eq!(interchange::checksum(&file, "backup").expect("it can be read"), Checksum::Right);
+    let database = Database::open(file, "backup").expect("it is one");
+    interchange::check_version(&database, "backup").expect("it is of 3.5");
+    let summary = interchange::summarize(&database).expect("it is whole");
+    let expected = Summary { hash: 0xf45f_3692, revision: Revision(7), rows: 16, size: 20_480 };
+    assert_eq!(summary, expected);
+    assert!(database.get(Table::Auth, b"authRevision").expect("it can be read").is_some());
+    assert_eq!(database.get(Table::Auth, b"authFooled").expect("it can be read"), None);
+}
+
+#[test]
+fn damage_shows() {
+    let mut changed = SAVED.to_vec();
+    changed[5000] ^= 1;
+    let disk = MemDisk::new();
+    assert!(matches!(interchange::checksum(&open(&disk, &changed), "x"), Ok(Checksum::Wrong { .. })));
+    let text = |bytes: &[u8]| match Database::open(open(&disk, bytes), "x") {
+        Ok(database) => interchange::summarize(&database).expect_err("it is damaged").to_string(),
+        Err(fault) => fault.to_string(),
+    };
+    assert_eq!(text(b""), "invalid database");
+    assert_eq!(text(&[7; 9000]), "invalid database");
+    assert!(text(&SAVED[..8192]).starts_with("x is incomplete: it has 8192 bytes"));
+    // Each page that is in use, lost.
+    let lost = (2..5).filter(|page| {
+        let mut bytes = SAVED.to_vec();
+        bytes[page * 4096..][..4096].fill(0);
+        let broken = |database: Database<MemFile>| interchange::summarize(&database).is_err();
+        Database::open(open(&disk, &bytes), "x").map_or(true, broken)
+    });
+    assert!(lost.count() >= 1);
+}
+
+#[test]
+fn tables_come_back_as_they_were() {
+    let tables = MemBackend::new();
+    let mut batch = Batch::default();
+    for number in 0..20_000_u32 {
+        let length = if number % 5_000 == 0 { 30_000 } else { number as usize % 90 };
+        batch.put(Table::Rev, number.to_be_bytes().to_vec(), vec![number as u8; length]);
+    }
+    batch.put(Table::Lease, vec![1; 5_000], vec![2; 70_000]);
+    tables.write(batch).expect("it is in memory");
+    let disk = MemDisk::new();
+    let path = Path::new("/db");
+    let length =
+        write_database(disk.open(path, OpenMode::Create).expect("a file"), &tables).expect("written");
+    let database = Database::open(disk.open(path, OpenMode::Read).expect("a file"), "db").expect("whole");
+    assert_eq!(database.size(), length);
+    for table in Table::ALL {
+        assert!(rows(&database, table) == rows(&tables, table), "{table:?}");
+    }
+    // From the middle on.
+    let from = 12_345_u32.to_be_bytes();
+    let mut first = None;
+    let mut row = |key: &[u8], _: &[u8]| {
+        first = Some(key.to_vec());
+        Ok(Scan::Stop)
+    };
+    database.scan(Table::Rev, &from, Some(&[255]), &mut row).expect("it can be read");
+    assert_eq!(first, Some(from.to_vec()));
+}
+
+fn member(bump: u64) -> NewMember {
+    let cluster = ["one", "two", "three"].map(|name| (name.into(), vec![format!("http://{name}:2380")]));
+    let founders = Roster::initial(&BTreeMap::from(cluster), "again").expect("three members");
+    let me = founders.members().find(|member| member.name == "two").expect("it is one of them").id;
+    NewMember { data: "/data".into(), wal: None, founders, me, bump }
+}
+
+/// Makes a member on `disk`; its tables are in memory.
+fn restore(disk: &MemDisk, member: &NewMember) -> Result<MemBackend, String> {
+    let backend = MemBackend::new();
+    let database = Database::open(open(&MemDisk::new(), SAVED), "backup").expect("it is one");
+    make_member(disk, member, &database, |_| Ok(backend.clone())).map_err(|fault| fault.to_string())?;
+    Ok(backend)
+}
+
+#[test]
+fn a_member_is_of_the_new_cluster_and_has_the_old_keys() {
+    let disk = MemDisk::new();
+    let member = member(0);
+    let tables = restore(&disk, &member).expect("the disk is sound");
+    assert_eq!(Roster::load(&tables).expect("it can be read"), member.founders);
+    let at = state::position(&tables).expect("it can be read");
+    assert_eq!((at.last.index, at.config.incoming().len()), (Index(3), 3));
+    let backup = Database::open(open(&MemDisk::new(), SAVED), "backup").expect("it is one");
+    for table in [Table::Rev, Table::Lease, Table::Auth, Table::AuthUsers, Table::AuthRoles, Table::Alarm] {
+        assert_eq!(rows(&tables, table), rows(&backup, table), "{table:?}");
+    }
+    assert!(rows(&tables, Table::Cluster).is_empty());
+    // Each member of the cluster says the same of its state.
+    let other = restore(&MemDisk::new(), &member).expect("the disk is sound");
+    assert_eq!(rows(&tables, Table::Meta), rows(&other, Table::Meta));
+    assert!(
+        restore(&disk, &member)
+            .is_err_and(|text| text == "data-dir \"/data\" not empty or could not be read")
+    );
+}
+
+#[test]
+fn a_raised_revision_compacts_all_before() {
+    let tables = restore(&MemDisk::new(), &member(1_000)).expect("the disk is sound");
+    let store = Store::open(tables, StoreOptions::default()).expect("it can be read");
+    assert_eq!((store.revision(), store.compacted()), (Revision(1_007), Revision(1_007)));
+    store.hash_kv(Revision(0)).expect("it can be read");
+    let last = Revision(i64::MAX);
+    let text = restore(&MemDisk::new(), &member(last.0 as u64)).expect_err("there are no such revisions");
+    assert_eq!(text, "revision 7 can't be raised by 9223372036854775807");
+}
+
+/// Whatever fails, there is a whole member or none, and after a crash the next try succeeds.
+#[test]
+fn a_member_is_there_whole_or_not_at_all() {
+    let place = Path::new("/data/member");
+    let names = ["kontiki-founding", "snap", "wal"];
+    for step in 0.. {
+        let disk = MemDisk::new();
+        disk.fail_at(disk.operations() + step, EIO);
+        let made = restore(&disk, &member(0));
+        disk.heal();
+        if disk.exists(place).expect("the disk is sound") {
+            assert_eq!(disk.list(place).expect("the disk is sound"), names, "step {step}");
+        } else {
+            assert!(made.is_err(), "step {step}");
+            assert!(!disk.exists(Path::new("/data")).expect("the disk is sound"), "step {step}");
+        }
+        let disk = MemDisk::new();
+        disk.crash_at(disk.operations() + step);
+        let crashed = restore(&disk, &member(0)).is_err();
+        disk.crash(|outcomes| step % outcomes);
+        if disk.exists(place).expect("the disk is sound") {
+            assert_eq!(disk.list(place).expect("the disk is sound"), names, "step {step}");
+        } else {
+            assert!(crashed, "step {step}");
+            restore(&disk, &member(0)).expect("what a crash left is in nobody's way");
+        }
+        if made.is_ok() && !crashed {
+            return assert!(step > 20);
+        }
+    }
+}
+
+#[test]
+fn damage_is_told_down_to_the_key() {
+    let bad = |tables: MemBackend| -> Vec<String> {
+        examine(&Arc::new(tables)).into_iter().filter_map(|finding| finding.result.err()).collect()
+    };
+    let tables = restore(&MemDisk::new(), &member(5)).expect("the disk is sound");
+    assert_eq!(bad(tables.clone()), [""; 0]);
+    // A key is of another revision than it says.
+    let mut batch = Batch::default();
+    let (at, bytes) = rows(&tables, Table::Rev).remove(0);
+    let other = [&at[..7], &[1], &at[8..]].concat();
+    batch.put(Table::Rev, other, bytes);
+    tables.write(batch).expect("it is in memory");
+    let text = bad(tables);
+    assert_eq!(text.len(), 1, "{text:?}");
+    assert!(text[0].starts_with("revision 1.0, key \"k"), "{text:?}");
+}
