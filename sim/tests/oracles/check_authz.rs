@@ -1,13 +1,12 @@
 //! The oracle for authorization.
 
-mod support;
-
 use kontiki::{
     error::Refusal,
     wire::{authpb, etcdserverpb as pb},
 };
 use sim::history::{Applied, Boot, Call, LogFact, Micros, Reply, Up};
-use support::*;
+
+use crate::histories::*;
 
 /// A history whose calls come one after the other, ten microseconds each.
 struct Story {

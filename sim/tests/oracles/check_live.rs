@@ -1,5 +1,6 @@
 //! The rules that are judged while a run goes, or by its end alone: what they object to, and what they leave alone.
 
+use kontiki::{error::Refusal, wire::etcdserverpb as pb};
 use sim::{
     base::rng::Rng,
     check::{liveness, members, state_hash},
@@ -10,10 +11,7 @@ use sim::{
     plan::swarm::Swarm,
 };
 
-mod support;
-
-use kontiki::{error::Refusal, wire::etcdserverpb as pb};
-use support::*;
+use crate::histories::*;
 
 #[test]
 fn who_is_apart_is_accused_alone() {

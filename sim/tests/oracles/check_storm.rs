@@ -1,12 +1,11 @@
 //! Generated histories: of a store that is right, with calls that overlap and get lost. Then with one thing wrong.
-mod support;
-
 use kontiki::wire::etcdserverpb::{self as pb, compare::CompareTarget, request_op::Request};
 use sim::{
     check::{self, kv::model::Model},
     history::{Call, History, Micros, Op, Outcome, Reply, WatchLog},
 };
-use support::*;
+
+use crate::histories::*;
 
 /// A generator of numbers from a seed (splitmix).
 struct Dice(u64);

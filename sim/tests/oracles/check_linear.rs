@@ -1,12 +1,11 @@
 //! The oracle for keys and transactions: silent about right histories, and not about wrong ones.
 
-mod support;
-
 use kontiki::{
     error::Refusal,
     wire::etcdserverpb::{self as pb, compare::CompareTarget, request_op::Request, response_op::Response},
 };
-use support::*;
+
+use crate::histories::*;
 
 /// Two puts, one unanswered, and reads.
 fn tale() -> Tale {

@@ -1,7 +1,5 @@
 //! The oracles for leases, locks and elections.
 
-mod support;
-
 use kontiki::{
     error::Refusal,
     wire::{etcdserverpb as pb, v3electionpb as electionpb, v3lockpb as lockpb},
@@ -13,7 +11,8 @@ use sim::{
     },
     history::{Fact, Held, HeldKind, MessageFact, Micros},
 };
-use support::*;
+
+use crate::histories::*;
 
 const SECOND: u64 = 1_000_000;
 

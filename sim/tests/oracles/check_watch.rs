@@ -1,7 +1,5 @@
 //! The oracles for watches and compaction.
 
-mod support;
-
 use kontiki::{
     error::Refusal,
     wire::{
@@ -10,7 +8,8 @@ use kontiki::{
     },
 };
 use sim::history::Micros;
-use support::*;
+
+use crate::histories::*;
 
 /// a=1@2, b=1@3, a=2@4, a deleted@5, b=2@6.
 fn tale() -> Tale {

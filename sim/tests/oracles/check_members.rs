@@ -1,13 +1,12 @@
 //! The oracles for what members do: raft's promises, equal state, headers, and the calm.
 
-mod support;
-
 use kontiki::wire::etcdserverpb as pb;
 use sim::history::{
     Applied, Boot, ConfigFact, Configuration, Crash, EntryFact, Fact, LogFact, MessageFact, Micros, Outcome,
     StateHashFact, TermRun, Up,
 };
-use support::*;
+
+use crate::histories::*;
 
 const fn log(term: u64, index: u64) -> LogFact {
     LogFact { term, index }

@@ -1,5 +1,4 @@
 //! Histories in a few words, for the oracles' tests.
-#![allow(dead_code, reason = "each test uses its part")]
 
 use bytes::Bytes;
 use kontiki::wire::{RawKeyValue, etcdserverpb as pb, mvccpb};

@@ -129,7 +129,7 @@ fn bad_lines_are_named() {
     }
 }
 
-const RECORDED: &str = include_str!("fixtures/history.jsonl");
+const RECORDED: &str = include_str!("../fixtures/history.jsonl");
 
 #[test]
 fn a_recorded_file_is_judged() {

@@ -1,14 +1,13 @@
 //! The rules for what operators do: backups, histories that are kept for a while, changes of the members; and for what
 //! campaigns rely on.
 
-mod support;
-
 use kontiki::{error::Refusal, wire::etcdserverpb as pb};
 use sim::{
     check::{backup, raft},
     history::{Boot, ConfigFact, Configuration, EntryFact, Fact, LogFact, MessageFact, Micros, Op},
 };
-use support::*;
+
+use crate::histories::*;
 
 const SECOND: u64 = 1_000_000;
 

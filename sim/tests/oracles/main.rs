@@ -1,0 +1,12 @@
+//! The oracles on written and generated histories: each accepts the correct ones and rejects the wrong ones.
+
+mod check_authz;
+mod check_jsonl;
+mod check_leases;
+mod check_linear;
+mod check_live;
+mod check_members;
+mod check_operators;
+mod check_storm;
+mod check_watch;
+mod histories;
