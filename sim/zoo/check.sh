@@ -27,8 +27,9 @@ fi
 
 rm -rf "$copy"
 mkdir -p "$copy"
-git ls-files -z --cached -- . ':!:tests' ':!:docs' | tar -c --null --files-from=- | tar -x -C "$copy"
-mkdir -p "$copy/tests"
+# Of tests/ only the support crate: cargo reads every member of the workspace.
+{ git ls-files -z --cached -- . ':!:tests' ':!:docs'; git ls-files -z --cached -- tests/support; } |
+    tar -c --null --files-from=- | tar -x -C "$copy"
 cd "$copy"
 
 bad=()
