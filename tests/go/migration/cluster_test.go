@@ -57,7 +57,8 @@ func newCluster(t *testing.T) *cluster {
 }
 
 // nextPort is below the range of ephemeral ports, so that no connection takes the port of a member that is down.
-var nextPort = 26_000 + os.Getpid()%200*10
+// It is above the ports of tests/support, because the Rust tests run at the same time.
+var nextPort = 30_000 + os.Getpid()%200*10
 
 func freeURL(t *testing.T) string {
 	for range 100 {

@@ -1,0 +1,217 @@
+//! `ctl lock`, `elect`, `make-mirror` and `downgrade` with servers: what a script sees of them, as recorded from etcdctl 3.5.1.
+
+use std::process::Stdio;
+
+use support::{
+    cluster::Cluster,
+    http,
+    ports::free_address,
+    process::{Output, Process, Program, Signal, kontiki, send_signal},
+    server::Server,
+    wait::{PATIENCE, until},
+};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+    net::TcpStream,
+    process::{Child, Command},
+    time::timeout,
+};
+
+fn ctl(server: &Server, words: &[&str]) -> Command {
+    let mut command = Command::from(server.ctl().args(words).command());
+    command.stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    command
+}
+
+async fn run(server: &Server, words: &[&str]) -> (Option<i32>, String, String) {
+    let Output { code, out, err } = server.ctl().args(words).run().await;
+    (code, out, err)
+}
+
+/// Starts a command that goes on, and waits for its first lines.
+async fn hold(server: &Server, words: &[&str], lines: usize) -> (Child, Vec<String>) {
+    let mut child = ctl(server, words).spawn().expect("it runs");
+    let mut out = BufReader::new(child.stdout.take().expect("it is piped")).lines();
+    let mut said = Vec::new();
+    while said.len() < lines {
+        let line = timeout(PATIENCE, out.next_line()).await.expect("in time").expect("it can be read");
+        said.push(line.expect("it goes on"));
+    }
+    (child, said)
+}
+
+async fn interrupt(mut child: Child) -> Option<i32> {
+    send_signal(child.id().expect("it runs"), Signal::INT);
+    timeout(PATIENCE, child.wait()).await.expect("in time").expect("it ends").code()
+}
+
+#[tokio::test]
+async fn places_are_held_and_given_back() {
+    let server = Server::start().await;
+    let command = ["lock", "a", "--", "sh", "-c", "echo $ETCD_LOCK_KEY; exit 17"];
+    let (code, out, error) = run(&server, &command).await;
+    assert!(out.starts_with("a/"), "{out}");
+    assert_eq!((code, error.as_str()), (Some(17), "Error: exit status 17\n"));
+
+    // Whoever comes second gets the lock when the first is interrupted, not when its lease has run out.
+    let (first, said) = hold(&server, &["lock", "a", "--ttl=600"], 2).await;
+    assert!(said[0].starts_with("a/") && said[1].is_empty(), "{said:?}");
+    let second = tokio::spawn(async move { (run(&server, &["lock", "a", "echo", "mine"]).await, server) });
+    assert_eq!(interrupt(first).await, Some(0));
+    let ((code, out, _), server) = second.await.expect("it ends");
+    assert_eq!((code, out.as_str()), (Some(0), "mine\n"));
+
+    let (leader, said) = hold(&server, &["elect", "e", "me"], 2).await;
+    assert!(said[0].starts_with("e/") && said[1] == "me", "{said:?}");
+    let (observer, seen) = hold(&server, &["elect", "-l", "e"], 2).await;
+    assert_eq!(seen, said);
+    assert_eq!((interrupt(observer).await, interrupt(leader).await), (Some(0), Some(0)));
+    let (_, out, _) = run(&server, &["get", "", "--prefix"]).await;
+    assert_eq!(out, "", "nothing is left of them");
+    let (_, out, _) = run(&server, &["lease", "list"]).await;
+    assert_eq!(out, "found 0 leases\n");
+
+    let (code, _, error) = run(&server, &["elect", "e"]).await;
+    assert_eq!((code, error.as_str()), (Some(128), "Error: no proposal argument but -l not set\n"));
+}
+
+#[tokio::test]
+async fn a_lock_is_held_for_as_long_as_its_command_runs() {
+    let server = Server::start().await;
+    let get = format!(
+        "sleep 5; {} ctl --endpoints={} get $ETCD_LOCK_KEY --keys-only; kill -9 $$",
+        kontiki().display(),
+        server.address()
+    );
+    // The lease would have ended after two seconds.
+    let (code, out, error) = run(&server, &["lock", "a", "--ttl=2", "--", "sh", "-c", &get]).await;
+    assert!(out.starts_with("a/"), "{out}");
+    assert_eq!((code, error.as_str()), (Some(255), "Error: signal: killed\n"));
+}
+
+/// A script may go through a list on its standard input, and lock for each line.
+#[tokio::test]
+async fn a_command_does_not_read_what_ctl_could_read() {
+    let server = Server::start().await;
+    let mut locks = ctl(&server, &["lock", "a", "cat"]).stdin(Stdio::piped()).spawn().expect("it runs");
+    locks.stdin.take().expect("it is piped").write_all(b"the next line\n").await.expect("it is open");
+    let output = timeout(PATIENCE, locks.wait_with_output()).await.expect("in time").expect("it ends");
+    assert_eq!((output.status.code(), &output.stdout[..]), (Some(0), &b""[..]));
+}
+
+/// Waits until a call of this method has come in.
+async fn called(server: &Server, method: &str) {
+    let counts = |line: &str| {
+        line.starts_with("grpc_server_started_total{") && line.contains(method) && !line.ends_with(" 0")
+    };
+    until(method, async || http::get(server.url(), "/metrics").await.lines().any(counts)).await;
+}
+
+/// Only the leader knows what a lease has left. Who asks while there is none hears from the next one.
+#[tokio::test]
+async fn a_lease_is_renewed_by_the_next_leader() {
+    let cluster = Cluster::new(2, |_, member| member).start().await;
+    let (one, two) = (&cluster[0], &cluster[1]);
+    let (_, granted, _) = run(one, &["lease", "grant", "600"]).await;
+    let lease = granted.split(' ').nth(1).expect("its id");
+    two.signal(Signal::STOP);
+    let leaderless =
+        async || run(one, &["endpoint", "status", "-w", "fields"]).await.1.contains("\"Leader\" : 0\n");
+    until("without the other there is no quorum", leaderless).await;
+    let words = ["lease", "keep-alive", lease, "--once"];
+    let (renewed, ()) = tokio::join!(run(one, &words), async {
+        called(one, "LeaseKeepAlive").await;
+        two.signal(Signal::CONT);
+    });
+    assert_eq!(renewed, (Some(0), format!("lease {lease} keepalived with TTL(600)\n"), String::new()));
+}
+
+/// `gateway`, as something between a client and a member that can break.
+async fn relay(server: &Server, listen: &str) -> Process {
+    let flags = format!("gateway start --endpoints={} --listen-addr={listen}", server.address());
+    let process = Program::kontiki().line(&flags).spawn();
+    until("the gateway listens", async || TcpStream::connect(listen).await.is_ok()).await;
+    process
+}
+
+#[tokio::test]
+async fn who_waits_goes_on_when_the_connection_breaks() {
+    let server = Server::start().await;
+    let listen = free_address();
+    let between = relay(&server, &listen).await;
+    let (holder, _) = hold(&server, &["lock", "a"], 2).await;
+    let (leader, _) = hold(&server, &["elect", "e", "one"], 2).await;
+    let through = format!("--endpoints={listen}");
+    let waits =
+        |words: &[&str]| ctl(&server, &[&[through.as_str()], words].concat()).spawn().expect("it runs");
+    let mut observer = waits(&["elect", "-l", "e"]);
+    let mut seen = BufReader::new(observer.stdout.take().expect("it is piped")).lines();
+    let mut see = async || {
+        timeout(PATIENCE, seen.next_line())
+            .await
+            .expect("in time")
+            .expect("it can be read")
+            .expect("it goes on")
+    };
+    assert!(see().await.starts_with("e/") && see().await == "one");
+    let (lock, elect) = (waits(&["lock", "a", "--", "echo", "mine"]), waits(&["elect", "e", "two"]));
+    let keys = ["get", "", "--prefix", "--keys-only"];
+    until("both are in their queues", async || run(&server, &keys).await.1.split_whitespace().count() >= 4)
+        .await;
+    between.kill();
+    let _between = relay(&server, &listen).await;
+    assert_eq!((interrupt(holder).await, interrupt(leader).await), (Some(0), Some(0)));
+    let locked = timeout(PATIENCE, lock.wait_with_output()).await.expect("in time").expect("it runs");
+    assert_eq!(String::from_utf8_lossy(&locked.stdout), "mine\n", "{locked:?}");
+    assert!(see().await.starts_with("e/") && see().await == "two", "it shows each leader once");
+    assert_eq!((interrupt(observer).await, interrupt(elect).await), (Some(0), Some(0)));
+}
+
+#[tokio::test]
+async fn a_mirror_copies_and_follows() {
+    let (source, destination) = (Server::start().await, Server::start().await);
+    for key in ["a/1", "a/2", "b"] {
+        assert_eq!(run(&source, &["put", key, key]).await.1, "OK\n");
+    }
+    let to = destination.address();
+    let mirror =
+        ctl(&source, &["make-mirror", "--prefix=a/", "--dest-prefix=c/", to]).spawn().expect("it runs");
+    // A watch from the first revision on sees both the copies and what follows.
+    let (watch, seen) = {
+        let watching = hold(&destination, &["watch", "c/", "--prefix", "--rev=1"], 6);
+        let (watch, seen) = watching.await;
+        (watch, seen)
+    };
+    assert_eq!(seen, ["PUT", "c/1", "a/1", "PUT", "c/2", "a/2"]);
+    drop(watch);
+    let (watch, seen) = {
+        let changes = async {
+            run(&source, &["put", "a/3", "new"]).await;
+            run(&source, &["del", "a/1"]).await
+        };
+        let (held, _) = tokio::join!(hold(&destination, &["watch", "c/", "--prefix", "--rev=4"], 5), changes);
+        held
+    };
+    assert_eq!(seen, ["PUT", "c/3", "new", "DELETE", "c/1"]);
+    drop((watch, mirror));
+}
+
+#[tokio::test]
+async fn a_downgrade_below_the_oldest_version_is_refused() {
+    let server = Server::start().await;
+    // The leader decides on the cluster's version a moment after its start.
+    let validate = ["downgrade", "validate", "3.4"];
+    until("a cluster version", async || {
+        !run(&server, &validate).await.2.contains("cluster version not found")
+    })
+    .await;
+    for (command, answer) in [
+        ("validate", "Move all members to etcd 3.5 first\n"),
+        ("enable", "Move all members to etcd 3.5 first\n"),
+        ("cancel", "Error: etcdserver: no inflight downgrade job\n"),
+    ] {
+        let target: &[&str] = if command == "cancel" { &[] } else { &["3.4"] };
+        let (_, out, error) = run(&server, &[&["downgrade", command], target].concat()).await;
+        assert!((out + &error).ends_with(answer), "{command}: {error}");
+    }
+}

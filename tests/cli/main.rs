@@ -1,0 +1,12 @@
+//! The command lines as processes: `ctl`, `utl`, and the commands that the guides show.
+//!
+//! Tests that need etcd, Go or root are ignored unless asked for: `make test-ignored`.
+#![cfg(not(madsim))]
+#![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "real processes, files and time")]
+
+mod ctl_cli;
+mod ctl_lock;
+mod guides;
+mod links;
+mod recorded;
+mod utl;

@@ -1,0 +1,13 @@
+//! `kontiki utl` as a process: what etcdutl was recorded to print, restored members that serve, and snapshots that go
+//! to etcd and come from there.
+
+mod cluster;
+mod damage;
+mod etcd;
+mod moving;
+mod recorded;
+mod releases;
+mod server;
+mod space;
+mod takeover;
+mod vanished;

@@ -1,0 +1,155 @@
+//! What etcdctl and etcdutl 3.5.1 printed, command by command, in the same order here: through links to the one binary.
+//!
+//! Times, places in the source and stacks are masked; so are usage texts, which are ours. What differs on purpose is in
+//! [`DIFFERENT`].
+
+use std::{collections::BTreeMap, fs, os::unix::fs::symlink};
+
+use serde_json::Value;
+use support::process::{self, Output, Program, kontiki};
+
+use super::server::{Server, saved, text, utl};
+
+/// Records that can't be the same, and why.
+const DIFFERENT: [(&str, &str); 10] = [
+    ("007", "a database of ours has other pages; the file below is etcd's"),
+    ("023", "the tables are in a directory of their own; etcd's are in snap/db"),
+    ("029", "a restore that failed leaves nothing, so the next one is not refused for that"),
+    ("041", "a missing directory is an error, not a panic"),
+    ("044", "etcd logs what it leaves out of its log"),
+    ("045", "the tables are in a directory of their own; etcd's are in snap/db"),
+    ("047", "a directory that is not empty is an error like that of a restore"),
+    ("048", "there is no database file in a directory of ours"),
+    ("049", "there is no database file in a directory of ours"),
+    ("050", "there is no database file in a directory of ours"),
+];
+
+/// What is left of the log's lines, and no usage.
+fn masked(text: &str) -> String {
+    let mut out = String::new();
+    let mut usage = false;
+    for line in text.lines() {
+        if line.starts_with("<usage block") || line == "Usage:" {
+            usage = true;
+        } else if usage && !line.starts_with("Error:") {
+            continue;
+        } else if let Ok(Value::Object(mut event)) = serde_json::from_str(line)
+            && event.contains_key("level")
+        {
+            event.retain(|name, _| !["ts", "caller", "target", "size", "took"].contains(&name.as_str()));
+            out += &format!("{}\n", Value::Object(event));
+        } else if let [_, level, _, message, details @ ..] = line.split('\t').collect::<Vec<_>>().as_slice() {
+            let details = details.first().copied().unwrap_or("{}");
+            let mut details: BTreeMap<String, Value> =
+                serde_json::from_str(details).expect("details are JSON");
+            details
+                .retain(|name, _| !name.starts_with("current-db-size") && name != "stack" && name != "took");
+            out += &format!("{level} {message} {details:?}\n");
+        } else {
+            usage = false;
+            out += &format!("{line}\n");
+        }
+    }
+    out
+}
+
+/// Without what only that server had: its size, its version, and the fields that etcd 3.6 added.
+fn masked_status(text: &str) -> String {
+    let Ok(Value::Array(mut list)) = serde_json::from_str(text) else { return masked(text) };
+    for name in ["version", "dbSize", "dbSizeInUse", "storageVersion", "dbSizeQuota", "downgradeInfo"] {
+        for status in list.iter_mut().filter_map(|one| one.get_mut("Status")) {
+            status.as_object_mut().expect("an object").remove(name);
+        }
+    }
+    Value::Array(list).to_string()
+}
+
+#[test]
+fn commands_print_what_etcds_print() {
+    let dir = tempfile::tempdir().expect("a directory");
+    for name in ["etcdctl", "etcdutl"] {
+        symlink(kontiki(), dir.path().join(name)).expect("a link");
+    }
+    // Where the recorder had it.
+    let first = dir.path().join("run/default-2379.etcd");
+    let mut server = Some(Server::start(&kontiki(), &first, &[]));
+    let mut client = server.as_ref().map(|server| server.address().to_owned()).unwrap_or_default();
+    let mut different = Vec::new();
+    let records = include_str!("../../fixtures/snapshot_utl.jsonl");
+    for record in records.lines().map(|line| serde_json::from_str::<Value>(line).expect("a record")) {
+        let field = |name: &str| record[name].as_str().expect("a text");
+        if DIFFERENT.iter().any(|(id, _)| *id == field("id")) {
+            continue;
+        }
+        match field("id") {
+            // From here on the very file that was looked at.
+            "008" => _ = fs::copy(saved(), dir.path().join("snap.db")).expect("it can be copied"),
+            "043" => server.take().into_iter().for_each(Server::stop),
+            "051" => {
+                let second = Server::start(&kontiki(), &dir.path().join("restored"), &[]);
+                client = second.address().to_owned();
+                server = Some(second);
+            }
+            _ => {}
+        }
+        let here = |text: &str| {
+            let text = text.replace("127.0.0.1:2379", &client).replace("localhost:2379", &client);
+            text.replace("$WORK", self::text(dir.path())).replace("member/snap/db", "member/kontiki")
+        };
+        let path = format!("{}:{}", text(dir.path()), std::env::var("PATH").expect("there is one"));
+        let mut shell =
+            Program::new("sh").args(["-c", &here(field("cmd"))]).current_dir(dir.path()).env("PATH", path);
+        // The recorded commands had the default endpoint.
+        if !field("cmd").contains("--endpoints") {
+            shell = shell.env("ETCDCTL_ENDPOINTS", &client);
+        }
+        let done = shell.run_blocking();
+        let wanted = Output {
+            code: record["exit"].as_i64().map(|code| code as i32),
+            out: masked_status(&here(field("stdout"))),
+            err: masked(&here(field("stderr"))),
+        };
+        let found = Output { out: masked_status(&done.out), err: masked(&done.err), ..done };
+        if found != wanted {
+            different.push(format!(
+                "{} $ {}\n  wanted {wanted:?}\n  found  {found:?}",
+                field("id"),
+                field("cmd")
+            ));
+        }
+    }
+    assert!(different.is_empty(), "{}", different.join("\n"));
+}
+
+#[test]
+fn lines_that_need_no_server() {
+    let done = |words: &[&str]| process::utl(words).run_blocking();
+    assert_eq!(utl(&["vers"]), "etcdutl version: 3.5.1\nAPI version: 3.5\n");
+    let unknown = done(&["nosuchcmd"]);
+    assert_eq!(
+        unknown.err,
+        "Error: unknown command \"nosuchcmd\" for \"etcdutl\"\nRun 'etcdutl --help' for usage.\n\
+         Error: unknown command \"nosuchcmd\" for \"etcdutl\"\n"
+    );
+    assert_eq!(unknown.code, Some(1));
+    for words in
+        [&[][..], &["-h"], &["help"], &["snapshot"], &["snapshot", "nosuch"], &["snapshot", "status", "-h"]]
+    {
+        assert!(utl(words).starts_with("Usage:\n  etcdutl "), "{words:?}");
+    }
+    let flag = done(&["snapshot", "status", "--bogus", "x"]);
+    assert!(
+        flag.err.starts_with(
+            "Error: unknown flag: --bogus\nUsage:\n  etcdutl snapshot status <filename> [flags]\n"
+        )
+    );
+    assert!(flag.err.ends_with("\n\nError: unknown flag: --bogus\n"));
+    assert_eq!((flag.code, flag.out.as_str()), (Some(1), ""));
+    let hash = done(&["hashkv"]);
+    assert!(hash.err.starts_with("Error: accepts 1 arg(s), received 0\nUsage:\n"));
+    let bump = done(&["snapshot", "restore", "x", "--data-dir", "y", "--bump-revision", "5"]);
+    assert_eq!(
+        (bump.code, bump.err.as_str()),
+        (Some(128), "Error: --mark-compacted required if --revision-bump > 0\n")
+    );
+}

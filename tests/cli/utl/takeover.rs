@@ -1,0 +1,283 @@
+//! A takeover checks what it will need before it converts anything, and `--check-takeover` runs the checks alone.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    net::TcpListener,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use kontiki::{
+    raft::{Entry, Payload},
+    storage::{
+        OsDisk,
+        wal::{Wal, WalOptions},
+    },
+};
+use support::{
+    http,
+    process::{self, Output, Program, etcd, kontiki},
+    server::Member,
+    wait::block_on,
+};
+
+use super::{
+    etcd::{RESTORED, contents, exported, fill, resume},
+    server::{Server, saved, succeed, text, utl},
+};
+
+/// Each file and directory below `path`, with its length and the time of its last change.
+fn listing(path: &Path) -> BTreeMap<PathBuf, (u64, i64, i64)> {
+    let found = path.symlink_metadata().expect("it is there");
+    let mut all = BTreeMap::from([(path.to_owned(), (found.len(), found.ctime(), found.ctime_nsec()))]);
+    if found.is_dir() {
+        for entry in fs::read_dir(path).expect("it is there") {
+            all.extend(listing(&entry.expect("an entry").path()));
+        }
+    }
+    all
+}
+
+/// A directory of etcd, made of its snapshot.
+fn etcds_directory(dir: &Path) -> PathBuf {
+    let (ours, theirs) = (dir.join("ours"), dir.join("theirs"));
+    utl(&["snapshot", "restore", text(&saved()), "--data-dir", text(&ours)]);
+    utl(&["export", "--data-dir", text(&ours), "--output-dir", text(&theirs)]);
+    theirs
+}
+
+fn check(data: &Path, flags: &[&str]) -> Output {
+    Program::kontiki().args(["--check-takeover", "--data-dir", text(data)]).args(flags).run_blocking()
+}
+
+#[track_caller]
+fn assert_problems(done: &Output, expected: &[&str]) {
+    let problems: Vec<_> = done.out.lines().filter(|line| line.starts_with("problem: ")).collect();
+    let missing: Vec<_> =
+        expected.iter().filter(|part| !problems.iter().any(|line| line.contains(**part))).collect();
+    assert!(missing.is_empty() && problems.len() == expected.len(), "{missing:?}:\n{}{}", done.out, done.err);
+    assert_eq!(done.code, Some(i32::from(!expected.is_empty())), "{done:?}");
+}
+
+/// A takeover with these flags ends with this text, and the directory is still etcd's.
+#[track_caller]
+fn assert_refused(data: &Path, flags: &[&str], expected: &str) {
+    let before = listing(&data.join("member"));
+    let member = Member::new().data_dir(data).flags(RESTORED).flag("--take-over-etcd");
+    let done = member.flags(flags).program().run_blocking();
+    assert!(done.code == Some(1) && done.err.contains(expected), "{flags:?}: {done:?}");
+    assert_eq!(listing(&data.join("member")), before, "{flags:?}");
+    assert!(!data.join("takeover.part").exists() && !data.join("etcd.old/member").exists(), "{flags:?}");
+}
+
+#[test]
+fn the_check_takes_flags_variables_and_a_file_and_changes_nothing() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let data = etcds_directory(dir.path());
+    let (file, log) = (dir.path().join("etcd.yml"), dir.path().join("etcd.log"));
+    fs::write(&file, format!("data-dir: {}\nlog-outputs: [{}]\n", text(&data), text(&log))).expect("a file");
+    // The port is in use, as it is while etcd runs.
+    let port = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let url = format!("https://{}", port.local_addr().expect("it is bound"));
+    let before = listing(dir.path());
+    let flags =
+        ["--listen-client-urls", &url, "--advertise-client-urls", &url, "--auto-tls", "--peer-auto-tls"];
+    for done in [
+        check(&data, &[&flags[..], &["--take-over-etcd"]].concat()),
+        Program::kontiki().env("ETCD_DATA_DIR", &data).arg("--check-takeover").run_blocking(),
+        Program::kontiki().args(["--config-file", text(&file), "--check-takeover"]).run_blocking(),
+    ] {
+        assert_problems(&done, &[]);
+        assert!(done.out.contains(&format!("{} can be taken over: member ", text(&data))), "{done:?}");
+    }
+    assert_eq!(listing(dir.path()), before);
+
+    assert_problems(&check(&dir.path().join("typo"), &[]), &["typo is not a data directory of etcd"]);
+    let done = check(&dir.path().join("ours"), &[]);
+    assert!(done.code == Some(0) && done.out.contains("is Kontiki's already"), "{done:?}");
+}
+
+#[test]
+fn the_check_lists_all_problems_at_once() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let data = etcds_directory(dir.path());
+    fs::create_dir(data.join("etcd.old")).expect("a directory");
+    for name in ["one", "other"] {
+        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");
+        fs::write(dir.path().join(format!("{name}.pem")), made.cert.pem()).expect("a file");
+        fs::write(dir.path().join(format!("{name}.key")), made.signing_key.serialize_pem()).expect("a file");
+    }
+    let flags = "--no-such-flag value --snapshot-count=many --enable-v2 --election-timeout=1 --quota-backend-bytes=1000 \
+                 --listen-client-urls=https://127.0.0.1:1 --advertise-client-urls=https://127.0.0.1:1 \
+                 --cert-file=one.pem --key-file=other.key --trusted-ca-file=no-ca.pem --peer-cert-file=no-peer.pem \
+                 --peer-key-file=one.key --auth-token=jwt,priv-key=no-jwt.key,sign-method=RS256 \
+                 --log-outputs=no-dir/etcd.log";
+    let check =
+        Program::kontiki().env("ETCD_MAX_WALS", "some").args(["--check-takeover", "--data-dir", text(&data)]);
+    let done = check.line(flags).current_dir(dir.path()).run_blocking();
+    let expected = [
+        "not defined: -no-such-flag",
+        "-snapshot-count",
+        "--enable-v2",
+        "ETCD_MAX_WALS",
+        "--election-timeout",
+        "--quota-backend-bytes",
+        "other.key",
+        "no-ca.pem",
+        "no-peer.pem",
+        "no-jwt.key",
+        "no-dir",
+        "etcd.old exists already",
+    ];
+    assert_problems(&done, &expected);
+    assert!(done.out.ends_with("can't be taken over: 12 problems\n"), "{done:?}");
+}
+
+#[test]
+fn a_takeover_that_could_not_serve_converts_nothing() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let data = etcds_directory(dir.path());
+    let port = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let used = format!("--listen-metrics-urls=http://{}", port.local_addr().expect("it is bound"));
+    let inside = data.join("member/log");
+    for (flags, expected) in [
+        (&[used.as_str()][..], "address already in use"),
+        (&["--peer-cert-file=/no/peer.pem", "--peer-key-file=/no/peer.key"], "/no/peer."),
+        (&["--auth-token=jwt,priv-key=/no/jwt.key,sign-method=RS256"], "/no/jwt.key"),
+        (&["--quota-backend-bytes=1000"], "raise --quota-backend-bytes"),
+        (
+            &["--enable-distributed-tracing", "--distributed-tracing-address=a b:1"],
+            "distributed-tracing-address",
+        ),
+    ] {
+        assert_refused(&data, flags, expected);
+    }
+    fs::rename(data.join("member/wal"), &inside).expect("it can be moved");
+    assert_refused(&data, &["--wal-dir", text(&inside)], "move the log out of it");
+}
+
+#[test]
+fn another_name_for_the_usual_place_of_the_log_is_that_place() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (data, before) = exported(dir.path());
+    let wal = data.join("../theirs/member/wal");
+    let flags = ["--take-over-etcd", "--wal-dir", text(&wal)];
+    assert_eq!(contents(&resume(&kontiki(), &data, &flags)), before);
+}
+
+#[test]
+fn data_that_the_server_would_stop_at_is_found_first() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let data = etcds_directory(dir.path());
+    let (mut wal, log) = Wal::open(OsDisk, &data.join("member/wal"), WalOptions::default()).expect("a log");
+    // An operation in field 999, as a later etcd might write one.
+    let payload = Payload::Command(b"\xba\x3e\x00"[..].into());
+    let entry = Entry { term: log.start.last.term, index: log.start.last.index.next(), payload };
+    wal.append(&[entry], Some(log.hard_state), true).expect("no fault");
+    drop(wal);
+    // The length of the key in a revision's record becomes more than the record has.
+    let database = data.join("member/snap/db");
+    let mut bytes = fs::read(&database).expect("it is there");
+    let at = bytes.windows(4).position(|part| part == b"\x0a\x02k4").expect("the key is there");
+    bytes[at + 1] = 0x7f;
+    fs::write(&database, bytes).expect("it can be written");
+
+    let expected = ["(field 999) is not known", "of etcd's database can't be read: revision"];
+    assert_problems(&check(&data, &[]), &expected);
+    let import = process::utl(["import", "--data-dir", text(&data)]).run_blocking();
+    for text in expected {
+        assert!(import.code != Some(0) && import.err.contains(text), "{import:?}");
+        assert_refused(&data, &[], text);
+    }
+}
+
+#[test]
+#[ignore = "needs a real etcd"]
+fn the_check_runs_beside_an_etcd_that_writes_and_compacts() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let data = dir.path().join("data");
+    let server = Server::start(&etcd("etcd"), &data, &["--snapshot-count=20", "--backend-batch-limit=1"]);
+    fill(&server);
+    // The same flags as the running etcd has.
+    let check = server.member.clone().binary(kontiki()).flag("--check-takeover").program();
+    let stop = AtomicBool::new(false);
+    let checks: Vec<_> = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let value = "x".repeat(100_000);
+            // `fill` has compacted at 40, and has written more than 60 revisions.
+            for n in (41..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+                server.ctl(&["put", &format!("load/{}", n % 20), &value]);
+                server.ctl(&["compaction", &n.to_string()]);
+            }
+        });
+        let checks = (0..4).map(|_| check.run_blocking()).collect();
+        stop.store(true, Ordering::Relaxed);
+        checks
+    });
+    checks.iter().for_each(|done| assert_problems(done, &[]));
+    let import = process::utl(["import", "--data-dir", text(&data)]).run_blocking();
+    assert!(import.err.contains("is in use: stop etcd first"), "{import:?}");
+}
+
+#[test]
+#[ignore = "needs a real etcd, with etcd-3.5.1 beside it"]
+fn keys_of_the_v2_api_are_dropped_only_on_request() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let data = dir.path().join("data");
+    let flags = ["--enable-v2", "--snapshot-count=30"];
+    let server = Server::start(&etcd("etcd-3.5.1"), &data, &flags);
+    let v2 = |request: &str| {
+        let answer = block_on(http::request(server.url(), request, &[])).expect("a response");
+        assert!(answer.starts_with("HTTP/1.0 20"), "{answer}");
+    };
+    v2("PUT /v2/keys/in/snapshot?value=1");
+    v2("PUT /v2/keys/deleted/later?value=1");
+    fill(&server);
+    v2("PUT /v2/keys/log?value=1");
+    v2("DELETE /v2/keys/deleted?recursive=true");
+    let before = contents(&server);
+    server.stop();
+    assert_problems(&check(&data, &[]), &["v2 API (2 in all, such as \"/in/snapshot\")"]);
+    assert_refused(&data, &[], "keys of the v2 API");
+    let drop = ["--take-over-etcd", "--v2-deprecation=write-only-drop-data"];
+    assert_problems(&check(&data, &drop), &[]);
+    let server = resume(&kontiki(), &data, &drop);
+    assert_eq!(contents(&server), before);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn disks_that_are_small_read_only_or_mounted_inside_are_found() {
+    let dir = tempfile::tempdir().expect("a directory");
+    etcds_directory(dir.path());
+    for (mounts, expected) in [
+        ("mkdir small; mount -t tmpfs -o size=80m none small; cp -a theirs small; cd small", "make room"),
+        ("mount --bind theirs/member/wal theirs/member/wal", "member/wal is a mount point"),
+        ("mount --bind theirs/member theirs/member", "member is a mount point"),
+        ("mount --bind theirs theirs; mount -o remount,bind,ro theirs", "can't write to theirs"),
+    ] {
+        let script = format!(
+            "set -e; {mounts}; ! \"$0\" --check-takeover --data-dir theirs; ! \"$0\" utl import --data-dir theirs; ls theirs"
+        );
+        let shell = Program::new("unshare").args(["--mount", "sh", "-c", &script]).arg(kontiki());
+        let done = shell.current_dir(dir.path()).run_blocking();
+        assert!(done.out.contains(expected) && done.err.contains(expected), "{mounts}: {done:?}");
+        assert!(done.out.ends_with("\nmember\n"), "{mounts}: {done:?}");
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn what_root_imports_belongs_to_the_user_of_etcd() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let data = etcds_directory(dir.path());
+    succeed("chown", ["-R", "4321:4322", text(&data)]);
+    assert!(check(&data, &[]).out.contains("warning: etcd's files belong to user 4321"));
+    utl(&["import", "--data-dir", text(&data)]);
+    for path in listing(&data).keys() {
+        let found = path.metadata().expect("it is there");
+        assert_eq!((found.uid(), found.gid()), (4321, 4322), "{}", path.display());
+    }
+}

@@ -1,0 +1,190 @@
+//! What `/metrics` shows after the same calls: the same families, of the same types, with the same labels, and
+//! where it is decided by the calls, with the same values.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kontiki::wire::etcdserverpb::{
+    LeaseGrantRequest, WatchCreateRequest, WatchRequest, watch_client::WatchClient,
+    watch_request::RequestUnion,
+};
+use support::{http, wait::eventually};
+use tokio_stream::StreamExt;
+
+use super::{
+    call::{self, Ask},
+    kv::{compact, delete, get, p, put, range, then},
+    server::{Answers, Server},
+};
+
+/// What only Go, bbolt, the v2 store or etcd's proxy has.
+const LEFT_OUT: [&str; 6] = [
+    "go_",
+    "promhttp_",
+    "etcd_server_go_version",
+    "etcd_grpc_proxy_",
+    "etcd_debugging_store_",
+    "etcd_debugging_disk_backend_commit_",
+];
+
+/// Values that the calls decide.
+const EQUAL: [&str; 24] = [
+    "etcd_cluster_version",
+    "etcd_debugging_auth_revision",
+    "etcd_debugging_lease_granted_total",
+    "etcd_debugging_lease_revoked_total",
+    "etcd_debugging_lease_ttl_total_count",
+    "etcd_debugging_lease_ttl_total_sum",
+    "etcd_debugging_mvcc_compact_revision",
+    "etcd_debugging_mvcc_current_revision",
+    "etcd_debugging_mvcc_db_compaction_keys_total",
+    "etcd_debugging_mvcc_events_total",
+    "etcd_debugging_mvcc_keys_total",
+    "etcd_debugging_mvcc_slow_watcher_total",
+    "etcd_debugging_mvcc_total_put_size_in_bytes",
+    "etcd_debugging_mvcc_watch_stream_total",
+    "etcd_debugging_mvcc_watcher_total",
+    "etcd_disk_defrag_inflight",
+    "etcd_mvcc_delete_total",
+    "etcd_mvcc_put_total",
+    "etcd_mvcc_txn_total",
+    "etcd_server_has_leader",
+    "etcd_server_is_leader",
+    "etcd_server_is_learner",
+    "etcd_server_leader_changes_seen_total",
+    "etcd_server_proposals_pending",
+];
+
+/// What the calls make more than 0, if not at once.
+const POSITIVE: [&str; 18] = [
+    "etcd_debugging_lease_renewed_total",
+    "etcd_debugging_mvcc_db_compaction_last",
+    "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds_count",
+    "etcd_debugging_mvcc_db_compaction_keys_total",
+    "etcd_debugging_mvcc_range_total",
+    "etcd_debugging_mvcc_watcher_total",
+    "etcd_debugging_server_lease_expired_total",
+    "etcd_disk_backend_commit_duration_seconds_count",
+    "etcd_disk_backend_defrag_duration_seconds_count",
+    "etcd_disk_backend_snapshot_duration_seconds_count",
+    "etcd_disk_wal_fsync_duration_seconds_count",
+    "etcd_disk_wal_fsync_duration_seconds_sum",
+    "etcd_disk_wal_write_bytes_total",
+    "etcd_mvcc_db_total_size_in_bytes",
+    "etcd_mvcc_hash_rev_duration_seconds_count",
+    "etcd_mvcc_range_total",
+    "etcd_server_proposals_applied_total",
+    "etcd_server_quota_backend_bytes",
+];
+
+/// A page of metrics.
+struct Page {
+    /// Types by family.
+    types: BTreeMap<String, String>,
+    /// Values by sample, labels included.
+    values: BTreeMap<String, f64>,
+}
+
+impl Page {
+    async fn of(server: &Server) -> Self {
+        let answer = http::request(&server.client_url, "GET /metrics", &[]).await.expect("a response");
+        let (head, body) = answer.split_once("\r\n\r\n").expect("a head");
+        assert!(head.contains("text/plain; version=0.0.4; charset=utf-8"), "{head}");
+        let mut page = Self { types: BTreeMap::new(), values: BTreeMap::new() };
+        for line in body.lines() {
+            if let Some(family) = line.strip_prefix("# TYPE ") {
+                let (name, kind) = family.split_once(' ').expect("a type");
+                page.types.insert(name.to_owned(), kind.to_owned());
+            } else if let Some((sample, value)) = line.rsplit_once(' ').filter(|_| !line.starts_with('#')) {
+                page.values.insert(sample.to_owned(), value.parse().expect("a number"));
+            }
+        }
+        page
+    }
+
+    /// The value of a sample, whatever its labels.
+    fn value(&self, name: &str) -> Option<f64> {
+        let named = |sample: &&String| sample.split('{').next() == Some(name);
+        self.values.keys().find(named).map(|sample| self.values[sample])
+    }
+
+    /// The names of the labels of each sample.
+    fn labels(&self) -> BTreeMap<&str, BTreeSet<&str>> {
+        let mut labels = BTreeMap::<_, BTreeSet<_>>::new();
+        for sample in self.values.keys() {
+            let (name, rest) = sample.split_once('{').unwrap_or((sample, ""));
+            let named = rest.split(',').filter_map(|label| Some(label.split_once("=\"")?.0));
+            labels.entry(name).or_default().extend(named);
+        }
+        labels
+    }
+
+    /// What is compared, a line for each fact.
+    fn facts(&self) -> Vec<String> {
+        let types = self.types.iter().map(|(family, kind)| format!("{family} is a {kind}"));
+        let labels = self.labels().into_iter().map(|(sample, labels)| format!("{sample} has {labels:?}"));
+        let values = EQUAL.map(|name| format!("{name} = {:?}", self.value(name)));
+        types.chain(labels).chain(values).filter(|fact| shown(fact)).collect()
+    }
+}
+
+fn shown(family: &str) -> bool {
+    !LEFT_OUT.iter().any(|prefix| family.starts_with(prefix))
+}
+
+/// Opens a watch of `w` and waits until it is there.
+async fn watch(server: &Server) -> tonic::Streaming<kontiki::wire::etcdserverpb::WatchResponse> {
+    let create = WatchCreateRequest { key: "w".into(), ..Default::default() };
+    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let requests = tokio_stream::once(request).chain(tokio_stream::pending());
+    let mut client = WatchClient::new(server.channel.clone());
+    let mut frames = client.watch(requests).await.expect("watched").into_inner();
+    assert!(frames.message().await.expect("a frame").expect("a frame").created);
+    frames
+}
+
+async fn used(server: &mut Server) -> Vec<String> {
+    let mut frames = watch(server).await;
+    let grant = |id, ttl| Ask::Grant(LeaseGrantRequest { id, ttl });
+    for ask in [
+        put("a", "1"),
+        put("a", "2"),
+        put("b", "1"),
+        put("w", "seen"),
+        then(vec![p("c", "33"), p("d", "44")]),
+        then(vec![p("e", "5")]),
+        Ask::Range(range("a", "z")),
+        get("a"),
+        delete("a", "c"),
+        delete("none", ""),
+        put("a", "again"),
+        grant(7, 100),
+        grant(8, 2),
+        Ask::Grant(LeaseGrantRequest { id: 9, ttl: 50 }),
+        Ask::KeepAlive(vec![7, 7]),
+        Ask::Revoke(9),
+        Ask::Put(kontiki::wire::etcdserverpb::PutRequest { lease: 8, ..super::kv::put_of("short", "lived") }),
+        Ask::Expired("short"),
+        compact(5, true),
+        Ask::HashKv(0),
+        Ask::Snapshot,
+        Ask::Defragment,
+    ] {
+        let answer = call::run(server, &ask).await;
+        assert!(answer.starts_with("OK"), "{ask:?}: {answer}");
+    }
+    let frame = frames.message().await.expect("a frame").expect("a frame");
+    assert_eq!(frame.events.len(), 1);
+    eventually("a metric counts nothing", async || {
+        let page = Page::of(server).await;
+        let zero = POSITIVE.iter().find(|name| page.value(name).is_none_or(|n| n <= 0.0));
+        zero.map_or_else(|| Ok(page.facts()), Err)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn metrics() {
+    let Answers { mut etcd, ours } = Answers::to("metrics", used).await;
+    etcd.retain(|fact| !ours.contains(fact));
+    assert!(etcd.is_empty(), "only with etcd: {etcd:#?}");
+}

@@ -1,0 +1,85 @@
+//! What gRPC itself answers: unknown services and methods, bodies that are no message, health, metadata.
+
+use bytes::Bytes;
+use kontiki::wire::{
+    codec::Raw,
+    etcdserverpb::{RangeRequest, RangeResponse, kv_client::KvClient},
+};
+use prost::Message;
+use tonic::{Request, codegen::http::uri::PathAndQuery, metadata::MetadataValue};
+use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
+
+use super::server::{Answers, Server};
+
+async fn raw(server: &Server, path: &'static str, body: &'static [u8]) -> String {
+    let mut grpc = tonic::client::Grpc::new(server.channel.clone());
+    grpc.ready().await.expect("the server is there");
+    let request = Request::new(Bytes::from_static(body));
+    match grpc.unary(request, PathAndQuery::from_static(path), Raw).await {
+        Ok(answer) => match RangeResponse::decode(answer.into_inner()) {
+            Ok(found) => format!("OK {:?} {}", found.header.map(|header| header.revision), found.count),
+            Err(error) => format!("not a range: {error}"),
+        },
+        Err(status) => format!("ERR {:?} {:?}", status.code(), status.message()),
+    }
+}
+
+async fn health(server: &Server, service: &str) -> String {
+    let mut client = HealthClient::new(server.channel.clone());
+    let request = HealthCheckRequest { service: service.to_owned() };
+    let check = match client.check(request.clone()).await {
+        Ok(answer) => format!("{:?}", answer.get_ref().status()),
+        Err(status) => format!("ERR {:?} {:?}", status.code(), status.message()),
+    };
+    let watch = match client.watch(request).await {
+        Ok(stream) => format!("{:?}", stream.into_inner().message().await.map(|m| m.map(|m| m.status))),
+        Err(status) => format!("ERR {:?} {:?}", status.code(), status.message()),
+    };
+    format!("check {check}; watch {watch}")
+}
+
+async fn with_metadata(server: &Server, key: &'static str, value: &'static str) -> String {
+    let mut request = Request::new(RangeRequest { key: "a".into(), ..Default::default() });
+    request.metadata_mut().insert(key, MetadataValue::from_static(value));
+    match KvClient::new(server.channel.clone()).range(request).await {
+        Ok(answer) => format!("OK {}", answer.get_ref().count),
+        Err(status) => format!("ERR {:?} {:?}", status.code(), status.message()),
+    }
+}
+
+async fn session(server: &mut Server) -> Vec<String> {
+    const RANGE: &str = "/etcdserverpb.KV/Range";
+    let mut answers = Vec::new();
+    for path in [
+        "/etcdserverpb.KV/Nope",
+        "/nosuch.Svc/M",
+        "/etcdserverpb.kv/Range",
+        "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+    ] {
+        answers.push(raw(server, path, b"").await);
+    }
+    // An empty body is a request without a key; an unknown field is skipped.
+    for body in [&b""[..], &b"\x0a\x01a"[..], &b"\x0a\x01a\xf8\x07\x01"[..]] {
+        answers.push(raw(server, RANGE, body).await);
+    }
+    // The library's own words are behind the ones that are compared.
+    let garbage = raw(server, RANGE, b"\x0a\x7f").await;
+    assert!(garbage.starts_with("ERR Internal \"grpc: error unmarshalling request: "), "{garbage}");
+    for service in ["", "etcdserverpb.KV"] {
+        answers.push(health(server, service).await);
+    }
+    for (key, value) in
+        [("hasleader", "true"), ("hasleader", "no"), ("client-api-version", "3.5"), ("token", "no.token")]
+    {
+        answers.push(with_metadata(server, key, value).await);
+    }
+    answers
+}
+
+#[tokio::test]
+async fn protocol() {
+    let Answers { mut etcd, ours } = Answers::to("protocol", session).await;
+    // 3.5.1 refuses a token that it does not know even while authorization is off; 3.5.10 does not.
+    *etcd.last_mut().expect("answers") = "OK 0".into();
+    assert_eq!(ours, etcd);
+}

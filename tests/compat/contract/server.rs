@@ -1,0 +1,94 @@
+//! Plays a session on Kontiki, and gets what etcd answers to it.
+
+use std::{env, fs, path::PathBuf};
+
+use kontiki::wire::etcdserverpb::{self as pb, maintenance_client::MaintenanceClient};
+use support::{
+    process::{etcd, kontiki},
+    server::{self, Member},
+    wait::eventually,
+};
+use tonic::{Code, Request, transport::Channel};
+
+use super::call::short;
+
+/// A running member, and the client's state.
+pub struct Server {
+    _process: server::Server,
+    pub channel: Channel,
+    pub member: u64,
+    pub client_url: String,
+    pub peer_url: String,
+    /// What requests carry; empty for none.
+    pub token: String,
+}
+
+/// What both say in one session, a line for each answer.
+pub struct Answers {
+    pub etcd: Vec<String>,
+    pub ours: Vec<String>,
+}
+
+impl Answers {
+    /// Plays the session whose record has this `name`.
+    pub async fn to(name: &str, session: impl AsyncFn(&mut Server) -> Vec<String>) -> Self {
+        let of = async |program: PathBuf| -> Vec<String> {
+            session(&mut Server::start(program).await).await.iter().map(|line| short(line)).collect()
+        };
+        let ours = of(kontiki()).await;
+        if env::var_os("ETCD_BIN").is_none() {
+            return Self { etcd: recorded(name).lines().map(Into::into).collect(), ours };
+        }
+        let etcd = of(etcd("etcd-3.5.1")).await;
+        if env::var_os("KONTIKI_RECORD").is_some() {
+            fs::write(path(name), etcd.join("\n") + "\n").expect("the record is written");
+        }
+        Self { etcd, ours }
+    }
+}
+
+fn path(name: &str) -> String {
+    format!("{}/tests/fixtures/contract/{name}.txt", env!("CARGO_MANIFEST_DIR"))
+}
+
+/// What etcd answered in the session of this name.
+pub fn recorded(name: &str) -> String {
+    fs::read_to_string(path(name)).unwrap_or_else(|error| panic!("{}: {error}", path(name)))
+}
+
+impl Server {
+    async fn start(program: PathBuf) -> Self {
+        let flags = "--experimental-watch-progress-notify-interval=1s --bcrypt-cost=4";
+        let process = Member::new().binary(program).name("contract").line(flags).start().await;
+        let channel = process.channel();
+        let Member { client_url, peer_url, .. } = process.member.clone();
+        let member = leader(channel.clone()).await;
+        Self { _process: process, channel, member, client_url, peer_url, token: String::new() }
+    }
+
+    /// A message as a request, with the token that there is.
+    pub fn request<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        if !self.token.is_empty() {
+            let token = self.token.parse().expect("a token is plain text");
+            request.metadata_mut().insert("token", token);
+        }
+        request
+    }
+}
+
+/// Waits until the member leads and has decided the cluster version, and returns its id.
+async fn leader(channel: Channel) -> u64 {
+    let mut client = MaintenanceClient::new(channel);
+    eventually("the member is not ready", async || {
+        let validate = pb::DowngradeRequest { action: 0, version: "3.4.0".to_owned() };
+        if let Err(status) = client.downgrade(validate).await
+            && status.code() != Code::FailedPrecondition
+        {
+            return Err(status.to_string());
+        }
+        let status = client.status(pb::StatusRequest {}).await.map_err(|status| status.to_string())?;
+        Some(status.get_ref().leader).filter(|leader| *leader != 0).ok_or("no leader".to_owned())
+    })
+    .await
+}

@@ -1,0 +1,165 @@
+//! The JSON gateway beside etcd's: `fixtures/gateway.txt` has requests and what etcd 3.5.1 answered, to the byte.
+//!
+//! `KONTIKI_SHOW=1` prints each answer that differs and goes on, for whoever adds to the file.
+
+use std::env;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper::{Request, body::Incoming, client::conn::http1, header};
+use hyper_util::rt::TokioIo;
+use support::{
+    ports::port_of,
+    server::{Member, Server},
+    wait::PATIENCE,
+};
+use tokio::{net::TcpStream, time::timeout};
+
+use crate::own::OWN;
+
+/// One request of the file: `METHOD PATH | HEADER: VALUE`, its body, and what follows.
+struct Case<'f> {
+    head: &'f str,
+    body: &'f str,
+    /// Sent once the first line of a stream has come.
+    meanwhile: Vec<(&'f str, &'f str)>,
+    /// `STATUS`, `STATUS lines` for a stream of which these lines are the first, or `any`.
+    expected: &'f str,
+    answer: Vec<&'f str>,
+}
+
+fn cases(file: &str) -> Vec<Case<'_>> {
+    file.split("\n\n").filter(|case| !case.trim().is_empty()).map(case).collect()
+}
+
+fn case(text: &str) -> Case<'_> {
+    let mut lines = text.lines().filter(|line| !line.starts_with('#')).peekable();
+    let head =
+        lines.next().and_then(|line| line.strip_prefix("> ")).unwrap_or_else(|| panic!("no request: {text}"));
+    let body = lines.next_if(|line| !line.starts_with(['<', '&'])).unwrap_or_default();
+    let mut meanwhile = Vec::new();
+    while let Some(head) = lines.next_if(|line| line.starts_with("& ")) {
+        meanwhile.push((&head[2..], lines.next().expect("a body")));
+    }
+    let expected =
+        lines.next().and_then(|line| line.strip_prefix("< ")).unwrap_or_else(|| panic!("no answer: {text}"));
+    Case { head, body, meanwhile, expected, answer: lines.collect() }
+}
+
+/// What differs from one cluster to the next: long numbers, and these fields.
+fn masked(line: &str) -> String {
+    // The recordings are of etcd 3.5, whose status lacks these fields.
+    let mut text =
+        line.replace(r#","storageVersion":"3.5.0","dbSizeQuota":"2147483648","downgradeInfo":{}"#, "");
+    for field in OWN {
+        let name = format!("\"{field}\":\"");
+        if let Some((before, rest)) = line.split_once(&name)
+            && let Some((_, after)) = rest.split_once('"')
+            && !(field == "version" && before.contains("_revision"))
+        {
+            let value = &rest[..rest.len() - after.len() - 1];
+            text = text.replace(&format!("{name}{value}\""), &format!("{name}*\""));
+        }
+    }
+    if let Some((before, _)) = text.clone().split_once("\"hash\":") {
+        text = format!("{before}\"hash\":*}}");
+    }
+    let mut parts = Vec::new();
+    for part in text.split_inclusive(|letter: char| !letter.is_ascii_digit()) {
+        let digits = part.trim_end_matches(|letter: char| !letter.is_ascii_digit());
+        parts.push(if digits.len() >= 16 { part.replace(digits, "N") } else { part.to_owned() });
+    }
+    parts.concat()
+}
+
+/// An answer to one request, on a connection of its own.
+async fn ask(
+    server: &Server,
+    head: &str,
+    body: &str,
+    saved: &[(String, String)],
+) -> hyper::Response<Incoming> {
+    let stream = TcpStream::connect(server.address()).await.expect("it listens");
+    let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.expect("HTTP/1.1");
+    tokio::spawn(connection);
+    let filled = |text: &str| {
+        saved.iter().fold(text.to_owned(), |text, (name, value)| text.replace(name.as_str(), value))
+    };
+    let mut parts = head.split(" | ");
+    let (method, path) = parts.next().and_then(|first| first.split_once(' ')).expect("a method and a path");
+    let mut request = Request::builder().method(method).uri(path).header(header::HOST, "localhost");
+    for line in parts {
+        let (name, value) = line.split_once(": ").expect("a header");
+        let value = filled(value);
+        request = request.header(name, value);
+    }
+    let request = request.body(Full::new(Bytes::from(filled(body)))).expect("a request");
+    timeout(PATIENCE, sender.send_request(request)).await.expect("in time").expect("an answer")
+}
+
+/// The next line of a body; None at its end.
+async fn next_line(body: &mut Incoming, buffer: &mut Vec<u8>) -> Option<String> {
+    loop {
+        if let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
+            let line: Vec<u8> = buffer.drain(..=end).collect();
+            return Some(String::from_utf8_lossy(&line[..end]).into_owned());
+        }
+        let Some(frame) = timeout(PATIENCE, body.frame()).await.expect("in time") else { break };
+        buffer.extend_from_slice(frame.expect("the body is whole").data_ref().map_or(&[][..], |data| data));
+    }
+    (!buffer.is_empty()).then(|| String::from_utf8_lossy(&std::mem::take(buffer)).into_owned())
+}
+
+#[tokio::test]
+async fn answers_are_etcds() {
+    let file = include_str!("../fixtures/gateway.txt");
+    let server = Member::new().name("g1").flag("--bcrypt-cost=4").start().await;
+    // Tokens as `$1`, `$3`, and the member that was added as `$m`.
+    let mut saved = Vec::new();
+    let mut differ = Vec::new();
+    for case in cases(file) {
+        let response = ask(&server, case.head, case.body, &saved).await;
+        let status = response.status().as_u16().to_string();
+        let (mut body, mut buffer, mut lines) = (response.into_body(), Vec::new(), Vec::new());
+        let stream = case.expected.ends_with("lines");
+        while !(stream && lines.len() == case.answer.len())
+            && let Some(line) = next_line(&mut body, &mut buffer).await
+        {
+            for (field, name) in [("\"token\":\"", "$"), ("\"member\":{\"ID\":\"", "$m")] {
+                if let Some((_, value)) = line.split_once(field) {
+                    let value = value.split('"').next().unwrap_or_default().to_owned();
+                    let name = if name == "$" {
+                        format!("${}", 1 + saved.iter().filter(|(name, _)| name != "$m").count())
+                    } else {
+                        name.to_owned()
+                    };
+                    saved.push((name, value));
+                }
+            }
+            if lines.is_empty() {
+                for (head, body) in &case.meanwhile {
+                    ask(&server, head, body, &saved).await;
+                }
+            }
+            lines.push(line);
+        }
+        let place = |line: &str| {
+            let line = line
+                .replace(&server.port().to_string(), "2679")
+                .replace(&port_of(&server.member.peer_url).to_string(), "2680");
+            masked(&line)
+        };
+        let answered: Vec<_> = lines.iter().map(|line| place(line)).collect();
+        let wanted: Vec<_> = case.answer.iter().map(|line| masked(line)).collect();
+        let same = case.expected == "any" || (case.expected.starts_with(&status) && answered == wanted);
+        if !same {
+            let text = format!(
+                "> {}\n{}\n{} {answered:#?}\netcd: {} {wanted:#?}",
+                case.head, case.body, status, case.expected
+            );
+            assert!(env::var_os("KONTIKI_SHOW").is_some(), "{text}");
+            differ.push(text);
+        }
+    }
+    assert!(differ.is_empty(), "{} differ:\n{}", differ.len(), differ.join("\n\n"));
+}

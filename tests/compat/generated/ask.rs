@@ -1,0 +1,160 @@
+//! Makes a request over gRPC or JSON, and brings the answer into a form that two servers can share.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper::{Method, client::conn::http1, header};
+use hyper_util::rt::TokioIo;
+use kontiki::wire::codec::Raw;
+use prost_reflect::DynamicMessage;
+use serde_json::{Value, json};
+use support::{ports::address_of, server::Server};
+use tokio::{net::TcpStream, time::timeout};
+use tonic::{Code, Status, client::Grpc, codec::Streaming, metadata::MetadataValue, transport::Channel};
+
+use super::{forms::Body, requests::Request};
+use crate::own::OWN;
+
+/// Both connections to one server.
+pub struct Client {
+    grpc: Grpc<Channel>,
+    json: http1::SendRequest<Full<Bytes>>,
+    /// The server's ports, as they stand in URLs.
+    ports: [String; 2],
+    /// The tokens of those who have logged in.
+    tokens: BTreeMap<String, String>,
+}
+
+impl Client {
+    pub async fn connect(server: &Server) -> Self {
+        let stream = TcpStream::connect(server.address()).await.expect("it listens");
+        let (json, connection) = http1::handshake(TokioIo::new(stream)).await.expect("HTTP/1.1");
+        tokio::spawn(connection);
+        let ports = [server.address(), address_of(&server.member.peer_url)].map(str::to_owned);
+        Self { grpc: Grpc::new(server.channel()), json, ports, tokens: BTreeMap::new() }
+    }
+
+    /// `OK` and the answer, or the error's code and text; `waits` if there is none within `patience`.
+    pub async fn ask(&mut self, request: &Request, patience: Duration) -> String {
+        let token = match request.user {
+            Some("") | None => None,
+            Some(user) => Some(self.tokens.get(user).cloned().unwrap_or_else(|| "no.1".to_owned())),
+        };
+        let answer = async {
+            match &request.body {
+                Body::Grpc(message) => self.grpc(request, message.clone(), token).await,
+                Body::Json(text) => self.json(request, text, token).await,
+            }
+        };
+        let answer = timeout(patience, answer).await.unwrap_or_else(|_| "waits".to_owned());
+        self.shared(request, answer)
+    }
+
+    async fn grpc(&mut self, request: &Request, message: Vec<u8>, token: Option<String>) -> String {
+        self.grpc.ready().await.expect("the server is there");
+        let path = format!("/{}", request.method.name).parse().expect("a path");
+        let mut asked = tonic::Request::new(tokio_stream::iter([Bytes::from(message)]));
+        if let Some(token) = token {
+            asked.metadata_mut().insert("token", MetadataValue::try_from(token).expect("it is plain text"));
+        }
+        let answer = match self.grpc.streaming(asked, path, Raw).await {
+            Ok(answer) => whole(request, answer.into_inner()).await,
+            Err(status) => Err(status),
+        };
+        match answer {
+            Ok(answer) => {
+                let answer = DynamicMessage::decode(request.answer.clone(), &answer[..]);
+                let answer = serde_json::to_value(answer.expect("a message of this kind"));
+                format!("OK {}", answer.expect("it has a form"))
+            }
+            Err(status) if status.code() == Code::Unknown => format!("unknown {}", status.message()),
+            Err(status) => format!("{} {}", i32::from(status.code()), status.message()),
+        }
+    }
+
+    async fn json(&mut self, request: &Request, text: &str, token: Option<String>) -> String {
+        self.json.ready().await.expect("the connection stays");
+        let asked = hyper::Request::builder()
+            .method(Method::POST)
+            .uri(format!("/v3/{}", request.method.path))
+            .header(header::HOST, "localhost");
+        let asked = match token {
+            Some(token) => asked.header(header::AUTHORIZATION, token),
+            None => asked,
+        };
+        let asked = asked.body(Full::new(Bytes::from(text.to_owned()))).expect("a request");
+        let answer = self.json.send_request(asked).await.expect("an answer");
+        let status = answer.status().as_u16();
+        let body = answer.into_body().collect().await.expect("the body is whole").to_bytes();
+        format!("{status} {}", String::from_utf8_lossy(&body).trim_end())
+    }
+
+    /// Without what differs from one cluster to the next, or from one second to the next.
+    fn shared(&mut self, request: &Request, mut answer: String) -> String {
+        for (port, name) in self.ports.iter().zip(["CLIENT", "PEER"]) {
+            answer = answer.replace(port, name);
+        }
+        let Some((status, text)) = answer.split_once(' ') else { return answer };
+        let (status, text) = (status.to_owned(), text.to_owned());
+        let Ok(mut value) = serde_json::from_str::<Value>(&text) else {
+            // The words of a library follow. For streams, etcd says it in other words.
+            let known = ["error unmarshalling request", "failed to unmarshal the received message"];
+            let found = known.iter().find_map(|known| answer.find(known));
+            return found.map_or(answer.clone(), |at| format!("{}no message", &answer[..at]));
+        };
+        if let (Some(user), Some(token)) = (&request.logs_in, value.get("token").and_then(Value::as_str)) {
+            self.tokens.insert(user.clone(), token.to_owned());
+        }
+        plain(&mut value);
+        if request.method.name.ends_with("/Hash") {
+            value["hash"] = Value::Null;
+        }
+        // etcd 3.7 says it once.
+        if let (None, Some(message)) = (value.get("error"), value.get("message").cloned()) {
+            value["error"] = message;
+        }
+        format!("{status} {value}")
+    }
+}
+
+/// All messages of an answer as one; of those that have no end, the first.
+async fn whole(request: &Request, mut answers: Streaming<Bytes>) -> Result<Vec<u8>, Status> {
+    let endless = ["Watch", "Observe"].iter().any(|name| request.method.name.ends_with(name));
+    let mut whole = Vec::new();
+    while let Some(answer) = answers.message().await? {
+        whole.extend_from_slice(&answer);
+        if endless {
+            break;
+        }
+    }
+    Ok(whole)
+}
+
+fn plain(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            let status = fields.contains_key("raftIndex") || fields.contains_key("blob");
+            fields.retain(|name, _| !OWN.contains(&name.as_str()) || name == "version" && !status);
+            fields.values_mut().for_each(plain);
+            if let Some(ttl) = fields.get_mut("TTL") {
+                let seconds = ttl.as_str().and_then(|ttl| ttl.parse::<i64>().ok()).unwrap_or_default();
+                *ttl = json!(if seconds > 0 { (seconds - 1) / 600 + 1 } else { seconds });
+            }
+        }
+        Value::Array(values) => {
+            values.iter_mut().for_each(plain);
+            if values.iter().any(|value| value.get("peerURLs").is_some()) {
+                // They are sorted by their ids, which differ.
+                values.sort_by_key(Value::to_string);
+            }
+        }
+        // Ids of members and clusters.
+        Value::String(text)
+            if text.len() >= 16 && text.parse::<u64>().is_ok_and(|id| id != i64::MAX as u64) =>
+        {
+            *value = json!("ID");
+        }
+        _ => {}
+    }
+}

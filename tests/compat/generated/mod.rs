@@ -1,0 +1,197 @@
+//! Thousands of generated requests, valid and not, over gRPC and JSON: each is answered as etcd answers it.
+//!
+//! `fixtures/generated.txt` has what etcd 3.5.1 and 3.7.4 answered, a line for each request: errors in full, of the rest a
+//! checksum, and one answer if both gave the same. Ours has to be one of them. Where the two differ, Kontiki follows
+//!
+//! - 3.5.1 in what the JSON gateway says of wrong JSON, in the permissions of the role root, and in the progress of a
+//!   stream without watches;
+//! - 3.7.4 in everything else: it refuses permissions whose range ends before it begins, and sort orders that are not
+//!   defined; it gives `HashKV` a path; a learner stays one when its URLs change; anybody may ask whether authorization is
+//!   on; who may not do something gets a code.
+//!
+//! [`OURS`] names what neither answers. To see all of an answer, or to write the file anew, run all three:
+//!
+//! ```text
+//! ETCD_BIN=$(tools/build-etcd) cargo test --test compat generated:: -- --ignored --nocapture
+//! ```
+//!
+//! `KONTIKI_RECORD=1` writes the file. `KONTIKI_SHOW=1` prints also where only the two versions differ.
+
+mod ask;
+mod forms;
+mod methods;
+mod requests;
+
+use std::{collections::BTreeSet, env, fs, path::PathBuf, sync::Mutex, time::Duration};
+
+use ask::Client;
+use forms::Body;
+use futures_util::future;
+use requests::{Request, Requests, Session};
+use serde_json::Value;
+use support::{
+    process::{etcd, kontiki},
+    server::{Member, Server},
+    wait::PATIENCE,
+};
+
+const RECORDED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/generated.txt");
+const REQUESTS: usize = 1_000;
+
+/// Each has fresh members. The seed is also the session's place in the file.
+const SESSIONS: [Session; 6] = [
+    Session { seed: 0, later: false },
+    Session { seed: 1, later: false },
+    Session { seed: 2, later: false },
+    Session { seed: 3, later: true },
+    Session { seed: 4, later: true },
+    Session { seed: 5, later: true },
+];
+
+/// What neither version answers: what the request has, how our answer begins, and why.
+const OURS: [(&str, &str, &str); 4] = [
+    ("\"progressRequest\"", "OK", "a stream without watches gets its progress, as in 3.5.1; 3.7.4 is silent"),
+    ("Election/Observe", "unknown", "who may not read is told so; etcd ends the stream without a word"),
+    ("lease/keepalive", "40", "a stream's error in JSON has 3.5's form"),
+    ("\"role\":\"root\"", "", "the role root has the permissions that it was given; 3.7.4 shows all"),
+];
+
+/// How long a request may take before we say that it waits for something.
+const WAITS: Duration = Duration::from_secs(1);
+
+/// Held while a test reads or rewrites the file.
+static FILE: Mutex<()> = Mutex::new(());
+
+/// What the file keeps of an answer.
+fn kept(answer: &str) -> String {
+    if let Some(body) = answer.strip_prefix("OK ").or_else(|| answer.strip_prefix("200 ")) {
+        return format!("{:08x}", crc32c::crc32c(body.as_bytes()));
+    }
+    let error = answer.split_once(' ').and_then(|(status, body)| {
+        let body: Value = serde_json::from_str(body).ok()?;
+        Some(format!("{status} {} {}", body.get("code")?, body.get("message")?.as_str()?))
+    });
+    error.unwrap_or_else(|| answer.to_owned())
+}
+
+fn explained(request: &Request, answer: &str) -> bool {
+    let request = request.shown();
+    OURS.iter().any(|(has, begin, _)| request.contains(has) && answer.starts_with(begin))
+}
+
+fn all_recorded() -> Vec<String> {
+    fs::read_to_string(RECORDED).expect("the answers of etcd").lines().map(Into::into).collect()
+}
+
+/// A session's lines of the file.
+fn recorded(session: Session) -> Vec<String> {
+    let _file = FILE.lock();
+    let lines = all_recorded();
+    assert_eq!(lines.len(), SESSIONS.len() * REQUESTS, "one line for each request");
+    lines[session.seed as usize * REQUESTS..][..REQUESTS].to_vec()
+}
+
+fn record(session: Session, answers: &[String]) {
+    let _file = FILE.lock();
+    let mut lines = all_recorded();
+    lines.resize(SESSIONS.len() * REQUESTS, String::new());
+    lines[session.seed as usize * REQUESTS..][..REQUESTS].clone_from_slice(answers);
+    fs::write(RECORDED, lines.join("\n") + "\n").expect("the file can be written");
+}
+
+/// The gRPC paths that have a call over gRPC which each etcd answered with success, and which [`OURS`] can't excuse.
+pub fn successful_methods() -> BTreeSet<String> {
+    let is_checksum = |answer: &str| answer.len() == 8 && answer.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let calls = SESSIONS.into_iter().flat_map(|session| Requests::new(session).zip(recorded(session)));
+    let mut methods = BTreeSet::new();
+    for (request, wanted) in calls.filter(|(request, _)| matches!(request.body, Body::Grpc(_))) {
+        let shown = request.shown();
+        if wanted.split('\t').all(is_checksum) && !OURS.iter().any(|(has, ..)| shown.contains(has)) {
+            methods.insert(format!("/{}", request.method.name));
+        }
+    }
+    methods
+}
+
+async fn start(program: PathBuf) -> (Client, Server) {
+    let server = Member::new().binary(program).name("g1").flag("--bcrypt-cost=4").start().await;
+    (Client::connect(&server).await, server)
+}
+
+async fn replay(session: Session) {
+    let (mut client, _server) = start(kontiki()).await;
+    for (i, (request, wanted)) in Requests::new(session).zip(recorded(session)).enumerate() {
+        let answer = client.ask(&request, if wanted == "waits" { WAITS / 4 } else { PATIENCE }).await;
+        assert!(
+            wanted.split('\t').any(|wanted| wanted == kept(&answer)) || explained(&request, &answer),
+            "seed {}, request {i}: {}\n  etcd {wanted}\n  ours {answer}",
+            session.seed,
+            request.shown(),
+        );
+    }
+}
+
+/// How long etcd number `n` gets for a request. One that it has answered before may take long on a busy machine.
+fn patience_with_etcd(recorded: Option<&String>, n: usize) -> Duration {
+    let before = recorded.and_then(|line| line.split('\t').take(n + 1).last());
+    if before.is_none_or(|answer| answer == "waits") { WAITS } else { PATIENCE }
+}
+
+async fn compare_with_etcds(session: Session) {
+    let recording = env::var_os("KONTIKI_RECORD").is_some();
+    let before = if recording { Vec::new() } else { recorded(session) };
+    // 3.5.1 permits much that later versions don't.
+    let names = &["etcd-3.5.1", "etcd"][usize::from(session.later)..];
+    let mut etcds = future::join_all(names.iter().map(|name| start(etcd(name)))).await;
+    let (mut client, _ours) = start(kontiki()).await;
+    let (mut lines, mut differ) = (Vec::new(), 0);
+    for (i, request) in Requests::new(session).take(REQUESTS).enumerate() {
+        let calls = etcds.iter_mut().enumerate();
+        let calls = calls.map(|(n, (etcd, _))| etcd.ask(&request, patience_with_etcd(before.get(i), n)));
+        let mut wanted = future::join_all(calls).await;
+        wanted.dedup();
+        let patience = if wanted[0] == "waits" { WAITS } else { PATIENCE };
+        let answer = client.ask(&request, patience).await;
+        lines.push(wanted.iter().map(|answer| kept(answer)).collect::<Vec<_>>().join("\t"));
+        let known = wanted.contains(&answer) || explained(&request, &answer);
+        if !known || wanted.len() > 1 && env::var_os("KONTIKI_SHOW").is_some() {
+            differ += usize::from(!known);
+            let wanted = wanted.join("\n  etcd ");
+            println!(
+                "{}seed {}, request {i}: {}\n  etcd {wanted}\n  ours {answer}",
+                if known { "(known) " } else { "" },
+                session.seed,
+                request.shown(),
+            );
+        }
+    }
+    if recording {
+        record(session, &lines);
+    }
+    assert_eq!(differ, 0, "these answers differ");
+}
+
+/// Makes the two tests of each session. The pattern fails to compile if one is left out.
+macro_rules! sessions {
+    ($($name:ident)*) => {
+        fn session(name: &str) -> Session {
+            let [$($name),*] = SESSIONS;
+            [$((stringify!($name), $name)),*].into_iter().find(|(one, _)| *one == name).expect("a session").1
+        }
+
+        $(mod $name {
+            #[tokio::test]
+            async fn answers_are_those_recorded() {
+                super::replay(super::session(stringify!($name))).await;
+            }
+
+            #[tokio::test]
+            #[ignore = "needs a real etcd, with etcd-3.5.1 beside it"]
+            async fn answers_are_those_of_running_etcds() {
+                super::compare_with_etcds(super::session(stringify!($name))).await;
+            }
+        })*
+    };
+}
+
+sessions! { seed_0 seed_1 seed_2 seed_3 seed_4 seed_5 }

@@ -1,0 +1,264 @@
+//! Requests that come from a seed: any message of any method, its fields filled from few values, so that they meet.
+
+use bytes::Bytes;
+use prost_reflect::{
+    DescriptorPool, DynamicMessage, EnumDescriptor, FieldDescriptor, Kind, MessageDescriptor, Value,
+};
+
+use super::{
+    forms::{self, Body},
+    methods::{LATER, METHODS, Method, USERS},
+};
+
+const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+const KEYS: [&[u8]; 12] =
+    [b"a", b"b", b"c", b"d", b"a/1", b"a/2", b"a0", b"b\xff", b"", b"\0", b"\xff", b"e"];
+const NAMES: [&str; 6] = ["root", "ann", "bob", "reader", "writer", ""];
+const URLS: [&str; 7] =
+    ["http://127.0.0.1:1", "http://127.0.0.1:2", "127.0.0.1:3", "http://a/b", "ftp://a:1", "unix://a", ""];
+const ODD: [i64; 5] = [-1, i64::MAX, i64::MIN, 1 << 31, 1 << 32];
+
+/// One request, to be made in one of two ways.
+pub struct Request {
+    pub method: &'static Method,
+    pub body: Body,
+    pub asked: MessageDescriptor,
+    pub answer: MessageDescriptor,
+    /// Who asks: the user that logged in under this name.
+    pub user: Option<&'static str>,
+    /// Whose token is in the answer.
+    pub logs_in: Option<String>,
+}
+
+impl Request {
+    /// For whoever looks into a difference.
+    pub fn shown(&self) -> String {
+        format!("{} {}", self.user.unwrap_or_default(), self.body.shown(self.method, &self.asked))
+    }
+}
+
+/// What a session is about.
+#[derive(Clone, Copy)]
+pub struct Session {
+    pub seed: u64,
+    /// Authorization is on, and what only later versions than 3.5.1 know is asked, too.
+    pub later: bool,
+}
+
+/// The same requests for the same session, on any machine.
+pub struct Requests {
+    session: Session,
+    state: u64,
+    /// How many were made; revisions grow with it.
+    made: usize,
+    /// The alarm that is to be put out, and when.
+    alarm: Option<(usize, DynamicMessage)>,
+    pool: DescriptorPool,
+}
+
+impl Requests {
+    pub fn new(session: Session) -> Self {
+        let pool = DescriptorPool::decode(DESCRIPTORS).expect("the build has written it");
+        Self { session, state: session.seed, made: 0, alarm: None, pool }
+    }
+
+    /// Whether the session is for later versions than 3.5.1.
+    pub fn later(&self) -> bool {
+        self.session.later
+    }
+
+    /// A step of splitmix64, below `end`.
+    pub fn below(&mut self, end: usize) -> usize {
+        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut z = self.state;
+        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        ((z ^ (z >> 31)) % end as u64) as usize
+    }
+
+    pub fn one_in(&mut self, n: usize) -> bool {
+        self.below(n) == 0
+    }
+
+    fn pick<T: Copy>(&mut self, of: &[T]) -> T {
+        of[self.below(of.len())]
+    }
+
+    fn method(&mut self) -> &'static Method {
+        let later = if self.session.later { &LATER[..] } else { &[] };
+        let all = METHODS.iter().chain(later);
+        let mut at = self.below(all.clone().map(|method| method.weight).sum());
+        for method in all {
+            if at < method.weight {
+                return method;
+            }
+            at -= method.weight;
+        }
+        unreachable!("it is below the sum")
+    }
+
+    fn message(&mut self, of: &MessageDescriptor, depth: usize) -> DynamicMessage {
+        let mut message = DynamicMessage::new(of.clone());
+        for one_of in of.oneofs() {
+            let fields: Vec<_> = one_of.fields().collect();
+            if !self.one_in(12) {
+                let field = &fields[self.below(fields.len())];
+                let value = self.value(field, depth);
+                message.set_field(field, value);
+            }
+        }
+        for field in of.fields().filter(|field| field.containing_oneof().is_none()) {
+            let needed = ["key", "ID", "name", "user", "role", "perm", "password", "lease", "leader"];
+            let needed = needed.contains(&field.name()) && of.name() != "PutRequest" || field.name() == "key";
+            if field.is_list() {
+                let count = self.below(if depth > 2 { 1 } else { 4 });
+                let list = (0..count).map(|_| self.value(&field, depth)).collect();
+                message.set_field(&field, Value::List(list));
+            } else if of.name() == "LeaderKey" || if needed { !self.one_in(25) } else { self.one_in(4) } {
+                let value = self.value(&field, depth);
+                message.set_field(&field, value);
+            }
+        }
+        message
+    }
+
+    fn value(&mut self, field: &FieldDescriptor, depth: usize) -> Value {
+        match field.kind() {
+            Kind::Message(of) => Value::Message(self.message(&of, depth + 1)),
+            Kind::Enum(of) => Value::EnumNumber(self.choice(&of)),
+            Kind::Bool => Value::Bool(!self.one_in(3)),
+            Kind::Bytes if field.name() == "value" => {
+                let len = self.pick(&[0, 1, 2, 40]);
+                Value::Bytes(Bytes::from(vec![b'x'; len]))
+            }
+            Kind::Bytes => Value::Bytes(Bytes::from_static(self.pick(&KEYS))),
+            Kind::String => Value::String(match field.name() {
+                "password" => self.pick(&["p", "p", "p", "p", "q", ""]).to_owned(),
+                "peerURLs" => self.pick(&URLS).to_owned(),
+                "version" => self.pick(&["", "x", "3", "3.1", "9.9.9"]).to_owned(),
+                _ => self.pick(&NAMES).to_owned(),
+            }),
+            // Without a lease, etcd makes one that nobody uses.
+            Kind::Int64 if field.parent_message().name() == "LeaderKey" => {
+                Value::I64(1 + self.below(5) as i64)
+            }
+            Kind::Int64 => Value::I64(self.number(field.name())),
+            Kind::Uint64 => Value::U64(self.number(field.name()).unsigned_abs()),
+            other => unreachable!("{other:?} in {}", field.full_name()),
+        }
+    }
+
+    /// Now and then one that is not defined; some of them end a server of etcd, so they are left out.
+    fn choice(&mut self, of: &EnumDescriptor) -> i32 {
+        let spared = match of.name() {
+            "SortOrder" | "SortTarget" => !self.session.later,
+            name => name.starts_with("Alarm"),
+        };
+        if !spared && self.one_in(30) {
+            return self.pick(&[9, -1, i32::MAX]);
+        }
+        let numbers: Vec<_> = of.values().map(|value| value.number()).collect();
+        self.pick(&numbers)
+    }
+
+    fn number(&mut self, name: &str) -> i64 {
+        if name == "TTL" {
+            // Short ones would end during the session, sooner or later.
+            return self.pick(&[600, 6_000, 60_000, 9_000_000_000, 9_000_000_001, i64::MAX]);
+        }
+        if self.one_in(40) {
+            return self.pick(&ODD);
+        }
+        match name {
+            "lease" | "ID" => self.pick(&[0, 1, 2, 3, 4, 5]),
+            _ if name.ends_with("revision") => self.below(self.made / 2 + 3) as i64,
+            _ => self.below(5) as i64,
+        }
+    }
+
+    /// What would make later answers depend on time or chance is set to what does not.
+    fn tame(&mut self, name: &str, message: &mut DynamicMessage) {
+        let mut set = |field: &str, value| message.set_field_by_name(field, value);
+        match name {
+            "LeaseGrant" => {
+                // The server would pick an id.
+                let (id, ttl) = (self.pick(&[1, 2, 3, 4, 5, -1, i64::MAX]), self.number("TTL"));
+                set("ID", Value::I64(id));
+                set("TTL", Value::I64(ttl));
+            }
+            // A second voter that does not exist would take the quorum away.
+            "MemberAdd" => set("isLearner", Value::Bool(true)),
+            // One lease for each name, so that nobody has to wait.
+            "Lock" | "Campaign" => {
+                let lease = 1 + self.below(5);
+                set("name", Value::Bytes(Bytes::from_static(NAMES[lease - 1].as_bytes())));
+                set("lease", Value::I64(lease as i64));
+            }
+            "Unlock" => {
+                let key = self.pick(&["root/1", "ann/2", "bob/3", "a", ""]);
+                set("key", Value::Bytes(Bytes::from_static(key.as_bytes())));
+            }
+            // After a compaction at revision 0, etcd 3.7.4 answers HashKV with the hash of an empty store.
+            "Compact" => set("revision", Value::I64(1 + self.below(self.made / 2 + 3) as i64)),
+            "Alarm" if message.get_field_by_name("action").is_some_and(|v| v.as_enum_number() == Some(1)) => {
+                let mut out = message.clone();
+                out.set_field_by_name("action", Value::EnumNumber(2));
+                self.alarm = Some((self.made + 8, out));
+            }
+            _ => {}
+        }
+    }
+
+    /// Makes users, gives them roles, and turns authorization on.
+    fn prologue(&self) -> Option<Request> {
+        let (path, text) = USERS.get(self.made).filter(|_| self.session.later)?;
+        let method = METHODS.iter().find(|method| method.path == *path)?;
+        let logs_in = method.name.ends_with("/Authenticate").then(|| text.split('"').nth(3)).flatten();
+        let (asked, answer) = self.rpc(method)?;
+        let body = Body::Json((*text).to_owned());
+        Some(Request { method, body, asked, answer, user: None, logs_in: logs_in.map(str::to_owned) })
+    }
+
+    fn rpc(&self, method: &Method) -> Option<(MessageDescriptor, MessageDescriptor)> {
+        let (service, name) = method.name.split_once('/')?;
+        let found = self.pool.get_service_by_name(service)?.methods().find(|found| found.name() == name)?;
+        Some((found.input(), found.output()))
+    }
+}
+
+impl Iterator for Requests {
+    type Item = Request;
+
+    fn next(&mut self) -> Option<Request> {
+        let prologue = self.prologue();
+        self.made += 1;
+        if prologue.is_some() {
+            return prologue;
+        }
+        let due = self.alarm.take_if(|(when, _)| *when <= self.made);
+        let method = match due {
+            Some(_) => METHODS.iter().find(|method| method.name.ends_with("/Alarm"))?,
+            None => self.method(),
+        };
+        let (asked, answer) = self.rpc(method)?;
+        let message = due.map(|(_, message)| message).unwrap_or_else(|| {
+            let mut message = self.message(&asked, 0);
+            self.tame(method.name.split_once('/').map_or("", |(_, name)| name), &mut message);
+            message
+        });
+        let user = if self.session.later {
+            Some(self.pick(&["root", "root", "root", "ann", "ann", "bob", "nobody", ""]))
+        } else {
+            None
+        };
+        let logs_in = method.name.ends_with("/Authenticate").then(|| {
+            message
+                .get_field_by_name("name")
+                .and_then(|name| name.as_str().map(str::to_owned))
+                .unwrap_or_default()
+        });
+        let body = forms::body(self, method, message);
+        Some(Request { method, body, asked, answer, user, logs_in })
+    }
+}

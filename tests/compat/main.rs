@@ -1,0 +1,13 @@
+//! Compatibility with etcd: the same responses over gRPC and JSON, and clusters with members of both kinds.
+//!
+//! Tests that need a real etcd are ignored unless asked for: `make test-ignored`.
+#![cfg(not(madsim))]
+#![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "real processes, files and time")]
+
+mod behaviour;
+mod contract;
+mod gateway;
+mod generated;
+mod interface;
+mod mixed;
+mod own;

@@ -1,0 +1,52 @@
+//! The leader is removed while etcd's own client watches.
+
+use std::path::PathBuf;
+
+use support::{
+    process::{Process, Program, etcd, kontiki},
+    wait::block_on,
+};
+
+use super::cluster::{Cluster, contains, eventually};
+
+/// Removes member 0, which leads, through member `asked`. Another member leads when that is done, and the watches at all
+/// members go on.
+fn remove_the_leader(programs: &[PathBuf], asked: usize) {
+    let cluster = Cluster::start(programs, &["--strict-reconfig-check=false"]);
+    cluster.lead(0);
+    let mut watches = Vec::new();
+    let output = |watch: &Process| watch.stdout() + &watch.log();
+    // Each client picks a member by chance.
+    while contains(cluster.get(0, "/metrics"), "\netcd_debugging_mvcc_watcher_total 0\n").is_ok()
+        || watches.is_empty()
+    {
+        assert!(watches.len() < 100, "no client watches at the leader");
+        let watch =
+            Program::new(etcd("etcdctl")).args(["--endpoints", &cluster.endpoints(), "watch", "key"]).spawn();
+        eventually(|| {
+            cluster.try_ctl(1, &["put", "key", "before"]).and_then(|_| contains(output(&watch), "before"))
+        });
+        watches.push(watch);
+    }
+    let id = format!("{:x}", cluster.id(0));
+    cluster.try_ctl(asked, &["member", "remove", &id]).expect("the first attempt succeeds");
+    let leader = cluster.status(1)["leader"].as_u64();
+    assert!(leader == Some(cluster.id(1)) || leader == Some(cluster.id(2)), "{leader:?} leads");
+    block_on(cluster[0].exited());
+    cluster.ctl(2, &["put", "key", "after"]);
+    for watch in &watches {
+        eventually(|| contains(output(watch), "after"));
+    }
+}
+
+#[test]
+#[ignore = "needs a real etcd"]
+fn the_leader_is_asked_to_remove_itself() {
+    remove_the_leader(&[kontiki(), kontiki(), kontiki()], 0);
+}
+
+#[test]
+#[ignore = "needs a real etcd"]
+fn a_member_of_etcd_forwards_the_removal_and_takes_over() {
+    remove_the_leader(&[kontiki(), etcd("etcd"), etcd("etcd")], 2);
+}
