@@ -11,8 +11,20 @@ use crate::{ports::address_of, wait::within};
 
 /// Sends `line`, such as `GET /health`, to a URL or an address. Returns the whole response, with its head.
 pub async fn request(url: &str, line: &str, body: &[u8]) -> io::Result<String> {
+    request_with(url, line, &[], body).await
+}
+
+/// The same, with more headers.
+pub async fn request_with(
+    url: &str,
+    line: &str,
+    headers: &[(&str, &str)],
+    body: &[u8],
+) -> io::Result<String> {
+    let headers: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
     let address = address_of(url);
-    let head = format!("{line} HTTP/1.0\r\nHost: {address}\r\nContent-Length: {}\r\n\r\n", body.len());
+    let head =
+        format!("{line} HTTP/1.0\r\nHost: {address}\r\n{headers}Content-Length: {}\r\n\r\n", body.len());
     let exchange = async {
         let mut stream = TcpStream::connect(address).await?;
         stream.write_all(&[head.as_bytes(), body].concat()).await?;

@@ -11,6 +11,8 @@ pub mod certs;
 pub mod cluster;
 #[cfg(not(any(madsim, fuzzing)))]
 pub mod dns;
+#[cfg(not(any(madsim, fuzzing)))]
+pub mod fake_member;
 pub mod fuzz;
 #[cfg(not(any(madsim, fuzzing)))]
 pub mod http;

@@ -1,0 +1,123 @@
+//! Requests that a follower forwards to the leader, with authorization on: promotions, renewals and times to live.
+
+use std::path::Path;
+
+use kontiki::wire::etcdserverpb as pb;
+use support::{
+    certs::Authority,
+    cluster::Cluster,
+    process::{etcd, kontiki},
+    wait::eventually,
+};
+
+use super::{
+    client::{Client, PASSWORD, client_tls, showing},
+    running,
+};
+
+const LEASE: i64 = 7;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Proof {
+    Token,
+    Certificate,
+}
+
+/// Returns the result of root's promotion through the follower. All else must work as at the leader.
+async fn through_a_follower(leader: &Path, follower: &Path, proof: Proof) -> Result<(), String> {
+    let ca = Authority::new();
+    // A long election timeout keeps the leader where it is put, on a busy machine too.
+    let flags = format!("{} --strict-reconfig-check=false --election-timeout=2000", client_tls(&ca));
+    let configure = |member, binary: &Path| running(member, binary).client_scheme("https").line(&flags);
+    let mut cluster = Cluster::new(2, |at, member| configure(member, [leader, follower][at]));
+    cluster.spawn_all();
+    let learner =
+        cluster.add(|member| configure(member, &kontiki()).flag("--initial-cluster-state=existing"));
+    let [a, b, c] = [0, 1, learner].map(|at| cluster.members[at].clone());
+    let at_leader = Client::of(&a.client_url, &showing(&ca, "root")).await;
+    let at_follower = Client::of(&b.client_url, &showing(&ca, "root")).await;
+    at_leader.enable_auth().await;
+    let target_id = at_leader.status().await.header.expect("a header").member_id;
+    eventually("the right leader", async || {
+        if at_leader.status().await.leader == target_id {
+            return Ok(());
+        }
+        at_follower.send("Maintenance/MoveLeader", pb::MoveLeaderRequest { target_id }).await
+    })
+    .await;
+    let add = pb::MemberAddRequest { peer_ur_ls: vec![c.peer_url.clone()], is_learner: true };
+    let added: pb::MemberAddResponse =
+        eventually("a learner", async || at_leader.call("Cluster/MemberAdd", add.clone()).await).await;
+    let id = added.member.expect("the learner").id;
+    at_leader.grant(LEASE).await.expect("a lease");
+
+    let connect = async |user: &str| {
+        if proof == Proof::Certificate {
+            return Client::of(&b.client_url, &showing(&ca, user)).await;
+        }
+        let token = at_follower.log_in(user, PASSWORD).await.expect("a token");
+        Client::of(&b.client_url, &showing(&ca, "nameless")).await.with("token", &token)
+    };
+    let (root, alice) = (connect("root").await, connect("alice").await);
+    let put = pb::PutRequest { key: "k".into(), lease: LEASE, ..Default::default() };
+    root.send("KV/Put", put).await.expect("a key on the lease");
+    let keys = async |client: &Client| {
+        let request = pb::LeaseTimeToLiveRequest { id: LEASE, keys: true };
+        client.call("Lease/LeaseTimeToLive", request).await.map(|info: pb::LeaseTimeToLiveResponse| info.keys)
+    };
+    let promote =
+        async |client: &Client| client.send("Cluster/MemberPromote", pb::MemberPromoteRequest { id }).await;
+    assert_eq!(root.keep_alive(LEASE).await, Ok(3_600));
+    assert_eq!(keys(&root).await, Ok(vec!["k".into()]));
+    for refusal in
+        [alice.keep_alive(LEASE).await.err(), keys(&alice).await.err(), promote(&alice).await.err()]
+    {
+        assert!(refusal.as_ref().is_some_and(|text| text.contains("permission denied")), "{refusal:?}");
+    }
+
+    let lags = |text: &str| text.contains("in sync with leader");
+    let early = promote(&root).await.expect_err("the learner has not started");
+    if !lags(&early) {
+        return Err(early);
+    }
+    cluster.spawn(learner);
+    eventually("a learner that has caught up", async || match promote(&root).await {
+        Err(text) if lags(&text) => Err(text),
+        result => Ok(result),
+    })
+    .await?;
+    let list = pb::MemberListRequest { linearizable: true };
+    let list: pb::MemberListResponse = at_leader.call("Cluster/MemberList", list).await.expect("the members");
+    assert_eq!(list.members.iter().filter(|member| !member.is_learner).count(), 3);
+    Ok(())
+}
+
+#[tokio::test]
+async fn with_a_token() {
+    assert_eq!(through_a_follower(&kontiki(), &kontiki(), Proof::Token).await, Ok(()));
+}
+
+#[tokio::test]
+async fn with_a_certificate() {
+    assert_eq!(through_a_follower(&kontiki(), &kontiki(), Proof::Certificate).await, Ok(()));
+}
+
+#[tokio::test]
+#[ignore = "needs etcd (ETCD_BIN)"]
+async fn with_a_token_to_etcd() {
+    assert_eq!(through_a_follower(&etcd("etcd"), &kontiki(), Proof::Token).await, Ok(()));
+}
+
+#[tokio::test]
+#[ignore = "needs etcd (ETCD_BIN)"]
+async fn with_a_token_from_etcd() {
+    assert_eq!(through_a_follower(&kontiki(), &etcd("etcd"), Proof::Token).await, Ok(()));
+}
+
+/// etcd's leader takes a forwarded promotion only with a token, from its own followers too.
+#[tokio::test]
+#[ignore = "needs etcd (ETCD_BIN)"]
+async fn with_a_certificate_to_etcd() {
+    let refusal = through_a_follower(&etcd("etcd"), &kontiki(), Proof::Certificate).await;
+    assert_eq!(refusal, Err("etcdserver: not leader".into()));
+}

@@ -1,0 +1,208 @@
+//! Clients that ask for much, and what others get meanwhile. Times say nothing on a machine that is busy: these count.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use kontiki::{
+    server::ports::listen::{ServeOptions, serve},
+    wire::etcdserverpb::{auth_client::AuthClient, request_op::Request as Asked},
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+    task::JoinSet,
+};
+
+use super::*;
+
+fn get(key: &str) -> pb::RangeRequest {
+    pb::RangeRequest { key: key.to_owned().into(), ..Default::default() }
+}
+
+/// One thread serves all here: whatever keeps it for long, keeps all others waiting.
+#[tokio::test]
+async fn small_reads_do_not_wait_for_long_ones() {
+    const READS: usize = 30;
+    let site = Site::new();
+    let running = site.member.clone().env("TOKIO_WORKER_THREADS", "1").start().await;
+    let mut kv = site.kv();
+    for part in 0..160 {
+        let put = |n: usize| {
+            let key = format!("key-{part:03}-{n:03}");
+            pb::PutRequest {
+                value: format!("{}-{key}", n * 7 % 128).into(),
+                key: key.into(),
+                ..Default::default()
+            }
+        };
+        let success = (0..128).map(|n| pb::RequestOp { request: Some(Asked::RequestPut(put(n))) }).collect();
+        kv.txn(pb::TxnRequest { success, ..Default::default() }).await.expect("it is written");
+    }
+    let done = Arc::new(AtomicUsize::new(0));
+    let mut readers = JoinSet::new();
+    for _ in 0..4 {
+        let (mut kv, done) = (site.kv(), done.clone());
+        readers.spawn(async move {
+            let by_value = pb::RangeRequest {
+                range_end: "key.".into(),
+                limit: 1,
+                sort_target: pb::range_request::SortTarget::Value.into(),
+                sort_order: pb::range_request::SortOrder::Descend.into(),
+                ..get("key-")
+            };
+            while kv.range(by_value.clone()).await.is_ok() {
+                done.fetch_add(1, Relaxed);
+            }
+        });
+    }
+    while done.load(Relaxed) == 0 {
+        tokio::task::yield_now().await;
+    }
+    let before = done.load(Relaxed);
+    for _ in 0..READS {
+        kv.range(get("key-001-001")).await.expect("it is read");
+    }
+    let long = done.load(Relaxed) - before;
+    assert!(long < READS, "{long} long reads were over before {READS} small ones");
+    readers.shutdown().await;
+    running.kill();
+}
+
+/// A password takes long to compare. Whoever tries many does not keep out who knows the right one.
+#[tokio::test]
+async fn a_right_login_does_not_wait_for_all_wrong_ones() {
+    const WRONG: usize = 60;
+    let site = Site::with(&["--bcrypt-cost", "8"]);
+    let running = site.start().await;
+    let client = || AuthClient::new(site.member.channel());
+    let mut auth = client();
+    let root = pb::AuthUserAddRequest { name: "root".into(), password: "right".into(), ..Default::default() };
+    auth.user_add(root).await.expect("it is added");
+    auth.role_add(pb::AuthRoleAddRequest { name: "root".into() }).await.expect("it is added");
+    let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
+    auth.user_grant_role(grant).await.expect("it is granted");
+    auth.auth_enable(pb::AuthEnableRequest {}).await.expect("it is enabled");
+
+    let login = |password: &str| pb::AuthenticateRequest { name: "root".into(), password: password.into() };
+    let refused = Arc::new(AtomicUsize::new(0));
+    let mut wrong = JoinSet::new();
+    let greedy = client();
+    for _ in 0..WRONG {
+        let (mut greedy, refused, login) = (greedy.clone(), refused.clone(), login("wrong"));
+        wrong.spawn(async move {
+            greedy.authenticate(login).await.expect_err("it is wrong");
+            refused.fetch_add(1, Relaxed);
+        });
+    }
+    while refused.load(Relaxed) == 0 {
+        tokio::task::yield_now().await;
+    }
+    auth.authenticate(login("right")).await.expect("it is right");
+    let before = refused.load(Relaxed);
+    assert!(before < WRONG / 2, "{before} of {WRONG} wrong ones were answered first");
+    wrong.shutdown().await;
+    running.kill();
+}
+
+/// Whatever connections there are, the log, the tables and the peers have files to open.
+#[tokio::test]
+async fn connections_leave_the_member_its_files() {
+    let site = Site::with(&["--snapshot-count", "10"]);
+    let running =
+        site.member.clone().prefix(["sh", "-c", "ulimit -n 200 && exec \"$0\" \"$@\""]).start().await;
+    let mut kv = site.kv();
+    kv.range(get("key-")).await.expect("it is read");
+    let mut idle = Vec::new();
+    let ports = [site.member.port(), port_of(site.peer_url())];
+    for number in 0..400 {
+        // One that is refused takes nothing either.
+        idle.extend(TcpStream::connect(("127.0.0.1", ports[number % 2])).await.ok());
+    }
+    for number in 0..KEYS {
+        let key = format!("key-{number:03}");
+        let put = pb::PutRequest { key: key.into(), value: "x".into(), ..Default::default() };
+        let written = timeout(PATIENCE, kv.put(put)).await.expect("it goes on");
+        written.expect("it is written, and a table with it now and then");
+    }
+    assert_eq!(running.status(), None);
+    drop(idle);
+    running.kill();
+}
+
+#[tokio::test]
+async fn clients_that_never_end_their_requests_are_cut_off() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("it is bound");
+    let options = ServeOptions { head_max: Duration::from_millis(100), ..ServeOptions::default() };
+    tokio::spawn(serve(listener, axum::Router::new(), options, std::future::pending()));
+    let mut client = TcpStream::connect(address).await.expect("it listens");
+    client.write_all(b"GET /health HTTP/1.1\r\nx: ").await.expect("it takes a few bytes");
+    let read =
+        timeout(PATIENCE, client.read(&mut [0; 1])).await.expect("the head of a request has a time limit");
+    assert_eq!(read.unwrap_or_default(), 0);
+}
+
+/// What a client of HTTP/2 says first.
+const HELLO: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+
+/// A frame of HTTP/2. Stream 0 is the connection itself.
+fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
+    [&[0, 0, payload.len() as u8, kind, flags, 0, 0, 0, stream], payload].concat()
+}
+
+#[tokio::test]
+async fn a_client_that_pings_too_often_is_told_to_calm_down() {
+    let site = Site::new();
+    let running = site.start().await;
+    let mut client = TcpStream::connect(running.address()).await.expect("it listens");
+    client.write_all(HELLO).await.expect("it is taken");
+    for _ in 0..4 {
+        client.write_all(&frame(6, 0, 0, &[0; 8])).await.expect("it is taken");
+    }
+    let mut told = Vec::new();
+    // Whether the connection ends or is reset after that does not matter.
+    let _ = timeout(PATIENCE, client.read_to_end(&mut told)).await.expect("it is cut off");
+    assert!(told.windows(14).any(|words| words == b"too_many_pings"), "{told:?}");
+    running.kill();
+}
+
+/// h2 would end a connection with some 2,000 small frames that were not read yet.
+#[tokio::test]
+async fn a_client_may_renew_thousands_of_leases_at_once() {
+    const RENEWALS: usize = 9_000;
+    let site = Site::new();
+    let running = site.start().await;
+    let mut client = TcpStream::connect(running.address()).await.expect("it listens");
+    // POST, http, and literals for the path and the content type.
+    let mut head = b"\x83\x86\x04\x22/etcdserverpb.Lease/LeaseKeepAlive".to_vec();
+    head.extend_from_slice(b"\x0f\x10\x10application/grpc\0\x02te\x08trailers");
+    let renewal = frame(0, 0, 1, b"\0\0\0\0\x02\x08\x07");
+    let window = frame(8, 0, 0, &[0x3f, 0, 0, 0]);
+    let wide = frame(4, 0, 0, &[0, 4, 0x3f, 0, 0, 0]);
+    let all =
+        [HELLO, &wide, &window, &frame(1, 4, 1, &head), &renewal.repeat(RENEWALS), &frame(0, 1, 1, b"")]
+            .concat();
+    client.write_all(&all).await.expect("it is taken");
+    let mut answers = Vec::new();
+    loop {
+        let mut header = [0; 9];
+        client.read_exact(&mut header).await.expect("the connection stays");
+        let [a, b, c, kind, flags, ..] = header;
+        let mut payload = vec![0; u32::from_be_bytes([0, a, b, c]) as usize];
+        client.read_exact(&mut payload).await.expect("a whole frame");
+        match kind {
+            0 => answers.extend(payload),
+            1 if flags & 1 != 0 => break,
+            7 => panic!("it says {:?}", String::from_utf8_lossy(&payload)),
+            _ => {}
+        }
+    }
+    // All answers are equal: five bytes before each, of which the last is the length.
+    assert_eq!(answers.len(), RENEWALS * (5 + usize::from(answers[4])));
+    running.kill();
+}

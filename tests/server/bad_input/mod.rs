@@ -1,0 +1,494 @@
+//! What an operator can get wrong, or a disk: one clear sentence, etcd's exit code, and nothing damaged.
+
+mod clients;
+
+use std::{
+    collections::BTreeMap,
+    ffi::OsStr,
+    fs,
+    net::TcpListener,
+    os::unix::{ffi::OsStrExt, process::ExitStatusExt},
+    path::{Path, PathBuf},
+    process::Stdio,
+};
+
+use kontiki::wire::etcdserverpb::{self as pb, kv_client::KvClient};
+use support::{
+    cluster::Cluster,
+    ports::{free_url, port_of},
+    process::{Program, Signal, send_signal},
+    server::{Member, READY, Server},
+    wait::PATIENCE,
+};
+use tokio::time::timeout;
+use tonic::transport::Channel;
+
+/// How many keys a member gets before it is mistreated.
+const KEYS: usize = 40;
+
+/// A member, its files and its keys.
+struct Site {
+    member: Member,
+}
+
+impl Site {
+    fn new() -> Self {
+        Self::with(&[])
+    }
+
+    fn with(flags: &[&str]) -> Self {
+        Self { member: Member::new().name("one").flags(flags) }
+    }
+
+    fn data(&self) -> PathBuf {
+        self.member.data_dir.clone()
+    }
+
+    fn wal(&self) -> PathBuf {
+        self.data().join("member/wal")
+    }
+
+    fn segment(&self) -> PathBuf {
+        self.wal().join("0000000000000000-0000000000000000.wal")
+    }
+
+    fn peer_url(&self) -> &str {
+        &self.member.peer_url
+    }
+
+    /// The member with some flags replaced or added.
+    fn but(&self, changes: &[(&str, &str)]) -> Member {
+        self.member.clone().flags(changes.iter().flat_map(|(flag, value)| [flag, value]))
+    }
+
+    async fn start(&self) -> Server {
+        self.member.start().await
+    }
+
+    fn kv(&self) -> KvClient<Channel> {
+        KvClient::new(self.member.channel())
+    }
+
+    async fn put(&self, number: usize) {
+        let (key, value) = (format!("key-{number:03}"), format!("value-{number:03}"));
+        let request = pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() };
+        self.kv().put(request).await.expect("a member that runs takes a write");
+    }
+
+    async fn count(&self) -> i64 {
+        let request = pb::RangeRequest {
+            key: "key-".into(),
+            range_end: "key.".into(),
+            count_only: true,
+            ..Default::default()
+        };
+        self.kv().range(request).await.expect("a member that runs is read").into_inner().count
+    }
+
+    /// A member with [`KEYS`] keys, killed.
+    async fn filled(flags: &[&str]) -> Self {
+        let site = Self::with(flags);
+        let running = site.start().await;
+        for number in 0..KEYS {
+            site.put(number).await;
+        }
+        running.kill();
+        site
+    }
+
+    /// It starts, has its keys, and takes another.
+    async fn is_whole(&self) {
+        let running = self.start().await;
+        assert_eq!(self.count().await, KEYS as i64, "{}", running.log());
+        self.put(KEYS - 1).await;
+        running.kill();
+    }
+}
+
+/// Runs a server that must end by itself with `code`, and with one line of a log or of usage that says `text`.
+async fn refused(member: &Member, code: i32, text: &str) {
+    let output = member.program().run().await;
+    let log = output.err;
+    assert_eq!(output.code, Some(code), "{log}");
+    let said = log.lines().filter(|line| line.contains(text)).count();
+    assert_eq!(said, 1, "once: {text}\n{log}");
+    assert!(!log.contains("panicked"), "{log}");
+}
+
+/// All files below a directory, with what is in them.
+fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let mut files = BTreeMap::new();
+    let Ok(entries) = fs::read_dir(dir) else { return files };
+    for entry in entries {
+        let path = entry.expect("it can be listed").path();
+        if path.is_dir() {
+            files.extend(contents(&path));
+        } else {
+            let bytes = fs::read(&path).expect("it can be read");
+            files.insert(path, bytes);
+        }
+    }
+    files
+}
+
+#[tokio::test]
+async fn flags_that_are_wrong_write_nothing() {
+    let site = Site::new();
+    refused(&site.member.clone().flag("--nonsense=1"), 2, "nonsense").await;
+    for (flag, value, code, text) in [
+        ("--listen-client-urls", "nothing:1", 2, "nothing:1"),
+        ("--listen-client-urls", "http://example.com:1234", 1, "expected IP in URL for binding"),
+        ("--listen-peer-urls", "http://127.0.0.1", 2, "http://127.0.0.1"),
+        ("--initial-cluster", "two=http://127.0.0.1:1", 1, "couldn't find local name"),
+        ("--initial-cluster", "one=http://127.0.0.1:1", 1, "missing from --initial-advertise-peer-urls"),
+        ("--election-timeout", "10", 1, "election"),
+    ] {
+        refused(&site.but(&[(flag, value)]), code, text).await;
+        assert!(contents(&site.data()).is_empty(), "{flag} {value}");
+    }
+}
+
+#[tokio::test]
+async fn a_variable_that_is_no_text_does_no_harm() {
+    let output = Program::kontiki().arg("--version").env("LC", OsStr::from_bytes(b"caf\xe9")).run().await;
+    assert_eq!(output.code, Some(0), "{output:?}");
+}
+
+#[tokio::test]
+async fn ports_in_use_write_nothing() {
+    let site = Site::new();
+    for port in [site.member.port(), port_of(site.peer_url())] {
+        let _taken = TcpListener::bind(("127.0.0.1", port)).expect("a free port");
+
+        refused(&site.member, 1, &format!("listen tcp 127.0.0.1:{port}: bind: address already in use")).await;
+        assert!(contents(&site.data()).is_empty());
+    }
+}
+
+/// Like etcd, it goes on as the member that the directory is of; unlike etcd, it says so.
+#[tokio::test]
+async fn flags_of_another_cluster_do_not_count_but_are_warned_of() {
+    let site = Site::filled(&[]).await;
+    let running = site.but(&[("--initial-cluster-token", "other")]).start().await;
+    assert!(
+        running.log().contains("the data directory exists already, so --initial-cluster"),
+        "{}",
+        running.log()
+    );
+    assert_eq!(site.count().await, KEYS as i64);
+    running.kill();
+
+    let running = site.start().await;
+    assert!(!running.log().contains(r#""msg":"the data directory"#), "{}", running.log());
+    running.kill();
+
+    // Who does not give them is not told that they are ignored, whatever their defaults are.
+    let running = site.member.clone().name("default").without("--initial-cluster").start().await;
+    assert!(!running.log().contains("the data directory exists already"), "{}", running.log());
+    running.kill();
+    site.is_whole().await;
+}
+
+/// Two members of one cluster, their directories mixed up.
+#[tokio::test]
+async fn the_directory_of_another_member_is_warned_of() {
+    let mut cluster = Cluster::new(2, |_, member| member).start().await;
+    (0..2).for_each(|at| cluster[at].kill());
+    let other = cluster.members[0].data_dir.clone();
+    let mixed_up = cluster.spawn_with(1, |member| member.data_dir(other));
+    mixed_up.logged("the data directory belongs to another member than --name says").await;
+}
+
+/// What `etcdutl snapshot restore` leaves has all keys in etcd's tables, and none in the log.
+#[tokio::test]
+async fn a_directory_of_etcd_is_refused_and_stays_as_it_is() {
+    let site = Site::new();
+    fs::create_dir_all(site.data().join("member/snap")).expect("a directory");
+    fs::write(site.data().join("member/snap/db"), "etcd's tables").expect("it can be written");
+    let before = contents(&site.data());
+    refused(&site.member, 1, "is a data directory of etcd").await;
+    assert_eq!(contents(&site.data()), before);
+    assert!(!site.wal().exists());
+}
+
+/// It would vote as if it had promised nothing, and an acknowledged write could be lost.
+#[tokio::test]
+async fn a_founder_that_lost_its_disk_is_refused() {
+    let mut cluster = Cluster::new(3, |_, member| member).start().await;
+    cluster[2].kill();
+    cluster[1].kill();
+    fs::remove_dir_all(&cluster.members[1].data_dir).expect("it can be removed");
+    refused(&cluster.members[1], 1, "has already been bootstrapped").await;
+    // Whoever restarts it for ever changes nothing.
+    refused(&cluster.members[1], 1, "has already been bootstrapped").await;
+    cluster.spawn(2).ready().await;
+    Site { member: cluster.members[2].clone() }.put(0).await;
+}
+
+/// As long as it has not taken part, a founder may start again with other flags, also after a start that failed.
+#[tokio::test]
+async fn a_founder_that_waits_is_free_to_change_its_flags() {
+    let mut cluster = Cluster::new(2, |_, member| member.flag("--initial-cluster-state=new"));
+    cluster.spawn(0).logged("serving peer traffic").await;
+    cluster[0].kill();
+    let joining = cluster.members[0].clone().flag("--initial-cluster-state=existing");
+    refused(&joining, 1, "cannot fetch cluster info").await;
+    let cluster = cluster.start().await;
+    Site { member: cluster.members[0].clone() }.put(0).await;
+}
+
+#[tokio::test]
+async fn a_second_server_on_a_directory_is_refused() {
+    let site = Site::filled(&[]).await;
+    let running = site.start().await;
+    let (client, peer) = (free_url("http"), free_url("http"));
+    let second = [("--listen-client-urls", client.as_str()), ("--listen-peer-urls", peer.as_str())];
+    refused(&site.but(&second), 1, "in use by another process").await;
+    assert_eq!(site.count().await, KEYS as i64);
+    site.put(0).await;
+    running.kill();
+    site.is_whole().await;
+}
+
+#[tokio::test]
+async fn a_rotten_byte_of_the_log_is_told_and_nothing_is_cut_off() {
+    let site = Site::filled(&[]).await;
+    let good = fs::read(site.segment()).expect("the log is there");
+    let needle = b"value-010";
+    let at = good.windows(needle.len()).position(|w| w == needle).expect("the value is in the log");
+    let mut rotten = good.clone();
+    rotten[at + 4] ^= 0x10;
+    fs::write(site.segment(), &rotten).expect("it can be written");
+    let before = contents(&site.wal());
+    refused(&site.member, 1, "the log is corrupt").await;
+    assert_eq!(contents(&site.wal()), before);
+    fs::write(site.segment(), &good).expect("it can be written");
+    site.is_whole().await;
+}
+
+/// A write that a crash cut short was never acknowledged.
+#[tokio::test]
+async fn a_torn_end_of_the_log_is_cut_off() {
+    for cut_file in [false, true] {
+        let site = Site::filled(&[]).await;
+        let mut bytes = fs::read(site.segment()).expect("the log is there");
+        let used = bytes.iter().rposition(|b| *b != 0).expect("it has records") + 1;
+        // In the last record: what comes after the last key is a commit index at most.
+        bytes[used - 3..used].fill(0);
+        if cut_file {
+            bytes.truncate(used - 3);
+        }
+        fs::write(site.segment(), &bytes).expect("it can be written");
+        let running = site.start().await;
+        let count = site.count().await;
+        assert!(count >= KEYS as i64 - 1, "{count} keys\n{}", running.log());
+        assert!(running.log().contains("torn end"), "{}", running.log());
+        for number in 0..KEYS {
+            site.put(number).await;
+        }
+        running.kill();
+        site.is_whole().await;
+    }
+}
+
+fn tables(site: &Site, extension: &str) -> Vec<PathBuf> {
+    let of = |path: &PathBuf| path.extension().is_some_and(|e| e == extension);
+    contents(&site.data().join("member/kontiki")).into_keys().filter(of).collect()
+}
+
+#[tokio::test]
+async fn a_rotten_table_is_told() {
+    let site = Site::filled(&["--snapshot-count", "10"]).await;
+    // One that had just been begun when the member was killed is empty, and none of the tables.
+    let written = |file: &PathBuf| fs::metadata(file).is_ok_and(|file| file.len() > 0);
+    let files: Vec<PathBuf> = tables(&site, "sst").into_iter().filter(written).collect();
+    assert!(!files.is_empty(), "checkpoints write tables");
+    let good: Vec<Vec<u8>> = files.iter().map(|f| fs::read(f).expect("it can be read")).collect();
+    let log = contents(&site.wal());
+    for (file, bytes) in files.iter().zip(&good) {
+        let mut rotten = bytes.clone();
+        rotten[10] ^= 0x10;
+        fs::write(file, rotten).expect("it can be written");
+    }
+    refused(&site.member, 1, "the tables are damaged").await;
+    assert_eq!(contents(&site.wal()), log);
+    for (file, bytes) in files.iter().zip(&good) {
+        fs::write(file, bytes).expect("it can be written");
+    }
+    site.is_whole().await;
+}
+
+/// A member that was stopped leaves its index; one that was killed goes on from there. Without it, or with a broken one,
+/// all is there as well.
+#[tokio::test]
+async fn a_broken_saved_index_costs_nothing() {
+    let site = Site::filled(&[]).await;
+    let index = site.data().join("member/kontiki-index");
+    site.start().await.stop().await;
+    let files = contents(&index);
+    assert_eq!(files.len(), 1, "a stop writes one");
+    let of_no_use = "the saved key index can't be used";
+    for (change, warned) in [(None, false), (Some(40), true)] {
+        for (path, bytes) in &files {
+            let mut bytes = bytes.clone();
+            if let Some(at) = change {
+                bytes[at] ^= 0x10;
+            }
+            fs::write(path, bytes).expect("it can be written");
+        }
+        let running = site.start().await;
+        assert_eq!(running.log().contains(of_no_use), warned, "{}", running.log());
+        assert_eq!(site.count().await, KEYS as i64, "{}", running.log());
+        site.put(0).await;
+        running.kill();
+    }
+    site.start().await.stop().await;
+    assert_ne!(contents(&index), files, "a new one, and the old one is gone");
+    assert_eq!(contents(&index).len(), 1);
+    fs::remove_dir_all(&index).expect("it can be removed");
+    site.is_whole().await;
+}
+
+#[tokio::test]
+async fn tables_without_a_log_are_refused() {
+    let site = Site::filled(&[]).await;
+    let aside = site.member.dir().join("aside");
+    fs::rename(site.wal(), &aside).expect("it can be moved");
+    let before = contents(&site.data());
+    refused(&site.member, 1, "holds no log").await;
+    assert_eq!(contents(&site.data()), before);
+    fs::rename(&aside, site.wal()).expect("it can be moved");
+    site.is_whole().await;
+}
+
+#[tokio::test]
+async fn lost_tables_are_rebuilt_from_a_log_that_has_everything() {
+    for options in [&[][..], &["--snapshot-count", "10"]] {
+        let site = Site::filled(options).await;
+        fs::remove_dir_all(site.data().join("member/kontiki")).expect("it can be removed");
+        site.is_whole().await;
+    }
+}
+
+/// Containers may have the one right without the other.
+#[tokio::test]
+#[ignore = "needs root"]
+async fn who_may_lock_memory_need_not_raise_its_limit() {
+    let rights = rustix::thread::capabilities(None).expect("its rights").effective;
+    // In a user namespace of its own, the process only seems to have the right.
+    let users = fs::read_to_string("/proc/self/uid_map").expect("it is there");
+    let is_first = users.split_whitespace().eq(["0", "0", "4294967295"]);
+    assert!(rights.contains(rustix::thread::CapabilitySet::IPC_LOCK) && is_first, "no right to lock memory");
+    let site = Site::with(&["--memory-mlock"]);
+    site.start().await.kill();
+}
+
+/// Go's runtime catches them, so they do nothing to etcd.
+#[tokio::test]
+async fn signals_that_mean_nothing_do_not_end_it() {
+    let site = Site::new();
+    let running = site.start().await;
+    for signal in [Signal::USR1, Signal::USR2, Signal::ALARM, Signal::TERM] {
+        running.signal(signal);
+    }
+    let ended = running.exited().await;
+    assert_eq!(ended.signal(), Some(Signal::TERM.as_raw()));
+}
+
+/// In a container the server is the first process, which no signal ends unless it ends by itself.
+#[tokio::test]
+#[ignore = "needs root"]
+async fn the_first_process_of_a_container_ends_with_0_when_it_is_asked_to_stop() {
+    let site = Site::new();
+    stop_as_first_process(site.member, READY).await;
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn the_first_process_of_a_container_can_be_stopped_while_it_starts() {
+    let site = Site::new();
+    // It waits for DNS to know this name. No server is asked: a name has no empty parts.
+    let member = site.but(&[("--initial-cluster", "one=http://not..yet:2380")]);
+    stop_as_first_process(member, "failed to resolve URL Host").await;
+}
+
+/// Starts a server as process 1, and sends it SIGTERM when it has logged `text`.
+async fn stop_as_first_process(member: Member, text: &str) {
+    const UNSHARE: [&str; 3] = ["--pid", "--fork", "--kill-child"];
+    let may = std::process::Command::new("unshare").args(UNSHARE).arg("true").stderr(Stdio::null()).status();
+    assert!(may.is_ok_and(|status| status.success()), "no right to start a first process");
+    let running = member.prefix(["unshare"]).prefix(UNSHARE).spawn();
+    running.logged(text).await;
+    let outer = running.pid();
+    let children = fs::read_to_string(format!("/proc/{outer}/task/{outer}/children")).expect("it has one");
+    send_signal(children.trim().parse().expect("a process id"), Signal::TERM);
+    let ended = running.exited().await;
+    assert_eq!(ended.code(), Some(0));
+}
+
+/// A disk of its own, where we may mount one.
+struct SmallDisk(PathBuf);
+
+impl SmallDisk {
+    fn mount(at: &Path, megabytes: u32) -> Option<Self> {
+        fs::create_dir_all(at).expect("a directory can be made");
+        let size = format!("size={megabytes}m");
+        let status = std::process::Command::new("mount")
+            .args(["-t", "tmpfs", "-o", &size, "none"])
+            .arg(at)
+            .stderr(Stdio::null())
+            .status();
+        status.is_ok_and(|s| s.success()).then(|| Self(at.to_owned()))
+    }
+
+    fn grow(&self, megabytes: u32) {
+        let size = format!("remount,size={megabytes}m");
+        let status = std::process::Command::new("mount").args(["-o", &size]).arg(&self.0).status();
+        assert!(status.is_ok_and(|s| s.success()), "a disk that was mounted can grow");
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        let _ = std::process::Command::new("umount").arg("-l").arg(&self.0).status();
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_full_disk_stops_the_member_and_loses_nothing() {
+    const VALUE: usize = 256 * 1024;
+    let site = Site::with(&["--snapshot-count", "20"]);
+    let disk = SmallDisk::mount(&site.data(), 100).expect("the right to mount a small disk");
+    let mut running = site.start().await;
+    let mut acknowledged = 0;
+    let mut client = site.kv();
+    loop {
+        let key = format!("key-{acknowledged:03}");
+        let value = vec![acknowledged as u8; VALUE];
+        let request = pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() };
+        match timeout(PATIENCE, client.put(request)).await.expect("an answer or none in time") {
+            Ok(_) => acknowledged += 1,
+            Err(_) => break,
+        }
+        assert!(acknowledged < 1_000, "the disk does not fill");
+    }
+    let status = running.exited().await;
+    assert_eq!(status.code(), Some(1), "{}", running.log());
+    assert!(running.log().to_lowercase().contains("no space left"), "{}", running.log());
+    assert!(!running.log().contains("panicked"), "{}", running.log());
+    refused_or_ready(&site).await;
+    disk.grow(400);
+    running = site.start().await;
+    let count = site.count().await;
+    assert!((acknowledged..=acknowledged + 1).contains(&(count as usize)), "{count} of {acknowledged}");
+    running.kill();
+}
+
+/// On a disk that is still full a start may fail, but says why.
+async fn refused_or_ready(site: &Site) {
+    let server = site.member.spawn();
+    let Err(log) = server.try_logged(&[READY]).await else { return };
+    assert_eq!(server.exited().await.code(), Some(1), "{log}");
+    assert!(log.to_lowercase().contains("no space left") && !log.contains("panicked"), "{log}");
+}

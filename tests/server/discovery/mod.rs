@@ -1,0 +1,125 @@
+//! Members that find each other, on the shipped binary: by SRV records, in another cluster, and in a discovery service
+//! of the v2 API.
+
+mod directory;
+
+use support::{
+    cluster::Cluster,
+    dns,
+    ports::{free_url, port_of},
+    process::Program,
+    server::{Member, Server},
+};
+
+use crate::ctl;
+
+/// A member that has to find the others.
+fn seeker(name: &str, discovery: &[String]) -> Member {
+    Member::new().name(name).without("--initial-cluster").flags(discovery)
+}
+
+/// Three members that have to find each other. None is started.
+fn three(discovery: &[String]) -> Cluster {
+    Cluster::new(3, |at, _| seeker(&format!("m{}", at + 1), discovery))
+}
+
+#[tokio::test]
+async fn srv_records_name_members_and_endpoints() {
+    let mut cluster = three(&["--discovery-srv=example.test".into(), "--discovery-srv-name=blue".into()]);
+    let records = |member: &Member| {
+        [
+            ("_etcd-server-blue._tcp.example.test", "localhost", port_of(&member.peer_url)),
+            ("_etcd-client-blue._tcp.example.test", "localhost", member.port()),
+        ]
+    };
+    let dns = dns::serve(cluster.members.iter().flat_map(records).collect()).await;
+    for at in 0..3 {
+        // They may call themselves by their addresses: DNS has other names for them.
+        cluster.spawn_with(at, |member| member.env("KONTIKI_DNS", &dns));
+    }
+    cluster.ready().await;
+
+    let ask =
+        async |line: &str| Program::kontiki().line(line).env("KONTIKI_DNS", &dns).run().await.one_line();
+    let by_name = "ctl --discovery-srv example.test --discovery-srv-name blue";
+    assert_eq!(ask(&format!("{by_name} put a 1")).await, Ok("OK".into()));
+    let members = ask(&format!("{by_name} member list")).await.expect("it answers");
+    // Their first entries name nobody: each knows its own name only. They are to agree all the same.
+    let named = ["m1", "m2", "m3", "localhost"].into_iter().all(|text| members.contains(text));
+    assert!(named, "{members}");
+    assert_eq!(ask(&format!("{by_name} alarm list")).await, Ok(String::new()));
+
+    let error = ask("ctl --discovery-srv other.test get a").await.expect_err("nobody knows it");
+    let lookup = |service| format!("lookup _{service}._tcp.other.test on {dns}: no such host");
+    let expected = format!("dns lookup errors: {} and {}", lookup("etcd-client-ssl"), lookup("etcd-client"));
+    assert_eq!(error, format!("Error: {expected}"));
+    let by_tls = format!("{by_name} --insecure-discovery=false --endpoints={} get a", cluster[0].address());
+    let answered = ask(&by_tls).await.expect_err("what was not found over TLS is not taken");
+    assert!(answered.contains("ignoring discovered insecure endpoint"), "{answered}");
+}
+
+#[tokio::test]
+async fn a_member_may_be_given_by_name_and_advertise_its_address() {
+    let peer = free_url("http");
+    // The system looks up this spelling of 127.0.0.1 as it does a name.
+    let name = format!("http://127.1:{}", port_of(&peer));
+    for (given, advertised) in [(&name, &peer), (&peer, &name)] {
+        let member = Member::new().peer_url(&peer).initial_cluster(format!("default={given}"));
+        member.flag(format!("--initial-advertise-peer-urls={advertised}")).start().await.kill();
+    }
+}
+
+#[tokio::test]
+async fn members_register_in_another_cluster() {
+    let registry = Server::start().await;
+    let url = registry.url();
+    let size = "put /_etcd/registry/blue/_config/size 3";
+    assert_eq!(ctl(url, Vec::new(), size).await, Ok("OK".into()));
+    let discovery = |token| [format!("--discovery-endpoints={url}"), format!("--discovery-token={token}")];
+    let cluster = three(&discovery("blue")).start().await;
+    assert_eq!(ctl(cluster[0].url(), Vec::new(), "put a 1").await, Ok("OK".into()));
+    assert_eq!(ctl(cluster[2].url(), Vec::new(), "get a").await, Ok("a 1".into()));
+
+    for (token, error) in [("blue", "cluster is full"), ("green", "size key not found")] {
+        let late = seeker("late", &discovery(token)).spawn();
+        late.logged(&format!("failed to join discovery cluster (discovery: {error})")).await;
+    }
+}
+
+#[tokio::test]
+async fn a_member_logs_in_at_the_registry_and_waits_for_one_that_comes_late() {
+    let registry = Server::start_with(&["--bcrypt-cost=4"]).await;
+    let url = registry.url();
+    for line in ["put /_etcd/registry/blue/_config/size 2", "user add root:secret", "auth enable"] {
+        ctl(url, Vec::new(), line).await.expect(line);
+    }
+    let spawn = |name, password: &str| {
+        let discovery = [("endpoints", url), ("token", "blue"), ("user", "root"), ("password", password)]
+            .map(|(flag, value)| format!("--discovery-{flag}={value}"));
+        seeker(name, &discovery).spawn()
+    };
+    spawn("m0", "wrong").logged("authentication failed").await;
+    let first = spawn("m1", "secret");
+    first.logged("waiting for peers from discovery service").await;
+    let _late = spawn("m2", "secret");
+    first.ready().await;
+}
+
+#[tokio::test]
+async fn members_register_in_a_discovery_service() {
+    let service = directory::serve("3").await;
+    // Nobody can look up that name but the proxy.
+    let discovery =
+        ["--discovery=http://discovery.invalid/token".to_owned(), format!("--discovery-proxy={service}")];
+    let cluster = three(&discovery).start().await;
+    assert_eq!(ctl(cluster[0].url(), Vec::new(), "put a 1").await, Ok("OK".into()));
+    assert_eq!(ctl(cluster[2].url(), Vec::new(), "get a").await, Ok("a 1".into()));
+
+    // The same member again, on a new disk.
+    let service = directory::serve("2").await;
+    let member = seeker("m1", &[format!("--discovery=http://{service}/token")]);
+    member.spawn().logged("waiting for peers from discovery service").await;
+    let new_disk = member.dir().join("second");
+    let second = member.data_dir(new_disk).spawn();
+    second.logged("failed to join discovery cluster (discovery: found duplicate id)").await;
+}

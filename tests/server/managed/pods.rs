@@ -1,0 +1,124 @@
+//! What happens to a StatefulSet, with real processes. None of them has a client's credentials.
+
+use std::{fs, path::Path};
+
+use support::process::{Signal, etcd, kontiki};
+
+use super::set::Set;
+
+async fn write(set: &Set) {
+    set.until(1, "put key value", |_| true).await;
+}
+
+async fn enable_auth(set: &Set) {
+    set.until(1, "user add root:secret", |_| true).await;
+    set.until(1, "auth enable", |_| true).await;
+}
+
+#[tokio::test]
+async fn scales_up_and_down_with_tls_and_auth() {
+    let mut set = Set::with_tls(5);
+    set.separate_logs = true;
+    set.start(1, 1);
+    write(&set).await;
+    enable_auth(&set).await;
+    (2..=3).for_each(|pod| set.start(pod, 3));
+    set.converge(3).await;
+    (4..=5).for_each(|pod| set.start(pod, 5));
+    let five = set.converge(5).await;
+    set.roll(3, 5).await;
+    assert_eq!(set.converge(5).await, five, "no outdated list has removed a member");
+
+    set.stop(&[4, 5], Signal::TERM).await;
+    set.roll(3, 3).await;
+    set.converge(3).await;
+    set.roll(3, 1).await;
+    set.stop(&[2, 3], Signal::TERM).await;
+    set.converge(1).await;
+
+    // The old volumes come back.
+    (2..=3).for_each(|pod| set.start(pod, 3));
+    set.converge(3).await;
+    for data in [set.data(2), set.data(3)] {
+        assert!(data.join("removed-1/member/kontiki").is_dir());
+        assert!(data.with_extension("wal-dir.removed-1").is_dir());
+    }
+}
+
+#[tokio::test]
+async fn lost_volumes_are_replaced_or_waited_for() {
+    let mut set = Set::new(3);
+    (1..=3).for_each(|pod| set.start(pod, 3));
+    write(&set).await;
+    enable_auth(&set).await;
+    set.user = Some("root:secret");
+    let before = set.converge(3).await;
+    set.lose_volume(3).await;
+    set.start(3, 3);
+    assert_ne!(set.converge(3).await, before);
+
+    set.stop(&[1], Signal::TERM).await;
+    for pod in [2, 3] {
+        set.lose_volume(pod).await;
+    }
+    (2..=3).for_each(|pod| set.start(pod, 3));
+    set.until_logged(2, "which may hold the data of a cluster").await;
+    assert!(set.http(2, 2, "GET /livez", "").await.unwrap().starts_with("HTTP/1.0 200"));
+    let ready = set.http(2, 2, "GET /readyz", "").await.unwrap();
+    assert!(ready.starts_with("HTTP/1.0 503") && ready.contains("cannot reach"), "{ready}");
+    set.start(1, 3);
+    for pod in 1..=3 {
+        set.until_logged(pod, "with data: m1; data lost: ").await;
+    }
+    fs::write(set.data(1).join("force-new-cluster"), "").unwrap();
+    set.converge(3).await;
+    assert!(!set.data(1).join("force-new-cluster").exists());
+}
+
+#[tokio::test]
+async fn no_second_cluster_is_bootstrapped() {
+    let mut set = Set::new(3);
+    set.start(1, 1);
+    write(&set).await;
+    set.stop(&[1], Signal::TERM).await;
+    (2..=3).for_each(|pod| set.start(pod, 3));
+    set.until_logged(3, "which may hold the data of a cluster").await;
+    for (body, status) in [("{", "400"), (r#"{"peer_urls":[],"id":1}"#, "200")] {
+        let response = set.http(3, 1, "POST /kontiki/membership", body).await.unwrap();
+        assert!(response.starts_with(&format!("HTTP/1.0 {status}")), "{response}");
+    }
+    set.start(1, 1);
+    set.converge(3).await;
+    // Its list names nobody to ask.
+    set.lose_volume(1).await;
+    set.start(1, 1);
+    set.converge(3).await;
+}
+
+/// Of four members without managed membership, one is replaced by a pod after the fourth was scaled away.
+async fn among_unmanaged(server: &Path) {
+    let mut set = Set::new(4);
+    (1..=4).for_each(|pod| set.start_unmanaged(server, pod, 4));
+    write(&set).await;
+    set.converge(4).await;
+    let response = set.http(1, 1, "POST /kontiki/membership", "{}").await.unwrap();
+    assert!(response.starts_with("HTTP/1.0 404"), "{response}");
+    set.lose_volume(3).await;
+    set.start(3, 4);
+    set.converge(4).await;
+    set.stop(&[4], Signal::TERM).await;
+    set.stop(&[3], Signal::TERM).await;
+    set.start(3, 3);
+    set.converge(3).await;
+}
+
+#[tokio::test]
+async fn works_among_members_without_managed_membership() {
+    among_unmanaged(&kontiki()).await;
+}
+
+#[tokio::test]
+#[ignore = "needs etcd (ETCD_BIN)"]
+async fn works_among_members_of_etcd() {
+    among_unmanaged(&etcd("etcd")).await;
+}

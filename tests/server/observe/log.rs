@@ -1,0 +1,53 @@
+//! What an operator finds in the log at night.
+
+use serde_json::Value;
+use support::{cluster::Cluster, process::Process};
+
+use super::{KvClient, Server, put};
+
+/// Waits for a line whose message begins so, and returns it.
+async fn line(process: &Process, begin: &str) -> Value {
+    serde_json::from_str(&process.logged(&format!(r#""msg":"{begin}"#)).await).expect("the log is JSON")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_log_tells_who_leads_and_who_was_lost() {
+    let pair = Cluster::new(2, |_, member| member).start().await;
+    let log = &pair[0];
+    let start = line(log, "starting Kontiki").await;
+    assert!(start["version"].is_string() && start["election-timeout"] == "1s", "{start}");
+    assert_eq!(
+        start["quota-backend-bytes"],
+        2_u64 << 30,
+        "the default is told as the number that it stands for"
+    );
+    assert!(line(log, "opening the data directory").await["data-dir"].is_string());
+    let me = line(log, "starting local member").await;
+    assert!(me["local-member-id"].is_string() && me["cluster-id"].is_string(), "{me}");
+    let addresses = line(log, "serving peer traffic").await;
+    assert_eq!(addresses["advertise-client-urls"], pair[0].url());
+    assert_eq!(line(log, "serving client traffic").await["tls"], false);
+    let elected = line(log, "raft.node: ").await;
+    assert!(elected["msg"].as_str().is_some_and(|text| text.contains(" elected leader ")), "{elected}");
+    assert!(["m0", "m1"].contains(&elected["leader"].as_str().expect("a name")), "{elected}");
+    let all = pair.log(0);
+    assert!(!all.contains(r#""level":"warn""#), "a start is normal: {all}");
+
+    pair[1].kill();
+    let lost = line(log, "peer became inactive").await;
+    assert!(lost["remote-peer-id"].is_string() && lost["level"] == "warn", "{lost}");
+    let quorum = line(log, "no leader: the quorum is missing").await;
+    assert!(quorum["msg"].as_str().is_some_and(|text| text.contains("not connected: m1 (")), "{quorum}");
+    assert!(quorum["seconds"].as_u64() >= Some(3), "{quorum}");
+}
+
+#[tokio::test]
+async fn a_slow_request_is_told_with_its_key_and_its_client() {
+    let server = Server::start_with(&["--warning-unary-request-duration=1ns"]).await;
+    KvClient::new(server.channel()).put(put("slow")).await.expect("a put");
+    let told = line(&server, "request stats").await;
+    assert_eq!(told["response type"], "/etcdserverpb.KV/Put");
+    assert_eq!(told["request content"], r#"key:"slow" value_size:1 "#);
+    assert_eq!(told["request size"], 9);
+    assert!(told["remote"].as_str().is_some_and(|remote| remote.starts_with("127.0.0.1:")), "{told}");
+}

@@ -1,0 +1,143 @@
+//! etcd's dashboard and its alert rules (`contrib/mixin` in etcd's repository) ask for these metrics, with these labels.
+
+use std::collections::BTreeSet;
+
+use kontiki::wire::etcdserverpb::{
+    RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest, kv_client::KvClient, request_op,
+    watch_client::WatchClient, watch_request::RequestUnion,
+};
+use support::{cluster::Cluster, wait::eventually};
+use tokio::{io::AsyncWriteExt, net::TcpStream};
+use tokio_stream::StreamExt;
+
+use super::{Server, ask, put, text};
+
+/// The metrics that the rules and the panels name, with the labels that they select or group by.
+const ASKED_FOR: [&str; 23] = [
+    "etcd_disk_backend_commit_duration_seconds_bucket{le}",
+    "etcd_disk_wal_fsync_duration_seconds_bucket{le}",
+    "etcd_mvcc_db_total_size_in_bytes",
+    "etcd_mvcc_db_total_size_in_use_in_bytes",
+    "etcd_network_client_grpc_received_bytes_total",
+    "etcd_network_client_grpc_sent_bytes_total",
+    "etcd_network_peer_received_bytes_total{From}",
+    "etcd_network_peer_round_trip_time_seconds_bucket{To,le}",
+    "etcd_network_peer_sent_bytes_total{To}",
+    "etcd_network_peer_sent_failures_total{To}",
+    "etcd_server_has_leader",
+    "etcd_server_leader_changes_seen_total",
+    "etcd_server_proposals_applied_total",
+    "etcd_server_proposals_committed_total",
+    "etcd_server_proposals_failed_total",
+    "etcd_server_proposals_pending",
+    "etcd_server_quota_backend_bytes",
+    "grpc_server_handled_total{grpc_code,grpc_method,grpc_service,grpc_type}",
+    "grpc_server_handling_seconds_bucket{grpc_method,grpc_service,grpc_type,le}",
+    "grpc_server_started_total{grpc_method,grpc_service,grpc_type}",
+    "grpc_server_started_total{grpc_service=\"etcdserverpb.Watch\",grpc_type=\"bidi_stream\"}",
+    "grpc_server_started_total{grpc_service=\"etcdserverpb.Lease\",grpc_type=\"bidi_stream\"}",
+    "process_resident_memory_bytes",
+];
+
+/// Whether a line of a page is what is asked for: `name{label="value",…} number`.
+fn is(line: &str, asked: &str) -> bool {
+    let parts = |text: &str| -> (String, BTreeSet<String>) {
+        let (name, labels) = text.split_once('{').unwrap_or((text, ""));
+        let labels = labels.trim_end_matches('}').split(',').filter(|label| !label.is_empty());
+        (name.to_owned(), labels.map(str::to_owned).collect())
+    };
+    let Some((series, _)) = line.rsplit_once(' ') else { return false };
+    let ((name, labels), (asked, wanted)) = (parts(series), parts(asked));
+    name == asked
+        && wanted.iter().all(|want| {
+            labels.iter().any(|label| label == want || label.split('=').next() == Some(want.as_str()))
+        })
+}
+
+/// Waits until each of `asked` is a line of the page, as `is` sees it.
+async fn wait_for(port: u16, asked: &[&str], is: fn(&str, &str) -> bool) {
+    eventually("metrics are missing", async || {
+        let page = ask(port, "GET /metrics", "").await;
+        let has = |asked: &str| text(&page).lines().any(|line| is(line, asked));
+        let missing: Vec<_> = asked.iter().filter(|asked| !has(asked)).collect();
+        if missing.is_empty() { Ok(()) } else { Err(format!("{missing:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn etcds_dashboard_and_alerts_find_their_metrics() {
+    let pair = Cluster::new(2, |_, member| member.line("--metrics extensive")).start().await;
+    let mut client = KvClient::new(pair[0].channel());
+    client.put(put("k")).await.expect("a put");
+    client.range(RangeRequest { key: "k".into(), ..Default::default() }).await.expect("a range");
+    wait_for(pair[0].port(), &ASKED_FOR, is).await;
+}
+
+/// What etcd 3.7 measures of requests and watches, once each has happened.
+const MEASURED: [&str; 9] = [
+    r#"etcd_server_request_duration_seconds_count{success="true",type="Put"}"#,
+    r#"etcd_server_request_duration_seconds_count{success="true",type="Range"}"#,
+    r#"etcd_server_request_duration_seconds_count{success="false",type="Range"}"#,
+    r#"etcd_server_request_duration_seconds_count{success="true",type="ReadonlyTxn"}"#,
+    r#"etcd_server_request_duration_seconds_bucket{success="true",type="Put",le="8.192"}"#,
+    "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds_count",
+    "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds_count",
+    "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds_count",
+    "etcd_debugging_server_watch_send_loop_progress_duration_seconds_count",
+];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_and_watches_are_timed() {
+    let server = Server::start_with(&["--watch-progress-notify-interval", "100ms"]).await;
+    let create = WatchCreateRequest { key: "k".into(), progress_notify: true, ..Default::default() };
+    let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let requests = tokio_stream::once(create).chain(tokio_stream::pending());
+    let watched = WatchClient::new(server.channel()).watch(requests).await.expect("a watch");
+    let _frames = watched.into_inner();
+
+    let mut client = KvClient::new(server.channel());
+    client.put(put("k")).await.expect("a put");
+    let range = RangeRequest { key: "k".into(), ..Default::default() };
+    client.range(range.clone()).await.expect("a range");
+    client.range(RangeRequest { revision: 99, ..range.clone() }).await.expect_err("it is yet to come");
+    let read = RequestOp { request: Some(request_op::Request::RequestRange(range)) };
+    client.txn(TxnRequest { success: vec![read], ..Default::default() }).await.expect("a transaction");
+    wait_for(server.port(), &MEASURED, |line, asked| {
+        line.rsplit_once(' ').is_some_and(|(series, value)| series == asked && value != "0")
+    })
+    .await;
+}
+
+/// A client may go before its stream is open.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_watch_stream_is_left_of_clients_that_went() {
+    let server = Server::start().await;
+    let body = r#"{"create_request":{"key":"Zm9v"}}"#;
+    let request =
+        format!("POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    for _ in 0..500 {
+        let mut client = TcpStream::connect(("127.0.0.1", server.port())).await.expect("it listens");
+        client.write_all(request.as_bytes()).await.expect("it reads");
+    }
+    let stays = WatchClient::new(server.channel()).watch(tokio_stream::pending()).await;
+    let _stays = stays.expect("a stream");
+    let one = ["etcd_debugging_mvcc_watch_stream_total 1"];
+    wait_for(server.port(), &one, |line, asked| line == asked).await;
+}
+
+/// Each label is a series that Prometheus has to keep.
+#[tokio::test]
+async fn clients_cannot_make_up_labels() {
+    let server = Server::start().await;
+    let mut client = KvClient::new(server.channel());
+    let odd = ["odd".to_owned(), "1234.5678".to_owned()];
+    for version in odd.clone().into_iter().chain((0..200).map(|minor| format!("9.{minor}"))) {
+        let mut request = tonic::Request::new(RangeRequest { key: "k".into(), ..Default::default() });
+        request.metadata_mut().insert("client-api-version", version.parse().expect("plain text"));
+        client.range(request).await.expect("a range");
+    }
+    let page = ask(server.port(), "GET /metrics", "").await;
+    let is_label = |version: &str| text(&page).contains(&format!("client_api_version=\"{version}\""));
+    assert!(is_label("9.0") && !is_label("9.199") && !odd.iter().any(|version| is_label(version)));
+}

@@ -1,0 +1,216 @@
+//! What operators look at: profiles, traces, metrics, and the log's level, on a process of the server.
+
+mod log;
+mod metrics;
+mod sockets;
+mod traces;
+
+use std::{collections::BTreeMap, io::Read as _};
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper::{Request, Response, client::conn::http1, header};
+use hyper_util::rt::TokioIo;
+use kontiki::wire::etcdserverpb::{PutRequest, kv_client::KvClient};
+use support::{ports::free_port, server::Server, wait::PATIENCE};
+use tokio::{net::TcpStream, time::timeout};
+use tonic::transport::{Channel, Endpoint};
+
+/// Asks a member over HTTP: `GET /path`.
+async fn ask(port: u16, what: &str, body: &'static str) -> Response<Bytes> {
+    ask_for(port, what, body, "identity").await
+}
+
+/// The same, for an answer in some encoding.
+async fn ask_for(port: u16, what: &str, body: &'static str, encoding: &str) -> Response<Bytes> {
+    ask_with(port, what, body, (header::ACCEPT_ENCODING, encoding)).await
+}
+
+/// The same, with any header.
+async fn ask_with(
+    port: u16,
+    what: &str,
+    body: &'static str,
+    (name, value): (header::HeaderName, &str),
+) -> Response<Bytes> {
+    let asked = async {
+        let stream = TcpStream::connect(("127.0.0.1", port)).await.expect("it listens");
+        let (mut client, connection) = http1::handshake(TokioIo::new(stream)).await.expect("it speaks HTTP");
+        tokio::spawn(connection);
+        let (method, path) = what.split_once(' ').expect("a method and a path");
+        let request = Request::builder().method(method).uri(path).header(header::HOST, "localhost");
+        let request = request.header(name, value);
+        let request = request.body(Full::new(Bytes::from(body))).expect("a request");
+        let (head, body) = client.send_request(request).await.expect("an answer").into_parts();
+        Response::from_parts(head, body.collect().await.expect("a body").to_bytes())
+    };
+    timeout(PATIENCE, asked).await.expect("it answers in time")
+}
+
+fn text(response: &Response<Bytes>) -> &str {
+    std::str::from_utf8(response.body()).expect("it is text")
+}
+
+fn channel(port: u16) -> Channel {
+    Endpoint::from_shared(format!("http://127.0.0.1:{port}")).expect("a URL").connect_lazy()
+}
+
+fn put(key: &str) -> PutRequest {
+    PutRequest { key: Bytes::from(key.to_owned()), value: Bytes::from_static(b"v"), ..Default::default() }
+}
+
+fn unzipped(response: &Response<Bytes>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    flate2::read::GzDecoder::new(&response.body()[..]).read_to_end(&mut bytes).expect("it is gzip");
+    bytes
+}
+
+/// Whether a file holds a text.
+fn holds(file: &[u8], text: &str) -> bool {
+    file.windows(text.len()).any(|part| part == text.as_bytes())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_profile_names_what_takes_the_time() {
+    let server = Server::start_with(&["--enable-pprof"]).await;
+    let port = server.port();
+    let busy = tokio::spawn(async move {
+        let mut client = KvClient::new(channel(port));
+        loop {
+            client.put(put("k")).await.expect("a put");
+        }
+    });
+    // There is one profiler. Whoever comes while it is at work is refused.
+    let both = async {
+        loop {
+            let look = || ask(port, "GET /debug/pprof/profile?seconds=2", "");
+            let (one, two) = tokio::join!(look(), look());
+            match (one.status().as_u16(), two.status().as_u16()) {
+                (200, 500) => return (one, two),
+                (500, 200) => return (two, one),
+                (200, 200) => {}
+                other => panic!("{other:?}: {one:?} {two:?}"),
+            }
+        }
+    };
+    let (profile, refused) = timeout(PATIENCE, both).await.expect("both ask at the same time");
+    assert_eq!(text(&refused), "Could not enable CPU profiling: cpu profiling already in use\n");
+    busy.abort();
+    assert_eq!(profile.headers()[header::CONTENT_DISPOSITION], "attachment; filename=\"profile\"");
+    let profile = unzipped(&profile);
+    for name in ["nanoseconds", "kontiki::", "src/server/member/"] {
+        assert!(holds(&profile, name), "{name} is not in the profile");
+    }
+    assert!(!holds(&profile, "/backtrace-"), "the profiler counts its own work");
+}
+
+#[tokio::test]
+async fn who_asks_for_gos_other_profiles_is_told_what_there_is() {
+    let server = Server::start_with(&["--enable-pprof"]).await;
+    let threads = unzipped(&ask(server.port(), "GET /debug/pprof/threadcreate", "").await);
+    assert!(holds(&threads, "applier") && holds(&threads, "tokio-rt-worker"));
+    let command = ask(server.port(), "GET /debug/pprof/cmdline", "").await;
+    assert!(text(&command).ends_with("\0--enable-pprof"), "{command:?}");
+    for (name, status, told) in [
+        ("", 200, "<a href=\"profile\">"),
+        ("symbol", 200, "num_symbols: 0\n"),
+        ("heap", 501, "process_resident_memory_bytes"),
+        ("goroutine", 501, "threadcreate lists the threads"),
+        ("x", 404, "Unknown profile\n"),
+    ] {
+        let answer = ask(server.port(), &format!("GET /debug/pprof/{name}"), "").await;
+        assert_eq!(answer.status(), status, "{name}");
+        assert!(text(&answer).contains(told), "{name}: {answer:?}");
+        // With this header, `go tool pprof` shows the text.
+        assert_eq!(answer.headers().contains_key("x-go-pprof"), status != 200, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn the_level_of_the_log_can_be_changed() {
+    let server = Server::start().await;
+    let level = async |body| ask(server.port(), "PUT /config/local/log", body).await.status();
+    let told = || server.log().contains("\"debug\"");
+    assert!(!told());
+    assert_eq!(level(r#"{"Level":"loud"}"#).await, 400);
+    assert_eq!(level(r#"{"Level":"DEBUG"}"#).await, 204);
+    let debugging = async {
+        while !told() {
+            let _ = KvClient::new(server.channel()).put(put("k")).await.expect("a put");
+        }
+    };
+    timeout(PATIENCE, debugging).await.expect("connections are told at this level");
+    assert_eq!(ask(server.port(), "GET /config/local/log", "").await.status(), 405);
+}
+
+#[tokio::test]
+async fn with_authorization_only_root_changes_the_level_of_the_log() {
+    const ROOT: &str = r#"{"name":"root","password":"r"}"#;
+    const GUEST: &str = r#"{"name":"guest","password":"g"}"#;
+    let server = Server::start().await;
+    let grant = r#"{"user":"root","role":"root"}"#;
+    for (path, body) in [("user/add", ROOT), ("user/add", GUEST), ("user/grant", grant), ("enable", "{}")] {
+        assert_eq!(ask(server.port(), &format!("POST /v3/auth/{path}"), body).await.status(), 200, "{path}");
+    }
+    let (change, level) = ("PUT /config/local/log", r#"{"Level":"ERROR"}"#);
+    assert_eq!(ask(server.port(), change, level).await.status(), 403);
+    for (user, status) in [(GUEST, 403), (ROOT, 204)] {
+        let answer = ask(server.port(), "POST /v3/auth/authenticate", user).await;
+        let answer: serde_json::Value = serde_json::from_slice(answer.body()).expect("it is JSON");
+        let token = (header::AUTHORIZATION, answer["token"].as_str().expect("a token"));
+        assert_eq!(ask_with(server.port(), change, level, token).await.status(), status, "{user}");
+    }
+}
+
+#[tokio::test]
+async fn http_has_ports_of_its_own_if_asked_for() {
+    let free = free_port();
+    let server = Server::start_with(&[&format!("--listen-client-http-urls=http://127.0.0.1:{free}")]).await;
+    KvClient::new(server.channel()).put(put("k")).await.expect("gRPC is where it was");
+    for path in ["GET /version", "GET /metrics", "POST /v3/kv/range"] {
+        assert_eq!(ask(server.port(), path, "").await.status(), 415, "{path}");
+    }
+    assert_eq!(ask(free, "GET /version", "").await.status(), 200);
+    assert!(KvClient::new(channel(free)).put(put("k")).await.is_err());
+}
+
+/// The fields of a page of JSON.
+fn fields(page: &Response<Bytes>) -> BTreeMap<String, serde_json::Value> {
+    serde_json::from_slice(page.body()).expect("it is JSON")
+}
+
+/// A page takes 200 kB, and Prometheus asks for it again and again.
+#[tokio::test]
+async fn metrics_come_packed_if_asked_for() {
+    let server = Server::start().await;
+    let packed = ask_for(server.port(), "GET /metrics", "", "deflate, gzip;q=0.5").await;
+    assert_eq!(packed.headers()[header::CONTENT_ENCODING], "gzip");
+    assert!(holds(&unzipped(&packed), "etcd_server_has_leader 1"));
+    assert!(text(&ask(server.port(), "GET /metrics", "").await).contains("etcd_server_has_leader 1"));
+}
+
+/// A base URL often ends with a slash.
+#[tokio::test]
+async fn a_path_with_two_slashes_leads_to_the_clean_one() {
+    let server = Server::start().await;
+    let moved = ask(server.port(), "GET //health?serializable=true", "").await;
+    assert_eq!(moved.status(), 307);
+    assert_eq!(moved.headers()[header::LOCATION], "/health?serializable=true");
+    assert_eq!(text(&moved), "<a href=\"/health?serializable=true\">Temporary Redirect</a>.\n\n");
+}
+
+#[tokio::test]
+async fn the_variables_tell_of_raft() {
+    let server = Server::start().await;
+    let vars = fields(&ask(server.port(), "GET /debug/vars", "").await);
+    let raft = &vars["raft.status"];
+    assert_eq!(raft["raftState"], "StateLeader");
+    assert_eq!(raft["lead"], raft["id"]);
+    assert_eq!(raft["vote"], raft["id"]);
+    let progress = &raft["progress"][raft["id"].as_str().expect("an id")];
+    assert_eq!(progress["state"], "StateReplicate");
+    // All is of one moment: a sole member commits what its log holds, if not at once.
+    let index = |value: &serde_json::Value| value.as_u64().expect("an index");
+    assert!(index(&raft["applied"]) <= index(&raft["commit"]));
+    assert!(index(&raft["commit"]) <= index(&progress["match"]));
+}

@@ -1,0 +1,268 @@
+//! `gateway` and `grpc-proxy` between clients and a member, on the shipped binary.
+
+use futures_util::future::join_all;
+use kontiki::{
+    server::net::Security,
+    wire::etcdserverpb::{
+        LeaseGrantRequest, LeaseKeepAliveRequest, PutRequest, RangeRequest, WatchCancelRequest,
+        WatchCreateRequest, WatchRequest, WatchResponse, kv_client::KvClient, lease_client::LeaseClient,
+        watch_client::WatchClient, watch_request::RequestUnion,
+    },
+};
+use rcgen::{CertificateParams, DistinguishedName};
+use support::{
+    certs::Authority,
+    http::get as page,
+    ports::free_address,
+    process::{Process, Program},
+    server::{Member, Server},
+    wait::{PATIENCE, eventually},
+};
+use tokio::time::timeout;
+use tokio_stream::{StreamExt, wrappers::UnboundedReceiverStream};
+use tonic::{Streaming, transport::Channel};
+
+use crate::ctl;
+
+/// A running `gateway` or `grpc-proxy`.
+struct Proxy {
+    process: Process,
+    url: String,
+}
+
+/// Starts a proxy of `endpoints`, with its files beside `member`'s. `line` has the command and more flags.
+async fn proxy(member: &Server, line: &str, endpoints: &str) -> Proxy {
+    let url = free_address();
+    let flags = [format!("--listen-addr={url}"), format!("--endpoints={endpoints}")];
+    let process = Program::kontiki().line(line).args(flags).current_dir(member.member.dir()).spawn();
+    process.logged(if line.starts_with("gateway") { "ready to proxy" } else { "started gRPC proxy" }).await;
+    Proxy { process, url }
+}
+
+/// The error of a proxy that must not start. If it did, its default addresses would not be the test's.
+async fn refusal(line: &str) -> String {
+    let (command, flags) = line.split_once(" start ").expect("a command and flags");
+    let own = ["--listen-addr", "--endpoints"].into_iter().filter(|flag| !flags.contains(flag));
+    let own = own.map(|flag| format!("{flag}={}", free_address()));
+    Program::kontiki().args([command, "start"]).args(own).line(flags).run().await.one_line().expect_err(line)
+}
+
+async fn say(address: &str, words: &str) -> Result<String, String> {
+    ctl(address, Vec::new(), words).await
+}
+
+/// Waits until a page has a line.
+async fn shows(address: &str, path: &str, line: &str) {
+    eventually(line, async || {
+        let page = page(address, path).await;
+        if page.lines().any(|shown| shown == line) { Ok(()) } else { Err(page) }
+    })
+    .await;
+}
+
+async fn channel(address: &str) -> Channel {
+    Security::default().connect(address, |target| target).await.expect("it listens").0
+}
+
+#[tokio::test]
+async fn a_gateway_passes_connections_on_to_who_answers() {
+    let member = Server::start().await;
+    let endpoints = format!("{},{}", free_address(), member.url());
+    let gateway = proxy(&member, "gateway start --retry-delay=100ms", &endpoints).await;
+    assert_eq!(say(&gateway.url, "put a 1").await, Ok("OK".into()));
+    assert_eq!(say(&gateway.url, "get a").await, Ok("a 1".into()));
+    gateway.process.logged("deactivated endpoint").await;
+    gateway.process.logged("failed to activate endpoint").await;
+}
+
+#[tokio::test]
+async fn both_sides_of_a_proxy_have_certificates() {
+    let ca = Authority::new();
+    ca.issue("server", &["127.0.0.1"]);
+    ca.issue("client", &[]);
+    let mut nameless = CertificateParams::default();
+    nameless.distinguished_name = DistinguishedName::new();
+    ca.issue_as("proxy", nameless);
+    let serves = ca.server("", "server");
+    let member = Member::new().client_scheme("https").flags(&serves).start().await;
+
+    let gateway = proxy(&member, "gateway start", member.address()).await;
+    let url = format!("https://{}", gateway.url);
+    assert_eq!(ctl(&url, ca.client("client"), "put a 1").await, Ok("OK".into()));
+
+    let line = format!("grpc-proxy start {} {}", ca.client("proxy").join(" "), serves.join(" "));
+    let shared = proxy(&member, &line, member.url()).await;
+    let url = format!("https://{}", shared.url);
+    assert_eq!(ctl(&url, ca.client("client"), "get a").await, Ok("a 1".into()));
+    ctl(&url, ca.client(""), "get a").await.expect_err("it asks for a certificate");
+
+    // With a name, the proxy would be one user for all of its clients.
+    let refused = refusal(&format!("grpc-proxy start {}", ca.client("client").join(" "))).await;
+    assert!(refused.starts_with("cert has non empty Common Name (client): "), "{refused}");
+}
+
+#[tokio::test]
+async fn proxies_refuse_what_makes_no_sense() {
+    let itself = format!("gateway start --listen-addr={0} --endpoints={0}", free_address());
+    for (line, text) in [
+        ("gateway start --endpoints=127.0.0.1", ""),
+        ("gateway start --nosuch", "Error: unknown flag: --nosuch"),
+        (&itself, ""),
+        ("grpc-proxy start --resolver-prefix=x", "invalid resolver-ttl 0"),
+        ("grpc-proxy start --resolver-ttl=5", "invalid resolver-prefix \"\""),
+        ("grpc-proxy start --cert-file=x", "KeyFile and CertFile must both be present[key: , cert: x]"),
+        (
+            "grpc-proxy start --experimental-leasing-prefix=x",
+            "--experimental-leasing-prefix is not supported yet",
+        ),
+    ] {
+        let error = refusal(line).await;
+        assert!(error.starts_with(text), "{line}: {error}");
+    }
+}
+
+#[tokio::test]
+async fn a_grpc_proxy_answers_like_a_member() {
+    let member = Server::start().await;
+    let proxy = proxy(&member, "grpc-proxy start --advertise-client-url=here:1", member.url()).await;
+    let url = &proxy.url;
+    assert_eq!(say(url, "put a 1").await, Ok("OK".into()));
+    assert_eq!(say(url, "get a").await, Ok("a 1".into()));
+    assert_eq!(say(url, "get a --consistency=s").await, Ok("a 1".into()));
+    assert_eq!(say(url, "put a 2").await, Ok("OK".into()));
+    // The old answer is not in the cache any more.
+    assert_eq!(say(url, "get a --consistency=s").await, Ok("a 2".into()));
+    assert_eq!(say(url, "del a").await, Ok("1".into()));
+    assert!(say(url, "member list").await.expect("it answers").ends_with("here:1, false"));
+    // What it only passes on.
+    assert!(say(url, "endpoint status").await.expect("it answers").starts_with(url));
+    assert_eq!(say(url, "role add reader").await, Ok("Role reader created".into()));
+    let error = say(url, "role add reader").await.expect_err("it is there");
+    assert!(error.ends_with("etcdserver: role name already exists"), "{error}");
+
+    let healthy = "{\"health\":\"true\",\"reason\":\"\"}";
+    assert_eq!(page(url, "/health").await, healthy);
+    assert_eq!(page(url, "/proxy/health").await, healthy);
+    assert!(page(url, "/metrics").await.contains("etcd_server_has_leader 1"));
+    let own = page(url, "/proxy/metrics").await;
+    assert!(own.contains("etcd_grpc_proxy_cache_hits_total 1\n"), "{own}");
+    assert!(own.contains(r#"grpc_server_handled_total{grpc_code="OK",grpc_method="Put""#), "{own}");
+    assert_eq!(page(url, "/nosuch").await, "404 page not found\n");
+}
+
+#[tokio::test]
+async fn a_namespace_holds_the_keys_that_clients_see() {
+    let member = Server::start().await;
+    let line = "grpc-proxy start --namespace=app/ --resolver-prefix=proxies --resolver-ttl=5 --advertise-client-url=here:1";
+    let proxy = proxy(&member, line, member.url()).await;
+    proxy.process.logged("registered session with lease").await;
+    assert_eq!(say(member.url(), "put b outside").await, Ok("OK".into()));
+    assert_eq!(say(&proxy.url, "put a inside").await, Ok("OK".into()));
+    assert_eq!(say(&proxy.url, "get a --from-key --keys-only").await, Ok("a  proxies/here:1".into()));
+    assert_eq!(say(member.url(), "get app/a").await, Ok("app/a inside".into()));
+    assert!(say(&proxy.url, "member list").await.expect("it answers").contains("here:1"));
+}
+
+fn watch_from(start_revision: i64) -> WatchRequest {
+    let create = WatchCreateRequest { key: "k".into(), start_revision, ..WatchCreateRequest::default() };
+    WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+}
+
+/// Watches a key, and returns when the watch is there.
+async fn watch(channel: Channel, start_revision: i64) -> Streaming<WatchResponse> {
+    let requests = tokio_stream::once(watch_from(start_revision)).chain(tokio_stream::pending());
+    let mut answers = WatchClient::new(channel).watch(requests).await.expect("it watches").into_inner();
+    let first = answers.message().await.expect("it answers").expect("it goes on");
+    assert!(first.created && !first.canceled, "{first:?}");
+    answers
+}
+
+/// The values of the next events, up to `last`.
+async fn values(answers: &mut Streaming<WatchResponse>, last: &str) -> Vec<String> {
+    let mut values = Vec::new();
+    while values.last().is_none_or(|value| value != last) {
+        let answer = timeout(PATIENCE, answers.message()).await.expect("in time");
+        for event in answer.expect("it answers").expect("it goes on").events {
+            let kv = event.kv.expect("a key-value").decode_kv().expect("it can be read");
+            values.push(String::from_utf8(kv.value.to_vec()).expect("text"));
+        }
+    }
+    values
+}
+
+#[tokio::test]
+async fn many_watches_are_one_for_the_cluster() {
+    let member = Server::start().await;
+    let proxy = proxy(&member, "grpc-proxy start", member.url()).await;
+    let (direct, through) = (channel(member.url()).await, channel(&proxy.url).await);
+    let put = async |value: &'static str| {
+        let put = PutRequest { key: "k".into(), value: value.into(), ..PutRequest::default() };
+        let answer = KvClient::new(direct.clone()).put(put).await.expect("it writes").into_inner();
+        answer.header.expect("a header").revision
+    };
+    let first = put("1").await;
+    let mut now = join_all((0..10).map(|_| watch(through.clone(), 0))).await;
+    let mut past = watch(through.clone(), first).await;
+    put("2").await;
+    put("3").await;
+    for answers in &mut now {
+        assert_eq!(values(answers, "3").await, ["2", "3"]);
+    }
+    assert_eq!(values(&mut past, "3").await, ["1", "2", "3"]);
+    put("4").await;
+    assert_eq!(values(&mut past, "4").await, ["4"]);
+    shows(&proxy.url, "/proxy/metrics", "etcd_grpc_proxy_watchers_coalescing_total 10").await;
+    shows(member.url(), "/metrics", "etcd_debugging_mvcc_watcher_total 1").await;
+}
+
+#[tokio::test]
+async fn a_watch_through_a_proxy_is_refused_canceled_and_compacted_as_at_a_member() {
+    let member = Server::start().await;
+    let proxy = proxy(&member, "grpc-proxy start", member.url()).await;
+    for line in ["put k1 1", "put k1 2", "put k1 3", "compaction 3"] {
+        say(&proxy.url, line).await.expect(line);
+    }
+    let create = |watch_id, start_revision| {
+        let range = WatchCreateRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+        RequestUnion::CreateRequest(WatchCreateRequest { watch_id, start_revision, prev_kv: true, ..range })
+    };
+    let session = async |url| {
+        let (requests, sent) = tokio::sync::mpsc::unbounded_channel();
+        let opened = WatchClient::new(channel(url).await).watch(UnboundedReceiverStream::new(sent)).await;
+        let (mut answers, mut heard) = (opened.expect("a stream").into_inner(), Vec::new());
+        let cancel = RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 7 });
+        for (request, frames) in [(create(7, 4), 2), (create(7, 0), 1), (cancel, 1), (create(8, 2), 2)] {
+            requests.send(WatchRequest { request_union: Some(request) }).expect("it is open");
+            for _ in 0..frames {
+                let answer = timeout(PATIENCE, answers.message()).await.expect("in time");
+                let mut answer = answer.expect("it answers").expect("it goes on");
+                assert!(answer.header.take().is_some(), "{answer:?}");
+                heard.push(answer);
+            }
+        }
+        assert_eq!(heard.last().expect("frames").compact_revision, 3);
+        heard
+    };
+    assert_eq!(session(proxy.url.as_str()).await, session(member.url()).await);
+}
+
+#[tokio::test]
+async fn renewals_of_many_clients_share_a_stream() {
+    let member = Server::start().await;
+    let proxy = proxy(&member, "grpc-proxy start", member.url()).await;
+    let through = channel(&proxy.url).await;
+    let grant = LeaseGrantRequest { ttl: 60, id: 0 };
+    let id = LeaseClient::new(through.clone()).lease_grant(grant).await.expect("a lease").into_inner().id;
+    let renew = async |id| {
+        let requests = tokio_stream::iter([LeaseKeepAliveRequest { id }, LeaseKeepAliveRequest { id }]);
+        let answers = LeaseClient::new(through.clone()).lease_keep_alive(requests).await.expect("a stream");
+        let answers = answers.into_inner().map(|answer| answer.expect("it answers").ttl);
+        timeout(PATIENCE, answers.collect::<Vec<_>>()).await.expect("it ends with its requests")
+    };
+    for ttls in join_all((0..5).map(|_| renew(id))).await {
+        assert_eq!(ttls, [60, 60]);
+    }
+    assert_eq!(renew(12_345).await, [0, 0]);
+    let range = RangeRequest { key: "nothing".into(), ..RangeRequest::default() };
+    assert_eq!(KvClient::new(through.clone()).range(range).await.expect("it answers").into_inner().count, 0);
+}

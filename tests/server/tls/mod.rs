@@ -1,0 +1,7 @@
+//! TLS with clients and with peers, on the shipped binary, with certificates that are made here.
+
+mod auto;
+mod clients;
+mod go_verdicts;
+mod peers;
+mod tokens;

@@ -1,0 +1,236 @@
+//! What a process of the server keeps on its disk, and what it tells of itself, while an operator looks after it.
+
+use std::fs;
+
+use kontiki::wire::etcdserverpb::{
+    self as pb, auth_client::AuthClient, kv_client::KvClient, maintenance_client::MaintenanceClient,
+};
+use support::{
+    http,
+    server::{Member, Server},
+    wait::{eventually, until},
+};
+use tonic::{Request, transport::Channel};
+
+use crate::ctl;
+
+const CHECKPOINTS: &str = "etcd_debugging_snap_save_total_duration_seconds_count";
+
+const ENDED: &str = "etcdserver: invalid auth token";
+
+/// A member, and what an operator does with it.
+struct Site(Member);
+
+impl Site {
+    fn new() -> Self {
+        Self(Member::new())
+    }
+
+    async fn start(&self, flags: &str) -> Server {
+        self.0.clone().line(flags).start().await
+    }
+
+    async fn ctl(&self, words: &str) -> String {
+        ctl(&self.0.client_url, Vec::new(), words).await.unwrap_or_else(|error| panic!("{words}: {error}"))
+    }
+
+    fn channel(&self) -> Channel {
+        self.0.channel()
+    }
+
+    /// Puts the keys 0, 1 and so on.
+    async fn fill(&self, keys: usize) {
+        let mut kv = KvClient::new(self.channel());
+        for key in 0..keys {
+            kv.put(pb::PutRequest { key: key.to_string().into(), ..Default::default() })
+                .await
+                .expect("a put");
+        }
+    }
+
+    /// Adds a learner. Returns its flags.
+    async fn add(&self, learner: &Self) -> String {
+        self.ctl(&format!("member add new --learner --peer-urls={}", learner.0.peer_url)).await;
+        let cluster = format!("default={},new={}", self.0.peer_url, learner.0.peer_url);
+        format!("--name=new --initial-cluster={cluster} --initial-cluster-state=existing")
+    }
+
+    async fn log_in(&self) -> String {
+        let root = pb::AuthenticateRequest { name: "root".into(), password: "secret".into() };
+        AuthClient::new(self.channel()).authenticate(root).await.expect("root").into_inner().token
+    }
+
+    /// Reads what this member has. The error is the text of a refusal.
+    async fn read(&self, token: &str) -> Result<(), String> {
+        let range = pb::RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
+        let mut request = Request::new(range);
+        request.metadata_mut().insert("token", token.parse().expect("plain text"));
+        KvClient::new(self.channel()).range(request).await.map(drop).map_err(|error| error.message().into())
+    }
+
+    async fn status(&self) -> pb::StatusResponse {
+        let status = MaintenanceClient::new(self.channel()).status(pb::StatusRequest {}).await;
+        status.expect("it answers").into_inner()
+    }
+
+    async fn metric(&self, name: &str) -> u64 {
+        http::metric(&self.0.client_url, name).await.expect(name) as u64
+    }
+}
+
+#[tokio::test]
+async fn a_restart_counts_the_keys_and_begins_a_term() {
+    let site = Site::new();
+    let server = site.start("--snapshot-count=5").await;
+    site.fill(30).await;
+    let before = site.status().await;
+    server.kill();
+    let _server = site.start("").await;
+    site.fill(1).await;
+    let status = site.status().await;
+    assert!(status.raft_term > before.raft_term && status.raft_index > before.raft_index, "{status:?}");
+    assert_eq!(status.header.expect("a header").raft_term, status.raft_term);
+    assert_eq!(site.metric("etcd_debugging_mvcc_keys_total").await, 30);
+    assert_eq!(site.metric("etcd_server_leader_changes_seen_total").await, 1);
+}
+
+/// The tables know the first URL, and only the log knows the second.
+#[tokio::test]
+async fn a_client_url_can_be_taken_back() {
+    let site = Site::new();
+    let server = site.start("--snapshot-count=5").await;
+    site.fill(30).await;
+    server.kill();
+    for url in ["http://other:1", &site.0.client_url] {
+        let server = site.start(&format!("--advertise-client-urls={url}")).await;
+        site.fill(1).await;
+        until("the URL is listed", async || site.ctl("member list").await.contains(url)).await;
+        server.kill();
+    }
+}
+
+#[tokio::test]
+async fn old_checkpoints_and_leftovers_are_removed() {
+    let site = Site::new();
+    let _server = site.start("--snapshot-count=5 --max-snapshots=2").await;
+    let dir = site.0.data_dir.join("member/snap");
+    let [old, awaited] = [1, u64::MAX].map(|index| dir.join(format!("{index:016x}.snap.kontiki")));
+    for body in [&old, &awaited] {
+        fs::write(body, "a body that was received").expect("a file");
+    }
+    until("there were five checkpoints", async || {
+        site.fill(5).await;
+        site.metric(CHECKPOINTS).await >= 5
+    })
+    .await;
+    until("two and a body are left", async || fs::read_dir(&dir).expect("a folder").count() == 3).await;
+    assert!(awaited.exists() && !old.exists());
+}
+
+#[tokio::test]
+async fn a_physical_compaction_is_done_when_it_is_answered() {
+    let site = Site::new();
+    let _server = site.start("--compaction-batch-limit=1 --compaction-sleep-interval=20ms").await;
+    let hash = async || {
+        let answer = MaintenanceClient::new(site.channel()).hash(pb::HashRequest {}).await;
+        answer.expect("it answers").into_inner().hash
+    };
+    site.fill(20).await;
+    site.fill(20).await;
+    let before = hash().await;
+    site.ctl("--command-timeout=60s compaction --physical 41").await;
+    assert_eq!(site.metric("etcd_debugging_mvcc_db_compaction_keys_total").await, 20);
+    assert_ne!(hash().await, before);
+}
+
+#[tokio::test]
+async fn a_store_that_grows_meets_its_quota() {
+    let site = Site::new();
+    let _server = site.start("--quota-backend-bytes=3000000").await;
+    let mut kv = KvClient::new(site.channel());
+    let put = pb::PutRequest { key: "k".into(), value: vec![7; 500_000].into(), ..Default::default() };
+    kv.put(put.clone()).await.expect("there is room");
+    for _ in 0..10 {
+        if let Err(refused) = kv.put(put.clone()).await {
+            return assert_eq!(refused.message(), "etcdserver: mvcc: database space exceeded");
+        }
+    }
+    panic!("it takes five million bytes");
+}
+
+#[tokio::test]
+async fn tokens_differ_and_end_with_authorization() {
+    let site = Site::new();
+    let _server = site.start("--bcrypt-cost=4").await;
+    site.ctl("user add root:secret").await;
+    site.ctl("auth enable").await;
+    let (token, other) = (site.log_in().await, site.log_in().await);
+    // What follows the dot can be guessed.
+    assert_ne!(token.split('.').next(), other.split('.').next());
+    assert_eq!(site.read(&token).await, Ok(()));
+    site.ctl("--user=root:secret auth disable").await;
+    site.ctl("auth enable").await;
+    assert_eq!(site.read(&token).await, Err(ENDED.into()));
+}
+
+/// The learner knows the token from its log. Of the new password it hears only by a snapshot.
+#[tokio::test]
+async fn a_token_does_not_outlive_its_password_in_a_member_that_was_behind() {
+    let (voter, learner) = (Site::new(), Site::new());
+    let leader = voter.start("--bcrypt-cost=4 --snapshot-count=20").await;
+    let flags = voter.add(&learner).await;
+    let behind = learner.start(&flags).await;
+    voter.ctl("user add root:secret").await;
+    voter.ctl("auth enable").await;
+    let token = voter.log_in().await;
+    // With a later entry, its log notes that the token is committed.
+    let later = voter.log_in().await;
+    until("it knows the tokens", async || learner.read(&later).await.is_ok()).await;
+    behind.kill();
+
+    let (name, password) = ("root".into(), "secret".into());
+    let mut change = Request::new(pb::AuthUserChangePasswordRequest { name, password, ..Default::default() });
+    change.metadata_mut().insert("token", token.parse().expect("plain text"));
+    AuthClient::new(voter.channel()).user_change_password(change).await.expect("root may");
+    until("the log has a checkpoint", async || {
+        voter.log_in().await;
+        voter.metric(CHECKPOINTS).await >= 2
+    })
+    .await;
+    // After a start it sends no entry from before that.
+    leader.kill();
+    let _voter = voter.start("").await;
+    let _learner = learner.start(&flags).await;
+    until("the token has ended", async || learner.read(&token).await == Err(ENDED.into())).await;
+}
+
+#[tokio::test]
+async fn a_learner_says_so_and_takes_no_write() {
+    let (voter, learner) = (Site::new(), Site::new());
+    let _voter = voter.start("").await;
+    let _learner = learner.start(&voter.add(&learner).await).await;
+    assert!(learner.status().await.is_learner && !voter.status().await.is_learner);
+    let put = pb::PutRequest { key: "k".into(), ..Default::default() };
+    let refused = KvClient::new(learner.channel()).put(put).await.expect_err("it only follows");
+    assert_eq!(refused.message(), "etcdserver: rpc not supported for learner");
+}
+
+#[tokio::test]
+async fn a_founder_that_waits_says_for_whom() {
+    let (founder, stranger, silent) = (Site::new(), Site::new(), Site::new());
+    let _stranger = stranger.start("").await;
+    let cluster = format!(
+        "default={},stranger={},silent={}",
+        founder.0.peer_url, stranger.0.peer_url, silent.0.peer_url
+    );
+    let founder = founder.0.initial_cluster(cluster).spawn();
+    let mismatch = founder.logged("the member at this URL belongs to another cluster").await;
+    assert!(mismatch.contains(&stranger.0.peer_url), "{mismatch}");
+    let waits = eventually("a later line that names the missing members", async || {
+        let log = founder.log();
+        let mut later = log.lines().skip_while(|line| *line != mismatch);
+        later.find(|line| line.contains("waiting for other members")).map(str::to_owned).ok_or(log.clone())
+    })
+    .await;
+    assert!(waits.contains(&format!(r#""silent":"{}""#, silent.0.peer_url)), "{waits}");
+}
