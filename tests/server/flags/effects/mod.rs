@@ -1,0 +1,98 @@
+//! Each setting has a test that starts the binary with its flag and observes the effect from outside.
+
+mod cluster;
+mod connections;
+mod requests;
+mod storage;
+
+use std::{collections::BTreeSet, env};
+
+use kontiki::{
+    server::settings::Config,
+    wire::etcdserverpb::{self as pb, kv_client::KvClient, request_op::Request},
+};
+use support::{process::Program, server::Server};
+
+/// Pairs each field of [`Config`] with a test of this binary. A field that is not listed does not compile.
+macro_rules! tested_by {
+    ($($($field:ident),+ => $test:literal;)+) => {{
+        let Config { $($($field: _,)+)+ } = Config::default();
+        [$((stringify!($($field),+), $test)),+]
+    }};
+}
+
+/// The names of this binary's tests.
+fn test_names(filter: &str) -> BTreeSet<String> {
+    let list = Program::new(env::current_exe().unwrap()).line("--list --format=terse").line(filter);
+    list.succeed_blocking().lines().filter_map(|line| line.strip_suffix(": test")).map(Into::into).collect()
+}
+
+/// A test belongs here only if it fails when the server ignores the setting. The startup log's echo does not count.
+#[test]
+fn each_setting_has_an_effect_test() {
+    let tests = tested_by! {
+        name, listen_peer, listen_client, listen_metrics, advertise_peer, advertise_client, initial_cluster_token
+            => "flags::effects::cluster::a_member_has_the_given_name_and_urls";
+        initial_cluster, strict_reconfig_check, learners_max
+            => "flags::effects::cluster::membership_changes_follow_the_flags";
+        initial_state, snapshot_catchup_entries
+            => "flags::effects::cluster::a_member_beyond_the_catchup_entries_gets_a_snapshot";
+        heartbeat_ms, election_ms, pre_vote, force_new_cluster
+            => "flags::effects::cluster::without_a_quorum_a_member_campaigns_until_a_new_cluster_is_forced";
+        discovery => "discovery::srv_records_name_members_and_endpoints";
+        given => "bad_input::flags_of_another_cluster_do_not_count_but_are_warned_of";
+
+        data_dir, wal_dir, wals_max => "flags::effects::storage::old_wal_segments_are_purged";
+        snapshot_count, snapshots_max => "upkeep::old_checkpoints_and_leftovers_are_removed";
+        unsafe_no_fsync => "flags::effects::storage::each_write_is_synced_unless_fsync_is_off";
+        take_over_etcd => "flags::effects::storage::a_data_directory_of_etcd_is_taken_over";
+        quota_backend_bytes => "upkeep::a_store_that_grows_meets_its_quota";
+        auto_compaction_mode, auto_compaction_retention
+            => "flags::effects::storage::the_mode_decides_what_the_retention_counts";
+        compaction_batch, compaction_sleep => "flags::effects::storage::a_compaction_pauses_between_batches";
+        memory_lock => "flags::effects::storage::memory_is_locked_or_the_start_fails";
+
+        listen_client_http => "observe::http_has_ports_of_its_own_if_asked_for";
+        client_tls => "tls::clients::a_trusted_ca_asks_for_certificates";
+        peer_tls => "tls::peers::members_with_certificates_form_a_cluster";
+        tls => "flags::effects::connections::tls_versions_suites_and_validity_follow_the_flags";
+        reuse_port, concurrent_streams_max, keepalive
+            => "flags::effects::connections::sockets_and_http2_follow_the_flags";
+        gates => "flags::effects::connections::peers_are_dialled_from_the_advertised_address";
+
+        request_bytes_max, txn_ops_max, watch_progress_interval
+            => "flags::effects::requests::requests_meet_the_given_limits";
+        host_whitelist, cors, enable_grpc_gateway, extensive_metrics
+            => "flags::effects::requests::http_endpoints_follow_the_flags";
+        bcrypt_cost, auth_token_ttl => "flags::effects::requests::passwords_and_tokens_follow_the_flags";
+        auth_token => "tls::tokens::the_audience_can_be_set_and_numbers_do_not_overflow";
+        logging, warn_apply => "flags::effects::requests::a_slow_apply_is_logged_where_and_how_the_flags_say";
+        warn_unary => "observe::log::a_slow_request_is_told_with_its_key_and_its_client";
+        enable_pprof => "observe::who_asks_for_gos_other_profiles_is_told_what_there_is";
+        tracing => "observe::traces::a_collector_hears_how_long_each_stage_took";
+    };
+    let running = &test_names("") - &test_names("--ignored");
+    let untested: Vec<_> = tests.iter().filter(|(_, test)| !running.contains(*test)).collect();
+    assert!(untested.is_empty(), "the tests of these settings are missing or ignored: {untested:#?}");
+}
+
+fn put_of(key: &str, value_bytes: usize) -> pb::PutRequest {
+    pb::PutRequest { key: key.to_owned().into(), value: vec![7; value_bytes].into(), ..Default::default() }
+}
+
+/// A transaction of puts to different keys.
+fn txn_of(puts: usize, value_bytes: usize) -> pb::TxnRequest {
+    let put = |key: usize| Request::RequestPut(put_of(&key.to_string(), value_bytes));
+    let success = (0..puts).map(|key| pb::RequestOp { request: Some(put(key)) }).collect();
+    pb::TxnRequest { success, ..Default::default() }
+}
+
+/// Writes so many revisions of the key `k`, one after the other. Returns the last.
+async fn write_revisions(server: &Server, count: usize) -> i64 {
+    let mut kv = KvClient::new(server.channel());
+    let mut revision = 0;
+    for _ in 0..count {
+        revision = kv.put(put_of("k", 1)).await.unwrap().into_inner().header.unwrap().revision;
+    }
+    revision
+}

@@ -1,0 +1,45 @@
+//! The server's flags: how they are parsed and refused, as by etcd 3.5.1, and what they do to a running server.
+#![allow(clippy::unwrap_used)]
+
+mod bootstrap;
+mod effects;
+mod file;
+mod ignored;
+mod output;
+mod refusals;
+mod values;
+
+use std::collections::BTreeMap;
+
+use kontiki::{
+    cli::server::{Note, Start, Stop, parse},
+    server::settings::Config,
+};
+
+/// Splits a command line at spaces; variables come first, as in a shell. `''` is an empty word.
+fn run(line: &str) -> Result<Start, Stop> {
+    let mut env = BTreeMap::new();
+    let mut args = Vec::new();
+    for word in line.split_whitespace() {
+        match word.split_once('=') {
+            Some((key, value)) if args.is_empty() && key.starts_with("ETCD") => {
+                env.insert(key.to_owned(), value.to_owned());
+            }
+            Some(_) | None => args.push(if word == "''" { String::new() } else { word.to_owned() }),
+        }
+    }
+    parse(&args, &env)
+}
+
+fn config(line: &str) -> Config {
+    run(line).unwrap_or_else(|stop| panic!("{line}: {stop:?}")).config
+}
+
+fn field(note: &Note, name: &str) -> String {
+    let field = note.fields.iter().find(|(field, _)| *field == name);
+    field.and_then(|(_, value)| value.as_str()).unwrap_or_default().to_owned()
+}
+
+fn texts<T: ToString>(items: &[T]) -> Vec<String> {
+    items.iter().map(ToString::to_string).collect()
+}

@@ -1,0 +1,82 @@
+//! Which command a command line selects, and what is printed when it starts no server.
+
+use std::time::Duration;
+
+use kontiki::cli::{Role, clock::rfc3339, role, server::Stop};
+
+use super::run;
+
+#[test]
+fn the_name_decides_the_role() {
+    for (line, expected, rest) in [
+        ("kontiki", Role::Server, 0),
+        ("kontiki --name ctl", Role::Server, 2),
+        ("/usr/bin/kontiki ctl get a", Role::Ctl, 2),
+        ("kontiki utl snapshot", Role::Utl, 1),
+        ("/usr/bin/etcd ctl", Role::Server, 1),
+        ("kontiki bench put", Role::Bench, 1),
+        ("etcdctl get a", Role::Ctl, 2),
+        ("./etcdutl utl", Role::Utl, 1),
+        ("etcd gateway start", Role::Proxy, 2),
+        ("kontiki grpc-proxy start", Role::Proxy, 2),
+        ("", Role::Server, 0),
+    ] {
+        let args: Vec<String> = line.split_whitespace().map(String::from).collect();
+        let (role, left) = role(&args);
+        assert_eq!((role, left.len()), (expected, rest), "{line}");
+    }
+}
+
+#[test]
+fn version_and_help_end_well() {
+    let Err(stop @ Stop::Say(_)) = run("--version") else { panic!("no version") };
+    assert_eq!(stop.exit_code(), 0);
+    let Stop::Say(text) = stop else { unreachable!() };
+    let keys: Vec<_> = text.lines().map(|line| line.split_once(": ").unwrap().0).collect();
+    assert_eq!(keys, ["etcd Version", "Git SHA", "Go Version", "Go OS/Arch", "Kontiki Version"]);
+    assert!(text.starts_with("etcd Version: 3.5.33\n"), "{text}");
+    assert!(run("--version=false").is_ok());
+    for line in ["-h", "--help", "--name x -help"] {
+        let Err(Stop::Say(text)) = run(line) else { panic!("{line}") };
+        assert!(text.contains("--initial-cluster-state"), "{text}");
+        for shown in ["--config-file ''", "--snapshot-count '100000'", "kontiki bench", "SetMemberLocalAddr="]
+        {
+            assert!(text.contains(shown), "{shown}: {text}");
+        }
+        assert!(!text.contains("--socket-reuse-address"), "help shows what has an effect");
+    }
+}
+
+#[test]
+fn a_stop_says_so_where_etcd_does() {
+    let output = |line: &str| run(line).unwrap_err().output(Duration::from_millis(1_795_226_710_824));
+    let (out, err) = output("--version");
+    assert!(out.starts_with("etcd Version: ") && err.is_empty());
+    let (out, err) = output("--bogus");
+    assert!(out.is_empty() && err.starts_with("flag provided but not defined: -bogus\nUsage:\n"));
+    let (out, err) = output("--election-timeout 0");
+    assert_eq!(out, "");
+    assert_eq!(
+        err,
+        concat!(
+            r#"{"level":"warn","ts":"2026-11-21T02:05:10.824Z","msg":"failed to verify flags","#,
+            r#""error":"--election-timeout must be >0 (set to 0ms)"}"#,
+            "\n"
+        )
+    );
+}
+
+#[test]
+fn times_are_utc() {
+    for (seconds, text) in [
+        (0, "1970-01-01T00:00:00.000Z"),
+        (951_782_400, "2000-02-29T00:00:00.000Z"),
+        (951_868_799, "2000-02-29T23:59:59.000Z"),
+        (951_868_800, "2000-03-01T00:00:00.000Z"),
+        (1_704_067_199, "2023-12-31T23:59:59.000Z"),
+        (1_709_164_800, "2024-02-29T00:00:00.000Z"),
+        (4_107_542_400, "2100-03-01T00:00:00.000Z"),
+    ] {
+        assert_eq!(rfc3339(Duration::from_secs(seconds)), text);
+    }
+}
