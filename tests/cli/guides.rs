@@ -166,7 +166,7 @@ fn a_build_prints_where_the_binary_is_and_nothing_else() {
     symlink("/bin/true", dir.path().join("cargo")).expect("a link");
     let path = format!("{}:{}", dir.path().display(), std::env::var("PATH").expect("there is one"));
     let mut make = Command::new("make");
-    make.args(["build", "DEPS=:"]).current_dir(env!("CARGO_MANIFEST_DIR")).env("PATH", path);
+    make.args(["build", "SETUP=:"]).current_dir(env!("CARGO_MANIFEST_DIR")).env("PATH", path);
     // The test itself may have been started by `make`.
     make.env("CARGO_TARGET_DIR", "/there").env_remove("MAKEFLAGS").env_remove("MAKELEVEL");
     let output = make.output().expect("it is there");

@@ -556,7 +556,7 @@ fn a_row_that_is_gone_is_corruption() {
     batch.delete(Table::Rev, gone.to_key(false));
     member.tables.write(batch);
     let Err(Error::Fault(fault)) = cursor.next_chunk() else { panic!("it is read") };
-    assert!(fault.to_string().contains("is in the index but not in the tables"), "{fault}");
+    assert!(fault.to_string().contains("is in the key index but not in the backend"), "{fault}");
 }
 
 /// Found while the index's order was asserted: such tables stopped the start with a panic.
@@ -573,9 +573,9 @@ fn a_revision_that_is_there_twice_is_corruption() {
         opened.map(drop).expect_err("it is corrupt").to_string()
     };
     let fault = open(at.to_key(true), stored.clone());
-    assert!(fault.contains("revision 2.0 of the key \"a\" does not follow the one before it"), "{fault}");
+    assert!(fault.contains("revision 2.0 of key \"a\" does not follow its previous revision"), "{fault}");
     let fault = open(SubRevision { main: Revision(1), sub: 0 }.to_key(false), stored);
-    assert!(fault.contains("revision 1.0: the key-value there is of revision 2"), "{fault}");
+    assert!(fault.contains("revision 1.0: the stored key-value has mod revision 2"), "{fault}");
 }
 
 /// A value that a reader of an older moment fetched does not take the place of a newer one.

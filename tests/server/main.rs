@@ -6,6 +6,7 @@ mod access;
 mod api;
 mod bad_input;
 mod discovery;
+mod embed;
 mod flags;
 mod managed;
 mod observe;

@@ -69,8 +69,8 @@ fn a_broken_database_makes_no_body() {
         assert_eq!(disk.list(Path::new("/snap")).expect("it is there"), ["tmp.db"]);
         fault.to_string()
     };
-    assert!(told(&SAVED[..8192], &snapshot(100)).contains("is incomplete"));
-    assert!(told(SAVED, &snapshot(1)).contains("and its snapshot at 1"));
+    assert!(told(&SAVED[..8192], &snapshot(100)).contains("is truncated"));
+    assert!(told(SAVED, &snapshot(1)).contains("but its snapshot is at 1"));
     let nobody = Snapshot { data: "{}".into(), ..snapshot(100) };
     assert!(told(SAVED, &nobody).contains("members"));
     // The structure is sound, and a row is not: the key "k1" has lost its name's length.

@@ -69,7 +69,9 @@ const LAYERS: &[&str] = &[
     "server/peer",
     "server/ports",
     "server/proxy",
+    "embed",
     "cli",
+    "deprecated",
 ];
 
 /// Layers whose files still import each other in circles.
@@ -77,11 +79,14 @@ const TANGLED: &[&str] = &[];
 
 /// Where production and the simulator part: everything else is the same code in both.
 const MADSIM_FILES: &[&str] = &[
+    "sim/src/deprecated.rs",
     "sim/src/drivers/mod.rs",
     "sim/src/run/mod.rs",
     "sim/src/tools/cli/run.rs",
     "sim/src/tools/zoo/scratch.rs",
     "src/cli/mod.rs",
+    "src/deprecated.rs",
+    "src/embed/mod.rs",
     "src/lib.rs",
     "src/main.rs",
     "src/server/api/mod.rs",

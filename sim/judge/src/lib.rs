@@ -1,6 +1,6 @@
 //! What a cluster showed, and whether it may have.
 //!
-//! The simulator and `tests/kill9` (real processes) fill the same [`history::History`], and the same oracles judge it.
+//! The simulator and `tests/chaos` (real processes) fill the same [`history::History`], and the same oracles judge it.
 
 pub mod check;
 mod deprecated;

@@ -5,7 +5,7 @@
 //! | order of hash maps | pure modules have none (`clippy.toml` bans them); the simulator has none |
 //! | real time | members ask `Runtime::clock`; `clippy.toml` bans the others; a run's own duration is never looked at |
 //! | randomness of the process | members ask `Runtime::entropy`; all draws come from [`crate::base::rng`] |
-//! | unbiased `select!` | every one is `biased` (`tests/style.rs`) |
+//! | unbiased `select!` | every one is `biased` (`tests/tidy/style.rs`) |
 //! | threads | `storm` has one for each run; nothing in a run starts another |
 //! | addresses of memory | nothing is ordered or hashed by them |
 //! | order of wake-ups of `tokio::sync::watch`, which draws from randomness of its thread | `storm` puts what is ready in order before the next is drawn ([`super::storm::Executor`]); a run of `whole` has a process of its own |

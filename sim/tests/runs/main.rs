@@ -1,6 +1,8 @@
-//! Runs of the simulator. `storm` and `whole` need `--cfg madsim`, which `make sim` sets.
+//! Runs of the simulator. `embed`, `storm` and `whole` need `--cfg madsim`, which `make sim` sets.
 
+mod embed;
 mod pinned;
+mod released_paths;
 mod report;
 mod rot;
 mod storm;

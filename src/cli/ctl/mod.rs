@@ -9,7 +9,7 @@
 //! - A command checks its arguments first, then the environment and the format. Then it connects. So errors are
 //!   reported in etcdctl's order.
 //! - A command ends in an [`Outcome`]; only [`main`] exits.
-//! - `tests/compare_ctl.py` compares the output with etcdctl's.
+//! - `tests/cli/recorded` compares the output with etcdctl's.
 //!
 //! Kept different on purpose: `alarm disarm -w fields` and comparing
 //! leases do not crash, and single quotes in `txn` keep the whole word.

@@ -6,7 +6,7 @@
 //!                                   └────── no ──▶ done: whoever has the core looks again when it is through
 //! ```
 //!
-//! Invariant: when all threads are through, no report is left. `tests/handover.rs` tries every order in which threads can
+//! Invariant: when all threads are through, no report is left. `tests/loom.rs` tries every order in which threads can
 //! overtake each other.
 
 use super::sync::{Mutex, MutexGuard, PoisonError, TryLockError};

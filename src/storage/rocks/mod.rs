@@ -1,7 +1,7 @@
 //! Tables in RocksDB, one column family each.
 //!
 //! RocksDB's own write-ahead log is off, because raft's log does the same work. With atomic flush, a crash leaves a
-//! prefix of the batches across all column families; `tests/backend_crash.rs` proves this with a killed process. Tables
+//! prefix of the batches across all column families; `tests/storage/backend_crash.rs` proves this with a killed process. Tables
 //! from a snapshot get a database of their own beside the old one (`tables_dir`).
 //!
 //! The options are tuned for appends in order of revision. Files of the revision table do not overlap, so compaction

@@ -271,7 +271,7 @@ fn salvaged(data: &Path) -> (Server, String) {
     assert!(
         try_utl(&["salvage", "--data-dir", text(data), "--output", text(&saved)])
             .err
-            .contains("exists already")
+            .contains("already exists")
     );
     utl(&["snapshot", "restore", text(&saved), "--data-dir", text(&restored)]);
     (Server::start(&kontiki(), &restored, &[]), report)
@@ -286,12 +286,12 @@ fn salvage_stops_at_a_gap_in_the_log_and_lists_what_follows() {
         &["put a kept", "put b damaged", "put c after", "alarm list"],
     );
     flip(&files(&data.join("member/wal"))[0], b"damaged");
-    let refusal = Server::begin(&kontiki(), &data, &[]).try_wait().expect_err("the log is corrupt");
+    let refusal = Server::begin(&kontiki(), &data, &[]).try_wait().expect_err("the WAL is corrupt");
     assert!(refusal.contains("kontiki utl salvage"), "{refusal}");
     let (server, report) = salvaged(&data);
     assert_eq!(server.ctl(&["get", "--from-key", "a"]), "a\nkept\n");
     for part in
-        ["Damaged: a record's checksum is wrong", "revision 2,", "Lost: the entries ", "put \"c\" (5 bytes)"]
+        ["Damaged: record checksum mismatch", "revision 2,", "Lost: WAL entries ", "put \"c\" (5 bytes)"]
     {
         assert!(report.contains(part), "{report}");
     }
@@ -336,7 +336,7 @@ fn a_log_without_its_newest_segment_is_refused() {
     fs::remove_file(&files(&data.join("member/wal"))[1]).expect("it is ours");
     let refusal = Server::begin(&kontiki(), &data, &[]).try_wait().expect_err("a write would be lost");
     assert!(
-        refusal.contains("the segment 0000000000000001-*.wal") && refusal.contains("is missing"),
+        refusal.contains("segment 0000000000000001-*.wal") && refusal.contains("is missing"),
         "{refusal}"
     );
 }

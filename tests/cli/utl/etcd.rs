@@ -215,7 +215,7 @@ fn a_directory_that_can_not_be_taken_over_stays_as_it_is() {
         Member::new().data_dir(&data).flags(RESTORED).flag("--take-over-etcd").program().run_blocking();
     assert_eq!(done.code, Some(1), "{done:?}");
     assert!(done.err.contains("nothing of etcd's was changed: "), "{done:?}");
-    assert!(done.err.contains("member/snap/db is incomplete"), "{done:?}");
+    assert!(done.err.contains("member/snap/db is truncated"), "{done:?}");
     let names: Vec<_> =
         std::fs::read_dir(&data).expect("it is there").flatten().map(|e| e.file_name()).collect();
     assert_eq!(names, ["member"]);

@@ -175,7 +175,7 @@ fn members_of_one_kind_replace_those_of_the_other_under_load() {
     let mut cluster = Cluster::start();
     let load = Load::start(cluster.clients());
     let snapshot_came =
-        [(kontiki(), "sent a database of etcd"), (etcd("etcd"), "saved database snapshot to disk")];
+        [(kontiki(), "received an etcd database snapshot"), (etcd("etcd"), "saved database snapshot to disk")];
     for (program, text) in snapshot_came {
         load.wait_for(WRITES_BEFORE);
         let log = cluster.replace_first(&program, &load.endpoints);

@@ -96,7 +96,7 @@ fn the_check_takes_flags_variables_and_a_file_and_changes_nothing() {
 
     assert_problems(&check(&dir.path().join("typo"), &[]), &["typo is not a data directory of etcd"]);
     let done = check(&dir.path().join("ours"), &[]);
-    assert!(done.code == Some(0) && done.out.contains("is Kontiki's already"), "{done:?}");
+    assert!(done.code == Some(0) && done.out.contains("is already a Kontiki data directory"), "{done:?}");
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn a_takeover_that_could_not_serve_converts_nothing() {
         assert_refused(&data, flags, expected);
     }
     fs::rename(data.join("member/wal"), &inside).expect("it can be moved");
-    assert_refused(&data, &["--wal-dir", text(&inside)], "move the log out of it");
+    assert_refused(&data, &["--wal-dir", text(&inside)], "move the WAL out of it");
 }
 
 #[test]
@@ -184,7 +184,7 @@ fn data_that_the_server_would_stop_at_is_found_first() {
     bytes[at + 1] = 0x7f;
     fs::write(&database, bytes).expect("it can be written");
 
-    let expected = ["(field 999) is not known", "of etcd's database can't be read: revision"];
+    let expected = ["(field 999) unknown to this version", "of etcd's database: revision"];
     assert_problems(&check(&data, &[]), &expected);
     let import = process::utl(["import", "--data-dir", text(&data)]).run_blocking();
     for text in expected {
@@ -253,7 +253,7 @@ fn disks_that_are_small_read_only_or_mounted_inside_are_found() {
     let dir = tempfile::tempdir().expect("a directory");
     etcds_directory(dir.path());
     for (mounts, expected) in [
-        ("mkdir small; mount -t tmpfs -o size=80m none small; cp -a theirs small; cd small", "make room"),
+        ("mkdir small; mount -t tmpfs -o size=80m none small; cp -a theirs small; cd small", "free disk space"),
         ("mount --bind theirs/member/wal theirs/member/wal", "member/wal is a mount point"),
         ("mount --bind theirs/member theirs/member", "member is a mount point"),
         ("mount --bind theirs theirs; mount -o remount,bind,ro theirs", "can't write to theirs"),

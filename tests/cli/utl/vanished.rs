@@ -65,5 +65,5 @@ fn a_defragmentation_that_fails_says_so() {
     std::os::unix::fs::FileExt::write_all_at(&file, b"damage", 300_000).expect("it is so long");
     assert_ne!(server.try_ctl(&["defrag"]).code, Some(0));
     assert_eq!(server.ends(), Some(1));
-    server.logs(&["the tables are damaged", text(&table)]);
+    server.logs(&["the backend is corrupt", text(&table)]);
 }

@@ -135,7 +135,7 @@ fn a_member_that_can_not_take_an_entry_is_unhealthy() {
     let response =
         block_on(async { Client::builder(TokioExecutor::new()).build_http().request(request).await });
     assert_eq!(response.expect("a response").status(), StatusCode::NO_CONTENT);
-    eventually(|| contains(cluster.get(1, "/health"), "of the leader can't be applied"));
+    eventually(|| contains(cluster.get(1, "/health"), "cannot apply entry"));
     contains(cluster.get(1, "/readyz"), " 503 ").expect("it is not ready");
     contains(cluster.get(1, "/livez"), " 200 ").expect("a restart would not help");
     cluster.lead(1);

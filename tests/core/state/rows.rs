@@ -106,7 +106,7 @@ fn an_entry_of_an_older_term_is_not_applied() {
     replica.apply(&[of(1, 3)]).unwrap();
     let fault = replica.apply(&[of(2, 2)]).unwrap_err().to_string();
     assert!(
-        fault.contains("entry 2 of the log is of term 2, and the tables have applied one of term 3"),
+        fault.contains("WAL entry 2 has term 2, but the backend applied an entry of term 3"),
         "{fault}"
     );
 }

@@ -1,5 +1,5 @@
 // Command certs generates certificate chains and keys, tries each in real handshakes of Go's crypto/tls, and records
-// the verdicts. tests/tls/go_verdicts.rs checks that Kontiki's are the same. From tests/go:
+// the verdicts. tests/server/tls/go_verdicts.rs checks that Kontiki's are the same. From tests/go:
 //
 //	go run ./certs ../fixtures/tls/go_verdicts.json.gz
 //

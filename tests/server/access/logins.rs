@@ -70,7 +70,7 @@ async fn each_failure_is_logged_or_counted_at_a_bounded_rate() {
         let logged = lines(&process, message).len() as u64;
         assert!((1..=3 * seconds).contains(&logged), "{logged} lines in {seconds} s");
         eventually("a count of the others", async || {
-            let counts = lines(&process, &format!("too many {events} to log each of them"));
+            let counts = lines(&process, &format!("too many {events}; suppressed log messages"));
             let suppressed: u64 = counts.iter().filter_map(|line| line["suppressed"].as_u64()).sum();
             (logged + suppressed == FAILURES)
                 .then_some(())

@@ -171,7 +171,7 @@ async fn flags_of_another_cluster_do_not_count_but_are_warned_of() {
     let site = Site::filled(&[]).await;
     let running = site.but(&[("--initial-cluster-token", "other")]).start().await;
     assert!(
-        running.log().contains("the data directory exists already, so --initial-cluster"),
+        running.log().contains("the data directory is already initialized, so --initial-cluster"),
         "{}",
         running.log()
     );
@@ -184,7 +184,7 @@ async fn flags_of_another_cluster_do_not_count_but_are_warned_of() {
 
     // Who does not give them is not told that they are ignored, whatever their defaults are.
     let running = site.member.clone().name("default").without("--initial-cluster").start().await;
-    assert!(!running.log().contains("the data directory exists already"), "{}", running.log());
+    assert!(!running.log().contains("the data directory is already initialized"), "{}", running.log());
     running.kill();
     site.is_whole().await;
 }
@@ -196,7 +196,7 @@ async fn the_directory_of_another_member_is_warned_of() {
     (0..2).for_each(|at| cluster[at].kill());
     let other = cluster.members[0].data_dir.clone();
     let mixed_up = cluster.spawn_with(1, |member| member.data_dir(other));
-    mixed_up.logged("the data directory belongs to another member than --name says").await;
+    mixed_up.logged("--name does not match the member in the data directory").await;
 }
 
 /// What `etcdutl snapshot restore` leaves has all keys in etcd's tables, and none in the log.
@@ -260,7 +260,7 @@ async fn a_rotten_byte_of_the_log_is_told_and_nothing_is_cut_off() {
     rotten[at + 4] ^= 0x10;
     fs::write(site.segment(), &rotten).expect("it can be written");
     let before = contents(&site.wal());
-    refused(&site.member, 1, "the log is corrupt").await;
+    refused(&site.member, 1, "the WAL is corrupt").await;
     assert_eq!(contents(&site.wal()), before);
     fs::write(site.segment(), &good).expect("it can be written");
     site.is_whole().await;
@@ -282,7 +282,7 @@ async fn a_torn_end_of_the_log_is_cut_off() {
         let running = site.start().await;
         let count = site.count().await;
         assert!(count >= KEYS as i64 - 1, "{count} keys\n{}", running.log());
-        assert!(running.log().contains("torn end"), "{}", running.log());
+        assert!(running.log().contains("torn write"), "{}", running.log());
         for number in 0..KEYS {
             site.put(number).await;
         }
@@ -310,7 +310,7 @@ async fn a_rotten_table_is_told() {
         rotten[10] ^= 0x10;
         fs::write(file, rotten).expect("it can be written");
     }
-    refused(&site.member, 1, "the tables are damaged").await;
+    refused(&site.member, 1, "the backend is corrupt").await;
     assert_eq!(contents(&site.wal()), log);
     for (file, bytes) in files.iter().zip(&good) {
         fs::write(file, bytes).expect("it can be written");
@@ -327,7 +327,7 @@ async fn a_broken_saved_index_costs_nothing() {
     site.start().await.stop().await;
     let files = contents(&index);
     assert_eq!(files.len(), 1, "a stop writes one");
-    let of_no_use = "the saved key index can't be used";
+    let of_no_use = "failed to load the saved key index";
     for (change, warned) in [(None, false), (Some(40), true)] {
         for (path, bytes) in &files {
             let mut bytes = bytes.clone();
@@ -355,7 +355,7 @@ async fn tables_without_a_log_are_refused() {
     let aside = site.member.dir().join("aside");
     fs::rename(site.wal(), &aside).expect("it can be moved");
     let before = contents(&site.data());
-    refused(&site.member, 1, "holds no log").await;
+    refused(&site.member, 1, "has no WAL").await;
     assert_eq!(contents(&site.data()), before);
     fs::rename(&aside, site.wal()).expect("it can be moved");
     site.is_whole().await;

@@ -144,7 +144,7 @@ fn a_file_that_is_wrong_is_refused() {
         ("feature-gates: X=true", "etcd.yml: unrecognized feature gate: X"),
         ("a: [", "error converting YAML to JSON: yaml: "),
         ("client-transport-security: [a]", "cannot unmarshal a value into Go struct field"),
-        ("nmae: m1", "unknown keys of the configuration file are ignored"),
+        ("nmae: m1", "ignoring unknown keys in the configuration file"),
     ] {
         let said = said(text);
         assert!(said.contains(error), "{text}: {said}");

@@ -48,8 +48,8 @@ fn feature_gates_are_etcds() {
     assert_eq!(
         logged("--feature-gates=StopGRPCServiceOnDefrag=true,SetMemberLocalAddr=true"),
         [
-            "--feature-gates=StopGRPCServiceOnDefrag=true has no effect on this server: the server answers requests while \
-          it defragments the store"
+            "--feature-gates=StopGRPCServiceOnDefrag=true has no effect on this server: the server keeps serving requests \
+          during defragmentation"
         ]
     );
 }
@@ -68,16 +68,16 @@ fn what_is_off_may_be_said_to_be() {
 #[test]
 fn each_flag_without_effect_is_told_once() {
     for (flag, why) in [
-        ("--initial-election-tick-advance", "a member that is alone leads at once"),
+        ("--initial-election-tick-advance", "a single-member cluster elects its leader at once"),
         ("--socket-reuse-address", "SO_REUSEADDR is always set"),
         ("--corrupt-check-time=1m", "members compare hashes of their data with every heartbeat"),
-        ("--experimental-enable-lease-checkpoint=true", "the remaining time of leases is always replicated"),
+        ("--experimental-enable-lease-checkpoint=true", "the remaining TTL of leases is always replicated"),
         ("--max-snapshots=10", "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8"),
         ("--v2-deprecation=gone", "The default value is enforced, ignoring user input"),
         ("--bootstrap-defrag-threshold-megabytes=1000", "Skipping defragmentation"),
         (
             "--backend-batch-limit=1",
-            "these options of etcd have no effect: they tune something that this server does not have",
+            "these etcd options have no effect: they tune components that this server does not have",
         ),
     ] {
         let logged = logged(flag);

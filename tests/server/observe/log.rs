@@ -36,7 +36,7 @@ async fn the_log_tells_who_leads_and_who_was_lost() {
     pair[1].kill();
     let lost = line(log, "peer became inactive").await;
     assert!(lost["remote-peer-id"].is_string() && lost["level"] == "warn", "{lost}");
-    let quorum = line(log, "no leader: the quorum is missing").await;
+    let quorum = line(log, "no leader: no quorum").await;
     assert!(quorum["msg"].as_str().is_some_and(|text| text.contains("not connected: m1 (")), "{quorum}");
     assert!(quorum["seconds"].as_u64() >= Some(3), "{quorum}");
 }

@@ -342,7 +342,7 @@ async fn snapshots_of_strangers_take_neither_memory_nor_labels() {
         [("X-Server-Version", "3.5.1"), ("X-Min-Cluster-Version", "3.0.0"), ("X-Etcd-Cluster-ID", &cluster)];
     let post = async |body: &[u8]| raw_bytes(two.address, "POST /raft/snapshot", &headers, body).await;
     let answer = post(&(100_u64 << 20).to_be_bytes()).await;
-    assert!(answer.body.contains("the message is too long"), "{}", answer.body);
+    assert!(answer.body.contains("raft message is too large"), "{}", answer.body);
     for stranger in [7, 8] {
         assert_eq!(post(&posted_snapshot(stranger, 100)).await.status, 204);
     }

@@ -207,8 +207,8 @@ async fn files_are_read_again_when_they_change() {
     assert_ne!(shown().await, before, "the renewed certificate is shown at once");
     fs::write(ca.file("server.pem"), "garbage").expect("a file");
     assert_ne!(shown().await, before, "a bad file changes nothing");
-    let line = server.logged("a TLS file can't be used").await;
-    assert!(line.contains("server.pem: there is no certificate in it"), "{line}");
+    let line = server.logged("failed to load TLS files").await;
+    assert!(line.contains("server.pem: no certificate found"), "{line}");
     ca.issue("server", &["127.0.0.1"]);
 
     assert_eq!(ctl(server.url(), ca.client("alice"), "put a 1").await, Ok("OK".into()));
@@ -238,8 +238,8 @@ async fn bad_files_are_named_at_the_start() {
         https(vec![ca.flag("cert-file", certificate), ca.flag("key-file", key)]).spawn()
     };
     started("server.pem", "nosuch").logged("nosuch: no such file or directory").await;
-    started("empty", "server.key").logged("empty: there is no certificate in it").await;
-    started("server.pem", "empty").logged("empty: there is no private key in it").await;
+    started("empty", "server.key").logged("empty: no certificate found").await;
+    started("server.pem", "empty").logged("empty: no private key found").await;
     started("server.pem", "other.key").logged("private key does not match public key").await;
 }
 

@@ -106,7 +106,7 @@ async fn differences(case: &Case, ca: &Authority) -> Vec<String> {
     let same_as_server = match &as_server {
         Ok(()) => case.as_server.is_empty() && !unsupported,
         // Go loads such a file of trusted certificates, and then trusts nobody.
-        Err(ours) if ours.contains("there is no certificate in it") => !case.as_server.is_empty(),
+        Err(ours) if ours.contains("no certificate found") => !case.as_server.is_empty(),
         Err(ours) if unsupported => ours.contains("is not supported; use RSA with 2048 to 8192 bits"),
         Err(ours) => {
             !case.as_server.is_empty()

@@ -49,7 +49,7 @@ fn damage_shows() {
     };
     assert_eq!(text(b""), "invalid database");
     assert_eq!(text(&[7; 9000]), "invalid database");
-    assert!(text(&SAVED[..8192]).starts_with("x is incomplete: it has 8192 bytes"));
+    assert!(text(&SAVED[..8192]).starts_with("x is truncated: it has 8192 bytes"));
     // Each page that is in use, lost.
     let lost = (2..5).filter(|page| {
         let mut bytes = SAVED.to_vec();
@@ -135,7 +135,7 @@ fn a_raised_revision_compacts_all_before() {
     store.hash_kv(Revision(0)).expect("it can be read");
     let last = Revision(i64::MAX);
     let text = restore(&MemDisk::new(), &member(last.0 as u64)).expect_err("there are no such revisions");
-    assert_eq!(text, "revision 7 can't be raised by 9223372036854775807");
+    assert_eq!(text, "revision 7 cannot be bumped by 9223372036854775807");
 }
 
 /// Whatever fails, there is a whole member or none, and after a crash the next try succeeds.

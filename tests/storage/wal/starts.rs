@@ -44,7 +44,7 @@ fn what_a_snapshot_replaced_is_gone() {
     let found = after(&[begin.clone(), overwritten, Op::Snapshot(meta(2, 4), None)]).expect("sound");
     assert_eq!(found.entries, []);
     let both = after(&[begin, Op::Snapshot(meta(1, 4), None), Op::Snapshot(meta(2, 4), None)]);
-    assert!(matches!(both, Err(Fault::Corrupt(what)) if what.contains("at 4 of term 1 instead of 2")));
+    assert!(matches!(both, Err(Fault::Corrupt(what)) if what.contains("at index 4 has term 1, expected 2")));
 }
 
 /// The tables can be made anew from the log only where no snapshot came in the place of entries.
@@ -63,7 +63,7 @@ fn a_log_is_not_read_across_a_received_snapshot() {
     let received = Op::Snapshot(meta(2, 4), Some(hard(2, 4)));
     for more in [vec![], vec![Op::Append(entries(2, 5, 9), Some(hard(2, 9)), true)]] {
         let found = from_the_start(&[vec![begin.clone(), received.clone()], more].concat());
-        assert!(matches!(found, Err(Fault::Corrupt(what)) if what.contains("lacks entries before index 4")));
+        assert!(matches!(found, Err(Fault::Corrupt(what)) if what.contains("has no entries before index 4")));
     }
 }
 
@@ -85,7 +85,7 @@ fn a_segment_of_another_log_is_corrupt() {
         let disk = one.fork();
         disk.put(&dir().join(name), &other.contents(&dir().join(name)).expect("contents")).expect("put");
         assert!(
-            matches!(open(&disk), Err(Fault::Corrupt(what)) if what.contains("checksum is wrong")),
+            matches!(open(&disk), Err(Fault::Corrupt(what)) if what.contains("checksum mismatch")),
             "{name}"
         );
     }
@@ -176,7 +176,7 @@ fn a_start_begins_at_the_snapshot_that_is_asked_for() {
         let found = from(index).expect("it is recorded");
         assert_eq!((found.start, found.entries.len() as u64), (meta(1, index), 6 - index));
     }
-    assert!(matches!(from(3), Err(Fault::Corrupt(what)) if what.contains("no record of the snapshot at 3")));
+    assert!(matches!(from(3), Err(Fault::Corrupt(what)) if what.contains("no record of the snapshot at index 3")));
 }
 
 /// The head of a segment was synced before that got its name: its checksum and whose it is are never torn. The state

@@ -7,7 +7,7 @@
 //! in long after, whatever became of the link and of both ends meanwhile: what raft has to bear, though no connection
 //! does it.
 //!
-//! Left out: HTTP, streams and their queues, which `tests/peer` tries on real sockets.
+//! Left out: HTTP, streams and their queues, which `tests/server/peer` tries on real sockets.
 
 mod bulk;
 mod peers;

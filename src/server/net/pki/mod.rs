@@ -1,7 +1,7 @@
 //! Certificates, keys and signed tokens, by the rules of Go's `crypto/x509` and of golang-jwt, which etcd uses.
 //!
 //! Those rules differ from the Web PKI's in both directions, so paths are built and checked here. The cryptography is
-//! AWS-LC's. Nothing here reads a file or a clock. `tests/tls/go_verdicts.rs` compares the results with Go's; the
+//! AWS-LC's. Nothing here reads a file or a clock. `tests/server/tls/go_verdicts.rs` compares the results with Go's; the
 //! public items are for the fuzz targets.
 
 mod certificate;
