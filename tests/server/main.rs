@@ -19,3 +19,16 @@ async fn ctl(endpoints: &str, client: Vec<String>, line: &str) -> Result<String,
     let patient = support::process::ctl(endpoints).line("--dial-timeout=30s --command-timeout=30s");
     patient.args(client).line(line).run().await.one_line()
 }
+
+/// The error of a `kontiki ctl get` whose TLS handshake must fail. `ctl` retries until its timeouts end, so they are short,
+/// and it is run again with longer ones if a busy machine left no time for a handshake.
+async fn handshake_error(endpoints: &str, client: Vec<String>) -> String {
+    let mut millis = 250;
+    support::wait::eventually("a failed handshake", async || {
+        millis *= 2;
+        let line = format!("--dial-timeout={millis}ms --command-timeout={millis}ms get a");
+        let error = ctl(endpoints, client.clone(), &line).await.expect_err("the handshake succeeds");
+        if error.contains("tls: ") || error.contains("x509: ") { Ok(error) } else { Err(error) }
+    })
+    .await
+}

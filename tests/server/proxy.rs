@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use tokio_stream::{StreamExt, wrappers::UnboundedReceiverStream};
 use tonic::{Streaming, transport::Channel};
 
-use crate::ctl;
+use crate::{ctl, handshake_error};
 
 /// A running `gateway` or `grpc-proxy`.
 struct Proxy {
@@ -94,7 +94,8 @@ async fn both_sides_of_a_proxy_have_certificates() {
     let shared = proxy(&member, &line, member.url()).await;
     let url = format!("https://{}", shared.url);
     assert_eq!(ctl(&url, ca.client("client"), "get a").await, Ok("a 1".into()));
-    ctl(&url, ca.client(""), "get a").await.expect_err("it asks for a certificate");
+    // It asks for a certificate.
+    handshake_error(&url, ca.client("")).await;
 
     // With a name, the proxy would be one user for all of its clients.
     let refused = refusal(&format!("grpc-proxy start {}", ca.client("client").join(" "))).await;

@@ -269,10 +269,16 @@ async fn a_rotten_byte_of_the_log_is_told_and_nothing_is_cut_off() {
 /// A write that a crash cut short was never acknowledged.
 #[tokio::test]
 async fn a_torn_end_of_the_log_is_cut_off() {
+    const PAGE: usize = 4096;
     for cut_file in [false, true] {
         let site = Site::filled(&[]).await;
         let mut bytes = fs::read(site.segment()).expect("the log is there");
-        let used = bytes.iter().rposition(|b| *b != 0).expect("it has records") + 1;
+        // Most of the file is preallocated zeros, which are skipped a page at a time.
+        let pages =
+            bytes.chunks(PAGE).rposition(|page| *page != [0; PAGE][..page.len()]).expect("it has records")
+                + 1;
+        let written = &bytes[..bytes.len().min(pages * PAGE)];
+        let used = written.iter().rposition(|b| *b != 0).expect("it has records") + 1;
         // In the last record: what comes after the last key is a commit index at most.
         bytes[used - 3..used].fill(0);
         if cut_file {

@@ -147,7 +147,7 @@ async fn the_level_of_the_log_can_be_changed() {
 async fn with_authorization_only_root_changes_the_level_of_the_log() {
     const ROOT: &str = r#"{"name":"root","password":"r"}"#;
     const GUEST: &str = r#"{"name":"guest","password":"g"}"#;
-    let server = Server::start().await;
+    let server = Server::start_with(&["--bcrypt-cost=4"]).await;
     let grant = r#"{"user":"root","role":"root"}"#;
     for (path, body) in [("user/add", ROOT), ("user/add", GUEST), ("user/grant", grant), ("enable", "{}")] {
         assert_eq!(ask(server.port(), &format!("POST /v3/auth/{path}"), body).await.status(), 200, "{path}");

@@ -74,7 +74,7 @@ async fn who_asks_wrongly_is_told_so() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_browser_sends_its_token_as_a_subprotocol_or_a_cookie() {
-    let server = Server::start().await;
+    let server = Server::start_with(&["--bcrypt-cost=4"]).await;
     let post = async |path: &str, body| {
         let answer = ask(server.port(), &format!("POST /v3/auth/{path}"), body).await;
         assert_eq!(answer.status(), 200, "{path}: {answer:?}");

@@ -23,7 +23,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::ctl;
+use crate::{ctl, handshake_error};
 
 fn https(flags: Vec<String>) -> Member {
     Member::new().client_scheme("https").flags(flags)
@@ -60,17 +60,20 @@ async fn a_trusted_ca_asks_for_certificates() {
     let server = https(flags).start().await;
 
     assert_eq!(ctl(server.url(), ca.client("alice"), "--dial-timeout=0s put a 1").await, Ok("OK".into()));
-    ctl(server.url(), ca.client(""), "get a").await.expect_err("it shows no certificate");
+    // It shows no certificate.
+    handshake_error(server.url(), ca.client("")).await;
     server.logged("tls: client didn't provide a certificate").await;
     let mut other = ca.client("");
     other.extend([stranger.flag("cert", "mallory.pem"), stranger.flag("key", "mallory.key")]);
-    ctl(server.url(), other, "get a").await.expect_err("nobody knows its CA");
+    // Nobody knows its CA.
+    handshake_error(server.url(), other).await;
     server.logged("x509: certificate signed by unknown authority").await;
-    ctl(server.url(), ca.client("old"), "get a").await.expect_err("its certificate has expired");
+    // Its certificate has expired.
+    handshake_error(server.url(), ca.client("old")).await;
     let line = server.logged("x509: certificate has expired or is not yet valid").await;
     assert!(line.contains("is after 2020-01-01T00:00:00Z"), "{line}");
-    let refused =
-        ctl(server.url(), stranger.client(""), "get a").await.expect_err("it does not trust the server");
+    // It does not trust the server.
+    let refused = handshake_error(server.url(), stranger.client("")).await;
     assert!(refused.contains("x509: certificate signed by unknown authority"), "{refused}");
 }
 
@@ -91,7 +94,8 @@ async fn an_unknown_kind_of_signature_is_told() {
     fs::write(ca.file("alice.pem"), pem).expect("a file");
     flags.push(ca.flag("trusted-ca-file", "ca.pem"));
     let server = https(flags).start().await;
-    ctl(server.url(), ca.client("alice"), "get a").await.expect_err("nobody can check its signature");
+    // Nobody can check its signature.
+    handshake_error(server.url(), ca.client("alice")).await;
     server.logged("x509: cannot verify signature: algorithm unimplemented; sign").await;
 }
 
@@ -101,8 +105,8 @@ async fn a_certificate_of_another_host_is_told() {
     ca.issue("other", &["other.example", "127.0.0.9"]);
     let flags = vec![ca.flag("cert-file", "other.pem"), ca.flag("key-file", "other.key")];
     let server = https(flags).start().await;
-    let refused =
-        ctl(server.url(), ca.client(""), "get a").await.expect_err("it is not the host that was asked for");
+    // It is not the host that was asked for.
+    let refused = handshake_error(server.url(), ca.client("")).await;
     assert!(refused.contains("x509: certificate is valid for 127.0.0.9, not 127.0.0.1"), "{refused}");
 }
 
@@ -146,7 +150,11 @@ async fn http_and_https_share_an_address() {
 async fn common_names_are_users() {
     let (ca, mut flags) = authority();
     ["root", "alice", "nobody"].into_iter().for_each(|name| ca.issue(name, &[]));
-    flags.extend([ca.flag("trusted-ca-file", "ca.pem"), "--client-cert-auth".into()]);
+    flags.extend([
+        ca.flag("trusted-ca-file", "ca.pem"),
+        "--client-cert-auth".into(),
+        "--bcrypt-cost=4".into(),
+    ]);
     let server = https(flags).start().await;
     for words in [
         "user add root:r",
@@ -213,7 +221,8 @@ async fn files_are_read_again_when_they_change() {
 
     assert_eq!(ctl(server.url(), ca.client("alice"), "put a 1").await, Ok("OK".into()));
     ca.revoke(&[5, 77]);
-    let refused = ctl(server.url(), ca.client("alice"), "get a").await.expect_err("alice was revoked");
+    // Alice was revoked.
+    let refused = handshake_error(server.url(), ca.client("alice")).await;
     assert!(refused.contains("remote error: tls: revoked certificate"), "{refused}");
     server.logged("transport: certificate serial 4d revoked").await;
     assert_eq!(ctl(server.url(), ca.client("bob"), "put a 2").await, Ok("OK".into()));
@@ -225,7 +234,8 @@ async fn files_are_read_again_when_they_change() {
     ca.revoke(&[]);
     let server = https(with_hosts).start().await;
     assert_eq!(ctl(server.url(), ca.client("bob"), "put a 2").await, Ok("OK".into()));
-    ctl(server.url(), ca.client("alice"), "get a").await.expect_err("alice is for no such host");
+    // Alice is for no such host.
+    handshake_error(server.url(), ca.client("alice")).await;
     server.logged("client certificate authentication failed").await;
 }
 
@@ -249,7 +259,8 @@ async fn a_member_makes_its_own_certificate_if_asked_to() {
     let trusted = server.member.data_dir.join("fixtures/client/cert.pem");
     let trusted = vec![format!("--cacert={}", trusted.display())];
     assert_eq!(ctl(server.url(), trusted, "put a 1").await, Ok("OK".into()));
-    ctl(server.url(), vec![], "get a").await.expect_err("nobody has signed it");
+    // Nobody has signed it.
+    handshake_error(server.url(), vec![]).await;
     assert_eq!(ctl(server.url(), vec!["--insecure-skip-tls-verify".into()], "get a").await, Ok("a 1".into()));
 }
 
