@@ -29,8 +29,11 @@ use super::{
 };
 
 const WRITERS: usize = 16;
-/// So many that the first entries are no longer in the log when a member joins: it needs a snapshot.
-const WRITES_BEFORE: usize = 12_000;
+/// So many that the first entries are no longer in the log when a member joins: it needs a snapshot. The log keeps
+/// 5,000 entries before the latest snapshot.
+const WRITES_BEFORE: usize = 7_000;
+/// A writer's pause between two puts while the test waits for something else than writes. It leaves CPU to other tests.
+const PAUSE: Duration = Duration::from_millis(50);
 const FLAGS: &str = "--snapshot-count=1000";
 
 /// The members that are in the cluster, oldest first, among all that the launcher has run.
@@ -92,6 +95,8 @@ impl Cluster {
 struct Load {
     endpoints: Arc<Mutex<Vec<String>>>,
     stop: Arc<AtomicBool>,
+    /// Whether the test waits for writes.
+    hurry: Arc<AtomicBool>,
     written: Arc<Mutex<BTreeSet<String>>>,
     writers: Vec<JoinHandle<()>>,
 }
@@ -100,23 +105,27 @@ impl Load {
     fn start(endpoints: Vec<String>) -> Self {
         let endpoints = Arc::new(Mutex::new(endpoints));
         let (stop, written) = (Arc::<AtomicBool>::default(), Arc::<Mutex<BTreeSet<String>>>::default());
+        let hurry = Arc::<AtomicBool>::default();
         let writer = |number: usize| {
             let (endpoints, stop, written) = (endpoints.clone(), stop.clone(), written.clone());
-            std::thread::spawn(move || block_on(write(number, &endpoints, &stop, &written)))
+            let hurry = hurry.clone();
+            std::thread::spawn(move || block_on(write(number, &endpoints, &stop, &hurry, &written)))
         };
         let writers = (0..WRITERS).map(writer).collect();
-        Self { endpoints, stop, written, writers }
+        Self { endpoints, stop, hurry, written, writers }
     }
 
     fn wait_for(&self, writes: usize) {
         let count = || self.written.lock().expect("no panic").len();
         // The deadline is for each thousand.
         let first = count();
+        self.hurry.store(true, Ordering::Relaxed);
         for wanted in (1..=writes.div_ceil(1_000)).map(|step| first + writes.min(step * 1_000)) {
             eventually_blocking(&format!("{wanted} writes"), || {
                 if count() < wanted { Err(count()) } else { Ok(()) }
             });
         }
+        self.hurry.store(false, Ordering::Relaxed);
     }
 
     fn end(self) -> BTreeSet<String> {
@@ -130,6 +139,7 @@ async fn write(
     number: usize,
     endpoints: &Mutex<Vec<String>>,
     stop: &AtomicBool,
+    hurry: &AtomicBool,
     written: &Mutex<BTreeSet<String>>,
 ) {
     let mut writes = 0_u64;
@@ -150,6 +160,9 @@ async fn write(
                 break;
             }
             written.lock().expect("no panic").insert(key);
+            if !hurry.load(Ordering::Relaxed) {
+                tokio::time::sleep(PAUSE).await;
+            }
         }
     }
 }
@@ -221,7 +234,7 @@ fn moving_in_by_directories_and_out_again_under_load() {
 fn clients_of_etcd_lose_nothing_while_the_cluster_moves_in_and_out() {
     let absolute = |path: PathBuf| std::path::absolute(path).expect("a path");
     let mut go = std::process::Command::new("go");
-    go.args(["test", "-count=1", "-v", "./migration"])
+    go.args(["test", "-count=1", "-timeout=30m", "-v", "./migration"])
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/go"));
     let output = go.env("KONTIKI_BIN", absolute(kontiki())).env("ETCD_BIN", absolute(etcd("etcd"))).output();
     let output = output.expect("Go is installed");

@@ -6,6 +6,7 @@
 use std::{
     env, fs,
     path::{Path, PathBuf},
+    thread,
 };
 
 use support::process::kontiki;
@@ -76,18 +77,28 @@ fn directories_and_backups_of_all_releases_are_read() {
         );
         record(&own);
     }
-    for archive in fs::read_dir(archives()).expect("the archives") {
-        let (archive, dir) = (archive.expect("an archive").path(), tempfile::tempdir().expect("a directory"));
-        succeed("tar", ["-xzf", text(&archive), "--no-same-owner", "-C", text(dir.path())]);
-        let [data, backup, restored, answered] =
-            ["data", "backup.db", "restored", "answers.txt"].map(|name| dir.path().join(name));
-        let answered = fs::read_to_string(answered).expect("what it answered");
-        utl(&["snapshot", "restore", text(&backup), "--data-dir", text(&restored)]);
-        for data in [data, restored] {
-            utl(&["verify", text(&data)]);
-            let server = Server::start(&kontiki(), &data, &[]);
-            assert_eq!(answers(&server), answered, "{} of {}", data.display(), archive.display());
-            assert_eq!(ctl(&server, &format!("{ROOT} put a 4")), "OK\n");
+    thread::scope(|scope| {
+        for archive in fs::read_dir(archives()).expect("the archives") {
+            scope.spawn(|| assert_is_read(&archive.expect("an archive").path()));
         }
+    });
+}
+
+fn assert_is_read(archive: &Path) {
+    let dir = tempfile::tempdir().expect("a directory");
+    succeed("tar", ["-xzf", text(archive), "--no-same-owner", "-C", text(dir.path())]);
+    let [data, backup, restored, answered] =
+        ["data", "backup.db", "restored", "answers.txt"].map(|name| dir.path().join(name));
+    let answered = fs::read_to_string(answered).expect("what it answered");
+    utl(&["snapshot", "restore", text(&backup), "--data-dir", text(&restored)]);
+    for data in [data, restored] {
+        utl(&["verify", text(&data)]);
+        let server = Server::start(&kontiki(), &data, &[]);
+        // Each login takes a hash of the default cost. Root may read everything anyway.
+        assert_ne!(server.try_ctl(&["get", "a"]).code, Some(0), "authentication is enabled");
+        ctl(&server, &format!("{ROOT} auth disable"));
+        assert_eq!(answers(&server), answered, "{} of {}", data.display(), archive.display());
+        ctl(&server, "auth enable");
+        assert_eq!(ctl(&server, &format!("{ROOT} put a 4")), "OK\n");
     }
 }

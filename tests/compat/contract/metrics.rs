@@ -185,6 +185,7 @@ async fn used(server: &mut Server) -> Vec<String> {
 #[tokio::test]
 async fn metrics() {
     let Answers { mut etcd, ours } = Answers::to("metrics", used).await;
-    etcd.retain(|fact| !ours.contains(fact));
+    // We may have more: the `etcd-3.5.1` of `tools/build-etcd` lacks `etcd_disk_defrag_inflight`.
+    etcd.retain(|fact| !ours.contains(fact) && fact != "etcd_disk_defrag_inflight = None");
     assert!(etcd.is_empty(), "only with etcd: {etcd:#?}");
 }

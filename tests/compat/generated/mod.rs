@@ -105,9 +105,10 @@ pub fn successful_methods() -> BTreeSet<String> {
     let calls = SESSIONS.into_iter().flat_map(|session| Requests::new(session).zip(recorded(session)));
     let mut methods = BTreeSet::new();
     for (request, wanted) in calls.filter(|(request, _)| matches!(request.body, Body::Grpc(_))) {
-        let shown = request.shown();
-        if wanted.split('\t').all(is_checksum) && !OURS.iter().any(|(has, ..)| shown.contains(has)) {
-            methods.insert(format!("/{}", request.method.name));
+        let method = format!("/{}", request.method.name);
+        let excused = || OURS.iter().any(|(has, ..)| request.shown().contains(has));
+        if !methods.contains(&method) && wanted.split('\t').all(is_checksum) && !excused() {
+            methods.insert(method);
         }
     }
     methods
