@@ -222,7 +222,7 @@ fn flags_and_variables() {
         ("034", "it shows what Go's client has inside"),
         ("037", PLAINTEXT),
         ("042", PLAINTEXT),
-        ("046", "it asks a DNS server, and tests/discovery has one"),
+        ("046", "it asks a DNS server, and tests/server/discovery has one"),
     ];
     replay(&Recording { range: ("026", "047"), first: &["serve default 2479 2480"], different, ..GLOBAL });
 }

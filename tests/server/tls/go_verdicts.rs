@@ -33,7 +33,7 @@ struct Case {
     user: String,
 }
 
-/// The cases that Go accepts and AWS-LC has no algorithm for. They are refused with advice; `docs/tls.md` lists them.
+/// The cases that Go accepts and AWS-LC has no algorithm for. They are refused with advice; `docs/guides/tls.md` lists them.
 const UNSUPPORTED: [&str; 7] = [
     "leaf key RSA-1024,",
     "leaf key RSA of 3 primes,",
