@@ -23,6 +23,11 @@ use super::{
 /// How the recorder noted a process that a signal ended.
 const SIGNALLED: i64 = -2;
 
+/// A client that can't connect says why at its deadline. On a busy machine the deadline may come before the first attempt
+/// has failed, so such a record is run again.
+const CONNECTION_ERROR: &str = "last connection error";
+const RETRIES: usize = 5;
+
 /// Records of a file, and what goes with them. Each line that stands with a number goes with the record of that number.
 pub struct Recording {
     /// The file.
@@ -69,7 +74,12 @@ pub fn replay(recording: &Recording) {
         if recording.different.iter().any(|(which, _)| is_in(numbers(which))) {
             continue;
         }
-        let (wanted, found) = compare(&mut stage, recording, id, &record);
+        let (mut wanted, mut found) = compare(&mut stage, recording, id, &record);
+        for _ in 0..RETRIES {
+            if wanted.err.contains(CONNECTION_ERROR) && !found.err.contains(CONNECTION_ERROR) {
+                (wanted, found) = compare(&mut stage, recording, id, &record);
+            }
+        }
         if wanted != found {
             differ += 1;
             eprintln!("{id} $ {}\n  wanted {wanted:?}\n  found  {found:?}", record["cmd"]);
