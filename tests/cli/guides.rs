@@ -1,4 +1,4 @@
-//! The guides in `docs/` are true: their commands run as they stand there, on the shipped binary under its three names,
+//! The guides in `docs/guides` are true: their commands run as they stand there, on the shipped binary under its three names,
 //! and print what the guides say.
 //!
 //! `scenarios.md`, beside this file, has the same form. With `ETCD_BIN`, the path of an etcd with its etcdctl and etcdutl beside it, some of
@@ -21,7 +21,13 @@ use std::{
 
 use support::process::{self, kontiki};
 
-const SCENARIOS: &str = "../tests/cli/scenarios.md";
+const GUIDES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/guides");
+/// Other pages with commands, from the folder of the guides.
+const ERRORS: &str = "../reference/errors.md";
+const SCENARIOS: &str = "../../tests/cli/scenarios.md";
+/// It shows Rust and no commands to run here.
+const EMBEDDING: &str = "embedding.md";
+
 /// Stands between the outputs of two blocks.
 const MARK: &str = "=== next block";
 
@@ -37,7 +43,7 @@ export PATH="$GUIDE/bin:/usr/local/bin:$PATH" ETCDCTL_COMMAND_TIMEOUT=60s ETCDCT
 "#;
 
 fn guide(name: &str) -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(name);
+    let path = Path::new(GUIDES).join(name);
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
@@ -114,7 +120,7 @@ fn follow_with(name: &str, server: Option<&Path>, client: Option<&Path>) {
     let tried = apart("").output();
     assert!(
         tried.as_ref().is_ok_and(|output| output.status.success()),
-        "docs/{name} takes root or user namespaces, `unshare` and `ip`: {tried:?}"
+        "{name} takes root or user namespaces, `unshare` and `ip`: {tried:?}"
     );
     let dir = tempfile::tempdir().expect("a directory");
     let bin = dir.path().join("bin");
@@ -151,10 +157,10 @@ fn follow_with(name: &str, server: Option<&Path>, client: Option<&Path>) {
     let output = process.env("GUIDE", dir.path()).stderr(log).output().expect("unshare runs");
     let printed = String::from_utf8_lossy(&output.stdout);
     let log = fs::read_to_string(dir.path().join("log")).unwrap_or_default();
-    assert!(output.status.success(), "docs/{name}: {}\n{printed}\n{log}", output.status);
+    assert!(output.status.success(), "{name}: {}\n{printed}\n{log}", output.status);
     for (block, printed) in blocks.iter().zip(printed.split(&format!("{MARK}\n"))) {
         if let Some(prints) = &block.prints {
-            assert!(matches(prints, printed), "docs/{name}:\n{}\nprints\n{printed}", block.commands);
+            assert!(matches(prints, printed), "{name}:\n{}\nprints\n{printed}", block.commands);
         }
     }
 }
@@ -166,7 +172,7 @@ fn a_build_prints_where_the_binary_is_and_nothing_else() {
     symlink("/bin/true", dir.path().join("cargo")).expect("a link");
     let path = format!("{}:{}", dir.path().display(), std::env::var("PATH").expect("there is one"));
     let mut make = Command::new("make");
-    make.args(["build", "DEPS=:"]).current_dir(env!("CARGO_MANIFEST_DIR")).env("PATH", path);
+    make.args(["build", "SETUP=:"]).current_dir(env!("CARGO_MANIFEST_DIR")).env("PATH", path);
     // The test itself may have been started by `make`.
     make.env("CARGO_TARGET_DIR", "/there").env_remove("MAKEFLAGS").env_remove("MAKELEVEL");
     let output = make.output().expect("it is there");
@@ -189,8 +195,10 @@ macro_rules! guides {
         #[test]
         fn each_guide_is_run() {
             let mut names = vec![$(file(stringify!($name))),*];
+            assert!(blocks(&guide(EMBEDDING), None).is_empty(), "{EMBEDDING} has commands: run it, too");
+            names.push(EMBEDDING.into());
             names.sort();
-            let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs")).expect("the guides");
+            let entries = fs::read_dir(GUIDES).expect("the guides");
             let mut there: Vec<_> =
                 entries.map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned()).collect();
             there.sort();
@@ -199,7 +207,13 @@ macro_rules! guides {
     };
 }
 
-guides! { backup disaster errors etcd install kubernetes members move_to_tls run tls tuning upgrade }
+guides! { backup disaster etcd install kubernetes members move_to_tls run tls tuning upgrade }
+
+#[test]
+#[ignore = "needs root or user namespaces, unshare and ip"]
+fn errors() {
+    follow(ERRORS);
+}
 
 #[test]
 #[ignore = "needs root or user namespaces, unshare and ip"]
@@ -239,11 +253,11 @@ fn each_refusal_is_explained() {
     let source = include_str!("../../src/error.rs");
     let refusals =
         source.split_once("\nrefusals! {").expect("the list").1.split_once("\n}").expect("its end").0;
-    let errors = guide("errors.md");
+    let errors = guide(ERRORS);
     let missing: Vec<_> = refusals
         .lines()
         .filter_map(|line| Some(line.split_once('"')?.1.strip_suffix("\";")?.replace("\\\"", "\"")))
         .filter(|text| !errors.contains(&format!("`{text}`")))
         .collect();
-    assert!(missing.is_empty(), "docs/errors.md does not have {missing:#?}");
+    assert!(missing.is_empty(), "docs/reference/errors.md does not have {missing:#?}");
 }
