@@ -278,6 +278,9 @@ async fn members(server: &mut Server, ask: &Ask) -> String {
             ))
         };
     }
+    // etcd 3.5.1 drops a change of the members that follows another at once. A linearizable read lets it finish the first.
+    let barrier = server.request(pb::MemberListRequest { linearizable: true });
+    let _ = ClusterClient::new(server.channel.clone()).member_list(barrier).await;
     match ask.clone() {
         Ask::MemberList(linearizable) => members!(member_list, pb::MemberListRequest { linearizable }),
         Ask::MemberAdd(urls) => {
