@@ -14,7 +14,7 @@ export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc) + 2)))
 # What a recipe prints may be read by a script: `$(make build)`.
 .SILENT:
 .PHONY: help run build test test-build test-ignored test-deploy lint check semver reference fmt sim sim-build sim-test-build
-.PHONY: storm zoo demo bench fuzz mutants chaos upgrade conformance judges
+.PHONY: storm zoo demo bench fuzz mutants chaos upgrade conformance judges clients
 help: ## List the targets
 	grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
 
@@ -102,6 +102,9 @@ conformance: ## etcd's and Kubernetes' own tests, with Go: make conformance [SUI
 	$(RELEASE); k="$$CARGO_TARGET_DIR/release/kontiki"; cd tests/go; worse=0; \
 	for suite in $(or $(SUITE),common e2e kubernetes robustness); do \
 	go run . -server "$$k" -ctl "$$k" -utl "$$k" -out "$$CARGO_TARGET_DIR/judges" "$$suite" '$(TESTS)' || worse=1; done; exit $$worse
+
+clients: ## The test suites of three client libraries, with Python: make clients [SUITE="etcd-client etcd3 aetcd"]
+	$(RELEASE); tools/clients/run "$$CARGO_TARGET_DIR/release/kontiki" $(SUITE)
 
 # The deprecated name of `conformance`.
 judges: conformance
