@@ -170,8 +170,7 @@ fn object(fields: &[(Cow<'static, str>, Value)]) -> String {
     let mut text = String::from("{");
     for (i, (name, value)) in fields.iter().enumerate() {
         let comma = if i == 0 { "" } else { "," };
-        write!(text, "{comma}{}:{value}", json!(name.replace('_', "-")))
-            .expect("writing to a string failed");
+        write!(text, "{comma}{}:{value}", json!(name.replace('_', "-"))).expect("writing to a string failed");
     }
     text + "}"
 }

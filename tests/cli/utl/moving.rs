@@ -187,8 +187,10 @@ fn agreed(cluster: &Cluster) -> Vec<String> {
 fn members_of_one_kind_replace_those_of_the_other_under_load() {
     let mut cluster = Cluster::start();
     let load = Load::start(cluster.clients());
-    let snapshot_came =
-        [(kontiki(), "received an etcd database snapshot"), (etcd("etcd"), "saved database snapshot to disk")];
+    let snapshot_came = [
+        (kontiki(), "received an etcd database snapshot"),
+        (etcd("etcd"), "saved database snapshot to disk"),
+    ];
     for (program, text) in snapshot_came {
         load.wait_for(WRITES_BEFORE);
         let log = cluster.replace_first(&program, &load.endpoints);

@@ -253,7 +253,10 @@ fn disks_that_are_small_read_only_or_mounted_inside_are_found() {
     let dir = tempfile::tempdir().expect("a directory");
     etcds_directory(dir.path());
     for (mounts, expected) in [
-        ("mkdir small; mount -t tmpfs -o size=80m none small; cp -a theirs small; cd small", "free disk space"),
+        (
+            "mkdir small; mount -t tmpfs -o size=80m none small; cp -a theirs small; cd small",
+            "free disk space",
+        ),
         ("mount --bind theirs/member/wal theirs/member/wal", "member/wal is a mount point"),
         ("mount --bind theirs/member theirs/member", "member is a mount point"),
         ("mount --bind theirs theirs; mount -o remount,bind,ro theirs", "can't write to theirs"),

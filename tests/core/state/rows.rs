@@ -105,10 +105,7 @@ fn an_entry_of_an_older_term_is_not_applied() {
     let of = |index, term| Entry { term: Term(term), ..command_entry(index, Command::Nothing) };
     replica.apply(&[of(1, 3)]).unwrap();
     let fault = replica.apply(&[of(2, 2)]).unwrap_err().to_string();
-    assert!(
-        fault.contains("WAL entry 2 has term 2, but the backend applied an entry of term 3"),
-        "{fault}"
-    );
+    assert!(fault.contains("WAL entry 2 has term 2, but the backend applied an entry of term 3"), "{fault}");
 }
 
 fn users(rows: &[(&str, &[u8])]) -> Result<AuthStore, Fault> {

@@ -176,7 +176,9 @@ fn a_start_begins_at_the_snapshot_that_is_asked_for() {
         let found = from(index).expect("it is recorded");
         assert_eq!((found.start, found.entries.len() as u64), (meta(1, index), 6 - index));
     }
-    assert!(matches!(from(3), Err(Fault::Corrupt(what)) if what.contains("no record of the snapshot at index 3")));
+    assert!(
+        matches!(from(3), Err(Fault::Corrupt(what)) if what.contains("no record of the snapshot at index 3"))
+    );
 }
 
 /// The head of a segment was synced before that got its name: its checksum and whose it is are never torn. The state
