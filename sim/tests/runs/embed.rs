@@ -70,12 +70,14 @@ fn a_leader_that_is_cut_off_serves_no_linearizable_read_and_catches_up_by_snapsh
 
 #[test]
 fn a_seed_is_one_run() {
-    Runtime::check_determinism(1, Config::default(), || with_cluster(partition));
+    for seed in 0..5 {
+        Runtime::check_determinism(seed, Config::default(), || with_cluster(partition));
+    }
 }
 
 #[test]
 fn acknowledged_writes_survive_a_power_loss_of_all_members() {
-    each_seed(async |cluster| {
+    each_seed(|cluster| async move {
         for round in 0..5 {
             let client = cluster.client(cluster.leader().await);
             for n in 0..7 {
@@ -93,7 +95,7 @@ fn acknowledged_writes_survive_a_power_loss_of_all_members() {
 
 #[test]
 fn a_follower_forwards_lease_requests_and_can_be_removed() {
-    each_seed(async |cluster| {
+    each_seed(|cluster| async move {
         let leader = cluster.leader().await;
         let follower = cluster.client((leader + 1) % 3);
         put(&follower, "a", "1").await;

@@ -5,6 +5,7 @@
 
 mod peers;
 mod runtime;
+mod wake_order;
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +21,7 @@ use madsim::{
 };
 use tonic::transport::{Endpoint, Server};
 
-use self::{peers::PeerPort, runtime::Simulated};
+use self::{peers::PeerPort, runtime::Simulated, wake_order::WakeOrder};
 use super::client::Client;
 pub use crate::server::settings::MemberOptions;
 use crate::{
@@ -167,17 +168,17 @@ impl Slot {
     fn boot(&self, node: &NodeHandle) {
         let (ip, options, serving) = (self.ip, self.options.clone(), Arc::clone(&self.serving));
         let (disk, backend) = (self.disk.clone(), lock(&self.backend).clone());
-        node.spawn(async move {
+        let member = move |order: WakeOrder| async move {
             let name = options.name.clone();
             let port = PeerPort::bind(SocketAddr::new(ip, PEER_PORT)).await;
-            let runtime = Simulated::new(disk, backend, port);
+            let runtime = Simulated::new(disk, backend, port, order.clone());
             let started = server::start(runtime, options).await;
             let mut running = started.unwrap_or_else(|fault| panic!("{name} failed to start: {fault}"));
             let handle = running.handle.clone();
             let clients = async {
                 handle.ready().await;
                 *lock(&serving) = Some(handle.clone());
-                serve_clients(SocketAddr::new(ip, CLIENT_PORT), Api::new(handle.clone())).await;
+                serve_clients(SocketAddr::new(ip, CLIENT_PORT), Api::new(handle.clone()), &order).await;
             };
             tokio::select! {
                 biased;
@@ -187,20 +188,24 @@ impl Slot {
             }
             lock(&serving).take();
             Simulation::current().kill(madsim::plugin::node());
+        };
+        node.spawn(async move {
+            let order = WakeOrder::start();
+            order.clone().run(member(order)).await;
         });
     }
 }
 
-async fn serve_clients(address: SocketAddr, api: Api<Handle<Simulated>>) {
+async fn serve_clients(address: SocketAddr, api: Api<Handle<Simulated>>, order: &WakeOrder) {
     let server = Server::builder()
-        .add_service(pb::kv_server::KvServer::new(api.clone()))
-        .add_service(pb::watch_server::WatchServer::new(api.clone()))
-        .add_service(pb::lease_server::LeaseServer::new(api.clone()))
-        .add_service(pb::cluster_server::ClusterServer::new(api.clone()))
-        .add_service(pb::maintenance_server::MaintenanceServer::new(api.clone()))
-        .add_service(pb::auth_server::AuthServer::new(api.clone()))
-        .add_service(v3lockpb::lock_server::LockServer::new(api.clone()))
-        .add_service(v3electionpb::election_server::ElectionServer::new(api));
+        .add_service(order.service(pb::kv_server::KvServer::new(api.clone())))
+        .add_service(order.service(pb::watch_server::WatchServer::new(api.clone())))
+        .add_service(order.service(pb::lease_server::LeaseServer::new(api.clone())))
+        .add_service(order.service(pb::cluster_server::ClusterServer::new(api.clone())))
+        .add_service(order.service(pb::maintenance_server::MaintenanceServer::new(api.clone())))
+        .add_service(order.service(pb::auth_server::AuthServer::new(api.clone())))
+        .add_service(order.service(v3lockpb::lock_server::LockServer::new(api.clone())))
+        .add_service(order.service(v3electionpb::election_server::ElectionServer::new(api)));
     server.serve(address).await.expect("failed to listen for clients");
 }
 

@@ -157,7 +157,7 @@ pub(super) async fn serve<R: Runtime<PeerNet = Peers>>(member: Handle<R>) {
     let port = member.shared.peers.port.clone();
     while let Ok((packet, from)) = port.0.recv_from_raw(PACKETS).await {
         let Ok(packet) = packet.downcast::<Packet>() else { continue };
-        spawn(handle(member.clone(), *packet, from));
+        member.spawn(handle(member.clone(), *packet, from));
     }
 }
 

@@ -5,7 +5,10 @@ use std::{path::Path, time::Duration};
 use madsim::{rand::RngCore as _, time::TimeHandle};
 use tokio::sync::mpsc;
 
-use super::peers::{self, PeerPort, Peers};
+use super::{
+    peers::{self, PeerPort, Peers},
+    wake_order::WakeOrder,
+};
 use crate::{
     error::Fault,
     membership::Member,
@@ -20,11 +23,12 @@ pub(super) struct Simulated {
     disk: MemDisk,
     backend: MemBackend,
     port: PeerPort,
+    order: WakeOrder,
 }
 
 impl Simulated {
-    pub fn new(disk: MemDisk, backend: MemBackend, port: PeerPort) -> Self {
-        Self { disk, backend, port }
+    pub fn new(disk: MemDisk, backend: MemBackend, port: PeerPort, order: WakeOrder) -> Self {
+        Self { disk, backend, port, order }
     }
 }
 
@@ -60,7 +64,7 @@ impl Runtime for Simulated {
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        madsim::task::spawn(task);
+        madsim::task::spawn(self.order.clone().run(task));
     }
 
     fn spawn_worker<T: Send + 'static>(

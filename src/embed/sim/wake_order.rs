@@ -1,0 +1,119 @@
+//! Wakes a member's tasks in an order that depends on the seed alone.
+//!
+//! tokio's `watch` channel wakes its receivers in an order that it draws from a generator which madsim does not seed. So
+//! each future of a member reports its wake-ups here, and one task passes them on in the order of the futures' creation.
+
+use std::{
+    collections::BTreeMap,
+    future::poll_fn,
+    pin::pin,
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    task::{Context, Poll, Wake, Waker},
+};
+
+use futures_util::{StreamExt as _, stream, task::AtomicWaker};
+use tonic::{
+    Response, Status,
+    codegen::{BoxFuture, BoxMessageStream, Service},
+    transport::NamedService,
+};
+
+/// The wake-ups of one member.
+#[derive(Clone)]
+pub(super) struct WakeOrder(Arc<Queue>);
+
+#[derive(Default)]
+struct Queue {
+    futures: AtomicU64,
+    woken: Mutex<BTreeMap<u64, Waker>>,
+    dispatcher: AtomicWaker,
+}
+
+impl WakeOrder {
+    /// Starts the task that passes wake-ups on, in the current node.
+    pub fn start() -> Self {
+        let order = Self(Arc::default());
+        let queue = Arc::clone(&order.0);
+        madsim::task::spawn(poll_fn(move |context| {
+            queue.dispatcher.register(context.waker());
+            let woken = std::mem::take(&mut *queue.woken.lock().unwrap_or_else(PoisonError::into_inner));
+            woken.into_values().for_each(Waker::wake);
+            Poll::<()>::Pending
+        }));
+        order
+    }
+
+    /// Runs `future` with ordered wake-ups.
+    pub async fn run<F: Future>(self, future: F) -> F::Output {
+        let (relay, mut future) = (self.relay(), pin!(future));
+        poll_fn(|context| future.as_mut().poll(&mut Context::from_waker(&relay.waker(context)))).await
+    }
+
+    /// A gRPC service whose handlers and response streams have ordered wake-ups.
+    pub fn service<S>(&self, service: S) -> Ordered<S> {
+        Ordered { service, order: self.clone() }
+    }
+
+    fn relay(&self) -> Arc<Relay> {
+        let number = self.0.futures.fetch_add(1, Relaxed);
+        Arc::new(Relay { number, task: AtomicWaker::new(), queue: Arc::clone(&self.0) })
+    }
+}
+
+/// Stands between one future and its task.
+struct Relay {
+    number: u64,
+    task: AtomicWaker,
+    queue: Arc<Queue>,
+}
+
+impl Relay {
+    fn waker(self: &Arc<Self>, context: &Context<'_>) -> Waker {
+        self.task.register(context.waker());
+        Arc::clone(self).into()
+    }
+}
+
+impl Wake for Relay {
+    fn wake(self: Arc<Self>) {
+        if let Some(task) = self.task.take() {
+            self.queue.woken.lock().unwrap_or_else(PoisonError::into_inner).insert(self.number, task);
+            self.queue.dispatcher.wake();
+        }
+    }
+}
+
+pub(super) struct Ordered<S> {
+    service: S,
+    order: WakeOrder,
+}
+
+impl<S: NamedService> NamedService for Ordered<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<S, R> Service<R> for Ordered<S>
+where
+    S: Service<R, Error = Status, Future = BoxFuture<Response<BoxMessageStream>, Status>>,
+{
+    type Response = Response<BoxMessageStream>;
+    type Error = Status;
+    type Future = S::Future;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        self.service.poll_ready(context)
+    }
+
+    fn call(&mut self, request: R) -> S::Future {
+        let (response, relay) = (self.order.clone().run(self.service.call(request)), self.order.relay());
+        let order = move |mut messages: BoxMessageStream| -> BoxMessageStream {
+            Box::pin(stream::poll_fn(move |context| {
+                messages.poll_next_unpin(&mut Context::from_waker(&relay.waker(context)))
+            }))
+        };
+        Box::pin(async move { Ok(response.await?.map(order)) })
+    }
+}
