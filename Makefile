@@ -45,11 +45,11 @@ test-deploy: test-build ## The Debian package and the playbooks, in containers; 
 	$(SETUP); deploy/test "$$CARGO_TARGET_DIR/debug/kontiki"
 
 sim: ## The simulator's tests, and the example that uses madsim
-	$(SETUP); $(SIM) cargo test --locked --profile sim -p sim; \
+	$(SETUP); $(SIM) cargo test --locked --profile sim -p sim --test oracles --test runs; \
 	MADSIM_TEST_SEED=0 MADSIM_TEST_NUM=10 $(SIM) cargo run --locked --profile sim -p kontiki --example simulate
 
 sim-test-build:
-	$(SETUP); $(SIM) cargo test --locked --profile sim -p sim --no-run --quiet; \
+	$(SETUP); $(SIM) cargo test --locked --profile sim -p sim --test oracles --test runs --no-run --quiet; \
 	$(SIM) cargo build --locked --profile sim -p kontiki --example simulate --quiet
 
 sim-build: ## Build the simulator and print its path
@@ -63,11 +63,12 @@ zoo: ## Plant historic bugs one by one, and count those that the simulator finds
 	$(SETUP); export CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-sim" RUSTFLAGS="--cfg madsim"; cargo build --locked --profile sim -p sim; \
 	exec "$$CARGO_TARGET_DIR/sim/sim" zoo $(ZOO)
 
-check: ## rustfmt; clippy, also without default features and under madsim; whether the zoo's patches apply
+check: ## rustfmt; clippy, also without default features and under madsim; whether fuzz/ compiles and the zoo's patches apply
 	$(SETUP); cargo fmt --all --check; cargo clippy --locked --workspace --all-targets -- -D warnings; \
 	cargo clippy --locked --no-default-features -- -D warnings; \
 	$(SIM) cargo clippy --locked --profile sim -p sim -p judge --all-targets -- -D warnings; \
 	$(SIM) cargo clippy --locked --profile sim -p kontiki --lib --examples -- -D warnings; \
+	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-fuzz" RUSTFLAGS="--cfg fuzzing" cargo check --locked --manifest-path fuzz/Cargo.toml; \
 	sim/zoo/check.sh --apply
 
 lint: ## shellcheck, ruff, mypy, gofmt, go vet and cargo deny; after tools/install-test-deps

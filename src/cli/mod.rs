@@ -29,7 +29,6 @@ mod fail;
 pub mod flags;
 #[cfg(not(fuzzing))]
 mod gnu_flags;
-#[cfg(not(fuzzing))]
 mod journal;
 mod log_file;
 pub mod logging;
