@@ -4,6 +4,7 @@ SHELL := /bin/bash
 # In two steps, so that a failure of tools/setup ends the recipe.
 SETUP = setup="$$(tools/setup)"; eval "$$setup"
 RELEASE = $(SETUP); cargo build --locked --release --bin kontiki
+QUICK = $(SETUP); cargo build --locked --profile quick --bin kontiki
 DATA ?= default.etcd
 SEEDS ?= 0..
 # In a target directory of its own: with madsim nearly every crate is another.
@@ -19,14 +20,14 @@ help: ## List the targets
 	grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
 
 run: ## Build and serve on 127.0.0.1:2379 (data in ./default.etcd)
-	$(RELEASE); echo "make: in another terminal: $$CARGO_TARGET_DIR/release/kontiki ctl put hello world" >&2; \
-	exec "$$CARGO_TARGET_DIR/release/kontiki" --data-dir $(DATA)
+	$(QUICK); echo "make: in another terminal: $$CARGO_TARGET_DIR/quick/kontiki ctl put hello world" >&2; \
+	exec "$$CARGO_TARGET_DIR/quick/kontiki" --data-dir $(DATA)
 
 build: ## Build the release binary with the cached RocksDB, and print its path
 	$(RELEASE); echo "$$CARGO_TARGET_DIR/release/kontiki"
 
 demo: ## Three members on loopback, until Ctrl-C
-	$(RELEASE); exec tools/demo "$$CARGO_TARGET_DIR/release/kontiki"
+	$(QUICK); exec tools/demo "$$CARGO_TARGET_DIR/quick/kontiki"
 
 test: ## Tests, doctests and examples that need nothing but Rust; the others are listed as ignored
 	$(SETUP); cargo test --locked --workspace; \
