@@ -1,4 +1,5 @@
 //! `kontiki::embed`: members in this process.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::{fs, net::TcpListener, path::Path, time::Duration};
 
