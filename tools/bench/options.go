@@ -1,0 +1,152 @@
+package main
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+const (
+	etcdName    = "etcd"
+	kontikiName = "Kontiki"
+)
+
+// A server is one of the programs that are compared.
+type server struct {
+	name, path, version string
+	flags               []string
+	utl                 []string // the command that restores a backup; empty if there is none
+}
+
+type options struct {
+	servers                 []server
+	loads, phases           []string
+	members                 []int
+	rounds, port            int
+	objects, size, updates  int
+	duration, timeout       time.Duration
+	etcdFlags, kontikiFlags string
+	json, svg               string
+}
+
+const usage = `Usage:
+  tools/bench/run [-etcd PATH] [-kontiki PATH] [OPTION...]   measure, and print tables
+  tools/bench/run report [-svg FILE] RESULTS.json...         print tables of earlier results
+
+Options:
+`
+
+func parseOptions(args []string) (*options, error) {
+	o := &options{}
+	flags := flag.NewFlagSet("bench", flag.ExitOnError)
+	flags.Usage = func() { fmt.Fprint(flags.Output(), usage); flags.PrintDefaults() }
+	etcd := flags.String("etcd", "", "`path` of etcd, with etcdutl beside it; if empty, only Kontiki is measured")
+	kontiki := flags.String("kontiki", "", "`path` of Kontiki; if empty, only etcd is measured")
+	flags.StringVar(&o.etcdFlags, "etcd-flags", "", "more `flags` for etcd, separated by spaces")
+	flags.StringVar(&o.kontikiFlags, "kontiki-flags", "", "more `flags` for Kontiki, separated by spaces")
+	loads := flags.String("loads", strings.Join(loadNames(), ","), "`list` of loads; \"requests\" is all but kubernetes")
+	members := flags.String("members", "1,3", "`list` of cluster sizes")
+	flags.IntVar(&o.rounds, "rounds", 2, "runs of each load on each server")
+	flags.DurationVar(&o.duration, "duration", 3*time.Second, "measured time of a load of small requests")
+	phases := flags.String("phases", strings.Join(phaseNames(), ","), "kubernetes: `list` of phases; create always runs")
+	flags.IntVar(&o.objects, "objects", 30_000, "kubernetes: number of objects")
+	flags.IntVar(&o.size, "size", 4096, "kubernetes: bytes of an object")
+	flags.IntVar(&o.updates, "updates", 60_000, "kubernetes: number of updates")
+	flags.DurationVar(&o.timeout, "timeout", 2*time.Hour, "limit for one run")
+	flags.IntVar(&o.port, "port", 24300, "first port on 127.0.0.1; each member takes three")
+	flags.StringVar(&o.json, "json", "", "`file` for the results of all runs")
+	flags.StringVar(&o.svg, "svg", "", "`file` for the chart")
+	flags.Parse(args)
+	if flags.NArg() > 0 {
+		return nil, fmt.Errorf("unexpected argument %q; -help lists the options", flags.Arg(0))
+	}
+
+	var loadsErr, phasesErr error
+	o.loads, loadsErr = choose("load", strings.ReplaceAll(*loads, "requests", strings.Join(loadNames()[1:], ",")), loadNames())
+	o.phases, phasesErr = choose("phase", *phases, phaseNames())
+	return o, errors.Join(loadsErr, phasesErr, o.parseMembers(*members), o.checkNumbers(), o.findServers(*etcd, *kontiki))
+}
+
+func choose(kind, list string, known []string) ([]string, error) {
+	names := strings.Split(list, ",")
+	for _, name := range names {
+		if !slices.Contains(known, name) {
+			return nil, fmt.Errorf("unknown %s %q; choose from %s", kind, name, strings.Join(known, ", "))
+		}
+	}
+	return names, nil
+}
+
+func (o *options) parseMembers(list string) error {
+	for word := range strings.SplitSeq(list, ",") {
+		n, err := strconv.Atoi(word)
+		if err != nil || n < 1 {
+			return fmt.Errorf("-members: %q is not a positive number", word)
+		}
+		o.members = append(o.members, n)
+	}
+	return nil
+}
+
+func (o *options) checkNumbers() error {
+	if o.objects < workers {
+		return fmt.Errorf("-objects must be at least %d, one for each client", workers)
+	}
+	if min(o.rounds, o.size, o.updates, o.port) < 1 || min(o.duration, o.timeout) <= 0 {
+		return errors.New("-rounds, -size, -updates, -port, -duration and -timeout must be positive")
+	}
+	return nil
+}
+
+func (o *options) findServers(etcd, kontiki string) error {
+	if etcd == "" && kontiki == "" {
+		return errors.New("give -etcd, -kontiki or both; -help lists the options")
+	}
+	for _, s := range []server{
+		{name: etcdName, path: etcd, flags: strings.Fields(o.etcdFlags), utl: findEtcdutl(etcd)},
+		{name: kontikiName, path: kontiki, flags: strings.Fields(o.kontikiFlags), utl: []string{kontiki, "utl"}},
+	} {
+		if s.path == "" {
+			continue
+		}
+		version, err := exec.Command(s.path, "--version").Output()
+		if err != nil {
+			return fmt.Errorf("%s --version: %w", s.path, err)
+		}
+		s.version = strings.Join(strings.Fields(string(version)), " ")
+		o.servers = append(o.servers, s)
+	}
+	return nil
+}
+
+func findEtcdutl(etcd string) []string {
+	path, err := exec.LookPath(etcd)
+	if err == nil {
+		path, err = filepath.Abs(filepath.Join(filepath.Dir(path), "etcdutl"))
+	}
+	if err == nil {
+		path, err = exec.LookPath(path)
+	}
+	if err != nil {
+		return nil
+	}
+	return []string{path}
+}
+
+func (o *options) server(name string) server {
+	return o.servers[slices.IndexFunc(o.servers, func(s server) bool { return s.name == name })]
+}
+
+func (o *options) setup(load string, members int) setup {
+	s := setup{Members: members, Size: valueSize, EtcdFlags: o.etcdFlags, KontikiFlags: o.kontikiFlags}
+	if load == kubernetesLoad {
+		s.Objects, s.Size, s.Updates = o.objects, o.size, o.updates
+	}
+	return s
+}

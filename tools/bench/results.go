@@ -1,0 +1,94 @@
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"log"
+	"os"
+	"strings"
+)
+
+// A column is a kind of figure. Its name is both the heading in tables and the key in JSON.
+type column string
+
+const (
+	throughput      column = "ops/s"
+	cpuPerOperation column = "CPU µs/op"
+	elapsed         column = "time s"
+	cpuTime         column = "CPU s"
+	p50             column = "p50 ms"
+	p99             column = "p99 ms"
+	maxLatency      column = "max ms"
+	residentMemory  column = "RSS MiB"
+	peakMemory      column = "peak anonymous MiB"
+	mebibytes       column = "MiB"
+)
+
+var columns = []column{throughput, cpuPerOperation, elapsed, cpuTime, p50, p99, maxLatency, residentMemory, peakMemory, mebibytes}
+
+type figures map[column]float64
+
+// A setup is what runs must have in common to share a table.
+type setup struct {
+	Members      int    `json:"members"`
+	Size         int    `json:"size"`
+	Objects      int    `json:"objects,omitempty"` // zero for small requests
+	Updates      int    `json:"updates,omitempty"`
+	EtcdFlags    string `json:"etcd_flags,omitempty"`
+	KontikiFlags string `json:"kontiki_flags,omitempty"`
+}
+
+// A run is one load on one fresh cluster. If it failed, it has the rows that were complete.
+type run struct {
+	Setup        setup  `json:"setup"`
+	Load         string `json:"load"`
+	Server       string `json:"server"`
+	Version      string `json:"version"`
+	Rows         []row  `json:"rows"`
+	FailedWrites int    `json:"failed_writes,omitempty"` // of the steady writer
+	Error        string `json:"error,omitempty"`
+}
+
+type row struct {
+	Name    string  `json:"name"`
+	Figures figures `json:"figures"`
+}
+
+// record adds a row, and prints it at once.
+func (r *run) record(name string, f figures) {
+	r.Rows = append(r.Rows, row{name, f})
+	var parts []string
+	for _, c := range columns {
+		if value, ok := f[c]; ok {
+			parts = append(parts, fmt.Sprint(c, " ", number(value)))
+		}
+	}
+	log.Printf("  %s: %s", name, strings.Join(parts, "; "))
+}
+
+// saveRuns does nothing if path is empty.
+func saveRuns(path string, runs []run) error {
+	if path == "" {
+		return nil
+	}
+	text, err := json.MarshalIndent(runs, "", " ")
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(path, append(text, '\n'), 0o644)
+}
+
+func loadRuns(paths []string) (all []run, err error) {
+	for _, path := range paths {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			return nil, err
+		}
+		var runs []run
+		if err := json.Unmarshal(text, &runs); err != nil {
+			return nil, fmt.Errorf("%s is not a file that -json has written: %w", path, err)
+		}
+		all = append(all, runs...)
+	}
+	return all, nil
+}

@@ -1,0 +1,163 @@
+package main
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+func markdown(summaries []*summary) string {
+	var out strings.Builder
+	for _, s := range summaries {
+		fmt.Fprintf(&out, "### %s, %s\n\n%s\n\n", s.title(), countMembers(s.Members), s.caption())
+		if s.Objects == 0 {
+			out.WriteString(s.table("load", columns))
+		} else {
+			out.WriteString(s.table("phase", []column{elapsed, cpuTime, p99, maxLatency, peakMemory}))
+			out.WriteString(s.table("size", []column{mebibytes}))
+		}
+		for _, note := range s.notes {
+			out.WriteString(note + "\n\n")
+		}
+	}
+	return out.String()
+}
+
+func (s setup) title() string {
+	if s.Objects == 0 {
+		return "Requests of " + byteSize(s.Size)
+	}
+	return fmt.Sprintf("Kubernetes: %s objects of %s", thousands(s.Objects), byteSize(s.Size))
+}
+
+// caption says what the cells hold, and what the title leaves out of the setup.
+func (s *summary) caption() string {
+	var counts []int
+	for _, samples := range s.samples {
+		counts = append(counts, len(samples))
+	}
+	servers := s.servers()
+	if len(servers) == 0 {
+		return "No figures."
+	}
+	text := servers[0] + " alone"
+	if len(servers) == 2 {
+		text = "etcd / Kontiki / **ratio**"
+	}
+	switch fewest, most := slices.Min(counts), slices.Max(counts); {
+	case most == 1:
+		text += ", one run."
+	case fewest == most:
+		text += fmt.Sprintf(", medians of %d runs.", most)
+	default:
+		text += fmt.Sprintf(", medians of %d to %d runs.", fewest, most)
+	}
+	if s.Updates > 0 {
+		text += fmt.Sprintf(" %s updates.", thousands(s.Updates))
+	}
+	if s.EtcdFlags != "" {
+		text += fmt.Sprintf(" etcd has `%s`.", s.EtcdFlags)
+	}
+	if s.KontikiFlags != "" {
+		text += fmt.Sprintf(" Kontiki has `%s`.", s.KontikiFlags)
+	}
+	return text
+}
+
+// servers returns those that have a figure.
+func (s *summary) servers() (names []string) {
+	for _, name := range []string{etcdName, kontikiName} {
+		for at := range s.samples {
+			if at.server == name {
+				names = append(names, name)
+				break
+			}
+		}
+	}
+	return names
+}
+
+// table leaves out empty rows and columns.
+func (s *summary) table(heading string, candidates []column) string {
+	used := slices.DeleteFunc(slices.Clone(candidates), func(c column) bool {
+		return !slices.ContainsFunc(s.rows, func(row string) bool { return s.cellText(row, c) != "" })
+	})
+	if len(used) == 0 {
+		return ""
+	}
+	text := "| " + heading + " |"
+	for _, c := range used {
+		text += " " + string(c) + " |"
+	}
+	text += "\n" + strings.Repeat("|---", len(used)+1) + "|\n"
+	for _, row := range s.rows {
+		var cells []string
+		for _, c := range used {
+			cells = append(cells, s.cellText(row, c))
+		}
+		if strings.Join(cells, "") != "" {
+			text += "| " + row + " | " + strings.Join(cells, " | ") + " |\n"
+		}
+	}
+	return text + "\n"
+}
+
+func (s *summary) cellText(row string, c column) string {
+	var parts []string
+	empty := true
+	for _, server := range s.servers() {
+		part := "–"
+		if value, ok := s.median(row, c, server); ok {
+			part, empty = number(value), false
+		}
+		parts = append(parts, part)
+	}
+	if empty {
+		return ""
+	}
+	if ratio, ok := s.ratio(row, c); ok {
+		parts = append(parts, "**"+ratioText(ratio)+"**")
+	}
+	return strings.Join(parts, " / ")
+}
+
+// number has three significant digits from 1 to 1,000, and at most three decimals.
+func number(value float64) string {
+	switch {
+	case value >= 99.95:
+		return thousands(int(value + 0.5))
+	case value >= 9.995:
+		return fmt.Sprintf("%.1f", value)
+	case value >= 0.0995:
+		return fmt.Sprintf("%.2f", value)
+	}
+	return fmt.Sprintf("%.3f", value)
+}
+
+func ratioText(ratio float64) string {
+	if ratio < 0.0095 {
+		return fmt.Sprintf("%.3f", ratio)
+	}
+	return fmt.Sprintf("%.2f", ratio)
+}
+
+func thousands(n int) string {
+	if n < 1000 {
+		return fmt.Sprint(n)
+	}
+	return fmt.Sprintf("%s,%03d", thousands(n/1000), n%1000)
+}
+
+func byteSize(n int) string {
+	if n%1024 == 0 {
+		return thousands(n/1024) + " KiB"
+	}
+	return thousands(n) + " bytes"
+}
+
+func countMembers(n int) string {
+	if n == 1 {
+		return "1 member"
+	}
+	return fmt.Sprint(n, " members")
+}
