@@ -36,7 +36,7 @@ test: ## Tests, doctests and examples that need nothing but Rust; the others are
 
 test-ignored: ## The tests that need real etcd, Go, root or another program: tools/install-test-deps gets these
 	$(SETUP); ETCD_BIN="$${ETCD_BIN:-$$(tools/build-etcd)}"; export ETCD_BIN; \
-	cargo test --locked --workspace --tests --no-fail-fast -- --ignored
+	cargo test --locked --workspace --tests --no-fail-fast -- --ignored; go test -C tools/bench .
 
 # With the selection of `make test`; `cargo build` would build another binary, with other features.
 test-build:
@@ -111,6 +111,7 @@ clients: ## Client libraries, with Python and Go: make clients [SUITE="etcd-clie
 # The deprecated name of `conformance`.
 judges: conformance
 
-bench: ## Beside real etcd: make bench [ETCD=/path/to/etcd]; without ETCD, it builds one with Go
-	$(RELEASE); etcd="$(or $(ETCD),$$(tools/build-etcd))"; \
-	exec python3 tools/bench/compare.py --etcd "$$etcd" --kontiki "$$CARGO_TARGET_DIR/release/kontiki"
+bench: ## Beside real etcd, with Go; some 15 minutes: make bench [ETCD=/path/to/etcd] [BENCH="-members 1 -loads put,get"]
+	etcd="$(or $(ETCD),$$(tools/build-etcd))"; $(RELEASE); \
+	results="$$CARGO_TARGET_DIR/bench/$$(date +%Y%m%d-%H%M%S)"; mkdir -p "$${results%/*}"; \
+	exec tools/bench/run -etcd "$$etcd" -kontiki "$$CARGO_TARGET_DIR/release/kontiki" -json "$$results.json" -svg "$$results.svg" $(BENCH)
