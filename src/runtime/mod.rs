@@ -140,6 +140,12 @@ pub trait PeerNet: Clone + Send + Sync + 'static {
     /// of etcd.
     fn takes_kontiki_snapshots(&self, id: NodeId) -> bool;
 
+    /// Whether a snapshot for a peer may be the files of [`Backend::link_files`]. The links then find that directory
+    /// themselves.
+    fn takes_table_files(&self, _id: NodeId) -> bool {
+        false
+    }
+
     /// Sends a snapshot and its body, which is a file that the node wrote. The result comes back as
     /// [`PeerEvent::SnapshotSent`].
     fn send_snapshot(&self, to: NodeId, message: Message, body: PathBuf);
@@ -238,7 +244,7 @@ pub enum PeerEvent {
         /// Whether the other member took it.
         ok: bool,
     },
-    /// A snapshot arrived. Its body is in a file, durably.
+    /// A snapshot arrived. Its body is on the disk, durably.
     SnapshotReceived {
         /// The member that sent it.
         from: NodeId,
@@ -246,7 +252,7 @@ pub enum PeerEvent {
         term: crate::types::Term,
         /// The part of the snapshot that raft needs.
         snapshot: Snapshot,
-        /// The file with the body.
+        /// The file with the body, or the directory with its table files.
         body: PathBuf,
     },
     /// This peer says that this member was removed from the cluster.

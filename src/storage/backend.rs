@@ -1,5 +1,7 @@
 //! Where the state machine stores its tables: in RocksDB, or in memory.
 
+use std::path::Path;
+
 use crate::{
     error::Fault,
     table::{Batch, OneMoment, Tables},
@@ -43,6 +45,20 @@ pub trait Backend: Tables + Clone + 'static {
     ///
     /// Readers that hold the old tables go on reading them. The old tables take space until the last reader drops them.
     fn replace(&self, batches: &mut dyn Iterator<Item = Result<Batch, Fault>>) -> Result<Self, Fault>;
+
+    /// Makes the directory `dir` with hard links to files that hold all batches written before the call, and returns a
+    /// view of what they hold. None, as by default, if the backend can't do that: a snapshot is then sent as rows.
+    fn link_files(&self, _dir: &Path) -> Result<Option<Self::View>, Fault> {
+        Ok(None)
+    }
+
+    /// Like [`Backend::replace`], with a durable copy of what [`Backend::link_files`] has made. It takes over `dir`.
+    fn replace_with_files(&self, dir: &Path) -> Result<Self, Fault> {
+        Err(Fault::Refused(format!(
+            "{} holds files of RocksDB, but this member has another backend",
+            dir.display()
+        )))
+    }
 
     /// Empties all tables durably and frees their space. A start calls this before it replaces the tables, so that the
     /// disk does not need room for both.

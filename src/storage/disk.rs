@@ -88,6 +88,9 @@ pub trait DiskFile: Send + Sync + 'static {
     /// durable.
     fn sync(&mut self) -> io::Result<()>;
 
+    /// A hint to begin writing a range to the disk, so that the next sync is short. It does not wait.
+    fn start_writeback(&mut self, _offset: u64, _len: u64) {}
+
     /// Takes the file's exclusive lock. Returns false if another process has it. This process may lose the lock when it
     /// closes another handle of the same file; it can then take the lock again.
     fn try_lock(&mut self) -> io::Result<bool>;

@@ -37,8 +37,13 @@ impl From<Fault> for NotWritten {
     }
 }
 
+/// The name of the file that was saved at a revision.
+pub(super) fn name_of(at: Revision) -> String {
+    format!("{:016x}", at.0)
+}
+
 fn path_of(dir: &Path, at: Revision) -> PathBuf {
-    dir.join(format!("{:016x}", at.0))
+    dir.join(name_of(at))
 }
 
 /// Saves the index, durable on return. It is used once the tables name it. A file that can't be finished is

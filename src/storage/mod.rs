@@ -15,11 +15,15 @@ pub(crate) mod placement;
 #[cfg(not(any(madsim, fuzzing)))]
 mod rocks;
 pub(crate) mod snapshot_body;
+pub(crate) mod snapshot_dir;
 pub mod snapshot_file;
+#[cfg(not(madsim))]
+pub(crate) mod snapshot_inbox;
 mod staged_file;
 mod sync_option;
 // Only RocksDB keeps its tables in files.
-#[cfg(any(test, not(any(madsim, fuzzing))))]
+#[cfg(any(test, not(madsim)))]
+#[cfg_attr(any(madsim, fuzzing), allow(dead_code))]
 mod tables_dir;
 pub mod wal;
 

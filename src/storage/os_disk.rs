@@ -54,9 +54,14 @@ impl OsDisk {
         if path.is_symlink() && !path.try_exists()? { self.resolve(path) } else { Ok(path.to_owned()) }
     }
 
+    /// Gives a file a second name.
+    pub(crate) fn link(self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::hard_link(self.resolve(from)?, to)
+    }
+
     /// Gives a file a second name, or copies it if that is not possible, as across file systems.
     pub(crate) fn link_or_copy(self, from: &Path, to: &Path) -> io::Result<()> {
-        fs::hard_link(self.resolve(from)?, to).or_else(|_| copy_file(&self, from, to))
+        self.link(from, to).or_else(|_| copy_file(&self, from, to))
     }
 
     /// Gives `new` and all below it the owner of `old`, so that a member can open what root has written for it.
@@ -217,6 +222,17 @@ impl DiskFile for OsFile {
 
     fn sync(&mut self) -> io::Result<()> {
         self.0.sync_data()
+    }
+
+    /// Linux answers this advice by writing the dirty pages, and keeps those in its cache.
+    #[cfg(target_os = "linux")]
+    fn start_writeback(&mut self, offset: u64, len: u64) {
+        let _ = rustix::fs::fadvise(
+            &self.0,
+            offset,
+            std::num::NonZeroU64::new(len),
+            rustix::fs::Advice::DontNeed,
+        );
     }
 
     /// Takes the kind of lock that etcd checks (`fcntl`); `flock` is another kind. The process loses the lock when it

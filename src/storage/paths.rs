@@ -41,12 +41,17 @@ impl Paths {
             data: data.to_path_buf(),
             wal: wal_dir.map_or_else(|| member.join("wal"), Path::to_path_buf),
             snap: member.join("snap"),
-            backend: member.join("kontiki"),
+            backend: Self::backend_beside(&member.join("snap")),
             index: member.join("kontiki-index"),
             founding: member.join("kontiki-founding"),
             restoring: data.join(Self::RESTORING),
             member,
         }
+    }
+
+    /// [`Paths::backend`] for the links to peers, which know only [`Paths::snap`].
+    pub(crate) fn backend_beside(snap: &Path) -> PathBuf {
+        snap.with_file_name("kontiki")
     }
 
     /// The directory of a log that lies elsewhere: None if `wal_dir` names its usual place.

@@ -1,10 +1,12 @@
-//! Bodies of snapshots as files: those sent to peers and those received from them.
+//! Bodies of snapshots as files of rows: those sent to peers and those received from them. A received body may also be a
+//! directory of table files (`snapshot_dir`).
 
 use std::path::Path;
 
 use super::{
     Backend, Disk, DiskFile as _, OpenMode, Paths,
     frames_file::{FramesReader, FramesWriter},
+    snapshot_dir,
 };
 use crate::{
     error::{Fault, REPLACE_OR_SALVAGE},
@@ -28,7 +30,7 @@ pub(crate) fn applied_index(tables: &impl Tables) -> Result<Index, Fault> {
 }
 
 /// What a body leaves free on the disk: two segments of the log.
-const ROOM_MIN: u64 = 128 << 20;
+pub(super) const ROOM_MIN: u64 = 128 << 20;
 
 /// Checks that a body in `dir` may grow. A member stops if its log finds the disk full.
 pub(crate) fn check_room(disk: &impl Disk, dir: &Path) -> Result<(), Fault> {
@@ -102,8 +104,11 @@ pub(crate) fn verify(disk: &impl Disk, paths: &Paths, index: Index) -> Result<()
     }
 }
 
-/// Like [`verify`], for a snapshot that the log names: the fault says what to do.
+/// Like [`verify`], for a snapshot that the log names: the fault says what to do. Table files are not read.
 pub(crate) fn check_received(disk: &impl Disk, paths: &Paths, index: Index) -> Result<(), Fault> {
+    if snapshot_dir::is_received(disk, paths, index)? {
+        return Ok(());
+    }
     verify(disk, paths, index).map_err(|fault| not_whole(paths, index, fault))
 }
 
@@ -114,6 +119,9 @@ pub(crate) fn install<B: Backend>(
     old: &B,
     index: Index,
 ) -> Result<B, Fault> {
+    if snapshot_dir::is_received(disk, paths, index)? {
+        return snapshot_dir::install(disk, paths, old, index);
+    }
     check_received(disk, paths, index)?;
     replace(disk, paths, old, index)
 }
@@ -126,6 +134,9 @@ pub(crate) fn install_at_start<B: Backend>(
     old: &B,
     index: Index,
 ) -> Result<B, Fault> {
+    if snapshot_dir::is_received(disk, paths, index)? {
+        return snapshot_dir::install(disk, paths, old, index);
+    }
     old.clear()?;
     replace(disk, paths, old, index)
 }
@@ -153,7 +164,8 @@ fn not_whole(paths: &Paths, index: Index, fault: Fault) -> Fault {
 /// Whether the body of the snapshot at `index` has been received.
 pub(crate) fn is_received(disk: &impl Disk, paths: &Paths, index: Index) -> Result<bool, Fault> {
     let path = paths.received(index);
-    disk.exists(&path).map_err(|e| Fault::io(format!("stat {}", path.display()), e))
+    let rows = disk.exists(&path).map_err(|e| Fault::io(format!("stat {}", path.display()), e))?;
+    Ok(rows || snapshot_dir::is_received(disk, paths, index)?)
 }
 
 /// The fault of a start whose log begins after the last entry that the tables hold.

@@ -7,14 +7,14 @@
 //! ```
 //!
 //! One rename switches to the new tables. The directory with the highest number is in use. All others are leftovers,
-//! which the next start removes at the latest.
+//! which the next start removes at the latest. The directories of `snapshot_dir` lie here, too, and are left alone.
 
 use std::{
     io,
     path::{Path, PathBuf},
 };
 
-use super::Disk;
+use super::{Disk, snapshot_dir};
 
 const PREFIX: &str = "tables-";
 const STAGING: &str = ".new";
@@ -77,7 +77,12 @@ impl TablesDir {
 
     /// Puts these tables into use, after they have been filled and made durable. A crash does not undo it.
     pub fn establish(&self, disk: &impl Disk) -> io::Result<()> {
-        disk.rename(&self.staging(), &self.path())?;
+        self.adopt(disk, &self.staging())
+    }
+
+    /// The same for durable tables in `dir`, which lies beside the others.
+    pub fn adopt(&self, disk: &impl Disk, dir: &Path) -> io::Result<()> {
+        disk.rename(dir, &self.path())?;
         disk.sync_dir(&self.home)?;
         assert!(Self::current(disk, &self.home)? == *self, "backend directory is not the current one");
         Ok(())
@@ -93,10 +98,17 @@ impl TablesDir {
         if self.number > 0 {
             return found(disk.remove_dir_all(&self.path()));
         }
-        for name in disk.list(&self.home)?.iter().filter(|name| number_in(name).is_none()) {
+        for name in self.names(disk)?.iter().filter(|name| number_in(name).is_none()) {
             found(disk.remove_file(&self.home.join(name)))?;
         }
         Ok(())
+    }
+
+    /// The names that belong to any tables.
+    fn names(&self, disk: &impl Disk) -> io::Result<Vec<String>> {
+        let mut names = disk.list(&self.home)?;
+        names.retain(|name| !name.starts_with(snapshot_dir::PREFIX));
+        Ok(names)
     }
 
     /// Removes all tables except these, which are open.
@@ -105,7 +117,7 @@ impl TablesDir {
             Self::current(disk, &self.home)? == *self,
             "current backend directory changed during cleanup"
         );
-        for name in disk.list(&self.home)? {
+        for name in self.names(disk)? {
             match number_in(&name) {
                 Some(number) if number == self.number && !name.ends_with(STAGING) => {}
                 Some(_) => found(disk.remove_dir_all(&self.home.join(name)))?,

@@ -14,6 +14,7 @@ mod names;
 mod observe;
 mod peer;
 mod proxy;
+mod snapshots;
 mod tls;
 mod upkeep;
 mod v2;

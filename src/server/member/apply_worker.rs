@@ -15,11 +15,12 @@ use super::{
 use crate::{
     error::Fault,
     membership::{Member, Roster},
+    mvcc::SavedIndexName,
     node::{Event, Report},
     raft::{Entry, Snapshot},
     runtime::{Clock, PeerNet, Runtime},
     state::{AlarmKind, Applied, Machine},
-    storage::{Backend, snapshot_body},
+    storage::{Backend, index_file, snapshot_body},
     types::NodeId,
     wire,
 };
@@ -181,7 +182,7 @@ impl<R: Runtime> Applier<R> {
         let _under_way = During::of(&shared.stats.snapshot_applies);
         let (disk, old) = (shared.runtime.disk(), self.machine.tables());
         let backend = snapshot_body::install(&disk, &shared.paths, old, index)?;
-        self.machine = Machine::open(backend, self.machine.options())?;
+        self.machine = self.open_installed(backend)?;
         assert!(
             self.machine.applied() == index,
             "applied index is not {index} after installing the snapshot at that index"
@@ -205,6 +206,20 @@ impl<R: Runtime> Applier<R> {
         };
         self.driver.send(Event::Applied(report), Way::Task);
         Ok(())
+    }
+
+    /// Opens the state machine on the tables of a snapshot, with the saved key index if one came with them.
+    fn open_installed(&self, backend: R::Backend) -> Result<Machine<R::Backend>, Fault> {
+        let mut saved = index_file::open(&self.shared.runtime.disk(), &self.shared.paths, &backend)?;
+        let pieces = saved.as_mut().map(|pieces| pieces as &mut dyn Iterator<Item = _>);
+        let (machine, unusable) = Machine::open_from(backend.clone(), self.machine.options(), pieces)?;
+        if let Some(why) = &unusable {
+            tracing::info!(%why, "cannot use the snapshot's key index; rebuilt it from the backend");
+        }
+        if (saved.is_none() || unusable.is_some()) && SavedIndexName::load(&backend)?.is_some() {
+            backend.write(SavedIndexName::forget())?;
+        }
+        Ok(machine)
     }
 }
 

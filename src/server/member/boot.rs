@@ -11,7 +11,7 @@ use super::{
     space, stored,
 };
 use crate::{
-    error::Fault,
+    error::{Fault, REPLACE_OR_SALVAGE},
     membership::{Change, Member, Roster},
     mvcc::{SavedIndexName, Unusable},
     node::Start,
@@ -20,7 +20,7 @@ use crate::{
     server::settings::MemberOptions,
     state::{AlarmKind, Machine, MachineOptions},
     storage::{
-        Backend, Disk, OpenMode, Paths, index_file, snapshot_body, snapshot_file,
+        Backend, Disk, OpenMode, Paths, index_file, snapshot_body, snapshot_dir, snapshot_file,
         wal::{self, Recovered, Wal, WalOptions},
     },
     types::{ClusterId, Index, NodeId, Term},
@@ -122,6 +122,7 @@ fn wal_options(options: &MemberOptions) -> WalOptions {
 fn prepare_dirs(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     // This comes first, because leftovers may be what fills the disk.
     snapshot_file::remove_leftovers(disk, &paths.snap)?;
+    snapshot_dir::remove_all_outgoing(disk, paths)?;
     for dir in [&paths.data, &paths.member, &paths.snap] {
         let fault = |e| Fault::io(format!("cannot access data directory {}", dir.display()), e);
         disk.create_dir_all(dir).map_err(fault)?;
@@ -187,7 +188,7 @@ fn restart<R: Runtime>(
     let (locked, recovered) = stored::read_log(&disk, paths, applied, read)?;
     let base = recovered.start.last.index;
     let machine = if applied < base {
-        snapshot_body::check_received(&disk, paths, base)?;
+        check_received(runtime, paths, base)?;
         drop(read_only);
         None
     } else {
@@ -210,6 +211,22 @@ fn restart<R: Runtime>(
     let found = Found { backend, machine, hard, start, entries };
     let joined = Joined { id: me, cluster, others: Vec::new() };
     finish(runtime, options, paths, joined, bootstraps, wal, found)
+}
+
+/// Checks the body of a received snapshot that the WAL names, and that the start is going to install.
+fn check_received<R: Runtime>(runtime: &R, paths: &Paths, index: Index) -> Result<(), Fault> {
+    if !snapshot_dir::is_received(&runtime.disk(), paths, index)? {
+        return snapshot_body::check_received(&runtime.disk(), paths, index);
+    }
+    let dir = snapshot_dir::received(&paths.backend, index);
+    let found = runtime.read_backend(&dir)?.as_ref().map(snapshot_body::applied_index).transpose()?;
+    if found == Some(index) {
+        return Ok(());
+    }
+    Err(Fault::corrupt(format!(
+        "the snapshot {} is corrupt: it has no backend at index {index}. Nothing was changed. {REPLACE_OR_SALVAGE}",
+        dir.display()
+    )))
 }
 
 /// Warns if the flags contradict the data directory. The directory counts, as with etcd.
@@ -250,6 +267,8 @@ fn finish<R: Runtime>(
     if snapshot_body::applied_index(&backend)? < base {
         backend = snapshot_body::install_at_start(&runtime.disk(), paths, &backend, base)?;
     }
+    // The WAL names no other body, and a crash may have left one half removed.
+    snapshot_dir::remove_received(&runtime.disk(), paths, |_| true)?;
     let (mut machine, unusable) = match machine {
         Some(opened) => opened,
         None => open_machine(&runtime.disk(), options, paths, &backend)?,

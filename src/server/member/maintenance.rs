@@ -18,7 +18,7 @@ use crate::{
     storage::{
         Backend, Disk, OpenMode, Paths,
         index_file::{self, NotWritten},
-        snapshot_body,
+        snapshot_body, snapshot_dir,
     },
     types::{Index, NodeId, Term},
 };
@@ -50,7 +50,7 @@ impl<R: Runtime> MaintenanceWorker<R> {
             MaintenanceJob::Verify { from, term, snapshot, body } => self.verify(from, term, snapshot, &body),
             // A snapshot that is not applied yet may have been received again, and be needed now.
             MaintenanceJob::Discard(index) if index > self.shared.facts.applied() => Ok(()),
-            MaintenanceJob::Discard(index) => self.remove(&self.shared.paths.received(index)),
+            MaintenanceJob::Discard(index) => self.discard(index),
             MaintenanceJob::Sent(to) => self.remove_outgoing(to),
         }
     }
@@ -145,6 +145,10 @@ impl<R: Runtime> MaintenanceWorker<R> {
         if body == received {
             return snapshot_body::verify(&disk, paths, index);
         }
+        if body == snapshot_dir::received(&paths.backend, index) {
+            // Table files are checked before they get this name.
+            return Ok(());
+        }
         tracing::info!(%index, "received an etcd database snapshot from the leader; converting it");
         interchange::adopt(&disk, body, snapshot, &received)?;
         self.remove(body)
@@ -166,6 +170,11 @@ impl<R: Runtime> MaintenanceWorker<R> {
     fn try_build(&self, to: NodeId) -> Result<Snapshot, Fault> {
         self.remove_outgoing(to)?;
         let state = self.shared.state();
+        if self.shared.peers.takes_table_files(to)
+            && let Some(snapshot) = self.link_files(&state, to)?
+        {
+            return Ok(snapshot);
+        }
         let view = state.tables().snapshot()?;
         let for_kontiki = self.shared.peers.takes_kontiki_snapshots(to);
         let snapshot =
@@ -186,13 +195,34 @@ impl<R: Runtime> MaintenanceWorker<R> {
         Ok(snapshot)
     }
 
+    /// Makes a body of the backend's own files. None if the backend can't.
+    fn link_files(&self, state: &State<R::Backend>, to: NodeId) -> Result<Option<Snapshot>, Fault> {
+        let (disk, paths) = (self.shared.runtime.disk(), &self.shared.paths);
+        snapshot_body::check_room(&disk, &paths.backend)?;
+        // The receiver opens the files as a start after a stop does.
+        self.save_index(state, Occasion::Stop)?;
+        self.flush(state.tables())?;
+        let Some(view) = snapshot_dir::build(&disk, paths, state.tables(), to)? else { return Ok(None) };
+        let snapshot = snapshot_body::describe(&view)?;
+        drop(view);
+        snapshot_dir::name(&disk, paths, to, snapshot.meta.last.index)?;
+        Ok(Some(snapshot))
+    }
+
+    fn discard(&self, index: Index) -> Result<(), Fault> {
+        snapshot_dir::remove_received(&self.shared.runtime.disk(), &self.shared.paths, |at| at == index)?;
+        self.remove(&self.shared.paths.received(index))
+    }
+
     /// Removes the bodies of received snapshots that the backend has passed. A crash or a leader change may have
     /// left them.
     fn remove_received(&self, until: Index) -> Result<(), Fault> {
+        snapshot_dir::remove_received(&self.shared.runtime.disk(), &self.shared.paths, |at| at <= until)?;
         self.remove_snapshots(|name| Paths::received_index(name).is_some_and(|index| index <= until))
     }
 
     fn remove_outgoing(&self, to: NodeId) -> Result<(), Fault> {
+        snapshot_dir::remove_outgoing(&self.shared.runtime.disk(), &self.shared.paths, to)?;
         self.remove_snapshots(|name| name.starts_with(&format!("tmp-{to}-")))
     }
 

@@ -27,7 +27,9 @@ pub(super) const TO: HeaderName = HeaderName::from_static("x-raft-to");
 pub(super) const KONTIKI: HeaderName = HeaderName::from_static("x-kontiki-snapshot");
 /// The value of [`KONTIKI`]. Releases that send 1 forward a promotion without the client's token, and those
 /// that send 1 or 2 have no v2 store.
-pub(super) const KONTIKI_LEVEL: HeaderValue = HeaderValue::from_static("3");
+pub(super) const KONTIKI_LEVEL: HeaderValue = HeaderValue::from_static("4");
+/// From this level on, a member takes a snapshot as table files.
+pub(super) const TABLE_FILES_LEVEL: u8 = 4;
 
 /// The oldest cluster that this version can be part of.
 pub(super) const MIN_CLUSTER_VERSION: &str = "3.0.0";
@@ -84,6 +86,12 @@ pub(super) fn etcd_version(headers: &HeaderMap) -> Option<[u32; 3]> {
     // A version may go on, as in 3.6.0-rc.1.
     let mut parts = text.split(['.', '-', '+']).map(|part| part.parse().ok());
     Some([parts.next()??, parts.next()??, parts.next()??])
+}
+
+/// The value of [`KONTIKI`] in these headers; 0 if etcd sent them.
+pub(super) fn level(headers: &HeaderMap) -> u8 {
+    let level = text(headers, KONTIKI).and_then(|level| level.parse().ok()).unwrap_or(0);
+    level.max(u8::from(headers.contains_key(KONTIKI)))
 }
 
 /// Whether a release of Kontiki sent these headers that checks a promotion's user itself, and forwards no token.

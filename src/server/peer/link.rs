@@ -8,7 +8,7 @@ use std::{
     pin::Pin,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        atomic::{AtomicU8, AtomicUsize, Ordering},
     },
     task::{Context, Poll},
     time::Duration,
@@ -132,7 +132,7 @@ pub(super) struct Peer {
     /// Leases that the peer is asked to renew while it is the leader.
     pub(super) renewals: mpsc::Sender<Renewal>,
     queued: Arc<AtomicUsize>,
-    kontiki: AtomicBool,
+    level: AtomicU8,
     pub(super) counters: Counters,
 }
 
@@ -159,7 +159,7 @@ impl Peer {
             post,
             renewals,
             queued: Arc::default(),
-            kontiki: AtomicBool::new(false),
+            level: AtomicU8::new(0),
             counters: Counters {
                 sent_bytes: network.peer_sent_bytes.with_label_values(&labels),
                 received_bytes: network.peer_received_bytes.with_label_values(&labels),
@@ -224,13 +224,17 @@ impl Peer {
         }
     }
 
-    /// Records whether the peer's newest headers say that it accepts Kontiki's snapshots.
-    pub(super) fn set_kontiki(&self, kontiki: bool) {
-        self.kontiki.store(kontiki, Ordering::Relaxed);
+    /// Records the level of Kontiki in the peer's newest headers.
+    pub(super) fn set_level(&self, level: u8) {
+        self.level.store(level, Ordering::Relaxed);
+    }
+
+    pub(super) fn level(&self) -> u8 {
+        self.level.load(Ordering::Relaxed)
     }
 
     pub(super) fn is_kontiki(&self) -> bool {
-        self.kontiki.load(Ordering::Relaxed)
+        self.level() > 0
     }
 
     /// Queues a message for the stream of its kind, or for a POST if there is no stream. Returns false if the

@@ -3,7 +3,7 @@
 //! Each member dials two long GETs to every other member, and receives that member's messages in the response
 //! bodies. One response carries appends, the other all other messages, so that a heartbeat never waits behind
 //! entries. To send, a member writes into the responses to the GETs that the others dialled. While a peer has no
-//! GET open, messages go out by POST. A snapshot has a POST and a connection of its own.
+//! GET open, messages go out by POST. A snapshot has a connection of its own.
 //!
 //! ```text
 //!              GET /raft/stream/message/A  ◀──────── dialled by A (receive.rs)
@@ -12,6 +12,7 @@
 //!   link.rs    └─ lane ▷▷▷ frames ▷▷▷ response body ─────────────────────────▶ frames ▷ PeerEvent
 //!   post.rs    ── POST /raft (no stream up) ──────────────────────────────────▶
 //!   snapshot.rs ─ POST /raft/snapshot ────────────────────────────────────────▶ file ▷ PeerEvent
+//!   table_files ─ POST /kontiki/snapshot/… ───────────────────────────────────▶ directory ▷ PeerEvent
 //!   renew.rs ──── POST /leases ───────────────────────────────────────────────▶ the leader's clock
 //! ```
 //!
@@ -33,12 +34,14 @@ mod renew;
 mod serve;
 mod snapshot;
 mod stream_log;
+mod table_files;
 #[cfg_attr(fuzzing, allow(dead_code))]
 mod traffic;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::PathBuf,
+    io,
+    path::{Path, PathBuf},
     sync::{Arc, OnceLock, PoisonError, RwLock},
     time::Duration,
 };
@@ -52,6 +55,7 @@ use hyper::HeaderMap;
 use link::Peer;
 pub use serve::{HashKv, PeerService, peer_router};
 use stream_log::StreamLog;
+use table_files::TableFiles;
 use tokio::{
     runtime::Handle,
     sync::{mpsc, oneshot},
@@ -124,6 +128,8 @@ pub(super) struct Shared {
     log: StreamLog,
     /// Set only if somebody reads it.
     traffic: OnceLock<Arc<Traffic>>,
+    /// Set only if the backend is RocksDB.
+    table_files: OnceLock<TableFiles>,
 }
 
 impl Shared {
@@ -242,6 +248,7 @@ impl HttpPeers {
             receives: tokio::sync::Semaphore::new(SNAPSHOT_RECEIVES_MAX),
             bodies: Bodies::default(),
             traffic: OnceLock::new(),
+            table_files: OnceLock::new(),
         };
         Self { shared: Arc::new(shared) }
     }
@@ -266,6 +273,9 @@ impl HttpPeers {
 
 impl PeerNet for HttpPeers {
     fn send(&self, messages: Vec<Message>) {
+        if let Some(files) = self.shared.table_files.get() {
+            files.note_batch();
+        }
         let mut failed = BTreeSet::new();
         let table = self.shared.read();
         for message in newest_acknowledgements(messages) {
@@ -324,10 +334,15 @@ impl PeerNet for HttpPeers {
         self.shared.target(id).is_some_and(|peer| peer.is_kontiki())
     }
 
+    fn takes_table_files(&self, id: NodeId) -> bool {
+        self.shared.table_files.get().is_some_and(|files| !files.is_refused_by(id))
+            && self.shared.target(id).is_some_and(|peer| peer.level() >= dial::TABLE_FILES_LEVEL)
+    }
+
     fn send_snapshot(&self, to: NodeId, message: Message, body: PathBuf) {
         let shared = Arc::clone(&self.shared);
         self.shared.runtime.spawn(async move {
-            let ok = snapshot::send(&shared, to, message, body).await;
+            let ok = snapshot::report(&shared, to, send_snapshot(&shared, to, message, &body)).await;
             shared.deliver(PeerEvent::SnapshotSent { to, ok }).await;
         });
     }
@@ -388,6 +403,17 @@ impl PeerNet for HttpPeers {
         };
         answered(id, answer)
     }
+}
+
+/// Sends a snapshot in the form in which its body was made.
+async fn send_snapshot(shared: &Shared, to: NodeId, message: Message, body: &Path) -> io::Result<()> {
+    if let Some(files) = shared.table_files.get() {
+        match files.body_of(&message).await {
+            Some(dir) => return table_files::send(shared, files, &message, dir).await,
+            None => files.forget_refusal(to),
+        }
+    }
+    snapshot::send_file(shared, to, message, body).await
 }
 
 /// A peer's answer or refusal; None if neither came.

@@ -102,7 +102,7 @@ async fn stream(shared: &Shared, peer: &Peer, kind: StreamKind, url: &str) -> Re
     if response.headers().contains_key(dial::CLUSTER) && cluster != Some(local.cluster) {
         return Err(End::OtherCluster(cluster));
     }
-    peer.set_kontiki(response.headers().contains_key(dial::KONTIKI));
+    peer.set_level(dial::level(response.headers()));
     shared.record_version(peer.id, response.headers());
     peer.set_incoming(shared, kind, true);
     shared.log.reading(peer.id, kind);

@@ -16,7 +16,7 @@ use hyper::{
 use prost::Message as _;
 use serde_json::json;
 
-use super::{HttpPeers, Shared, StreamKind, client::internal, dial, snapshot};
+use super::{HttpPeers, Shared, StreamKind, client::internal, dial, snapshot, table_files};
 use crate::{
     error::Refusal,
     membership::{Member, MemberJson},
@@ -112,6 +112,7 @@ pub fn peer_router(peers: &HttpPeers, service: Arc<dyn PeerService>) -> Router {
         .route("/leases/internal", any(lease_info))
         .route("/kontiki/leases", any(renew_leases))
         .route("/kontiki/promotable/{id}", any(check_promotion))
+        .route("/kontiki/snapshot/{*step}", any(post_table_files))
         .route("/version", any(version))
         .fallback(async || not_found())
         .with_state(port)
@@ -140,7 +141,7 @@ impl Port {
             self.shared.add_remote(from, urls);
         }
         if let Some(peer) = self.shared.target(from) {
-            peer.set_kontiki(headers.contains_key(dial::KONTIKI));
+            peer.set_level(dial::level(headers));
         }
         Ok(())
     }
@@ -250,6 +251,23 @@ async fn post_snapshot(State(port): State<Port>, request: Request) -> Response {
         },
     };
     port.marked(response)
+}
+
+/// Kontiki's own requests: a snapshot as table files.
+async fn post_table_files(State(port): State<Port>, request: Request) -> Response {
+    if request.method() != Method::POST {
+        return not_allowed("POST");
+    }
+    let (head, body) = request.into_parts();
+    let received = async {
+        port.admit(&head.headers)?;
+        table_files::receive(&port.shared, &head, body).await
+    };
+    port.marked(match received.await {
+        Ok(json) if json.is_empty() => no_content(),
+        Ok(json) => answer(StatusCode::OK, "application/json", json),
+        Err((status, text)) => go_error(status, &text),
+    })
 }
 
 #[allow(clippy::disallowed_types)] // the time is only shown; nothing depends on it

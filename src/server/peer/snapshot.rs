@@ -5,7 +5,7 @@
 //! they arrive, syncs it, renames it, and syncs the directory. Only then does it report the snapshot and answer
 //! 204. If the body ends early, no file is left behind.
 //!
-//! Members of Kontiki send each other the backend in their own stream format (`state::Rows`). A member of etcd sends
+//! Members of Kontiki that can't use `table_files` send each other rows (`state::Rows`). A member of etcd sends
 //! and takes a copy of its database. A body's first bytes identify its format. etcd would stop for good on a body of
 //! Kontiki, and the program at a URL can change between two connections. So the sender asks first, on the
 //! connection that it then uses.
@@ -53,14 +53,18 @@ const CHUNKS_MAX: usize = 8;
 /// How long the receiver may take to answer after the body's end. It syncs the whole file before it answers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Sends a snapshot and its body. Returns true once the receiver has confirmed that it has both.
-pub(super) async fn send(shared: &Shared, to: NodeId, message: Message, body: PathBuf) -> bool {
+/// Logs and counts the `sending` of a snapshot in any form. Returns true once the receiver has confirmed it.
+pub(super) async fn report(
+    shared: &Shared,
+    to: NodeId,
+    sending: impl Future<Output = io::Result<()>>,
+) -> bool {
     let label = to.to_string();
     let network = &shared.metrics.network;
     let under_way = network.snapshot_sends.with_label_values(&[&label]);
     under_way.inc();
     let started = Instant::now();
-    let result = try_send(shared, to, message, &body).await;
+    let result = sending.await;
     under_way.dec();
     match result {
         Ok(()) => {
@@ -78,7 +82,8 @@ pub(super) async fn send(shared: &Shared, to: NodeId, message: Message, body: Pa
     }
 }
 
-async fn try_send(shared: &Shared, to: NodeId, message: Message, body: &Path) -> io::Result<()> {
+/// Sends a snapshot whose body is a file.
+pub(super) async fn send_file(shared: &Shared, to: NodeId, message: Message, body: &Path) -> io::Result<()> {
     let peer = shared.target(to).ok_or_else(|| io::Error::other("unknown peer"))?;
     let mut head = BytesMut::new();
     put_framed(&raftpb::Message::from(&message), &mut head);
@@ -107,7 +112,7 @@ async fn try_send(shared: &Shared, to: NodeId, message: Message, body: &Path) ->
     let url = peer.url();
     let sending = async {
         let mut connection = Connection::open(&url, &shared.local).await?;
-        peer.set_kontiki(asks_for_kontikis(&mut connection, shared).await?);
+        peer.set_level(ask_level(&mut connection, shared).await?);
         if kontikis && !peer.is_kontiki() {
             return Err(io::Error::other(
                 "the peer now runs etcd; the next snapshot will be sent in etcd's format",
@@ -146,15 +151,15 @@ async fn is_kontikis(file: &mut File) -> io::Result<bool> {
 
 /// Asks the other end whether it takes Kontiki's bodies. Both programs answer 404 to a stream without a name, and
 /// Kontiki's answer has its header.
-async fn asks_for_kontikis(connection: &mut Connection, shared: &Shared) -> io::Result<bool> {
+async fn ask_level(connection: &mut Connection, shared: &Shared) -> io::Result<u8> {
     let headers = dial::own_headers(&shared.local);
     let request = dial::request(Method::GET, "/raft/stream/", headers, None, Body::empty());
     let timeout = shared.local.link_timeout;
     let response = connection.send(request, timeout).await?;
-    let kontiki = response.headers().contains_key(dial::KONTIKI);
+    let level = dial::level(response.headers());
     // The next request can be sent when this answer has been read.
     dial::body_text(response.into_body(), timeout).await;
-    Ok(kontiki)
+    Ok(level)
 }
 
 /// Why a snapshot was refused: the status and the text of the answer.
@@ -231,7 +236,7 @@ fn decode_text(error: &str) -> String {
 }
 
 /// Takes the message at the start of the buffer; None until it is complete. The bytes after it stay.
-fn take_message(buffer: &mut BytesMut) -> Result<Option<Message>, String> {
+pub(super) fn take_message(buffer: &mut BytesMut) -> Result<Option<Message>, String> {
     let Some(len) = buffer.get(..8).and_then(|len| len.try_into().ok()).map(u64::from_be_bytes) else {
         return Ok(None);
     };
@@ -248,7 +253,7 @@ fn take_message(buffer: &mut BytesMut) -> Result<Option<Message>, String> {
 
 /// Returns the next bytes; None at the regular end. It is an error if the body breaks off, or if nothing arrives
 /// for `timeout`.
-async fn next_piece(body: &mut Body, timeout: Duration) -> Result<Option<Bytes>, String> {
+pub(super) async fn next_piece(body: &mut Body, timeout: Duration) -> Result<Option<Bytes>, String> {
     loop {
         let frame = tokio::time::timeout(timeout, body.frame()).await;
         match frame.map_err(|_| "timed out reading from the sender".to_owned())? {

@@ -26,7 +26,7 @@ use crate::{
         peer::{self, HttpPeers},
         settings::config::COMPAT_VERSION,
     },
-    storage::{OsDisk, RocksBackend, SyncOption},
+    storage::{OsDisk, Paths, RocksBackend, SyncOption},
     types::{ClusterId, Instant, NodeId},
 };
 
@@ -119,7 +119,8 @@ impl Runtime for Production {
             tls: Arc::clone(&self.peer_tls),
             now: Arc::new(move || clock.now()),
         };
-        Ok(HttpPeers::new(own, inbox, self.metrics(local.id)))
+        let peers = HttpPeers::new(own, inbox, self.metrics(local.id));
+        Ok(peers.with_table_files(Paths::backend_beside(&local.snap_dir), RocksBackend::check_files))
     }
 
     async fn fetch_cluster(&self, urls: Vec<String>) -> Option<(ClusterId, Vec<Member>)> {

@@ -1,7 +1,7 @@
 //! Looks after a running member's storage, once a second, in a thread of its own: a call of the file system may hang.
 //!
 //! It stops the member if its files are gone or RocksDB has failed in the background, frees the disk after a compaction,
-//! and keeps the [`QuotaGrace`].
+//! keeps the [`QuotaGrace`], and tends the transfers of snapshots.
 #![allow(clippy::disallowed_methods, reason = "it works on files of production only")]
 
 use std::{
@@ -64,6 +64,7 @@ impl StorageWatch {
 
     fn look(&mut self, shared: &Shared<Production>) -> Result<(), Fault> {
         self.check_files(&shared.paths)?;
+        shared.peers.tend_transfers(shared.facts.applied());
         let state = shared.state();
         let (tables, store) = (state.tables(), state.store());
         tables.check_present()?;

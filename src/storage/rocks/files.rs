@@ -28,6 +28,12 @@ pub(super) fn damaged(path: &Path, why: &str) -> Fault {
     ))
 }
 
+/// The text of a fault without the advice of [`damaged`], for a database that is not this member's backend.
+pub(super) fn without_remedy(fault: &Fault) -> String {
+    let text = fault.to_string();
+    text.split_once(". Stop this member").map_or(text.as_str(), |(cause, _)| cause).to_owned()
+}
+
 fn failed(doing: &str, path: &Path) -> impl Fn(io::Error) -> Fault + use<> {
     let what = format!("{doing} {}", path.display());
     move |error| Fault::io(what.clone(), error)
@@ -68,7 +74,7 @@ pub(super) fn check_manifest(dir: &Path) -> Result<(), Fault> {
 }
 
 /// Walks RocksDB's log format: blocks of 32 KiB with fragments of checksum (4), length (2), type (1) and data.
-fn ends_with_a_record(bytes: &[u8]) -> bool {
+pub(super) fn ends_with_a_record(bytes: &[u8]) -> bool {
     const BLOCK: usize = 32 << 10;
     const HEADER: usize = 7;
     const FIRST: u8 = 2;

@@ -7,6 +7,7 @@
 //! The options are tuned for appends in order of revision. Files of the revision table do not overlap, so compaction
 //! mostly moves them.
 
+mod checkpoint;
 mod compaction;
 mod database;
 mod files;
@@ -280,6 +281,14 @@ impl Backend for RocksBackend {
         next.establish(&OsDisk).map_err(cannot)?;
         replaced.store(true, Ordering::Release);
         Self::writable(Database::open(&next.path(), shared)?, next, shared.clone())
+    }
+
+    fn link_files(&self, dir: &Path) -> Result<Option<RocksView>, Fault> {
+        self.checkpoint(dir)
+    }
+
+    fn replace_with_files(&self, dir: &Path) -> Result<Self, Fault> {
+        self.adopt(dir)
     }
 
     fn clear(&self) -> Result<(), Fault> {

@@ -1,0 +1,162 @@
+//! The database as a directory of files for another member: making one, checking one, and putting one into use.
+//!
+//! The links are made here because `tools/build-rocksdb` leaves out RocksDB's utility for checkpoints.
+
+use std::{collections::BTreeSet, io, path::Path, sync::atomic::Ordering};
+
+use rocksdb::ReadOptions;
+
+use super::{Inner, RocksBackend, RocksView, current, database::Database, files, usage};
+use crate::{
+    error::Fault,
+    raft::LogId,
+    state,
+    storage::{
+        Backend as _, Disk as _, DiskFile as _, OpenMode, OsDisk, read_all, snapshot_inbox::FILES_MAX,
+    },
+    table::{Scan, Table},
+};
+
+const READAHEAD_BYTES: usize = 256 << 10;
+
+impl RocksBackend {
+    /// Links the files of the database in `dir`, and opens them for reading. None if the file system has no hard links, or
+    /// if the files are too many for a snapshot.
+    pub(super) fn checkpoint(&self, dir: &Path) -> Result<Option<RocksView>, Fault> {
+        let (database, shared) = (self.inner.database(), self.inner.shared.clone());
+        let fault = |error| Fault::io(format!("link the backend's files in {}", dir.display()), error);
+        database.flush()?;
+        OsDisk.create_dir_all(dir).map_err(fault)?;
+        database.db.disable_file_deletions().map_err(|error| database.fault("keep the files of", error))?;
+        let linked = link_all(self.path(), dir);
+        database.db.enable_file_deletions().map_err(|error| database.fault("release the files of", error))?;
+        if !linked.map_err(fault)? {
+            return OsDisk.remove_dir_all(dir).map(|()| None).map_err(fault);
+        }
+        let linked = Database::open_read_only(dir, &shared)?;
+        let linked = linked.ok_or_else(|| fault(io::Error::other("they are no database")))?;
+        // The others are obsolete, or still being written.
+        let live = linked.db.live_files().map_err(|error| linked.fault("list", error))?;
+        let live: BTreeSet<&str> = live.iter().map(|file| file.name.trim_start_matches('/')).collect();
+        for name in files::table_files(dir)?.iter().filter(|name| !live.contains(name.as_str())) {
+            OsDisk.remove_file(&dir.join(name)).map_err(fault)?;
+        }
+        Self::new(linked, current(dir)?, shared, None).snapshot().map(Some)
+    }
+
+    /// Checks that the files in `dir` are a database that has applied the entry `last`. It reads all blocks, so that
+    /// damage on the sender's disk does not spread. The error says what is wrong.
+    pub(crate) fn check_files(dir: &Path, last: LogId) -> Result<(), String> {
+        let check = || {
+            let tables = Self::open_read_only(dir, &Default::default())?;
+            let tables = tables.ok_or_else(|| Fault::corrupt("there is no database"))?;
+            let found = state::position(&tables)?.last;
+            if found != last {
+                return Err(Fault::corrupt(format!("the database is at {found:?}, not at {last:?}")));
+            }
+            for table in Table::ALL {
+                let mut options = ReadOptions::default();
+                options.fill_cache(false);
+                options.set_readahead_size(READAHEAD_BYTES);
+                tables.inner.database().scan(table, b"", None, options, &mut |_, _| Ok(Scan::Continue))?;
+            }
+            tables.check_openable()
+        };
+        check().map_err(|fault| files::without_remedy(&fault))
+    }
+
+    /// Renames `dir` to the next tables' directory, and opens it.
+    pub(super) fn adopt(&self, dir: &Path) -> Result<Self, Fault> {
+        let Inner { place, shared, replaced, .. } = &*self.inner;
+        assert!(!replaced.load(Ordering::Acquire), "backend was already replaced through this handle");
+        let (next, upgraded) = (place.next(), usage::is_upgraded(self.inner.database())?);
+        next.adopt(&OsDisk, dir)
+            .map_err(|error| Fault::io(format!("replace the backend in {}", self.path().display()), error))?;
+        replaced.store(true, Ordering::Release);
+        let new = Self::writable(Database::open(&next.path(), shared)?, next, shared.clone())?;
+        // The count of bytes fits the files, but how the quota treats them is this member's own matter.
+        if usage::is_upgraded(new.inner.database())? != upgraded {
+            new.inner.usage()?.set_upgraded(new.inner.database(), upgraded)?;
+            new.flush()?;
+        }
+        Ok(new)
+    }
+}
+
+/// Copies the MANIFEST, and then links all table files, while RocksDB deletes none. So `to` has what a crash could leave
+/// in `from`. Returns false if that can't be a snapshot.
+fn link_all(from: &Path, to: &Path) -> io::Result<bool> {
+    let read = |name: &str| read_all(&OsDisk.open(&from.join(name), OpenMode::Read)?);
+    let write =
+        |name: &str, bytes: &[u8]| OsDisk.open(&to.join(name), OpenMode::Truncate)?.write_at(0, bytes);
+    let current = read("CURRENT")?;
+    let name = String::from_utf8_lossy(&current).trim_end().to_owned();
+    let manifest = read(&name)?;
+    if !files::ends_with_a_record(&manifest) {
+        return Err(io::Error::other("RocksDB was writing its MANIFEST"));
+    }
+    write("CURRENT", &current)?;
+    write(&name, &manifest)?;
+    let mut tables = OsDisk.list(from)?;
+    tables.retain(|name| name.ends_with(".sst"));
+    // A file that is gone was obsolete before the MANIFEST was read.
+    let link = |name: &String| {
+        let linked = OsDisk.link(&from.join(name), &to.join(name));
+        linked.err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound)
+    };
+    // A snapshot also has CURRENT, the MANIFEST and the key index.
+    Ok(tables.len() + 3 <= FILES_MAX && tables.iter().all(link))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        raft::SnapshotMeta,
+        table::{Batch, Tables as _},
+        types::{Index, Term},
+    };
+
+    const LAST: LogId = LogId { term: Term(2), index: Index(7) };
+
+    fn filled(home: &Path) -> RocksBackend {
+        let backend = RocksBackend::open(home, &Default::default()).expect("a new database");
+        let mut batch = Batch::default();
+        (0..2000_u64)
+            .for_each(|n| batch.put(Table::Rev, n.to_be_bytes().to_vec(), format!("{:x}", n * n * n)));
+        state::put_position(&SnapshotMeta { last: LAST, ..SnapshotMeta::default() }, None, &mut batch);
+        backend.write(batch).expect("no fault");
+        backend
+    }
+
+    #[test]
+    fn linked_files_have_unflushed_rows_and_replace_other_tables() {
+        let temp = tempfile::tempdir().expect("a directory");
+        let (sender, home) = (filled(&temp.path().join("a")), temp.path().join("b"));
+        let old = RocksBackend::open(&home, &Default::default()).expect("a new database");
+        let dir = home.join("transfer-7");
+        let view = sender.link_files(&dir).expect("no fault").expect("links are supported");
+        assert_eq!(state::position(&view).expect("no fault").last, LAST);
+        drop(view);
+        RocksBackend::check_files(&dir, LAST).expect("they are whole");
+        let other = RocksBackend::check_files(&dir, LogId { index: Index(8), ..LAST });
+        assert!(other.is_err_and(|why| why.contains("the database is at")));
+        let new = old.replace_with_files(&dir).expect("no fault");
+        assert_eq!(new.size_in_use().expect("no fault"), sender.size_in_use().expect("no fault"));
+        assert!(new.get(Table::Rev, &5_u64.to_be_bytes()).expect("no fault").is_some());
+        assert_eq!(old.get(Table::Rev, &5_u64.to_be_bytes()).expect("no fault"), None);
+    }
+
+    #[test]
+    fn a_block_that_was_damaged_at_the_sender_is_found() {
+        let temp = tempfile::tempdir().expect("a directory");
+        let dir = temp.path().join("linked");
+        drop(filled(&temp.path().join("a")).link_files(&dir).expect("no fault"));
+        let names = files::table_files(&dir).expect("no fault");
+        let files = names.iter().map(|name| OsDisk.open(&dir.join(name), OpenMode::Write).expect("a file"));
+        let mut largest = files.max_by_key(|file| file.len().expect("no fault")).expect("a table file");
+        largest.write_at(100, b"damage").expect("no fault");
+        let why = RocksBackend::check_files(&dir, LAST).expect_err("a block is damaged");
+        assert!(why.contains("checksum mismatch") && !why.contains("Stop this member"), "{why}");
+    }
+}
