@@ -131,6 +131,19 @@ pub trait Tables: Send + Sync {
     /// The value of `key`.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault>;
 
+    /// Calls `row` with each of `keys` that exists, and its value, until `row` stops or fails. The keys are sorted, so that
+    /// a backend can read them together.
+    fn get_sorted(&self, table: Table, keys: &[Vec<u8>], row: &mut RowFn<'_>) -> Result<(), Fault> {
+        for key in keys {
+            if let Some(value) = self.get(table, key)?
+                && row(key, &value)? == Scan::Stop
+            {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     /// Calls `row` with each key and value of `[start, end)` in order, until `row` stops the scan or fails. Then the scan
     /// fails, too. Without an end, it goes to the end of the table.
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, row: &mut RowFn<'_>) -> Result<(), Fault>;
@@ -142,6 +155,10 @@ pub trait OneMoment: Tables {}
 impl<T: Tables + ?Sized> Tables for std::sync::Arc<T> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
         (**self).get(table, key)
+    }
+
+    fn get_sorted(&self, table: Table, keys: &[Vec<u8>], row: &mut RowFn<'_>) -> Result<(), Fault> {
+        (**self).get_sorted(table, keys, row)
     }
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, row: &mut RowFn<'_>) -> Result<(), Fault> {

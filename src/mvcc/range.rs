@@ -1,7 +1,8 @@
 //! Range reads: they find, filter and sort keys, and return them a chunk at a time.
 //!
 //! A range in key order streams: it reads a chunk of the index under the lock, and then fetches the values that are not
-//! in memory. Any other order needs all matching keys first. Their values are shared, not copied.
+//! in memory, in batches. The keys beyond its limit are only counted, which the index does without visiting them. Any
+//! other order needs all matching keys first. Their values are shared, not copied.
 
 use std::{cmp::Reverse, collections::VecDeque, sync::Arc};
 
@@ -151,10 +152,23 @@ fn in_memory(request: &RangeRequest, seen: Option<Seen<'_>>, now: Revision) -> O
         return Some(response);
     }
     let Seen::Head(head) = seen else { return None };
-    head.touch();
-    let kv = if request.keys_only { without_value(head) } else { KvBytes(head.bytes()?.clone()) };
+    let kv = if request.keys_only {
+        without_value(head)
+    } else {
+        let bytes = head.bytes()?.clone();
+        head.touch();
+        KvBytes(bytes)
+    };
     response.kvs.push(kv);
     Some(response)
+}
+
+/// The first key after a range of several; None if there is none.
+fn end_of(range: &KeyRange) -> Option<&[u8]> {
+    match &range.end {
+        RangeEnd::Before(end) => Some(end),
+        RangeEnd::Single | RangeEnd::Unbounded => None,
+    }
 }
 
 fn filters(request: &RangeRequest) -> bool {
@@ -189,7 +203,12 @@ struct Row {
     /// The revision that created the key, and its version, if the index knows them.
     born: Option<(Revision, i64)>,
     bytes: Option<Bytes>,
+    /// Whether its value is to stay in memory once it is fetched.
+    keep: bool,
 }
+
+/// How many values a range fetches in its first batch, which a request's own task may wait for.
+const FIRST_BATCH_ROWS: usize = 16;
 
 /// The state of a range that is being read.
 pub(super) struct Run {
@@ -205,6 +224,8 @@ pub(super) struct Run {
     /// The next key to look at in the index; None at its end.
     next: Option<Vec<u8>>,
     rows: VecDeque<Row>,
+    /// How many rows the next batch of values is for.
+    batch_rows: usize,
     fetched: usize,
     emitted: usize,
     count: i64,
@@ -235,6 +256,7 @@ impl Run {
             next: (!request.range.is_empty()).then(|| request.range.start.to_vec()),
             request: request.clone(),
             rows: VecDeque::new(),
+            batch_rows: FIRST_BATCH_ROWS,
             fetched: 0,
             emitted: 0,
             count: 0,
@@ -263,8 +285,16 @@ impl Run {
             self.gather(store);
         }
         let mut kvs = Vec::with_capacity(self.rows.len().min(store.options.chunk_keys_max));
-        let mut size = 0;
-        while let Some(row) = self.rows.pop_front() {
+        let (mut size, mut batched) = (0, false);
+        while let Some(front) = self.rows.front() {
+            if front.bytes.is_none() && self.emitted < self.limit {
+                // One batch a chunk.
+                if std::mem::replace(&mut batched, true) {
+                    break;
+                }
+                self.fetch(store)?;
+            }
+            let Some(row) = self.rows.pop_front() else { break };
             let Some(row) = self.admit(row, store, view)? else { continue };
             if self.emitted == self.limit {
                 self.more = true;
@@ -282,6 +312,20 @@ impl Run {
         self.ended = self.rows.is_empty() && self.next.is_none();
         let tail = RangeTail { revision: view.now, more: self.more, count: self.count };
         Ok(Some(RangeChunk { kvs, tail: self.ended.then_some(tail) }))
+    }
+
+    /// Fetches the values of the next rows in one batch. Sizes are not known before, so each batch has as many rows as
+    /// would have filled a chunk in the batch before it.
+    fn fetch<T: Tables>(&mut self, store: &Store<T>) -> Result<(), Fault> {
+        let next = self.rows.iter_mut().take(self.limit - self.emitted).filter(|row| row.bytes.is_none());
+        let wanted: Vec<_> = next.take(self.batch_rows).map(|row| (row.at, &mut row.bytes)).collect();
+        if wanted.len() > 1 {
+            let (rows, bytes_max) = (wanted.len(), store.options.chunk_bytes_max);
+            let read = store.load_many(wanted, bytes_max.saturating_mul(2))?;
+            let fitting = rows.saturating_mul(bytes_max) / read.max(1);
+            self.batch_rows = fitting.clamp(2, store.options.chunk_keys_max.max(2));
+        }
+        Ok(())
     }
 
     /// Fetches the values to sort by for the next rows, where they are not known. Returns whether all rows have them.
@@ -302,13 +346,22 @@ impl Run {
     fn gather<T: Tables>(&mut self, store: &Store<T>) {
         let Some(start) = self.next.take() else { return };
         let index = store.index();
+        let room = index.has_room(store.options.chunk_bytes_max);
         if self.request.range.end == RangeEnd::Single {
             if let Some(seen) = index.get(&start).and_then(|entry| entry.seen(self.revision)) {
-                self.take(seen);
+                self.take(seen, room);
             }
             return;
         }
         for (visited, entry) in index.from(&start).enumerate() {
+            if !self.takes_more() {
+                let visits = store.options.chunk_keys_max;
+                let (keys, next) =
+                    index.count(entry.key(), end_of(&self.request.range), self.revision, visits);
+                self.count += keys as i64;
+                self.next = next.map(<[u8]>::to_vec);
+                return;
+            }
             if past_end(&self.request.range, entry.key()) {
                 return;
             }
@@ -317,18 +370,24 @@ impl Run {
                 return;
             }
             if let Some(seen) = entry.seen(self.revision) {
-                self.take(seen);
+                self.take(seen, room);
             }
         }
     }
 
-    /// Counts a key, and keeps it if it may be returned.
-    fn take(&mut self, seen: Seen<'_>) {
+    /// Whether further keys may be returned, and not only counted.
+    fn takes_more(&self) -> bool {
+        !self.request.count_only && !self.more && self.fetched < self.fetch_max
+    }
+
+    /// Counts a key, and keeps it if it may be returned. `room` says that the cache of values is far from full. If it is
+    /// not, it takes only values that are read for the second time, so that one long list does not empty it.
+    fn take(&mut self, seen: Seen<'_>, room: bool) {
         self.count += 1;
-        let request = &self.request;
-        if request.count_only || self.more || self.fetched >= self.fetch_max {
+        if !self.takes_more() {
             return;
         }
+        let request = &self.request;
         let at = seen.at();
         if !within(at.main, request.min_mod_revision, request.max_mod_revision) {
             return;
@@ -338,15 +397,14 @@ impl Run {
         self.rows.push_back(match seen {
             Seen::Head(head) => {
                 let born = Some((head.created(), head.version()));
-                let bytes = if request.keys_only && !by_value {
-                    Some(without_value(head).0)
+                if request.keys_only && !by_value {
+                    Row { at, born, bytes: Some(without_value(head).0), keep: false }
                 } else {
-                    head.touch();
-                    head.bytes().cloned()
-                };
-                Row { at, born, bytes }
+                    let (again, bytes) = (head.touch(), head.bytes().cloned());
+                    Row { at, born, keep: bytes.is_none() && (again || room), bytes }
+                }
             }
-            Seen::Older(at) => Row { at, born: None, bytes: None },
+            Seen::Older(at) => Row { at, born: None, bytes: None, keep: false },
         });
     }
 
@@ -385,16 +443,14 @@ impl Run {
     }
 
     fn emit<T: Tables>(&self, mut row: Row, store: &Store<T>, view: &View<'_>) -> Result<KvBytes, Error> {
-        let held = row.bytes.is_some();
-        let bytes = Self::bytes(&mut row, store, view)?;
+        let bytes = row.bytes.take().map_or_else(|| store.load(row.at, view), Ok)?;
         if self.request.keys_only {
             let kv = decode(&bytes, row.at)?;
             if !kv.value.is_empty() {
                 return Ok(KvRef { value: &[], ..kv }.encode());
             }
-        } else if !held && self.revision == view.now {
-            let key = bytes.slice_ref(decode(&bytes, row.at)?.key);
-            store.remember(&key, row.at, &bytes);
+        } else if row.keep {
+            store.remember(bytes.slice_ref(decode(&bytes, row.at)?.key), row.at, bytes.clone());
         }
         Ok(KvBytes(bytes))
     }

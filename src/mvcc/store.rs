@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     error::{Fault, REPLACE_OR_SALVAGE, Refusal},
-    table::{Table, Tables},
+    table::{Scan, Table, Tables},
     types::{LeaseId, Revision, SubRevision},
 };
 
@@ -160,6 +160,12 @@ fn unpin(pins: &Mutex<Pins>, revision: Revision) {
     }
 }
 
+fn missing(SubRevision { main, sub }: SubRevision) -> Fault {
+    Fault::corrupt(format!(
+        "revision {main}.{sub} is in the key index but not in the backend. {REPLACE_OR_SALVAGE}"
+    ))
+}
+
 /// Ignores that a thread panicked with the lock. The panic stops the node, and until then the data can be used.
 pub(super) fn lock<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -284,6 +290,11 @@ impl<T: Tables> Store<T> {
         unpin(&self.pins, revision);
     }
 
+    /// Bytes of the values in memory.
+    pub(crate) fn cached_bytes(&self) -> usize {
+        self.index().held()
+    }
+
     /// How many reads hold a revision now.
     pub(crate) fn open_reads(&self) -> usize {
         lock(&self.pins).readers.values().sum()
@@ -310,14 +321,27 @@ impl<T: Tables> Store<T> {
         if let Some(bytes) = view.pending.and_then(|pending| pending.get(&at)) {
             return Ok(bytes.clone());
         }
-        if let Some(bytes) = self.tables.get(Table::Rev, &at.to_key(false))? {
-            return Ok(bytes);
-        }
-        Err(Fault::corrupt(format!(
-            "revision {}.{} is in the key index but not in the backend. {REPLACE_OR_SALVAGE}",
-            at.main, at.sub
-        ))
-        .into())
+        Ok(self.tables.get(Table::Rev, &at.to_key(false))?.ok_or_else(|| missing(at))?)
+    }
+
+    /// Fills in the stored bytes of several revisions, in the order of the disk. Stops after `bytes_max` bytes, and returns
+    /// how many it has read. It leaves out a revision that is not in the tables: [`Store::load`] knows what that means.
+    pub(super) fn load_many(
+        &self,
+        mut wanted: Vec<(SubRevision, &mut Option<Bytes>)>,
+        bytes_max: usize,
+    ) -> Result<usize, Fault> {
+        wanted.sort_unstable_by_key(|(at, _)| *at);
+        let rows: Vec<_> = wanted.iter().map(|(at, _)| at.to_key(false)).collect();
+        let (mut unfilled, mut read) = (rows.iter().zip(wanted), 0);
+        self.tables.get_sorted(Table::Rev, &rows, &mut |row, stored| {
+            if let Some((_, (_, bytes))) = unfilled.find(|(wanted, _)| *wanted == row) {
+                *bytes = Some(Bytes::copy_from_slice(stored));
+            }
+            read += stored.len();
+            Ok(if read < bytes_max { Scan::Continue } else { Scan::Stop })
+        })?;
+        Ok(read)
     }
 
     /// The state of `key` at `revision`, with its bytes if they are in memory.
@@ -332,7 +356,6 @@ impl<T: Tables> Store<T> {
             match index.get(key).and_then(|entry| entry.seen(revision)) {
                 None => return Ok(None),
                 Some(Seen::Head(head)) => {
-                    head.touch();
                     return Ok(Some(Found {
                         at: head.at(),
                         created: head.created(),
@@ -359,18 +382,23 @@ impl<T: Tables> Store<T> {
     }
 
     /// Keeps a value that a read had to fetch. The next publication puts it into the index.
-    pub(super) fn remember(&self, key: &Bytes, at: SubRevision, bytes: &Bytes) {
+    pub(super) fn remember(&self, key: Bytes, at: SubRevision, bytes: Bytes) {
         let Ok(mut warm) = self.warm.try_lock() else { return };
         if warm.len() < WARM_MAX {
-            warm.push((Bytes::copy_from_slice(key), at, bytes.clone()));
-            return;
+            warm.push((key, at, bytes));
         }
         // No publication came for some time. Put the values into the index now, if no other reader has its lock.
-        if let Ok(mut index) = self.index.try_write() {
+        if warm.len() == WARM_MAX
+            && let Ok(mut index) = self.index.try_write()
+        {
             for (key, at, bytes) in warm.drain(..) {
                 index.warm(&key, at, bytes);
             }
-            index.cool(self.options.cache_bytes_max, COOL_VISITS_MAX);
+            while index.cool(self.options.cache_bytes_max, COOL_VISITS_MAX) {
+                drop(index);
+                let Ok(again) = self.index.try_write() else { return };
+                index = again;
+            }
         }
     }
 }

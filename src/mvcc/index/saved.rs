@@ -14,7 +14,11 @@
 
 use bytes::{BufMut, BytesMut};
 
-use super::{Entry, Head, KeyIndex, LEAF_MAX, LEAF_STEP, Older, Past};
+use super::{
+    Entry, Head, KeyIndex,
+    entry::{Older, Past},
+    tree::{CHILDREN_MAX, GROWTH, Node},
+};
 use crate::{
     mvcc::values::{Malformed, put_varint, take, take_varint},
     types::{LeaseId, Revision},
@@ -170,13 +174,13 @@ impl Builder {
         match self.leaves.last_mut() {
             Some((_, leaf)) if leaf.last().is_some_and(|last| last.key >= entry.key) => Err(OutOfOrder),
             // Keys will probably be added to this leaf, so leave some room in it.
-            Some((_, leaf)) if leaf.len() < LEAF_MAX - LEAF_STEP => {
+            Some((_, leaf)) if leaf.len() < CHILDREN_MAX - GROWTH => {
                 leaf.push(entry);
                 Ok(())
             }
             last => {
                 let first = if last.is_some() { entry.key.clone() } else { Box::default() };
-                let mut leaf = Vec::with_capacity(LEAF_MAX - LEAF_STEP);
+                let mut leaf = Vec::with_capacity(CHILDREN_MAX - GROWTH);
                 leaf.push(entry);
                 self.leaves.push((first, leaf));
                 Ok(())
@@ -185,11 +189,8 @@ impl Builder {
     }
 
     fn finish(self, unread_max: usize) -> KeyIndex {
-        let mut index = KeyIndex::new(unread_max);
-        if !self.leaves.is_empty() {
-            index.leaves = self.leaves.into_iter().collect();
-        }
-        index
+        let leaves = self.leaves.into_iter().map(|(first, entries)| Node::leaf(first, entries));
+        KeyIndex { root: Node::above(leaves.collect()), ..KeyIndex::new(unread_max) }
     }
 }
 

@@ -1,0 +1,341 @@
+//! A B+ tree of entries, whose nodes know how many keys exist below them.
+//!
+//! ```text
+//!                 "" (8 keys; 7 before revision 12)
+//!          ┌──────────────┼───────────────┐
+//!      "" [a, b, c]   "d" [d, f]   "k" [k, m, p]
+//! ```
+//!
+//! A count adds up whole nodes, and looks at entries only at both ends of its range. At an older revision it also
+//! descends into the nodes that have changed too often since then to remember; a leaf remembers nothing.
+
+use std::{ops::ControlFlow, slice};
+
+use super::{
+    entry::{Entry, Head, NotNewer},
+    tally::Tally,
+};
+use crate::types::Revision;
+
+/// How many children a node has at most.
+pub(super) const CHILDREN_MAX: usize = 64;
+/// A node with fewer children is merged with a neighbour, if they fit.
+const CHILDREN_MIN: usize = CHILDREN_MAX / 4;
+/// How many children a node grows by. A small step leaves little memory unused.
+pub(super) const GROWTH: usize = CHILDREN_MAX / 8;
+/// How many changes of its count a node above the leaves remembers. That takes about four bytes a key.
+const CHANGES_MAX: usize = CHILDREN_MAX * CHILDREN_MAX / 8;
+
+/// A subtree.
+#[derive(Debug)]
+pub(super) struct Node {
+    /// The first key that it may hold.
+    first: Box<[u8]>,
+    tally: Tally,
+    children: Children,
+}
+
+/// All leaves are equally deep. Only a leaf may be empty.
+#[derive(Debug)]
+enum Children {
+    Entries(Vec<Entry>),
+    Nodes(Vec<Node>),
+}
+
+/// A count that is under way.
+pub(super) struct Counting {
+    pub revision: Revision,
+    pub keys: usize,
+    /// It stops at the next leaf that it would have to read after so many entries.
+    pub visits_left: usize,
+}
+
+impl Default for Node {
+    fn default() -> Self {
+        Self::leaf(Box::default(), Vec::new())
+    }
+}
+
+impl Node {
+    pub fn leaf(first: Box<[u8]>, entries: Vec<Entry>) -> Self {
+        Self::new(first, Children::Entries(entries))
+    }
+
+    /// The tree over `nodes`, which are in order and equally deep.
+    pub fn above(mut nodes: Vec<Self>) -> Self {
+        while nodes.len() > 1 {
+            let mut below = nodes.into_iter().peekable();
+            let parent = || {
+                let first = below.peek()?.first.clone();
+                Some(Self::new(first, Children::Nodes(below.by_ref().take(CHILDREN_MAX - GROWTH).collect())))
+            };
+            nodes = std::iter::from_fn(parent).collect();
+        }
+        nodes.pop().unwrap_or_default()
+    }
+
+    fn new(first: Box<[u8]>, children: Children) -> Self {
+        Self { first, tally: children.tally(), children }
+    }
+
+    pub fn get(&self, key: &[u8]) -> Option<&Entry> {
+        match &self.children {
+            Children::Entries(entries) => search(entries, key).ok().map(|at| &entries[at]),
+            Children::Nodes(nodes) => nodes[child_of(nodes, key)].get(key),
+        }
+    }
+
+    pub fn get_mut(&mut self, key: &[u8]) -> Option<&mut Entry> {
+        match &mut self.children {
+            Children::Entries(entries) => search(entries, key).ok().map(|at| &mut entries[at]),
+            Children::Nodes(nodes) => {
+                let at = child_of(nodes, key);
+                nodes[at].get_mut(key)
+            }
+        }
+    }
+
+    /// The entries from `start` on, in order.
+    pub fn from(&self, start: &[u8]) -> Entries<'_> {
+        let mut entries = Entries { leaf: [].iter(), above: Vec::new() };
+        entries.enter(self, start);
+        entries
+    }
+
+    /// Makes `head` the newest state of `key`. `before` sees the key's entry first, if it has one, and may change `head`.
+    pub fn push(
+        &mut self,
+        key: &[u8],
+        head: Head,
+        before: impl FnOnce(Option<&Entry>, &mut Head),
+    ) -> Result<(), NotNewer> {
+        if let (_, Some(right)) = self.push_below(key, head, before)? {
+            *self = Self::above(vec![std::mem::take(self), right]);
+        }
+        Ok(())
+    }
+
+    /// Returns by how much the count has changed, and the right half if the node was split.
+    fn push_below(
+        &mut self,
+        key: &[u8],
+        mut head: Head,
+        before: impl FnOnce(Option<&Entry>, &mut Head),
+    ) -> Result<(isize, Option<Self>), NotNewer> {
+        let (revision, exists) = (head.main, isize::from(!head.tombstone));
+        let (by, right, changes_max) = match &mut self.children {
+            Children::Entries(entries) => match search(entries, key) {
+                Ok(at) => {
+                    let entry = &mut entries[at];
+                    if (entry.main, entry.sub) >= (head.main.0, head.sub) {
+                        return Err(NotNewer);
+                    }
+                    before(Some(entry), &mut head);
+                    let existed = isize::from(!entry.tombstone);
+                    entry.push(head);
+                    (exists - existed, None, 0)
+                }
+                Err(at) => {
+                    before(None, &mut head);
+                    let right = insert(entries, at, Entry::new(key, head));
+                    (exists, right.map(|right| Self::leaf(right[0].key.clone(), right)), 0)
+                }
+            },
+            Children::Nodes(nodes) => {
+                let at = child_of(nodes, key);
+                let (by, split) = nodes[at].push_below(key, head, before)?;
+                let right = split.and_then(|split| insert(nodes, at + 1, split));
+                (
+                    by,
+                    right.map(|right| Self::new(right[0].first.clone(), Children::Nodes(right))),
+                    CHANGES_MAX,
+                )
+            }
+        };
+        match right {
+            Some(_) => self.tally = self.children.tally(),
+            None => self.tally.change(revision, by, changes_max),
+        }
+        Ok((by, right))
+    }
+
+    /// Has `edit` change the leaf where `key` belongs. It may remove deleted keys, and must not create or delete any.
+    /// Returns the first key that belongs into the next leaf, if there is one.
+    pub fn edit_leaf(&mut self, key: &[u8], edit: impl FnOnce(&mut Vec<Entry>)) -> Option<Box<[u8]>> {
+        let next = self.edit_below(key, edit);
+        while let Children::Nodes(nodes) = &mut self.children
+            && nodes.len() == 1
+        {
+            *self = nodes.remove(0);
+        }
+        next
+    }
+
+    fn edit_below(&mut self, key: &[u8], edit: impl FnOnce(&mut Vec<Entry>)) -> Option<Box<[u8]>> {
+        match &mut self.children {
+            Children::Entries(entries) => {
+                edit(entries);
+                None
+            }
+            Children::Nodes(nodes) => {
+                let at = child_of(nodes, key);
+                let next = nodes[at].edit_below(key, edit);
+                let next = next.or_else(|| nodes.get(at + 1).map(|next| next.first.clone()));
+                merge_if_small(nodes, at);
+                next
+            }
+        }
+    }
+
+    /// Counts the keys of `[start, end)`; None is no bound. If it stops early, it returns the key to go on with.
+    pub fn count(
+        &self,
+        start: Option<&[u8]>,
+        end: Option<&[u8]>,
+        count: &mut Counting,
+    ) -> ControlFlow<&[u8]> {
+        if let (None, None, Some(keys)) = (start, end, self.tally.at(count.revision)) {
+            count.keys += keys;
+            return ControlFlow::Continue(());
+        }
+        match &self.children {
+            Children::Entries(_) if count.visits_left == 0 => return ControlFlow::Break(&self.first),
+            Children::Entries(entries) => {
+                let place = |key| search(entries, key).unwrap_or_else(|at| at);
+                let within = &entries[start.map_or(0, place)..end.map_or(entries.len(), place)];
+                count.visits_left = count.visits_left.saturating_sub(within.len());
+                count.keys += within.iter().filter(|entry| entry.seen(count.revision).is_some()).count();
+            }
+            Children::Nodes(nodes) => {
+                let place = |key| child_of(nodes, key);
+                let (first, last) = (start.map_or(0, place), end.map_or(nodes.len() - 1, place));
+                for (at, node) in nodes.iter().enumerate().take(last + 1).skip(first) {
+                    node.count(start.filter(|_| at == first), end.filter(|_| at == last), count)?;
+                }
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// The bytes of the tree's own vectors, and how many leaves it has.
+    #[cfg(test)]
+    pub fn measure(&self) -> (usize, usize) {
+        match &self.children {
+            Children::Entries(entries) => (entries.capacity() * size_of::<Entry>(), 1),
+            Children::Nodes(nodes) => {
+                let own = nodes.capacity() * size_of::<Self>() + CHANGES_MAX * size_of::<(Revision, usize)>();
+                nodes.iter().map(Self::measure).fold((own, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1))
+            }
+        }
+    }
+}
+
+impl Children {
+    fn len(&self) -> usize {
+        match self {
+            Self::Entries(entries) => entries.len(),
+            Self::Nodes(nodes) => nodes.len(),
+        }
+    }
+
+    fn tally(&self) -> Tally {
+        match self {
+            Self::Entries(entries) => {
+                Tally::sum(entries.iter().map(|entry| (usize::from(!entry.tombstone), Revision(entry.main))))
+            }
+            Self::Nodes(nodes) => Tally::sum(nodes.iter().map(|node| node.tally.latest())),
+        }
+    }
+}
+
+fn search(entries: &[Entry], key: &[u8]) -> Result<usize, usize> {
+    entries.binary_search_by(|entry| entry.key.as_ref().cmp(key))
+}
+
+/// Which of `nodes` is the one for `key`.
+fn child_of(nodes: &[Node], key: &[u8]) -> usize {
+    nodes[1..].partition_point(|node| *node.first <= *key)
+}
+
+/// Inserts a child. If that makes too many, it splits them, and returns the right part.
+fn insert<T>(children: &mut Vec<T>, at: usize, child: T) -> Option<Vec<T>> {
+    let grow = |children: &mut Vec<T>, at, child| {
+        if children.len() == children.capacity() {
+            children.reserve_exact(GROWTH);
+        }
+        children.insert(at, child);
+    };
+    if children.len() < CHILDREN_MAX {
+        grow(children, at, child);
+        return None;
+    }
+    // If keys arrive in order, this leaves full nodes.
+    let cut = if at == children.len() { at } else { children.len() / 2 };
+    let mut right = children.split_off(cut);
+    match at.checked_sub(cut) {
+        None => grow(children, at, child),
+        Some(at) => grow(&mut right, at, child),
+    }
+    children.shrink_to(children.len() + GROWTH);
+    Some(right)
+}
+
+/// Merges the node `at` with a neighbour, if it is empty, or small and the two leave room for more.
+fn merge_if_small(nodes: &mut Vec<Node>, at: usize) {
+    let (len, left) = (nodes[at].children.len(), at.saturating_sub(1));
+    let Some([one, other]) = nodes.get(left..left + 2) else { return };
+    if len > 0 && (len >= CHILDREN_MIN || one.children.len() + other.children.len() > CHILDREN_MAX * 3 / 4) {
+        return;
+    }
+    let right = nodes.remove(left + 1);
+    let node = &mut nodes[left];
+    match (&mut node.children, right.children) {
+        (Children::Entries(entries), Children::Entries(more)) => {
+            assert!(entries.last().is_none_or(|last| last.key < right.first), "key index leaves overlap");
+            entries.reserve_exact(more.len());
+            entries.extend(more);
+        }
+        (Children::Nodes(nodes), Children::Nodes(more)) => nodes.extend(more),
+        _ => unreachable!("key index leaves differ in depth"),
+    }
+    node.tally = Tally::sum([node.tally.latest(), right.tally.latest()].into_iter());
+}
+
+/// Entries in order.
+pub(in crate::mvcc) struct Entries<'a> {
+    leaf: slice::Iter<'a, Entry>,
+    /// The nodes that follow on each level, from the root down.
+    above: Vec<slice::Iter<'a, Node>>,
+}
+
+impl<'a> Entries<'a> {
+    fn enter(&mut self, node: &'a Node, start: &[u8]) {
+        match &node.children {
+            Children::Entries(entries) if start.is_empty() => self.leaf = entries.iter(),
+            Children::Entries(entries) => {
+                self.leaf = entries[search(entries, start).unwrap_or_else(|at| at)..].iter();
+            }
+            Children::Nodes(nodes) => {
+                let at = child_of(nodes, start);
+                self.above.push(nodes[at + 1..].iter());
+                self.enter(&nodes[at], start);
+            }
+        }
+    }
+}
+
+impl<'a> Iterator for Entries<'a> {
+    type Item = &'a Entry;
+
+    fn next(&mut self) -> Option<&'a Entry> {
+        loop {
+            if let Some(entry) = self.leaf.next() {
+                return Some(entry);
+            }
+            match self.above.last_mut()?.next() {
+                Some(node) => self.enter(node, b""),
+                None => drop(self.above.pop()),
+            }
+        }
+    }
+}
