@@ -4,8 +4,6 @@
 
 use std::{collections::BTreeSet, io, path::Path, sync::atomic::Ordering};
 
-use rocksdb::ReadOptions;
-
 use super::{Inner, RocksBackend, RocksView, current, database::Database, files, usage};
 use crate::{
     error::Fault,
@@ -14,10 +12,8 @@ use crate::{
     storage::{
         Backend as _, Disk as _, DiskFile as _, OpenMode, OsDisk, read_all, snapshot_inbox::FILES_MAX,
     },
-    table::{Scan, Table},
+    table::Table,
 };
-
-const READAHEAD_BYTES: usize = 256 << 10;
 
 impl RocksBackend {
     /// Links the files of the database in `dir`, and opens them for reading. None if the file system has no hard links, or
@@ -54,12 +50,7 @@ impl RocksBackend {
             if found != last {
                 return Err(Fault::corrupt(format!("the database is at {found:?}, not at {last:?}")));
             }
-            for table in Table::ALL {
-                let mut options = ReadOptions::default();
-                options.fill_cache(false);
-                options.set_readahead_size(READAHEAD_BYTES);
-                tables.inner.database().scan(table, b"", None, options, &mut |_, _| Ok(Scan::Continue))?;
-            }
+            Table::ALL.into_iter().try_for_each(|table| tables.inner.database().read_through(table))?;
             tables.check_openable()
         };
         check().map_err(|fault| files::without_remedy(&fault))

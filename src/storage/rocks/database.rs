@@ -10,7 +10,8 @@ use rocksdb::{
     BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor,
     CompactOptions, DBCompressionType, DBRawIterator, DBWithThreadMode, DEFAULT_COLUMN_FAMILY_NAME,
     ErrorKind, FlushOptions, LogLevel, Options, ReadOptions, SingleThreaded, WaitForCompactOptions,
-    WriteBatch, WriteOptions, properties,
+    WriteBatch, WriteOptions,
+    properties::{self, PropName},
 };
 
 use super::files::{self, damaged};
@@ -25,7 +26,7 @@ pub(super) type Db = DBWithThreadMode<SingleThreaded>;
 /// How much memory and how many threads RocksDB may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RocksOptions {
-    /// Bytes of the block cache, which all tables share.
+    /// Bytes of the block cache, which all tables but that of the revisions share.
     pub block_cache_max: usize,
     /// Bytes of one memtable of the revision table. Up to three are in memory while they are flushed.
     pub write_buffer_max: usize,
@@ -38,7 +39,7 @@ pub struct RocksOptions {
 impl Default for RocksOptions {
     fn default() -> Self {
         Self {
-            block_cache_max: 64 << 20,
+            block_cache_max: 16 << 20,
             write_buffer_max: 32 << 20,
             background_jobs_max: 2,
             open_files_max: 512,
@@ -50,7 +51,7 @@ impl Default for RocksOptions {
 #[derive(Clone)]
 pub(super) struct SharedOptions {
     options: RocksOptions,
-    cache: Cache,
+    pub cache: Cache,
 }
 
 impl SharedOptions {
@@ -199,14 +200,15 @@ impl Database {
 
     /// The bytes of the table files, which are compressed, and of the memtables.
     pub fn allocated(&self) -> Result<u64, Fault> {
-        let mut sum = 0;
-        for table in Table::ALL {
-            for property in [properties::LIVE_SST_FILES_SIZE, properties::CUR_SIZE_ALL_MEM_TABLES] {
-                let value = self.db.property_int_value_cf(self.family(table), property);
-                sum += value.map_err(|error| self.fault("measure", error))?.unwrap_or(0);
-            }
-        }
-        Ok(sum)
+        Ok(self.sum(properties::LIVE_SST_FILES_SIZE)? + self.sum(properties::CUR_SIZE_ALL_MEM_TABLES)?)
+    }
+
+    /// The sum of a property over all tables.
+    pub fn sum(&self, property: &PropName) -> Result<u64, Fault> {
+        let of = |table| {
+            self.db.property_int_value_cf(self.family(table), property).map(Option::unwrap_or_default)
+        };
+        Table::ALL.into_iter().map(of).sum::<Result<_, _>>().map_err(|error| self.fault("measure", error))
     }
 
     pub fn get(&self, table: Table, key: &[u8], options: &ReadOptions) -> Result<Option<Bytes>, Fault> {
@@ -229,6 +231,9 @@ impl Database {
         if let Some(end) = end {
             options.set_iterate_upper_bound(end);
         }
+        if table == Table::Rev {
+            options.set_readahead_size(128 << 10);
+        }
         let mut rows: DBRawIterator<'_> = self.db.raw_iterator_cf_opt(self.family(table), options);
         rows.seek(start);
         while let Some((key, value)) = rows.item() {
@@ -245,6 +250,8 @@ impl Database {
 fn db_options(options: &RocksOptions) -> Options {
     let mut db = Options::default();
     db.set_atomic_flush(true);
+    // There is one writer at a time, and it is faster without.
+    db.set_allow_concurrent_memtable_write(false);
     db.set_max_background_jobs(options.background_jobs_max);
     db.set_max_open_files(options.open_files_max);
     db.set_paranoid_checks(true);
@@ -261,13 +268,17 @@ fn db_options(options: &RocksOptions) -> Options {
 
 fn family_options(table: Table, options: &RocksOptions, cache: &Cache) -> Options {
     let mut blocks = BlockBasedOptions::default();
-    blocks.set_block_cache(cache);
-    blocks.set_block_size(16 << 10);
+    if table == Table::Rev {
+        // The store caches the values that are read often, and the system caches the files.
+        blocks.disable_cache();
+    } else {
+        blocks.set_block_cache(cache);
+    }
+    // A read of one value decompresses a whole block.
+    blocks.set_block_size(4 << 10);
     blocks.set_format_version(5);
-    // Index blocks count against the cache's budget instead of taking memory outside it.
-    blocks.set_cache_index_and_filter_blocks(true);
-    blocks.set_cache_index_and_filter_blocks_with_high_priority(true);
-    blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
+    // The indexes of open files stay in memory, outside the cache. So encoded, they take about eight bytes a block.
+    blocks.set_index_block_restart_interval(16);
     // No bloom filters: the index in memory asks only for revisions that exist.
     let mut family = Options::default();
     family.set_block_based_table_factory(&blocks);
@@ -290,7 +301,7 @@ fn family_options(table: Table, options: &RocksOptions, cache: &Cache) -> Option
         | Table::MembersRemoved
         | Table::Meta => {
             // These tables are small. They are flushed together with the revisions, and rarely alone.
-            family.set_write_buffer_size(8 << 20);
+            family.set_write_buffer_size(options.write_buffer_max / 4);
             family.set_max_write_buffer_number(3);
             family.set_arena_block_size(64 << 10);
         }

@@ -11,6 +11,7 @@ mod checkpoint;
 mod compaction;
 mod database;
 mod files;
+mod parallel;
 mod usage;
 
 use std::{
@@ -24,7 +25,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use rocksdb::{ReadOptions, SnapshotWithThreadMode, WriteBatch};
+use rocksdb::{ReadOptions, SnapshotWithThreadMode, WriteBatch, properties};
 use self_cell::self_cell;
 
 pub use self::database::RocksOptions;
@@ -42,6 +43,13 @@ use crate::{
 #[derive(Clone)]
 pub struct RocksBackend {
     inner: Arc<Inner>,
+}
+
+/// Bytes that RocksDB holds in memory.
+pub(crate) struct RocksMemory {
+    pub block_cache: u64,
+    pub memtables: u64,
+    pub table_indexes: u64,
 }
 
 struct Inner {
@@ -140,6 +148,16 @@ impl RocksBackend {
         database.last_key(Table::Rev)?;
         let mut rows = database.db.iterator_cf(database.default_family(), rocksdb::IteratorMode::Start);
         rows.try_for_each(|row| row.map(drop)).map_err(|error| database.fault("read", error))
+    }
+
+    /// What RocksDB holds in memory.
+    pub(crate) fn memory(&self) -> Result<RocksMemory, Fault> {
+        let database = self.inner.database();
+        Ok(RocksMemory {
+            block_cache: self.inner.shared.cache.get_usage() as u64,
+            memtables: database.sum(properties::SIZE_ALL_MEM_TABLES)?,
+            table_indexes: database.sum(properties::ESTIMATE_TABLE_READERS_MEM)?,
+        })
     }
 
     /// Fails if the file that names the database's MANIFEST is gone.
@@ -245,6 +263,10 @@ impl OneMoment for RocksView {}
 impl Tables for RocksBackend {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
         self.inner.database().get(table, key, &ReadOptions::default())
+    }
+
+    fn get_sorted(&self, table: Table, keys: &[Vec<u8>], row: &mut RowFn<'_>) -> Result<(), Fault> {
+        self.inner.database().get_sorted(table, keys, row)
     }
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, row: &mut RowFn<'_>) -> Result<(), Fault> {

@@ -1,0 +1,125 @@
+//! Long reads on several threads. RocksDB reads, checks and decompresses one block after the other, and a disk serves
+//! several reads in the time of one.
+
+use std::{
+    sync::{LazyLock, mpsc},
+    thread::{self, Scope},
+};
+
+use rocksdb::ReadOptions;
+
+use super::database::Database;
+use crate::{
+    error::Fault,
+    table::{RowFn, Scan, Table},
+};
+
+/// How many threads share a read, the caller's included.
+static THREADS: LazyLock<usize> =
+    LazyLock::new(|| thread::available_parallelism().map_or(1, |n| n.get().min(4)));
+
+/// RocksDB reads so many keys together.
+const GROUP_KEYS: usize = 32;
+
+/// Another thread is worth starting for so many keys.
+const THREAD_KEYS_MIN: usize = 2 * GROUP_KEYS;
+
+impl Database {
+    /// As [`Tables::get_sorted`](crate::table::Tables::get_sorted).
+    pub fn get_sorted(&self, table: Table, keys: &[Vec<u8>], row: &mut RowFn<'_>) -> Result<(), Fault> {
+        let groups: Vec<_> = keys.chunks(GROUP_KEYS).collect();
+        let read = |keys: &&[Vec<u8>]| self.db.batched_multi_get_cf(self.family(table), *keys, true);
+        thread::scope(|scope| {
+            let threads = THREADS.min(keys.len() / THREAD_KEYS_MIN);
+            for (key, value) in keys.iter().zip(in_turns(scope, threads, &groups, &read).flatten()) {
+                if let Some(value) = value.map_err(|error| self.fault("read", error))?
+                    && row(key, &value)? == Scan::Stop
+                {
+                    break;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Reads all rows of a table, and so checks each of its blocks.
+    pub fn read_through(&self, table: Table) -> Result<(), Fault> {
+        let files = self.db.live_files().map_err(|error| self.fault("list", error))?;
+        let files = files.into_iter().filter(|file| file.column_family_name == table.name());
+        let mut starts: Vec<Vec<u8>> = files.filter_map(|file| file.start_key).chain([Vec::new()]).collect();
+        starts.sort();
+        let ends = starts.iter().skip(1).map(|end| Some(&end[..])).chain([None]);
+        let parts: Vec<_> = starts.iter().zip(ends).collect();
+        let read = |(start, end): &(&Vec<u8>, Option<&[u8]>)| {
+            let mut options = ReadOptions::default();
+            options.fill_cache(false);
+            self.scan(table, start, *end, options, &mut |_, _| Ok(Scan::Continue))
+        };
+        thread::scope(|scope| in_turns(scope, THREADS.min(parts.len()), &parts, &read).collect())
+    }
+}
+
+/// The results of `work` for all `jobs`, in order. The threads take the jobs in turns, and each is at most two ahead.
+/// The caller does the turns of a thread that can't be started.
+fn in_turns<'s, J: Sync, R: Send + 's>(
+    scope: &'s Scope<'s, '_>,
+    threads: usize,
+    jobs: &'s [J],
+    work: &'s (impl Fn(&J) -> R + Sync),
+) -> impl Iterator<Item = R> {
+    let start = |turn| {
+        let (results, taken) = mpsc::sync_channel(1);
+        let run =
+            move || jobs.iter().skip(turn).step_by(threads).try_for_each(|job| results.send(work(job)).ok());
+        thread::Builder::new().name("reader".into()).spawn_scoped(scope, run).ok().map(|_| taken)
+    };
+    let others: Vec<_> = [None].into_iter().chain((1..threads).map(start)).collect();
+    jobs.iter().enumerate().map(move |(n, job)| {
+        let done = others[n % others.len()].as_ref().and_then(|results| results.recv().ok());
+        done.unwrap_or_else(|| work(job))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        storage::{Backend as _, RocksBackend},
+        table::{Batch, Tables as _},
+    };
+
+    #[test]
+    fn results_come_in_order_and_a_caller_may_stop() {
+        let jobs: Vec<u32> = (0..100).collect();
+        for (threads, taken) in [(0, 100), (1, 100), (3, 100), (4, 5)] {
+            let results: Vec<u32> = thread::scope(|scope| {
+                in_turns(scope, threads, &jobs, &|n: &u32| n * 2).take(taken).collect()
+            });
+            assert!(results.into_iter().eq((0..200).step_by(2).take(taken)), "{threads} threads");
+        }
+    }
+
+    #[test]
+    fn a_batch_has_the_rows_that_exist() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let backend = RocksBackend::open(dir.path(), &Default::default()).expect("a new database");
+        let keys: Vec<Vec<u8>> = (0..600_u32).map(|n| n.to_be_bytes().to_vec()).collect();
+        for half in keys.chunks(300) {
+            // The first half is read from a file, the second from the memtable.
+            backend.flush().expect("no fault");
+            let mut batch = Batch::default();
+            half.iter().step_by(2).for_each(|key| batch.put(Table::Rev, key.clone(), key.repeat(3)));
+            backend.write(batch).expect("no fault");
+        }
+        for wanted in [1, 100, 300] {
+            let mut found = Vec::new();
+            let mut row = |key: &[u8], value: &[u8]| {
+                assert_eq!(value, key.repeat(3));
+                found.push(key.to_vec());
+                Ok(if found.len() < wanted { Scan::Continue } else { Scan::Stop })
+            };
+            backend.get_sorted(Table::Rev, &keys, &mut row).expect("no fault");
+            assert!(found.iter().eq(keys.iter().step_by(2).take(wanted)));
+        }
+    }
+}
