@@ -1,11 +1,9 @@
 //! A backup file: the database, followed by the SHA-256 of its bytes. A copy of `db` from a data directory has no hash.
 
-use sha2::{Digest, Sha256};
-
 use super::bbolt::Database;
 use crate::{
     error::Fault,
-    storage::DiskFile,
+    storage::{DiskFile, Sha256},
     table::{Scan, Table, Tables},
     types::{Revision, SubRevision},
 };
@@ -78,7 +76,7 @@ fn digest<F: DiskFile>(file: &F, body: u64, name: &str) -> Result<Vec<u8>, Fault
         hash.update(&bytes[..read]);
         offset += read as u64;
     }
-    Ok(hash.finalize().to_vec())
+    Ok(hash.finalize())
 }
 
 /// What `snapshot status` says about a database.

@@ -14,6 +14,8 @@ mod paths;
 pub(crate) mod placement;
 #[cfg(not(any(madsim, fuzzing)))]
 mod rocks;
+#[cfg_attr(madsim, path = "sha256_portable.rs")]
+mod sha256;
 pub(crate) mod snapshot_body;
 pub(crate) mod snapshot_dir;
 pub mod snapshot_file;
@@ -37,5 +39,6 @@ pub(crate) use overlay::Overlay;
 pub use paths::Paths;
 #[cfg(not(any(madsim, fuzzing)))]
 pub use rocks::{RocksBackend, RocksOptions};
+pub(crate) use sha256::Sha256;
 pub use staged_file::StagedFile;
 pub use sync_option::{SyncOption, SyncOptionFile};

@@ -4,7 +4,6 @@
 use std::path::Path;
 
 use indicatif::{ProgressBar, ProgressStyle};
-use sha2::{Digest, Sha256};
 
 use super::{
     Context, Session,
@@ -16,7 +15,7 @@ use super::{
 use crate::{
     cli::{emit, utl},
     go,
-    storage::{Disk as _, DiskFile as _, OpenMode, OsDisk, OsFile},
+    storage::{Disk as _, DiskFile as _, OpenMode, OsDisk, OsFile, Sha256},
     wire::etcdserverpb::{self as pb, maintenance_client::MaintenanceClient},
 };
 
@@ -145,7 +144,7 @@ impl Checked {
         if !crate::interchange::has_checksum(self.offset) {
             return Err(format!("sha256 checksum not found [bytes: {}]", self.offset));
         }
-        if self.hash.finalize().as_slice() != self.tail {
+        if self.hash.finalize() != self.tail {
             return Err("snapshot corrupted in transit: its sha256 differs from the server's".into());
         }
         self.file.sync().map_err(|error| format!("could not sync the snapshot ({})", go::io_text(&error)))?;
@@ -161,7 +160,7 @@ mod tests {
     fn a_snapshot_that_was_changed_on_its_way_is_noticed() {
         let dir = tempfile::tempdir().expect("a directory");
         let body = vec![7; 5120];
-        let hash = Sha256::digest(&body).to_vec();
+        let hash = <sha2::Sha256 as sha2::Digest>::digest(&body).to_vec();
         let saved = |body: &[u8], hash: &[u8]| {
             let file = OsDisk.open(&dir.path().join("part"), OpenMode::Truncate).expect("a file");
             let mut checked = Checked { file, offset: 0, hash: Sha256::new(), tail: Vec::new() };

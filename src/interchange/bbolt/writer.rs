@@ -55,6 +55,14 @@ impl Page {
         self.elements.is_empty() || PAGE_HEADER + self.bytes + ELEMENT + key + value <= PAGE
     }
 
+    /// Whether a leaf is to end before an element. It overflows into further pages as long as more than an eighth of it
+    /// would stay empty: values of 4 KiB in leaves of their own would make the file twice as large.
+    fn ends_before(&self, key: usize, value: usize) -> bool {
+        let taken = (PAGE_HEADER + self.bytes).next_multiple_of(PAGE);
+        let empty = taken - PAGE_HEADER - self.bytes;
+        ELEMENT + key + value > empty && empty * 8 <= taken
+    }
+
     fn encode(&self, id: u64, flags: u16) -> Vec<u8> {
         let len = PAGE_HEADER + self.bytes;
         let pages = len.div_ceil(PAGE).max(1);
@@ -108,8 +116,8 @@ impl<F: DiskFile> Writer<F> {
     /// Adds a key to the open bucket. It must be above the keys before it.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         let bucket = self.bucket.as_mut().expect("put without an open bucket");
-        // Counts have 16 bits. A page of the smallest elements has far fewer.
-        if !bucket.leaf.fits(key.len(), value.len()) {
+        // Counts have 16 bits. A leaf has far fewer elements: they fill eight pages, and the rest of a large one's last page.
+        if bucket.leaf.ends_before(key.len(), value.len()) {
             self.flush_leaf()?;
         }
         let bucket = self.bucket.as_mut().expect("bucket was closed by a flush");

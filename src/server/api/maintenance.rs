@@ -3,12 +3,11 @@
 use std::fmt::Write;
 
 use async_stream::stream;
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use futures_util::{
     Stream,
     stream::{BoxStream, StreamExt},
 };
-use sha2::{Digest, Sha256};
 use tonic::{Request, Response, Status};
 
 use super::{
@@ -23,6 +22,7 @@ use crate::{
     error::Refusal,
     server::settings::config::COMPAT_VERSION,
     state::{Alarm, AlarmAction, AlarmKind, Command, Reply},
+    storage::Sha256,
     types::{NodeId, Revision},
     wire::etcdserverpb::{
         self as pb, AlarmType, alarm_request, downgrade_request::DowngradeAction,
@@ -262,7 +262,7 @@ fn blobs(body: SnapshotBody) -> impl Stream<Item = Result<pb::SnapshotResponse, 
             remaining_bytes -= blob_bytes as u64;
             yield Ok(message(remaining_bytes, blob));
         }
-        yield Ok(message(0, Bytes::copy_from_slice(&hash.finalize())));
+        yield Ok(message(0, hash.finalize().into()));
     }
 }
 
@@ -291,7 +291,7 @@ mod tests {
         assert_eq!(shape, [(32_768, 37_232), (32_768, 4_464), (4_464, 0), (32, 0)]);
         let (hash, blobs) = sent.split_last().expect("there is a hash");
         assert_eq!(blobs.iter().flat_map(|m| m.blob.to_vec()).collect::<Vec<_>>(), body);
-        assert_eq!(hash.blob.as_ref(), Sha256::digest(&body).as_slice());
+        assert_eq!(hash.blob.as_ref(), <sha2::Sha256 as sha2::Digest>::digest(&body).as_slice());
     }
 
     #[tokio::test]
