@@ -116,7 +116,6 @@ pub fn run_server(args: &[String]) -> i32 {
         }
     };
     stop_on_panic();
-    give_memory_back();
     for note in &start.notes {
         let fields = serde_json::json!(note.fields).to_string();
         match note.level {
@@ -177,23 +176,6 @@ fn outlive_signals() {
 
     for signal in [SIGALRM, SIGUSR1, SIGUSR2] {
         let _ = flag::register(signal, std::sync::Arc::default());
-    }
-}
-
-/// Has what large requests and answers took go back to the system with them. The C library would keep it: each large
-/// buffer that is freed has it keep larger ones.
-#[cfg(not(any(madsim, fuzzing)))]
-#[allow(unsafe_code, reason = "there is no other way to tell the C library")]
-fn give_memory_back() {
-    #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    {
-        const LARGE_BYTES: i32 = 1 << 20;
-        const FREE_BYTES_MAX: i32 = 4 << 20;
-        // SAFETY: each sets a number, and may be called at any time.
-        unsafe {
-            libc::mallopt(libc::M_MMAP_THRESHOLD, LARGE_BYTES);
-            libc::mallopt(libc::M_TRIM_THRESHOLD, FREE_BYTES_MAX);
-        }
     }
 }
 
