@@ -206,6 +206,13 @@ static SERVING: &[F] = &[
     )
     .by_default("0"),
     flag(
+        "memory-budget-bytes",
+        Value::Uint(|s, v| s.extensions.memory_budget_bytes = v),
+        "memory for caches, the log's tail, requests and responses; 0 for 1 GiB, or half of the cgroup's limit if \
+         that is less",
+    )
+    .by_default("0"),
+    flag(
         "max-txn-ops",
         Value::Uint(|s, v| s.config.txn_ops_max = limit(v)),
         "maximum number of operations in each list of a transaction",

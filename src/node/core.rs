@@ -166,6 +166,11 @@ impl<W> Node<W> {
         std::mem::take(&mut self.effects)
     }
 
+    /// The bytes of the committed entries that are in memory.
+    pub(crate) fn log_bytes(&self) -> u64 {
+        self.log.bytes_held()
+    }
+
     /// Whether it follows nobody and nobody else could ever lead: there is no timeout to wait for.
     fn is_alone(&self) -> bool {
         let follows_nobody = self.raft.role() == RoleKind::Follower && self.raft.leader().is_none();

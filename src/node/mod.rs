@@ -39,6 +39,7 @@ mod policy;
 mod state_hashes;
 mod waiters;
 
+pub(crate) use self::policy::CATCH_UP_SHARE;
 pub use self::{
     compactor::{Compactor, Retention},
     core::{Node, Start},

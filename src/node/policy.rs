@@ -25,13 +25,16 @@ pub(super) struct LogPolicy {
     /// Members that a snapshot brings up to date, each with the last entry that it has, or will have by the snapshot, and
     /// with until when the entries behind that are kept for it. Without them it would need the next snapshot.
     behind: BTreeMap<NodeId, (Index, Instant)>,
+    /// The last entry of the slowest follower that answers and takes entries. A few large entries must not cost it a
+    /// snapshot, so the limit of bytes is as wide for it as for those `behind`.
+    slowest: Option<Index>,
 }
 
 /// For this long after a snapshot has been sent, entries are kept for its receiver; as long as in etcd.
 const CATCH_UP_MS: u64 = 30_000;
 
 /// For a member that catches up, so many times the usual bytes are kept at most.
-const CATCH_UP_SHARE: u64 = 8;
+pub(crate) const CATCH_UP_SHARE: u64 = 8;
 
 /// About how much memory an entry takes besides its bytes.
 const ENTRY_BYTES: u64 = 100;
@@ -53,6 +56,7 @@ impl LogPolicy {
             dropped: base,
             bytes_dropped: 0,
             behind: BTreeMap::new(),
+            slowest: None,
         }
     }
 
@@ -61,6 +65,11 @@ impl LogPolicy {
         assert!(self.runs.back().is_none_or(|(before, _)| *before < last), "apply batches are out of order");
         self.bytes += bytes;
         self.runs.push_back((last, self.bytes));
+    }
+
+    /// The bytes of the committed entries that are in memory.
+    pub fn bytes_held(&self) -> u64 {
+        self.bytes - self.bytes_dropped
     }
 
     /// Whether to checkpoint now; the caller does if so.
@@ -94,10 +103,9 @@ impl LogPolicy {
 
     /// Looks how far the members are that catch up. `peers` is empty unless this member leads.
     pub fn look_at_peers(&mut self, peers: impl FnOnce() -> PeerStatuses, now: Instant) {
-        if self.behind.is_empty() {
-            return;
-        }
         let peers = peers();
+        let following = peers.values().filter(|peer| peer.state == PeerState::Replicate);
+        self.slowest = following.map(|peer| peer.matched).min();
         self.behind.retain(|id, (held, until)| {
             let Some(peer) = peers.get(id) else { return false };
             if peer.state == PeerState::Snapshot {
@@ -122,7 +130,8 @@ impl LogPolicy {
             let (entries, bytes) = (applied.0.saturating_sub(last.0), self.bytes - upto);
             let fits = entries < options.catchup_entries && bytes < options.catchup_bytes;
             let bearable = bytes + ENTRY_BYTES * entries < CATCH_UP_SHARE * options.catchup_bytes;
-            let needed = bearable && needed.is_some_and(|held| last > held);
+            let lagging = entries < options.catchup_entries && self.slowest.is_some_and(|held| last > held);
+            let needed = bearable && (lagging || needed.is_some_and(|held| last > held));
             let enough = cut.is_some() && last.0 - self.dropped.0 > CUT_MAX;
             if last > applied || fits || needed || enough {
                 break;
@@ -165,6 +174,21 @@ mod tests {
             state_hashes_max: 16,
             expirer: ExpirerOptions::default(),
         }
+    }
+
+    #[test]
+    fn large_entries_wait_for_a_slow_follower() {
+        let options = NodeOptions { catchup_bytes: 100_000, ..options() };
+        let cut = |state| {
+            let slow =
+                PeerStatus { matched: Index(2), next: Index(7), state, recent_active: true, inflight: 4 };
+            let mut policy = LogPolicy::new(Index(0));
+            (1..=6).for_each(|last| policy.handed(Index(last), 100_000));
+            policy.look_at_peers(|| [(NodeId(2), slow)].into(), Instant(0));
+            (policy.compact_to(Index(6), &options), policy.bytes_held())
+        };
+        assert_eq!(cut(PeerState::Replicate), (Some(Index(2)), 400_000));
+        assert_eq!(cut(PeerState::Probe), (Some(Index(5)), 100_000));
     }
 
     /// What a member needs behind its snapshot stays, while that is bearable; later it goes piece by piece.

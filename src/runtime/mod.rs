@@ -20,8 +20,11 @@ use crate::{
     types::{ClusterId, Instant, LeaseId, NodeId},
 };
 
+mod memory;
 mod task;
 
+pub use memory::MemoryBudget;
+pub(crate) use memory::Part;
 pub use task::Task;
 
 pub use crate::deprecated::runtime::*;
@@ -60,6 +63,11 @@ pub trait Runtime: Clone + Send + Sync + 'static {
 
     /// The disk.
     fn disk(&self) -> Self::Disk;
+
+    /// How much memory the member may use.
+    fn memory(&self) -> MemoryBudget {
+        MemoryBudget::default()
+    }
 
     /// Opens the tables in a directory, and makes them if they do not exist.
     fn open_backend(&self, dir: &Path) -> Result<Self::Backend, Fault>;

@@ -1,13 +1,20 @@
 //! What the hub sends: queued frames, one stream after the other, and history for the watches that are behind.
 
-use std::{collections::BTreeMap, ops::Bound};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    ops::Bound,
+};
 
 use super::{
     Frame, History, Hub, StreamId, WatchEvent, WatchId,
     index::{WatchIndex, WatchKey},
     stream::Queued,
 };
-use crate::{error::Fault, mvcc::Event, types::Revision};
+use crate::{
+    error::Fault,
+    mvcc::{Event, KvBytes},
+    types::Revision,
+};
 
 /// How many frames a stream gets before the next one has its turn.
 const TURN_FRAMES_MAX: usize = 16;
@@ -31,6 +38,7 @@ impl Hub {
             self.turn.0 = id;
             self.send_queued(id, history, &mut out)?;
         }
+        self.previous.clear();
         Ok(out)
     }
 
@@ -87,17 +95,32 @@ impl Hub {
         let mut sent = Vec::with_capacity(events.len());
         for event in events {
             let replaced = prev_kv && (event.deleted || !event.kv.is_new());
-            let prev_kv = if replaced { history.prev_kv(&event.key, event.at.main)? } else { None };
+            let prev_kv = if replaced { self.previous(&event, history)? } else { None };
             sent.push(WatchEvent { deleted: event.deleted, kv: event.kv, prev_kv });
         }
-        let limit = if fragment { self.options.fragment_bytes_max } else { usize::MAX };
-        let mut parts = split(sent, limit).into_iter().peekable();
+        if !fragment {
+            self.send(
+                key.stream,
+                Frame { watch_id: key.id, revision, events: sent, ..Frame::default() },
+                out,
+            );
+            return Ok(());
+        }
+        let mut parts = split(sent, self.options.fragment_bytes_max).into_iter().peekable();
         while let Some(events) = parts.next() {
             let fragment = parts.peek().is_some();
             let frame = Frame { watch_id: key.id, revision, fragment, events, ..Frame::default() };
             self.send(key.stream, frame, out);
         }
         Ok(())
+    }
+
+    /// The key-value that an event has replaced.
+    fn previous(&mut self, event: &Event, history: &dyn History) -> Result<Option<KvBytes>, Fault> {
+        Ok(match self.previous.entry(event.at) {
+            Entry::Occupied(known) => known.get().clone(),
+            Entry::Vacant(new) => new.insert(history.prev_kv(&event.key, event.at.main)?).clone(),
+        })
     }
 
     /// Reads history once, for the next watch that is behind and for all others that need the same revisions.
@@ -168,23 +191,27 @@ impl Hub {
         served: &BTreeMap<WatchKey, Revision>,
         events: &[Event],
     ) -> BTreeMap<WatchKey, Vec<Event>> {
-        let mut index = WatchIndex::default();
-        let live = |key: &WatchKey| self.streams.get(&key.stream).and_then(|stream| stream.watch(key.id));
-        for key in served.keys() {
-            if let Some(watch) = live(key) {
+        let (mut index, mut wanting) = (WatchIndex::default(), Vec::new());
+        for (key, next) in served {
+            if let Some(watch) = self.streams.get(&key.stream).and_then(|stream| stream.watch(key.id)) {
                 index.insert(&watch.span, *key);
+                wanting.push((*key, *next, watch, Vec::new()));
             }
         }
-        let mut frames: BTreeMap<WatchKey, Vec<Event>> = BTreeMap::new();
         for event in events {
             index.matches(&event.key, |key| {
-                let wants = live(&key).is_some_and(|watch| watch.wants(event.deleted));
-                if wants && served.get(&key).is_some_and(|next| *next <= event.at.main) {
-                    frames.entry(key).or_default().push(event.clone());
+                let Ok(at) = wanting.binary_search_by_key(&key, |(key, ..)| *key) else { return };
+                let (_, next, watch, wanted) = &mut wanting[at];
+                if watch.wants(event.deleted) && *next <= event.at.main {
+                    wanted.push(event.clone());
                 }
             });
         }
-        frames
+        wanting
+            .into_iter()
+            .map(|(key, .., wanted)| (key, wanted))
+            .filter(|(_, wanted)| !wanted.is_empty())
+            .collect()
     }
 }
 

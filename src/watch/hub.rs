@@ -14,8 +14,8 @@ use super::{
 };
 use crate::{
     error::Refusal,
-    mvcc::Event,
-    types::{Instant, KeyRange, Revision},
+    mvcc::{Event, KvBytes},
+    types::{Instant, KeyRange, Revision, SubRevision},
 };
 
 /// Why a watch is refused whose id is taken.
@@ -37,6 +37,8 @@ struct Idle {
 #[derive(Debug)]
 pub struct Hub {
     pub(super) options: HubOptions,
+    /// The options that were given. The limits of bytes in `options` are lower while memory is short.
+    pub(super) given: HubOptions,
     /// The hub has received all events up to this revision.
     pub(super) revision: Revision,
     pub(super) compacted: Revision,
@@ -55,6 +57,8 @@ pub struct Hub {
     pub(super) turn: (StreamId, StreamId),
     /// Whether history was last read for the watch that is the furthest behind.
     pub(super) furthest: bool,
+    /// The previous key-values that this poll has read, for other watches of the same events.
+    pub(super) previous: BTreeMap<SubRevision, Option<KvBytes>>,
     /// Streams whose client waits for progress.
     waiting: BTreeSet<StreamId>,
     idle: BTreeMap<WatchKey, Idle>,
@@ -65,6 +69,7 @@ impl Hub {
     /// A hub for a store at `revision`.
     pub fn new(options: HubOptions, revision: Revision) -> Self {
         Self {
+            given: options,
             options,
             revision,
             compacted: Revision(0),
@@ -77,6 +82,7 @@ impl Hub {
             behind: BTreeSet::new(),
             turn: (StreamId(0), StreamId(0)),
             furthest: false,
+            previous: BTreeMap::new(),
             waiting: BTreeSet::new(),
             idle: BTreeMap::new(),
             idle_due: BTreeSet::new(),
@@ -277,21 +283,23 @@ impl Hub {
     /// Queues one revision's events for the synced watches.
     fn publish(&mut self, events: &[Event]) {
         let revision = events[0].at.main;
-        let mut frames: BTreeMap<WatchKey, Vec<Event>> = BTreeMap::new();
-        for event in events {
+        let mut wanted: Vec<(WatchKey, usize)> = Vec::new();
+        for (at, event) in events.iter().enumerate() {
             self.synced.matches(&event.key, |key| {
                 let watch = self.streams.get(&key.stream).and_then(|stream| stream.watch(key.id));
                 if watch.is_some_and(|watch| watch.next <= revision && watch.wants(event.deleted)) {
-                    frames.entry(key).or_default().push(event.clone());
+                    wanted.push((key, at));
                 }
             });
         }
+        wanted.sort_unstable();
         // Finish one revision before the next: each watch has its events in the queue, or has fallen behind.
-        for (key, events) in frames {
+        for of_watch in wanted.chunk_by(|a, b| a.0 == b.0) {
+            let key = of_watch[0].0;
             if let Some(idle) = self.idle.get_mut(&key) {
                 idle.last_event = self.now;
             }
-            self.push_events(key, revision, events);
+            self.push_events(key, revision, of_watch.iter().map(|(_, at)| events[*at].clone()).collect());
         }
     }
 
@@ -479,7 +487,9 @@ impl Hub {
     fn push(&mut self, id: StreamId, queued: Queued) {
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.queue.push_back(queued);
-            self.reschedule(id);
+            if stream.queue.len() == 1 {
+                self.reschedule(id);
+            }
         }
     }
 

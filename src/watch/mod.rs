@@ -49,6 +49,7 @@
 mod catch_up;
 mod hub;
 mod index;
+mod memory;
 mod stream;
 
 use std::borrow::Cow;

@@ -108,6 +108,11 @@ impl Stream {
         self.in_flight.len() < options.stream_queue_max && self.in_flight_bytes < options.stream_bytes_max
     }
 
+    /// Bytes of the events that the client has not received yet.
+    pub fn bytes(&self) -> usize {
+        self.queued_bytes + self.in_flight_bytes
+    }
+
     /// A frame is handed out.
     pub fn hands_out(&mut self, frame: &Frame) {
         let bytes = frame.events.iter().map(|event| {

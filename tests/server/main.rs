@@ -10,6 +10,7 @@ mod embed;
 mod flags;
 mod http2;
 mod managed;
+mod memory;
 mod names;
 mod observe;
 mod peer;

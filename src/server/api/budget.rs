@@ -36,6 +36,11 @@ impl Budget {
         Arc::new(Self { used: AtomicUsize::new(0), holders: AtomicUsize::new(0), bytes_max })
     }
 
+    /// The bytes that are charged now.
+    pub fn used(&self) -> usize {
+        self.used.load(Ordering::Relaxed)
+    }
+
     /// Starts the charge of an answer over `connection`, with no bytes yet.
     pub fn open(self: &Arc<Self>, connection: Connection) -> Charge {
         Charge { budget: Arc::clone(self), connection, bytes: AtomicUsize::new(0) }

@@ -132,7 +132,7 @@ impl<R: Runtime> Driver<R> {
     ) {
         let mut events = Vec::with_capacity(EVENTS_MAX);
         let mut heard = Vec::with_capacity(EVENTS_MAX);
-        let mut next_tick = clock.now();
+        let (mut next_tick, mut crowded) = (clock.now(), false);
         loop {
             let until_tick = Duration::from_millis(next_tick.since(clock.now()));
             tokio::select! {
@@ -143,9 +143,12 @@ impl<R: Runtime> Driver<R> {
                 () = self.reported.notified() => {}
                 () = clock.sleep(until_tick) => {}
             }
-            // The event that woke this task is rarely alone, so other tasks may first add theirs to the batch. Both
-            // queues are read, whichever woke the task: neither peers nor clients can keep the other waiting.
-            behind_others().await;
+            // Under load, other tasks may first add their events to the batch. For a client that is alone, that would only
+            // wake another thread.
+            if crowded {
+                behind_others().await;
+            }
+            // Both queues are read, whichever woke the task: neither peers nor clients can keep the other waiting.
             while heard.len() < EVENTS_MAX
                 && let Ok(event) = peer_events.try_recv()
             {
@@ -164,7 +167,10 @@ impl<R: Runtime> Driver<R> {
                     return;
                 }
             };
-            core.round(heard.drain(..), self.shared.take().into_iter().chain(events.drain(..)));
+            let reports = self.shared.take();
+            // A report that comes this way is of many entries.
+            crowded = heard.len() + events.len() > 1 || !reports.is_empty();
+            core.round(heard.drain(..), reports.into_iter().chain(events.drain(..)));
             next_tick = core.next_tick;
             drop(core);
             self.turn();
@@ -276,6 +282,7 @@ impl<R: Runtime> Core<R> {
             }
         }
         self.shared.facts.note_raft(self.node.raft());
+        self.shared.stats.log_bytes.set(self.node.log_bytes());
     }
 
     /// Stops the member because a worker has ended. Clients and peers would wait for that worker forever.

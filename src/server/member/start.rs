@@ -28,15 +28,16 @@ use super::{
 use crate::{
     error::Fault,
     lease::ExpirerOptions,
-    node::{Event, Node, NodeOptions},
+    node::{CATCH_UP_SHARE, Event, Node, NodeOptions},
     raft::RaftOptions,
-    runtime::{Clock, Entropy, Local, PeerEvent, Runtime, Task},
+    runtime::{Clock, Entropy, Local, MemoryBudget, Part, PeerEvent, Runtime, Task},
     server::{api::MemberApi as _, settings::MemberOptions},
     state::{AlarmKind, Current},
     storage::{
         Disk, Paths,
         wal::{EndMark, Wal},
     },
+    types::NodeId,
     watch::{Hub, HubOptions},
     wire,
 };
@@ -116,7 +117,7 @@ pub async fn start<R: Runtime>(runtime: R, options: MemberOptions) -> Result<Run
     let peers = runtime.open_peers(&local, peer_tx)?;
     let view = View { roster: machine.roster().clone(), alarms: machine.alarms().get(AlarmKind::None) };
     apply_worker::point_links(&peers, me, &view.roster, &remotes);
-    let node_config = node_config(&options, me, runtime.entropy().next_u64());
+    let node_config = node_config(&options, runtime.memory(), me, runtime.entropy().next_u64());
     let shared = Arc::new(Shared {
         paths,
         me,
@@ -233,6 +234,7 @@ fn hub_worker<R: Runtime>(shared: &Arc<Shared<R>>) -> HubWorker<R> {
     shared.runtime.spawn(watch_worker::distribute(rounds));
     HubWorker {
         out,
+        bytes_max: shared.runtime.memory().share(Part::Watches),
         hub: Hub::new(config, shared.state().store().revision()),
         store: shared.state().store().clone(),
         current: shared.current.clone(),
@@ -262,8 +264,8 @@ fn start_background_tasks<R: Runtime>(handle: &Handle<R>) -> Vec<Task> {
     ]
 }
 
-fn node_config(options: &MemberOptions, me: crate::types::NodeId, seed: u64) -> NodeOptions {
-    let tuning = &options.tuning;
+fn node_config(options: &MemberOptions, memory: MemoryBudget, me: NodeId, seed: u64) -> NodeOptions {
+    let (tuning, log_bytes) = (&options.tuning, memory.share(Part::Log));
     let raft = RaftOptions {
         election_ticks: options.election_ticks,
         persist_ticks_max: options.election_ticks,
@@ -272,6 +274,7 @@ fn node_config(options: &MemberOptions, me: crate::types::NodeId, seed: u64) -> 
         inflight_max: tuning.inflight_max,
         inflight_bytes_max: tuning.inflight_bytes_max,
         committed_bytes_max: tuning.committed_bytes_max,
+        uncommitted_bytes_max: log_bytes,
         // The links report each snapshot that they send, however long that takes.
         snapshot_ticks_max: u64::MAX,
         ..RaftOptions::new(me, seed)
@@ -288,7 +291,7 @@ fn node_config(options: &MemberOptions, me: crate::types::NodeId, seed: u64) -> 
         snapshot_entries: options.snapshot_entries,
         snapshot_bytes: 64 << 20,
         catchup_entries: options.catchup_entries,
-        catchup_bytes: 64 << 20,
+        catchup_bytes: log_bytes as u64 / CATCH_UP_SHARE,
         state_hashes_max: 1024,
         expirer: ExpirerOptions {
             window_revokes_max: tuning.revokes_max,
@@ -302,7 +305,6 @@ fn node_config(options: &MemberOptions, me: crate::types::NodeId, seed: u64) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::NodeId;
 
     /// The node has defaults of its own, with which a cluster works, too.
     #[test]
@@ -310,7 +312,7 @@ mod tests {
         let mut options =
             MemberOptions { election_ticks: 50, pre_vote: false, ..MemberOptions::new("m", "data".into()) };
         options.limits.lease_ttl_min = 8;
-        let NodeOptions { raft, expirer, .. } = node_config(&options, NodeId(1), 0);
+        let NodeOptions { raft, expirer, .. } = node_config(&options, MemoryBudget::default(), NodeId(1), 0);
         assert_eq!((raft.election_ticks, raft.persist_ticks_max, raft.pre_vote), (50, 50, false));
         assert_eq!(expirer.ttl_min, 8);
     }

@@ -108,6 +108,9 @@ pub(crate) struct Stats {
     pub logged: Logged,
     pub leader_changes: Count,
     pub heartbeat_failures: Count,
+    /// Bytes of the committed entries in memory, and of the events that wait for watchers.
+    pub log_bytes: Count,
+    pub watch_bytes: Count,
     pub proposals_pending: Count,
     pub proposals_failed: Count,
     pub slow_reads: Count,

@@ -21,7 +21,7 @@ use crate::{
     server::api::{WatchInput, WatchStream},
     state::Current,
     types::{Instant, Revision},
-    watch::{Frame, Hub, StreamId},
+    watch::{Frame, Hub, StreamId, WatchRequest},
 };
 
 /// Jobs of the hub's worker.
@@ -90,6 +90,8 @@ pub(crate) struct Outlet {
 /// The hub and where its frames go.
 pub(crate) struct HubWorker<R: Runtime> {
     pub hub: Hub,
+    /// How many bytes of events may wait for all streams together.
+    pub bytes_max: usize,
     /// The store that the hub's revisions belong to. [`HubJob::Restored`] replaces it.
     pub store: Arc<Store<Arc<R::Backend>>>,
     pub current: Arc<Current<R::Backend>>,
@@ -107,8 +109,17 @@ pub(crate) struct HubWorker<R: Runtime> {
 
 impl<R: Runtime> HubWorker<R> {
     pub fn work(&mut self, jobs: Vec<HubJob>) {
+        let may_need_memory = jobs.iter().any(|job| match job {
+            HubJob::Input(WatchInput::Asked { request: WatchRequest::Create(create), .. }) => {
+                create.start != Revision(0) && create.start <= self.hub.revision()
+            }
+            job => matches!(job, HubJob::Tick(_) | HubJob::Restored),
+        });
         for job in jobs {
             self.job(job);
+        }
+        if may_need_memory {
+            self.stats.watch_bytes.set(self.hub.share_memory(self.bytes_max) as u64);
         }
         if let Err(fault) = self.hand_out() {
             self.exits.report(Exit::Fault(fault));

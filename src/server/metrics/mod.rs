@@ -15,6 +15,8 @@
 //! Left out: what only Go or bbolt has (`go_*`, rebalance, spill).
 
 mod grpc;
+#[cfg(not(fuzzing))]
+mod memory;
 mod process;
 mod proxy;
 #[cfg(not(fuzzing))]

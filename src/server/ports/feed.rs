@@ -1,12 +1,14 @@
 //! Copies what a member counts into etcd's metrics.
 
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use prometheus::{Histogram, IntCounter};
 
 use super::Production;
 use crate::{
+    runtime::{Part, Runtime as _},
     server::{
+        api::Budget,
         member::{
             Handle,
             context::Shared,
@@ -30,6 +32,33 @@ impl Handle<Production> {
         metrics.on_scrape(move || refresh(&shared, &shown));
     }
 
+    /// Shows how the memory budget is used from now on. `requests` is the share of the API.
+    pub(crate) fn feed_memory_metrics(&self, requests: &Arc<Budget>) {
+        let (budget, shown) = (self.shared.runtime.memory(), self.metrics().add_memory());
+        shown.budget.set(gauge(budget.bytes()));
+        for part in Part::ALL {
+            shown.shares.with_label_values(&[part.name()]).set(gauge(budget.share(part) as u64));
+        }
+        let (shared, requests) = (Arc::downgrade(&self.shared), Arc::clone(requests));
+        self.metrics().on_scrape(move || {
+            let Some(shared) = shared.upgrade() else { return };
+            let state = shared.state();
+            let Some(backend) = shared.exits.check(state.tables().memory()) else { return };
+            let used = |part| match part {
+                Part::Requests => requests.used() as u64,
+                Part::Watches => shared.stats.watch_bytes.get(),
+                Part::Log => shared.stats.log_bytes.get(),
+                Part::Values => state.store().cached_bytes() as u64,
+                Part::BlockCache => backend.block_cache,
+                Part::Memtables => backend.memtables,
+            };
+            let parts = Part::ALL.map(|part| (part.name(), used(part)));
+            for (name, bytes) in parts.into_iter().chain([("table_indexes", backend.table_indexes)]) {
+                shown.used.with_label_values(&[name]).set(gauge(bytes));
+            }
+        });
+    }
+
     fn listen(&self, metrics: &Metrics) {
         let stats = &self.shared.stats;
         let seconds = |observed: &Observed, shown: &Histogram| listen(observed, shown, 1e6);
@@ -51,8 +80,14 @@ impl Handle<Production> {
             (0..count).for_each(|_| shown.observe(micros / 1e6));
         });
         let requests = metrics.server.request_seconds.clone();
+        // To look a histogram up by its labels takes longer than to count in it.
+        let frequent = ["Range", "Put", "Txn"].map(|kind| (kind, OnceLock::new()));
         stats.request_time.listen(move |(kind, success, micros)| {
-            requests.with_label_values(&[kind, as_label(success)]).observe(micros / 1e6);
+            let of_labels = || requests.with_label_values(&[kind, as_label(success)]);
+            match frequent.iter().find(|(known, _)| success && *known == kind) {
+                Some((_, shown)) => shown.get_or_init(of_labels).observe(micros / 1e6),
+                None => of_labels().observe(micros / 1e6),
+            }
         });
         seconds(&stats.watch_created_time, &metrics.server.watch_control_seconds);
         seconds(&stats.watch_sent_time, &metrics.server.watch_stream_seconds);

@@ -11,6 +11,8 @@ pub mod listen;
 #[cfg(not(fuzzing))]
 pub(crate) mod managed;
 #[cfg(not(fuzzing))]
+mod memory_limit;
+#[cfg(not(fuzzing))]
 mod notify;
 #[cfg(not(fuzzing))]
 mod open;

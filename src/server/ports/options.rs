@@ -2,12 +2,13 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use super::{files::Connections, listen::ServeOptions, startup_log::texts};
+use super::{files::Connections, listen::ServeOptions, memory_limit::memory_limit, startup_log::texts};
 use crate::{
     error::Fault,
+    runtime::{MemoryBudget, Part},
     server::{
         member::jwt,
-        settings::{Bcrypt, Config, Limits, MemberOptions, config::InitialState},
+        settings::{Bcrypt, Config, Extensions, Limits, MemberOptions, Tuning, config::InitialState},
     },
     storage::{OsDisk, Paths, wal},
 };
@@ -37,8 +38,29 @@ pub(super) fn client_options(config: &Config, connections: Connections) -> Serve
     }
 }
 
+/// The budget that the flag gives, or else the default for this process.
+pub(super) fn memory_budget(extensions: &Extensions) -> MemoryBudget {
+    let limit = memory_limit();
+    let budget = match extensions.memory_budget_bytes {
+        0 => MemoryBudget::within(limit),
+        bytes => MemoryBudget::of(bytes),
+    };
+    let (budget_bytes, limit_bytes) = (budget.bytes(), limit);
+    if limit.is_some_and(|limit| limit <= budget_bytes) {
+        tracing::warn!(
+            budget_bytes,
+            limit_bytes,
+            "the memory budget leaves nothing of this process's memory limit, so the kernel may kill it: lower \
+             --memory-budget-bytes, or raise the limit"
+        );
+    } else {
+        tracing::info!(budget_bytes, limit_bytes, "set the memory budget");
+    }
+    budget
+}
+
 /// Turns the flags into the options of the member.
-pub(super) fn member_options(config: &Config) -> Result<MemberOptions, Fault> {
+pub(super) fn member_options(config: &Config, memory: MemoryBudget) -> Result<MemberOptions, Fault> {
     let cluster = match config.initial_members() {
         Ok(members) => members,
         // A member that has data does not need them.
@@ -54,7 +76,15 @@ pub(super) fn member_options(config: &Config) -> Result<MemberOptions, Fault> {
         lease_ttl_min: crate::lease::ttl_min(config.election_ms),
         leaderless_max: Duration::from_millis(3 * config.election_ms),
         slow_request: config.warn_unary,
+        range_bytes_max: memory.share(Part::Requests),
         ..Limits::default()
+    };
+    let (usual, values) = (Tuning::default(), memory.share(Part::Values));
+    let tuning = Tuning {
+        values_bytes_max: values,
+        unread_bytes_max: values / 4,
+        inflight_bytes_max: usual.inflight_bytes_max.min(memory.share(Part::Log) / 4),
+        ..usual
     };
     let defaults = MemberOptions::new(&config.name, config.data_dir.clone());
     Ok(MemberOptions {
@@ -75,6 +105,7 @@ pub(super) fn member_options(config: &Config) -> Result<MemberOptions, Fault> {
         snapshot_entries: config.snapshot_count,
         catchup_entries: config.snapshot_catchup_entries,
         limits,
+        tuning,
         strict_reconfig_check: config.strict_reconfig_check,
         learners_max: config.learners_max,
         retention: config.auto_compaction().map_err(|e| Fault::Refused(e.to_string()))?,

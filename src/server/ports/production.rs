@@ -18,7 +18,7 @@ use super::threads::{Stop, Threads};
 use crate::{
     error::Fault,
     membership::{Member, resolved::Resolved},
-    runtime::{Clock, Entropy, Local, PeerEvent, Runtime},
+    runtime::{Clock, Entropy, Local, MemoryBudget, Part, PeerEvent, Runtime},
     server::{
         discovery,
         metrics::Metrics,
@@ -26,7 +26,7 @@ use crate::{
         peer::{self, HttpPeers},
         settings::config::COMPAT_VERSION,
     },
-    storage::{OsDisk, Paths, RocksBackend, SyncOption},
+    storage::{OsDisk, Paths, RocksBackend, RocksOptions, SyncOption},
     types::{ClusterId, Instant, NodeId},
 };
 
@@ -38,6 +38,7 @@ pub struct Production {
     extensive_metrics: bool,
     peer_tls: Arc<Tls>,
     disk: SyncOption<OsDisk>,
+    memory: MemoryBudget,
     metrics: Arc<OnceLock<Arc<Metrics>>>,
     pub(super) threads: Arc<Threads>,
 }
@@ -59,6 +60,7 @@ impl Production {
             extensive_metrics,
             peer_tls,
             disk,
+            memory: MemoryBudget::default(),
             metrics: Arc::default(),
             threads: Arc::default(),
         }
@@ -67,6 +69,20 @@ impl Production {
     /// Starts its workers among `threads`.
     pub(super) fn with_threads(self, threads: Arc<Threads>) -> Self {
         Self { threads, ..self }
+    }
+
+    pub(super) fn with_memory(self, memory: MemoryBudget) -> Self {
+        Self { memory, ..self }
+    }
+
+    fn rocks_options(&self) -> RocksOptions {
+        // Larger memtables make nothing faster, and take longer to flush.
+        const WRITE_BUFFER_MAX: usize = 64 << 20;
+        RocksOptions {
+            block_cache_max: self.memory.share(Part::BlockCache),
+            write_buffer_max: WRITE_BUFFER_MAX.min(self.memory.share(Part::Memtables) / 3),
+            ..RocksOptions::default()
+        }
     }
 
     /// The metrics of the member `id`. Every call returns the same ones.
@@ -95,12 +111,16 @@ impl Runtime for Production {
         self.disk
     }
 
+    fn memory(&self) -> MemoryBudget {
+        self.memory
+    }
+
     fn open_backend(&self, dir: &Path) -> Result<RocksBackend, Fault> {
-        RocksBackend::open(dir, &Default::default())
+        RocksBackend::open(dir, &self.rocks_options())
     }
 
     fn read_backend(&self, dir: &Path) -> Result<Option<RocksBackend>, Fault> {
-        let tables = RocksBackend::open_read_only(dir, &Default::default())?;
+        let tables = RocksBackend::open_read_only(dir, &self.rocks_options())?;
         tables.as_ref().map_or(Ok(()), RocksBackend::check_openable)?;
         Ok(tables)
     }

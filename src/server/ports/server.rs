@@ -5,15 +5,14 @@ use std::{pin::pin, sync::Arc, time::Duration};
 use axum::Router;
 use futures_util::future::BoxFuture;
 use tokio::{sync::watch, task::JoinSet};
-use tower::Service;
 
 use super::{
     Production,
     files::Connections,
     http::{self, Access, Endpoints},
-    listen::{self, Port, ServeOptions},
+    listen::{self, HyperService, Port, ServeOptions},
     open::{Sockets, Transport},
-    options::{client_options, member_options, peer_options},
+    options::{client_options, member_options, memory_budget, peer_options},
     peers::PeerPort,
     startup_log, takeover,
     threads::Threads,
@@ -23,10 +22,10 @@ use crate::{
     error::Fault,
     runtime::Runtime as _,
     server::{
-        api::{Grpc, PerConnection, Spans},
+        api::{Grpc, Spans},
         discovery, gateway,
         member::{Exit, Handle, Running, start},
-        net::{Secure, Tls},
+        net::{Secure, Tls, http2::Respond},
         peer,
         settings::{Config, Extensions, SetLevel, config::InitialState},
     },
@@ -99,10 +98,11 @@ impl Server {
     ) -> Result<Self, Fault> {
         let Host { sockets, connections, set_level, threads, spans } = host;
         let tls = Transport::prepare(&config)?;
-        let runtime = production(&config, &tls).with_threads(threads);
+        let memory = memory_budget(&extensions);
+        let runtime = production(&config, &tls).with_threads(threads).with_memory(memory);
         find_initial_members(&mut config, &runtime.disk(), &tls.peers).await?;
         let config = &config;
-        let options = member_options(config)?;
+        let options = member_options(config, memory)?;
         takeover::at_start_extended(config, &extensions, &tls.peers).await?;
         let (stop, stopped) = watch::channel(false);
         let running = start(runtime.clone(), options).await?;
@@ -115,6 +115,7 @@ impl Server {
         startup_log::addresses(&handle, config);
 
         let grpc = Grpc::with_spans(handle.clone(), spans);
+        handle.feed_memory_metrics(&grpc.budget());
         let gateway = config
             .enable_grpc_gateway
             .then(|| gateway::router(handle.clone(), grpc.clone(), handle.metrics()));
@@ -142,11 +143,11 @@ impl Server {
         let options = client_options(config, connections);
         let secure = Arc::new(Secure::new(Arc::clone(&tls.clients), "client", true));
         for bound in sockets.metrics {
-            let metrics = http::http_router::<Router>(endpoints(true));
+            let metrics = http::http_router::<Grpc<Handle<Production>>>(endpoints(true));
             server.listen(bound.port(&secure, false), metrics, options, &stopped);
         }
         // As in etcd, clients that connect too early wait in the queue of the listener.
-        let http_only = http::http_router::<Router>(endpoints(false)).with_v2(v2);
+        let http_only = http::http_router::<Grpc<Handle<Production>>>(endpoints(false)).with_v2(v2);
         let secure = Arc::new(Secure::new(tls.clients, "client", false));
         let names_are_users = config.client_tls.client_cert_auth;
         server.clients = Some(Box::new(move |server| {
@@ -165,20 +166,14 @@ impl Server {
         Ok(server)
     }
 
-    fn listen<S, B>(&mut self, port: Port, service: S, options: ServeOptions, stopped: &watch::Receiver<bool>)
-    where
-        S: Service<axum::http::Request<hyper::body::Incoming>, Response = axum::http::Response<B>>
-            + PerConnection
-            + Clone
-            + Send
-            + Sync
-            + 'static,
-        S::Future: Send + 'static,
-        S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-        B: hyper::body::Body<Data = bytes::Bytes> + Send + 'static,
-        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-    {
-        self.listeners.spawn(listen::serve(port, service, options, until(stopped.clone())));
+    fn listen(
+        &mut self,
+        port: Port,
+        service: impl HyperService + Respond,
+        options: ServeOptions,
+        stopped: &watch::Receiver<bool>,
+    ) {
+        self.listeners.spawn(listen::serve_grpc(port, service, options, until(stopped.clone())));
     }
 
     pub fn handle(&self) -> &Handle<Production> {

@@ -1,0 +1,70 @@
+//! Finds out how much memory the process may use before the kernel kills it.
+#![allow(clippy::disallowed_methods, reason = "the kernel's files, and no member's")]
+
+use std::{fs, path::Path};
+
+/// The lowest of the machine's memory and the limits of the process's cgroup and those above it. None if the system does
+/// not say.
+pub(super) fn memory_limit() -> Option<u64> {
+    limit_below(Path::new("/"))
+}
+
+fn limit_below(root: &Path) -> Option<u64> {
+    let read = |path: &Path| fs::read_to_string(root.join(path)).unwrap_or_default();
+    let machine = read(Path::new("proc/meminfo")).lines().find_map(|line| {
+        let kib = line.strip_prefix("MemTotal:")?.trim().strip_suffix(" kB")?;
+        kib.parse::<u64>().ok().map(|kib| kib.saturating_mul(1024))
+    });
+    let mut limits = Vec::from_iter(machine);
+    for line in read(Path::new("proc/self/cgroup")).lines() {
+        let (mount, file, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            ["0", "", group] => ("sys/fs/cgroup", "memory.max", group),
+            [_, controllers, group] if controllers.split(',').any(|name| name == "memory") => {
+                ("sys/fs/cgroup/memory", "memory.limit_in_bytes", group)
+            }
+            _ => continue,
+        };
+        // A container may have its own group mounted as the top one, and be told the host's name for it.
+        let groups = Path::new(group.trim_start_matches('/')).ancestors();
+        let texts = groups.map(|group| read(&Path::new(mount).join(group).join(file)));
+        limits.extend(texts.filter_map(|text| text.trim().parse::<u64>().ok()));
+    }
+    limits.into_iter().min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn limit(files: &[(&str, &str)]) -> Option<u64> {
+        let root = tempfile::tempdir().expect("a directory");
+        for (path, text) in files {
+            let path = root.path().join(path);
+            fs::create_dir_all(path.parent().expect("it has a parent")).expect("there is room");
+            fs::write(path, text).expect("there is room");
+        }
+        limit_below(root.path())
+    }
+
+    #[test]
+    fn the_lowest_limit_counts() {
+        let machine = ("proc/meminfo", "MemTotal:        8000 kB\nMemFree: 1 kB\n");
+        assert_eq!((limit(&[]), limit(&[machine])), (None, Some(8_192_000)));
+        let pod = [
+            machine,
+            ("proc/self/cgroup", "0::/kubepods/pod/etcd\n"),
+            ("sys/fs/cgroup/kubepods/pod/etcd/memory.max", "max\n"),
+            ("sys/fs/cgroup/kubepods/pod/memory.max", "5000\n"),
+            ("sys/fs/cgroup/kubepods/memory.max", "7000\n"),
+        ];
+        assert_eq!(limit(&pod), Some(5000));
+        let namespaced = [machine, ("proc/self/cgroup", "0::/\n"), ("sys/fs/cgroup/memory.max", "6000\n")];
+        assert_eq!(limit(&namespaced), Some(6000));
+    }
+
+    #[test]
+    fn version_1_has_limits_too() {
+        let groups = ("proc/self/cgroup", "5:cpu,cpuacct:/other\n4:memory:/docker/1f2e\n0::/\n");
+        assert_eq!(limit(&[groups, ("sys/fs/cgroup/memory/memory.limit_in_bytes", "4000\n")]), Some(4000));
+    }
+}
