@@ -1,4 +1,4 @@
-//! Clients whose frames hyper would not take as they are, at a member and at a `grpc-proxy`.
+//! Clients whose frames h2 would not take as they are, at a member and at a `grpc-proxy`.
 
 use std::collections::BTreeMap;
 
@@ -27,6 +27,7 @@ const PING: u8 = 6;
 const GOAWAY: u8 = 7;
 const WINDOW_UPDATE: u8 = 8;
 const END_STREAM: u8 = 1;
+const ACK: u8 = 1;
 const END_HEADERS: u8 = 4;
 
 fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
@@ -137,8 +138,7 @@ fn create(key: Vec<u8>) -> WatchRequest {
     WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
 }
 
-/// The client takes no responses at first, so the server stops reading. The two streams take turns, so their frames
-/// can't be merged.
+/// The client takes no responses at first, so the handlers stop reading.
 #[tokio::test]
 async fn thousands_of_small_messages_may_wait_unread() {
     const MESSAGES: usize = 8_000;
@@ -150,8 +150,12 @@ async fn thousands_of_small_messages_may_wait_unread() {
         let mut client = Client::connect(&Security::default(), url).await;
         let calls =
             [call(1, "/etcdserverpb.Lease/LeaseKeepAlive", b""), call(3, "/etcdserverpb.Watch/Watch", b"")];
-        client.send(&[window(0), calls.concat(), both.repeat(MESSAGES), frame(PING, 0, 0, &[0; 8])]).await;
+        // The server's windows count once its settings are acknowledged.
+        client.send(&[window(0), frame(PING, 0, 0, &[0; 8])]).await;
         client.read_until(|client| client.pongs == 1).await;
+        let acknowledged = frame(SETTINGS, ACK, 0, &[]);
+        client.send(&[acknowledged, calls.concat(), both.repeat(MESSAGES), frame(PING, 0, 0, &[0; 8])]).await;
+        client.read_until(|client| client.pongs == 2).await;
         client.send(&[window(1 << 30), frame(WINDOW_UPDATE, 0, 0, &(1_u32 << 30).to_be_bytes())]).await;
         client.read_until(|client| client.messages(1) == MESSAGES && client.messages(3) == MESSAGES).await;
     }

@@ -10,7 +10,7 @@ use crate::{
         discovery::srv::Endpoint,
         net::{Listener, Reach, Secure, Security, Tls, self_signed, without_name},
         ports::{
-            listen::{Port, ServeOptions, serve},
+            listen::{Port, ServeOptions, serve, serve_grpc},
             notify,
         },
         proxy::grpc::{Experimental, Options, Proxy},
@@ -167,6 +167,6 @@ pub async fn start(flags: &Flags) -> Result<Infallible, Failure> {
     }
     tracing::info!(address = flags.text("listen-addr"), "started gRPC proxy");
     notify("READY=1");
-    serve(port, proxy, options, std::future::pending()).await;
+    serve_grpc(port, proxy, options, std::future::pending()).await;
     Err(refused("listener closed unexpectedly"))
 }

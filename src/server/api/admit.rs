@@ -3,7 +3,7 @@
 
 use std::future::Future;
 
-use tonic::metadata::MetadataMap;
+use tonic::{codegen::http::HeaderValue, metadata::MetadataMap};
 
 use super::{MemberApi, Stage, stages};
 use crate::error::Refusal;
@@ -17,6 +17,11 @@ pub(super) enum OnLearner {
     Refuse,
 }
 
+/// The first value of a header. A request has so few that to look at each is faster than to parse and hash `name`.
+pub(super) fn header<'m>(metadata: &'m MetadataMap, name: &str) -> Option<&'m HeaderValue> {
+    metadata.as_ref().iter().find(|(key, _)| key.as_str() == name).map(|(_, value)| value)
+}
+
 /// Refuses a call that this member may not serve now. The checks come in etcd's order.
 pub(super) fn admit<M: MemberApi>(
     member: &M,
@@ -27,7 +32,7 @@ pub(super) fn admit<M: MemberApi>(
     if learner == OnLearner::Refuse && member.is_learner() {
         return Err(Refusal::NotSupportedForLearner);
     }
-    if let Some(version) = metadata.get("client-api-version")
+    if let Some(version) = header(metadata, "client-api-version")
         && std::str::from_utf8(version.as_bytes()).is_err()
     {
         return Err(Refusal::InvalidClientApiVersion);
@@ -42,7 +47,7 @@ pub(super) fn admit<M: MemberApi>(
 
 /// Whether the client asked to be refused while there is no leader.
 pub(super) fn wants_leader(metadata: &MetadataMap) -> bool {
-    metadata.get("hasleader").is_some_and(|value| value.as_bytes() == b"true")
+    header(metadata, "hasleader").is_some_and(|value| value.as_bytes() == b"true")
 }
 
 /// Waits until a stream must end, and returns why: the member stops or was removed, or the client wants a leader and

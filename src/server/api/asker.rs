@@ -104,10 +104,6 @@ impl Connection {
 
 /// A service that treats each connection apart.
 pub trait PerConnection {
-    /// Whether the service passes its requests through `net::inbox::receive`, which is private to this crate.
-    #[doc(hidden)]
-    const READS_INBOXES: bool = false;
-
     /// The same service, for the requests that come over `connection`.
     fn over(&self, connection: &Connection) -> Self;
 }

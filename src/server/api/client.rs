@@ -6,7 +6,8 @@
 //!
 //! A proposal carries the user and the authorization revision, and is checked when it is applied. A read is checked
 //! before it runs, and refused if permissions changed while it ran. While authorization is off, all this costs an
-//! atomic load and a look at the headers.
+//! atomic load and a look at the headers. What is awaited only while it is on is boxed, so that each request's future stays
+//! small.
 
 use std::{future::Future, sync::Arc};
 
@@ -51,7 +52,7 @@ impl Credentials {
 }
 
 fn token(metadata: &MetadataMap) -> Option<&str> {
-    let value = TOKEN_KEYS.into_iter().find_map(|key| metadata.get(key))?;
+    let value = TOKEN_KEYS.into_iter().find_map(|key| admit::header(metadata, key))?;
     // A value that is not text counts as an invalid token, not as a missing one.
     let token = value.to_str().unwrap_or_default();
     Some(token.strip_prefix("Bearer ").unwrap_or(token))
@@ -92,7 +93,7 @@ impl<'m, M: MemberApi> Client<'m, M> {
             return Ok(Who::default());
         }
         match &self.credentials {
-            Credentials { token: Some(token), .. } => self.member.who(token).await,
+            Credentials { token: Some(token), .. } => Box::pin(self.member.who(token)).await,
             Credentials { token: None, name: Some(CommonName(name)) } => {
                 let revision = self.member.users().await.revision();
                 Ok(Who { user: name.to_string(), revision })
@@ -127,7 +128,7 @@ impl<'m, M: MemberApi> Client<'m, M> {
         let checked = match self.member.auth_revision() {
             None => None,
             // Where an old revision was enough, only changes from now on matter.
-            Some(now) => Some(self.need(&needs()).await?.revision.max(now)),
+            Some(now) => Some(Box::pin(self.need(&needs())).await?.revision.max(now)),
         };
         stages::passed(Stage::Authorize);
         let found = read.await?;

@@ -17,7 +17,7 @@ use tokio::{
     time::Instant,
 };
 use tonic::{
-    Code, Status,
+    Code, Request, Response, Status,
     body::Body,
     codegen::{Body as HttpBody, BoxFuture, CompressionEncoding, Service, StdError, http},
 };
@@ -33,13 +33,18 @@ use super::{
     request_summary,
     spans::Spans,
     tally::Tally,
+    unary::{self, Answered, Asked},
 };
 use crate::{
     go,
     wire::{
         etcdserverpb::{
-            auth_server::AuthServer, cluster_server::ClusterServer, kv_server::KvServer,
-            lease_server::LeaseServer, maintenance_server::MaintenanceServer, watch_server::WatchServer,
+            auth_server::AuthServer,
+            cluster_server::ClusterServer,
+            kv_server::{Kv as _, KvServer},
+            lease_server::LeaseServer,
+            maintenance_server::MaintenanceServer,
+            watch_server::WatchServer,
         },
         v3electionpb::election_server::ElectionServer,
         v3lockpb::lock_server::LockServer,
@@ -50,55 +55,8 @@ use crate::{
 /// [`crate::server::settings::Limits::message_bytes_max`] is refused. Answers have no limit.
 #[derive(Clone, Debug)]
 pub struct Grpc<M> {
-    services: Arc<Services<M>>,
-}
-
-/// Shared, because cloning all services for each request would cost more than finding the right one.
-#[derive(Debug)]
-struct Services<M> {
-    handlers: Handlers<M>,
-    message_bytes_max: usize,
-    slow_request: Duration,
     api: Arc<Api<M>>,
     spans: Option<Arc<Spans>>,
-}
-
-#[derive(Debug)]
-struct Handlers<M> {
-    kv: KvServer<Api<M>>,
-    watch: WatchServer<Api<M>>,
-    lease: LeaseServer<Api<M>>,
-    cluster: ClusterServer<Api<M>>,
-    maintenance: MaintenanceServer<Api<M>>,
-    auth: AuthServer<Api<M>>,
-    lock: LockServer<Api<M>>,
-    election: ElectionServer<Api<M>>,
-    health: HealthServer<Serving<M>>,
-}
-
-impl<M: MemberApi> Handlers<M> {
-    fn new(api: &Arc<Api<M>>, health: &Arc<Serving<M>>, message_bytes_max: usize) -> Self {
-        // The generated services have these methods, and no trait for them.
-        macro_rules! service {
-            ($service:ident, $handler:expr) => {
-                $service::from_arc(Arc::clone($handler))
-                    .max_decoding_message_size(message_bytes_max)
-                    .accept_compressed(CompressionEncoding::Gzip)
-                    .send_compressed(CompressionEncoding::Gzip)
-            };
-        }
-        Self {
-            kv: service!(KvServer, api),
-            watch: service!(WatchServer, api),
-            lease: service!(LeaseServer, api),
-            cluster: service!(ClusterServer, api),
-            maintenance: service!(MaintenanceServer, api),
-            auth: service!(AuthServer, api),
-            lock: service!(LockServer, api),
-            election: service!(ElectionServer, api),
-            health: service!(HealthServer, health),
-        }
-    }
 }
 
 impl<M: MemberApi> Grpc<M> {
@@ -109,23 +67,13 @@ impl<M: MemberApi> Grpc<M> {
 
     /// The same, with traces of requests.
     pub fn with_spans(member: M, spans: Option<Arc<Spans>>) -> Self {
-        Self::of(Api::new(member), spans)
-    }
-
-    fn of(api: Api<M>, spans: Option<Arc<Spans>>) -> Self {
-        let message_bytes_max = api.member.limits().message_bytes_max();
-        let slow_request = api.member.limits().slow_request;
-        let health = Arc::new(Serving { member: api.member.clone() });
-        let api = Arc::new(api);
-        let handlers = Handlers::new(&api, &health, message_bytes_max);
-        let services = Services { handlers, message_bytes_max, slow_request, api, spans };
-        Self { services: Arc::new(services) }
+        Self { api: Arc::new(Api::new(member)), spans }
     }
 
     /// The memory for requests and answers, which other APIs of the member share.
     #[cfg(not(fuzzing))]
     pub(crate) fn budget(&self) -> Arc<super::Budget> {
-        Arc::clone(&self.services.api.budget)
+        Arc::clone(&self.api.budget)
     }
 
     /// Wraps the services in a router, for callers that need one. Each request counts as a connection of its own.
@@ -143,7 +91,7 @@ impl PerConnection for axum::Router {
 
 impl<M: MemberApi> PerConnection for Grpc<M> {
     fn over(&self, connection: &Connection) -> Self {
-        Self::of(self.services.api.over(connection), self.services.spans.clone())
+        Self { api: Arc::new(self.api.over(connection)), spans: self.spans.clone() }
     }
 }
 
@@ -162,7 +110,6 @@ where
     }
 
     fn call(&mut self, mut request: http::Request<B>) -> Answer {
-        let services = &*self.services;
         let uri = request.uri().clone();
         let (service, method) = split(uri.path());
         let intake = match (service, method) {
@@ -170,32 +117,23 @@ where
             (_, "Watch" | "LeaseKeepAlive") => Intake::Messages,
             (_, _) => Intake::InTurn,
         };
-        let Api { budget, connection, .. } = &*services.api;
+        let Api { member, budget, connection, .. } = &*self.api;
+        let message_bytes_max = member.limits().message_bytes_max();
         let taken = Taken::new(budget.open(connection.clone()));
-        let traced = services.spans.as_ref().and_then(|spans| spans.begin(&uri, request.headers()));
+        let traced = self.spans.as_ref().and_then(|spans| spans.begin(&uri, request.headers()));
         // As in etcd, only a client whose request is compressed gets a compressed answer.
         let zipped = request.headers().contains_key(&ENCODING);
         if !zipped {
             request.headers_mut().remove(&ACCEPTED);
         }
-        let unzipped_max = zipped.then_some(services.message_bytes_max);
+        let unzipped_max = zipped.then_some(message_bytes_max);
         let request = request.map(|body| Metered::new(body, taken.clone(), intake, unzipped_max));
-        let handlers = &services.handlers;
-        let inner = match service {
-            "etcdserverpb.KV" => handlers.kv.clone().call(request),
-            "etcdserverpb.Watch" => handlers.watch.clone().call(request),
-            "etcdserverpb.Lease" => handlers.lease.clone().call(request),
-            "etcdserverpb.Cluster" => handlers.cluster.clone().call(request),
-            "etcdserverpb.Maintenance" => handlers.maintenance.clone().call(request),
-            "etcdserverpb.Auth" => handlers.auth.clone().call(request),
-            "v3lockpb.Lock" => handlers.lock.clone().call(request),
-            "v3electionpb.Election" => handlers.election.clone().call(request),
-            "grpc.health.v1.Health" if method == "List" => health::list(request, services.message_bytes_max),
-            "grpc.health.v1.Health" => handlers.health.clone().call(request),
-            service => {
-                let status = Status::unimplemented(format!("unknown service {service}"));
-                Box::pin(std::future::ready(Ok(status.into_http())))
-            }
+        let api = Arc::clone(&self.api);
+        let inner = match (service, method) {
+            (KV, "Range") if !zipped => directly(api, request, |api, request| api.range(request)),
+            (KV, "Put") if !zipped => directly(api, request, |api, request| api.put(request)),
+            (KV, "Txn") if !zipped => directly(api, request, |api, request| api.txn(request)),
+            _ => by_tonic(api, request),
         };
         let inner = match traced {
             Some(traced) => Box::pin(traced.run(inner)),
@@ -203,9 +141,78 @@ where
         };
         // Others wait for an event, or go on for as long as the client likes.
         let one_answer = intake == Intake::InTurn;
-        let expected = if one_answer { services.slow_request } else { Duration::MAX };
-        let (started, message_bytes_max) = (Instant::now(), services.message_bytes_max);
-        Answer { inner, taken, uri, message_bytes_max, started, expected }
+        let expected = if one_answer { member.limits().slow_request } else { Duration::MAX };
+        Answer { inner, taken, uri, message_bytes_max, started: Instant::now(), expected }
+    }
+}
+
+const KV: &str = "etcdserverpb.KV";
+
+type Answering = BoxFuture<http::Response<Body>, Infallible>;
+
+/// A method of [`Api`] that takes one message and returns one.
+type Handler<M, Q, A> =
+    for<'a> fn(&'a Api<M>, Request<Q>) -> futures_util::future::BoxFuture<'a, Result<Response<A>, Status>>;
+
+/// Serves a request without tonic's layers if it is as usual: one small and valid message that has come whole.
+fn directly<M, B, Q, A>(
+    api: Arc<Api<M>>,
+    mut request: http::Request<Metered<B>>,
+    handler: Handler<M, Q, A>,
+) -> Answering
+where
+    M: MemberApi,
+    B: HttpBody<Data = Bytes, Error: Into<StdError> + Send + 'static> + Send + Unpin + 'static,
+    Q: Asked,
+    A: Answered,
+{
+    Box::pin(async move {
+        let message = match request.body_mut().whole().await {
+            Ok(whole) => {
+                whole.and_then(|whole| unary::decode(whole, api.member.limits().message_bytes_max()))
+            }
+            Err(error) => return Ok(Status::from_error(error).into_http()),
+        };
+        let Some(message) = message else { return by_tonic(api, request).await };
+        let answer = handler(&api, Request::from_http(request.map(|_| message)));
+        Ok(answer.await.and_then(unary::encode).unwrap_or_else(Status::into_http))
+    })
+}
+
+/// Has the generated service for the request's path serve it. To make one costs no more than to clone one.
+fn by_tonic<M, B>(api: Arc<Api<M>>, request: http::Request<Metered<B>>) -> Answering
+where
+    M: MemberApi,
+    B: HttpBody<Data = Bytes, Error: Into<StdError> + Send + 'static> + Send + Unpin + 'static,
+{
+    let message_bytes_max = api.member.limits().message_bytes_max();
+    // The generated services have these methods, and no trait for them.
+    macro_rules! serve {
+        ($service:ident, $handler:expr) => {
+            $service::from_arc($handler)
+                .max_decoding_message_size(message_bytes_max)
+                .accept_compressed(CompressionEncoding::Gzip)
+                .send_compressed(CompressionEncoding::Gzip)
+                .call(request)
+        };
+    }
+    match split(request.uri().path()) {
+        (KV, _) => serve!(KvServer, api),
+        ("etcdserverpb.Watch", _) => serve!(WatchServer, api),
+        ("etcdserverpb.Lease", _) => serve!(LeaseServer, api),
+        ("etcdserverpb.Cluster", _) => serve!(ClusterServer, api),
+        ("etcdserverpb.Maintenance", _) => serve!(MaintenanceServer, api),
+        ("etcdserverpb.Auth", _) => serve!(AuthServer, api),
+        ("v3lockpb.Lock", _) => serve!(LockServer, api),
+        ("v3electionpb.Election", _) => serve!(ElectionServer, api),
+        ("grpc.health.v1.Health", "List") => health::list(request, message_bytes_max),
+        ("grpc.health.v1.Health", _) => {
+            serve!(HealthServer, Arc::new(Serving { member: api.member.clone() }))
+        }
+        (service, _) => {
+            let status = Status::unimplemented(format!("unknown service {service}"));
+            Box::pin(std::future::ready(Ok(status.into_http())))
+        }
     }
 }
 
@@ -222,7 +229,7 @@ fn split(path: &str) -> (&str, &str) {
 
 /// A handler's answer, or tonic's own error with etcd's text.
 pub struct Answer {
-    inner: BoxFuture<http::Response<Body>, Infallible>,
+    inner: Answering,
     /// Holds the request's memory and place until it has been answered.
     taken: Arc<Taken>,
     uri: http::Uri,
@@ -294,7 +301,11 @@ impl Answer {
 /// Ties the charge of an answer to the answer's bytes. The body itself may be dropped long before they are sent.
 fn hold(mut response: http::Response<Body>) -> http::Response<Body> {
     match response.extensions_mut().remove::<Arc<Charge>>() {
-        Some(charge) => response.map(|body| Body::new(Held { body, charge })),
+        Some(charge) => {
+            let long =
+                charge.bytes() > ENCODED_HERE_MAX && response.extensions().get::<unary::Chunked>().is_none();
+            response.map(|body| Body::new(Held { body, charge, long }))
+        }
         None => response,
     }
 }
@@ -303,10 +314,12 @@ fn hold(mut response: http::Response<Body>) -> http::Response<Body> {
 struct Held {
     body: Body,
     charge: Arc<Charge>,
+    /// Whether it takes long to encode.
+    long: bool,
 }
 
-/// A message is encoded all at once when its body is polled. Above this size that takes long, so the thread's other
-/// tasks are moved to another thread first.
+/// A message is encoded when its body is polled. Above this size that takes long, so the thread's other tasks are moved
+/// to another thread first, unless it is encoded in chunks.
 const ENCODED_HERE_MAX: usize = 1 << 20;
 
 impl HttpBody for Held {
@@ -317,10 +330,10 @@ impl HttpBody for Held {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Self { body, charge } = &mut *self;
+        let Self { body, charge, long } = &mut *self;
         let encode = || Pin::new(body).poll_frame(context);
         let threads = || Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
-        let apart = charge.bytes() > ENCODED_HERE_MAX && threads();
+        let apart = *long && threads();
         let frame = ready!(if apart { block_in_place(encode) } else { encode() });
         let hold = |bytes| Bytes::from_owner(Charged { bytes, _charge: charge.clone() });
         Poll::Ready(frame.map(|frame| frame.map(|frame| frame.map_data(hold))))

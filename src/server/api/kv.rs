@@ -1,5 +1,7 @@
 //! The KV service: ranges, puts, deletes, transactions and compactions.
 
+use std::pin::pin;
+
 use futures_util::stream::{BoxStream, StreamExt};
 use tonic::{Request, Response, Status};
 
@@ -49,11 +51,12 @@ impl<M: MemberApi> Kv for Api<M> {
         let timer = Timer::request(&self.member, "Range");
         self.confirm(serializable).await?;
         if request.range.end != RangeEnd::Single {
-            self.connection.room().await;
+            Box::pin(self.connection.room()).await;
         }
         let mut charge = self.budget.open(self.connection.clone());
-        let read = self.member.range(&request, &mut charge);
-        let found = client.read(|| Need::of_range(&request), read).await?;
+        // Pinned here, the future is not copied into that of `read`.
+        let found =
+            client.read(|| Need::of_range(&request), pin!(self.member.range(&request, &mut charge))).await?;
         timer.succeeded();
         let header = convert::at(self.member.header(), found.revision);
         Ok(tallied(charge.attach(convert::range(header, found))))
@@ -102,11 +105,11 @@ impl<M: MemberApi> Kv for Api<M> {
             }
             Kind::Read => {
                 self.member.read_barrier().await?;
-                let read = self.member.read_txn(&request, &mut charge);
+                let read = Box::pin(self.member.read_txn(&request, &mut charge));
                 (client.read(needs, read).await?, self.member.header())
             }
             Kind::SerializableRead => {
-                let read = self.member.read_txn(&request, &mut charge);
+                let read = Box::pin(self.member.read_txn(&request, &mut charge));
                 (client.read(needs, read).await?, self.member.header())
             }
         };

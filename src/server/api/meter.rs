@@ -15,6 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use http_body_util::BodyExt as _;
 use hyper::body::Frame;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit};
 use tonic::{
@@ -72,6 +73,8 @@ pub(super) struct Metered<B> {
     /// The newest frame, held back until the next one comes or has to be waited for. If it is the last one, it is held
     /// back until the request has a place.
     held: Option<Frame<Bytes>>,
+    /// A frame that [`Metered::whole`] has looked at. It is passed on next.
+    peeked: Option<Frame<Bytes>>,
     ended: bool,
     received: usize,
     place: Place,
@@ -90,7 +93,17 @@ impl<B> Metered<B> {
     pub fn new(body: B, taken: Arc<Taken>, intake: Intake, unzipped_max: Option<usize>) -> Self {
         let messages = (intake == Intake::Messages).then(Messages::default);
         let place = if intake == Intake::InTurn { Place::Wanted } else { Place::Settled };
-        Self { body, taken, messages, held: None, ended: false, place, unzipped_max, received: 0 }
+        Self {
+            body,
+            taken,
+            messages,
+            held: None,
+            peeked: None,
+            ended: false,
+            place,
+            unzipped_max,
+            received: 0,
+        }
     }
 
     /// Passes on a frame; keeps the first one.
@@ -122,6 +135,16 @@ impl<B> Metered<B> {
     }
 }
 
+impl<B: HttpBody<Data = Bytes, Error: Into<StdError>> + Unpin> Metered<B> {
+    /// Waits for the first frame, and returns its bytes if they are the whole body. It can still be read afterwards.
+    pub async fn whole(&mut self) -> Result<Option<Bytes>, StdError> {
+        let first = self.frame().await.transpose()?;
+        let whole = first.as_ref().and_then(Frame::data_ref).filter(|_| self.is_end_stream()).cloned();
+        self.peeked = first;
+        Ok(whole)
+    }
+}
+
 impl<B> HttpBody for Metered<B>
 where
     B: HttpBody<Data = Bytes> + Unpin,
@@ -135,6 +158,9 @@ where
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
         let this = &mut *self;
+        if let Some(frame) = this.peeked.take() {
+            return Poll::Ready(Some(Ok(frame)));
+        }
         while !this.ended {
             let passed = match Pin::new(&mut this.body).poll_frame(context) {
                 Poll::Pending if this.held.is_none() => return Poll::Pending,
@@ -164,7 +190,7 @@ where
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream() && self.ended && self.held.is_none()
+        self.body.is_end_stream() && self.ended && self.held.is_none() && self.peeked.is_none()
     }
 }
 

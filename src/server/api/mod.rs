@@ -49,6 +49,8 @@ mod stages;
 mod status;
 mod tally;
 mod timer;
+#[cfg(not(madsim))]
+mod unary;
 mod v2;
 mod v2v3;
 pub(crate) mod version;

@@ -42,6 +42,12 @@ pub(crate) async fn check<M: MemberApi>(member: &M, cost: u64) -> Result<(), Ref
     if member.db_size().saturating_add(cost) < member.limits().quota_bytes_max {
         return Ok(());
     }
+    // Boxed, since it is rare and large.
+    Box::pin(raise_alarm(member)).await;
+    Err(Refusal::NoSpace)
+}
+
+async fn raise_alarm<M: MemberApi>(member: &M) {
     let alarm = Alarm { member: member.header().member, kind: AlarmKind::NoSpace };
     if !member.status().alarms.contains(&alarm) {
         tracing::warn!(
@@ -53,5 +59,4 @@ pub(crate) async fn check<M: MemberApi>(member: &M, cost: u64) -> Result<(), Ref
         // it again.
         let _ = member.propose(Who::default(), Command::Alarm { action: AlarmAction::Activate, alarm }).await;
     }
-    Err(Refusal::NoSpace)
 }

@@ -122,6 +122,7 @@ where
                     return;
                 }
                 Step::Frames(count) => {
+                    let header = convert::full(member.header());
                     for frame in frames.drain(..) {
                         let work = match frame.created {
                             true => Work::WatchCreated,
@@ -129,7 +130,7 @@ where
                         };
                         // The stream goes on behind the `yield` when the connection can take more.
                         let _timer = Timer::start(&member, work);
-                        yield Ok(kv::watch_response(frame, convert::full(member.header())));
+                        yield Ok(kv::watch_response(frame, header));
                     }
                     watches.send(WatchInput::Drained(watches.id, count));
                 }

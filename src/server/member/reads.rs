@@ -69,6 +69,16 @@ impl<R: Runtime> Handle<R> {
         if request.range.end == RangeEnd::Single {
             return self.checked(store.range_within(request, &mut |bytes| charge.grow(bytes)));
         }
+        // Boxed, so that the future of a read of one key is small.
+        Box::pin(self.read_in_pieces(store, request, charge)).await
+    }
+
+    async fn read_in_pieces(
+        &self,
+        store: &Arc<Store<Arc<R::Backend>>>,
+        request: &RangeRequest,
+        charge: &mut Charge,
+    ) -> Result<RangeResponse, Refusal> {
         let cursor = self.checked(store.range_cursor(request))?;
         let mut reading = Reading::<R> { cursor, found: RangeResponse::default(), charge: charge.take() };
         let (found, charged) = match self.checked(reading.step())? {

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use hyper::{
     HeaderMap,
     body::{Body, Frame, SizeHint},
+    header::HeaderName,
 };
 use prometheus::{Histogram, IntCounter, IntCounterVec};
 use tokio::time::Instant;
@@ -106,6 +107,8 @@ const CLIENT_VERSIONS_MAX: usize = 16;
 
 /// The label of a client that sends no version, and the versions that most clients send.
 const USUAL_VERSIONS: [&str; 4] = ["unknown", "3.4", "3.5", "3.6"];
+
+static CLIENT_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 
 /// One method's counters, and those that it shares with others.
 struct Method {
@@ -200,7 +203,7 @@ impl GrpcMetrics {
     pub fn begin(&self, path: &str, headers: &HeaderMap) -> Option<Call> {
         let method = Arc::clone(self.methods.get(path)?);
         method.started.inc();
-        let version = headers.get("client-api-version").and_then(|value| value.to_str().ok());
+        let version = headers.get(&CLIENT_VERSION).and_then(|value| value.to_str().ok());
         let label = self.version_label(version);
         let of_label = || self.client_requests.with_label_values(&[method.kind, label]);
         match USUAL_VERSIONS.iter().position(|usual| *usual == label) {
@@ -247,7 +250,7 @@ impl Call {
 
 /// The code that headers or trailers carry.
 fn code_of(headers: &HeaderMap) -> Option<usize> {
-    let code = headers.get("grpc-status")?.to_str().ok()?.parse::<usize>().ok()?;
+    let code = headers.get(tonic::Status::GRPC_STATUS)?.to_str().ok()?.parse::<usize>().ok()?;
     Some(if code < CODES.len() { code } else { UNKNOWN })
 }
 

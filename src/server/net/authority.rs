@@ -1,26 +1,23 @@
-//! Removes each `:authority` that hyper would refuse. grpc-go serves any, and etcd's clients send all sorts: an endpoint
-//! with its scheme, the path of a socket, a list such as `#initially=[http://a:2379;http://b:2379]`. hyper serves a
+//! Removes each `:authority` that h2 would refuse. grpc-go serves any, and etcd's clients send all sorts: an endpoint
+//! with its scheme, the path of a socket, a list such as `#initially=[http://a:2379;http://b:2379]`. h2 serves a
 //! request that has none.
 //!
-//! A removed field does not get into hyper's dynamic table either, so the indexes of the entries before it are one less
+//! A removed field does not get into h2's dynamic table either, so the indexes of the entries before it are one less
 //! there than for the client:
 //!
 //! ```text
 //!   client's table   62 te   63 :authority   64 content-type        fields   63  64  62
-//!   hyper's table    62 te                   63 content-type                     63  62
+//!   h2's table       62 te                   63 content-type                     63  62
 //! ```
 //!
-//! Both tables have the same size limit and evict the oldest entry first. So hyper's has every other entry that the
+//! Both tables have the same size limit and evict the oldest entry first. So h2's has every other entry that the
 //! client's has, and no sizes need to be counted here.
 
 use std::{collections::VecDeque, sync::LazyLock};
 
 use hyper::http::uri::Authority;
 
-use super::{
-    hpack::{FIRST_DYNAMIC, Field, Form, Known, Text},
-    inbox::STREAMING_PATHS,
-};
+use super::hpack::{FIRST_DYNAMIC, Field, Form, Known, Text};
 
 /// The most entries that a dynamic table can have: 4,096 bytes, and at least 32 for each.
 const ENTRIES_MAX: usize = 128;
@@ -30,80 +27,65 @@ const AUTHORITY_BYTES_MAX: usize = 512;
 
 /// What a field is, as far as that matters here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+enum Kind {
     Authority,
     RemovedAuthority,
-    Path,
-    /// One of [`STREAMING_PATHS`].
-    StreamingPath,
-    ContentLength,
     Other,
 }
 
-static NAMES: LazyLock<[(Known, Kind); 3]> = LazyLock::new(|| {
-    [(":authority", Kind::Authority), (":path", Kind::Path), ("content-length", Kind::ContentLength)]
-        .map(|(name, kind)| (Known::new(name), kind))
-});
-
-static PATHS: LazyLock<Vec<Known>> = LazyLock::new(|| STREAMING_PATHS.map(Known::new).into());
+static AUTHORITY: LazyLock<Known> = LazyLock::new(|| Known::new(":authority"));
 
 /// The client's dynamic table.
 #[derive(Debug, Default)]
 pub(super) struct Table {
     /// The newest first. The last ones may be evicted, but then the client does not refer to them.
     entries: VecDeque<Kind>,
-    /// Whether hyper's table has ever lacked an entry.
+    /// Whether h2's table has ever lacked an entry.
     differs: bool,
     /// The last authority that was kept, as it was sent. Some clients send it with each request.
     accepted: Vec<u8>,
 }
 
 impl Table {
-    /// Writes a field as hyper is to get it, if at all. Returns None if more of it has to arrive first.
-    pub fn repair(&mut self, field: &Field<'_>, out: &mut Vec<u8>) -> Option<Kind> {
+    /// Writes a field as h2 is to get it, if at all. Returns false if more of it has to arrive first.
+    pub fn repair(&mut self, field: &Field<'_>, out: &mut Vec<u8>) -> bool {
         if field.form == Form::Resize {
             field.write(field.index, out);
-            return Some(Kind::Other);
+            return true;
         }
         let named = field.name.map_or_else(|| self.entry(field.index), named);
-        let kind =
-            match (named, field.value) {
-                (_, None) => named,
-                (Kind::Authority | Kind::RemovedAuthority, _) if field.length > AUTHORITY_BYTES_MAX => {
-                    Kind::RemovedAuthority
-                }
-                _ if !field.is_complete() => return None,
-                (Kind::Authority | Kind::RemovedAuthority, Some(value)) => self.judge(value),
-                (Kind::Path | Kind::StreamingPath, Some(value)) => {
-                    if PATHS.iter().any(|path| path.is(value)) { Kind::StreamingPath } else { Kind::Path }
-                }
-                (Kind::ContentLength | Kind::Other, Some(_)) => named,
-            };
+        let kind = match (named, field.value) {
+            (_, None) => named,
+            (Kind::Authority | Kind::RemovedAuthority, _) if field.length > AUTHORITY_BYTES_MAX => {
+                Kind::RemovedAuthority
+            }
+            _ if !field.is_complete() => return false,
+            (Kind::Authority | Kind::RemovedAuthority, Some(value)) => self.judge(value),
+            (Kind::Other, Some(_)) => named,
+        };
         match (kind, named) {
             (Kind::RemovedAuthority, _) => {}
             // The static table has the name, too.
             (_, Kind::RemovedAuthority) => field.write(1, out),
-            _ => field.write(self.index_for_hyper(field.index), out),
+            _ => field.write(self.index_for_h2(field.index), out),
         }
         if field.form == Form::Indexing {
             self.entries.truncate(ENTRIES_MAX - 1);
             self.entries.push_front(kind);
             self.differs |= kind == Kind::RemovedAuthority;
         }
-        Some(kind)
+        true
     }
 
     fn entry(&self, index: usize) -> Kind {
         match index {
             1 => Kind::Authority,
-            4 | 5 => Kind::Path,
-            28 => Kind::ContentLength,
             FIRST_DYNAMIC.. => self.entries.get(index - FIRST_DYNAMIC).copied().unwrap_or(Kind::Other),
             _ => Kind::Other,
         }
     }
 
-    fn index_for_hyper(&self, index: usize) -> usize {
+    fn index_for_h2(&self, index: usize) -> usize {
         if !self.differs {
             return index;
         }
@@ -124,7 +106,7 @@ impl Table {
 }
 
 fn named(name: Text<'_>) -> Kind {
-    NAMES.iter().find(|(known, _)| known.is(name)).map_or(Kind::Other, |(_, kind)| *kind)
+    if AUTHORITY.is(name) { Kind::Authority } else { Kind::Other }
 }
 
 #[cfg(test)]
@@ -134,14 +116,14 @@ mod tests {
     fn repaired(table: &mut Table, mut block: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
         while let Some(field) = Field::parse(block) {
-            table.repair(&field, &mut out).expect("the field is complete");
+            assert!(table.repair(&field, &mut out), "the field is complete");
             block = &block[field.length..];
         }
         out
     }
 
     #[test]
-    fn what_hyper_takes_stays() {
+    fn what_h2_takes_stays() {
         let ipv6 = Known::new("[::1]:2379").coded;
         let ipv6 = [&[0x41, 0x80 | ipv6.len() as u8][..], &ipv6].concat();
         for block in [&b"\x3f\x01\x83\x41\x06host:1\x40\x01x\x08http://a\x04\x08http://a\xbe\xbf"[..], &ipv6]

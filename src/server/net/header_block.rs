@@ -1,13 +1,13 @@
 //! Collects a client's header block from its frames, and repairs its fields as they arrive.
 
 use super::{
-    authority::{Kind, Table},
+    authority::Table,
     frames::{CONTINUATION, END_HEADERS, END_STREAM, Frame, HEADERS, PAYLOAD_BYTES_MAX, ProtocolError},
-    hpack::{Field, put_literal},
+    hpack::Field,
     output::Output,
 };
 
-/// The most bytes that are kept of a block. hyper refuses headers long before that.
+/// The most bytes that are kept of a block. h2 refuses headers long before that.
 const BLOCK_BYTES_MAX: usize = 128 * 1024;
 
 /// How much memory is kept for the next block.
@@ -25,8 +25,6 @@ pub(super) struct HeaderBlock {
     partial: Vec<u8>,
     /// How many bytes of a removed field have yet to arrive.
     removed: usize,
-    streaming_path: bool,
-    content_length: bool,
 }
 
 impl HeaderBlock {
@@ -41,7 +39,6 @@ impl HeaderBlock {
             (HEADERS, None) => {
                 self.fields.clear();
                 self.fields.shrink_to(SPARE_BYTES_MAX);
-                (self.streaming_path, self.content_length) = (false, false);
                 frame
             }
             (CONTINUATION, Some(first)) if first.stream == frame.stream => first,
@@ -69,24 +66,12 @@ impl HeaderBlock {
     fn take_fields(&mut self, bytes: &[u8]) -> usize {
         let mut at = self.removed;
         while let Some(field) = bytes.get(at..).and_then(Field::parse)
-            && let Some(kind) = self.table.repair(&field, &mut self.fields)
+            && self.table.repair(&field, &mut self.fields)
         {
-            self.streaming_path |= kind == Kind::StreamingPath;
-            self.content_length |= kind == Kind::ContentLength;
             at += field.length;
         }
         self.removed = at.saturating_sub(bytes.len());
         at.min(bytes.len())
-    }
-
-    /// Whether the complete block is of a request whose messages keep coming.
-    pub fn is_streaming(&self) -> bool {
-        self.streaming_path && !self.content_length
-    }
-
-    /// Adds a header to the complete block.
-    pub fn append(&mut self, name: &str, value: &str) {
-        put_literal(name, value, &mut self.fields);
     }
 
     /// The complete block.

@@ -1,4 +1,4 @@
-//! The syntax of HPACK's header fields (RFC 7541). Nothing here decodes a whole block: hyper does that.
+//! The syntax of HPACK's header fields (RFC 7541). Nothing here decodes a whole block: h2 does that.
 
 /// The index of the dynamic table's newest entry.
 pub(super) const FIRST_DYNAMIC: usize = 62;
@@ -154,15 +154,6 @@ impl<'a> Field<'a> {
         let mask = self.form.mask();
         put_integer(self.block[0] & !mask, mask, index, out);
         out.extend_from_slice(&self.block[self.index_end..self.length]);
-    }
-}
-
-/// Writes a literal that does not become an entry.
-pub(super) fn put_literal(name: &str, value: &str, out: &mut Vec<u8>) {
-    out.push(0);
-    for text in [name, value] {
-        put_integer(0, 0x7f, text.len(), out);
-        out.extend_from_slice(text.as_bytes());
     }
 }
 

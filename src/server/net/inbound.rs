@@ -1,25 +1,20 @@
-//! Changes the frames of a client where hyper could not take them as they are.
+//! Changes the frames of a client where h2 could not take them as they are.
 //!
 //! ```text
-//!   HEADERS, CONTINUATION   ──▶  header_block, authority  ──▶  output  ──▶  hyper
-//!   DATA of a streaming request  ──▶  inbox
-//!   all other frames        ────────────────────────────────▶  output  ──▶  hyper
+//!   HEADERS, CONTINUATION   ──▶  header_block, authority  ──▶  output  ──▶  h2
+//!   all other frames        ────────────────────────────────▶  output  ──▶  h2
 //! ```
 
 use std::ops::Range;
 
 use super::{
-    frames::{
-        CONTINUATION, DATA, END_STREAM, Frame, HEADER_BYTES, HEADERS, PAYLOAD_BYTES_MAX, PREFACE,
-        ProtocolError, RST_STREAM,
-    },
+    frames::{CONTINUATION, Frame, HEADER_BYTES, HEADERS, PAYLOAD_BYTES_MAX, PREFACE, ProtocolError},
     header_block::HeaderBlock,
-    inbox::{Inboxes, STREAM_HEADER},
     output::Output,
     pings::Pings,
 };
 
-/// hyper answers this frame with a GOAWAY for a `PROTOCOL_ERROR`, since it continues nothing.
+/// h2 answers this frame with a GOAWAY for a `PROTOCOL_ERROR`, since it continues nothing.
 const INVALID: Frame = Frame { kind: CONTINUATION, flags: 0, stream: 0, length: 0 };
 
 /// A position in the bytes that a client sends.
@@ -27,15 +22,12 @@ const INVALID: Frame = Frame { kind: CONTINUATION, flags: 0, stream: 0, length: 
 pub(super) struct Inbound {
     /// None if nobody limits the client's pings.
     pub pings: Option<Pings>,
-    /// None if the service reads none.
-    pub inboxes: Option<Inboxes>,
     mode: Mode,
     /// The beginning of a frame that can't be passed on yet.
     held: Vec<u8>,
     /// How many more bytes belong to a frame that is being passed on.
     passing: usize,
     block: HeaderBlock,
-    newest_stream: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +37,7 @@ enum Mode {
     Frames,
     /// It is not HTTP/2, so all bytes pass.
     Other,
-    /// hyper was given [`INVALID`], and gets nothing more.
+    /// h2 was given [`INVALID`], and gets nothing more.
     Failed,
 }
 
@@ -60,7 +52,12 @@ impl Inbound {
         matches!(self.mode, Mode::Frames | Mode::Failed)
     }
 
-    /// Takes the next bytes. hyper gets as many of them as this returns, and then `rest`, which has to be empty.
+    /// Whether too few bytes have come to tell.
+    pub fn may_be_http2(&self) -> bool {
+        matches!(self.mode, Mode::Preface(_))
+    }
+
+    /// Takes the next bytes. h2 gets as many of them as this returns, and then `rest`, which has to be empty.
     pub fn pass(&mut self, piece: &[u8], rest: &mut Vec<u8>) -> usize {
         if self.held.is_empty() {
             let mut out = Output::new(piece, rest);
@@ -113,46 +110,24 @@ impl Inbound {
             if self.block.is_open() && frame.kind != CONTINUATION {
                 return Err(ProtocolError);
             }
-            if self.is_needed_whole(frame) {
+            if matches!(frame.kind, HEADERS | CONTINUATION) {
                 match input.get(at + HEADER_BYTES..place.end) {
                     _ if frame.length > PAYLOAD_BYTES_MAX => return Err(ProtocolError),
                     None => break,
-                    Some(payload) if frame.kind == DATA => self.take_data(frame, payload, out)?,
                     Some(payload) => self.take_headers(frame, payload, place.clone(), out)?,
                 }
             } else if place.end > input.len() {
                 self.passing = place.end - input.len();
                 out.keep(at..input.len());
-            } else if (frame.kind, frame.flags) == (DATA, 0) {
-                out.keep_data(frame, place.clone());
             } else {
                 out.keep(place.clone());
             }
             if let Some(pings) = &mut self.pings {
                 pings.read(frame);
             }
-            if let (RST_STREAM, Some(inboxes)) = (frame.kind, &self.inboxes) {
-                inboxes.close(frame.stream);
-            }
             at = place.end.min(input.len());
         }
         Ok(at)
-    }
-
-    fn is_needed_whole(&self, frame: Frame) -> bool {
-        match frame.kind {
-            HEADERS | CONTINUATION => true,
-            DATA => self.inboxes.as_ref().is_some_and(|inboxes| inboxes.takes(frame.stream)),
-            _ => false,
-        }
-    }
-
-    fn take_data(&self, frame: Frame, payload: &[u8], out: &mut Output<'_>) -> Result<(), ProtocolError> {
-        self.inboxes.iter().try_for_each(|inboxes| inboxes.deliver(frame, payload))?;
-        if frame.has(END_STREAM) {
-            out.add(Frame { flags: END_STREAM, length: 0, ..frame }, &[]);
-        }
-        Ok(())
     }
 
     fn take_headers(
@@ -163,15 +138,6 @@ impl Inbound {
         out: &mut Output<'_>,
     ) -> Result<(), ProtocolError> {
         let Some(first) = self.block.add(frame, payload)? else { return Ok(()) };
-        if first.stream > self.newest_stream {
-            self.newest_stream = first.stream;
-            if let Some(inboxes) = &self.inboxes
-                && self.block.is_streaming()
-                && !first.has(END_STREAM)
-            {
-                self.block.append(STREAM_HEADER, &inboxes.open(first.stream));
-            }
-        }
         if frame.kind == HEADERS && frame.content(payload)? == self.block.fields() {
             out.keep(place);
         } else {
@@ -198,7 +164,7 @@ pub fn repair_authority(bytes: &mut [u8], piece: usize) -> usize {
 mod tests {
     use super::{
         super::frames::{
-            END_HEADERS, PADDED, PING, PRIORITY,
+            DATA, END_HEADERS, END_STREAM, PADDED, PING, PRIORITY,
             tests::{client, frame},
         },
         *,
@@ -211,7 +177,7 @@ mod tests {
         bytes
     }
 
-    /// Checks what hyper gets of a client's frames, wherever they are cut.
+    /// Checks what h2 gets of a client's frames, wherever they are cut.
     fn check(sent: &[Vec<u8>], expected: &[Vec<u8>]) {
         let sent = client(sent);
         for piece in 1..=sent.len() {
@@ -224,7 +190,7 @@ mod tests {
         let headers = frame(HEADERS, END_HEADERS, 1, b"\x83\x86\x44\x02/p\x41\x06host:1");
         let frames = [frame(4, 0, 0, &[]), headers, frame(DATA, 0, 1, b"a"), frame(DATA, END_STREAM, 1, b"")];
         let (sent, mut rest) = (client(&frames), Vec::new());
-        let mut inbound = Inbound { inboxes: Some(Inboxes::default()), ..Inbound::default() };
+        let mut inbound = Inbound::default();
         assert_eq!((inbound.pass(&sent, &mut rest), rest), (sent.len(), Vec::new()));
         check(&frames, &frames);
     }
@@ -254,16 +220,6 @@ mod tests {
         }
         let endless = client(&[begun, frame(CONTINUATION, 0, 1, &[0x83; PAYLOAD_BYTES_MAX]).repeat(8)]);
         assert_eq!(passed(&endless, 1000), client(&[INVALID.header().into()]));
-    }
-
-    #[test]
-    fn small_frames_of_a_stream_are_merged() {
-        let data = |stream, payload: &str| frame(DATA, 0, stream, payload.as_bytes());
-        let (ping, half) = (frame(PING, 0, 0, &[0; 8]), "x".repeat(PAYLOAD_BYTES_MAX / 2));
-        let sent = [data(1, "ab"), data(1, ""), data(1, "c"), data(3, "d"), data(3, "e"), ping.clone()];
-        assert_eq!(passed(&client(&sent), usize::MAX), client(&[data(1, "abc"), data(3, "de"), ping]));
-        let sent = [data(1, &half), data(1, &half), data(1, "y")];
-        assert_eq!(passed(&client(&sent), usize::MAX), client(&[data(1, &half.repeat(2)), data(1, "y")]));
     }
 
     #[test]

@@ -14,9 +14,9 @@ mod frames;
 mod greeting;
 mod header_block;
 mod hpack;
+pub(crate) mod http2;
 mod http_client;
 mod inbound;
-pub(crate) mod inbox;
 mod output;
 mod pings;
 #[doc(hidden)]

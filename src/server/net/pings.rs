@@ -1,5 +1,5 @@
 //! Closes the connection of a client that pings too often (`--grpc-keepalive-min-time`), by the rules of grpc-go's
-//! server. hyper answers pings but does not count them, so this counts them in the bytes that pass.
+//! server. h2 answers pings but does not count them, so this counts them in the bytes that pass.
 //!
 //! ```text
 //!   in:   HEADERS opens a stream          PING counts, if it comes too soon

@@ -12,12 +12,9 @@ use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::rt::TokioIo;
 use tokio::time::{Instant, Sleep};
 
-use super::{Stream, inbox::Inboxes, pings::CALM_DOWN, repaired::Repaired};
+use super::{Stream, pings::CALM_DOWN, repaired::Repaired};
 
 /// Collects small writes into large ones. A write fails if the other end accepts nothing for too long.
-///
-/// The runtime polls a connection as soon as the first of its requests is answered. So a write first lets all other
-/// runnable tasks run. One system call then carries their answers too.
 ///
 /// It does not announce vectored writes, although it could do them. With vectored writes, h2 would write each DATA
 /// frame above 256 bytes separately, and most key-values are that large.
@@ -26,8 +23,7 @@ pub(crate) struct TimedIo {
     /// Bytes that were accepted. Those before `written` have been written.
     held: Vec<u8>,
     written: usize,
-    /// Whether the other tasks have had a turn since the last flush.
-    gathered: bool,
+    held_max: usize,
     timeout: Option<Duration>,
     deadline: Option<Pin<Box<Sleep>>>,
     waiting: bool,
@@ -37,6 +33,7 @@ pub(crate) struct TimedIo {
 
 /// How many bytes are held until a flush. If there are more, they are written at once.
 const HELD_BYTES_MAX: usize = 16 * 1024;
+const CORKED_BYTES_MAX: usize = 128 * 1024;
 
 impl TimedIo {
     pub(crate) fn new(stream: Stream, timeout: Option<Duration>) -> Self {
@@ -45,7 +42,7 @@ impl TimedIo {
             io,
             held: Vec::new(),
             written: 0,
-            gathered: false,
+            held_max: HELD_BYTES_MAX,
             timeout,
             deadline: None,
             waiting: false,
@@ -59,10 +56,14 @@ impl TimedIo {
         self
     }
 
-    /// Puts the messages of streaming requests into `inboxes`.
-    pub(crate) fn with_inboxes(mut self, inboxes: Inboxes) -> Self {
-        self.io.inner_mut().use_inboxes(inboxes);
-        self
+    /// For an owner that flushes only when it has written all that it has: more is held.
+    pub(super) fn corked(self) -> Self {
+        Self { held_max: CORKED_BYTES_MAX, ..self }
+    }
+
+    /// Waits until the first bytes show whether the client speaks HTTP/2.
+    pub(crate) async fn is_http2(&mut self) -> io::Result<bool> {
+        self.io.inner_mut().is_http2().await
     }
 
     /// Writes the held bytes, then `more`. Returns how many bytes of `more` were written; 0 only if `more` is
@@ -73,7 +74,6 @@ impl TimedIo {
             if held + more.len() == 0 {
                 return Poll::Ready(Ok(0));
             }
-            ready!(self.gather(context));
             let slices = [io::IoSlice::new(&self.held[self.written..]), io::IoSlice::new(more)];
             let polled = Pin::new(&mut self.io).poll_write_vectored(context, &slices);
             let taken = ready!(self.watch(context, polled))?;
@@ -90,16 +90,6 @@ impl TimedIo {
                 return Poll::Ready(Ok(taken - held));
             }
         }
-    }
-
-    /// Lets all other runnable tasks run once.
-    fn gather(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        if std::mem::replace(&mut self.gathered, true) {
-            return Poll::Ready(());
-        }
-        // A task that wakes itself goes to the end of the queue.
-        context.waker().wake_by_ref();
-        Poll::Pending
     }
 
     /// Starts the timeout at a write's first `Pending`, and stops it when a byte is accepted.
@@ -137,8 +127,12 @@ impl Write for TimedIo {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        if self.held.len() + bytes.len() > HELD_BYTES_MAX {
+        let (held, held_max) = (self.held.len(), self.held_max);
+        if held + bytes.len() > held_max {
             return self.write_on(context, bytes);
+        }
+        if held + bytes.len() > HELD_BYTES_MAX {
+            self.held.reserve_exact(held_max - held);
         }
         self.held.extend_from_slice(bytes);
         Poll::Ready(Ok(bytes.len()))
@@ -146,10 +140,10 @@ impl Write for TimedIo {
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(self.write_on(context, &[]))?;
-        // All frames so far are complete, so others can follow them.
-        let Self { io, held, .. } = &mut *self;
-        io.inner().window_updates(context.waker(), held);
-        ready!(self.write_on(context, &[]))?;
+        // Idle connections are many.
+        if self.held.capacity() > HELD_BYTES_MAX {
+            self.held = Vec::new();
+        }
         if self.io.inner().too_many_pings() {
             if !std::mem::replace(&mut self.goaway_sent, true) {
                 self.held.extend_from_slice(CALM_DOWN);
@@ -159,7 +153,6 @@ impl Write for TimedIo {
             ready!(self.watch(context, polled))?;
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        self.gathered = false;
         // TLS accepts bytes before they are sent, and sends the last of them here.
         let polled = Pin::new(&mut self.io).poll_flush(context);
         self.watch(context, polled)

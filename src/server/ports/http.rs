@@ -22,6 +22,7 @@ use std::{
 use axum::{Router, body::Body};
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
+use futures_util::{FutureExt as _, future::BoxFuture};
 use http_body_util::Either;
 use hyper::{
     HeaderMap, Method, Request, Response, StatusCode, Version,
@@ -38,7 +39,7 @@ use crate::{
         metrics::{self, Counted, Metrics},
         net::{
             answers::{TEXT, Versions, answer, go_error, not_allowed, not_found},
-            inbox,
+            http2::{Received, Respond},
         },
         settings::SetLevel,
     },
@@ -206,8 +207,6 @@ impl<G> PortService<G> {
 }
 
 impl<G: PerConnection> PerConnection for PortService<G> {
-    const READS_INBOXES: bool = true;
-
     fn over(&self, connection: &Connection) -> Self {
         let grpc = self.grpc.as_ref().map(|grpc| grpc.over(connection));
         let endpoints = Arc::clone(&self.endpoints);
@@ -239,36 +238,65 @@ where
     }
 
     fn call(&mut self, request: Request<Incoming>) -> Self::Future {
-        let mut request = inbox::receive(request);
+        self.route(request.map(Either::Left)).map(Ok).boxed()
+    }
+}
+
+impl<G, B> Respond for PortService<G>
+where
+    G: Service<Request<Counted<Received>>, Response = Response<B>, Error = Infallible> + Send + 'static,
+    G::Future: Send + 'static,
+    B: HttpBody<Data = Bytes> + Unpin + Send + 'static,
+    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
+{
+    type Body = Counted<Either<B, Body>>;
+
+    fn respond(&mut self, request: Request<Received>) -> BoxFuture<'static, Response<Self::Body>> {
+        self.route(request)
+    }
+}
+
+impl<G> PortService<G> {
+    fn route<B>(
+        &mut self,
+        mut request: Request<Received>,
+    ) -> BoxFuture<'static, Response<Counted<Either<B, Body>>>>
+    where
+        G: Service<
+                Request<Counted<Received>>,
+                Response = Response<B>,
+                Error = Infallible,
+                Future: Send + 'static,
+            >,
+        B: Send + 'static,
+    {
+        let plain = |response: Response<Body>| response.map(|body| Counted::plain(Either::Right(body)));
         match &mut self.grpc {
             Some(grpc) if is_grpc(&request) => {
                 let call = self.endpoints.metrics.grpc.begin(request.uri().path(), request.headers());
-                let Some(call) = call else {
-                    let answer = grpc.call(request.map(Counted::plain));
-                    return Box::pin(async move {
-                        Ok(answer.await?.map(|body| Counted::plain(Either::Left(body))))
-                    });
+                let answer = grpc.call(request.map(|body| match &call {
+                    Some(call) => call.request(body),
+                    None => Counted::plain(body),
+                }));
+                let counted = |Ok(response): Result<Response<B>, Infallible>| {
+                    let (head, body) = response.into_parts();
+                    let body = match call {
+                        Some(call) => call.response(&head.headers, Either::Left(body)),
+                        None => Counted::plain(Either::Left(body)),
+                    };
+                    Response::from_parts(head, body)
                 };
-                let answer = grpc.call(request.map(|body| call.request(body)));
-                Box::pin(async move {
-                    let (head, body) = answer.await?.into_parts();
-                    let body = call.response(&head.headers, Either::Left(body));
-                    Ok(Response::from_parts(head, body))
-                })
+                answer.map(counted).boxed()
             }
             _ if self.grpc_only => {
                 let text = "this port serves gRPC only; HTTP is served at --listen-client-http-urls";
-                let refused = go_error(StatusCode::UNSUPPORTED_MEDIA_TYPE, text);
-                Box::pin(std::future::ready(Ok(refused.map(|body| Counted::plain(Either::Right(body))))))
+                std::future::ready(plain(go_error(StatusCode::UNSUPPORTED_MEDIA_TYPE, text))).boxed()
             }
             _ => {
                 let (endpoints, v2) = (Arc::clone(&self.endpoints), self.v2.clone());
                 // The JSON gateway and the v2 API need it.
                 request.extensions_mut().insert(self.connection.clone());
-                Box::pin(async move {
-                    let answer = endpoints.answer(request.map(Body::new), v2).await;
-                    Ok(answer.map(|body| Counted::plain(Either::Right(body))))
-                })
+                Box::pin(async move { plain(endpoints.answer(request.map(Body::new), v2).await) })
             }
         }
     }

@@ -18,6 +18,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{
     FutureExt as _, StreamExt as _,
+    future::BoxFuture,
     stream::{self, BoxStream},
 };
 use hyper::{
@@ -34,13 +35,13 @@ use tokio::{
     sync::{mpsc, watch},
     task::JoinSet,
 };
-use tower::Service;
+use tower::{BoxError, Service};
 
 use crate::server::{
     api::{CommonName, Connection, PerConnection},
     net::{
         Listener, Secure, Socket, Stream,
-        inbox::{CONNECTION_WINDOW_BYTES, Inboxes, STREAM_WINDOW_BYTES},
+        http2::{self, CONNECTION_WINDOW_BYTES, GIVEN_UP_MAX, Received, Respond, STREAM_WINDOW_BYTES},
         timed_io::TimedIo,
     },
 };
@@ -103,16 +104,20 @@ impl From<TcpListener> for Port {
     }
 }
 
+impl Port {
+    fn open(self, options: &ServeOptions) -> (BoxStream<'static, io::Result<Socket>>, Opener) {
+        let Self { listener, secure, plain, names_are_users } = self;
+        let sockets = stream::unfold(listener, async |listener| Some((listener.accept().await, listener)));
+        (sockets.boxed(), Opener { secure, plain, names_are_users, ..Opener::plain(options) })
+    }
+}
+
 /// In the extensions of each request that came over TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OverTls;
 
 /// Requests at once on an HTTP/2 connection, where no flag says another number. A client that knows it waits with more.
 pub const STREAMS_MAX: u32 = 16_384;
-
-/// Requests that clients may give up before they were looked at. A busy client that gives up all it has under
-/// way is not an attack; hyper's own limit, 20, would end its connection with all its watches.
-const GIVEN_UP_MAX: usize = 4096;
 
 /// The pause after the system had no socket to give (too many open files).
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -130,48 +135,85 @@ pub async fn serve<S, B>(
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
-    let Port { listener, secure, plain, names_are_users } = port.into();
-    let opener = Opener { secure, plain, names_are_users, ..Opener::plain(&options) };
-    let sockets = stream::unfold(listener, async |listener| Some((listener.accept().await, listener)));
-    serve_sockets(sockets.boxed(), opener, service, options, shutdown).await;
+    let (sockets, opener) = port.into().open(&options);
+    serve_sockets(sockets, opener, service, None, options, shutdown).await;
+}
+
+/// As [`serve`], for a port of gRPC's clients: their connections are served with less effort than hyper's.
+pub(crate) async fn serve_grpc(
+    port: Port,
+    service: impl HyperService + Respond,
+    options: ServeOptions,
+    shutdown: impl Future<Output = ()>,
+) {
+    let (sockets, opener) = port.open(&options);
+    serve_sockets(sockets, opener, service, Some(serve_http2), options, shutdown).await;
 }
 
 /// The server's ends of socket pairs, whose other ends are in this process, too.
 #[cfg_attr(fuzzing, allow(dead_code))]
 pub(super) type InProcess = mpsc::UnboundedReceiver<std::os::unix::net::UnixStream>;
 
-/// As [`serve`], for connections that need neither a port nor TLS.
+/// As [`serve_grpc`], for connections that need neither a port nor TLS.
 #[cfg_attr(fuzzing, allow(dead_code))]
-pub(super) async fn serve_in_process<S, B>(
+pub(super) async fn serve_in_process(
     mut sockets: InProcess,
-    service: S,
+    service: impl HyperService + Respond,
     options: ServeOptions,
     shutdown: impl Future<Output = ()>,
-) where
-    S: Service<Request<Incoming>, Response = Response<B>> + PerConnection + Clone + Send + Sync + 'static,
-    S::Future: Send + 'static,
-    S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-    B: Body<Data = Bytes> + Send + 'static,
-    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
+) {
     let sockets = stream::poll_fn(move |context| sockets.poll_recv(context));
     let sockets = sockets.map(|socket| UnixStream::from_std(socket).map(Socket::Unix));
-    serve_sockets(sockets.boxed(), Opener::plain(&options), service, options, shutdown).await;
+    serve_sockets(sockets.boxed(), Opener::plain(&options), service, Some(serve_http2), options, shutdown)
+        .await;
 }
 
-async fn serve_sockets<S, B>(
+/// A service that hyper can serve.
+pub(crate) trait HyperService:
+    Service<Request<Incoming>, Response = Response<Self::Sent>, Future: Send + 'static, Error: Into<BoxError>>
+    + PerConnection
+    + Clone
+    + Send
+    + Sync
+    + 'static
+{
+    type Sent: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static;
+}
+
+impl<S, B> HyperService for S
+where
+    S: Service<Request<Incoming>, Response = Response<B>, Future: Send + 'static, Error: Into<BoxError>>,
+    S: PerConnection + Clone + Send + Sync + 'static,
+    B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    type Sent = B;
+}
+
+/// How HTTP/2 is served in place of hyper.
+type ServeHttp2<S> = fn(
+    TimedIo,
+    http2::Options,
+    Proved<S>,
+    watch::Receiver<bool>,
+) -> BoxFuture<'static, Result<(), h2::Error>>;
+
+fn serve_http2<S: Respond>(
+    io: TimedIo,
+    options: http2::Options,
+    service: Proved<S>,
+    mut stopped: watch::Receiver<bool>,
+) -> BoxFuture<'static, Result<(), h2::Error>> {
+    http2::serve(io, options, service, async move { until(&mut stopped).await }).boxed()
+}
+
+async fn serve_sockets<S: HyperService>(
     mut sockets: BoxStream<'static, io::Result<Socket>>,
     opener: Opener,
     service: S,
+    http2: Option<ServeHttp2<S>>,
     options: ServeOptions,
     shutdown: impl Future<Output = ()>,
-) where
-    S: Service<Request<Incoming>, Response = Response<B>> + PerConnection + Clone + Send + Sync + 'static,
-    S::Future: Send + 'static,
-    S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-    B: Body<Data = Bytes> + Send + 'static,
-    B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
+) {
     let opener = Arc::new(opener);
     let (stop, stopped) = watch::channel(false);
     let mut connections = JoinSet::new();
@@ -194,7 +236,7 @@ async fn serve_sockets<S, B>(
         if connections.len() >= options.connections_max {
             continue;
         }
-        let connection = Arc::clone(&opener).connection(socket, service.clone(), stopped.clone());
+        let connection = Arc::clone(&opener).connection(socket, service.clone(), http2, stopped.clone());
         // Boxed, it is compiled once, and not for each kind of runtime.
         connections.spawn(connection.boxed());
     }
@@ -206,15 +248,20 @@ async fn serve_sockets<S, B>(
     }
 }
 
-fn builder(options: &ServeOptions) -> auto::Builder<TokioExecutor> {
+fn http2_options(options: &ServeOptions) -> http2::Options {
     let streams_max = match options.concurrent_streams_max {
         0 | u32::MAX => STREAMS_MAX,
         streams => streams,
     };
-    let keepalive_timeout = match options.keepalive_timeout {
+    let timeout = match options.keepalive_timeout {
         Duration::ZERO => ServeOptions::default().keepalive_timeout,
         timeout => timeout,
     };
+    http2::Options { streams_max, keepalive: options.keepalive_interval.map(|interval| (interval, timeout)) }
+}
+
+fn builder(options: &ServeOptions) -> auto::Builder<TokioExecutor> {
+    let http2::Options { streams_max, keepalive } = http2_options(options);
     let mut builder = auto::Builder::new(TokioExecutor::new());
     // Go's spelling of header names, which scripts look for.
     builder.http1().title_case_headers(true).timer(TokioTimer::new()).header_read_timeout(options.head_max);
@@ -224,9 +271,10 @@ fn builder(options: &ServeOptions) -> auto::Builder<TokioExecutor> {
         .max_concurrent_streams(streams_max)
         .max_pending_accept_reset_streams(GIVEN_UP_MAX)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .keep_alive_interval(options.keepalive_interval)
-        .keep_alive_timeout(keepalive_timeout);
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+    if let Some((interval, timeout)) = keepalive {
+        builder.http2().keep_alive_interval(interval).keep_alive_timeout(timeout);
+    }
     builder
 }
 
@@ -235,8 +283,7 @@ struct Opener {
     secure: Option<Arc<Secure>>,
     plain: bool,
     names_are_users: bool,
-    write_timeout: Option<Duration>,
-    ping_time_min: Option<Duration>,
+    options: ServeOptions,
     builder: auto::Builder<TokioExecutor>,
 }
 
@@ -246,8 +293,7 @@ impl Opener {
             secure: None,
             plain: true,
             names_are_users: false,
-            write_timeout: options.write_timeout,
-            ping_time_min: options.ping_time_min,
+            options: *options,
             builder: builder(options),
         }
     }
@@ -263,14 +309,13 @@ impl Opener {
         Some((stream, Proof { over_tls, name }))
     }
 
-    async fn connection<S, B>(self: Arc<Self>, socket: Socket, service: S, mut stopped: watch::Receiver<bool>)
-    where
-        S: Service<Request<Incoming>, Response = Response<B>> + PerConnection + Clone + Send + Sync + 'static,
-        S::Future: Send + 'static,
-        S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-        B: Body<Data = Bytes> + Send + 'static,
-        B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-    {
+    async fn connection<S: HyperService>(
+        self: Arc<Self>,
+        socket: Socket,
+        service: S,
+        http2: Option<ServeHttp2<S>>,
+        mut stopped: watch::Receiver<bool>,
+    ) {
         let connection = Connection::of(socket.remote());
         let opened = tokio::select! {
             biased;
@@ -278,24 +323,22 @@ impl Opener {
             () = until(&mut stopped) => None,
         };
         let Some((stream, proof)) = opened else { return };
-        let service = service.over(&connection);
-        let inboxes = Inboxes::default();
-        let mut io = TimedIo::new(stream, self.write_timeout);
-        if S::READS_INBOXES {
-            io = io.with_inboxes(inboxes.clone());
-        }
-        let service = TowerToHyperService::new(Proved { service, proof, inboxes });
-        if let Some(time_min) = self.ping_time_min {
+        let service = Proved { service: service.over(&connection), proof };
+        let mut io = TimedIo::new(stream, self.options.write_timeout);
+        if let Some(time_min) = self.options.ping_time_min {
             io = io.with_pings(time_min);
         }
-        let mut serving = pin!(self.builder.serve_connection_with_upgrades(io, service));
-        let result = tokio::select! {
+        let is_http2 = tokio::select! {
             biased;
-            result = &mut serving => result,
-            () = until(&mut stopped) => {
-                serving.as_mut().graceful_shutdown();
-                serving.await
-            }
+            first = tokio::time::timeout(self.options.head_max, io.is_http2()) => first,
+            () = until(&mut stopped) => return,
+        };
+        let result = match (is_http2, http2) {
+            (Ok(Ok(true)), Some(serve)) => serve(io, http2_options(&self.options), service, stopped.clone())
+                .await
+                .map_err(BoxError::from),
+            (Ok(Ok(_)), _) => self.serve_by_hyper(io, service, &mut stopped).boxed().await,
+            (Ok(Err(_)) | Err(_), _) => return,
         };
         if let Err(error) = result {
             tracing::debug!(error, "connection closed with an error");
@@ -305,6 +348,24 @@ impl Opener {
             biased;
             () = connection.ended() => {}
             () = until(&mut stopped) => {}
+        }
+    }
+
+    async fn serve_by_hyper<S: HyperService>(
+        &self,
+        io: TimedIo,
+        service: Proved<S>,
+        stopped: &mut watch::Receiver<bool>,
+    ) -> Result<(), BoxError> {
+        let mut serving =
+            pin!(self.builder.serve_connection_with_upgrades(io, TowerToHyperService::new(service)));
+        tokio::select! {
+            biased;
+            result = &mut serving => result,
+            () = until(stopped) => {
+                serving.as_mut().graceful_shutdown();
+                serving.await
+            }
         }
     }
 }
@@ -321,12 +382,23 @@ struct Proof {
     name: Option<CommonName>,
 }
 
-/// A service whose requests carry what their connection has proved, and their inboxes.
+impl Proof {
+    fn attach<B>(&self, mut request: Request<B>) -> Request<B> {
+        if self.over_tls {
+            request.extensions_mut().insert(OverTls);
+        }
+        if let Some(name) = &self.name {
+            request.extensions_mut().insert(name.clone());
+        }
+        request
+    }
+}
+
+/// A service whose requests carry what their connection has proved.
 #[derive(Clone)]
 struct Proved<S> {
     service: S,
     proof: Proof,
-    inboxes: Inboxes,
 }
 
 impl<S: Service<Request<Incoming>>> Service<Request<Incoming>> for Proved<S> {
@@ -338,14 +410,15 @@ impl<S: Service<Request<Incoming>>> Service<Request<Incoming>> for Proved<S> {
         self.service.poll_ready(context)
     }
 
-    fn call(&mut self, mut request: Request<Incoming>) -> S::Future {
-        if self.proof.over_tls {
-            request.extensions_mut().insert(OverTls);
-        }
-        if let Some(name) = &self.proof.name {
-            request.extensions_mut().insert(name.clone());
-        }
-        self.inboxes.attach(&mut request);
-        self.service.call(request)
+    fn call(&mut self, request: Request<Incoming>) -> S::Future {
+        self.service.call(self.proof.attach(request))
+    }
+}
+
+impl<S: Respond> Respond for Proved<S> {
+    type Body = S::Body;
+
+    fn respond(&mut self, request: Request<Received>) -> BoxFuture<'static, Response<S::Body>> {
+        self.service.respond(self.proof.attach(request))
     }
 }

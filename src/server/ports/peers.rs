@@ -9,6 +9,8 @@ use std::{
 };
 
 use axum::{Router, body::Body};
+use futures_util::{FutureExt as _, future::BoxFuture};
+use http_body_util::Either;
 use hyper::{Request, Response, body::Incoming};
 use tower::Service;
 
@@ -20,6 +22,7 @@ use super::{
 use crate::server::{
     api::{Connection, Grpc, PerConnection},
     member::Handle,
+    net::http2::{Received, Respond},
     settings::Config,
 };
 
@@ -40,9 +43,6 @@ impl PeerPort {
 }
 
 impl PerConnection for PeerPort {
-    // Only clients have streaming requests.
-    const READS_INBOXES: bool = true;
-
     fn over(&self, connection: &Connection) -> Self {
         let clients = self.clients.as_ref().map(|clients| clients.over(connection));
         Self { members: self.members.clone(), clients }
@@ -59,15 +59,22 @@ impl Service<Request<Incoming>> for PeerPort {
     }
 
     fn call(&mut self, request: Request<Incoming>) -> Self::Future {
+        self.respond(request.map(Either::Left)).map(Ok).boxed()
+    }
+}
+
+impl Respond for PeerPort {
+    type Body = Body;
+
+    fn respond(&mut self, request: Request<Received>) -> BoxFuture<'static, Response<Body>> {
         // Members use HTTP/1.1 among themselves.
         let over_tls = request.extensions().get::<OverTls>().is_some();
         let for_clients = is_grpc(&request) && !over_tls;
         match &mut self.clients {
             Some(clients) if for_clients => {
-                let answer = clients.call(request);
-                Box::pin(async move { Ok(answer.await?.map(Body::new)) })
+                clients.respond(request).map(|answer| answer.map(Body::new)).boxed()
             }
-            _ => Box::pin(self.members.call(request.map(Body::new))),
+            _ => self.members.call(request.map(Body::new)).map(|Ok(answer)| answer).boxed(),
         }
     }
 }

@@ -50,7 +50,7 @@ use crate::{
         metrics::{Counted, ProxyPage},
         net::{
             Reach,
-            inbox::{self, Received},
+            http2::{Received, Respond},
         },
         ports::http::is_grpc,
     },
@@ -122,8 +122,6 @@ struct Services {
 
 /// The cluster's members bound what their clients may ask, so a proxy treats all connections alike.
 impl PerConnection for Proxy {
-    const READS_INBOXES: bool = true;
-
     fn over(&self, connection: &Connection) -> Self {
         Self { services: Arc::clone(&self.services), peer: connection.remote() }
     }
@@ -318,20 +316,29 @@ impl Service<Request<Incoming>> for Proxy {
     }
 
     fn call(&mut self, request: Request<Incoming>) -> Self::Future {
-        let (Self { services, peer }, request) = (self.clone(), inbox::receive(request));
+        let answer = self.respond(request.map(Either::Left));
+        Box::pin(async { Ok(answer.await) })
+    }
+}
+
+impl Respond for Proxy {
+    type Body = Body;
+
+    fn respond(&mut self, request: Request<Received>) -> BoxFuture<'static, Response<Body>> {
+        let Self { services, peer } = self.clone();
         Box::pin(async move {
             if !is_grpc(&request) {
                 let (method, uri) = (request.method().clone(), request.uri().clone());
-                return Ok(services.pages.answer(method, &uri).await);
+                return services.pages.answer(method, &uri).await;
             }
             let Some(logged) = services.logging.then(|| Logged::of(request.uri().path(), peer)).flatten()
             else {
-                return Ok(services.counted(request).await);
+                return services.counted(request).await;
             };
             let request = request.map(|body| Either::Right(Body::new(Arc::clone(&logged).request(body))));
             let (head, body) = services.counted(request).await.into_parts();
             let body = logged.response(&head.headers, body);
-            Ok(Response::from_parts(head, Body::new(body)))
+            Response::from_parts(head, Body::new(body))
         })
     }
 }

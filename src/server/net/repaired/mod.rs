@@ -1,23 +1,27 @@
-//! The connection of a client, with its frames changed where hyper could not take them as they are (`inbound`).
+//! The connection of a client, with its frames changed where h2 could not take them as they are (`inbound`).
 //! Connections that are not HTTP/2 pass as they are.
 
 use std::{
     io,
     pin::Pin,
-    task::{Context, Poll, Waker, ready},
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
 use bytes::{Buf, Bytes};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 
-use super::{frames::Frames, inbound::Inbound, inbox::Inboxes, pings::Pings};
+use super::{
+    frames::{Frames, PREFACE},
+    inbound::Inbound,
+    pings::Pings,
+};
 
 /// A connection whose frames are looked at as they pass.
 pub(super) struct Repaired<T> {
     io: T,
     inbound: Inbound,
-    /// What hyper gets before the next read.
+    /// What h2 gets before the next read.
     ready: Bytes,
     written: Frames,
 }
@@ -37,30 +41,26 @@ impl<T> Repaired<T> {
         self.inbound.pings.as_ref().is_some_and(Pings::too_many)
     }
 
-    /// Puts the messages of streaming requests into `inboxes`.
-    pub fn use_inboxes(&mut self, inboxes: Inboxes) {
-        self.inbound.inboxes = Some(inboxes);
-    }
-
-    /// Adds the frames that the inboxes have for the client to `out`. `writer` is woken when there are more.
-    pub fn window_updates(&self, writer: &Waker, out: &mut Vec<u8>) {
-        if let Some(inboxes) = &self.inbound.inboxes {
-            inboxes.write_updates(writer, out);
-        }
-    }
-
     /// Looks at bytes that have gone to the client.
     fn wrote(&mut self, mut bytes: &[u8]) {
+        let Some(pings) = &mut self.inbound.pings else { return };
         while let Some(frame) = self.written.next(&mut bytes) {
-            if let Some(pings) = &mut self.inbound.pings {
-                pings.written(frame);
-            }
-            if let Some(inboxes) = &self.inbound.inboxes
-                && frame.ends_response()
-            {
-                inboxes.close(frame.stream);
-            }
+            pings.written(frame);
         }
+    }
+}
+
+impl<T: AsyncRead + Unpin> Repaired<T> {
+    /// Waits until the first bytes show whether the client speaks HTTP/2. The next read returns them again.
+    pub async fn is_http2(&mut self) -> io::Result<bool> {
+        let (mut seen, mut piece) = (Vec::new(), [0; PREFACE.len()]);
+        while self.inbound.may_be_http2()
+            && let read @ 1.. = self.read(&mut piece).await?
+        {
+            seen.extend_from_slice(&piece[..read]);
+        }
+        self.ready = [&seen[..], &self.ready].concat().into();
+        Ok(self.inbound.is_http2())
     }
 }
 

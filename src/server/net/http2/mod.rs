@@ -1,0 +1,173 @@
+//! Serves a client's HTTP/2 connection with `h2`, in one task.
+//!
+//! ```text
+//!   a turn:  read frames ─▶ start new streams ─▶ poll the streams that can go on ─▶ again? ─▶ one write
+//! ```
+//!
+//! hyper would give each stream a task of its own. These compete for the connection's lock, wake each other across
+//! threads, and have their responses written one by one. Here the quick streams run in the connection's task, and all
+//! responses that are ready leave in one system call. Only streams that may compute for long get a task.
+
+mod request;
+mod response;
+mod socket;
+mod turn;
+
+use std::{
+    future::{Future, poll_fn},
+    pin::{Pin, pin},
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{
+    FutureExt as _, StreamExt as _,
+    future::BoxFuture,
+    stream::{FuturesUnordered, Stream},
+};
+use h2::{Ping, PingPong, Reason, server::Connection};
+use http_body_util::Either;
+use hyper::{
+    Request, Response,
+    body::{Body, Incoming},
+    header::HeaderName,
+};
+use tokio::task::coop::unconstrained;
+
+use self::{socket::Socket, turn::Turns};
+use super::timed_io::TimedIo;
+
+/// The receive window of a stream.
+pub(crate) const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+
+/// The receive window of a connection, which is what one can fill that is not read.
+pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 4 * STREAM_WINDOW_BYTES;
+
+/// Requests that clients may give up before they were looked at. A busy client that gives up all it has under
+/// way is not an attack; h2's own limit, 20, would end its connection with all its watches.
+pub(crate) const GIVEN_UP_MAX: usize = 4096;
+
+const HEADERS_BYTES_MAX: u32 = 16 << 10;
+
+/// How much of a response waits in h2 for the socket.
+const SEND_BUFFER_BYTES: usize = 128 << 10;
+
+/// What h2 may spend on small DATA frames, at 256 bytes each. It holds those of one round only, so no client gets there.
+const SMALL_FRAMES_BYTES_MAX: usize = 64 * socket::ROUND_BYTES_MAX;
+
+/// The methods that wait for others, and do little themselves.
+const QUICK: [&str; 5] = [
+    "/etcdserverpb.KV/Range",
+    "/etcdserverpb.KV/Txn",
+    "/etcdserverpb.KV/Put",
+    "/etcdserverpb.Watch/Watch",
+    "/etcdserverpb.Lease/LeaseKeepAlive",
+];
+
+/// Names the compression of a request. Its response is compressed, too, which may take long.
+static COMPRESSION: HeaderName = HeaderName::from_static("grpc-encoding");
+
+/// The body of a request, from hyper or from here.
+pub(crate) type Received = Either<Incoming, axum::body::Body>;
+
+/// A service that takes requests from here, too.
+pub(crate) trait Respond: Send + 'static {
+    type Body: Body<Data = Bytes, Error: Send> + Send + Unpin + 'static;
+
+    fn respond(&mut self, request: Request<Received>) -> BoxFuture<'static, Response<Self::Body>>;
+}
+
+/// How a connection is served.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Options {
+    pub streams_max: u32,
+    /// How long the client may be silent before it is pinged, and how long it may then take to answer.
+    pub keepalive: Option<(Duration, Duration)>,
+}
+
+/// What ends a connection from outside.
+enum End {
+    Stopped,
+    Silent,
+}
+
+/// Serves a connection until the client closes it. After `stop` it takes no new requests.
+pub(crate) async fn serve(
+    io: TimedIo,
+    options: Options,
+    mut service: impl Respond,
+    stop: impl Future<Output = ()> + Send + 'static,
+) -> Result<(), h2::Error> {
+    let socket = Socket::new(io);
+    let mut connection = builder(options).handshake(socket.clone()).await?;
+    let mut ends: FuturesUnordered<BoxFuture<'static, End>> = FuturesUnordered::new();
+    ends.push(stop.map(|()| End::Stopped).boxed());
+    if let Some((keepalive, pings)) = options.keepalive.zip(connection.ping_pong()) {
+        ends.push(silence(socket.clone(), pings, keepalive).map(|()| End::Silent).boxed());
+    }
+    let (mut bodies, mut streams) = (FuturesUnordered::new(), FuturesUnordered::new());
+    let round = |context: &mut Context<'_>| {
+        while let Poll::Ready(Some(end)) = ends.poll_next_unpin(context) {
+            end_by(&mut connection, &end);
+        }
+        socket.begin_round();
+        while let Poll::Ready(next) = connection.poll_accept(context) {
+            let Some((request, reply)) = next.transpose()? else { return Poll::Ready(Ok(())) };
+            let quick =
+                QUICK.contains(&request.uri().path()) && !request.headers().contains_key(&COMPRESSION);
+            let (head, body) = request.into_parts();
+            let (body, rest) = request::receive(body, context);
+            bodies.extend(rest);
+            let answer = service.respond(Request::from_parts(head, Either::Right(body)));
+            let stream = response::send(answer, reply);
+            if quick { streams.push(stream) } else { drop(tokio::spawn(stream.boxed())) }
+        }
+        poll_all(&mut bodies, context);
+        poll_all(&mut streams, context);
+        Poll::Pending
+    };
+    let flush = |context: &mut Context<'_>| socket.flush(context).map_err(|_| Reason::INTERNAL_ERROR.into());
+    Turns::run(round, flush).await
+}
+
+fn builder(options: Options) -> h2::server::Builder {
+    let mut builder = h2::server::Builder::new();
+    builder
+        .max_concurrent_streams(options.streams_max)
+        .max_pending_accept_reset_streams(GIVEN_UP_MAX)
+        .initial_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_header_list_size(HEADERS_BYTES_MAX)
+        .max_send_buffer_size(SEND_BUFFER_BYTES)
+        .data_frame_budget(SMALL_FRAMES_BYTES_MAX);
+    builder
+}
+
+fn end_by(connection: &mut Connection<Socket, Bytes>, end: &End) {
+    match end {
+        End::Stopped => connection.graceful_shutdown(),
+        End::Silent => connection.abrupt_shutdown(Reason::NO_ERROR),
+    }
+}
+
+/// Polls each future that was woken. Under tokio's budget, all after the first hundred would be polled in vain. The
+/// windows bound their work.
+fn poll_all<F: Future<Output = ()>>(futures: &mut FuturesUnordered<F>, context: &mut Context<'_>) {
+    let all = poll_fn(|context| {
+        while let Poll::Ready(Some(())) = Pin::new(&mut *futures).poll_next(context) {}
+        Poll::Ready(())
+    });
+    let _ = pin!(unconstrained(all)).poll(context);
+}
+
+/// Completes when the client has sent nothing for `interval`, and then not answered a ping within `timeout`.
+async fn silence(socket: Socket, mut pings: PingPong, (interval, timeout): (Duration, Duration)) {
+    loop {
+        match interval.checked_sub(socket.silent_for()) {
+            Some(left) if !left.is_zero() => tokio::time::sleep(left).await,
+            _ if matches!(tokio::time::timeout(timeout, pings.ping(Ping::opaque())).await, Ok(Ok(_))) => {}
+            _ => return,
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Sends a response on its stream, as fast as the client takes it.
+
+use std::{
+    future::{Future, poll_fn},
+    pin::Pin,
+    task::Poll,
+};
+
+use bytes::Bytes;
+use h2::{Reason, SendStream, server::SendResponse};
+use hyper::{
+    HeaderMap, Response,
+    body::Body,
+    header::{self, HeaderValue},
+};
+use time::{OffsetDateTime, macros::format_description};
+
+/// After frames of so many bytes, a stream waits until h2 has room. Most responses end before that.
+const UNCHECKED_BYTES_MAX: usize = 16 << 10;
+
+/// About what h2 needs to queue a frame.
+const FRAME_BYTES: usize = 256;
+
+/// Waits for the response and sends it. If the client resets the stream, the work on it is dropped.
+pub(super) async fn send<B: Body<Data = Bytes> + Unpin>(
+    mut answer: impl Future<Output = Response<B>> + Unpin,
+    mut reply: SendResponse<Bytes>,
+) {
+    let (stream, body) = {
+        let answered = poll_fn(|context| match Pin::new(&mut answer).poll(context) {
+            Poll::Ready(response) => Poll::Ready(Some(response)),
+            Poll::Pending => reply.poll_reset(context).map(|_| None),
+        });
+        let Some((mut head, body)) = answered.await.map(Response::into_parts) else { return };
+        complete_headers(&mut head.headers, body.size_hint().exact());
+        match reply.send_response(Response::from_parts(head, ()), body.is_end_stream()) {
+            Ok(_) if body.is_end_stream() => return,
+            Ok(stream) => (stream, body),
+            Err(_) => return reply.send_reset(Reason::INTERNAL_ERROR),
+        }
+    };
+    drop((answer, reply));
+    // It fails if the client has gone.
+    let _ = send_body(body, stream).await;
+}
+
+/// Adds the headers that HTTP wants, and removes those of HTTP/1.1. gRPC's responses have neither, as in etcd.
+fn complete_headers(headers: &mut HeaderMap, length: Option<u64>) {
+    if headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/grpc") {
+        return;
+    }
+    for name in ["connection", "keep-alive", "proxy-connection", "te", "transfer-encoding", "upgrade"] {
+        headers.remove(name);
+    }
+    if let Some(length @ 1..) = length {
+        headers.entry(header::CONTENT_LENGTH).or_insert(length.into());
+    }
+    let format = format_description!(
+        "[weekday repr:short], [day] [month repr:short] [year] [hour]:[minute]:[second] GMT"
+    );
+    if let Some(now) =
+        OffsetDateTime::now_utc().format(format).ok().and_then(|now| HeaderValue::try_from(now).ok())
+    {
+        headers.entry(header::DATE).or_insert(now);
+    }
+}
+
+async fn send_body<B: Body<Data = Bytes> + Unpin>(mut body: B, mut stream: SendStream<Bytes>) -> Option<()> {
+    let mut unchecked = 0;
+    loop {
+        let next = poll_fn(|context| match Pin::new(&mut body).poll_frame(context) {
+            Poll::Ready(frame) => Poll::Ready(Some(frame.map(Result::ok))),
+            Poll::Pending => stream.poll_reset(context).map(|_| None),
+        });
+        let data = match next.await? {
+            None => return stream.send_data(Bytes::new(), true).ok(),
+            Some(None) => {
+                stream.send_reset(Reason::INTERNAL_ERROR);
+                return None;
+            }
+            Some(Some(frame)) => match frame.into_data() {
+                Ok(data) => data,
+                Err(frame) => return stream.send_trailers(frame.into_trailers().ok()?).ok(),
+            },
+        };
+        unchecked += FRAME_BYTES + data.len();
+        stream.send_data(data, body.is_end_stream()).ok()?;
+        if body.is_end_stream() {
+            return Some(());
+        }
+        if unchecked >= UNCHECKED_BYTES_MAX {
+            unchecked = 0;
+            room(&mut stream).await?;
+        }
+    }
+}
+
+/// Waits until the client's window takes all that was sent, and more. None if the stream was reset.
+async fn room(stream: &mut SendStream<Bytes>) -> Option<()> {
+    stream.reserve_capacity(1);
+    while stream.capacity() == 0 {
+        poll_fn(|context| stream.poll_capacity(context)).await?.ok()?;
+    }
+    // The next frame may be long in coming, and other streams need the connection's window.
+    stream.reserve_capacity(0);
+    Some(())
+}

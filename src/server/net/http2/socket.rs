@@ -1,0 +1,88 @@
+//! The connection's bytes as h2 gets them: it reads a limited amount in a round, and its flushes wait for the turn's end.
+
+use std::{
+    io,
+    pin::Pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use hyper_util::rt::TokioIo;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    time::Instant,
+};
+
+use crate::server::net::timed_io::TimedIo;
+
+/// After so many bytes the streams take their frames, before h2 reads more.
+pub(super) const ROUND_BYTES_MAX: usize = 64 << 10;
+
+/// Clones are the same one: h2 owns one, and the task another.
+#[derive(Clone)]
+pub(super) struct Socket(Arc<Mutex<State>>);
+
+struct State {
+    io: TokioIo<TimedIo>,
+    read_in_round: usize,
+    last_read: Instant,
+}
+
+impl Socket {
+    pub fn new(io: TimedIo) -> Self {
+        let state = State { io: TokioIo::new(io.corked()), read_in_round: 0, last_read: Instant::now() };
+        Self(Arc::new(Mutex::new(state)))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn begin_round(&self) {
+        self.state().read_in_round = 0;
+    }
+
+    /// Sends what h2 has written.
+    pub fn flush(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.state().io).poll_flush(context)
+    }
+
+    /// How long the client has sent nothing.
+    pub fn silent_for(&self) -> Duration {
+        self.state().last_read.elapsed()
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let (mut state, before) = (self.state(), buffer.filled().len());
+        if state.read_in_round >= ROUND_BYTES_MAX {
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        ready!(Pin::new(&mut state.io).poll_read(context, buffer))?;
+        state.read_in_round += buffer.filled().len() - before;
+        state.last_read = Instant::now();
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.state().io).poll_write(context, bytes)
+    }
+
+    /// h2 flushes after each large frame.
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.state().io).poll_shutdown(context)
+    }
+}
