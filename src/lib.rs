@@ -21,6 +21,7 @@
 // These builds leave out the offline commands, which alone use some of the storage.
 #![cfg_attr(any(madsim, fuzzing, not(feature = "cli")), allow(dead_code, unused_imports))]
 
+pub mod archive;
 pub mod auth;
 mod deprecated;
 pub mod embed;

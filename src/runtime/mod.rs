@@ -13,6 +13,7 @@ use std::{
 use tokio::sync::mpsc;
 
 use crate::{
+    archive::Archive,
     error::{Fault, Refusal},
     membership::Member,
     raft::{Message, Snapshot},
@@ -67,6 +68,11 @@ pub trait Runtime: Clone + Send + Sync + 'static {
     /// How much memory the member may use.
     fn memory(&self) -> MemoryBudget {
         MemoryBudget::default()
+    }
+
+    /// Where the member keeps its continuous backup; None if it has none. A start asks once.
+    fn archive(&self) -> Option<Archive> {
+        None
     }
 
     /// Opens the tables in a directory, and makes them if they do not exist.

@@ -59,6 +59,7 @@ const LAYERS: &[&str] = &[
     "wire",
     "storage",
     "interchange",
+    "archive",
     "runtime",
     "server/settings",
     "server/metrics",

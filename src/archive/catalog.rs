@@ -1,0 +1,159 @@
+//! What an archive holds and what can be restored from it, according to the names of its objects.
+
+use std::collections::BTreeMap;
+
+use super::{
+    names::{DeltaName, Object, SnapshotName, TimelineId},
+    point::{Link, Point},
+    store::{ArchiveStore, Listed, PAGE_MAX},
+};
+use crate::{error::Fault, types::Index};
+
+/// The timelines of an archive.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Catalog {
+    /// Those that have a snapshot or a delta, the oldest first.
+    pub timelines: Vec<Timeline>,
+    /// How many objects have names that no member would write. They are ignored.
+    pub unknown: usize,
+}
+
+/// The history of one cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Timeline {
+    /// Its name.
+    pub id: TimelineId,
+    /// Its full snapshots, by index.
+    pub snapshots: Vec<SnapshotName>,
+    /// Its deltas, by their last index.
+    pub deltas: Vec<DeltaName>,
+}
+
+/// A span in which each moment can be restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Chain {
+    /// Its oldest snapshot's moment.
+    pub from: Point,
+    /// Its last moment.
+    pub to: Point,
+    /// What is missing after it; None at the end of the timeline.
+    pub gap: Option<Gap>,
+}
+
+/// Entries that the archive lacks, though it has later ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Gap {
+    /// The first entry that is missing.
+    pub first: Index,
+    /// The last one.
+    pub last: Index,
+}
+
+impl Catalog {
+    /// Lists the whole archive.
+    pub async fn read(store: &dyn ArchiveStore) -> Result<Self, Fault> {
+        let mut all: Vec<Listed> = Vec::new();
+        loop {
+            let after = all.last().map_or("", |last| &last.name);
+            let page = store.list("", after, PAGE_MAX).await.map_err(|e| Fault::io("list the archive", e))?;
+            let more = page.len() >= PAGE_MAX;
+            all.extend(page);
+            if !more {
+                return Ok(Self::of(&all));
+            }
+        }
+    }
+
+    /// The catalog of a listing in any order.
+    pub fn of(listing: &[Listed]) -> Self {
+        let (mut timelines, mut unknown) = (BTreeMap::new(), 0);
+        let new = |id: &TimelineId| Timeline { id: *id, snapshots: Vec::new(), deltas: Vec::new() };
+        for listed in listing {
+            match Object::parse(&listed.name, listed.bytes) {
+                Some(Object::Delta(name)) => {
+                    timelines.entry(name.timeline).or_insert_with_key(new).deltas.push(name)
+                }
+                Some(Object::Snapshot(name)) => {
+                    timelines.entry(name.timeline).or_insert_with_key(new).snapshots.push(name);
+                }
+                Some(Object::Timeline(_) | Object::Verified(_)) => {}
+                None => unknown += 1,
+            }
+        }
+        for timeline in timelines.values_mut() {
+            timeline.snapshots.sort_by_key(|name| (name.at.index, name.at.time));
+            timeline.deltas.sort_by_key(|name| (name.end.index, name.number));
+        }
+        Self { timelines: timelines.into_values().collect(), unknown }
+    }
+
+    /// The newest timeline that has a snapshot.
+    pub fn newest(&self) -> Option<&Timeline> {
+        self.timelines.iter().rfind(|timeline| !timeline.snapshots.is_empty())
+    }
+}
+
+impl Timeline {
+    /// What can be restored, the oldest span first.
+    pub fn chains(&self) -> Vec<Chain> {
+        let mut chains: Vec<Chain> = Vec::new();
+        for snapshot in &self.snapshots {
+            if chains.last().is_none_or(|chain| chain.to.index < snapshot.at.index) {
+                let to = self.path(snapshot.link()).last().map_or(snapshot.at, |last| last.end);
+                chains.push(Chain { from: snapshot.at, to, gap: self.gap_after(to.index) });
+            }
+        }
+        chains
+    }
+
+    /// The same without some objects, such as those that are damaged.
+    pub fn without<'a>(&self, names: impl IntoIterator<Item = &'a str>) -> Self {
+        let mut rest = self.clone();
+        for name in names {
+            match Object::parse(name, 0) {
+                Some(Object::Delta(gone)) => {
+                    rest.deltas.retain(|name| DeltaName { bytes: 0, ..*name } != gone)
+                }
+                Some(Object::Snapshot(gone)) => {
+                    rest.snapshots.retain(|name| SnapshotName { bytes: 0, ..*name } != gone);
+                }
+                Some(Object::Timeline(_) | Object::Verified(_)) | None => {}
+            }
+        }
+        rest
+    }
+
+    /// The bytes of all its objects.
+    pub fn bytes(&self) -> u64 {
+        self.snapshots.iter().map(|name| name.bytes).chain(self.deltas.iter().map(|name| name.bytes)).sum()
+    }
+
+    /// The deltas that lead furthest from an entry. The first may begin before it; each other one follows its predecessor
+    /// exactly, so two histories are never spliced.
+    pub(super) fn path(&self, from: Link) -> Vec<DeltaName> {
+        let later = &self.deltas[self.deltas.partition_point(|name| name.end.index <= from.index)..];
+        let mut reached: BTreeMap<Link, DeltaName> = BTreeMap::new();
+        for name in later {
+            if name.after == from || name.after.index < from.index || reached.contains_key(&name.after) {
+                reached.entry(name.link()).or_insert(*name);
+            }
+        }
+        let last = reached.values().next_back();
+        let mut path: Vec<DeltaName> =
+            std::iter::successors(last, |name| reached.get(&name.after)).copied().collect();
+        path.reverse();
+        path
+    }
+
+    /// What is missing after the end of a path.
+    pub(super) fn gap_after(&self, end: Index) -> Option<Gap> {
+        let deltas = self.deltas.iter().filter(|name| name.end.index > end).map(|name| name.after.index);
+        let snapshots = self.snapshots.iter().map(|name| name.at.index).filter(|index| *index > end);
+        let last = deltas.chain(snapshots).min()?;
+        Some(Gap { first: end.next(), last: last.max(end.next()) })
+    }
+}

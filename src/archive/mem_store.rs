@@ -1,0 +1,93 @@
+//! A store in memory, for tests and the simulator.
+
+use std::{
+    collections::BTreeMap,
+    future::ready,
+    io,
+    ops::{Bound, Range},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use bytes::Bytes;
+
+use super::store::{ArchiveStore, Call, Listed, Upload};
+
+/// Objects in memory. Clones share them. A call takes effect when it is made.
+#[derive(Clone, Debug, Default)]
+pub struct MemStore(Arc<Mutex<BTreeMap<String, Bytes>>>);
+
+impl MemStore {
+    /// The objects by name, to look at or to damage.
+    pub fn objects(&self) -> MutexGuard<'_, BTreeMap<String, Bytes>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn find(&self, name: &str) -> io::Result<Bytes> {
+        self.objects().get(name).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+}
+
+impl ArchiveStore for MemStore {
+    fn list<'a>(&'a self, dir: &'a str, after: &'a str, limit: usize) -> Call<'a, Vec<Listed>> {
+        let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
+        let objects = self.objects();
+        let rest = objects.range::<str, _>((Bound::Excluded(after.max(&prefix)), Bound::Unbounded));
+        let below = rest.take_while(|(name, _)| name.starts_with(&prefix)).take(limit);
+        let listed = below.map(|(name, bytes)| Listed { name: name.clone(), bytes: bytes.len() as u64 });
+        Box::pin(ready(Ok(listed.collect())))
+    }
+
+    fn get<'a>(&'a self, name: &'a str) -> Call<'a, Bytes> {
+        Box::pin(ready(self.find(name)))
+    }
+
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Call<'a, Bytes> {
+        let part = |bytes: Bytes| {
+            let within = |offset: u64| offset.min(bytes.len() as u64) as usize;
+            bytes.slice(within(range.start)..within(range.end))
+        };
+        Box::pin(ready(self.find(name).map(part)))
+    }
+
+    fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Call<'a, ()> {
+        let mut objects = self.objects();
+        if objects.contains_key(name) {
+            return Box::pin(ready(Err(io::ErrorKind::AlreadyExists.into())));
+        }
+        objects.insert(name.to_owned(), bytes);
+        Box::pin(ready(Ok(())))
+    }
+
+    fn upload<'a>(&'a self, name: &'a str) -> Call<'a, Box<dyn Upload>> {
+        let upload = MemUpload { store: self.clone(), name: name.to_owned(), bytes: Vec::new() };
+        Box::pin(ready(Ok(Box::new(upload) as Box<dyn Upload>)))
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> Call<'a, ()> {
+        self.objects().remove(name);
+        Box::pin(ready(Ok(())))
+    }
+}
+
+struct MemUpload {
+    store: MemStore,
+    name: String,
+    bytes: Vec<u8>,
+}
+
+impl Upload for MemUpload {
+    fn write(&mut self, piece: Bytes) -> Call<'_, ()> {
+        self.bytes.extend_from_slice(&piece);
+        Box::pin(ready(Ok(())))
+    }
+
+    fn finish(self: Box<Self>) -> Call<'static, ()> {
+        let Self { store, name, bytes } = *self;
+        store.objects().insert(name, bytes.into());
+        Box::pin(ready(Ok(())))
+    }
+
+    fn abort(self: Box<Self>) -> Call<'static, ()> {
+        Box::pin(ready(Ok(())))
+    }
+}

@@ -1,0 +1,48 @@
+//! The archive of a continuous backup: full snapshots in etcd's format, and the log entries between them.
+//!
+//! ```text
+//!   timeline   snapshot ──── delta ── delta ── delta ── delta      (gap)      snapshot ── delta ── …
+//!                                       └ snapshot
+//!              └──────────────────── chain ─────────────────┘                 └────── chain ───────
+//! ```
+//!
+//! A *timeline* is the history of one cluster; a restored cluster begins another. A *delta* is a run of committed
+//! entries, and names the entry that it follows. A *chain* is a snapshot and the deltas that follow it without a gap:
+//! each moment in it can be restored, by applying the entries to the snapshot.
+//!
+//! | to | use |
+//! |---|---|
+//! | reach the objects | [`ArchiveStore`] |
+//! | learn what can be restored, from the names alone | [`Catalog::read`], [`Timeline::chains`] |
+//! | read all objects and check them | [`verify`] |
+//! | get the tables of a moment | [`Restore`] |
+//!
+//! Invariants: an object never changes; committed entries are the same on all members, so deltas may overlap; an object
+//! may hold any bytes, and a damaged one is never applied. The member writes the archive (`server/member/archiver`).
+
+mod catalog;
+mod delta;
+mod mem_store;
+mod names;
+mod options;
+mod point;
+mod restore;
+mod store;
+#[cfg(test)]
+mod tests;
+mod verify;
+
+pub use catalog::{Catalog, Chain, Gap, Timeline};
+pub use delta::Delta;
+pub(crate) use delta::{Run, encode};
+pub use mem_store::MemStore;
+pub use names::{DeltaName, SnapshotName, TimelineId};
+pub(crate) use names::{Object, TIMELINES};
+pub use options::{Archive, ArchiveOptions};
+pub(crate) use point::Link;
+pub use point::{Point, UnixMillis};
+pub use restore::{Progress, Restore, Restored, Target};
+pub(crate) use store::PAGE_MAX;
+pub use store::{ArchiveStore, Call, Listed, Upload};
+pub use verify::{Damage, verify};
+pub(crate) use verify::{PIECE_BYTES, SnapshotCheck};

@@ -1,0 +1,215 @@
+//! The names of an archive's objects. They tell all that is needed to plan a restore.
+//!
+//! ```text
+//!   timelines/TIMELINE                                               empty; lists the timelines
+//!   TIMELINE/deltas/GROUP/NUMBER_LINK_LINK_rREVISION_TIME_MEMBER.delta   the entries after one link, up to the other
+//!   TIMELINE/snapshots/NUMBER_LINK_rREVISION_TIME_MEMBER.db          NUMBER is that of the delta that ends there
+//!   TIMELINE/snapshots/….db.verified                                 empty; the snapshot was read back
+//! ```
+//!
+//! Deltas are numbered as they are written, so a listing from a known number has all newer ones.
+
+use std::{fmt, str::FromStr};
+
+use super::point::{Link, Point, UnixMillis};
+use crate::{
+    types::{ClusterId, Index, NodeId, Revision},
+    wire::raft::NUMBER_MAX,
+};
+
+/// The directory that has an empty object for each timeline.
+pub(crate) const TIMELINES: &str = "timelines";
+
+/// How many numbers of deltas share a directory.
+const GROUP: u64 = 1000;
+
+/// Names a timeline: `0001-cdf818194e3a8c32`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TimelineId {
+    /// A later timeline has a higher number, from 1.
+    pub number: u32,
+    /// The cluster that writes it.
+    pub cluster: ClusterId,
+}
+
+impl fmt::Display for TimelineId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:04}-{}", self.number, self.cluster)
+    }
+}
+
+impl FromStr for TimelineId {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let parse = || {
+            let (number, cluster) = text.split_once('-')?;
+            Some(Self { number: number.parse().ok()?, cluster: cluster.parse().ok()? })
+        };
+        parse()
+            .ok_or_else(|| format!("{text:?} is not the name of a timeline, such as 0001-cdf818194e3a8c32"))
+    }
+}
+
+impl TimelineId {
+    pub(crate) fn marker(self) -> String {
+        format!("{TIMELINES}/{self}")
+    }
+
+    pub(crate) fn snapshots_dir(self) -> String {
+        format!("{self}/snapshots")
+    }
+
+    pub(crate) fn deltas_dir(self) -> String {
+        format!("{self}/deltas")
+    }
+
+    /// What the names of the deltas with this number begin with.
+    pub(crate) fn deltas_from(self, number: u64) -> String {
+        format!("{self}/deltas/{:07}/{number:010}", number / GROUP)
+    }
+}
+
+/// What a delta's name says. It is shown as the name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DeltaName {
+    /// Its timeline.
+    pub timeline: TimelineId,
+    pub(crate) number: u64,
+    /// The entry before its first one. A delta without entries ends there, too: it announces a snapshot.
+    pub(crate) after: Link,
+    /// Where it ends.
+    pub end: Point,
+    pub(crate) digest: u64,
+    /// The member that wrote it.
+    pub writer: NodeId,
+    /// Its length; not a part of the name.
+    pub bytes: u64,
+}
+
+/// What a full snapshot's name says. It is shown as the name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SnapshotName {
+    /// Its timeline.
+    pub timeline: TimelineId,
+    pub(crate) number: u64,
+    /// The moment that it holds.
+    pub at: Point,
+    pub(crate) digest: u64,
+    /// The member that wrote it.
+    pub writer: NodeId,
+    /// Its length; not a part of the name.
+    pub bytes: u64,
+}
+
+impl DeltaName {
+    pub(crate) fn link(&self) -> Link {
+        Link { index: self.end.index, digest: self.digest }
+    }
+
+    /// How many entries it has.
+    pub fn entries(&self) -> u64 {
+        self.end.index.0 - self.after.index.0
+    }
+}
+
+impl SnapshotName {
+    pub(crate) fn link(&self) -> Link {
+        Link { index: self.at.index, digest: self.digest }
+    }
+
+    /// The name of the object that says that the snapshot was read back.
+    pub(crate) fn verified_marker(&self) -> String {
+        format!("{self}.verified")
+    }
+}
+
+fn write_end(f: &mut fmt::Formatter<'_>, end: Point, digest: u64, writer: NodeId) -> fmt::Result {
+    write!(f, "{}-{digest:016x}_r{}_{}_{writer}", end.index, end.revision, end.time.compact())
+}
+
+impl fmt::Display for DeltaName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{}_{}-{:016x}_",
+            self.timeline.deltas_from(self.number),
+            self.after.index,
+            self.after.digest
+        )?;
+        write_end(f, self.end, self.digest, self.writer)?;
+        f.write_str(".delta")
+    }
+}
+
+impl fmt::Display for SnapshotName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{:010}_", self.timeline.snapshots_dir(), self.number)?;
+        write_end(f, self.at, self.digest, self.writer)?;
+        f.write_str(".db")
+    }
+}
+
+/// An object of an archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Object {
+    Timeline(TimelineId),
+    Delta(DeltaName),
+    Snapshot(SnapshotName),
+    /// The marker of a snapshot; its `bytes` are 0.
+    Verified(SnapshotName),
+}
+
+impl Object {
+    /// None for a name that no member would write.
+    pub fn parse(name: &str, bytes: u64) -> Option<Self> {
+        let object = match name.split('/').collect::<Vec<_>>()[..] {
+            [TIMELINES, timeline] => Self::Timeline(timeline.parse().ok()?),
+            [timeline, "deltas", _, file] => Self::Delta(delta(timeline.parse().ok()?, file, bytes)?),
+            [timeline, "snapshots", file] => match file.strip_suffix(".verified") {
+                Some(file) => Self::Verified(snapshot(timeline.parse().ok()?, file, 0)?),
+                None => Self::Snapshot(snapshot(timeline.parse().ok()?, file, bytes)?),
+            },
+            _ => return None,
+        };
+        (object.name() == name).then_some(object)
+    }
+
+    fn name(&self) -> String {
+        match self {
+            Self::Timeline(timeline) => timeline.marker(),
+            Self::Delta(delta) => delta.to_string(),
+            Self::Snapshot(snapshot) => snapshot.to_string(),
+            Self::Verified(snapshot) => snapshot.verified_marker(),
+        }
+    }
+}
+
+fn number(text: &str) -> Option<u64> {
+    text.parse().ok().filter(|number| *number <= NUMBER_MAX)
+}
+
+fn link(text: &str) -> Option<Link> {
+    let (index, digest) = text.split_once('-')?;
+    Some(Link { index: Index(number(index)?), digest: u64::from_str_radix(digest, 16).ok()? })
+}
+
+fn end(parts: &[&str]) -> Option<(Point, u64, NodeId)> {
+    let [last, revision, time, writer] = parts else { return None };
+    let Link { index, digest } = link(last)?;
+    let revision = Revision(revision.strip_prefix('r')?.parse().ok()?);
+    Some((Point { index, revision, time: UnixMillis::from_compact(time)? }, digest, writer.parse().ok()?))
+}
+
+fn delta(timeline: TimelineId, file: &str, bytes: u64) -> Option<DeltaName> {
+    let parts: Vec<&str> = file.strip_suffix(".delta")?.split('_').collect();
+    let (end, digest, writer) = end(parts.get(2..)?)?;
+    let (number, after) = (number(parts[0])?, link(parts[1])?);
+    (after.index <= end.index).then_some(DeltaName { timeline, number, after, end, digest, writer, bytes })
+}
+
+fn snapshot(timeline: TimelineId, file: &str, bytes: u64) -> Option<SnapshotName> {
+    let parts: Vec<&str> = file.strip_suffix(".db")?.split('_').collect();
+    let (at, digest, writer) = end(parts.get(1..)?)?;
+    Some(SnapshotName { timeline, number: number(parts[0])?, at, digest, writer, bytes })
+}

@@ -1,0 +1,281 @@
+//! Archives that are made by hand, damaged, and restored.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use proptest::prelude::*;
+
+use super::*;
+use crate::{
+    auth::Action,
+    error::Fault,
+    framed, interchange,
+    mvcc::PutRequest,
+    raft::{Entry, Payload},
+    state::{Command, Machine, MachineOptions, Request},
+    storage::{Backend as _, Disk as _, MemBackend, MemDisk, OpenMode},
+    table::{Table, Tables as _},
+    types::{ClusterId, Index, LeaseId, NodeId, Revision, Term},
+    wire::command,
+};
+
+const TIMELINE: TimelineId = TimelineId { number: 1, cluster: ClusterId(0xc1) };
+
+/// A cluster whose entry `n` is applied at second `n`.
+struct Cluster {
+    store: MemStore,
+    machine: Machine<MemBackend>,
+    log: Vec<(Entry, Point)>,
+}
+
+impl Cluster {
+    /// Entry 1 grants a lease, and entry `n` makes revision `n`.
+    fn with_puts(last: u64) -> Self {
+        let machine = Machine::open(MemBackend::new(), MachineOptions::default()).unwrap();
+        let mut cluster = Self { store: MemStore::default(), machine, log: Vec::new() };
+        cluster.apply(Command::LeaseGrant { id: LeaseId(7), ttl: 60 });
+        cluster.put_until(last);
+        cluster
+    }
+
+    fn put_until(&mut self, last: u64) {
+        for n in self.log.len() as u64 + 1..=last {
+            let (key, value) = (Bytes::from(format!("k{}", n % 3)), Bytes::from(n.to_string()));
+            self.apply(Command::Put(PutRequest { key, value, ..PutRequest::default() }));
+        }
+    }
+
+    fn apply(&mut self, command: Command) {
+        let index = self.machine.applied().next();
+        let request = Request { id: index.0, user: String::new(), auth_revision: 0, command };
+        let entry = Entry { term: Term(2), index, payload: Payload::Command(command::encode(&request)) };
+        let (batch, applied) = self.machine.apply(std::slice::from_ref(&entry), &command::decode).unwrap();
+        self.machine.tables().write(batch).unwrap();
+        self.machine.publish();
+        self.log.push((entry, Point { index, revision: applied.revision, time: UnixMillis(index.0 * 1000) }));
+    }
+
+    fn place(&self, index: usize) -> (Link, Point) {
+        let (entry, point) = &self.log[index - 1];
+        (Link::of(entry).unwrap(), *point)
+    }
+
+    fn snapshot(&self) -> String {
+        let (disk, path) = (MemDisk::new(), Path::new("/db"));
+        interchange::write_database(disk.open(path, OpenMode::Truncate).unwrap(), self.machine.tables())
+            .unwrap();
+        interchange::append_checksum(disk.open(path, OpenMode::Write).unwrap(), "db").unwrap();
+        let (Link { digest, .. }, at) = self.place(self.log.len());
+        let name = SnapshotName { timeline: TIMELINE, number: 0, at, digest, writer: NodeId(1), bytes: 0 };
+        self.store.objects().insert(name.to_string(), disk.contents(path).unwrap().into());
+        name.to_string()
+    }
+
+    fn delta_name(&self, after: usize, last: usize) -> DeltaName {
+        let ((Link { digest, .. }, end), (after, _)) = (self.place(last), self.place(after));
+        DeltaName { timeline: TIMELINE, number: last as u64, after, end, digest, writer: NodeId(1), bytes: 0 }
+    }
+
+    fn delta(&self, after: usize, last: usize) -> String {
+        let name = self.delta_name(after, last);
+        let runs = self.log[after..last].iter().map(|(entry, point)| Run {
+            entries: std::slice::from_ref(entry),
+            revision: point.revision,
+            time: point.time,
+        });
+        self.store.objects().insert(name.to_string(), encode(&name, &runs.collect::<Vec<_>>()));
+        name.to_string()
+    }
+
+    fn damage(&self, name: &str) {
+        let mut objects = self.store.objects();
+        let mut bytes = objects[name].to_vec();
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 1;
+        objects.insert(name.to_owned(), bytes.into());
+    }
+
+    fn timeline(&self) -> Timeline {
+        Catalog::read(&self.store).now_or_never().unwrap().unwrap().timelines.remove(0)
+    }
+
+    fn restore(&self, target: Target) -> Result<(Restored, MemBackend), Fault> {
+        let (disk, backend) = (MemDisk::new(), MemBackend::new());
+        let restore = Restore::new(&self.store, &self.timeline(), target, &|_| {})?;
+        let restored = restore.into_backend(&disk, Path::new("/db"), &backend).now_or_never().unwrap()?;
+        assert!(!disk.exists(Path::new("/db")).unwrap());
+        Ok((restored, backend))
+    }
+
+    /// The revision that a restore reaches, or why it fails.
+    fn reach(&self, target: Target) -> String {
+        self.restore(target).map_or_else(|fault| fault.to_string(), |(done, _)| done.at.revision.to_string())
+    }
+}
+
+/// Snapshots at 2 and 8; deltas up to 5, 8, 11 and 14.
+fn two_snapshots() -> (Cluster, [String; 2], [String; 4]) {
+    let mut cluster = Cluster::with_puts(2);
+    let first = cluster.snapshot();
+    cluster.put_until(8);
+    let second = cluster.snapshot();
+    cluster.put_until(14);
+    let deltas = [2, 5, 8, 11].map(|after| cluster.delta(after, after + 3));
+    (cluster, [first, second], deltas)
+}
+
+#[test]
+fn each_revision_and_time_is_restored_with_its_hash() {
+    let (cluster, ..) = two_snapshots();
+    for n in 2..=14 {
+        for target in [Target::Revision(Revision(n)), Target::Time(UnixMillis(n as u64 * 1000 + 999))] {
+            let (restored, backend) = cluster.restore(target).unwrap();
+            assert_eq!(restored.at, cluster.place(n as usize).1, "{target}");
+            let machine = Machine::open(backend, MachineOptions::default()).unwrap();
+            let hash =
+                |machine: &Machine<MemBackend>, at| machine.store().hash_kv(Revision(at)).unwrap().hash;
+            assert_eq!(hash(&machine, 0), hash(&cluster.machine, n), "{target}");
+            assert!(machine.leases().get(LeaseId(7)).is_some());
+        }
+    }
+    assert_eq!(cluster.reach(Target::End), "14");
+    assert!(
+        cluster.reach(Target::Revision(Revision(15))).ends_with("is revision 14 at 1970-01-01T00:00:14.000Z")
+    );
+    assert!(
+        cluster
+            .reach(Target::Revision(Revision(1)))
+            .contains("the first moment that can be restored is revision 2")
+    );
+}
+
+#[test]
+fn a_revision_includes_what_came_before_the_next_one() {
+    let mut cluster = Cluster::with_puts(2);
+    cluster.snapshot();
+    cluster.apply(Command::Auth(Action::RoleAdd { role: "reader".into() }));
+    cluster.put_until(4);
+    // One run, as after a restart.
+    let (name, entries) = (cluster.delta_name(2, 4), [cluster.log[2].0.clone(), cluster.log[3].0.clone()]);
+    let run = Run { entries: &entries, revision: name.end.revision, time: name.end.time };
+    cluster.store.objects().insert(name.to_string(), encode(&name, &[run]));
+    let (restored, backend) = cluster.restore(Target::Revision(Revision(2))).unwrap();
+    assert_eq!((restored.at.index, restored.at.revision), (Index(3), Revision(2)));
+    assert!(backend.get(Table::AuthRoles, b"reader").unwrap().is_some());
+    assert_eq!(Machine::open(backend, MachineOptions::default()).unwrap().store().revision(), Revision(2));
+}
+
+#[test]
+fn a_missing_delta_is_named_with_the_last_moment_before_it() {
+    let (cluster, _, deltas) = two_snapshots();
+    cluster.store.objects().remove(&deltas[0]);
+    assert_eq!(
+        cluster.reach(Target::Revision(Revision(6))),
+        "cannot restore timeline 0001-c1 to revision 6: the delta with the entries 3 to 5 is missing; the last \
+         moment that can be restored is revision 2 at 1970-01-01T00:00:02.000Z, and the next one is revision 8 \
+         at 1970-01-01T00:00:08.000Z"
+    );
+    let span = |chain: &Chain| (chain.from.revision.0, chain.to.revision.0, chain.gap.is_some());
+    assert_eq!(
+        cluster.timeline().chains().iter().map(span).collect::<Vec<_>>(),
+        [(2, 2, true), (8, 14, false)]
+    );
+    cluster.store.objects().remove(&deltas[2]);
+    assert!(cluster.reach(Target::End).contains("entries 9 to 11 is missing"));
+    assert!(cluster.reach(Target::Time(UnixMillis(8001))).contains("entries 9 to 11 is missing"));
+    assert_eq!(cluster.reach(Target::Time(UnixMillis(8000))), "8");
+}
+
+#[test]
+fn a_damaged_delta_is_named_unless_another_has_its_entries() {
+    let (cluster, _, deltas) = two_snapshots();
+    cluster.damage(&deltas[3]);
+    let refusal = cluster.reach(Target::End);
+    assert!(refusal.contains(&format!("{} is damaged (checksum mismatch)", deltas[3])), "{refusal}");
+    assert!(refusal.contains("the last moment that can be restored is revision 11 "), "{refusal}");
+    assert_eq!(cluster.reach(Target::Revision(Revision(11))), "11");
+    let damaged = verify(&cluster.store, &cluster.timeline(), &|_| {}).now_or_never().unwrap().unwrap();
+    assert_eq!(damaged, [Damage::new(&deltas[3], "checksum mismatch")]);
+    cluster.delta(10, 14);
+    assert_eq!(cluster.reach(Target::End), "14");
+}
+
+#[test]
+fn an_older_snapshot_stands_in_for_a_damaged_one() {
+    let (cluster, snapshots, _) = two_snapshots();
+    cluster.damage(&snapshots[1]);
+    let (restored, _) = cluster.restore(Target::End).unwrap();
+    assert_eq!((restored.at.revision, restored.snapshot.to_string()), (Revision(14), snapshots[0].clone()));
+    assert_eq!(restored.damaged, [Damage::new(&snapshots[1], "SHA-256 mismatch")]);
+    cluster.damage(&snapshots[0]);
+    assert!(
+        cluster.reach(Target::End).ends_with("it has no usable snapshot, so nothing can be restored from it")
+    );
+}
+
+#[test]
+fn a_delta_of_another_history_does_not_continue_a_chain() {
+    let (cluster, _, deltas) = two_snapshots();
+    let own = cluster.delta_name(11, 14);
+    let other = DeltaName { after: Link { digest: 1, ..own.after }, ..own };
+    let bytes = cluster.store.objects().remove(&deltas[3]).unwrap();
+    assert_eq!(Delta::decode(&other, &bytes), Err(framed::Broken("it was written under another name")));
+    cluster.store.objects().insert(other.to_string(), bytes);
+    assert_eq!(cluster.timeline().chains()[0].to.revision, Revision(11));
+}
+
+#[test]
+fn tokens_stay_out_of_the_archive() {
+    let mut cluster = Cluster::with_puts(1);
+    cluster.apply(Command::Auth(Action::Authenticate { user: "root".into(), nonce: "secret".into() }));
+    let name = cluster.delta(1, 2);
+    let delta = Delta::decode(&cluster.delta_name(1, 2), &cluster.store.objects()[&name]).unwrap();
+    assert_eq!(delta.entries, [Entry { term: Term(2), index: Index(2), payload: Payload::Empty }]);
+}
+
+#[test]
+fn names_say_what_they_hold() {
+    let name = Cluster::with_puts(5).delta_name(2, 5);
+    let text = name.to_string();
+    assert!(text.starts_with("0001-c1/deltas/0000000/0000000005_2-"), "{text}");
+    assert!(text.ends_with("_r5_19700101T000005.000Z_1.delta"), "{text}");
+    assert_eq!(Object::parse(&text, 0), Some(Object::Delta(name)));
+    let strangers =
+        ["notes.txt", "timelines/1-c1", &text.replace("/0000000/", "/0000001/"), &format!("{text}#1")];
+    let listing = strangers.map(|name| Listed { name: name.to_owned(), bytes: 1 });
+    assert_eq!(Catalog::of(&listing), Catalog { timelines: Vec::new(), unknown: 4 });
+}
+
+proptest! {
+    /// The checksums are right, so the bytes reach the decoder of runs, and what it accepts reaches the state machine.
+    #[test]
+    fn a_delta_may_hold_any_bytes(
+        head in prop::sample::select(vec![&[][..], &[0xb8, 0x17, 3, 1]]),
+        body in prop::collection::vec(prop_oneof![0..4u8, any::<u8>()], 1..24),
+    ) {
+        let mut cluster = Cluster::with_puts(2);
+        cluster.snapshot();
+        cluster.put_until(3);
+        let name = cluster.delta_name(2, 3).to_string();
+        let (magic, mut checksum) = framed::start(b"kondelt1");
+        let mut bytes = magic.to_vec();
+        for payload in [name.rsplit('/').next().unwrap().as_bytes(), &[head, &body].concat()] {
+            bytes.extend(framed::frame(&mut checksum, |out| out.extend_from_slice(payload)));
+        }
+        bytes.extend(framed::end(checksum));
+        for bytes in [bytes, body] {
+            cluster.store.objects().insert(name.clone(), bytes.into());
+            prop_assert!(cluster.restore(Target::End).is_err());
+        }
+    }
+
+    #[test]
+    fn a_name_may_be_any_text(at in 0..110usize, text in "[0-9a-f_/.r+-]{0,24}") {
+        let mut name = Cluster::with_puts(2).delta_name(1, 2).to_string();
+        name.insert_str(at.min(name.len()), &text);
+        if let Some(Object::Delta(parsed)) = Object::parse(&name, 0) {
+            prop_assert_eq!(parsed.to_string(), name);
+        }
+    }
+}

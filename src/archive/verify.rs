@@ -1,0 +1,177 @@
+//! Reads objects, and checks them against their checksums.
+
+use std::{fmt, io};
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream::FuturesOrdered};
+
+use super::{
+    catalog::Timeline,
+    delta::Delta,
+    names::{DeltaName, SnapshotName},
+    store::{ArchiveStore, Call},
+};
+use crate::{error::Fault, interchange::has_checksum, storage::Sha256};
+
+/// How much of a snapshot is read at a time.
+pub(crate) const PIECE_BYTES: u64 = 8 << 20;
+
+/// How many reads may be under way, and how many bytes they may ask for.
+const READS_MAX: usize = 32;
+const READ_BYTES_MAX: u64 = 4 * PIECE_BYTES;
+
+const HASH_BYTES: u64 = 32;
+
+/// An object that can't be used.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Damage {
+    /// Its name.
+    pub object: String,
+    /// What is wrong with it.
+    pub why: String,
+}
+
+impl Damage {
+    pub(super) fn new(object: &impl ToString, why: impl ToString) -> Self {
+        Self { object: object.to_string(), why: why.to_string() }
+    }
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} is damaged ({})", self.object, self.why)
+    }
+}
+
+/// The outer error is the store's, and says nothing about the object.
+pub(super) type Checked<T> = Result<Result<T, Damage>, Fault>;
+
+/// Compares a snapshot with the SHA-256 at its end, piece by piece.
+pub(crate) struct SnapshotCheck {
+    hash: Sha256,
+    /// How many bytes are still to come before the hash.
+    body: u64,
+    whole_pages: bool,
+    expected: Vec<u8>,
+}
+
+impl SnapshotCheck {
+    pub fn new(bytes: u64) -> Self {
+        let body = bytes.saturating_sub(HASH_BYTES);
+        Self { hash: Sha256::new(), body, whole_pages: has_checksum(bytes), expected: Vec::new() }
+    }
+
+    pub fn push(&mut self, piece: &[u8]) {
+        let (body, rest) = piece.split_at(self.body.min(piece.len() as u64) as usize);
+        self.hash.update(body);
+        self.body -= body.len() as u64;
+        self.expected.extend_from_slice(rest);
+    }
+
+    pub fn finish(self) -> Result<(), &'static str> {
+        if !self.whole_pages || self.expected.len() as u64 != HASH_BYTES {
+            return Err("file is truncated");
+        }
+        if self.hash.finalize() == self.expected { Ok(()) } else { Err("SHA-256 mismatch") }
+    }
+}
+
+/// Reads that run ahead of their use, and return in order.
+pub(super) struct ReadAhead<'a> {
+    waiting: Box<dyn Iterator<Item = (u64, Call<'a, Bytes>)> + Send + 'a>,
+    running: FuturesOrdered<Call<'a, Bytes>>,
+    lengths: std::collections::VecDeque<u64>,
+}
+
+impl<'a> ReadAhead<'a> {
+    fn new(reads: impl Iterator<Item = (u64, Call<'a, Bytes>)> + Send + 'a) -> Self {
+        Self { waiting: Box::new(reads), running: FuturesOrdered::new(), lengths: Default::default() }
+    }
+
+    pub fn deltas(store: &'a dyn ArchiveStore, names: &'a [DeltaName]) -> Self {
+        Self::new(names.iter().map(move |name| {
+            (name.bytes, Box::pin(async move { store.get(&name.to_string()).await }) as Call<'a, Bytes>)
+        }))
+    }
+
+    /// The next delta, which is `name`.
+    pub async fn delta(&mut self, name: &DeltaName) -> Checked<Delta> {
+        let bytes = self.next(name.to_string()).await?.map(Option::unwrap_or_default);
+        Ok(bytes.and_then(|bytes| Delta::decode(name, &bytes).map_err(|why| Damage::new(name, why))))
+    }
+
+    async fn next(&mut self, name: String) -> Checked<Option<Bytes>> {
+        while self.running.len() < READS_MAX
+            && self.lengths.iter().sum::<u64>() < READ_BYTES_MAX
+            && let Some((bytes, read)) = self.waiting.next()
+        {
+            self.lengths.push_back(bytes.min(READ_BYTES_MAX));
+            self.running.push_back(read);
+        }
+        self.lengths.pop_front();
+        match self.running.next().await.transpose() {
+            Ok(bytes) => Ok(Ok(bytes)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                Ok(Err(Damage::new(&name, "it was removed after the archive was listed")))
+            }
+            Err(error) => Err(Fault::io(format!("read {name}"), error)),
+        }
+    }
+}
+
+/// Passes a snapshot's pieces to `take`, and checks them.
+pub(super) async fn read_snapshot(
+    store: &dyn ArchiveStore,
+    snapshot: &SnapshotName,
+    take: &mut (dyn FnMut(&[u8]) -> Result<(), Fault> + Send),
+) -> Checked<()> {
+    let (text, bytes) = (snapshot.to_string(), snapshot.bytes);
+    let name = text.as_str();
+    let read = move |piece: u64| {
+        let start = piece * PIECE_BYTES;
+        (PIECE_BYTES, store.get_range(name, start..bytes.min(start + PIECE_BYTES)))
+    };
+    let mut pieces = ReadAhead::new((0..bytes.div_ceil(PIECE_BYTES)).map(read));
+    let mut check = SnapshotCheck::new(bytes);
+    loop {
+        match pieces.next(text.clone()).await? {
+            Ok(Some(piece)) => {
+                check.push(&piece);
+                take(&piece)?;
+            }
+            Ok(None) => return Ok(check.finish().map_err(|why| Damage::new(snapshot, why))),
+            Err(damage) => return Ok(Err(damage)),
+        }
+    }
+}
+
+/// Reads all objects of a timeline, and returns the damaged ones. [`Timeline::without`] then tells what is left.
+/// `progress` gets the bytes that were read so far, of [`Timeline::bytes`].
+///
+/// # Errors
+/// If the store fails.
+pub async fn verify(
+    store: &dyn ArchiveStore,
+    timeline: &Timeline,
+    progress: &(dyn Fn(u64) + Sync),
+) -> Result<Vec<Damage>, Fault> {
+    let (mut damaged, mut done) = (Vec::new(), 0);
+    let mut count = |bytes: u64| {
+        done += bytes;
+        progress(done);
+    };
+    for name in &timeline.snapshots {
+        let mut take = |piece: &[u8]| {
+            count(piece.len() as u64);
+            Ok(())
+        };
+        damaged.extend(read_snapshot(store, name, &mut take).await?.err());
+    }
+    let mut deltas = ReadAhead::deltas(store, &timeline.deltas);
+    for name in &timeline.deltas {
+        damaged.extend(deltas.delta(name).await?.err());
+        count(name.bytes);
+    }
+    Ok(damaged)
+}
