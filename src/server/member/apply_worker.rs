@@ -86,6 +86,9 @@ impl<R: Runtime> Applier<R> {
             let Shared { stats, runtime, .. } = &*self.shared;
             stats.commit_time.time(&runtime.clock(), || self.machine.tables().write(batch))?;
             self.machine.publish();
+            if let Some(feed) = &self.shared.archive {
+                feed.applied(entries, &applied, &clock);
+            }
             if let Some(begun) = begun {
                 self.shared.stats.logged.applied(begun, applied.replies.iter().map(|replied| replied.id));
             }
@@ -187,6 +190,9 @@ impl<R: Runtime> Applier<R> {
             self.machine.applied() == index,
             "applied index is not {index} after installing the snapshot at that index"
         );
+        if let Some(feed) = &shared.archive {
+            feed.installed(index, &shared.runtime.clock());
+        }
         // The entries that the snapshot stands for may have changed passwords, and so ended tokens.
         shared.sessions.end_all();
         self.show_state();

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{
+    archiver::feed::Feed,
     blocking_pool::Readers,
     exit::Exits,
     jobs::{ApplyJob, BackupJob, MaintenanceJob, Waiter},
@@ -54,6 +55,8 @@ pub(crate) struct Shared<R: Runtime> {
     pub facts: Facts,
     pub stats: Arc<Stats>,
     pub v2: V2Member,
+    /// Set if the member has a continuous backup.
+    pub archive: Option<Arc<Feed>>,
     /// The members that the log knew at the start.
     pub foreseen: Foreseen,
 }

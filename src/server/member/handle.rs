@@ -103,7 +103,7 @@ impl<R: Runtime> Handle<R> {
     }
 
     /// Runs `look` on the applier, between two runs of entries.
-    async fn look<T: Send + 'static>(
+    pub(super) async fn look<T: Send + 'static>(
         &self,
         look: impl FnOnce(&Machine<R::Backend>) -> T + Send + 'static,
     ) -> Result<T, Refusal> {

@@ -14,6 +14,7 @@
 mod admission;
 mod aliases;
 mod apply_worker;
+pub(super) mod archiver;
 mod background;
 mod backups;
 mod blocking_pool;

@@ -7,6 +7,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::{
     admission::InitialMember,
     apply_worker::{self, Applier},
+    archiver::{Archiver, feed::Unopened},
     background,
     backups::Backups,
     blocking_pool::Readers,
@@ -52,6 +53,7 @@ pub struct Running<R: Runtime> {
     stop: oneshot::Sender<()>,
     driver: Task,
     background_tasks: Vec<Task>,
+    archiver: Option<Archiver>,
 }
 
 impl<R: Runtime> Running<R> {
@@ -82,6 +84,9 @@ impl<R: Runtime> Running<R> {
         let _ = self.stop.send(());
         // When the driver ends, the workers' queues close, except for senders that the handle still holds.
         self.driver.ended().await;
+        if let Some(archiver) = self.archiver {
+            archiver.stop().await;
+        }
     }
 }
 
@@ -101,6 +106,7 @@ const HUB_BATCH_MAX: usize = 4096;
 /// Starts a member on `runtime`.
 pub async fn start<R: Runtime>(runtime: R, options: MemberOptions) -> Result<Running<R>, Fault> {
     let paths = Paths::new(&options.data_dir, options.wal_dir.as_deref());
+    let archive = Unopened::read(&runtime, &paths);
     let booted = boot::boot(&runtime, &options, &paths).await?;
     let (exits, exited) = Exits::new();
     let (driver_tx, driver_rx) = mpsc::unbounded_channel();
@@ -136,6 +142,7 @@ pub async fn start<R: Runtime>(runtime: R, options: MemberOptions) -> Result<Run
         facts: Facts::new(me, runtime.entropy().next_u64(), view, restored.applied),
         stats: Arc::new(Stats::default()),
         v2: Default::default(),
+        archive: archive.map(|archive| archive.open(&machine, &runtime.clock())),
         foreseen,
         runtime: runtime.clone(),
         settings: options,
@@ -170,8 +177,8 @@ pub async fn start<R: Runtime>(runtime: R, options: MemberOptions) -> Result<Run
     let driver =
         Task::start(&runtime, drive(driver, shared.clone(), initial_member, (driver_rx, peer_rx), stopped));
     let handle = Handle { shared };
-    let background_tasks = start_background_tasks(&handle);
-    Ok(Running { handle, exits: exited, leaving: false, stop, driver, background_tasks })
+    let (background_tasks, archiver) = (start_background_tasks(&handle), Archiver::start(&handle));
+    Ok(Running { handle, exits: exited, leaving: false, stop, driver, background_tasks, archiver })
 }
 
 /// Runs the driver. An initial member must be admitted first; until then its node handles no events.

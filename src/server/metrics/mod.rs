@@ -14,6 +14,8 @@
 //!
 //! Left out: what only Go or bbolt has (`go_*`, rebalance, spill).
 
+#[cfg(not(fuzzing))]
+mod backup;
 mod grpc;
 #[cfg(not(fuzzing))]
 mod memory;

@@ -118,12 +118,12 @@ fn listen(observed: &Observed, shown: &Histogram, unit: f64) {
 }
 
 /// The value of a gauge. A larger count is shown as the largest value.
-fn gauge(value: u64) -> i64 {
+pub(super) fn gauge(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
 /// Raises a counter to the count.
-fn catch_up(shown: &IntCounter, count: &Count) {
+pub(super) fn catch_up(shown: &IntCounter, count: &Count) {
     shown.inc_by(count.get().saturating_sub(shown.get()));
 }
 

@@ -1,6 +1,8 @@
 //! Everything that listens: sockets, TLS, HTTP endpoints, and the runtime of production.
 
 #[cfg(not(fuzzing))]
+mod backup_metrics;
+#[cfg(not(fuzzing))]
 pub(crate) mod embedded;
 #[cfg(not(fuzzing))]
 mod feed;

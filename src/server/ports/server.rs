@@ -116,6 +116,7 @@ impl Server {
 
         let grpc = Grpc::with_spans(handle.clone(), spans);
         handle.feed_memory_metrics(&grpc.budget());
+        handle.feed_backup_metrics();
         let gateway = config
             .enable_grpc_gateway
             .then(|| gateway::router(handle.clone(), grpc.clone(), handle.metrics()));

@@ -39,6 +39,7 @@
 
 mod extent;
 mod frame;
+mod recent;
 mod recover;
 mod salvage;
 mod segment;
@@ -54,6 +55,7 @@ pub use writer::Wal;
 pub use crate::deprecated::wal::*;
 
 pub(crate) use extent::{EndMark, check_end, forget_end};
+pub(crate) use recent::recent;
 pub(crate) use salvage::{Remains, salvage};
 pub(super) use segment::hex;
 

@@ -1,0 +1,34 @@
+//! The metrics of the continuous backup. etcd has none like them.
+
+use prometheus::{IntCounter, IntGauge};
+
+use super::{Builder, Metrics, families};
+
+families! {
+    /// How far the archive is behind, and what this member has written to it.
+    BackupMetrics {
+        age: IntGauge = gauge(
+            "kontiki_backup_age_seconds",
+            "For how long a change has been missing from the backup, as far as this member knows; 0 if none is.");
+        last_success: IntGauge = gauge(
+            "kontiki_backup_last_success_timestamp_seconds",
+            "The time up to which the backup is known to be complete; 0 until this member has seen it.");
+        last_snapshot: IntGauge = gauge(
+            "kontiki_backup_last_snapshot_timestamp_seconds", "When the newest verified full snapshot was taken.");
+        revision: IntGauge = gauge("kontiki_backup_revision", "The newest revision that the backup can restore.");
+        uploader: IntGauge = gauge("kontiki_backup_is_uploader", "Whether this member writes the backup: 1 or 0.");
+        backlog: IntGauge = gauge("kontiki_backup_backlog_bytes", "Entries that are kept in memory for the backup.");
+        uploaded: IntCounter = counter("kontiki_backup_uploaded_bytes_total", "Bytes written to the backup's store.");
+        failures: IntCounter =
+            counter("kontiki_backup_failures_total", "Uploads, listings and removals that failed, and damaged objects.");
+        gaps: IntCounter = counter(
+            "kontiki_backup_gaps_total", "How often entries were gone before they were uploaded.");
+    }
+}
+
+impl Metrics {
+    /// Registers the families of the continuous backup. Must be called at most once.
+    pub(crate) fn add_backup(&self) -> BackupMetrics {
+        BackupMetrics::new(&Builder(&self.registry))
+    }
+}
