@@ -16,6 +16,7 @@ pub(crate) mod placement;
 mod rocks;
 #[cfg_attr(madsim, path = "sha256_portable.rs")]
 mod sha256;
+mod snap_db;
 pub(crate) mod snapshot_body;
 pub(crate) mod snapshot_dir;
 pub mod snapshot_file;
@@ -40,5 +41,6 @@ pub use paths::Paths;
 #[cfg(not(any(madsim, fuzzing)))]
 pub use rocks::{RocksBackend, RocksOptions};
 pub(crate) use sha256::Sha256;
+pub(crate) use snap_db::SnapDb;
 pub use staged_file::StagedFile;
 pub use sync_option::{SyncOption, SyncOptionFile};

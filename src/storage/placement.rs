@@ -19,7 +19,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{Disk, DiskFile as _, OpenMode, Paths};
+use super::{Disk, DiskFile as _, OpenMode, Paths, SnapDb};
 use crate::error::Fault;
 
 const LOST_AND_FOUND: &str = "lost+found";
@@ -198,7 +198,7 @@ impl Part {
     fn owns(self, name: &str) -> bool {
         match self {
             Self::Wal => name.trim_end_matches(".broken").ends_with(".wal"),
-            Self::Snap => name == "db" || name.contains(".snap"),
+            Self::Snap => [SnapDb::NAME, SnapDb::ASIDE].contains(&name) || name.contains(".snap"),
             Self::Member => name.starts_with("kontiki"),
         }
     }

@@ -30,7 +30,7 @@ pub(crate) fn applied_index(tables: &impl Tables) -> Result<Index, Fault> {
 }
 
 /// What a body leaves free on the disk: two segments of the log.
-pub(super) const ROOM_MIN: u64 = 128 << 20;
+pub(crate) const ROOM_MIN: u64 = 128 << 20;
 
 /// Checks that a body in `dir` may grow. A member stops if its log finds the disk full.
 pub(crate) fn check_room(disk: &impl Disk, dir: &Path) -> Result<(), Fault> {
@@ -170,7 +170,7 @@ pub(crate) fn is_received(disk: &impl Disk, paths: &Paths, index: Index) -> Resu
 
 /// The fault of a start whose log begins after the last entry that the tables hold.
 pub(crate) fn tables_missing(disk: &impl Disk, paths: &Paths, base: Index) -> Fault {
-    if disk.exists(&paths.snap.join("db")).unwrap_or(false) {
+    if super::SnapDb::is_etcds(disk, paths) {
         return Fault::Refused(format!(
             "the WAL in {} starts after index {base}, but Kontiki's backend ends before that: etcd has used \
              this directory since. Start etcd there, save a snapshot (etcdctl snapshot save FILE), and \

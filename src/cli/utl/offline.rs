@@ -20,7 +20,7 @@ use crate::{
     interchange::{self, NewMember},
     membership::Roster,
     state::Rows,
-    storage::{Backend as _, Disk as _, MemBackend, OsDisk, Paths, RocksBackend},
+    storage::{Backend as _, Disk as _, MemBackend, OsDisk, Paths, RocksBackend, SnapDb},
     v2,
 };
 
@@ -41,7 +41,7 @@ fn kontikis_paths(flags: &Flags) -> Result<Paths, Failure> {
     if paths.backend.is_dir() {
         return Ok(paths);
     }
-    let text = if paths.snap.join("db").exists() {
+    let text = if SnapDb::is_etcds(&OsDisk, &paths) {
         format!(
             "{} is an etcd data directory: use etcd's own etcdutl, or convert it with etcdutl import",
             data.display()

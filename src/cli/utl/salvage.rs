@@ -11,7 +11,7 @@ use crate::{
     error::Fault,
     interchange::{self, salvage::Salvaged},
     storage::{
-        Disk as _, MemBackend, OpenMode, OsDisk, Paths, RocksBackend, snapshot_file,
+        Disk as _, MemBackend, OpenMode, OsDisk, Paths, RocksBackend, SnapDb, snapshot_file,
         wal::{self, Remains},
     },
     types::{Index, Term},
@@ -24,7 +24,7 @@ const LISTED_MAX: usize = 100;
 pub fn salvage(flags: &Flags) -> Outcome {
     let (data, output) = (Path::new(flags.text("data-dir")), Path::new(flags.text("output")));
     let paths = member_paths(flags, data);
-    if !paths.backend.exists() && (paths.snap.join("db").exists() || !paths.member.exists()) {
+    if !paths.backend.exists() && (SnapDb::is_etcds(&OsDisk, &paths) || !paths.member.exists()) {
         return Err(failed(format!("{} is not a Kontiki data directory", data.display())));
     }
     if flags.text("output").rsplit('/').next().is_some_and(|name| ["", ".", ".."].contains(&name)) {

@@ -13,7 +13,7 @@ use crate::{
     error::Fault,
     go,
     interchange::bbolt::Database,
-    storage::{Disk as _, OpenMode, OsDisk, OsFile, Overlay, Paths},
+    storage::{Disk as _, OpenMode, OsDisk, OsFile, Overlay, Paths, SnapDb},
     table::{RowFn, Table, Tables},
 };
 
@@ -63,6 +63,13 @@ pub fn etcds_database(paths: &Paths) -> Result<Database<OsFile>, Fault> {
         let text =
             format!("{path} is not a data directory: it has neither member/kontiki nor member/snap/db");
         return Err(Fault::Refused(text));
+    }
+    if matches!(SnapDb::of(&OsDisk, paths), Ok(SnapDb::Backup)) {
+        return Err(Fault::Refused(format!(
+            "{} is missing. {}",
+            paths.backend.display(),
+            SnapDb::advice(paths)
+        )));
     }
     let file = OsDisk.open(&database, OpenMode::Read);
     let file = file.map_err(|error| Fault::io(format!("open {name}"), error))?;

@@ -20,7 +20,7 @@ use crate::{
     server::settings::MemberOptions,
     state::{AlarmKind, Machine, MachineOptions},
     storage::{
-        Backend, Disk, OpenMode, Paths, index_file, snapshot_body, snapshot_dir, snapshot_file,
+        Backend, Disk, OpenMode, Paths, SnapDb, index_file, snapshot_body, snapshot_dir, snapshot_file,
         wal::{self, Recovered, Wal, WalOptions},
     },
     types::{ClusterId, Index, NodeId, Term},
@@ -136,10 +136,13 @@ fn prepare_dirs(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
 /// Checks what the data directory holds, and changes nothing.
 fn look(disk: &impl Disk, paths: &Paths) -> Result<Contents, Fault> {
     let has = |path: &Path| disk.exists(path).map_err(|e| Fault::io(format!("stat {}", path.display()), e));
+    let db = SnapDb::of(disk, paths)
+        .map_err(|e| Fault::io(format!("stat {}", paths.snap.join("db").display()), e))?;
     Ok(Contents {
         log: wal::exists(disk, &paths.wal)?,
         backend: has(&paths.backend)?,
-        etcd: has(&paths.snap.join("db"))?,
+        etcd: db == SnapDb::Etcd,
+        backup: db == SnapDb::Backup,
         bootstrapping: has(&paths.founding)?,
         restoring: has(&paths.restoring)?,
     })

@@ -8,11 +8,15 @@
 //! | no | yes | any | refuses: the votes are lost |
 //! | any | no | yes | refuses: it is etcd's |
 //!
-//! A directory into which a restore was interrupted has none of these, and is refused.
+//! A directory into which a restore was interrupted has none of these, and is refused. So is one with nothing but
+//! the backup of `--snap-db-interval`: a new member would overwrite it.
 //!
 //! If etcd ran on this directory for a while, its backend lies beside ours. The WAL then holds what etcd did.
 
-use crate::{error::Fault, storage::Paths};
+use crate::{
+    error::Fault,
+    storage::{Paths, SnapDb},
+};
 
 /// The contents of a data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -21,8 +25,10 @@ pub(super) struct Contents {
     pub log: bool,
     /// Kontiki's backend.
     pub backend: bool,
-    /// `member/snap/db`, which only etcd and its tools write.
+    /// etcd's database at `member/snap/db`.
     pub etcd: bool,
+    /// Kontiki's backup in the same place.
+    pub backup: bool,
     /// The marker of an initial member that has not taken part yet: its log holds no promise.
     pub bootstrapping: bool,
     /// The leftovers of an incomplete restore.
@@ -47,6 +53,8 @@ pub(super) enum Unfit {
     NoLog,
     /// There is the beginning of a member, from an incomplete restore.
     HalfRestored,
+    /// A backup is all that is left of a member.
+    OnlyBackup,
 }
 
 impl Unfit {
@@ -68,6 +76,10 @@ impl Unfit {
                 "snapshot restore into {data} did not complete, and has left {}: run the restore again",
                 paths.restoring.display()
             ),
+            Self::OnlyBackup => format!(
+                "{data} has neither a WAL nor a backend database. {}. To start an empty member here, move it away",
+                SnapDb::advice(paths)
+            ),
         })
     }
 }
@@ -81,6 +93,7 @@ pub(super) fn begin(contents: Contents) -> Result<Begin, Unfit> {
         Contents { log: true, .. } => Ok(Begin::Again),
         Contents { bootstrapping: true, .. } => Ok(Begin::Anew),
         Contents { backend: true, .. } => Err(Unfit::NoLog),
+        Contents { backup: true, .. } => Err(Unfit::OnlyBackup),
         Contents { .. } => Ok(Begin::Anew),
     }
 }
@@ -97,6 +110,7 @@ mod tests {
                 log: has("log"),
                 backend: has("backend"),
                 etcd: has("etcd"),
+                backup: has("backup"),
                 bootstrapping: has("bootstrapping"),
                 restoring: has("restoring"),
             })
@@ -110,6 +124,10 @@ mod tests {
             ("etcd", Err(Unfit::Etcds)),
             ("backend", Err(Unfit::NoLog)),
             ("backend etcd", Err(Unfit::NoLog)),
+            ("log backup", Ok(Begin::Again)),
+            ("log backend backup", Ok(Begin::Again)),
+            ("backend backup", Err(Unfit::NoLog)),
+            ("backup", Err(Unfit::OnlyBackup)),
             // A crash came between the marker and the log.
             ("backend bootstrapping", Ok(Begin::Anew)),
             ("log backend bootstrapping", Ok(Begin::Again)),

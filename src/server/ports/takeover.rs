@@ -30,7 +30,7 @@ use crate::{
         peer::version_of,
         settings::{Config, Extensions},
     },
-    storage::{Disk as _, OsDisk, Paths, RocksBackend},
+    storage::{Disk as _, OsDisk, Paths, RocksBackend, SnapDb},
 };
 
 /// The name of the staging directories.
@@ -62,7 +62,7 @@ pub(super) async fn at_start_extended(
 ) -> Result<(), Fault> {
     let (data, wal) = (config.data_dir.clone(), config.wal_dir.clone());
     let paths = Paths::new(&data, wal.as_deref());
-    if !config.take_over_etcd || !paths.snap.join("db").exists() || paths.backend.exists() {
+    if !config.take_over_etcd || !SnapDb::is_etcds(&OsDisk, &paths) || paths.backend.exists() {
         return Ok(());
     }
     tracing::info!(data_dir = %data.display(), "taking over the data directory of etcd");
@@ -198,6 +198,9 @@ fn lock(paths: &Paths) -> Result<File, Fault> {
     let (data, database) = (paths.data.display(), paths.snap.join("db"));
     if paths.backend.exists() {
         return Err(Fault::Refused(format!("{data} is a data directory of Kontiki already")));
+    }
+    if matches!(SnapDb::of(&OsDisk, paths), Ok(SnapDb::Backup)) {
+        return Err(Fault::Refused(SnapDb::advice(paths)));
     }
     let file = File::open(&database).map_err(|error| {
         let (database, text) = (database.display(), go::io_text(&error));
