@@ -17,6 +17,7 @@
 //! |---|---|
 //! | `cli` | the `kontiki` binary and its command lines (module `cli`) |
 //! | `distributed-tracing` | traces of requests for an OpenTelemetry collector (`--enable-distributed-tracing`) |
+//! | `object-store` | continuous backup (`--backup-url`), and the commands that read its archive |
 //! | `profiling` | CPU profiles under `/debug/pprof/` (`--enable-pprof`) |
 // These builds leave out the offline commands, which alone use some of the storage.
 #![cfg_attr(any(madsim, fuzzing, not(feature = "cli")), allow(dead_code, unused_imports))]

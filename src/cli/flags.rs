@@ -238,7 +238,14 @@ fn read_int(text: &str) -> Result<i64, ValueError> {
 }
 
 fn read_duration(text: &str) -> Result<Duration, ValueError> {
-    go::parse_duration(text).map_err(|_| not_number(NotNumber::Syntax))
+    go::parse_duration(text).map_err(|_| {
+        match text.strip_suffix('d').and_then(|days| days.parse::<u16>().ok()) {
+            Some(days) => {
+                malformed(format!("parse error: the largest unit is h, so write {}h", u32::from(days) * 24))
+            }
+            None => not_number(NotNumber::Syntax),
+        }
+    })
 }
 
 /// The texts of Go's package `flag`.

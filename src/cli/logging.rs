@@ -46,9 +46,13 @@ pub fn start(logging: &Logging) -> io::Result<SetLevel> {
     Ok(Arc::new(move |name| level_of(name).is_some_and(|to| level.reload(targets(to)).is_ok())))
 }
 
-/// What is logged at a level. The libraries' debug lines, such as one for each HTTP/2 frame, never are.
+/// What is logged at a level. The libraries' debug lines, such as one for each HTTP/2 frame, never are. Nor are the
+/// object store's lines about retries, which no filter for secrets has seen.
 fn targets(level: LevelFilter) -> Targets {
-    Targets::new().with_target(env!("CARGO_CRATE_NAME"), level).with_default(level.min(LevelFilter::INFO))
+    Targets::new()
+        .with_target(env!("CARGO_CRATE_NAME"), level)
+        .with_target("object_store", LevelFilter::OFF)
+        .with_default(level.min(LevelFilter::INFO))
 }
 
 /// A level by etcd's name for it.

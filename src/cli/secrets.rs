@@ -13,7 +13,8 @@ const SECRET_WORDS: [&str; 8] = ["AUTH", "CRED", "KEY", "PASS", "PWD", "SECRET",
 
 /// What the log may show of the value of a flag.
 pub(super) fn of_flag<'v>(flag: &str, value: &'v str) -> &'v str {
-    hide_if(SECRET_FLAGS.contains(&flag), value)
+    // A query may be a signature.
+    hide_if(SECRET_FLAGS.contains(&flag) || (flag == "backup-url" && value.contains(['?', '#'])), value)
 }
 
 /// What the log may show of the value of a variable that belongs to no flag.

@@ -223,6 +223,13 @@ fn check(settings: Settings, mut notes: Vec<Note>) -> Result<(Start, Extensions)
     if let Err(error) = extensions.check(&config) {
         return Err(refuse(notes, error.to_string()));
     }
+    if extensions.backup_url.is_none()
+        && config.given.iter().any(|flag| flag.starts_with("backup-") && *flag != "backup-url")
+    {
+        let text =
+            "there is no continuous backup: the other --backup flags have no effect without --backup-url";
+        notes.push(Note::new("warn", text, Vec::new()));
+    }
     notes.extend(idle_notes(&config));
     notes.extend(config.warnings().iter().map(|warning| Note::new("warn", warning, Vec::new())));
     Ok((Start { config, notes }, extensions))

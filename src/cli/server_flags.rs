@@ -1,5 +1,6 @@
 //! The server's flags: etcd's names, and where their values go.
 
+mod backup;
 mod discovery;
 pub mod ignored;
 mod older;
@@ -42,6 +43,7 @@ pub static SECTIONS: &[(&str, &[F])] = &[
     ("Clustering", CLUSTERING),
     ("Discovery", discovery::DISCOVERY),
     ("Serving", SERVING),
+    ("Backup", backup::BACKUP),
     ("TLS", tls::TLS),
     ("Logging and metrics", MISC),
     ("Tracing", TRACING),

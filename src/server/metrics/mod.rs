@@ -22,6 +22,8 @@ mod memory;
 mod process;
 mod proxy;
 #[cfg(not(fuzzing))]
+mod snap_db;
+#[cfg(not(fuzzing))]
 mod v2;
 
 use std::sync::{Mutex, PoisonError};

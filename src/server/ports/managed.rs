@@ -71,6 +71,10 @@ type Managed = Arc<Manager<Production, Http>>;
 /// Serves as [`super::serve`] does, with managed membership. To start over, it replaces the process with a new one.
 pub(crate) async fn serve(config: Config, extensions: Extensions, set_level: SetLevel) -> Ended {
     let failed = |fault| Ended::Exit(Exit::Fault(fault));
+    // A member that can't start must not be added to its cluster.
+    if let Err(fault) = super::archive_store::of_member(&config, &extensions) {
+        return failed(fault);
+    }
     let starting = end_first_process_at_signals();
     // The server restricts the umask itself, after it has made its sockets with the operator's.
     let operators_umask = umask(Mode::RWXG | Mode::RWXO);

@@ -1,6 +1,8 @@
 //! Everything that listens: sockets, TLS, HTTP endpoints, and the runtime of production.
 
 #[cfg(not(fuzzing))]
+pub(crate) mod archive_store;
+#[cfg(not(fuzzing))]
 mod backup_metrics;
 #[cfg(not(fuzzing))]
 pub(crate) mod embedded;
@@ -39,6 +41,8 @@ mod serve;
 mod server;
 #[cfg(not(fuzzing))]
 mod services;
+#[cfg(not(fuzzing))]
+mod snap_db;
 #[cfg(not(fuzzing))]
 mod startup_log;
 #[cfg(not(fuzzing))]

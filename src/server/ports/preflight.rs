@@ -19,7 +19,7 @@ use rustix::{
     process::geteuid,
 };
 
-use super::{open::source, v2_deprecation::DISALLOWED};
+use super::{archive_store, open::source, v2_deprecation::DISALLOWED};
 use crate::{
     go,
     interchange::{self, Inspection},
@@ -30,7 +30,7 @@ use crate::{
         settings::{Config, Extensions, JOURNAL, TlsFiles, V2Deprecation},
     },
     state::AlarmKind,
-    storage::{Disk as _, OsDisk, Paths, wal::WalOptions},
+    storage::{Disk as _, OsDisk, Paths, SnapDb, wal::WalOptions},
 };
 
 /// Where etcd's files are kept after a takeover, in the data directory.
@@ -57,6 +57,9 @@ pub(crate) async fn check(config: &Config, extensions: &Extensions) -> Report {
     let database = paths.snap.join("db");
     match fs::metadata(&database) {
         _ if paths.backend.exists() => {}
+        _ if matches!(SnapDb::of(&OsDisk, &paths), Ok(SnapDb::Backup)) => {
+            report.problems.push(SnapDb::advice(&paths))
+        }
         Ok(found) => {
             let (owner, user) = (found.uid(), geteuid().as_raw());
             if owner != user {
@@ -74,6 +77,7 @@ pub(crate) async fn check(config: &Config, extensions: &Extensions) -> Report {
             go::io_text(&error)
         )),
     }
+    report.problems.extend(archive_store::of_member(config, extensions).err().map(|fault| fault.to_string()));
     report.check_settings(config, extensions);
     if let Some(tls) = peer_tls {
         report.check_peers(&tls).await;

@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 
 use super::threads::{Stop, Threads};
 use crate::{
+    archive::Archive,
     error::Fault,
     membership::{Member, resolved::Resolved},
     runtime::{Clock, Entropy, Local, MemoryBudget, Part, PeerEvent, Runtime},
@@ -39,6 +40,7 @@ pub struct Production {
     peer_tls: Arc<Tls>,
     disk: SyncOption<OsDisk>,
     memory: MemoryBudget,
+    archive: Option<Archive>,
     metrics: Arc<OnceLock<Arc<Metrics>>>,
     pub(super) threads: Arc<Threads>,
 }
@@ -61,6 +63,7 @@ impl Production {
             peer_tls,
             disk,
             memory: MemoryBudget::default(),
+            archive: None,
             metrics: Arc::default(),
             threads: Arc::default(),
         }
@@ -73,6 +76,10 @@ impl Production {
 
     pub(super) fn with_memory(self, memory: MemoryBudget) -> Self {
         Self { memory, ..self }
+    }
+
+    pub(super) fn with_archive(self, archive: Option<Archive>) -> Self {
+        Self { archive, ..self }
     }
 
     fn rocks_options(&self) -> RocksOptions {
@@ -113,6 +120,10 @@ impl Runtime for Production {
 
     fn memory(&self) -> MemoryBudget {
         self.memory
+    }
+
+    fn archive(&self) -> Option<Archive> {
+        self.archive.clone()
     }
 
     fn open_backend(&self, dir: &Path) -> Result<RocksBackend, Fault> {

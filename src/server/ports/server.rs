@@ -7,7 +7,7 @@ use futures_util::future::BoxFuture;
 use tokio::{sync::watch, task::JoinSet};
 
 use super::{
-    Production,
+    Production, archive_store,
     files::Connections,
     http::{self, Access, Endpoints},
     listen::{self, HyperService, Port, ServeOptions},
@@ -99,7 +99,9 @@ impl Server {
         let Host { sockets, connections, set_level, threads, spans } = host;
         let tls = Transport::prepare(&config)?;
         let memory = memory_budget(&extensions);
-        let runtime = production(&config, &tls).with_threads(threads).with_memory(memory);
+        let archive = archive_store::of_member(&config, &extensions)?;
+        let runtime =
+            production(&config, &tls).with_threads(threads).with_memory(memory).with_archive(archive);
         find_initial_members(&mut config, &runtime.disk(), &tls.peers).await?;
         let config = &config;
         let options = member_options(config, memory)?;
@@ -111,6 +113,7 @@ impl Server {
         let mut server = Self { running, listeners, stop, clients: None, spans: spans.clone() };
         let handle = server.running.handle.clone();
         handle.watch_storage()?;
+        handle.keep_snap_db(extensions.snap_db_interval)?;
         start_metrics(&handle, config);
         startup_log::addresses(&handle, config);
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::Production;
+use super::{Production, archive_store};
 use crate::{
     go,
     membership::urls::Url,
@@ -39,6 +39,7 @@ pub(super) fn settings(config: &Config, extensions: &Extensions) {
         v2_deprecation = extensions.v2.stage(config).name(),
         "starting Kontiki"
     );
+    archive_store::log_settings(extensions);
 }
 
 /// Logs where the server listens. Clients that connect wait until the member is ready.

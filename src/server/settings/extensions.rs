@@ -1,9 +1,11 @@
 //! The options of a server that [`Config`] has no field for.
 
+use std::time::Duration;
+
 use thiserror::Error;
 
-use super::{Config, V2Deprecation, V2Options, V2ProxyOptions};
-use crate::runtime::MemoryBudget;
+use super::{ArchiveUrl, Config, V2Deprecation, V2Options, V2ProxyOptions};
+use crate::{archive::ArchiveOptions, go, runtime::MemoryBudget};
 
 /// Further options of a server, which travel beside its [`Config`].
 ///
@@ -18,6 +20,13 @@ pub struct Extensions {
     pub proxy: V2ProxyOptions,
     /// The [`MemoryBudget`] (`--memory-budget-bytes`). 0 is 1 GiB, or half of what the process may use if that is less.
     pub memory_budget_bytes: u64,
+    /// Where the continuous backup goes (`--backup-url`): a directory, or a `file`, `s3`, `gs` or `az` URL. None for no
+    /// such backup. Credentials come from the process's environment.
+    pub backup_url: Option<String>,
+    /// The other settings of the continuous backup.
+    pub backup: ArchiveOptions,
+    /// How often the backup at `member/snap/db` is refreshed (`--snap-db-interval`). Zero for no such backup.
+    pub snap_db_interval: Duration,
 }
 
 /// Why the [`Extensions`] can't be used, in etcd's words.
@@ -30,6 +39,19 @@ pub enum ExtensionsError {
     /// The memory budget is below the smallest.
     #[error("--memory-budget-bytes={0} is too small: give at least {min} (64 MiB), or 0 for the default", min = MemoryBudget::BYTES_MIN)]
     MemoryBudget(u64),
+    /// The URL of the continuous backup names no store.
+    #[error("--backup-url: {0}")]
+    BackupUrl(String),
+    /// A duration is below the smallest.
+    #[error("--{flag}={} is too short: give at least {}", go::format_duration(*given), go::format_duration(*min))]
+    TooShort {
+        /// The flag's name.
+        flag: &'static str,
+        /// Its value.
+        given: Duration,
+        /// The smallest value.
+        min: Duration,
+    },
 }
 
 impl Extensions {
@@ -38,11 +60,29 @@ impl Extensions {
         if (1..MemoryBudget::BYTES_MIN).contains(&self.memory_budget_bytes) {
             return Err(ExtensionsError::MemoryBudget(self.memory_budget_bytes));
         }
+        self.check_backups()?;
         match self.v2.stage(config) {
             stage if self.v2.enabled && stage != V2Deprecation::NotYet => {
                 Err(ExtensionsError::V2Deprecated(stage))
             }
             _ => Ok(()),
         }
+    }
+
+    fn check_backups(&self) -> Result<(), ExtensionsError> {
+        const SECOND: Duration = Duration::from_secs(1);
+        self.backup_url.as_deref().map(ArchiveUrl::parse).transpose().map_err(ExtensionsError::BackupUrl)?;
+        let unless_off = |duration: Duration| Some(duration).filter(|duration| !duration.is_zero());
+        for (flag, given, min) in [
+            ("backup-max-lag", Some(self.backup.lag_max), SECOND / 10),
+            ("backup-snapshot-interval", Some(self.backup.snapshot_interval), SECOND),
+            ("backup-retention", unless_off(self.backup.retention), SECOND),
+            ("snap-db-interval", unless_off(self.snap_db_interval), SECOND),
+        ] {
+            if let Some(given) = given.filter(|given| *given < min) {
+                return Err(ExtensionsError::TooShort { flag, given, min });
+            }
+        }
+        Ok(())
     }
 }

@@ -3,6 +3,7 @@
 //! [`Config`] and [`Extensions`] have the flags. [`MemberOptions`] are what a member starts with, whoever parsed them; the
 //! simulator makes its own. [`Tuning`] has the limits that no flag sets.
 
+mod archive_url;
 pub mod config;
 mod credentials;
 mod discovery;
@@ -17,6 +18,7 @@ mod tuning;
 mod unset;
 mod v2;
 
+pub(crate) use archive_url::{ArchiveUrl, Service};
 pub use config::Config;
 pub use credentials::{Bcrypt, PasswordHasher, TokenSigner};
 pub use discovery::{Discovery, DiscoveryError, Registry};

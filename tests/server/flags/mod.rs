@@ -1,6 +1,7 @@
 //! The server's flags: how they are parsed and refused, as by etcd 3.5.1, and what they do to a running server.
 #![allow(clippy::unwrap_used)]
 
+mod backup;
 mod bootstrap;
 mod effects;
 mod file;

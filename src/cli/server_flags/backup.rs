@@ -1,0 +1,36 @@
+//! The server's flags for backups.
+
+use super::{F, Value, flag};
+
+pub(super) static BACKUP: &[F] = &[
+    flag(
+        "backup-url",
+        Value::Text(|s, v| s.extensions.backup_url = (!v.is_empty()).then(|| v.to_owned())),
+        "back up continuously to a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX; give all \
+         members the same",
+    ),
+    flag(
+        "backup-max-lag",
+        Value::Duration(|s, v| s.extensions.backup.lag_max = v),
+        "how long an acknowledged write may be missing from --backup-url, while that responds in time",
+    )
+    .by_default("5s"),
+    flag(
+        "backup-snapshot-interval",
+        Value::Duration(|s, v| s.extensions.backup.snapshot_interval = v),
+        "interval of full snapshots at --backup-url; one is taken sooner if the changes since the last one outgrow it",
+    )
+    .by_default("6h"),
+    flag(
+        "backup-retention",
+        Value::Duration(|s, v| s.extensions.backup.retention = v),
+        "how far back each moment at --backup-url stays restorable; 0 keeps everything",
+    )
+    .by_default("168h"),
+    flag(
+        "snap-db-interval",
+        Value::Duration(|s, v| s.extensions.snap_db_interval = v),
+        "keep a full snapshot at DATA-DIR/member/snap/db for scripts that copy it, and refresh it this often; 0 for none",
+    )
+    .by_default("0s"),
+];

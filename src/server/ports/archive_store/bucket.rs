@@ -1,0 +1,266 @@
+//! An archive in a bucket, through the `object_store` crate.
+
+use std::{
+    io::{self, ErrorKind},
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+use bytes::{Bytes, BytesMut};
+use futures_util::TryStreamExt as _;
+use object_store::{GetOptions, MultipartUpload, ObjectStoreExt as _, PutMode, PutPayload, path::Path};
+
+use super::{
+    client::Client,
+    error::StoreError,
+    executor::{Executor, in_time},
+};
+use crate::archive::{ArchiveStore, Call, Listed, Upload};
+
+/// The size of each part of an upload but the last; some stores insist that they are equal. S3 takes 10,000 parts.
+const PART_BYTES: usize = 16 << 20;
+
+/// How often a read is begun that stalls.
+const READ_TRIES: usize = 3;
+
+pub(super) struct Bucket {
+    requests: Arc<Requests>,
+    executor: Arc<Executor>,
+}
+
+impl Bucket {
+    pub fn new(client: Client, prefix: &str, executor: Arc<Executor>) -> Self {
+        let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
+        Self {
+            requests: Arc::new(Requests { client, prefix, has_conditions: AtomicBool::new(true) }),
+            executor,
+        }
+    }
+
+    /// Runs `call` with the path of `name`.
+    fn at<T: Send + 'static, F: Future<Output = io::Result<T>> + Send + 'static>(
+        &self,
+        name: &str,
+        call: impl FnOnce(Arc<Requests>, Path) -> F,
+    ) -> Call<'static, T> {
+        match self.requests.path(name) {
+            Ok(path) => self.executor.run(Box::pin(call(Arc::clone(&self.requests), path))),
+            Err(error) => Box::pin(std::future::ready(Err(error))),
+        }
+    }
+}
+
+impl ArchiveStore for Bucket {
+    fn list<'a>(&'a self, dir: &'a str, after: &'a str, limit: usize) -> Call<'a, Vec<Listed>> {
+        let after = after.to_owned();
+        self.at(dir, move |requests, dir| async move { requests.list(&dir, &after, limit).await })
+    }
+
+    fn get<'a>(&'a self, name: &'a str) -> Call<'a, Bytes> {
+        self.at(name, |requests, path| async move { requests.get(&path, None).await })
+    }
+
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Call<'a, Bytes> {
+        self.at(name, |requests, path| async move { requests.get(&path, Some(range)).await })
+    }
+
+    fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Call<'a, ()> {
+        self.at(name, |requests, path| async move { requests.put_new(&path, bytes.into()).await })
+    }
+
+    fn upload<'a>(&'a self, name: &'a str) -> Call<'a, Box<dyn Upload>> {
+        let executor = Arc::clone(&self.executor);
+        self.at(name, |requests, path| async move {
+            Ok(Box::new(PartsUpload { requests, executor, path, pieces: Vec::new(), bytes: 0, begun: None })
+                as _)
+        })
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> Call<'a, ()> {
+        self.at(name, |requests, path| async move {
+            match requests.send(0, requests.client.store.delete(&path)).await {
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+                deleted => deleted,
+            }
+        })
+    }
+}
+
+/// The requests to a bucket, with their timeouts.
+struct Requests {
+    client: Client,
+    /// Empty, or with a slash at its end.
+    prefix: String,
+    /// False once the store has turned out not to know `If-None-Match`.
+    has_conditions: AtomicBool,
+}
+
+impl Requests {
+    fn path(&self, name: &str) -> io::Result<Path> {
+        let path = Path::parse(format!("{}{name}", self.prefix));
+        path.map_err(|error| StoreError::io(ErrorKind::InvalidInput, error.to_string()))
+    }
+
+    async fn send<T>(
+        &self,
+        bytes: usize,
+        request: impl Future<Output = object_store::Result<T>>,
+    ) -> io::Result<T> {
+        in_time(bytes, request).await?.map_err(|error| self.client.error(&error))
+    }
+
+    async fn list(&self, dir: &Path, after: &str, limit: usize) -> io::Result<Vec<Listed>> {
+        let mut objects = match after {
+            "" => self.client.store.list(Some(dir)),
+            after => self.client.store.list_with_offset(Some(dir), &self.path(after)?),
+        };
+        let mut found = Vec::new();
+        while found.len() < limit
+            && let Some(object) = self.send(0, objects.try_next()).await?
+        {
+            let name = object.location.as_ref().strip_prefix(&self.prefix).filter(|name| *name > after);
+            found.extend(name.map(|name| Listed { name: name.to_owned(), bytes: object.size }));
+        }
+        Ok(found)
+    }
+
+    async fn get(&self, path: &Path, range: Option<Range<u64>>) -> io::Result<Bytes> {
+        let read = || async {
+            let options = GetOptions { range: range.clone().map(Into::into), ..GetOptions::default() };
+            let mut pieces = self.send(0, self.client.store.get_opts(path, options)).await?.into_stream();
+            let mut bytes = BytesMut::new();
+            while let Some(piece) = self.send(0, pieces.try_next()).await? {
+                bytes.extend_from_slice(&piece);
+            }
+            io::Result::Ok(bytes.freeze())
+        };
+        for _ in 1..READ_TRIES {
+            match read().await {
+                Err(error) if error.kind() == ErrorKind::TimedOut => {}
+                read => return read,
+            }
+        }
+        read().await
+    }
+
+    /// Objects of the same name have the same contents. So nothing is lost if a store ignores the condition, or if two
+    /// members get past the check at once.
+    async fn put_new(&self, path: &Path, payload: PutPayload) -> io::Result<()> {
+        let (store, bytes) = (&self.client.store, payload.content_length());
+        if self.has_conditions.load(Relaxed) {
+            match self.send(bytes, store.put_opts(path, payload.clone(), PutMode::Create.into())).await {
+                Err(error) if error.kind() == ErrorKind::Unsupported => {
+                    self.has_conditions.store(false, Relaxed)
+                }
+                put => return put.map(drop),
+            }
+        }
+        match self.send(0, store.head(path)).await {
+            Ok(_) => Err(StoreError::io(ErrorKind::AlreadyExists, format!("{path} exists already"))),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                self.send(bytes, store.put(path, payload)).await.map(drop)
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// An object that is sent one part at a time. One that fits into a part takes one request.
+struct PartsUpload {
+    requests: Arc<Requests>,
+    executor: Arc<Executor>,
+    path: Path,
+    /// The next part, and its length.
+    pieces: Vec<Bytes>,
+    bytes: usize,
+    /// None until the first part is full, and while a call has it.
+    begun: Option<Begun>,
+}
+
+impl PartsUpload {
+    /// Sends the next part, and completes the object after the `last`.
+    async fn send_part(&mut self, last: bool) -> io::Result<()> {
+        let (part, bytes): (PutPayload, _) = (self.pieces.drain(..).collect(), self.bytes);
+        let (requests, path, begun) = (Arc::clone(&self.requests), self.path.clone(), self.begun.take());
+        let executor = Arc::clone(&self.executor);
+        let send = async move {
+            let mut begun = match begun {
+                Some(begun) => begun,
+                None if last => return requests.put_new(&path, part).await.map(|()| None),
+                None => {
+                    let parts = requests.send(0, requests.client.store.put_multipart(&path)).await?;
+                    Begun { parts: Some(parts), executor }
+                }
+            };
+            let parts = begun.parts.as_mut().expect("the upload has ended");
+            if bytes > 0 {
+                requests.send(bytes, parts.put_part(part)).await?;
+            }
+            if last {
+                // A store may join the parts before it responds.
+                requests.send(4 * PART_BYTES, parts.complete()).await?;
+                begun.parts = None;
+            }
+            Ok(Some(begun))
+        };
+        self.begun = self.executor.run(Box::pin(send)).await?;
+        self.bytes = 0;
+        Ok(())
+    }
+
+    /// After a call that failed or was dropped, the bytes of a part are counted but gone.
+    fn check_whole(&self) -> io::Result<()> {
+        if self.bytes == PART_BYTES { Err(io::Error::other("the upload has failed before")) } else { Ok(()) }
+    }
+}
+
+impl Upload for PartsUpload {
+    fn write(&mut self, mut piece: Bytes) -> Call<'_, ()> {
+        Box::pin(async move {
+            self.check_whole()?;
+            while !piece.is_empty() {
+                let taken = piece.split_to(piece.len().min(PART_BYTES - self.bytes));
+                self.bytes += taken.len();
+                self.pieces.push(taken);
+                if self.bytes == PART_BYTES {
+                    self.send_part(false).await?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn finish(mut self: Box<Self>) -> Call<'static, ()> {
+        Box::pin(async move {
+            self.check_whole()?;
+            self.send_part(true).await
+        })
+    }
+
+    fn abort(mut self: Box<Self>) -> Call<'static, ()> {
+        let (parts, requests) = (self.begun.as_mut().and_then(|begun| begun.parts.take()), self.requests);
+        self.executor.run(Box::pin(async move {
+            let Some(mut parts) = parts else { return Ok(()) };
+            requests.send(0, parts.abort()).await
+        }))
+    }
+}
+
+/// An upload that the store knows of. It is aborted if it is dropped, because a store bills for its parts.
+struct Begun {
+    /// None once it is complete or aborted.
+    parts: Option<Box<dyn MultipartUpload>>,
+    executor: Arc<Executor>,
+}
+
+impl Drop for Begun {
+    fn drop(&mut self) {
+        if let Some(mut parts) = self.parts.take() {
+            // If this fails, the parts stay until a lifecycle rule of the bucket removes them.
+            self.executor.runtime().spawn(async move { drop(in_time(0, parts.abort()).await) });
+        }
+    }
+}

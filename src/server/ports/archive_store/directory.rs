@@ -1,0 +1,283 @@
+//! An archive in a directory, which several members may share. An object is a file that got its name when it was durable.
+//!
+//! The `object_store` crate has such a store, too. But its files are not private, and its listings have no order.
+#![allow(clippy::disallowed_methods, reason = "it works on files of production only")]
+
+use std::{
+    fs,
+    io::{self, ErrorKind},
+    ops::Range,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::Bytes;
+
+use super::{error::StoreError, executor::Executor};
+use crate::{
+    archive::{ArchiveStore, Call, Listed, Upload},
+    go,
+    storage::{Disk as _, DiskFile as _, OpenMode, OsDisk, StagedFile, read_all},
+};
+
+/// What an archive leaves free on a disk that the member uses, too: for its WAL and for compactions of its backend.
+const RESERVE_BYTES: u64 = 1 << 30;
+
+/// An upload syncs after this many bytes, so that no sync is long.
+const UNSYNCED_MAX: usize = 4 << 20;
+
+/// An unfinished file that nobody has written to for this long was left by a crash.
+const STALE_AFTER: Duration = Duration::from_secs(3600);
+
+/// How many directories the name of an object has at most. Deeper ones are not listed.
+const DEPTH_MAX: usize = 3;
+
+pub(super) struct Directory {
+    root: PathBuf,
+    /// The member's own directories.
+    guarded: Arc<[PathBuf]>,
+    executor: Arc<Executor>,
+}
+
+impl Directory {
+    pub fn new(root: &Path, guarded: Vec<PathBuf>, executor: Arc<Executor>) -> Self {
+        Self { root: root.to_owned(), guarded: guarded.into(), executor }
+    }
+
+    /// Runs `work` with the path of `name`.
+    fn at<T: Send + 'static>(
+        &self,
+        name: &str,
+        bytes: usize,
+        work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
+    ) -> Call<'static, T> {
+        let path = self.root.join(name);
+        self.executor.run_blocking(bytes, move || work(&path).map_err(|error| naming(&path, &error)))
+    }
+}
+
+fn naming(path: &Path, error: &io::Error) -> io::Error {
+    StoreError::io(error.kind(), format!("{}: {}", path.display(), go::io_text(error)))
+}
+
+impl ArchiveStore for Directory {
+    fn list<'a>(&'a self, dir: &'a str, after: &'a str, limit: usize) -> Call<'a, Vec<Listed>> {
+        let mut listing = Listing { after: after.to_owned(), limit, found: Vec::new() };
+        let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
+        self.at(dir, 0, move |path| listing.visit(path, &prefix).map(|()| listing.found))
+    }
+
+    fn get<'a>(&'a self, name: &'a str) -> Call<'a, Bytes> {
+        self.at(name, 0, |path| Ok(read_all(&OsDisk.open(path, OpenMode::Read)?)?.into()))
+    }
+
+    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Call<'a, Bytes> {
+        let length = (range.end - range.start) as usize;
+        self.at(name, length, move |path| {
+            let mut bytes = vec![0; length];
+            let read = OsDisk.open(path, OpenMode::Read)?.read_at(range.start, &mut bytes)?;
+            bytes.truncate(read);
+            Ok(bytes.into())
+        })
+    }
+
+    fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Call<'a, ()> {
+        let guarded = Arc::clone(&self.guarded);
+        self.at(name, bytes.len(), move |path| {
+            let mut file = NewFile::create(path, &guarded)?;
+            file.write(&bytes)?;
+            file.finish()
+        })
+    }
+
+    fn upload<'a>(&'a self, name: &'a str) -> Call<'a, Box<dyn Upload>> {
+        let (guarded, executor) = (Arc::clone(&self.guarded), Arc::clone(&self.executor));
+        self.at(name, 0, move |path| {
+            path.parent().into_iter().for_each(remove_stale);
+            Ok(Box::new(FileUpload { file: Some(NewFile::create(path, &guarded)?), executor }) as _)
+        })
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> Call<'a, ()> {
+        let depth = name.matches('/').count();
+        self.at(name, 0, move |path| {
+            absent_is_none(OsDisk.remove_file(path))?;
+            for dir in path.ancestors().skip(1).take(depth) {
+                remove_stale(dir);
+                // It fails unless the directory is empty.
+                if fs::remove_dir(dir).is_err() {
+                    break;
+                }
+            }
+            Ok(())
+        })
+    }
+}
+
+fn absent_is_none<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Whether a [`StagedFile`] has this name.
+fn is_unfinished(name: &str) -> bool {
+    name.strip_prefix("tmp")
+        .and_then(|rest| rest.split_once('.'))
+        .is_some_and(|(by, _)| by.parse::<u64>().is_ok())
+}
+
+/// Removes what crashes have left in `dir`. What can't be removed now is tried again with the next call.
+fn remove_stale(dir: &Path) {
+    for name in OsDisk.list(dir).iter().flatten().filter(|name| is_unfinished(name)) {
+        let path = dir.join(name);
+        let age = fs::metadata(&path).and_then(|found| found.modified()).map(|time| time.elapsed());
+        if matches!(age, Ok(Ok(age)) if age > STALE_AFTER) {
+            let _ = OsDisk.remove_file(&path);
+        }
+    }
+}
+
+/// A listing that is being made.
+struct Listing {
+    after: String,
+    limit: usize,
+    found: Vec<Listed>,
+}
+
+impl Listing {
+    /// Adds the objects below `dir`, whose names begin with `prefix`. Another member may remove any of them meanwhile.
+    fn visit(&mut self, dir: &Path, prefix: &str) -> io::Result<()> {
+        let mut entries = Vec::new();
+        for entry in absent_is_none(fs::read_dir(dir))?.into_iter().flatten() {
+            let entry = entry?;
+            let Ok(name) = entry.file_name().into_string() else { continue };
+            // File servers have such directories as `.snapshot`.
+            if name.starts_with('.') || name == "lost+found" || is_unfinished(&name) {
+                continue;
+            }
+            let Some(kind) = absent_is_none(entry.file_type())? else { continue };
+            let is_dir = kind.is_dir() || (kind.is_symlink() && entry.path().is_dir());
+            entries.push((format!("{prefix}{name}{}", if is_dir { "/" } else { "" }), entry.path()));
+        }
+        entries.sort();
+        for (name, path) in entries {
+            if self.found.len() >= self.limit {
+                break;
+            } else if name.ends_with('/') {
+                let has_later = name > self.after || self.after.starts_with(&name);
+                if has_later && name.matches('/').count() <= DEPTH_MAX {
+                    self.visit(&path, &name)?;
+                }
+            } else if name > self.after
+                && let Some(found) = absent_is_none(fs::metadata(&path))?
+            {
+                self.found.push(Listed { name, bytes: found.len() });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// An object that is being written. If it is dropped, its file is removed.
+struct NewFile {
+    file: StagedFile<OsDisk>,
+    path: PathBuf,
+    /// Its directory, if that is on one of the member's disks.
+    shared_disk: Option<PathBuf>,
+    unsynced: usize,
+}
+
+impl NewFile {
+    fn create(path: &Path, guarded: &[PathBuf]) -> io::Result<Self> {
+        let (dir, name) = path.parent().zip(path.file_name()).ok_or(ErrorKind::InvalidFilename)?;
+        // A file in the way of a directory must not pass for the object.
+        OsDisk.create_dir_all(dir).map_err(|error| match error.kind() {
+            ErrorKind::AlreadyExists => ErrorKind::NotADirectory.into(),
+            _ => error,
+        })?;
+        let device = fs::metadata(dir)?.dev();
+        let is_shared = guarded.iter().any(|own| fs::metadata(own).is_ok_and(|own| own.dev() == device));
+        let file = StagedFile::create(OsDisk, dir, &name.to_string_lossy(), rand::random())?;
+        Ok(Self { file, path: path.to_owned(), shared_disk: is_shared.then(|| dir.to_owned()), unsynced: 0 })
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if let Some(dir) = &self.shared_disk
+            && OsDisk.room(dir)? < RESERVE_BYTES + bytes.len() as u64
+        {
+            let text = "the archive is on the member's own disk, where it leaves 1 GiB free: make room, lower \
+                        --backup-retention, or move the archive to another disk";
+            return Err(io::Error::new(ErrorKind::StorageFull, text));
+        }
+        self.file.write(bytes)?;
+        self.unsynced += bytes.len();
+        if self.unsynced >= UNSYNCED_MAX {
+            self.unsynced = 0;
+            self.file.sync()?;
+        }
+        Ok(())
+    }
+
+    /// Not all network file systems can rename without replacing. Objects of the same name have the same contents, so
+    /// nothing is lost if two members get past the check at once.
+    fn finish(mut self) -> io::Result<()> {
+        self.file.sync()?;
+        if OsDisk.exists(&self.path)? {
+            return Err(ErrorKind::AlreadyExists.into());
+        }
+        self.file.keep().map(drop)
+    }
+}
+
+struct FileUpload {
+    /// None while a call has it, and after one has failed or was dropped.
+    file: Option<NewFile>,
+    executor: Arc<Executor>,
+}
+
+impl FileUpload {
+    /// Passes the file to `work`.
+    fn with_file<T: Send + 'static>(
+        &mut self,
+        bytes: usize,
+        work: impl FnOnce(NewFile) -> io::Result<T> + Send + 'static,
+    ) -> Call<'static, T> {
+        let mut held = Self { file: self.file.take(), executor: Arc::clone(&self.executor) };
+        self.executor.run_blocking(bytes, move || {
+            let file = held.file.take().ok_or_else(|| io::Error::other("the upload has failed before"))?;
+            let path = file.path.clone();
+            work(file).map_err(|error| naming(&path, &error))
+        })
+    }
+}
+
+impl Upload for FileUpload {
+    fn write(&mut self, piece: Bytes) -> Call<'_, ()> {
+        let written = self.with_file(piece.len(), move |mut file| file.write(&piece).map(|()| file));
+        Box::pin(async move { written.await.map(|file| self.file = Some(file)) })
+    }
+
+    fn finish(mut self: Box<Self>) -> Call<'static, ()> {
+        self.with_file(UNSYNCED_MAX, NewFile::finish)
+    }
+
+    fn abort(mut self: Box<Self>) -> Call<'static, ()> {
+        if self.file.is_none() {
+            return Box::pin(std::future::ready(Ok(())));
+        }
+        self.with_file(0, |_| Ok(()))
+    }
+}
+
+impl Drop for FileUpload {
+    /// Removing the file may block.
+    fn drop(&mut self) {
+        if let Some(file) = self.file.take() {
+            self.executor.runtime().spawn_blocking(move || drop(file));
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! The threads of a store. Signing, TLS and a file system that hangs stay away from those that serve clients.
+
+use std::{io, sync::Arc, time::Duration};
+
+use tokio::{
+    runtime::{Builder, Runtime},
+    sync::Semaphore,
+    task::JoinSet,
+};
+
+use super::error::StoreError;
+use crate::{archive::Call, go};
+
+/// How long a store may take to respond, or to send the next bytes of a response.
+const RESPONSE_MAX: Duration = Duration::from_secs(30);
+
+/// A request gets a second more for each this many bytes that it carries.
+const BYTES_PER_SECOND_MIN: usize = 128 << 10;
+
+/// How many calls may block at a time. Those that hang stay among them, so they can't pile up.
+const BLOCKING_MAX: usize = 4;
+
+/// A runtime that does not wait for its tasks when it is dropped.
+pub(super) struct Executor {
+    /// None only while it is dropped.
+    runtime: Option<Runtime>,
+    blocking: Arc<Semaphore>,
+}
+
+impl Executor {
+    pub fn start() -> io::Result<Arc<Self>> {
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(1)
+            .thread_name("archive store")
+            .enable_all()
+            .build()?;
+        Ok(Arc::new(Self { runtime: Some(runtime), blocking: Arc::new(Semaphore::new(BLOCKING_MAX)) }))
+    }
+
+    pub fn runtime(&self) -> &Runtime {
+        self.runtime.as_ref().expect("the store's runtime was shut down")
+    }
+
+    /// Runs `call` when the result is first polled, and cancels it when the result is dropped.
+    pub fn run<T: Send + 'static>(self: &Arc<Self>, call: Call<'static, T>) -> Call<'static, T> {
+        let executor = Arc::clone(self);
+        Box::pin(async move {
+            let mut task = JoinSet::new();
+            task.spawn_on(call, executor.runtime().handle());
+            task.join_next().await.expect("the set has no task")?
+        })
+    }
+
+    /// Runs `work`, which writes `bytes`, on a thread that may block.
+    pub fn run_blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        bytes: usize,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> Call<'static, T> {
+        let blocking = Arc::clone(&self.blocking);
+        self.run(Box::pin(async move {
+            let permit = in_time(0, blocking.acquire_owned()).await?;
+            let work = move || {
+                let _permit = permit;
+                work()
+            };
+            in_time(bytes, tokio::task::spawn_blocking(work)).await??
+        }))
+    }
+}
+
+impl Drop for Executor {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+/// Gives up on a request of `bytes` that takes too long.
+pub(super) async fn in_time<T>(bytes: usize, request: impl Future<Output = T>) -> io::Result<T> {
+    let limit = RESPONSE_MAX + Duration::from_secs((bytes / BYTES_PER_SECOND_MIN) as u64);
+    tokio::time::timeout(limit, request).await.map_err(|_| {
+        let text = format!("the store did not respond within {}", go::format_duration(limit));
+        StoreError::io(io::ErrorKind::TimedOut, text)
+    })
+}

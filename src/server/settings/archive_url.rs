@@ -1,0 +1,158 @@
+//! Where an archive is: the value of `--backup-url`, and the argument of the commands that read archives.
+
+use std::{fmt, path::PathBuf};
+
+/// A directory, or a prefix in a bucket. It holds no secrets, so it may be logged.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ArchiveUrl {
+    Directory(PathBuf),
+    Bucket {
+        service: Service,
+        bucket: String,
+        /// Without a slash at either end. It may be empty.
+        prefix: String,
+    },
+}
+
+/// The API of an object store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Service {
+    S3,
+    Google,
+    Azure,
+}
+
+impl Service {
+    const ALL: [Self; 3] = [Self::S3, Self::Google, Self::Azure];
+
+    fn scheme(self) -> &'static str {
+        match self {
+            Self::S3 => "s3",
+            Self::Google => "gs",
+            Self::Azure => "az",
+        }
+    }
+}
+
+const FORMS: &str =
+    "give a directory, file:///DIRECTORY, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX";
+
+impl ArchiveUrl {
+    /// The error never quotes `text`, which may hold a password.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let is_scheme =
+            |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || c == '+');
+        let Some((scheme, rest)) = text.split_once(":/").filter(|(scheme, _)| is_scheme(scheme.trim()))
+        else {
+            return if text.is_empty() {
+                Err(format!("it is empty: {FORMS}"))
+            } else {
+                Ok(Self::Directory(text.into()))
+            };
+        };
+        let scheme = scheme.to_ascii_lowercase();
+        let rest = rest
+            .strip_prefix('/')
+            .ok_or_else(|| format!("a URL has two slashes after its scheme: {FORMS}"))?;
+        if rest.contains(['?', '#']) || (scheme != "file" && rest.contains('@')) {
+            return Err("the URL must have no user, password, query or fragment: give credentials, endpoint and region \
+                        in environment variables, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL"
+                .into());
+        }
+        let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        let path = unescape(path).ok_or("the URL has an invalid %-escape: write % as %25")?;
+        match Service::ALL.into_iter().find(|service| service.scheme() == scheme) {
+            Some(service) => Self::in_bucket(service, host, path.trim_matches('/')),
+            None if scheme == "file" && ["", "localhost"].contains(&host) && !path.is_empty() => {
+                Ok(Self::Directory(path.into()))
+            }
+            None if scheme == "file" => {
+                Err("a file URL has three slashes and an absolute path: file:///DIRECTORY".into())
+            }
+            None if scheme.starts_with("http") => {
+                Err("the address of an S3 server goes into AWS_ENDPOINT_URL; here, give s3://BUCKET/PREFIX"
+                    .into())
+            }
+            None => Err(format!("unknown scheme {scheme:?}: {FORMS}")),
+        }
+    }
+
+    fn in_bucket(service: Service, bucket: &str, prefix: &str) -> Result<Self, String> {
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+        if !bucket.starts_with(|c: char| c.is_ascii_alphanumeric()) || !bucket.chars().all(is_plain) {
+            return Err(format!(
+                "{}:// must be followed by the name of a bucket, of letters, digits, '-', '.' and '_'. The address of a \
+                 server goes into an environment variable, such as AWS_ENDPOINT_URL",
+                service.scheme()
+            ));
+        }
+        let is_odd = |segment: &str| ["", ".", ".."].contains(&segment) || segment.contains(char::is_control);
+        if !prefix.is_empty() && prefix.split('/').any(is_odd) {
+            return Err("the prefix must have no control character, and no empty, '.' or '..' segment".into());
+        }
+        Ok(Self::Bucket { service, bucket: bucket.into(), prefix: prefix.into() })
+    }
+}
+
+fn unescape(path: &str) -> Option<String> {
+    let mut parts = path.split('%');
+    let mut bytes = Vec::from(parts.next()?);
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(2).filter(|(digits, _)| !digits.starts_with('+'))?;
+        bytes.push(u8::from_str_radix(digits, 16).ok()?);
+        bytes.extend(rest.bytes());
+    }
+    String::from_utf8(bytes).ok()
+}
+
+impl fmt::Display for ArchiveUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Directory(path) => write!(f, "{}", path.display()),
+            Self::Bucket { service, bucket, prefix } => write!(f, "{}://{bucket}/{prefix}", service.scheme()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ArchiveUrl;
+
+    #[test]
+    fn a_url_names_a_directory_or_a_prefix() {
+        for (text, shown) in [
+            ("/mnt/back up?@%", "/mnt/back up?@%"),
+            ("backups/a:/b", "backups/a:/b"),
+            ("file:///mnt/back%20up@1", "/mnt/back up@1"),
+            ("file://localhost/mnt", "/mnt"),
+            ("S3://bucket", "s3://bucket/"),
+            ("gs://a.b_c/d/e%2Bf/", "gs://a.b_c/d/e+f"),
+            ("az://container/x", "az://container/x"),
+        ] {
+            assert_eq!(ArchiveUrl::parse(text).map(|url| url.to_string()).as_deref(), Ok(shown));
+        }
+    }
+
+    #[test]
+    fn a_refusal_says_what_to_write_and_quotes_no_secret() {
+        for (text, part) in [
+            ("", "it is empty"),
+            ("s3:/bucket", "two slashes"),
+            (" s3://bucket", "unknown scheme"),
+            ("s3://key:hidden@bucket/x", "AWS_ACCESS_KEY_ID"),
+            ("s3://key:hidden/more@bucket/x", "AWS_ACCESS_KEY_ID"),
+            ("az://container/x?sig=hidden", "environment variables"),
+            ("s3://", "name of a bucket"),
+            ("s3://minio:9000/bucket", "AWS_ENDPOINT_URL"),
+            ("https://minio/bucket", "AWS_ENDPOINT_URL"),
+            ("s3://bucket/a//b", "no empty"),
+            ("s3://bucket/%2e%2e", "no empty"),
+            ("s3://bucket/100%", "%25"),
+            ("file://mnt/backups", "three slashes"),
+            ("ftp://host/x", "unknown scheme \"ftp\""),
+        ] {
+            let error = ArchiveUrl::parse(text).expect_err(text);
+            assert!(error.contains(part) && !error.contains("hidden"), "{text}: {error}");
+        }
+    }
+}
