@@ -16,6 +16,8 @@ macro_rules! tell {
 }
 
 #[cfg(not(fuzzing))]
+mod archive;
+#[cfg(not(fuzzing))]
 pub mod bench;
 pub mod clock;
 #[cfg(not(fuzzing))]

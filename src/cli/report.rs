@@ -34,6 +34,11 @@ impl Cell {
         Self { shown, raw }
     }
 
+    /// The text of a name or a time.
+    pub fn of(value: impl ToString) -> Self {
+        Self::text(value.to_string().as_bytes())
+    }
+
     /// A cell for a size in bytes.
     pub fn size(bytes: u64) -> Self {
         Self { shown: go::human_size(bytes), ..Self::number(bytes) }

@@ -3,8 +3,6 @@
 
 use std::path::Path;
 
-use indicatif::{ProgressBar, ProgressStyle};
-
 use super::{
     Context, Session,
     client::CallError,
@@ -13,7 +11,7 @@ use super::{
     log,
 };
 use crate::{
-    cli::{emit, utl},
+    cli::{archive::progress_bar, emit, utl},
     go,
     storage::{Disk as _, DiskFile as _, OpenMode, OsDisk, OsFile, Sha256},
     wire::etcdserverpb::{self as pb, maintenance_client::MaintenanceClient},
@@ -97,10 +95,7 @@ async fn fetch(session: &Session, endpoint: &str, file: OsFile) -> Result<(), St
     let answer = MaintenanceClient::new(picked.channel).snapshot(request).await.map_err(call_failed)?;
     let mut stream = answer.into_inner();
     let mut checked = Checked { file, offset: 0, hash: Sha256::new(), tail: Vec::new() };
-    // The progress bar appears only on a terminal.
-    let style = ProgressStyle::with_template("{bar:40} {decimal_bytes}/{decimal_total_bytes} {eta}")
-        .expect("invalid progress bar template");
-    let bar = ProgressBar::no_length().with_style(style);
+    let bar = progress_bar();
     while let Some(message) = stream.message().await.map_err(call_failed)? {
         checked.write(&message.blob)?;
         bar.set_length(checked.offset + message.remaining_bytes);

@@ -3,6 +3,7 @@
 //!
 //! During a restore, the same log lines as etcdutl's go to standard error. The usage texts are our own.
 
+mod archive;
 mod directory;
 mod events;
 mod keys;
@@ -64,9 +65,20 @@ pub(super) fn run(line: &[String]) -> Outcome {
             tell!("Command \"save\" is deprecated, Use `etcdctl snapshot save` to download snapshot");
             Err(Failure::args("In order to download snapshot use: `etcdctl snapshot save ...`"))
         }
-        Action::HashKv | Action::Keys | Action::Verify | Action::Log if flags.args.len() != 1 => {
+        Action::ArchiveList
+        | Action::ArchiveVerify
+        | Action::ArchiveRestore
+        | Action::HashKv
+        | Action::Keys
+        | Action::Verify
+        | Action::Log
+            if flags.args.len() != 1 =>
+        {
             Err(misused(&found, format!("accepts 1 arg(s), received {}", flags.args.len())))
         }
+        Action::ArchiveList => archive::list(&flags),
+        Action::ArchiveVerify => archive::verify(&flags),
+        Action::ArchiveRestore => archive::restore(&flags),
         Action::HashKv => snapshot::hash_kv(&flags),
         Action::Keys => keys::keys(&flags),
         Action::Verify => verify::verify(&flags),

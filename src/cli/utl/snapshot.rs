@@ -82,23 +82,8 @@ pub fn restore(flags: &Flags) -> Outcome {
     let [path] = flags.args.as_slice() else {
         return Err(Failure::args("snapshot restore requires exactly one argument"));
     };
-    let bump = u64::try_from(flags.int("bump-revision"))
-        .map_err(|_| Failure::args("--bump-revision must not be negative"))?;
-    if (bump > 0) != flags.on("mark-compacted") {
-        return Err(Failure::args("--mark-compacted required if --revision-bump > 0"));
-    }
-    let initial = initial_members(flags)?;
-    let name = flags.text("name");
-    let me = initial.members().find(|member| member.name == name).map(|member| member.id);
-    let me = me.expect("member name is not among the initial members");
-    let data = match flags.text("data-dir") {
-        "" => &format!("{name}.etcd"),
-        data => data,
-    };
-    let member =
-        NewMember { data: data.into(), wal: wal_dir(flags, Path::new(data)), founders: initial, me, bump };
-    member.check_target(&OsDisk)?;
-
+    let member = new_member(flags)?;
+    let data = &member.data.display().to_string();
     let dir = |name: &str| Path::new(data).join("member").join(name).display().to_string();
     let wal = member.wal.as_ref().map_or_else(|| dir("wal"), |dir| dir.display().to_string());
     let snap = dir("snap");
@@ -124,6 +109,27 @@ pub fn restore(flags: &Flags) -> Outcome {
     }
     tell("restored snapshot");
     Ok(())
+}
+
+/// The member that the flags of a restore describe. Its directories must be vacant.
+pub(super) fn new_member(flags: &Flags) -> Result<NewMember, Failure> {
+    let bump = u64::try_from(flags.int("bump-revision"))
+        .map_err(|_| Failure::args("--bump-revision must not be negative"))?;
+    if (bump > 0) != flags.on("mark-compacted") {
+        return Err(Failure::args("--mark-compacted required if --revision-bump > 0"));
+    }
+    let initial = initial_members(flags)?;
+    let name = flags.text("name");
+    let me = initial.members().find(|member| member.name == name).map(|member| member.id);
+    let me = me.expect("member name is not among the initial members");
+    let data = match flags.text("data-dir") {
+        "" => &format!("{name}.etcd"),
+        data => data,
+    };
+    let member =
+        NewMember { data: data.into(), wal: wal_dir(flags, Path::new(data)), founders: initial, me, bump };
+    member.check_target(&OsDisk)?;
+    Ok(member)
 }
 
 /// Reads the new cluster from the flags. This member must be in it, at the URLs that it advertises.

@@ -13,6 +13,9 @@ pub enum Action {
     SnapshotStatus,
     SnapshotRestore,
     SnapshotSave,
+    ArchiveList,
+    ArchiveVerify,
+    ArchiveRestore,
     HashKv,
     Keys,
     Verify,
@@ -39,6 +42,9 @@ impl Action {
             Self::Export => &["data-dir", "output-dir"],
             Self::SnapshotStatus
             | Self::SnapshotSave
+            | Self::ArchiveList
+            | Self::ArchiveVerify
+            | Self::ArchiveRestore
             | Self::HashKv
             | Self::Keys
             | Self::Verify
@@ -109,11 +115,63 @@ const SNAPSHOT: &[Command] = &[
     ),
 ];
 
+const TIMELINE: Flag = Flag::new("timeline", Kind::Text, "", "Only this timeline, by name or number");
+
+const ARCHIVE: &[Command] = &[
+    leaf(
+        "list",
+        "<backup URL>",
+        "Shows the spans of revisions and times that can be restored",
+        &[Flag::switch("objects", "List each snapshot and delta instead"), TIMELINE],
+        Action::ArchiveList,
+    ),
+    Command {
+        // Those of `snapshot restore`.
+        shared: RESTORE,
+        ..leaf(
+            "restore",
+            "<backup URL> (--data-dir {output dir} | --output {file}) [options]",
+            "Restores a moment into the data directory of a new cluster's member, or into a snapshot",
+            &[
+                Flag::new("output", Kind::Text, "", "Snapshot file to create, in place of a data directory"),
+                Flag::new(
+                    "revision",
+                    Kind::Int,
+                    "0",
+                    "Restore this revision, and not the end of the archive",
+                ),
+                Flag::new(
+                    "temp-dir",
+                    Kind::Text,
+                    "",
+                    "Directory for temporary files; by default they are beside --data-dir",
+                ),
+                Flag::new("time", Kind::Text, "", "Restore this time, such as 2026-03-01T14:30:00Z"),
+                Flag::new(
+                    "timeline",
+                    Kind::Text,
+                    "",
+                    "Timeline, by name or number; by default the newest, at --time if that is given",
+                ),
+            ],
+            Action::ArchiveRestore,
+        )
+    },
+    leaf(
+        "verify",
+        "<backup URL>",
+        "Reads all objects, and reports those that are damaged or missing",
+        &[TIMELINE],
+        Action::ArchiveVerify,
+    ),
+];
+
 const DATA_DIR: Flag = Flag::new("data-dir", Kind::Text, "", "Data directory of a stopped member");
 
 const WAL_DIR: Flag = Flag::new("wal-dir", Kind::Text, "", "WAL directory, if not inside the data directory");
 
 const COMMANDS: &[Command] = &[
+    group("archive", "Reads the archive of a continuous backup (--backup-url)", &[], ARCHIVE),
     leaf(
         "backup",
         "",

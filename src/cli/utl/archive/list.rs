@@ -1,0 +1,100 @@
+//! `archive list`: what can be restored, according to the names of the objects.
+
+use crate::{
+    archive::{Point, Timeline},
+    cli::{
+        archive::Opened,
+        fail::{Outcome, block_on},
+        gnu_flags::Flags,
+        report::{self, Cell, Column, Count},
+        utl::{format, show},
+    },
+};
+
+/// Runs the command.
+pub fn list(flags: &Flags) -> Outcome {
+    let format = format(flags)?;
+    block_on(async {
+        let archive = Opened::open(&flags.args[0]).await?;
+        let timelines = archive.chosen(flags.text("timeline"))?;
+        if flags.on("objects") {
+            let rows: Vec<_> = timelines.iter().flat_map(objects).collect();
+            return show(report::print(format, &OBJECTS, Count::Many, &rows));
+        }
+        for timeline in timelines.iter().filter(|timeline| timeline.snapshots.is_empty()) {
+            tell!("Warning: timeline {} has no snapshot, so nothing can be restored from it.", timeline.id);
+        }
+        let rows: Vec<_> = timelines.iter().flat_map(spans).collect();
+        show(report::print(format, &SPANS, Count::Many, &rows))
+    })
+}
+
+const SPANS: [Column; 7] = [
+    Column("TIMELINE", "Timeline", "timeline"),
+    Column("FROM REVISION", "FromRevision", "fromRevision"),
+    Column("FROM TIME", "FromTime", "fromTime"),
+    Column("TO REVISION", "ToRevision", "toRevision"),
+    Column("TO TIME", "ToTime", "toTime"),
+    Column("SNAPSHOTS", "Snapshots", "snapshots"),
+    Column("SIZE", "Size", "size"),
+];
+
+/// A row for each span in which every moment can be restored.
+fn spans(timeline: &Timeline) -> Vec<[Cell; 7]> {
+    let mut rows = Vec::new();
+    for chain in timeline.chains() {
+        let span = chain.from.index..=chain.to.index;
+        let snapshots = timeline.snapshots.iter().filter(|name| span.contains(&name.at.index));
+        let deltas = timeline.deltas.iter().filter(|name| span.contains(&name.end.index));
+        let bytes = snapshots.clone().map(|name| name.bytes).chain(deltas.map(|name| name.bytes)).sum();
+        rows.push([
+            Cell::of(timeline.id),
+            Cell::number(chain.from.revision.0),
+            Cell::of(chain.from.time),
+            Cell::number(chain.to.revision.0),
+            Cell::of(chain.to.time),
+            Cell::number(snapshots.count() as u64),
+            Cell::size(bytes),
+        ]);
+        if let Some(gap) = chain.gap {
+            tell!(
+                "Warning: timeline {} lacks the entries {} to {}, after {}.",
+                timeline.id,
+                gap.first,
+                gap.last,
+                chain.to
+            );
+        }
+    }
+    rows
+}
+
+const OBJECTS: [Column; 5] = [
+    Column("KIND", "Kind", "kind"),
+    Column("REVISION", "Revision", "revision"),
+    Column("TIME", "Time", "time"),
+    Column("SIZE", "Size", "size"),
+    Column("NAME", "Name", "name"),
+];
+
+/// A row for each snapshot and delta, in the order of the moments at which they end.
+fn objects(timeline: &Timeline) -> Vec<[Cell; 5]> {
+    let row = |kind: &str, end: Point, bytes, name: String| {
+        (
+            end.index,
+            [
+                Cell::of(kind),
+                Cell::number(end.revision.0),
+                Cell::of(end.time),
+                Cell::size(bytes),
+                Cell::of(name),
+            ],
+        )
+    };
+    let deltas = timeline.deltas.iter().map(|name| row("delta", name.end, name.bytes, name.to_string()));
+    let snapshots =
+        timeline.snapshots.iter().map(|name| row("snapshot", name.at, name.bytes, name.to_string()));
+    let mut rows: Vec<_> = deltas.chain(snapshots).collect();
+    rows.sort_by_key(|(index, _)| *index);
+    rows.into_iter().map(|(_, row)| row).collect()
+}
