@@ -1,6 +1,7 @@
 //! `kontiki utl` as a process: what etcdutl was recorded to print, restored members that serve, and snapshots that go
 //! to etcd and come from there.
 
+mod archive;
 mod cluster;
 mod damage;
 mod etcd;
@@ -9,6 +10,7 @@ mod paths;
 mod recorded;
 mod releases;
 mod server;
+mod snap_db;
 mod space;
 mod takeover;
 mod vanished;

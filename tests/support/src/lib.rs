@@ -22,6 +22,8 @@ pub mod ports;
 #[cfg(not(any(madsim, fuzzing)))]
 pub mod process;
 #[cfg(not(any(madsim, fuzzing)))]
+pub mod s3;
+#[cfg(not(any(madsim, fuzzing)))]
 pub mod server;
 #[cfg(not(any(madsim, fuzzing)))]
 pub mod wait;

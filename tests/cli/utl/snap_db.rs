@@ -1,0 +1,146 @@
+//! `--snap-db-interval`: the backup at `member/snap/db`, as scripts for etcd use it.
+
+use std::{
+    fs,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+};
+
+use support::{
+    http::metric,
+    process::{self, etcd, kontiki},
+    server::Member,
+    wait::{block_on, eventually_blocking},
+};
+
+use super::{
+    etcd::{contents, fill, resume},
+    server::{Server, saved, succeed, text, utl},
+};
+
+const FLAG: &str = "--snap-db-interval=1s";
+
+fn db(data: &Path) -> PathBuf {
+    data.join("member/snap/db")
+}
+
+fn last_success(server: &Server) -> f64 {
+    block_on(metric(server.url(), "kontiki_snap_db_last_success_timestamp_seconds")).expect("it is served")
+}
+
+/// Waits for an attempt that began after the call, and succeeded.
+fn refreshed(server: &Server) {
+    let now = std::time::UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs_f64();
+    eventually_blocking("a refresh", || {
+        (last_success(server) > now).then_some(()).ok_or_else(|| server.log())
+    });
+}
+
+#[test]
+fn the_backup_follows_the_member_and_is_restored_with_or_without_its_hash() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let data = dir.path().join("data");
+    let server = Server::start(&kontiki(), &data, &[FLAG]);
+    refreshed(&server);
+    // A reader that has opened the file keeps a whole backup.
+    let early = dir.path().join("early");
+    fs::hard_link(db(&data), &early).expect("it is there");
+    fill(&server);
+    refreshed(&server);
+    utl(&["verify", text(&early)]);
+    let file = fs::metadata(db(&data)).expect("it is there");
+    assert_eq!(file.mode() & 0o777, 0o600);
+    fs::hard_link(db(&data), dir.path().join("held")).expect("it is there");
+    refreshed(&server);
+    assert_eq!(fs::metadata(db(&data)).expect("it is there").ino(), file.ino(), "nothing has changed");
+
+    for (name, more) in [("plain", &[][..]), ("unchecked", &["--skip-hash-check"])] {
+        let new = dir.path().join(name);
+        utl(&[&["snapshot", "restore", text(&db(&data)), "--data-dir", text(&new)], more].concat());
+        assert_eq!(contents(&resume(&kontiki(), &new, &[])), contents(&server));
+    }
+    server.stop();
+    assert!(Server::begin(&kontiki(), &data, &[]).wait().contains("this backup is no longer refreshed"));
+}
+
+#[test]
+fn the_backup_is_never_taken_for_data_of_etcd() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let data = dir.path().join("data");
+    let server = Server::start(&kontiki(), &data, &[FLAG]);
+    server.ctl(&["put", "key", "value"]);
+    refreshed(&server);
+    server.stop();
+    let remove = |name: &str| fs::remove_dir_all(data.join("member").join(name)).expect("it is there");
+    remove("kontiki");
+    for command in [&["import", "--data-dir"][..], &["hashkv"], &["verify"]] {
+        let done = process::utl(command).arg(&data).run_blocking();
+        assert!(done.code == Some(1) && done.err.contains("is a backup from --snap-db-interval"), "{done:?}");
+    }
+    let salvaged = dir.path().join("salvaged");
+    assert!(
+        utl(&["salvage", "--data-dir", text(&data), "--output", text(&salvaged)]).contains("Nothing is lost")
+    );
+
+    // The WAL rebuilds the backend, as it does without the backup.
+    let server = Server::start(&kontiki(), &data, &[FLAG, "--take-over-etcd"]);
+    assert_eq!(server.ctl(&["get", "key"]), "key\nvalue\n");
+    assert!(!data.join("etcd.old").exists());
+    server.stop();
+
+    // An empty member would overwrite all that is left.
+    ["kontiki", "wal"].into_iter().for_each(remove);
+    let before = fs::read(db(&data)).expect("it is there");
+    let done = Member::new().data_dir(&data).flag(FLAG).program().run_blocking();
+    assert!(done.code == Some(1) && done.err.contains("kontiki utl snapshot restore"), "{done:?}");
+    assert!(fs::read(db(&data)).expect("it is there") == before);
+}
+
+#[test]
+fn a_database_of_etcd_is_kept_and_a_damaged_backup_is_replaced() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let data = dir.path().join("data");
+    let (etcds, aside) = (fs::read(saved()).expect("the fixture"), data.join("member/snap/db.etcd"));
+    let server = Server::start(&kontiki(), &data, &[]);
+    server.stop();
+    fs::write(db(&data), &etcds).expect("there is room");
+    fs::write(&aside, "an earlier one").expect("there is room");
+    let server = Server::start(&kontiki(), &data, &[FLAG]);
+    block_on(server.logged("both db and db.etcd are databases of etcd"));
+    assert!(fs::read(db(&data)).expect("it is there") == etcds && last_success(&server) == 0.0);
+    server.ctl(&["put", "key", "value"]);
+
+    fs::remove_file(&aside).expect("it is there");
+    refreshed(&server);
+    assert!(fs::read(&aside).expect("it was moved") == etcds);
+    server.stop();
+
+    let mut bytes = fs::read(db(&data)).expect("it is there");
+    *bytes.last_mut().expect("it has a hash") ^= 1;
+    fs::write(db(&data), bytes).expect("there is room");
+    refreshed(&Server::start(&kontiki(), &data, &[FLAG]));
+    utl(&["verify", text(&db(&data))]);
+}
+
+#[test]
+#[ignore = "needs a real etcd"]
+fn etcd_restores_the_backup_and_then_owns_it() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let data = dir.path().join("data");
+    let server = Server::start(&kontiki(), &data, &[FLAG]);
+    fill(&server);
+    refreshed(&server);
+    for (name, more) in [("plain", &[][..]), ("unchecked", &["--skip-hash-check"])] {
+        let (backup, new) = (db(&data), dir.path().join(name));
+        succeed(
+            etcd("etcdutl"),
+            [&["snapshot", "restore", text(&backup), "--data-dir", text(&new)], more].concat(),
+        );
+        let refused = Member::new().data_dir(&new).program().run_blocking();
+        assert!(refused.err.contains("is a data directory of etcd"), "{refused:?}");
+        let restored = resume(&etcd("etcd"), &new, &[]);
+        assert_eq!(contents(&restored), contents(&server));
+        restored.stop();
+        assert_eq!(contents(&resume(&kontiki(), &new, &["--take-over-etcd"])), contents(&server));
+    }
+}

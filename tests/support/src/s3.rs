@@ -1,0 +1,106 @@
+//! A real S3 server on loopback: SeaweedFS's `weed`, which `tools/install-test-deps` installs.
+
+use std::{fs, path::PathBuf};
+
+use tempfile::TempDir;
+
+use crate::{
+    http,
+    ports::free_port,
+    process::{Process, Program},
+    wait::eventually,
+};
+
+/// The bucket that the server has.
+pub const BUCKET: &str = "backups";
+/// The only user's access key.
+pub const ACCESS_KEY: &str = "dummy-access-key";
+/// Its secret.
+pub const SECRET_KEY: &str = "dummy-secret-key";
+
+/// The parts of SeaweedFS that run in the one process. Each has a port for HTTP and one for gRPC.
+const PARTS: [&str; 4] = ["master", "volume", "filer", "s3"];
+
+/// The variables for an S3 server at `endpoint`. With static credentials, no instance metadata service is asked.
+pub fn variables(endpoint: &str) -> Vec<(&'static str, String)> {
+    let all = [
+        ("AWS_ENDPOINT_URL", endpoint),
+        ("AWS_ACCESS_KEY_ID", ACCESS_KEY),
+        ("AWS_SECRET_ACCESS_KEY", SECRET_KEY),
+    ];
+    all.map(|(name, value)| (name, value.to_owned())).into()
+}
+
+/// A running server. It is killed when it is dropped.
+#[derive(Debug)]
+pub struct S3 {
+    /// Its process.
+    pub process: Process,
+    /// Its URL.
+    pub endpoint: String,
+    filer: String,
+    /// The sockets that it leaves in `/tmp`, whatever it is told.
+    sockets: Vec<PathBuf>,
+    _dir: TempDir,
+}
+
+impl S3 {
+    /// Starts it with an empty [`BUCKET`].
+    pub async fn start() -> Self {
+        Self::start_with(&[]).await
+    }
+
+    /// The same, with more flags of `weed server`.
+    pub async fn start_with(flags: &[String]) -> Self {
+        let dir = tempfile::tempdir().expect("create a directory");
+        let user = format!(
+            r#"{{"name":"test","credentials":[{{"accessKey":"{ACCESS_KEY}","secretKey":"{SECRET_KEY}"}}],"actions":["Read","Write","List"]}}"#
+        );
+        fs::write(dir.path().join("users.json"), format!(r#"{{"identities":[{user}]}}"#))
+            .expect("write the users");
+        let mut weed = Program::new("weed")
+            .current_dir(dir.path())
+            .line("-logtostderr server -dir=. -ip=127.0.0.1 -ip.bind=127.0.0.1 -master.telemetry=false -master.peers=none")
+            .line("-master.volumeSizeLimitMB=256 -volume.max=32 -volume.minFreeSpace=10MiB")
+            .line("-filer -filer.localSocket=filer.sock")
+            .line("-s3 -s3.config=users.json -s3.iam=false -s3.port.iceberg=0 -s3.localSocket=s3.sock");
+        let mut sockets = Vec::new();
+        let [_, _, filer, endpoint] = PARTS.map(|part| {
+            let (port, grpc) = (free_port(), free_port());
+            weed = weed.clone().line(&format!("-{part}.port={port} -{part}.port.grpc={grpc}"));
+            sockets.push(format!("/tmp/seaweedfs-{part}-grpc-{grpc}.sock").into());
+            format!("http://127.0.0.1:{port}")
+        });
+        let s3 = Self { process: weed.args(flags).spawn(), endpoint, filer, sockets, _dir: dir };
+        s3.process.logged("Start Seaweed S3 API Server").await;
+        s3.ask_filer("POST", "", b"").await;
+        s3
+    }
+
+    /// Deletes an object of [`BUCKET`].
+    pub async fn delete(&self, name: &str) {
+        self.ask_filer("DELETE", name, b"").await;
+    }
+
+    /// Makes or replaces an object of [`BUCKET`].
+    pub async fn put(&self, name: &str, bytes: &[u8]) {
+        self.ask_filer("PUT", name, bytes).await;
+    }
+
+    /// The filer has the objects as files, and asks for no signature.
+    async fn ask_filer(&self, method: &str, name: &str, body: &[u8]) {
+        let line = format!("{method} /buckets/{BUCKET}/{name}");
+        eventually(&line, async || match http::request(&self.filer, &line, body).await {
+            Ok(response) if response.starts_with("HTTP/1.0 20") => Ok(()),
+            response => Err(format!("{response:?}")),
+        })
+        .await;
+    }
+}
+
+impl Drop for S3 {
+    fn drop(&mut self) {
+        self.process.kill();
+        self.sockets.iter().for_each(|socket| _ = fs::remove_file(socket));
+    }
+}
