@@ -130,8 +130,8 @@ const ARCHIVE: &[Command] = &[
         shared: RESTORE,
         ..leaf(
             "restore",
-            "<backup URL> (--data-dir {output dir} | --output {file}) [options]",
-            "Restores a moment into the data directory of a new cluster's member, or into a snapshot",
+            "<backup URL>",
+            "Restores a moment into the --data-dir of a new cluster's member, or into the snapshot file --output",
             &[
                 Flag::new("output", Kind::Text, "", "Snapshot file to create, in place of a data directory"),
                 Flag::new(

@@ -123,6 +123,29 @@ fn a_database_of_etcd_is_kept_and_a_damaged_backup_is_replaced() {
 }
 
 #[test]
+#[ignore = "needs root or user namespaces, and unshare"]
+fn neither_kind_of_backup_takes_the_last_room_on_the_members_disk() {
+    let dir = tempfile::tempdir().expect("a directory");
+    // The WAL takes 64 MB of it.
+    let small = [
+        "unshare",
+        "--map-root-user",
+        "--mount",
+        "sh",
+        "-c",
+        r#"mount -t tmpfs -o size=180m none "$0" && exec "$@""#,
+    ];
+    let member = Member::new().prefix(small).prefix([dir.path()]).data_dir(dir.path().join("data"));
+    let server =
+        Server(member.flag(FLAG).flag("--backup-url").flag(dir.path().join("archive")).spawn().into());
+    server.wait();
+    block_on(server.logged_all(&["failed to refresh the backup", "not enough disk space"]));
+    block_on(server.logged("the archive is on the member's own disk"));
+    server.ctl(&["put", "key", "value"]);
+    assert_eq!(last_success(&server), 0.0);
+}
+
+#[test]
 #[ignore = "needs a real etcd"]
 fn etcd_restores_the_backup_and_then_owns_it() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -5,6 +5,7 @@ use std::io;
 /// The content of each [`io::Error`] of a store, by which it is told from an error of a local file.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
+#[cfg_attr(not(feature = "object-store"), allow(dead_code))]
 pub(crate) struct StoreError(String);
 
 impl StoreError {

@@ -127,6 +127,7 @@ async fn writes_go_on_while_the_store_is_away(store: Store) {
     store.go_away();
     let during = under_load(std::slice::from_ref(&server), async {
         until("the metric shows the lag", async || metric(server.url(), LAG).await > Some(1.0)).await;
+        server.logged("continuous backup failed").await;
     })
     .await;
     store.come_back();
