@@ -226,6 +226,15 @@ fn a_delta_of_another_history_does_not_continue_a_chain() {
 }
 
 #[test]
+fn a_chain_may_be_longer_than_a_page_of_the_listing() {
+    let mut cluster = Cluster::with_puts(2);
+    cluster.snapshot();
+    cluster.put_until(PAGE_MAX as u64 + 10);
+    (2..PAGE_MAX + 10).for_each(|after| drop(cluster.delta(after, after + 1)));
+    assert_eq!(cluster.reach(Target::End), (PAGE_MAX + 10).to_string());
+}
+
+#[test]
 fn tokens_stay_out_of_the_archive() {
     let mut cluster = Cluster::with_puts(1);
     cluster.apply(Command::Auth(Action::Authenticate { user: "root".into(), nonce: "secret".into() }));

@@ -164,7 +164,13 @@ impl Backlog {
 
     /// Where the last request is.
     pub fn head(&self) -> Option<(Link, Revision)> {
-        self.runs.back().map(|run| (run.end().0, run.stamp.revision))
+        self.head_at(self.applied())
+    }
+
+    /// Where it was when the entries up to `applied` were applied.
+    pub fn head_at(&self, applied: Index) -> Option<(Link, Revision)> {
+        let run = &self.runs[self.first_after(applied).checked_sub(1)?];
+        Some((run.end().0, run.stamp.revision))
     }
 
     /// The position of the first run that ends after `index`.

@@ -7,6 +7,7 @@ use tokio::sync::Notify;
 use super::backlog::{Backlog, Stamp};
 use crate::{
     archive::{Archive, UnixMillis},
+    lease::LeaseChange,
     raft::Entry,
     runtime::{Clock, Runtime},
     server::member::stats::Count,
@@ -92,7 +93,7 @@ impl Feed {
     /// Takes those of `entries` that were just applied. It must come before their clients hear of it.
     pub fn applied(&self, entries: &[Entry], applied: &Applied, clock: &impl Clock) {
         let changed = !applied.events.is_empty()
-            || !applied.leases.is_empty()
+            || applied.leases.iter().any(|change| !matches!(change, LeaseChange::Checkpointed(..)))
             || applied.compacted.is_some()
             || applied.members_changed
             || applied.alarms_changed

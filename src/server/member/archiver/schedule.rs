@@ -68,9 +68,11 @@ impl Schedule {
     }
 
     /// When to begin a chain, for a member that found none to go on with at `since`. If one of the `others` may be able to go
-    /// on with a timeline, each of them has had its turn by then.
-    pub fn begin_at(self, role: Role, since: Instant, others: u64) -> Instant {
-        let turns = if others == 0 { 0 } else { self.delay(Role::Standby(others)) + self.lag };
+    /// on with a timeline, each of them has had its turn by then. A member that `resumes` none of the timelines also waits
+    /// until those that do have noticed, and have waited in their turn: nothing ever removes an abandoned timeline.
+    pub fn begin_at(self, role: Role, since: Instant, others: u64, resumes: bool) -> Instant {
+        let round = if others == 0 { 0 } else { self.delay(Role::Standby(others)) + self.lag };
+        let turns = if resumes { round } else { 3 * round };
         since.after(turns + if role.uploads() { 0 } else { self.delay(role) })
     }
 
@@ -126,8 +128,9 @@ mod tests {
     #[test]
     fn a_chain_is_given_up_only_after_each_other_member_had_its_turn() {
         let schedule = Schedule::new(Duration::from_secs(5));
-        let at = |others| ROLES.map(|role| schedule.begin_at(role, Instant(0), others).0);
-        assert_eq!(at(0), [0, 0, 4000, 6500]);
-        assert_eq!(at(2), [14_000, 14_000, 18_000, 20_500]);
+        let at = |others, resumes| ROLES.map(|role| schedule.begin_at(role, Instant(0), others, resumes).0);
+        assert_eq!(at(0, false), [0, 0, 4000, 6500]);
+        assert_eq!(at(2, true), [14_000, 14_000, 18_000, 20_500]);
+        assert_eq!(at(2, false), [42_000, 42_000, 46_000, 48_500]);
     }
 }

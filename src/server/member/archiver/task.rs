@@ -19,8 +19,8 @@ use crate::{
     error::Fault,
     runtime::{Clock, PeerNet as _, Runtime},
     server::{api::MemberApi as _, member::handle::Handle},
-    state::Command,
-    storage::Backend,
+    state::{Alarm, AlarmKind, Command},
+    storage::{Backend, snapshot_body},
     types::{Index, Instant, NodeId},
 };
 
@@ -60,6 +60,10 @@ pub(super) async fn run<R: Runtime>(handle: Handle<R>, feed: Arc<Feed>, finish: 
         () = uploader.run(ended, finish) => {}
         () = work => {}
     }
+}
+
+fn overtaken() -> Fault {
+    Fault::Refused("entries left the backlog before the store could take them".into())
 }
 
 #[derive(Default)]
@@ -173,7 +177,7 @@ impl<R: Runtime> Uploader<R> {
         }
         let mut cursor = match found {
             Found::Own(cursor) => cursor,
-            Found::Behind => return Ok(false),
+            Found::Undecided => return Ok(false),
             Found::Nothing { next, in_doubt } => return self.begin(next, in_doubt, survey).await,
         };
         self.state.announced = None;
@@ -284,9 +288,7 @@ impl<R: Runtime> Uploader<R> {
         self.timelines.check_tail(cursor).await?;
         while let Some(tail) = cursor.tail.filter(|tail| tail.end.index < until) {
             let runs = self.feed.backlog().delta(tail.end.index, until).unwrap_or_default();
-            let Some((link, end)) = runs.last().map(|run| run.end()) else {
-                return Err(Fault::Refused("the store takes entries more slowly than they come".into()));
-            };
+            let (link, end) = runs.last().map(|run| run.end()).ok_or_else(overtaken)?;
             let name = self.name(cursor, tail.link(), link, end);
             let encode = move || {
                 let runs: Vec<_> = runs.iter().map(|run| run.run_after(tail.end.index)).collect();
@@ -346,11 +348,12 @@ impl<R: Runtime> Uploader<R> {
         }
         let others =
             if in_doubt { shared.facts.view().roster.members().count().saturating_sub(1) } else { 0 };
-        let at = self.state.announced.map(|since| self.schedule.begin_at(self.role(), since, others as u64));
+        let (role, last) = (self.role(), cursor.tail);
+        let at =
+            self.state.announced.map(|at| self.schedule.begin_at(role, at, others as u64, last.is_some()));
         if !surveyed || at > Some(self.now()) {
             return Ok(false);
         }
-        let last = cursor.tail;
         self.remote.put(&cursor.id.marker(), Bytes::new()).await?;
         self.timelines.adopt(&cursor).await;
         self.snapshot(&mut cursor, true).await?;
@@ -366,11 +369,12 @@ impl<R: Runtime> Uploader<R> {
 
     /// Starts a full snapshot. A delta ends where it is, so that the others know the place and who is at work.
     async fn snapshot(&mut self, cursor: &mut Cursor, begins_chain: bool) -> Result<(), Fault> {
-        let feed = self.feed.clone();
-        let looked = self.handle.look(move |machine| (machine.tables().snapshot(), feed.backlog().head()));
-        let (view, head) = looked.await.map_err(|refusal| Fault::Refused(refusal.to_string()))?;
-        let Some((link, revision)) = head else { return Ok(()) };
-        let (view, at) = (view?, Point { index: link.index, revision, time: self.time() });
+        let view = self.handle.shared.state().tables().snapshot()?;
+        // The applier writes entries to the backend before it puts them into the backlog.
+        self.handle.look(|_| ()).await.map_err(|refusal| Fault::Refused(refusal.to_string()))?;
+        let head = self.feed.backlog().head_at(snapshot_body::applied_index(&view)?);
+        let (link, revision) = head.ok_or_else(overtaken)?;
+        let at = Point { index: link.index, revision, time: self.time() };
         if !begins_chain {
             self.upload_until(cursor, link.index).await?;
         }
@@ -400,7 +404,10 @@ impl<R: Runtime> Uploader<R> {
         let reason = cursor.snapshot_due(time, options.snapshot_interval, bytes_min);
         let expiry = cursor.expiry(time, options.retention);
         let expiry = expiry.filter(|expiry| self.role().uploads() && Some(expiry.kept) != self.state.expired);
-        if self.state.job_runs || reason.is_none() && expiry.is_none() {
+        // A member whose data differ from the others' must not put them in the place of good snapshots.
+        let accused = Alarm { member: self.handle.shared.me, kind: AlarmKind::Corrupt };
+        let is_accused = self.handle.shared.facts.view().alarms.contains(&accused);
+        if self.state.job_runs || is_accused || reason.is_none() && expiry.is_none() {
             self.state.job_due_since = None;
             return Ok(());
         }

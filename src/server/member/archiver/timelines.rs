@@ -18,8 +18,8 @@ const CANDIDATES_MAX: usize = 4;
 pub(super) enum Found {
     /// The timeline that this member can go on with.
     Own(Cursor),
-    /// A timeline is ahead of this member, which can't reach the cluster to learn whether it should be.
-    Behind,
+    /// It takes another look, as when a timeline is ahead of a member that can't reach its cluster.
+    Undecided,
     /// No timeline that this member can go on with. A new chain would be in `next`.
     Nothing {
         next: Cursor,
@@ -37,6 +37,8 @@ pub(super) struct Timelines<R: Runtime> {
     /// The one that was this member's own when it last knew.
     own: Option<TimelineId>,
     foreign: BTreeSet<TimelineId>,
+    /// Those that have objects, and were not among the listed ones.
+    unlisted: BTreeSet<TimelineId>,
     /// The highest number of any cluster's timeline.
     number: u32,
 }
@@ -44,7 +46,15 @@ pub(super) struct Timelines<R: Runtime> {
 impl<R: Runtime> Timelines<R> {
     pub fn new(shared: Arc<Shared<R>>, remote: Arc<Remote<R::Clock>>) -> Self {
         let own = memo::read(&shared.runtime.disk(), &shared.paths).filter(|id| id.cluster == shared.cluster);
-        Self { shared, remote, candidates: Vec::new(), own, foreign: BTreeSet::new(), number: 0 }
+        Self {
+            shared,
+            remote,
+            candidates: Vec::new(),
+            own,
+            foreign: BTreeSet::new(),
+            unlisted: BTreeSet::new(),
+            number: 0,
+        }
     }
 
     /// Lists the newest deltas; in a `survey` also the timelines and their snapshots.
@@ -72,7 +82,7 @@ impl<R: Runtime> Timelines<R> {
                     if was_own {
                         self.remote.feed.backlog().archived(tail.end.index);
                     }
-                    return Ok(Found::Behind);
+                    return Ok(Found::Undecided);
                 }
                 Whose::Unknown => {
                     in_doubt = true;
@@ -86,7 +96,19 @@ impl<R: Runtime> Timelines<R> {
             }
         }
         let id = TimelineId { number: self.number.saturating_add(1), cluster: self.shared.cluster };
-        Ok(Found::Nothing { next: resumable.unwrap_or_else(|| Cursor::new(id)), in_doubt })
+        if let Some(next) = resumable {
+            return Ok(Found::Nothing { next, in_doubt });
+        }
+        // A copy of an archive may lack the empty objects that list the timelines.
+        let mut next = Cursor::new(id);
+        self.list(&mut next, true).await?;
+        if next.tail.is_none() && !next.has_snapshots() {
+            return Ok(Found::Nothing { next, in_doubt });
+        }
+        self.number = id.number;
+        self.unlisted.insert(id);
+        self.keep(&next);
+        Ok(Found::Undecided)
     }
 
     /// Remembers what is known of a timeline.
@@ -117,7 +139,8 @@ impl<R: Runtime> Timelines<R> {
             Object::Delta(_) | Object::Snapshot(_) | Object::Verified(_) => None,
         };
         let listing = self.remote.list_all(TIMELINES).await?;
-        let ids: BTreeSet<TimelineId> = listing.into_iter().filter_map(marked).chain(self.own).collect();
+        let ids: BTreeSet<TimelineId> =
+            listing.into_iter().filter_map(marked).chain(self.own).chain(self.unlisted.clone()).collect();
         self.number = ids.last().map_or(0, |id| id.number);
         let may_be_own = |id: &TimelineId| {
             id.cluster == self.shared.cluster && Some(*id) >= self.own && !self.foreign.contains(id)
