@@ -4,6 +4,7 @@ use std::{io, sync::Arc};
 
 use bytes::Bytes;
 use kontiki::{
+    archive::Archive,
     error::Fault,
     storage::{Backend, Done, MemBackend},
     table::{Batch, RowFn, Table, Tables, Write},
@@ -50,6 +51,18 @@ pub enum Change {
 /// Hears of each change of the tables.
 pub type OnBatch = Arc<dyn Fn(Change) + Send + Sync>;
 
+/// Hears of tables that have taken a batch, with the index that it brings them to.
+type Took = Arc<dyn Fn(&MemBackend, &Batch, u64) + Send + Sync>;
+
+/// A member's part in a run with a continuous backup.
+#[derive(Clone)]
+pub(crate) struct Archiving {
+    /// None if this member has no `--backup-url`.
+    pub archive: Option<Archive>,
+    pub took: Took,
+    pub replaced: Arc<dyn Fn() + Send + Sync>,
+}
+
 /// One incarnation's tables.
 #[derive(Clone)]
 pub struct SimBackend {
@@ -60,12 +73,23 @@ pub struct SimBackend {
     read: Micros,
     /// The disk that they are flushed to.
     pace: Pace,
+    archiving: Option<Archiving>,
 }
 
 impl SimBackend {
     /// Shows the batches that `tables` take to `on_batch`. To read a row takes `read`.
     pub fn new(tables: MemBackend, on_batch: OnBatch, stops: Stops, read: Micros, pace: Pace) -> Self {
-        Self { tables, on_batch, stops, read, pace }
+        Self { tables, on_batch, stops, read, pace, archiving: None }
+    }
+
+    /// The same tables in a run with a continuous backup.
+    pub(crate) fn archiving(self, archiving: Archiving) -> Self {
+        Self { archiving: Some(archiving), ..self }
+    }
+
+    /// Where they are backed up.
+    pub(crate) fn archive(&self) -> Option<Archive> {
+        self.archiving.as_ref()?.archive.clone()
     }
 }
 
@@ -119,8 +143,10 @@ impl Backend for SimBackend {
             matches!(write, Write::Delete(Table::Rev, _) | Write::DeleteRange(Table::Rev, ..))
         };
         let compacted = batch.writes.iter().any(gone);
+        let shown = self.archiving.as_ref().map(|archiving| (archiving, batch.clone()));
         self.tables.write(batch)?;
         if let Some(brought) = brought {
+            shown.inspect(|(archiving, batch)| (archiving.took)(&self.tables, batch, brought.index));
             (self.on_batch)(Change::Brought(brought));
         }
         if compacted {
@@ -149,6 +175,7 @@ impl Backend for SimBackend {
     fn replace(&self, batches: &mut dyn Iterator<Item = Result<Batch, Fault>>) -> Result<Self, Fault> {
         let tables = self.tables.replace(&mut batches.inspect(|_| self.stops.here(Work::Apply)))?;
         (self.on_batch)(Change::Replaced);
+        self.archiving.iter().for_each(|archiving| (archiving.replaced)());
         // It is long work, and what is built of the tables follows.
         self.stops.long(Work::Apply);
         Ok(Self { tables, ..self.clone() })

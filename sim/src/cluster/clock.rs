@@ -34,6 +34,8 @@ struct State {
     /// The member's microseconds in a second of the world.
     rate: u64,
     wall_offset_ms: i64,
+    /// The least and the greatest that it has been.
+    wall_offsets_ms: (i64, i64),
 }
 
 impl State {
@@ -50,7 +52,7 @@ impl State {
 impl<H: Host> SimClock<H> {
     /// A clock that starts now, at any time, and runs at `rate`.
     pub fn new(host: H, base: Micros, rate: u64) -> Self {
-        let state = State { base, since: host.now(), rate, wall_offset_ms: 0 };
+        let state = State { base, since: host.now(), rate, wall_offset_ms: 0, wall_offsets_ms: (0, 0) };
         Self { host, state: Arc::new(Mutex::new(state)) }
     }
 
@@ -69,7 +71,16 @@ impl<H: Host> SimClock<H> {
 
     /// Sets the wall clock off by so much more.
     pub fn jump_wall(&self, by_ms: i64) {
-        self.lock().wall_offset_ms += by_ms;
+        let state = &mut *self.lock();
+        state.wall_offset_ms += by_ms;
+        let (least, greatest) = state.wall_offsets_ms;
+        state.wall_offsets_ms = (least.min(state.wall_offset_ms), greatest.max(state.wall_offset_ms));
+    }
+
+    /// How many milliseconds the wall clock has ever been behind, and ahead.
+    pub(crate) fn wall_errors(&self) -> (u64, u64) {
+        let (least, greatest) = self.lock().wall_offsets_ms;
+        (least.unsigned_abs(), greatest.unsigned_abs())
     }
 
     /// What the clock showed, or will show, at a moment of the world.

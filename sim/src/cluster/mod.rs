@@ -3,6 +3,7 @@
 //! [`seams`] is what the shipped server sees of it, [`world`] what the rest of the simulator does.
 
 pub mod backend;
+pub(crate) mod bucket;
 pub mod clock;
 pub mod moments;
 pub mod net;
@@ -10,4 +11,5 @@ pub mod pace;
 pub mod probe;
 pub mod seams;
 pub mod threads;
+pub(crate) mod truth;
 pub mod world;

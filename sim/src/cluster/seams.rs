@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, future::Future, path::Path};
 
 use kontiki::{
+    archive::Archive,
     error::Fault,
     membership::Member,
     runtime::{Entropy, Local, PeerEvent, Runtime},
@@ -76,6 +77,10 @@ impl<H: Host> Runtime for SimRuntime<H> {
 
     fn disk(&self) -> MemDisk {
         self.disk.clone()
+    }
+
+    fn archive(&self) -> Option<Archive> {
+        self.backend.archive()
     }
 
     fn open_backend(&self, _dir: &Path) -> Result<SimBackend, Fault> {

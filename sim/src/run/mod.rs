@@ -3,6 +3,7 @@
 //! **Safety first**: until `calm_from` anything may fail. **Then liveness**: all faults end, whoever is down starts,
 //! and within the bounds of [`Settings`] every member has to serve and to agree.
 
+mod archive;
 mod availability;
 mod convergence;
 pub mod coverage;
@@ -177,6 +178,7 @@ pub fn whole(plan: &Plan, keep_trace: bool) -> Verdict {
 pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
     let phase = |name: &str| world.probe.event(|| Event::Phase { name: name.to_owned() });
     phase("storm");
+    archive::begin(world, plan);
     for address in world.addresses() {
         world.start(address);
     }
@@ -239,6 +241,7 @@ async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micro
     if !doomed {
         prove_alive(world, plan).await;
         convergence::are_done(world).await;
+        archive::examine(world, plan).await;
         remember_the_removed(world);
         outlive_a_token(world, plan).await;
         availability::lead_under_load(world, plan).await;
@@ -257,7 +260,7 @@ async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micro
             0 => from_a_newer_version(world).await,
             1 => one_is_apart(world, plan).await,
             2..=7 => availability::stop_the_leader(world, plan).await,
-            _ => {}
+            _ => archive::lose_all_disks(world, plan).await,
         }
     }
 }

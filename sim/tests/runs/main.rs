@@ -1,5 +1,6 @@
-//! Runs of the simulator. `embed`, `storm` and `whole` need `--cfg madsim`, which `make sim` sets.
+//! Runs of the simulator. `archive`, `embed`, `storm` and `whole` need `--cfg madsim`, which `make sim` sets.
 
+mod archive;
 mod embed;
 mod pinned;
 mod released_paths;

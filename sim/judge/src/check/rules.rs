@@ -132,6 +132,11 @@ const WORDS: &[(&str, &str)] = &[
         "Raft's own rules: one leader a term, logs that agree, nothing committed is lost, nothing promised before it is durable.",
     ),
     ("disk/final", "A member stops when its disk fails to make something durable. Here it went on."),
+    (
+        "archive/",
+        "The continuous backup keeps up with the cluster, without a gap, and each moment within its retention can be \
+         restored as it was. Here it was not so.",
+    ),
     ("backup/stale", "A backup has all that its member had shown before. Here it is of an older moment."),
     (
         "backup/",

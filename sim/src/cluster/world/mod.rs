@@ -4,6 +4,7 @@
 //! A member is a slot at an address. Its disk, tables and clock outlive its processes; each process is one
 //! incarnation of the shipped server, started by `server::start` on the seams of [`super::seams`].
 
+mod archives;
 mod disks;
 mod ends;
 mod flags;
@@ -35,6 +36,7 @@ use self::secrets::Remembering;
 
 use super::{
     backend::SimBackend,
+    bucket::Bucket,
     clock::{SimClock, TRUE_RATE},
     moments::Moments,
     net::{Answering, Net, Served},
@@ -92,6 +94,8 @@ struct State<H: Host> {
     compacted: BTreeSet<i64>,
     /// Whether members that start now may grow as large as they want to.
     roomy: bool,
+    /// The store of the continuous backup, if there is one.
+    bucket: Option<Bucket<H>>,
 }
 
 struct Slot<H: Host> {
@@ -159,6 +163,7 @@ impl<H: Host> World<H> {
             promises: 0,
             compacted: BTreeSet::new(),
             roomy: false,
+            bucket: None,
         };
         let state = Arc::new(Mutex::new(state));
         let (seen, clock, segment_bytes) = (state.clone(), host.clone(), knobs.segment_bytes);
@@ -396,6 +401,7 @@ impl<H: Host> World<H> {
         let Knobs { stops: (chance, span_max), read, .. } = *self.knobs;
         let stops = Stops::new(Rng::of(bits, "stops"), chance, span_max);
         let roomy = self.lock().roomy;
+        let bucket = self.bucket();
         let started = self.slot(address, |slot| {
             if slot.process.is_some() {
                 return None;
@@ -415,7 +421,7 @@ impl<H: Host> World<H> {
                 process,
                 address,
                 disk: slot.disk.clone(),
-                backend,
+                backend: Self::archiving(bucket, address, slot, backend),
                 clock: slot.clock.clone(),
                 pace: slot.pace.clone(),
                 net: self.net.clone(),

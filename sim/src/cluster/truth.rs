@@ -1,0 +1,109 @@
+//! What the members' tables held at each index, noted as they took their batches. Restores are compared with it.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use kontiki::{
+    error::Fault,
+    lease::Book,
+    mvcc::{Store, StoreOptions},
+    storage::{Backend as _, MemBackend},
+    table::{Batch, Scan, Table, Tables, Write},
+    types::{Revision, SubRevision},
+};
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::base::units::Micros;
+
+const COMPACTED: &[u8] = b"scheduledCompactRev";
+
+/// What tables hold besides revisions.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Rest {
+    /// Ids and TTLs.
+    leases: Vec<(i64, i64)>,
+    /// A hash of users, roles, and whether they are in force.
+    users: u64,
+    alarms: u64,
+    compacted: Option<Bytes>,
+}
+
+impl Rest {
+    pub fn of(tables: &MemBackend) -> Result<Self, Fault> {
+        let hash = |of: &[Table]| {
+            let mut hash = Xxh3::new();
+            for table in of {
+                tables.scan(*table, b"", None, &mut |key, value| {
+                    [key, value].iter().for_each(|part| hash.update(part));
+                    Ok(Scan::Continue)
+                })?;
+            }
+            Ok::<_, Fault>(hash.digest())
+        };
+        Ok(Self {
+            leases: Book::load(tables)?.iter().map(|(id, lease)| (id.0, lease.ttl)).collect(),
+            users: hash(&[Table::Auth, Table::AuthRoles, Table::AuthUsers])?,
+            alarms: hash(&[Table::Alarm])?,
+            compacted: tables.get(Table::Meta, COMPACTED)?,
+        })
+    }
+}
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct Truth {
+    /// All revisions that there ever were.
+    rows: BTreeMap<Bytes, Bytes>,
+    /// At the indices where a batch has ended.
+    rest: BTreeMap<u64, Rest>,
+    /// When the first member came to each of some indices, ascending.
+    reached: Vec<(u64, Micros)>,
+}
+
+impl Truth {
+    /// `tables` have taken `batch`, which brings them to `index`. The first member that gets there counts.
+    pub fn take(&mut self, tables: &MemBackend, batch: &Batch, index: u64, now: Micros) {
+        if !self.rest.contains_key(&index) {
+            self.rest.extend(Rest::of(tables).ok().map(|rest| (index, rest)));
+        }
+        if index > self.applied() {
+            self.reached.push((index, now));
+            for write in &batch.writes {
+                if let Write::Put(Table::Rev, key, value) = write {
+                    self.rows.entry(key.clone()).or_insert_with(|| value.clone());
+                }
+            }
+        }
+    }
+
+    /// The highest index that any member has applied.
+    pub fn applied(&self) -> u64 {
+        self.reached.last().map_or(0, |(index, _)| *index)
+    }
+
+    /// When an entry was first applied. No client has heard of it before.
+    pub fn applied_at(&self, index: u64) -> Option<Micros> {
+        self.reached.get(self.reached.partition_point(|(reached, _)| *reached < index)).map(|(_, at)| *at)
+    }
+
+    pub fn rest(&self, index: u64) -> Option<&Rest> {
+        self.rest.get(&index)
+    }
+
+    /// The `HashKV` of a store at `revision` that is compacted as in `rest`.
+    pub fn hash_kv(&self, revision: Revision, rest: &Rest) -> Result<u32, String> {
+        let (tables, mut batch) = (MemBackend::new(), Batch::default());
+        let end = Bytes::from(SubRevision { main: revision.next(), sub: 0 }.to_key(false));
+        self.rows.range(..end).for_each(|(key, value)| batch.put(Table::Rev, key.clone(), value.clone()));
+        rest.compacted.iter().for_each(|row| batch.put(Table::Meta, COMPACTED, row.clone()));
+        tables.write(batch).map_err(|fault| fault.to_string())?;
+        hash_kv(&tables).map(|(_, hash)| hash)
+    }
+}
+
+/// The revision of tables, and their `HashKV` there.
+pub(crate) fn hash_kv(tables: &MemBackend) -> Result<(Revision, u32), String> {
+    let store = Store::open(tables.clone(), StoreOptions::default()).map_err(|fault| fault.to_string())?;
+    let hash = store.hash_kv(Revision(0)).map_err(|error| format!("{error:?}"))?;
+    Ok((store.revision(), hash.hash))
+}
