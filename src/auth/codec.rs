@@ -64,7 +64,7 @@ pub(super) fn encode_user(name: &str, user: &User) -> Vec<u8> {
 }
 
 /// Decodes a user's row. Skips fields with other numbers. None if the bytes are something else.
-pub(super) fn decode_user(mut bytes: &[u8]) -> Option<(String, User)> {
+pub(crate) fn decode_user(mut bytes: &[u8]) -> Option<(String, User)> {
     let mut name = String::new();
     let mut user = User { password: Bytes::new(), roles: Vec::new(), no_password: None };
     while !bytes.is_empty() {

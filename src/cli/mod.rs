@@ -142,8 +142,15 @@ pub fn run_server(args: &[String]) -> i32 {
             return 1;
         }
     };
+    let restart = ports::restart::Restart::prepare();
     // Boxed, it is compiled once, and not for each kind of runtime.
     let ended = runtime.block_on(proxy_v2::serve(start.config, extensions, set_level, managed).boxed_local());
+    if let ports::Ended::Exit(exit @ crate::server::Exit::Fault(fault)) = &ended
+        && exit.awaits_repair()
+    {
+        tracing::error!(error = %fault, "stopped serving; starting again");
+        tracing::error!(error = %restart.exec(), "failed to start again");
+    }
     // Whoever is still at work there has nobody left to work for.
     runtime.shutdown_background();
     match ended {

@@ -1,6 +1,7 @@
 //! The server's flags: etcd's names, and where their values go.
 
 mod backup;
+mod checks;
 mod discovery;
 pub mod ignored;
 mod older;
@@ -48,6 +49,7 @@ pub static SECTIONS: &[(&str, &[F])] = &[
     ("Logging and metrics", MISC),
     ("Tracing", TRACING),
     ("Features, compaction and warnings", FEATURES),
+    ("Checks and repairs", checks::CHECKS),
     ("v2 API", v2::V2),
     ("Older names", older::OLDER),
 ];

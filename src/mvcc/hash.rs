@@ -68,6 +68,12 @@ impl<T: Tables> Store<T> {
         Ok(complete)
     }
 
+    /// The revisions that the compaction to `compacted` keeps, sorted. None if a later one has begun.
+    pub(crate) fn kept_by(&self, compacted: Revision) -> Option<Vec<SubRevision>> {
+        let kept = if compacted.0 > 0 { self.keep(compacted) } else { Vec::new() };
+        (self.index().compacted == compacted).then_some(kept)
+    }
+
     /// The revisions that are current at `at`, sorted. The caller keeps compactions from changing them between two
     /// chunks: it has pinned the revision compacted to, or is the compaction.
     fn keep(&self, at: Revision) -> Vec<SubRevision> {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+mod divergence;
 mod intake;
 mod mixed;
 mod transfer;

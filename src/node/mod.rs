@@ -24,7 +24,7 @@
 //! - A renewal is answered only when no checkpoint in the log says that the lease has less time left. So the next
 //!   leader keeps to what the client was told.
 //! - Members whose state differs are found by the leader, from the hashes that heartbeats carry; a quorum decides
-//!   whose state is the cluster's, and the others get etcd's alarm.
+//!   whose state is the cluster's, and the others are reported.
 //!
 //! What it leaves out: what entries mean (`state`), bytes (`wire`), files (`storage`), time and links (`runtime`).
 
@@ -37,9 +37,9 @@ mod leases;
 mod options;
 mod policy;
 mod state_hashes;
+mod verdict;
 mod waiters;
 
-pub(crate) use self::policy::CATCH_UP_SHARE;
 pub use self::{
     compactor::{Compactor, Retention},
     core::{Node, Start},
@@ -47,5 +47,6 @@ pub use self::{
     event::*,
     options::NodeOptions,
 };
+pub(crate) use self::{policy::CATCH_UP_SHARE, verdict::Verdict};
 
 pub use crate::deprecated::node::*;

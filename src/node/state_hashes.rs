@@ -24,6 +24,10 @@ pub(super) struct StateHashes {
     heard: BTreeMap<NodeId, (StateHash, Option<Verdict>)>,
     /// For how many comparisons in a row some members differed and silent members could have decided who is right.
     undecided: u64,
+    /// The last index at which each peer's was not as the own one.
+    mismatches: BTreeMap<NodeId, Index>,
+    /// Whether a quorum shares a state, as of the last comparison in which some members differed.
+    has_majority: bool,
 }
 
 /// After so many comparisons the leader no longer waits for members that have been silent since some differ. They may
@@ -83,6 +87,7 @@ impl StateHashes {
     /// What was heard was heard as another term's leader.
     pub fn forget_peers(&mut self) {
         self.heard.clear();
+        self.mismatches.clear();
     }
 
     /// A peer told of its state hash.
@@ -96,12 +101,27 @@ impl StateHashes {
         self.heard.insert(from, (state_hash, verdict));
     }
 
+    /// For a member that [`Self::differing`] has just named: an index at which its state is not the one that a quorum
+    /// shares. None if there is no such quorum.
+    pub fn outvoted_at(&self, member: NodeId) -> Option<Index> {
+        let at = self.mismatches.get(&member).or_else(|| self.mismatches.values().max());
+        at.copied().filter(|_| self.has_majority)
+    }
+
+    /// Whether some peers' state hashes have been compared, and all were as the own ones.
+    pub fn agree(&self) -> bool {
+        let mut verdicts = self.heard.values().filter_map(|(_, verdict)| *verdict).peekable();
+        verdicts.peek().is_some() && verdicts.all(|verdict| matches!(verdict, Verdict::Agrees(_)))
+    }
+
     /// Whose state differs from a quorum's, as far as is known: peers, or `me`.
     pub fn differing(&mut self, me: NodeId, config: &Configuration) -> Vec<NodeId> {
         self.heard.retain(|id, _| config.contains(*id));
-        for (state_hash, verdict) in self.heard.values_mut() {
+        self.mismatches.retain(|id, _| config.contains(*id));
+        for (id, (state_hash, verdict)) in &mut self.heard {
             // Where there is no own state hash (yet), what the last comparison said stands.
             if let Some(hash) = self.own.get(&state_hash.index) {
+                self.mismatches.extend((*hash != state_hash.hash).then_some((*id, state_hash.index)));
                 *verdict = Some(match verdict {
                     _ if *hash == state_hash.hash => Verdict::Agrees(state_hash.index),
                     Some(Verdict::Differs(first)) => Verdict::Differs(*first),
@@ -129,6 +149,7 @@ impl StateHashes {
             Some((_, Some(Verdict::Differs(_)))) => Some(false),
             Some((_, Some(Verdict::Agrees(_)) | None)) | None => None,
         };
+        self.has_majority = quorum.vote_result(agrees) == VoteResult::Won;
         match quorum.vote_result(agrees) {
             VoteResult::Won => return differing.into_iter().map(|(id, _)| id).collect(),
             VoteResult::Pending => return Vec::new(),
@@ -138,6 +159,7 @@ impl StateHashes {
             quorum.vote_result(|id| Some(differing.contains(&(id, state_hash)))) == VoteResult::Won
         };
         if differing.iter().any(|(_, state_hash)| has_quorum(*state_hash)) {
+            self.has_majority = true;
             return vec![me];
         }
         let may_have_quorum = |state_hash: StateHash| {

@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use crate::{
@@ -18,12 +19,14 @@ use crate::{
     membership::Member,
     raft::{Message, Snapshot},
     storage::{Backend, Disk},
-    types::{ClusterId, Instant, LeaseId, NodeId},
+    types::{ClusterId, Instant, LeaseId, NodeId, Revision},
 };
 
+mod integrity;
 mod memory;
 mod task;
 
+pub use integrity::IntegrityOptions;
 pub use memory::MemoryBudget;
 pub(crate) use memory::Part;
 pub use task::Task;
@@ -75,6 +78,11 @@ pub trait Runtime: Clone + Send + Sync + 'static {
         None
     }
 
+    /// How the member checks its data. By default it does not repair itself: that needs [`Runtime::call_member`].
+    fn integrity(&self) -> IntegrityOptions {
+        IntegrityOptions { repair: false, ..IntegrityOptions::default() }
+    }
+
     /// Opens the tables in a directory, and makes them if they do not exist.
     fn open_backend(&self, dir: &Path) -> Result<Self::Backend, Fault>;
 
@@ -92,6 +100,17 @@ pub trait Runtime: Clone + Send + Sync + 'static {
         &self,
         urls: Vec<String>,
     ) -> impl Future<Output = Option<(ClusterId, Vec<Member>)>> + Send;
+
+    /// Passes a request about checks or repairs to `Handle::answer_member` of the member at some peer URLs, and returns
+    /// the response or why there is none. `timeout` applies to each URL.
+    fn call_member(
+        &self,
+        _urls: Vec<String>,
+        _request: Bytes,
+        _timeout: Duration,
+    ) -> impl Future<Output = Result<Bytes, String>> + Send {
+        std::future::ready(Err("this runtime can't call other members".into()))
+    }
 
     /// Looks up host names: the IP addresses of each, or why it has none. By default names are not looked up, and so
     /// URLs are equal only if their names are.
@@ -205,6 +224,17 @@ pub trait PeerNet: Clone + Send + Sync + 'static {
         None
     }
 
+    /// Whether a peer ran a release that answers [`Runtime::call_member`] when it last connected.
+    fn answers_calls(&self, _id: NodeId) -> bool {
+        false
+    }
+
+    /// Asks a peer, which may run etcd, for its `HashKV` at a revision: the hash, and the revision that it has compacted to.
+    /// None if it did not give one.
+    fn hash_kv(&self, _id: NodeId, _at: Revision) -> impl Future<Output = Option<(u32, Revision)>> + Send {
+        std::future::ready(None)
+    }
+
     /// Whether a peer ran a release of Kontiki without the v2 store when it last connected.
     fn lacks_v2_store(&self, _id: NodeId) -> bool {
         false
@@ -241,7 +271,7 @@ pub struct LeaseInfo {
     /// Seconds granted.
     pub granted: i64,
     /// The keys attached, sorted, if asked for.
-    pub keys: Vec<bytes::Bytes>,
+    pub keys: Vec<Bytes>,
 }
 
 /// What arrives over the links.

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{
-    AlarmKind, Alarms, Applied, Command, ConfChange, Replied, Reply, Request, STATE_HASH_EVERY, State,
-    index_in, meta::Meta,
+    AlarmKind, Alarms, Applied, Check, Command, ConfChange, Replied, Reply, Request, STATE_HASH_EVERY, State,
+    index_in,
+    meta::Meta,
+    task::{Task, at},
 };
 use crate::lease::LeaseChange;
 use crate::{
@@ -15,7 +17,7 @@ use crate::{
     lease::Book,
     membership::{Change, ChangeKind, ChangeStep, Configuration, Roster},
     mvcc::{self, Op, Store, StoreOptions, TxnRequest, Writer},
-    raft::{Entry, Payload, StateHash},
+    raft::{Entry, StateHash},
     table::{Batch, Tables},
     types::{Index, LeaseId, Term},
     v2,
@@ -55,6 +57,8 @@ struct Core {
     v2: v2::SharedStore,
     /// What the current run has done to the v2 store. Its rows join the batch last, outside of the state hash.
     v2_effects: v2::Effects,
+    /// The check that the last applied entry is, until it is taken.
+    check: Option<Check>,
 }
 
 impl Core {
@@ -74,6 +78,7 @@ impl Core {
             auth: Arc::new(AuthStore::load(tables)?),
             v2: v2::SharedStore::new(v2::Store::load(tables, meta.applied == Index(0))?),
             v2_effects: v2::Effects::default(),
+            check: None,
             meta,
         })
     }
@@ -125,19 +130,22 @@ impl<T: Tables> Machine<T> {
         entries: &[Entry],
         decode: &dyn Fn(&Bytes) -> Result<Request, Fault>,
     ) -> Result<(Batch, Applied), Fault> {
-        self.apply_run(entries, decode, &|_| false)
+        self.apply_run(entries, decode, &|_, _| false)
     }
 
     /// Like [`Machine::apply`], but gives each entry that changes users or roles a call of its own. It stops before
     /// such an entry, or after it if it is the first one due. The next call goes on from there. So readers who look at
     /// users and roles before and after they read keys know which ones were in force.
+    ///
+    /// An entry at which members check their contents gets a call of its own, too.
     pub fn apply_until_auth(
         &mut self,
         entries: &[Entry],
         decode: &dyn Fn(&Bytes) -> Result<Request, Fault>,
     ) -> Result<(Batch, Applied), Fault> {
-        self.apply_run(entries, decode, &|command| match command {
+        self.apply_run(entries, decode, &|command, check| match command {
             Command::Auth(action) => action.changes(),
+            Command::SetMemberAttributes { .. } => check.is_some(),
             Command::Range(_)
             | Command::Put(_)
             | Command::Delete(_)
@@ -148,7 +156,6 @@ impl<T: Tables> Machine<T> {
             | Command::LeaseCheckpoint(_)
             | Command::Alarm { .. }
             | Command::SetClusterVersion(_)
-            | Command::SetMemberAttributes { .. }
             | Command::SetDowngrade { .. }
             | Command::Nothing => false,
         })
@@ -158,7 +165,7 @@ impl<T: Tables> Machine<T> {
         &mut self,
         entries: &[Entry],
         decode: &dyn Fn(&Bytes) -> Result<Request, Fault>,
-        alone: &dyn Fn(&Command) -> bool,
+        alone: &dyn Fn(&Command, Option<Check>) -> bool,
     ) -> Result<(Batch, Applied), Fault> {
         let mut batch = Batch::default();
         let mut applied = Applied::default();
@@ -175,13 +182,18 @@ impl<T: Tables> Machine<T> {
             assert!(entry.index == due, "applying entry {}, expected {due}", entry.index);
             self.core.meta.check_term(entry)?;
             let task = Task::of(entry, decode)?;
-            let alone = matches!(&task, Task::Request(request) if alone(&request.command));
+            let check = task.check(entry);
+            let alone = matches!(&task, Task::Request(request) if alone(&request.command, check));
             if alone && self.core.meta.applied > before {
                 break;
             }
             let first = batch.writes.len();
             self.core.apply_entry(entry.index, task, &mut writer, &mut batch, &mut applied)?;
             self.core.meta.extend(entry.index, entry.term, &batch.writes[first..]);
+            self.core.check = check;
+            if check.is_some_and(|check| check.restarts_hash) {
+                self.core.meta.restart_hash(&mut batch);
+            }
             if entry.index.0.is_multiple_of(STATE_HASH_EVERY) {
                 applied.state_hashes.extend(self.state_hash());
             }
@@ -218,6 +230,16 @@ impl<T: Tables> Machine<T> {
     /// Takes the results of the last run in the v2 store.
     pub(crate) fn take_v2_outcomes(&mut self) -> Vec<v2::Outcome> {
         std::mem::take(&mut self.core.v2_effects.outcomes)
+    }
+
+    /// Takes the check that the last applied entry is, if it is one.
+    pub(crate) fn take_check(&mut self) -> Option<Check> {
+        self.core.check.take()
+    }
+
+    /// Whether the state hash was started anew since the first entry.
+    pub(crate) fn is_hash_restarted(&self) -> bool {
+        self.core.meta.restarted
     }
 
     /// The tables. The caller writes the batches to them.
@@ -269,28 +291,6 @@ impl<T: Tables> Machine<T> {
     pub fn state_hash(&self) -> Option<StateHash> {
         let meta = &self.core.meta;
         meta.hash.map(|hash| StateHash { index: meta.applied, hash })
-    }
-}
-
-/// What an entry asks for.
-enum Task<'a> {
-    Nothing,
-    Change(&'a Change),
-    Request(Request),
-    V2(v2::Entry),
-}
-
-impl<'a> Task<'a> {
-    fn of(entry: &'a Entry, decode: &dyn Fn(&Bytes) -> Result<Request, Fault>) -> Result<Self, Fault> {
-        Ok(match &entry.payload {
-            Payload::Empty => Self::Nothing,
-            Payload::Change(change) => Self::Change(change),
-            Payload::Command(bytes) => {
-                let request = decode(bytes).map_err(|fault| at(entry.index, fault))?;
-                let v2 = matches!(request.command, Command::Nothing).then(|| v2::Entry::decode(bytes));
-                v2.flatten().map_or(Self::Request(request), Self::V2)
-            }
-        })
     }
 }
 
@@ -558,11 +558,4 @@ fn puts(request: &TxnRequest) -> bool {
         Op::Txn(nested) => puts(nested),
         Op::Range(_) | Op::Delete(_) | Op::Missing => false,
     })
-}
-
-fn at(index: Index, fault: Fault) -> Fault {
-    match fault {
-        Fault::Corrupt(text) => Fault::Corrupt(format!("Raft entry {index}: {text}")),
-        Fault::Io { .. } | Fault::Refused(_) => fault,
-    }
 }

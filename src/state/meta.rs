@@ -19,6 +19,9 @@ const TERM_KEY: &[u8] = b"term";
 const CONFIG_KEY: &[u8] = b"confState";
 /// Kontiki's own row, with the state hash; 8 bytes, big endian.
 const HASH_KEY: &[u8] = b"kontiki_state_hash";
+/// In its place once the hash was started anew: the applied index, then the hash. An earlier release does not keep this
+/// row up, which the index shows.
+const RESTARTED_HASH_KEY: &[u8] = b"kontiki_restarted_hash";
 
 /// The last entry that the tables have applied, and the state hash and configuration there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,6 +30,8 @@ pub(super) struct Meta {
     pub term: Term,
     /// None if another program made the tables.
     pub hash: Option<u64>,
+    /// Whether the hash was started anew since the first entry.
+    pub restarted: bool,
     pub config: Configuration,
 }
 
@@ -41,7 +46,16 @@ impl Meta {
         };
         // The hash of empty tables is 0.
         let hash = hash.or((applied == Index(0)).then_some(0));
-        Ok(Self { applied, term, hash, config })
+        let restarted = tables.get(Table::Meta, RESTARTED_HASH_KEY)?.and_then(|row| {
+            row.strip_prefix(&applied.0.to_be_bytes())?.try_into().ok().map(u64::from_be_bytes)
+        });
+        Ok(Self { applied, term, hash: restarted.or(hash), restarted: restarted.is_some(), config })
+    }
+
+    /// Starts the hash anew after the last applied entry.
+    pub fn restart_hash(&mut self, batch: &mut Batch) {
+        (self.hash, self.restarted) = (Some(self.applied.0), true);
+        batch.delete(Table::Meta, HASH_KEY);
     }
 
     /// Checks that the tables hold what was applied before: the last batch was written, and to these tables.
@@ -71,8 +85,13 @@ impl Meta {
     pub fn store(&self, config_changed: bool, batch: &mut Batch) {
         batch.put(Table::Meta, INDEX_KEY, self.applied.0.to_be_bytes().to_vec());
         batch.put(Table::Meta, TERM_KEY, self.term.0.to_be_bytes().to_vec());
-        if let Some(hash) = self.hash {
-            batch.put(Table::Meta, HASH_KEY, hash.to_be_bytes().to_vec());
+        match self.hash {
+            Some(hash) if self.restarted => {
+                let row = [self.applied.0, hash].map(u64::to_be_bytes).concat();
+                batch.put(Table::Meta, RESTARTED_HASH_KEY, row);
+            }
+            Some(hash) => batch.put(Table::Meta, HASH_KEY, hash.to_be_bytes().to_vec()),
+            None => {}
         }
         if config_changed {
             let json = config_json(&self.config);
@@ -93,6 +112,10 @@ impl Meta {
             hasher.update(&term.0.to_le_bytes());
             for write in writes {
                 let (kind, table, key, value) = match write {
+                    // Members that came from etcd may have other password hashes and revisions: see `digest`.
+                    Write::Put(table @ (Table::Auth | Table::AuthUsers), key, _) if self.restarted => {
+                        (0, *table, key, b"".as_slice())
+                    }
                     Write::Put(table, key, value) => (0u8, *table, key, value.as_ref()),
                     Write::Delete(table, key) => (1, *table, key, b"".as_slice()),
                     Write::DeleteRange(table, start, end) => (2, *table, start, end.as_ref()),

@@ -24,22 +24,29 @@
 //!
 //! The rows of the table `Meta` are etcd's: `consistent_index`, `term`, `confState`. One more is Kontiki's own: the
 //! state hash, which chains each entry's index, term and writes. After data of another program were taken over, the
-//! hash is not known until a snapshot from a member that knows it replaces the tables. The rows of the [v2 store](crate::v2)
-//! are in the same table, and are not part of the hash.
+//! hash is not known until an entry (`check`) starts it anew on all members. The rows of the [v2 store](crate::v2) are in
+//! the same table, and are not part of the hash.
 //!
 //! Left out: the deletions of a compaction. The store returns them at its own pace, and they are not part of the
 //! logical state.
 
 mod alarms;
+mod check;
+#[cfg(test)]
+mod check_tests;
 mod command;
+mod digest;
 mod machine;
 pub(crate) mod meta;
 mod snapshot;
 #[allow(clippy::module_inception, reason = "it is what the module is about")]
 mod state;
+mod task;
 
 pub use alarms::Alarms;
+pub(crate) use check::Check;
 pub use command::*;
+pub(crate) use digest::Digest;
 pub use machine::{Machine, MachineOptions};
 pub use snapshot::{Rows, SNAPSHOT_MAGIC, decode_rows, encode_rows, index_in, position, put_position};
 pub use state::{Current, State};

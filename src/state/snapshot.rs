@@ -33,7 +33,7 @@ pub fn position(tables: &impl Tables) -> Result<SnapshotMeta, Fault> {
 /// tables at the same entry have the same `hash`. It is None if no other member does.
 pub fn put_position(at: &SnapshotMeta, hash: Option<u64>, batch: &mut Batch) {
     let SnapshotMeta { last, config } = at.clone();
-    Meta { applied: last.index, term: last.term, hash, config }.store(true, batch);
+    Meta { applied: last.index, term: last.term, hash, restarted: false, config }.store(true, batch);
     assert!(index_in(batch) == Some(last.index), "snapshot batch has the wrong applied index");
 }
 
@@ -61,6 +61,16 @@ impl<'t, T: Tables> Rows<'t, T> {
     pub fn new(tables: &'t T, batch_bytes_max: usize) -> Self {
         assert!(batch_bytes_max > 0, "snapshot batch size is zero");
         Self { tables, batch_bytes_max, next: Some((0, Vec::new())) }
+    }
+
+    /// Goes on where another reader of the same tables has stopped.
+    pub(crate) fn resumed(self, next: (usize, Vec<u8>)) -> Self {
+        Self { next: Some(next), ..self }
+    }
+
+    /// Where this reader has stopped; None at the end.
+    pub(crate) fn rest(self) -> Option<(usize, Vec<u8>)> {
+        self.next
     }
 
     fn fill(&mut self, at: usize, start: &[u8], batch: &mut Batch) -> Result<(), Fault> {

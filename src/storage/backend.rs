@@ -74,6 +74,12 @@ pub trait Backend: Tables + Clone + 'static {
     /// Returns [`Fault::Refused`] if the disk has no room for that.
     fn defragment(&self, done: Done) -> Result<(), Fault>;
 
+    /// Checks the files as the next start would find them, without what is cached. It need not read the revisions: the
+    /// caller reads those through a view.
+    fn verify(&self) -> Result<(), Fault> {
+        Ok(())
+    }
+
     /// Returns the fault of work in the background, if any has failed.
     fn check(&self) -> Result<(), Fault> {
         Ok(())

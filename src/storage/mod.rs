@@ -32,6 +32,7 @@ pub mod wal;
 
 pub use backend::*;
 pub use disk::*;
+pub(crate) use frames_file::FramesWriter;
 pub use mem::MemBackend;
 pub use mem_disk::{EIO, ENOSPC, MemDisk, MemFile, SECTOR};
 #[cfg(not(madsim))]

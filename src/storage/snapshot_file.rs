@@ -94,7 +94,8 @@ pub fn read_snapshot<D: Disk>(disk: &D, path: &Path) -> Result<Snapshot, Fault> 
         .map_err(|what| Fault::corrupt(format!("the snapshot {} is corrupt: {what}", path.display())))
 }
 
-fn decode_snapshot(bytes: Bytes) -> Result<Snapshot, String> {
+/// The opposite of [`encode_snapshot`].
+pub(crate) fn decode_snapshot(bytes: Bytes) -> Result<Snapshot, String> {
     let file = walpb::SnapshotFile::decode(bytes).map_err(|error| error.to_string())?;
     let data = file.data.unwrap_or_default();
     if data.is_empty() {

@@ -15,6 +15,7 @@ mod names;
 mod observe;
 mod peer;
 mod proxy;
+mod repair;
 mod snapshots;
 mod tls;
 mod upkeep;

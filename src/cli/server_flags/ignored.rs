@@ -21,9 +21,6 @@ const fn gate(name: &'static str, set: fn(&mut Settings, bool)) -> F {
     flag(name, Value::Bool(set), "")
 }
 
-/// Why hashes need not be compared now and then.
-const COMPARED: &str = "members compare hashes of their data with every heartbeat";
-
 pub static IGNORED: &[F] = &[
     idle(
         "initial-election-tick-advance",
@@ -32,16 +29,6 @@ pub static IGNORED: &[F] = &[
          timeout",
     ),
     idle("socket-reuse-address", Bool, "SO_REUSEADDR is always set"),
-    idle("corrupt-check-time", Duration, COMPARED).by_default("0s"),
-    idle("experimental-corrupt-check-time", Duration, COMPARED).by_default("0s"),
-    idle("compact-hash-check-time", Duration, COMPARED).by_default("1m"),
-    idle("experimental-compact-hash-check-time", Duration, COMPARED).by_default("1m"),
-    gate("experimental-compact-hash-check-enabled", |s, v| {
-        s.config.gates.set_by_flag("experimental-compact-hash-check-enabled", v);
-    }),
-    gate("experimental-initial-corrupt-check", |s, v| {
-        s.config.gates.set_by_flag("experimental-initial-corrupt-check", v);
-    }),
     gate("experimental-enable-lease-checkpoint", |s, v| {
         s.config.gates.set_by_flag("experimental-enable-lease-checkpoint", v);
     }),

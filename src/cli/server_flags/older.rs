@@ -37,6 +37,28 @@ pub(super) static OLDER: &[F] = &[
         "same as --distributed-tracing-sampling-rate",
     )
     .by_default("0"),
+    flag(
+        "experimental-corrupt-check-time",
+        Value::Duration(|s, v| s.extensions.integrity.check_interval = v),
+        "same as --corrupt-check-time",
+    )
+    .by_default("0s"),
+    flag(
+        "experimental-compact-hash-check-time",
+        Value::Duration(|s, v| s.extensions.integrity.compact_check_interval = v),
+        "same as --compact-hash-check-time",
+    )
+    .by_default("1m"),
+    flag(
+        "experimental-compact-hash-check-enabled",
+        Value::Bool(|s, v| s.config.gates.set_by_flag("experimental-compact-hash-check-enabled", v)),
+        "same as --feature-gates=CompactHashCheck=true",
+    ),
+    flag(
+        "experimental-initial-corrupt-check",
+        Value::Bool(|s, v| s.config.gates.set_by_flag("experimental-initial-corrupt-check", v)),
+        "same as --feature-gates=InitialCorruptCheck=true",
+    ),
     flag("experimental-memory-mlock", Value::Bool(|s, v| s.config.memory_lock = v), "same as --memory-mlock"),
     flag(
         "experimental-compaction-batch-limit",

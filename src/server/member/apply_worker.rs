@@ -1,12 +1,16 @@
 //! Applies committed entries: steps the state machine, writes the backend, publishes the new state to readers, then
 //! reports to the driver.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use super::{
     context::{Shared, View},
     driver::{Reports, Way},
     exit::Exit,
+    integrity::{Moment, as_restarted},
     jobs::ApplyJob,
     roster_log, slow, space,
     stats::During,
@@ -19,7 +23,7 @@ use crate::{
     node::{Event, Report},
     raft::{Entry, Snapshot},
     runtime::{Clock, PeerNet, Runtime},
-    state::{AlarmKind, Applied, Machine},
+    state::{AlarmKind, Applied, Check, Machine},
     storage::{Backend, index_file, snapshot_body},
     types::NodeId,
     wire,
@@ -82,10 +86,12 @@ impl<R: Runtime> Applier<R> {
         while self.machine.applied() < last.index {
             let (start, before) = (clock.micros(), self.machine.applied());
             let begun = self.shared.stats.logged.now();
-            let (batch, applied) = self.machine.apply_until_auth(entries, &wire::command::decode)?;
+            let (batch, mut applied) = self.machine.apply_until_auth(entries, &wire::command::decode)?;
             let Shared { stats, runtime, .. } = &*self.shared;
             stats.commit_time.time(&runtime.clock(), || self.machine.tables().write(batch))?;
             self.machine.publish();
+            let check = self.machine.take_check();
+            self.serve_checks(check, &mut applied)?;
             if let Some(feed) = &self.shared.archive {
                 feed.applied(entries, &applied, &clock);
             }
@@ -102,6 +108,26 @@ impl<R: Runtime> Applier<R> {
             }
             self.report(applied);
         }
+        Ok(())
+    }
+
+    /// Gives the scrubber the moment of a check that was just applied, and marks state hashes that were started anew.
+    fn serve_checks(&self, check: Option<Check>, applied: &mut Applied) -> Result<(), Fault> {
+        if self.machine.is_hash_restarted() {
+            let all = applied.state_hash.iter_mut().chain(&mut applied.state_hashes);
+            all.for_each(|state_hash| *state_hash = as_restarted(*state_hash));
+        }
+        let Some(check) = check else { return Ok(()) };
+        let (integrity, index) = (&self.shared.integrity, applied.index);
+        // The attributes that the entry publishes are almost never new.
+        applied.members_changed &= self.shared.facts.view().roster != *self.machine.roster();
+        if check.restarts_hash {
+            integrity.hash_known.store(true, Relaxed);
+            tracing::info!(%index, "started the state hash anew; members compare it with every heartbeat");
+        }
+        let view = Arc::new(self.machine.tables().snapshot()?);
+        let id = applied.replies.last().map_or(0, |replied| replied.id);
+        integrity.begin(id, index, Moment { view, state: self.shared.state(), check: Some((index, check)) });
         Ok(())
     }
 
@@ -200,6 +226,7 @@ impl<R: Runtime> Applier<R> {
         shared.facts.compact.send_replace(self.machine.store().compacted());
         shared.measure_state()?;
         shared.v2.end_watches();
+        shared.integrity.installed(index, self.machine.state_hash().is_some());
         self.renew_view();
         self.members_changed();
         self.shared.facts.note_applied(index);

@@ -47,6 +47,13 @@ pub(crate) struct Booted<R: Runtime> {
     pub initial_member: Option<InitialMember>,
 }
 
+impl<R: Runtime> Booted<R> {
+    /// Whether the member has never had a leader.
+    pub fn is_new(&self) -> bool {
+        self.restored.hard.term <= Term(1) && self.restored.applied == Index(0)
+    }
+}
+
 /// Checks what the data directory holds, then bootstraps a cluster, joins one or restarts.
 pub(crate) async fn boot<R: Runtime>(
     runtime: &R,
@@ -114,7 +121,7 @@ struct Found<B: Backend> {
 /// A state machine, and why it could not use the saved key index.
 type Opened<B> = (Machine<B>, Option<Unusable>);
 
-fn wal_options(options: &MemberOptions) -> WalOptions {
+pub(super) fn wal_options(options: &MemberOptions) -> WalOptions {
     WalOptions { segment_bytes: options.segment_bytes, wals_max: options.wals_max, ..WalOptions::default() }
 }
 

@@ -12,7 +12,8 @@ use super::{
     archiver::feed::Feed,
     blocking_pool::Readers,
     exit::Exits,
-    jobs::{ApplyJob, BackupJob, MaintenanceJob, Waiter},
+    integrity::Integrity,
+    jobs::{ApplyJob, BackupJob, LogJob, MaintenanceJob, Waiter},
     recovery::Foreseen,
     sessions::Sessions,
     stats::Stats,
@@ -44,6 +45,8 @@ pub(crate) struct Shared<R: Runtime> {
     pub current: Arc<Current<R::Backend>>,
     pub peers: R::PeerNet,
     pub driver: mpsc::UnboundedSender<Event<Waiter>>,
+    /// Weak, so that the WAL is closed when its writers are gone.
+    pub log: mpsc::WeakUnboundedSender<LogJob>,
     pub applier: mpsc::UnboundedSender<ApplyJob<R>>,
     pub maintenance: mpsc::UnboundedSender<MaintenanceJob>,
     pub backups: mpsc::UnboundedSender<BackupJob<R>>,
@@ -57,6 +60,7 @@ pub(crate) struct Shared<R: Runtime> {
     pub v2: V2Member,
     /// Set if the member has a continuous backup.
     pub archive: Option<Arc<Feed>>,
+    pub integrity: Integrity<R>,
     /// The members that the log knew at the start.
     pub foreseen: Foreseen,
 }

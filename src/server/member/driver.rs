@@ -25,6 +25,7 @@ use super::{
     exit::Exit,
     handover::Handover,
     jobs::{ApplyJob, LogJob, MaintenanceJob, Waiter},
+    lost_tail::LostTail,
     watch_worker::HubJob,
 };
 use crate::{
@@ -32,6 +33,7 @@ use crate::{
     error::Fault,
     membership::Member,
     node::{Effect, Event, Node, Request},
+    raft::StepError,
     runtime::{Clock, PeerEvent, PeerNet, Runtime},
     state::{Alarm, AlarmAction, AlarmKind, Command},
     types::{Index, Instant, LeaseId, NodeId, Term},
@@ -55,6 +57,7 @@ pub(crate) struct Core<R: Runtime> {
     unfit: Index,
     /// The peers that have said that this member was removed.
     turned_away_by: BTreeSet<NodeId>,
+    lost_tail: LostTail,
 }
 
 /// The core, and the workers' reports that it has not handled yet.
@@ -202,6 +205,7 @@ impl<R: Runtime> Core<R> {
             shared,
             unfit: Index(0),
             turned_away_by: BTreeSet::new(),
+            lost_tail: LostTail::default(),
         }
     }
 
@@ -234,6 +238,9 @@ impl<R: Runtime> Core<R> {
         self.detect_etcd_members();
         self.node.step(Event::Tick(now));
         drop(self.shared.hub.send(HubJob::Tick(now)));
+        if self.node.state_hashes_agree() {
+            self.shared.stats.checked.state_hash.set(self.clock.unix_millis() / 1000);
+        }
         // After a pause of the process, the missed ticks are skipped.
         next.after(self.tick_ms).max(now)
     }
@@ -250,7 +257,16 @@ impl<R: Runtime> Core<R> {
 
     fn peer_event(&mut self, event: PeerEvent) {
         match event {
-            PeerEvent::Message(message) => self.node.step(Event::Message(message)),
+            PeerEvent::Message(message) => {
+                let patience = self.tick_ms * self.shared.settings.election_ticks;
+                self.shared.exits.check(self.lost_tail.look(
+                    &message,
+                    self.node.raft(),
+                    self.next_tick,
+                    patience,
+                ));
+                self.node.step(Event::Message(message));
+            }
             PeerEvent::Unreachable(peer) => self.node.step(Event::Unreachable(peer)),
             PeerEvent::SnapshotSent { to, ok } => {
                 drop(self.shared.maintenance.send(MaintenanceJob::Sent(to)));
@@ -324,13 +340,7 @@ impl<R: Runtime> Core<R> {
             // Sending fails if the client has disconnected. It needs no answer then.
             Effect::Answer(waiter, answer) => drop(waiter.send(answer)),
             Effect::Unfit(leader, index) => self.warn_unfit(leader, index),
-            Effect::Diverged(how) => self.shared.exits.report(Exit::Fault(Fault::corrupt(format!(
-                "{how}: the raft logs of the two members have diverged. Keep this data directory: if the \
-                 other members lost their disks and bootstrapped again, it is the only copy of the data. In \
-                 that case stop them, and start this member with --force-new-cluster. Only if the others \
-                 have the right data, remove this member from the cluster, move its data directory aside, \
-                 and add it again"
-            )))),
+            Effect::Diverged(how) => self.diverged(&how),
             Effect::Lead(lead) => {
                 let before = *self.shared.facts.leader.borrow();
                 let changed = lead.leader.is_some() && lead.leader != before;
@@ -381,7 +391,24 @@ impl<R: Runtime> Core<R> {
         }
     }
 
+    fn diverged(&self, how: &StepError) {
+        self.shared.integrity.leave_to_operator();
+        self.shared.exits.report(Exit::Fault(Fault::corrupt(format!(
+            "{how}: the raft logs of the two members have diverged. Keep this data directory: if the \
+             other members lost their disks and bootstrapped again, it is the only copy of the data. In \
+             that case stop them, and start this member with --force-new-cluster. Only if the others \
+             have the right data, remove this member from the cluster, move its data directory aside, \
+             and add it again"
+        ))));
+    }
+
+    /// The state hash of `member` differs. If a quorum outvotes it, the member decides itself between a repair and an alarm.
     fn alarm(&mut self, term: Term, member: NodeId) {
+        if let Some(index) = self.node.outvoted_at(member)
+            && (member == self.shared.me || self.shared.peers.answers_calls(member))
+        {
+            return self.shared.integrity.note_outvoted(member, index);
+        }
         let alarm = Alarm { member, kind: AlarmKind::Corrupt };
         if self.shared.facts.view().alarms.contains(&alarm) {
             return;

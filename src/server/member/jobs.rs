@@ -6,13 +6,16 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use crate::{
-    error::Refusal,
+    error::{Fault, Refusal},
     interchange::Sweep,
     node::{Answer, Persist},
     raft::{Entry, Snapshot},
     runtime::Runtime,
     state::Machine,
-    storage::Backend,
+    storage::{
+        Backend,
+        wal::{Piece, Place},
+    },
     types::{Index, NodeId, Term},
 };
 
@@ -26,6 +29,8 @@ pub(crate) enum LogJob {
     /// The backend is durable up to this snapshot: write the snapshot's file, name it in the log, and remove older
     /// segments.
     Checkpoint(Snapshot),
+    /// Read at most so many durable bytes from this place on, for the scrubber.
+    Reread(Place, usize, oneshot::Sender<Result<Piece, Fault>>),
 }
 
 /// Jobs of the applier.

@@ -67,7 +67,7 @@ impl<R: Runtime> LogWorker<R> {
 
     fn try_work(&mut self, jobs: Vec<LogJob>) -> Result<(), Fault> {
         let before = self.wal.extent();
-        let mut checkpoint = None;
+        let (mut checkpoint, mut rereads) = (None, Vec::new());
         let mut done: Option<PersistId> = None;
         let mut entries = 0;
         for job in jobs {
@@ -78,6 +78,7 @@ impl<R: Runtime> LogWorker<R> {
                     self.append(persist)?;
                 }
                 LogJob::Checkpoint(snapshot) => checkpoint = Some(snapshot),
+                LogJob::Reread(from, bytes_max, reply) => rereads.push((from, bytes_max, reply)),
             }
         }
         if done.is_some() {
@@ -89,6 +90,10 @@ impl<R: Runtime> LogWorker<R> {
         }
         if let Some(snapshot) = checkpoint {
             self.checkpoint(&snapshot)?;
+        }
+        for (from, bytes_max, reply) in rereads {
+            // Sending fails if a newer check has begun.
+            let _ = reply.send(self.wal.reread(from, bytes_max));
         }
         self.end.set(before)
     }

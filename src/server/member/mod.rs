@@ -5,7 +5,7 @@
 //!                  ▲               ▲       │  │
 //!      frames      │    replies    │       │  └▶ log_worker ── WAL, snapshot files
 //!   watch_worker ◀─┼─ events ─ apply_worker ◀──┘
-//!                  └─── reads ──▶ store       maintenance: flushes, snapshots; backups
+//!                  └─── reads ──▶ store       maintenance: flushes, snapshots; backups; scrubber
 //!                       └ long ones ─▶ blocking_pool
 //! ```
 //!
@@ -20,22 +20,27 @@ mod backups;
 mod blocking_pool;
 mod boot;
 mod bootstrap;
+mod calls;
 pub(super) mod context;
 mod directory;
 mod driver;
 mod exit;
 mod handle;
 mod handover;
+mod integrity;
 mod jobs;
 #[cfg(not(any(madsim, fuzzing)))]
 pub(super) mod jwt;
 mod log_worker;
+mod lost_tail;
 mod maintenance;
 pub mod managed;
 mod quorum_watch;
 mod reads;
 mod recovery;
+pub(super) mod repair;
 mod roster_log;
+mod scrubber;
 mod sessions;
 mod slow;
 mod space;
@@ -55,4 +60,6 @@ mod sync {
 
 pub use exit::Exit;
 pub use handle::Handle;
+#[cfg(not(any(madsim, fuzzing)))]
+pub(super) use start::start_observed;
 pub use start::{Running, start};

@@ -11,16 +11,17 @@ use super::{
     background,
     backups::Backups,
     blocking_pool::Readers,
-    boot::{self, Booted},
+    boot::Booted,
     bootstrap,
     context::{Facts, Shared, View},
     driver::{Core, Driver},
     exit::{Exit, Exits},
     handle::Handle,
+    integrity::Integrity,
     jobs::Waiter,
     log_worker::{LogWorker, SnapshotFiles},
     maintenance::MaintenanceWorker,
-    quorum_watch,
+    quorum_watch, repair, scrubber,
     sessions::Sessions,
     stats::Stats,
     v2_api,
@@ -33,7 +34,7 @@ use crate::{
     raft::RaftOptions,
     runtime::{Clock, Entropy, Local, MemoryBudget, Part, PeerEvent, Runtime, Task},
     server::{api::MemberApi as _, settings::MemberOptions},
-    state::{AlarmKind, Current},
+    state::{AlarmKind, Current, Machine},
     storage::{
         Disk, Paths,
         wal::{EndMark, Wal},
@@ -57,6 +58,16 @@ pub struct Running<R: Runtime> {
 }
 
 impl<R: Runtime> Running<R> {
+    /// Waits until clients may be served: the member is [ready](Handle::ready), and has passed the initial corruption check
+    /// if that is on.
+    pub fn may_serve(&self) -> impl Future<Output = ()> + Send + use<R> {
+        let handle = self.handle.clone();
+        async move {
+            handle.ready().await;
+            scrubber::before_serving(&handle).await;
+        }
+    }
+
     /// Waits until the member stops by itself. A removed leader leads until others know that it is removed, as they need its
     /// vote until then. After that it keeps running for a moment, to answer its clients. The caller may drop this future and
     /// call again.
@@ -64,7 +75,7 @@ impl<R: Runtime> Running<R> {
         if !self.leaving {
             match self.exits.recv().await {
                 Some(Exit::Removed) => self.leaving = true,
-                other => return other.unwrap_or(Exit::Stopped),
+                other => return self.handle.prepare_repair(other.unwrap_or(Exit::Stopped)),
             }
         }
         let shared = &self.handle.shared;
@@ -103,11 +114,32 @@ const MAINTENANCE_BATCH_MAX: usize = 1;
 const BACKUP_BATCH_MAX: usize = 1;
 const HUB_BATCH_MAX: usize = 4096;
 
-/// Starts a member on `runtime`.
+/// Starts a member on `runtime`. One whose data are damaged first repairs itself from the others, if the runtime allows
+/// that; it waits for them as long as it takes.
 pub async fn start<R: Runtime>(runtime: R, options: MemberOptions) -> Result<Running<R>, Fault> {
+    start_observed(runtime, options, &|| ()).await
+}
+
+/// As [`start`]. Calls `repairing` when a repair begins.
+pub(crate) async fn start_observed<R: Runtime>(
+    runtime: R,
+    options: MemberOptions,
+    repairing: &(dyn Fn() + Sync),
+) -> Result<Running<R>, Fault> {
     let paths = Paths::new(&options.data_dir, options.wal_dir.as_deref());
     let archive = Unopened::read(&runtime, &paths);
-    let booted = boot::boot(&runtime, &options, &paths).await?;
+    let booted = repair::boot_repaired(&runtime, &options, &paths, repairing).await?;
+    start_booted(runtime, options, paths, booted, archive)
+}
+
+fn start_booted<R: Runtime>(
+    runtime: R,
+    options: MemberOptions,
+    paths: Paths,
+    booted: Booted<R>,
+    archive: Option<Unopened>,
+) -> Result<Running<R>, Fault> {
+    let is_new = booted.is_new();
     let (exits, exited) = Exits::new();
     let (driver_tx, driver_rx) = mpsc::unbounded_channel();
     let (peer_tx, peer_rx) = mpsc::channel(PEER_EVENTS_MAX);
@@ -131,6 +163,7 @@ pub async fn start<R: Runtime>(runtime: R, options: MemberOptions) -> Result<Run
         current: Arc::new(Current::new(machine.state())),
         peers,
         driver: driver_tx,
+        log: log_tx.downgrade(),
         applier: applier_tx,
         maintenance: maintenance_tx,
         backups: backups_tx,
@@ -143,6 +176,7 @@ pub async fn start<R: Runtime>(runtime: R, options: MemberOptions) -> Result<Run
         stats: Arc::new(Stats::default()),
         v2: Default::default(),
         archive: archive.map(|archive| archive.open(&machine, &runtime.clock())),
+        integrity: Integrity::new(&runtime, restored.applied, machine.state_hash().is_some()),
         foreseen,
         runtime: runtime.clone(),
         settings: options,
@@ -156,14 +190,7 @@ pub async fn start<R: Runtime>(runtime: R, options: MemberOptions) -> Result<Run
     let driver = Driver::new(Core::new(node, options.tick_ms, log_tx.clone(), shared.clone()));
     let mut log = log_worker(&shared, wal, end, files, &driver);
     runtime.spawn_worker("log", log_rx, LOG_BATCH_MAX, move |jobs| log.work(jobs));
-    let mut applier = Applier {
-        machine,
-        shared: shared.clone(),
-        driver: driver.way_in(),
-        run_entries_max: options.tuning.run_entries_max,
-        slow: options.slow_apply,
-        failed: false,
-    };
+    let mut applier = applier(&shared, machine, &driver);
     runtime.spawn_worker("applier", applier_rx, APPLY_BATCH_MAX, move |jobs| applier.work(jobs));
     let frame_bytes_max = options.tuning.snapshot_frame_bytes_max;
     let mut maintenance = MaintenanceWorker { shared: shared.clone(), log: log_tx, frame_bytes_max };
@@ -177,7 +204,7 @@ pub async fn start<R: Runtime>(runtime: R, options: MemberOptions) -> Result<Run
     let driver =
         Task::start(&runtime, drive(driver, shared.clone(), initial_member, (driver_rx, peer_rx), stopped));
     let handle = Handle { shared };
-    let (background_tasks, archiver) = (start_background_tasks(&handle), Archiver::start(&handle));
+    let (background_tasks, archiver) = (start_background_tasks(&handle, is_new), Archiver::start(&handle));
     Ok(Running { handle, exits: exited, leaving: false, stop, driver, background_tasks, archiver })
 }
 
@@ -223,6 +250,21 @@ fn log_worker<R: Runtime>(
     }
 }
 
+fn applier<R: Runtime>(
+    shared: &Arc<Shared<R>>,
+    machine: Machine<R::Backend>,
+    driver: &Arc<Driver<R>>,
+) -> Applier<R> {
+    Applier {
+        machine,
+        shared: shared.clone(),
+        driver: driver.way_in(),
+        run_entries_max: shared.settings.tuning.run_entries_max,
+        slow: shared.settings.slow_apply,
+        failed: false,
+    }
+}
+
 fn hub_worker<R: Runtime>(shared: &Arc<Shared<R>>) -> HubWorker<R> {
     let options = &shared.settings;
     let tuning = &options.tuning;
@@ -256,7 +298,7 @@ fn hub_worker<R: Runtime>(shared: &Arc<Shared<R>>) -> HubWorker<R> {
     }
 }
 
-fn start_background_tasks<R: Runtime>(handle: &Handle<R>) -> Vec<Task> {
+fn start_background_tasks<R: Runtime>(handle: &Handle<R>, is_new: bool) -> Vec<Task> {
     let (runtime, options) = (&handle.shared.runtime, &handle.shared.settings);
     vec![
         Task::start(
@@ -268,6 +310,8 @@ fn start_background_tasks<R: Runtime>(handle: &Handle<R>) -> Vec<Task> {
         Task::start(runtime, background::auto_compact(handle.clone(), options.retention)),
         Task::start(runtime, background::compact(handle.shared.clone())),
         Task::start(runtime, v2_api::expire(handle.clone())),
+        Task::start(runtime, scrubber::run(handle.clone(), is_new)),
+        Task::start(runtime, scrubber::after_compactions(handle.clone())),
     ]
 }
 

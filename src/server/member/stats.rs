@@ -42,6 +42,17 @@ impl Count {
     }
 }
 
+/// When each check of the stored data last succeeded, in seconds since 1970.
+#[derive(Debug, Default)]
+pub(crate) struct Checked {
+    pub tables: Count,
+    pub log: Count,
+    pub contents: Count,
+    pub state_hash: Count,
+    pub hash_kv: Count,
+    pub compaction: Count,
+}
+
 /// Counts one more while this value lives.
 pub(crate) struct During<'a>(&'a Count);
 
@@ -163,6 +174,8 @@ pub(crate) struct Stats {
     pub leases_renewed: Count,
     pub leases_revoked: Count,
     pub leases_expired: Count,
+    pub scrubbed_bytes: Count,
+    pub checked: Checked,
     /// In seconds.
     pub lease_ttl: Observed,
 }

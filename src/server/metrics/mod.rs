@@ -18,6 +18,8 @@
 mod backup;
 mod grpc;
 #[cfg(not(fuzzing))]
+mod integrity;
+#[cfg(not(fuzzing))]
 mod memory;
 mod process;
 mod proxy;

@@ -102,15 +102,15 @@ pub struct ClusterView {
 }
 
 /// A complete answer.
-struct Answer {
-    status: StatusCode,
+pub(super) struct Answer {
+    pub status: StatusCode,
     headers: HeaderMap,
-    body: Bytes,
+    pub body: Bytes,
 }
 
 impl Answer {
     /// Makes an error of an unexpected answer.
-    fn unknown(&self) -> io::Error {
+    pub fn unknown(&self) -> io::Error {
         let text = String::from_utf8_lossy(&self.body);
         io::Error::other(format!("{}: {}", self.status, text.trim_end()))
     }
@@ -125,19 +125,26 @@ impl Answer {
 }
 
 /// A request that can be sent more than once.
-struct PeerRequest<'a> {
-    method: Method,
-    path: &'a str,
-    headers: HeaderMap,
-    body: Bytes,
+pub(super) struct PeerRequest<'a> {
+    pub method: Method,
+    pub path: &'a str,
+    pub headers: HeaderMap,
+    pub body: Bytes,
+    pub answer_bytes_max: usize,
 }
 
 impl<'a> PeerRequest<'a> {
-    fn get(path: &'a str) -> Self {
-        Self { method: Method::GET, path, headers: HeaderMap::new(), body: Bytes::new() }
+    pub fn get(path: &'a str) -> Self {
+        Self {
+            method: Method::GET,
+            path,
+            headers: HeaderMap::new(),
+            body: Bytes::new(),
+            answer_bytes_max: ANSWER_BYTES_MAX,
+        }
     }
 
-    fn post(path: &'a str, body: Bytes) -> Self {
+    pub fn post(path: &'a str, body: Bytes) -> Self {
         Self { method: Method::POST, body, ..Self::get(path) }
     }
 }
@@ -156,16 +163,16 @@ async fn ask_on(
     request: &PeerRequest<'_>,
     timeout: Duration,
 ) -> io::Result<Answer> {
-    let PeerRequest { method, path, headers, body } = request;
+    let PeerRequest { method, path, headers, body, answer_bytes_max } = request;
     let kind = (!body.is_empty()).then_some("application/protobuf");
     let request = dial::request(method.clone(), path, headers.clone(), kind, Body::from(body.clone()));
     let (head, body) = connection.send(request, timeout).await?.into_parts();
-    let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await.map_err(io::Error::other)?.to_bytes();
+    let body = Limited::new(body, *answer_bytes_max).collect().await.map_err(io::Error::other)?.to_bytes();
     Ok(Answer { status: head.status, headers: head.headers, body })
 }
 
 /// Asks one URL after the other until `read` accepts an answer. A refusal ends the search.
-async fn ask_any<T>(
+pub(super) async fn ask_any<T>(
     tls: &Arc<Tls>,
     urls: &[String],
     request: PeerRequest<'_>,

@@ -27,9 +27,11 @@ pub(super) const TO: HeaderName = HeaderName::from_static("x-raft-to");
 pub(super) const KONTIKI: HeaderName = HeaderName::from_static("x-kontiki-snapshot");
 /// The value of [`KONTIKI`]. Releases that send 1 forward a promotion without the client's token, and those
 /// that send 1 or 2 have no v2 store.
-pub(super) const KONTIKI_LEVEL: HeaderValue = HeaderValue::from_static("4");
+pub(super) const KONTIKI_LEVEL: HeaderValue = HeaderValue::from_static("5");
 /// From this level on, a member takes a snapshot as table files.
 pub(super) const TABLE_FILES_LEVEL: u8 = 4;
+/// From this level on, a member takes part in checks and repairs.
+pub(super) const CALLS_LEVEL: u8 = 5;
 
 /// The oldest cluster that this version can be part of.
 pub(super) const MIN_CLUSTER_VERSION: &str = "3.0.0";

@@ -24,6 +24,7 @@
 //! Left out: etcd's snapshots without a body (v2 store).
 
 mod bodies;
+mod checks;
 mod client;
 mod dial;
 mod frames;
@@ -48,6 +49,8 @@ use std::{
 
 use bodies::Bodies;
 #[cfg(not(fuzzing))]
+pub(crate) use checks::call_member;
+#[cfg(not(fuzzing))]
 pub(crate) use client::post_to;
 pub use client::{ClientError, ClusterView, Renewer, cluster_members, lease_info_on, promote_on, version_of};
 pub use frames::{FRAME_BYTES_MAX, Frame, FrameError, FrameReader, FrameWriter, StreamKind};
@@ -69,7 +72,7 @@ use crate::{
     raft::{Body, Message},
     runtime::{PeerAnswer, PeerEvent, PeerNet, Question},
     server::{metrics::Metrics, net::Tls},
-    types::{ClusterId, Instant, NodeId},
+    types::{ClusterId, Instant, NodeId, Revision},
 };
 
 /// The most unknown senders that are answered while this member catches up with the member list.
@@ -358,6 +361,15 @@ impl PeerNet for HttpPeers {
 
     fn etcd_version(&self, id: NodeId) -> Option<[u32; 3]> {
         self.shared.read().etcd_versions.get(&id).copied()
+    }
+
+    fn answers_calls(&self, id: NodeId) -> bool {
+        self.shared.target(id).is_some_and(|peer| peer.level() >= dial::CALLS_LEVEL)
+    }
+
+    async fn hash_kv(&self, id: NodeId, at: Revision) -> Option<(u32, Revision)> {
+        let urls = self.shared.peer(id)?.urls();
+        answered(id, checks::hash_kv(&self.shared.local, &urls, at).await)?.ok()
     }
 
     fn lacks_v2_store(&self, id: NodeId) -> bool {

@@ -9,6 +9,7 @@ use axum::{
     response::Response,
     routing::any,
 };
+use bytes::Bytes;
 use hyper::{
     HeaderMap, Method, StatusCode,
     header::{AUTHORIZATION, HeaderValue},
@@ -16,7 +17,7 @@ use hyper::{
 use prost::Message as _;
 use serde_json::json;
 
-use super::{HttpPeers, Shared, StreamKind, client::internal, dial, snapshot, table_files};
+use super::{HttpPeers, Shared, StreamKind, checks, client::internal, dial, snapshot, table_files};
 use crate::{
     error::Refusal,
     membership::{Member, MemberJson},
@@ -85,6 +86,11 @@ pub trait PeerService: Send + Sync + 'static {
 
     /// Whether a downgrade is under way, after a linearizable read.
     async fn downgrade_enabled(&self) -> Result<bool, Refusal>;
+
+    /// Answers a call about checks or repairs. None if this service has none.
+    async fn answer_call(&self, _request: Bytes) -> Option<Bytes> {
+        None
+    }
 }
 
 #[derive(Clone)]
@@ -110,6 +116,7 @@ pub fn peer_router(peers: &HttpPeers, service: Arc<dyn PeerService>) -> Router {
         .route("/downgrade/enabled", any(downgrade_enabled))
         .route("/leases", any(renew_lease))
         .route("/leases/internal", any(lease_info))
+        .route(checks::CALL_PATH, any(call))
         .route("/kontiki/leases", any(renew_leases))
         .route("/kontiki/promotable/{id}", any(check_promotion))
         .route("/kontiki/snapshot/{*step}", any(post_table_files))
@@ -387,6 +394,18 @@ async fn hash_kv(State(port): State<Port>, request: Request) -> Response {
         // etcd's members look for the store's own text. It is the API's text without its prefix.
         Err(refusal) => bad(refusal.to_string().trim_start_matches("etcdserver: ")),
     }
+}
+
+/// Kontiki's own request: a call about checks or repairs.
+async fn call(State(port): State<Port>, request: Request) -> Response {
+    if request.method() != Method::POST {
+        return not_allowed("POST");
+    }
+    let Some(body) = port.shared.bodies.read(request.into_body()).await else {
+        return go_error(StatusCode::BAD_REQUEST, "error reading body");
+    };
+    let response = port.service.answer_call(body).await;
+    response.map_or_else(not_found, |response| answer(StatusCode::OK, "application/octet-stream", response))
 }
 
 /// Writes the answer as Go's JSON: without fields that are zero. The header has only what the store knows.

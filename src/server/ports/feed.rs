@@ -1,6 +1,6 @@
 //! Copies what a member counts into etcd's metrics.
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock, Weak, atomic::Ordering};
 
 use prometheus::{Histogram, IntCounter};
 
@@ -12,7 +12,8 @@ use crate::{
         member::{
             Handle,
             context::Shared,
-            stats::{Count, Observed},
+            repair::Ledger,
+            stats::{Checked, Count, Observed},
         },
         metrics::Metrics,
     },
@@ -56,6 +57,31 @@ impl Handle<Production> {
             for (name, bytes) in parts.into_iter().chain([("table_indexes", backend.table_indexes)]) {
                 shown.used.with_label_values(&[name]).set(gauge(bytes));
             }
+        });
+    }
+
+    /// Shows the checks of the stored data, and the repairs, from now on.
+    pub(crate) fn feed_integrity_metrics(&self) {
+        let (shown, shared) = (self.metrics().add_integrity(), Arc::downgrade(&self.shared));
+        // A repair comes before the start.
+        let ledger = Ledger::read(&self.shared.runtime.disk(), &self.shared.paths);
+        shown.repairs.inc_by(ledger.repairs);
+        shown.last_repair.set(gauge(ledger.times.first().copied().unwrap_or(0)));
+        self.metrics().on_scrape(move || {
+            let Some(shared) = shared.upgrade() else { return };
+            let Checked { tables, log, contents, state_hash, hash_kv, compaction } = &shared.stats.checked;
+            for (check, time) in [
+                ("tables", tables),
+                ("log", log),
+                ("contents", contents),
+                ("state_hash", state_hash),
+                ("hash_kv", hash_kv),
+                ("compaction_hash", compaction),
+            ] {
+                shown.last_success.with_label_values(&[check]).set(gauge(time.get()));
+            }
+            catch_up(&shown.scrubbed, &shared.stats.scrubbed_bytes);
+            shown.hash_known.set(shared.integrity.hash_known.load(Ordering::Relaxed).into());
         });
     }
 

@@ -30,6 +30,7 @@ use super::{
     listen::{self, Port},
     open::{self, Sockets},
     options::peer_options,
+    restart::Restart,
     serve::{Ended, end_first_process_at_signals, serve_with},
     server::Hooks,
 };
@@ -77,6 +78,7 @@ pub(crate) async fn serve(config: Config, extensions: Extensions, set_level: Set
     }
     let starting = end_first_process_at_signals();
     // The server restricts the umask itself, after it has made its sockets with the operator's.
+    let restart = Restart::prepare();
     let operators_umask = umask(Mode::RWXG | Mode::RWXO);
     let prepared = prepare(config).await;
     umask(operators_umask);
@@ -91,9 +93,7 @@ pub(crate) async fn serve(config: Config, extensions: Extensions, set_level: Set
         Ok(false) => ended,
         Ok(true) => {
             tracing::info!("starting over");
-            umask(operators_umask);
-            let error = own_program().map(|mut program| program.args(env::args_os().skip(1)).exec());
-            failed(Fault::io("starting over", error.unwrap_or_else(|error| error)))
+            failed(Fault::io("starting over", restart.exec()))
         }
         Err(fault) => failed(fault),
     }

@@ -36,6 +36,10 @@ mod query;
 mod quota_grace;
 mod redirect;
 #[cfg(not(fuzzing))]
+mod repairing;
+#[cfg(not(fuzzing))]
+pub(crate) mod restart;
+#[cfg(not(fuzzing))]
 mod serve;
 #[cfg(not(fuzzing))]
 mod server;

@@ -1,6 +1,8 @@
 //! Opens the sockets that the flags name, and reads the files for TLS.
 
-use std::{net::IpAddr, path::Path, sync::Arc};
+use std::{net::IpAddr, os::fd::AsFd as _, path::Path, sync::Arc};
+
+use tokio::net::TcpListener;
 
 use super::listen::{InProcess, Port};
 use crate::{
@@ -40,6 +42,15 @@ impl Sockets {
             metrics: bind_all(&config.listen_metrics, config.reuse_port).await?,
             in_process: None,
         })
+    }
+}
+
+impl Bound {
+    /// Another handle of a TCP socket.
+    pub(super) fn duplicate(&self) -> Option<Self> {
+        let Listener::Tcp(listener) = &self.listener else { return None };
+        let listener = TcpListener::from_std(listener.as_fd().try_clone_to_owned().ok()?.into()).ok()?;
+        Some(Self { address: self.address.clone(), listener: Listener::Tcp(listener), ..*self })
     }
 }
 

@@ -5,10 +5,10 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use super::{files::Connections, listen::ServeOptions, memory_limit::memory_limit, startup_log::texts};
 use crate::{
     error::Fault,
-    runtime::{MemoryBudget, Part},
+    runtime::{IntegrityOptions, MemoryBudget, Part},
     server::{
-        member::jwt,
-        settings::{Bcrypt, Config, Extensions, Limits, MemberOptions, Tuning, config::InitialState},
+        member::{jwt, repair},
+        settings::{Bcrypt, Config, Extensions, Limits, MemberOptions, Tuning, config::InitialState, gates},
     },
     storage::{OsDisk, Paths, wal},
 };
@@ -59,14 +59,29 @@ pub(super) fn memory_budget(extensions: &Extensions) -> MemoryBudget {
     budget
 }
 
+/// The options of checks, with what the feature gates switch on.
+pub(super) fn integrity_options(config: &Config, extensions: &Extensions) -> IntegrityOptions {
+    let mut options = extensions.integrity;
+    options.initial_check |= config.gates.enabled(gates::INITIAL_CORRUPT_CHECK);
+    options.compact_check |= config.gates.enabled(gates::COMPACT_HASH_CHECK);
+    if options.compact_check_interval.is_zero() {
+        options.compact_check_interval = IntegrityOptions::default().compact_check_interval;
+    }
+    options
+}
+
+/// Whether the data directory has a member, whatever the flags say about the cluster.
+pub(super) fn has_member(config: &Config) -> Result<bool, Fault> {
+    let paths = Paths::new(&config.data_dir, config.wal_dir.as_deref());
+    Ok(wal::exists(&OsDisk, &paths.wal)? || repair::is_marked(&OsDisk, &paths))
+}
+
 /// Turns the flags into the options of the member.
 pub(super) fn member_options(config: &Config, memory: MemoryBudget) -> Result<MemberOptions, Fault> {
     let cluster = match config.initial_members() {
         Ok(members) => members,
         // A member that has data does not need them.
-        Err(_) if wal::exists(&OsDisk, &Paths::new(&config.data_dir, config.wal_dir.as_deref()).wal)? => {
-            BTreeMap::new()
-        }
+        Err(_) if has_member(config)? => BTreeMap::new(),
         Err(error) => return Err(Fault::Refused(error.to_string())),
     };
     let limits = Limits {

@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use futures_util::FutureExt as _;
 use tokio::sync::mpsc;
 
@@ -19,7 +20,7 @@ use crate::{
     archive::Archive,
     error::Fault,
     membership::{Member, resolved::Resolved},
-    runtime::{Clock, Entropy, Local, MemoryBudget, Part, PeerEvent, Runtime},
+    runtime::{Clock, Entropy, IntegrityOptions, Local, MemoryBudget, Part, PeerEvent, Runtime},
     server::{
         discovery,
         metrics::Metrics,
@@ -41,6 +42,7 @@ pub struct Production {
     disk: SyncOption<OsDisk>,
     memory: MemoryBudget,
     archive: Option<Archive>,
+    integrity: IntegrityOptions,
     metrics: Arc<OnceLock<Arc<Metrics>>>,
     pub(super) threads: Arc<Threads>,
 }
@@ -64,6 +66,7 @@ impl Production {
             disk,
             memory: MemoryBudget::default(),
             archive: None,
+            integrity: IntegrityOptions { repair: false, ..IntegrityOptions::default() },
             metrics: Arc::default(),
             threads: Arc::default(),
         }
@@ -80,6 +83,10 @@ impl Production {
 
     pub(super) fn with_archive(self, archive: Option<Archive>) -> Self {
         Self { archive, ..self }
+    }
+
+    pub(super) fn with_integrity(self, integrity: IntegrityOptions) -> Self {
+        Self { integrity, ..self }
     }
 
     fn rocks_options(&self) -> RocksOptions {
@@ -126,6 +133,10 @@ impl Runtime for Production {
         self.archive.clone()
     }
 
+    fn integrity(&self) -> IntegrityOptions {
+        self.integrity
+    }
+
     fn open_backend(&self, dir: &Path) -> Result<RocksBackend, Fault> {
         RocksBackend::open(dir, &self.rocks_options())
     }
@@ -157,6 +168,15 @@ impl Runtime for Production {
     async fn fetch_cluster(&self, urls: Vec<String>) -> Option<(ClusterId, Vec<Member>)> {
         let view = peer::cluster_members(&self.peer_tls, &urls, Duration::from_secs(10)).await.ok()?;
         Some((view.cluster, view.members))
+    }
+
+    async fn call_member(
+        &self,
+        urls: Vec<String>,
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, String> {
+        peer::call_member(&self.peer_tls, &urls, request, timeout).await
     }
 
     async fn resolve_hosts(&self, hosts: Vec<String>) -> Resolved {

@@ -12,9 +12,9 @@ use super::{
     http::{self, Access, Endpoints},
     listen::{self, HyperService, Port, ServeOptions},
     open::{Sockets, Transport},
-    options::{client_options, member_options, memory_budget, peer_options},
+    options::{client_options, has_member, integrity_options, member_options, memory_budget, peer_options},
     peers::PeerPort,
-    startup_log, takeover,
+    repairing, startup_log, takeover,
     threads::Threads,
     v2, v2_deprecation,
 };
@@ -24,12 +24,12 @@ use crate::{
     server::{
         api::{Grpc, Spans},
         discovery, gateway,
-        member::{Exit, Handle, Running, start},
+        member::{Exit, Handle, Running},
         net::{Secure, Tls, http2::Respond},
         peer,
         settings::{Config, Extensions, SetLevel, config::InitialState},
     },
-    storage::{Disk, OsDisk, Paths, SyncOption, wal},
+    storage::{Disk, OsDisk, Paths, SyncOption},
 };
 
 /// A server that stops waits this long for in-flight requests.
@@ -102,12 +102,13 @@ impl Server {
         let archive = archive_store::of_member(&config, &extensions)?;
         let runtime =
             production(&config, &tls).with_threads(threads).with_memory(memory).with_archive(archive);
+        let runtime = runtime.with_integrity(integrity_options(&config, &extensions));
         find_initial_members(&mut config, &runtime.disk(), &tls.peers).await?;
         let config = &config;
         let options = member_options(config, memory)?;
         takeover::at_start_extended(config, &extensions, &tls.peers).await?;
         let (stop, stopped) = watch::channel(false);
-        let running = start(runtime.clone(), options).await?;
+        let running = repairing::start(runtime.clone(), options, &sockets, &tls, connections).await?;
         let running = v2_deprecation::enforce(running, extensions.v2.stage(config), stopped.clone()).await?;
         let listeners = JoinSet::new();
         let mut server = Self { running, listeners, stop, clients: None, spans: spans.clone() };
@@ -192,12 +193,13 @@ impl Server {
         report: impl Fn(Phase),
     ) -> Result<T, Exit> {
         let handle = self.running.handle.clone();
-        let ready = async || {
-            handle.ready().await;
+        let may_serve = self.running.may_serve();
+        let mut ready = pin!(async {
+            may_serve.await;
             if let Some(hooks) = hooks {
                 hooks.before_serving().await;
             }
-        };
+        });
         // One future for all rounds of the loop. With one for each, a signal between two rounds would be lost.
         let mut stop = pin!(stop);
         let ended = loop {
@@ -205,7 +207,7 @@ impl Server {
                 biased;
                 exit = self.running.exit() => break Err(exit),
                 cause = &mut stop => break Ok(cause),
-                () = ready(), if self.clients.is_some() => {
+                () = &mut ready, if self.clients.is_some() => {
                     startup_log::published(&handle);
                     if let Some(start) = self.clients.take() {
                         start(&mut self);
@@ -215,7 +217,10 @@ impl Server {
                 }
             }
         };
-        report(Phase::Stopping);
+        // A service manager would not expect the same process to go on after that.
+        if !ended.as_ref().is_err_and(Exit::awaits_repair) {
+            report(Phase::Stopping);
+        }
         if matches!(ended, Err(Exit::Fault(_))) {
             // Stop at once: after a fault, nothing that this member says to peers and clients can be trusted.
             return ended;
@@ -275,6 +280,7 @@ fn peer_routes(handle: &Handle<Production>, hooks: Option<&dyn Hooks>) -> Result
 
 fn start_metrics(handle: &Handle<Production>, config: &Config) {
     handle.feed_metrics();
+    handle.feed_integrity_metrics();
     for (name, stage, on) in config.gates.all() {
         handle.metrics().server.feature_enabled.with_label_values(&[name, stage]).set(on.into());
     }
@@ -285,7 +291,7 @@ fn start_metrics(handle: &Handle<Production>, config: &Config) {
 async fn find_initial_members(config: &mut Config, disk: &impl Disk, tls: &Arc<Tls>) -> Result<(), Fault> {
     let paths = Paths::new(&config.data_dir, config.wal_dir.as_deref());
     let only_bootstrapped = disk.exists(&paths.founding).unwrap_or(false);
-    if only_bootstrapped || !wal::exists(disk, &paths.wal)? {
+    if only_bootstrapped || !has_member(config)? {
         discovery::find_members(config, only_bootstrapped).await?;
         config.initial_roster().map_err(|e| Fault::Refused(e.to_string()))?;
         if config.initial_state == InitialState::Existing {

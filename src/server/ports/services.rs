@@ -4,6 +4,8 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::time::timeout;
 
+use bytes::Bytes;
+
 use super::{
     Production,
     http::{HttpService, RaftVars},
@@ -141,6 +143,10 @@ impl PeerService for Handle<Production> {
     async fn hash_kv(&self, revision: Revision) -> Result<HashKv, Refusal> {
         let hash = api::MemberApi::hash_kv(self, revision, Connection::default()).await?;
         Ok(HashKv { revision: self.header().revision, hash: hash.hash, compact_revision: hash.compacted })
+    }
+
+    async fn answer_call(&self, request: Bytes) -> Option<Bytes> {
+        Some(self.answer_member(&request).await)
     }
 
     async fn downgrade_enabled(&self) -> Result<bool, Refusal> {

@@ -63,7 +63,7 @@ impl StorageWatch {
     }
 
     fn look(&mut self, shared: &Shared<Production>) -> Result<(), Fault> {
-        self.check_files(&shared.paths)?;
+        self.check_files(&shared.paths).inspect_err(|_| shared.integrity.leave_to_operator())?;
         shared.peers.tend_transfers(shared.facts.applied());
         let state = shared.state();
         let (tables, store) = (state.tables(), state.store());

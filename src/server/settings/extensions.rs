@@ -5,7 +5,11 @@ use std::time::Duration;
 use thiserror::Error;
 
 use super::{ArchiveUrl, Config, V2Deprecation, V2Options, V2ProxyOptions};
-use crate::{archive::ArchiveOptions, go, runtime::MemoryBudget};
+use crate::{
+    archive::ArchiveOptions,
+    go,
+    runtime::{IntegrityOptions, MemoryBudget},
+};
 
 /// Further options of a server, which travel beside its [`Config`].
 ///
@@ -27,6 +31,8 @@ pub struct Extensions {
     pub backup: ArchiveOptions,
     /// How often the backup at `member/snap/db` is refreshed (`--snap-db-interval`). Zero for no such backup.
     pub snap_db_interval: Duration,
+    /// How the member checks its data, and whether it repairs itself.
+    pub integrity: IntegrityOptions,
 }
 
 /// Why the [`Extensions`] can't be used, in etcd's words.

@@ -9,6 +9,10 @@ use thiserror::Error;
 
 /// With this gate, connections to peers start from the address that this member advertises.
 pub const SET_MEMBER_LOCAL_ADDR: &str = "SetMemberLocalAddr";
+/// With this gate, members compare the hash of each compaction.
+pub(crate) const COMPACT_HASH_CHECK: &str = "CompactHashCheck";
+/// With this gate, a member compares its `HashKV` with the others' before it serves clients.
+pub(crate) const INITIAL_CORRUPT_CHECK: &str = "InitialCorruptCheck";
 const LEASE_CHECKPOINT: &str = "LeaseCheckpoint";
 const LEASE_CHECKPOINT_PERSIST: &str = "LeaseCheckpointPersist";
 const ALL_ALPHA: &str = "AllAlpha";
@@ -40,17 +44,16 @@ struct Gate {
     idle: &'static str,
 }
 
-const STATES_COMPARED: &str = "members compare hashes of their data with every heartbeat";
 const LEASES_REPLICATED: &str = "the remaining TTL of leases is always replicated and persisted";
 
 /// The gates of etcd 3.6 and 3.7.
 static GATES: [Gate; 9] = [
     Gate {
-        name: "CompactHashCheck",
+        name: COMPACT_HASH_CHECK,
         stage: Stage::Alpha,
         default: false,
         flag: "experimental-compact-hash-check-enabled",
-        idle: STATES_COMPARED,
+        idle: "",
     },
     Gate {
         name: "FastLeaseKeepAlive",
@@ -60,11 +63,11 @@ static GATES: [Gate; 9] = [
         idle: "the leader renews leases without waiting for the store",
     },
     Gate {
-        name: "InitialCorruptCheck",
+        name: INITIAL_CORRUPT_CHECK,
         stage: Stage::Alpha,
         default: false,
         flag: "experimental-initial-corrupt-check",
-        idle: STATES_COMPARED,
+        idle: "",
     },
     Gate {
         name: LEASE_CHECKPOINT,

@@ -189,6 +189,13 @@ impl Database {
         Err(Fault::io(format!("compact {}", self.path.display()), io::Error::other(why)))
     }
 
+    /// Reads the count of bytes, and the newest revision.
+    pub fn check_openable(&self) -> Result<(), Fault> {
+        self.last_key(Table::Rev)?;
+        let mut rows = self.db.iterator_cf(self.default_family(), rocksdb::IteratorMode::Start);
+        rows.try_for_each(|row| row.map(drop)).map_err(|error| self.fault("read", error))
+    }
+
     /// The last key of the table; None if the table is empty.
     pub fn last_key(&self, table: Table) -> Result<Option<Bytes>, Fault> {
         let mut rows = self.db.raw_iterator_cf(self.family(table));

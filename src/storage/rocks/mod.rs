@@ -12,6 +12,7 @@ mod compaction;
 mod database;
 mod files;
 mod parallel;
+mod reopen;
 mod usage;
 
 use std::{
@@ -144,10 +145,7 @@ impl RocksBackend {
 
     /// Reads what [`RocksBackend::open`] reads: the count of bytes, and the newest revision.
     pub(crate) fn check_openable(&self) -> Result<(), Fault> {
-        let database = self.inner.database();
-        database.last_key(Table::Rev)?;
-        let mut rows = database.db.iterator_cf(database.default_family(), rocksdb::IteratorMode::Start);
-        rows.try_for_each(|row| row.map(drop)).map_err(|error| database.fault("read", error))
+        self.inner.database().check_openable()
     }
 
     /// What RocksDB holds in memory.
@@ -347,6 +345,11 @@ impl Backend for RocksBackend {
 
     fn defragment(&self, done: Done) -> Result<(), Fault> {
         self.start_defragmentation(done)
+    }
+
+    fn verify(&self) -> Result<(), Fault> {
+        // A first failure may come from a MANIFEST that was being written.
+        self.reopen().or_else(|_| self.reopen())
     }
 
     fn check(&self) -> Result<(), Fault> {

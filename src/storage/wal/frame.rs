@@ -260,6 +260,8 @@ fn checked(fields: Fields<'_>, seq: u64, offset: usize) -> Result<Record<'_>, &'
 pub(super) struct Reader<'a> {
     bytes: &'a [u8],
     seq: u64,
+    /// Where `bytes` begin in the segment.
+    base: usize,
     /// Where the next frame begins, which is the end of the last valid one.
     pub offset: usize,
     /// The crc chain; None until a record has set it.
@@ -268,7 +270,12 @@ pub(super) struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     pub fn new(bytes: &'a [u8], seq: u64, chain: Option<u32>) -> Self {
-        Self { bytes, seq, offset: 0, chain }
+        Self { bytes, seq, base: 0, offset: 0, chain }
+    }
+
+    /// For bytes that begin with the frame at `base` of their segment. Offsets count from there.
+    pub fn starting_at(self, base: usize) -> Self {
+        Self { base, ..self }
     }
 
     /// The next record and its offset. None if nothing more was written.
@@ -279,7 +286,7 @@ impl<'a> Reader<'a> {
         };
         let record = parse(body)
             .ok_or("failed to parse record")
-            .and_then(|fields| checked(fields, self.seq, offset))
+            .and_then(|fields| checked(fields, self.seq, self.base + offset))
             .and_then(|record| self.verify(record))
             .map_err(
                 |what| if self.has_hole(offset + 8, end) { Damage::Hole } else { Damage::Garbage(what) },

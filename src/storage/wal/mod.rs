@@ -42,6 +42,7 @@ mod frame;
 mod recent;
 mod recover;
 mod salvage;
+mod scrub;
 mod segment;
 #[cfg(test)]
 mod tests;
@@ -56,7 +57,8 @@ pub use crate::deprecated::wal::*;
 
 pub(crate) use extent::{EndMark, check_end, forget_end};
 pub(crate) use recent::recent;
-pub(crate) use salvage::{Remains, salvage};
+pub(crate) use salvage::{Remains, identity, salvage};
+pub(crate) use scrub::{Piece, Place, Scrub};
 pub(super) use segment::hex;
 
 use super::{Disk, OpenMode};

@@ -1,10 +1,11 @@
 //! Reads what is sound of a damaged log. After damage it goes on at the next record that can be found.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::Path};
 
 use prost::Message as _;
 
 use super::{
+    Identity,
     extent::missing_end,
     frame::{Kind, Reader, Record},
     segment::{self, Name},
@@ -12,8 +13,8 @@ use super::{
 use crate::{
     error::Fault,
     raft::{Entry, LogId},
-    storage::{Disk, OpenMode, Paths},
-    types::{Index, Term},
+    storage::{Disk, DiskFile as _, OpenMode, Paths},
+    types::{ClusterId, Index, NodeId, Term},
     wire::{raft::decode_entry, raftpb, walpb},
 };
 
@@ -56,6 +57,20 @@ pub(crate) fn salvage(disk: &impl Disk, paths: &Paths) -> Result<Remains, Fault>
         remains.gap(what);
     }
     Ok(remains)
+}
+
+/// Whose log it is, by the first head of a segment that can be read.
+pub(crate) fn identity(disk: &impl Disk, dir: &Path) -> Option<Identity> {
+    let of_segment = |name: Name| {
+        let mut head = [0; 512];
+        let read = disk.open(&name.path(dir), OpenMode::Read).ok()?.read_at(0, &mut head).ok()?;
+        let mut reader = Reader::new(&head[..read], name.seq, None);
+        let mut records = std::iter::from_fn(|| reader.next().ok()?);
+        let (_, record) = records.find(|(_, record)| record.kind == Kind::Metadata)?;
+        let wire = walpb::Metadata::decode(record.data?).ok()?;
+        Some(Identity { node: NodeId(wire.node_id), cluster: ClusterId(wire.cluster_id) })
+    };
+    segment::list(disk, dir).ok()?.into_iter().rev().find_map(of_segment)
 }
 
 impl Remains {

@@ -10,6 +10,7 @@ use super::{
     extent::Extent,
     frame::{Encoder, Kind},
     recover::{self, Findings},
+    scrub::{Piece, Place},
     segment::{self, Name},
 };
 use crate::{
@@ -388,6 +389,26 @@ impl<D: Disk> Wal<D> {
     /// How far the log is durable now.
     pub(crate) fn extent(&self) -> Extent {
         Extent { seq: self.name.seq, durable: self.durable }
+    }
+
+    /// Reads durable bytes for a [`Scrub`](super::Scrub): at `from`, or else the first that a start would need after it.
+    /// It uses the open files, because closing another handle would release their locks.
+    pub(crate) fn reread(&self, from: Place, bytes_max: usize) -> Result<Piece, Fault> {
+        let held = self.held.iter().map(|(name, file)| (*name, file));
+        let segments: Vec<_> = held.chain([(self.name, &self.tail)]).collect();
+        let needed = segments.iter().rposition(|(name, _)| name.index <= self.snapshot).unwrap_or(0);
+        let found = segments[needed..].iter().find(|(name, _)| name.seq >= from.seq);
+        let (name, file) = found.copied().unwrap_or((self.name, &self.tail));
+        let (path, is_tail) = (name.path(&self.dir), name == self.name);
+        let fault = |error| Fault::io(format!("reading {}", path.display()), error);
+        let at = if name.seq == from.seq { from } else { Place { seq: name.seq, offset: 0 } };
+        let end = if is_tail { self.durable } else { file.len().map_err(fault)? };
+        let left = end.saturating_sub(at.offset);
+        let mut bytes = vec![0; left.min(bytes_max as u64) as usize];
+        // What a file that was cut short lacks stays zeros, which are damage.
+        file.read_at(at.offset, &mut bytes).map_err(fault)?;
+        let log_end = Place { seq: self.name.seq, offset: self.durable };
+        Ok(Piece { path, at, ends_segment: bytes.len() as u64 == left, log_end, bytes })
     }
 
     /// The last hard state written.

@@ -70,7 +70,6 @@ fn each_flag_without_effect_is_told_once() {
     for (flag, why) in [
         ("--initial-election-tick-advance", "a single-member cluster elects its leader at once"),
         ("--socket-reuse-address", "SO_REUSEADDR is always set"),
-        ("--corrupt-check-time=1m", "members compare hashes of their data with every heartbeat"),
         ("--experimental-enable-lease-checkpoint=true", "the remaining TTL of leases is always replicated"),
         ("--max-snapshots=10", "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8"),
         ("--bootstrap-defrag-threshold-megabytes=1000", "Skipping defragmentation"),

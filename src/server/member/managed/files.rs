@@ -14,7 +14,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::super::recovery;
+use super::super::{recovery, repair};
 use crate::{
     error::Fault,
     storage::{Disk, DiskFile, OpenMode, Paths, placement, read_all, wal},
@@ -49,7 +49,10 @@ impl<D: Disk> Files<D> {
     pub fn has_data(&self) -> Result<bool, Fault> {
         let paths = &self.paths;
         let has_log = wal::exists(&self.disk, &paths.wal)?;
-        if self.exists(&paths.snap.join("db"))? || self.exists(&paths.restoring)? {
+        if self.exists(&paths.snap.join("db"))?
+            || self.exists(&paths.restoring)?
+            || repair::is_marked(&self.disk, paths)
+        {
             return Ok(true);
         }
         if !self.is_bootstrapping()? {

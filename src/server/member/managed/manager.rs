@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 
 use super::{
-    super::{exit::Exit, handle::Handle},
+    super::{exit::Exit, handle::Handle, repair},
     files::Files,
 };
 use crate::{
@@ -493,6 +493,9 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
             Exit::Removed => self.files.mark_removed().map(|()| !self.state().served),
             // Only `reconcile` stops a member so.
             Exit::Stopped => Ok(true),
+            Exit::Fault(Fault::Refused(why)) if why.contains(repair::REMOVED) => {
+                self.files.mark_removed().map(|()| true)
+            }
             Exit::Fault(Fault::Refused(why)) => Ok(is_new && OUTDATED.iter().any(|text| why.contains(text))),
             Exit::Fault(_) => Ok(false),
         }

@@ -1,0 +1,79 @@
+//! What a member concludes from the members' digests of the same moment: whether its contents are the majority's.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    membership::{Configuration, VoteResult},
+    types::NodeId,
+};
+
+/// A member's conclusion about itself.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// A quorum has its contents.
+    Agreed,
+    /// A quorum has other contents.
+    Outvoted,
+    /// Voters differ, and no contents have a quorum. The members that have not answered may still make one.
+    Split,
+    /// Nothing differs among the voters, but too few have answered.
+    Unknown,
+}
+
+impl Verdict {
+    /// Judges `me` by the digests of the members that have answered, its own included.
+    pub fn of(me: NodeId, config: &Configuration, digests: &BTreeMap<NodeId, u64>) -> Self {
+        let Some(own) = digests.get(&me) else { return Self::Unknown };
+        let has_quorum = |digest: &u64| {
+            config.quorum().vote_result(|id| digests.get(&id).map(|its| its == digest)) == VoteResult::Won
+        };
+        let differs = |(id, digest): (&NodeId, &u64)| config.is_voter(*id) && digest != own;
+        if has_quorum(own) {
+            Self::Agreed
+        } else if digests.values().any(has_quorum) {
+            Self::Outvoted
+        } else if config.is_voter(me) && digests.iter().any(differs) {
+            Self::Split
+        } else {
+            Self::Unknown
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Member 1 judges. Each member has a letter for its digest, or `-` for silence; a learner's is a capital.
+    #[test]
+    fn only_a_quorum_of_voters_decides() {
+        for (members, expected) in [
+            ("a", Verdict::Agreed),
+            ("aa-", Verdict::Agreed),
+            ("aab", Verdict::Agreed),
+            ("abb", Verdict::Outvoted),
+            ("abbb-", Verdict::Outvoted),
+            ("Abb-", Verdict::Outvoted),
+            ("ab", Verdict::Split),
+            ("abc", Verdict::Split),
+            ("ab-", Verdict::Split),
+            ("ab-B", Verdict::Split),
+            ("aabb", Verdict::Split),
+            ("abb--", Verdict::Split),
+            ("a--", Verdict::Unknown),
+            ("a--B", Verdict::Unknown),
+            ("Aab-", Verdict::Unknown),
+            ("-bb", Verdict::Unknown),
+        ] {
+            let all = || (1..).map(NodeId).zip(members.bytes());
+            let voters = all().filter(|(_, digest)| !digest.is_ascii_uppercase()).map(|(id, _)| id);
+            let answered = all().filter(|(_, digest)| *digest != b'-');
+            let digests = answered.map(|(id, digest)| (id, digest.to_ascii_lowercase().into())).collect();
+            assert_eq!(
+                Verdict::of(NodeId(1), &Configuration::of_voters(voters), &digests),
+                expected,
+                "{members}"
+            );
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! What a member does about a comparison: it stops for a repair, raises CORRUPT, or withdraws its own alarm.
+
+use super::{
+    super::{exit::Exit, handle::Handle, repair::Ledger},
+    compare::Compared,
+};
+use crate::{
+    auth::Who,
+    error::Fault,
+    node::Verdict,
+    runtime::{PeerNet, Runtime},
+    server::api::MemberApi as _,
+    state::{Alarm, AlarmAction, AlarmKind, Command},
+    types::NodeId,
+};
+
+pub(super) const NO_SOURCE: &str = "this member's data is damaged, and too few healthy members are connected to repair it \
+     from. Nothing was changed. Start the other members if there are any, and it repairs itself; otherwise save a snapshot \
+     while it still runs, or take a backup, and restore that";
+
+const NO_MAJORITY: &str = "no majority of the members has the same data, so none is repaired and nothing was changed. Start \
+     the members that are down, which may decide it; otherwise compare the members (endpoint hashkv --cluster), keep the \
+     right one, replace the others, and disarm the alarm";
+
+const REPLACE: &str =
+    "Remove the member from the cluster, add it again with an empty data directory, then disarm the alarm";
+
+fn corrupt(member: NodeId) -> Alarm {
+    Alarm { member, kind: AlarmKind::Corrupt }
+}
+
+impl<R: Runtime> Handle<R> {
+    /// Whether a CORRUPT alarm names this member.
+    pub(super) fn is_accused(&self) -> bool {
+        self.shared.facts.view().alarms.contains(&corrupt(self.shared.me))
+    }
+
+    pub(super) async fn act_on(&self, compared: &Compared) {
+        let Compared { verdict, what, differing, .. } = compared;
+        match verdict {
+            Verdict::Agreed => {
+                self.withdraw_own_alarm().await;
+                self.accuse_those_without_checks(differing, what).await;
+            }
+            Verdict::Outvoted => self.outvoted(what).await,
+            Verdict::Split => {
+                let others = differing.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
+                let why = format!("this member's {what} differs from that of {others}; {NO_MAJORITY}");
+                self.raise_own_alarm(&why).await;
+            }
+            Verdict::Unknown => {}
+        }
+    }
+
+    /// This member's `what` is not that of a quorum.
+    pub(super) async fn outvoted(&self, what: &str) {
+        if self.can_be_repaired() {
+            return self.stop_as_outvoted(what).await;
+        }
+        let why = format!(
+            "this member's {what} differs from the majority's, and it does not repair itself: that needs --auto-repair, \
+             and another member of this release. {REPLACE}"
+        );
+        self.raise_own_alarm(&why).await;
+    }
+
+    pub(super) async fn stop_as_outvoted(&self, what: &str) {
+        self.shared.integrity.findings().differs = true;
+        let cause =
+            format!("found data inconsistency with peers: this member's {what} differs from the majority's");
+        self.stop_for(format!("{cause}. {}", crate::error::REPLACE_OR_SALVAGE)).await;
+    }
+
+    /// Stops the member with a fault, which leads to a repair if it can have one.
+    pub(super) async fn stop_for(&self, cause: String) {
+        self.hand_over().await;
+        self.shared.exits.report(Exit::Fault(Fault::Corrupt(cause)));
+    }
+
+    /// Raises CORRUPT for this member, and logs `why`. Returns whether the alarm is there.
+    pub(super) async fn raise_own_alarm(&self, why: &str) -> bool {
+        if self.is_accused() {
+            return true;
+        }
+        tracing::error!("raising a CORRUPT alarm: {why}");
+        if let Err(error) = self.set_owns_alarm(true) {
+            tracing::warn!(%error, "failed to note the alarm; it will have to be disarmed by hand");
+        }
+        self.set_alarm(AlarmAction::Activate, self.shared.me).await
+    }
+
+    /// Withdraws the alarm for this member if it has raised it, or was repaired since the last one. Others' alarms stay.
+    async fn withdraw_own_alarm(&self) {
+        let shared = &self.shared;
+        if self.is_accused()
+            && shared.integrity.findings().damage.is_none()
+            && Ledger::read(&shared.runtime.disk(), &shared.paths).owns_alarm
+            && self.set_alarm(AlarmAction::Deactivate, shared.me).await
+        {
+            tracing::info!("this member's data is the majority's; disarmed its CORRUPT alarm");
+            // If this fails, the next alarm is withdrawn after the same check.
+            let _ = self.set_owns_alarm(false);
+        }
+    }
+
+    /// As in etcd, the leader raises the alarm for members that do not judge themselves.
+    async fn accuse_those_without_checks(&self, differing: &[NodeId], what: &str) {
+        let shared = &self.shared;
+        for &member in differing.iter().filter(|id| !shared.peers.answers_calls(**id)) {
+            let leads = *shared.facts.leader.borrow() == Some(shared.me);
+            if leads && !shared.facts.view().alarms.contains(&corrupt(member)) {
+                tracing::error!(%member, "raising a CORRUPT alarm: the member's {what} differs from the majority's. {REPLACE}");
+                self.set_alarm(AlarmAction::Activate, member).await;
+            }
+        }
+    }
+
+    fn set_owns_alarm(&self, owns_alarm: bool) -> Result<(), Fault> {
+        let (disk, paths) = (self.shared.runtime.disk(), &self.shared.paths);
+        Ledger { owns_alarm, ..Ledger::read(&disk, paths) }.write(&disk, paths)
+    }
+
+    async fn set_alarm(&self, action: AlarmAction, member: NodeId) -> bool {
+        self.propose(Who::member(), Command::Alarm { action, alarm: corrupt(member) }).await.is_ok()
+    }
+}

@@ -1,0 +1,132 @@
+//! Proposes checks, and collects the members' digests of one.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+
+use super::super::{
+    calls::{Call, QUICK, Request, Response},
+    handle::Handle,
+    integrity::Moment,
+};
+use crate::{
+    auth::Who,
+    membership::{Configuration, Member},
+    node::Verdict,
+    runtime::{Clock, PeerNet, Runtime},
+    server::api::MemberApi as _,
+    state::{self, Check, Command},
+    types::{Index, NodeId},
+};
+
+/// The first pause between two requests to a member that has no digest yet, and the longest.
+const POLL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+
+/// How long a member is waited for that has not applied the check.
+const BEHIND_MS: u64 = 5_000;
+
+/// How long one is waited for that reads its tables: this, and this many times as long as this member would take.
+const PENDING_MS: u64 = 10_000;
+const PENDING_FACTOR: u64 = 10;
+
+/// The result of comparing the members.
+pub(super) struct Compared {
+    pub verdict: Verdict,
+    /// What was compared, for the log.
+    pub what: String,
+    /// The members whose answer is not this member's.
+    pub differing: Vec<NodeId>,
+    /// Whether all voters have answered.
+    pub is_complete: bool,
+}
+
+impl Compared {
+    pub fn of(me: NodeId, config: &Configuration, digests: &BTreeMap<NodeId, u64>, what: String) -> Self {
+        let differing = digests.iter().filter(|(_, digest)| Some(*digest) != digests.get(&me));
+        Self {
+            verdict: Verdict::of(me, config, digests),
+            what,
+            differing: differing.map(|(id, _)| *id).collect(),
+            is_complete: config.voters().iter().all(|id| digests.contains_key(id)),
+        }
+    }
+}
+
+/// Compares the `own` digest of the check at `index` with those of the members there.
+pub(super) async fn digests<R: Runtime>(
+    handle: &Handle<R>,
+    moment: &Moment<R>,
+    index: Index,
+    own: u64,
+) -> Compared {
+    let shared = &handle.shared;
+    let config = state::position(&*moment.view).map(|at| at.config).unwrap_or_default();
+    let others = config.members().filter(|id| *id != shared.me && shared.peers.answers_calls(*id));
+    let answers = join_all(others.map(async |id| Some((id, digest_of(handle, id, index).await?)))).await;
+    let digests = answers.into_iter().flatten().chain([(shared.me, own)]).collect();
+    let compared = Compared::of(shared.me, &config, &digests, format!("data at index {index}"));
+    if compared.verdict == Verdict::Agreed {
+        shared.stats.checked.contents.set(shared.runtime.clock().unix_millis() / 1000);
+    }
+    compared
+}
+
+async fn digest_of<R: Runtime>(handle: &Handle<R>, member: NodeId, index: Index) -> Option<u64> {
+    let shared = &handle.shared;
+    let (clock, mut pause) = (shared.runtime.clock(), POLL.0);
+    let pace = shared.integrity.options.scrub_bytes_per_second.clamp(1, 32 << 20);
+    let reading_ms = handle.db_size() * 1000 / pace;
+    let began = clock.now();
+    loop {
+        shared.peers.active_since(member)?;
+        let patience = match handle.call(member, Call::Digest { index: index.0 }, QUICK).await {
+            Ok(Response::Digest(digest)) => return Some(digest),
+            Ok(Response::Pending) => PENDING_MS + PENDING_FACTOR * reading_ms,
+            Ok(Response::Behind) | Err(_) => BEHIND_MS,
+            Ok(_) => return None,
+        };
+        if clock.now().since(began) > patience {
+            return None;
+        }
+        clock.sleep(pause).await;
+        pause = (2 * pause).min(POLL.1);
+    }
+}
+
+impl<R: Runtime> Handle<R> {
+    pub(super) fn others(&self) -> Vec<Member> {
+        let view = self.shared.facts.view();
+        view.roster.members().filter(|member| member.id != self.shared.me).cloned().collect()
+    }
+
+    /// Whether a member is connected that runs etcd or an earlier release.
+    pub(super) fn has_peers_without_checks(&self) -> bool {
+        let peers = &self.shared.peers;
+        self.others()
+            .iter()
+            .any(|peer| peers.active_since(peer.id).is_some() && !peers.answers_calls(peer.id))
+    }
+
+    /// Whether the members compare their contents at checks in the log.
+    pub(super) fn compares_contents(&self) -> bool {
+        !self.has_peers_without_checks()
+            && self.others().iter().any(|peer| self.shared.peers.answers_calls(peer.id))
+    }
+
+    /// The entry of a check, and its request id.
+    pub(super) fn check_entry(&self, check: Check) -> (u64, Bytes) {
+        let shared = &self.shared;
+        let (name, client_urls) = (shared.settings.name.clone(), shared.settings.client_urls.clone());
+        let command = Command::SetMemberAttributes { id: shared.me, name, client_urls };
+        let (id, request) = shared.encode(Who::default(), command);
+        (id, check.append_to(&request))
+    }
+
+    pub(super) async fn call(&self, to: NodeId, call: Call, timeout: Duration) -> Result<Response, String> {
+        let shared = &self.shared;
+        let urls = shared.facts.view().roster.member(to).ok_or("it is not a member")?.peer_urls.clone();
+        let request = Request { cluster: shared.cluster.0, from: shared.me.0, to: to.0, call };
+        Ok(request.send(&shared.runtime, &urls, timeout).await?.0)
+    }
+}

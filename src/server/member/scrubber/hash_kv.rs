@@ -1,0 +1,101 @@
+//! etcd's corruption checks, which compare `HashKV`. Members that run etcd or an earlier release take part in them.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use futures_util::future::join_all;
+
+use super::{super::handle::Handle, compare::Compared};
+use crate::{
+    membership::Configuration,
+    node::Verdict,
+    runtime::{Clock, PeerNet, Runtime},
+    server::api::Connection,
+    types::{NodeId, Revision},
+};
+
+/// How often a peer is asked that gives no hash, as it may not have reached the revision yet, and the pause in between.
+const TRIES_MAX: u32 = 3;
+const RETRY: Duration = Duration::from_millis(300);
+
+/// Compares the members' hashes at this member's revision.
+pub(super) async fn compare_newest<R: Runtime>(handle: &Handle<R>) -> Compared {
+    let shared = &handle.shared;
+    let compared = compare(handle, shared.state().store().revision()).await;
+    if compared.verdict == Verdict::Agreed {
+        shared.stats.checked.hash_kv.set(shared.runtime.clock().unix_millis() / 1000);
+    }
+    compared
+}
+
+async fn compare<R: Runtime>(handle: &Handle<R>, revision: Revision) -> Compared {
+    let shared = &handle.shared;
+    let config = Configuration::of_voters(shared.facts.view().roster.voters().map(|member| member.id));
+    let of_peer = async |id: NodeId| {
+        for _ in 0..TRIES_MAX {
+            shared.peers.active_since(id)?;
+            if let Some(hash) = shared.peers.hash_kv(id, revision).await {
+                return Some((id, hash));
+            }
+            shared.runtime.clock().sleep(RETRY).await;
+        }
+        None
+    };
+    let theirs = join_all(handle.others().into_iter().map(|member| of_peer(member.id)));
+    let own = handle.hash_revisions(revision, Connection::default());
+    let (own, theirs) = futures_util::future::join(own, theirs).await;
+    let mut digests = BTreeMap::new();
+    if let Ok(own) = own {
+        // Hashes after different compactions cover different revisions.
+        let comparable =
+            theirs.into_iter().flatten().filter(|(_, (_, compacted))| *compacted == own.compacted);
+        digests.extend(comparable.map(|(id, (hash, _))| (id, u64::from(hash))));
+        digests.insert(shared.me, own.hash.into());
+    }
+    Compared::of(shared.me, &config, &digests, format!("HashKV at revision {revision}"))
+}
+
+/// The feature gate `InitialCorruptCheck`. If this member's data are not the majority's, this never returns.
+pub(in super::super) async fn before_serving<R: Runtime>(handle: &Handle<R>) {
+    if !handle.shared.integrity.options.initial_check {
+        return;
+    }
+    tracing::info!("starting initial corruption check");
+    let compared = compare_newest(handle).await;
+    match compared.verdict {
+        Verdict::Agreed => tracing::info!("initial corruption checking passed; no corruption"),
+        Verdict::Unknown => tracing::warn!("initial corruption check skipped: too few members gave a hash"),
+        Verdict::Split => {}
+        Verdict::Outvoted => {
+            handle.stop_as_outvoted(&compared.what).await;
+            return std::future::pending().await;
+        }
+    }
+    handle.act_on(&compared).await;
+}
+
+/// The feature gate `CompactHashCheck`: compares the hash that each member has made of what a compaction removed.
+pub(in super::super) async fn after_compactions<R: Runtime>(handle: Handle<R>) {
+    let shared = &handle.shared;
+    let (clock, options) = (shared.runtime.clock(), shared.integrity.options);
+    let mut checked = shared.state().store().compacted();
+    if !options.compact_check {
+        return;
+    }
+    loop {
+        clock.sleep(options.compact_check_interval).await;
+        let revision = *shared.facts.compacted.borrow();
+        if revision <= checked || revision == Revision(0) {
+            continue;
+        }
+        let compared = compare(&handle, revision).await;
+        if compared.verdict == Verdict::Agreed {
+            shared.stats.checked.compaction.set(clock.unix_millis() / 1000);
+            tracing::info!(%revision, "finished compaction hash check");
+        }
+        // A member that has restarted has no such hash. The others' are not reason enough for an alarm then.
+        if compared.verdict != Verdict::Split || compared.is_complete {
+            handle.act_on(&compared).await;
+        }
+        checked = revision;
+    }
+}

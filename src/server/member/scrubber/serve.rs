@@ -1,0 +1,136 @@
+//! Answers the calls of other members: for digests, and for the state with which one of them repairs itself.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+
+use super::super::{
+    calls::{Call, Cursor, Request, Response},
+    handle::Handle,
+    integrity::{Moment, Offer, View},
+};
+use crate::{
+    error::Fault,
+    node::Verdict,
+    runtime::{Clock, PeerNet, Runtime},
+    server::api::Asker,
+    state::{self, Check, Rows},
+    storage::{snapshot_body, snapshot_file},
+    types::{Index, NodeId},
+};
+
+/// The least that one response with rows holds, however small the frames of snapshots are.
+const ROWS_BYTES_MIN: usize = 16 << 10;
+
+/// A response with its further bytes, or why the call is refused.
+type Answered = Result<(Response, Bytes), String>;
+
+/// The tables that are offered, and their index.
+type Offered<R> = (Index, Arc<View<R>>);
+
+fn bare(response: Response) -> Answered {
+    Ok((response, Bytes::new()))
+}
+
+impl<R: Runtime> Handle<R> {
+    /// Answers what another member has passed to [`Runtime::call_member`].
+    pub async fn answer_member(&self, request: &[u8]) -> Bytes {
+        let answered = match serde_json::from_slice(request) {
+            Ok(request) => self.answer_call(request).await,
+            Err(error) => Err(format!("it does not know this request: {error}")),
+        };
+        let (response, rest) = answered.unwrap_or_else(|why| (Response::Refused(why), Bytes::new()));
+        response.encode(&rest)
+    }
+
+    async fn answer_call(&self, Request { cluster, from, to, call }: Request) -> Answered {
+        let (shared, from) = (&self.shared, NodeId(from));
+        let (view, integrity) = (shared.facts.view(), &shared.integrity);
+        if cluster != shared.cluster.0 || to != shared.me.0 {
+            return Err(format!("it is member {} of cluster {}", shared.me, shared.cluster));
+        }
+        if view.roster.is_removed(from) {
+            return bare(Response::Removed);
+        }
+        if view.roster.member(from).is_none() {
+            return Err(format!("it does not know member {from}"));
+        }
+        match call {
+            Call::Digest { index } => bare(integrity.digest(Index(index), shared.facts.applied())),
+            Call::Health if integrity.findings().damage.is_some() => Err("its data is damaged".into()),
+            Call::Health => bare(Response::Done),
+            Call::Outvoted { index } if *shared.facts.leader.borrow() == Some(from) => {
+                integrity.note_outvoted(shared.me, Index(index));
+                bare(Response::Done)
+            }
+            Call::Outvoted { .. } => Err("it follows another leader".into()),
+            Call::BeginRepair => self.begin_repair(from).await,
+            Call::Offer => self.offer(from),
+            Call::Rows { index, from: cursor } => self.rows(from, Index(index), cursor).await,
+        }
+    }
+
+    /// Commits a check that `member` has no part in. `repair` says why that makes its state safe for that member.
+    async fn begin_repair(&self, member: NodeId) -> Answered {
+        let (shared, integrity) = (&self.shared, &self.shared.integrity);
+        if shared.peers.active_since(member).is_some() {
+            return Err(format!("it is still connected to a process that runs as member {member}"));
+        }
+        let set = |offer| integrity.findings().offers.insert(member, (offer, shared.runtime.clock().now()));
+        let (id, entry) = self.check_entry(Check { restarts_hash: false, urgent: true });
+        // The wish comes first, so that it is there however soon the check ends.
+        drop(set(Offer::Proposed(id)));
+        let proposed = self.submit(id, entry).await;
+        proposed.map_err(|refusal| format!("it cannot commit without member {member}: {refusal}"))?;
+        bare(Response::Done)
+    }
+
+    /// Decides the wishes that the check at `index` has come late enough for.
+    pub(super) fn settle_offers(&self, index: Index, moment: &Moment<R>, verdict: Option<Verdict>) {
+        for (offer, _) in self.shared.integrity.findings().offers.values_mut() {
+            if matches!(offer, Offer::Wanted(after) if *after <= index) {
+                *offer = match verdict {
+                    Some(Verdict::Agreed) => Offer::Made(index, moment.view.clone()),
+                    Some(Verdict::Outvoted | Verdict::Split) => {
+                        Offer::Refused("no majority has its data".into())
+                    }
+                    Some(Verdict::Unknown) | None => {
+                        Offer::Refused("no majority has confirmed its data".into())
+                    }
+                };
+            }
+        }
+    }
+
+    /// The state that is offered to `member`. None while there is none yet.
+    fn offered(&self, member: NodeId) -> Result<Option<Offered<R>>, String> {
+        let mut findings = self.shared.integrity.findings();
+        let (offer, asked) = findings.offers.get_mut(&member).ok_or("it has restarted")?;
+        *asked = self.shared.runtime.clock().now();
+        match offer {
+            Offer::Proposed(_) | Offer::Wanted(_) => Ok(None),
+            Offer::Made(index, view) => Ok(Some((*index, view.clone()))),
+            Offer::Refused(why) => Err(why.clone()),
+        }
+    }
+
+    fn offer(&self, member: NodeId) -> Answered {
+        let Some((index, view)) = self.offered(member)? else { return bare(Response::Pending) };
+        let snapshot = snapshot_body::describe(&*view).map_err(|fault| fault.to_string())?;
+        tracing::info!(%member, %index, "sending a snapshot to a member that repairs itself");
+        Ok((Response::Offer { term: self.shared.facts.term().0 }, snapshot_file::encode_snapshot(&snapshot)))
+    }
+
+    async fn rows(&self, member: NodeId, index: Index, cursor: Cursor) -> Answered {
+        let offered = self.offered(member)?.filter(|(offered, _)| *offered == index);
+        let (_, view) = offered.ok_or("it no longer has that snapshot")?;
+        let bytes_max = (4 * self.shared.settings.tuning.snapshot_frame_bytes_max).max(ROWS_BYTES_MIN);
+        let read = move || -> Result<_, Fault> {
+            let (mut rows, mut out) = (Rows::new(&*view, bytes_max).resumed(cursor.clone()), BytesMut::new());
+            state::encode_rows(&rows.next().transpose()?.unwrap_or_default(), &mut out);
+            Ok((Response::Rows { checksum: crc32c::crc32c(&out), next: rows.rest() }, out.freeze()))
+        };
+        let read = self.shared.integrity.pool.run(Asker::default(), move || Some(read())).await;
+        read.map_err(|refusal| refusal.to_string())?.map_err(|fault| fault.to_string())
+    }
+}

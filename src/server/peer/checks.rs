@@ -1,0 +1,65 @@
+//! The requests with which members check each other's data, and repair their own.
+
+use std::{io, time::Duration};
+
+use hyper::{StatusCode, header::HeaderValue};
+use serde::Deserialize;
+
+use super::{
+    Local,
+    client::{ClientError, PeerRequest, ask_any},
+    dial,
+};
+use crate::types::Revision;
+
+/// The route of Kontiki's own calls.
+pub(super) const CALL_PATH: &str = "/kontiki/call";
+
+/// How long a peer may take to hash its store.
+const HASH_MAX: Duration = Duration::from_secs(300);
+
+/// Posts a call to the member at `urls`. Returns its response, or why there is none.
+#[cfg(not(fuzzing))]
+pub(crate) async fn call_member(
+    tls: &std::sync::Arc<crate::server::net::Tls>,
+    urls: &[String],
+    call: bytes::Bytes,
+    timeout: Duration,
+) -> Result<bytes::Bytes, String> {
+    // Rows are sent whole, and a value may be as large as a record of the WAL.
+    let answer_bytes_max = crate::storage::wal::RECORD_MAX as usize + (64 << 20);
+    let request = PeerRequest { answer_bytes_max, ..PeerRequest::post(CALL_PATH, call) };
+    let answered = ask_any(tls, urls, request, timeout, |answer| {
+        Ok(match answer.status {
+            StatusCode::OK => Ok(answer.body.clone()),
+            StatusCode::NOT_FOUND => Err(io::Error::other("it runs etcd or an earlier release")),
+            _ => Err(answer.unknown()),
+        })
+    });
+    answered.await.map_err(|error| error.to_string())
+}
+
+/// Asks a member, by its peer URLs, for its `HashKV` and the revision that it has compacted to.
+pub(super) async fn hash_kv(
+    local: &Local,
+    urls: &[String],
+    at: Revision,
+) -> Result<(u32, Revision), ClientError> {
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Json {
+        hash: u32,
+        compact_revision: i64,
+    }
+    let body = format!("{{\"revision\":{}}}", at.0).into();
+    let mut request = PeerRequest { body, ..PeerRequest::get("/members/hashkv") };
+    request.headers.extend(HeaderValue::from_str(&local.cluster.to_string()).map(|id| (dial::CLUSTER, id)));
+    ask_any(&local.tls, urls, request, HASH_MAX, |answer| {
+        if answer.status != StatusCode::OK {
+            return Ok(Err(answer.unknown()));
+        }
+        let json = serde_json::from_slice::<Json>(&answer.body).map_err(io::Error::from);
+        Ok(json.map(|json| (json.hash, Revision(json.compact_revision))))
+    })
+    .await
+}

@@ -1,0 +1,150 @@
+//! Members whose data differ, though all checksums are right.
+
+use std::fs;
+
+use support::{
+    cluster::Cluster,
+    http,
+    process::{etcd, kontiki, utl},
+    wait::{eventually, until},
+};
+
+use super::{Load, SOUND, WRONG, alarms, checked, falsify, leader, repaired, status, three, value};
+
+async fn stop_all(cluster: &Cluster) {
+    for n in 0..3 {
+        cluster[n].stop().await;
+    }
+}
+
+/// Replaces [`SOUND`] in the database of etcd that a member has.
+fn falsify_etcd(cluster: &Cluster, n: usize) {
+    let path = cluster.members[n].data_dir.join("member/snap/db");
+    let mut bytes = fs::read(&path).expect("a database");
+    let places: Vec<_> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(SOUND.as_bytes())).collect();
+    assert!(!places.is_empty());
+    places.into_iter().for_each(|at| bytes[at..][..WRONG.len()].copy_from_slice(WRONG.as_bytes()));
+    fs::write(path, bytes).expect("a database");
+}
+
+#[tokio::test]
+async fn a_wrong_value_is_repaired_under_load_without_any_flag() {
+    let mut cluster = three(|_, member| member).await;
+    let load = Load::start(&cluster);
+    cluster[1].stop().await;
+    falsify(&cluster.members[1], WRONG);
+    cluster.spawn(1).logged("differs from the majority's").await;
+    repaired(&cluster, 1, 1).await;
+    load.finish(&cluster).await;
+}
+
+#[tokio::test]
+async fn with_the_initial_check_a_wrong_value_is_never_served() {
+    let gates =
+        "--feature-gates=InitialCorruptCheck=true,CompactHashCheck=true --compact-hash-check-time=100ms";
+    let mut cluster = three(|_, member| member.line(gates)).await;
+    cluster[1].stop().await;
+    falsify(&cluster.members[1], WRONG);
+    cluster.spawn(1).ready().await;
+    let log = cluster[1].log();
+    let before_serving = log.split(support::server::READY).next().expect("a log");
+    for line in
+        ["found data inconsistency with peers", "repaired this member", "initial corruption checking passed"]
+    {
+        assert!(before_serving.contains(line), "{line}: {log}");
+    }
+    // A member that is slower than another's look has no hash yet, so each round compacts anew.
+    until("a compaction is compared", async || {
+        let put = cluster[0].ctl().line("put other value -w json").succeed().await;
+        let revision =
+            serde_json::from_str::<serde_json::Value>(&put).expect("JSON")["header"]["revision"].to_string();
+        cluster[0].ctl().args(["compact", "--physical", &revision]).succeed().await;
+        tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+        cluster[0].log().contains("finished compaction hash check")
+    })
+    .await;
+    checked(&cluster.members[0], "compaction_hash").await;
+}
+
+#[tokio::test]
+async fn without_a_majority_nothing_is_overwritten_and_the_last_member_decides() {
+    let mut cluster = three(|_, member| member.line("--corrupt-check-time=200ms")).await;
+    stop_all(&cluster).await;
+    falsify(&cluster.members[1], WRONG);
+    for n in [0, 1] {
+        cluster.spawn(n);
+    }
+    for n in [0, 1] {
+        cluster[n].logged_all(&["raising a CORRUPT alarm", "no majority"]).await;
+        assert!(!cluster.members[n].data_dir.join("damaged-1").exists());
+    }
+    until("both alarms", async || alarms(&cluster.members[0]).await.len() == 2).await;
+
+    cluster.spawn(2);
+    repaired(&cluster, 1, 1).await;
+    until("no alarm", async || alarms(&cluster.members[0]).await.is_empty()).await;
+    assert_eq!(value(&cluster, 1).await, SOUND);
+    assert!(!cluster.members[0].data_dir.join("damaged-1").exists());
+}
+
+#[tokio::test]
+async fn with_repairs_off_a_wrong_value_raises_corrupt_for_its_member() {
+    let mut cluster = three(|_, member| member.line("--auto-repair=false")).await;
+    let (id, _) = status(&cluster.members[2]).await;
+    cluster[2].stop().await;
+    falsify(&cluster.members[2], WRONG);
+    cluster.spawn(2).logged_all(&["raising a CORRUPT alarm", "--auto-repair"]).await;
+    until("the alarm", async || alarms(&cluster.members[0]).await == [id]).await;
+    assert!(!cluster.members[2].data_dir.join("damaged-1").exists());
+}
+
+#[tokio::test]
+async fn members_that_came_from_etcd_start_the_state_hash_anew_and_compare() {
+    let mut cluster = three(|_, member| member).await;
+    stop_all(&cluster).await;
+    for member in &cluster.members {
+        let old = member.dir().join("old");
+        fs::rename(&member.data_dir, &old).expect("a directory");
+        utl(["export", "--data-dir"]).arg(old).arg("--output-dir").arg(&member.data_dir).succeed().await;
+    }
+    falsify_etcd(&cluster, 2);
+    for n in 0..3 {
+        cluster.spawn_with(n, |member| member.flag("--take-over-etcd"));
+    }
+    repaired(&cluster, 2, 1).await;
+    // The new hash outlives a crash.
+    cluster[0].kill();
+    cluster.spawn(0).ready().await;
+    for (n, member) in cluster.members.iter().enumerate() {
+        assert_eq!(value(&cluster, n).await, SOUND);
+        let is_known =
+            async || http::metric(&member.client_url, "kontiki_check_state_hash_known").await == Some(1.0);
+        until("a state hash", is_known).await;
+    }
+    checked(&cluster.members[leader(&cluster).await], "state_hash").await;
+    assert!(alarms(&cluster.members[0]).await.is_empty());
+}
+
+#[tokio::test]
+#[ignore = "needs real etcd: ETCD_BIN"]
+async fn a_leader_compares_hash_kv_with_etcd_and_raises_corrupt_for_it() {
+    let mut cluster = three(|n, member| match n {
+        2 => member.binary(etcd("etcd")),
+        _ => member.binary(kontiki()).line("--corrupt-check-time=300ms"),
+    })
+    .await;
+    let (id, _) = status(&cluster.members[2]).await;
+    cluster[2].stop().await;
+    cluster.spawn(2).ready().await;
+    let n = eventually("Kontiki leads", async || {
+        Some(leader(&cluster).await).filter(|n| *n < 2).ok_or("etcd leads")
+    })
+    .await;
+    checked(&cluster.members[n], "hash_kv").await;
+    assert!(alarms(&cluster.members[0]).await.is_empty());
+
+    cluster[2].stop().await;
+    falsify_etcd(&cluster, 2);
+    cluster.spawn(2);
+    until("the alarm", async || alarms(&cluster.members[0]).await == [id]).await;
+}
