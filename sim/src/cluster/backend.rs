@@ -6,13 +6,15 @@ use bytes::Bytes;
 use kontiki::{
     archive::Archive,
     error::Fault,
+    runtime::IntegrityOptions,
     storage::{Backend, Done, MemBackend},
     table::{Batch, RowFn, Table, Tables, Write},
 };
 
 use super::{
+    flaw::Flawed,
     pace::Pace,
-    threads::{Stops, Work},
+    threads::{self, Stops, Work},
 };
 use crate::base::{effort, units::Micros};
 
@@ -74,12 +76,17 @@ pub struct SimBackend {
     /// The disk that they are flushed to.
     pace: Pace,
     archiving: Option<Archiving>,
+    flawed: Flawed,
+    /// How their member checks them.
+    pub(super) integrity: IntegrityOptions,
 }
 
 impl SimBackend {
     /// Shows the batches that `tables` take to `on_batch`. To read a row takes `read`.
     pub fn new(tables: MemBackend, on_batch: OnBatch, stops: Stops, read: Micros, pace: Pace) -> Self {
-        Self { tables, on_batch, stops, read, pace, archiving: None }
+        let mut integrity = IntegrityOptions::default();
+        integrity.repair = false;
+        Self { tables, on_batch, stops, read, pace, archiving: None, flawed: Flawed::default(), integrity }
     }
 
     /// The same tables in a run with a continuous backup.
@@ -90,6 +97,10 @@ impl SimBackend {
     /// Where they are backed up.
     pub(crate) fn archive(&self) -> Option<Archive> {
         self.archiving.as_ref()?.archive.clone()
+    }
+
+    pub(super) fn checked(self, integrity: IntegrityOptions, flawed: Flawed) -> Self {
+        Self { flawed, integrity, ..self }
     }
 }
 
@@ -131,7 +142,8 @@ impl Backend for SimBackend {
         let brought = number(b"consistent_index").map(|index| Brought {
             index,
             term: number(b"term").unwrap_or(0),
-            hash: number(b"kontiki_state_hash"),
+            hash: number(b"kontiki_state_hash")
+                .or_else(|| row(b"kontiki_restarted_hash")?.last_chunk().copied().map(u64::from_be_bytes)),
             revision: batch.writes.iter().rev().find_map(|write| match write {
                 Write::Put(Table::Rev, key, _) => main_revision(key),
                 Write::Put(..) | Write::Delete(..) | Write::DeleteRange(..) => None,
@@ -169,11 +181,13 @@ impl Backend for SimBackend {
     }
 
     fn snapshot(&self) -> Result<Self::View, Fault> {
-        self.tables.snapshot()
+        // The applier takes the views for checks.
+        if threads::is_at(Work::Apply) { self.flawed.view(&self.tables) } else { self.tables.snapshot() }
     }
 
     fn replace(&self, batches: &mut dyn Iterator<Item = Result<Batch, Fault>>) -> Result<Self, Fault> {
         let tables = self.tables.replace(&mut batches.inspect(|_| self.stops.here(Work::Apply)))?;
+        self.flawed.set(None);
         (self.on_batch)(Change::Replaced);
         self.archiving.iter().for_each(|archiving| (archiving.replaced)());
         // It is long work, and what is built of the tables follows.
@@ -191,6 +205,10 @@ impl Backend for SimBackend {
 
     fn size_in_use(&self) -> Result<u64, Fault> {
         self.tables.size_in_use()
+    }
+
+    fn verify(&self) -> Result<(), Fault> {
+        self.flawed.verify()
     }
 
     fn defragment(&self, done: Done) -> Result<(), Fault> {

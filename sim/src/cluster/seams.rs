@@ -1,12 +1,13 @@
 //! The server's seams on a simulated host.
 
-use std::{collections::BTreeSet, future::Future, path::Path};
+use std::{collections::BTreeSet, future::Future, path::Path, time::Duration};
 
+use bytes::Bytes;
 use kontiki::{
     archive::Archive,
     error::Fault,
     membership::Member,
-    runtime::{Entropy, Local, PeerEvent, Runtime},
+    runtime::{Entropy, IntegrityOptions, Local, PeerEvent, Runtime},
     storage::MemDisk,
     types::ClusterId,
 };
@@ -83,6 +84,10 @@ impl<H: Host> Runtime for SimRuntime<H> {
         self.backend.archive()
     }
 
+    fn integrity(&self) -> IntegrityOptions {
+        self.backend.integrity
+    }
+
     fn open_backend(&self, _dir: &Path) -> Result<SimBackend, Fault> {
         Ok(self.backend.clone())
     }
@@ -95,6 +100,15 @@ impl<H: Host> Runtime for SimRuntime<H> {
 
     async fn fetch_cluster(&self, urls: Vec<String>) -> Option<(ClusterId, Vec<Member>)> {
         self.net.fetch_cluster(self.address, urls).await
+    }
+
+    async fn call_member(
+        &self,
+        urls: Vec<String>,
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, String> {
+        self.net.call_member(self.address, &urls, request, timeout).await
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {

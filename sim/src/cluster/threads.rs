@@ -45,6 +45,11 @@ thread_local! {
     static AT_WORK: Cell<Option<Work>> = const { Cell::new(None) };
 }
 
+/// Whether the code that runs now is that of a thread with this work.
+pub(super) fn is_at(work: Work) -> bool {
+    AT_WORK.get() == Some(work)
+}
+
 /// Why a job gave up its turn.
 enum Turn {
     /// Others go first for so long.

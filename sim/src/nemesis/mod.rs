@@ -1,11 +1,12 @@
 //! Carries out a plan's faults. Each is a task of its own that begins, waits, and heals what it broke.
 //!
 //! **Fault atlas.** A fault that may cost what a member promised (rot, a wiped disk) is carried out only while the
-//! rest of the cluster holds every committed byte: such members are replaced, or stay down, and are always fewer than
+//! rest of the cluster holds every committed byte: such members repair themselves, are replaced, or stay down, and are always fewer than
 //! half of the voters. Where a disk may rot is in `nemesis/rot`. All other faults may come together as the plan has them.
 
 mod atlas;
 mod backups;
+mod flaws;
 mod operators;
 mod rot;
 mod upkeep;
@@ -293,6 +294,7 @@ impl<H: Host> Nemesis<H> {
                 // It may stop, but what it has promised is on the disk: only what failed is not.
                 let sound = !world.excused().contains(&member);
                 world.excuse_from_starting(member);
+                world.set_faulty_disk(member, true);
                 if self.rng.chance(300_000) {
                     pace.set_full(true);
                 } else {
@@ -303,6 +305,7 @@ impl<H: Host> Nemesis<H> {
                 world.crash(member, End::Power);
                 disk.heal();
                 pace.set_full(false);
+                world.set_faulty_disk(member, false);
                 if sound {
                     // What failed was never promised: from here on it has no excuse.
                     world.forgive(member);
@@ -310,7 +313,7 @@ impl<H: Host> Nemesis<H> {
                 world.start(member);
             }
             Fault::Rot { file, offset, mask, down, .. } => {
-                self.damage(member, rot::rot(*file, *offset, *mask), *down).await;
+                self.rot(member, (*file, *offset, *mask), *down).await;
             }
             Fault::Misdirect { from, to, down, .. } => {
                 self.damage(member, rot::misdirect(*from, *to), *down).await;

@@ -12,8 +12,9 @@
 //!
 //! What the newest write vouches for is the disk's own knowledge ([`kontiki::storage::MemDisk::vouched`]), not the log's.
 //!
-//! A member that finds damage has to say where and not to go on; its operator then removes it, empties its disk and adds
-//! it again. One that starts has lost nothing: its promises bind it.
+//! A member that finds damage has to repair itself, and to be back without an operator. In the runs where repairs are off, it
+//! has to say where the damage is and not to go on; its operator then removes it, empties its disk and adds it again. One that
+//! starts has lost nothing: its promises bind it.
 
 use std::{
     ops::Range,
@@ -31,6 +32,12 @@ use crate::{
 
 /// How often it is looked whether a member has come up.
 const LOOK_EVERY: Micros = 50_000;
+
+/// How long after the last fault a damaged member has to be back.
+const REPAIRED_WITHIN: Micros = 22_000_000;
+
+/// What a member says that the others can't repair.
+const BEYOND_REPAIR: [&str; 2] = ["It cannot be repaired", "before it could repair itself"];
 
 /// How often its operator tries to replace a member that stays down.
 const REPLACE_EVERY: Micros = 1_000_000;
@@ -145,7 +152,7 @@ impl Place {
 }
 
 /// A disk does not give back what was written. What part of it; none if there is nothing that may be damaged.
-type Damage = Box<dyn FnOnce(&MemDisk, &[Place]) -> Option<Part> + Send>;
+pub(super) type Damage = Box<dyn FnOnce(&MemDisk, &[Place]) -> Option<Part> + Send>;
 
 /// What may be damaged of the log's last segment.
 fn tail(places: &[Place]) -> Option<&Place> {
@@ -195,7 +202,7 @@ pub(super) fn lose_tables<H: Host>(world: World<H>, member: Address) -> Damage {
 }
 
 impl<H: Host> Nemesis<H> {
-    /// A disk is damaged while its member is down. If the member then refuses to start, it is replaced.
+    /// A disk is damaged while its member is down.
     pub(super) async fn damage(&self, member: Address, damage: Damage, down: Micros) {
         let world = &self.world;
         if world.excused().contains(&member) || !self.may_lose(member) {
@@ -203,45 +210,60 @@ impl<H: Host> Nemesis<H> {
         }
         // Of what was not synced nothing is left that a later loss of power could take back.
         world.crash(member, End::Power);
-        let Some(disk) = world.disk(member) else { return };
-        let part = damage(&disk, &atlas(&disk, &world.files(member)));
-        if let Some(part) = part {
-            world.probe.count(part.name());
-            if part.is_needed() {
-                world.excuse_from_starting(member);
-            }
+        let is_needed = self.hit(member, damage);
+        if is_needed {
+            world.excuse_from_starting(member);
         }
         self.wait(down).await;
         world.start(member);
-        if part.is_some_and(Part::is_needed) {
+        if is_needed {
             self.see_to(member).await;
         }
     }
 
-    /// Waits until a member that was damaged has refused to start, and replaces it then. One that starts may not have
-    /// read what is damaged, and do so another time; one that has not until the end is counted on.
-    async fn see_to(&self, member: Address) {
+    /// Damages a member's disk now. Returns whether that has hit something that the member may need.
+    pub(super) fn hit(&self, member: Address, damage: Damage) -> bool {
         let world = &self.world;
-        let until = self.calm_from + OPERATOR_MAX;
-        while world.runs(member) || world.last_words(member).is_none() {
+        let part = world.disk(member).and_then(|disk| damage(&disk, &atlas(&disk, &world.files(member))));
+        part.inspect(|part| world.probe.count(part.name())).is_some_and(Part::is_needed)
+    }
+
+    /// Waits until a member that was damaged has repaired itself, or has refused to start; it is replaced then. One that starts
+    /// may not have read what is damaged, and do so another time. From some time on it is counted on in any case.
+    pub(super) async fn see_to(&self, member: Address) {
+        let world = &self.world;
+        let (repairs, until) = (world.integrity().repair, self.calm_from + OPERATOR_MAX);
+        let has_given_up = |words: &String| !repairs || BEYOND_REPAIR.iter().any(|part| words.contains(part));
+        let words = loop {
             if !world.excused().contains(&member) {
-                // Somebody else has replaced it meanwhile.
+                // It has repaired itself, or somebody else has replaced it.
                 return;
             }
-            if world.host.now() >= until {
+            match world.last_words(member).filter(|_| !world.runs(member)) {
+                Some(words) if has_given_up(&words) => break words,
+                Some(words) if !OTHER_FAULTS.iter().any(|part| words.contains(part)) => {
+                    // With two voters left, the other one is no majority.
+                    if world.voters().len() < 3 {
+                        break words;
+                    }
+                    return world
+                        .fail(format!("repair/stopped: member {member} does not repair itself: {words}"));
+                }
+                Some(_) | None => {}
+            }
+            if world.host.now() >= if repairs { self.calm_from + REPAIRED_WITHIN } else { until } {
                 if world.handle(member).is_some() {
                     world.probe.count("damage that cost nothing");
+                }
+                if world.handle(member).is_some() || repairs {
                     world.forgive(member);
                 }
                 return;
             }
             world.host.sleep(LOOK_EVERY).await;
-        }
-        let Some(words) = world.last_words(member).filter(|_| world.excused().contains(&member)) else {
-            return;
         };
         world.probe.count("member stopped by damage");
-        world.fail_if(unclear(member, &words));
+        world.fail_if(unclear(member, &words).filter(|_| !words.contains(BEYOND_REPAIR[1])));
         while world.host.now() < until && world.excused().contains(&member) && !world.runs(member) {
             self.alone(member, self.replace(member, true, 0)).await;
             world.host.sleep(REPLACE_EVERY).await;

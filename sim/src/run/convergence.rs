@@ -44,6 +44,7 @@ fn undone<H: Host>(world: &World<H>, member: Address, written: Revision) -> Opti
     unpublished(&handle, world.started_with(member)?)
         .or_else(|| uncompacted(world, &handle, written))
         .or_else(|| untidy(world, member, &handle))
+        .or_else(|| world.unchecked(member, handle.members().len() > 1))
 }
 
 fn unpublished<H: Host>(handle: &SimHandle<H>, options: MemberOptions) -> Option<String> {

@@ -283,7 +283,7 @@ fn heal<H: Host>(world: &World<H>) {
 }
 
 /// The last thing that happens: all hashes say that one member's state is another than that of the others, who are a
-/// quorum. It is this one that is accused, also if it leads.
+/// quorum. It is this one that repairs itself, or is accused if repairs are off; also if it leads.
 async fn one_is_apart<H: Host>(world: &World<H>, plan: &Plan) {
     let serve: Vec<Address> =
         votes_and_serves(world).into_iter().filter(|member| world.handle(*member).is_some()).collect();
@@ -301,11 +301,19 @@ async fn one_is_apart<H: Host>(world: &World<H>, plan: &Plan) {
         history.settings.calm_nodes.clear();
         history.applied.iter().map(|applied| applied.index).max().unwrap_or(0)
     });
+    let repairs = || serve.iter().map(|member| world.repairs(*member));
+    let before: Vec<u64> = repairs().collect();
     world.net.set_apart(apart, beyond);
     let client = Client::new(world.clone(), 905, PATIENCE).as_root();
     let put = pb::PutRequest { key: "apart".into(), ..Default::default() };
     client.call(serve[0], put).await;
     world.until(world.host.now() + CALM).await;
+    if world.integrity().repair {
+        world.until(world.host.now() + SETTLE).await;
+        let repaired = serve.iter().zip(repairs().zip(before)).filter(|(_, (now, before))| now > before);
+        let repaired: Vec<u64> = repaired.filter_map(|(member, _)| Some(world.id(*member)?.0)).collect();
+        return world.fail_if(world.id(apart).and_then(|id| check::state_hash::blame(id.0, &repaired)));
+    }
     for member in serve {
         let Outcome::Ok(Reply::Alarm(told)) = client.call(member, pb::AlarmRequest::default()).await else {
             continue;

@@ -204,6 +204,32 @@ fn what_was_promised_is_durable() {
 }
 
 #[test]
+fn a_repair_covers_what_a_leader_may_rely_on() {
+    let repaired =
+        |term, last| Boot { forgets: true, base: last, log: Vec::new(), ..boot(30, 2, term, 2, last) };
+    let mut tale = elected();
+    said(
+        &mut tale,
+        vec![(20, 1, 2, 2, append(log(2, 1), &[(2, 8)])), (21, 2, 1, 2, Fact::AppendAccepted { matched: 2 })],
+    );
+    let with = |tale: &Tale, boot: Boot, later: Vec<_>| {
+        let mut tale = tale.clone();
+        tale.history.boots.push(boot);
+        said(&mut tale, later);
+        tale
+    };
+    let vote = |at, to, term| (at, 2, to, term, Fact::VoteReply { pre: false, granted: true });
+    right(&with(&tale, repaired(2, log(2, 3)), vec![]));
+    wrong(&with(&tale, repaired(2, log(2, 1)), vec![]), "raft/repaired", "had acknowledged 2");
+    wrong(&with(&tale, repaired(2, log(2, 3)), vec![vote(31, 3, 2)]), "raft/one-vote", "in term 2");
+    // It may forget a vote in an election that is lost.
+    said(&mut tale, vec![vote(22, 3, 5)]);
+    right(&with(&tale, repaired(2, log(2, 3)), vec![vote(31, 1, 5)]));
+    let won = vec![(31, 3, 1, 5, Fact::Heartbeat { commit: 0, state_hash: None })];
+    wrong(&with(&tale, repaired(2, log(2, 3)), won), "raft/repaired", "the leader of term 5 has its promise");
+}
+
+#[test]
 fn states_are_equal() {
     let mut tale = elected();
     for applied in &mut tale.history.applied {

@@ -1,4 +1,4 @@
-//! Disks that do not give back what was written: members say so and are replaced, and the cluster keeps everything.
+//! Disks that do not give back what was written: members repair themselves, or say so and are replaced, and the cluster keeps everything.
 
 use std::collections::BTreeMap;
 
@@ -32,20 +32,28 @@ fn total(seeds: u64, fault: impl Fn(u64) -> Fault + Copy) -> BTreeMap<String, u6
 
 const DOWN: u64 = 100_000;
 
-#[test]
-fn rot_stops_a_member_and_costs_the_cluster_nothing() {
-    let all = total(6, |n| Fault::Rot {
-        who: Who::At(1 + (n % 3) as u32),
-        file: n,
-        offset: n * 977,
-        mask: 1 << (n % 8),
-        down: DOWN,
-    });
-    for what in
-        ["damage in the log", "damage behind the log", "member stopped by damage", "damaged member replaced"]
-    {
-        assert!(all.get(what).is_some_and(|count| *count > 0), "{what}: {all:?}");
+fn assert_seen(all: &BTreeMap<String, u64>, expected: &[&str]) {
+    for what in expected {
+        assert!(all.get(*what).is_some_and(|count| *count > 0), "{what}: {all:?}");
     }
+}
+
+fn rot(n: u64, offset: u64) -> Fault {
+    Fault::Rot { who: Who::At(1 + (n % 3) as u32), file: n, offset, mask: 1 << (n % 8), down: DOWN }
+}
+
+#[test]
+fn rot_is_repaired_or_stops_a_member_and_costs_the_cluster_nothing() {
+    let all = total(6, |n| rot(n, n * 977));
+    assert_seen(&all, &["damage in the log", "damage behind the log", "member repaired"]);
+    assert_seen(&all, &["member stopped by damage", "damaged member replaced"]);
+}
+
+#[test]
+fn the_scrubber_finds_what_no_start_sees() {
+    let all = total(4, |n| rot(2 * n, ((3 + n % 5) << 16) + n * 977));
+    assert_seen(&all, &["wrong row", "unreadable tables", "damage while its member runs", "state hash lost"]);
+    assert!(all["member stopped for a repair"] >= all["wrong row"] + all["unreadable tables"], "{all:?}");
 }
 
 #[test]
@@ -56,14 +64,13 @@ fn a_misdirected_write_is_noticed_at_both_ends() {
         to: n * 17 + 1,
         down: DOWN,
     });
-    let stopped = all.get("member stopped by damage").copied().unwrap_or(0);
-    assert!(stopped > 4 && all.get("damage in the log").is_some_and(|count| *count >= stopped), "{all:?}");
+    let count = |what| all.get(what).copied().unwrap_or(0);
+    let noticed = count("member stopped by damage") + count("member repaired");
+    assert!(noticed > 4 && count("damage in the log") >= noticed, "{all:?}");
 }
 
 #[test]
-fn lost_tables_are_made_anew_or_their_member_is_replaced() {
+fn lost_tables_are_made_anew_or_fetched() {
     let all = total(6, |n| Fault::LoseTables { who: Who::At(1 + (n % 3) as u32), down: DOWN });
-    for what in ["damage to the tables", "damage that cost nothing"] {
-        assert!(all.get(what).is_some_and(|count| *count > 0), "{what}: {all:?}");
-    }
+    assert_seen(&all, &["damage to the tables", "damage that cost nothing"]);
 }

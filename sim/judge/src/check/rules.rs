@@ -122,6 +122,10 @@ const WORDS: &[(&str, &str)] = &[
         "A member persists votes and entries before it acknowledges them. Here a crash lost one.",
     ),
     (
+        "raft/repaired",
+        "A member that repairs itself takes part only when it can break no promise that it has forgotten. Here it could.",
+    ),
+    (
         "raft/synced",
         "A member acknowledges only what would survive a power loss at that moment. Here it was not synced yet.",
     ),
@@ -167,6 +171,10 @@ const WORDS: &[(&str, &str)] = &[
         "Reads are scheduled fairly among clients. Here one client waited for all of another's reads.",
     ),
     ("liveness", "When all faults are over, the cluster answers again within a bound. Here it did not."),
+    (
+        "repair",
+        "A member with damaged data repairs itself from the others, and no other member does. Here that was not so.",
+    ),
     ("panic", "A member's process never panics, whatever peers, clients and disks do to it. Here it did."),
     (
         "member ended by itself",

@@ -307,6 +307,11 @@ impl Boot {
         self
     }
 
+    /// Whether it comes from a repair: it has forgotten its log, begins with a snapshot, and has used its vote.
+    pub fn is_repaired(&self) -> bool {
+        self.forgets && self.vote == self.node && self.base == self.last && self.base.index > 0
+    }
+
     /// The term that the recovered log has at `index`; none if it does not reach there, or has it behind its base.
     pub fn term_at(&self, index: u64) -> Option<u64> {
         if index == self.base.index {

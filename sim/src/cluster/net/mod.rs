@@ -10,6 +10,7 @@
 //! Left out: HTTP, streams and their queues, which `tests/server/peer` tries on real sockets.
 
 mod bulk;
+mod calls;
 mod peers;
 
 use std::{
@@ -21,13 +22,14 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
+use bytes::Bytes;
 use kontiki::{
     error::Refusal,
     membership::Member,
     raft::{Body, Message},
     runtime::{Local, PeerAnswer, PeerEvent, Question},
     storage::MemDisk,
-    types::{ClusterId, NodeId},
+    types::{ClusterId, NodeId, Revision},
     wire,
 };
 use tokio::sync::{mpsc, oneshot};
@@ -52,7 +54,18 @@ pub trait Served: Send + Sync {
     fn answer(&self, question: Question) -> Answering;
     /// Its cluster and who is in it.
     fn cluster(&self) -> (ClusterId, Vec<Member>);
+    /// Answers a call about checks or repairs.
+    fn call(&self, _request: Bytes) -> Coming<Bytes> {
+        Box::pin(std::future::ready(None))
+    }
+    /// Its `HashKV`, and the revision that it has compacted to.
+    fn hash_kv(&self, _at: Revision) -> Coming<(u32, Revision)> {
+        Box::pin(std::future::ready(None))
+    }
 }
+
+/// A response on its way, if there is one.
+pub type Coming<T> = Pin<Box<dyn Future<Output = Option<T>> + Send>>;
 
 /// An answer on its way.
 pub type Answering = Pin<Box<dyn Future<Output = Result<PeerAnswer, Refusal>> + Send>>;
@@ -420,6 +433,11 @@ impl<H: Host> Net<H> {
     /// All hashes of states beyond an index say from now on that this member's is another than that of the others.
     pub fn set_apart(&self, member: Address, beyond: u64) {
         self.lock().apart = Some((member, beyond));
+    }
+
+    /// A member that was set apart has stopped for a repair, so its hashes are told as they are again.
+    pub(crate) fn end_apart(&self, member: Address) {
+        self.lock().apart.take_if(|(apart, _)| *apart == member);
     }
 
     fn as_told(&self, from: Address, to: Address, mut message: Message) -> Message {

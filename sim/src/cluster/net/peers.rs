@@ -7,7 +7,7 @@ use kontiki::{
     raft::Message,
     runtime::{Clock, PeerAnswer, PeerEvent, PeerNet, Question},
     storage::{Disk, DiskFile, MemDisk, OpenMode},
-    types::{Instant, NodeId},
+    types::{Instant, NodeId, Revision},
     wire,
 };
 
@@ -106,6 +106,14 @@ impl<H: Host> PeerNet for SimPeers<H> {
             since = since.max(inner.healed.get(&ends).copied().unwrap_or(0));
         }
         Some(self.clock.at(since).min(self.clock.now()))
+    }
+
+    fn answers_calls(&self, _: NodeId) -> bool {
+        true
+    }
+
+    async fn hash_kv(&self, id: NodeId, at: Revision) -> Option<(u32, Revision)> {
+        self.net.hash_kv(self.me, self.address(id)?, at).await
     }
 
     async fn ask(&self, id: NodeId, question: Question) -> Option<Result<PeerAnswer, Refusal>> {

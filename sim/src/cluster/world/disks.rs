@@ -49,12 +49,12 @@ impl<H: Host> World<H> {
 
     /// Its disk is broken from now on: what becomes of it is no fault of the member.
     pub fn excuse(&self, address: Address) {
-        self.slot(address, |slot| (slot.excused, slot.forgets) = (true, true));
+        self.slot(address, |slot| (slot.excused, slot.forgets, slot.health.damaged) = (true, true, true));
     }
 
     /// Its disk is broken, such that it can tell: it may stop and refuse to start, but not go on as if it were whole.
     pub fn excuse_from_starting(&self, address: Address) {
-        self.slot(address, |slot| slot.excused = true);
+        self.slot(address, |slot| (slot.excused, slot.health.damaged) = (true, true));
     }
 
     /// Takes the tables away from a member that is down.

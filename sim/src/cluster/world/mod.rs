@@ -9,6 +9,7 @@ mod disks;
 mod ends;
 mod flags;
 mod notes;
+mod repairs;
 mod secrets;
 
 use std::{
@@ -16,17 +17,18 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
+use bytes::Bytes;
 use kontiki::{
     membership::Member,
     raft::Message,
     runtime::Question,
     server::{
         self, Exit, Handle,
-        api::{Api, MemberApi as _},
+        api::{Api, Connection, MemberApi as _},
         settings::MemberOptions,
     },
     storage::{MemBackend, MemDisk},
-    types::{ClusterId, NodeId},
+    types::{ClusterId, NodeId, Revision},
 };
 
 use tokio::sync::oneshot;
@@ -39,7 +41,7 @@ use super::{
     bucket::Bucket,
     clock::{SimClock, TRUE_RATE},
     moments::Moments,
-    net::{Answering, Net, Served},
+    net::{Answering, Coming, Net, Served},
     pace::Pace,
     probe::{Event, Probe},
     seams::SimRuntime,
@@ -129,6 +131,7 @@ struct Slot<H: Host> {
     stop: Option<oneshot::Sender<()>>,
     /// Why its last process ended by itself, if it did.
     last_words: Option<String>,
+    health: repairs::Health,
 }
 
 /// How a member's name is made from its address.
@@ -146,6 +149,18 @@ impl<H: Host> Served for Peer<H> {
 
     fn cluster(&self) -> (ClusterId, Vec<Member>) {
         (self.0.header().cluster, self.0.members_known())
+    }
+
+    fn call(&self, request: Bytes) -> Coming<Bytes> {
+        let handle = self.0.clone();
+        Box::pin(async move { Some(handle.answer_member(&request).await) })
+    }
+
+    fn hash_kv(&self, at: Revision) -> Coming<(u32, Revision)> {
+        let handle = self.0.clone();
+        Box::pin(async move {
+            handle.hash_kv(at, Connection::default()).await.ok().map(|hash| (hash.hash, hash.compacted))
+        })
     }
 }
 
@@ -229,6 +244,7 @@ impl<H: Host> World<H> {
             unmounted: false,
             given_up: false,
             last_words: None,
+            health: repairs::Health::default(),
         };
         self.lock().slots.insert(address, slot);
     }
@@ -415,7 +431,8 @@ impl<H: Host> World<H> {
                 stops.clone(),
                 read,
                 slot.pace.clone(),
-            );
+            )
+            .checked(self.integrity(), slot.health.flawed.clone());
             let runtime = SimRuntime {
                 host: self.host.clone(),
                 process,
@@ -435,6 +452,7 @@ impl<H: Host> World<H> {
         });
         if let Some((runtime, options)) = started.flatten() {
             self.probe.event(|| Event::Start { member: address });
+            self.note_repair(address);
             self.note_boot(address);
             let (world, process) = (self.clone(), runtime.process);
             self.host.spawn(process, Box::pin(async move { world.live(address, runtime, options).await }));
@@ -449,6 +467,7 @@ impl<H: Host> World<H> {
         };
         let handle = running.handle.clone();
         let id = handle.header().member;
+        self.note_repair(address);
         self.note_founders(address, &handle);
         self.net.serve(address, Arc::new(Peer(handle.clone())));
         let (stop, asked) = oneshot::channel();
@@ -466,12 +485,16 @@ impl<H: Host> World<H> {
             self.host.serve(process, address, api);
         }
         self.host.spawn(process, Box::pin(async move { watching.watch_leader(address, handle).await }));
+        let may_serve = running.may_serve();
+        self.host.spawn(process, Box::pin(may_serve));
         let exit = tokio::select! {
             biased;
             exit = running.exit() => exit,
             Ok(()) = asked => return self.stop_cleanly(address, running).await,
         };
+        let awaits_repair = exit.awaits_repair();
         match exit {
+            Exit::Fault(fault) if awaits_repair => self.restart_for_repair(address, fault.to_string()),
             Exit::Removed => {
                 let wrong = self.record(|history| check::members::removed(history, address, id.0));
                 self.fail_if(wrong);
@@ -519,6 +542,7 @@ impl<H: Host> World<H> {
             slot.incarnation = 0;
             slot.excused = false;
             slot.forgets = false;
+            slot.health = repairs::Health::default();
             slot.given_up = false;
         });
     }

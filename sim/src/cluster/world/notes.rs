@@ -16,7 +16,7 @@ use kontiki::{
     wire::etcdserverpb as pb,
 };
 
-use super::{DATA, SimHandle, Slot, State, World};
+use super::{DATA, SimHandle, Slot, State, World, repairs};
 use crate::{
     base::{lock::lock, units::Address},
     check,
@@ -125,11 +125,11 @@ impl<H: Host> World<H> {
 }
 
 /// What a start would recover from a disk.
-fn recover(disk: MemDisk, tables: &MemBackend, segment_bytes: u64) -> Option<Boot> {
+pub(super) fn recover(disk: MemDisk, tables: &MemBackend, segment_bytes: u64) -> Option<Boot> {
     let dir = Path::new(DATA).join("member/wal");
     // A founder that waits has promised nothing with what is on this disk.
     let waits = disk.exists(&Path::new(DATA).join("member/kontiki-founding")).unwrap_or(false);
-    if waits || !wal::exists(&disk, &dir).unwrap_or(false) {
+    if waits || repairs::is_under_repair(&disk) || !wal::exists(&disk, &dir).unwrap_or(false) {
         return None;
     }
     let index = tables.get(Table::Meta, b"consistent_index").ok().flatten();

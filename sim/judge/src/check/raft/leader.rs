@@ -169,7 +169,7 @@ pub(super) fn keeps(history: &History, found: &mut Found) {
     let mut boots = history.boots.iter().peekable();
     for message in &history.messages {
         while let Some(boot) = boots.next_if(|boot| boot.at <= message.at) {
-            if boot.forgets {
+            if boot.forgets && !boot.is_repaired() {
                 matched.retain(|(node, _), _| *node != boot.node);
             }
         }

@@ -10,6 +10,8 @@
 //! - `monotonic`: a member's term and applied index never go back, but for what a restart replays.
 //! - `durable`: what a member acknowledged or voted before its process ended, it finds when it comes back, unless a later
 //!   leader may have cut it off.
+//! - `repaired`: a member that has replaced its log holds all that it acknowledged to the leader of its term, and has promised
+//!   nothing to a later leader.
 //! - `own-term`: a leader commits nothing by counting before an entry of its own term (section 5.4.2).
 //! - `keeps`: what a member has acknowledged to a leader it does not refuse that leader later.
 //! - `told`: a heartbeat tells nobody of more than it has acknowledged to that leader.
@@ -44,9 +46,18 @@ fn one_leader(history: &History, found: &mut Found) {
 
 fn one_vote(history: &History, found: &mut Found) {
     let mut votes: BTreeMap<(u64, u64), u64> = BTreeMap::new();
-    let forgets: BTreeSet<u64> =
-        history.boots.iter().filter(|boot| boot.forgets).map(|boot| boot.node).collect();
+    let forgets: BTreeSet<u64> = history
+        .boots
+        .iter()
+        .filter(|boot| boot.forgets && !boot.is_repaired())
+        .map(|boot| boot.node)
+        .collect();
+    let mut repairs = history.boots.iter().filter(|boot| boot.is_repaired()).peekable();
     for message in &history.messages {
+        while let Some(boot) = repairs.next_if(|boot| boot.at <= message.at) {
+            // `repaired` checks that these elections are lost.
+            votes.retain(|(node, term), _| *node != boot.node || *term <= boot.term);
+        }
         let candidate = match message.fact {
             Fact::VoteReply { pre: false, granted: true } => message.to,
             Fact::Vote { pre: false, .. } => message.from,
@@ -304,6 +315,22 @@ fn keeps(boot: &Boot, promise: &Promise, sent: &Sent) -> Option<String> {
     }
 }
 
+/// What a repaired member comes back with covers each promise that anybody can still rely on.
+fn repaired(boot: &Boot, promise: &Promise, history: &History) -> Option<String> {
+    let (node, term) = (boot.node, promise.term);
+    let has_won = |sent: &MessageFact| (sent.from, sent.term) == (promise.vote, term) && leads(&sent.fact);
+    let held = promise.applied.max(if term == boot.term { promise.matched } else { 0 });
+    if boot.last.index < held {
+        return Some(format!(
+            "{node:x} is repaired up to index {}, and had acknowledged {held}",
+            boot.last.index
+        ));
+    }
+    (term > boot.term && (promise.matched > 0 || history.messages.iter().any(has_won))).then(|| {
+        format!("{node:x} is repaired in term {}, and the leader of term {term} has its promise", boot.term)
+    })
+}
+
 fn durable(history: &History, found: &mut Found) {
     let mut promises: BTreeMap<u64, Promise> = BTreeMap::new();
     let mut sent = Sent::new();
@@ -316,6 +343,11 @@ fn durable(history: &History, found: &mut Found) {
         while let Some(applied) = applied.next_if(|applied| applied.at <= boot.at) {
             let promise = promises.entry(applied.node).or_default();
             promise.applied = promise.applied.max(applied.index);
+        }
+        if boot.is_repaired()
+            && let Some(text) = promises.get(&boot.node).and_then(|promise| repaired(boot, promise, history))
+        {
+            found.tell("raft/repaired", boot.at, text);
         }
         if boot.forgets {
             promises.remove(&boot.node);

@@ -1,0 +1,64 @@
+//! The requests with which members check each other's data, and repair their own.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use kontiki::types::Revision;
+use tokio::sync::oneshot;
+
+use super::{ANSWER_MAX, Coming, Net, Served};
+use crate::{
+    base::units::{Address, Micros, place_of},
+    drivers::host::{Host, Process},
+};
+
+impl<H: Host> Net<H> {
+    /// What `Runtime::call_member` does.
+    pub(crate) async fn call_member(
+        &self,
+        from: Address,
+        urls: &[String],
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, String> {
+        let place = urls.iter().find_map(|url| place_of(url)).filter(|(to, port)| self.listens(*to, *port));
+        let (to, _) = place.ok_or("connection refused")?;
+        let answer =
+            self.request(from, to, timeout.as_micros() as Micros, move |served| served.call(request)).await;
+        answer.ok_or_else(|| "no response".into())
+    }
+
+    pub(super) async fn hash_kv(&self, from: Address, to: Address, at: Revision) -> Option<(u32, Revision)> {
+        self.request(from, to, ANSWER_MAX, move |served| served.hash_kv(at)).await
+    }
+
+    /// One request and its response. A request that its sender has given up on may still arrive.
+    async fn request<T: Send + 'static>(
+        &self,
+        from: Address,
+        to: Address,
+        timeout: Micros,
+        ask: impl FnOnce(Arc<dyn Served>) -> Coming<T> + Send + 'static,
+    ) -> Option<T> {
+        let (reply, answered) = oneshot::channel();
+        let net = self.clone();
+        let exchange = async move {
+            // A connection makes up for a lost packet, so only a cut link loses a request.
+            let there = net.link(from, to);
+            net.travel(net.delay(there)).await;
+            let found =
+                net.lock().endpoints.get(&to).and_then(|end| Some((end.process, end.served.clone()?)));
+            let Some((process, served)) = found.filter(|_| !there.cut) else { return };
+            let (inside, answering) = oneshot::channel();
+            net.host.spawn(process, Box::pin(async move { drop(inside.send(ask(served).await)) }));
+            let Ok(Some(answer)) = answering.await else { return };
+            let back = net.link(to, from);
+            net.travel(net.delay(back)).await;
+            if !back.cut {
+                drop(reply.send(answer));
+            }
+        };
+        self.host.spawn(Process::WORLD, Box::pin(exchange));
+        tokio::select! { biased; answer = answered => answer.ok(), () = self.host.sleep(timeout) => None }
+    }
+}

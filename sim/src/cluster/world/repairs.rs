@@ -1,0 +1,144 @@
+//! Checks and repairs: how members are set up for them, what is wrong with each member's data, and what a repair has left.
+
+use std::{path::Path, time::Duration};
+
+use kontiki::{
+    runtime::IntegrityOptions,
+    storage::{Backend as _, Disk as _, MemDisk},
+    table::{Batch, Table, Tables as _},
+};
+
+use super::{DATA, End, World, notes};
+use crate::{
+    base::{rng::Rng, units::Address},
+    cluster::{
+        flaw::{self, Flaw, Flawed},
+        probe::Event,
+    },
+    drivers::host::Host,
+};
+
+/// The rows with a state hash.
+const HASH_ROWS: [&[u8]; 2] = [b"kontiki_state_hash", b"kontiki_restarted_hash"];
+
+/// What is known of one member's data.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Health {
+    pub flawed: Flawed,
+    /// Whether its disk has had a fault since its last repair. No other member may repair itself.
+    pub damaged: bool,
+    has_faulty_disk: bool,
+    repairs: u64,
+}
+
+/// Whether a repair has begun on this disk. Its files hold no promise then.
+pub(super) fn is_under_repair(disk: &MemDisk) -> bool {
+    disk.exists(&Path::new(DATA).join("member/repairing.json")).unwrap_or(false)
+}
+
+/// How many repairs a member has finished, by its own ledger.
+fn finished(disk: &MemDisk) -> Option<u64> {
+    let ledger = disk.contents(&Path::new(DATA).join("member/repairs.json")).ok()?;
+    let ledger: serde_json::Value = serde_json::from_slice(&ledger).ok()?;
+    ledger["repairs"].as_u64().filter(|_| !is_under_repair(disk))
+}
+
+impl<H: Host> World<H> {
+    /// How all members check their data. It is drawn from the seed, and is not part of the plan.
+    pub(crate) fn integrity(&self) -> IntegrityOptions {
+        let (rng, mut options) = (Rng::of(self.seed, "integrity"), IntegrityOptions::default());
+        options.repair = rng.chance(850_000);
+        options.repair_window = Duration::from_secs(5);
+        if rng.chance(700_000) {
+            options.check_interval = Duration::from_millis(rng.log_between(1_000, 6_000));
+        }
+        if rng.chance(500_000) {
+            options.scrub_bytes_per_second = rng.log_between(1 << 20, 32 << 20);
+        }
+        options.initial_check = rng.chance(200_000);
+        options.compact_check = rng.chance(300_000);
+        options.compact_check_interval = Duration::from_millis(rng.log_between(500, 10_000));
+        options
+    }
+
+    /// As the binary does, which replaces its process.
+    pub(super) fn restart_for_repair(&self, address: Address, why: String) {
+        if self.slot(address, |slot| slot.health.damaged) == Some(false) {
+            self.fail(format!("repair/needless: member {address} has sound data, and stops: {why}"));
+        }
+        self.probe.count("member stopped for a repair");
+        self.probe.event(|| Event::Exit { member: address, why });
+        self.net.end_apart(address);
+        self.clear(address, Some(End::Kill));
+        self.start(address);
+    }
+
+    /// Notes what a repair has left, if the member has finished one since the last call.
+    pub(super) fn note_repair(&self, address: Address) {
+        let repaired = self.slot(address, |slot| {
+            slot.health.repairs = finished(&slot.disk).filter(|repairs| *repairs > slot.health.repairs)?;
+            // The member may hold the locks of its WAL.
+            let disk = slot.disk.fork();
+            disk.disown();
+            disk.heal();
+            // An injected fault of the disk may still be pending.
+            slot.excused &= slot.health.has_faulty_disk || slot.forgets;
+            let needless = !std::mem::replace(&mut slot.health.damaged, slot.excused);
+            Some((disk, slot.tables.crash(usize::MAX), slot.incarnation, needless))
+        });
+        let Some((disk, tables, incarnation, needless)) = repaired.flatten() else { return };
+        self.probe.count("member repaired");
+        self.probe.event(|| Event::Fault { member: address, text: "it has repaired itself".into() });
+        if needless {
+            self.fail(format!("repair/needless: member {address} had sound data, and has replaced them"));
+        }
+        let Some(mut boot) = notes::recover(disk, &tables, self.knobs.segment_bytes) else {
+            return self.fail(format!(
+                "repair/promises: the log of member {address} can't be read after its repair"
+            ));
+        };
+        (boot.at, boot.incarnation, boot.forgets) = (self.time(), incarnation, true);
+        if !boot.is_repaired() {
+            self.fail(format!(
+                "repair/promises: member {address} is repaired, and may vote again in term {}",
+                boot.term
+            ));
+        }
+        self.record(|history| history.boots.push(boot));
+    }
+
+    /// How often the member at an address has repaired itself.
+    pub(crate) fn repairs(&self, address: Address) -> u64 {
+        self.slot(address, |slot| slot.health.repairs).unwrap_or(0)
+    }
+
+    /// Whether its disk fails on purpose now. A repair does not end that excuse.
+    pub(crate) fn set_faulty_disk(&self, address: Address, faulty: bool) {
+        self.slot(address, |slot| slot.health.has_faulty_disk = faulty);
+    }
+
+    pub(crate) fn set_flaw(&self, address: Address, flaw: Flaw) {
+        self.slot(address, |slot| slot.health.flawed.set(Some(flaw)));
+    }
+
+    /// Leaves the tables of a member that is down as a takeover of etcd's does: without a state hash.
+    pub(crate) fn lose_state_hash(&self, address: Address) {
+        let mut batch = Batch::default();
+        HASH_ROWS.into_iter().for_each(|row| batch.delete(Table::Meta, row));
+        self.slot(address, |slot| slot.tables.write(batch).and_then(|()| slot.tables.flush()));
+    }
+
+    /// What is wrong with a member's tables that checks should have put right.
+    pub(crate) fn unchecked(&self, address: Address, has_peers: bool) -> Option<String> {
+        let (tables, flaw) =
+            self.slot(address, |slot| (slot.tables.crash(usize::MAX), slot.health.flawed.get()))?;
+        let has_hash =
+            HASH_ROWS.iter().any(|row| tables.get(Table::Meta, row).is_ok_and(|row| row.is_some()));
+        match flaw {
+            _ if flaw::has_spread_to(&tables) => Some("has copied another member's wrong row".into()),
+            _ if !has_peers => None,
+            Some(flaw) if self.voters().len() > 2 => Some(format!("still has tables with a flaw: {flaw:?}")),
+            Some(_) | None => (!has_hash).then(|| "still has no state hash".into()),
+        }
+    }
+}

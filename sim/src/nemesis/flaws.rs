@@ -1,0 +1,53 @@
+//! Damage that no start sees, and that the scrubber has to find: in the log or the tables of a member that runs. And tables
+//! without a state hash, as etcd leaves them.
+
+use std::time::Duration;
+
+use super::{Nemesis, rot};
+use crate::{
+    base::units::{Address, Micros},
+    cluster::{flaw::Flaw, world::End},
+    drivers::host::Host,
+};
+
+impl<H: Host> Nemesis<H> {
+    /// Carries out `Fault::Rot`. The upper bits of its offset choose what rots, and when.
+    pub(super) async fn rot(&self, member: Address, (file, offset, mask): (u64, u64, u8), down: Micros) {
+        let (world, options) = (&self.world, self.world.integrity());
+        // With the default pause between checks, the repair would fall into the liveness phase.
+        let is_checked = options.repair && options.check_interval != Duration::ZERO;
+        let damage = rot::rot(file, offset, mask);
+        let flaw = match (offset >> 16) % 8 {
+            3 => return self.lose_state_hash(member, down).await,
+            4 | 5 if is_checked => Some(Flaw::WrongRow),
+            6 if is_checked => Some(Flaw::Unreadable),
+            7 if is_checked => None,
+            _ => return self.damage(member, damage, down).await,
+        };
+        if world.excused().contains(&member) || world.handle(member).is_none() || !self.may_lose(member) {
+            return;
+        }
+        match flaw {
+            Some(flaw) => {
+                world.probe.count(if flaw == Flaw::WrongRow { "wrong row" } else { "unreadable tables" });
+                world.set_flaw(member, flaw);
+            }
+            None if self.hit(member, damage) => world.probe.count("damage while its member runs"),
+            None => return,
+        }
+        world.excuse_from_starting(member);
+        self.see_to(member).await;
+    }
+
+    async fn lose_state_hash(&self, member: Address, down: Micros) {
+        let world = &self.world;
+        if world.handle(member).is_none() {
+            return;
+        }
+        world.crash(member, End::Kill);
+        world.probe.count("state hash lost");
+        world.lose_state_hash(member);
+        self.wait(down).await;
+        world.start(member);
+    }
+}
