@@ -20,14 +20,13 @@ use super::{
 };
 use crate::{
     error::Fault,
-    runtime::Runtime as _,
     server::{
         api::{Grpc, Spans},
         discovery, gateway,
         member::{Exit, Handle, Running},
         net::{Secure, Tls, http2::Respond},
         peer,
-        settings::{Config, Extensions, SetLevel, config::InitialState},
+        settings::{Config, Extensions, MemberOptions, SetLevel, config::InitialState},
     },
     storage::{Disk, OsDisk, Paths, SyncOption},
 };
@@ -98,17 +97,10 @@ impl Server {
     ) -> Result<Self, Fault> {
         let Host { sockets, connections, set_level, threads, spans } = host;
         let tls = Transport::prepare(&config)?;
-        let memory = memory_budget(&extensions);
-        let archive = archive_store::of_member(&config, &extensions)?;
-        let runtime =
-            production(&config, &tls).with_threads(threads).with_memory(memory).with_archive(archive);
-        let runtime = runtime.with_integrity(integrity_options(&config, &extensions));
-        find_initial_members(&mut config, &runtime.disk(), &tls.peers).await?;
+        let (runtime, options) = prepare(&mut config, &extensions, &tls, threads).await?;
         let config = &config;
-        let options = member_options(config, memory)?;
-        takeover::at_start_extended(config, &extensions, &tls.peers).await?;
         let (stop, stopped) = watch::channel(false);
-        let running = repairing::start(runtime.clone(), options, &sockets, &tls, connections).await?;
+        let running = repairing::start(runtime, options, &sockets, &tls, connections).await?;
         let running = v2_deprecation::enforce(running, extensions.v2.stage(config), stopped.clone()).await?;
         let listeners = JoinSet::new();
         let mut server = Self { running, listeners, stop, clients: None, spans: spans.clone() };
@@ -120,7 +112,6 @@ impl Server {
 
         let grpc = Grpc::with_spans(handle.clone(), spans);
         handle.feed_memory_metrics(&grpc.budget());
-        handle.feed_backup_metrics();
         let gateway = config
             .enable_grpc_gateway
             .then(|| gateway::router(handle.clone(), grpc.clone(), handle.metrics()));
@@ -267,10 +258,24 @@ fn start_features(config: &Config) -> Result<Option<Arc<Spans>>, Fault> {
     spans.map_err(|why| Fault::Refused(format!("--distributed-tracing-address: {why}")))
 }
 
-fn production(config: &Config, tls: &Transport) -> Production {
+/// Does what comes before the member's start: finds the initial members, and takes etcd's directory over.
+async fn prepare(
+    config: &mut Config,
+    extensions: &Extensions,
+    tls: &Transport,
+    threads: Arc<Threads>,
+) -> Result<(Production, MemberOptions), Fault> {
     let election = Duration::from_millis(config.election_ms);
-    let disk = SyncOption::new(OsDisk, !config.unsafe_no_fsync);
-    Production::new(election, config.extensive_metrics, Arc::clone(&tls.peers), disk)
+    let (disk, memory) = (SyncOption::new(OsDisk, !config.unsafe_no_fsync), memory_budget(extensions));
+    let runtime = Production::new(election, config.extensive_metrics, Arc::clone(&tls.peers), disk)
+        .with_threads(threads)
+        .with_memory(memory)
+        .with_archive(archive_store::of_member(config, extensions)?)
+        .with_integrity(integrity_options(config, extensions));
+    find_initial_members(config, &disk, &tls.peers).await?;
+    let options = member_options(config, memory)?;
+    takeover::at_start_extended(config, extensions, &tls.peers).await?;
+    Ok((runtime, options))
 }
 
 fn peer_routes(handle: &Handle<Production>, hooks: Option<&dyn Hooks>) -> Result<Router, Fault> {
@@ -281,6 +286,7 @@ fn peer_routes(handle: &Handle<Production>, hooks: Option<&dyn Hooks>) -> Result
 fn start_metrics(handle: &Handle<Production>, config: &Config) {
     handle.feed_metrics();
     handle.feed_integrity_metrics();
+    handle.feed_backup_metrics();
     for (name, stage, on) in config.gates.all() {
         handle.metrics().server.feature_enabled.with_label_values(&[name, stage]).set(on.into());
     }
