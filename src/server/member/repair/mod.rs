@@ -213,6 +213,7 @@ fn replace<R: Runtime>(
     let (disk, Fetched { identity, source, term, snapshot }) = (runtime.disk(), fetched);
     let (index, now) = (snapshot.meta.last.index, runtime.clock().unix_millis() / 1000);
     let evidence = damage.move_aside(&disk, paths)?;
+    files::keep_notes(&disk, paths, &evidence);
     files::keep_body(&disk, paths, index)?;
     snapshot_file::write_snapshot(&disk, &paths.snap, snapshot)?;
     let mut wal = Wal::create(disk.clone(), &paths.wal, *identity, boot::wal_options(options))?;
