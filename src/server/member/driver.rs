@@ -404,10 +404,11 @@ impl<R: Runtime> Core<R> {
 
     /// The state hash of `member` differs. If a quorum outvotes it, the member decides itself between a repair and an alarm.
     fn alarm(&mut self, term: Term, member: NodeId) {
-        if let Some(index) = self.node.outvoted_at(member)
-            && (member == self.shared.me || self.shared.peers.answers_calls(member))
-        {
-            return self.shared.integrity.note_outvoted(member, index);
+        let Shared { me, peers, integrity, .. } = &*self.shared;
+        // A leader proposes its own alarm at once: it hands over with the next tick, and takes no proposal then.
+        let decides = if member == *me { self.shared.can_be_repaired() } else { peers.answers_calls(member) };
+        if let Some(index) = self.node.outvoted_at(member).filter(|_| decides) {
+            return integrity.note_outvoted(member, index);
         }
         let alarm = Alarm { member, kind: AlarmKind::Corrupt };
         if self.shared.facts.view().alarms.contains(&alarm) {

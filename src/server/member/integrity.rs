@@ -58,6 +58,8 @@ pub(crate) struct Integrity<R: Runtime> {
     pub(super) pool: BlockingPool,
     /// Wakes the scrubber.
     pub(super) wake: Notify,
+    /// Wakes the task that acts on [`Findings::outvoted`].
+    pub(super) outvoted: Notify,
     /// The index of the newest check that was applied.
     pub(super) newest: watch::Sender<Index>,
     /// Whether the member has a state hash.
@@ -74,7 +76,7 @@ pub(super) struct Findings<R: Runtime> {
     pub offers: BTreeMap<NodeId, (Offer<R>, Instant)>,
     /// The damage that the last pass has found.
     pub damage: Option<String>,
-    /// Members whose state hash is not a quorum's, and where, until the scrubber acts on it.
+    /// Members whose state hash is not a quorum's, and where, until that is acted on.
     pub outvoted: BTreeMap<NodeId, Index>,
     /// The index that the tables had when they were opened. What is said of earlier ones is not about them.
     pub opened_at: Index,
@@ -100,6 +102,7 @@ impl<R: Runtime> Integrity<R> {
             options: runtime.integrity(),
             pool: BlockingPool::start(runtime, "scrubber", 1, JOBS_MAX),
             wake: Notify::new(),
+            outvoted: Notify::new(),
             newest: watch::Sender::new(Index(0)),
             hash_known: AtomicBool::new(hash_known),
             findings: Mutex::new(findings),
@@ -151,7 +154,7 @@ impl<R: Runtime> Integrity<R> {
     /// The state hash of `member` at `index` is not a quorum's.
     pub(super) fn note_outvoted(&self, member: NodeId, index: Index) {
         self.findings().outvoted.insert(member, Index(index.0 & !RESTARTED));
-        self.wake.notify_one();
+        self.outvoted.notify_one();
     }
 
     /// The fault that is reported next does not lead to a repair.

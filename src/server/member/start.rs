@@ -75,7 +75,7 @@ impl<R: Runtime> Running<R> {
         if !self.leaving {
             match self.exits.recv().await {
                 Some(Exit::Removed) => self.leaving = true,
-                other => return self.handle.prepare_repair(other.unwrap_or(Exit::Stopped)),
+                other => return self.handle.shared.prepare_repair(other.unwrap_or(Exit::Stopped)),
             }
         }
         let shared = &self.handle.shared;
@@ -311,6 +311,7 @@ fn start_background_tasks<R: Runtime>(handle: &Handle<R>, is_new: bool) -> Vec<T
         Task::start(runtime, background::compact(handle.shared.clone())),
         Task::start(runtime, v2_api::expire(handle.clone())),
         Task::start(runtime, scrubber::run(handle.clone(), is_new)),
+        Task::start(runtime, scrubber::act_on_state_hashes(handle.clone())),
         Task::start(runtime, scrubber::after_compactions(handle.clone())),
     ]
 }

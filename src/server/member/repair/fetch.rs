@@ -10,7 +10,6 @@ use super::{
         bootstrap,
         calls::{Call, Cursor, QUICK, Request, Response},
     },
-    REMOVED,
     files::{self, Damage},
     identify::others_are_a_quorum,
 };
@@ -24,6 +23,9 @@ use crate::{
     storage::{Disk as _, DiskFile as _, FramesWriter, Paths, snapshot_body, snapshot_file, wal::Identity},
     types::{Index, NodeId, Term},
 };
+
+/// The text of the fault of a member that was removed while it was down, after its id.
+pub(in super::super) const REMOVED: &str = "was removed from the cluster before it could repair itself";
 
 /// How long a source may take for rows.
 const ROWS_MAX: Duration = Duration::from_secs(60);

@@ -32,12 +32,13 @@ mod identify;
 
 use std::time::Duration;
 
+pub(super) use self::fetch::REMOVED;
 pub(crate) use self::files::{Ledger, is_marked};
 use self::{
     fetch::{Failure, Fetched},
     files::Damage,
 };
-use super::{boot, exit::Exit, handle::Handle};
+use super::{boot, context::Shared, exit::Exit};
 use crate::{
     error::{Fault, REPLACE_OR_SALVAGE},
     raft::HardState,
@@ -51,9 +52,6 @@ use crate::{
 
 /// Ends the text of the fault with which a member stops for a repair.
 const AT_NEXT_START: &str = "The member repairs itself from the others when it starts again";
-
-/// The text of the fault of a member that was removed while it was down, after its id.
-pub(super) const REMOVED: &str = "was removed from the cluster before it could repair itself";
 
 /// The pause between two attempts: the first, and the longest.
 const PAUSE_MS: (u64, u64) = (200, 2_000);
@@ -72,38 +70,37 @@ impl Exit {
 }
 
 /// The text of a fault without its advice to an operator.
-fn cause_of(text: &str) -> &str {
+pub(super) fn cause_of(text: &str) -> &str {
     let advice = [". Nothing was changed", ". Stop this member", ": put the ", "; put the ", ": move the "];
     let end = advice.into_iter().chain([REPLACE_OR_SALVAGE]).filter_map(|advice| text.find(advice)).min();
     text[..end.unwrap_or(text.len())].trim_end_matches(['.', ' '])
 }
 
-impl<R: Runtime> Handle<R> {
+impl<R: Runtime> Shared<R> {
     /// Whether repairs are on, the others can be a quorum, and one of them can be the source.
     pub(super) fn can_be_repaired(&self) -> bool {
-        let (shared, view) = (&self.shared, self.shared.facts.view());
-        let mut others = view.roster.members().filter(|member| member.id != shared.me);
-        shared.integrity.options.repair
-            && identify::others_are_a_quorum(shared.me, view.roster.members())
-            && others.any(|member| shared.peers.answers_calls(member.id))
+        let view = self.facts.view();
+        let mut others = view.roster.members().filter(|member| member.id != self.me);
+        self.integrity.options.repair
+            && identify::others_are_a_quorum(self.me, view.roster.members())
+            && others.any(|member| self.peers.answers_calls(member.id))
     }
 
     /// If the member stops because of damage and can be repaired, this leaves the marker for its next start.
     pub(super) fn prepare_repair(&self, exit: Exit) -> Exit {
-        let shared = &self.shared;
         let Exit::Fault(Fault::Corrupt(text)) = &exit else { return exit };
         let (differs, needs_operator) = {
-            let findings = shared.integrity.findings();
+            let findings = self.integrity.findings();
             (findings.differs, findings.needs_operator)
         };
         if needs_operator || !self.can_be_repaired() {
             return exit;
         }
-        let identity = Identity { node: shared.me, cluster: shared.cluster };
-        let (view, applied) = (shared.facts.view(), shared.facts.applied());
+        let identity = Identity { node: self.me, cluster: self.cluster };
+        let (view, applied) = (self.facts.view(), self.facts.applied());
         let mut damage = Damage::new(cause_of(text), Some(identity), applied, view.roster.members());
         damage.can_run = !differs;
-        if let Err(error) = damage.write(&shared.runtime.disk(), &shared.paths) {
+        if let Err(error) = damage.write(&self.runtime.disk(), &self.paths) {
             tracing::error!(%error, "failed to prepare a repair");
             return exit;
         }

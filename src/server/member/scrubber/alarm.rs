@@ -1,12 +1,17 @@
 //! What a member does about a comparison: it stops for a repair, raises CORRUPT, or withdraws its own alarm.
 
 use super::{
-    super::{exit::Exit, handle::Handle, repair::Ledger},
+    super::{
+        calls::{Call, QUICK},
+        exit::Exit,
+        handle::Handle,
+        repair::Ledger,
+    },
     compare::Compared,
 };
 use crate::{
     auth::Who,
-    error::Fault,
+    error::{Fault, REPLACE_OR_SALVAGE},
     node::Verdict,
     runtime::{PeerNet, Runtime},
     server::api::MemberApi as _,
@@ -27,6 +32,23 @@ const REPLACE: &str =
 
 fn corrupt(member: NodeId) -> Alarm {
     Alarm { member, kind: AlarmKind::Corrupt }
+}
+
+/// Tells the members whose state hash a quorum has outvoted. This member may be one of them. It does not wait for a pass.
+pub(in super::super) async fn act_on_state_hashes<R: Runtime>(handle: Handle<R>) {
+    let integrity = &handle.shared.integrity;
+    loop {
+        integrity.outvoted.notified().await;
+        let outvoted = std::mem::take(&mut integrity.findings().outvoted);
+        for (member, index) in outvoted {
+            if member != handle.shared.me {
+                // The node reports it again while the difference lasts.
+                let _ = handle.call(member, Call::Outvoted { index: index.0 }, QUICK).await;
+            } else if index >= integrity.findings().opened_at {
+                handle.outvoted(&format!("state hash at index {index}")).await;
+            }
+        }
+    }
 }
 
 impl<R: Runtime> Handle<R> {
@@ -54,7 +76,7 @@ impl<R: Runtime> Handle<R> {
 
     /// This member's `what` is not that of a quorum.
     pub(super) async fn outvoted(&self, what: &str) {
-        if self.can_be_repaired() {
+        if self.shared.can_be_repaired() {
             return self.stop_as_outvoted(what).await;
         }
         let why = format!(
@@ -68,7 +90,7 @@ impl<R: Runtime> Handle<R> {
         self.shared.integrity.findings().differs = true;
         let cause =
             format!("found data inconsistency with peers: this member's {what} differs from the majority's");
-        self.stop_for(format!("{cause}. {}", crate::error::REPLACE_OR_SALVAGE)).await;
+        self.stop_for(format!("{cause}. {}", REPLACE_OR_SALVAGE)).await;
     }
 
     /// Stops the member with a fault, which leads to a repair if it can have one.

@@ -21,12 +21,16 @@ use std::{
     time::Duration,
 };
 
-pub(super) use self::hash_kv::{after_compactions, before_serving};
 use self::pass::Pass;
+pub(super) use self::{
+    alarm::act_on_state_hashes,
+    hash_kv::{after_compactions, before_serving},
+};
 use super::{
     calls::{Call, QUICK, Response},
     handle::Handle,
     integrity::{Moment, Offer},
+    repair,
 };
 use crate::{
     membership::Member,
@@ -94,7 +98,6 @@ pub(super) async fn run<R: Runtime>(handle: Handle<R>, is_new: bool) {
         let left = Duration::from_millis(scrubber.ended.after(scrubber.pause_ms).since(clock.now()));
         let wait = if left.is_zero() { LOOK_EVERY / 10 } else { left.min(LOOK_EVERY) };
         tokio::select! { biased; () = integrity.wake.notified() => {}, () = clock.sleep(wait) => {} }
-        scrubber.act_on_state_hashes().await;
         if let Some(moment) = scrubber.next_moment().await {
             let index = moment.check.map_or(*integrity.newest.borrow(), |(index, _)| index);
             let mut newest = integrity.newest.subscribe();
@@ -218,20 +221,6 @@ impl<R: Runtime> Scrubber<R> {
             || shared.integrity.findings().offers.values().any(is_wanted)
     }
 
-    /// Tells the members whose state hash a quorum has outvoted. This member may be one of them.
-    async fn act_on_state_hashes(&self) {
-        let shared = &self.handle.shared;
-        let outvoted = std::mem::take(&mut shared.integrity.findings().outvoted);
-        for (member, index) in outvoted {
-            if member != shared.me {
-                // The node reports it again while the difference lasts.
-                let _ = self.handle.call(member, Call::Outvoted { index: index.0 }, QUICK).await;
-            } else if index >= shared.integrity.findings().opened_at {
-                self.handle.outvoted(&format!("state hash at index {index}")).await;
-            }
-        }
-    }
-
     /// Stops for a repair if the others can do without this member. If they can't for long, raises CORRUPT.
     async fn act_on_damage(&mut self) {
         let (handle, now) = (&self.handle, self.now());
@@ -239,7 +228,7 @@ impl<R: Runtime> Scrubber<R> {
             return self.damaged = None;
         };
         let (since, raised) = self.damaged.get_or_insert_with(|| {
-            tracing::error!(error = damage, "the scrubber has found damage");
+            tracing::error!(error = repair::cause_of(&damage), "the scrubber has found damage");
             (now, false)
         });
         let voters: Vec<Member> = handle.others().into_iter().filter(|member| !member.learner).collect();
@@ -253,7 +242,9 @@ impl<R: Runtime> Scrubber<R> {
             return handle.stop_for(damage).await;
         }
         if !*raised && (2 * voters.len() <= all || now.since(*since) >= DAMAGE_PATIENCE_MS) {
-            *raised = handle.raise_own_alarm(&format!("{}. {}", alarm::NO_SOURCE, damage)).await;
+            *raised = handle
+                .raise_own_alarm(&format!("{}. The damage: {}", alarm::NO_SOURCE, repair::cause_of(&damage)))
+                .await;
         }
     }
 }
