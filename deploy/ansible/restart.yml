@@ -14,6 +14,9 @@
     - name: Run the preflight checks
       ansible.builtin.import_role: {name: kontiki, tasks_from: plan}
 
+    - name: Prepare continuous backup
+      ansible.builtin.import_role: {name: kontiki, tasks_from: archive}
+
     - name: Write the settings
       ansible.builtin.import_role: {name: kontiki, tasks_from: settings}
 

@@ -21,6 +21,23 @@ resources:
 # Further flags of the server, such as --auto-compaction-retention=1h.
 flags: []
 
+# Continuous backup, which is on if there is a url or a claim.
+backup:
+  # s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX; with a claim, a directory in /backup, which is the default.
+  url: ""
+  # A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT.
+  secret: ""
+  # A ServiceAccount for the pods, if the store trusts their workload identity instead.
+  serviceAccount: ""
+  # A PersistentVolumeClaim that all pods can write (ReadWriteMany). It is mounted at /backup.
+  claim: ""
+  # Durations for --backup-max-lag, --backup-snapshot-interval and --backup-retention; the server's defaults if empty.
+  maxLag: ""
+  snapshotInterval: ""
+  retention: ""
+  # For --snap-db-interval, which keeps a snapshot at member/snap/db on each volume. It needs no url.
+  snapDbInterval: ""
+
 # Secrets with tls.crt, tls.key and ca.crt, as cert-manager makes them. Who has no certificate of that CA is refused. They
 # must be for the names of all members: *.RELEASE.NAMESPACE.svc, and for clients also RELEASE-client.NAMESPACE.svc. A peer's
 # must be for its whole name, too, which a member looks up by the address: *.RELEASE.NAMESPACE.svc.cluster.local.

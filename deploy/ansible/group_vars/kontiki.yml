@@ -4,6 +4,10 @@ package: kontiki.deb
 vault: "{{ playbook_dir }}/vault"
 # Further settings: etcd's variables with their values. For example ETCD_WAL_DIR: /mnt/fast/wal, with a disk at /mnt/fast.
 settings: {}
+# Turns on continuous backup: s3://BUCKET/PREFIX, gs://…, az://…, or a directory that all hosts share.
+backup_url: ""
+# A file with the store's credentials as NAME=VALUE lines, on the machine that runs Ansible. ansible-vault may have encrypted it.
+backup_credentials: ""
 # How many seconds a play waits for a member to serve, or for a learner to catch up.
 serving_timeout: 600
 

@@ -9,6 +9,17 @@
 {{- if gt $listed $replicas }}
 {{- fail "members must not exceed replicas" }}
 {{- end }}
+{{- /* Values that --reuse-values keeps from an older chart have no backup. */}}
+{{- $backup := .Values.backup | default dict }}
+{{- $url := $backup.url | default ($backup.claim | empty | ternary "" "/backup") }}
+{{- if and $url (not (regexMatch "^(?i:s3|gs|az)://" $url)) }}
+{{- if not (and $backup.claim (hasPrefix "/backup/" (printf "%s/" (trimPrefix "file://" $url | clean)))) }}
+{{- fail "backup.url must begin with s3://, gs:// or az://, or be a directory in /backup with backup.claim set" }}
+{{- end }}
+{{- end }}
+{{- if and (not $url) (or $backup.secret $backup.maxLag $backup.snapshotInterval $backup.retention) }}
+{{- fail "backup has settings, but is off: set backup.url or backup.claim" }}
+{{- end }}
 {{- /* The pods that stop must leave a quorum, unless they know that they are to leave the cluster. */}}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $release }}
 {{- $before := int (dig "metadata" "annotations" "kontiki/members" .spec.replicas .) }}
@@ -37,6 +48,9 @@ spec:
     metadata:
       labels: {{ include "labels" . }}
     spec:
+      {{- with $backup.serviceAccount }}
+      serviceAccountName: {{ . | quote }}
+      {{- end }}
       automountServiceAccountToken: false
       # Else a release named etcd would give its members variables that begin with ETCD_.
       enableServiceLinks: false
@@ -78,9 +92,17 @@ spec:
             - --peer-cert-file=/tls/peer/tls.crt
             - --peer-key-file=/tls/peer/tls.key
             {{- end }}
+            {{- range $flag, $value := dict "backup-url" $url "backup-max-lag" $backup.maxLag "backup-snapshot-interval" $backup.snapshotInterval "backup-retention" $backup.retention "snap-db-interval" $backup.snapDbInterval }}
+            {{- if not (has (toString $value) (list "" "<nil>")) }}
+            - {{ printf "--%s=%v" $flag $value | replace "$" "$$" | quote }}
+            {{- end }}
+            {{- end }}
             {{- range .Values.flags }}
             - {{ . | quote }}
             {{- end }}
+          {{- with $backup.secret }}
+          envFrom: [{secretRef: {name: {{ . | quote }}}}]
+          {{- end }}
           env:
             - name: NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -118,6 +140,9 @@ spec:
           resources: {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /data}
+            {{- if $backup.claim }}
+            - {name: backup, mountPath: /backup}
+            {{- end }}
             {{- if .Values.tls.client }}
             - {name: client-tls, mountPath: /tls/client, readOnly: true}
             {{- end }}
@@ -125,6 +150,9 @@ spec:
             - {name: peer-tls, mountPath: /tls/peer, readOnly: true}
             {{- end }}
       volumes:
+        {{- with $backup.claim }}
+        - {name: backup, persistentVolumeClaim: {claimName: {{ . | quote }}}}
+        {{- end }}
         {{- if .Values.tls.client }}
         - {name: client-tls, secret: {secretName: {{ .Values.tls.client }}}}
         {{- end }}

@@ -37,3 +37,47 @@ fn the_second_step_of_a_scale_down_restarts_no_pod() {
     assert_eq!(render("replicas=0").unwrap()["replicas"].as_u64(), Some(0));
     assert!(render("replicas=3,members=5").unwrap_err().contains("members must not exceed replicas"));
 }
+
+#[test]
+#[ignore = "needs helm (HELM, or on the PATH)"]
+fn continuous_backup_gets_its_flags_credentials_and_volume() {
+    let pod = |values: &str| render(values).unwrap()["template"]["spec"].clone();
+    let flags = |pod: &Value| -> Vec<String> {
+        let args = pod["containers"][0]["args"].as_sequence().unwrap().iter().filter_map(Value::as_str);
+        args.filter(|arg| arg.starts_with("--backup") || arg.starts_with("--snap-db"))
+            .map(String::from)
+            .collect()
+    };
+    let off = pod("replicas=3");
+    assert!(flags(&off).is_empty() && off["containers"][0]["envFrom"].is_null());
+    assert_eq!(pod("backup=null"), off);
+
+    let bucket =
+        pod("backup.url=s3://b/$(NAME) #a,backup.secret=keys,backup.serviceAccount=writer,backup.maxLag=2s,\
+         backup.snapshotInterval=1h,backup.retention=0,backup.snapDbInterval=5m");
+    let expected = [
+        "--backup-max-lag=2s",
+        "--backup-retention=0",
+        "--backup-snapshot-interval=1h",
+        "--backup-url=s3://b/$$(NAME) #a",
+        "--snap-db-interval=5m",
+    ];
+    assert_eq!(flags(&bucket), expected);
+    assert_eq!(bucket["containers"][0]["envFrom"][0]["secretRef"]["name"], "keys");
+    assert_eq!(bucket["serviceAccountName"], "writer");
+
+    let directory = pod("backup.claim=shared");
+    assert_eq!(flags(&directory), ["--backup-url=/backup"]);
+    assert_eq!(directory["volumes"][0]["persistentVolumeClaim"]["claimName"], "shared");
+    assert_eq!(directory["containers"][0]["volumeMounts"][1]["mountPath"], "/backup");
+    assert_eq!(
+        flags(&pod("backup.claim=shared,backup.url=file:///backup/a")),
+        ["--backup-url=file:///backup/a"]
+    );
+
+    for values in
+        ["backup.url=/backup", "backup.claim=shared,backup.url=/backup/../data", "backup.secret=keys"]
+    {
+        assert!(render(values).unwrap_err().contains("backup.claim"), "{values}");
+    }
+}

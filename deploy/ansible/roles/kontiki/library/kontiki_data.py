@@ -7,9 +7,11 @@ directory, so that it takes its place by a rename.
 import fcntl
 import os
 import pwd
+import re
 import shutil
 import subprocess
 import time
+import urllib.parse
 
 from ansible.module_utils import kontiki_dirs as dirs
 from ansible.module_utils.basic import AnsibleModule
@@ -18,6 +20,8 @@ STAGING = "restore.new"
 # The prefix of what was moved aside within a mount point.
 ASIDE = "aside."
 LOCK_TIMEOUT_SECONDS = 30
+# What the sandbox of kontiki.service makes read-only, or hides.
+SANDBOXED = ("/usr", "/boot", "/efi", "/etc", "/dev")
 
 
 class Refused(Exception):
@@ -62,6 +66,25 @@ def prepared(_, data, wal):
     if wal and not any(name.endswith(".wal") for name in dirs.names(wal)):
         make_own(wal)
     return {"changed": False}
+
+
+def archive(module, data, wal):
+    """Makes the directory of --backup-url. A bucket needs nothing."""
+    url = module.params["url"]
+    if re.match(r"(s3|gs|az)://", url, re.IGNORECASE):
+        return {"changed": False}
+    file_url = re.fullmatch(r"file://(?:localhost)?(/.*)", url, re.IGNORECASE)
+    path = urllib.parse.unquote(file_url[1]) if file_url else url
+    if not os.path.isabs(path):
+        raise Refused("backup_url must be an absolute path, or begin with file:///, s3://, gs:// or az://")
+    directory = os.path.realpath(path)
+    if any(dirs.within(directory, place) for place in SANDBOXED):
+        raise Refused(f"the systemd unit can't write to {directory}: choose a backup_url outside {', '.join(SANDBOXED)}")
+    if any(dirs.within(directory, place) for place in (data, wal) if place):
+        raise Refused(f"{directory} would be lost with the member's data: choose a backup_url on a disk that all hosts share")
+    existed = os.path.isdir(directory)
+    make_own(directory, shared=True)
+    return {"changed": not existed}
 
 
 def unstaged(_, data, wal):
@@ -162,11 +185,12 @@ def restored(module, data, wal):
 
 
 def main():
-    states = {state.__name__: state for state in (prepared, staging, staged, unstaged, restored, aside)}
+    states = {state.__name__: state for state in (prepared, archive, staging, staged, unstaged, restored, aside)}
     arguments = {
         "state": {"required": True, "choices": list(states)},
         "data": {"required": True},
         "wal": {"default": ""},
+        "url": {"default": ""},
         "flags": {"type": "list", "elements": "str", "default": []},
     }
     module = AnsibleModule(arguments)

@@ -13,5 +13,8 @@
   kontiki_data: {state: prepared, data: "{{ kontiki_here.data }}", wal: "{{ kontiki_here.wal }}"}
   when: kontiki_playbook | default('') != 'restore'
 
+- name: Prepare continuous backup
+  ansible.builtin.import_tasks: archive.yml
+
 - name: Issue the member's certificate
   ansible.builtin.import_tasks: certificate.yml
