@@ -4,7 +4,7 @@ use std::{fmt::Write as _, path::Path};
 
 use bytes::Bytes;
 
-use super::{format, member_paths};
+use super::{format, member_paths, revisions};
 use crate::{
     cli::{
         emit,
@@ -18,7 +18,7 @@ use crate::{
     raft::{Entry, LogId, Payload},
     state::Command,
     storage::{OsDisk, Paths, wal},
-    types::{Index, KeyRange, RangeEnd},
+    types::{Index, KeyRange, RangeEnd, Revision},
     wire::command,
 };
 
@@ -194,6 +194,7 @@ pub fn log(flags: &Flags) -> Outcome {
     }
     let paths = find_wal(flags)?;
     wal::check_end(&OsDisk, &paths)?;
+    let backend = revisions::Backend::open(&paths);
     let log = read(&paths.wal)?;
     let number = |name| {
         u64::try_from(flags.int(name))
@@ -207,7 +208,11 @@ pub fn log(flags: &Flags) -> Outcome {
         )));
     }
     let (kinds, prefix) = (flags.list("type"), Bytes::from(flags.text("prefix").to_owned()));
-    for entry in &log.entries {
+    let revisions = revisions::of_log(&log, backend).unwrap_or_else(|fault| {
+        tell!("Warning: the entries' revisions are not known: {fault}");
+        Vec::new()
+    });
+    for (at, entry) in log.entries.iter().enumerate() {
         if entry.index < from || (to.0 > 0 && entry.index > to) {
             continue;
         }
@@ -216,27 +221,38 @@ pub fn log(flags: &Flags) -> Outcome {
         if !of_kind || !(prefix.is_empty() || described.keys.iter().any(|range| touches(range, &prefix))) {
             continue;
         }
-        emit(line(format, entry, &described, entry.index <= log.hard_state.commit).into())?;
+        let (committed, revision) =
+            (entry.index <= log.hard_state.commit, revisions.get(at).copied().flatten());
+        emit(line(format, entry, &described, committed, revision).into())?;
     }
     Ok(())
 }
 
 /// An entry as the simple format has it, without the end of the line.
 pub(super) fn summary(entry: &Entry) -> String {
-    line(Format::Simple, entry, &describe(entry), false).trim_end().to_owned()
+    line(Format::Simple, entry, &describe(entry), false, None).trim_end().to_owned()
 }
 
-fn line(format: Format, entry: &Entry, described: &Description, committed: bool) -> String {
+/// `revision` is the store's revision after the entry, if it is known.
+fn line(
+    format: Format,
+    entry: &Entry,
+    described: &Description,
+    committed: bool,
+    revision: Option<Revision>,
+) -> String {
     let Entry { index, term, .. } = entry;
     let Description { kind, detail, user, .. } = described;
+    let revision = revision.map(|revision| revision.to_string());
     if format == Format::Json {
+        let revision = revision.as_deref().unwrap_or("null");
         let (detail, user) = (string(detail), string(user));
         return format!(
-            "{{\"index\":{index},\"term\":{term},\"committed\":{committed},\"type\":\"{kind}\",\"user\":{user},\"detail\":{detail}}}\n"
+            "{{\"index\":{index},\"term\":{term},\"committed\":{committed},\"type\":\"{kind}\",\"user\":{user},\"detail\":{detail},\"revision\":{revision}}}\n"
         );
     }
     let mut line = format!("{index} {term} {kind}");
-    for (text, before) in [(detail, " "), (user, " by ")] {
+    for (text, before) in [(detail, " "), (user, " by "), (&revision.unwrap_or_default(), " => revision ")] {
         if !text.is_empty() {
             let _ = write!(line, "{before}{text}");
         }

@@ -9,6 +9,7 @@ mod events;
 mod keys;
 mod log;
 mod offline;
+mod revisions;
 mod salvage;
 pub(super) mod snapshot;
 mod source;

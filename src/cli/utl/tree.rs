@@ -239,7 +239,7 @@ const COMMANDS: &[Command] = &[
     leaf(
         "log",
         "<data directory>",
-        "Prints the Raft entries in a member's WAL",
+        "Prints the Raft entries in a member's WAL, with the revision after each",
         &[
             Flag::new("from", Kind::Int, "0", "First index to print"),
             Flag::new("prefix", Kind::Text, "", "Only entries that may change keys with this prefix"),

@@ -131,7 +131,12 @@ impl Sound {
         };
         check(&["hashkv", dir], &|out| out == self.hash);
         check(&["keys", dir], &|out| out == self.keys);
-        check(&["log", dir], &|out| out == self.log);
+        // Damage to the backend may hide revisions, but changes none.
+        check(&["log", dir], &|out| {
+            let fits =
+                |(line, sound): (&str, &str)| line == sound || sound.split(" => ").next() == Some(line);
+            out.lines().count() == self.log.lines().count() && out.lines().zip(self.log.lines()).all(fits)
+        });
         check(&["backup", "--data-dir", dir, "--backup-dir", text(&copy)], &|_| {
             rows(&RocksBackend::open(&copy.join("member/kontiki"), &Default::default()).expect("tables"))
                 == self.rows

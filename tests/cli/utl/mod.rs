@@ -5,6 +5,7 @@ mod archive;
 mod cluster;
 mod damage;
 mod etcd;
+mod log;
 mod moving;
 mod paths;
 mod recorded;
