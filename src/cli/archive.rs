@@ -19,7 +19,6 @@ use crate::{
         settings::ArchiveUrl,
     },
     storage::{Disk as _, OpenMode, OsDisk, RocksBackend},
-    types::{ClusterId, Revision},
 };
 
 /// A store, and what it had when it was opened: at least one timeline.
@@ -118,40 +117,6 @@ impl Opened {
     }
 }
 
-/// A snapshot file in the system's temporary directory. It is removed when this is dropped.
-#[allow(dead_code)]
-pub struct TempSnapshot {
-    pub path: PathBuf,
-    pub timeline: TimelineId,
-    pub restored: Restored,
-    _scratch: Scratch,
-}
-
-#[allow(dead_code)]
-impl TempSnapshot {
-    /// Restores a revision from the archive at `url`: from the newest timeline of `cluster`, or without one of any cluster.
-    pub async fn of_revision(
-        url: &str,
-        cluster: Option<ClusterId>,
-        revision: Revision,
-    ) -> Result<Self, Failure> {
-        let (archive, target) = (Opened::open(url).await?, Target::Revision(revision));
-        let timeline = match cluster {
-            None => archive.usual(target),
-            Some(cluster) => {
-                archive.catalog.timelines.iter().rfind(|one| one.id.cluster == cluster).ok_or_else(|| {
-                    let text =
-                        format!("{} has no timeline of cluster {cluster}; {}", archive.url, archive.names());
-                    Failure::new(Exit::Error, text)
-                })?
-            }
-        };
-        let scratch = Scratch::within(&std::env::temp_dir())?;
-        let (path, restored) = archive.save(timeline, target, &scratch).await?;
-        Ok(Self { path, timeline: timeline.id, restored, _scratch: scratch })
-    }
-}
-
 /// A private directory for the files of a restore. It is removed when this is dropped.
 pub struct Scratch(PathBuf);
 
@@ -169,6 +134,10 @@ impl Scratch {
         // If it stays, it can't be created.
         let _ = OsDisk.remove_dir_all(path.as_ref());
         Self::create(path.into())
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.0
     }
 
     fn create(path: PathBuf) -> Result<Self, Failure> {

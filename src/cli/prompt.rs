@@ -1,4 +1,4 @@
-//! Reads passwords from the terminal, or from standard input if that is not a terminal.
+//! Reads passwords and confirmations from the terminal, or from standard input if that is not a terminal.
 
 use std::io::{Read, Write};
 
@@ -39,6 +39,13 @@ pub fn new_password(user: &str) -> Result<String, Failure> {
         return Err(Failure::args("given passwords are different"));
     }
     Ok(first)
+}
+
+/// Asks a question on standard error. Returns whether the line that is typed says yes.
+pub fn confirm(question: &str) -> bool {
+    let asked = write!(std::io::stderr(), "{question} [y/N] ");
+    let answer = asked.and_then(|()| line(&mut std::io::stdin().lock(), false)).ok().flatten();
+    matches!(answer.unwrap_or_default().trim().to_lowercase().as_str(), "y" | "yes")
 }
 
 /// The first word of standard input's first line; empty if there is none.

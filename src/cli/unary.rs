@@ -81,9 +81,14 @@ unary! {
     }
 }
 
-/// Calls the method at `path` with an encoded message. Returns the encoded answer, of any size.
-pub async fn call(channel: Channel, path: &'static str, request: Request<Bytes>) -> Result<Bytes, Status> {
-    let mut client = Grpc::new(channel).max_decoding_message_size(usize::MAX);
+/// Calls the method at `path` with an encoded message. Returns the encoded answer, unless it has more than `bytes_max`.
+pub async fn call(
+    channel: Channel,
+    path: &'static str,
+    request: Request<Bytes>,
+    bytes_max: usize,
+) -> Result<Bytes, Status> {
+    let mut client = Grpc::new(channel).max_decoding_message_size(bytes_max);
     client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
     client.unary(request, PathAndQuery::from_static(path), Raw).await.map(tonic::Response::into_inner)
 }

@@ -28,7 +28,7 @@ fn count(mut answer: Bytes) -> Result<usize, DecodeError> {
 /// Reads a range; returns how many key-values came.
 pub async fn range(channel: Channel, request: pb::RangeRequest) -> Result<usize, Status> {
     let request = Request::new(request.encode_to_vec().into());
-    let answer = unary::call(channel, pb::RangeRequest::PATH, request).await?;
+    let answer = unary::call(channel, pb::RangeRequest::PATH, request, usize::MAX).await?;
     count(answer).map_err(|error| Status::internal(error.to_string()))
 }
 

@@ -71,6 +71,17 @@ impl CallError {
     pub fn says(&self, refusal: Refusal) -> bool {
         matches!(self, Self::Status(status) if Refusal::of_text(status.message()) == Some(refusal))
     }
+
+    /// Whether the request or its response was larger than the server or this client allows.
+    pub fn is_too_large(&self) -> bool {
+        let Self::Status(status) = self else { return false };
+        match status.code() {
+            // The limits on the size of a message: gRPC's own, and tonic's.
+            Code::ResourceExhausted => status.message().contains("larger than max"),
+            Code::OutOfRange => status.message().contains("message length too large"),
+            _ => self.says(Refusal::RequestTooLarge),
+        }
+    }
 }
 
 impl From<Status> for CallError {
@@ -121,6 +132,7 @@ pub struct Client {
     settings: Arc<Settings>,
     login: Arc<Mutex<Login>>,
     logger: Logger,
+    decoded_bytes_max: usize,
 }
 
 /// What the servers know this client by.
@@ -135,7 +147,7 @@ impl Client {
     /// Starts to connect to all endpoints. Must run inside a runtime.
     pub fn open(settings: &Settings, logger: Logger) -> Self {
         let (pool, settings) = (Pool::open(settings.reach()), Arc::new(settings.clone()));
-        Self { pool, settings, login: Arc::default(), logger }
+        Self { pool, settings, login: Arc::default(), logger, decoded_bytes_max: usize::MAX }
     }
 
     /// The same, and authenticates if there is a user.
@@ -160,6 +172,11 @@ impl Client {
     /// The same client with another name in its log lines.
     pub fn logged_as(self, logger: Logger) -> Self {
         Self { logger, ..self }
+    }
+
+    /// The same client, which drops a larger response before it has received it.
+    pub fn decoding_at_most(self, bytes: usize) -> Self {
+        Self { decoded_bytes_max: bytes, ..self }
     }
 
     /// Fetches a token if there is a user. If authentication is off on the server, there is none, and that is no error.
@@ -340,7 +357,7 @@ impl Client {
                 Some(picked) => picked,
                 None => self.pick().await,
             };
-            let answer = unary::call(picked.channel.clone(), path, request).await;
+            let answer = unary::call(picked.channel.clone(), path, request, self.decoded_bytes_max).await;
             answer.map_err(|status| {
                 let transport = is_transport(&status);
                 if transport {

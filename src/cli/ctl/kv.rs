@@ -146,16 +146,21 @@ pub fn put_request(flags: &Flags, stdin: Stdin<'_>) -> Result<pb::PutRequest, Fa
 
 /// The request of a `del` line.
 pub fn delete_request(flags: &Flags) -> Result<pb::DeleteRangeRequest, Failure> {
+    let (key, range_end) = changed_range(flags, "del")?;
+    Ok(pb::DeleteRangeRequest { key, range_end, prev_kv: flags.on("prev-kv") })
+}
+
+/// The key and the range end of a command that changes keys. Unlike `get`, it ignores no argument.
+pub fn changed_range(flags: &Flags, command: &str) -> Result<(Bytes, Bytes), Failure> {
     if flags.args.is_empty() || flags.args.len() > 2 {
-        return Err(Failure::args(
-            "del command needs one argument as key and an optional argument as range_end",
-        ));
+        return Err(Failure::args(format!(
+            "{command} command needs one argument as key and an optional argument as range_end"
+        )));
     }
     if flags.on("prefix") && flags.on("from-key") {
         return Err(Failure::args(ONE_OF));
     }
-    let (key, range_end) = range_of(flags)?;
-    Ok(pb::DeleteRangeRequest { key, range_end, prev_kv: flags.on("prev-kv") })
+    range_of(flags)
 }
 
 pub async fn get(context: Context) -> Outcome {

@@ -12,6 +12,8 @@ pub enum Logger {
     Command,
     /// A client made for one endpoint by `endpoint health`.
     Single,
+    /// A client whose failed tries are not logged.
+    Silent,
 }
 
 /// Logs that a call failed and may be tried again.
@@ -20,6 +22,7 @@ pub fn call_failed(logger: Logger, endpoint: &str, attempt: u32, error: &str) {
     let (stamp, name) = match logger {
         Logger::Command => (string(&rfc3339(now)), "etcd-client"),
         Logger::Single => (format!("{:.7}", now.as_secs_f64()), "client"),
+        Logger::Silent => return,
     };
     tell!(
         "{{\"level\":\"warn\",\"ts\":{stamp},\"logger\":\"{name}\",\"caller\":\"ctl/client.rs\",\

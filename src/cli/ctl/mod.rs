@@ -33,6 +33,7 @@ mod role;
 mod snapshot;
 mod tree;
 mod txn;
+mod undo;
 mod user;
 mod watch;
 
@@ -108,6 +109,7 @@ fn act(action: Action, context: Context) -> Pin<Box<dyn Future<Output = Outcome>
         Action::Get => Box::pin(kv::get(context)),
         Action::Put => Box::pin(kv::put(context)),
         Action::Del => Box::pin(kv::del(context)),
+        Action::Undo => Box::pin(undo::undo(context)),
         Action::Txn => Box::pin(txn::txn(context)),
         Action::Compaction => Box::pin(kv::compaction(context)),
         Action::Watch => Box::pin(watch::watch(context)),

@@ -1,6 +1,7 @@
 //! The table of commands, the search for the command of a line, and the usage texts.
 
 mod copies;
+pub mod undo;
 mod users;
 
 use std::fmt::Write;
@@ -19,6 +20,7 @@ pub enum Action {
     Get,
     Put,
     Del,
+    Undo,
     Txn,
     Compaction,
     Watch,
@@ -312,6 +314,7 @@ const COMMANDS: &[Command] = &[
         ..leaf("put", "[options] <key> <value>", "Writes a key", PUT, Action::Put)
     },
     leaf("del", "[options] <key> [range_end]", "Deletes a key or a range of keys", DEL, Action::Del),
+    undo::UNDO,
     leaf(
         "txn",
         "[options]",

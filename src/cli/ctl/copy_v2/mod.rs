@@ -12,7 +12,6 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use serde::Serialize;
 use tokio::time::Instant;
-use tonic::Code;
 
 use self::source::{Expiry, Key, Source};
 use super::{
@@ -273,8 +272,5 @@ impl Copier {
 
 /// Whether other keys may succeed after this error.
 fn is_about_the_key(error: &CallError) -> bool {
-    let CallError::Status(status) = error else { return false };
-    // gRPC's own limit on the size of a message.
-    let too_large = status.code() == Code::ResourceExhausted && status.message().contains("larger than max");
-    too_large || error.says(Refusal::RequestTooLarge) || error.says(Refusal::PermissionDenied)
+    error.is_too_large() || error.says(Refusal::PermissionDenied)
 }

@@ -1,0 +1,131 @@
+//! Groups writes into transactions of a size that the server takes. It does no I/O.
+
+use std::collections::VecDeque;
+
+use super::plan::Write;
+use crate::wire::etcdserverpb::{
+    self as pb,
+    compare::{CompareResult, CompareTarget, TargetUnion},
+    request_op::Request,
+};
+
+/// More than the tags, lengths and numbers of one compare and one put take.
+const WRITE_OVERHEAD_BYTES: usize = 64;
+
+/// How large a transaction may be. No request asks a server for its limits, so they shrink when it refuses one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    ops: usize,
+    bytes: usize,
+}
+
+impl Default for Limits {
+    /// Within the defaults of `--max-txn-ops` and `--max-request-bytes`.
+    fn default() -> Self {
+        Self { ops: 128, bytes: 1 << 20 }
+    }
+}
+
+fn size(write: &Write) -> usize {
+    2 * write.key.len() + write.value.as_ref().map_or(0, |value| value.len()) + WRITE_OVERHEAD_BYTES
+}
+
+impl Limits {
+    /// How many of the first writes make one transaction. One write does, however large it is.
+    pub fn fit(&self, writes: &VecDeque<Write>) -> usize {
+        let mut bytes = 0;
+        let fitting = writes.iter().take(self.ops).take_while(|write| {
+            bytes += size(write);
+            bytes <= self.bytes
+        });
+        fitting.count().max(1).min(writes.len())
+    }
+
+    /// The server found too many operations in this batch.
+    pub fn refused_ops(&mut self, batch: &[Write]) {
+        self.ops = (batch.len() / 2).max(1);
+    }
+
+    /// The server found this batch too large. If one write is most of it, that says little about the limit.
+    pub fn refused_bytes(&mut self, batch: &[Write]) {
+        let (sum, largest) = (batch.iter().map(size).sum::<usize>(), batch.iter().map(size).max());
+        self.bytes = self.bytes.min((sum / 2).max(largest.unwrap_or(0)));
+    }
+}
+
+/// Makes all writes if all keys are as the plan saw them, and none otherwise.
+pub fn compare_and_swap(batch: &[Write]) -> pb::TxnRequest {
+    let compare = |write: &Write| pb::Compare {
+        key: write.key.clone(),
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Mod.into(),
+        target_union: Some(TargetUnion::ModRevision(write.seen.0)),
+        ..Default::default()
+    };
+    let op = |Write { key, value, lease, .. }: Write| match value {
+        Some(value) => {
+            Request::RequestPut(pb::PutRequest { key, value, lease: lease.0, ..Default::default() })
+        }
+        None => Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() }),
+    };
+    let success = batch.iter().map(|write| pb::RequestOp { request: Some(op(write.clone())) }).collect();
+    pb::TxnRequest { compare: batch.iter().map(compare).collect(), success, failure: Vec::new() }
+}
+
+/// Reads the keys of a batch.
+pub fn read(batch: &[Write]) -> pb::TxnRequest {
+    let op = |write: &Write| {
+        let range = pb::RangeRequest { key: write.key.clone(), ..Default::default() };
+        pb::RequestOp { request: Some(Request::RequestRange(range)) }
+    };
+    pb::TxnRequest { success: batch.iter().map(op).collect(), ..Default::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use prost::Message as _;
+
+    use super::*;
+    use crate::types::{LeaseId, Revision};
+
+    fn write(value_bytes: usize) -> Write {
+        let value = Some(vec![0; value_bytes].into());
+        Write { key: "key".into(), seen: Revision(i64::MAX), value, lease: LeaseId(-1) }
+    }
+
+    #[test]
+    fn one_large_value_does_not_make_later_batches_small() {
+        let mut limits = Limits::default();
+        limits.refused_bytes(&[write(2 << 20)]);
+        assert_eq!(limits, Limits::default());
+        assert_eq!(limits.fit(&[write(2 << 20), write(1)].into()), 1);
+        assert_eq!(limits.fit(&vec![write(1); 200].into()), 128);
+        assert_eq!(limits.fit(&VecDeque::new()), 0);
+    }
+
+    proptest! {
+        #[test]
+        fn batches_shrink_to_any_limits_after_few_refusals(
+            values in prop::collection::vec(0..3000usize, 0..400), ops_max in 1..200usize, bytes_max in 100..50_000usize,
+        ) {
+            let mut queue: VecDeque<_> = values.iter().copied().map(write).collect();
+            let (mut limits, mut refusals) = (Limits::default(), 0);
+            while !queue.is_empty() {
+                let batch: Vec<_> = queue.iter().take(limits.fit(&queue)).cloned().collect();
+                let bytes = compare_and_swap(&batch).encoded_len();
+                prop_assert!(bytes <= batch.iter().map(size).sum());
+                if batch.len() > ops_max {
+                    limits.refused_ops(&batch);
+                    refusals += 1;
+                } else if bytes > bytes_max && batch.len() > 1 {
+                    limits.refused_bytes(&batch);
+                    refusals += 1;
+                } else {
+                    queue.drain(..batch.len());
+                }
+                prop_assert!(refusals < 40);
+            }
+        }
+    }
+}

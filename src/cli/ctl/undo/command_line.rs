@@ -1,0 +1,87 @@
+//! The command that an operator can copy for the next step: this one, without its secrets.
+
+use std::fmt::Write as _;
+
+use crate::cli::{
+    ctl::tree::{GLOBAL_FLAGS, undo::UNDO_FLAGS},
+    gnu_flags::{Flags, Kind},
+    words,
+};
+
+/// Secrets, and what the next step must not inherit.
+const LEFT_OUT: [&str; 7] = ["password", "auth-jwt-token", "write-out", "rev", "since", "yes", "dry-run"];
+
+/// A line for a shell, in two parts. More flags go between them.
+pub struct CommandLine {
+    start: String,
+    end: String,
+}
+
+impl CommandLine {
+    /// `flags` must not have been completed from the environment: a flag and its variable exclude each other.
+    pub fn new(program: &str, flags: &Flags) -> Self {
+        let is_link = program.rsplit('/').next() == Some("etcdctl");
+        let mut start = format!("{}{} undo", quote(program), if is_link { "" } else { " ctl" });
+        let args: String = flags.args.iter().map(|arg| format!(" {}", quote(arg))).collect();
+        let like_flags = flags.args.iter().any(|arg| arg.starts_with('-'));
+        let end = if like_flags { format!(" --{args}") } else { String::new() };
+        start.push_str(if like_flags { "" } else { &args });
+        for flag in UNDO_FLAGS.iter().chain(GLOBAL_FLAGS) {
+            let (name, value) = (flag.name, flags.text(flag.name));
+            let _ = match flag.kind {
+                _ if !flags.given(name) || LEFT_OUT.contains(&name) => Ok(()),
+                Kind::Bool if flags.on(name) => write!(start, " --{name}"),
+                _ if name == "user" && !flags.given("password") => {
+                    write!(start, " --user={}", quote(value.split(':').next().unwrap_or_default()))
+                }
+                _ => write!(start, " --{name}={}", quote(value)),
+            };
+        }
+        Self { start, end }
+    }
+
+    pub fn with(&self, flags: &str) -> String {
+        format!("{} {flags}{}", self.start, self.end)
+    }
+}
+
+/// A word that a shell takes literally, and that a terminal only shows.
+fn quote(word: &str) -> String {
+    let bytes = words::bytes(word);
+    if !bytes.is_empty()
+        && bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || b"@%+:,./_-".contains(byte))
+    {
+        return word.to_owned();
+    }
+    if bytes.iter().all(|byte| (b' '..=b'~').contains(byte)) {
+        return format!("'{}'", word.replace('\'', r"'\''"));
+    }
+    format!("$'{}'", bytes.escape_ascii())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn next(program: &str, line: &[&str]) -> String {
+        let line: Vec<_> = line.iter().map(ToString::to_string).collect();
+        let flags = Flags::parse(UNDO_FLAGS.iter().chain(GLOBAL_FLAGS).copied(), &line).unwrap();
+        CommandLine::new(program, &flags).with("--rev=4")
+    }
+
+    #[test]
+    fn the_line_has_no_secrets_and_confirms_nothing() {
+        let line = ["--prefix", "/a/", "--user=root:secret", "--endpoints=a:1,b:2", "--yes", "--since=3"];
+        assert_eq!(
+            next("etcdctl", &line),
+            "etcdctl undo /a/ --prefix --endpoints=a:1,b:2 --user=root --rev=4"
+        );
+        assert_eq!(next("./kontiki", &["k", "--password=secret"]), "./kontiki ctl undo k --rev=4");
+    }
+
+    #[test]
+    fn keys_stay_text() {
+        assert_eq!(next("etcdctl", &["", "$(it's)"]), r"etcdctl undo '' '$(it'\''s)' --rev=4");
+        assert_eq!(next("etcdctl", &["--", "-\x1b'\n"]), r"etcdctl undo --rev=4 -- $'-\x1b\'\n'");
+    }
+}

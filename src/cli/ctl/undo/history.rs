@@ -1,0 +1,129 @@
+//! Reads the deletions in the cluster's history, with a watch that ends when it has caught up.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Status;
+
+use super::{
+    cluster::{Cluster, decode},
+    deletions::Deletions,
+};
+use crate::{
+    cli::ctl::client::CallError,
+    types::{KeyRange, Revision},
+    wire::etcdserverpb::{
+        self as pb, watch_client::WatchClient, watch_create_request::FilterType, watch_request::RequestUnion,
+    },
+};
+
+/// etcd drops a request for progress while the watch is behind, so it is repeated.
+const PROGRESS_PERIOD: Duration = Duration::from_millis(100);
+/// How long a watch may send nothing, unless the command timeout is longer. It passes over puts in silence.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// How long to wait for more events from a server that reports progress before it has sent them.
+const SETTLE_TIME: Duration = Duration::from_secs(2);
+
+/// What a search has found.
+pub struct Search {
+    pub deletions: Deletions,
+    /// The revision that the history was compacted to, if that has shortened the search.
+    pub compacted: Option<Revision>,
+    /// False if the server never said that it had sent everything.
+    pub complete: bool,
+}
+
+/// Searches the revisions from `since` to `now`, as far as they are not compacted.
+pub async fn search(
+    cluster: &Cluster,
+    range: &KeyRange,
+    since: Revision,
+    now: Revision,
+) -> Result<Search, CallError> {
+    let version = cluster.call(pb::StatusRequest {}).await.map(|status| status.version);
+    let settle = if version.is_ok_and(|version| reports_progress_early(&version)) {
+        SETTLE_TIME
+    } else {
+        Duration::ZERO
+    };
+    let mut search = Search { deletions: Deletions::new(since..=now), compacted: None, complete: false };
+    while let Some(compacted) = watch(cluster, range, settle, &mut search).await? {
+        search.deletions = Deletions::new(compacted..=now.max(compacted));
+        search.compacted = Some(compacted);
+    }
+    Ok(search)
+}
+
+/// Whether a server of this version answers a request for progress at once.
+fn reports_progress_early(version: &str) -> bool {
+    let numbers: Vec<u32> = version.split(['.', '-']).map_while(|number| number.parse().ok()).collect();
+    matches!(numbers[..], [3, ..=3, _] | [3, 4, ..=30] | [3, 5, ..=12])
+}
+
+/// Returns the revision to start again from, if the first one to search is compacted.
+async fn watch(
+    cluster: &Cluster,
+    range: &KeyRange,
+    settle: Duration,
+    search: &mut Search,
+) -> Result<Option<Revision>, CallError> {
+    let (since, now) = search.deletions.searched.clone().into_inner();
+    let create = pb::WatchCreateRequest {
+        key: range.start.clone(),
+        range_end: range.wire_end(),
+        start_revision: since.0,
+        filters: vec![FilterType::Noput.into()],
+        // etcd takes quadratic time to split a response: minutes for a million deleted keys.
+        fragment: false,
+        ..Default::default()
+    };
+    let requests = async_stream::stream! {
+        yield pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        loop {
+            yield pb::WatchRequest { request_union: Some(RequestUnion::ProgressRequest(Default::default())) };
+            sleep(PROGRESS_PERIOD).await;
+        }
+    };
+    let open = async {
+        let picked = cluster.client.pick().await;
+        let request = cluster.client.stream_request(&picked, requests).await;
+        WatchClient::new(picked.channel).max_decoding_message_size(usize::MAX).watch(request).await
+    };
+    let silence = SILENCE_MAX.max(cluster.timeout);
+    let mut responses = timeout(silence, open).await.map_err(|_| CallError::Deadline)??.into_inner();
+    let mut last_event = Instant::now();
+    while let Ok(response) = timeout(silence, responses.message()).await {
+        let response = response?.ok_or_else(|| Status::unavailable("the server has ended the watch"))?;
+        if response.compact_revision > since.0 {
+            return Ok(Some(Revision(response.compact_revision)));
+        }
+        if response.canceled {
+            return Err(Status::aborted(response.cancel_reason).into());
+        }
+        for raw in response.events.iter().filter_map(|event| event.kv.as_ref()) {
+            let kv = decode(raw)?;
+            if kv.modified <= now {
+                search.deletions.add(kv.modified, &kv.key);
+                last_event = Instant::now();
+            }
+        }
+        let progress = !response.created && response.events.is_empty();
+        let reached = response.header.map_or(0, |header| header.revision);
+        if progress && reached >= now.0 && last_event.elapsed() >= settle {
+            search.complete = true;
+            break;
+        }
+    }
+    Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_old_releases_of_etcd_are_waited_for() {
+        assert!(["3.3.27", "3.4.30", "3.5.1"].into_iter().all(reports_progress_early));
+        assert!(!["3.4.31", "3.5.13", "3.6.0-rc.1", "3.7.4", ""].into_iter().any(reports_progress_early));
+    }
+}

@@ -1,0 +1,116 @@
+//! `undo` without a revision: lists the deletions in a range, and the command that undoes the largest.
+
+use super::{
+    cluster::Cluster,
+    command_line::CommandLine,
+    deletions::Deletions,
+    history,
+    report::Report,
+    source::{Backup, USE_A_BACKUP},
+};
+use crate::{
+    cli::fail::{Exit, Failure, Outcome},
+    types::{KeyRange, RangeEnd, Revision},
+};
+
+/// How many of the latest revisions are searched, unless `--since` is given. A snapshot is searched as a whole.
+const SEARCHED_REVISIONS: i64 = 100_000;
+
+pub struct Listing<'a> {
+    pub range: &'a KeyRange,
+    /// The range, as a part of a sentence.
+    pub subject: &'a str,
+    pub since: Option<Revision>,
+    pub report: &'a Report,
+    pub line: CommandLine,
+}
+
+impl Listing<'_> {
+    pub async fn show(&self, cluster: &Cluster, backup: Option<Backup>) -> Outcome {
+        match backup {
+            None => self.of_history(cluster).await,
+            Some(Backup::Snapshot(stored)) => {
+                let (oldest, end) = stored.revisions.clone().into_inner();
+                let since = self.since.unwrap_or(oldest).clamp(oldest, end);
+                let mut deletions = Deletions::new(since..=end);
+                stored.find_deletions(self.range, since, &mut deletions)?;
+                self.list(&deletions, &stored.name, Some(oldest))?;
+                self.after(end)
+            }
+            Some(Backup::Archive(archived)) => {
+                let end = archived.end()?;
+                let since = self.start(end);
+                let deletions = archived.deletions(self.range, since).await?;
+                let oldest = Some(*deletions.searched.start()).filter(|start| *start > since);
+                self.list(&deletions, &archived.name, oldest)?;
+                if end < cluster.revision {
+                    self.after(end)?;
+                }
+                if oldest.is_none() { self.before(since) } else { Ok(()) }
+            }
+        }
+    }
+
+    async fn of_history(&self, cluster: &Cluster) -> Outcome {
+        let since = self.start(cluster.revision);
+        let search = history::search(cluster, self.range, since, cluster.revision).await?;
+        if !search.complete {
+            let text = "the server has not sent the whole history in time: raise --command-timeout above 30s, search \
+                        fewer revisions with --since, or connect to a member instead of a proxy";
+            if search.deletions.count == 0 {
+                return Err(Failure::new(Exit::Error, text));
+            }
+            tell!("Warning: {text}.");
+        }
+        self.list(&search.deletions, "the cluster's history", search.compacted)?;
+        let Some(compacted) = search.compacted else { return self.before(since) };
+        self.report.say(&format!(
+            "\nThe history before revision {compacted} is compacted. For an older deletion, {USE_A_BACKUP}."
+        ))
+    }
+
+    /// The first revision to search of a history that ends at `end`.
+    fn start(&self, end: Revision) -> Revision {
+        self.since.unwrap_or(Revision(end.0 - SEARCHED_REVISIONS)).min(end).max(Revision(1))
+    }
+
+    fn before(&self, since: Revision) -> Outcome {
+        if since.0 > 1 { self.report.say("\nTo search further back, use --since=REVISION.") } else { Ok(()) }
+    }
+
+    fn after(&self, end: Revision) -> Outcome {
+        let command = self.line.with(&format!("--rev={end}"));
+        self.report.say(&format!(
+            "\nFor keys that were deleted after this backup ends, this shows the plan:\n  {command}"
+        ))
+    }
+
+    /// `oldest` is the first revision that the place still has, if that is known.
+    fn list(&self, deletions: &Deletions, place: &str, oldest: Option<Revision>) -> Outcome {
+        let Self { subject, report, .. } = self;
+        let (from, to) = deletions.searched.clone().into_inner();
+        let scope = format!("for {subject} in revisions {from} to {to} of {place}");
+        let Some(largest) = deletions.largest() else {
+            let advice = if self.range.end == RangeEnd::Single {
+                " Add --prefix for the keys that begin with it."
+            } else {
+                ""
+            };
+            return report.say(&format!("No deletions {scope}.{advice}"));
+        };
+        let listed = deletions.list();
+        if listed.len() as u64 == deletions.count {
+            report.say(&format!("Deletions {scope}:\n"))?;
+        } else {
+            report.say(&format!("The latest and the largest of {} deletions {scope}:\n", deletions.count))?;
+        }
+        report.deletions(deletions)?;
+        let (revision, before) = (largest.revision, Revision(largest.revision.0 - 1));
+        if oldest.is_some_and(|oldest| before < oldest) {
+            return report.say(&format!("\nThe largest needs revision {before}, which is not in {place}."));
+        }
+        let command = self.line.with(&format!("--rev={before}"));
+        let later = if listed[0] == largest { "" } else { " and all later deletions in the range" };
+        report.say(&format!("\nThis shows the plan to undo revision {revision}{later}, and asks before it writes:\n  {command}"))
+    }
+}

@@ -1,0 +1,310 @@
+//! `undo`: shows how a range of keys differs from a past revision, and puts it back.
+//!
+//! ```text
+//!  history or backup ── pages ──┐
+//!                               ├─ plan ──▶ spool ── confirmation ──▶ writer ── batches ──▶ cluster
+//!  cluster, now ─────── pages ──┘    └────▶ report
+//! ```
+//!
+//! Nothing is written before the whole plan is known and confirmed. A run keeps no state: a key that is back compares
+//! equal, so the next run plans what an interrupted one has left. Without a revision, the command lists deletions.
+
+mod archived;
+mod batch;
+mod cluster;
+mod command_line;
+mod deletions;
+mod history;
+mod listing;
+mod plan;
+mod report;
+mod source;
+mod spool;
+mod stored;
+mod writer;
+
+use std::io::IsTerminal as _;
+
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::{
+    cluster::{Cluster, Leases, Pages, unread},
+    command_line::CommandLine,
+    listing::Listing,
+    plan::{Fate, Page, Pair, Policy, Totals},
+    report::{Report, keys},
+    source::{Backup, Source},
+    spool::Spool,
+    writer::Writer,
+};
+use super::{Context, Session, globals, kv};
+use crate::{
+    cli::{
+        fail::{Exit, Failure, Outcome},
+        gnu_flags::Flags,
+        output::{Format, Unsupported},
+        prompt, words,
+    },
+    go,
+    types::{KeyRange, LeaseId, RangeEnd, Revision},
+};
+
+pub async fn undo(mut context: Context) -> Outcome {
+    let flags = &context.flags;
+    let (range, policy) = (range(flags)?, policy(flags)?);
+    check_mode(flags)?;
+    let line = CommandLine::new(&std::env::args_os().next().map(words::text).unwrap_or_default(), flags);
+    let (mut settings, printer) = globals::settle(&mut context.flags, &[]).await?;
+    let flags = &context.flags;
+    if !matches!(printer.format(), Format::Simple | Format::Json) {
+        return Err(Failure::new(Exit::BadFeature, Unsupported::format(flags.text("write-out")).0));
+    }
+    if flags.int("max-request-bytes") <= 0 {
+        // The cluster has taken these values before.
+        settings.bytes_max.0 = usize::MAX;
+    }
+    let report = Report {
+        json: printer.format() == Format::Json,
+        hex: flags.on("hex"),
+        list_all: flags.on("list-all"),
+        values: flags.on("show-values"),
+    };
+    let session = Session::connect(settings, printer).await?;
+    let (cluster, subject) = (Cluster::reach(&session, &range).await?, subject(flags, &range, &report));
+    let run = async {
+        let backup = Backup::open(flags, &cluster).await?;
+        if flags.given("rev") {
+            let undo =
+                Undo { cluster: &cluster, flags, range: &range, subject: &subject, policy, report: &report };
+            return undo.go_back(Revision(flags.int("rev")), backup, &session.settings.endpoints).await;
+        }
+        let since = flags.given("since").then(|| Revision(flags.int("since")));
+        let listing = Listing { range: &range, subject: &subject, since, report: &report, line };
+        listing.show(&cluster, backup).await
+    };
+    // The restore of an archive has a directory to remove.
+    if flags.given("archive") { until_interrupted(run).await } else { run.await }
+}
+
+/// Drops `work` at SIGINT or SIGTERM. From here on, these no longer end the process.
+async fn until_interrupted(work: impl Future<Output = Outcome>) -> Outcome {
+    let listen = |kind| signal(kind).map_err(|error| Failure::new(Exit::Io, error.to_string()));
+    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    tokio::select! {
+        biased;
+        outcome = work => return outcome,
+        _ = interrupt.recv() => {}
+        _ = terminate.recv() => {}
+    }
+    Err(Failure::new(Exit::Interrupted, "interrupted"))
+}
+
+fn range(flags: &Flags) -> Result<KeyRange, Failure> {
+    let (key, range_end) = kv::changed_range(flags, "undo")?;
+    let range = KeyRange::from_wire(key, range_end);
+    if range.start.is_empty() {
+        return Err(Failure::args("the key is empty: for all keys, add --prefix"));
+    }
+    if range.is_empty() {
+        return Err(Failure::args("the range is empty: range_end must be greater than the key"));
+    }
+    Ok(range)
+}
+
+fn policy(flags: &Flags) -> Result<Policy, Failure> {
+    let substitute = match flags.text("lost-lease") {
+        "skip" => None,
+        "detach" => Some(LeaseId(0)),
+        id => Some(go::parse_int(id, 16).map(LeaseId).map_err(|_| {
+            let id = go::quote(id.as_bytes());
+            Failure::args(format!(
+                "--lost-lease {id} is invalid; expected skip, detach or a lease ID in hexadecimal"
+            ))
+        })?),
+    };
+    Ok(Policy { overwrite: flags.on("overwrite"), delete_new: flags.on("delete-new"), substitute })
+}
+
+fn check_mode(flags: &Flags) -> Outcome {
+    let given = |name| flags.given(name);
+    if let Some(name) = ["rev", "since"].into_iter().find(|name| given(name) && flags.int(name) < 1) {
+        return Err(Failure::args(format!("--{name} must be a revision, which is 1 or more")));
+    }
+    if let Some(name) =
+        ["snapshot", "archive"].into_iter().find(|name| given(name) && flags.text(name).is_empty())
+    {
+        return Err(Failure::args(format!("--{name} must not be empty")));
+    }
+    let mistakes = [
+        (flags.on("yes") && flags.on("dry-run"), "--yes and --dry-run exclude each other"),
+        (flags.on("yes") && !given("rev"), "--yes needs --rev: leave out both to list the deletions"),
+        (given("since") && given("rev"), "--since is for listing deletions, without --rev"),
+        (given("snapshot") && given("archive"), "--snapshot and --archive exclude each other"),
+        (given("timeline") && !given("archive"), "--timeline needs --archive"),
+    ];
+    mistakes.into_iter().find(|(made, _)| *made).map_or(Ok(()), |(_, text)| Err(Failure::args(text)))
+}
+
+/// The range, as a part of a sentence.
+fn subject(flags: &Flags, range: &KeyRange, report: &Report) -> String {
+    let start = report.quote(&range.start);
+    match &range.end {
+        RangeEnd::Unbounded if flags.args[0].is_empty() => "all keys".into(),
+        _ if flags.on("prefix") => format!("the prefix {start}"),
+        RangeEnd::Single => format!("the key {start}"),
+        RangeEnd::Before(end) => format!("the keys from {start} to before {}", report.quote(end)),
+        RangeEnd::Unbounded => format!("the keys from {start} on"),
+    }
+}
+
+/// A progress bar, which appears only on a terminal.
+fn progress(template: &str) -> ProgressBar {
+    ProgressBar::no_length()
+        .with_style(ProgressStyle::with_template(template).expect("invalid progress bar template"))
+}
+
+struct Undo<'a> {
+    cluster: &'a Cluster,
+    flags: &'a Flags,
+    range: &'a KeyRange,
+    subject: &'a str,
+    policy: Policy,
+    report: &'a Report,
+}
+
+impl Undo<'_> {
+    async fn go_back(&self, revision: Revision, backup: Option<Backup>, endpoints: &[String]) -> Outcome {
+        if let Some(lease) = self.policy.substitute.filter(|lease| *lease != LeaseId(0))
+            && !self.cluster.is_alive(lease).await?
+        {
+            let text =
+                format!("--lost-lease: lease {:016x} does not exist; `lease grant` makes one", lease.0);
+            return Err(Failure::new(Exit::Error, text));
+        }
+        let mut source = Source::open(self.cluster, backup, self.range, revision).await?;
+        let (Self { subject, report, .. }, now) = (self, self.cluster.revision);
+        report.say(&format!(
+            "Comparing {subject} at revision {revision}, from {}, with the cluster now, at revision {now}.\n",
+            source.name
+        ))?;
+        let (totals, spool) = self.plan(&mut source).await?;
+        report.plan(&totals, &self.policy, revision, source.kind)?;
+        let from_history = source.kind == "history";
+        drop(source);
+        if totals.of(Fate::Restore) == 0 {
+            self.hint(&totals, revision, from_history).await?;
+        }
+        if totals.writes() == 0 {
+            return report.say("Nothing to write.");
+        }
+        if self.flags.on("dry-run") {
+            return report.say("Dry run: nothing was changed.");
+        }
+        self.confirm(&format!("Change {} at {}?", keys(totals.writes(), ""), endpoints.join(","))).await?;
+        self.write(spool, totals.writes()).await
+    }
+
+    /// Lists the differences, and keeps the writes.
+    async fn plan(&self, source: &mut Source) -> Result<(Totals, Spool), Failure> {
+        let mut pages = Pages::new(self.range, Revision(0));
+        let (mut then, mut now) = (Page::default(), Page::default());
+        let (mut totals, mut spool, mut leases) = (Totals::default(), Spool::default(), Leases::default());
+        let bar = progress("{human_pos} keys compared").with_finish(ProgressFinish::AndClear);
+        while then.is_used_up() || now.is_used_up() {
+            if then.is_used_up() {
+                then = source.next(self.cluster).await?;
+            }
+            if now.is_used_up() {
+                now = pages.next(self.cluster).await.map_err(unread)?;
+            }
+            let pairs = plan::join(&mut then, &mut now);
+            leases
+                .learn(self.cluster, pairs.iter().filter_map(Pair::former_lease).collect())
+                .await
+                .map_err(unread)?;
+            bar.inc(pairs.len() as u64);
+            bar.suspend(|| {
+                pairs.into_iter().try_for_each(|pair| {
+                    let lost = pair.former_lease().is_some_and(|lease| leases.is_lost(lease));
+                    let step = self.policy.decide(pair, lost);
+                    totals.add(&step);
+                    self.report.step(&step, &totals)?;
+                    step.write
+                        .iter()
+                        .filter(|_| !self.flags.on("dry-run"))
+                        .try_for_each(|write| spool.push(write))
+                })
+            })?;
+        }
+        Ok((totals, spool))
+    }
+
+    /// Points out a revision that is probably not the one that was meant.
+    async fn hint(&self, totals: &Totals, revision: Revision, from_history: bool) -> Outcome {
+        let before = Revision(revision.0 - 1);
+        if from_history
+            && before.0 > 0
+            && let Ok(Some(count)) = self.cluster.count(self.range, before).await
+            && let Some(deleted @ 1..) = (count as u64).checked_sub(totals.then)
+        {
+            let deleted = keys(deleted, "");
+            self.report.say(&format!(
+                "Revision {revision} itself deleted {deleted}. To undo that, use --rev={before}."
+            ))
+        } else if totals.then == 0 {
+            let advice = match self.range.end {
+                RangeEnd::Single => "Add --prefix for the keys that begin with it, or leave",
+                RangeEnd::Before(_) | RangeEnd::Unbounded => "Leave",
+            };
+            self.report.say(&format!(
+                "There was no such key at revision {revision}. {advice} out --rev to list the deletions."
+            ))
+        } else {
+            Ok(())
+        }
+    }
+
+    async fn confirm(&self, question: &str) -> Outcome {
+        if self.flags.on("yes") {
+            return Ok(());
+        }
+        if !std::io::stdin().is_terminal() {
+            let text =
+                "nothing was changed: there is no terminal to confirm the plan on, so add --yes or --dry-run";
+            return Err(Failure::new(Exit::Error, text));
+        }
+        // The connections are served meanwhile.
+        let question = question.to_owned();
+        match tokio::task::spawn_blocking(move || prompt::confirm(&question)).await {
+            Ok(true) => Ok(()),
+            Ok(false) | Err(_) => {
+                Err(Failure::new(Exit::Error, "the plan was not confirmed, and nothing was changed"))
+            }
+        }
+    }
+
+    async fn write(&self, spool: Spool, planned: u64) -> Outcome {
+        let bar = progress("{bar:40} {human_pos}/{human_len} keys {eta}");
+        bar.set_length(planned);
+        let mut writer = Writer::new(self.cluster, self.report, &bar, self.policy.substitute);
+        let outcome = until_interrupted(writer.write_all(spool)).await;
+        bar.finish_and_clear();
+        self.report.written(&writer.written, planned)?;
+        outcome.map_err(|failure| {
+            let text =
+                failure.text.as_ref().map(|why| format!("{why}. Run the same command again to continue"));
+            Failure { text, ..failure }
+        })?;
+        match writer.written.missed() {
+            0 => Ok(()),
+            missed => {
+                let text = format!(
+                    "{missed} of {} not written: run the command again to see what differs",
+                    keys(planned, "planned ")
+                );
+                Err(Failure::new(Exit::Error, text))
+            }
+        }
+    }
+}

@@ -1,0 +1,316 @@
+//! Compares the keys of a past revision with those of now, and decides what becomes of each. It does no I/O.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+
+use crate::types::{KeyValue, LeaseId, Revision};
+
+/// Keys in ascending order, of which a part has been read.
+#[derive(Debug, Default)]
+pub struct Page {
+    pub keys: VecDeque<KeyValue>,
+    /// Whether no keys follow these.
+    pub last: bool,
+}
+
+impl Page {
+    /// Whether the next page is needed to know the next key.
+    pub fn is_used_up(&self) -> bool {
+        self.keys.is_empty() && !self.last
+    }
+}
+
+/// One key, at the past revision and now.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Pair {
+    Deleted { then: KeyValue },
+    Created { now: KeyValue },
+    Both { then: KeyValue, now: KeyValue },
+}
+
+impl Pair {
+    pub fn then(&self) -> Option<&KeyValue> {
+        match self {
+            Self::Deleted { then } | Self::Both { then, .. } => Some(then),
+            Self::Created { .. } => None,
+        }
+    }
+
+    pub fn now(&self) -> Option<&KeyValue> {
+        match self {
+            Self::Created { now } | Self::Both { now, .. } => Some(now),
+            Self::Deleted { .. } => None,
+        }
+    }
+
+    pub fn key(&self) -> &Bytes {
+        let (Self::Deleted { then: kv } | Self::Created { now: kv } | Self::Both { now: kv, .. }) = self;
+        &kv.key
+    }
+
+    /// The lease that the key had, unless it has it still. Its fate depends on whether that lease is alive.
+    pub fn former_lease(&self) -> Option<LeaseId> {
+        let lease = self.then()?.lease;
+        (lease != LeaseId(0) && self.now().is_none_or(|now| now.lease != lease)).then_some(lease)
+    }
+}
+
+/// Takes keys from both pages and pairs them, until one page is used up or both have ended.
+pub fn join(then: &mut Page, now: &mut Page) -> Vec<Pair> {
+    let mut pairs = Vec::new();
+    while !then.is_used_up() && !now.is_used_up() {
+        let keys = [&*then, &*now].map(|page| page.keys.front().map(|kv| &kv.key));
+        let least = keys.into_iter().flatten().min().cloned();
+        let take = |page: &mut Page| page.keys.pop_front_if(|kv| Some(&kv.key) == least.as_ref());
+        pairs.push(match (take(then), take(now)) {
+            (Some(then), Some(now)) => Pair::Both { then, now },
+            (Some(then), None) => Pair::Deleted { then },
+            (None, Some(now)) => Pair::Created { now },
+            (None, None) => break,
+        });
+    }
+    pairs
+}
+
+/// What the operator allows besides restoring deleted keys.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Policy {
+    /// Keys that have another value or lease now get their old ones.
+    pub overwrite: bool,
+    /// Keys that did not exist then are deleted.
+    pub delete_new: bool,
+    /// The lease for keys whose own is gone, which is 0 for no lease. None if they are not written.
+    pub substitute: Option<LeaseId>,
+}
+
+/// What becomes of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fate {
+    Restore,
+    Revert,
+    Delete,
+    KeepChanged,
+    KeepNew,
+    SkipLostLease,
+    Same,
+}
+
+impl Fate {
+    pub const ALL: [Self; 7] = [
+        Self::Restore,
+        Self::Revert,
+        Self::Delete,
+        Self::KeepChanged,
+        Self::KeepNew,
+        Self::SkipLostLease,
+        Self::Same,
+    ];
+
+    pub fn writes(self) -> bool {
+        matches!(self, Self::Restore | Self::Revert | Self::Delete)
+    }
+}
+
+/// A change of one key, to be made only if the key is still as the plan saw it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Write {
+    pub key: Bytes,
+    /// The mod revision that the plan saw; 0 if the key did not exist.
+    pub seen: Revision,
+    /// None deletes the key.
+    pub value: Option<Bytes>,
+    pub lease: LeaseId,
+}
+
+impl Write {
+    pub fn fate(&self) -> Fate {
+        match (&self.value, self.seen) {
+            (None, _) => Fate::Delete,
+            (Some(_), Revision(0)) => Fate::Restore,
+            (Some(_), _) => Fate::Revert,
+        }
+    }
+
+    /// Whether a key that is `now` is as the plan saw it.
+    pub fn is_due(&self, now: Option<&KeyValue>) -> bool {
+        now.map_or(Revision(0), |now| now.modified) == self.seen
+    }
+
+    /// Whether a key that is `now` is as this write would leave it.
+    pub fn is_done(&self, now: Option<&KeyValue>) -> bool {
+        now.map(|now| (&now.value, now.lease)) == self.value.as_ref().map(|value| (value, self.lease))
+    }
+}
+
+/// The decision about one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Step {
+    pub pair: Pair,
+    pub fate: Fate,
+    /// Whether the key's former lease is gone.
+    pub lease_lost: bool,
+    pub write: Option<Write>,
+}
+
+impl Policy {
+    /// `lease_lost` says whether the pair's former lease is gone.
+    pub fn decide(&self, pair: Pair, lease_lost: bool) -> Step {
+        let fate = match &pair {
+            Pair::Created { .. } if self.delete_new => Fate::Delete,
+            Pair::Created { .. } => Fate::KeepNew,
+            // With a lost lease, its owner has registered it again, or an earlier run has restored it.
+            Pair::Both { then, now }
+                if then.value == now.value && (then.lease == now.lease || lease_lost) =>
+            {
+                Fate::Same
+            }
+            Pair::Both { .. } if !self.overwrite => Fate::KeepChanged,
+            _ if lease_lost && self.substitute.is_none() => Fate::SkipLostLease,
+            Pair::Both { .. } => Fate::Revert,
+            Pair::Deleted { .. } => Fate::Restore,
+        };
+        let lease = if lease_lost { self.substitute } else { pair.then().map(|then| then.lease) };
+        let write = fate.writes().then(|| Write {
+            key: pair.key().clone(),
+            seen: pair.now().map_or(Revision(0), |now| now.modified),
+            value: pair.then().map(|then| then.value.clone()),
+            lease: lease.unwrap_or_default(),
+        });
+        Step { pair, fate, lease_lost, write }
+    }
+}
+
+/// The totals of a plan.
+#[derive(Debug, Default)]
+pub struct Totals {
+    fates: BTreeMap<Fate, u64>,
+    /// The keys that are written with their former lease.
+    pub leased: u64,
+    /// The keys that are written with the substitute for their lease.
+    pub substituted: u64,
+    /// The keys that existed at the past revision.
+    pub then: u64,
+}
+
+impl Totals {
+    pub fn add(&mut self, step: &Step) {
+        *self.fates.entry(step.fate).or_default() += 1;
+        self.then += u64::from(step.pair.then().is_some());
+        match &step.write {
+            Some(_) if step.lease_lost => self.substituted += 1,
+            Some(write) if write.lease != LeaseId(0) => self.leased += 1,
+            Some(_) | None => {}
+        }
+    }
+
+    pub fn of(&self, fate: Fate) -> u64 {
+        self.fates.get(&fate).copied().unwrap_or(0)
+    }
+
+    pub fn writes(&self) -> u64 {
+        Fate::ALL.into_iter().filter(|fate| fate.writes()).map(|fate| self.of(fate)).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    type Keys = BTreeMap<Bytes, KeyValue>;
+
+    const LIVE: LeaseId = LeaseId(1);
+    const LOST: LeaseId = LeaseId(2);
+
+    fn kv(key: u8, value: u8, lease: LeaseId, modified: i64) -> KeyValue {
+        let (key, value, modified) = (vec![key].into(), vec![value].into(), Revision(modified));
+        KeyValue { key, value, lease, modified, ..KeyValue::default() }
+    }
+
+    fn any_keys(leases: i64, modified: i64) -> impl Strategy<Value = Keys> {
+        let one = (0..12u8, 0..2u8, 0..leases);
+        let one = one.prop_map(move |(key, value, lease)| kv(key, value, LeaseId(lease), modified));
+        prop::collection::vec(one, 0..12)
+            .prop_map(|all| all.into_iter().map(|kv| (kv.key.clone(), kv)).collect())
+    }
+
+    fn plan(policy: Policy, then: &Keys, now: &Keys, page_keys: [usize; 2]) -> Vec<Step> {
+        let mut unread = [then.values().cloned(), now.values().cloned()];
+        let (mut pages, mut steps) = ([Page::default(), Page::default()], Vec::new());
+        while pages.iter().any(Page::is_used_up) {
+            for ((page, unread), size) in pages.iter_mut().zip(&mut unread).zip(page_keys) {
+                if page.is_used_up() {
+                    *page = Page { keys: unread.take(size).collect(), last: unread.len() == 0 };
+                }
+            }
+            let [then, now] = &mut pages;
+            for pair in join(then, now) {
+                let lost = pair.former_lease() == Some(LOST);
+                steps.push(policy.decide(pair, lost));
+            }
+        }
+        steps
+    }
+
+    fn apply(writes: &[Write], keys: &mut Keys) {
+        for write in writes {
+            assert!(write.is_due(keys.get(&write.key)) && !write.is_done(keys.get(&write.key)));
+            match &write.value {
+                Some(value) => keys.insert(write.key.clone(), kv(write.key[0], value[0], write.lease, 9)),
+                None => keys.remove(&write.key),
+            };
+            assert!(write.is_done(keys.get(&write.key)) && !write.is_due(keys.get(&write.key)));
+        }
+    }
+
+    #[test]
+    fn a_lost_lease_is_replaced_only_on_request() {
+        let deleted = |lease| Pair::Deleted { then: kv(0, 0, lease, 2) };
+        let lease_of = |substitute, lease| {
+            let step = Policy { substitute, ..Policy::default() }.decide(deleted(lease), lease == LOST);
+            (step.fate, step.write.map(|write| write.lease))
+        };
+        assert_eq!(lease_of(None, LOST), (Fate::SkipLostLease, None));
+        assert_eq!(lease_of(Some(LeaseId(0)), LOST), (Fate::Restore, Some(LeaseId(0))));
+        assert_eq!(lease_of(Some(LeaseId(7)), LOST), (Fate::Restore, Some(LeaseId(7))));
+        assert_eq!(lease_of(Some(LeaseId(7)), LIVE), (Fate::Restore, Some(LIVE)));
+        assert_eq!(lease_of(Some(LeaseId(7)), LeaseId(0)), (Fate::Restore, Some(LeaseId(0))));
+    }
+
+    proptest! {
+        #[test]
+        fn a_plan_does_what_is_allowed_and_a_second_one_does_the_rest(
+            then in any_keys(3, 2), now in any_keys(2, 5), page_keys in [1..5usize, 1..5usize],
+            overwrite: bool, delete_new: bool, detach: bool, interrupted_after in 0..12usize,
+        ) {
+            let policy = Policy { overwrite, delete_new, substitute: detach.then_some(LeaseId(0)) };
+            let writes = |now: &Keys| -> Vec<Write> {
+                plan(policy, &then, now, page_keys).into_iter().filter_map(|step| step.write).collect()
+            };
+            let steps = plan(policy, &then, &now, page_keys);
+            prop_assert_eq!(&steps, &plan(policy, &then, &now, [99, 99]));
+            prop_assert!(steps.iter().all(|step| step.write.iter().all(|write| write.fate() == step.fate)));
+
+            let (first, mut after) = (writes(&now), now.clone());
+            let (done, rest) = first.split_at(interrupted_after.min(first.len()));
+            apply(done, &mut after);
+            prop_assert_eq!(&writes(&after), rest);
+            apply(rest, &mut after);
+            prop_assert_eq!(writes(&after), []);
+
+            for key in then.keys().chain(now.keys()) {
+                let untouched = match (then.get(key), now.get(key)) {
+                    (None, _) => !delete_new,
+                    (Some(then), now) => (now.is_some() && !overwrite) || (then.lease == LOST && !detach),
+                };
+                if untouched {
+                    prop_assert_eq!(after.get(key), now.get(key));
+                } else {
+                    prop_assert_eq!(after.get(key).map(|kv| &kv.value), then.get(key).map(|kv| &kv.value));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,292 @@
+//! What `undo` prints: sentences, or one JSON object a line.
+
+use std::{collections::BTreeMap, fmt::Write as _};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use serde_json::{Map, Value, json};
+
+use super::{
+    deletions::Deletions,
+    plan::{Fate, Pair, Policy, Step, Totals, Write},
+};
+use crate::{
+    cli::{emit, fail::Outcome},
+    go,
+    types::{KeyValue, LeaseId, Revision},
+};
+
+/// How many keys of each kind the simple format lists, unless it is to list all.
+const LISTED_MAX: u64 = 20;
+
+/// Why a write of the plan was not made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Missed {
+    Conflict,
+    LostLease,
+    Refused,
+}
+
+impl Missed {
+    /// Each with its name in JSON, and its part of the last sentence.
+    const ALL: [(Self, &str, &str); 3] = [
+        (Self::Conflict, "conflict", "changed since the plan was made"),
+        (Self::LostLease, "lost_lease", "whose lease has ended since the plan was made"),
+        (Self::Refused, "refused", "that the cluster refused"),
+    ];
+}
+
+/// What has become of a plan's writes.
+#[derive(Debug, Default)]
+pub struct Written {
+    done: BTreeMap<Fate, u64>,
+    missed: BTreeMap<Missed, u64>,
+    /// The revision of the last transaction.
+    pub revision: Option<i64>,
+}
+
+impl Written {
+    pub fn add(&mut self, write: &Write) {
+        *self.done.entry(write.fate()).or_default() += 1;
+    }
+
+    /// Returns how many were missed for this reason.
+    pub fn miss(&mut self, missed: Missed) -> u64 {
+        *self.missed.entry(missed).and_modify(|count| *count += 1).or_insert(1)
+    }
+
+    pub fn missed(&self) -> u64 {
+        self.missed.values().sum()
+    }
+
+    pub fn total(&self) -> u64 {
+        self.done.values().sum::<u64>() + self.missed()
+    }
+}
+
+/// `1 key`, `2 deleted keys`. `kind` is empty, or ends with a space.
+pub fn keys(count: u64, kind: &str) -> String {
+    format!("{count} {kind}key{}", if count == 1 { "" } else { "s" })
+}
+
+fn name(fate: Fate) -> &'static str {
+    match fate {
+        Fate::Restore => "restore",
+        Fate::Revert => "revert",
+        Fate::Delete => "delete",
+        Fate::KeepChanged => "keep_changed",
+        Fate::KeepNew => "keep_new",
+        Fate::SkipLostLease => "skip_lost_lease",
+        Fate::Same => "same",
+    }
+}
+
+pub struct Report {
+    pub json: bool,
+    pub hex: bool,
+    pub list_all: bool,
+    pub values: bool,
+}
+
+impl Report {
+    /// Prints a sentence that is not a result. Beside JSON, it goes to standard error.
+    pub fn say(&self, text: &str) -> Outcome {
+        if self.json {
+            tell!("{}", text.trim());
+            return Ok(());
+        }
+        emit(format!("{text}\n").into())
+    }
+
+    /// A key or a value, safe for a terminal.
+    pub fn quote(&self, bytes: &[u8]) -> String {
+        if self.hex { bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect() } else { go::quote(bytes) }
+    }
+
+    fn lists(&self, count: u64) -> bool {
+        self.json || self.list_all || count <= LISTED_MAX
+    }
+
+    /// Lists a key that differs. It is the last one that `totals` counts.
+    pub fn step(&self, step: &Step, totals: &Totals) -> Outcome {
+        if step.fate == Fate::Same || !self.lists(totals.of(step.fate)) {
+            return Ok(());
+        }
+        let sides = [("then", step.pair.then()), ("now", step.pair.now())];
+        if self.json {
+            let (key, action) = (STANDARD.encode(step.pair.key()), name(step.fate));
+            let mut line =
+                json!({"type": "key", "key": key, "action": action, "lease_lost": step.lease_lost});
+            for (side, kv) in sides {
+                line[side] = kv.map_or(Value::Null, |kv| self.state(kv));
+            }
+            return print(&line);
+        }
+        let verb = name(step.fate).split('_').next().unwrap_or_default();
+        let mut text = format!("  {verb:<7}  {}  {}\n", self.quote(step.pair.key()), difference(step));
+        for (side, kv) in sides.into_iter().filter(|_| self.values) {
+            if let Some(kv) = kv {
+                let _ = writeln!(text, "    {side:>11}: {}", self.quote(&kv.value));
+            }
+        }
+        emit(text.into())
+    }
+
+    fn state(&self, kv: &KeyValue) -> Value {
+        let mut state = json!({
+            "create_revision": kv.created.0, "mod_revision": kv.modified.0, "lease": kv.lease.0, "size": kv.value.len(),
+        });
+        if self.values {
+            state["value"] = STANDARD.encode(&kv.value).into();
+        }
+        state
+    }
+
+    /// Sums up a plan to go back to `revision`. `source` is `history`, `snapshot` or `archive`.
+    pub fn plan(&self, totals: &Totals, policy: &Policy, revision: Revision, source: &str) -> Outcome {
+        if self.json {
+            let counts: Map<_, _> =
+                Fate::ALL.map(|fate| (name(fate).into(), totals.of(fate).into())).into_iter().collect();
+            return print(&json!({"type": "plan", "revision": revision.0, "source": source, "keys": counts}));
+        }
+        let mut text = String::new();
+        let differing =
+            || Fate::ALL.into_iter().filter(|fate| *fate != Fate::Same).map(|fate| totals.of(fate));
+        let unlisted: u64 =
+            differing().filter(|count| !self.lists(*count)).map(|count| count - LISTED_MAX).sum();
+        if unlisted > 0 {
+            let _ = writeln!(text, "  and {}; --list-all lists them", keys(unlisted, "more "));
+        }
+        text.push_str(if differing().any(|count| count > 0) { "\nPlan:\n" } else { "Plan:\n" });
+        for fate in Fate::ALL.into_iter().filter(|fate| totals.of(*fate) > 0) {
+            let _ = writeln!(text, "  {}", intent(fate, totals.of(fate), revision));
+        }
+        if totals.leased > 0 {
+            let _ = writeln!(
+                text,
+                "  attach {} to the same lease as then, which is alive",
+                keys(totals.leased, "")
+            );
+        }
+        let _ = match policy
+            .substitute
+            .filter(|_| totals.substituted > 0)
+            .map(|lease| (lease, keys(totals.substituted, "")))
+        {
+            Some((LeaseId(0), keys)) => {
+                writeln!(text, "  write {keys} whose lease is gone without a lease, never to expire")
+            }
+            Some((LeaseId(id), keys)) => {
+                writeln!(text, "  attach {keys} whose lease is gone to lease {id:016x}")
+            }
+            None => Ok(()),
+        };
+        let any = Fate::ALL.into_iter().any(|fate| totals.of(fate) > 0);
+        if any { emit(text.into()) } else { Ok(()) }
+    }
+
+    /// Lists a key that was not written. It is number `count` of those with this reason.
+    pub fn missed(&self, key: &[u8], missed: Missed, why: &str, count: u64) -> Outcome {
+        if self.json {
+            let reason = Missed::ALL.iter().find(|(one, ..)| *one == missed).map(|(_, name, _)| *name);
+            print(
+                &json!({"type": "not_written", "key": STANDARD.encode(key), "reason": reason, "detail": why}),
+            )
+        } else if self.lists(count) {
+            emit(format!("  not written  {}  {why}\n", self.quote(key)).into())
+        } else {
+            Ok(())
+        }
+    }
+
+    pub fn written(&self, written: &Written, planned: u64) -> Outcome {
+        let done = [(Fate::Restore, "restored"), (Fate::Revert, "reverted"), (Fate::Delete, "deleted")];
+        let done = done.map(|(fate, name)| (name, written.done.get(&fate).copied().unwrap_or(0)));
+        let missed =
+            Missed::ALL.map(|(one, name, text)| (name, text, written.missed.get(&one).copied().unwrap_or(0)));
+        let remaining = planned - written.total();
+        if self.json {
+            let counts = done
+                .into_iter()
+                .chain(missed.map(|(name, _, count)| (name, count)))
+                .chain([("remaining", remaining)]);
+            let counts: Map<_, _> = counts.map(|(name, count)| (name.into(), count.into())).collect();
+            return print(&json!({"type": "result", "revision": written.revision, "keys": counts}));
+        }
+        let done = done
+            .iter()
+            .filter(|(_, count)| *count > 0)
+            .map(|(name, count)| format!("{name} {}", keys(*count, "")));
+        let done = Some(done.collect::<Vec<_>>().join(", ")).filter(|done| !done.is_empty());
+        let start = if remaining > 0 { "Stopped" } else { "Done" };
+        let mut text = format!("{start}: {}.", done.as_deref().unwrap_or("no key is known to be written"));
+        if let Some(revision) = written.revision {
+            let _ = write!(text, " The last write has revision {revision}.");
+        }
+        for (_, why, count) in missed.into_iter().filter(|(.., count)| *count > 0) {
+            let _ = write!(text, "\nNot written: {} {why}.", keys(count, ""));
+        }
+        self.say(&text)
+    }
+
+    pub fn deletions(&self, deletions: &Deletions) -> Outcome {
+        if !self.json {
+            emit(format!("  {:>10}  {:>8}  {:<17}  KEYS\n", "REVISION", "DELETED", "TO UNDO IT").into())?;
+        }
+        for deletion in deletions.list() {
+            let (revision, count) = (deletion.revision.0, deletion.keys);
+            if self.json {
+                let [first, last] = [&deletion.first, &deletion.last].map(|key| STANDARD.encode(key));
+                print(&json!({
+                    "type": "deletion", "revision": revision, "undo_revision": revision - 1, "keys": count,
+                    "first_key": first, "last_key": last,
+                }))?;
+                continue;
+            }
+            let (flag, first) = (format!("--rev={}", revision - 1), self.quote(&deletion.first));
+            let last = if count > 1 { format!(" to {}", self.quote(&deletion.last)) } else { String::new() };
+            emit(format!("  {revision:>10}  {count:>8}  {flag:<17}  {first}{last}\n").into())?;
+        }
+        Ok(())
+    }
+}
+
+fn print(line: &Value) -> Outcome {
+    emit((go::json(line) + "\n").into())
+}
+
+/// What has happened to a key since the past revision.
+fn difference(step: &Step) -> String {
+    let mut text = match &step.pair {
+        Pair::Deleted { then } => format!("deleted; had {}", go::human_size(then.value.len() as u64)),
+        Pair::Created { now } => format!("created at revision {}", now.created),
+        Pair::Both { then, now } if then.value == now.value => {
+            format!("same value, but its lease changed by revision {}", now.modified)
+        }
+        Pair::Both { then, now } if then.created == now.created => {
+            format!("changed at revision {}", now.modified)
+        }
+        Pair::Both { now, .. } => format!("deleted, and written anew at revision {}", now.modified),
+    };
+    if let Some(LeaseId(id)) = step.pair.former_lease().filter(|_| step.fate != Fate::KeepChanged) {
+        let _ = write!(text, "; lease {id:016x} is {}", if step.lease_lost { "gone" } else { "alive" });
+    }
+    text
+}
+
+/// What a plan does with `count` keys.
+fn intent(fate: Fate, count: u64, revision: Revision) -> String {
+    let (plain, since) = (keys(count, ""), format!("since revision {revision}"));
+    match fate {
+        Fate::Restore => format!("restore {}", keys(count, "deleted ")),
+        Fate::Revert => format!("OVERWRITE {plain} written {since}"),
+        Fate::Delete => format!("DELETE {plain} created {since}"),
+        Fate::KeepChanged => format!("keep {plain} written {since} (--overwrite reverts such keys)"),
+        Fate::KeepNew => format!("keep {plain} created {since} (--delete-new deletes such keys)"),
+        Fate::SkipLostLease => {
+            format!(
+                "skip {plain} whose lease is gone (--lost-lease=detach or --lost-lease=ID writes such keys)"
+            )
+        }
+        Fate::Same => format!("leave {plain} with the same value as at revision {revision}"),
+    }
+}

@@ -1,0 +1,185 @@
+//! Chooses where the past comes from: the cluster's history, a snapshot, or an archive.
+
+use super::{
+    archived::Archived,
+    cluster::{Cluster, Pages, unread},
+    plan::Page,
+    stored::{Stored, StoredPages},
+};
+use crate::{
+    cli::{
+        archive::Scratch,
+        fail::{Exit, Failure},
+        gnu_flags::Flags,
+        words,
+    },
+    error::{Fault, Refusal},
+    go,
+    interchange::{self, Checksum, bbolt::Database},
+    storage::{Disk as _, OpenMode, OsDisk},
+    types::{KeyRange, NodeId, Revision},
+    wire::etcdserverpb as pb,
+};
+
+/// What to do about a revision that the cluster no longer has.
+pub const USE_A_BACKUP: &str =
+    "name a backup that has it, with --snapshot FILE or --archive URL (the cluster's --backup-url)";
+
+/// A backup that the operator has named.
+pub enum Backup {
+    Snapshot(Stored),
+    Archive(Archived),
+}
+
+impl Backup {
+    /// Opens it, and warns if it seems to be another cluster's.
+    pub async fn open(flags: &Flags, cluster: &Cluster) -> Result<Option<Self>, Failure> {
+        if flags.given("archive") {
+            let archived = Archived::open(flags.text("archive"), flags.text("timeline"), cluster.id).await?;
+            return Ok(Some(Self::Archive(archived)));
+        }
+        if !flags.given("snapshot") {
+            return Ok(None);
+        }
+        let stored = open_snapshot(flags.text("snapshot"))?;
+        let members = stored.members()?;
+        if let Ok(list) = cluster.call(pb::MemberListRequest { linearizable: false }).await
+            && !members.is_empty()
+            && !list.members.iter().any(|member| members.contains(&NodeId(member.id)))
+        {
+            tell!(
+                "Warning: {} has none of this cluster's members. It is from another cluster, or from before a restore.",
+                stored.name
+            );
+        }
+        Ok(Some(Self::Snapshot(stored)))
+    }
+}
+
+fn open_snapshot(path: &str) -> Result<Stored, Fault> {
+    let name = format!("the snapshot {}", go::quote(&words::bytes(path)));
+    let path = words::path(path);
+    if path.is_dir() {
+        return Err(Fault::Refused(format!(
+            "{name} is a directory: name a file, or use --archive for an archive"
+        )));
+    }
+    let file =
+        OsDisk.open(&path, OpenMode::Read).map_err(|error| Fault::io(format!("open {name}"), error))?;
+    let checksum = interchange::checksum(&file, &name)?;
+    if let Checksum::Wrong { .. } = checksum {
+        return Err(Fault::corrupt(format!(
+            "{name} does not match its checksum: it is damaged, use another one"
+        )));
+    }
+    let database = Database::open(file, &name).map_err(|fault| match fault {
+        Fault::Corrupt(why) if !why.contains(&name) => Fault::Corrupt(format!("{name} can't be read: {why}")),
+        fault => fault,
+    })?;
+    interchange::check_version(&database, &name)?;
+    if checksum == Checksum::Missing {
+        tell!("Warning: {name} has no checksum, so damage to its values would go unnoticed.");
+    }
+    Stored::new(database, name)
+}
+
+/// The keys of the past revision.
+pub struct Source {
+    pages: Past,
+    revision: Revision,
+    /// `history`, `snapshot` or `archive`.
+    pub kind: &'static str,
+    /// What messages call it.
+    pub name: String,
+    /// Where the pages of an archive are. It is dropped after them.
+    _scratch: Option<Scratch>,
+}
+
+enum Past {
+    History(Pages),
+    Stored(StoredPages),
+}
+
+impl Source {
+    /// A backup comes first, because after a restore the cluster's revision of that number may be another one. But
+    /// the cluster's own archive only repeats its history.
+    pub async fn open(
+        cluster: &Cluster,
+        backup: Option<Backup>,
+        range: &KeyRange,
+        revision: Revision,
+    ) -> Result<Self, Failure> {
+        let kept = cluster.count(range, revision).await?.is_some();
+        let of = |stored: Stored, kind, _scratch| {
+            let name = stored.name.clone();
+            Self {
+                pages: Past::Stored(StoredPages::new(stored, range, revision)),
+                revision,
+                kind,
+                name,
+                _scratch,
+            }
+        };
+        let lacking = match backup {
+            Some(Backup::Snapshot(stored)) if stored.revisions.contains(&revision) => {
+                return Ok(of(stored, "snapshot", None));
+            }
+            Some(Backup::Snapshot(stored)) => Some(lacks(&stored, revision)),
+            Some(Backup::Archive(archived)) if !(kept && archived.is_own) => {
+                match archived.restore(revision).await? {
+                    Ok((stored, scratch)) => return Ok(of(stored, "archive", Some(scratch))),
+                    Err(why) => Some((why, "choose another revision, timeline or backup".into())),
+                }
+            }
+            Some(Backup::Archive(_)) | None => None,
+        };
+        let (why, remedy) = if revision > cluster.revision {
+            let why = format!("the cluster is only at revision {}", cluster.revision);
+            (why, "leave out --rev to list the deletions and their revisions")
+        } else {
+            (format!("the cluster's history of revision {revision} is compacted"), USE_A_BACKUP)
+        };
+        match lacking {
+            Some((fact, _)) if kept => tell!("Warning: {fact}. The cluster's history is used instead."),
+            Some((fact, remedy)) => {
+                return Err(Failure::new(Exit::Error, format!("{fact}, and {why}: {remedy}")));
+            }
+            None if kept => {}
+            None => return Err(Failure::new(Exit::Error, format!("{why}: {remedy}"))),
+        }
+        let pages = Past::History(Pages::new(range, revision));
+        Ok(Self { pages, revision, kind: "history", name: "the cluster's history".into(), _scratch: None })
+    }
+
+    pub async fn next(&mut self, cluster: &Cluster) -> Result<Page, Failure> {
+        match &mut self.pages {
+            Past::Stored(pages) => Ok(pages.next()?),
+            Past::History(pages) => pages.next(cluster).await.map_err(|error| {
+                if !error.says(Refusal::Compacted) {
+                    return unread(error);
+                }
+                let revision = self.revision;
+                let text = format!(
+                    "revision {revision} was compacted while it was being read, and nothing was changed: {USE_A_BACKUP}"
+                );
+                Failure::new(Exit::Error, text)
+            }),
+        }
+    }
+}
+
+/// Why a snapshot does not have a revision, and what to do.
+fn lacks(stored: &Stored, revision: Revision) -> (String, String) {
+    let (name, (oldest, newest)) = (&stored.name, stored.revisions.clone().into_inner());
+    if revision > newest {
+        let remedy = format!(
+            "use a newer backup, or --rev={newest} to get the keys without their changes after {newest}"
+        );
+        (format!("{name} ends at revision {newest}, before {revision}"), remedy)
+    } else {
+        (
+            format!("{name} has only revisions {oldest} to {newest}, not {revision}"),
+            "use an older backup".into(),
+        )
+    }
+}

@@ -1,0 +1,123 @@
+//! Keeps a plan's writes until they are confirmed: in memory, and beyond that in a temporary file.
+//!
+//! So exactly the plan that was shown is carried out, even if its revision is compacted in between.
+
+#![allow(clippy::disallowed_methods, reason = "a file that only this process sees")]
+
+use std::{
+    fs::{self, File},
+    io::{self, BufReader, Cursor, Read, Seek as _, Write as _},
+    os::unix::fs::OpenOptionsExt as _,
+};
+
+use super::plan::Write;
+use crate::{
+    cli::fail::{Exit, Failure, Outcome},
+    go,
+    mvcc::{KvBytes, KvRef},
+};
+
+const MEMORY_BYTES_MAX: usize = 32 << 20;
+
+/// Writes in order. Each is stored as its length and a key-value, whose version is 0 for a deletion.
+pub struct Spool {
+    /// The older writes.
+    file: Option<File>,
+    memory: Vec<u8>,
+    memory_bytes_max: usize,
+    count: u64,
+}
+
+impl Default for Spool {
+    fn default() -> Self {
+        Self { file: None, memory: Vec::new(), memory_bytes_max: MEMORY_BYTES_MAX, count: 0 }
+    }
+}
+
+impl Spool {
+    pub fn push(&mut self, write: &Write) -> Outcome {
+        let kv = KvRef {
+            key: &write.key,
+            modified: write.seen,
+            version: write.value.is_some().into(),
+            value: write.value.as_deref().unwrap_or_default(),
+            lease: write.lease,
+            ..KvRef::default()
+        };
+        let KvBytes(bytes) = kv.encode();
+        self.memory.extend(bytes.len().to_ne_bytes());
+        self.memory.extend_from_slice(&bytes);
+        self.count += 1;
+        if self.memory.len() > self.memory_bytes_max {
+            self.spill().map_err(|error| {
+                let text = format!(
+                    "failed to keep the plan in {}: {}. Nothing was changed: set TMPDIR to a directory with room for \
+                     the keys and values, or undo a smaller range at a time",
+                    std::env::temp_dir().display(),
+                    go::io_text(&error)
+                );
+                Failure::new(Exit::Io, text)
+            })?;
+        }
+        Ok(())
+    }
+
+    fn spill(&mut self) -> io::Result<()> {
+        let file = match &mut self.file {
+            Some(file) => file,
+            None => self.file.insert(unnamed_file()?),
+        };
+        file.write_all(&self.memory)?;
+        self.memory.clear();
+        Ok(())
+    }
+
+    pub fn into_writes(self) -> io::Result<impl Iterator<Item = io::Result<Write>>> {
+        let memory = Cursor::new(self.memory);
+        let mut bytes: Box<dyn Read> = match self.file {
+            Some(mut file) => Box::new(file.rewind().map(|()| BufReader::new(file))?.chain(memory)),
+            None => Box::new(memory),
+        };
+        Ok((0..self.count).map(move |_| read(&mut bytes)))
+    }
+}
+
+fn read(from: &mut impl Read) -> io::Result<Write> {
+    let mut length = [0; size_of::<usize>()];
+    from.read_exact(&mut length)?;
+    let mut bytes = vec![0; usize::from_ne_bytes(length)];
+    from.read_exact(&mut bytes)?;
+    let kv = KvBytes(bytes.into()).decode().map_err(io::Error::other)?;
+    Ok(Write { key: kv.key, seen: kv.modified, value: (kv.version > 0).then_some(kv.value), lease: kv.lease })
+}
+
+/// Values may be secrets, so the file has no name by the time it gets any, and ends with the process.
+fn unnamed_file() -> io::Result<File> {
+    let path = std::env::temp_dir().join(format!("kontiki-undo-{:016x}", rand::random::<u64>()));
+    let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+    fs::remove_file(&path)?;
+    Ok(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{LeaseId, Revision};
+
+    #[test]
+    fn writes_come_back_in_order_from_the_file_and_from_memory() {
+        let write = |n: u8| Write {
+            key: vec![n].into(),
+            seen: Revision((n % 2).into()),
+            value: (n % 3).checked_sub(1).map(|length| vec![n; length.into()].into()),
+            lease: LeaseId(-i64::from(n)),
+        };
+        let writes: Vec<_> = (0..50).map(write).collect();
+        for memory_bytes_max in [0, 100, MEMORY_BYTES_MAX] {
+            let mut spool = Spool { memory_bytes_max, ..Spool::default() };
+            writes.iter().for_each(|write| spool.push(write).unwrap());
+            assert!(spool.memory.len() <= memory_bytes_max);
+            assert_eq!(spool.into_writes().unwrap().collect::<io::Result<Vec<_>>>().unwrap(), writes);
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Reads the keys of a past revision from a snapshot, in the order of the keys.
+//!
+//! A snapshot is ordered by revision. One pass over it finds the newest change of each key, for as many of the first
+//! keys as fit into a fixed amount of memory. Further passes find the keys after those.
+
+use std::{collections::BTreeMap, ops::RangeInclusive};
+
+use bytes::Bytes;
+
+use super::{deletions::Deletions, plan::Page};
+use crate::{
+    error::Fault,
+    mvcc::{self, FINISHED, KvBytes, KvRef, SCHEDULED},
+    table::{Scan, Table, Tables},
+    types::{KeyRange, NodeId, Revision, SubRevision},
+};
+
+const INDEX_BYTES_MAX: usize = 64 << 20;
+/// What a key takes in the index besides its bytes.
+const INDEX_ENTRY_BYTES: usize = 80;
+const PAGE_BYTES: usize = 1 << 20;
+
+/// The tables of a snapshot.
+pub struct Stored {
+    tables: Box<dyn Tables>,
+    /// What messages call it.
+    pub name: String,
+    /// The revisions that can be read.
+    pub revisions: RangeInclusive<Revision>,
+}
+
+impl Stored {
+    pub fn new(tables: impl Tables + 'static, name: String) -> Result<Self, Fault> {
+        let compacted = |key| mvcc::compaction_revision(&tables, key);
+        let oldest = compacted(SCHEDULED)?.max(compacted(FINISHED)?).max(Revision(1));
+        let mut stored = Self { tables: Box::new(tables), name, revisions: oldest..=oldest };
+        let mut newest = oldest;
+        stored.changes(oldest..=Revision(i64::MAX), &mut |at, _, _| newest = at.main)?;
+        stored.revisions = oldest..=newest;
+        Ok(stored)
+    }
+
+    /// The members of the cluster that it was taken from.
+    pub fn members(&self) -> Result<Vec<NodeId>, Fault> {
+        let mut members = Vec::new();
+        self.tables.scan(Table::Members, b"", None, &mut |id, _| {
+            members.extend(String::from_utf8_lossy(id).parse::<NodeId>());
+            Ok(Scan::Continue)
+        })?;
+        Ok(members)
+    }
+
+    /// Adds the deletions in a range, from a revision on.
+    pub fn find_deletions(
+        &self,
+        range: &KeyRange,
+        since: Revision,
+        deletions: &mut Deletions,
+    ) -> Result<(), Fault> {
+        self.changes(since.max(*self.revisions.start())..=*self.revisions.end(), &mut |at, key, deleted| {
+            if deleted && range.contains(key) {
+                deletions.add(at.main, key);
+            }
+        })
+    }
+
+    /// Calls `each` with the place and the key of each change in these revisions, and whether it deleted the key.
+    fn changes(
+        &self,
+        revisions: RangeInclusive<Revision>,
+        each: &mut dyn FnMut(SubRevision, &[u8], bool),
+    ) -> Result<(), Fault> {
+        let start = SubRevision { main: *revisions.start(), sub: 0 }.to_key(false);
+        self.tables.scan(Table::Rev, &start, None, &mut |row, bytes| {
+            let (Some((at, deleted)), Ok(kv)) = (SubRevision::from_key(row), KvRef::decode(bytes)) else {
+                return Err(self.unreadable(row));
+            };
+            if at.main > *revisions.end() {
+                return Ok(Scan::Stop);
+            }
+            each(at, kv.key, deleted);
+            Ok(Scan::Continue)
+        })
+    }
+
+    fn unreadable(&self, row: &[u8]) -> Fault {
+        Fault::corrupt(format!("{} is corrupt: failed to decode revision {row:02x?}", self.name))
+    }
+}
+
+/// The keys that a range had at one revision of a snapshot, page by page.
+pub struct StoredPages {
+    stored: Stored,
+    revision: Revision,
+    /// The keys that no pass has found yet; None if there are none.
+    unread: Option<KeyRange>,
+    /// The keys of the last pass that are in no page yet, and where their values are.
+    index: BTreeMap<Box<[u8]>, SubRevision>,
+    index_bytes_max: usize,
+}
+
+impl StoredPages {
+    pub fn new(stored: Stored, range: &KeyRange, revision: Revision) -> Self {
+        assert!(stored.revisions.contains(&revision), "the snapshot lacks revision {revision}");
+        let (unread, index) = (Some(range.clone()), BTreeMap::new());
+        Self { stored, revision, unread, index, index_bytes_max: INDEX_BYTES_MAX }
+    }
+
+    pub fn next(&mut self) -> Result<Page, Fault> {
+        while self.index.is_empty()
+            && let Some(range) = self.unread.take()
+        {
+            self.pass(range)?;
+        }
+        let (mut page, mut bytes) = (Page::default(), 0);
+        while bytes < PAGE_BYTES
+            && let Some((_, at)) = self.index.pop_first()
+        {
+            let row = at.to_key(false);
+            let found = self.stored.tables.get(Table::Rev, &row)?;
+            bytes += INDEX_ENTRY_BYTES + found.as_ref().map_or(0, Bytes::len);
+            let kv = found.and_then(|bytes| KvBytes(bytes).decode().ok());
+            page.keys.push_back(kv.ok_or_else(|| self.stored.unreadable(&row))?);
+        }
+        page.last = self.index.is_empty() && self.unread.is_none();
+        Ok(page)
+    }
+
+    fn pass(&mut self, range: KeyRange) -> Result<(), Fault> {
+        let size = |key: &[u8]| key.len() + INDEX_ENTRY_BYTES;
+        let (index, bytes_max) = (&mut self.index, self.index_bytes_max);
+        // This key and those after it are left to the next pass.
+        let (mut deferred, mut bytes) = (None::<Box<[u8]>>, 0);
+        self.stored.changes(Revision(0)..=self.revision, &mut |at, key, deleted| {
+            if !range.contains(key) || deferred.as_deref().is_some_and(|deferred| key >= deferred) {
+                return;
+            }
+            if deleted {
+                bytes -= index.remove(key).map_or(0, |_| size(key));
+            } else if index.insert(key.into(), at).is_none() {
+                bytes += size(key);
+            }
+            while bytes > bytes_max
+                && index.len() > 1
+                && let Some((last, _)) = index.pop_last()
+            {
+                bytes -= size(&last);
+                deferred = Some(last);
+            }
+        })?;
+        self.unread = deferred.map(|start| KeyRange { start: start.into(), ..range });
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::{
+        storage::{Backend as _, MemBackend},
+        table::Batch,
+    };
+
+    proptest! {
+        #[test]
+        fn any_number_of_passes_finds_the_keys_of_the_revision(
+            changes in prop::collection::vec((0..20u8, prop::option::weighted(0.7, any::<u8>())), 1..60),
+            asked: prop::sample::Index, index_keys in 0..25usize,
+        ) {
+            let (range, asked) = (KeyRange::from_wire(vec![3].into(), vec![17].into()), asked.index(changes.len()));
+            let (mut batch, mut expected) = (Batch::default(), BTreeMap::new());
+            for (n, (key, value)) in changes.iter().enumerate() {
+                let at = SubRevision { main: Revision(n as i64 + 2), sub: 0 };
+                let kv = KvRef { key: &[*key], value: value.as_slice(), ..KvRef::default() };
+                batch.put(Table::Rev, at.to_key(value.is_none()), kv.encode().0);
+                if n <= asked && range.contains(kv.key) {
+                    expected.insert(*key, *value);
+                }
+            }
+            let tables = MemBackend::new();
+            tables.write(batch)?;
+            let stored = Stored::new(tables, String::new())?;
+            prop_assert_eq!(&stored.revisions, &(Revision(1)..=Revision(changes.len() as i64 + 1)));
+            let mut pages = StoredPages::new(stored, &range, Revision(asked as i64 + 2));
+            pages.index_bytes_max = index_keys * (INDEX_ENTRY_BYTES + 1);
+            let (mut found, mut last) = (Vec::new(), false);
+            while !last {
+                let page = pages.next()?;
+                prop_assert!(page.keys.len() <= index_keys.max(1));
+                found.extend(page.keys.iter().map(|kv| (kv.key[0], kv.value[0])));
+                last = page.last;
+            }
+            let expected: Vec<_> = expected.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
+            prop_assert_eq!(found, expected);
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! Carries out a plan, one transaction at a time.
+//!
+//! Each transaction compares the mod revisions of its keys with those that the plan saw, so it can be repeated, and it
+//! replaces nothing that was written since. If it fails because of some keys, the others are tried without them.
+
+use std::collections::VecDeque;
+
+use indicatif::ProgressBar;
+
+use super::{
+    batch::{self, Limits},
+    cluster::{Cluster, Leases, decode},
+    plan::Write,
+    report::{Missed, Report, Written},
+    spool::Spool,
+};
+use crate::{
+    cli::{
+        ctl::client::CallError,
+        fail::{Exit, Failure, Outcome},
+    },
+    error::Refusal,
+    go,
+    types::{KeyValue, LeaseId},
+    wire::etcdserverpb::{self as pb, response_op::Response},
+};
+
+/// After this many keys in a row that the user may not write, the rest is not tried.
+const DENIED_MAX: u32 = 100;
+/// How often a key is tried whose compare fails although it then is as the plan saw it: it comes and goes.
+const SWAPS_MAX: u32 = 3;
+
+pub struct Writer<'a> {
+    cluster: &'a Cluster,
+    report: &'a Report,
+    bar: &'a ProgressBar,
+    substitute: Option<LeaseId>,
+    limits: Limits,
+    leases: Leases,
+    /// The parts of the current batch that are still to be sent, the last one first.
+    parts: Vec<Vec<Write>>,
+    denied: u32,
+    swaps: u32,
+    pub written: Written,
+}
+
+impl<'a> Writer<'a> {
+    pub fn new(
+        cluster: &'a Cluster,
+        report: &'a Report,
+        bar: &'a ProgressBar,
+        substitute: Option<LeaseId>,
+    ) -> Self {
+        let (limits, leases, parts, written) = Default::default();
+        Self { cluster, report, bar, substitute, limits, leases, parts, denied: 0, swaps: 0, written }
+    }
+
+    /// Fails at the first error that is not about single keys.
+    pub async fn write_all(&mut self, plan: Spool) -> Outcome {
+        let unreadable = |error| {
+            Failure::new(Exit::Io, format!("failed to read the plan's file: {}", go::io_text(&error)))
+        };
+        let (mut writes, mut queue) = (plan.into_writes().map_err(unreadable)?, VecDeque::new());
+        loop {
+            while self.limits.fit(&queue) == queue.len()
+                && let Some(write) = writes.next()
+            {
+                queue.push_back(write.map_err(unreadable)?);
+            }
+            if queue.is_empty() {
+                return Ok(());
+            }
+            self.parts.push(queue.drain(..self.limits.fit(&queue)).collect());
+            while let Some(part) = self.parts.pop() {
+                self.send(part).await?;
+                self.bar.set_position(self.written.total());
+            }
+        }
+    }
+
+    async fn send(&mut self, part: Vec<Write>) -> Outcome {
+        let batch = self.with_live_leases(part)?;
+        if batch.is_empty() {
+            return Ok(());
+        }
+        match self.cluster.call(batch::compare_and_swap(&batch)).await {
+            Ok(response) if response.succeeded => {
+                batch.iter().for_each(|write| self.written.add(write));
+                self.written.revision = response.header.map(|header| header.revision);
+                (self.denied, self.swaps) = (0, 0);
+                Ok(())
+            }
+            Ok(_) => self.drop_conflicts(batch).await,
+            Err(error) => self.refused(batch, error),
+        }
+    }
+
+    /// Treats keys whose lease has ended since the plan was made as the plan would have.
+    fn with_live_leases(&mut self, part: Vec<Write>) -> Result<Vec<Write>, Failure> {
+        let mut live = Vec::new();
+        for write in part {
+            let mut leases = [Some(write.lease), self.substitute].into_iter().flatten();
+            match leases.find(|lease| !self.leases.is_lost(*lease)) {
+                Some(lease) => live.push(Write { lease, ..write }),
+                None => {
+                    self.miss(&write, Missed::LostLease, "its lease has ended since the plan was made")?
+                }
+            }
+        }
+        Ok(live)
+    }
+
+    /// Finds the keys that are no longer as the plan saw them, and queues the others again.
+    async fn drop_conflicts(&mut self, batch: Vec<Write>) -> Outcome {
+        let read = match batch.len() {
+            1 => Some(self.cluster.call(batch::read(&batch)).await?),
+            _ => self.cluster.call_bounded(batch::read(&batch)).await?,
+        };
+        let Some(read) = read.filter(|read| read.responses.len() == batch.len()) else {
+            return self.split(batch, Missed::Conflict, CHANGED);
+        };
+        let (mut due, before) = (Vec::new(), batch.len());
+        for (write, response) in batch.into_iter().zip(&read.responses) {
+            let now = key_in(response)?;
+            if write.is_due(now.as_ref()) {
+                due.push(write);
+            } else if write.is_done(now.as_ref()) {
+                // By an attempt whose response was lost, or by another run.
+                self.written.add(&write);
+            } else {
+                self.miss(&write, Missed::Conflict, CHANGED)?;
+            }
+        }
+        self.swaps = if due.len() < before { 0 } else { self.swaps + 1 };
+        if self.swaps >= SWAPS_MAX {
+            self.swaps = 0;
+            return self.split(due, Missed::Conflict, CHANGED);
+        }
+        self.parts.push(due);
+        Ok(())
+    }
+
+    fn refused(&mut self, batch: Vec<Write>, error: CallError) -> Outcome {
+        if error.says(Refusal::TooManyOps) && batch.len() > 1 {
+            self.limits.refused_ops(&batch);
+        } else if error.is_too_large() {
+            self.limits.refused_bytes(&batch);
+            let why = "it is too large to be written together with a comparison: raise --max-request-bytes";
+            return self.split(batch, Missed::Refused, why);
+        } else if error.says(Refusal::LeaseNotFound) && batch.iter().any(|write| write.lease != LeaseId(0)) {
+            if let [write] = &batch[..] {
+                self.leases.mark_lost(write.lease);
+                self.parts.push(batch);
+                return Ok(());
+            }
+        } else if error.says(Refusal::PermissionDenied) {
+            self.denied += u32::from(batch.len() == 1);
+            if self.denied > DENIED_MAX {
+                let text = format!("{error} for {DENIED_MAX} keys in a row: use a user who may write them");
+                return Err(Failure::new(Exit::Error, text));
+            }
+        } else {
+            return Err(error.into());
+        }
+        self.split(batch, Missed::Refused, &error.to_string())
+    }
+
+    /// Queues both halves of a batch that has failed. A single key is given up.
+    fn split(&mut self, mut batch: Vec<Write>, missed: Missed, why: &str) -> Outcome {
+        if let [write] = &batch[..] {
+            return self.miss(write, missed, why);
+        }
+        let second = batch.split_off(batch.len() / 2);
+        self.parts.extend([second, batch]);
+        Ok(())
+    }
+
+    fn miss(&mut self, write: &Write, missed: Missed, why: &str) -> Outcome {
+        let count = self.written.miss(missed);
+        self.bar.suspend(|| self.report.missed(&write.key, missed, why, count))
+    }
+}
+
+const CHANGED: &str = "it has changed since the plan was made";
+
+fn key_in(response: &pb::ResponseOp) -> Result<Option<KeyValue>, CallError> {
+    match &response.response {
+        Some(Response::ResponseRange(range)) => range.kvs.first().map(decode).transpose(),
+        _ => Err(tonic::Status::internal("the response to a read has no range").into()),
+    }
+}
