@@ -15,6 +15,9 @@ pub const VERSION: &str = "3.5.1";
 /// The API that they speak.
 pub const API_VERSION: &str = "3.5";
 
+/// Commands that etcd lacks. They never make an abbreviation of another one ambiguous.
+const ADDED: [&str; 2] = ["copy-v2", "undo"];
+
 /// A command or a group of commands. `A` names what commands do.
 #[derive(Debug)]
 pub struct Command<A: 'static> {
@@ -153,11 +156,12 @@ impl<A> Program<A> {
         if let Some(exact) = command.children.iter().find(|child| child.name == word) {
             return Some(exact);
         }
-        let mut starting = command.children.iter().filter(|child| child.name.starts_with(word));
-        match (starting.next(), starting.next()) {
-            (Some(only), None) => Some(only),
-            _ => None,
+        let mut starting: Vec<_> =
+            command.children.iter().filter(|child| child.name.starts_with(word)).collect();
+        if starting.len() > 1 {
+            starting.retain(|child| !ADDED.contains(&child.name));
         }
+        starting.pop().filter(|_| starting.is_empty())
     }
 
     fn unknown(&self, word: &str) -> String {

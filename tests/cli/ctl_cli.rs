@@ -44,6 +44,13 @@ async fn scripts_of_etcdctl_complete_words() {
 }
 
 #[tokio::test]
+async fn added_commands_leave_etcds_abbreviations_alone() {
+    for (short, whole) in [("u", "user"), ("un", "undo")] {
+        assert_eq!(run(&[short, "--help"]).await, run(&[whole, "--help"]).await);
+    }
+}
+
+#[tokio::test]
 async fn lines_that_need_no_server() {
     assert_eq!(
         run(&["version"]).await,
