@@ -60,7 +60,7 @@ async fn with_the_initial_check_a_wrong_value_is_never_served() {
             serde_json::from_str::<serde_json::Value>(&put).expect("JSON")["header"]["revision"].to_string();
         cluster[0].ctl().args(["compact", "--physical", &revision]).succeed().await;
         tokio::time::sleep(std::time::Duration::from_millis(500)).await;
-        cluster[0].log().contains("finished compaction hash check")
+        cluster[0].log().lines().any(|line| line.contains("compaction hash check") && line.contains("Agreed"))
     })
     .await;
     checked(&cluster.members[0], "compaction_hash").await;

@@ -77,21 +77,21 @@ pub(in super::super) async fn before_serving<R: Runtime>(handle: &Handle<R>) {
 pub(in super::super) async fn after_compactions<R: Runtime>(handle: Handle<R>) {
     let shared = &handle.shared;
     let (clock, options) = (shared.runtime.clock(), shared.integrity.options);
-    let mut checked = shared.state().store().compacted();
+    let mut checked = Revision(0);
     if !options.compact_check {
         return;
     }
     loop {
         clock.sleep(options.compact_check_interval).await;
         let revision = *shared.facts.compacted.borrow();
-        if revision <= checked || revision == Revision(0) {
+        if revision <= checked {
             continue;
         }
         let compared = compare(&handle, revision).await;
         if compared.verdict == Verdict::Agreed {
             shared.stats.checked.compaction.set(clock.unix_millis() / 1000);
-            tracing::info!(%revision, "finished compaction hash check");
         }
+        tracing::info!(%revision, result = ?compared.verdict, "finished compaction hash check");
         // A member that has restarted has no such hash. The others' are not reason enough for an alarm then.
         if compared.verdict != Verdict::Split || compared.is_complete {
             handle.act_on(&compared).await;
