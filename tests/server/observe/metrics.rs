@@ -96,7 +96,8 @@ async fn requests_and_watches_are_timed() {
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let requests = tokio_stream::once(create).chain(tokio_stream::pending());
     let watched = WatchClient::new(server.channel()).watch(requests).await.expect("a watch");
-    let _frames = watched.into_inner();
+    let mut frames = watched.into_inner();
+    frames.message().await.expect("it is created");
 
     let mut client = KvClient::new(server.channel());
     client.put(put("k")).await.expect("a put");
