@@ -52,7 +52,10 @@ pub(super) fn of_directory<R: Runtime>(
     {
         return None;
     }
-    let mut damage = Damage::new(cause, identity, applied, members.iter());
+    // Without its id, the member must not wait for itself at a URL that it once had.
+    let may_be_other =
+        |member: &&Member| identity.is_some() || members.len() > 1 && member.name != options.name;
+    let mut damage = Damage::new(cause, identity, applied, members.iter().filter(may_be_other));
     damage.contacts.extend(
         options.cluster.iter().filter(|(name, _)| **name != options.name).map(|(_, urls)| urls.clone()),
     );
