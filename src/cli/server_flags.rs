@@ -420,6 +420,9 @@ mod tests {
         for flag in SECTIONS.iter().flat_map(|(_, flags)| *flags) {
             let mut settings = Settings::default();
             let set = flag.value.set(&mut settings, flag.default_text());
+            // The gates remember that a flag was given, whatever its value.
+            let gates = std::mem::take(&mut settings.config.gates);
+            assert!(gates.all().eq(settings.config.gates.all()), "--{}", flag.name);
             assert_eq!((set, settings), (Ok(()), Settings::default()), "--{}", flag.name);
         }
     }

@@ -115,13 +115,13 @@ async fn members_fall_behind_are_replaced_and_promoted() {
     cluster.assert_no_panic();
 }
 
-/// A member that joined by a snapshot has a log that begins there: lost tables can't be rebuilt from it.
+/// A member that joined by a snapshot has a log that begins there: lost tables can't be rebuilt from it, only fetched.
 async fn without_tables(cluster: &mut Cluster) {
     cluster.kill(2).await;
     let dir = cluster.data_dir(2).to_owned();
     let (tables, aside) = (dir.join("member/kontiki"), dir.join("aside"));
     fs::rename(&tables, &aside).expect("it can be moved");
-    cluster.start(2, &[0, 1, 2], &[]);
+    cluster.start(2, &[0, 1, 2], &["--auto-repair=false"]);
     let (code, log) = cluster.ended(2).await;
     assert_eq!(code, Some(1), "{log}");
     assert!(
@@ -129,9 +129,9 @@ async fn without_tables(cluster: &mut Cluster) {
         "{log}"
     );
     assert!(!tables.exists(), "a start that refuses creates no database");
-    fs::rename(&aside, &tables).expect("it can be moved");
     cluster.start(2, &[0, 1, 2], &[]);
     cluster.ready().await;
+    assert!(dir.join("damaged-1/member/wal").is_dir());
 }
 
 /// A fourth member learns, is killed, learns on, and votes.

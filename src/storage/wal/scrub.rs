@@ -103,6 +103,13 @@ mod tests {
         Ok(())
     }
 
+    /// The kind and the data of each record that can be read.
+    fn records(bytes: &[u8], seq: u64) -> Vec<(u8, Option<Vec<u8>>)> {
+        let mut reader = Reader::new(bytes, seq, None);
+        let read = std::iter::from_fn(|| reader.next().ok().flatten());
+        read.map(|(_, record)| (record.kind as u8, record.data.map(<[u8]>::to_vec))).collect()
+    }
+
     #[test]
     fn each_flipped_byte_of_a_record_is_found_in_pieces_of_any_size() {
         let (disk, dir, own) =
@@ -115,21 +122,21 @@ mod tests {
                 .expect("no fault");
         }
         assert_eq!(identity(&disk, dir), Some(own));
-        let names = disk.list(dir).expect("no fault");
+        let mut names = disk.list(dir).expect("no fault");
+        names.sort();
         assert!(names.len() > 2, "{names:?}");
-        for (path, bytes_max) in
-            names.iter().flat_map(|name| [7, 100, 1 << 20].map(|max| (dir.join(name), max)))
+        for (seq, path, bytes_max) in
+            (0..).zip(&names).flat_map(|(seq, name)| [7, 100, 1 << 20].map(|max| (seq, dir.join(name), max)))
         {
             scrub(&wal, bytes_max).expect("it is whole");
-            // Zeros may be padding, which nothing depends on.
             let bytes = disk.contents(&path).expect("no fault");
-            for at in (0..bytes.len() as u64).filter(|at| bytes[*at as usize] != 0) {
+            for at in 0..bytes.len() as u64 {
                 disk.rot(&path, at, 1).expect("it is so long");
-                assert!(
-                    matches!(scrub(&wal, bytes_max), Err(Fault::Corrupt(_))),
-                    "{} at {at}",
-                    path.display()
-                );
+                // Nothing depends on padding, nor on a field that a flipped tag has made an unknown one.
+                let is_harmless =
+                    records(&disk.contents(&path).expect("no fault"), seq) == records(&bytes, seq);
+                let is_found = matches!(scrub(&wal, bytes_max), Err(Fault::Corrupt(_)));
+                assert!(is_found || is_harmless, "{} at {at}", path.display());
                 disk.rot(&path, at, 1).expect("it is so long");
             }
         }
