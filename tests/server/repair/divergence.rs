@@ -9,7 +9,9 @@ use support::{
     wait::{eventually, until},
 };
 
-use super::{Load, SOUND, WRONG, alarms, checked, falsify, leader, repaired, status, three, value};
+use super::{
+    Load, SOUND, WRONG, alarms, checked, falsify, leader, repaired, replace_value, status, three, value,
+};
 
 async fn stop_all(cluster: &Cluster) {
     for n in 0..3 {
@@ -32,10 +34,41 @@ async fn a_wrong_value_is_repaired_under_load_without_any_flag() {
     let mut cluster = three(|_, member| member).await;
     let load = Load::start(&cluster);
     cluster[1].stop().await;
-    falsify(&cluster.members[1], WRONG);
+    falsify(&cluster.members[1]);
     cluster.spawn(1).logged("differs from the majority's").await;
     repaired(&cluster, 1, 1).await;
     load.finish(&cluster).await;
+}
+
+#[tokio::test]
+async fn a_wrong_value_that_was_backed_up_is_not_restored_after_the_repair() {
+    let mut cluster = three(|_, member| member).await;
+    let archive = cluster.members[0].dir().join("archive");
+    let flags = format!("--backup-url={} --backup-max-lag=500ms", archive.display());
+    let restores = async |value: &str| {
+        let moment = archive.with_file_name("moment.db");
+        let _ = fs::remove_file(&moment);
+        utl(["archive", "restore"]).arg(&archive).arg("--output").arg(&moment).run().await;
+        fs::read(moment).is_ok_and(|bytes| bytes.windows(value.len()).any(|part| part == value.as_bytes()))
+    };
+    // All have the wrong value, so none is accused. Only one writes the archive.
+    stop_all(&cluster).await;
+    cluster.members.iter().for_each(falsify);
+    cluster.spawn_with(0, |member| member.line(&flags));
+    cluster.spawn(1);
+    until("the wrong value is backed up", async || restores(WRONG).await).await;
+
+    for n in [0, 1] {
+        cluster[n].stop().await;
+    }
+    cluster.members[1..].iter().for_each(|member| replace_value(member, WRONG, SOUND));
+    for n in [1, 2, 0] {
+        cluster.spawn_with(n, |member| member.line(&flags));
+    }
+    repaired(&cluster, 0, 1).await;
+    cluster[0].logged("before its repair").await;
+    until("the sound value is backed up", async || restores(SOUND).await).await;
+    assert!(!restores(WRONG).await);
 }
 
 #[tokio::test]
@@ -44,7 +77,7 @@ async fn with_the_initial_check_a_wrong_value_is_never_served() {
         "--feature-gates=InitialCorruptCheck=true,CompactHashCheck=true --compact-hash-check-time=100ms";
     let mut cluster = three(|_, member| member.line(gates)).await;
     cluster[1].stop().await;
-    falsify(&cluster.members[1], WRONG);
+    falsify(&cluster.members[1]);
     cluster.spawn(1).ready().await;
     let log = cluster[1].log();
     let before_serving = log.split(support::server::READY).next().expect("a log");
@@ -70,7 +103,7 @@ async fn with_the_initial_check_a_wrong_value_is_never_served() {
 async fn without_a_majority_nothing_is_overwritten_and_the_last_member_decides() {
     let mut cluster = three(|_, member| member.line("--corrupt-check-time=200ms")).await;
     stop_all(&cluster).await;
-    falsify(&cluster.members[1], WRONG);
+    falsify(&cluster.members[1]);
     for n in [0, 1] {
         cluster.spawn(n);
     }
@@ -92,7 +125,7 @@ async fn with_repairs_off_a_wrong_value_raises_corrupt_for_its_member() {
     let mut cluster = three(|_, member| member.line("--auto-repair=false")).await;
     let (id, _) = status(&cluster.members[2]).await;
     cluster[2].stop().await;
-    falsify(&cluster.members[2], WRONG);
+    falsify(&cluster.members[2]);
     cluster.spawn(2).logged_all(&["raising a CORRUPT alarm", "--auto-repair"]).await;
     until("the alarm", async || alarms(&cluster.members[0]).await == [id]).await;
     assert!(!cluster.members[2].data_dir.join("damaged-1").exists());

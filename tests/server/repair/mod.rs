@@ -109,13 +109,17 @@ fn flip_log(member: &Member, offset: u64) {
     flip(&files(&member.data_dir.join("member/wal"), ".wal")[0], offset).expect("a segment");
 }
 
-/// Replaces [`SOUND`] in the tables of a member that has stopped cleanly, with right checksums.
-fn falsify(member: &Member, by: &str) {
+fn falsify(member: &Member) {
+    replace_value(member, SOUND, WRONG);
+}
+
+/// Replaces a value in the tables of a member that has stopped cleanly, with right checksums.
+fn replace_value(member: &Member, old: &str, by: &str) {
     let tables =
         RocksBackend::open(&member.data_dir.join("member/kontiki"), &Default::default()).expect("tables");
     let mut batch = Batch::default();
     let mut row = |key: &[u8], value: &[u8]| {
-        if let Some(rest) = value.strip_suffix(SOUND.as_bytes()) {
+        if let Some(rest) = value.strip_suffix(old.as_bytes()) {
             batch.put(Table::Rev, key.to_vec(), [rest, by.as_bytes()].concat());
         }
         Ok(Scan::Continue)

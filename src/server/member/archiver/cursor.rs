@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::{
     archive::{DeltaName, Listed, Object, SnapshotName, TimelineId, UnixMillis},
-    types::Index,
+    types::{Index, NodeId},
 };
 
 /// Members that upload at once use the same numbers. So a delta with entries after a snapshot may have a number that is a
@@ -22,6 +22,8 @@ pub(super) enum Reason {
     Old,
     /// The deltas since the last one are larger than it is, so that a restore would mostly replay.
     Outgrown,
+    /// This member wrote the last one before it was repaired, so it may have the damage.
+    Suspect,
 }
 
 /// What retention removes: the snapshots `older` than `kept`, and then the deltas before it.
@@ -138,6 +140,11 @@ impl Cursor {
         (self.bytes_since_base > base.bytes.max(bytes_min)).then_some(Reason::Outgrown)
     }
 
+    /// The base, if `me` wrote it before its repair at the index `repaired`.
+    pub fn suspect(&self, me: NodeId, repaired: Index) -> Option<SnapshotName> {
+        self.base().filter(|base| base.writer == me && base.at.index < repaired)
+    }
+
     /// Keeps the newest snapshot from before the retention: the oldest moment within it is restored from that one.
     pub fn expiry(&self, now: UnixMillis, retention: Duration) -> Option<Expiry> {
         let span = u64::try_from(retention.as_millis()).ok().filter(|span| *span > 0)?;
@@ -157,7 +164,7 @@ mod tests {
     use super::*;
     use crate::{
         archive::{Link, Point},
-        types::{ClusterId, NodeId, Revision},
+        types::{ClusterId, Revision},
     };
 
     const ID: TimelineId = TimelineId { number: 1, cluster: ClusterId(1) };

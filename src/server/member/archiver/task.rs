@@ -18,7 +18,10 @@ use crate::{
     auth::Who,
     error::Fault,
     runtime::{Clock, PeerNet as _, Runtime},
-    server::{api::MemberApi as _, member::handle::Handle},
+    server::{
+        api::MemberApi as _,
+        member::{handle::Handle, repair::Ledger},
+    },
     state::{Alarm, AlarmKind, Command},
     storage::{Backend, snapshot_body},
     types::{Index, Instant, NodeId},
@@ -48,7 +51,8 @@ pub(super) async fn run<R: Runtime>(handle: Handle<R>, feed: Arc<Feed>, finish: 
     };
     let uploader = Uploader {
         schedule: remote.schedule,
-        timelines: Timelines::new(shared, remote.clone()),
+        timelines: Timelines::new(shared.clone(), remote.clone()),
+        repaired: Index(Ledger::read(&shared.runtime.disk(), &shared.paths).index),
         handle,
         feed,
         remote,
@@ -96,6 +100,8 @@ struct Uploader<R: Runtime> {
     remote: Arc<Remote<R::Clock>>,
     schedule: Schedule,
     timelines: Timelines<R>,
+    /// The index of this member's last repair.
+    repaired: Index,
     start_job: mpsc::UnboundedSender<Job<View<R>>>,
     state: State,
 }
@@ -401,7 +407,9 @@ impl<R: Runtime> Uploader<R> {
     async fn start_job(&mut self, cursor: &mut Cursor, surveyed: bool) -> Result<(), Fault> {
         let (options, now, time) = (self.feed.archive.options, self.now(), self.time());
         let bytes_min = OUTGROWN_BACKLOGS.saturating_mul(self.feed.backlog().bytes_max() as u64);
-        let reason = cursor.snapshot_due(time, options.snapshot_interval, bytes_min);
+        let suspect = cursor.suspect(self.handle.shared.me, self.repaired);
+        let due = cursor.snapshot_due(time, options.snapshot_interval, bytes_min);
+        let reason = due.or(suspect.map(|_| Reason::Suspect));
         let expiry = cursor.expiry(time, options.retention);
         let expiry = expiry.filter(|expiry| self.role().uploads() && Some(expiry.kept) != self.state.expired);
         // A member whose data differ from the others' must not put them in the place of good snapshots.
@@ -415,7 +423,9 @@ impl<R: Runtime> Uploader<R> {
         let shared = &self.handle.shared;
         let is_there =
             |tail: DeltaName| tail.writer != shared.me && shared.peers.active_since(tail.writer).is_some();
-        let at = self.schedule.job_at(self.role(), since, cursor.tail.is_some_and(is_there));
+        // No other member knows of a suspect snapshot.
+        let is_left_to_other = reason != Some(Reason::Suspect) && cursor.tail.is_some_and(is_there);
+        let at = self.schedule.job_at(self.role(), since, is_left_to_other);
         let at = at.max(self.state.job_not_before);
         if at > now || !surveyed {
             // While nothing can be restored, the metrics should show soon when that ends.
@@ -433,6 +443,13 @@ impl<R: Runtime> Uploader<R> {
         } else {
             self.snapshot(cursor, false).await?;
             tracing::info!(timeline = %cursor.id, ?reason, "taking a full snapshot for the backup");
+            if let Some(suspect) = suspect {
+                tracing::warn!(
+                    snapshot = %suspect,
+                    "this member wrote a full snapshot before its repair, which may have the damage. If the backup has \
+                     an older one, delete this object: its moments are then restored from that one"
+                );
+            }
         }
         Ok(())
     }

@@ -206,6 +206,8 @@ pub(crate) struct Ledger {
     pub repairs: u64,
     /// When the last ones were, in seconds since 1970, the newest first.
     pub times: Vec<u64>,
+    /// The index of the last one's snapshot. What the member held before that index may have been wrong.
+    pub index: u64,
     /// Whether the member may disarm a CORRUPT alarm that names it, once its data are the majority's.
     pub owns_alarm: bool,
 }
@@ -221,8 +223,8 @@ impl Ledger {
     }
 
     pub(super) fn with_repair(self, now: u64) -> Self {
-        let times = [now].into_iter().chain(self.times).take(IntegrityOptions::REPAIRS_MAX).collect();
-        Self { repairs: self.repairs.saturating_add(1), times, owns_alarm: true }
+        let times = [now].iter().chain(&self.times).copied().take(IntegrityOptions::REPAIRS_MAX).collect();
+        Self { repairs: self.repairs.saturating_add(1), times, owns_alarm: true, ..self }
     }
 
     /// How long the next repair has to wait. Never longer than the window, whatever the clock did.

@@ -216,7 +216,7 @@ fn replace<R: Runtime>(
     let mut wal = Wal::create(disk.clone(), &paths.wal, *identity, boot::wal_options(options))?;
     let hard = HardState { term: *term, vote: Some(identity.node), commit: index };
     wal.save_snapshot_record(&snapshot.meta, Some(hard))?;
-    Ledger::read(&disk, paths).with_repair(now).write(&disk, paths)?;
+    Ledger { index: index.0, ..Ledger::read(&disk, paths).with_repair(now) }.write(&disk, paths)?;
     files::unmark(&disk, paths)?;
     tracing::warn!(
         from = %source, %index, evidence = %evidence.display(),
