@@ -39,6 +39,8 @@ fn plan() -> Plan {
 /// The page of the plan, with a made-up violation of the first call.
 fn page() -> String {
     let mut verdict = run::storm(&plan(), true);
+    // The violation is placed at the end of the trace, and the page tells only the last events before it.
+    verdict.trace.retain(|traced| traced.at < plan().calm_from);
     verdict
         .violations
         .insert(0, "liveness: 30 s after the last fault member 2 answers </script> nothing".into());
