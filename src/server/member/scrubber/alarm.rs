@@ -30,6 +30,15 @@ const NO_MAJORITY: &str = "no majority of the members has the same data, so none
 const REPLACE: &str =
     "Remove the member from the cluster, add it again with an empty data directory, then disarm the alarm";
 
+/// When a member withdraws the alarm that it raises.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Until {
+    /// When a check finds its contents to be the majority's.
+    Agreed,
+    /// The same, but only after a repair.
+    Repair,
+}
+
 fn corrupt(member: NodeId) -> Alarm {
     Alarm { member, kind: AlarmKind::Corrupt }
 }
@@ -45,7 +54,8 @@ pub(in super::super) async fn act_on_state_hashes<R: Runtime>(handle: Handle<R>)
                 // The node reports it again while the difference lasts.
                 let _ = handle.call(member, Call::Outvoted { index: index.0 }, QUICK).await;
             } else if index >= integrity.findings().opened_at {
-                handle.outvoted(&format!("state hash at index {index}")).await;
+                // Equal contents do not show that this difference is gone.
+                handle.outvoted(&format!("state hash at index {index}"), Until::Repair).await;
             }
         }
     }
@@ -64,18 +74,18 @@ impl<R: Runtime> Handle<R> {
                 self.withdraw_own_alarm().await;
                 self.accuse_those_without_checks(differing, what).await;
             }
-            Verdict::Outvoted => self.outvoted(what).await,
+            Verdict::Outvoted => self.outvoted(what, Until::Agreed).await,
             Verdict::Split => {
                 let others = differing.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
                 let why = format!("this member's {what} differs from that of {others}; {NO_MAJORITY}");
-                self.raise_own_alarm(&why).await;
+                self.raise_own_alarm(&why, Until::Agreed).await;
             }
             Verdict::Unknown => {}
         }
     }
 
     /// This member's `what` is not that of a quorum.
-    pub(super) async fn outvoted(&self, what: &str) {
+    async fn outvoted(&self, what: &str, until: Until) {
         if self.shared.can_be_repaired() {
             return self.stop_as_outvoted(what).await;
         }
@@ -83,7 +93,7 @@ impl<R: Runtime> Handle<R> {
             "this member's {what} differs from the majority's, and it does not repair itself: that needs --auto-repair, \
              and another member of this release. {REPLACE}"
         );
-        self.raise_own_alarm(&why).await;
+        self.raise_own_alarm(&why, until).await;
     }
 
     pub(super) async fn stop_as_outvoted(&self, what: &str) {
@@ -100,12 +110,12 @@ impl<R: Runtime> Handle<R> {
     }
 
     /// Raises CORRUPT for this member, and logs `why`. Returns whether the alarm is there.
-    pub(super) async fn raise_own_alarm(&self, why: &str) -> bool {
+    pub(super) async fn raise_own_alarm(&self, why: &str, until: Until) -> bool {
         if self.is_accused() {
             return true;
         }
         tracing::error!("raising a CORRUPT alarm: {why}");
-        if let Err(error) = self.set_owns_alarm(true) {
+        if let Err(error) = self.set_owns_alarm(until == Until::Agreed) {
             tracing::warn!(%error, "failed to note the alarm; it will have to be disarmed by hand");
         }
         self.set_alarm(AlarmAction::Activate, self.shared.me).await

@@ -242,9 +242,8 @@ impl<R: Runtime> Scrubber<R> {
             return handle.stop_for(damage).await;
         }
         if !*raised && (2 * voters.len() <= all || now.since(*since) >= DAMAGE_PATIENCE_MS) {
-            *raised = handle
-                .raise_own_alarm(&format!("{}. The damage: {}", alarm::NO_SOURCE, repair::cause_of(&damage)))
-                .await;
+            let why = format!("{}. The damage: {}", alarm::NO_SOURCE, repair::cause_of(&damage));
+            *raised = handle.raise_own_alarm(&why, alarm::Until::Agreed).await;
         }
     }
 }
