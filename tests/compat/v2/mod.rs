@@ -95,7 +95,15 @@ impl Session {
     }
 
     async fn compare_with_etcd(&self) {
-        let theirs = self.run(etcd("etcd-3.5.1"), self.all).await;
+        let mut theirs = self.run(etcd("etcd-3.5.1"), self.all).await;
+        // On a busy machine etcd may fail a change of members that closely follows another.
+        let recorded = fs::read_to_string(self.fixture()).unwrap_or_default();
+        let failed = |(exchange, line): (&Exchange, &str)| {
+            exchange.digest().starts_with("500 ") && exchange.digest() != line
+        };
+        if theirs.iter().zip(recorded.lines()).any(failed) {
+            theirs = self.run(etcd("etcd-3.5.1"), self.all).await;
+        }
         for text in self.reaches {
             assert!(
                 theirs.iter().any(|exchange| exchange.response.contains(text)),
