@@ -157,13 +157,18 @@ impl Cluster {
     /// Starts a member of the cluster that `initial` make up. Every other start runs the release that
     /// `KONTIKI_BIN_BEFORE` names, if it is set.
     pub fn start(&mut self, at: usize, initial: &[usize], more: &[&str]) {
+        let is_older = (at + self.members[at].starts as usize).is_multiple_of(2);
+        let before = env::var_os("KONTIKI_BIN_BEFORE").filter(|_| is_older);
+        self.start_binary(before.map_or_else(kontiki, PathBuf::from), at, initial, more);
+    }
+
+    /// The same with a given release.
+    pub fn start_binary(&mut self, binary: PathBuf, at: usize, initial: &[usize], more: &[&str]) {
         let initial = initial_cluster(initial.iter().map(|at| &self.processes.members[*at]));
         let member = &mut self.members[at];
         assert!(member.running.is_none(), "{} runs already", member.contact.name);
         self.recorder.booted(member.contact.number(), member.starts);
         member.starts += 1;
-        let before = env::var_os("KONTIKI_BIN_BEFORE").filter(|_| (at + member.starts as usize) % 2 == 1);
-        let binary = before.map_or_else(kontiki, PathBuf::from);
         let server =
             self.processes.spawn_with(at, |one| one.binary(binary).initial_cluster(initial).flags(more));
         let (server, ready) = (server.clone(), member.ready.clone());

@@ -3,6 +3,7 @@
 use std::{fs, path::Path, sync::Arc};
 
 use kontiki::wire::etcdserverpb as pb;
+use support::process::kontiki;
 
 use super::{
     cluster::{Cluster, Contact, describe, retried},
@@ -121,7 +122,7 @@ async fn without_tables(cluster: &mut Cluster) {
     let dir = cluster.data_dir(2).to_owned();
     let (tables, aside) = (dir.join("member/kontiki"), dir.join("aside"));
     fs::rename(&tables, &aside).expect("it can be moved");
-    cluster.start(2, &[0, 1, 2], &["--auto-repair=false"]);
+    cluster.start_binary(kontiki(), 2, &[0, 1, 2], &["--auto-repair=false"]);
     let (code, log) = cluster.ended(2).await;
     assert_eq!(code, Some(1), "{log}");
     assert!(
@@ -129,7 +130,11 @@ async fn without_tables(cluster: &mut Cluster) {
         "{log}"
     );
     assert!(!tables.exists(), "a start that refuses creates no database");
-    cluster.start(2, &[0, 1, 2], &[]);
+    // The source of a repair must run this release, too.
+    cluster.kill(0).await;
+    for at in [0, 2] {
+        cluster.start_binary(kontiki(), at, &[0, 1, 2], &[]);
+    }
     cluster.ready().await;
     assert!(dir.join("damaged-1/member/wal").is_dir());
 }
