@@ -27,19 +27,17 @@ pub(crate) const CLUSTER_VERSION: &str = "3.5.0";
 
 /// Publishes this member's name and client URLs whenever the member list shows others. One look at the start is not
 /// enough: the log may hold what an earlier start published with other flags, and that is applied later.
-pub(crate) async fn publish<R: Runtime>(handle: Handle<R>, name: String, client_urls: Vec<String>) {
-    let id = handle.shared.me;
+pub(crate) async fn publish<R: Runtime>(handle: Handle<R>) {
+    let (id, own) = (handle.shared.me, &handle.shared.settings);
     let mut views = handle.shared.facts.views();
     let is_stale = |roster: &Roster| match roster.member(id) {
-        Some(listed) => listed.name != name || listed.client_urls != client_urls,
+        Some(listed) => listed.name != own.name || listed.client_urls != own.client_urls,
         None => !roster.is_removed(id),
     };
     while views.wait_for(|view| is_stale(&view.roster)).await.is_ok() {
-        let command =
-            Command::SetMemberAttributes { id, name: name.clone(), client_urls: client_urls.clone() };
         // A refused proposal is tried again. The cause may be that there is no leader, or that a learner is not
         // known yet.
-        let _ = handle.propose(Who::default(), command).await;
+        let _ = handle.propose(Who::default(), handle.shared.own_attributes()).await;
         handle.sleep(RETRY).await;
     }
 }

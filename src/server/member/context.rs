@@ -29,7 +29,7 @@ use crate::{
     raft::Raft,
     runtime::Runtime,
     server::{api::Header, settings::MemberOptions},
-    state::{self, Alarm, Command, Current, State},
+    state::{self, Alarm, AlarmKind, Command, Current, State},
     storage::Paths,
     types::{ClusterId, Index, KeyRange, NodeId, RangeEnd, Revision, Term},
     wire,
@@ -191,6 +191,17 @@ impl Facts {
 }
 
 impl<R: Runtime> Shared<R> {
+    /// Whether a CORRUPT alarm names this member.
+    pub fn is_accused(&self) -> bool {
+        self.facts.view().alarms.contains(&Alarm { member: self.me, kind: AlarmKind::Corrupt })
+    }
+
+    /// The command that publishes this member's name and client URLs.
+    pub fn own_attributes(&self) -> Command {
+        let (name, client_urls) = (self.settings.name.clone(), self.settings.client_urls.clone());
+        Command::SetMemberAttributes { id: self.me, name, client_urls }
+    }
+
     /// Returns the current state. A caller that reads more than once for one answer must keep this value: an
     /// installed snapshot replaces it.
     pub fn state(&self) -> Arc<State<R::Backend>> {

@@ -301,10 +301,7 @@ fn hub_worker<R: Runtime>(shared: &Arc<Shared<R>>) -> HubWorker<R> {
 fn start_background_tasks<R: Runtime>(handle: &Handle<R>, is_new: bool) -> Vec<Task> {
     let (runtime, options) = (&handle.shared.runtime, &handle.shared.settings);
     vec![
-        Task::start(
-            runtime,
-            background::publish(handle.clone(), options.name.clone(), options.client_urls.clone()),
-        ),
+        Task::start(runtime, background::publish(handle.clone())),
         Task::start(runtime, background::decide_version(handle.clone())),
         Task::start(runtime, quorum_watch::run(handle.shared.clone())),
         Task::start(runtime, background::auto_compact(handle.clone(), options.retention)),

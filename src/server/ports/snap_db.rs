@@ -19,7 +19,6 @@ use crate::{
     membership::Member,
     runtime::{Clock as _, Runtime as _},
     server::member::{Handle, context::Shared},
-    state::{Alarm, AlarmKind},
     storage::{
         Backend as _, Disk as _, OpenMode, OsDisk, Paths, Sha256, SnapDb, StagedFile,
         snapshot_body::{self, ROOM_MIN},
@@ -104,7 +103,7 @@ impl Refresher {
         if !facts.roster.member(shared.me).is_some_and(Member::has_published) {
             return Ok(Refresh::NotReady);
         }
-        if facts.alarms.contains(&Alarm { member: shared.me, kind: AlarmKind::Corrupt }) {
+        if shared.is_accused() {
             return Err(Fault::Refused("the alarm CORRUPT is raised for this member".into()));
         }
         let view = shared.state().tables().snapshot()?;

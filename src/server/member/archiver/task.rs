@@ -22,7 +22,6 @@ use crate::{
         api::MemberApi as _,
         member::{handle::Handle, repair::Ledger},
     },
-    state::{Alarm, AlarmKind, Command},
     storage::{Backend, snapshot_body},
     types::{Index, Instant, NodeId},
 };
@@ -346,9 +345,7 @@ impl<R: Runtime> Uploader<R> {
         let shared = self.handle.shared.clone();
         self.state.survey_at = self.now();
         if self.state.announced.is_none() || self.feed.backlog().head().is_none() {
-            let (name, client_urls) = (shared.settings.name.clone(), shared.settings.client_urls.clone());
-            let command = Command::SetMemberAttributes { id: shared.me, name, client_urls };
-            let proposed = self.handle.propose(Who::default(), command).await;
+            let proposed = self.handle.propose(Who::default(), shared.own_attributes()).await;
             self.state.announced = proposed.is_ok().then(|| self.now());
             return Ok(proposed.is_ok());
         }
@@ -413,8 +410,7 @@ impl<R: Runtime> Uploader<R> {
         let expiry = cursor.expiry(time, options.retention);
         let expiry = expiry.filter(|expiry| self.role().uploads() && Some(expiry.kept) != self.state.expired);
         // A member whose data differ from the others' must not put them in the place of good snapshots.
-        let accused = Alarm { member: self.handle.shared.me, kind: AlarmKind::Corrupt };
-        let is_accused = self.handle.shared.facts.view().alarms.contains(&accused);
+        let is_accused = self.handle.shared.is_accused();
         if self.state.job_runs || is_accused || reason.is_none() && expiry.is_none() {
             self.state.job_due_since = None;
             return Ok(());

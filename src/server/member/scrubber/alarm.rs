@@ -62,11 +62,6 @@ pub(in super::super) async fn act_on_state_hashes<R: Runtime>(handle: Handle<R>)
 }
 
 impl<R: Runtime> Handle<R> {
-    /// Whether a CORRUPT alarm names this member.
-    pub(super) fn is_accused(&self) -> bool {
-        self.shared.facts.view().alarms.contains(&corrupt(self.shared.me))
-    }
-
     pub(super) async fn act_on(&self, compared: &Compared) {
         let Compared { verdict, what, differing, .. } = compared;
         match verdict {
@@ -111,7 +106,7 @@ impl<R: Runtime> Handle<R> {
 
     /// Raises CORRUPT for this member, and logs `why`. Returns whether the alarm is there.
     pub(super) async fn raise_own_alarm(&self, why: &str, until: Until) -> bool {
-        if self.is_accused() {
+        if self.shared.is_accused() {
             return true;
         }
         tracing::error!("raising a CORRUPT alarm: {why}");
@@ -124,7 +119,7 @@ impl<R: Runtime> Handle<R> {
     /// Withdraws the alarm for this member if it has raised it, or was repaired since the last one. Others' alarms stay.
     async fn withdraw_own_alarm(&self) {
         let shared = &self.shared;
-        if self.is_accused()
+        if self.shared.is_accused()
             && shared.integrity.findings().damage.is_none()
             && Ledger::read(&shared.runtime.disk(), &shared.paths).owns_alarm
             && self.set_alarm(AlarmAction::Deactivate, shared.me).await

@@ -16,7 +16,7 @@ use crate::{
     node::Verdict,
     runtime::{Clock, PeerNet, Runtime},
     server::api::MemberApi as _,
-    state::{self, Check, Command},
+    state::{self, Check},
     types::{Index, NodeId},
 };
 
@@ -116,10 +116,7 @@ impl<R: Runtime> Handle<R> {
 
     /// The entry of a check, and its request id.
     pub(super) fn check_entry(&self, check: Check) -> (u64, Bytes) {
-        let shared = &self.shared;
-        let (name, client_urls) = (shared.settings.name.clone(), shared.settings.client_urls.clone());
-        let command = Command::SetMemberAttributes { id: shared.me, name, client_urls };
-        let (id, request) = shared.encode(Who::default(), command);
+        let (id, request) = self.shared.encode(Who::default(), self.shared.own_attributes());
         (id, check.append_to(&request))
     }
 

@@ -135,7 +135,7 @@ impl<R: Runtime> Scrubber<R> {
         let restarts_hash = !shared.integrity.hash_known.load(Relaxed)
             && !others.is_empty()
             && others.iter().all(|member| shared.peers.answers_calls(member.id));
-        let newly_accused = !std::mem::replace(&mut self.accused, self.handle.is_accused()) && self.accused;
+        let newly_accused = !std::mem::replace(&mut self.accused, shared.is_accused()) && self.accused;
         let pause = if restarts_hash { self.pause_ms.min(RETRY_MS) } else { self.pause_ms };
         if !newly_accused && self.now() < self.ended.after(pause) {
             return None;
