@@ -60,6 +60,14 @@ pub(in super::super) async fn before_serving<R: Runtime>(handle: &Handle<R>) {
         return;
     }
     tracing::info!("starting initial corruption check");
+    // A member can be ready before its links count as active, and only such peers are asked.
+    let shared = &handle.shared;
+    for _ in 0..TRIES_MAX {
+        if handle.others().iter().all(|member| shared.peers.active_since(member.id).is_some()) {
+            break;
+        }
+        shared.runtime.clock().sleep(RETRY).await;
+    }
     let compared = compare_newest(handle).await;
     match compared.verdict {
         Verdict::Agreed => tracing::info!("initial corruption checking passed; no corruption"),
