@@ -12,7 +12,7 @@ use std::{
 use prost::Message;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    const FILES: [&str; 8] = [
+    const FILES: [&str; 11] = [
         "kv.proto",
         "auth.proto",
         "rpc.proto",
@@ -21,6 +21,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         "raft.proto",
         "storage.proto",
         "internal.proto",
+        "browse.proto",
+        "overview.proto",
+        "usage.proto",
     ];
     let descriptors = protox::compile(FILES, ["proto"])?;
     let path = PathBuf::from(env::var("OUT_DIR")?).join("descriptors.bin");
@@ -34,7 +37,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         .emit_rerun_if_changed(false)
         .skip_protoc_run()
         .compile_protos(&FILES, &["proto"])?;
-    for services in ["etcdserverpb.rs", "v3lockpb.rs", "v3electionpb.rs"] {
+    for services in ["etcdserverpb.rs", "v3lockpb.rs", "v3electionpb.rs", "kontikipb.rs"] {
         use_own_codec(&path.with_file_name(services))?;
     }
     println!("cargo:rerun-if-changed=proto");

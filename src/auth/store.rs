@@ -109,6 +109,12 @@ impl AuthStore {
         self.users.get(name)
     }
 
+    /// The permissions of all roles of a user.
+    pub fn permissions_of(&self, name: &str) -> impl Iterator<Item = &super::Permission> {
+        let roles = self.users.get(name).into_iter().flat_map(|user| &user.roles);
+        roles.filter_map(|role| self.roles.get(role)).flat_map(|role| &role.permissions)
+    }
+
     /// Whether `who` has all of `needs`, with the leases as they are now. If not, the error says why; the needs are
     /// checked in etcd's order.
     pub fn permits(&self, who: &Who, needs: &[Need], leases: &Book) -> Result<(), Refusal> {

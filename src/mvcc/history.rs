@@ -1,4 +1,4 @@
-//! Past changes, for watches that start at an old revision.
+//! Past changes: all of them, for watches that start at an old revision, or those of one key.
 
 use super::{
     Error,
@@ -23,7 +23,51 @@ pub struct History {
     pub next: Revision,
 }
 
+/// Some revisions of one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct KeyHistory {
+    /// The newest first.
+    pub events: Vec<Event>,
+    /// Whether there are older ones.
+    pub more: bool,
+    /// The store's revision.
+    pub now: Revision,
+    /// What was replaced up to this revision is left out.
+    pub compacted: Revision,
+}
+
 impl<T: Tables> Store<T> {
+    /// Reads the states of `key` that a reader below revision `before` can see, at most `revisions_max` of them. It reads no
+    /// further one once they take `bytes_max` bytes.
+    pub fn key_history(
+        &self,
+        key: &[u8],
+        before: Revision,
+        revisions_max: usize,
+        bytes_max: usize,
+    ) -> Result<KeyHistory, Error> {
+        let (view, places, _pin) = {
+            let index = self.index();
+            let view = Self::published_view(&index);
+            let visible =
+                index.get(key).into_iter().flat_map(|entry| entry.visible(view.compacted, view.now));
+            let places: Vec<_> = visible.filter(|(at, _)| at.main < before).take(revisions_max + 1).collect();
+            (view, places, self.pin(&index, view.compacted))
+        };
+        let (mut events, mut bytes) = (Vec::new(), 0);
+        for &(at, deleted) in places.iter().take(revisions_max) {
+            let event =
+                if deleted { buried(at, key) } else { event_of(&at.to_key(false), &self.load(at, &view)?)? };
+            bytes += size(&event);
+            events.push(event);
+            if bytes >= bytes_max {
+                break;
+            }
+        }
+        Ok(KeyHistory { more: events.len() < places.len(), events, now: view.now, compacted: view.compacted })
+    }
+
     /// Reads the published changes of `[from, to]` in complete revisions, at most `revisions_max` of them. It begins no
     /// further revision once the events take `bytes_max` bytes. The revision compacted to can still be read.
     pub fn events(

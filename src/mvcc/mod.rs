@@ -53,7 +53,7 @@ use crate::{
 
 pub use check::{check_delete, check_put, check_range, check_range_stream, check_txn};
 pub use hasher::Hash;
-pub use history::History;
+pub use history::{History, KeyHistory};
 pub use range::{RangeChunk, RangeCursor, RangeTail};
 pub use request::*;
 pub(crate) use rows::{FINISHED, SCHEDULED, compaction_revision};

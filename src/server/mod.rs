@@ -14,6 +14,7 @@
 //! | `member` | one running member | `api`, `settings` |
 //! | `peer` | etcd's peer protocol | `api`, `net`, `metrics` |
 //! | `v2` | the v2 API over HTTP | `api`, `gateway`, `member`, `peer`, `net`, `metrics` |
+//! | `inspect` | Kontiki's own services: usage, problems, a key's history | `api`, `member`, `peer`, `net`, `metrics` |
 //! | `ports` | listeners, HTTP endpoints, signals | all of these |
 //! | `proxy` | the gRPC proxy, the TCP gateway and the v2 proxy | `ports`, `peer`, `discovery`, `net`, `metrics` |
 //!
@@ -25,6 +26,8 @@ pub mod api;
 pub mod discovery;
 #[cfg(not(madsim))]
 pub mod gateway;
+#[cfg(not(any(madsim, fuzzing)))]
+mod inspect;
 pub mod member;
 #[cfg(not(madsim))]
 pub mod metrics;

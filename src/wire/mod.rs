@@ -68,3 +68,10 @@ pub mod v3lockpb {
 pub mod v3electionpb {
     tonic::include_proto!("v3electionpb");
 }
+
+/// Kontiki's own services, for the console and `ctl top`.
+#[cfg(not(any(madsim, fuzzing)))]
+#[allow(dead_code, clippy::all, clippy::unwrap_used)]
+pub(crate) mod kontikipb {
+    tonic::include_proto!("kontikipb");
+}

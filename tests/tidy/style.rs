@@ -70,6 +70,7 @@ const LAYERS: &[&str] = &[
     "server/member",
     "server/peer",
     "server/v2",
+    "server/inspect",
     "server/ports",
     "server/proxy",
     "embed",

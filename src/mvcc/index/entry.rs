@@ -112,6 +112,24 @@ impl Entry {
         (!older.tombstone).then_some(Seen::Older(at))
     }
 
+    /// The revisions up to `now` that a compaction to `compacted` keeps, the newest first, and whether each is a tombstone.
+    pub(in crate::mvcc) fn visible(
+        &self,
+        compacted: Revision,
+        now: Revision,
+    ) -> impl Iterator<Item = (SubRevision, bool)> {
+        let older = self.past.iter().flat_map(|past| past.0.iter().rev());
+        let older =
+            older.map(|old| (SubRevision { main: Revision(old.main), sub: old.sub.into() }, old.tombstone));
+        let published =
+            [(self.at(), self.tombstone)].into_iter().chain(older).filter(move |(at, _)| at.main <= now);
+        let mut hidden = false;
+        published.take_while(move |(at, tombstone)| {
+            let is_hidden = std::mem::replace(&mut hidden, at.main <= compacted);
+            !(is_hidden || (*tombstone && at.main < compacted))
+        })
+    }
+
     pub(super) fn push(&mut self, head: Head) {
         let older = Older { main: self.main, sub: self.sub, tombstone: self.tombstone };
         let past = self.past.get_or_insert_default();

@@ -10,7 +10,7 @@ use crate::error::Refusal;
 
 /// Whether a learner serves a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum OnLearner {
+pub(crate) enum OnLearner {
     /// It does: a status, a serializable read, a snapshot.
     Serve,
     /// It does not.

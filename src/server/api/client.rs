@@ -20,7 +20,7 @@ use crate::{
     state::{Command, Reply},
 };
 
-pub(super) use admit::OnLearner;
+pub(crate) use admit::OnLearner;
 
 /// The metadata keys that may hold a token: etcd's, and the one that the JSON gateway passes on.
 const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
@@ -36,7 +36,7 @@ pub struct CommonName(pub Arc<str>);
 
 /// The token and the certificate's name that a client has sent.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Credentials {
+pub(crate) struct Credentials {
     token: Option<Arc<str>>,
     name: Option<CommonName>,
 }
@@ -60,7 +60,7 @@ fn token(metadata: &MetadataMap) -> Option<&str> {
 
 /// A client of a member.
 #[derive(Clone, Debug)]
-pub(super) struct Client<'m, M> {
+pub(crate) struct Client<'m, M> {
     pub member: &'m M,
     credentials: Credentials,
 }
@@ -88,7 +88,7 @@ impl<'m, M: MemberApi> Client<'m, M> {
     }
 
     /// Returns the client's user; nobody while authorization is off.
-    async fn who(&self) -> Result<Who, Refusal> {
+    pub async fn who(&self) -> Result<Who, Refusal> {
         if self.member.auth_revision().is_none() {
             return Ok(Who::default());
         }

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The header of a response made now.
-pub(super) fn now<M: MemberApi>(member: &M) -> Option<ResponseHeader> {
+pub(crate) fn now<M: MemberApi>(member: &M) -> Option<ResponseHeader> {
     Some(full(member.header()))
 }
 
@@ -29,7 +29,7 @@ pub(super) fn full(header: Header) -> ResponseHeader {
 }
 
 /// A header with the revision of the answer.
-pub(super) fn at(header: Header, revision: Revision) -> Option<ResponseHeader> {
+pub(crate) fn at(header: Header, revision: Revision) -> Option<ResponseHeader> {
     Some(full(Header { revision, ..header }))
 }
 

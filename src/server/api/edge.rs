@@ -57,6 +57,13 @@ use crate::{
 pub struct Grpc<M> {
     api: Arc<Api<M>>,
     spans: Option<Arc<Spans>>,
+    own: Option<Arc<dyn OwnServices>>,
+}
+
+/// The services of the package `kontikipb`, which need more of a member than [`MemberApi`] has.
+pub(crate) trait OwnServices: std::fmt::Debug + Send + Sync {
+    /// Serves a request that has its [`Connection`] among its extensions. None if `service` is unknown.
+    fn serve(self: Arc<Self>, service: &str, request: http::Request<Body>) -> Option<Answering>;
 }
 
 impl<M: MemberApi> Grpc<M> {
@@ -67,7 +74,13 @@ impl<M: MemberApi> Grpc<M> {
 
     /// The same, with traces of requests.
     pub fn with_spans(member: M, spans: Option<Arc<Spans>>) -> Self {
-        Self { api: Arc::new(Api::new(member)), spans }
+        Self { api: Arc::new(Api::new(member)), spans, own: None }
+    }
+
+    /// Adds Kontiki's own services.
+    #[cfg(not(fuzzing))]
+    pub(crate) fn with_own(self, own: Arc<dyn OwnServices>) -> Self {
+        Self { own: Some(own), ..self }
     }
 
     /// The memory for requests and answers, which other APIs of the member share.
@@ -91,7 +104,7 @@ impl PerConnection for axum::Router {
 
 impl<M: MemberApi> PerConnection for Grpc<M> {
     fn over(&self, connection: &Connection) -> Self {
-        Self { api: Arc::new(self.api.over(connection)), spans: self.spans.clone() }
+        Self { api: Arc::new(self.api.over(connection)), spans: self.spans.clone(), own: self.own.clone() }
     }
 }
 
@@ -133,6 +146,11 @@ where
             (KV, "Range") if !zipped => directly(api, request, |api, request| api.range(request)),
             (KV, "Put") if !zipped => directly(api, request, |api, request| api.put(request)),
             (KV, "Txn") if !zipped => directly(api, request, |api, request| api.txn(request)),
+            _ if let Some(own) = self.own.as_ref().filter(|_| service.starts_with("kontikipb.")) => {
+                let mut request = request.map(Body::new);
+                request.extensions_mut().insert(connection.clone());
+                Arc::clone(own).serve(service, request).unwrap_or_else(|| unknown(service))
+            }
             _ => by_tonic(api, request),
         };
         let inner = match traced {
@@ -148,7 +166,7 @@ where
 
 const KV: &str = "etcdserverpb.KV";
 
-type Answering = BoxFuture<http::Response<Body>, Infallible>;
+pub(crate) type Answering = BoxFuture<http::Response<Body>, Infallible>;
 
 /// A method of [`Api`] that takes one message and returns one.
 type Handler<M, Q, A> =
@@ -209,11 +227,13 @@ where
         ("grpc.health.v1.Health", _) => {
             serve!(HealthServer, Arc::new(Serving { member: api.member.clone() }))
         }
-        (service, _) => {
-            let status = Status::unimplemented(format!("unknown service {service}"));
-            Box::pin(std::future::ready(Ok(status.into_http())))
-        }
+        (service, _) => unknown(service),
     }
+}
+
+fn unknown(service: &str) -> Answering {
+    let status = Status::unimplemented(format!("unknown service {service}"));
+    Box::pin(std::future::ready(Ok(status.into_http())))
 }
 
 /// Names the compression of a request's messages.

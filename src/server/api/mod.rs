@@ -22,9 +22,9 @@ mod admit;
 mod asker;
 mod auth;
 mod budget;
-mod client;
+pub(super) mod client;
 mod cluster;
-mod convert;
+pub(super) mod convert;
 #[cfg(not(madsim))]
 mod edge;
 mod election;

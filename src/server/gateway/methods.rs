@@ -1,4 +1,4 @@
-//! Maps each path to its gRPC method. The paths follow no rule, so this is etcd's list of them.
+//! Maps each path to its gRPC method. The paths follow no rule, so this is etcd's list of them, and then Kontiki's own.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::json::Json;
 use crate::wire::DESCRIPTORS;
 
 /// The paths below `/v3/`.
-const PATHS: [(&str, &str); 51] = [
+const PATHS: [(&str, &str); 60] = [
     ("kv/range", "/etcdserverpb.KV/Range"),
     ("kv/put", "/etcdserverpb.KV/Put"),
     ("kv/deleterange", "/etcdserverpb.KV/DeleteRange"),
@@ -61,6 +61,15 @@ const PATHS: [(&str, &str); 51] = [
     ("election/leader", "/v3electionpb.Election/Leader"),
     ("election/observe", "/v3electionpb.Election/Observe"),
     ("election/resign", "/v3electionpb.Election/Resign"),
+    ("kontiki/browse/whoami", "/kontikipb.Browse/WhoAmI"),
+    ("kontiki/browse/history", "/kontikipb.Browse/KeyHistory"),
+    ("kontiki/overview/get", "/kontikipb.Overview/Get"),
+    ("kontiki/overview/moveleader", "/kontikipb.Overview/MoveLeader"),
+    ("kontiki/usage/sizes", "/kontikipb.Usage/Sizes"),
+    ("kontiki/usage/load", "/kontikipb.Usage/Load"),
+    ("kontiki/usage/watches", "/kontikipb.Usage/Watches"),
+    ("kontiki/usage/leases", "/kontikipb.Usage/Leases"),
+    ("kontiki/usage/locks", "/kontikipb.Usage/Locks"),
 ];
 
 /// A gRPC method, as the gateway calls it.

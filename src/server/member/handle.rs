@@ -98,12 +98,12 @@ impl<R: Runtime> Handle<R> {
     }
 
     /// Splits the errors of a read: a refusal goes to the client, a fault stops the member.
-    pub(super) fn checked<T>(&self, result: Result<T, mvcc::Error>) -> Result<T, Refusal> {
+    pub(crate) fn checked<T>(&self, result: Result<T, mvcc::Error>) -> Result<T, Refusal> {
         self.shared.exits.check(mvcc::Error::split(result)).ok_or(Refusal::Stopped)?
     }
 
     /// Runs `look` on the applier, between two runs of entries.
-    pub(super) async fn look<T: Send + 'static>(
+    pub(crate) async fn look<T: Send + 'static>(
         &self,
         look: impl FnOnce(&Machine<R::Backend>) -> T + Send + 'static,
     ) -> Result<T, Refusal> {

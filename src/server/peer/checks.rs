@@ -13,22 +13,23 @@ use super::{
 use crate::types::Revision;
 
 /// The route of Kontiki's own calls.
-pub(super) const CALL_PATH: &str = "/kontiki/call";
+pub(crate) const CALL_PATH: &str = "/kontiki/call";
 
 /// How long a peer may take to hash its store.
 const HASH_MAX: Duration = Duration::from_secs(300);
 
-/// Posts a call to the member at `urls`. Returns its response, or why there is none.
+/// Posts a call to `path` of the member at `urls`. Returns its response, or why there is none.
 #[cfg(not(fuzzing))]
 pub(crate) async fn call_member(
     tls: &std::sync::Arc<crate::server::net::Tls>,
     urls: &[String],
+    path: &str,
     call: bytes::Bytes,
     timeout: Duration,
 ) -> Result<bytes::Bytes, String> {
     // Rows are sent whole, and a value may be as large as a record of the WAL.
     let answer_bytes_max = crate::storage::wal::RECORD_MAX as usize + (64 << 20);
-    let request = PeerRequest { answer_bytes_max, ..PeerRequest::post(CALL_PATH, call) };
+    let request = PeerRequest { answer_bytes_max, ..PeerRequest::post(path, call) };
     let answered = ask_any(tls, urls, request, timeout, |answer| {
         Ok(match answer.status {
             StatusCode::OK => Ok(answer.body.clone()),

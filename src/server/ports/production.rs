@@ -176,7 +176,7 @@ impl Runtime for Production {
         request: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, String> {
-        peer::call_member(&self.peer_tls, &urls, request, timeout).await
+        peer::call_member(&self.peer_tls, &urls, peer::CALL_PATH, request, timeout).await
     }
 
     async fn resolve_hosts(&self, hosts: Vec<String>) -> Resolved {

@@ -23,6 +23,7 @@ use crate::{
     server::{
         api::{Grpc, Spans},
         discovery, gateway,
+        inspect::Inspector,
         member::{Exit, Handle, Running},
         net::{Secure, Tls, http2::Respond},
         peer,
@@ -110,7 +111,8 @@ impl Server {
         start_metrics(&handle, config);
         startup_log::addresses(&handle, config);
 
-        let grpc = Grpc::with_spans(handle.clone(), spans);
+        let inspector = Inspector::new(handle.clone(), handle.metrics(), Arc::clone(&tls.peers));
+        let grpc = Grpc::with_spans(handle.clone(), spans).with_own(inspector.clone());
         handle.feed_memory_metrics(&grpc.budget());
         let gateway = config
             .enable_grpc_gateway
@@ -130,7 +132,7 @@ impl Server {
         let router =
             if config.listen_client_http.is_empty() { http::client_router } else { http::grpc_router };
         let all = router(grpc, endpoints(false)).with_v2(v2.clone());
-        let peers = PeerPort::new(config, peer_routes(&handle, hooks)?, &all);
+        let peers = PeerPort::new(config, peer_routes(&handle, hooks)?.merge(inspector.peer_routes()), &all);
         let secure = Arc::new(Secure::new(tls.peers, "peer", !config.peer_tls.skip_client_san));
         for bound in sockets.peers {
             server.listen(bound.port(&secure, false), peers.clone(), peer_options(connections), &stopped);

@@ -1,0 +1,74 @@
+//! The service `Browse`: who the caller is, and the history of a key.
+
+use tonic::{Request, Response, Status};
+
+use super::{Inspector, connection};
+use crate::{
+    auth::Need,
+    error::Refusal,
+    runtime::Runtime,
+    server::api::{MemberApi as _, convert},
+    types::{KeyRange, Revision},
+    wire::{
+        RawKeyValue,
+        auth::permission_to_wire,
+        kontikipb::{self as pb, browse_server::Browse},
+        mvccpb::{Event, event::EventType},
+    },
+};
+
+const REVISIONS_MAX: usize = 100;
+const BYTES_MAX: usize = 4 << 20;
+
+#[tonic::async_trait]
+impl<R: Runtime> Browse for Inspector<R> {
+    async fn who_am_i(
+        &self,
+        request: Request<pb::WhoAmIRequest>,
+    ) -> Result<Response<pb::WhoAmIResponse>, Status> {
+        let client = self.admit(&request)?;
+        let who = client.who().await?;
+        let users = self.member.users().await;
+        let is_known = users.enabled() && users.user(&who.user).is_some();
+        let permissions = users.permissions_of(&who.user).cloned().map(permission_to_wire).collect();
+        Ok(Response::new(pb::WhoAmIResponse {
+            header: convert::now(&self.member),
+            auth_enabled: users.enabled(),
+            by_certificate: is_known && client.token().is_none(),
+            is_root: self.member.permits(&who, &[Need::Root]).await.is_ok(),
+            user: if is_known { who.user } else { String::new() },
+            permissions,
+        }))
+    }
+
+    async fn key_history(
+        &self,
+        request: Request<pb::KeyHistoryRequest>,
+    ) -> Result<Response<pb::KeyHistoryResponse>, Status> {
+        let (client, asker) = (self.admit(&request)?, connection(&request).into());
+        let pb::KeyHistoryRequest { key, before_revision, limit } = request.into_inner();
+        if key.is_empty() {
+            return Err(Refusal::EmptyKey.into());
+        }
+        let before = Revision(if before_revision > 0 { before_revision } else { i64::MAX });
+        let limit = if limit == 0 { REVISIONS_MAX } else { REVISIONS_MAX.min(limit as usize) };
+        let needs = vec![Need::Read(KeyRange::single(key.clone()))];
+        let read = async {
+            let store = self.member.shared.state().store().clone();
+            let read = move || Some(store.key_history(&key, before, limit, BYTES_MAX));
+            self.member.checked(self.member.shared.readers.pieces.run(asker, read).await?)
+        };
+        let history = client.read(|| needs, read).await?;
+        let events = history.events.into_iter().map(|event| Event {
+            r#type: if event.deleted { EventType::Delete } else { EventType::Put }.into(),
+            kv: Some(RawKeyValue(event.kv.0)),
+            prev_kv: None,
+        });
+        Ok(Response::new(pb::KeyHistoryResponse {
+            header: convert::at(self.member.header(), history.now),
+            events: events.collect(),
+            more: history.more,
+            compact_revision: history.compacted.0.max(0),
+        }))
+    }
+}

@@ -1,0 +1,91 @@
+//! Kontiki's own gRPC services (`kontikipb`), which show a running cluster from the inside. The console and `ctl top` use them.
+//!
+//! ```text
+//!   client ──▶ Usage, Overview ──▶ this member's part
+//!                     └─ gather ─▶ the other members' parts, over their peer ports
+//! ```
+//!
+//! Invariants:
+//! - a request has the permissions of its user and no others, as in `api`;
+//! - a member that does not answer delays a response by a second at most, and the response names it;
+//! - every response has a limit, whatever the number of keys, leases, watches and clients.
+
+mod browse;
+mod gather;
+
+use std::{fmt, sync::Arc};
+
+use tonic::{
+    Request,
+    body::Body,
+    codegen::{CompressionEncoding, Service as _, http},
+};
+
+use super::{
+    api::{
+        Answering, Connection, MemberApi as _, OwnServices,
+        client::{Client, OnLearner},
+    },
+    member::Handle,
+    metrics::Metrics,
+    net::Tls,
+};
+use crate::{auth::Need, error::Refusal, runtime::Runtime, wire::kontikipb::browse_server::BrowseServer};
+
+/// The services of one member.
+pub(crate) struct Inspector<R: Runtime> {
+    member: Handle<R>,
+    metrics: Arc<Metrics>,
+    peer_tls: Arc<Tls>,
+}
+
+impl<R: Runtime> Inspector<R> {
+    pub fn new(member: Handle<R>, metrics: Arc<Metrics>, peer_tls: Arc<Tls>) -> Arc<Self> {
+        Arc::new(Self { member, metrics, peer_tls })
+    }
+
+    /// The client that sent a request. Learners serve it, too.
+    fn admit<T>(&self, request: &Request<T>) -> Result<Client<'_, Handle<R>>, Refusal> {
+        Client::admit(&self.member, request, OnLearner::Serve)
+    }
+
+    /// Refuses a request unless its user has the role root, or auth is off.
+    async fn require_root<T: Sync>(&self, request: &Request<T>) -> Result<(), Refusal> {
+        self.admit(request)?.need(&[Need::Root]).await.map(drop)
+    }
+
+    /// This member's part of the response to `question`, for another member. None if the question is unknown or malformed.
+    async fn answer_peer(&self, _question: &str, _body: bytes::Bytes) -> Option<Vec<u8>> {
+        None
+    }
+}
+
+impl<R: Runtime> OwnServices for Inspector<R> {
+    fn serve(self: Arc<Self>, service: &str, request: http::Request<Body>) -> Option<Answering> {
+        let message_bytes_max = self.member.limits().message_bytes_max();
+        macro_rules! serve {
+            ($service:ident) => {
+                $service::from_arc(self)
+                    .max_decoding_message_size(message_bytes_max)
+                    .accept_compressed(CompressionEncoding::Gzip)
+                    .send_compressed(CompressionEncoding::Gzip)
+                    .call(request)
+            };
+        }
+        match service {
+            "kontikipb.Browse" => Some(serve!(BrowseServer)),
+            _ => None,
+        }
+    }
+}
+
+impl<R: Runtime> fmt::Debug for Inspector<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Inspector").field(&self.member.shared.me).finish()
+    }
+}
+
+/// The connection that a request came over.
+fn connection<T>(request: &Request<T>) -> Connection {
+    request.extensions().get::<Connection>().cloned().unwrap_or_default()
+}
