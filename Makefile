@@ -21,7 +21,8 @@ help: ## List the targets
 
 run: ## Build and serve on 127.0.0.1:2379 (data in ./default.etcd)
 	$(QUICK); echo "make: in another terminal: $$CARGO_TARGET_DIR/quick/kontiki ctl put hello world" >&2; \
-	exec "$$CARGO_TARGET_DIR/quick/kontiki" --data-dir $(DATA)
+	echo "make: in a browser: http://127.0.0.1:2379/console" >&2; \
+	exec "$$CARGO_TARGET_DIR/quick/kontiki" --data-dir $(DATA) --enable-console
 
 build: ## Build the release binary with the cached RocksDB, and print its path
 	$(RELEASE); echo "$$CARGO_TARGET_DIR/release/kontiki"

@@ -269,6 +269,11 @@ static SERVING: &[F] = &[
     )
     .by_default("true"),
     flag(
+        "enable-console",
+        Value::Bool(|s, v| s.extensions.enable_console = v),
+        "serve the web console at /console on the client URLs",
+    ),
+    flag(
         "bcrypt-cost",
         Value::Uint(|s, v| s.config.bcrypt_cost = v),
         "bcrypt cost for hashing new passwords",

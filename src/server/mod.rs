@@ -11,6 +11,7 @@
 //! | `discovery` | finding the initial members by DNS or a discovery service | `settings`, `net` |
 //! | `api` | gRPC handlers over a [`MemberApi`](api::MemberApi) | `settings`, `net` |
 //! | `gateway` | the same as JSON | `api`, `net`, `metrics` |
+//! | `console` | the web console: its files, and who may use it | `gateway`, `api`, `net`, `settings` |
 //! | `member` | one running member | `api`, `settings` |
 //! | `peer` | etcd's peer protocol | `api`, `net`, `metrics` |
 //! | `v2` | the v2 API over HTTP | `api`, `gateway`, `member`, `peer`, `net`, `metrics` |
@@ -22,6 +23,8 @@
 //! propose. What an entry does to the replicated state is decided in the pure modules, so that all members apply it alike.
 
 pub mod api;
+#[cfg(not(any(madsim, fuzzing)))]
+mod console;
 #[cfg(not(madsim))]
 pub mod discovery;
 #[cfg(not(madsim))]

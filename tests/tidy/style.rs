@@ -67,6 +67,7 @@ const LAYERS: &[&str] = &[
     "server/discovery",
     "server/api",
     "server/gateway",
+    "server/console",
     "server/member",
     "server/peer",
     "server/v2",

@@ -21,7 +21,14 @@ function post(
   // Another site can't send this header without a permission that the member never gives.
   const headers = new Headers({ "Content-Type": "application/json", "Kontiki-Console": "1" });
   if (sent !== undefined) headers.set("Authorization", sent);
-  return fetch(`api/${path}`, { method: "POST", headers, body: JSON.stringify(request), signal });
+  // Under the page's policy, some browsers would send the origin as "null".
+  return fetch(`api/${path}`, {
+    method: "POST",
+    headers,
+    body: JSON.stringify(request),
+    signal,
+    referrerPolicy: "same-origin",
+  });
 }
 
 interface Status {

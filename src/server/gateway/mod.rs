@@ -58,6 +58,22 @@ pub fn router<M: MemberApi>(member: M, grpc: Grpc<M>, metrics: Arc<Metrics>) -> 
     })
 }
 
+/// The same methods below another `prefix`, for the console. There are no websockets, and a client's certificate counts
+/// as it does for gRPC. A browser shows that certificate for any site, so the caller has to keep other sites out.
+#[cfg(not(fuzzing))]
+pub(super) fn router_with_certificates<M: MemberApi>(
+    prefix: &'static str,
+    member: M,
+    grpc: Grpc<M>,
+    metrics: Arc<Metrics>,
+) -> Router {
+    let gateway = Arc::new(Gateway { member, grpc, metrics, methods: Methods::new() });
+    Router::new().fallback(async move |request: Request<Body>| {
+        let rpc = request.uri().path().strip_prefix(prefix).and_then(|path| gateway.methods.get(path));
+        gateway.post(rpc, request).await
+    })
+}
+
 /// The path below `/v3/`. Scripts for etcd 3.3 still use `/v3beta/`.
 fn path(request: &Request<Body>) -> Option<&str> {
     let path = request.uri().path();
@@ -65,11 +81,12 @@ fn path(request: &Request<Body>) -> Option<&str> {
 }
 
 impl<M: MemberApi> Gateway<M> {
-    async fn answer(self: Arc<Self>, request: Request<Body>) -> Response<Body> {
+    async fn answer(self: Arc<Self>, mut request: Request<Body>) -> Response<Body> {
         if path(&request).is_none() {
             return not_found();
         }
-        let named = request.extensions().get::<CommonName>().is_some_and(|name| !name.0.is_empty());
+        // It must not count even if authorization is turned on while the request is read.
+        let named = request.extensions_mut().remove::<CommonName>().is_some_and(|name| !name.0.is_empty());
         if named && self.member.auth_revision().is_some() {
             let text = "CommonName of client sending a request against gateway will be ignored and not used as expected";
             // A client that is still sending would see a broken stream, and not this answer.
@@ -78,13 +95,18 @@ impl<M: MemberApi> Gateway<M> {
         }
         if socket::is_asked_for(request.headers()) {
             let bytes_max = self.json_bytes_max();
-            return socket::open(request, bytes_max, async move |request| self.post(request).await).await;
+            let post = async move |request| self.post(self.rpc(&request), request).await;
+            return socket::open(request, bytes_max, post).await;
         }
-        self.post(request).await
+        self.post(self.rpc(&request), request).await
     }
 
-    async fn post(&self, request: Request<Body>) -> Response<Body> {
-        let Some(rpc) = path(&request).and_then(|path| self.methods.get(path)) else {
+    fn rpc(&self, request: &Request<Body>) -> Option<&Rpc> {
+        self.methods.get(path(request)?)
+    }
+
+    async fn post(&self, rpc: Option<&Rpc>, request: Request<Body>) -> Response<Body> {
+        let Some(rpc) = rpc else {
             return go_error(StatusCode::NOT_FOUND, "Not Found");
         };
         if request.method() != Method::POST {
@@ -125,6 +147,9 @@ impl<M: MemberApi> Gateway<M> {
         *request.version_mut() = Version::HTTP_2;
         *request.uri_mut() = rpc.uri.clone();
         *request.headers_mut() = metadata(&head.headers);
+        if let Some(name) = head.extensions.get::<CommonName>() {
+            request.extensions_mut().insert(name.clone());
+        }
         let call = self.metrics.grpc.begin(rpc.uri.path(), request.headers());
         // The ports' requests have this type, too. So all services are compiled for one type.
         let request = request.map(Either::<Incoming, Body>::Right);
@@ -143,7 +168,7 @@ impl<M: MemberApi> Gateway<M> {
     }
 }
 
-/// Returns the headers that a gRPC client would send as metadata: the token, and those that the client marked with
+/// Returns the headers that a gRPC client would send as metadata: the token, its name, and those that the client marked with
 /// `Grpc-Metadata-`.
 fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::from_iter([
@@ -152,7 +177,8 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
     ]);
     for (name, value) in headers {
         let marked = name.as_str().strip_prefix("grpc-metadata-").map(str::as_bytes);
-        let own = [header::AUTHORIZATION.as_str(), "traceparent"].contains(&name.as_str());
+        let own = [header::AUTHORIZATION.as_str(), header::USER_AGENT.as_str(), "traceparent"]
+            .contains(&name.as_str());
         let name =
             if own { Some(name.clone()) } else { marked.and_then(|name| HeaderName::from_bytes(name).ok()) };
         if let Some(name) = name.filter(|name| ![header::CONTENT_TYPE, header::TE].contains(name)) {

@@ -13,6 +13,7 @@ mod explain;
 mod frames;
 mod greeting;
 mod header_block;
+pub(crate) mod host;
 mod hpack;
 pub(crate) mod http2;
 mod http_client;

@@ -7,7 +7,8 @@
 //! ```text
 //! request ─ application/grpc? ─ yes ─▶ gRPC services (counted)
 //!              └─ no ─▶ host known? ─▶ CORS ─▶ OPTIONS? ─▶ /version /health /livez /readyz /metrics
-//!                                                          /debug/…  /v3/… (gateway)  /v2/…  404
+//!                             │                            /debug/…  /v3/… (gateway)  /v2/…  404
+//!                             └─ /console/… ─▶ the console, which has stricter rules of its own
 //! ```
 
 use std::{
@@ -32,7 +33,8 @@ use hyper::{
 use serde_json::json;
 use tower::Service;
 
-use super::{listen::OverTls, profiles, query::query_values, redirect};
+pub use super::access::Access;
+use super::{profiles, query::query_values, redirect};
 use crate::{
     server::{
         api::{Connection, PerConnection},
@@ -95,66 +97,6 @@ pub trait HttpService: Send + Sync + 'static {
     async fn raft_vars(&self) -> RaftVars;
 }
 
-/// Who may send HTTP requests.
-#[derive(Clone, Debug)]
-pub struct Access {
-    /// The allowed origins (`--cors`). `*` allows all.
-    pub cors: Vec<String>,
-    /// The allowed host names (`--host-whitelist`), without ports. `*` or an empty list allows all. Over TLS, all are
-    /// allowed.
-    pub hosts: Vec<String>,
-}
-
-impl Default for Access {
-    fn default() -> Self {
-        Self { cors: vec!["*".into()], hosts: vec!["*".into()] }
-    }
-}
-
-impl Access {
-    /// Has `serve` respond to a request that passes the host check, and applies the CORS rules.
-    pub(crate) async fn guard<F: Future<Output = Response<Body>>>(
-        &self,
-        request: Request<Body>,
-        serve: impl FnOnce(Request<Body>) -> F,
-    ) -> Response<Body> {
-        let host = host_of(&request);
-        let over_tls = request.extensions().get::<OverTls>().is_some();
-        if !over_tls && !self.host_known(&host) {
-            return go_error(StatusCode::MISDIRECTED_REQUEST, &unknown_host(&host));
-        }
-        let origin = self.origin(request.headers().get(header::ORIGIN));
-        let mut response = if request.method() == Method::OPTIONS {
-            Response::new(Body::empty())
-        } else {
-            serve(request).await
-        };
-        if let Some(origin) = origin {
-            // These replace the headers of a response that a proxy has forwarded.
-            let headers = response.headers_mut();
-            let methods = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
-            headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
-            headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-            let names = HeaderValue::from_static("accept, content-type, authorization");
-            headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, names);
-        }
-        response
-    }
-
-    fn host_known(&self, host: &str) -> bool {
-        self.hosts.is_empty() || self.hosts.iter().any(|known| known == "*" || known == host)
-    }
-
-    /// The value of `Access-Control-Allow-Origin`, if the origin is allowed.
-    fn origin(&self, origin: Option<&HeaderValue>) -> Option<HeaderValue> {
-        if self.cors.is_empty() || self.cors.iter().any(|allowed| allowed == "*") {
-            return Some(HeaderValue::from_static("*"));
-        }
-        let origin = origin?;
-        self.cors.iter().any(|allowed| allowed.as_bytes() == origin.as_bytes()).then(|| origin.clone())
-    }
-}
-
 /// The endpoints of one port.
 pub struct Endpoints {
     /// The member.
@@ -175,7 +117,7 @@ pub struct Endpoints {
 
 /// The service of the client port: gRPC and HTTP. `grpc` is a router or the services themselves.
 pub fn client_router<G>(grpc: G, endpoints: Arc<Endpoints>) -> PortService<G> {
-    PortService { grpc: Some(grpc), grpc_only: false, endpoints, v2: None, connection: Connection::default() }
+    PortService { grpc: Some(grpc), ..http_router(endpoints) }
 }
 
 /// The service of a client port beside which HTTP has ports of its own (`--listen-client-http-urls`).
@@ -185,7 +127,8 @@ pub fn grpc_router<G>(grpc: G, endpoints: Arc<Endpoints>) -> PortService<G> {
 
 /// The service of a port without gRPC: a metrics port, or `--listen-client-http-urls`.
 pub fn http_router<G>(endpoints: Arc<Endpoints>) -> PortService<G> {
-    PortService { grpc: None, grpc_only: false, endpoints, v2: None, connection: Connection::default() }
+    let connection = Connection::default();
+    PortService { grpc: None, grpc_only: false, endpoints, v2: None, console: None, connection }
 }
 
 /// A port's service, for [`super::listen::serve`].
@@ -195,6 +138,7 @@ pub struct PortService<G> {
     grpc_only: bool,
     endpoints: Arc<Endpoints>,
     v2: Option<Router>,
+    console: Option<Router>,
     connection: Connection,
 }
 
@@ -203,6 +147,12 @@ impl<G> PortService<G> {
     #[cfg(not(fuzzing))]
     pub(super) fn with_v2(self, v2: Option<Router>) -> Self {
         Self { v2, ..self }
+    }
+
+    /// Adds the routes of `/console`.
+    #[cfg(not(fuzzing))]
+    pub(super) fn with_console(self, console: Router) -> Self {
+        Self { console: Some(console), ..self }
     }
 }
 
@@ -215,6 +165,7 @@ impl<G: PerConnection> PerConnection for PortService<G> {
             grpc_only: self.grpc_only,
             endpoints,
             v2: self.v2.clone(),
+            console: self.console.clone(),
             connection: connection.clone(),
         }
     }
@@ -294,9 +245,11 @@ impl<G> PortService<G> {
             }
             _ => {
                 let (endpoints, v2) = (Arc::clone(&self.endpoints), self.v2.clone());
+                let is_console = request.uri().path().split('/').nth(1) == Some("console");
+                let console = self.console.clone().filter(|_| is_console);
                 // The JSON gateway and the v2 API need it.
                 request.extensions_mut().insert(self.connection.clone());
-                Box::pin(async move { plain(endpoints.answer(request.map(Body::new), v2).await) })
+                Box::pin(async move { plain(endpoints.answer(request.map(Body::new), v2, console).await) })
             }
         }
     }
@@ -337,7 +290,19 @@ impl Check {
 }
 
 impl Endpoints {
-    async fn answer(&self, request: Request<Body>, v2: Option<Router>) -> Response<Body> {
+    async fn answer(
+        &self,
+        request: Request<Body>,
+        v2: Option<Router>,
+        console: Option<Router>,
+    ) -> Response<Body> {
+        if let Some(mut console) = console {
+            if let Some(refusal) = self.access.check_host(&request) {
+                return refusal;
+            }
+            let Ok(response) = console.call(request).await;
+            return response;
+        }
         if self.metrics_only {
             return self.endpoint(request, None).await;
         }
@@ -540,24 +505,4 @@ impl Endpoints {
             json!(profiles::command_line())
         )
     }
-}
-
-/// The host that the request names, without the port.
-fn host_of(request: &Request<Body>) -> String {
-    let header = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
-    let host = header.or(request.uri().authority().map(|authority| authority.as_str())).unwrap_or_default();
-    match host.rsplit_once(':') {
-        // `[::1]` without a port ends with its bracket.
-        Some((name, port)) if !port.ends_with(']') => name.trim_matches(['[', ']']).to_owned(),
-        _ => host.trim_matches(['[', ']']).to_owned(),
-    }
-}
-
-fn unknown_host(host: &str) -> String {
-    format!(
-        "\netcd received your request, but the Host header was unrecognized.\n\n\
-         Requests without TLS are served only under known host names, so that no web page can reach this \
-         server by pointing its own name here (\"DNS rebinding\", CVE-2018-5702).\n\
-         Either use https, or add the name: --host-whitelist {host:?}"
-    )
 }

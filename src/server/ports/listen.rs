@@ -46,6 +46,8 @@ use crate::server::{
     },
 };
 
+pub use crate::server::net::host::OverTls;
+
 /// How connections are served.
 #[derive(Clone, Copy, Debug)]
 pub struct ServeOptions {
@@ -111,10 +113,6 @@ impl Port {
         (sockets.boxed(), Opener { secure, plain, names_are_users, ..Opener::plain(options) })
     }
 }
-
-/// In the extensions of each request that came over TLS.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OverTls;
 
 /// Requests at once on an HTTP/2 connection, where no flag says another number. A client that knows it waits with more.
 pub const STREAMS_MAX: u32 = 16_384;

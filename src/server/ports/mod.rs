@@ -1,5 +1,6 @@
 //! Everything that listens: sockets, TLS, HTTP endpoints, and the runtime of production.
 
+mod access;
 #[cfg(not(fuzzing))]
 pub(crate) mod archive_store;
 #[cfg(not(fuzzing))]

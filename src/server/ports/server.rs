@@ -22,7 +22,7 @@ use crate::{
     error::Fault,
     server::{
         api::{Grpc, Spans},
-        discovery, gateway,
+        console, discovery, gateway,
         inspect::Inspector,
         member::{Exit, Handle, Running},
         net::{Secure, Tls, http2::Respond},
@@ -109,7 +109,7 @@ impl Server {
         handle.watch_storage()?;
         handle.keep_snap_db(extensions.snap_db_interval)?;
         start_metrics(&handle, config);
-        startup_log::addresses(&handle, config);
+        startup_log::addresses(&handle, config, &extensions);
 
         let inspector = Inspector::new(handle.clone(), handle.metrics(), Arc::clone(&tls.peers));
         let grpc = Grpc::with_spans(handle.clone(), spans).with_own(inspector.clone());
@@ -129,9 +129,10 @@ impl Server {
             })
         };
         let v2 = v2::routes(config, &extensions.v2, &handle, &grpc, &stopped);
+        let console = console::router(config, &extensions, &handle, &grpc, handle.metrics());
         let router =
             if config.listen_client_http.is_empty() { http::client_router } else { http::grpc_router };
-        let all = router(grpc, endpoints(false)).with_v2(v2.clone());
+        let all = router(grpc, endpoints(false)).with_v2(v2.clone()).with_console(console.clone());
         let peers = PeerPort::new(config, peer_routes(&handle, hooks)?.merge(inspector.peer_routes()), &all);
         let secure = Arc::new(Secure::new(tls.peers, "peer", !config.peer_tls.skip_client_san));
         for bound in sockets.peers {
@@ -145,7 +146,8 @@ impl Server {
             server.listen(bound.port(&secure, false), metrics, options, &stopped);
         }
         // As in etcd, clients that connect too early wait in the queue of the listener.
-        let http_only = http::http_router::<Grpc<Handle<Production>>>(endpoints(false)).with_v2(v2);
+        let http_only = http::http_router::<Grpc<Handle<Production>>>(endpoints(false));
+        let http_only = http_only.with_v2(v2).with_console(console);
         let secure = Arc::new(Secure::new(tls.clients, "client", false));
         let names_are_users = config.client_tls.client_cert_auth;
         server.clients = Some(Box::new(move |server| {

@@ -8,6 +8,7 @@ use crate::{
     membership::urls::Url,
     server::{
         api::{Header, MemberApi as _},
+        console,
         member::Handle,
         settings::{
             Config, Extensions,
@@ -43,7 +44,7 @@ pub(super) fn settings(config: &Config, extensions: &Extensions) {
 }
 
 /// Logs where the server listens. Clients that connect wait until the member is ready.
-pub(super) fn addresses(handle: &Handle<Production>, config: &Config) {
+pub(super) fn addresses(handle: &Handle<Production>, config: &Config, extensions: &Extensions) {
     config.listen_peer.iter().for_each(|url| tracing::info!(address = url.address(), "serving peer traffic"));
     config.listen_metrics.iter().for_each(|url| tracing::info!(address = %url, "serving metrics"));
     tracing::info!(
@@ -55,6 +56,9 @@ pub(super) fn addresses(handle: &Handle<Production>, config: &Config) {
         listen_metrics_urls = texts(&config.listen_metrics).join(","),
         "now serving peer/client/metrics"
     );
+    if extensions.enable_console {
+        console::addresses(config).for_each(|address| tracing::info!(address, "serving the console"));
+    }
 }
 
 /// Logs the name and the client URLs that the cluster lists for this member.

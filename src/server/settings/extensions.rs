@@ -33,6 +33,8 @@ pub struct Extensions {
     pub snap_db_interval: Duration,
     /// How the member checks its data, and whether it repairs itself.
     pub integrity: IntegrityOptions,
+    /// Whether the web console is served at `/console`, wherever clients are served HTTP (`--enable-console`).
+    pub enable_console: bool,
 }
 
 /// Why the [`Extensions`] can't be used, in etcd's words.

@@ -153,6 +153,7 @@ impl Cell<'_> {
                 &[Client, ClientGrpc, OpenPeer, Proxy]
             }
             Kind::Json | Kind::DebugVars | Kind::LogLevel => &[Client, ClientHttp],
+            Kind::ConsolePage | Kind::ConsoleApi => &[Client, ClientHttp],
             Kind::Monitoring => &[Client, ClientHttp, Metrics, Proxy, ProxyMetrics],
             Kind::Probes => &[Client, ClientHttp, Metrics],
             Kind::Version => &[Client, ClientHttp, Peer, OpenPeer],
@@ -177,7 +178,9 @@ impl Cell<'_> {
     /// A token counts before a certificate, even a wrong one.
     fn user(&self) -> Option<&'static str> {
         match self.token {
-            Token::None => self.common_name().filter(|_| matches!(self.kind, Kind::Grpc | Kind::GrpcOfUser)),
+            Token::None => self
+                .common_name()
+                .filter(|_| matches!(self.kind, Kind::Grpc | Kind::GrpcOfUser | Kind::ConsoleApi)),
             Token::Wrong => None,
             Token::Alice => Some("alice"),
             Token::Root => Some("root"),
@@ -189,9 +192,12 @@ impl Cell<'_> {
             _ if !self.auth => true,
             // The gateway can't pass a certificate's name on, and refuses rather than ignore it.
             Kind::Json if self.common_name().is_some() => false,
-            Kind::Grpc | Kind::GrpcOfGateway | Kind::Json | Kind::LogLevel | Kind::Promotion => {
-                self.user() == Some("root")
-            }
+            Kind::Grpc
+            | Kind::GrpcOfGateway
+            | Kind::Json
+            | Kind::ConsoleApi
+            | Kind::LogLevel
+            | Kind::Promotion => self.user() == Some("root"),
             Kind::GrpcOfUser => self.user().is_some(),
             _ => true,
         }
@@ -204,8 +210,8 @@ impl Cell<'_> {
     /// The cells in which etcd 3.7 is no judge.
     fn differs_in_etcd(&self) -> bool {
         match (self.listener.role, self.kind) {
-            // etcd 3.4 had the first, and etcd never had the second.
-            (_, Kind::LogLevel | Kind::KontikiPeer) => true,
+            // etcd 3.4 had the first, and etcd never had the others.
+            (_, Kind::LogLevel | Kind::KontikiPeer | Kind::ConsolePage | Kind::ConsoleApi) => true,
             // etcd 3.5 serves gRPC there.
             (Role::OpenPeer, Kind::Grpc | Kind::GrpcOfGateway | Kind::GrpcOfUser | Kind::GrpcHealth) => true,
             // etcd's proxy has no health service. Ours forwards it to a member, which answers anybody.
@@ -260,7 +266,8 @@ impl<'a> Table<'a> {
 
     async fn member(&self, client: &Listener, peer: &Listener, more: &str) -> Server {
         let member = running(Member::new(), self.program).client_url(client.urls()).peer_url(peer.urls());
-        member.flag("--enable-pprof").line(more).start().await
+        // etcd ignores a variable that it does not know.
+        member.env("ETCD_ENABLE_CONSOLE", "true").flag("--enable-pprof").line(more).start().await
     }
 
     /// Starts a proxy or a gateway.

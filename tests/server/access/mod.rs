@@ -2,6 +2,7 @@
 //! judges each of them in the ignored tests.
 
 mod client;
+mod console;
 mod forwarding;
 mod listeners;
 mod logins;

@@ -31,6 +31,9 @@ pub enum Kind {
     GrpcHealth,
     /// The JSON gateway and its websockets, with requests that need root.
     Json,
+    ConsolePage,
+    /// The console's API, with requests that need root.
+    ConsoleApi,
     Monitoring,
     Probes,
     Version,
@@ -49,10 +52,12 @@ pub enum Kind {
 const RANGE: &str = r#"{"key":"c2VjcmV0LzE="}"#;
 
 /// Each with its request, its body, and a text that only the route itself answers with.
-const HTTP: [(Kind, &str, &str, &str); 25] = [
+const HTTP: [(Kind, &str, &str, &str); 27] = [
     (Kind::Json, "POST /v3/kv/range", RANGE, "\"kvs\""),
     (Kind::Json, "POST /v3beta/kv/range", RANGE, "\"kvs\""),
     (Kind::Json, "POST /v3/auth/user/list", "{}", "\"header\""),
+    (Kind::ConsolePage, "GET /console/", "", "<!doctype html>"),
+    (Kind::ConsoleApi, "POST /console/api/kv/range", RANGE, "\"kvs\""),
     (Kind::Monitoring, "GET /health", "", "\"health\":"),
     (Kind::Monitoring, "GET /metrics", "", "etcd_server_has_leader"),
     (Kind::Probes, "GET /livez?verbose", "", "]serializable_read"),
@@ -175,6 +180,7 @@ impl Http<'_> {
     async fn send(&mut self, line: &str, body: &'static str) -> Option<String> {
         let (method, path) = line.split_once(' ').expect("a method and a path");
         let mut request = Request::builder().method(method).uri(path).header("host", "localhost");
+        request = request.header("kontiki-console", "1");
         if let Some(token) = self.token {
             request = request.header("authorization", token);
         }

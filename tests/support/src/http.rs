@@ -14,17 +14,18 @@ pub async fn request(url: &str, line: &str, body: &[u8]) -> io::Result<String> {
     request_with(url, line, &[], body).await
 }
 
-/// The same, with more headers.
+/// The same, with more headers. `Host` is the address, unless it is among them.
 pub async fn request_with(
     url: &str,
     line: &str,
     headers: &[(&str, &str)],
     body: &[u8],
 ) -> io::Result<String> {
-    let headers: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
     let address = address_of(url);
-    let head =
-        format!("{line} HTTP/1.0\r\nHost: {address}\r\n{headers}Content-Length: {}\r\n\r\n", body.len());
+    let host = headers.iter().all(|(name, _)| *name != "Host").then_some(("Host", address));
+    let headers: String =
+        host.iter().chain(headers).map(|(name, value)| format!("{name}: {value}\r\n")).collect();
+    let head = format!("{line} HTTP/1.0\r\n{headers}Content-Length: {}\r\n\r\n", body.len());
     let exchange = async {
         let mut stream = TcpStream::connect(address).await?;
         stream.write_all(&[head.as_bytes(), body].concat()).await?;

@@ -1,0 +1,85 @@
+//! The web console at `/console` (`--enable-console`). Its source is in `console/` at the root of the repository.
+//!
+//! ```text
+//!   request ─ own host? ─┬─ /console/api/… ─ from the console's page? ─▶ the JSON gateway's methods
+//!                        └─ /console/…     ─▶ a file of the bundle
+//! ```
+//!
+//! Invariants:
+//! - the console has no rights of its own: a call has those of its token, or of its connection's certificate;
+//! - no other site can make a call, read a response or frame the page, whatever `--cors` allows.
+
+mod files;
+mod guard;
+
+use std::sync::Arc;
+
+use axum::{Router, body::Body};
+use hyper::{
+    Request, Response, StatusCode,
+    header::{self, HeaderValue},
+};
+use tower::Service as _;
+
+use super::{
+    api::{Grpc, MemberApi},
+    gateway,
+    metrics::Metrics,
+    net::answers::{TEXT, answer, go_error},
+    settings::{Config, Extensions},
+};
+use guard::Hosts;
+
+const FILES: &str = "/console/";
+const API: &str = "/console/api/";
+
+/// The routes of `/console` and all below it. If the console is off, they say so.
+pub(super) fn router<M: MemberApi>(
+    config: &Config,
+    extensions: &Extensions,
+    member: &M,
+    grpc: &Grpc<M>,
+    metrics: Arc<Metrics>,
+) -> Router {
+    if !extensions.enable_console {
+        let text = "the console is off: start this member with --enable-console, or ETCD_ENABLE_CONSOLE=true";
+        return Router::new().fallback(move || std::future::ready(go_error(StatusCode::NOT_FOUND, text)));
+    }
+    let hosts = Arc::new(Hosts::of(config));
+    let api = gateway::router_with_certificates(API, member.clone(), grpc.clone(), metrics);
+    Router::new().fallback(async move |request| guard::protect(respond(&hosts, api, request).await))
+}
+
+/// Where a browser finds the console.
+pub(super) fn addresses(config: &Config) -> impl Iterator<Item = String> {
+    let urls = if config.listen_client_http.is_empty() {
+        &config.advertise_client
+    } else {
+        &config.listen_client_http
+    };
+    urls.iter().filter(|url| !url.scheme().is_unix()).map(|url| format!("{url}{FILES}"))
+}
+
+async fn respond(hosts: &Hosts, mut api: Router, mut request: Request<Body>) -> Response<Body> {
+    if let Err(text) = hosts.check(&request) {
+        return go_error(StatusCode::MISDIRECTED_REQUEST, &text);
+    }
+    let path = request.uri().path();
+    if !path.starts_with(API) {
+        return path.strip_prefix(FILES).map_or_else(to_page, |name| files::serve(name, &request));
+    }
+    if let Err(text) = guard::check_caller(&request) {
+        return go_error(StatusCode::FORBIDDEN, text);
+    }
+    // So that the console's own load is recognized among the clients.
+    request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static("kontiki-console"));
+    let Ok(response) = api.call(request).await;
+    response
+}
+
+/// Adds the slash to `/console`. All addresses are relative, so a reverse proxy may serve them under a prefix.
+fn to_page() -> Response<Body> {
+    let mut response = answer(StatusCode::TEMPORARY_REDIRECT, TEXT, "");
+    response.headers_mut().insert(header::LOCATION, HeaderValue::from_static("console/"));
+    response
+}

@@ -1,0 +1,126 @@
+//! What keeps other sites out of the console. `listeners.rs` has its ports and credentials, and `console/tests` its pages.
+
+use support::{
+    http::request_with,
+    server::{Member, Server},
+};
+
+const MARK: (&str, &str) = ("Kontiki-Console", "1");
+const PUT: &str = "POST /console/api/kv/put";
+
+/// The response with its head, in lower case. The body of the request is that of a put.
+async fn send(server: &Server, line: &str, headers: &[(&str, &str)]) -> String {
+    let body = if line.starts_with("POST") { r#"{"key":"YQ=="}"# } else { "" };
+    request_with(server.url(), line, headers, body.as_bytes()).await.expect("a response").to_lowercase()
+}
+
+fn status(response: &str) -> &str {
+    response.split(' ').nth(1).expect("a status line")
+}
+
+#[tokio::test]
+async fn it_is_off_by_default_and_says_so() {
+    let server = Server::start().await;
+    for line in ["GET /console", "GET /console/", PUT] {
+        let response = send(&server, line, &[MARK]).await;
+        assert!(status(&response) == "404" && response.contains("--enable-console"), "{response}");
+    }
+}
+
+#[tokio::test]
+async fn files_have_their_types_and_are_revalidated() {
+    let server = Server::start_with(&["--enable-console"]).await;
+    let response = send(&server, "GET /console", &[]).await;
+    assert!(status(&response) == "307" && response.contains("location: console/\r"), "{response}");
+    for (name, kind) in [
+        ("", "text/html"),
+        ("console.js", "text/javascript"),
+        ("console.css", "text/css"),
+        ("icon.svg", "image/svg+xml"),
+        ("licenses.txt", "text/plain"),
+    ] {
+        let line = format!("GET /console/{name}");
+        let response = send(&server, &line, &[]).await;
+        let (head, body) = response.split_once("\r\n\r\n").expect("a head");
+        assert!(status(head) == "200" && !body.is_empty(), "{head}");
+        for part in
+            [kind, "frame-ancestors 'none'", "default-src 'none'", "nosniff", "no-referrer", "no-cache"]
+        {
+            assert!(head.contains(part), "{part}: {head}");
+        }
+        let etag = head.lines().find_map(|line| line.strip_prefix("etag: ")).expect("an ETag");
+        assert_eq!(status(&send(&server, &line, &[("If-None-Match", etag)]).await), "304");
+    }
+    assert!(send(&server, "HEAD /console/", &[]).await.ends_with("\r\n\r\n"));
+    assert_eq!(status(&send(&server, "POST /console/", &[]).await), "405");
+    assert_eq!(status(&send(&server, "GET /console/../metrics", &[]).await), "404");
+}
+
+#[tokio::test]
+async fn only_its_own_page_can_call_its_api() {
+    let flags = ["--enable-console", "--enable-grpc-gateway=false", "--cors=*"];
+    let server = Server::start_with(&flags).await;
+    let other = ("Origin", "http://127.0.0.1:1");
+    let websocket = [
+        ("Connection", "Upgrade"),
+        ("Upgrade", "websocket"),
+        ("Sec-WebSocket-Version", "13"),
+        ("Sec-WebSocket-Key", "AAAAAAAAAAAAAAAAAAAAAA=="),
+        MARK,
+    ];
+    let refused: [(&str, &[(&str, &str)], &str); 10] = [
+        (PUT, &[], "403"),
+        (PUT, &[("Origin", server.url()), ("Sec-Fetch-Site", "same-origin")], "403"),
+        (PUT, &[MARK, other], "403"),
+        (PUT, &[MARK, ("Origin", "null")], "403"),
+        (PUT, &[MARK, ("Sec-Fetch-Site", "same-site")], "403"),
+        (PUT, &[MARK, ("Origin", server.url()), ("Sec-Fetch-Site", "cross-site")], "403"),
+        ("OPTIONS /console/api/kv/put", &[other, ("Access-Control-Request-Method", "POST")], "403"),
+        ("GET /console/api/watch", &websocket, "405"),
+        ("POST /console/api/kv/none", &[MARK], "404"),
+        ("OPTIONS /console/", &[other], "405"),
+    ];
+    for (line, headers, expected) in refused {
+        let response = send(&server, line, headers).await;
+        assert_eq!(status(&response), expected, "{line} {headers:?}: {response}");
+        assert!(!response.contains("access-control-"), "{response}");
+    }
+    assert_eq!(server.ctl().line("get a").succeed().await, "");
+
+    // The second is how a reverse proxy that changes the Host header passes a request on.
+    for headers in [&[MARK, ("Origin", server.url())][..], &[MARK, other, ("Sec-Fetch-Site", "same-origin")]]
+    {
+        let response = send(&server, PUT, headers).await;
+        assert!(status(&response) == "200" && response.contains("no-store"), "{response}");
+        assert!(!response.contains("access-control-"), "{response}");
+    }
+    assert_eq!(status(&send(&server, "POST /v3/kv/put", &[]).await), "404");
+}
+
+#[tokio::test]
+async fn without_tls_it_is_served_only_under_the_members_own_names() {
+    let flags =
+        "--enable-console --host-whitelist=*,listed.test --advertise-client-urls=http://Own.test:2379";
+    let server = Member::new().line(flags).start().await;
+    server.logged_all(&["serving the console", "test:2379/console/"]).await;
+    for (host, expected) in [
+        ("127.0.0.1:1", "200"),
+        ("[::1]:2379", "200"),
+        ("LocalHost", "200"),
+        ("own.test:8080", "200"),
+        ("listed.test", "200"),
+        ("other.test:2379", "421"),
+        ("127.0.0.1.other.test", "421"),
+        ("*", "421"),
+    ] {
+        for line in ["GET /console/", PUT] {
+            let response = send(&server, line, &[MARK, ("Host", host)]).await;
+            assert_eq!(status(&response), expected, "{line} at {host}");
+            assert_eq!(response.contains("--host-whitelist"), expected == "421", "{response}");
+        }
+    }
+
+    // A whitelist without `*` narrows the console as it does the API.
+    let server = Server::start_with(&["--enable-console", "--host-whitelist=127.0.0.1"]).await;
+    assert_eq!(status(&send(&server, PUT, &[MARK, ("Host", "localhost")]).await), "421");
+}
