@@ -1,6 +1,7 @@
 // The pages, in the order of the navigation.
 import type { ComponentType } from "preact";
 import type { IconName } from "./ui";
+import { UsersPage } from "./users/UsersPage";
 
 export interface PageEntry {
   path: string;
@@ -23,5 +24,5 @@ export const PAGES: readonly PageEntry[] = [
 
   { path: "members", title: "Members", icon: "servers" },
 
-  { path: "users", title: "Users and roles", icon: "user" },
+  { path: "users", title: "Users and roles", icon: "user", view: UsersPage },
 ];

@@ -35,8 +35,11 @@ export const NO_USER = "user name is empty";
 const UNKNOWN_OUTCOME = "If it was a change, it may still take effect.";
 
 const KNOWN: Record<string, [ErrorKind, string]> = {
-  [INVALID_TOKEN]: ["unauthenticated", "Your session has expired. Sign in again."],
-  [OLD_AUTH_REVISION]: ["unauthenticated", "Users or roles have changed since you signed in. Sign in again."],
+  [INVALID_TOKEN]: ["unauthenticated", "Your session has expired."],
+  [OLD_AUTH_REVISION]: [
+    "unauthenticated",
+    "Users or roles have changed since you signed in, which ends a signed token.",
+  ],
   [NO_USER]: ["unauthenticated", "Authentication is on. Sign in first."],
   "permission denied": ["denied", "Your roles do not permit this."],
   "no leader": [

@@ -55,7 +55,7 @@ export function SignInPage() {
 
 export function SignInAgain({ user, reason }: { user: string; reason: string }) {
   return (
-    <Dialog title="Sign in again" onClose={signOut}>
+    <Dialog title="Sign in again" busy onClose={signOut}>
       <p class="muted">{reason}</p>
       <SignInForm user={user} onCancel={signOut} />
     </Dialog>

@@ -1,5 +1,6 @@
 // Keeps asking the serving member who the user is. That also shows when the member is gone.
 import { call } from "../api/client";
+import { token } from "../api/credentials";
 import { isKind } from "../api/errors";
 import type { Member, WhoAmI } from "../api/types";
 import { type Polled, usePoll } from "../lib/poll";
@@ -10,7 +11,8 @@ const MEMBERS_MILLIS = 10_000;
 export function useWhoAmI(): Polled<WhoAmI> {
   const ask = (signal: AbortSignal) =>
     call<WhoAmI>("kontiki/browse/whoami", {}, { signal, timeoutMillis: 10_000 });
-  return usePoll(ask, [], WHOAMI_MILLIS);
+  // A sign-out forgets the user at once, also while the member is gone.
+  return usePoll(ask, [token() === undefined], WHOAMI_MILLIS);
 }
 
 /** The members as last seen; none if the user may not list them. */

@@ -4,7 +4,7 @@ import { Icon } from "./Icon";
 import type { Tone } from "./Notice";
 
 const SHOWN_MILLIS = 5000;
-const SHOWN_MAX = 3;
+const SHOWN_MAX = 2;
 
 const toasts = new Store<readonly { id: number; text: string; tone: Tone }[]>([]);
 let lastId = 0;
@@ -12,7 +12,7 @@ let lastId = 0;
 /** Keys and names in the text have to be escaped. */
 export function toast(text: string, tone: Tone = "ok"): void {
   const id = ++lastId;
-  toasts.set([...toasts.value, { id, text, tone }].slice(-SHOWN_MAX));
+  toasts.set([...toasts.value.filter((shown) => shown.text !== text), { id, text, tone }].slice(-SHOWN_MAX));
   setTimeout(() => toasts.set(toasts.value.filter((shown) => shown.id !== id)), SHOWN_MILLIS);
 }
 

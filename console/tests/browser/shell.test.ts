@@ -34,3 +34,18 @@ test("the console says when its member is gone, and links to the others", async 
   await cluster.member(0).start();
   await expect(notice).toBeHidden();
 });
+
+test("the menu and the theme work by keyboard on a phone", async ({ page, start }) => {
+  const cluster = await start();
+  await page.setViewportSize({ width: 390, height: 800 });
+  await page.goto(cluster.console("#/nowhere"));
+  await expect(page.getByText("There is no such page")).toBeVisible();
+  await expect(page.getByRole("navigation", { name: "Pages" })).toBeHidden();
+  await page.getByRole("button", { name: "Menu" }).press("Enter");
+  await page.getByRole("button", { name: "Switch to the dark theme" }).press("Enter");
+  await page.getByRole("link", { name: "Users and roles" }).press("Enter");
+  await expect(page.getByRole("navigation", { name: "Pages" })).toBeHidden();
+  await page.reload();
+  await expect(page.getByRole("heading", { name: "Users and roles" })).toBeVisible();
+  await expect(page.locator("html")).toHaveCSS("color-scheme", "dark");
+});

@@ -1,7 +1,9 @@
 // What all browser tests do with a page.
+import { execFileSync } from "node:child_process";
 import { join } from "node:path";
 import { type BrowserContext, expect, type Page } from "@playwright/test";
 import { bundle } from "../../tools/bundle.js";
+import { binary } from "./member";
 
 let built: Promise<Map<string, string>> | undefined;
 
@@ -17,6 +19,15 @@ const POLICY =
 /** Serves the script and the styles from the source, so that a change to them needs no new binary. */
 export async function serveFreshAssets(context: BrowserContext): Promise<void> {
   const files = await (built ??= bundle());
+  if (execFileSync(binary(), ["--help"], { encoding: "utf8" }).includes("--enable-console")) {
+    for (const name of ["console.js", "console.css"]) {
+      const contentType = `${name.endsWith(".js") ? "text/javascript" : "text/css"}; charset=utf-8`;
+      await context.route(`**/console/${name}`, (route) =>
+        route.fulfill({ body: files.get(name), contentType }),
+      );
+    }
+    return;
+  }
   await context.route("**/console/**", (route) => {
     const url = new URL(route.request().url());
     const name = url.pathname.replace("/console/", "") || "index.html";

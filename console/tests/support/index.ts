@@ -1,6 +1,6 @@
 // The browser tests' `test`. It starts clusters, and fails on anything that `collectProblems` finds.
 import { writeFile } from "node:fs/promises";
-import { test as base, expect } from "@playwright/test";
+import { type BrowserContext, type BrowserContextOptions, test as base, expect } from "@playwright/test";
 import { collectProblems, serveFreshAssets } from "./browser";
 import { Cluster, type ClusterOptions } from "./cluster";
 
@@ -11,14 +11,31 @@ export { freePort, type Member } from "./member";
 
 interface Fixtures {
   start: (options?: ClusterOptions) => Promise<Cluster>;
+  /** Another browser, as with a client certificate. */
+  newContext: (options: BrowserContextOptions) => Promise<BrowserContext>;
+}
+
+async function prepare(context: BrowserContext): Promise<string[]> {
+  if (process.env.ASSETS !== "binary") await serveFreshAssets(context);
+  return collectProblems(context);
 }
 
 export const test = base.extend<Fixtures>({
   context: async ({ context }, use) => {
-    if (process.env.ASSETS !== "binary") await serveFreshAssets(context);
-    const problems = await collectProblems(context);
+    const problems = await prepare(context);
     await use(context);
     expect(problems).toEqual([]);
+  },
+
+  newContext: async ({ browser }, use) => {
+    const opened: [BrowserContext, string[]][] = [];
+    await use(async (options) => {
+      const context = await browser.newContext(options);
+      opened.push([context, await prepare(context)]);
+      return context;
+    });
+    for (const [context] of opened) await context.close();
+    expect(opened.flatMap(([, problems]) => problems)).toEqual([]);
   },
 
   start: async ({}, use, info) => {
