@@ -31,7 +31,7 @@ fn pages_below(dir: &Path) -> Vec<PathBuf> {
         let path = entry.expect("an entry").path();
         if is_markdown(&path) {
             found.push(path);
-        } else if path.is_dir() && !path.ends_with("target") {
+        } else if path.is_dir() && !path.ends_with("target") && !path.ends_with("node_modules") {
             found.extend(pages_below(&path));
         }
     }
