@@ -7,6 +7,7 @@ RELEASE = $(SETUP); cargo build --locked --release --bin kontiki
 QUICK = $(SETUP); cargo build --locked --profile quick --bin kontiki
 DATA ?= default.etcd
 SEEDS ?= 0..
+NODE_MODULES = console/node_modules/.package-lock.json
 # In a target directory of its own: with madsim nearly every crate is another.
 SIM = CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-sim" RUSTFLAGS="--cfg madsim"
 # Tests of real processes often wait for timeouts, so more of them run at once than a small machine has cores.
@@ -15,7 +16,7 @@ export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc) + 2)))
 # What a recipe prints may be read by a script: `$(make build)`.
 .SILENT:
 .PHONY: help run build test test-build test-ignored test-deploy lint check semver reference fmt sim sim-build sim-test-build
-.PHONY: storm zoo demo bench fuzz mutants chaos upgrade conformance judges clients
+.PHONY: console test-console storm zoo demo bench fuzz mutants chaos upgrade conformance judges clients
 help: ## List the targets
 	grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
 
@@ -46,6 +47,9 @@ test-build:
 test-deploy: test-build ## The Debian package and the playbooks, in containers; as root, after tools/install-test-deps
 	$(SETUP); deploy/test "$$CARGO_TARGET_DIR/debug/kontiki"
 
+test-console: test-build $(NODE_MODULES) ## The console in Chromium, with real members; after tools/install-test-deps
+	$(SETUP); ASSETS=binary KONTIKI_BIN="$$(realpath "$$CARGO_TARGET_DIR/debug/kontiki")" npm --prefix console test
+
 sim: ## The simulator's tests, and the example that uses madsim
 	$(SETUP); $(SIM) cargo test --locked --profile sim-test -p sim --test oracles --test runs; \
 	MADSIM_TEST_SEED=0 MADSIM_TEST_NUM=10 $(SIM) cargo run --locked --profile sim-test -p kontiki --example simulate
@@ -73,8 +77,14 @@ check: ## rustfmt; clippy, also without default features and under madsim; wheth
 	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-fuzz" RUSTFLAGS="--cfg fuzzing" cargo check --locked --manifest-path fuzz/Cargo.toml; \
 	sim/zoo/check.sh --apply
 
-lint: ## shellcheck, ruff, mypy, gofmt, go vet and cargo deny; after tools/install-test-deps
+lint: $(NODE_MODULES) ## shellcheck, ruff, mypy, gofmt, go vet, cargo deny, and the console's checks; after tools/install-test-deps
 	tools/lint
+
+console: $(NODE_MODULES) ## Bundle console/ into src/server/console/assets; with Node
+	npm --prefix console run --silent build
+
+$(NODE_MODULES): console/package-lock.json
+	npm --prefix console ci --loglevel=error >&2
 
 semver: ## Whether the public API still serves the users of the last release
 	$(SETUP); tools/semver

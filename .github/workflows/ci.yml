@@ -40,6 +40,7 @@ jobs:
             /cache
             /usr/local/cargo/registry
             ~/go/pkg/mod
+            ~/.npm
           key: ${{ github.job }}-${{ strategy.job-index }}-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml', 'tests/go/go.sum') }}
           restore-keys: ${{ github.job }}-${{ strategy.job-index }}-
       - name: Run
