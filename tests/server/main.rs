@@ -13,6 +13,7 @@ mod managed;
 mod memory;
 mod names;
 mod observe;
+mod overview;
 mod peer;
 mod proxy;
 mod repair;

@@ -12,9 +12,11 @@
 
 mod browse;
 mod gather;
+mod overview;
 
 use std::{fmt, sync::Arc};
 
+use prost::Message;
 use tonic::{
     Request,
     body::Body,
@@ -30,18 +32,30 @@ use super::{
     metrics::Metrics,
     net::Tls,
 };
-use crate::{auth::Need, error::Refusal, runtime::Runtime, wire::kontikipb::browse_server::BrowseServer};
+use crate::{
+    auth::Need,
+    error::Refusal,
+    runtime::Runtime,
+    wire::kontikipb::{browse_server::BrowseServer, overview_server::OverviewServer},
+};
 
 /// The services of one member.
 pub(crate) struct Inspector<R: Runtime> {
     member: Handle<R>,
     metrics: Arc<Metrics>,
     peer_tls: Arc<Tls>,
+    reporter: overview::Reporter,
 }
 
 impl<R: Runtime> Inspector<R> {
-    pub fn new(member: Handle<R>, metrics: Arc<Metrics>, peer_tls: Arc<Tls>) -> Arc<Self> {
-        Arc::new(Self { member, metrics, peer_tls })
+    pub fn new(
+        member: Handle<R>,
+        metrics: Arc<Metrics>,
+        peer_tls: Arc<Tls>,
+        client_tls: Arc<Tls>,
+    ) -> Arc<Self> {
+        let reporter = overview::Reporter::new(&member.shared, &metrics, client_tls);
+        Arc::new(Self { member, metrics, peer_tls, reporter })
     }
 
     /// The client that sent a request. Learners serve it, too.
@@ -55,8 +69,11 @@ impl<R: Runtime> Inspector<R> {
     }
 
     /// This member's part of the response to `question`, for another member. None if the question is unknown or malformed.
-    async fn answer_peer(&self, _question: &str, _body: bytes::Bytes) -> Option<Vec<u8>> {
-        None
+    async fn answer_peer(&self, question: &str, body: bytes::Bytes) -> Option<Vec<u8>> {
+        match question {
+            overview::QUESTION => Some(self.report(Message::decode(body).ok()?).await.encode_to_vec()),
+            _ => None,
+        }
     }
 }
 
@@ -74,6 +91,7 @@ impl<R: Runtime> OwnServices for Inspector<R> {
         }
         match service {
             "kontikipb.Browse" => Some(serve!(BrowseServer)),
+            "kontikipb.Overview" => Some(serve!(OverviewServer)),
             _ => None,
         }
     }

@@ -32,6 +32,7 @@ use tokio_rustls::{TlsConnector, TlsStream};
 use super::{
     certificates::{self, FileError},
     explain::explained,
+    pki::Certificate,
     stream::{Socket, Stream},
     trust::{Guard, Roots, with_rejection},
 };
@@ -69,6 +70,8 @@ struct Loaded {
     provider: Arc<CryptoProvider>,
     /// None if this side does not listen with TLS.
     server: Option<Arc<ServerConfig>>,
+    /// The certificate that it listens with.
+    own: Option<Arc<CertifiedKey>>,
     /// The certificate for servers that ask for one.
     shown: Option<Arc<CertifiedKey>>,
     /// None uses the system's CAs.
@@ -153,14 +156,14 @@ impl Tls {
         };
         let asked = self.files.asks_for_certificates();
         let guard = asked.then(|| guard(roots.clone().unwrap_or_else(system_roots)));
-        let server = match own {
+        let server = match own.clone() {
             Some(own) => {
                 let config = self.server_config(&provider, own, guard);
                 Some(Arc::new(config.map_err(|error| FileError::content(cert, error))?))
             }
             None => None,
         };
-        Ok(Loaded { stamps, provider, server, shown, roots })
+        Ok(Loaded { stamps, provider, server, own, shown, roots })
     }
 
     /// AWS-LC's cryptography, with the cipher suites that are allowed.
@@ -216,6 +219,28 @@ impl Tls {
             Ok(last_error) => io::Error::other(last_error.clone()),
             Err(_) => io::Error::other("TLS files are still being loaded"),
         })
+    }
+
+    /// For each file of certificates in use, the one that decides when the file stops working, with the file's flag as it is
+    /// for clients, without dashes.
+    #[cfg_attr(fuzzing, allow(dead_code))]
+    pub(crate) async fn certificates(self: &Arc<Self>) -> Vec<(&'static str, Certificate)> {
+        if lock(&self.loaded).is_none() {
+            return Vec::new();
+        }
+        let Ok(loaded) = self.current().await else { return Vec::new() };
+        let chain = |key: Option<&Arc<CertifiedKey>>| -> Vec<Certificate> {
+            key.iter().flat_map(|key| &key.cert).filter_map(|der| Certificate::parse(der).ok()).collect()
+        };
+        let first_to_end = |chain: &[Certificate]| chain.iter().min_by_key(|one| one.not_after).cloned();
+        let own = chain(loaded.own.as_ref());
+        let shown = chain(loaded.shown.as_ref().filter(|_| !self.files.client_cert.is_empty()));
+        let found = [
+            (if self.files.auto { "auto-tls" } else { "cert-file" }, first_to_end(&own)),
+            ("client-cert-file", first_to_end(&shown)),
+            ("trusted-ca-file", loaded.roots.as_ref().and_then(|roots| roots.deciding(&own)).cloned()),
+        ];
+        found.into_iter().filter_map(|(flag, certificate)| Some((flag, certificate?))).collect()
     }
 
     /// Reads the files if they have changed.

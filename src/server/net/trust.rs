@@ -58,6 +58,12 @@ impl Roots {
         Self::new(found.certs.iter().filter_map(|der| Certificate::parse(der).ok()).collect())
     }
 
+    /// The CA that is valid longest among the issuers of `chain`, or else among all. Others may be left from a rotation.
+    pub(super) fn deciding(&self, chain: &[Certificate]) -> Option<&Certificate> {
+        let is_issuer = |ca: &Certificate| chain.iter().any(|issued| issued.issuer == ca.subject);
+        self.pool.iter().max_by_key(|ca| (is_issuer(ca), ca.not_after))
+    }
+
     fn new(pool: Pool) -> Self {
         let subjects = pool.subjects().cloned().map(DistinguishedName::from).collect();
         Self { pool, subjects }

@@ -111,7 +111,9 @@ impl Server {
         start_metrics(&handle, config);
         startup_log::addresses(&handle, config, &extensions);
 
-        let inspector = Inspector::new(handle.clone(), handle.metrics(), Arc::clone(&tls.peers));
+        let inspector =
+            Inspector::new(handle.clone(), handle.metrics(), tls.peers.clone(), tls.clients.clone());
+        server.listeners.spawn(inspector.clone().sample_until(until(stopped.clone())));
         let grpc = Grpc::with_spans(handle.clone(), spans).with_own(inspector.clone());
         handle.feed_memory_metrics(&grpc.budget());
         let gateway = config

@@ -27,7 +27,7 @@ pub struct Certificate {
     /// Big-endian, without leading zeros.
     pub(crate) serial: Vec<u8>,
     /// Issuer and subject are compared as they are encoded.
-    pub(super) issuer: Vec<u8>,
+    pub(crate) issuer: Vec<u8>,
     pub(crate) subject: Vec<u8>,
     /// The subject, for messages.
     pub(crate) subject_text: String,

@@ -57,6 +57,10 @@ impl FromIterator<Certificate> for Pool {
 }
 
 impl Pool {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Certificate> {
+        self.0.values().flatten()
+    }
+
     /// The encoded subjects.
     pub(crate) fn subjects(&self) -> impl Iterator<Item = &Vec<u8>> {
         self.0.keys()

@@ -1,0 +1,207 @@
+//! A member's counters at the ends of the last periods, and the rates and latencies between them. Pure.
+
+use std::collections::VecDeque;
+
+use crate::wire::kontikipb::{Latency, Sample};
+
+/// The length of a period.
+pub(super) const SAMPLE_SECONDS: u32 = 5;
+
+/// How many periods are kept: half an hour.
+const SAMPLES_MAX: usize = 360;
+
+/// What a histogram has counted.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Buckets {
+    /// Each upper bound in seconds, with how many durations were at most that long.
+    pub at_most: Vec<(f64, u64)>,
+    pub count: u64,
+    pub sum_seconds: f64,
+}
+
+impl Buckets {
+    /// Adds a histogram that has the same bounds.
+    pub fn add(&mut self, other: &Self) {
+        self.at_most.resize(other.at_most.len(), (0.0, 0));
+        for (own, (bound, count)) in self.at_most.iter_mut().zip(&other.at_most) {
+            *own = (*bound, own.1 + count);
+        }
+        self.count += other.count;
+        self.sum_seconds += other.sum_seconds;
+    }
+
+    /// The latency of what was counted after `earlier`; None if nothing was.
+    pub fn latency_since(&self, earlier: &Self) -> Option<Latency> {
+        let before = earlier.at_most.iter().map(|(_, count)| *count).chain(std::iter::repeat(0));
+        let at_most = self.at_most.iter().zip(before);
+        let since = Self {
+            at_most: at_most.map(|((bound, now), then)| (*bound, now.saturating_sub(then))).collect(),
+            count: self.count.saturating_sub(earlier.count),
+            sum_seconds: self.sum_seconds - earlier.sum_seconds,
+        };
+        (since.count > 0).then(|| Latency {
+            count: since.count,
+            median_seconds: since.quantile(0.5),
+            p99_seconds: since.quantile(0.99),
+        })
+    }
+
+    /// Interpolates within a bucket, as Prometheus does. Most durations are far below the first bound, so the first bucket
+    /// is taken to end at twice the mean if that is less.
+    fn quantile(&self, share: f64) -> f64 {
+        let (rank, mean) = (share * self.count as f64, self.sum_seconds.max(0.0) / self.count as f64);
+        let (mut start, mut below) = (0.0, 0);
+        for &(bound, count) in &self.at_most {
+            if count as f64 >= rank {
+                let end = if start == 0.0 { bound.min(2.0 * mean) } else { bound };
+                return start + (end - start) * (rank - below as f64) / (count - below) as f64;
+            }
+            (start, below) = (bound, count);
+        }
+        start
+    }
+}
+
+/// The counters at one moment.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Totals {
+    pub unix_millis: u64,
+    /// The monotonic clock.
+    pub millis: u64,
+    pub reads: u64,
+    pub writes: u64,
+    pub failures: u64,
+    pub requests: Buckets,
+    pub fsyncs: Buckets,
+    pub leader_changes: u64,
+    pub backup_failures: u64,
+}
+
+impl Totals {
+    /// The nearest end of a period, in seconds since 1970. So the samples of all members have the same times.
+    fn period(&self) -> i64 {
+        let millis = u64::from(SAMPLE_SECONDS) * 1000;
+        ((self.unix_millis + millis / 2) / millis) as i64 * i64::from(SAMPLE_SECONDS)
+    }
+
+    fn sample_since(&self, earlier: &Self) -> Sample {
+        let seconds = self.millis.saturating_sub(earlier.millis).max(1) as f64 / 1000.0;
+        let rate = |now: u64, then: u64| now.saturating_sub(then) as f64 / seconds;
+        Sample {
+            unix_seconds: self.period(),
+            reads: rate(self.reads, earlier.reads),
+            writes: rate(self.writes, earlier.writes),
+            failures: rate(self.failures, earlier.failures),
+            requests: self.requests.latency_since(&earlier.requests),
+            fsync: self.fsyncs.latency_since(&earlier.fsyncs),
+        }
+    }
+}
+
+/// The oldest first, and never empty.
+#[derive(Debug)]
+pub(super) struct History(VecDeque<Totals>);
+
+impl History {
+    pub fn new(first: Totals) -> Self {
+        Self(VecDeque::from([first]))
+    }
+
+    /// If the clock was set back, the periods that now lie ahead are dropped.
+    pub fn push(&mut self, totals: Totals) {
+        while self.0.back().is_some_and(|last| last.period() >= totals.period()) {
+            self.0.pop_back();
+        }
+        if self.0.len() > SAMPLES_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back(totals);
+    }
+
+    /// The newest totals that are at least so many seconds older than `now`, or else the oldest.
+    pub fn before(&self, now: &Totals, seconds: u64) -> &Totals {
+        let is_old = |totals: &&Totals| now.millis.saturating_sub(totals.millis) >= seconds * 1000;
+        self.0.iter().rev().find(is_old).unwrap_or(&self.0[0])
+    }
+
+    /// The periods that have ended in so many seconds before `now`.
+    pub fn samples(&self, now: &Totals, seconds: u64) -> Vec<Sample> {
+        let periods = self.0.iter().zip(self.0.iter().skip(1));
+        let wanted = periods.filter(|(_, end)| now.millis.saturating_sub(end.millis) < seconds * 1000);
+        wanted.map(|(start, end)| end.sample_since(start)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn counted(durations: &[(f64, u64)]) -> Buckets {
+        let at_most = |bound| durations.iter().filter(|(one, _)| *one <= bound).map(|(_, n)| n).sum();
+        Buckets {
+            at_most: [0.001, 0.002, 0.004].map(|bound| (bound, at_most(bound))).into(),
+            count: at_most(f64::MAX),
+            sum_seconds: durations.iter().map(|(one, n)| one * *n as f64).sum(),
+        }
+    }
+
+    fn at(seconds: u64) -> Totals {
+        Totals {
+            unix_millis: seconds * 1000 + 3,
+            millis: seconds * 1000,
+            reads: seconds * 7,
+            ..Totals::default()
+        }
+    }
+
+    #[test]
+    fn quantiles_are_estimated_from_the_buckets() {
+        let micros = |now: &[(f64, u64)], earlier: &Buckets| {
+            let latency = counted(now).latency_since(earlier)?;
+            Some([latency.median_seconds, latency.p99_seconds].map(|seconds| (seconds * 1e6).round()))
+        };
+        let none = Buckets::default();
+        assert_eq!(micros(&[], &none), None);
+        assert_eq!(micros(&[(0.003, 100)], &none), Some([3000.0, 3980.0]));
+        assert_eq!(micros(&[(0.000_05, 100)], &none), Some([50.0, 99.0]), "the mean bounds the first bucket");
+        assert_eq!(
+            micros(&[(0.0015, 50), (9.0, 50)], &none),
+            Some([2000.0, 4000.0]),
+            "the last bound is the most"
+        );
+        let slow = counted(&[(9.0, 50)]);
+        assert_eq!(micros(&[(9.0, 50), (0.003, 100)], &slow), Some([3000.0, 3980.0]));
+        assert_eq!(micros(&[(9.0, 50)], &slow), None);
+    }
+
+    #[test]
+    fn histograms_add_up() {
+        let mut sum = Buckets::default();
+        sum.add(&counted(&[(0.0015, 2)]));
+        sum.add(&counted(&[(0.5, 1)]));
+        assert_eq!(sum, counted(&[(0.0015, 2), (0.5, 1)]));
+    }
+
+    #[test]
+    fn half_an_hour_is_kept() {
+        let mut history = History::new(at(0));
+        assert_eq!((history.samples(&at(1), 60).len(), history.before(&at(1), 60).millis), (0, 0));
+        (1..=1000).for_each(|n| history.push(at(5 * n)));
+        let now = at(5001);
+        let all = history.samples(&now, u32::MAX.into());
+        assert_eq!((all.len(), all[0].unix_seconds, all[359].unix_seconds), (360, 3205, 5000));
+        assert!(all.iter().all(|sample| sample.reads == 7.0));
+        assert_eq!((history.samples(&now, 10).len(), history.samples(&now, 0).len()), (2, 0));
+        assert_eq!(history.before(&now, 60).millis, 4_940_000);
+    }
+
+    #[test]
+    fn times_rise_also_if_the_clock_is_set_back() {
+        let mut history = History::new(at(0));
+        (1..=10).for_each(|n| history.push(at(5 * n)));
+        history.push(Totals { unix_millis: 15_000, ..at(55) });
+        let samples = history.samples(&at(55), 600);
+        let shown: Vec<_> = samples.iter().map(|sample| (sample.unix_seconds, sample.reads)).collect();
+        assert_eq!(shown, [(5, 7.0), (10, 7.0), (15, 7.0)]);
+    }
+}

@@ -1,0 +1,218 @@
+//! Puts together the state of each member from what it and the leader have answered. Pure.
+
+use crate::{
+    membership::Member,
+    state::{Alarm, AlarmKind},
+    types::NodeId,
+    wire::kontikipb::{BackupState, MemberReport, MemberState},
+};
+
+/// What has come of asking a member.
+#[derive(Debug, Default)]
+pub(super) struct Contact {
+    reachable: bool,
+    reason: String,
+    runs_etcd: bool,
+    etcd_version: String,
+    report: Option<MemberReport>,
+}
+
+impl Contact {
+    pub fn reported(report: MemberReport, etcd_version: String) -> Self {
+        Self { reachable: true, etcd_version, report: Some(report), ..Self::default() }
+    }
+
+    /// For a member that was not asked.
+    pub fn of_link(is_connected: bool) -> Self {
+        let reason = if is_connected { "" } else { "this member has no connection to it" };
+        Self { reachable: is_connected, reason: reason.into(), ..Self::default() }
+    }
+
+    /// `version` is from `/version`, and `etcd` from the member's last link if that came from etcd. Without a link, the answer
+    /// to `/version` may be that of another cluster's member.
+    pub fn of_answers(
+        report: Result<MemberReport, String>,
+        version: Option<String>,
+        etcd: Option<String>,
+        is_connected: bool,
+    ) -> Self {
+        let (runs_etcd, answers) = (etcd.is_some(), version.is_some());
+        let etcd_version = version.or(etcd).unwrap_or_default();
+        let error = match report {
+            Ok(report) => return Self::reported(report, etcd_version),
+            Err(error) => error,
+        };
+        let reason = match (answers, is_connected) {
+            (true, true) if runs_etcd => "it runs etcd".into(),
+            (true, false) => {
+                format!("a server answers at its peer URL, but has no link to this member ({error})")
+            }
+            _ => error,
+        };
+        Self { reachable: answers && is_connected, reason, runs_etcd, etcd_version, report: None }
+    }
+}
+
+/// Sorted by name, and those without one last.
+pub(super) fn states(
+    contacts: Vec<(&Member, Contact)>,
+    leader: Option<NodeId>,
+    alarms: &[Alarm],
+) -> Vec<MemberState> {
+    let state = |(member, contact): (&Member, Contact)| {
+        let alarms =
+            alarms.iter().filter(|alarm| alarm.member == member.id).filter_map(|alarm| match alarm.kind {
+                AlarmKind::None => None,
+                AlarmKind::NoSpace => Some("NOSPACE".to_owned()),
+                AlarmKind::Corrupt => Some("CORRUPT".to_owned()),
+            });
+        MemberState {
+            id: member.id.0,
+            name: member.name.clone(),
+            peer_urls: member.peer_urls.clone(),
+            client_urls: member.client_urls.clone(),
+            is_leader: leader == Some(member.id),
+            is_learner: member.learner,
+            reachable: contact.reachable,
+            reason: contact.reason,
+            lag_entries: 0,
+            lag_known: false,
+            kontiki_version: contact
+                .report
+                .as_ref()
+                .map(|one| one.kontiki_version.clone())
+                .unwrap_or_default(),
+            etcd_version: contact.etcd_version,
+            runs_etcd: contact.runs_etcd,
+            alarms: alarms.collect(),
+            report: contact.report,
+        }
+    };
+    let mut states: Vec<MemberState> = contacts.into_iter().map(state).collect();
+    for at in 0..states.len() {
+        let lag = lag(&states[at], &states);
+        (states[at].lag_known, states[at].lag_entries) = (lag.is_some(), lag.unwrap_or(0));
+    }
+    states.sort_by_key(|state| (state.name.is_empty(), state.name.clone(), state.id));
+    states
+}
+
+/// The reports are of different moments. So where it can, this compares only indexes of one report.
+fn lag(member: &MemberState, all: &[MemberState]) -> Option<u64> {
+    let leader = all.iter().find(|one| one.is_leader).and_then(|leader| leader.report.as_ref());
+    let lacking = leader.and_then(|leader| {
+        // A new leader knows nothing of a log until its member has answered.
+        let progress =
+            leader.progress.iter().find(|one| one.member_id == member.id && one.matched_index > 0)?;
+        Some(leader.committed_index.saturating_sub(progress.matched_index))
+    });
+    let Some(report) = &member.report else { return lacking };
+    let newest = all.iter().filter_map(|one| Some(one.report.as_ref()?.committed_index)).max()?;
+    let committed = if lacking.is_some() { report.committed_index } else { newest };
+    Some(lacking.unwrap_or(0).max(committed.saturating_sub(report.applied_index)))
+}
+
+/// Keeps only what `/metrics` and `/debug/vars` of the member `me` show.
+pub(super) fn restrict(members: &mut [MemberState], me: NodeId) {
+    for member in members.iter_mut() {
+        let MemberState {
+            id, is_leader, is_learner, reachable, reason, etcd_version, alarms, report, ..
+        } = std::mem::take(member);
+        let report = report.map(|report| MemberReport {
+            kontiki_version: String::new(),
+            certificates: Vec::new(),
+            ..report
+        });
+        let is_learner = is_learner && id == me.0;
+        *member = MemberState {
+            id,
+            is_leader,
+            is_learner,
+            reachable,
+            reason,
+            etcd_version,
+            alarms,
+            report,
+            ..MemberState::default()
+        };
+    }
+    members.sort_by_key(|member| member.id);
+}
+
+/// Followers learn late what the leader has uploaded, and a member without a leader misses the newest changes. So the state is
+/// that of the member with a leader and the least age. Any member's failures count.
+pub(super) fn backup(members: &[MemberState]) -> Option<BackupState> {
+    let reports = members.iter().filter_map(|member| member.report.as_ref());
+    let known = reports.filter_map(|report| Some((report.leader_id == 0, report.backup?)));
+    let failures = known.clone().map(|(_, backup)| backup.failures).max()?;
+    let best = known.min_by_key(|(is_cut_off, one)| (*is_cut_off, one.age_seconds, -one.complete_at))?;
+    Some(BackupState { failures, ..best.1 })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::kontikipb::LogProgress;
+
+    fn report(committed_index: u64, applied_index: u64, progress: &[(u64, u64)]) -> Contact {
+        let progress =
+            progress.iter().map(|&(member_id, matched_index)| LogProgress { member_id, matched_index });
+        let report = MemberReport {
+            committed_index,
+            applied_index,
+            progress: progress.collect(),
+            ..Default::default()
+        };
+        Contact::reported(report, String::new())
+    }
+
+    /// Member 1 leads.
+    fn lags(contacts: Vec<Contact>) -> Vec<Option<u64>> {
+        let member = |id| Member {
+            id: NodeId(id),
+            name: String::new(),
+            peer_urls: Vec::new(),
+            client_urls: Vec::new(),
+            learner: false,
+        };
+        let members: Vec<_> = (1..=contacts.len() as u64).map(member).collect();
+        let states = states(members.iter().zip(contacts).collect(), Some(NodeId(1)), &[]);
+        states.iter().map(|state| state.lag_known.then_some(state.lag_entries)).collect()
+    }
+
+    #[test]
+    fn lag_is_what_a_member_lacks_or_has_not_applied() {
+        let leader = report(900, 900, &[(1, 900), (2, 900), (3, 900), (4, 400), (5, 0), (6, 0)]);
+        let (earlier, applying, new) = (report(100, 100, &[]), report(900, 700, &[]), report(0, 0, &[]));
+        assert_eq!(
+            lags(vec![leader, earlier, applying, Contact::of_link(true), Contact::of_link(false), new]),
+            [Some(0), Some(0), Some(200), Some(500), None, Some(900)]
+        );
+        let led_by_etcd = vec![Contact::of_link(true), report(900, 900, &[]), report(600, 500, &[])];
+        assert_eq!(lags(led_by_etcd), [None, Some(0), Some(400)]);
+    }
+
+    #[test]
+    fn a_member_without_a_report_needs_a_link_and_an_answer() {
+        let reachable = |version: Option<&str>, is_connected| {
+            Contact::of_answers(Err("why".into()), version.map(Into::into), None, is_connected).reachable
+        };
+        assert!(reachable(Some("3.6.0"), true));
+        assert!(!reachable(Some("3.6.0"), false), "it may belong to another cluster");
+        assert!(!reachable(None, true), "it hangs");
+    }
+
+    #[test]
+    fn the_backup_is_that_of_the_member_that_knows_best() {
+        let member = |leader_id, age_seconds, failures| {
+            let backup = Some(BackupState { age_seconds, failures, ..Default::default() });
+            MemberState {
+                report: Some(MemberReport { leader_id, backup, ..Default::default() }),
+                ..Default::default()
+            }
+        };
+        let best = backup(&[member(0, 0, 0), member(1, 90, 2), member(1, 70, 0)]).expect("all have one");
+        assert_eq!((best.age_seconds, best.failures), (70, 2));
+        assert_eq!(backup(&[MemberState::default()]), None);
+    }
+}

@@ -1,0 +1,136 @@
+//! The service `Overview`: the state of each member, what is wrong with the cluster, and moving its leader.
+//!
+//! ```text
+//!   metrics ── every 5 s ──▶ history ──▶ report ─┐
+//!   the other members' reports and /version ─────┴─▶ members ──▶ problems
+//! ```
+//!
+//! Invariants:
+//! - `Get` needs no quorum, and waits for no member longer than [`ANSWER_MAX`];
+//! - a caller who is not root gets only what `/metrics` and `/debug/vars` show to anybody, and no other member is asked for it.
+//!
+//! `history`, `members` and `problems` are pure.
+
+mod history;
+mod members;
+mod problems;
+mod report;
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::timeout;
+use tonic::{Request, Response, Status};
+
+use self::members::Contact;
+pub(super) use self::report::Reporter;
+use super::{Inspector, gather::ANSWER_MAX};
+use crate::{
+    error::Refusal,
+    membership::Member,
+    raft::{Body, Message},
+    runtime::{Clock as _, PeerNet as _, Runtime},
+    server::{
+        api::{MemberApi as _, convert},
+        peer,
+        settings::config::COMPAT_VERSION,
+    },
+    types::NodeId,
+    wire::{
+        etcdserverpb::{MoveLeaderRequest, MoveLeaderResponse},
+        kontikipb::{MemberReport, OverviewRequest, OverviewResponse, overview_server::Overview},
+    },
+};
+
+/// What a member asks another one for its [`MemberReport`], with an [`OverviewRequest`].
+pub(super) const QUESTION: &str = "overview";
+
+/// How long the check of a token may take. One that this member does not know yet makes it wait for the log.
+const TOKEN_CHECK_MAX: Duration = Duration::from_millis(400);
+
+#[tonic::async_trait]
+impl<R: Runtime> Overview for Inspector<R> {
+    async fn get(&self, request: Request<OverviewRequest>) -> Result<Response<OverviewResponse>, Status> {
+        self.admit(&request)?;
+        let restricted = timeout(TOKEN_CHECK_MAX, self.require_root(&request)).await != Ok(Ok(()));
+        let (shared, request) = (&self.member.shared, request.into_inner());
+        let view = shared.facts.view();
+        let contacts = view.roster.members().map(async |member| {
+            let contact = match (member.id == shared.me, restricted) {
+                (true, _) => Contact::reported(self.report(request).await, COMPAT_VERSION.to_owned()),
+                (false, true) => Contact::of_link(shared.peers.active_since(member.id).is_some()),
+                (false, false) => self.contact(member, request).await,
+            };
+            (member, contact)
+        });
+        let contacts = join_all(contacts).await;
+        let leader = *shared.facts.leader.borrow();
+        let mut members = members::states(contacts, leader, &view.alarms);
+        if restricted {
+            members::restrict(&mut members, shared.me);
+        }
+        let mut response = OverviewResponse {
+            header: convert::now(&self.member),
+            restricted,
+            problems: Vec::new(),
+            backup: members::backup(&members),
+            members,
+            leader_id: leader.unwrap_or_default().0,
+            cluster_version: view.roster.version().unwrap_or_default().to_owned(),
+            unix_seconds: (shared.runtime.clock().unix_millis() / 1000) as i64,
+            sample_seconds: history::SAMPLE_SECONDS,
+        };
+        response.problems = problems::find(&response, &view.alarms);
+        Ok(Response::new(response))
+    }
+
+    async fn move_leader(
+        &self,
+        request: Request<MoveLeaderRequest>,
+    ) -> Result<Response<MoveLeaderResponse>, Status> {
+        self.require_root(&request).await?;
+        let (shared, target) = (&self.member.shared, NodeId(request.get_ref().target_id));
+        if shared.facts.view().roster.member(target).is_none_or(|member| member.learner) {
+            return Err(Refusal::BadLeaderTransferee.into());
+        }
+        // The leader takes no writes while it tries.
+        if target != shared.me && shared.peers.active_since(target).is_none() {
+            let text = format!("member {target} is not connected; start it, or choose another voter");
+            return Err(Status::failed_precondition(text));
+        }
+        self.transfer_leadership(target).await?;
+        Ok(Response::new(MoveLeaderResponse { header: convert::now(&self.member) }))
+    }
+}
+
+impl<R: Runtime> Inspector<R> {
+    /// Asks another member for its report. etcd and earlier releases have none, but answer `/version`.
+    async fn contact(&self, member: &Member, request: OverviewRequest) -> Contact {
+        let peers = &self.member.shared.peers;
+        let (report, versions) = tokio::join!(
+            self.ask::<MemberReport>(member, QUESTION, &request, ANSWER_MAX),
+            timeout(ANSWER_MAX, peer::version_of(&self.peer_tls, &member.peer_urls, ANSWER_MAX)),
+        );
+        let version = versions.ok().and_then(Result::ok).map(|versions| versions.server);
+        let etcd =
+            peers.etcd_version(member.id).map(|[major, minor, patch]| format!("{major}.{minor}.{patch}"));
+        Contact::of_answers(report, version, etcd, peers.active_since(member.id).is_some())
+    }
+
+    /// A follower passes the wish on in Raft's own message, which a leader that runs etcd takes, too.
+    async fn transfer_leadership(&self, target: NodeId) -> Result<(), Refusal> {
+        let shared = &self.member.shared;
+        let mut leaders = shared.facts.leader.subscribe();
+        let leader = leaders.borrow().ok_or(Refusal::NoLeader)?;
+        if leader == shared.me {
+            return self.member.move_leader(target).await;
+        }
+        if leader != target {
+            let body = Body::TransferLeader { target };
+            shared.peers.send(vec![Message { from: shared.me, to: leader, term: shared.facts.term(), body }]);
+        }
+        let moved = async { leaders.wait_for(|leader| *leader == Some(target)).await.map(drop) };
+        let limit = Duration::from_millis(shared.settings.request_timeout_ms());
+        timeout(limit, moved).await.map_err(|_| Refusal::LeaderTransferTimeout)?.map_err(|_| Refusal::Stopped)
+    }
+}

@@ -1,0 +1,64 @@
+//! Certificates that are not valid, or soon will not be.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{DAY, Findings, Severity, label, listed, span};
+use crate::wire::kontikipb::MemberState;
+
+/// A certificate ends soon in this time, but only in the last fifth of its life: tools renew short-lived ones before that.
+const SOON_SECONDS: u64 = 30 * DAY;
+const SOON_PART: u64 = 5;
+
+/// Where one certificate is in use.
+#[derive(Default)]
+struct Uses<'c> {
+    flags: BTreeSet<&'c str>,
+    members: Vec<&'c MemberState>,
+}
+
+impl Findings<'_> {
+    pub(super) fn certificates(&mut self) {
+        let mut all: BTreeMap<(i64, i64, &str), Uses<'_>> = BTreeMap::new();
+        for (member, report) in self.reports() {
+            for one in &report.certificates {
+                let uses = all.entry((one.not_after, one.not_before, one.subject.as_str())).or_default();
+                uses.flags.insert(&one.flag);
+                uses.members.push(member);
+                uses.members.dedup_by_key(|member| member.id);
+            }
+        }
+        let now = self.cluster.unix_seconds;
+        for ((end, start, subject), Uses { flags, members }) in all {
+            let (left, life) = (end.abs_diff(now), end.abs_diff(start));
+            let (severity, kind, what) = if now > end {
+                let what = format!("expired {} ago. New connections that rely on it fail", span(left));
+                (Severity::Critical, "certificate_expired", what)
+            } else if now < start {
+                let what = format!("is not valid for another {}", span(start.abs_diff(now)));
+                (Severity::Critical, "certificate_not_yet_valid", what)
+            } else if left < SOON_SECONDS.min(life / SOON_PART) {
+                (Severity::Warning, "certificate_expires", format!("expires in {}", span(left)))
+            } else {
+                continue;
+            };
+            let advice = if now < start {
+                "Check the clocks of the members, and of the machine that issued it."
+            } else if flags.iter().all(|flag| flag.ends_with("auto-tls")) {
+                "Restart the member once it has expired, and it makes a new one. To get that earlier, first move the \
+                 directory fixtures out of its data directory."
+            } else {
+                "Write a new one to the same file. The member uses it for the next connection, without a restart."
+            };
+            let id = if let [only] = members[..] { only.id } else { 0 };
+            let (flags, names) =
+                (listed(flags.into_iter().map(Into::into)), listed(members.into_iter().map(label)));
+            self.add(
+                severity,
+                kind,
+                id,
+                format!("The certificate \"{subject}\" ({flags} of {names}) {what}."),
+                advice,
+            );
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Problems of the stored data: alarms, the quota, the backup and the scrubber.
+
+use super::{DAY, Findings, HOUR, Severity, counted, label, listed, span};
+use crate::{
+    state::{Alarm, AlarmKind},
+    wire::kontikipb::MemberReport,
+};
+
+/// From this share of the quota on, the store is nearly full.
+const QUOTA_PERCENT_MAX: u64 = 80;
+
+const MAKE_ROOM: &str = "Find the largest prefixes with kontiki ctl top. Compact the history (kontiki ctl compaction \
+    REVISION), delete keys, or raise --quota-backend-bytes.";
+
+fn percent_used(report: &MemberReport) -> u64 {
+    report.used_bytes.saturating_mul(100).checked_div(report.quota_bytes).unwrap_or(0)
+}
+
+impl Findings<'_> {
+    pub(super) fn alarms(&mut self, alarms: &[Alarm]) {
+        if let Some((id, names)) = self.alarmed(alarms, AlarmKind::Corrupt) {
+            let summary = format!(
+                "The alarm CORRUPT is raised{names}: data is damaged, or differs between members. Writes are refused."
+            );
+            let advice = "Start all members, and read their logs: one that a healthy majority outvotes repairs itself. \
+                Otherwise replace it, or restore a backup. Only then run kontiki ctl alarm disarm.";
+            self.add(Severity::Critical, "corrupt", id, summary, advice);
+        }
+        if let Some((id, names)) = self.alarmed(alarms, AlarmKind::NoSpace) {
+            let summary = format!(
+                "The alarm NOSPACE is raised{names}: the store has reached its quota. Only reads and deletions are \
+                 served."
+            );
+            let advice = format!("{MAKE_ROOM} Then run kontiki ctl alarm disarm.");
+            self.add(Severity::Critical, "no_space", id, summary, &advice);
+        }
+    }
+
+    /// If there is an alarm of this kind: its member if it has only one, and words that name its members.
+    fn alarmed(&self, alarms: &[Alarm], kind: AlarmKind) -> Option<(u64, String)> {
+        let ids: Vec<u64> =
+            alarms.iter().filter(|alarm| alarm.kind == kind).map(|alarm| alarm.member.0).collect();
+        let members: Vec<_> = self.cluster.members.iter().filter(|member| ids.contains(&member.id)).collect();
+        (!ids.is_empty()).then(|| match members[..] {
+            [] => (0, String::new()),
+            [only] => (only.id, format!(" for {}", label(only))),
+            _ => (0, format!(" for {}", listed(members.into_iter().map(label)))),
+        })
+    }
+
+    /// One member that reaches its quota stops the writes of all, so only the fullest counts.
+    pub(super) fn quota(&mut self, alarms: &[Alarm]) {
+        let Some((member, report)) = self.reports().max_by_key(|(_, report)| percent_used(report)) else {
+            return;
+        };
+        let percent = percent_used(report);
+        if percent >= QUOTA_PERCENT_MAX && alarms.iter().all(|alarm| alarm.kind != AlarmKind::NoSpace) {
+            let name = label(member);
+            let summary = format!(
+                "Member {name} uses {percent}% of its quota. At the quota, the cluster refuses writes."
+            );
+            self.add(Severity::Warning, "near_quota", member.id, summary, MAKE_ROOM);
+        }
+    }
+
+    pub(super) fn backup(&mut self) {
+        const FAILING: &str = "The members' logs have the error. Check that --backup-url is reachable and has room, and \
+            that its credentials are valid.";
+        let Some(backup) = &self.cluster.backup else { return };
+        let (age, failures) = (span(backup.age_seconds), counted(backup.failures, "time"));
+        let severity = if backup.age_seconds >= HOUR { Severity::Critical } else { Severity::Warning };
+        match (backup.age_seconds > backup.due_seconds, backup.failures > 0) {
+            (true, true) => {
+                let summary =
+                    format!("The continuous backup is failing, and lacks the changes of the last {age}.");
+                self.add(severity, "backup_failing", 0, summary, FAILING);
+            }
+            (true, false) => {
+                let summary = format!("The continuous backup lacks the changes of the last {age}.");
+                let advice = "It catches up by itself after a full snapshot. Otherwise check how fast --backup-url is, \
+                    and read the leader's log.";
+                self.add(severity, "backup_behind", 0, summary, advice);
+            }
+            (false, true) => {
+                let summary = format!(
+                    "The continuous backup has failed {failures} in the last five minutes, but is not late."
+                );
+                self.add(Severity::Notice, "backup_failures", 0, summary, FAILING);
+            }
+            (false, false) => {}
+        }
+    }
+
+    pub(super) fn scrub(&mut self) {
+        // Contents are compared only among several members that all run this release.
+        let members = &self.cluster.members;
+        let uptimes =
+            members.iter().map(|member| member.report.as_ref().map_or(0, |report| report.uptime_seconds));
+        let together = uptimes.min().filter(|_| members.len() > 1).unwrap_or(0);
+        for (member, report) in self.reports() {
+            let (name, Some(scrub)) = (label(member), &report.scrub) else { continue };
+            let unread = self.age(scrub.read_at).min(report.uptime_seconds);
+            let uncompared = self.age(scrub.compared_at).min(together);
+            if unread > scrub.due_seconds {
+                let summary = format!(
+                    "Member {name} has not finished a check of its files for {}. Damage could go unnoticed.",
+                    span(unread)
+                );
+                let advice = "Read its log. If its disk can take it, raise --scrub-bytes-per-second.";
+                self.add(Severity::Warning, "scrub_overdue", member.id, summary, advice);
+            } else if uncompared > scrub.due_seconds {
+                let summary = format!(
+                    "Member {name} has not found a majority with the same data for {}.",
+                    span(uncompared)
+                );
+                let advice = "Its log says which members differ, or do not finish their checks.";
+                self.add(Severity::Warning, "comparison_overdue", member.id, summary, advice);
+            }
+            let repaired = self.age(scrub.repaired_at);
+            if scrub.repairs > 0 && repaired < DAY {
+                let summary =
+                    format!("Member {name} had damaged data, and repaired itself {} ago.", span(repaired));
+                let advice =
+                    "Its log has the cause. Check its disk and its memory: a repair does not fix them.";
+                self.add(Severity::Warning, "repaired", member.id, summary, advice);
+            }
+        }
+    }
+}

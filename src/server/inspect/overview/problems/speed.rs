@@ -1,0 +1,53 @@
+//! Problems of speed: slow disks, slow requests, and leaders that come and go.
+
+use super::{Findings, Severity, label};
+use crate::wire::kontikipb::Latency;
+
+/// Fewer durations than this in a minute say too little.
+const COUNT_MIN: u64 = 10;
+
+/// The limits of the median and of the 99th percentile, in seconds. The latter is that of etcd's alert for fsyncs.
+const FSYNC_MAX: (f64, f64) = (0.05, 0.5);
+const REQUEST_MAX: (f64, f64) = (0.25, 1.0);
+
+/// So many elections in 15 minutes are too many, as in etcd's alert. A rolling restart of three members takes fewer.
+const LEADER_CHANGES_MIN: u64 = 4;
+
+/// Says how slow `latency` is, if it is above a limit.
+fn too_slow(latency: Option<&Latency>, (median_max, p99_max): (f64, f64)) -> Option<String> {
+    let Latency { count, median_seconds: median, p99_seconds: p99 } = *latency?;
+    (count >= COUNT_MIN && (median > median_max || p99 > p99_max)).then(|| {
+        let (median, p99) = (median * 1000.0, p99 * 1000.0);
+        format!("in the last minute, the median was {median:.0} ms and the 99th percentile {p99:.0} ms")
+    })
+}
+
+impl Findings<'_> {
+    pub(super) fn speed(&mut self) {
+        for (member, report) in self.reports() {
+            let Some(how) = too_slow(report.fsync.as_ref(), FSYNC_MAX) else { continue };
+            let summary = format!("The disk of member {} syncs slowly: {how}.", label(member));
+            let advice = "Writes wait for it, and it can cause elections. Find out what else uses that disk, or give the \
+                WAL one of its own with --wal-dir.";
+            self.add(Severity::Warning, "slow_fsync", member.id, summary, advice);
+        }
+        let changes = self.reports().map(|(_, report)| report.leader_changes).max().unwrap_or(0);
+        if changes >= LEADER_CHANGES_MIN {
+            let summary = format!(
+                "A leader was elected {changes} times in the last 15 minutes. Requests wait during each election."
+            );
+            let advice = "Unless members were restarted, check their disks, their CPU and the network. Members that are \
+                far apart need a longer --election-timeout.";
+            self.add(Severity::Warning, "leader_changes", 0, summary, advice);
+        }
+        let slow = self.reports().filter_map(|(member, report)| {
+            let latency = report.requests.as_ref().filter(|_| report.leader_id != 0)?;
+            Some((member, latency.p99_seconds, too_slow(Some(latency), REQUEST_MAX)?))
+        });
+        if let Some((member, _, how)) = slow.max_by(|a, b| a.1.total_cmp(&b.1)) {
+            let summary = format!("Requests to member {} are slow: {how}.", label(member));
+            let advice = "kontiki ctl top shows who sends them, and in which stage they wait.";
+            self.add(Severity::Warning, "slow_requests", member.id, summary, advice);
+        }
+    }
+}

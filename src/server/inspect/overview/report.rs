@@ -1,0 +1,197 @@
+//! What a member says of itself, from its metrics, its samples of them, and its certificates.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use prometheus::{core::Collector, proto::Metric};
+use tokio::time::timeout;
+
+use super::history::{Buckets, History, SAMPLE_SECONDS, Totals};
+use crate::{
+    node::{Answer, Request},
+    runtime::{Clock as _, Runtime},
+    server::{
+        api::MemberApi as _,
+        inspect::Inspector,
+        member::{context::Shared, repair::Ledger},
+        metrics::Metrics,
+        net::Tls,
+        settings::config::VERSION,
+    },
+    wire::kontikipb::{
+        BackupState, CertificateState, LogProgress, MemberReport, OverviewRequest, ScrubState,
+    },
+};
+
+/// How long a report waits for the node, which has the leader's view of the logs.
+const PROGRESS_MAX: Duration = Duration::from_millis(250);
+
+/// A backup is late after so many times `--backup-max-lag`. Followers look at it that often.
+const BACKUP_LAGS_MAX: u32 = 12;
+
+/// A pass of the scrubber is overdue after so many seconds, beyond twice its usual round.
+const SCRUB_GRACE_SECONDS: u64 = 2 * 3600;
+
+/// What a member keeps for its reports.
+pub(in crate::server::inspect) struct Reporter {
+    history: Mutex<History>,
+    client_tls: Arc<Tls>,
+    /// By the monotonic clock.
+    started_millis: u64,
+    /// A repair comes before the start.
+    repairs: Ledger,
+}
+
+impl Reporter {
+    pub fn new<R: Runtime>(shared: &Shared<R>, metrics: &Metrics, client_tls: Arc<Tls>) -> Self {
+        let first = totals(shared, metrics);
+        let repairs = Ledger::read(&shared.runtime.disk(), &shared.paths);
+        Self { started_millis: first.millis, history: Mutex::new(History::new(first)), client_tls, repairs }
+    }
+
+    fn history(&self) -> MutexGuard<'_, History> {
+        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<R: Runtime> Inspector<R> {
+    /// Samples the metrics at the end of each period, until `stop` completes.
+    pub async fn sample_until(self: Arc<Self>, stop: impl Future<Output = ()>) {
+        let (clock, period) = (self.member.shared.runtime.clock(), u64::from(SAMPLE_SECONDS) * 1000);
+        let sample = async {
+            loop {
+                clock.sleep(Duration::from_millis(period - clock.unix_millis() % period)).await;
+                let now = totals(&self.member.shared, &self.metrics);
+                self.reporter.history().push(now);
+            }
+        };
+        tokio::select! { biased; () = stop => {}, () = sample => {} }
+    }
+
+    pub(in crate::server::inspect) async fn report(&self, request: OverviewRequest) -> MemberReport {
+        let (clients, peers) =
+            tokio::join!(certificates(&self.reporter.client_tls, ""), certificates(&self.peer_tls, "peer-"));
+        // The commit index is read first, so that what is written meanwhile does not count as lag.
+        let status = self.member.status();
+        let progress = self.progress().await;
+        let (shared, used_bytes) = (&self.member.shared, self.member.db_size());
+        let (now, history) = (totals(shared, &self.metrics), self.reporter.history());
+        let minutes_ago = |minutes: u64| history.before(&now, 60 * minutes);
+        MemberReport {
+            kontiki_version: VERSION.to_owned(),
+            leader_id: status.leader.unwrap_or_default().0,
+            term: status.term.0,
+            committed_index: status.committed.0,
+            applied_index: status.applied.0,
+            progress,
+            size_bytes: status.db_size,
+            used_bytes,
+            quota_bytes: Some(self.member.limits().quota_bytes_max)
+                .filter(|max| *max != u64::MAX)
+                .unwrap_or(0),
+            keys: shared.stats.keys.get(),
+            uptime_seconds: now.millis.saturating_sub(self.reporter.started_millis) / 1000,
+            certificates: [clients, peers].concat(),
+            scrub: Some(self.scrub(used_bytes)),
+            backup: self.backup(now.backup_failures.saturating_sub(minutes_ago(5).backup_failures)),
+            leader_changes: now.leader_changes.saturating_sub(minutes_ago(15).leader_changes),
+            fsync: now.fsyncs.latency_since(&minutes_ago(1).fsyncs),
+            requests: now.requests.latency_since(&minutes_ago(1).requests),
+            samples: history.samples(&now, request.history_seconds.into()),
+        }
+    }
+
+    /// Empty unless this member leads.
+    async fn progress(&self) -> Vec<LogProgress> {
+        let asked = self.member.shared.ask(|waiter| Request::Progress { waiter });
+        let Ok(Ok(Answer::Progress(matched))) = timeout(PROGRESS_MAX, asked).await else { return Vec::new() };
+        matched
+            .into_iter()
+            .map(|(id, index)| LogProgress { member_id: id.0, matched_index: index.0 })
+            .collect()
+    }
+
+    fn scrub(&self, used_bytes: u64) -> ScrubState {
+        let shared = &self.member.shared;
+        let (checked, options, ledger) =
+            (&shared.stats.checked, &shared.integrity.options, &self.reporter.repairs);
+        // By default, the pause after a pass is 19 times as long as the pass.
+        let pass = used_bytes.checked_div(options.scrub_bytes_per_second).unwrap_or(0);
+        let round = pass.saturating_mul(20).saturating_add(options.check_interval.as_secs());
+        ScrubState {
+            read_at: checked.tables.get().min(checked.log.get()) as i64,
+            compared_at: checked.contents.get().max(checked.hash_kv.get()) as i64,
+            due_seconds: round.saturating_mul(2).saturating_add(SCRUB_GRACE_SECONDS),
+            repairs: ledger.repairs,
+            repaired_at: ledger.times.first().map_or(0, |time| *time as i64),
+        }
+    }
+
+    fn backup(&self, failures: u64) -> Option<BackupState> {
+        let shared = &self.member.shared;
+        let (feed, lag_max) = (shared.archive.as_ref()?, shared.runtime.archive()?.options.lag_max);
+        let known = *feed.known();
+        Some(BackupState {
+            age_seconds: feed.age(shared.runtime.clock().now()) / 1000,
+            due_seconds: lag_max.saturating_mul(BACKUP_LAGS_MAX).as_secs().max(1),
+            complete_at: (known.complete_at.0 / 1000) as i64,
+            snapshot_at: (known.snapshot_at.0 / 1000) as i64,
+            revision: known.revision.0,
+            failures,
+        })
+    }
+}
+
+/// `prefix` is that of the flags.
+async fn certificates(tls: &Arc<Tls>, prefix: &str) -> Vec<CertificateState> {
+    let found = tls.certificates().await.into_iter();
+    let states = found.map(|(flag, certificate)| CertificateState {
+        flag: format!("--{prefix}{flag}"),
+        subject: certificate.subject_text,
+        not_before: certificate.not_before,
+        not_after: certificate.not_after,
+    });
+    states.collect()
+}
+
+/// Reads two families of the metrics, and no others.
+fn totals<R: Runtime>(shared: &Shared<R>, metrics: &Metrics) -> Totals {
+    let clock = shared.runtime.clock();
+    let mut totals = Totals {
+        unix_millis: clock.unix_millis(),
+        millis: clock.now().0,
+        // Its first leader is no change.
+        leader_changes: shared.stats.leader_changes.get().saturating_sub(1),
+        backup_failures: shared.archive.as_ref().map_or(0, |feed| feed.failures.get()),
+        ..Totals::default()
+    };
+    for (_, fsyncs) in histograms(&metrics.disk.wal_fsync) {
+        totals.fsyncs.add(&fsyncs);
+    }
+    for (metric, requests) in histograms(&metrics.server.request_seconds) {
+        let has = |value: &str| metric.get_label().iter().any(|label| label.value() == value);
+        let kind = if has("Range") || has("ReadonlyTxn") { &mut totals.reads } else { &mut totals.writes };
+        *kind += requests.count;
+        totals.failures += if has("false") { requests.count } else { 0 };
+        totals.requests.add(&requests);
+    }
+    totals
+}
+
+fn histograms(family: &impl Collector) -> impl Iterator<Item = (Metric, Buckets)> {
+    family.collect().into_iter().flat_map(|mut family| family.take_metric()).map(|metric| {
+        let histogram = metric.get_histogram();
+        let buckets = Buckets {
+            at_most: histogram
+                .get_bucket()
+                .iter()
+                .map(|one| (one.upper_bound(), one.cumulative_count()))
+                .collect(),
+            count: histogram.get_sample_count(),
+            sum_seconds: histogram.get_sample_sum(),
+        };
+        (metric, buckets)
+    })
+}
