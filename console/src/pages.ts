@@ -1,5 +1,7 @@
 // The pages, in the order of the navigation.
 import type { ComponentType } from "preact";
+import { ClusterPage } from "./cluster/ClusterPage";
+import { MembersPage } from "./members/MembersPage";
 import type { IconName } from "./ui";
 import { UsersPage } from "./users/UsersPage";
 
@@ -13,7 +15,7 @@ export interface PageEntry {
 }
 
 export const PAGES: readonly PageEntry[] = [
-  { path: "cluster", title: "Cluster", icon: "pulse", open: true },
+  { path: "cluster", title: "Cluster", icon: "pulse", view: ClusterPage, open: true },
 
   { path: "keys", title: "Keys", icon: "key" },
 
@@ -22,7 +24,7 @@ export const PAGES: readonly PageEntry[] = [
   { path: "watches", title: "Watches", icon: "eye" },
   { path: "locks", title: "Locks", icon: "lock" },
 
-  { path: "members", title: "Members", icon: "servers" },
+  { path: "members", title: "Members", icon: "servers", view: MembersPage },
 
   { path: "users", title: "Users and roles", icon: "user", view: UsersPage },
 ];
