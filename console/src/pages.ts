@@ -1,6 +1,7 @@
 // The pages, in the order of the navigation.
 import type { ComponentType } from "preact";
 import { ClusterPage } from "./cluster/ClusterPage";
+import { KeysPage } from "./keys/KeysPage";
 import { MembersPage } from "./members/MembersPage";
 import type { IconName } from "./ui";
 import { UsersPage } from "./users/UsersPage";
@@ -17,7 +18,7 @@ export interface PageEntry {
 export const PAGES: readonly PageEntry[] = [
   { path: "cluster", title: "Cluster", icon: "pulse", view: ClusterPage, open: true },
 
-  { path: "keys", title: "Keys", icon: "key" },
+  { path: "keys", title: "Keys", icon: "key", view: KeysPage },
 
   { path: "usage", title: "Usage", icon: "treemap" },
   { path: "leases", title: "Leases", icon: "clock" },

@@ -21,11 +21,13 @@ function post(
   // Another site can't send this header without a permission that the member never gives.
   const headers = new Headers({ "Content-Type": "application/json", "Kontiki-Console": "1" });
   if (sent !== undefined) headers.set("Authorization", sent);
+  // A list stands for the messages of a stream.
+  const messages = [request].flat().map((message) => JSON.stringify(message));
   // Under the page's policy, some browsers would send the origin as "null".
   return fetch(`api/${path}`, {
     method: "POST",
     headers,
-    body: JSON.stringify(request),
+    body: messages.join("\n"),
     signal,
     referrerPolicy: "same-origin",
   });

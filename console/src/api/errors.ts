@@ -90,7 +90,7 @@ const KINDS: Record<number, ErrorKind> = {
 /** The error for a gRPC status. */
 export function refusal(code: number, text: string): ApiError {
   const reason = text.trim().replace(/^(rpc error: code = \w+ desc = )?(etcdserver: )?/, "");
-  if (reason.startsWith("request timed out")) {
+  if (reason.startsWith("request timed out") || reason === "context deadline exceeded") {
     const message = `The cluster did not respond in time; it may have lost its quorum. ${UNKNOWN_OUTCOME}`;
     return new ApiError("timeout", message, reason);
   }
