@@ -9,15 +9,16 @@ impl Hub {
     /// Sets the limit of each stream so that all together hold about `bytes_max`, and returns what they hold now. Watches
     /// that find no room fall behind, and lose nothing.
     pub(crate) fn share_memory(&mut self, bytes_max: usize) -> usize {
-        let held = || self.streams.values().map(Stream::bytes);
+        let held: usize = self.streams.values().map(Stream::bytes).sum();
         let backlogs = self.streams.values().filter(|s| s.bytes() > STREAM_BYTES_MIN || !s.behind.is_empty());
+        // What a stalled stream holds can't be taken back. So only what is free is divided, and a part is left for the next one.
         // A stream has that much queued, and as much again on its way.
-        let share = bytes_max / 2 / backlogs.count().max(1);
-        let (held, share) = (held().sum(), share.max(STREAM_BYTES_MIN));
+        let share = (bytes_max.saturating_sub(held) / 2 / (backlogs.count() + 1)).max(STREAM_BYTES_MIN);
         let limit = self.given.stream_bytes_max.min(share);
         self.options.batch_bytes_max = self.given.batch_bytes_max.min(share);
         if std::mem::replace(&mut self.options.stream_bytes_max, limit) != limit {
-            for id in self.streams.keys().copied().collect::<Vec<StreamId>>() {
+            let busy = self.streams.iter().filter(|(_, stream)| stream.bytes() > 0);
+            for id in busy.map(|(id, _)| *id).collect::<Vec<StreamId>>() {
                 self.answer_progress(id);
                 self.reschedule(id);
             }
@@ -68,27 +69,45 @@ mod tests {
         }
     }
 
+    const BYTES_MAX: usize = 20 << 20;
+    const NOW: Revision = Revision(100_000);
+
+    /// Opens a stream that wants much and takes nothing.
+    fn stall(hub: &mut Hub, number: i64) -> StreamId {
+        let stream = hub.open_stream();
+        let create = Create::of(KeyRange::single("k".into()), Revision(1 + number * 900));
+        hub.request(stream, WatchRequest::Create(create), NOW, Instant(0));
+        stream
+    }
+
+    /// Hands out all that the streams may hold, and returns its bytes.
+    fn fill(hub: &mut Hub) -> usize {
+        let history = Puts(vec![0; VALUE_BYTES].into());
+        hub.share_memory(BYTES_MAX);
+        while hub.has_work() {
+            hub.poll(&history).expect("no fault");
+        }
+        hub.share_memory(BYTES_MAX)
+    }
+
     #[test]
     fn many_stalled_streams_share_one_limit() {
-        const BYTES_MAX: usize = 20 << 20;
-        let (now, history) = (Revision(100_000), Puts(vec![0; VALUE_BYTES].into()));
-        let mut hub = Hub::new(HubOptions::default(), now);
-        let streams: Vec<StreamId> = (0..100).map(|_| hub.open_stream()).collect();
-        for (stream, start) in streams.iter().zip((1..).step_by(500)) {
-            let create = Create::of(KeyRange::single("k".into()), Revision(start));
-            hub.request(*stream, WatchRequest::Create(create), now, Instant(0));
-        }
-        let fill = |hub: &mut Hub| {
-            hub.share_memory(BYTES_MAX);
-            while hub.has_work() {
-                hub.poll(&history).expect("no fault");
-            }
-            hub.share_memory(BYTES_MAX)
-        };
+        let mut hub = Hub::new(HubOptions::default(), NOW);
+        let streams: Vec<StreamId> = (0..100).map(|number| stall(&mut hub, number)).collect();
         let held = fill(&mut hub);
-        assert!((BYTES_MAX / 2..=BYTES_MAX).contains(&held), "{held} bytes");
+        assert!((BYTES_MAX / 4..=BYTES_MAX).contains(&held), "{held} bytes");
         // The last one gets the room of the others.
         streams[1..].iter().for_each(|stream| hub.close_stream(*stream));
-        assert!(fill(&mut hub) >= BYTES_MAX / 2);
+        assert!(fill(&mut hub) >= BYTES_MAX / 5);
+    }
+
+    #[test]
+    fn streams_that_stall_one_after_the_other_keep_to_the_limit() {
+        let mut hub = Hub::new(HubOptions::default(), NOW);
+        for number in 0..100 {
+            stall(&mut hub, number);
+            let held = fill(&mut hub);
+            assert!(held <= BYTES_MAX, "{held} bytes after stream {number}");
+        }
     }
 }

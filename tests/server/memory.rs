@@ -78,7 +78,7 @@ async fn a_store_larger_than_its_caches_keeps_to_the_budget() {
         watchers.push(client.watch(requests).await.expect("a stream").into_inner());
     }
     let share = part(&server, "share", "watches").await;
-    until("events wait", async || part(&server, "used", "watches").await > share / 4.0).await;
+    until("events wait", async || part(&server, "used", "watches").await > share / 8.0).await;
     let mut first = watchers.swap_remove(0);
     let mut next = 2;
     while next < 2 + OBJECTS as i64 {
