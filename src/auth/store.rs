@@ -110,7 +110,7 @@ impl AuthStore {
     }
 
     /// The permissions of all roles of a user.
-    pub fn permissions_of(&self, name: &str) -> impl Iterator<Item = &super::Permission> {
+    pub(crate) fn permissions_of(&self, name: &str) -> impl Iterator<Item = &super::Permission> {
         let roles = self.users.get(name).into_iter().flat_map(|user| &user.roles);
         roles.filter_map(|role| self.roles.get(role)).flat_map(|role| &role.permissions)
     }

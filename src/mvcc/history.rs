@@ -25,8 +25,7 @@ pub struct History {
 
 /// Some revisions of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct KeyHistory {
+pub(crate) struct KeyHistory {
     /// The newest first.
     pub events: Vec<Event>,
     /// Whether there are older ones.
@@ -40,7 +39,7 @@ pub struct KeyHistory {
 impl<T: Tables> Store<T> {
     /// Reads the states of `key` that a reader below revision `before` can see, at most `revisions_max` of them. It reads no
     /// further one once they take `bytes_max` bytes.
-    pub fn key_history(
+    pub(crate) fn key_history(
         &self,
         key: &[u8],
         before: Revision,

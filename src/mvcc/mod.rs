@@ -40,6 +40,7 @@ mod rows;
 mod saved_index;
 mod saving;
 mod store;
+mod survey;
 mod txn;
 mod values;
 mod write;
@@ -53,13 +54,14 @@ use crate::{
 
 pub use check::{check_delete, check_put, check_range, check_range_stream, check_txn};
 pub use hasher::Hash;
-pub use history::{History, KeyHistory};
+pub use history::History;
 pub use range::{RangeChunk, RangeCursor, RangeTail};
 pub use request::*;
 pub(crate) use rows::{FINISHED, SCHEDULED, compaction_revision};
 pub use saved_index::{Cut, Overtaken, SAVED_INDEX_KEY, SavedIndexName, Unusable};
 pub use saving::{Changed, Occasion};
 pub use store::{Store, StoreOptions};
+pub(crate) use survey::{DEPTH_MAX, KEY_BYTES_MAX, KeyFacts, Sizes, Walk, prefix_ends};
 pub use txn::check_revision;
 pub(crate) use txn::holds_for_key;
 pub use values::{KvRef, Malformed};

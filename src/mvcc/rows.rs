@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{
-    index::{Head, KeyIndex, NotNewer},
+    index::{Head, KeyIndex, NotNewer, Size},
     values::KvRef,
 };
 use crate::{
@@ -71,6 +71,7 @@ fn add(index: &mut KeyIndex, row: &[u8], bytes: &[u8]) -> Result<(), Fault> {
         created: kv.created,
         version: kv.version,
         lease: kv.lease,
+        size: Size::of(bytes.len()),
         bytes: keep.then(|| Bytes::copy_from_slice(bytes)),
     };
     index.push(kv.key, head).map_err(|NotNewer| {

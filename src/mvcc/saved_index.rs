@@ -19,7 +19,7 @@
 use bytes::{Bytes, BytesMut};
 
 use super::{
-    index::{Head, KeyIndex, Loader},
+    index::{Head, KeyIndex, Loader, Size},
     rows::{FINISHED, SCHEDULED, compaction_revision, decode, load, scan},
     store::{Store, StoreOptions},
     values::{Malformed, put_varint, take_varint},
@@ -32,6 +32,9 @@ use crate::{
 
 /// The row of [`Table::Meta`] that names the saved index. It belongs to this member alone and goes into no snapshot.
 pub const SAVED_INDEX_KEY: &[u8] = b"kontiki_index";
+
+/// The encoding of the entries. The first had no number, and no sizes.
+const FORMAT: u64 = 2;
 
 /// The name of a saved index, as the tables have it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,6 +114,7 @@ impl Cut {
         if !std::mem::replace(&mut self.started, true) {
             put_varint(&mut out, self.at.0 as u64);
             put_varint(&mut out, (self.compacted.0 + 1) as u64);
+            put_varint(&mut out, FORMAT);
             return Ok(Some(out.freeze()));
         }
         let mut before: Vec<u8> = Vec::new();
@@ -181,6 +185,9 @@ fn load_from<T: Tables>(
     let mut first = &first[..];
     let at = Revision(i64::try_from(take_varint(&mut first)?).map_err(|_| Malformed)?);
     let compacted = Revision((take_varint(&mut first)? as i64).wrapping_sub(1));
+    if take_varint(&mut first).ok() != Some(FORMAT) {
+        return Err(Unusable("another release has saved it".into()));
+    }
     let newest = scheduled.max(finished);
     if !(compacted <= finished && newest <= at.max(compacted)) {
         return Err(Unusable(format!(
@@ -212,19 +219,28 @@ fn compact(index: &mut KeyIndex, to: Revision) {
     }
 }
 
-/// The details of a head that had a newer one when the saved index was made. They are read from its row.
+/// The details of a head that had a newer one when the saved index was made. They are read from its row; its size was saved.
 fn head<T: Tables>(tables: &T, main: Revision, sub: u32, tombstone: bool) -> Result<Head, Unusable> {
     if tombstone {
         // A compaction may have removed the row since.
         let (created, version, lease) = (Revision(0), 0, LeaseId(0));
-        return Ok(Head { main, sub, tombstone, created, version, lease, bytes: None });
+        return Ok(Head {
+            main,
+            sub,
+            tombstone,
+            created,
+            version,
+            lease,
+            size: Size::default(),
+            bytes: None,
+        });
     }
     let at = SubRevision { main, sub: i64::from(sub) };
     let row = tables.get(Table::Rev, &at.to_key(false))?;
     let row = row.ok_or_else(|| Unusable(format!("revision {main}.{sub} is not in the backend")))?;
     let kv = decode(&row, at)?;
     let (created, version, lease) = (kv.created, kv.version, kv.lease);
-    Ok(Head { main, sub, tombstone, created, version, lease, bytes: None })
+    Ok(Head { main, sub, tombstone, created, version, lease, size: Size::default(), bytes: None })
 }
 
 /// Loads the index from the saved index if it can be used, else from the tables. Also returns why the saved index

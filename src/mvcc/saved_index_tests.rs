@@ -12,6 +12,10 @@ use crate::{
     storage::{Backend, MemBackend},
     types::{KeyRange, LeaseId},
 };
+use crate::{
+    mvcc::{RangeRequest, Sizes, Walk},
+    table::Scan,
+};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -200,13 +204,41 @@ proptest! {
         }
     }
 
+    #[test]
+    fn the_index_knows_the_sizes_of_the_rows_and_the_history_of_each_key(steps in steps()) {
+        let mut member = Member::new();
+        steps.iter().for_each(|step| member.step(step));
+        member.publish();
+        let store = Store::open(member.tables.clone(), CONFIG).expect("the tables are whole");
+        let (mut walk, mut counted, mut keys) = (Walk::under(b"key"), Sizes::default(), Vec::new());
+        while walk.step(&store, |facts| { counted += facts.sizes; keys.push(facts.key.to_vec()) }) {}
+        let (mut rows, mut bytes) = (0, 0);
+        member.tables.scan(Table::Rev, &[], None, &mut |_, row| {
+            (rows, bytes) = (rows + 1, bytes + row.len() as u64);
+            Ok(Scan::Continue)
+        })?;
+        prop_assert_eq!((counted.keys + counted.history_revisions, counted.all_bytes()), (rows, bytes));
+        for key in keys {
+            // What readers see at each revision, from the newest to the oldest.
+            let single = KeyRange::single(key.clone().into());
+            let mut seen = Vec::new();
+            for revision in (store.compacted().0.max(1)..=store.revision().0).rev().map(Revision) {
+                seen.extend(store.range(&RangeRequest { revision, ..RangeRequest::of(single.clone()) })?.kvs);
+            }
+            seen.dedup();
+            let history = store.key_history(&key, Revision(i64::MAX), 1000, usize::MAX)?;
+            let puts: Vec<_> = history.events.into_iter().filter(|event| !event.deleted).map(|event| event.kv).collect();
+            prop_assert_eq!(puts, seen);
+        }
+    }
+
     /// Any bytes are either refused or give an index.
     #[test]
     fn no_bytes_break_it(
         at in 0..9_u8,
         piece in prop::collection::vec(prop_oneof![0..6_u8, any::<u8>()], 0..60),
     ) {
-        let pieces = [Bytes::from(vec![at, 0]), piece.into()];
+        let pieces = [Bytes::from(vec![at, 0, FORMAT as u8]), piece.into()];
         let index = load_from(&MemBackend::new(), &mut pieces.into_iter().map(Ok), 0);
         if let Ok((index, _)) = index {
             prop_assert!(index.from(b"").map(crate::mvcc::index::Entry::key).is_sorted());
@@ -286,4 +318,12 @@ fn entries_come_in_order_and_once() {
     for wrong in [&[0, 2, 1, 3][..], &[0, 1, 1, 2, 3], &[0, 1, 2, 3, 3]] {
         assert!(!with(wrong), "{wrong:?}");
     }
+}
+
+#[test]
+fn an_index_without_sizes_is_not_used() {
+    // One key, `k`, put at revision 2.
+    let pieces = [&[2, 0][..], &[0, 1, b'k', 0, 1, 2, 0, 2, 1, 0]].map(Bytes::from_static);
+    let unusable = load_from(&MemBackend::new(), &mut pieces.into_iter().map(Ok), 0).expect_err("it is used");
+    assert_eq!(unusable.to_string(), "another release has saved it");
 }

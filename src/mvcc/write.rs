@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::{
     Error, Leases,
-    index::Head,
+    index::{Head, Size},
     range::Run,
     request::{
         DeleteRequest, DeleteResponse, Event, KvBytes, Op, OpResponse, PutRequest, PutResponse, RangeRequest,
@@ -242,7 +242,8 @@ impl<T: Tables> Writer<'_, T> {
         let read = decode(&kv.0, at)?;
         assert!(read == state, "revision {main}.{sub} does not decode to what was encoded");
         let key = kv.0.slice_ref(read.key);
-        let head = Head { main, sub, tombstone: false, created, version, lease, bytes: Some(kv.0.clone()) };
+        let (size, bytes) = (Size::of(kv.0.len()), Some(kv.0.clone()));
+        let head = Head { main, sub, tombstone: false, created, version, lease, size, bytes };
         self.store.index_mut().push(&request.key, head).expect(NEWEST);
         if lease_before != lease {
             move_lease(&request.key, lease_before, lease, applied);
@@ -285,6 +286,7 @@ impl<T: Tables> Writer<'_, T> {
     /// Deletes an existing key.
     fn bury(&self, key: &Bytes, lease: LeaseId, applied: &mut Request<'_>) -> Result<(), Error> {
         let (main, sub) = applied.next()?;
+        let stored = tombstone(key);
         let head = Head {
             main,
             sub,
@@ -292,12 +294,13 @@ impl<T: Tables> Writer<'_, T> {
             created: Revision(0),
             version: 0,
             lease: LeaseId(0),
+            size: Size::of(stored.len()),
             bytes: None,
         };
         self.store.index_mut().push(key, head).expect(NEWEST);
         move_lease(key, lease, LeaseId(0), applied);
         let at = SubRevision { main, sub: i64::from(sub) };
-        applied.batch.put(Table::Rev, at.to_key(true), tombstone(key));
+        applied.batch.put(Table::Rev, at.to_key(true), stored);
         applied.events.push(buried(at, key));
         Ok(())
     }

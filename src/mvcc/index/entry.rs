@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 
+use super::Size;
 use crate::types::{LeaseId, Revision, SubRevision};
 
 /// A revision of a key that is not its newest.
@@ -12,6 +13,7 @@ pub(super) struct Older {
     pub main: i64,
     pub sub: u32,
     pub tombstone: bool,
+    pub size: Size,
 }
 
 /// The older revisions of a key. The list is boxed as a whole, so that a key without any pays for one pointer only.
@@ -30,6 +32,7 @@ pub(in crate::mvcc) struct Entry {
     pub(super) past: Option<Box<Past>>,
     pub(super) sub: u32,
     pub(super) tombstone: bool,
+    pub(super) size: Size,
     // Readers set this. The sweep that removes unread values clears it.
     pub(super) hot: AtomicBool,
 }
@@ -43,6 +46,7 @@ pub(in crate::mvcc) struct Head {
     pub created: Revision,
     pub version: i64,
     pub lease: LeaseId,
+    pub size: Size,
     /// The stored bytes, if the index may keep them.
     pub bytes: Option<Bytes>,
 }
@@ -130,8 +134,22 @@ impl Entry {
         })
     }
 
+    /// The stored bytes of the newest state, and the number and the stored bytes of the revisions before it.
+    pub(in crate::mvcc) fn sizes(&self) -> (u64, u64, u64) {
+        let older = self.past.as_ref().map_or(&[][..], |past| &past.0);
+        (self.size.bytes(), older.len() as u64, older.iter().map(|old| old.size.bytes()).sum())
+    }
+
+    pub(in crate::mvcc) fn is_tombstone(&self) -> bool {
+        self.tombstone
+    }
+
+    pub(super) fn as_older(&self) -> Older {
+        Older { main: self.main, sub: self.sub, tombstone: self.tombstone, size: self.size }
+    }
+
     pub(super) fn push(&mut self, head: Head) {
-        let older = Older { main: self.main, sub: self.sub, tombstone: self.tombstone };
+        let older = self.as_older();
         let past = self.past.get_or_insert_default();
         if past.0.is_empty() {
             past.0.reserve_exact(1);
@@ -148,6 +166,7 @@ impl Entry {
         self.lease = head.lease.0;
         self.sub = head.sub;
         self.tombstone = head.tombstone;
+        self.size = head.size;
     }
 
     pub(super) fn new(key: &[u8], head: Head) -> Self {
@@ -161,6 +180,7 @@ impl Entry {
             past: None,
             sub: 0,
             tombstone: false,
+            size: Size::default(),
             hot: AtomicBool::new(false),
         };
         entry.set(head);

@@ -13,6 +13,7 @@
 
 mod entry;
 mod saved;
+mod size;
 mod tally;
 #[cfg(test)]
 mod tests;
@@ -30,6 +31,7 @@ use crate::types::{KeyRange, RangeEnd, Revision, SubRevision};
 
 pub(super) use entry::{Entry, Head, NotNewer, Seen};
 pub(super) use saved::Loader;
+pub(super) use size::Size;
 
 /// All keys. See the module.
 #[derive(Debug)]

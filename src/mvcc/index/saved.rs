@@ -5,17 +5,18 @@
 //! ```text
 //!   entry   bytes shared with the key before | length of the rest | the rest
 //!           how many older | older…
-//!           0, if the newest of the older ones was the head then; its details are in its row
-//!           or 1 | place | created | version | lease
+//!           2, if the newest of the older ones was the head then; its details are in its row
+//!           or 3 | place | created | version | lease
+//!           the size of each place, in order
 //!   place   revision minus the one before it in this entry | sub-revision << 1 | whether it is a tombstone
 //! ```
 //!
-//! All numbers are varints.
+//! All numbers are varints. An index without sizes has 0 and 1 for 2 and 3, so no release misreads that of another.
 
 use bytes::{BufMut, BytesMut};
 
 use super::{
-    Entry, Head, KeyIndex,
+    Entry, Head, KeyIndex, Size,
     entry::{Older, Past},
     tree::{CHILDREN_MAX, GROWTH, Node},
 };
@@ -24,8 +25,8 @@ use crate::{
     types::{LeaseId, Revision},
 };
 
-const HEADLESS: u64 = 0;
-const WITH_HEAD: u64 = 1;
+const HEADLESS: u64 = 2;
+const WITH_HEAD: u64 = 3;
 
 impl Entry {
     /// Saves the entry as it was at revision `at`. Returns false if the key had no revision yet. `before` is the key
@@ -48,12 +49,15 @@ impl Entry {
         }
         if with_head {
             put_varint(out, WITH_HEAD);
-            put_place(out, &mut last, Older { main: self.main, sub: self.sub, tombstone: self.tombstone });
+            put_place(out, &mut last, self.as_older());
             for number in [self.created, self.version, self.lease] {
                 put_varint(out, number as u64);
             }
         } else {
             put_varint(out, HEADLESS);
+        }
+        for size in older.iter().map(|old| old.size).chain(with_head.then_some(self.size)) {
+            put_varint(out, size.0.into());
         }
         true
     }
@@ -76,7 +80,7 @@ fn take_place(buf: &mut &[u8], last: &mut Option<(i64, u32)>) -> Result<Older, M
         return Err(Malformed);
     }
     *last = Some((main, sub));
-    Ok(Older { main, sub, tombstone: flagged & 1 == 1 })
+    Ok(Older { main, sub, tombstone: flagged & 1 == 1, size: Size::default() })
 }
 
 /// Reads what [`Entry::save`] wrote, entry by entry.
@@ -125,13 +129,13 @@ where
         for _ in 0..count {
             older.push(take_place(buf, &mut last)?);
         }
-        let head = match take_varint(buf)? {
+        let mut head = match take_varint(buf)? {
             HEADLESS => {
-                let Older { main, sub, tombstone } = older.pop().ok_or(Malformed)?;
+                let Older { main, sub, tombstone, .. } = older.pop().ok_or(Malformed)?;
                 (self.details)(Revision(main), sub, tombstone)?
             }
             WITH_HEAD => {
-                let Older { main, sub, tombstone } = take_place(buf, &mut last)?;
+                let Older { main, sub, tombstone, .. } = take_place(buf, &mut last)?;
                 let [created, version, lease] =
                     [take_varint(buf)? as i64, take_varint(buf)? as i64, take_varint(buf)? as i64];
                 Head {
@@ -141,11 +145,15 @@ where
                     created: Revision(created),
                     version,
                     lease: LeaseId(lease),
+                    size: Size::default(),
                     bytes: None,
                 }
             }
             _ => return Err(Malformed.into()),
         };
+        for size in older.iter_mut().map(|old| &mut old.size).chain([&mut head.size]) {
+            *size = Size(take_varint(buf)?.try_into().map_err(|_| Malformed)?);
+        }
         if head.main > self.at {
             return Err(Malformed.into());
         }

@@ -15,6 +15,7 @@ fn head(main: i64, bytes: Option<&'static [u8]>) -> Head {
         created: Revision(main),
         version: 1,
         lease: LeaseId(0),
+        size: Size::default(),
         bytes: bytes.map(Bytes::from_static),
     }
 }

@@ -1,0 +1,45 @@
+//! The size of a stored key-value, in the two bytes that an entry has to spare.
+
+/// Exact below 32 KiB, and else rounded down by less than 0.1 %: a floating-point number with 11 significant bits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::mvcc) struct Size(pub(super) u16);
+
+const EXACT_MAX: u16 = 0x7fff;
+const FRACTION_BITS: u32 = 10;
+/// The exponent of the smallest size that is rounded.
+const SHIFT_MIN: u32 = 15 - FRACTION_BITS;
+
+impl Size {
+    pub(in crate::mvcc) fn of(bytes: usize) -> Self {
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        if bytes <= EXACT_MAX.into() {
+            return Self(bytes as u16);
+        }
+        let shift = bytes.ilog2() - FRACTION_BITS;
+        let fraction = (bytes >> shift) - (1 << FRACTION_BITS);
+        Self(!EXACT_MAX | ((shift - SHIFT_MIN) << FRACTION_BITS | fraction) as u16)
+    }
+
+    pub(super) fn bytes(self) -> u64 {
+        if self.0 <= EXACT_MAX {
+            return self.0.into();
+        }
+        let bits = u64::from(self.0 & EXACT_MAX);
+        let fraction = bits % (1 << FRACTION_BITS);
+        ((1 << FRACTION_BITS) + fraction) << ((bits >> FRACTION_BITS) + u64::from(SHIFT_MIN))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_sizes_are_exact_and_large_ones_nearly() {
+        assert!((0..=32_768).all(|bytes| Size::of(bytes).bytes() == bytes as u64));
+        for bytes in (32_768..=u64::from(u32::MAX)).step_by(65_521).chain([u32::MAX.into()]) {
+            let kept = Size::of(bytes as usize).bytes();
+            assert!(kept <= bytes && (bytes - kept) * 1000 < bytes, "{bytes} became {kept}");
+        }
+    }
+}
