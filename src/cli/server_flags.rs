@@ -301,6 +301,11 @@ static MISC: &[F] = &[
     )
     .by_default("basic"),
     flag(
+        "metrics-prefixes",
+        Value::Uint(|s, v| s.extensions.metrics_prefixes = Some(usize::try_from(v).unwrap_or(usize::MAX))),
+        "how many of the largest key prefixes the metrics name, at most 500; without this flag 20, and none while auth is on",
+    ),
+    flag(
         "enable-pprof",
         Value::Bool(|s, v| s.config.enable_pprof = v),
         "serve profiles for `go tool pprof` under /debug/pprof/",

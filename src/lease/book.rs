@@ -32,6 +32,10 @@ impl Lease {
     pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.keys.iter()
     }
+
+    pub(crate) fn key_count(&self) -> usize {
+        self.keys.len()
+    }
 }
 
 /// All leases. Every change is also written to a batch, so that [`Book::load`] restores the same leases. It does not

@@ -49,6 +49,17 @@ impl Span {
         };
         Self { start: Arc::from(range.start.as_ref()), end }
     }
+
+    /// The keys, cut after `bytes_max` bytes each.
+    pub fn shown(&self, bytes_max: usize) -> KeyRange {
+        let cut = |key: &[u8]| key[..key.len().min(bytes_max)].to_vec().into();
+        let end = match &self.end {
+            None => RangeEnd::Single,
+            Some(End::Before(end)) => RangeEnd::Before(cut(end)),
+            Some(End::Unbounded) => RangeEnd::Unbounded,
+        };
+        KeyRange { start: cut(&self.start), end }
+    }
 }
 
 /// Panic message for a watcher that is to be removed and is not found.

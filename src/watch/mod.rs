@@ -49,6 +49,7 @@
 mod catch_up;
 mod hub;
 mod index;
+mod lag;
 mod memory;
 mod stream;
 
@@ -57,6 +58,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 pub use hub::{DUPLICATE_ID, EMPTY_RANGE, Hub};
+pub(crate) use lag::Lags;
 
 pub use crate::deprecated::watch::*;
 

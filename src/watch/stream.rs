@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{Frame, HubOptions, WatchId, index::Span};
-use crate::{mvcc::Event, types::Revision};
+use crate::{
+    mvcc::{Event, KvRef},
+    types::Revision,
+};
 
 /// A watch that is alive.
 #[derive(Debug)]
@@ -54,6 +57,14 @@ impl Queued {
     }
 }
 
+#[derive(Debug)]
+struct InFlight {
+    /// The bytes of its events.
+    bytes: usize,
+    /// Its watch and the revision of its first event, if it has any.
+    first: Option<(WatchId, Revision)>,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Stream {
     pub slots: BTreeMap<WatchId, Slot>,
@@ -61,8 +72,8 @@ pub(super) struct Stream {
     pub queue: VecDeque<Queued>,
     /// Bytes of events in `queue`.
     pub queued_bytes: usize,
-    /// The bytes of events in each frame that was handed out and is not drained yet, and in all of them.
-    in_flight: VecDeque<usize>,
+    /// The frames that were handed out and are not drained yet, and the bytes of events in all of them.
+    in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
     /// The watches that are behind.
     pub behind: BTreeSet<WatchId>,
@@ -113,6 +124,22 @@ impl Stream {
         self.queued_bytes + self.in_flight_bytes
     }
 
+    /// The oldest revision that the client may still lack, for each watch that lacks any.
+    pub fn lacking(&self) -> BTreeMap<WatchId, Revision> {
+        let unread = self.behind.iter().filter_map(|id| Some((*id, self.watch(*id)?.next)));
+        let queued = self.queue.iter().filter_map(|queued| match queued {
+            Queued::Events { id, events, .. } => Some((*id, events.first()?.at.main)),
+            Queued::Control(_) | Queued::Progress { .. } => None,
+        });
+        let mut oldest = BTreeMap::new();
+        for (id, revision) in
+            self.in_flight.iter().filter_map(|frame| frame.first).chain(queued).chain(unread)
+        {
+            oldest.entry(id).or_insert(revision);
+        }
+        oldest
+    }
+
     /// A frame is handed out.
     pub fn hands_out(&mut self, frame: &Frame) {
         let bytes = frame.events.iter().map(|event| {
@@ -120,7 +147,8 @@ impl Stream {
             event.kv.0.len() + previous
         });
         let bytes = bytes.sum();
-        self.in_flight.push_back(bytes);
+        let first = frame.events.first().and_then(|event| KvRef::decode(&event.kv.0).ok());
+        self.in_flight.push_back(InFlight { bytes, first: first.map(|kv| (frame.watch_id, kv.modified)) });
         self.in_flight_bytes += bytes;
     }
 
@@ -128,7 +156,7 @@ impl Stream {
     pub fn drained(&mut self, frames: usize) {
         let had = self.in_flight.len();
         assert!(frames <= had, "{frames} frames acknowledged, but only {had} sent");
-        self.in_flight_bytes -= self.in_flight.drain(..frames).sum::<usize>();
+        self.in_flight_bytes -= self.in_flight.drain(..frames).map(|frame| frame.bytes).sum::<usize>();
     }
 
     /// Whether events of `bytes` bytes may be queued. An empty queue takes any.

@@ -20,6 +20,7 @@ mod repair;
 mod snapshots;
 mod tls;
 mod upkeep;
+mod usage;
 mod v2;
 mod v2_proxy;
 mod v2v3;

@@ -13,7 +13,7 @@ use std::{future::Future, sync::Arc};
 
 use tonic::{Request, metadata::MetadataMap};
 
-use super::{Header, MemberApi, Stage, admit, stages};
+use super::{Header, MemberApi, Stage, admit, notes, stages};
 use crate::{
     auth::{Need, Who},
     error::Refusal,
@@ -92,14 +92,15 @@ impl<'m, M: MemberApi> Client<'m, M> {
         if self.member.auth_revision().is_none() {
             return Ok(Who::default());
         }
-        match &self.credentials {
+        let who = match &self.credentials {
             Credentials { token: Some(token), .. } => Box::pin(self.member.who(token)).await,
             Credentials { token: None, name: Some(CommonName(name)) } => {
                 let revision = self.member.users().await.revision();
                 Ok(Who { user: name.to_string(), revision })
             }
             Credentials { token: None, name: None } => Ok(Who::default()),
-        }
+        };
+        who.inspect(|who| notes::user(&who.user))
     }
 
     /// Refuses the client unless it has all permissions in `needs`.
@@ -131,6 +132,7 @@ impl<'m, M: MemberApi> Client<'m, M> {
             Some(now) => Some(Box::pin(self.need(&needs())).await?.revision.max(now)),
         };
         stages::passed(Stage::Authorize);
+        notes::awaits(Stage::Read);
         let found = read.await?;
         stages::passed(Stage::Read);
         match self.member.auth_revision() {

@@ -26,6 +26,7 @@ use tracing::Level;
 
 use super::{
     Api, Connection, MemberApi, PerConnection,
+    accounts::{Account, Accounts, Slow, Tab},
     budget::Charge,
     error,
     health::{self, Serving},
@@ -58,6 +59,7 @@ pub struct Grpc<M> {
     api: Arc<Api<M>>,
     spans: Option<Arc<Spans>>,
     own: Option<Arc<dyn OwnServices>>,
+    account: Arc<Account>,
 }
 
 /// The services of the package `kontikipb`, which need more of a member than [`MemberApi`] has.
@@ -74,7 +76,13 @@ impl<M: MemberApi> Grpc<M> {
 
     /// The same, with traces of requests.
     pub fn with_spans(member: M, spans: Option<Arc<Spans>>) -> Self {
-        Self { api: Arc::new(Api::new(member)), spans, own: None }
+        let account = Account::new(Arc::new(Accounts::new()), None);
+        Self { api: Arc::new(Api::new(member)), spans, own: None, account }
+    }
+
+    /// What the clients of these services have asked for.
+    pub(crate) fn accounts(&self) -> Arc<Accounts> {
+        self.account.accounts()
     }
 
     /// Adds Kontiki's own services.
@@ -104,7 +112,13 @@ impl PerConnection for axum::Router {
 
 impl<M: MemberApi> PerConnection for Grpc<M> {
     fn over(&self, connection: &Connection) -> Self {
-        Self { api: Arc::new(self.api.over(connection)), spans: self.spans.clone(), own: self.own.clone() }
+        let account = Account::new(self.accounts(), connection.remote());
+        Self {
+            api: Arc::new(self.api.over(connection)),
+            spans: self.spans.clone(),
+            own: self.own.clone(),
+            account,
+        }
     }
 }
 
@@ -133,6 +147,7 @@ where
         let Api { member, budget, connection, .. } = &*self.api;
         let message_bytes_max = member.limits().message_bytes_max();
         let taken = Taken::new(budget.open(connection.clone()));
+        let tab = Some(self.account.open(request.headers()));
         let traced = self.spans.as_ref().and_then(|spans| spans.begin(&uri, request.headers()));
         // As in etcd, only a client whose request is compressed gets a compressed answer.
         let zipped = request.headers().contains_key(&ENCODING);
@@ -160,7 +175,7 @@ where
         // Others wait for an event, or go on for as long as the client likes.
         let one_answer = intake == Intake::InTurn;
         let expected = if one_answer { member.limits().slow_request } else { Duration::MAX };
-        Answer { inner, taken, uri, message_bytes_max, started: Instant::now(), expected }
+        Answer { inner, taken, tab, uri, message_bytes_max, started: Instant::now(), expected }
     }
 }
 
@@ -252,6 +267,8 @@ pub struct Answer {
     inner: Answering,
     /// Holds the request's memory and place until it has been answered.
     taken: Arc<Taken>,
+    /// None once the request is in the accounts.
+    tab: Option<Tab>,
     uri: http::Uri,
     message_bytes_max: usize,
     started: Instant,
@@ -263,13 +280,18 @@ impl Future for Answer {
     type Output = Result<http::Response<Body>, Infallible>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let Ok(mut response) = ready!(self.inner.as_mut().poll(cx));
-        let took = self.started.elapsed();
+        let Self { inner, tab, .. } = &mut *self;
+        let tab = tab.as_mut().expect("a response is polled after it was ready");
+        let Ok(mut response) = ready!(tab.collect(|| inner.as_mut().poll(cx)));
+        let ended = Instant::now();
+        let took = ended - self.started;
         if took > self.expected || tracing::enabled!(Level::DEBUG) {
             self.log_stats(took, &response);
         }
         // A status among the headers means that there is no message: a handler or tonic refused the request.
-        if let Some(status) = Status::from_header_map(response.headers()) {
+        let status = Status::from_header_map(response.headers());
+        let uncounted = self.settle(ended, status.as_ref().map_or(Code::Ok, Status::code));
+        if let Some(status) = status {
             let reworded = if status.code() == Code::Unimplemented && status.message().is_empty() {
                 let (service, method) = split(self.uri.path());
                 Some((Code::Unimplemented, format!("unknown method {method} for service {service}")))
@@ -280,11 +302,34 @@ impl Future for Answer {
                 response = Status::new(code, text).into_http();
             }
         }
-        Poll::Ready(Ok(hold(response)))
+        let response = hold(response);
+        Poll::Ready(Ok(match uncounted {
+            Some(tab) => response.map(|body| tab.count(body)),
+            None => response,
+        }))
+    }
+}
+
+impl Drop for Answer {
+    fn drop(&mut self) {
+        if self.tab.is_some() {
+            self.settle(Instant::now(), Code::Cancelled);
+        }
     }
 }
 
 impl Answer {
+    /// Puts the request into the accounts. Returns its tab if the bytes of the response are not known yet.
+    fn settle(&mut self, ended: Instant, code: Code) -> Option<Tab> {
+        let tab = self.tab.take()?;
+        if ended - self.started > self.expected {
+            let (service, method) = split(self.uri.path());
+            let summary = request_summary::content(service, method, self.taken.first()).unwrap_or_default();
+            tab.was_slow(Slow::new(method, &summary, code, self.started, ended));
+        }
+        tab.answered(ended, code)
+    }
+
     /// Logs a request with etcd's fields: as a warning if it was slow, and else for debugging. A number that is not known
     /// is -1.
     fn log_stats(&self, took: Duration, response: &http::Response<Body>) {

@@ -2,13 +2,14 @@
 
 use std::pin::pin;
 
+use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt};
 use tonic::{Request, Response, Status};
 
 use super::{
     Api, MemberApi, Timer,
     client::{Client, OnLearner},
-    convert, error, quota,
+    convert, error, notes, quota,
     tally::tallied,
 };
 use crate::{
@@ -16,7 +17,7 @@ use crate::{
     error::Refusal,
     mvcc,
     state::{Command, Reply},
-    types::{RangeEnd, Revision},
+    types::{KeyRange, RangeEnd, Revision},
     wire::{
         etcdserverpb::{self as pb, kv_server::Kv, request_op},
         kv as requests,
@@ -33,6 +34,7 @@ impl<M: MemberApi> Api<M> {
         let learner = if request.get_ref().serializable { OnLearner::Serve } else { OnLearner::Refuse };
         let client = Client::admit(&self.member, &request, learner)?;
         let request = requests::range(request.into_inner());
+        notes::keys(&request.range, false);
         check(&request)?;
         Ok((client, request))
     }
@@ -65,6 +67,7 @@ impl<M: MemberApi> Kv for Api<M> {
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
         let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
         let request = request.into_inner();
+        notes::keys(&KeyRange::single(request.key.clone()), true);
         quota::check(&self.member, quota::put(&request.key, &request.value)).await?;
         let request = requests::put(request);
         mvcc::check_put(&request)?;
@@ -79,6 +82,7 @@ impl<M: MemberApi> Kv for Api<M> {
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
         let request = requests::delete(request.into_inner());
+        notes::keys(&request.range, true);
         mvcc::check_delete(&request)?;
         let (reply, header) = client.propose(Command::Delete(request)).await?;
         let Reply::Delete(done) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
@@ -89,11 +93,12 @@ impl<M: MemberApi> Kv for Api<M> {
         let mut charge = self.budget.open(self.connection.clone());
         let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
         let request = request.into_inner();
+        let kind = kind(&request);
+        notes::keys(&first_keys(&request).unwrap_or(KeyRange::single(Bytes::new())), kind == Kind::Write);
         // The quota does not apply to a transaction that puts nothing, as in etcd since 3.5.7.
         if let Some(cost) = quota::txn(&request) {
             quota::check(&self.member, cost).await?;
         }
-        let kind = kind(&request);
         let request = requests::txn(request);
         mvcc::check_txn(&request, self.member.limits().txn_ops_max)?;
         let needs = || Need::of_txn(&request);
@@ -150,6 +155,18 @@ impl<M: MemberApi> Kv for Api<M> {
             Ok(pb::RangeStreamResponse { range_response })
         });
         Ok(Response::new(messages.boxed()))
+    }
+}
+
+/// The keys of a transaction's first operation, or else of its first comparison.
+fn first_keys(request: &pb::TxnRequest) -> Option<KeyRange> {
+    let range = |key: &Bytes, end: &Bytes| Some(KeyRange::from_wire(key.clone(), end.clone()));
+    match request.success.iter().chain(&request.failure).find_map(|op| op.request.as_ref()) {
+        Some(request_op::Request::RequestRange(op)) => range(&op.key, &op.range_end),
+        Some(request_op::Request::RequestPut(op)) => range(&op.key, &Bytes::new()),
+        Some(request_op::Request::RequestDeleteRange(op)) => range(&op.key, &op.range_end),
+        Some(request_op::Request::RequestTxn(nested)) => first_keys(nested),
+        None => request.compare.first().and_then(|compare| range(&compare.key, &compare.range_end)),
     }
 }
 

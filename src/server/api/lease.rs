@@ -13,7 +13,7 @@ use super::{
     Api, MemberApi,
     admit::{cut, wants_leader},
     client::{Client, Credentials, OnLearner},
-    convert, error, quota,
+    convert, error, notes, quota,
 };
 use crate::{
     auth::Need,
@@ -37,6 +37,7 @@ impl<M: MemberApi> Lease for Api<M> {
         let ttl = ttl.max(self.member.limits().lease_ttl_min);
         let (reply, header) = client.propose(Command::LeaseGrant { id, ttl }).await?;
         let Reply::LeaseGrant { id, ttl } = reply else { return Err(error::internal(error::OTHER_REPLY)) };
+        notes::granted(id);
         let header = Some(convert::full(header));
         Ok(Response::new(pb::LeaseGrantResponse { header, id: id.0, ttl, error: String::new() }))
     }
@@ -174,6 +175,7 @@ where
                 let refused = match renewed {
                     Ok(ttls) => {
                         for (id, ttl) in ids.iter().zip(ttls) {
+                            notes::renewed(*id, ttl > 0);
                             yield Ok(pb::LeaseKeepAliveResponse { header, id: id.0, ttl });
                         }
                         refused

@@ -23,7 +23,7 @@ use tonic::{
     codegen::{Body as HttpBody, StdError},
 };
 
-use super::budget::Charge;
+use super::{budget::Charge, notes};
 
 /// The size of what comes before each message: whether it is compressed, and its length.
 pub(super) const PREFIX_BYTES: usize = 5;
@@ -108,6 +108,7 @@ impl<B> Metered<B> {
 
     /// Passes on a frame; keeps the first one.
     fn pass(&self, frame: Option<Frame<Bytes>>) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
+        notes::received(frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len));
         if self.messages.is_none()
             && let Some(data) = frame.as_ref().and_then(Frame::data_ref)
         {

@@ -18,6 +18,8 @@
 //!
 //! Left out: listeners (`ports`) and TLS (`net`).
 
+#[cfg(not(madsim))]
+pub(crate) mod accounts;
 mod admit;
 mod asker;
 mod auth;
@@ -39,6 +41,7 @@ mod maintenance;
 mod member;
 #[cfg(not(madsim))]
 mod meter;
+pub(crate) mod notes;
 pub(crate) mod quota;
 #[cfg(not(madsim))]
 mod request_summary;
@@ -72,6 +75,7 @@ pub use status::*;
 pub use timer::*;
 pub use v2::*;
 pub(crate) use v2v3::V2OverV3;
+pub(crate) use wait_queue::key_of;
 pub use watch_stream::*;
 
 pub use crate::deprecated::api::*;

@@ -1,5 +1,5 @@
 //! The stages of a request: what it waited for, and how long. Whoever works on a request says here which stage it has
-//! passed; a request that nobody traces costs a look at a variable of its task, and no more.
+//! passed. That goes into its [notes](super::notes), and into its trace if it has one.
 //!
 //! ```text
 //!   write:  receive ─ authorize ─ propose ─ commit ─ apply ─ answer
@@ -8,15 +8,18 @@
 #![allow(clippy::disallowed_types, reason = "under madsim, tokio's Instant is std's on a simulated clock")]
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     future::Future,
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use tokio::time::Instant;
+
+use super::notes;
 
 /// What a request has just been through.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +85,7 @@ pub fn traced<F: Future>(trace: Arc<Trace>, work: F) -> impl Future<Output = F::
 
 /// Notes that the request that this task works on has passed a stage.
 pub fn passed(stage: Stage) {
+    notes::passed(stage);
     // Most requests are not traced.
     let _ = CURRENT.try_with(|trace| trace.passed(stage, Instant::now()));
 }
@@ -91,9 +95,35 @@ pub fn passed(stage: Stage) {
 pub struct Logged {
     count: AtomicUsize,
     by_id: Mutex<BTreeMap<u64, Arc<Trace>>>,
+    /// The last long runs of entries, with the ids of their requests.
+    long_runs: Mutex<VecDeque<(Duration, Vec<u64>)>>,
 }
 
+/// A shorter run of entries counts as a part of the commit in a request's notes.
+const LONG_RUN: Duration = Duration::from_millis(5);
+const LONG_RUNS_MAX: usize = 8;
+
 impl Logged {
+    /// Notes how long it took to apply some requests.
+    pub(crate) fn ran(&self, took: Duration, ids: impl Iterator<Item = u64>) {
+        if took >= LONG_RUN {
+            let mut ids: Vec<u64> = ids.collect();
+            ids.sort_unstable();
+            let mut runs = self.long_runs.lock().unwrap_or_else(PoisonError::into_inner);
+            runs.truncate(LONG_RUNS_MAX - 1);
+            runs.push_front((took, ids));
+        }
+    }
+
+    /// Notes that the request that this task works on, `id`, was applied.
+    pub(crate) fn answered(&self, id: u64) {
+        let applying = || {
+            let runs = self.long_runs.lock().unwrap_or_else(PoisonError::into_inner);
+            runs.iter().find(|(_, ids)| ids.binary_search(&id).is_ok()).map(|(took, _)| *took)
+        };
+        notes::applied(|waited| (waited >= LONG_RUN).then(applying).flatten().unwrap_or_default());
+    }
+
     /// Notes the id of the request that this task works on, if it is traced, until the result is dropped.
     pub fn note(&self, id: u64) -> Option<Noted<'_>> {
         CURRENT.try_with(Arc::clone).ok().map(|trace| {

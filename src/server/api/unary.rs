@@ -15,7 +15,7 @@ use hyper::{
 use prost::{Message, encoding::message};
 use tonic::{Response, Status, body::Body, codegen::http};
 
-use super::meter::PREFIX_BYTES;
+use super::{meter::PREFIX_BYTES, notes};
 use crate::wire::{RawKeyValue, etcdserverpb as pb, nested::decode_txn};
 
 /// The size of a chunk, besides its last key-value.
@@ -77,6 +77,7 @@ pub(super) fn encode<A: Answered>(response: Response<A>) -> Result<http::Respons
     let bytes = message.encoded_len();
     let too_large = |_| Status::resource_exhausted(format!("grpc: message too large ({bytes} bytes)"));
     let length = u32::try_from(bytes).map_err(too_large)?;
+    notes::sent(PREFIX_BYTES + bytes);
     let rest = (bytes > CHUNK_BYTES).then(|| message.split_off()).flatten();
     if rest.is_some() {
         extensions.insert(Chunked);

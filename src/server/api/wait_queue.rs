@@ -64,7 +64,7 @@ pub(super) fn line(name: &[u8]) -> KeyRange {
 }
 
 /// The key of a lease under `name`: the lease's id in hex, as Go prints it.
-fn key_of(name: &[u8], lease: LeaseId) -> Bytes {
+pub(crate) fn key_of(name: &[u8], lease: LeaseId) -> Bytes {
     let sign = if lease.0 < 0 { "-" } else { "" };
     [name, format!("/{sign}{:x}", lease.0.unsigned_abs()).as_bytes()].concat().into()
 }

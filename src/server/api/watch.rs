@@ -14,7 +14,7 @@ use super::{
     Api, MemberApi, Timer, WatchInput, WatchStream, Work,
     admit::{cut, wants_leader},
     client::{Client, Credentials, OnLearner},
-    convert, error,
+    convert, error, notes,
 };
 use crate::{
     auth::Need,
@@ -109,6 +109,9 @@ where
                             let reason = format!("rpc error: code = {:?} desc = {refusal}", refusal.code());
                             request = WatchRequest::Refused(reason);
                         }
+                        if matches!(request, WatchRequest::Create(_)) {
+                            notes::watch_created(watches.id);
+                        }
                         watches.send(WatchInput::Asked { stream: watches.id, request, taken });
                     }
                 }
@@ -128,6 +131,9 @@ where
                             true => Work::WatchCreated,
                             false => Work::WatchEvents(frame.events.len()),
                         };
+                        if let Some(first) = frame.events.first() {
+                            notes::events(&first.kv);
+                        }
                         // The stream goes on behind the `yield` when the connection can take more.
                         let _timer = Timer::start(&member, work);
                         yield Ok(kv::watch_response(frame, header));

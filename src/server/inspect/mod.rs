@@ -13,6 +13,7 @@
 mod browse;
 mod gather;
 mod overview;
+mod usage;
 
 use std::{fmt, sync::Arc};
 
@@ -36,8 +37,12 @@ use crate::{
     auth::Need,
     error::Refusal,
     runtime::Runtime,
-    wire::kontikipb::{browse_server::BrowseServer, overview_server::OverviewServer},
+    wire::kontikipb::{
+        browse_server::BrowseServer, overview_server::OverviewServer, usage_server::UsageServer,
+    },
 };
+
+pub(crate) use usage::UsageState;
 
 /// The services of one member.
 pub(crate) struct Inspector<R: Runtime> {
@@ -45,6 +50,7 @@ pub(crate) struct Inspector<R: Runtime> {
     metrics: Arc<Metrics>,
     peer_tls: Arc<Tls>,
     reporter: overview::Reporter,
+    usage: Arc<UsageState>,
 }
 
 impl<R: Runtime> Inspector<R> {
@@ -53,9 +59,10 @@ impl<R: Runtime> Inspector<R> {
         metrics: Arc<Metrics>,
         peer_tls: Arc<Tls>,
         client_tls: Arc<Tls>,
+        usage: Arc<UsageState>,
     ) -> Arc<Self> {
         let reporter = overview::Reporter::new(&member.shared, &metrics, client_tls);
-        Arc::new(Self { member, metrics, peer_tls, reporter })
+        Arc::new(Self { member, metrics, peer_tls, reporter, usage })
     }
 
     /// The client that sent a request. Learners serve it, too.
@@ -72,7 +79,7 @@ impl<R: Runtime> Inspector<R> {
     async fn answer_peer(&self, question: &str, body: bytes::Bytes) -> Option<Vec<u8>> {
         match question {
             overview::QUESTION => Some(self.report(Message::decode(body).ok()?).await.encode_to_vec()),
-            _ => None,
+            _ => self.answer_usage(question, body).await,
         }
     }
 }
@@ -92,6 +99,7 @@ impl<R: Runtime> OwnServices for Inspector<R> {
         match service {
             "kontikipb.Browse" => Some(serve!(BrowseServer)),
             "kontikipb.Overview" => Some(serve!(OverviewServer)),
+            "kontikipb.Usage" => Some(serve!(UsageServer)),
             _ => None,
         }
     }

@@ -100,6 +100,7 @@ impl<R: Runtime> Applier<R> {
             }
             let took = Duration::from_micros(clock.micros().saturating_sub(start));
             stats.apply_time.observe_run(&applied.replies, took);
+            stats.logged.ran(took, applied.replies.iter().map(|replied| replied.id));
             let entries = (applied.index.0 - before.0) as usize;
             if slow::is_slow(took, entries, self.slow) {
                 stats.slow_applies.add(1);

@@ -18,7 +18,7 @@ use super::{
     sessions::Sessions,
     stats::Stats,
     v2::V2Member,
-    watch_worker::{Audience, HubJob},
+    watch_worker::{Audience, HubJob, Look},
 };
 use crate::{
     auth::Who,
@@ -32,6 +32,7 @@ use crate::{
     state::{self, Alarm, AlarmKind, Command, Current, State},
     storage::Paths,
     types::{ClusterId, Index, KeyRange, NodeId, RangeEnd, Revision, Term},
+    watch::Hub,
     wire,
 };
 
@@ -221,6 +222,17 @@ impl<R: Runtime> Shared<R> {
         self.driver.send(Event::Request(request(waiter))).map_err(|_| Refusal::Stopped)?;
         // When the driver ends, it drops its waiters, and this fails.
         answer.await.map_err(|_| Refusal::Stopped)?
+    }
+
+    /// Runs `look` on the hub's worker.
+    pub async fn look_at_hub<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&Hub) -> T + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let (sender, receiver) = oneshot::channel();
+        let look = Look(Box::new(move |hub| drop(sender.send(look(hub)))));
+        self.hub.send(HubJob::Look(look)).map_err(|_| Refusal::Stopped)?;
+        receiver.await.map_err(|_| Refusal::Stopped)
     }
 
     /// Takes the measures of a state that was just opened.

@@ -328,6 +328,7 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
     }
 
     async fn read_barrier(&self) -> Result<(), Refusal> {
+        api::notes::awaits(Stage::Confirm);
         let answer = self.shared.ask(|waiter| Request::Read { waiter }).await;
         match answer {
             Ok(_) => api::passed(Stage::Confirm),
@@ -389,8 +390,10 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
         }
         let _logged = self.shared.stats.logged.note(id);
         api::passed(Stage::Propose);
+        api::notes::awaits(Stage::Commit);
         let answer = self.submit(id, payload).await;
         if !has_failed(&answer) {
+            self.shared.stats.logged.answered(id);
             timer.succeeded();
         }
         match answer? {

@@ -41,6 +41,16 @@ pub(crate) enum HubJob {
     Tick(Instant),
     /// The hub has more frames to hand out.
     Poll,
+    /// Somebody wants to read the hub.
+    Look(Look),
+}
+
+pub(crate) struct Look(pub Box<dyn FnOnce(&Hub) + Send>);
+
+impl std::fmt::Debug for Look {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Look")
+    }
 }
 
 /// How many milliseconds pass between two counts of the watches. A count visits every watch.
@@ -170,6 +180,7 @@ impl<R: Runtime> HubWorker<R> {
                 }
             }
             HubJob::Poll => {}
+            HubJob::Look(Look(look)) => look(&self.hub),
         }
     }
 

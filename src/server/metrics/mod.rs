@@ -21,6 +21,8 @@ mod grpc;
 mod integrity;
 #[cfg(not(fuzzing))]
 mod memory;
+#[cfg(not(fuzzing))]
+mod prefixes;
 mod process;
 mod proxy;
 #[cfg(not(fuzzing))]

@@ -23,7 +23,7 @@ use crate::{
     server::{
         api::{Grpc, Spans},
         console, discovery, gateway,
-        inspect::Inspector,
+        inspect::{Inspector, UsageState},
         member::{Exit, Handle, Running},
         net::{Secure, Tls, http2::Respond},
         peer,
@@ -111,10 +111,10 @@ impl Server {
         start_metrics(&handle, config);
         startup_log::addresses(&handle, config, &extensions);
 
-        let inspector =
-            Inspector::new(handle.clone(), handle.metrics(), tls.peers.clone(), tls.clients.clone());
+        let grpc = Grpc::with_spans(handle.clone(), spans);
+        let inspector = inspector(&handle, &grpc, &tls, &extensions);
         server.listeners.spawn(inspector.clone().sample_until(until(stopped.clone())));
-        let grpc = Grpc::with_spans(handle.clone(), spans).with_own(inspector.clone());
+        let grpc = grpc.with_own(inspector.clone());
         handle.feed_memory_metrics(&grpc.budget());
         let gateway = config
             .enable_grpc_gateway
@@ -282,6 +282,16 @@ async fn prepare(
     let options = member_options(config, memory)?;
     takeover::at_start_extended(config, extensions, &tls.peers).await?;
     Ok((runtime, options))
+}
+
+fn inspector(
+    handle: &Handle<Production>,
+    grpc: &Grpc<Handle<Production>>,
+    tls: &Transport,
+    extensions: &Extensions,
+) -> Arc<Inspector<Production>> {
+    let usage = UsageState::start(handle, grpc.accounts(), &handle.metrics(), extensions.metrics_prefixes);
+    Inspector::new(handle.clone(), handle.metrics(), tls.peers.clone(), tls.clients.clone(), usage)
 }
 
 fn peer_routes(handle: &Handle<Production>, hooks: Option<&dyn Hooks>) -> Result<Router, Fault> {

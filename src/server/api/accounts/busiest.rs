@@ -1,0 +1,41 @@
+//! Counts by caller, for the busiest callers.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use super::{Caller, Counts};
+
+const CALLERS_MAX: usize = 256;
+
+#[derive(Debug, Default)]
+pub(super) struct Busiest {
+    by_id: BTreeMap<u64, (Arc<Caller>, Counts)>,
+    /// The sum of those that had to make room.
+    rest: Counts,
+}
+
+impl Busiest {
+    pub fn add(&mut self, id: u64, caller: &Arc<Caller>, counts: Counts) {
+        if let Some((_, sum)) = self.by_id.get_mut(&id) {
+            *sum += counts;
+            return;
+        }
+        if self.by_id.len() == CALLERS_MAX {
+            let light = median(self.by_id.values().map(|(_, sum)| sum.weight()).collect());
+            for (_, (_, sum)) in self.by_id.extract_if(.., |_, (_, sum)| sum.weight() <= light) {
+                self.rest += sum;
+            }
+        }
+        self.by_id.insert(id, (Arc::clone(caller), counts));
+    }
+
+    pub fn report(&self) -> Vec<(Option<Arc<Caller>>, Counts)> {
+        let known = self.by_id.values().map(|(caller, counts)| (Some(Arc::clone(caller)), *counts));
+        known.chain((self.rest != Counts::default()).then_some((None, self.rest))).collect()
+    }
+}
+
+/// The middle one of some values. A full table drops what is not above it.
+pub(super) fn median<T: Ord + Copy>(mut values: Vec<T>) -> T {
+    let middle = values.len() / 2;
+    *values.select_nth_unstable(middle).1
+}

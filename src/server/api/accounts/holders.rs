@@ -1,0 +1,65 @@
+//! Remembers who holds the leases that were granted or renewed last.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use tokio::time::Instant;
+
+use super::{Caller, busiest::median};
+use crate::types::LeaseId;
+
+const LEASES_MAX: usize = 65_536;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Holder {
+    pub caller: Arc<Caller>,
+    /// When the lease was first seen, and when last.
+    pub since: Instant,
+    pub seen: Instant,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Holders(BTreeMap<LeaseId, Holder>);
+
+impl Holders {
+    /// `caller` has renewed or `granted` a lease. An id can be granted again after its lease has ended.
+    pub fn note(&mut self, lease: LeaseId, caller: &Arc<Caller>, granted: bool, now: Instant) {
+        if let Some(holder) = self.0.get_mut(&lease).filter(|_| !granted) {
+            holder.seen = now;
+            if holder.caller.id != caller.id {
+                holder.caller = Arc::clone(caller);
+            }
+            return;
+        }
+        if self.0.len() == LEASES_MAX {
+            let stale = median(self.0.values().map(|holder| holder.seen).collect());
+            self.0.retain(|_, holder| holder.seen > stale);
+        }
+        self.0.insert(lease, Holder { caller: Arc::clone(caller), since: now, seen: now });
+    }
+
+    pub fn get(&self, lease: LeaseId) -> Option<Holder> {
+        self.0.get(&lease).cloned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_lease_that_is_renewed_outlasts_any_number_that_are_not() {
+        let (mut holders, caller, start) = (Holders::default(), Arc::default(), Instant::now());
+        for n in 1..200_000 {
+            let now = start + Duration::from_millis(n);
+            holders.note(LeaseId(n as i64), &caller, true, now);
+            if n % 10_000 == 0 {
+                holders.note(LeaseId(1), &caller, false, now);
+            }
+            assert!(holders.0.len() <= LEASES_MAX);
+        }
+        assert_eq!(holders.get(LeaseId(1)).expect("it is kept").since, start + Duration::from_millis(1));
+        assert!(holders.get(LeaseId(2)).is_none());
+    }
+}

@@ -1,0 +1,103 @@
+//! Counts by prefix, in a tree of bounded size.
+//!
+//! A node includes all below it. So when the tree is full and its lighter half is dropped, their counts stay in their
+//! ancestors. A node that is dropped and comes back lacks what it had before, which was little.
+
+use std::collections::BTreeMap;
+
+use super::{Counts, busiest::median};
+use crate::{
+    mvcc::{KEY_BYTES_MAX, prefix_ends},
+    server::api::notes::Subject,
+};
+
+const NODES_MAX: usize = 1024;
+
+#[derive(Debug, Default)]
+pub(super) struct Prefixes {
+    root: Node,
+    /// How many are below the root.
+    nodes: usize,
+}
+
+#[derive(Debug, Default)]
+struct Node {
+    counts: Counts,
+    is_key: bool,
+    /// By the bytes that they add to this node's prefix.
+    children: BTreeMap<Box<[u8]>, Node>,
+}
+
+impl Prefixes {
+    pub fn add(&mut self, Subject { start, is_key, .. }: &Subject, counts: Counts) {
+        let (mut node, mut from) = (&mut self.root, 0);
+        node.counts += counts;
+        let whole = (*is_key && start.len() <= KEY_BYTES_MAX).then_some((start.len(), true));
+        for (end, is_key) in prefix_ends(start, 0).map(|end| (end, false)).chain(whole) {
+            let part = &start[std::mem::replace(&mut from, end)..end];
+            // A key that ends as a prefix does counts as that prefix.
+            if part.is_empty() {
+                break;
+            }
+            if !node.children.contains_key(part) {
+                node.children.insert(part.into(), Node { is_key, ..Node::default() });
+                self.nodes += 1;
+            }
+            node = node.children.get_mut(part).expect("it was just inserted");
+            node.counts += counts;
+        }
+        if self.nodes > NODES_MAX {
+            let mut weights = Vec::new();
+            self.root.visit(&mut Vec::new(), &mut |_, node| weights.push(node.counts.weight()));
+            self.nodes = self.root.prune(median(weights));
+        }
+    }
+
+    pub fn report(&self) -> Vec<(Vec<u8>, bool, Counts)> {
+        let mut all = Vec::new();
+        self.root.visit(&mut Vec::new(), &mut |prefix, node| {
+            all.push((prefix.to_vec(), node.is_key, node.counts))
+        });
+        all
+    }
+}
+
+impl Node {
+    /// Visits this node, which has `prefix`, and all below it.
+    fn visit(&self, prefix: &mut Vec<u8>, each: &mut impl FnMut(&[u8], &Self)) {
+        each(prefix, self);
+        for (part, child) in &self.children {
+            prefix.extend_from_slice(part);
+            child.visit(prefix, each);
+            prefix.truncate(prefix.len() - part.len());
+        }
+    }
+
+    /// Drops the nodes below this one that weigh at most `light`, and returns how many are left.
+    fn prune(&mut self, light: u64) -> usize {
+        self.children.retain(|_, child| child.counts.weight() > light);
+        self.children.values_mut().map(|child| 1 + child.prune(light)).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_counts_for_each_of_its_prefixes() {
+        let mut tree = Prefixes::default();
+        let long = format!("a/{}/", "x".repeat(KEY_BYTES_MAX));
+        for (start, is_key) in
+            [("a/b:c", true), ("a/", true), ("a/b:ra", false), ("flat", true), (&long, true)]
+        {
+            let subject = Subject { start: start.to_owned().into(), is_key, writes: false };
+            tree.add(&subject, Counts { reads: 1, ..Counts::default() });
+        }
+        let line = |(prefix, is_key, counts): (Vec<u8>, bool, Counts)| {
+            format!("{} {} {}", if is_key { "key" } else { "prefix" }, prefix.escape_ascii(), counts.reads)
+        };
+        let lines: Vec<String> = tree.report().into_iter().map(line).collect();
+        assert_eq!(lines, ["prefix  5", "prefix a/ 4", "prefix a/b: 2", "key a/b:c 1", "key flat 1"]);
+    }
+}

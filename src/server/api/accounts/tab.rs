@@ -1,0 +1,173 @@
+//! Takes the notes of a request, and of its response's body, into the accounts.
+
+use std::{
+    net::SocketAddr,
+    pin::Pin,
+    sync::{Arc, Mutex, OnceLock},
+    task::{Context, Poll, ready},
+};
+
+use bytes::Bytes;
+use hyper::{
+    HeaderMap,
+    body::{Body as HttpBody, Frame, SizeHint},
+    header::USER_AGENT,
+};
+use tokio::time::Instant;
+use tonic::{Code, Status, body::Body};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::{Accounts, Caller, Counts, SLOW_MAX, Slow, cut, lock};
+use crate::{server::api::notes::Notes, watch::StreamId};
+
+/// The accounts, for one connection.
+#[derive(Debug)]
+pub(in crate::server::api) struct Account {
+    accounts: Arc<Accounts>,
+    remote: Option<SocketAddr>,
+    /// That of its first request.
+    agent: OnceLock<String>,
+    /// The caller of its last request.
+    last: Mutex<Option<Arc<Caller>>>,
+}
+
+impl Account {
+    pub fn new(accounts: Arc<Accounts>, remote: Option<SocketAddr>) -> Arc<Self> {
+        Arc::new(Self { accounts, remote, agent: OnceLock::new(), last: Mutex::default() })
+    }
+
+    pub fn accounts(&self) -> Arc<Accounts> {
+        Arc::clone(&self.accounts)
+    }
+
+    /// Opens the tab of a request.
+    pub fn open(self: &Arc<Self>, headers: &HeaderMap) -> Tab {
+        let agent = || headers.get(USER_AGENT).map(|agent| cut(&String::from_utf8_lossy(agent.as_bytes())));
+        self.agent.get_or_init(|| agent().unwrap_or_default());
+        Tab { account: Arc::clone(self), notes: Some(Box::default()) }
+    }
+
+    /// Runs `with` on the caller that is `user` on this connection.
+    fn as_caller<T>(&self, user: &str, with: impl FnOnce(&Arc<Caller>) -> T) -> T {
+        let (mut last, user_id) = (lock(&self.last), xxh3_64(user.as_bytes()));
+        last.take_if(|last| last.user_id != user_id);
+        with(last.get_or_insert_with(|| {
+            let host =
+                self.remote.map_or_else(|| "unix".into(), |remote| remote.ip().to_canonical().to_string());
+            let agent = self.agent.get().cloned().unwrap_or_default();
+            let id = xxh3_64_with_seed(format!("{host} {agent}").as_bytes(), user_id);
+            Arc::new(Caller { user: cut(user), host, agent, user_id, id })
+        }))
+    }
+}
+
+/// What is noted of a request and not in the accounts yet.
+pub(in crate::server::api) struct Tab {
+    account: Arc<Account>,
+    /// None only while they are collected.
+    notes: Option<Box<Notes>>,
+}
+
+impl Tab {
+    /// Runs `work`, which polls the request's handler or its response.
+    pub fn collect<T>(&mut self, work: impl FnOnce() -> T) -> T {
+        Notes::collect(&mut self.notes, work)
+    }
+
+    /// Adds the request to the slow ones, with its caller and its stages.
+    pub fn was_slow(&self, slow: Slow) {
+        let Some(notes) = &self.notes else { return };
+        let caller = self.account.as_caller(&notes.user, Arc::clone);
+        let slow = Slow { caller, stages: notes.stages(slow.started, slow.ended), ..slow };
+        let mut last = lock(&self.account.accounts.slow);
+        last.truncate(SLOW_MAX - 1);
+        last.push_front(slow);
+    }
+
+    /// Counts the request. Returns the tab if the bytes of its response are still to be [counted](Tab::count).
+    pub fn answered(mut self, now: Instant, code: Code) -> Option<Self> {
+        let notes = self.notes.as_ref()?;
+        let mut counts = Counts { errors: (code != Code::Ok).into(), ..Counts::default() };
+        match &notes.subject {
+            Some(subject) if subject.writes => counts.writes = 1,
+            Some(_) => counts.reads = 1,
+            None => counts.others = 1,
+        }
+        let is_open = code == Code::Ok && notes.sent == 0;
+        self.settle(now, counts);
+        is_open.then_some(self)
+    }
+
+    /// Adds `counts`, and all that was noted since the last time.
+    fn settle(&mut self, now: Instant, mut counts: Counts) {
+        let (Some(notes), accounts) = (self.notes.as_deref_mut(), &self.account.accounts) else { return };
+        counts.others += std::mem::take(&mut notes.requests);
+        (counts.received, counts.sent) =
+            (std::mem::take(&mut notes.received), std::mem::take(&mut notes.sent));
+        self.account.as_caller(&notes.user, |caller| {
+            accounts.add(now, caller, notes.subject.as_ref(), counts);
+            if !notes.leases.is_empty() {
+                let mut holders = lock(&accounts.holders);
+                notes.leases.drain(..).for_each(|lease| holders.note(lease, caller, notes.granted, now));
+            }
+        });
+    }
+
+    /// Counts the bytes of a response as they are sent, and the further requests of a stream.
+    pub fn count(self, body: Body) -> Body {
+        let has_subject = self.notes.as_ref().is_some_and(|notes| notes.subject.is_some());
+        Body::new(Accounted { body, tab: self, has_subject, opened: Instant::now(), stream: None })
+    }
+}
+
+struct Accounted {
+    body: Body,
+    tab: Tab,
+    /// Whether all of the response is for the keys of the request. Else each frame may name its own.
+    has_subject: bool,
+    opened: Instant,
+    /// The watch stream that this is.
+    stream: Option<StreamId>,
+}
+
+impl HttpBody for Accounted {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let Self { body, tab, has_subject, opened, stream } = &mut *self;
+        let frame = ready!(tab.collect(|| Pin::new(body).poll_frame(context)));
+        let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
+        if let (Some(data), Some(notes)) = (data, &mut tab.notes) {
+            notes.sent += data.len() as u64;
+            if let Some(id) = notes.watches.take() {
+                let caller = tab.account.as_caller(&notes.user, Arc::clone);
+                lock(&tab.account.accounts.streams).insert(*stream.insert(id), (caller, *opened));
+            }
+            tab.settle(Instant::now(), Counts::default());
+            if let Some(notes) = tab.notes.as_mut().filter(|_| !*has_subject) {
+                notes.subject = None;
+            }
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+impl Drop for Accounted {
+    fn drop(&mut self) {
+        if let Some(stream) = self.stream {
+            lock(&self.tab.account.accounts.streams).remove(&stream);
+        }
+    }
+}

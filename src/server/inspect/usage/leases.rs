@@ -1,0 +1,107 @@
+//! Lists the leases, with their holders.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use tokio::time::Instant;
+
+use super::{Inspector, caller};
+use crate::{
+    error::Refusal,
+    lease::Book,
+    mvcc::KEY_BYTES_MAX,
+    runtime::Runtime,
+    server::{
+        api::{MemberApi as _, convert},
+        inspect::gather::ANSWER_MAX,
+    },
+    types::LeaseId,
+    wire::kontikipb::{
+        Absent, HoldersRequest, HoldersResponse, LeaseHolder, LeaseState, LeasesRequest, LeasesResponse,
+    },
+};
+
+pub(super) const QUESTION: &str = "holders";
+
+const PAGE_MAX: usize = 200;
+const KEYS_MAX: usize = 5;
+
+/// For how many leases the leader is asked at the same time.
+const ASKED_MAX: usize = 16;
+
+impl<R: Runtime> Inspector<R> {
+    pub(super) async fn lease_page(&self, request: LeasesRequest) -> Result<LeasesResponse, Refusal> {
+        let limit = if request.limit == 0 { PAGE_MAX } else { PAGE_MAX.min(request.limit as usize) };
+        let mut page =
+            self.member.look(move |machine| page(machine.leases(), request.from_id, limit)).await?;
+        let ids: Vec<i64> = page.leases.iter().map(|lease| lease.id).collect();
+        let ((mut holders, absent), remaining) = tokio::join!(self.holders(ids.clone()), self.remaining(ids));
+        for lease in &mut page.leases {
+            lease.granted_seconds = lease.granted_seconds.max(self.member.limits().lease_ttl_min);
+            lease.remaining_seconds = remaining.get(&lease.id).copied().unwrap_or(-1);
+            if let Some(holder) = holders.remove(&lease.id) {
+                (lease.holder, lease.held_seconds) = (holder.caller, holder.held_seconds);
+            }
+        }
+        Ok(LeasesResponse { header: convert::now(&self.member), absent, ..page })
+    }
+
+    /// The seconds that leases have left, as far as the leader tells them in time.
+    async fn remaining(&self, ids: Vec<i64>) -> BTreeMap<i64, i64> {
+        let ask = |id| async move {
+            let info = self.member.lease_info(LeaseId(id), false).await.ok()?;
+            Some((id, info.map_or(0, |info| info.ttl.max(0))))
+        };
+        let answers =
+            stream::iter(ids).map(ask).buffer_unordered(ASKED_MAX).take_until(self.member.sleep(ANSWER_MAX));
+        answers.filter_map(std::future::ready).collect().await
+    }
+
+    /// Who holds these leases: the caller that any member has seen last.
+    pub(super) async fn holders(&self, leases: Vec<i64>) -> (BTreeMap<i64, LeaseHolder>, Vec<Absent>) {
+        let request = HoldersRequest { leases };
+        let (parts, absent) = self.gather::<HoldersResponse>(QUESTION, &request, |_| true).await;
+        let mut holders = BTreeMap::<i64, LeaseHolder>::new();
+        for mut holder in parts.into_iter().chain([self.own_holders(&request)]).flat_map(|part| part.holders)
+        {
+            if let Some(other) = holders.remove(&holder.lease) {
+                let held_seconds = holder.held_seconds.max(other.held_seconds);
+                let newest = if other.idle_seconds < holder.idle_seconds { other } else { holder };
+                holder = LeaseHolder { held_seconds, ..newest };
+            }
+            holders.insert(holder.lease, holder);
+        }
+        (holders, absent)
+    }
+
+    pub(super) fn own_holders(&self, request: &HoldersRequest) -> HoldersResponse {
+        let now = Instant::now();
+        let holders = request.leases.iter().filter_map(|&lease| {
+            let holder = self.usage.accounts.holder(LeaseId(lease))?;
+            let [held_seconds, idle_seconds] =
+                [holder.since, holder.seen].map(|then| (now - then).as_secs_f64());
+            Some(LeaseHolder { lease, caller: Some(caller(&holder.caller)), held_seconds, idle_seconds })
+        });
+        HoldersResponse { holders: holders.collect() }
+    }
+}
+
+/// The leases from `from_id` on, in the order of their ids as unsigned numbers, which is how people see them.
+fn page(book: &Book, from_id: u64, limit: usize) -> LeasesResponse {
+    let unsigned = book.iter().filter(|(id, _)| id.0 >= 0).chain(book.iter().take_while(|(id, _)| id.0 < 0));
+    let mut wanted = unsigned.skip_while(|(id, _)| id.0.cast_unsigned() < from_id);
+    let leases = wanted.by_ref().take(limit).map(|(id, lease)| {
+        let cut = |key: &Bytes| key.slice(..key.len().min(KEY_BYTES_MAX));
+        LeaseState {
+            id: id.0,
+            granted_seconds: lease.ttl,
+            key_count: lease.key_count() as u64,
+            keys: lease.keys().take(KEYS_MAX).map(cut).collect(),
+            ..LeaseState::default()
+        }
+    });
+    let leases = leases.collect();
+    let next_id = wanted.next().map_or(0, |(id, _)| id.0.cast_unsigned());
+    LeasesResponse { leases, count: book.len() as u64, next_id, ..LeasesResponse::default() }
+}

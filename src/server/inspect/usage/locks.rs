@@ -1,0 +1,179 @@
+//! Finds the locks and elections: the keys `<name>/<lease in hex>` that have that lease.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::{
+    Inspector,
+    survey::{self, Survey},
+};
+use crate::{
+    error::Refusal,
+    mvcc::{self, KEY_BYTES_MAX, KeyFacts, RangeRequest, Store},
+    runtime::Runtime,
+    server::api::{Connection, convert, key_of},
+    table::Tables,
+    types::{KeyRange, LeaseId, Revision},
+    wire::kontikipb::{Contender, LockState, LocksResponse},
+};
+
+const LOCKS_MAX: usize = 200;
+const QUEUE_MAX: usize = 20;
+const VALUE_BYTES_MAX: usize = 256;
+
+#[derive(Default)]
+pub(super) struct Queues {
+    by_name: BTreeMap<Vec<u8>, Queue>,
+    /// Also those that were dropped.
+    count: u64,
+}
+
+#[derive(Clone, Default)]
+struct Queue {
+    /// The oldest keys, by their creation.
+    first: BTreeMap<Revision, LeaseId>,
+    length: u64,
+}
+
+/// The name of the lock or election that a key with this lease queues for, if any.
+fn name_of(key: &[u8], lease: LeaseId) -> Option<&[u8]> {
+    if lease == LeaseId(0) || key.len() > KEY_BYTES_MAX {
+        return None;
+    }
+    let slash = key.iter().rposition(|byte| *byte == b'/')?;
+    let written = i64::from_str_radix(str::from_utf8(&key[slash + 1..]).ok()?, 16).ok()?;
+    (written == lease.0 && key_of(&key[..slash], lease) == key).then_some(&key[..slash])
+}
+
+impl Queues {
+    /// Drops the shortest queues, but none that later keys than `key` may still join.
+    fn drop_shortest(&mut self, key: &[u8]) {
+        let complete = self.by_name.iter().filter(|(name, _)| !key.starts_with(name));
+        let mut complete: Vec<_> =
+            complete.map(|(name, queue)| (Reverse(queue.length), name.clone())).collect();
+        complete.sort_unstable();
+        for (_, name) in complete.iter().skip(LOCKS_MAX) {
+            self.by_name.remove(name);
+        }
+    }
+}
+
+impl Survey for Queues {
+    type Result = Self;
+
+    fn begin(_: &[u8]) -> Self {
+        Self::default()
+    }
+
+    fn visit(&mut self, KeyFacts { key, created, lease, .. }: KeyFacts<'_>) {
+        let Some(name) = name_of(key, lease) else { return };
+        let queue = self.by_name.entry(name.to_vec()).or_default();
+        self.count += u64::from(queue.length == 0);
+        queue.length += 1;
+        queue.first.insert(created, lease);
+        if queue.first.len() > QUEUE_MAX {
+            queue.first.pop_last();
+        }
+        if self.by_name.len() > 2 * LOCKS_MAX + KEY_BYTES_MAX {
+            self.drop_shortest(key);
+        }
+    }
+
+    fn finish(mut self) -> Self {
+        self.drop_shortest(b"");
+        self
+    }
+}
+
+/// A queue with its values, without the keys that were deleted since the survey. None if that is all of them.
+fn read<T: Tables>(store: &Store<T>, name: Vec<u8>, queue: Queue) -> Result<Option<LockState>, mvcc::Error> {
+    let mut contenders = Vec::new();
+    for (created, lease) in &queue.first {
+        let key = key_of(&name, *lease);
+        let found = store.range(&RangeRequest::of(KeyRange::single(key.clone())))?;
+        if let Some(kv) =
+            found.kvs.first().and_then(|kv| kv.decode().ok()).filter(|kv| kv.created == *created)
+        {
+            let value = Bytes::copy_from_slice(&kv.value[..kv.value.len().min(VALUE_BYTES_MAX)]);
+            contenders.push(Contender {
+                key,
+                lease: lease.0,
+                value,
+                create_revision: created.0,
+                ..Contender::default()
+            });
+        }
+    }
+    Ok((!contenders.is_empty()).then(|| LockState {
+        name: name.into(),
+        is_election: contenders.iter().any(|contender| !contender.value.is_empty()),
+        queue_length: queue.length - (queue.first.len() - contenders.len()) as u64,
+        queue: contenders,
+    }))
+}
+
+impl<R: Runtime> Inspector<R> {
+    pub(super) async fn lock_list(&self, connection: Connection) -> Result<LocksResponse, Refusal> {
+        let shared = &self.member.shared;
+        let found =
+            self.usage.locks.get(shared, &Bytes::new(), survey::ON_REQUEST, connection.clone()).await?;
+        let (store, mut unread) = (shared.state().store().clone(), found.result.by_name.clone().into_iter());
+        let mut locks = Vec::new();
+        let step = move || match unread.next() {
+            Some((name, queue)) => read(&store, name, queue).map(|lock| locks.extend(lock)).err().map(Err),
+            None => Some(Ok(std::mem::take(&mut locks))),
+        };
+        let mut locks = self.member.checked(shared.readers.pieces.run(connection.into(), step).await?)?;
+        let leases = locks.iter().flat_map(|lock| &lock.queue).map(|contender| contender.lease);
+        let (holders, absent) = self.holders(leases.collect()).await;
+        let (timeline, now) = (self.usage.timeline(), Instant::now());
+        for contender in locks.iter_mut().flat_map(|lock| &mut lock.queue) {
+            let created = Revision(contender.create_revision);
+            contender.caller = holders.get(&contender.lease).and_then(|holder| holder.caller.clone());
+            contender.seconds = timeline.age(created, now).as_secs_f64();
+            contender.at_least = timeline.is_before_start(created);
+        }
+        let count = found.result.count - (found.result.by_name.len() - locks.len()) as u64;
+        Ok(LocksResponse { header: convert::now(&self.member), absent, locks, count })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::Sizes;
+
+    #[test]
+    fn only_a_key_that_ends_with_its_lease_is_in_a_queue() {
+        for (key, lease, name) in [
+            ("a/b/1f", 0x1f, Some("a/b")),
+            ("/-1f", -0x1f, Some("")),
+            ("a/1f", 0x2f, None),
+            ("a/01f", 0x1f, None),
+            ("a/1F", 0x1f, None),
+            ("a/0", 0, None),
+            ("1f", 0x1f, None),
+        ] {
+            assert_eq!(name_of(key.as_bytes(), LeaseId(lease)), name.map(str::as_bytes), "{key}");
+        }
+    }
+
+    #[test]
+    fn a_long_queue_is_kept_among_any_number_of_locks_inside_its_name() {
+        let inner = (0..5000).map(|n| (format!("a/1:{n:04}/7"), 7));
+        let keys: BTreeMap<String, i64> =
+            (1..=50).map(|lease| (format!("a/{lease:x}"), lease)).chain(inner).collect();
+        let mut survey = Queues::begin(b"");
+        for (key, lease) in keys {
+            let (created, lease) = (Revision(100 - lease), LeaseId(lease));
+            survey.visit(KeyFacts { key: key.as_bytes(), sizes: Sizes::default(), created, lease });
+        }
+        let found = survey.finish();
+        assert_eq!((found.count, found.by_name.len()), (5001, LOCKS_MAX));
+        let queue = &found.by_name[&b"a"[..]];
+        assert_eq!((queue.length, queue.first.len()), (50, QUEUE_MAX));
+        assert_eq!(queue.first.values().next(), Some(&LeaseId(50)));
+    }
+}

@@ -1,0 +1,72 @@
+//! Shows the largest prefixes as metrics.
+
+use std::{cmp::Reverse, sync::Weak, time::Duration};
+
+use bytes::Bytes;
+use tokio::sync::watch;
+
+use super::{UsageState, survey};
+use crate::{
+    mvcc::prefix_ends,
+    runtime::Runtime,
+    server::{api::Connection, member::context::Shared, metrics::Metrics},
+    wire::kontikipb::PrefixSize,
+};
+
+/// How many prefixes are shown by default. With auth on it is none, because anybody may read the metrics.
+const PREFIXES: usize = 20;
+
+/// A prefix with more separators is not shown, so that one large tree does not take all labels.
+const DEPTH_MAX: usize = 4;
+
+/// How often the sizes are counted, at most.
+const EVERY: Duration = Duration::from_secs(5);
+
+/// Registers the metrics, and returns the task that counts for them.
+pub(super) fn feed<R: Runtime>(
+    shared: Weak<Shared<R>>,
+    state: Weak<UsageState>,
+    metrics: &Metrics,
+    prefixes: Option<usize>,
+) -> impl Future<Output = ()> + use<R> {
+    let (shown, (counted, newest)) = (metrics.add_prefixes(), watch::channel(Vec::<PrefixSize>::new()));
+    let member = shared.clone();
+    metrics.on_scrape(move || {
+        let is_open = member.upgrade().is_some_and(|shared| !shared.state().users().enabled());
+        shown.keys.reset();
+        shown.bytes.reset();
+        for row in newest.borrow().iter().take(prefixes.unwrap_or(if is_open { PREFIXES } else { 0 })) {
+            let label = label(&row.prefix);
+            shown.keys.with_label_values(&[&label]).set(row.keys as i64);
+            shown.bytes.with_label_values(&[&label, "live"]).set(row.bytes as i64);
+            shown.bytes.with_label_values(&[&label, "history"]).set(row.history_bytes as i64);
+        }
+    });
+    async move {
+        while prefixes != Some(0) {
+            let (Some(shared), Some(state)) = (shared.upgrade(), state.upgrade()) else { return };
+            let all = Bytes::new();
+            if let Ok(found) =
+                state.sizes.get(&shared, &all, survey::FOR_METRICS, Connection::default()).await
+            {
+                counted.send_replace(largest(&found.result));
+            }
+            drop((shared, state));
+            tokio::time::sleep(EVERY).await;
+        }
+    }
+}
+
+/// The prefixes that may be shown, the largest first. The first is the empty one.
+fn largest(rows: &[PrefixSize]) -> Vec<PrefixSize> {
+    let short = rows.iter().filter(|row| !row.is_key && prefix_ends(&row.prefix, 0).count() <= DEPTH_MAX);
+    let mut short: Vec<PrefixSize> = short.cloned().collect();
+    short.sort_by_key(|row| Reverse(row.bytes + row.history_bytes));
+    short
+}
+
+/// Go's quoted form without its quotes: no two prefixes have the same, and it has no control characters.
+fn label(prefix: &[u8]) -> String {
+    let quoted = crate::go::quote(prefix);
+    quoted[1..quoted.len() - 1].to_owned()
+}

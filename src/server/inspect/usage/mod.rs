@@ -1,0 +1,165 @@
+//! The service `Usage`: who fills the store, who sends the load, and who holds what.
+//!
+//! | what | comes from |
+//! |---|---|
+//! | sizes, locks | a walk over this member's key index (`survey`) |
+//! | load, slow requests, the holders of leases | each member's accounts (`api::accounts`) |
+//! | watches | each member's hub |
+
+mod leases;
+mod load;
+mod locks;
+mod metrics;
+mod sizes;
+mod survey;
+mod timeline;
+mod watches;
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use prost::Message;
+use tokio::time::Instant;
+use tonic::{Request, Response, Status};
+
+use self::{locks::Queues, sizes::Largest, survey::Surveys, timeline::Timeline};
+use super::{Inspector, connection};
+use crate::{
+    error::Refusal,
+    runtime::Runtime,
+    server::{
+        api::{
+            accounts::{Accounts, Caller},
+            convert,
+        },
+        member::{Handle, context::Shared},
+        metrics::Metrics,
+    },
+    wire::kontikipb::{self as pb, usage_server::Usage},
+};
+
+/// How often the store's revision is noted.
+const TICK: Duration = Duration::from_secs(1);
+
+/// What a member keeps for the service.
+pub(crate) struct UsageState {
+    accounts: Arc<Accounts>,
+    sizes: Surveys<Largest>,
+    locks: Surveys<Queues>,
+    timeline: Mutex<Timeline>,
+}
+
+impl UsageState {
+    /// Begins to follow a member, for as long as the result is held. `prefixes` is how many of the largest are metrics.
+    pub fn start<R: Runtime>(
+        member: &Handle<R>,
+        accounts: Arc<Accounts>,
+        metrics: &Metrics,
+        prefixes: Option<usize>,
+    ) -> Arc<Self> {
+        let timeline = Mutex::new(Timeline::new(member.shared.state().store().revision(), Instant::now()));
+        let state =
+            Arc::new(Self { accounts, sizes: Surveys::default(), locks: Surveys::default(), timeline });
+        let (shared, weak) = (Arc::downgrade(&member.shared), Arc::downgrade(&state));
+        member.shared.runtime.spawn(note_revisions(shared.clone(), weak.clone()));
+        member.shared.runtime.spawn(metrics::feed(shared, weak, metrics, prefixes));
+        state
+    }
+
+    fn timeline(&self) -> MutexGuard<'_, Timeline> {
+        self.timeline.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn note_revisions<R: Runtime>(shared: Weak<Shared<R>>, state: Weak<UsageState>) {
+    loop {
+        tokio::time::sleep(TICK).await;
+        let (Some(shared), Some(state)) = (shared.upgrade(), state.upgrade()) else { return };
+        state.timeline().note(shared.state().store().revision(), Instant::now());
+    }
+}
+
+fn caller(caller: &Caller) -> pb::Caller {
+    pb::Caller { user: caller.user.clone(), host: caller.host.clone(), agent: caller.agent.clone() }
+}
+
+impl<R: Runtime> Inspector<R> {
+    pub(super) async fn answer_usage(&self, question: &str, body: Bytes) -> Option<Vec<u8>> {
+        Some(match question {
+            load::QUESTION => self.own_load().encode_to_vec(),
+            watches::QUESTION => self.own_watches().await.ok()?.encode_to_vec(),
+            leases::QUESTION => self.own_holders(&Message::decode(body).ok()?).encode_to_vec(),
+            _ => return None,
+        })
+    }
+
+    /// The parts of the members in `scope`. This member's is `own`.
+    async fn parts<A: Message + Default>(
+        &self,
+        question: &str,
+        scope: Option<pb::Scope>,
+        own: impl Future<Output = Result<A, Refusal>>,
+    ) -> Result<(Vec<A>, Vec<pb::Absent>), Refusal> {
+        let (shared, only) = (&self.member.shared, scope.unwrap_or_default().member_id);
+        if only != 0 && shared.facts.view().roster.members().all(|member| member.id.0 != only) {
+            return Err(Refusal::MemberNotFound);
+        }
+        let (mut parts, absent) = self.gather(question, &(), |other| [0, other.id.0].contains(&only)).await;
+        if [0, shared.me.0].contains(&only) {
+            parts.push(own.await?);
+        }
+        Ok((parts, absent))
+    }
+}
+
+#[tonic::async_trait]
+impl<R: Runtime> Usage for Inspector<R> {
+    async fn sizes(&self, request: Request<pb::SizesRequest>) -> Result<Response<pb::SizesResponse>, Status> {
+        self.require_root(&request).await?;
+        let (prefix, connection) = (&request.get_ref().prefix, connection(&request));
+        let found = self.usage.sizes.get(&self.member.shared, prefix, survey::ON_REQUEST, connection).await?;
+        let (prefixes, age_seconds) = (found.result.clone(), found.age().as_secs_f64());
+        Ok(Response::new(pb::SizesResponse { header: convert::now(&self.member), prefixes, age_seconds }))
+    }
+
+    async fn load(&self, request: Request<pb::LoadRequest>) -> Result<Response<pb::LoadResponse>, Status> {
+        self.require_root(&request).await?;
+        let own = async { Ok(self.own_load()) };
+        let (parts, absent) = self.parts(load::QUESTION, request.get_ref().scope, own).await?;
+        Ok(Response::new(pb::LoadResponse {
+            header: convert::now(&self.member),
+            absent,
+            ..load::merge(parts)
+        }))
+    }
+
+    async fn watches(
+        &self,
+        request: Request<pb::WatchesRequest>,
+    ) -> Result<Response<pb::WatchesResponse>, Status> {
+        self.require_root(&request).await?;
+        let (parts, absent) =
+            self.parts(watches::QUESTION, request.get_ref().scope, self.own_watches()).await?;
+        Ok(Response::new(pb::WatchesResponse {
+            header: convert::now(&self.member),
+            absent,
+            ..watches::merge(parts)
+        }))
+    }
+
+    async fn leases(
+        &self,
+        request: Request<pb::LeasesRequest>,
+    ) -> Result<Response<pb::LeasesResponse>, Status> {
+        self.require_root(&request).await?;
+        Ok(Response::new(self.lease_page(request.into_inner()).await?))
+    }
+
+    async fn locks(&self, request: Request<pb::LocksRequest>) -> Result<Response<pb::LocksResponse>, Status> {
+        self.require_root(&request).await?;
+        Ok(Response::new(self.lock_list(connection(&request)).await?))
+    }
+}

@@ -1,0 +1,120 @@
+//! Finds the largest prefixes and keys, exactly, in one pass over sorted keys.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use super::survey::Survey;
+use crate::{
+    mvcc::{DEPTH_MAX, KEY_BYTES_MAX, KeyFacts, Sizes, prefix_ends},
+    wire::kontikipb::PrefixSize,
+};
+
+const LISTED_MAX: usize = 500;
+
+/// By all their bytes, their name, and whether they are a key.
+type Listed = BTreeMap<(u64, Reverse<(Vec<u8>, bool)>), Sizes>;
+
+pub(super) struct Largest {
+    /// The longest prefix of the last key.
+    path: Vec<u8>,
+    /// The length of each prefix of the last key, with what it has besides the next one. The first is the requested one.
+    open: Vec<(usize, Sizes)>,
+    /// The smallest first. Of equal ones the longer goes first, so a listed key has all its prefixes listed.
+    listed: Listed,
+}
+
+impl Largest {
+    fn offer(listed: &mut Listed, name: &[u8], is_key: bool, sizes: Sizes) {
+        if listed.len() == LISTED_MAX {
+            let Some(smallest) = listed.first_entry() else { return };
+            let (bytes, Reverse((other, other_is_key))) = smallest.key();
+            if (sizes.all_bytes(), Reverse((name, is_key))) < (*bytes, Reverse((&other[..], *other_is_key))) {
+                return;
+            }
+            smallest.remove();
+        }
+        listed.insert((sizes.all_bytes(), Reverse((name.to_vec(), is_key))), sizes);
+    }
+
+    /// Closes the prefixes that are longer than `length`.
+    fn close(&mut self, length: usize) {
+        while let [.., (_, parent), (end, sizes)] = &mut self.open[..]
+            && *end > length
+        {
+            *parent += *sizes;
+            Self::offer(&mut self.listed, &self.path[..*end], false, *sizes);
+            self.open.pop();
+        }
+    }
+}
+
+impl Survey for Largest {
+    type Result = Vec<PrefixSize>;
+
+    fn begin(prefix: &[u8]) -> Self {
+        Self { path: prefix.to_vec(), open: vec![(prefix.len(), Sizes::default())], listed: BTreeMap::new() }
+    }
+
+    fn visit(&mut self, KeyFacts { key, sizes, .. }: KeyFacts<'_>) {
+        if !key.starts_with(&self.path) {
+            self.close(key.iter().zip(&self.path).take_while(|(a, b)| a == b).count());
+        }
+        let (depth, (length, _)) = (self.open.len() - 1, self.open[self.open.len() - 1]);
+        self.path.truncate(length);
+        for end in prefix_ends(key, length).take(DEPTH_MAX - depth) {
+            self.path.extend_from_slice(&key[self.path.len()..end]);
+            self.open.push((end, Sizes::default()));
+        }
+        if let Some((_, innermost)) = self.open.last_mut() {
+            *innermost += sizes;
+        }
+        if key.len() <= KEY_BYTES_MAX {
+            Self::offer(&mut self.listed, key, true, sizes);
+        }
+    }
+
+    fn finish(mut self) -> Vec<PrefixSize> {
+        self.close(0);
+        let (length, all) = self.open[0];
+        let listed = self.listed.into_iter().map(|((_, Reverse(name)), sizes)| (name, sizes));
+        let sorted: BTreeMap<_, _> = listed.chain([((self.path[..length].to_vec(), false), all)]).collect();
+        let row = |((prefix, is_key), sizes): ((Vec<u8>, bool), Sizes)| {
+            let Sizes { keys, bytes, history_revisions, history_bytes } = sizes;
+            PrefixSize { prefix: prefix.into(), is_key, keys, bytes, history_revisions, history_bytes }
+        };
+        sorted.into_iter().map(row).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::types::{LeaseId, Revision};
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(24))]
+
+        #[test]
+        fn the_listed_are_the_largest_of_all_prefixes(
+            keys in prop::collection::btree_map("[ab/:]{1,14}", 1..30_u64, 0..900),
+            prefix in "[a/]{0,2}",
+        ) {
+            let (mut survey, mut all) = (Largest::begin(prefix.as_bytes()), BTreeMap::<_, u64>::new());
+            all.insert((prefix.as_bytes(), false), 0);
+            for (key, bytes) in keys.iter().filter(|(key, _)| key.starts_with(&prefix)) {
+                let (key, sizes) = (key.as_bytes(), Sizes { keys: 1, bytes: *bytes, ..Sizes::default() });
+                survey.visit(KeyFacts { key, sizes, created: Revision(2), lease: LeaseId(0) });
+                let prefixes = prefix_ends(key, prefix.len()).chain([prefix.len()]).map(|end| (&key[..end], false));
+                prefixes.chain([(key, true)]).for_each(|name| *all.entry(name).or_default() += bytes);
+            }
+            let mut expected: Vec<_> = all.into_iter().collect();
+            expected.sort_by_key(|(name, bytes)| (Reverse(*bytes), *name));
+            expected.truncate(LISTED_MAX + 1);
+            expected.sort();
+            let listed = survey.finish();
+            let listed: Vec<_> = listed.iter().map(|row| ((&row.prefix[..], row.is_key), row.bytes)).collect();
+            prop_assert_eq!(listed, expected);
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Runs walks over the key index, and keeps their results, so that asking often costs a bounded share of a core.
+
+use std::{collections::VecDeque, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use tokio::{sync::Mutex, time::Instant};
+
+use crate::{
+    error::Refusal,
+    mvcc::{KeyFacts, Walk},
+    runtime::Runtime,
+    server::{api::Connection, member::context::Shared},
+    types::Revision,
+};
+
+/// A result is good for this many times as long as its walk took: for a request, and for the metrics.
+pub(super) const ON_REQUEST: u32 = 20;
+pub(super) const FOR_METRICS: u32 = 200;
+
+/// For how many prefixes results are kept.
+const KEPT_MAX: usize = 8;
+
+/// What a walk works out.
+pub(super) trait Survey: Send + 'static {
+    type Result: Send + Sync;
+
+    fn begin(prefix: &[u8]) -> Self;
+    /// Gets the keys in order.
+    fn visit(&mut self, key: KeyFacts<'_>);
+    fn finish(self) -> Self::Result;
+}
+
+pub(super) struct Found<T> {
+    pub result: T,
+    prefix: Vec<u8>,
+    /// The store's revision and its last finished compaction, before the walk.
+    state: (Revision, Revision),
+    ended: Instant,
+    /// The time of the walk's steps, without the waits between them.
+    took: Duration,
+}
+
+impl<T> Found<T> {
+    pub fn age(&self) -> Duration {
+        self.ended.elapsed()
+    }
+}
+
+/// The last results, the newest first. Its lock is held during a walk, so there is one at a time.
+pub(super) struct Surveys<S: Survey>(Mutex<VecDeque<Arc<Found<S::Result>>>>);
+
+impl<S: Survey> Default for Surveys<S> {
+    fn default() -> Self {
+        Self(Mutex::default())
+    }
+}
+
+impl<S: Survey> Surveys<S> {
+    /// The result for the keys with `prefix`: the last one if nothing has changed, or while it is good by `factor`.
+    pub async fn get<R: Runtime>(
+        &self,
+        shared: &Shared<R>,
+        prefix: &Bytes,
+        factor: u32,
+        connection: Connection,
+    ) -> Result<Arc<Found<S::Result>>, Refusal> {
+        let mut kept = self.0.lock().await;
+        let store = shared.state().store().clone();
+        let state = (store.revision(), *shared.facts.compacted.borrow());
+        let last = kept.iter().find(|found| found.prefix == *prefix);
+        if let Some(last) = last.filter(|last| last.state == state || last.age() < last.took * factor) {
+            return Ok(Arc::clone(last));
+        }
+        let (mut walk, mut survey, mut took) = (Walk::under(prefix), Some(S::begin(prefix)), Duration::ZERO);
+        let step = move || {
+            let (start, running) = (Instant::now(), survey.as_mut()?);
+            let more = walk.step(&store, |key| running.visit(key));
+            took += start.elapsed();
+            Some((survey.take_if(|_| !more)?, took))
+        };
+        let (survey, took) = shared.readers.pieces.run(connection.into(), step).await?;
+        let found =
+            Found { result: survey.finish(), prefix: prefix.to_vec(), state, ended: Instant::now(), took };
+        kept.retain(|other| other.prefix != found.prefix);
+        kept.truncate(KEPT_MAX - 1);
+        kept.push_front(Arc::new(found));
+        Ok(Arc::clone(&kept[0]))
+    }
+}

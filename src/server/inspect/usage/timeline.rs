@@ -1,0 +1,80 @@
+//! Remembers when the store had which revision.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::types::Revision;
+
+const SAMPLES_MAX: usize = 4096;
+
+/// When the samples are thinned out, the gap before each may grow to its age divided by this.
+const PRECISION: u32 = 64;
+
+/// When each of some revisions was first seen, in order. The first is that of the member's start.
+pub(super) struct Timeline(Vec<(Revision, Instant)>);
+
+impl Timeline {
+    pub fn new(revision: Revision, now: Instant) -> Self {
+        Self(vec![(revision, now)])
+    }
+
+    pub fn note(&mut self, revision: Revision, now: Instant) {
+        if self.0.last().is_some_and(|(last, _)| *last >= revision) {
+            return;
+        }
+        self.0.push((revision, now));
+        if self.0.len() > SAMPLES_MAX {
+            // The revisions of a sample that is dropped get the time of the next one that is kept.
+            let (first, mut next) = (self.0[0].0, None);
+            self.0.reverse();
+            self.0.retain(|&(revision, seen)| {
+                let keep =
+                    revision == first || next.is_none_or(|next| next - seen >= (now - seen) / PRECISION);
+                if keep {
+                    next = Some(seen);
+                }
+                keep
+            });
+            self.0.reverse();
+        }
+    }
+
+    /// How long ago `revision` was written, at least.
+    pub fn age(&self, revision: Revision, now: Instant) -> Duration {
+        let seen = self.0.get(self.0.partition_point(|(sample, _)| *sample < revision));
+        seen.map_or(Duration::ZERO, |(_, seen)| now - *seen)
+    }
+
+    /// Whether `revision` was written before the member started.
+    pub fn is_before_start(&self, revision: Revision) -> bool {
+        revision <= self.0[0].0
+    }
+
+    /// The newest revision that is known to be at least `age` old.
+    pub fn older_than(&self, age: Duration, now: Instant) -> Revision {
+        let old = self.0.partition_point(|(_, seen)| now - *seen >= age);
+        self.0[..old].last().map_or(Revision(0), |(revision, _)| *revision)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ages_stay_close_over_a_week() {
+        const WEEK: u64 = 7 * 24 * 3600;
+        let start = Instant::now();
+        let (at, mut timeline) =
+            (|seconds| start + Duration::from_secs(seconds), Timeline::new(Revision(0), start));
+        (1..=WEEK).for_each(|second| timeline.note(Revision(second as i64), at(second)));
+        assert!(timeline.0.len() <= SAMPLES_MAX);
+        for age in [0, 1, 60, 3600, 86_400, WEEK - 1] {
+            let told = timeline.age(Revision((WEEK - age) as i64), at(WEEK)).as_secs();
+            assert!(told <= age && age - told <= age / 16, "{age} s are told as {told} s");
+        }
+        assert_eq!(timeline.older_than(Duration::from_secs(2), at(WEEK)), Revision(WEEK as i64 - 2));
+        assert!(timeline.is_before_start(Revision(0)) && !timeline.is_before_start(Revision(1)));
+    }
+}

@@ -1,0 +1,101 @@
+//! Kontiki's own services `Usage` and `Browse`, on real members, through the JSON gateway.
+
+mod browse;
+mod holders;
+mod load;
+mod sizes;
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use serde_json::{Value, json};
+use support::{http::request_with, server::Server};
+
+/// A client of one member.
+#[derive(Clone)]
+struct Client {
+    url: String,
+    token: String,
+    agent: &'static str,
+}
+
+impl Client {
+    fn of(server: &Server) -> Self {
+        Self { url: server.url().into(), token: String::new(), agent: "test" }
+    }
+
+    /// Signs in a user whose password is their name.
+    async fn signed_in(server: &Server, name: &str) -> Self {
+        let client = Self::of(server);
+        let signed = client.call("auth/authenticate", json!({"name": name, "password": name})).await;
+        Self { token: signed["token"].as_str().expect("a token").into(), ..client }
+    }
+
+    /// The response, or the message of the error.
+    async fn try_call(&self, path: &str, body: Value) -> Result<Value, String> {
+        let mut headers = vec![("User-Agent", self.agent)];
+        headers.extend((!self.token.is_empty()).then_some(("Authorization", self.token.as_str())));
+        let (line, body) = (format!("POST /v3/{path}"), body.to_string());
+        let response = request_with(&self.url, &line, &headers, body.as_bytes()).await.expect("a response");
+        let (_, body) = response.split_once("\r\n\r\n").expect("a body");
+        let body: Value = serde_json::from_str(body).unwrap_or_else(|_| panic!("no JSON: {response}"));
+        body["message"].as_str().map(str::to_owned).map_or(Ok(body), Err)
+    }
+
+    async fn call(&self, path: &str, body: Value) -> Value {
+        self.try_call(path, body).await.unwrap_or_else(|error| panic!("{path}: {error}"))
+    }
+
+    async fn usage(&self, method: &str) -> Value {
+        self.call(&format!("kontiki/usage/{method}"), json!({})).await
+    }
+
+    async fn put(&self, key: &str, value: &str) {
+        self.call("kv/put", json!({"key": encoded(key), "value": encoded(value)})).await;
+    }
+}
+
+fn encoded(bytes: impl AsRef<[u8]>) -> String {
+    STANDARD.encode(bytes)
+}
+
+/// A field of bytes, as text.
+fn text(field: &Value) -> String {
+    STANDARD.decode(field.as_str().unwrap_or_default()).expect("base64").escape_ascii().to_string()
+}
+
+/// A numeric field, which JSON has as a string, as a number, or not at all.
+fn number(field: &Value) -> f64 {
+    field.as_str().map_or(field.as_f64().unwrap_or_default(), |digits| digits.parse().expect("a number"))
+}
+
+fn list(field: &Value) -> &[Value] {
+    field.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// Turns auth on, with the users `root`, and `ann`, who may read and write `/ann/`.
+async fn enable_auth(server: &Server) {
+    for line in [
+        "user add root:root",
+        "user add ann:ann",
+        "role add anns",
+        "role grant-permission anns --prefix readwrite /ann/",
+        "user grant-role ann anns",
+        "auth enable",
+    ] {
+        server.ctl().line(line).succeed().await;
+    }
+}
+
+#[tokio::test]
+async fn with_auth_on_usage_takes_the_role_root() {
+    let server = Server::start().await;
+    enable_auth(&server).await;
+    let (root, ann) = (Client::signed_in(&server, "root").await, Client::signed_in(&server, "ann").await);
+    for method in ["sizes", "load", "watches", "leases", "locks"] {
+        let ask = async |client: &Client| {
+            client.try_call(&format!("kontiki/usage/{method}"), json!({})).await.err()
+        };
+        assert_eq!(ask(&Client::of(&server)).await.as_deref(), Some("etcdserver: user name is empty"));
+        assert_eq!(ask(&ann).await.as_deref(), Some("etcdserver: permission denied"));
+        assert_eq!(ask(&root).await, None);
+    }
+}
