@@ -177,7 +177,7 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
     ]);
     for (name, value) in headers {
         let marked = name.as_str().strip_prefix("grpc-metadata-").map(str::as_bytes);
-        let own = [header::AUTHORIZATION.as_str(), header::USER_AGENT.as_str(), "traceparent", "user-agent"]
+        let own = [header::AUTHORIZATION.as_str(), header::USER_AGENT.as_str(), "traceparent"]
             .contains(&name.as_str());
         let name =
             if own { Some(name.clone()) } else { marked.and_then(|name| HeaderName::from_bytes(name).ok()) };
