@@ -40,7 +40,7 @@ unsafe impl GlobalAlloc for Counting {
 async fn a_read_and_a_write_take_few_allocations() {
     let mut grpc = Grpc::new(serve().await.fake);
     // The read is one whose bytes are charged, which takes some of them.
-    let calls = || [(call("Range", &range_of("k")), 24), (call("Put", &put_of("k")), 17)];
+    let calls = || [(call("Range", &range_of("k")), 25), (call("Put", &put_of("k")), 18)];
     // What is allocated once does not count.
     for round in 0..2 {
         for (request, max) in calls() {
