@@ -5,11 +5,13 @@ use support::{
     server::{Member, Server},
 };
 
+type Headers<'a> = [(&'a str, &'a str)];
+
 const MARK: (&str, &str) = ("Kontiki-Console", "1");
 const PUT: &str = "POST /console/api/kv/put";
 
 /// The response with its head, in lower case. The body of the request is that of a put.
-async fn send(server: &Server, line: &str, headers: &[(&str, &str)]) -> String {
+async fn send(server: &Server, line: &str, headers: &Headers<'_>) -> String {
     let body = if line.starts_with("POST") { r#"{"key":"YQ=="}"# } else { "" };
     request_with(server.url(), line, headers, body.as_bytes()).await.expect("a response").to_lowercase()
 }
@@ -68,7 +70,7 @@ async fn only_its_own_page_can_call_its_api() {
         ("Sec-WebSocket-Key", "AAAAAAAAAAAAAAAAAAAAAA=="),
         MARK,
     ];
-    let refused: [(&str, &[(&str, &str)], &str); 10] = [
+    let refused: [(&str, &Headers<'_>, &str); 10] = [
         (PUT, &[], "403"),
         (PUT, &[("Origin", server.url()), ("Sec-Fetch-Site", "same-origin")], "403"),
         (PUT, &[MARK, other], "403"),
