@@ -34,5 +34,9 @@ test("picture", async ({ page, start }) => {
   await expect(page.locator("canvas")).toHaveCount(3);
   const input = await page.screenshot();
   await last;
-  execFileSync("pngquant", ["--force", "--strip", "--nofs", "--output", join(ROOT, "../docs/console.png"), "-"], { input });
+  execFileSync(
+    "pngquant",
+    ["--force", "--strip", "--nofs", "--output", join(ROOT, "../docs/console.png"), "-"],
+    { input },
+  );
 });

@@ -32,8 +32,6 @@ export const INVALID_TOKEN = "invalid auth token";
 export const OLD_AUTH_REVISION = "revision of auth store is old";
 export const NO_USER = "user name is empty";
 
-const UNKNOWN_OUTCOME = "If it was a change, it may still take effect.";
-
 const KNOWN: Record<string, [ErrorKind, string]> = {
   [INVALID_TOKEN]: ["unauthenticated", "Your session has expired."],
   [OLD_AUTH_REVISION]: [
@@ -91,7 +89,7 @@ const KINDS: Record<number, ErrorKind> = {
 export function refusal(code: number, text: string): ApiError {
   const reason = text.trim().replace(/^(rpc error: code = \w+ desc = )?(etcdserver: )?/, "");
   if (reason.startsWith("request timed out") || reason === "context deadline exceeded") {
-    const message = `The cluster did not respond in time; it may have lost its quorum. ${UNKNOWN_OUTCOME}`;
+    const message = "The cluster did not respond in time; it may have lost its quorum.";
     return new ApiError("timeout", message, reason);
   }
   const sentence = reason.charAt(0).toUpperCase() + reason.slice(1) + (reason.endsWith(".") ? "" : ".");
@@ -103,7 +101,7 @@ export function refusal(code: number, text: string): ApiError {
 }
 
 export function timedOut(millis: number): ApiError {
-  return new ApiError("timeout", `The member did not respond within ${millis / 1000} s. ${UNKNOWN_OUTCOME}`);
+  return new ApiError("timeout", `The member did not respond within ${millis / 1000} s.`);
 }
 
 export function unreachable(): ApiError {

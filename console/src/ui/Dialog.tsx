@@ -1,6 +1,7 @@
 // Modal dialogs. One is open for as long as it is rendered.
 import type { ComponentChildren } from "preact";
 import { useId, useLayoutEffect, useRef } from "preact/hooks";
+import { isKind } from "../api/errors";
 import { Button } from "./Button";
 import { Notice } from "./Notice";
 import { useSubmit } from "./submit";
@@ -54,11 +55,17 @@ export function ConfirmDialog({ action, danger, disabled, onConfirm, children, .
   const { busy, error, submit } = useSubmit(async () => {
     if ((await onConfirm()) !== false) dialog.onClose();
   });
+  const unknown = isKind(error, "timeout") || isKind(error, "unreachable");
   return (
     <Dialog {...dialog} busy={busy}>
       <form class="stack" onSubmit={submit} aria-busy={busy}>
         {children}
-        {error && <Notice tone="danger">{error.message}</Notice>}
+        {error && (
+          <Notice tone="danger">
+            {error.message}
+            {unknown && " The change may have taken effect, or still may."}
+          </Notice>
+        )}
         <div class="dialog-buttons">
           <Button onClick={dialog.onClose} disabled={busy}>
             Cancel

@@ -1,43 +1,17 @@
 // What all browser tests do with a page.
-import { execFileSync } from "node:child_process";
 import { join } from "node:path";
 import { type BrowserContext, expect, type Page } from "@playwright/test";
 import { bundle } from "../../tools/bundle.js";
-import { binary } from "./member";
 
 let built: Promise<Map<string, string>> | undefined;
-
-const TYPES: Record<string, string> = {
-  js: "text/javascript",
-  css: "text/css",
-  svg: "image/svg+xml",
-  html: "text/html",
-};
-const POLICY =
-  "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
 /** Serves the script and the styles from the source, so that a change to them needs no new binary. */
 export async function serveFreshAssets(context: BrowserContext): Promise<void> {
   const files = await (built ??= bundle());
-  if (execFileSync(binary(), ["--help"], { encoding: "utf8" }).includes("--enable-console")) {
-    for (const name of ["console.js", "console.css"]) {
-      const contentType = `${name.endsWith(".js") ? "text/javascript" : "text/css"}; charset=utf-8`;
-      await context.route(`**/console/${name}`, (route) =>
-        route.fulfill({ body: files.get(name), contentType }),
-      );
-    }
-    return;
+  for (const [name, type] of Object.entries({ "console.js": "text/javascript", "console.css": "text/css" })) {
+    const response = { body: files.get(name), contentType: `${type}; charset=utf-8` };
+    await context.route(`**/console/${name}`, (route) => route.fulfill(response));
   }
-  await context.route("**/console/**", (route) => {
-    const url = new URL(route.request().url());
-    const name = url.pathname.replace("/console/", "") || "index.html";
-    if (name.startsWith("api/")) return route.continue({ url: url.href.replace("/console/api/", "/v3/") });
-    const headers = {
-      "Content-Type": `${TYPES[name.split(".")[1] ?? ""]}; charset=utf-8`,
-      "Content-Security-Policy": POLICY,
-    };
-    return route.fulfill({ body: files.get(name), headers });
-  });
 }
 
 /** Collects uncaught errors, violations of the content security policy, and requests to other origins. */

@@ -41,7 +41,6 @@ export function launch(args: string[], output: (text: string) => void): ChildPro
   const env = Object.fromEntries(
     Object.entries(process.env).filter(([name]) => !/^(ETCD|ETCDCTL|KONTIKI)_/.test(name)),
   );
-  env.ETCD_ENABLE_CONSOLE = "true";
   const child = spawn(binary(), args, { env, stdio: ["ignore", "pipe", "pipe"] });
   for (const pipe of [child.stdout, child.stderr]) pipe.setEncoding("utf8").on("data", output);
   children.add(child);
@@ -90,6 +89,7 @@ export class Member {
       `--initial-advertise-peer-urls=${this.peerUrl}`,
       `--listen-client-urls=${this.url}`,
       "--bcrypt-cost=4",
+      "--enable-console",
     ];
     this.process = launch([...own, ...this.flags], (text) => (this.log = (this.log + text).slice(-100_000)));
     while (!(await this.responds())) {
