@@ -37,7 +37,7 @@ export function formatBytes(bytes: Numeric): string {
 export function formatDuration(duration: Numeric): string {
   const seconds = Math.max(0, Number(duration ?? 0));
   if (seconds === 0) return "0 s";
-  if (seconds < 0.0009995) return `${Math.round(seconds * 1e6)} µs`;
+  if (seconds < 0.0009995) return `${threeDigits(seconds * 1e6)} µs`;
   if (seconds < 0.9995) return `${threeDigits(seconds * 1e3)} ms`;
   if (seconds < 59.5) return `${Number(seconds.toFixed(seconds < 10 ? 1 : 0))} s`;
   const whole = Math.round(seconds);
