@@ -26,12 +26,20 @@ fn items(list: &Value) -> &[Value] {
     list.as_array().map_or(&[], Vec::as_slice)
 }
 
+/// Without those that a busy machine can cause, and that last longer than a test waits.
+fn problems(overview: &Value) -> impl Iterator<Item = &Value> {
+    let lasting = ["leader_changes", "backup_failures"];
+    items(&overview["problems"])
+        .iter()
+        .filter(move |problem| lasting.iter().all(|kind| problem["kind"] != *kind))
+}
+
 fn kinds(overview: &Value) -> Vec<&str> {
-    items(&overview["problems"]).iter().filter_map(|problem| problem["kind"].as_str()).collect()
+    problems(overview).filter_map(|problem| problem["kind"].as_str()).collect()
 }
 
 fn summary(overview: &Value) -> &str {
-    overview["problems"][0]["summary"].as_str().expect("a problem")
+    problems(overview).find_map(|problem| problem["summary"].as_str()).expect("a problem")
 }
 
 /// The first overview that `holds`.
@@ -111,6 +119,7 @@ async fn members_that_hang_or_are_down_are_named_also_without_a_quorum() {
     let cluster = Cluster::new(3, |_, member| member.line(CALM)).start().await;
     let healthy = overview_with(&cluster[0], "", &[]).await;
     for member in items(&healthy["members"]) {
+        assert!(member["report"]["requests"].is_null(), "its own requests do not count: {member}");
         assert!(member["lag_known"] == true && member["etcd_version"].is_string(), "{member}");
         assert!(member["report"]["applied_index"].is_string(), "{member}");
     }

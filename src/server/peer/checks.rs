@@ -15,6 +15,10 @@ use crate::types::Revision;
 /// The route of Kontiki's own calls.
 pub(crate) const CALL_PATH: &str = "/kontiki/call";
 
+/// The end of the error of a call whose path the member does not know.
+#[cfg(not(fuzzing))]
+pub(crate) const UNKNOWN_CALL: &str = "it runs etcd or an earlier release";
+
 /// How long a peer may take to hash its store.
 const HASH_MAX: Duration = Duration::from_secs(300);
 
@@ -33,7 +37,7 @@ pub(crate) async fn call_member(
     let answered = ask_any(tls, urls, request, timeout, |answer| {
         Ok(match answer.status {
             StatusCode::OK => Ok(answer.body.clone()),
-            StatusCode::NOT_FOUND => Err(io::Error::other("it runs etcd or an earlier release")),
+            StatusCode::NOT_FOUND => Err(io::Error::other(UNKNOWN_CALL)),
             _ => Err(answer.unknown()),
         })
     });

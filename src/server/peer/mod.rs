@@ -49,7 +49,7 @@ use std::{
 
 use bodies::Bodies;
 #[cfg(not(fuzzing))]
-pub(crate) use checks::{CALL_PATH, call_member};
+pub(crate) use checks::{CALL_PATH, UNKNOWN_CALL, call_member};
 #[cfg(not(fuzzing))]
 pub(crate) use client::post_to;
 pub use client::{ClientError, ClusterView, Renewer, cluster_members, lease_info_on, promote_on, version_of};

@@ -2,6 +2,7 @@
 
 use crate::{
     membership::Member,
+    server::peer::UNKNOWN_CALL,
     state::{Alarm, AlarmKind},
     types::NodeId,
     wire::kontikipb::{BackupState, MemberReport, MemberState},
@@ -37,15 +38,19 @@ impl Contact {
         is_connected: bool,
     ) -> Self {
         let (runs_etcd, answers) = (etcd.is_some(), version.is_some());
-        let etcd_version = version.or(etcd).unwrap_or_default();
+        let mut etcd_version = version.or(etcd).unwrap_or_default();
         let error = match report {
             Ok(report) => return Self::reported(report, etcd_version),
-            Err(error) => error,
+            Err(error) => error.split(" (os error ").next().unwrap_or_default().to_owned(),
         };
+        if !runs_etcd && !error.ends_with(UNKNOWN_CALL) {
+            // With only that version it would look like an earlier release.
+            etcd_version.clear();
+        }
         let reason = match (answers, is_connected) {
             (true, true) if runs_etcd => "it runs etcd".into(),
             (true, false) => {
-                format!("a server answers at its peer URL, but has no link to this member ({error})")
+                format!("a server answers at its peer URL, but has no link to this member; {error}")
             }
             _ => error,
         };
@@ -97,9 +102,9 @@ pub(super) fn states(
     states
 }
 
-/// The reports are of different moments. So where it can, this compares only indexes of one report.
+/// None without a leader. The reports are of different moments. So where it can, this compares only indexes of one report.
 fn lag(member: &MemberState, all: &[MemberState]) -> Option<u64> {
-    let leader = all.iter().find(|one| one.is_leader).and_then(|leader| leader.report.as_ref());
+    let leader = all.iter().find(|one| one.is_leader)?.report.as_ref();
     let lacking = leader.and_then(|leader| {
         // A new leader knows nothing of a log until its member has answered.
         let progress =
@@ -200,6 +205,10 @@ mod tests {
         assert!(reachable(Some("3.6.0"), true));
         assert!(!reachable(Some("3.6.0"), false), "it may belong to another cluster");
         assert!(!reachable(None, true), "it hangs");
+        let version = |error: &str| {
+            Contact::of_answers(Err(error.into()), Some("3.5.9".into()), None, true).etcd_version
+        };
+        assert_eq!([version(UNKNOWN_CALL), version("timed out")], ["3.5.9", ""]);
     }
 
     #[test]

@@ -172,6 +172,10 @@ fn totals<R: Runtime>(shared: &Shared<R>, metrics: &Metrics) -> Totals {
     }
     for (metric, requests) in histograms(&metrics.server.request_seconds) {
         let has = |value: &str| metric.get_label().iter().any(|label| label.value() == value);
+        // The member's own requests at its start wait for the first election.
+        if has("ClusterMemberAttrSet") || has("ClusterVersionSet") {
+            continue;
+        }
         let kind = if has("Range") || has("ReadonlyTxn") { &mut totals.reads } else { &mut totals.writes };
         *kind += requests.count;
         totals.failures += if has("false") { requests.count } else { 0 };

@@ -9,8 +9,8 @@ use crate::{
 /// From this share of the quota on, the store is nearly full.
 const QUOTA_PERCENT_MAX: u64 = 80;
 
-const MAKE_ROOM: &str = "Find the largest prefixes with kontiki ctl top. Compact the history (kontiki ctl compaction \
-    REVISION), delete keys, or raise --quota-backend-bytes.";
+const MAKE_ROOM: &str = "Find the largest prefixes with kontiki ctl top. Compact the history with kontiki ctl compaction \
+    REVISION, delete keys, or raise --quota-backend-bytes.";
 
 fn percent_used(report: &MemberReport) -> u64 {
     report.used_bytes.saturating_mul(100).checked_div(report.quota_bytes).unwrap_or(0)

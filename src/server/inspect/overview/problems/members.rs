@@ -68,6 +68,14 @@ impl Findings<'_> {
         for member in &cluster.members {
             if !member.reachable {
                 self.unreachable(member);
+            } else if member.etcd_version.is_empty() && member.report.is_none() && !cluster.restricted {
+                let summary = format!(
+                    "Member {} is connected, but does not report its state ({}).",
+                    label(member),
+                    member.reason
+                );
+                let advice = "If this lasts, read its log, and check its disk and its CPU.";
+                self.add(Severity::Warning, "no_report", member.id, summary, advice);
             } else if cluster.leader_id != 0 {
                 self.following(member);
             }
@@ -97,10 +105,12 @@ impl Findings<'_> {
             let severity = if member.is_learner { Severity::Notice } else { severity };
             return self.add(severity, "never_started", member.id, summary, advice);
         }
-        let summary = format!("Member {name} cannot be reached: {}.{effect}", member.reason);
-        let advice = "Start it, or read its log and check the network to its peer URL. If its disk is lost, remove it \
-            and add a new member.";
-        self.add(severity, "unreachable", member.id, summary, advice);
+        let summary = format!("Member {name} cannot be reached ({}).{effect}", member.reason);
+        let mut advice = "Start it, or read its log and check the network to its peer URL.".to_owned();
+        if !self.lacks_quorum() {
+            advice += " If its disk is lost, remove it and add a new member.";
+        }
+        self.add(severity, "unreachable", member.id, summary, &advice);
     }
 
     /// How a reachable member keeps up with the leader.
@@ -116,7 +126,7 @@ impl Findings<'_> {
         let is_close = lag < LAG_ENTRIES_MAX;
         if member.is_learner && member.lag_known && is_close && !member.client_urls.is_empty() {
             let summary = format!("The learner {name} has caught up, and does not vote yet.");
-            let advice = format!("Promote it: kontiki ctl member promote {}", NodeId(member.id));
+            let advice = format!("Promote it with kontiki ctl member promote {}.", NodeId(member.id));
             self.add(Severity::Notice, "learner_ready", member.id, summary, &advice);
         } else if member.is_learner && !is_close {
             let summary = format!("The learner {name} is catching up, and is {lag} entries behind.");
@@ -139,7 +149,9 @@ impl Findings<'_> {
 
     pub(super) fn versions(&mut self) {
         let mut runners: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for member in self.cluster.members.iter().filter(|member| member.reachable) {
+        for member in
+            self.cluster.members.iter().filter(|member| member.reachable && !member.etcd_version.is_empty())
+        {
             let program = match (member.runs_etcd, member.kontiki_version.as_str()) {
                 (true, _) => format!("etcd {}", member.etcd_version),
                 (false, "") => "an earlier release of Kontiki".to_owned(),

@@ -3,8 +3,9 @@
 use super::{Findings, Severity, label};
 use crate::wire::kontikipb::Latency;
 
-/// Fewer durations than this in a minute say too little.
-const COUNT_MIN: u64 = 10;
+/// With fewer durations in a minute, a few outliers would decide the median, or one the 99th percentile.
+const MEDIAN_COUNT_MIN: u64 = 10;
+const P99_COUNT_MIN: u64 = 100;
 
 /// The limits of the median and of the 99th percentile, in seconds. The latter is that of etcd's alert for fsyncs.
 const FSYNC_MAX: (f64, f64) = (0.05, 0.5);
@@ -16,7 +17,7 @@ const LEADER_CHANGES_MIN: u64 = 4;
 /// Says how slow `latency` is, if it is above a limit.
 fn too_slow(latency: Option<&Latency>, (median_max, p99_max): (f64, f64)) -> Option<String> {
     let Latency { count, median_seconds: median, p99_seconds: p99 } = *latency?;
-    (count >= COUNT_MIN && (median > median_max || p99 > p99_max)).then(|| {
+    (count >= MEDIAN_COUNT_MIN && median > median_max || count >= P99_COUNT_MIN && p99 > p99_max).then(|| {
         let (median, p99) = (median * 1000.0, p99 * 1000.0);
         format!("in the last minute, the median was {median:.0} ms and the 99th percentile {p99:.0} ms")
     })

@@ -28,6 +28,7 @@ fn healthy(count: u64) -> Cluster {
         reachable: true,
         lag_known: true,
         kontiki_version: "1.0.0".into(),
+        etcd_version: "3.5.0".into(),
         report: Some(MemberReport {
             leader_id: 1,
             used_bytes: 790,
@@ -127,7 +128,7 @@ fn a_healthy_cluster_has_none_from_its_first_second() {
 
 #[test]
 fn members_that_are_down_count_against_the_quorum() {
-    let last = "m3 cannot be reached: it is down. If one more voter fails, the cluster stops.";
+    let last = "m3 cannot be reached (it is down). If one more voter fails, the cluster stops.";
     check(healthy(3).down(3), &[(Critical, "unreachable", last)]);
     check(healthy(4).down(3), &[(Critical, "unreachable", last)]);
     check(healthy(5).down(3), &[(Warning, "unreachable", "can lose 1 more voter.")]);
@@ -183,12 +184,15 @@ fn members_that_fall_behind_or_are_slow() {
         healthy(3).reporting(2, |r| r.leader_id = 0),
         &[(Warning, "cut_off", "m2 runs, but knows no leader")],
     );
-    let syncs = |median, p99| healthy(3).reporting(2, |r| r.fsync = latency(10, median, p99));
+    let silent = healthy(3).with(2, |m| (m.kontiki_version, m.etcd_version, m.report) = Default::default());
+    check(silent, &[(Warning, "no_report", "m2 is connected")]);
+    let syncs = |median, p99| healthy(3).reporting(2, |r| r.fsync = latency(100, median, p99));
     check(syncs(0.002, 0.7), &[(Warning, "slow_fsync", "2 ms and the 99th percentile 700 ms")]);
+    check(healthy(3).reporting(2, |r| r.fsync = latency(99, 0.002, 0.7)), &[]);
     check(syncs(0.08, 0.1), &[(Warning, "slow_fsync", "m2 syncs slowly")]);
     check(healthy(3).reporting(3, |r| r.leader_changes = 4), &[(Warning, "leader_changes", "4 times")]);
-    let slow = healthy(3).reporting(2, |r| r.requests = latency(50, 0.01, 3.0));
-    let slow = slow.reporting(3, |r| r.requests = latency(50, 0.01, 2.0));
+    let slow = healthy(3).reporting(2, |r| r.requests = latency(500, 0.01, 3.0));
+    let slow = slow.reporting(3, |r| r.requests = latency(500, 0.01, 2.0));
     check(slow.clone(), &[(Warning, "slow_requests", "to member m2")]);
     check(slow.led_by(0), &[(Critical, "no_leader", "")]);
 }
