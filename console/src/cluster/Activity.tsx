@@ -56,6 +56,7 @@ export function Activity({ overview, samples }: { overview: Overview; samples: S
           times={times}
           lines={lines.requests}
           format={formatNumber}
+          least={1}
         />
         <Chart
           title="Latency"
@@ -64,6 +65,7 @@ export function Activity({ overview, samples }: { overview: Overview; samples: S
           times={times}
           lines={lines.latency}
           format={formatDuration}
+          least={0.0002}
         />
         <Chart
           title="Fsync"
@@ -72,6 +74,7 @@ export function Activity({ overview, samples }: { overview: Overview; samples: S
           times={times}
           lines={lines.fsync}
           format={formatDuration}
+          least={0.0002}
         />
       </div>
     </Card>

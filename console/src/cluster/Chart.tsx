@@ -15,6 +15,8 @@ interface Props {
   times: number[];
   lines: Line[];
   format: (value: number) => string;
+  /** The axis reaches at least this far, so that noise stays flat. */
+  least: number;
 }
 
 const HEIGHT = 170;
@@ -26,7 +28,11 @@ function lonePoints(plot: uPlot, series: number): number[] {
   return [...values.keys()].filter((index) => has(index) && !has(index - 1) && !has(index + 1));
 }
 
-function options(box: HTMLElement, { lines, format }: Props, point: (index?: number) => void): uPlot.Options {
+function options(
+  box: HTMLElement,
+  { lines, format, least }: Props,
+  point: (index?: number) => void,
+): uPlot.Options {
   const axis: uPlot.Axis = {
     stroke: cssColor("--muted"),
     font: `11px ${getComputedStyle(box).fontFamily}`,
@@ -42,10 +48,10 @@ function options(box: HTMLElement, { lines, format }: Props, point: (index?: num
   return {
     width: box.clientWidth,
     height: HEIGHT,
-    padding: [8, 14, 0, 0],
+    padding: [8, 18, 0, 0],
     legend: { show: false },
     cursor: { y: false, drag: { x: false, y: false }, points: { size: 6 } },
-    scales: { y: { range: (_plot, _min, max) => (max > 0 ? uPlot.rangeNum(0, max, 0.1, true) : [0, 1]) } },
+    scales: { y: { range: (_plot, _min, max) => uPlot.rangeNum(0, Math.max(max, least), 0.1, true) } },
     axes: [
       {
         ...axis,
@@ -98,10 +104,10 @@ export function Chart(props: Props) {
         {isEmpty && <p class="muted">{empty}</p>}
       </div>
       <ul class="chart-legend">
-        {lines.map(({ label, color, values: { [index]: value } }) => (
+        {lines.map(({ label, color, absent = "–", values: { [index]: value } }) => (
           <li key={color + label}>
             <span class="swatch" style={{ background: `var(${color})` }} />
-            <Name value={label} /> <strong>{typeof value === "number" ? format(value) : "–"}</strong>
+            <Name value={label} /> <strong>{typeof value === "number" ? format(value) : absent}</strong>
           </li>
         ))}
       </ul>

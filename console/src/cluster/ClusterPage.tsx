@@ -50,14 +50,9 @@ function Advice({ text }: { text: string }) {
 
 function ProblemNotice({ problem, linked }: { problem: Problem; linked: boolean }) {
   const page = linked && PAGE_FOR[problem.kind];
-  const link = page && (
-    <a class="button small" href={href(page.toLowerCase())}>
-      {page}
-    </a>
-  );
   return (
-    <Notice tone={TONES[problem.severity ?? "NOTICE"]} title={escapeText(problem.summary)} actions={link}>
-      <Advice text={problem.advice} />
+    <Notice tone={TONES[problem.severity ?? "NOTICE"]} title={escapeText(problem.summary)}>
+      <Advice text={problem.advice} /> {page && <a href={href(page.toLowerCase())}>Open the {page} page.</a>}
     </Notice>
   );
 }
@@ -95,7 +90,7 @@ function summaryOf({ header, members = [], restricted }: Overview): string {
     plural(keys, "key"),
     `revision ${formatCount(header?.revision)}`,
   ];
-  return [...parts, ...(restricted ? [] : [`id ${formatId(header?.cluster_id)}`])].join(" · ");
+  return [...parts, ...(restricted ? [] : [`id\u00a0${formatId(header?.cluster_id)}`])].join(" · ");
 }
 
 export function ClusterPage() {

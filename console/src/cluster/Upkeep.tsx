@@ -34,11 +34,13 @@ export function Backup({ overview: { backup, unix_seconds: now } }: { overview: 
     { label: "Lacks", value: lacks },
     { label: "Restores revision", value: backup.revision ? formatCount(backup.revision) : "none yet" },
     { label: "Last full snapshot", value: <Ago time={backup.snapshot_at} now={now} never="none yet" /> },
-    { label: "Failures in 5 minutes", value: formatCount(backup.failures) },
+    { label: "Recent failures", value: formatCount(backup.failures), note: "in five minutes" },
   ];
   return (
     <Card title="Continuous backup" actions={<Badge tone={tone}>{state}</Badge>}>
-      <Facts items={items} />
+      <div class="two-columns">
+        <Facts items={items} />
+      </div>
     </Card>
   );
 }

@@ -32,7 +32,7 @@ function State({ member }: { member: MemberState }) {
   const role = is_learner ? "Learner" : peer_urls || report ? "Follower" : "Connected";
   const lost = report && !report.leader_id;
   return (
-    <div class="row badges">
+    <div class="row badges" title={member.reason && escapeText(member.reason)}>
       {reachable && is_leader && <Badge tone="info">Leader</Badge>}
       {!is_leader && (is_learner || (reachable && !lost)) && <Badge>{role}</Badge>}
       {lost && <Badge tone="warning">No leader</Badge>}

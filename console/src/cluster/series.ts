@@ -44,6 +44,8 @@ export interface Line {
   color: string;
   /** One for each time; null where there is none. */
   values: (number | null)[];
+  /** What the legend shows for null. */
+  absent?: string;
 }
 
 const sum = (values: number[]) => values.reduce((total, value) => total + value);
@@ -69,7 +71,12 @@ export function linesOf(samples: Samples, members: readonly MemberState[], times
   const requests: Line[] = [
     { label: "Reads", color: "--chart-1", values: values(members, (one) => one.reads ?? 0, sum) },
     { label: "Writes", color: "--chart-2", values: values(members, (one) => one.writes ?? 0, sum) },
-    { label: "Failed", color: "--danger", values: values(members, (one) => one.failures || undefined, sum) },
+    {
+      label: "Failed",
+      color: "--danger",
+      absent: "0",
+      values: values(members, (one) => one.failures || undefined, sum),
+    },
   ];
   const ofMember = (member: MemberState, index: number): Line => ({
     label: labelOf(member),

@@ -58,8 +58,8 @@ function EffectNotice({ effect }: { effect: Effect }) {
 }
 
 const ROLES = [
-  { value: "learner", label: "Learner: catches up first, and is then promoted" },
-  { value: "voter", label: "Voter: counts for the quorum at once" },
+  { value: "learner", label: "Learner" },
+  { value: "voter", label: "Voter" },
 ];
 
 export function AddDialog({
@@ -99,7 +99,15 @@ export function AddDialog({
         hint="Where the other members will reach it. Separate several with commas."
         error={error}
       />
-      <SelectField label="Role" value={role} options={ROLES} onChange={setRole} />
+      <SelectField
+        label="Role"
+        value={role}
+        options={ROLES}
+        onChange={setRole}
+        hint={
+          isLearner ? "It catches up first, and you promote it then." : "It counts for the quorum at once."
+        }
+      />
       <EffectNotice effect={effect} />
     </ConfirmDialog>
   );

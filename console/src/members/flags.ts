@@ -26,8 +26,9 @@ export function nameError(name: string, member: Listed, members: readonly Listed
   return taken ? "A member has this name already." : undefined;
 }
 
+/** Without backslashes, which are doubled when the text is shown. */
 function shellWord(word: string): string {
-  return /^[\w.,:/=@%+-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
+  return /^[\w.,:/=@%+-]+$/.test(word) ? word : `'${word.replaceAll("'", `'"'"'`)}'`;
 }
 
 /** A member listens at an address, and not at a host name. */

@@ -50,7 +50,7 @@ test("the flags of a new member are safe for a shell", () => {
     "--name=m3",
     "'--listen-peer-urls=https://0.0.0.0:2380,https://[::1]:2380'",
     "'--initial-advertise-peer-urls=https://new.example:2380,https://[::1]:2380'",
-    "'--initial-cluster=m1=http://10.0.0.1:2380,a=http://it'\\''s:2380,m3=https://new.example:2380,m3=https://[::1]:2380'",
+    `'--initial-cluster=m1=http://10.0.0.1:2380,a=http://it'"'"'s:2380,m3=https://new.example:2380,m3=https://[::1]:2380'`,
     "--initial-cluster-state=existing",
   ]);
 });
