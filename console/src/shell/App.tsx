@@ -32,7 +32,7 @@ function Content({ entry }: { entry: PageEntry | undefined }) {
 
   if (anonymous && !entry?.open) return <SignInPage />;
   if (page === "sign-in") return null;
-  if (!entry?.view) {
+  if (!entry) {
     return (
       <Empty icon="search" title="There is no such page">
         Check the address, or go to the <a href={href("cluster")}>Cluster page</a>.

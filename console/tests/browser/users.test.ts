@@ -12,7 +12,7 @@ async function confirm(page: Page, action: string, effect: string, fields: Recor
     await dialog.getByLabel(label, { exact: true }).fill(value);
   await expect(dialog).toContainText(effect);
   await dialog.getByRole("button", { name: action }).click();
-  await expect(dialog).toBeHidden();
+  await expect(dialog).toHaveCount(0);
 }
 
 test("users and roles are managed, and their names stay text", async ({ page, start }) => {
