@@ -161,7 +161,7 @@ where
             (KV, "Range") if !zipped => directly(api, request, |api, request| api.range(request)),
             (KV, "Put") if !zipped => directly(api, request, |api, request| api.put(request)),
             (KV, "Txn") if !zipped => directly(api, request, |api, request| api.txn(request)),
-            _ if let Some(own) = self.own.as_ref().filter(|_| service.starts_with("kontikipb.")) => {
+            _ if let Some(own) = self.own.as_ref().filter(|_| service.starts_with(OWN)) => {
                 let mut request = request.map(Body::new);
                 request.extensions_mut().insert(connection.clone());
                 Arc::clone(own).serve(service, request).unwrap_or_else(|| unknown(service))
@@ -172,14 +172,16 @@ where
             Some(traced) => Box::pin(traced.run(inner)),
             None => inner,
         };
-        // Others wait for an event, or go on for as long as the client likes.
-        let one_answer = intake == Intake::InTurn;
+        // Others wait for an event, or go on for as long as the client likes. Kontiki's own services wait for members that
+        // hang, and would push the requests that an operator looks for out of the list.
+        let one_answer = intake == Intake::InTurn && !service.starts_with(OWN);
         let expected = if one_answer { member.limits().slow_request } else { Duration::MAX };
         Answer { inner, taken, tab, uri, message_bytes_max, started: Instant::now(), expected }
     }
 }
 
 const KV: &str = "etcdserverpb.KV";
+const OWN: &str = "kontikipb.";
 
 pub(crate) type Answering = BoxFuture<http::Response<Body>, Infallible>;
 

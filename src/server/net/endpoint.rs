@@ -124,7 +124,8 @@ impl Security {
         let host = if is_host { &*address } else { "localhost" };
         let protocol = if scheme.is_tls() { "https" } else { "http" };
         let origin = format!("{protocol}://{host}").parse::<Uri>();
-        let mut target = Endpoint::from_shared(format!("http://{host}"))?;
+        let mut target = Endpoint::from_shared(format!("http://{host}"))?
+            .user_agent(concat!("kontiki/", env!("CARGO_PKG_VERSION")))?;
         if let Ok(origin) = origin {
             target = target.origin(origin);
         }

@@ -106,6 +106,7 @@ async fn any_member_tells_the_load_and_the_slow_requests_of_all() {
         if is_told { Ok(load) } else { Err(load.to_string()) }
     })
     .await;
+    assert!(list(&load["slow"]).iter().all(|slow| slow["method"] != "Load"), "{load}");
     let mut absent: Vec<&str> =
         list(&load["absent"]).iter().filter_map(|member| member["name"].as_str()).collect();
     absent.sort_unstable();
