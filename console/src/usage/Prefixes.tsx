@@ -7,7 +7,7 @@ import { href, hrefWith, useRoute } from "../lib/route";
 import { Bytes, Card, type Column, Empty, Icon, Loaded, Table, Tabs } from "../ui";
 import { type Load, type Prefixed, type Sizes, useUsage } from "./api";
 import { LOAD_MEASURES, type Measure, SIZE, SIZE_MEASURES } from "./measures";
-import { ancestors, buildTree, type Node, nodeKey, sharedPrefix, shortName } from "./tree";
+import { ancestors, buildTree, type Node, nodeKey, sharedPrefix, shortName, withRest } from "./tree";
 import { colour, REST, Treemap } from "./Treemap";
 
 /** Sizes of a longer prefix are counted anew, in more detail; the load has no more. */
@@ -82,7 +82,7 @@ function Breakdown<T extends Prefixed>({
       </Empty>
     );
   }
-  if (root.children.length === 0) root.children = [{ ...root, entry: undefined, children: [] }];
+  if (root.children.length === 0) root.children = withRest(root, []);
   const shared = sharedPrefix(root);
   return (
     <>

@@ -2,14 +2,16 @@
 import { hierarchy, type HierarchyRectangularNode, treemap } from "d3-hierarchy";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { compareBytes, escapeBytes } from "../lib/bytes";
-import { type Node, nodeKey, shortName } from "./tree";
+import { ancestors, listedShare, type Node, nodeKey, withRest } from "./tree";
 
-export const REST = "Smaller prefixes and keys";
+export const REST = "All smaller ones";
 
 const HEIGHT = 400;
 const GAP = 3;
 /** A rectangle's label, above its parts. */
 const LABEL_HEIGHT = 26;
+/** Smaller rectangles, in square pixels, count as the rest. */
+const AREA_MIN = 700;
 /** Smaller rectangles show no parts. */
 const NESTED_MIN = { width: 140, height: 90 };
 /** Smaller ones have no label. */
@@ -29,7 +31,10 @@ interface Props<T> {
 type Box<T> = HierarchyRectangularNode<Node<T>>;
 
 function layOut<T>(parent: Node<T>, width: number, height: number): Box<T>[] {
-  const level = hierarchy(parent, (node) => (node === parent ? node.children : undefined));
+  const largest = parent.children.filter(
+    ({ entry, value }) => entry && (value / parent.value) * width * height >= AREA_MIN,
+  );
+  const level = hierarchy(parent, (node) => (node === parent ? withRest(node, largest) : undefined));
   level.sum((node) => (node === parent ? 0 : node.value));
   const boxes = treemap<Node<T>>().size([width, height]).paddingInner(GAP).round(true)(level).children ?? [];
   return boxes.filter((box) => box.x1 - box.x0 >= 2 && box.y1 - box.y0 >= 2);
@@ -52,7 +57,7 @@ function Tile<T>({
   const { data: node, x0, y0 } = box;
   const [width, height] = [box.x1 - x0, box.y1 - y0];
   const fits = (least: typeof NESTED_MIN) => width >= least.width && height >= least.height;
-  const nested = !inner && node.children.length > 0 && fits(NESTED_MIN);
+  const nested = !inner && listedShare(node) > 0.1 && fits(NESTED_MIN);
   const description = `${node.entry ? escapeBytes(node.prefix) : REST}: ${props.format(node.value)}`;
   const hatched = !nested && node.entry ? (props.hatched?.(node.entry) ?? 0) : 0;
   const place = { left: `${x0}px`, top: `${y0}px`, width: `${width}px`, height: `${height}px` };
@@ -70,7 +75,11 @@ function Tile<T>({
       >
         {fits(LABELLED_MIN) && (
           <>
-            <bdi>{node.entry ? shortName(node, parent) : "others"}</bdi>
+            <bdi>
+              {node.entry
+                ? escapeBytes(node.prefix.subarray(ancestors(node.prefix).at(-2)?.length ?? 0))
+                : "others"}
+            </bdi>
             {fits(FIGURE_MIN) && <span>{props.format(node.value)}</span>}
           </>
         )}

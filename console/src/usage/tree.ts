@@ -14,10 +14,11 @@ export interface Node<T> {
 
 /** Sums of rates are not exact. */
 const EPSILON = 1e-9;
+const DOMINANT = 0.85;
 
 /**
- * The tree of the entries that begin with `prefix`; they are sorted by prefix. A prefix that has only one part is
- * replaced by that, so that each level has something to choose.
+ * The tree of the entries that begin with `prefix`; they are sorted by prefix. A prefix that has only one part, or
+ * nearly all that its parent has, is replaced by its parts, so that each level has something to choose.
  */
 export function buildTree<T extends Prefixed>(
   entries: readonly T[],
@@ -39,19 +40,32 @@ export function buildTree<T extends Prefixed>(
     }
   }
   complete(root);
-  const [only] = root.children;
-  return root.children.length === 1 && only?.children.length ? { ...root, children: only.children } : root;
+  return root;
+}
+
+/** The share of a node that its listed parts have. */
+export function listedShare<T>({ children, value }: Node<T>): number {
+  return sum(children.filter(({ entry }) => entry)) / value;
+}
+
+function sum<T>(nodes: readonly Node<T>[]): number {
+  return nodes.reduce((total, { value }) => total + value, 0);
+}
+
+/** `parts` and the rest of the node. */
+export function withRest<T>({ prefix, value }: Node<T>, parts: readonly Node<T>[]): Node<T>[] {
+  const rest = { prefix, isKey: false, value: value - sum(parts), children: [] };
+  return rest.value > value * EPSILON ? [...parts, rest] : [...parts];
 }
 
 function complete<T>(node: Node<T>): void {
   node.children.forEach(complete);
-  node.children = node.children.map((child) => (child.children.length === 1 && child.children[0]) || child);
-  node.children.sort((a, b) => b.value - a.value);
-  const listed = node.children.reduce((sum, child) => sum + child.value, 0);
-  node.value = Math.max(node.value, listed);
-  if (listed > 0 && node.value - listed > node.value * EPSILON) {
-    node.children.push({ prefix: node.prefix, isKey: false, value: node.value - listed, children: [] });
-  }
+  node.value = Math.max(node.value, sum(node.children));
+  const isOpened = (child: Node<T>) =>
+    child.children.length === 1 || (child.value >= DOMINANT * node.value && listedShare(child) > 0.5);
+  const parts = node.children.flatMap((child) => (isOpened(child) ? child.children : [child]));
+  const listed = parts.filter(({ entry }) => entry).sort((a, b) => b.value - a.value);
+  node.children = listed.length > 0 ? withRest(node, listed) : [];
 }
 
 /** Tells a node from its siblings. */

@@ -31,6 +31,12 @@ test("a level has the largest parts first, then the rest, and no prefix with one
   expect(outline(STORE)).toEqual(["b/ 60", ["k2 25", "k 20", "rest 15"], "a/x/ 30", "rest 10"]);
 });
 
+test("a prefix with nearly everything gives way to its parts", () => {
+  const store = { "": 100, "/": 99, "/c/": 4, "/r/": 95, "/r/a/": 50, "/r/b/": 40 };
+  expect(outline(store)).toEqual(["/r/a/ 50", "/r/b/ 40", "/c/ 4", "rest 6"]);
+  expect(outline({ "": 100, "e/": 95, "e/k!": 1 })).toEqual(["e/ 95", ["k 1", "rest 94"], "rest 5"]);
+});
+
 test("a tree can begin at any prefix", () => {
   expect(outline(STORE, "/r/b/")).toEqual(["k2 25", "k 20", "rest 15"]);
   expect(outline(STORE, "/r/b/k")).toEqual(["k2 25", "k 20"]);
