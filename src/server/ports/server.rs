@@ -106,9 +106,7 @@ impl Server {
         let listeners = JoinSet::new();
         let mut server = Self { running, listeners, stop, clients: None, spans: spans.clone() };
         let handle = server.running.handle.clone();
-        handle.watch_storage()?;
-        handle.keep_snap_db(extensions.snap_db_interval)?;
-        start_metrics(&handle, config);
+        start_upkeep(&handle, config, &extensions)?;
         startup_log::addresses(&handle, config, &extensions);
 
         let grpc = Grpc::with_spans(handle.clone(), spans);
@@ -299,13 +297,17 @@ fn peer_routes(handle: &Handle<Production>, hooks: Option<&dyn Hooks>) -> Result
     Ok(routes.merge(hooks.map_or(Ok(Router::new()), |hooks| hooks.started(handle))?))
 }
 
-fn start_metrics(handle: &Handle<Production>, config: &Config) {
+/// Starts what looks after the member's files, and feeds its metrics.
+fn start_upkeep(handle: &Handle<Production>, config: &Config, extensions: &Extensions) -> Result<(), Fault> {
+    handle.watch_storage()?;
+    handle.keep_snap_db(extensions.snap_db_interval)?;
     handle.feed_metrics();
     handle.feed_integrity_metrics();
     handle.feed_backup_metrics();
     for (name, stage, on) in config.gates.all() {
         handle.metrics().server.feature_enabled.with_label_values(&[name, stage]).set(on.into());
     }
+    Ok(())
 }
 
 /// Finds and checks the initial members before anything is written. Once there is a WAL, the flags about them are
