@@ -185,7 +185,8 @@ pub(crate) fn quote_list(items: &[impl ToString]) -> String {
     format!("[{}]", quoted.join(" "))
 }
 
-fn quote_char(c: char, out: &mut String) {
+/// Writes one character of such a string.
+pub(crate) fn quote_char(c: char, out: &mut String) {
     let _ = match c {
         '"' => out.write_str("\\\""),
         '\\' => out.write_str("\\\\"),
@@ -204,7 +205,7 @@ fn quote_char(c: char, out: &mut String) {
 }
 
 /// Go's `unicode.IsPrint`: letters, marks, numbers, punctuation, symbols and the ASCII space.
-fn printable(c: char) -> bool {
+pub(crate) fn printable(c: char) -> bool {
     if c.is_ascii() {
         return (' '..='~').contains(&c);
     }

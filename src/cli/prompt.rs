@@ -79,10 +79,10 @@ fn line(input: &mut impl Read, edited: bool) -> std::io::Result<Option<String>> 
 
 /// While this value lives, the terminal shows no input and passes on every key. That includes Ctrl-C: if its signal
 /// killed the process, the terminal would stay in this state.
-struct Quiet(termios::Termios);
+pub struct Quiet(termios::Termios);
 
 impl Quiet {
-    fn begin() -> Option<Self> {
+    pub fn begin() -> Option<Self> {
         let before = termios::tcgetattr(std::io::stdin()).ok()?;
         let mut quiet = before.clone();
         quiet.local_modes -= LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG;

@@ -16,7 +16,7 @@ pub const VERSION: &str = "3.5.1";
 pub const API_VERSION: &str = "3.5";
 
 /// Commands that etcd lacks. They never make an abbreviation of another one ambiguous.
-const ADDED: [&str; 2] = ["copy-v2", "undo"];
+const ADDED: [&str; 3] = ["copy-v2", "top", "undo"];
 
 /// A command or a group of commands. `A` names what commands do.
 #[derive(Debug)]
@@ -169,8 +169,11 @@ impl<A> Program<A> {
         let mut text = format!("unknown command {} for \"{program}\"", go::quote(word.as_bytes()));
         let lower = word.to_lowercase();
         let children = self.root.children.iter().map(|command| command.name);
-        let close: Vec<_> =
-            children.filter(|name| distance(name, &lower) <= 2 || name.starts_with(&lower)).collect();
+        // Two edits lead from many a word to a short name, where etcdctl suggests nothing.
+        let edits = |name: &str| if ADDED.contains(&name) { 2.min(name.len() / 2) } else { 2 };
+        let close: Vec<_> = children
+            .filter(|name| distance(name, &lower) <= edits(name) || name.starts_with(&lower))
+            .collect();
         if !close.is_empty() {
             text.push_str("\n\nDid you mean this?\n");
             for name in close {

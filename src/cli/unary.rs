@@ -6,7 +6,9 @@ use bytes::Bytes;
 use prost::Message;
 use tonic::{Request, Status, client::Grpc, codegen::http::uri::PathAndQuery, transport::Channel};
 
-use crate::wire::{codec::Raw, etcdserverpb as pb, v3electionpb as election, v3lockpb as locks};
+use crate::wire::{
+    codec::Raw, etcdserverpb as pb, kontikipb as own, v3electionpb as election, v3lockpb as locks,
+};
 
 /// A request of a method with one answer.
 pub trait Unary: Message {
@@ -72,6 +74,17 @@ unary! {
         RoleDelete pb::AuthRoleDeleteRequest => pb::AuthRoleDeleteResponse,
         RoleGrantPermission pb::AuthRoleGrantPermissionRequest => pb::AuthRoleGrantPermissionResponse,
         RoleRevokePermission pb::AuthRoleRevokePermissionRequest => pb::AuthRoleRevokePermissionResponse,
+    }
+    "kontikipb.Browse" {
+        WhoAmI own::WhoAmIRequest => own::WhoAmIResponse,
+    }
+    "kontikipb.Overview" {
+        Get own::OverviewRequest => own::OverviewResponse,
+    }
+    "kontikipb.Usage" {
+        Sizes own::SizesRequest => own::SizesResponse,
+        Load own::LoadRequest => own::LoadResponse,
+        Watches own::WatchesRequest => own::WatchesResponse,
     }
     "v3lockpb.Lock" {
         Lock locks::LockRequest => locks::LockResponse,

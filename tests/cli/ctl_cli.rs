@@ -45,7 +45,7 @@ async fn scripts_of_etcdctl_complete_words() {
 
 #[tokio::test]
 async fn added_commands_leave_etcds_abbreviations_alone() {
-    for (short, whole) in [("u", "user"), ("un", "undo")] {
+    for (short, whole) in [("u", "user"), ("un", "undo"), ("t", "txn"), ("to", "top")] {
         assert_eq!(run(&[short, "--help"]).await, run(&[whole, "--help"]).await);
     }
 }

@@ -11,7 +11,7 @@ use support::{
     wait::eventually,
 };
 
-async fn run_all(ctl: &Program, lines: &[&str]) {
+pub async fn run_all(ctl: &Program, lines: &[&str]) {
     for line in lines {
         ctl.clone().line(line).succeed().await;
     }
@@ -26,7 +26,7 @@ async fn succeed(server: &Server, line: &str) -> String {
 }
 
 #[track_caller]
-fn assert_fails(output: &Output, code: i32, text: &str) {
+pub fn assert_fails(output: &Output, code: i32, text: &str) {
     assert!(output.code == Some(code) && output.err.contains(text), "{text}: {output:?}");
 }
 

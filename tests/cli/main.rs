@@ -7,6 +7,7 @@
 mod ctl2;
 mod ctl_cli;
 mod ctl_lock;
+mod ctl_top;
 mod ctl_undo;
 mod guides;
 mod links;

@@ -208,6 +208,11 @@ impl Client {
         self.pool.pick().await
     }
 
+    /// Why no endpoint is connected; None if one is, or if no attempt has failed yet.
+    pub fn connection_error(&self) -> Option<String> {
+        Some(self.pool.last_error()).filter(|why| !why.is_empty() && self.pick().now_or_never().is_none())
+    }
+
     /// Marks a picked channel as broken, so that it is opened again before its next use.
     pub fn broken(&self, picked: &Picked) {
         lock(&self.login).doubtful = true;

@@ -31,6 +31,7 @@ mod mirror;
 mod progress;
 mod role;
 mod snapshot;
+mod top;
 mod tree;
 mod txn;
 mod undo;
@@ -110,6 +111,7 @@ fn act(action: Action, context: Context) -> Pin<Box<dyn Future<Output = Outcome>
         Action::Put => Box::pin(kv::put(context)),
         Action::Del => Box::pin(kv::del(context)),
         Action::Undo => Box::pin(undo::undo(context)),
+        Action::Top => Box::pin(top::top(context)),
         Action::Txn => Box::pin(txn::txn(context)),
         Action::Compaction => Box::pin(kv::compaction(context)),
         Action::Watch => Box::pin(watch::watch(context)),

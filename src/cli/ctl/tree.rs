@@ -1,6 +1,7 @@
 //! The table of commands, the search for the command of a line, and the usage texts.
 
 mod copies;
+mod top;
 pub mod undo;
 mod users;
 
@@ -21,6 +22,7 @@ pub enum Action {
     Put,
     Del,
     Undo,
+    Top,
     Txn,
     Compaction,
     Watch,
@@ -383,6 +385,7 @@ const COMMANDS: &[Command] = &[
         Action::MakeMirror,
     ),
     copies::COPY_V2,
+    top::TOP,
     group("check", "Runs performance checks against a cluster", &[], CHECKS),
     group("member", "Manages cluster membership", &[], MEMBERS),
     group("snapshot", "Manages snapshots", &[], SNAPSHOT),

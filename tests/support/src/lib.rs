@@ -26,4 +26,6 @@ pub mod s3;
 #[cfg(not(any(madsim, fuzzing)))]
 pub mod server;
 #[cfg(not(any(madsim, fuzzing)))]
+pub mod terminal;
+#[cfg(not(any(madsim, fuzzing)))]
 pub mod wait;

@@ -1,0 +1,162 @@
+//! A sample for programs. `docs/guides/top.md` lists the fields, and they are stable.
+
+use std::fmt::Write as _;
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use serde_json::{Value, json};
+
+use super::{source::Sample, tables, text};
+use crate::{go, wire::kontikipb as pb};
+
+/// One object in a line.
+pub fn print(sample: &Sample) -> String {
+    let Sample { overview, load, watches, .. } = sample;
+    let sizes = sample.sizes.as_ref().ok();
+    let value = json!({
+        "endpoint": sample.endpoint,
+        "unix_seconds": overview.unix_seconds,
+        "revision": load.header.as_ref().map_or(0, |header| header.revision),
+        "problems": list(&overview.problems, problem),
+        "members": list(&overview.members, member),
+        "absent": list(&sample.absent(), |absent| {
+            json!({ "member_id": id(absent.member_id), "name": absent.name, "reason": absent.reason })
+        }),
+        "sizes": sizes.map(|sizes| {
+            json!({ "age_seconds": sizes.age_seconds, "prefixes": list(&sizes.prefixes, size) })
+        }),
+        "load": {
+            "seconds": load.seconds,
+            "total": rates(load.total),
+            "prefixes": list(&load.prefixes, |load| {
+                merged([key("prefix", &load.prefix), json!({ "is_key": load.is_key }), rates(load.rates)])
+            }),
+            "users": list(&load.users, |load| {
+                merged([json!({ "user": load.caller.as_ref().map(|caller| &caller.user) }), rates(load.rates)])
+            }),
+            "clients": list(&load.clients, |load| merged([caller(load.caller.as_ref()), rates(load.rates)])),
+        },
+        "slow": { "threshold_seconds": load.slow_seconds, "requests": list(&load.slow, slow) },
+        "watches": { "count": watches.count, "lagging": watches.lagging, "list": list(&watches.watches, watch) },
+    });
+    // JSON allows some control characters in its strings, and a terminal acts on them.
+    let mut out = String::new();
+    for letter in value.to_string().chars() {
+        if go::printable(letter) {
+            out.push(letter);
+            continue;
+        }
+        for unit in letter.encode_utf16(&mut [0; 2]) {
+            let _ = write!(out, "\\u{unit:04x}");
+        }
+    }
+    out + "\n"
+}
+
+fn list<T>(items: &[T], each: impl Fn(&T) -> Value) -> Value {
+    items.iter().map(each).collect()
+}
+
+/// One object with the fields of all.
+fn merged<const N: usize>(objects: [Value; N]) -> Value {
+    let fields = objects.into_iter().filter_map(|object| match object {
+        Value::Object(fields) => Some(fields),
+        _ => None,
+    });
+    Value::Object(fields.flatten().collect())
+}
+
+/// As `member remove` takes it. Many readers of JSON would round a number.
+fn id(id: u64) -> Option<String> {
+    (id != 0).then(|| format!("{id:x}"))
+}
+
+fn key(name: &str, key: &[u8]) -> Value {
+    json!({ name: text::whole_key(key), format!("{name}_base64"): BASE64_STANDARD.encode(key) })
+}
+
+fn caller(caller: Option<&pb::Caller>) -> Value {
+    json!({
+        "user": caller.map(|caller| &caller.user),
+        "host": caller.map(|caller| &caller.host),
+        "agent": caller.map(|caller| &caller.agent),
+    })
+}
+
+fn problem(problem: &pb::Problem) -> Value {
+    json!({
+        "severity": problem.severity().as_str_name().to_lowercase(),
+        "kind": problem.kind,
+        "summary": problem.summary,
+        "advice": problem.advice,
+        "member_id": id(problem.member_id),
+    })
+}
+
+fn member(member: &pb::MemberState) -> Value {
+    let report = member.report.as_ref();
+    json!({
+        "member_id": id(member.id),
+        "name": member.name,
+        "is_leader": member.is_leader,
+        "is_learner": member.is_learner,
+        "reachable": member.reachable,
+        "lag_entries": member.lag_known.then_some(member.lag_entries),
+        "kontiki_version": member.kontiki_version,
+        "etcd_version": member.etcd_version,
+        "alarms": member.alarms,
+        "used_bytes": report.map(|report| report.used_bytes),
+        "quota_bytes": report.map(|report| report.quota_bytes),
+    })
+}
+
+fn size(size: &pb::PrefixSize) -> Value {
+    let figures = json!({
+        "is_key": size.is_key,
+        "keys": size.keys,
+        "bytes": size.bytes,
+        "history_revisions": size.history_revisions,
+        "history_bytes": size.history_bytes,
+    });
+    merged([key("prefix", &size.prefix), figures])
+}
+
+fn rates(rates: Option<pb::Rates>) -> Value {
+    let rates = rates.unwrap_or_default();
+    json!({
+        "requests": tables::requests(&rates),
+        "reads": rates.reads,
+        "writes": rates.writes,
+        "errors": rates.errors,
+        "received_bytes": rates.received_bytes,
+        "sent_bytes": rates.sent_bytes,
+    })
+}
+
+fn slow(request: &pb::SlowRequest) -> Value {
+    let figures = json!({
+        "member_id": id(request.member_id),
+        "unix_millis": request.unix_millis,
+        "method": request.method,
+        "summary": request.summary,
+        "code": request.code,
+        "seconds": request.seconds,
+        "stages": list(&request.stages, |time| json!({ "stage": time.stage, "seconds": time.seconds })),
+    });
+    merged([caller(request.caller.as_ref()), figures])
+}
+
+fn watch(watch: &pb::WatchInfo) -> Value {
+    let figures = json!({
+        "member_id": id(watch.member_id),
+        "lag_revisions": watch.lag_revisions,
+        "lag_seconds": watch.lag_seconds,
+        "pending_bytes": watch.pending_bytes,
+        "age_seconds": watch.age_seconds,
+    });
+    merged([
+        key("key", &watch.key),
+        key("range_end", &watch.range_end),
+        caller(watch.caller.as_ref()),
+        figures,
+    ])
+}

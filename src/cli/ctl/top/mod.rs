@@ -1,0 +1,71 @@
+//! `top`: what fills the store, who sends the load, and why requests are slow.
+//!
+//! ```text
+//!                       ┌─▶ json
+//!  source ──▶ Sample ───┤
+//!                       └─▶ tables ──▶ screen ──▶ lines ──▶ plain text, or the terminal
+//! ```
+//!
+//! Only `source`, `live` and `terminal` do I/O. Whatever a server sends is escaped when it becomes a [`text::Line`].
+
+mod json;
+mod live;
+mod screen;
+mod source;
+mod table;
+mod tables;
+mod terminal;
+#[cfg(test)]
+mod tests;
+mod text;
+
+use std::time::Duration;
+
+use self::source::Source;
+use super::{Context, globals};
+use crate::{
+    cli::{
+        emit,
+        fail::{Exit, Failure, Outcome},
+        output::{Format, Unsupported},
+        words,
+    },
+    go,
+};
+
+/// Each update makes a member ask all others.
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+
+pub async fn top(mut context: Context) -> Outcome {
+    let flags = &context.flags;
+    let prefix = match &flags.args[..] {
+        [] => Default::default(),
+        [prefix] => words::bytes(prefix),
+        _ => return Err(Failure::args("top takes at most one argument, a prefix")),
+    };
+    let interval = flags.duration("interval");
+    if interval < INTERVAL_MIN {
+        let least = go::format_duration(INTERVAL_MIN);
+        return Err(Failure::args(format!("--interval must be at least {least}")));
+    }
+    let limit = match usize::try_from(flags.int("limit")) {
+        Ok(0) => usize::MAX,
+        Ok(limit) => limit,
+        Err(_) => return Err(Failure::args("--limit must not be negative")),
+    };
+    let (settings, printer) = globals::settle(&mut context.flags, &[]).await?;
+    let (flags, format) = (&context.flags, printer.format());
+    if !matches!(format, Format::Simple | Format::Table | Format::Json) {
+        return Err(Failure::new(Exit::BadFeature, Unsupported::format(flags.text("write-out")).0));
+    }
+    let mut source = Source::open(&settings, prefix);
+    let sample = source.sample().await?;
+    if format != Format::Json && !flags.on("once") && terminal::is_interactive() {
+        return live::show(source, sample, interval, flags.on("hex")).await;
+    }
+    emit(match format {
+        Format::Json => json::print(&sample).into(),
+        _ => screen::plain(&sample, limit, terminal::width(), flags.on("hex")).into(),
+    })?;
+    sample.sizes.map(drop).map_err(|why| Failure::new(Exit::Error, text::escape(&why)))
+}

@@ -1,0 +1,328 @@
+//! What the terminal shows of a sample, and how keys change that.
+
+use console::{Key, measure_text_width};
+
+use super::{
+    source::Sample,
+    table::{Layout, Table},
+    tables,
+    text::{self, Line, Tone},
+};
+use crate::wire::kontikipb::{Problem, problem::Severity};
+
+/// More alerts than these are only in the view of the members.
+const ALERTS_MAX: usize = 3;
+
+const HELP: &str = "\
+1 to 8, Tab, ←, →     switch the view
+↑, ↓, k, j            scroll by a line
+PgUp, PgDn, Space     scroll by a page
+Home, End             scroll to the start or the end
+s                     sort by the next column
+a                     show all prefixes, or only the largest
+p                     pause or resume the updates
+?, h                  show or hide this help
+q, Ctrl-C             quit
+
+LIVE       the current values of the keys
+HISTORY    replaced values and deletions, which a compaction removes
+REQ/S      requests per second, with those that neither read nor write keys
+IN, OUT    bytes received from and sent to clients, with the events of watches
+LAG        of a member: log entries; of a watch: the age of what it still lacks
+MOSTLY     the stage in which a slow request spent most of its time:
+
+receive    the client was slow to send it, or it waited for its turn
+authorize  checking the password or the permissions
+propose    this member was short of CPU, or of room for requests
+commit     the disks of a quorum, the network between members, or no leader
+apply      this or an earlier write was large, or the backend stalled
+confirm    the leader's quorum was slow, or this member lags
+read       many keys or large values, or a slow disk
+answer     a large response, a slow client, or a method without finer stages";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum View {
+    Summary,
+    Sizes,
+    Load,
+    Users,
+    Clients,
+    Slow,
+    Watches,
+    Members,
+}
+
+impl View {
+    fn is_tree(self) -> bool {
+        matches!(self, Self::Sizes | Self::Load)
+    }
+}
+
+const VIEWS: [View; 8] = {
+    use View::*;
+    [Summary, Sizes, Load, Users, Clients, Slow, Watches, Members]
+};
+
+/// The columns and lines of a terminal.
+#[derive(Clone, Copy, Debug)]
+pub struct Size {
+    pub width: usize,
+    pub height: usize,
+}
+
+/// The state of the live view.
+pub struct Screen {
+    pub sample: Sample,
+    /// Why the last update failed.
+    pub error: Option<String>,
+    pub paused: bool,
+    hex: bool,
+    /// An index into [`VIEWS`].
+    view: usize,
+    help: bool,
+    /// All prefixes are listed. Otherwise the parts of the largest would push the second largest off the screen.
+    all: bool,
+    /// The column that each view is sorted by, if the user chose one.
+    sorts: [Option<usize>; VIEWS.len()],
+    scroll: usize,
+    /// How many lines the last frame had for what scrolls.
+    page: usize,
+}
+
+impl Screen {
+    pub fn new(sample: Sample, hex: bool) -> Self {
+        let sorts = Default::default();
+        Self {
+            sample,
+            error: None,
+            paused: false,
+            hex,
+            view: 0,
+            help: false,
+            all: false,
+            sorts,
+            scroll: 0,
+            page: 1,
+        }
+    }
+
+    pub fn press(&mut self, key: &Key) {
+        match *key {
+            Key::Char(digit @ '1'..='8') => self.switch(digit as usize - '1' as usize),
+            Key::Tab | Key::ArrowRight => self.switch(self.view + 1),
+            Key::BackTab | Key::ArrowLeft => self.switch(self.view + VIEWS.len() - 1),
+            Key::Escape => self.switch(if self.help { self.view } else { 0 }),
+            Key::Char('?' | 'h') => (self.help, self.scroll) = (!self.help, 0),
+            Key::ArrowDown | Key::Char('j') => self.scroll = self.scroll.saturating_add(1),
+            Key::ArrowUp | Key::Char('k') => self.scroll = self.scroll.saturating_sub(1),
+            Key::PageDown | Key::Char(' ') => self.scroll = self.scroll.saturating_add(self.page),
+            Key::PageUp => self.scroll = self.scroll.saturating_sub(self.page),
+            Key::Home | Key::Char('g') => self.scroll = 0,
+            Key::End | Key::Char('G') => self.scroll = usize::MAX,
+            Key::Char('s') => {
+                self.sorts[self.view] = self.table(VIEWS[self.view]).and_then(|table| table.next_sort());
+                self.scroll = 0;
+            }
+            Key::Char('a') => (self.all, self.scroll) = (!self.all, 0),
+            Key::Char('p') => self.paused = !self.paused,
+            _ => {}
+        }
+    }
+
+    fn switch(&mut self, view: usize) {
+        (self.view, self.help, self.scroll) = (view % VIEWS.len(), false, 0);
+    }
+
+    fn table(&self, view: View) -> Option<Table> {
+        let (sample, hex) = (&self.sample, self.hex);
+        let table = match view {
+            View::Summary => return None,
+            View::Sizes => tables::sizes(sample, hex),
+            View::Load => tables::prefixes(sample, hex),
+            View::Users => tables::users(sample),
+            View::Clients => tables::clients(sample),
+            View::Slow => tables::slow(sample),
+            View::Watches => tables::watches(sample, true, hex),
+            View::Members => tables::members(sample),
+        };
+        Some(Table { sort: self.sorts[view as usize].or(table.sort), ..table })
+    }
+
+    /// As many lines as the terminal has, none of them too wide.
+    pub fn frame(&mut self, Size { width, height }: Size) -> Vec<Line> {
+        let mut lines = self.head(width);
+        // In a small terminal, what is wrong leaves half of the lines to the figures.
+        lines.truncate((height / 2).max(1));
+        let mut room = height.saturating_sub(lines.len() + 1);
+        let mut body = self.body(width, room);
+        let one_table = !self.help && !matches!(VIEWS[self.view], View::Summary | View::Members);
+        if one_table && room > 1 && body[0].tone == Tone::Header {
+            lines.push(body.remove(0));
+            room -= 1;
+        }
+        self.page = room.max(1);
+        self.scroll = self.scroll.min(body.len().saturating_sub(room));
+        let more = self.scroll + room < body.len();
+        lines.extend(body.into_iter().skip(self.scroll).take(room));
+        lines.resize(height.saturating_sub(1).max(1), Line::blank());
+        lines.push(self.foot(width, more));
+        lines.truncate(height);
+        lines
+    }
+
+    fn head(&self, width: usize) -> Vec<Line> {
+        let title = format!("{}{}", if self.paused { "PAUSED  " } else { "" }, title(&self.sample));
+        let mut lines = vec![Line::new(Tone::Title, &title, width)];
+        if let Some(error) = &self.error {
+            let text = format!("NOT UPDATED: {error}");
+            lines.extend(Line::wrapped(Tone::Critical, 0, &text, width).into_iter().take(ALERTS_MAX));
+        }
+        if self.help || VIEWS[self.view] == View::Members {
+            return lines;
+        }
+        let alerts = alerts(&self.sample);
+        let shown = if alerts.len() > ALERTS_MAX { ALERTS_MAX - 1 } else { alerts.len() };
+        lines.extend(alerts[..shown].iter().map(|alert| Line::new(alert.tone, &alert.text, width)));
+        if let Some(next) = alerts.get(shown) {
+            let text =
+                format!("{} more problems: press 8 for all, and for what to do.", alerts.len() - shown);
+            lines.push(Line::new(next.tone, &text, width));
+        }
+        lines
+    }
+
+    fn body(&self, width: usize, room: usize) -> Vec<Line> {
+        if self.help {
+            return HELP.lines().map(|line| Line::new(Tone::Plain, line, width)).collect();
+        }
+        let view = VIEWS[self.view];
+        let Some(table) = self.table(view) else { return self.summary(width, room) };
+        let mut lines = if view == View::Members { alerts_in_full(&self.sample, width) } else { Vec::new() };
+        let rows = if view.is_tree() && !self.all { room.saturating_sub(1).max(1) } else { usize::MAX };
+        lines.extend(table.lines(Layout { width, rows, details: true }));
+        lines
+    }
+
+    /// The first rows of all tables, which take turns at the lines that are left.
+    fn summary(&self, width: usize, room: usize) -> Vec<Line> {
+        let mut tables = all_tables(&self.sample, self.hex);
+        for (view, table) in &mut tables {
+            table.sort = self.sorts[*view as usize].or(table.sort);
+        }
+        let lines = |table: &Table, rows| table.lines(Layout { width, rows, details: false });
+        let mut rows: Vec<usize> = (tables.iter())
+            .map(|(view, table)| match view {
+                View::Members => table.rows.len(),
+                // Their first row is the total.
+                View::Sizes | View::Load => 2,
+                _ => 1,
+            })
+            .collect();
+        let used: usize = tables.iter().zip(&rows).map(|((_, table), rows)| lines(table, *rows).len()).sum();
+        let mut spare = room.saturating_sub(used);
+        let spaced = spare >= 3 * tables.len();
+        spare -= if spaced { tables.len() } else { 0 };
+        for _ in 0..spare {
+            let growing = (0..rows.len()).filter(|at| rows[*at] < tables[*at].1.rows.len());
+            // Trees need more rows to say as much.
+            let share = |at: &usize| rows[*at] * if tables[*at].0.is_tree() { 1 } else { 2 };
+            let Some(shortest) = growing.min_by_key(share) else { break };
+            rows[shortest] += 1;
+        }
+        let section = |((_, table), rows): (&(View, Table), usize)| {
+            spaced.then(Line::blank).into_iter().chain(lines(table, rows))
+        };
+        tables.iter().zip(rows).flat_map(section).collect()
+    }
+
+    /// The views and the main keys, in the longest form that fits.
+    fn foot(&self, width: usize, more: bool) -> Line {
+        let tab = |(at, view): (usize, &View)| match at == self.view {
+            true => format!("[{} {view:?}]", at + 1),
+            false => format!("{} {view:?}", at + 1),
+        };
+        let tabs: Vec<String> = VIEWS.iter().enumerate().map(tab).collect();
+        let (all, current, more) = (tabs.join("  "), &tabs[self.view], if more { "↓ more  " } else { "" });
+        let more = format!("{more}{}", if VIEWS[self.view].is_tree() { "a all  " } else { "" });
+        let forms = [
+            format!("{all}   {more}s sort  ? help  q quit"),
+            format!("{current}  1-8 or Tab views  {more}s sort  ? help  q quit"),
+            format!("{current}  ? help  q quit"),
+        ];
+        let fitting = forms.iter().find(|form| measure_text_width(form) <= width);
+        Line::new(Tone::Header, fitting.map_or("? help  q quit", String::as_str), width)
+    }
+}
+
+/// All tables as text, with at most `rows` rows each.
+pub fn plain(sample: &Sample, rows: usize, width: usize, hex: bool) -> String {
+    let mut lines = Line::wrapped(Tone::Title, 0, &title(sample), width);
+    lines.push(Line::blank());
+    lines.extend(alerts_in_full(sample, width));
+    let mut lines = vec![lines];
+    for (view, table) in all_tables(sample, hex) {
+        let rows = if view == View::Members { usize::MAX } else { rows };
+        let gap = (view != View::Members).then(Line::blank);
+        lines.push(gap.into_iter().chain(table.lines(Layout { width, rows, details: true })).collect());
+    }
+    lines.iter().flatten().map(|line| format!("{}\n", line.text())).collect()
+}
+
+fn all_tables(sample: &Sample, hex: bool) -> Vec<(View, Table)> {
+    let mut callers = sample.load.users.iter().filter_map(|load| load.caller.as_ref());
+    let has_users = callers.any(|caller| !caller.user.is_empty());
+    let mut tables = vec![
+        (View::Members, tables::members(sample)),
+        (View::Sizes, tables::sizes(sample, hex)),
+        (View::Load, tables::prefixes(sample, hex)),
+        (View::Users, tables::users(sample)),
+        (View::Clients, tables::clients(sample)),
+        (View::Slow, tables::slow(sample)),
+        (View::Watches, tables::watches(sample, false, hex)),
+    ];
+    tables.retain(|(view, _)| has_users || *view != View::Users);
+    tables
+}
+
+fn title(sample: &Sample) -> String {
+    let period = text::seconds(sample.load.seconds);
+    format!("{}; means of {period}, from {}", tables::totals(sample), sample.endpoint)
+}
+
+/// Something that is wrong with the cluster, or missing from the figures.
+struct Alert<'s> {
+    tone: Tone,
+    text: String,
+    advice: &'s str,
+}
+
+fn alerts(sample: &Sample) -> Vec<Alert<'_>> {
+    fn of_problem(problem: &Problem) -> Alert<'_> {
+        let tone = match problem.severity() {
+            Severity::Notice => Tone::Plain,
+            Severity::Warning => Tone::Warning,
+            Severity::Critical => Tone::Critical,
+        };
+        let text = format!("{}: {}", problem.severity().as_str_name(), problem.summary);
+        Alert { tone, text, advice: &problem.advice }
+    }
+    let absent = sample.absent().into_iter().map(|absent| {
+        let name = sample.member(absent.member_id);
+        let text = format!("The clients of {name} are not counted: {}.", absent.reason);
+        Alert { tone: Tone::Warning, text, advice: "" }
+    });
+    sample.overview.problems.iter().map(of_problem).chain(absent).collect()
+}
+
+/// The alerts with their advice, and an empty line after them.
+fn alerts_in_full(sample: &Sample, width: usize) -> Vec<Line> {
+    let mut lines = Vec::new();
+    for alert in alerts(sample) {
+        lines.extend(Line::wrapped(alert.tone, 0, &alert.text, width));
+        if !alert.advice.is_empty() {
+            lines.extend(Line::wrapped(Tone::Plain, 2, alert.advice, width));
+        }
+    }
+    lines.extend((!lines.is_empty()).then(Line::blank));
+    lines
+}

@@ -1,0 +1,194 @@
+//! Gets the figures from an endpoint that has them, and says why if none does.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use tonic::Code;
+
+use super::text;
+use crate::{
+    cli::{
+        ctl::{
+            client::{CallError, Client, Retry},
+            globals::Settings,
+            log::Logger,
+        },
+        fail::{Exit, Failure},
+    },
+    error::Refusal,
+    go,
+    wire::kontikipb as pb,
+};
+
+/// How long the endpoint that answered last may take before the others are tried, too.
+const HEAD_START: Duration = Duration::from_millis(300);
+
+/// The cluster at one moment.
+#[derive(Clone, Debug)]
+pub struct Sample {
+    /// The endpoint that it comes from.
+    pub endpoint: String,
+    pub overview: pb::OverviewResponse,
+    /// Counting a large store may take too long, which must not hide the rest.
+    pub sizes: Result<pb::SizesResponse, String>,
+    pub load: pb::LoadResponse,
+    pub watches: pb::WatchesResponse,
+}
+
+impl Sample {
+    /// A member's name, or its id if it has none.
+    pub fn member(&self, id: u64) -> String {
+        let named = self.overview.members.iter().find(|member| member.id == id && !member.name.is_empty());
+        named.map_or_else(|| format!("{id:x}"), |member| member.name.clone())
+    }
+
+    /// The members whose clients are not counted.
+    pub fn absent(&self) -> Vec<&pb::Absent> {
+        let mut absent: Vec<_> = self.load.absent.iter().chain(&self.watches.absent).collect();
+        absent.sort_by_key(|member| member.member_id);
+        absent.dedup_by_key(|member| member.member_id);
+        absent
+    }
+}
+
+/// Why there is no sample.
+#[derive(Debug)]
+pub enum Error {
+    /// Trying again does not help.
+    Denied(String),
+    /// What is wrong with each endpoint.
+    Unavailable(Vec<String>),
+}
+
+impl Error {
+    pub fn sentence(&self) -> String {
+        match self {
+            Self::Denied(why) => why.clone(),
+            Self::Unavailable(reasons) => reasons.join("; "),
+        }
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        Self::new(Exit::Error, text::escape(&error.sentence()))
+    }
+}
+
+/// A client for each endpoint. They share a token, so a change of endpoint needs no quorum to log in.
+pub struct Source {
+    /// The one that answered last comes first.
+    endpoints: Vec<(String, Client)>,
+    prefix: Bytes,
+    timeout: Duration,
+    logged_in: bool,
+}
+
+impl Source {
+    pub fn open(settings: &Settings, prefix: Bytes) -> Self {
+        // Log lines would be written across the view.
+        let all = Client::open(settings, Logger::Silent);
+        let endpoints = settings.endpoints.iter().map(|name| (name.clone(), all.only(name))).collect();
+        Self { endpoints, prefix, timeout: settings.command_timeout, logged_in: false }
+    }
+
+    /// Tries the endpoints until one gives a sample.
+    pub async fn sample(&mut self) -> Result<Sample, Error> {
+        let mut untried: Vec<usize> = (0..self.endpoints.len()).collect();
+        let mut reasons = Vec::new();
+        while let Some(index) = self.responsive(&untried, &mut reasons).await? {
+            match self.read(index).await {
+                Ok(sample) => {
+                    self.endpoints.swap(0, index);
+                    return Ok(sample);
+                }
+                Err(Error::Unavailable(more)) => reasons.extend(more),
+                Err(denied) => return Err(denied),
+            }
+            untried.retain(|other| *other != index);
+        }
+        Err(Error::Unavailable(reasons))
+    }
+
+    /// The first of these endpoints to answer a cheap request, so that one that hangs delays nothing. If there is none, adds
+    /// their reasons.
+    async fn responsive(&self, among: &[usize], reasons: &mut Vec<String>) -> Result<Option<usize>, Error> {
+        let probe = async |index: usize| {
+            if index != among[0] {
+                tokio::time::sleep(HEAD_START).await;
+            }
+            let client = &self.endpoints[index].1;
+            (index, client.call(Some(self.timeout), Retry::Once, pb::WhoAmIRequest {}).await)
+        };
+        let mut probes: FuturesUnordered<_> = among.iter().copied().map(probe).collect();
+        let mut failures = Vec::new();
+        while let Some((index, answer)) = probes.next().await {
+            match answer.map_err(|error| self.explain(index, &error)) {
+                Ok(_) => return Ok(Some(index)),
+                Err(Error::Unavailable(more)) => failures.extend(more),
+                Err(denied) => return Err(denied),
+            }
+        }
+        reasons.append(&mut failures);
+        Ok(None)
+    }
+
+    async fn read(&mut self, index: usize) -> Result<Sample, Error> {
+        let (endpoint, client) = &self.endpoints[index];
+        if !self.logged_in {
+            client.log_in().await.map_err(|error| match error.code() {
+                Code::DeadlineExceeded | Code::Unavailable => Error::Unavailable(vec![format!(
+                    "logging in at {endpoint} failed ({error}): a password needs a quorum and an answer within \
+                     --dial-timeout, while a client certificate needs neither"
+                )]),
+                _ => self.explain(index, &error),
+            })?;
+            self.logged_in = true;
+        }
+        let timeout = Some(self.timeout);
+        // This one goes first and renews a stale token: the overview would only be restricted.
+        let load = client.call(timeout, Retry::Once, pb::LoadRequest::default()).await;
+        let load = load.map_err(|error| self.explain(index, &error))?;
+        let (overview, sizes, watches) = tokio::join!(
+            client.call(timeout, Retry::Once, pb::OverviewRequest::default()),
+            client.call(timeout, Retry::Once, pb::SizesRequest { prefix: self.prefix.clone() }),
+            client.call(timeout, Retry::Once, pb::WatchesRequest::default()),
+        );
+        Ok(Sample {
+            endpoint: endpoint.clone(),
+            overview: overview.map_err(|error| self.explain(index, &error))?,
+            sizes: sizes.map_err(|error| format!("no sizes: {}", self.explain(index, &error).sentence())),
+            load,
+            watches: watches.map_err(|error| self.explain(index, &error))?,
+        })
+    }
+
+    fn explain(&self, index: usize, error: &CallError) -> Error {
+        let (endpoint, client) = &self.endpoints[index];
+        let denied = |why: &str| Error::Denied(format!("{why} ({error})"));
+        let reason = match error.code() {
+            Code::PermissionDenied => {
+                return denied("top shows all keys and clients, so it needs a user with the role root");
+            }
+            _ if error.says(Refusal::UserEmpty) => {
+                return denied("authentication is on: give --user or --cert of a user with the role root");
+            }
+            _ if error.says(Refusal::AuthFailed) => return Error::Denied(error.to_string()),
+            Code::Unauthenticated => return denied("the token is not accepted"),
+            Code::Unimplemented => format!(
+                "{endpoint} has no figures for top: it is etcd, an older Kontiki or a proxy, so give \
+                 --endpoints a member that runs a current Kontiki"
+            ),
+            Code::DeadlineExceeded => match client.connection_error() {
+                Some(why) => format!("{endpoint} is unreachable ({why})"),
+                None => {
+                    let timeout = go::format_duration(self.timeout);
+                    format!("{endpoint} did not respond within {timeout} (--command-timeout)")
+                }
+            },
+            _ => format!("{endpoint} failed ({error})"),
+        };
+        Error::Unavailable(vec![reason])
+    }
+}

@@ -1,0 +1,265 @@
+//! The tables of a sample: their columns, and what each row says.
+
+use super::{
+    source::Sample,
+    table::{Cell, Column, Row, Table},
+    text::{self, Tone},
+};
+use crate::{go, types::prefix_end, wire::kontikipb as pb};
+
+const RATES: &[Column] = &[
+    Column("REQ/S", 0),
+    Column("READ/S", 2),
+    Column("WRITE/S", 2),
+    Column("ERR/S", 3),
+    Column("IN/S", 4),
+    Column("OUT/S", 1),
+];
+
+pub fn members(sample: &Sample) -> Table {
+    const COLUMNS: &[Column] = &[
+        Column("STATE", 0),
+        Column("LAG", 2),
+        Column("SIZE", 1),
+        Column("QUOTA", 1),
+        Column("FSYNC P99", 3),
+        Column("UP", 5),
+        Column("VERSION", 4),
+    ];
+    let rows = sample.overview.members.iter().map(|member| member_row(sample, member)).collect();
+    Table { columns: COLUMNS, title: "MEMBER".into(), rows, sort: None, empty: "No members.".into() }
+}
+
+fn member_row(sample: &Sample, member: &pb::MemberState) -> Row {
+    let state = match member {
+        pb::MemberState { reachable: false, .. } => "unreachable",
+        pb::MemberState { is_leader: true, .. } => "leader",
+        pb::MemberState { is_learner: true, .. } => "learner",
+        _ => "follower",
+    };
+    let version = match member {
+        pb::MemberState { runs_etcd: true, .. } => format!("etcd {}", member.etcd_version),
+        _ => member.kontiki_version.clone(),
+    };
+    let report = member.report.as_ref();
+    let quota = |report: &pb::MemberReport| {
+        let (used, quota) = (report.used_bytes as f64, report.quota_bytes as f64);
+        Cell::figure(text::percent(used, quota), if quota > 0.0 { used / quota } else { 0.0 })
+    };
+    let fsync = report.and_then(|report| report.fsync.as_ref()).filter(|fsync| fsync.count > 0);
+    let cells = vec![
+        Cell::text(&[&[state.to_owned()][..], &member.alarms].concat().join(" ")),
+        if member.lag_known { Cell::count(member.lag_entries) } else { Cell::unknown() },
+        report.map_or_else(Cell::unknown, |report| Cell::size(report.used_bytes)),
+        report.map_or_else(Cell::unknown, quota),
+        fsync.map_or_else(Cell::unknown, |fsync| Cell::seconds(fsync.p99_seconds)),
+        report.map_or_else(Cell::unknown, |report| Cell::seconds(report.uptime_seconds as f64)),
+        Cell::text(&version),
+    ];
+    let mut row = Row::new(cells, sample.member(member.id));
+    if !member.reason.is_empty() {
+        row.details.push(format!("No report: {}.", member.reason));
+    }
+    if !member.reachable || !member.alarms.is_empty() {
+        row.tone = Tone::Critical;
+    }
+    row
+}
+
+pub fn sizes(sample: &Sample, hex: bool) -> Table {
+    const COLUMNS: &[Column] = &[
+        Column("TOTAL", 0),
+        Column("SHARE", 4),
+        Column("LIVE", 2),
+        Column("KEYS", 1),
+        Column("HISTORY", 2),
+        Column("OLD REVS", 5),
+    ];
+    let (prefixes, empty) = match &sample.sizes {
+        Ok(sizes) => (&sizes.prefixes[..], "No keys.".into()),
+        Err(why) => (&[][..], format!("Error: {why}")),
+    };
+    let total = |size: &pb::PrefixSize| size.bytes + size.history_bytes;
+    let whole = prefixes.first().map_or(0, total) as f64;
+    let nodes = prefixes.iter().map(|size| Node {
+        prefix: &size.prefix,
+        is_key: size.is_key,
+        weight: total(size) as f64,
+        cells: vec![
+            Cell::size(total(size)),
+            Cell::figure(text::percent(total(size) as f64, whole), total(size) as f64),
+            Cell::size(size.bytes),
+            Cell::count(size.keys),
+            Cell::size(size.history_bytes),
+            Cell::count(size.history_revisions),
+        ],
+    });
+    let title = match sample.sizes.as_ref().map_or(0.0, |sizes| sizes.age_seconds) {
+        ..10.0 => "SIZE BY PREFIX".into(),
+        age => format!("SIZE {} AGO", text::seconds(age)),
+    };
+    Table { columns: COLUMNS, title, rows: tree(nodes, hex), sort: Some(0), empty }
+}
+
+pub fn prefixes(sample: &Sample, hex: bool) -> Table {
+    let nodes = sample.load.prefixes.iter().map(|load| {
+        let rates = load.rates.unwrap_or_default();
+        let weight = requests(&rates) + rates.sent_bytes;
+        Node { prefix: &load.prefix, is_key: load.is_key, weight, cells: rate_cells(&rates) }
+    });
+    let rows = tree(nodes.filter(|node| node.weight > 0.0), hex);
+    load_table("LOAD BY PREFIX", rows, "No requests for keys.")
+}
+
+pub fn users(sample: &Sample) -> Table {
+    let name = |caller: &pb::Caller| match caller.user.as_str() {
+        "" => "(no user)".into(),
+        user => user.into(),
+    };
+    load_table("LOAD BY USER", caller_rows(&sample.load.users, name), "No requests by users.")
+}
+
+pub fn clients(sample: &Sample) -> Table {
+    let rows = caller_rows(&sample.load.clients, |caller| text::caller(Some(caller)));
+    load_table("LOAD BY CLIENT", rows, "No requests by clients.")
+}
+
+fn load_table(title: &str, rows: Vec<Row>, empty: &str) -> Table {
+    Table { columns: RATES, title: title.into(), rows, sort: Some(0), empty: empty.into() }
+}
+
+fn caller_rows(loads: &[pb::CallerLoad], name: impl Fn(&pb::Caller) -> String) -> Vec<Row> {
+    let row = |load: &pb::CallerLoad| {
+        let name = load.caller.as_ref().map_or_else(|| "(all others)".into(), &name);
+        Row::new(rate_cells(&load.rates.unwrap_or_default()), name)
+    };
+    loads.iter().map(row).collect()
+}
+
+pub fn requests(rates: &pb::Rates) -> f64 {
+    rates.reads + rates.writes + rates.others
+}
+
+fn rate_cells(rates: &pb::Rates) -> Vec<Cell> {
+    let counts = [requests(rates), rates.reads, rates.writes, rates.errors].map(Cell::rate);
+    let bytes = [rates.received_bytes, rates.sent_bytes].map(|rate| Cell::size(rate.round() as u64));
+    counts.into_iter().chain(bytes).collect()
+}
+
+/// A prefix with its figures.
+struct Node<'s> {
+    prefix: &'s [u8],
+    is_key: bool,
+    /// Equal to its parent's only if it has all that the parent has.
+    weight: f64,
+    cells: Vec<Cell>,
+}
+
+/// The rows of prefixes in their order. One that has nothing but a longer prefix gives its row to that, unless it is the root.
+fn tree<'s>(nodes: impl Iterator<Item = Node<'s>>, hex: bool) -> Vec<Row> {
+    let mut rows: Vec<Row> = Vec::new();
+    // The prefixes that include the last one, with their weights and rows.
+    let mut path: Vec<(&[u8], f64, usize)> = Vec::new();
+    // Most keys begin with "/", so a row for it would say nothing.
+    for (_, node) in nodes.enumerate().filter(|(at, node)| *at == 0 || node.is_key || node.prefix != b"/") {
+        while path.pop_if(|(prefix, ..)| !node.prefix.starts_with(prefix)).is_some() {}
+        let name = if node.prefix.is_empty() { "(all keys)".into() } else { text::key(node.prefix, hex) };
+        let mut parent = path.last().map(|(.., at)| *at);
+        let same = |(_, weight, at): &mut (&[u8], f64, usize)| {
+            *at > 0 && at.saturating_add(1) == rows.len() && (*weight - node.weight).abs() <= *weight * 1e-12
+        };
+        if path.pop_if(same).is_some() {
+            parent = rows.pop().and_then(|row| row.parent);
+        }
+        if !node.is_key {
+            path.push((node.prefix, node.weight, rows.len()));
+        }
+        rows.push(Row { parent, ..Row::new(node.cells, name) });
+    }
+    rows
+}
+
+pub fn slow(sample: &Sample) -> Table {
+    const COLUMNS: &[Column] =
+        &[Column("AGO", 2), Column("TOOK", 0), Column("MOSTLY", 1), Column("STATUS", 3)];
+    let rows = sample.load.slow.iter().map(|request| slow_row(sample, request)).collect();
+    let empty = format!("No request took longer than {}.", text::seconds(sample.load.slow_seconds));
+    Table { columns: COLUMNS, title: "SLOW REQUEST".into(), rows, sort: Some(0), empty }
+}
+
+fn slow_row(sample: &Sample, request: &pb::SlowRequest) -> Row {
+    let ago = (sample.overview.unix_seconds - request.unix_millis / 1000).max(0);
+    let longest = request.stages.iter().max_by(|a, b| a.seconds.total_cmp(&b.seconds));
+    let mostly =
+        longest.map(|time| format!("{} {}", time.stage, text::percent(time.seconds, request.seconds)));
+    let cells = vec![
+        // The newest is the largest.
+        Cell::figure(if ago < 10 { format!("{ago}s") } else { text::seconds(ago as f64) }, -(ago as f64)),
+        Cell::seconds(request.seconds),
+        Cell::text(&mostly.unwrap_or_default()),
+        Cell::text(&request.code),
+    ];
+    let stages = request.stages.iter().map(|time| format!("{} {}", time.stage, text::seconds(time.seconds)));
+    let (caller, member) = (text::caller(request.caller.as_ref()), sample.member(request.member_id));
+    let details = vec![stages.collect::<Vec<_>>().join(", "), format!("from {caller}, at {member}")];
+    Row { details, ..Row::new(cells, format!("{} {}", request.method, request.summary)) }
+}
+
+/// Events that are merely on their way don't count, as in the server's number of lagging watches.
+fn is_lagging(watch: &pb::WatchInfo) -> bool {
+    watch.lag_seconds >= 1.0
+}
+
+/// All watches, or only those that lag.
+pub fn watches(sample: &Sample, all: bool, hex: bool) -> Table {
+    const COLUMNS: &[Column] = &[
+        Column("LAG", 0),
+        Column("LAG REVS", 2),
+        Column("PENDING", 3),
+        Column("OPEN", 5),
+        Column("MEMBER", 4),
+        Column("CLIENT", 1),
+    ];
+    let row = |watch: &pb::WatchInfo| {
+        let cells = vec![
+            Cell::seconds(watch.lag_seconds),
+            Cell::count(watch.lag_revisions.try_into().unwrap_or(0)),
+            Cell::size(watch.pending_bytes),
+            Cell::seconds(watch.age_seconds),
+            Cell::text(&sample.member(watch.member_id)),
+            Cell::text(&text::caller(watch.caller.as_ref())),
+        ];
+        let tone = if all && is_lagging(watch) { Tone::Warning } else { Tone::Plain };
+        Row { tone, ..Row::new(cells, watched(watch, hex)) }
+    };
+    let rows = sample.watches.watches.iter().filter(|watch| all || is_lagging(watch)).map(row).collect();
+    let title = if all { "WATCH" } else { "LAGGING WATCH" };
+    let empty = if sample.watches.count == 0 { "No watches." } else { "No watch lags." };
+    Table { columns: COLUMNS, title: title.into(), rows, sort: Some(0), empty: empty.into() }
+}
+
+fn watched(watch: &pb::WatchInfo, hex: bool) -> String {
+    let (start, end) = (text::key(&watch.key, hex), &watch.range_end[..]);
+    match end {
+        [] => start,
+        [0] if matches!(watch.key[..], [] | [0]) => "(all keys)".into(),
+        [0] => format!("{start} and after"),
+        _ if end == prefix_end(&watch.key) => format!("{start} (prefix)"),
+        _ => format!("{start} to {}", text::key(end, hex)),
+    }
+}
+
+/// The cluster in a line.
+pub fn totals(sample: &Sample) -> String {
+    let rates = sample.load.total.unwrap_or_default();
+    let bytes = |rate: f64| go::human_size(rate.round() as u64);
+    format!(
+        "{} req/s ({} failing), {}/s in, {}/s out; watches: {} ({} lagging)",
+        text::rate(requests(&rates)),
+        text::rate(rates.errors),
+        bytes(rates.received_bytes),
+        bytes(rates.sent_bytes),
+        text::count(sample.watches.count),
+        text::count(sample.watches.lagging),
+    )
+}
