@@ -8,8 +8,9 @@ use tokio::time::Instant;
 
 use super::Stage;
 use crate::{
+    mvcc::KvRef,
     types::{KeyRange, LeaseId, RangeEnd},
-    watch::StreamId,
+    watch::{Frame, StreamId},
 };
 
 /// A request passes no more stages, unless it waits for a lock.
@@ -131,13 +132,17 @@ fn shared_by_range(start: &[u8], end: &[u8]) -> usize {
     same + usize::from(ends_prefix)
 }
 
-/// Events of a watch are sent, the first with this key-value.
-pub(super) fn events(first: &crate::mvcc::KvBytes) {
+/// A frame of a watch stream is sent. Frames that leave together count for the key of their first event.
+pub(super) fn frame(stream: StreamId, frame: &Frame) {
     note(|notes| {
-        if notes.subject.is_none()
-            && let Ok(kv) = crate::mvcc::KvRef::decode(&first.0)
+        if frame.created {
+            (notes.requests, notes.watches) = (notes.requests + 1, Some(stream));
+        }
+        if let Some(first) = frame.events.first().filter(|_| notes.subject.is_none())
+            && let Ok(kv) = KvRef::decode(&first.kv.0)
         {
-            notes.subject = Some(Subject { start: first.0.slice_ref(kv.key), is_key: true, writes: false });
+            notes.subject =
+                Some(Subject { start: first.kv.0.slice_ref(kv.key), is_key: true, writes: false });
         }
     });
 }
@@ -161,10 +166,6 @@ pub(super) fn renewed(lease: LeaseId, exists: bool) {
         notes.requests += 1;
         notes.leases.extend(exists.then_some(lease));
     });
-}
-
-pub(super) fn watch_created(stream: StreamId) {
-    note(|notes| (notes.requests, notes.watches) = (notes.requests + 1, Some(stream)));
 }
 
 #[cfg(test)]

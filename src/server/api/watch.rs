@@ -109,9 +109,6 @@ where
                             let reason = format!("rpc error: code = {:?} desc = {refusal}", refusal.code());
                             request = WatchRequest::Refused(reason);
                         }
-                        if matches!(request, WatchRequest::Create(_)) {
-                            notes::watch_created(watches.id);
-                        }
                         watches.send(WatchInput::Asked { stream: watches.id, request, taken });
                     }
                 }
@@ -131,9 +128,7 @@ where
                             true => Work::WatchCreated,
                             false => Work::WatchEvents(frame.events.len()),
                         };
-                        if let Some(first) = frame.events.first() {
-                            notes::events(&first.kv);
-                        }
+                        notes::frame(watches.id, &frame);
                         // The stream goes on behind the `yield` when the connection can take more.
                         let _timer = Timer::start(&member, work);
                         yield Ok(kv::watch_response(frame, header));
