@@ -302,9 +302,10 @@ static MISC: &[F] = &[
     .by_default("basic"),
     flag(
         "metrics-prefixes",
-        Value::Uint(|s, v| s.extensions.metrics_prefixes = Some(usize::try_from(v).unwrap_or(usize::MAX))),
-        "how many of the largest key prefixes the metrics name, at most 500; without this flag 20, and none while auth is on",
-    ),
+        Value::Int(|s, v| s.extensions.metrics_prefixes = usize::try_from(v).ok()),
+        "how many of the largest key prefixes the metrics name, at most 500; -1 for 20, and for none while auth is on",
+    )
+    .by_default("-1"),
     flag(
         "enable-pprof",
         Value::Bool(|s, v| s.config.enable_pprof = v),

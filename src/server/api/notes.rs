@@ -194,22 +194,20 @@ mod tests {
         }
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn the_stages_add_up_and_end_with_the_one_that_was_awaited() {
-        let (started, mut notes) = (Instant::now(), Some(Box::default()));
-        let after = async |notes: &mut _, millis, work: fn()| {
-            tokio::time::advance(Duration::from_millis(millis)).await;
-            Notes::collect(notes, work);
-            let stages = notes.as_ref().expect("they are back").stages(started, Instant::now());
-            stages
-                .iter()
-                .map(|(stage, took)| format!("{} {} ", stage.name(), took.as_millis()))
-                .collect::<String>()
+    #[test]
+    fn the_stages_add_up_and_end_with_the_one_that_was_awaited() {
+        let (started, mut notes) = (Instant::now(), Notes::default());
+        let at = |millis| started + Duration::from_millis(millis);
+        let told = |notes: &Notes| {
+            let stages = notes.stages(started, at(10)).into_iter();
+            stages.map(|(stage, took)| format!("{} {} ", stage.name(), took.as_millis())).collect::<String>()
         };
-        assert_eq!(after(&mut notes, 1, || ()).await, "receive 1 ");
-        assert_eq!(after(&mut notes, 1, || passed(Stage::Propose)).await, "propose 2 answer 0 ");
-        assert_eq!(after(&mut notes, 5, || awaits(Stage::Commit)).await, "propose 2 commit 5 ");
-        let done = || applied(|_| Duration::from_millis(3));
-        assert_eq!(after(&mut notes, 5, done).await, "propose 2 commit 7 apply 3 answer 0 ");
+        assert_eq!(told(&notes), "receive 10 ");
+        notes.pass(Stage::Propose, at(2));
+        notes.awaited = Some(Stage::Commit);
+        assert_eq!(told(&notes), "propose 2 commit 8 ");
+        notes.pass(Stage::Commit, at(6));
+        notes.pass(Stage::Apply, at(9));
+        assert_eq!(told(&notes), "propose 2 commit 4 apply 3 answer 1 ");
     }
 }

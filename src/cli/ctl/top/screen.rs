@@ -38,7 +38,7 @@ commit     the disks of a quorum, the network between members, or no leader
 apply      this or an earlier write was large, or the backend stalled
 confirm    the leader's quorum was slow, or this member lags
 read       many keys or large values, or a slow disk
-answer     a large response, a slow client, or a method without finer stages";
+answer     a busy member, or a method without finer stages";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum View {

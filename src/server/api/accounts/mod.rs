@@ -128,8 +128,8 @@ impl Accounts {
     }
 
     /// The load of the last windows, and how long they have lasted.
-    pub fn load(&self) -> (Vec<Load>, Duration) {
-        let (mut load, now) = (lock(&self.load), Instant::now());
+    pub fn load(&self, now: Instant) -> (Vec<Load>, Duration) {
+        let mut load = lock(&self.load);
         load.advance(now);
         let period = now - load.since + load.previous.as_ref().map_or(Duration::ZERO, |_| WINDOW);
         (load.previous.iter().chain([&load.current]).map(Window::report).collect(), period)
@@ -155,13 +155,14 @@ impl Accounts {
 mod tests {
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn a_request_is_reported_for_one_to_two_windows() {
+    #[test]
+    fn a_request_is_reported_for_one_to_two_windows() {
         let accounts = Accounts::new();
-        accounts.add(Instant::now(), &Arc::default(), None, Counts { others: 1, ..Counts::default() });
+        let mut now = Instant::now();
+        accounts.add(now, &Arc::default(), None, Counts { others: 1, ..Counts::default() });
         for (wait, requests, period) in [(4, 1, 4), (8, 1, 12), (7, 1, 19), (2, 0, 11), (600, 0, 10)] {
-            tokio::time::advance(Duration::from_secs(wait)).await;
-            let (windows, lasted) = accounts.load();
+            now += Duration::from_secs(wait);
+            let (windows, lasted) = accounts.load(now);
             let counted: u64 = windows.iter().map(|window| window.total.others).sum();
             assert_eq!((counted, lasted.as_secs()), (requests, period));
         }

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::UNIX_EPOCH};
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::{Inspector, caller};
 use crate::{
@@ -21,7 +22,7 @@ const CALLERS_MAX: usize = 100;
 
 impl<R: Runtime> Inspector<R> {
     pub(super) fn own_load(&self) -> LoadResponse {
-        let (windows, period) = self.usage.accounts.load();
+        let (windows, period) = self.usage.accounts.load(Instant::now());
         let seconds = period.as_secs_f64().max(1.0);
         let rates = |counts: Counts| {
             let Counts { reads, writes, others, errors, received, sent } = counts;
