@@ -72,6 +72,22 @@ pub trait DiskFile: Send + Sync + 'static {
         Ok(self.len()? == 0)
     }
 
+    /// Its length without the zeros at its end. The default reads them, backwards, into a small buffer.
+    fn used_len(&self) -> io::Result<u64> {
+        const CHUNK: u64 = 256 << 10;
+        let mut end = self.len()?;
+        let mut chunk = vec![0; end.min(CHUNK) as usize];
+        while end > 0 {
+            let start = end.saturating_sub(CHUNK);
+            let read = self.read_at(start, &mut chunk[..(end - start) as usize])?;
+            match used(&chunk[..read]) {
+                0 => end = start,
+                len => return Ok(start + len as u64),
+            }
+        }
+        Ok(0)
+    }
+
     /// Reads up to `buf.len()` bytes at `offset`; fewer only at the end of the file.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize>;
 
@@ -98,9 +114,22 @@ pub trait DiskFile: Send + Sync + 'static {
 
 /// A file's bytes from its start to its end.
 pub fn read_all<F: DiskFile>(file: &F) -> io::Result<Vec<u8>> {
-    let len = usize::try_from(file.len()?).map_err(io::Error::other)?;
-    let mut bytes = vec![0; len];
+    read_first(file, file.len()?)
+}
+
+/// A file's first `len` bytes; fewer if it is shorter.
+pub(super) fn read_first<F: DiskFile>(file: &F, len: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
     let n = file.read_at(0, &mut bytes)?;
     bytes.truncate(n);
     Ok(bytes)
+}
+
+/// The length of `bytes` without the zeros at the end.
+pub(super) fn used(bytes: &[u8]) -> usize {
+    // A WAL segment is mostly reserved zeros, so whole blocks of them are skipped at once.
+    const BLOCK: usize = 1024;
+    let zeros = bytes.rchunks_exact(BLOCK).take_while(|block| *block == [0; BLOCK]);
+    let rest = &bytes[..bytes.len() - zeros.count() * BLOCK];
+    rest.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1)
 }

@@ -78,6 +78,10 @@ impl<F: DiskFile> DiskFile for SyncOptionFile<F> {
         self.file.len()
     }
 
+    fn used_len(&self) -> io::Result<u64> {
+        self.file.used_len()
+    }
+
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         self.file.read_at(offset, buf)
     }

@@ -55,8 +55,29 @@ fn take(disk: &impl Disk, dir: &Path, (name, step): &(&str, Step)) -> io::Result
         Step::Rename(to) => disk.rename(&path, &dir.join(to))?,
         Step::Remove => disk.remove_file(&path)?,
     }
-    let len = disk.open(&path, OpenMode::Read).and_then(|file| file.len()).ok();
+    let len = disk.open(&path, OpenMode::Read).and_then(|file| Ok((file.len()?, file.used_len()?))).ok();
     Ok(format!("{:?} {} {len:?} {read:?}", disk.list(dir)?, disk.exists(&path)?))
+}
+
+#[test]
+fn the_last_byte_before_the_zeros_is_found_wherever_it_is() -> io::Result<()> {
+    const LEN: u64 = (1 << 20) + 5;
+    fn check(mut file: impl DiskFile) -> io::Result<()> {
+        file.allocate(LEN)?;
+        assert_eq!(file.used_len()?, 0);
+        // The real file is read from its end, in chunks of a power of two.
+        let edges = (10..=20).rev().flat_map(|bits| [1, 0].map(|before| LEN - (1 << bits) - before));
+        for at in [0].into_iter().chain(edges).chain([LEN - 1]) {
+            file.write_at(at, &[1])?;
+            assert_eq!(file.used_len()?, at + 1);
+        }
+        file.write_at(1, &vec![0; LEN as usize])?;
+        assert_eq!(file.used_len()?, 1);
+        Ok(())
+    }
+    let home = tempfile::tempdir()?;
+    check(real().open(&home.path().join("a"), OpenMode::Create)?)?;
+    check(MemDisk::new().open(Path::new("a"), OpenMode::Create)?)
 }
 
 proptest! {

@@ -512,6 +512,10 @@ impl DiskFile for MemFile {
         self.with(|inner| Ok(inner.file(self.node)?.len))
     }
 
+    fn used_len(&self) -> io::Result<u64> {
+        self.with(|inner| Ok(inner.file(self.node)?.used_len()))
+    }
+
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         self.with(|inner| Ok(inner.file(self.node)?.read(offset, buf)))
     }

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{NodeNumber, SECTOR};
+use crate::storage::disk::used;
 
 type Sector = Arc<[u8; SECTOR as usize]>;
 
@@ -51,6 +52,12 @@ impl FileNode {
                 .copy_from_slice(&bytes[(from - start) as usize..(to - start) as usize]);
         }
         out.len()
+    }
+
+    /// Looks only at the sectors that were written. What they hold beyond the file's end is zeros.
+    pub(super) fn used_len(&self) -> u64 {
+        let mut lens = self.sectors.iter().map(|(number, bytes)| (number * SECTOR, used(&bytes[..])));
+        lens.rfind(|(_, len)| *len > 0).map_or(0, |(start, len)| start + len as u64)
     }
 
     pub(super) fn write(&mut self, offset: u64, bytes: &[u8]) {

@@ -160,6 +160,20 @@ fn padding(len: u64) -> u64 {
     (8 - len % 8) % 8
 }
 
+/// The part of a frame's first eight bytes that is the record's length.
+const LEN_MASK: u64 = (1 << 56) - 1;
+
+/// How far a [`Reader`] may look into a segment that has only zeros after `bytes`: up to the end of the length field
+/// after the last frame. No frame is checked, so a damaged length may make this far more than the file has.
+pub(super) fn reach(bytes: &[u8]) -> u64 {
+    let length_at = |at: u64| bytes.get(usize::try_from(at).ok()?..)?.first_chunk().copied();
+    let mut at = 0;
+    while let Some(head) = length_at(at).map(u64::from_le_bytes).filter(|head| *head != 0) {
+        at += 8 + (head & LEN_MASK).next_multiple_of(8);
+    }
+    at + 8
+}
+
 /// The record's bytes in the frame at `offset`, and where the next frame is. None if the length is zero or the file
 /// ends there: nothing was written.
 fn frame(bytes: &[u8], offset: usize) -> Result<Option<(&[u8], usize)>, Damage> {
@@ -174,7 +188,7 @@ fn frame(bytes: &[u8], offset: usize) -> Result<Option<(&[u8], usize)>, Damage> 
     if head == 0 {
         return Ok(None);
     }
-    let (len, flag) = (head & ((1 << 56) - 1), head >> 56);
+    let (len, flag) = (head & LEN_MASK, head >> 56);
     let pad = padding(len);
     if len == 0 || flag != (if pad == 0 { 0 } else { 0x80 | pad }) {
         return Err(Damage::Garbage("invalid record length"));

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     error::Fault,
     raft::Entry,
-    storage::{Disk, OpenMode},
+    storage::Disk,
     wire::{raft::decode_entry, walpb},
 };
 
@@ -25,7 +25,7 @@ pub(crate) fn recent<D: Disk>(disk: &D, dir: &Path, bytes_max: usize) -> Result<
         if read >= bytes_max {
             break;
         }
-        let (_, bytes) = segment::read(disk, &name.path(dir), OpenMode::Read)?;
+        let bytes = segment::read(disk, &name.path(dir))?;
         read += segment::used(&bytes);
         segments.push((name.seq, bytes));
     }

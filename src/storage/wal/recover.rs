@@ -14,7 +14,7 @@ use super::{
 use crate::{
     error::{Fault, REPLACE_OR_SALVAGE},
     raft::{Entry, HardState, LogId, SnapshotMeta},
-    storage::{Disk, OpenMode},
+    storage::Disk,
     types::{ClusterId, Index, NodeId, Term},
     wire::{raft::decode_entry, raftpb, walpb},
 };
@@ -143,7 +143,7 @@ impl Findings {
         };
         let mut chain = (names[first].seq == 0).then_some(0);
         for name in names[first..].iter().copied() {
-            let (_, bytes) = segment::read(disk, &name.path(dir), OpenMode::Read)?;
+            let bytes = segment::read(disk, &name.path(dir))?;
             let mut pass = Pass { dir, name, bytes: &bytes, found: &mut found, durable: 0, headed: false };
             chain = Some(pass.run(chain, name == tail)?);
             let durable = pass.durable;
@@ -225,7 +225,7 @@ impl Pass<'_> {
             return Err(self.corrupt(end, what));
         }
         // The last record's checksum and padding may end in zeros. Include them, or the record would not be found.
-        let whole = self.bytes.len().min(segment::used(self.bytes) + 16);
+        let whole = self.bytes.len().min(segment::used(self.bytes) + segment::RECORD_ZEROS_MAX);
         let durable =
             furthest_durable(&self.bytes[..whole], self.name.seq, end).unwrap_or(0).max(self.durable);
         if durable > end as u64 {
@@ -358,7 +358,7 @@ pub(super) fn replay<D: Disk>(
         let bytes = if Some(*name) == tail {
             &found.tail[..found.end as usize]
         } else {
-            (_, read) = segment::read(disk, &name.path(dir), OpenMode::Read)?;
+            read = segment::read(disk, &name.path(dir))?;
             &read[..]
         };
         let mut reader = Reader::new(bytes, name.seq, None);

@@ -48,8 +48,8 @@ pub(crate) fn salvage(disk: &impl Disk, paths: &Paths) -> Result<Remains, Fault>
         if due.replace(name.seq + 1).is_some_and(|due| due != name.seq) {
             remains.gap(format!("the segment before {} is missing", path.display()));
         }
-        match segment::read(disk, &path, OpenMode::Read) {
-            Ok((_, bytes)) => remains.segment(name, &bytes, &path.display().to_string()),
+        match segment::read_whole(disk, &path) {
+            Ok(bytes) => remains.segment(name, &bytes, &path.display().to_string()),
             Err(fault) => remains.gap(fault.to_string()),
         }
     }

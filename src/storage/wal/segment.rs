@@ -1,10 +1,15 @@
 //! A segment's file: its name, its bytes, and its place among the other segments.
 
-use std::path::{Path, PathBuf};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
+use super::frame;
+pub(super) use crate::storage::disk::used;
 use crate::{
     error::Fault,
-    storage::{Disk, DiskFile, OpenMode},
+    storage::{Disk, DiskFile, OpenMode, disk::read_first, read_all},
     types::Index,
 };
 
@@ -70,21 +75,35 @@ pub(super) fn newest_run(names: &[Name]) -> &[Name] {
     &names[gap.map_or(0, |at| at + 1)..]
 }
 
-/// Opens a segment and reads it whole.
-pub(super) fn read<D: Disk>(disk: &D, path: &Path, mode: OpenMode) -> Result<(D::File, Vec<u8>), Fault> {
-    let fault = |error| Fault::io(format!("reading {}", path.display()), error);
-    let file = disk.open(path, mode).map_err(fault)?;
-    let bytes = crate::storage::read_all(&file).map_err(fault)?;
-    Ok((file, bytes))
+/// How many zeros a whole record of Kontiki's may end in: its checksum and its padding.
+pub(super) const RECORD_ZEROS_MAX: usize = 16;
+
+/// Reads a segment without most of the reserved zeros at its end. A [`frame::Reader`] that goes from record to record
+/// finds the same in the result as in the whole file.
+pub(super) fn read<D: Disk>(disk: &D, path: &Path) -> Result<Vec<u8>, Fault> {
+    read_with(disk, path, |file| {
+        let mut bytes = read_first(file, file.used_len()?)?;
+        bytes.reserve_exact(2 * RECORD_ZEROS_MAX);
+        bytes.resize(bytes.len() + RECORD_ZEROS_MAX, 0);
+        // A torn record may reach far into the zeros. Without them it would look as if the file ended inside it.
+        let len = frame::reach(&bytes).max(bytes.len() as u64).min(file.len()?);
+        bytes.resize(usize::try_from(len).map_err(io::Error::other)?, 0);
+        Ok(bytes)
+    })
 }
 
-/// The length of `bytes` without the zeros at the end.
-pub(super) fn used(bytes: &[u8]) -> usize {
-    // A segment is mostly reserved zeros, so whole blocks of them are skipped at once.
-    const BLOCK: usize = 1024;
-    let zeros = bytes.rchunks_exact(BLOCK).take_while(|block| *block == [0; BLOCK]);
-    let rest = &bytes[..bytes.len() - zeros.count() * BLOCK];
-    rest.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1)
+/// Reads a segment with all its zeros, for a reader that skips damage.
+pub(super) fn read_whole<D: Disk>(disk: &D, path: &Path) -> Result<Vec<u8>, Fault> {
+    read_with(disk, path, read_all)
+}
+
+fn read_with<D: Disk>(
+    disk: &D,
+    path: &Path,
+    read: impl FnOnce(&D::File) -> io::Result<Vec<u8>>,
+) -> Result<Vec<u8>, Fault> {
+    let bytes = disk.open(path, OpenMode::Read).and_then(|file| read(&file));
+    bytes.map_err(|error| Fault::io(format!("reading {}", path.display()), error))
 }
 
 pub(super) fn lock<F: DiskFile>(file: &mut F, path: &Path) -> Result<(), Fault> {

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{
     Identity, RECORD_MAX, Wal, WalOptions,
-    frame::{Encoder, Kind, LARGE_RECORD, Reader},
+    frame::{Damage, Encoder, Kind, LARGE_RECORD, Reader},
     segment::{self, Name},
 };
 use crate::{
@@ -336,6 +336,47 @@ fn zeros_at_the_end_are_not_used() {
             assert_eq!(segment::used(&bytes), len);
         }
     }
+}
+
+/// The offsets of a segment's records, and the damage after them.
+fn walk(bytes: &[u8]) -> (Vec<usize>, Option<Damage>) {
+    let (mut reader, mut offsets) = (Reader::new(bytes, 0, None), Vec::new());
+    loop {
+        match reader.next() {
+            Ok(Some((offset, _))) => offsets.push(offset),
+            end => return (offsets, end.err()),
+        }
+    }
+}
+
+#[test]
+fn a_segment_reads_the_same_without_its_reserved_zeros() {
+    let mut records = Encoder::new(0, 0, 0);
+    records.push(Kind::Crc, None, Some(0));
+    records.push(Kind::Entry, Some(&[7; 600]), None);
+    // A record of etcd's may end in any number of zeros.
+    records.stamped = false;
+    records.push(Kind::Entry, Some(&[0; 600]), None);
+    let (sound, path) = (records.out, dir().join(FIRST));
+    let torn = (0..=sound.len()).map(|len| sound[..len].to_vec());
+    let flipped = walk(&sound).0.into_iter().flat_map(|at| at * 8..at * 8 + 64).map(|bit| {
+        let mut bytes = sound.clone();
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        bytes
+    });
+    for written in torn.chain(flipped) {
+        for len in [0, 3, 8, 21].map(|zeros| written.len() + zeros).into_iter().chain([sound.len() + 3, 4096])
+        {
+            let mut whole = written.clone();
+            whole.resize(len, 0);
+            let read = segment::read(&etcds(&whole), &path).expect("no fault");
+            assert!(whole.starts_with(&read), "{} of {len}", written.len());
+            assert!(read.len() >= len.min(segment::used(&whole) + segment::RECORD_ZEROS_MAX));
+            assert_eq!(walk(&read), walk(&whole), "{} of {len}", written.len());
+        }
+    }
+    let reserved = etcds(&[&sound[..], &[0; 4096]].concat());
+    assert_eq!(segment::read(&reserved, &path).expect("no fault").len(), sound.len() + 8);
 }
 
 #[test]

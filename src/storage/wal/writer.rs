@@ -16,7 +16,7 @@ use super::{
 use crate::{
     error::Fault,
     raft::{Entry, HardState, SnapshotMeta},
-    storage::{Disk, DiskFile, OpenMode},
+    storage::{Disk, DiskFile, OpenMode, disk::read_first},
     types::{Index, Term},
     wire::{raft::encode_entry, raftpb, walpb},
 };
@@ -202,11 +202,11 @@ impl<D: Disk> Wal<D> {
 
     /// Keeps a copy of the segment before it is cut, as etcd does, but without the zeros at its end.
     fn keep_copy(&self, path: &Path) -> std::io::Result<()> {
-        let bytes = crate::storage::read_all(&self.tail)?;
+        let bytes = read_first(&self.tail, self.tail.used_len()?)?;
         let mut copy = path.as_os_str().to_owned();
         copy.push(".broken");
         let mut copy = self.disk.open(Path::new(&copy), OpenMode::Truncate)?;
-        copy.write_at(0, &bytes[..segment::used(&bytes)])?;
+        copy.write_at(0, &bytes)?;
         copy.sync()
     }
 
