@@ -153,8 +153,10 @@ pub fn range(
     if expected.more != seen.more {
         return Some(format!("more is {}, not {}", seen.more, expected.more));
     }
-    let differs = lists("what it found", &expected.kvs, &seen.kvs)?;
-    (!same_but_for_ties(request, &expected.kvs, &seen.kvs, seen.more)).then_some(differs)
+    if expected.kvs == seen.kvs || same_but_for_ties(request, &expected.kvs, &seen.kvs, seen.more) {
+        return None;
+    }
+    lists("what it found", &expected.kvs, &seen.kvs)
 }
 
 /// How a put's answer differs.

@@ -37,6 +37,9 @@ const CAUSES_MAX: usize = 4_096;
 /// With more causes left, a gap counts as ambiguous without a look at each.
 const COMPARED_MAX: usize = 64;
 
+/// Ranges of keys, each once: a search meets the same ones again and again.
+type Spans = BTreeSet<Span>;
+
 /// Something that does not fit, and the keys that it has to do with.
 struct Mismatch {
     violation: Violation,
@@ -49,9 +52,9 @@ struct Choice {
     taken: Owner,
     left: Vec<Owner>,
     /// The keys that its causes touch.
-    spans: Vec<Span>,
+    spans: Spans,
     /// The keys of what failed behind it.
-    failed: Vec<Span>,
+    failed: Spans,
     /// Whether another cause agrees with what was seen as well, and would have changed something else.
     ambiguous: bool,
 }
@@ -80,7 +83,7 @@ pub(crate) struct Replay<'a> {
     sound_until: i64,
 }
 
-fn meets(a: &[Span], b: &[Span]) -> bool {
+fn meets(a: &Spans, b: &Spans) -> bool {
     a.iter().any(|a| b.iter().any(|b| a.meets(b)))
 }
 
@@ -210,7 +213,7 @@ impl<'a> Replay<'a> {
 
     /// What to do about something that does not fit.
     fn settle(&mut self, revision: i64, mismatch: Mismatch) -> Settled {
-        let mut keys = mismatch.keys.clone();
+        let mut keys: Spans = mismatch.keys.iter().cloned().collect();
         if self.is_open(&keys) {
             if self.furthest.as_ref().is_none_or(|(at, _)| *at < revision) {
                 self.furthest = Some((revision, mismatch));
@@ -235,8 +238,8 @@ impl<'a> Replay<'a> {
 
     /// Whether another cause of some gap could change what became of `keys`, or would have, had it not been given up for
     /// something else that does not fit.
-    fn is_open(&self, keys: &[Span]) -> bool {
-        let mut keys = keys.to_vec();
+    fn is_open(&self, keys: &Spans) -> bool {
+        let mut keys = keys.clone();
         for choice in self.choices.iter().rev() {
             if meets(&choice.spans, &keys) {
                 if !choice.left.is_empty() || !choice.failed.is_empty() {
@@ -249,7 +252,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Goes back to the newest gap that could have to do with `keys` and takes its next cause.
-    fn back(&mut self, keys: &mut Vec<Span>) -> Settled {
+    fn back(&mut self, keys: &mut Spans) -> Settled {
         while let Some(mut choice) = self.choices.pop() {
             self.release(choice.taken);
             if !meets(&choice.spans, keys) {
@@ -267,11 +270,10 @@ impl<'a> Replay<'a> {
                 return self.lose(choice.revision);
             }
             let revision = choice.revision;
-            let (left, spans) = (std::mem::take(&mut choice.left), choice.spans.clone());
-            if self.take(revision, left, spans.clone(), keys.clone()) {
+            if self.take(revision, choice.left, &choice.spans, keys) {
                 return Settled::Resume(revision);
             }
-            keys.extend(spans);
+            keys.append(&mut choice.spans);
         }
         let (at, mismatch) = self.furthest.take().expect("a search began with a mismatch");
         self.tell(mismatch.violation, at);
@@ -397,7 +399,7 @@ impl<'a> Replay<'a> {
     fn gap(&mut self, revision: i64) -> Result<(), Mismatch> {
         let causes = self.causes(revision);
         let spans = causes.iter().flat_map(|cause| self.touches(*cause)).collect();
-        if self.take(revision, causes, spans, Vec::new()) {
+        if self.take(revision, causes, &spans, &Spans::new()) {
             return Ok(());
         }
         let mismatch = self.unexplained(revision);
@@ -416,7 +418,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Takes the first of `causes` that agrees with what was seen.
-    fn take(&mut self, revision: i64, causes: Vec<Owner>, spans: Vec<Span>, failed: Vec<Span>) -> bool {
+    fn take(&mut self, revision: i64, causes: Vec<Owner>, spans: &Spans, failed: &Spans) -> bool {
         let mut causes = causes.into_iter();
         while let Some(cause) = causes.next() {
             self.redone += usize::from(self.redone > 0);
@@ -429,6 +431,7 @@ impl<'a> Replay<'a> {
             self.owners.push(cause);
             let left: Vec<Owner> = causes.collect();
             let ambiguous = self.is_ambiguous(revision, cause, &left);
+            let (spans, failed) = (spans.clone(), failed.clone());
             self.choices.push(Choice { revision, taken: cause, left, spans, failed, ambiguous });
             return true;
         }
@@ -460,13 +463,11 @@ impl<'a> Replay<'a> {
         }
         let changes = self.model.changes(revision);
         self.model.undo_to(revision - 1);
-        let mut other = false;
-        for cause in others {
-            if self.try_cause(revision, *cause) {
-                other |= self.model.changes(revision) != changes;
-                self.model.undo_to(revision - 1);
-            }
-        }
+        let other = others.iter().any(|cause| {
+            let differs = self.try_cause(revision, *cause) && self.model.changes(revision) != changes;
+            self.model.undo_to(revision - 1);
+            differs
+        });
         let again = self.try_cause(revision, taken);
         assert!(again, "it did just before");
         other

@@ -70,7 +70,7 @@ pub fn show_kv(kv: &Kv) -> String {
 }
 
 /// A range of keys as etcd's `key` and `range_end` name one.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Span {
     /// The first key.
     pub key: Bytes,
