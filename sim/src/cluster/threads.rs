@@ -62,7 +62,22 @@ enum Turn {
 pub struct Thread<T> {
     work: Work,
     jobs: Arc<Mutex<Vec<T>>>,
-    code: Generator<'static, (), Turn>,
+    /// None once it is dropped.
+    code: Option<Code>,
+}
+
+type Code = Generator<'static, (), Turn>;
+
+/// The stacks of threads that have ended. To map a new one costs more than most threads ever do.
+static SPARE: Mutex<Vec<Code>> = Mutex::new(Vec::new());
+
+impl<T> Drop for Thread<T> {
+    fn drop(&mut self) {
+        // After a panic nothing is known of the stack.
+        let Some(mut code) = self.code.take().filter(|code| !code.is_done()) else { return };
+        code.cancel();
+        lock(&SPARE).push(code);
+    }
 }
 
 impl<T: Send + 'static> Thread<T> {
@@ -70,14 +85,16 @@ impl<T: Send + 'static> Thread<T> {
     pub fn new(work: Work, mut act: impl FnMut(Vec<T>) + Send + 'static) -> Self {
         let jobs = Arc::new(Mutex::new(Vec::new()));
         let given = jobs.clone();
-        let code = Gn::<()>::new_opt(STACK_WORDS, move || {
+        let spare = lock(&SPARE).pop();
+        let mut code = spare.unwrap_or_else(|| Gn::<()>::new_opt(STACK_WORDS, || Turn::Done));
+        code.init_code(move || {
             loop {
                 let batch = std::mem::take(&mut *lock(&given));
                 act(batch);
                 give_up_turn(Turn::Done);
             }
         });
-        Self { work, jobs, code }
+        Self { work, jobs, code: Some(code) }
     }
 
     /// Gives it its next jobs.
@@ -96,7 +113,7 @@ impl<T: Send + 'static> Thread<T> {
         }
         AT_WORK.set(Some(self.work));
         let _over = Over;
-        match self.code.resume() {
+        match self.code.as_mut()?.resume() {
             Some(Turn::Stopped(span)) => Some(span),
             Some(Turn::Done) | None => None,
         }
@@ -166,5 +183,18 @@ mod tests {
         drop(thread);
         stops.here(Work::Apply);
         assert_eq!(*lock(&seen), [1, 2, 3]);
+    }
+
+    #[test]
+    fn a_spare_stack_holds_nothing_of_its_thread() {
+        let held = Arc::new(());
+        for jobs in [0, 1, 0, 2] {
+            let own = held.clone();
+            let mut thread =
+                Thread::new(Work::Other, move |_: Vec<()>| assert_eq!(Arc::strong_count(&own), 2));
+            (0..jobs).for_each(|_| assert_eq!(thread.go_on(), None));
+            drop(thread);
+            assert_eq!(Arc::strong_count(&held), 1);
+        }
     }
 }

@@ -9,7 +9,7 @@
 //! | threads | `storm` has one for each run; nothing in a run starts another |
 //! | addresses of memory | nothing is ordered or hashed by them |
 //! | order of wake-ups of `tokio::sync::watch`, which draws from randomness of its thread | `storm` puts what is ready in order before the next is drawn ([`super::storm::Executor`]); a run of `whole` has a process of its own |
-//! | statics | members share none that changes |
+//! | statics | members share none that changes; runs share only the empty stacks of threads that have ended |
 //!
 //! `run --twice` runs each seed two times and compares the hashes of all that happened: messages, batches with their
 //! state hashes, answers and watch responses, each with its time.

@@ -83,6 +83,13 @@ struct Endpoint {
     served: Option<Arc<dyn Served>>,
 }
 
+impl Endpoint {
+    /// A full inbox drops.
+    fn tell(&self, event: PeerEvent) {
+        let _ = self.inbox.try_send(event);
+    }
+}
+
 type Peers = Arc<Mutex<Known>>;
 
 /// Whom a member's links know.
@@ -156,6 +163,18 @@ impl Inner {
     fn has_lost(&self, from: Address, to: Address, sent: Micros) -> bool {
         let ends = self.lost.get(&(from, to)).into_iter().chain(self.died.get(&from));
         ends.into_iter().any(|until| sent <= *until)
+    }
+
+    fn as_told(&self, from: Address, to: Address, mut message: Message) -> Message {
+        let Some((apart, beyond)) = self.apart else { return message };
+        if let Body::Heartbeat { state: Some(state_hash), .. }
+        | Body::HeartbeatReply { state: Some(state_hash), .. } = &mut message.body
+            && (from == apart || to == apart)
+            && state_hash.index.0 > beyond
+        {
+            state_hash.hash = !state_hash.hash;
+        }
+        message
     }
 }
 
@@ -440,18 +459,6 @@ impl<H: Host> Net<H> {
         self.lock().apart.take_if(|(apart, _)| *apart == member);
     }
 
-    fn as_told(&self, from: Address, to: Address, mut message: Message) -> Message {
-        let Some((apart, beyond)) = self.lock().apart else { return message };
-        if let Body::Heartbeat { state: Some(state_hash), .. }
-        | Body::HeartbeatReply { state: Some(state_hash), .. } = &mut message.body
-            && (from == apart || to == apart)
-            && state_hash.index.0 > beyond
-        {
-            state_hash.hash = !state_hash.hash;
-        }
-        message
-    }
-
     /// One message goes into a link.
     fn send(&self, from: Address, to: Address, message: &Message, bytes: Vec<u8>) {
         let link = self.link(from, to);
@@ -466,7 +473,7 @@ impl<H: Host> Net<H> {
         // A connection never delivers twice. What raft promises to bear comes twice all the same; a proposal that did
         // would be two.
         let once = matches!(message.body, Body::Propose { .. });
-        if !link.cut && !once {
+        if !link.cut && !once && link.echoes > 0 {
             // Also of what is lost: then it is a message that takes very long.
             let bytes = bytes.clone();
             self.echo(link, move |net| net.deliver(from, to, number, &bytes));
@@ -496,31 +503,25 @@ impl<H: Host> Net<H> {
         // What can't be decoded is dropped, as a real link drops it.
         let Ok(message) = wire::raft::decode_message(bytes) else { return self.probe.lost(number) };
         let inner = self.lock();
-        let port = inner.endpoints.get(&from).and_then(|sender| sender.ports.last().copied());
-        let (id, peers) = match inner.endpoints.get(&to) {
-            Some(endpoint) => (endpoint.id, endpoint.peers.clone()),
-            None => {
-                drop(inner);
-                return self.probe.lost(number);
-            }
-        };
-        drop(inner);
-        if lock(&peers).removed.contains(&message.from) {
+        let sender = inner.endpoints.get(&from);
+        let Some(receiver) = inner.endpoints.get(&to) else { return self.probe.lost(number) };
+        let mut known = lock(&receiver.peers);
+        if known.removed.contains(&message.from) {
             self.probe.lost(number);
             // Who sent it may be gone, and another be at its address.
-            let there = self.lock().endpoints.get(&from).map(|endpoint| endpoint.id);
-            if there == Some(message.from) {
-                self.tell(from, PeerEvent::TurnedAwayBy(message.to));
+            if let Some(sender) = sender.filter(|sender| sender.id == message.from) {
+                sender.tell(PeerEvent::TurnedAwayBy(message.to));
             }
             return;
         }
-        if message.to != id {
+        if message.to != receiver.id {
             return self.probe.lost(number);
         }
         // As the peer port does by the sender's `X-PeerURLs`: one that is not known yet can be answered.
-        lock(&peers).places.entry(message.from).or_insert((from, port.unwrap_or(PEER_PORT)));
+        let port = || sender.and_then(|sender| sender.ports.last().copied()).unwrap_or(PEER_PORT);
+        known.places.entry(message.from).or_insert_with(|| (from, port()));
         self.probe.delivered(number, to, bytes);
-        self.tell(to, PeerEvent::Message(self.as_told(from, to, message)));
+        receiver.tell(PeerEvent::Message(inner.as_told(from, to, message)));
     }
 
     /// A message comes in at an address, whoever sent it.
@@ -528,11 +529,9 @@ impl<H: Host> Net<H> {
         self.tell(to, PeerEvent::Message(message));
     }
 
-    /// A full inbox drops.
     fn tell(&self, to: Address, event: PeerEvent) {
-        let inbox = self.lock().endpoints.get(&to).map(|endpoint| endpoint.inbox.clone());
-        if let Some(inbox) = inbox {
-            let _ = inbox.try_send(event);
+        if let Some(endpoint) = self.lock().endpoints.get(&to) {
+            endpoint.tell(event);
         }
     }
 

@@ -45,6 +45,9 @@ use crate::{
 
 type TaskNumber = u64;
 
+/// When a timer goes off, and its number.
+type TimerKey = (Micros, u64);
+
 /// In which order tasks that are ready run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
@@ -72,7 +75,8 @@ struct Core {
     /// Those that are not done, to end them by.
     tasks: BTreeMap<TaskNumber, Arc<Task>>,
     next_task: TaskNumber,
-    timers: BTreeMap<(Micros, u64), Timer>,
+    /// Sorted, the next one last. Most are set for soon and go off or are dropped soon, so few others have to move.
+    timers: Vec<(TimerKey, Timer)>,
     next_timer: u64,
     next_process: u32,
     ended: BTreeSet<Process>,
@@ -80,6 +84,13 @@ struct Core {
     /// Processes whose common thread works, with the tasks that wait for it.
     busy: BTreeMap<Process, Vec<Arc<Task>>>,
     polls: u64,
+}
+
+impl Core {
+    /// Where a timer is, or else where it belongs.
+    fn find_timer(&self, key: TimerKey) -> Result<usize, usize> {
+        self.timers.binary_search_by(|(other, _)| key.cmp(other))
+    }
 }
 
 /// A task, and what wakes it.
@@ -126,7 +137,7 @@ impl Executor {
         let core = Core {
             tasks: BTreeMap::new(),
             next_task: 0,
-            timers: BTreeMap::new(),
+            timers: Vec::new(),
             next_timer: 0,
             next_process: 1,
             ended: BTreeSet::new(),
@@ -157,6 +168,7 @@ impl Executor {
         let result = done.clone();
         self.spawn(Process::WORLD, Box::pin(async move { *lock(&result) = Some(main.await) }));
         let mut turn: Vec<Arc<Task>> = Vec::new();
+        let mut due = Vec::new();
         loop {
             if let Some(result) = lock(&done).take() {
                 return Some(result);
@@ -168,7 +180,7 @@ impl Executor {
             }
             match (turn.is_empty(), order) {
                 (true, _) => {
-                    if !self.advance() {
+                    if !self.advance(&mut due) {
                         return None;
                     }
                 }
@@ -194,25 +206,22 @@ impl Executor {
             (std::mem::take(&mut core.tasks), std::mem::take(&mut core.timers))
         };
         drop(tasks.into_values().map(|task| task.end()).collect::<Vec<_>>());
-        drop(timers);
+        timers.into_iter().rev().for_each(drop);
         // What ended has woken others.
         drop(std::mem::take(&mut *lock(&self.0.ready)));
     }
 
-    /// Goes to the next moment at which something happens; false if there is none.
-    fn advance(&self) -> bool {
-        let mut due = Vec::new();
+    /// Goes to the next moment at which something happens; false if there is none. `due` is an empty buffer.
+    fn advance(&self, due: &mut Vec<Timer>) -> bool {
         {
             let mut core = self.core();
-            let Some((&(at, _), _)) = core.timers.first_key_value() else { return false };
+            let Some(&((at, _), _)) = core.timers.last() else { return false };
             self.0.now.fetch_max(at, Relaxed);
-            while let Some(entry) = core.timers.first_entry()
-                && entry.key().0 <= at
-            {
-                due.push(entry.remove());
+            while let Some((_, timer)) = core.timers.pop_if(|(key, _)| key.0 <= at) {
+                due.push(timer);
             }
         }
-        for timer in due {
+        for timer in due.drain(..) {
             match timer {
                 Timer::Wake(waker) => waker.wake(),
                 Timer::Act(act) => act(),
@@ -285,11 +294,12 @@ impl Executor {
         lock(&self.0.ready).push(task);
     }
 
-    fn timer(&self, at: Micros, timer: Timer) -> (Micros, u64) {
+    fn timer(&self, at: Micros, timer: Timer) -> TimerKey {
         let mut core = self.core();
         let key = (at, core.next_timer);
         core.next_timer += 1;
-        core.timers.insert(key, timer);
+        let (Ok(place) | Err(place)) = core.find_timer(key);
+        core.timers.insert(place, (key, timer));
         key
     }
 }
@@ -400,7 +410,7 @@ impl Host for Executor {
 struct Sleep {
     executor: Executor,
     at: Micros,
-    timer: Option<(Micros, u64)>,
+    timer: Option<TimerKey>,
 }
 
 impl Future for Sleep {
@@ -413,8 +423,10 @@ impl Future for Sleep {
             return Poll::Ready(());
         }
         if let Some(key) = self.timer
-            && let Some(timer) = self.executor.core().timers.get_mut(&key)
+            && let mut core = self.executor.core()
+            && let Ok(place) = core.find_timer(key)
         {
+            let (_, timer) = &mut core.timers[place];
             if !matches!(timer, Timer::Wake(waker) if waker.will_wake(context.waker())) {
                 *timer = Timer::Wake(context.waker().clone());
             }
@@ -429,7 +441,9 @@ impl Future for Sleep {
 impl Drop for Sleep {
     fn drop(&mut self) {
         if let Some(key) = self.timer {
-            let timer = self.executor.core().timers.remove(&key);
+            let mut core = self.executor.core();
+            let timer = core.find_timer(key).map(|place| core.timers.remove(place));
+            drop(core);
             drop(timer);
         }
     }
