@@ -48,6 +48,7 @@ mod request_summary;
 #[cfg(not(madsim))]
 #[cfg_attr(not(feature = "distributed-tracing"), path = "no_spans.rs")]
 mod spans;
+mod stage;
 mod stages;
 mod status;
 mod tally;

@@ -6,7 +6,7 @@ use std::{cell::RefCell, time::Duration};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::Stage;
+use super::stage::Stage;
 use crate::{
     mvcc::KvRef,
     types::{KeyRange, LeaseId, RangeEnd},

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Caller, Counts};
+use super::{caller::Caller, counts::Counts};
 
 const CALLERS_MAX: usize = 256;
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use tokio::time::Instant;
 
-use super::{Caller, busiest::median};
+use super::{busiest::median, caller::Caller};
 use crate::types::LeaseId;
 
 const LEASES_MAX: usize = 65_536;

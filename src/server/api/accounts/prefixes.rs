@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Counts, busiest::median};
+use super::{busiest::median, counts::Counts};
 use crate::{
     mvcc::{KEY_BYTES_MAX, prefix_ends},
     server::api::notes::Subject,

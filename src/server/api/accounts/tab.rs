@@ -17,7 +17,12 @@ use tokio::time::Instant;
 use tonic::{Code, Status, body::Body};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{Accounts, Caller, Counts, SLOW_MAX, Slow, cut, lock};
+use super::{
+    book::{Accounts, SLOW_MAX, lock},
+    caller::{Caller, cut},
+    counts::Counts,
+    slow::Slow,
+};
 use crate::{server::api::notes::Notes, watch::StreamId};
 
 /// The accounts, for one connection.

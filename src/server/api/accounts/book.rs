@@ -1,0 +1,112 @@
+//! All accounts of a member.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+use super::{
+    caller::Caller,
+    counts::Counts,
+    holders::{Holder, Holders},
+    slow::Slow,
+    window::{Load, Window},
+};
+use crate::{server::api::notes::Subject, types::LeaseId, watch::StreamId};
+
+/// Load is counted in windows of this length. A report has the current one and the one before it.
+const WINDOW: Duration = Duration::from_secs(10);
+
+/// How many slow requests are kept.
+pub(crate) const SLOW_MAX: usize = 100;
+
+#[derive(Debug)]
+pub(crate) struct Accounts {
+    load: Mutex<Windows>,
+    /// The newest first.
+    pub(super) slow: Mutex<VecDeque<Slow>>,
+    pub(super) holders: Mutex<Holders>,
+    /// Each open stream that has had a watch: its caller, and when it was opened.
+    pub(super) streams: Mutex<BTreeMap<StreamId, (Arc<Caller>, Instant)>>,
+}
+
+#[derive(Debug)]
+struct Windows {
+    current: Window,
+    /// When it began.
+    since: Instant,
+    previous: Option<Window>,
+}
+
+impl Windows {
+    fn advance(&mut self, now: Instant) {
+        let age = now.saturating_duration_since(self.since);
+        if age >= WINDOW {
+            let ended = std::mem::take(&mut self.current);
+            let (previous, since) =
+                if age < 2 * WINDOW { (ended, self.since + WINDOW) } else { (Window::default(), now) };
+            (self.previous, self.since) = (Some(previous), since);
+        }
+    }
+}
+
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Accounts {
+    pub(in crate::server::api) fn new() -> Self {
+        let load = Mutex::new(Windows { current: Window::default(), since: Instant::now(), previous: None });
+        Self { load, slow: Mutex::default(), holders: Mutex::default(), streams: Mutex::default() }
+    }
+
+    pub(super) fn add(&self, now: Instant, caller: &Arc<Caller>, subject: Option<&Subject>, counts: Counts) {
+        let mut load = lock(&self.load);
+        load.advance(now);
+        load.current.add(caller, subject, counts);
+    }
+
+    /// The load of the last windows, and how long they have lasted.
+    pub fn load(&self, now: Instant) -> (Vec<Load>, Duration) {
+        let mut load = lock(&self.load);
+        load.advance(now);
+        let period = now - load.since + load.previous.as_ref().map_or(Duration::ZERO, |_| WINDOW);
+        (load.previous.iter().chain([&load.current]).map(Window::report).collect(), period)
+    }
+
+    /// The last slow requests, the newest first.
+    pub fn slow(&self) -> Vec<Slow> {
+        lock(&self.slow).iter().cloned().collect()
+    }
+
+    /// Who granted or renewed a lease last, of this member's clients.
+    pub fn holder(&self, lease: LeaseId) -> Option<Holder> {
+        lock(&self.holders).get(lease)
+    }
+
+    /// The caller of a watch stream, and when it was opened. None for a stream that the member has opened itself.
+    pub fn stream(&self, stream: StreamId) -> Option<(Arc<Caller>, Instant)> {
+        lock(&self.streams).get(&stream).cloned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_is_reported_for_one_to_two_windows() {
+        let accounts = Accounts::new();
+        let mut now = Instant::now();
+        accounts.add(now, &Arc::default(), None, Counts { others: 1, ..Counts::default() });
+        for (wait, requests, period) in [(4, 1, 4), (8, 1, 12), (7, 1, 19), (2, 0, 11), (600, 0, 10)] {
+            now += Duration::from_secs(wait);
+            let (windows, lasted) = accounts.load(now);
+            let counted: u64 = windows.iter().map(|window| window.total.others).sum();
+            assert_eq!((counted, lasted.as_secs()), (requests, period));
+        }
+    }
+}
