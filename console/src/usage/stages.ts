@@ -26,7 +26,7 @@ const STAGES = new Map([
     "answer",
     {
       colour: 5,
-      meaning: "The response was large, the client was slow to take it, or the method has no finer stages.",
+      meaning: "The member was busy, or the method has no finer stages.",
     },
   ],
 ]);
