@@ -5,15 +5,15 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{
-    Inspector,
-    survey::{self, Survey},
-};
+use super::survey::{ON_REQUEST, Survey};
 use crate::{
     error::Refusal,
     mvcc::{self, KEY_BYTES_MAX, KeyFacts, RangeRequest, Store},
     runtime::Runtime,
-    server::api::{Connection, convert, key_of},
+    server::{
+        api::{Connection, convert, key_of},
+        inspect::Inspector,
+    },
     table::Tables,
     types::{KeyRange, LeaseId, Revision},
     wire::kontikipb::{Contender, LockState, LocksResponse},
@@ -117,8 +117,7 @@ fn read<T: Tables>(store: &Store<T>, name: Vec<u8>, queue: Queue) -> Result<Opti
 impl<R: Runtime> Inspector<R> {
     pub(super) async fn lock_list(&self, connection: Connection) -> Result<LocksResponse, Refusal> {
         let shared = &self.member.shared;
-        let found =
-            self.usage.locks.get(shared, &Bytes::new(), survey::ON_REQUEST, connection.clone()).await?;
+        let found = self.usage.locks.get(shared, &Bytes::new(), ON_REQUEST, connection.clone()).await?;
         let (store, mut unread) = (shared.state().store().clone(), found.result.by_name.clone().into_iter());
         let mut locks = Vec::new();
         let step = move || match unread.next() {
