@@ -118,6 +118,11 @@ impl Book {
         self.leases.iter().map(|(id, lease)| (*id, lease))
     }
 
+    /// The leases from `first` on, by id.
+    pub(crate) fn iter_from(&self, first: LeaseId) -> impl Iterator<Item = (LeaseId, &Lease)> {
+        self.leases.range(first..).map(|(id, lease)| (*id, lease))
+    }
+
     /// All leases, each with the seconds granted and the seconds left at the last checkpoint. A new
     /// [`Expirer`](super::Expirer) starts from these.
     pub fn seconds(&self) -> impl Iterator<Item = (LeaseId, i64, i64)> {

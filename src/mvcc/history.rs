@@ -49,9 +49,9 @@ impl<T: Tables> Store<T> {
         let (view, places, _pin) = {
             let index = self.index();
             let view = Self::published_view(&index);
-            let visible =
-                index.get(key).into_iter().flat_map(|entry| entry.visible(view.compacted, view.now));
-            let places: Vec<_> = visible.filter(|(at, _)| at.main < before).take(revisions_max + 1).collect();
+            let newest = view.now.min(Revision(before.0.saturating_sub(1)));
+            let visible = index.get(key).into_iter().flat_map(|entry| entry.visible(view.compacted, newest));
+            let places: Vec<_> = visible.take(revisions_max + 1).collect();
             (view, places, self.pin(&index, view.compacted))
         };
         let (mut events, mut bytes) = (Vec::new(), 0);

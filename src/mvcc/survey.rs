@@ -71,12 +71,15 @@ impl Walk {
     pub fn step<T: Tables>(&mut self, store: &Store<T>, mut visit: impl FnMut(KeyFacts<'_>)) -> bool {
         let index = store.index();
         let entries = index.from(&self.next).take_while(|entry| entry.key().starts_with(&self.prefix));
-        for (visited, entry) in entries.enumerate() {
-            if visited == store.options.chunk_keys_max {
+        let mut visited = 0;
+        for entry in entries {
+            if visited >= store.options.chunk_keys_max {
                 self.next = entry.key().into();
                 return true;
             }
             let (bytes, history_revisions, history_bytes) = entry.sizes();
+            // To add up that many sizes takes about as long as to visit a key.
+            visited += 1 + history_revisions as usize / 64;
             let sizes = if entry.is_tombstone() {
                 Sizes {
                     keys: 0,

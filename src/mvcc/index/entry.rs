@@ -122,16 +122,13 @@ impl Entry {
         compacted: Revision,
         now: Revision,
     ) -> impl Iterator<Item = (SubRevision, bool)> {
-        let older = self.past.iter().flat_map(|past| past.0.iter().rev());
-        let older =
-            older.map(|old| (SubRevision { main: Revision(old.main), sub: old.sub.into() }, old.tombstone));
-        let published =
-            [(self.at(), self.tombstone)].into_iter().chain(older).filter(move |(at, _)| at.main <= now);
-        let mut hidden = false;
-        published.take_while(move |(at, tombstone)| {
-            let is_hidden = std::mem::replace(&mut hidden, at.main <= compacted);
-            !(is_hidden || (*tombstone && at.main < compacted))
-        })
+        let older = self.past.as_ref().map_or(&[][..], |past| &past.0);
+        let up_to = |revision: Revision| older.partition_point(|old| old.main <= revision.0);
+        let first = if self.main <= compacted.0 { older.len() } else { up_to(compacted).saturating_sub(1) };
+        let head = Some(self.as_older()).filter(|head| head.main <= now.0);
+        let kept = head.into_iter().chain(older[first..up_to(now).max(first)].iter().rev().copied());
+        kept.filter(move |old| !old.tombstone || old.main >= compacted.0)
+            .map(|old| (SubRevision { main: Revision(old.main), sub: old.sub.into() }, old.tombstone))
     }
 
     /// The stored bytes of the newest state, and the number and the stored bytes of the revisions before it.

@@ -47,6 +47,9 @@ impl Credentials {
         // A JSON gateway in front of this member shows its own certificate, whoever its client is.
         let name = request.extensions().get::<CommonName>();
         let name = name.filter(|_| !request.metadata().contains_key(GATEWAY_KEY));
+        if let Some(text) = token.as_ref().or(name.map(|name| &name.0)) {
+            notes::credentials(text);
+        }
         Self { token, name: name.cloned() }
     }
 }

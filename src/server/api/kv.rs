@@ -158,10 +158,11 @@ impl<M: MemberApi> Kv for Api<M> {
     }
 }
 
-/// The keys of a transaction's first operation, or else of its first comparison.
+/// The keys of a transaction's first write, or else of its first read or comparison.
 fn first_keys(request: &pb::TxnRequest) -> Option<KeyRange> {
     let range = |key: &Bytes, end: &Bytes| Some(KeyRange::from_wire(key.clone(), end.clone()));
-    match request.success.iter().chain(&request.failure).find_map(|op| op.request.as_ref()) {
+    let ops = request.success.iter().chain(&request.failure).filter_map(|op| op.request.as_ref());
+    match ops.min_by_key(|op| matches!(op, request_op::Request::RequestRange(_))) {
         Some(request_op::Request::RequestRange(op)) => range(&op.key, &op.range_end),
         Some(request_op::Request::RequestPut(op)) => range(&op.key, &Bytes::new()),
         Some(request_op::Request::RequestDeleteRange(op)) => range(&op.key, &op.range_end),

@@ -28,6 +28,8 @@ pub(crate) struct Subject {
 #[derive(Debug, Default)]
 pub(crate) struct Notes {
     pub user: String,
+    /// A hash of its token or its certificate's name.
+    pub credentials: Option<u64>,
     pub subject: Option<Subject>,
     pub received: u64,
     pub sent: u64,
@@ -103,6 +105,10 @@ pub(super) fn applied(applying: impl FnOnce(Duration) -> Duration) {
         notes.pass(Stage::Commit, now - applying(waited).min(waited));
         notes.pass(Stage::Apply, now);
     });
+}
+
+pub(super) fn credentials(text: &str) {
+    note(|notes| notes.credentials = Some(xxhash_rust::xxh3::xxh3_64(text.as_bytes())));
 }
 
 pub(super) fn user(name: &str) {

@@ -380,9 +380,9 @@ impl Metrics {
     /// is absent until it has a value.
     pub fn render(&self) -> Vec<u8> {
         self.process.refresh();
-        for hook in self.hooks.lock().unwrap_or_else(PoisonError::into_inner).iter() {
-            hook();
-        }
+        // Held until the page is made: some hooks empty a family before they fill it.
+        let hooks = self.hooks.lock().unwrap_or_else(PoisonError::into_inner);
+        hooks.iter().for_each(|hook| hook());
         page(&self.registry)
     }
 }

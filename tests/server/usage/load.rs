@@ -36,7 +36,7 @@ async fn requests_are_counted_by_prefix_user_and_client() {
         let ann = Client { agent, ..ann.clone() };
         ann.put(&format!("{dir}a"), &"v".repeat(5000)).await;
         let put = json!({"request_put": {"key": encoded(format!("{dir}b")), "value": encoded([0; 2000])}});
-        ann.call("kv/txn", json!({"success": [put]})).await;
+        ann.call("kv/txn", json!({"success": [{"request_range": {"key": encoded("/ann/none")}}, put]})).await;
         ann.call("kv/range", json!({"key": encoded(&dir), "range_end": encoded(format!("/ann/{round}0"))}))
             .await;
         ann.call("kv/deleterange", json!({"key": encoded(format!("{dir}a")), "prev_kv": true})).await;
@@ -111,4 +111,26 @@ async fn any_member_tells_the_load_and_the_slow_requests_of_all() {
         list(&load["absent"]).iter().filter_map(|member| member["name"].as_str()).collect();
     absent.sort_unstable();
     assert_eq!(absent, [&cluster.members[1].name, &cluster.members[2].name]);
+}
+
+#[tokio::test]
+async fn a_write_that_the_quota_refuses_counts_for_its_user() {
+    let server = Server::start_with(&["--quota-backend-bytes=1000000"]).await;
+    enable_auth(&server).await;
+    let (root, ann) = (Client::signed_in(&server, "root").await, Client::signed_in(&server, "ann").await);
+    let mut kv = KvClient::new(server.channel());
+    let mut put = async |bytes| {
+        let put = PutRequest { key: "/ann/k".into(), value: vec![0; bytes].into(), ..Default::default() };
+        let mut request = tonic::Request::new(put);
+        request.metadata_mut().insert("token", ann.token.parse().expect("a token"));
+        kv.put(request).await
+    };
+    put(1).await.expect("there is room");
+    until("ann has the error", async || {
+        put(1_200_000).await.expect_err("it exceeds the quota");
+        let load = root.usage("load").await;
+        counts(&load, "users", |row| row["caller"]["user"] == "ann")
+            .is_some_and(|[_, _, errors, ..]| errors > 0)
+    })
+    .await;
 }

@@ -124,8 +124,8 @@ export function SwapDialog({ verb, done, of, value, ttl, onDone, onClose, childr
       )}
       {unknown && (
         <Notice tone="warning" title="It is not known whether the change was made.">
-          The cluster did not respond, and may still make it. Trying again is safe: the change is made at most
-          once.
+          The cluster did not respond, and may still make it. Trying again compares first, so it overwrites
+          nothing.
         </Notice>
       )}
     </ConfirmDialog>

@@ -68,7 +68,8 @@ export async function planImport(
   for (const batch of batches(items)) {
     const responses = await readRanges(
       batch.map(({ key }) => keySpan(key)),
-      {},
+      // A key that seems the same is neither written nor compared, so a stale member must not say so.
+      { serializable: false },
       signal,
     );
     batch.forEach((item, index) => {

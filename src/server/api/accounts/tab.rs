@@ -32,8 +32,8 @@ pub(in crate::server::api) struct Account {
     remote: Option<SocketAddr>,
     /// That of its first request.
     agent: OnceLock<String>,
-    /// The caller of its last request.
-    last: Mutex<Option<Arc<Caller>>>,
+    /// The credentials and the caller of its last request.
+    last: Mutex<(Option<u64>, Option<Arc<Caller>>)>,
 }
 
 impl Account {
@@ -52,10 +52,13 @@ impl Account {
         Tab { account: Arc::clone(self), notes: Some(Box::default()) }
     }
 
-    /// Runs `with` on the caller that is `user` on this connection.
-    fn as_caller<T>(&self, user: &str, with: impl FnOnce(&Arc<Caller>) -> T) -> T {
-        let (mut last, user_id) = (lock(&self.last), xxh3_64(user.as_bytes()));
-        last.take_if(|last| last.user_id != user_id);
+    /// Runs `with` on the caller of a request. One that ends before its user is looked up, at the quota or without a quorum, is
+    /// known by the credentials of the request before it.
+    fn as_caller<T>(&self, notes: &Notes, with: impl FnOnce(&Arc<Caller>) -> T) -> T {
+        let ((credentials, last), user) = (&mut *lock(&self.last), notes.user.as_str());
+        let (user_id, is_same) = (xxh3_64(user.as_bytes()), *credentials == notes.credentials);
+        last.take_if(|last| last.user_id != user_id && !(is_same && user.is_empty()));
+        *credentials = notes.credentials;
         with(last.get_or_insert_with(|| {
             let host =
                 self.remote.map_or_else(|| "unix".into(), |remote| remote.ip().to_canonical().to_string());
@@ -82,7 +85,7 @@ impl Tab {
     /// Adds the request to the slow ones, with its caller and its stages.
     pub fn was_slow(&self, slow: Slow) {
         let Some(notes) = &self.notes else { return };
-        let caller = self.account.as_caller(&notes.user, Arc::clone);
+        let caller = self.account.as_caller(notes, Arc::clone);
         let slow = Slow { caller, stages: notes.stages(slow.started, slow.ended), ..slow };
         let mut last = lock(&self.account.accounts.slow);
         last.truncate(SLOW_MAX - 1);
@@ -109,13 +112,14 @@ impl Tab {
         counts.others += std::mem::take(&mut notes.requests);
         (counts.received, counts.sent) =
             (std::mem::take(&mut notes.received), std::mem::take(&mut notes.sent));
-        self.account.as_caller(&notes.user, |caller| {
+        self.account.as_caller(notes, |caller| {
             accounts.add(now, caller, notes.subject.as_ref(), counts);
             if !notes.leases.is_empty() {
                 let mut holders = lock(&accounts.holders);
-                notes.leases.drain(..).for_each(|lease| holders.note(lease, caller, notes.granted, now));
+                notes.leases.iter().for_each(|lease| holders.note(*lease, caller, notes.granted, now));
             }
         });
+        notes.leases.clear();
     }
 
     /// Counts the bytes of a response as they are sent, and the further requests of a stream.
@@ -149,7 +153,7 @@ impl HttpBody for Accounted {
         if let (Some(data), Some(notes)) = (data, &mut tab.notes) {
             notes.sent += data.len() as u64;
             if let Some(id) = notes.watches.take() {
-                let caller = tab.account.as_caller(&notes.user, Arc::clone);
+                let caller = tab.account.as_caller(notes, Arc::clone);
                 lock(&tab.account.accounts.streams).insert(*stream.insert(id), (caller, *opened));
             }
             tab.settle(Instant::now(), Counts::default());

@@ -89,8 +89,11 @@ impl<R: Runtime> Inspector<R> {
 
 /// The leases from `from_id` on, in the order of their ids as unsigned numbers, which is how people see them.
 fn page(book: &Book, from_id: u64, limit: usize) -> LeasesResponse {
-    let unsigned = book.iter().filter(|(id, _)| id.0 >= 0).chain(book.iter().take_while(|(id, _)| id.0 < 0));
-    let mut wanted = unsigned.skip_while(|(id, _)| id.0.cast_unsigned() < from_id);
+    let first = from_id.cast_signed();
+    let positive = book.iter_from(LeaseId(first.max(0))).take_while(|_| first >= 0);
+    let negative =
+        book.iter_from(LeaseId(if first < 0 { first } else { i64::MIN })).take_while(|(id, _)| id.0 < 0);
+    let mut wanted = positive.chain(negative);
     let leases = wanted.by_ref().take(limit).map(|(id, lease)| {
         let cut = |key: &Bytes| key.slice(..key.len().min(KEY_BYTES_MAX));
         LeaseState {

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::survey::{ON_REQUEST, Survey};
 use crate::{
     error::Refusal,
-    mvcc::{self, KEY_BYTES_MAX, KeyFacts, RangeRequest, Store},
+    mvcc::{self, KEY_BYTES_MAX, KeyFacts, RangeRequest, Store, Walk},
     runtime::Runtime,
     server::{
         api::{Connection, convert, key_of},
@@ -87,8 +87,16 @@ impl Survey for Queues {
     }
 }
 
-/// A queue with its values, without the keys that were deleted since the survey. None if that is all of them.
+/// A queue as it is now, with its values. None if it is empty.
 fn read<T: Tables>(store: &Store<T>, name: Vec<u8>, queue: Queue) -> Result<Option<LockState>, mvcc::Error> {
+    // A busy lock has changed hands since the survey. Its keys are few, unless others begin with its name.
+    let (mut walk, mut now) = (Walk::under(&[&name[..], b"/"].concat()), Queues::default());
+    let more = walk.step(store, |key| {
+        if name_of(key.key, key.lease) == Some(&name) {
+            now.visit(key)
+        }
+    });
+    let queue = if more { queue } else { now.by_name.remove(&name).unwrap_or_default() };
     let mut contenders = Vec::new();
     for (created, lease) in &queue.first {
         let key = key_of(&name, *lease);
