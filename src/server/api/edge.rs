@@ -147,7 +147,8 @@ where
         let Api { member, budget, connection, .. } = &*self.api;
         let message_bytes_max = member.limits().message_bytes_max();
         let taken = Taken::new(budget.open(connection.clone()));
-        let tab = Some(self.account.open(request.headers()));
+        let started = Instant::now();
+        let tab = Some(self.account.open(request.headers(), started));
         let traced = self.spans.as_ref().and_then(|spans| spans.begin(&uri, request.headers()));
         // As in etcd, only a client whose request is compressed gets a compressed answer.
         let zipped = request.headers().contains_key(&ENCODING);
@@ -176,7 +177,7 @@ where
         // hang, and would push the requests that an operator looks for out of the list.
         let one_answer = intake == Intake::InTurn && !service.starts_with(OWN);
         let expected = if one_answer { member.limits().slow_request } else { Duration::MAX };
-        Answer { inner, taken, tab, uri, message_bytes_max, started: Instant::now(), expected }
+        Answer { inner, taken, tab, uri, message_bytes_max, started, expected }
     }
 }
 
@@ -323,11 +324,11 @@ impl Drop for Answer {
 impl Answer {
     /// Puts the request into the accounts. Returns its tab if the bytes of the response are not known yet.
     fn settle(&mut self, ended: Instant, code: Code) -> Option<Tab> {
-        let tab = self.tab.take()?;
+        let mut tab = self.tab.take()?;
         if ended - self.started > self.expected {
             let (service, method) = split(self.uri.path());
             let summary = request_summary::content(service, method, self.taken.first()).unwrap_or_default();
-            tab.was_slow(Slow::new(method, &summary, code, self.started, ended));
+            tab.was_slow(Slow::new(method, &summary, code), ended);
         }
         tab.answered(ended, code)
     }

@@ -67,7 +67,7 @@ impl<M: MemberApi> Kv for Api<M> {
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
         let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
         let request = request.into_inner();
-        notes::keys(&KeyRange::single(request.key.clone()), true);
+        notes::put(&request.key);
         quota::check(&self.member, quota::put(&request.key, &request.value)).await?;
         let request = requests::put(request);
         mvcc::check_put(&request)?;

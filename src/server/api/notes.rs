@@ -13,8 +13,17 @@ use crate::{
     watch::{Frame, StreamId},
 };
 
-/// A request passes no more stages, unless it waits for a lock.
-const STAGES_MAX: usize = 6;
+/// The stages in the order in which reads and writes pass them.
+const STAGES: [Stage; 8] = [
+    Stage::Receive,
+    Stage::Confirm,
+    Stage::Authorize,
+    Stage::Propose,
+    Stage::Commit,
+    Stage::Apply,
+    Stage::Read,
+    Stage::Answer,
+];
 
 /// The keys that a request is for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,7 +34,8 @@ pub(crate) struct Subject {
     pub writes: bool,
 }
 
-#[derive(Debug, Default)]
+/// Small, because it has left the CPU's cache each time that its request goes on.
+#[derive(Debug)]
 pub(crate) struct Notes {
     pub user: String,
     /// A hash of its token or its certificate's name.
@@ -40,7 +50,9 @@ pub(crate) struct Notes {
     pub granted: bool,
     /// The stream on which a watch was created.
     pub watches: Option<StreamId>,
-    passed: [Option<(Stage, Instant)>; STAGES_MAX],
+    /// The microseconds of each stage, at least one if it was passed; and when the last was passed.
+    spent: [u32; STAGES.len()],
+    passed: Instant,
     awaited: Option<Stage>,
 }
 
@@ -49,6 +61,23 @@ thread_local! {
 }
 
 impl Notes {
+    pub fn new(started: Instant) -> Box<Self> {
+        Box::new(Self {
+            user: String::new(),
+            credentials: None,
+            subject: None,
+            received: 0,
+            sent: 0,
+            requests: 0,
+            leases: Vec::new(),
+            granted: false,
+            watches: None,
+            spent: [0; _],
+            passed: started,
+            awaited: None,
+        })
+    }
+
     /// Runs `work`, which polls a handler, and adds what that notes to `notes`.
     pub fn collect<T>(notes: &mut Option<Box<Self>>, work: impl FnOnce() -> T) -> T {
         /// Takes the notes back, also in a panic.
@@ -63,23 +92,19 @@ impl Notes {
         work()
     }
 
-    /// How long each stage took. What follows the last that was passed counts for the one that was awaited.
-    pub fn stages(&self, started: Instant, ended: Instant) -> Vec<(Stage, Duration)> {
-        let last =
-            self.awaited.unwrap_or(if self.passed[0].is_some() { Stage::Answer } else { Stage::Receive });
-        let (mut begun, mut stages) = (started, Vec::new());
-        for (stage, when) in self.passed.iter().flatten().copied().chain([(last, ended)]) {
-            stages.push((stage, when.saturating_duration_since(begun)));
-            begun = begun.max(when);
-        }
-        stages
+    /// Ends the last stage, which is the one that was awaited, if any. Returns how long each took.
+    pub fn stages(&mut self, ended: Instant) -> Vec<(Stage, Duration)> {
+        let is_received = self.spent[Stage::Receive as usize] > 0;
+        self.pass(self.awaited.unwrap_or(if is_received { Stage::Answer } else { Stage::Receive }), ended);
+        let stages = STAGES.map(|stage| (stage, Duration::from_micros(self.spent[stage as usize].into())));
+        stages.into_iter().filter(|(_, took)| !took.is_zero()).collect()
     }
 
     fn pass(&mut self, stage: Stage, when: Instant) {
+        let took = when.saturating_duration_since(std::mem::replace(&mut self.passed, when));
+        let spent = &mut self.spent[stage as usize];
+        *spent = spent.saturating_add(took.as_micros().try_into().unwrap_or(u32::MAX)).max(1);
         self.awaited = None;
-        if let Some(free) = self.passed.iter_mut().find(|slot| slot.is_none()) {
-            *free = Some((stage, when));
-        }
     }
 }
 
@@ -100,8 +125,7 @@ pub(crate) fn awaits(stage: Stage) {
 pub(super) fn applied(applying: impl FnOnce(Duration) -> Duration) {
     note(|notes| {
         let now = Instant::now();
-        let waited =
-            notes.passed.iter().flatten().last().map_or(Duration::ZERO, |(_, proposed)| now - *proposed);
+        let waited = now - notes.passed;
         notes.pass(Stage::Commit, now - applying(waited).min(waited));
         notes.pass(Stage::Apply, now);
     });
@@ -113,6 +137,11 @@ pub(super) fn credentials(text: &str) {
 
 pub(super) fn user(name: &str) {
     note(|notes| name.clone_into(&mut notes.user));
+}
+
+/// The request puts this key.
+pub(super) fn put(key: &Bytes) {
+    note(|notes| notes.subject = Some(Subject { start: key.clone(), is_key: true, writes: true }));
 }
 
 /// The request is for these keys. Only the first note counts.
@@ -179,7 +208,7 @@ mod tests {
     use super::*;
 
     fn collected(work: impl FnOnce()) -> Box<Notes> {
-        let mut notes = Some(Box::default());
+        let mut notes = Some(Notes::new(Instant::now()));
         Notes::collect(&mut notes, work);
         notes.expect("they are back")
     }
@@ -202,18 +231,25 @@ mod tests {
 
     #[test]
     fn the_stages_add_up_and_end_with_the_one_that_was_awaited() {
-        let (started, mut notes) = (Instant::now(), Notes::default());
+        let started = Instant::now();
         let at = |millis| started + Duration::from_millis(millis);
-        let told = |notes: &Notes| {
-            let stages = notes.stages(started, at(10)).into_iter();
+        let told = |passed: &[(Stage, u64)], awaited| {
+            let mut notes = Notes::new(started);
+            passed.iter().for_each(|(stage, when)| notes.pass(*stage, at(*when)));
+            notes.awaited = awaited;
+            let stages = notes.stages(at(10)).into_iter();
             stages.map(|(stage, took)| format!("{} {} ", stage.name(), took.as_millis())).collect::<String>()
         };
-        assert_eq!(told(&notes), "receive 10 ");
-        notes.pass(Stage::Propose, at(2));
-        notes.awaited = Some(Stage::Commit);
-        assert_eq!(told(&notes), "propose 2 commit 8 ");
-        notes.pass(Stage::Commit, at(6));
-        notes.pass(Stage::Apply, at(9));
-        assert_eq!(told(&notes), "propose 2 commit 4 apply 3 answer 1 ");
+        let (received, confirmed) = ((Stage::Receive, 1), (Stage::Confirm, 4));
+        assert_eq!(told(&[], None), "receive 10 ");
+        assert_eq!(
+            told(&[received, (Stage::Propose, 2)], Some(Stage::Commit)),
+            "receive 1 propose 1 commit 8 "
+        );
+        assert_eq!(
+            told(&[received, confirmed, (Stage::Read, 9)], None),
+            "receive 1 confirm 3 read 5 answer 1 "
+        );
+        assert_eq!(told(&[received, confirmed], Some(Stage::Confirm)), "receive 1 confirm 9 ");
     }
 }

@@ -6,7 +6,6 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use tokio::time::Instant;
 use tonic::Code;
 
 use super::caller::{Caller, cut};
@@ -21,20 +20,12 @@ pub(crate) struct Slow {
     pub caller: Arc<Caller>,
     pub at: SystemTime,
     pub stages: Vec<(Stage, Duration)>,
-    pub(super) started: Instant,
-    pub(super) ended: Instant,
 }
 
 impl Slow {
-    pub(in crate::server::api) fn new(
-        method: &str,
-        summary: &str,
-        code: Code,
-        started: Instant,
-        ended: Instant,
-    ) -> Self {
+    pub(in crate::server::api) fn new(method: &str, summary: &str, code: Code) -> Self {
         let (method, summary) = (cut(method), cut(summary.trim_end()));
         let (caller, at) = (Arc::default(), SystemTime::now());
-        Self { method, summary, code, caller, at, stages: Vec::new(), started, ended }
+        Self { method, summary, code, caller, at, stages: Vec::new() }
     }
 }

@@ -46,10 +46,10 @@ impl Account {
     }
 
     /// Opens the tab of a request.
-    pub fn open(self: &Arc<Self>, headers: &HeaderMap) -> Tab {
+    pub fn open(self: &Arc<Self>, headers: &HeaderMap, now: Instant) -> Tab {
         let agent = || headers.get(USER_AGENT).map(|agent| cut(&String::from_utf8_lossy(agent.as_bytes())));
         self.agent.get_or_init(|| agent().unwrap_or_default());
-        Tab { account: Arc::clone(self), notes: Some(Box::default()) }
+        Tab { account: Arc::clone(self), notes: Some(Notes::new(now)) }
     }
 
     /// Runs `with` on the caller of a request. One that ends before its user is looked up, at the quota or without a quorum, is
@@ -83,10 +83,10 @@ impl Tab {
     }
 
     /// Adds the request to the slow ones, with its caller and its stages.
-    pub fn was_slow(&self, slow: Slow) {
-        let Some(notes) = &self.notes else { return };
+    pub fn was_slow(&mut self, slow: Slow, ended: Instant) {
+        let Some(notes) = &mut self.notes else { return };
         let caller = self.account.as_caller(notes, Arc::clone);
-        let slow = Slow { caller, stages: notes.stages(slow.started, slow.ended), ..slow };
+        let slow = Slow { caller, stages: notes.stages(ended), ..slow };
         let mut last = lock(&self.account.accounts.slow);
         last.truncate(SLOW_MAX - 1);
         last.push_front(slow);

@@ -2,17 +2,15 @@
 
 use std::sync::Arc;
 
-use super::{
-    busiest::Busiest,
-    caller::Caller,
-    counts::{Counts, REQUEST_BYTES},
-    prefixes::Prefixes,
-};
+use super::{busiest::Busiest, caller::Caller, counts::Counts, prefixes::Prefixes};
 use crate::server::api::notes::Subject;
 
 /// So many requests for keys of a window are all counted for their prefixes. Of further ones, one in [`SAMPLE`] is.
 const EXACT_MAX: u64 = 4096;
-const SAMPLE: u64 = 16;
+const SAMPLE: u64 = 32;
+
+/// A request with more bytes is always counted.
+const LARGE_BYTES: u64 = 64 << 10;
 
 /// What a window has counted.
 #[derive(Debug)]
@@ -43,7 +41,7 @@ impl Window {
         let Some(subject) = subject else { return };
         self.keyed += 1;
         // A few large responses can be most of the bytes, so none of them is left to chance.
-        if self.keyed <= EXACT_MAX || counts.received + counts.sent > SAMPLE * REQUEST_BYTES {
+        if self.keyed <= EXACT_MAX || counts.received + counts.sent > LARGE_BYTES {
             self.prefixes.add(subject, counts);
         } else if xxhash_rust::xxh3::xxh3_64(&self.keyed.to_le_bytes()).is_multiple_of(SAMPLE) {
             // By a hash, because clients repeat their requests in cycles.
