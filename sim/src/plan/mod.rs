@@ -5,6 +5,7 @@
 
 mod fault;
 pub mod link;
+mod scenario;
 pub mod swarm;
 mod workload;
 
@@ -15,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::fault::{Fault, Flags, Moment, Who};
 use self::link::Link;
+pub use self::scenario::{Extra, Scenario};
 pub(crate) use self::workload::clients;
 use crate::base::units::{Address, Micros};
 

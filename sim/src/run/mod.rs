@@ -49,7 +49,7 @@ use crate::{
     },
     history::{Call, History, Micros as Time, Outcome, Reply, Settings},
     nemesis::{Nemesis, OPERATOR_MAX},
-    plan::{Plan, link::Link},
+    plan::{Extra, Plan, Scenario, link::Link},
 };
 
 /// From the end of the faults on, so long nothing is demanded.
@@ -109,11 +109,17 @@ impl Verdict {
     }
 }
 
-/// Runs a plan on the event loop. A panic of the member's code is a violation.
+/// Runs a plan on the event loop, with the extras of its seed.
 pub fn storm(plan: &Plan, keep_trace: bool) -> Verdict {
+    storm_scenario(&Scenario::drawn(plan.clone()), keep_trace)
+}
+
+/// Runs a scenario on the event loop. A panic of the member's code is a violation.
+pub fn storm_scenario(Scenario { plan, extras }: &Scenario, keep_trace: bool) -> Verdict {
     let began = cpu_time();
     let executor = Executor::new();
-    let world = World::new(executor.clone(), plan.knobs.clone(), plan.seed, keep_trace);
+    let world =
+        World::with_extras(executor.clone(), plan.knobs.clone(), plan.seed, extras.clone(), keep_trace);
     let order = if plan.knobs.drawn_order { Order::Drawn } else { Order::Turn };
     let rng = Rng::of(plan.seed, "order");
     let (running, main_plan) = (world.clone(), plan.clone());
@@ -139,16 +145,22 @@ pub fn storm(plan: &Plan, keep_trace: bool) -> Verdict {
     verdict
 }
 
-/// Runs a plan on madsim.
+/// Runs a plan on madsim, with the extras of its seed.
 #[cfg(madsim)]
 pub fn whole(plan: &Plan, keep_trace: bool) -> Verdict {
+    whole_scenario(&Scenario::drawn(plan.clone()), keep_trace)
+}
+
+/// Runs a scenario on madsim.
+#[cfg(madsim)]
+pub fn whole_scenario(scenario: &Scenario, keep_trace: bool) -> Verdict {
     let began = cpu_time();
-    let plan = plan.clone();
+    let Scenario { plan, extras } = scenario.clone();
     let verdict = std::sync::Mutex::new(Verdict::default());
     let panicked = crate::base::panics::caught(|| {
         let run = async {
             let host = crate::drivers::whole::MadsimHost::new();
-            let world = World::new(host, plan.knobs.clone(), plan.seed, keep_trace);
+            let world = World::with_extras(host, plan.knobs.clone(), plan.seed, extras, keep_trace);
             // On the clients' node: the runtime's own has no address to call from.
             let (done, ended) = tokio::sync::oneshot::channel();
             let (driven, own_plan) = (world.clone(), plan.clone());
@@ -195,7 +207,7 @@ pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
         let work = worker.work(steps.clone());
         world.host.spawn(Process::WORLD, Box::pin(work));
     }
-    if v2::are_in(plan.seed) {
+    if v2::are_in(plan.seed) && !world.has(Extra::EarlyEnd) {
         let clients = v2::run(world.clone(), plan.clone(), plan.calm_from + SETTLE);
         world.host.spawn(Process::WORLD, Box::pin(clients));
     }

@@ -4,12 +4,12 @@
 use std::{ffi::OsStr, path::Path};
 
 use sim::{
-    plan::Plan,
+    plan::Scenario,
     run::{self, Verdict},
 };
 
 /// Runs each plan of a folder.
-fn stay_clean(folder: &str, run: fn(&Plan, bool) -> Verdict) {
+fn stay_clean(folder: &str, run: fn(&Scenario, bool) -> Verdict) {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(folder);
     let mut count = 0;
     for file in std::fs::read_dir(&dir).expect("the fixtures") {
@@ -18,7 +18,7 @@ fn stay_clean(folder: &str, run: fn(&Plan, bool) -> Verdict) {
             continue;
         }
         let text = std::fs::read_to_string(&path).expect("a plan");
-        let plan: Plan =
+        let plan: Scenario =
             serde_json::from_str(&text).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
         let verdict = run(&plan, false);
         assert!(verdict.is_clean(), "{}: {:?}", path.display(), verdict.violations);
@@ -29,11 +29,11 @@ fn stay_clean(folder: &str, run: fn(&Plan, bool) -> Verdict) {
 
 #[test]
 fn what_was_mended_stays_so() {
-    stay_clean("pinned", run::storm);
+    stay_clean("pinned", run::storm_scenario);
 }
 
 #[cfg(madsim)]
 #[test]
 fn what_was_mended_on_madsim_stays_so() {
-    stay_clean("pinned/whole", run::whole);
+    stay_clean("pinned/whole", run::whole_scenario);
 }

@@ -56,7 +56,7 @@ use crate::{
     check,
     drivers::host::{Host, Process},
     history::{self, History, MessageFact},
-    plan::{Flags, Knobs, Moment},
+    plan::{Extra, Flags, Knobs, Moment},
 };
 
 /// A running member, as the world holds it.
@@ -81,6 +81,7 @@ pub struct World<H: Host> {
     /// The cluster's knobs.
     pub knobs: Arc<Knobs>,
     seed: u64,
+    extras: Arc<BTreeSet<Extra>>,
     hasher: Arc<Remembering>,
     state: Arc<Mutex<State<H>>>,
 }
@@ -168,6 +169,17 @@ impl<H: Host> Served for Peer<H> {
 impl<H: Host> World<H> {
     /// A world with `knobs.members` slots, none of which is up.
     pub fn new(host: H, knobs: Knobs, seed: u64, keep_trace: bool) -> Self {
+        Self::with_extras(host, knobs, seed, BTreeSet::new(), keep_trace)
+    }
+
+    /// Likewise, for a run with extras.
+    pub(crate) fn with_extras(
+        host: H,
+        knobs: Knobs,
+        seed: u64,
+        extras: BTreeSet<Extra>,
+        keep_trace: bool,
+    ) -> Self {
         let rng = Rng::of(seed, "world");
         let clock = host.clone();
         let probe = Probe::new(move || clock.now(), keep_trace);
@@ -201,6 +213,7 @@ impl<H: Host> World<H> {
             rng,
             knobs: Arc::new(knobs),
             seed,
+            extras: Arc::new(extras),
             hasher: Arc::default(),
             state,
         };
@@ -210,6 +223,11 @@ impl<H: Host> World<H> {
             world.add_slot(address, cluster.clone(), false);
         }
         world
+    }
+
+    /// Whether the run has an extra.
+    pub(crate) fn has(&self, extra: Extra) -> bool {
+        self.extras.contains(&extra)
     }
 
     fn lock(&self) -> MutexGuard<'_, State<H>> {

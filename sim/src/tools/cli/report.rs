@@ -26,8 +26,9 @@ pub struct Report {
 impl Report {
     /// Does it.
     pub fn execute(self) -> anyhow::Result<ExitCode> {
-        let plan = self.source.plan()?;
-        let verdict = alone(self.source.driver(), &plan, true)?;
+        let scenario = self.source.scenario()?;
+        let verdict = alone(self.source.driver(), &scenario, true)?;
+        let plan = scenario.plan;
         let page = report::page(&plan, &verdict, &self.source.again(), self.events_max)?;
         let out = self.out.unwrap_or_else(|| format!("seed-{}.html", plan.seed).into());
         source::write(&out, &page)?;

@@ -26,7 +26,7 @@ use crate::{
         rng::mix,
     },
     check::rules,
-    plan::Plan,
+    plan::Scenario,
     run::{
         Verdict,
         coverage::{self, Coverage},
@@ -97,20 +97,20 @@ fn seeds(text: &str) -> Result<(u64, u64), String> {
 /// # Errors
 /// If the thread can't be started.
 #[allow(clippy::disallowed_methods)]
-pub fn alone(driver: Driver, plan: &Plan, keep_trace: bool) -> anyhow::Result<Verdict> {
+pub fn alone(driver: Driver, scenario: &Scenario, keep_trace: bool) -> anyhow::Result<Verdict> {
     #[cfg(not(madsim))]
     anyhow::ensure!(
         driver == Driver::Storm,
         "this simulator was built without madsim: set RUSTFLAGS=\"--cfg madsim\" for --driver whole"
     );
-    let plan = plan.clone();
+    let scenario = scenario.clone();
     let run = std::thread::Builder::new()
-        .name(format!("seed {}", plan.seed))
+        .name(format!("seed {}", scenario.plan.seed))
         .stack_size(16 << 20)
         .spawn(move || match driver {
-            Driver::Storm => crate::run::storm(&plan, keep_trace),
+            Driver::Storm => crate::run::storm_scenario(&scenario, keep_trace),
             #[cfg(madsim)]
-            Driver::Whole => crate::run::whole(&plan, keep_trace),
+            Driver::Whole => crate::run::whole_scenario(&scenario, keep_trace),
             #[cfg(not(madsim))]
             Driver::Whole => Verdict::default(),
         })
@@ -122,16 +122,16 @@ pub fn alone(driver: Driver, plan: &Plan, keep_trace: bool) -> anyhow::Result<Ve
 ///
 /// # Errors
 /// If the run's thread or process can't be started.
-pub fn once(driver: Driver, plan: &Plan) -> anyhow::Result<Verdict> {
+pub fn once(driver: Driver, scenario: &Scenario) -> anyhow::Result<Verdict> {
     match driver {
-        Driver::Storm => alone(driver, plan, false),
-        Driver::Whole => elsewhere(plan),
+        Driver::Storm => alone(driver, scenario, false),
+        Driver::Whole => elsewhere(scenario),
     }
 }
 
 /// Runs a plan on madsim in a process of its own, as `replay` does: tokio draws the order in which it wakes those who
 /// watch a value from a generator that counts the threads of the process.
-fn elsewhere(plan: &Plan) -> anyhow::Result<Verdict> {
+fn elsewhere(scenario: &Scenario) -> anyhow::Result<Verdict> {
     let own = std::env::current_exe().context("find the simulator's executable")?;
     let mut child = Command::new(own)
         .args(["one"])
@@ -140,10 +140,10 @@ fn elsewhere(plan: &Plan) -> anyhow::Result<Verdict> {
         .spawn()
         .context("start a process for the run")?;
     let input = child.stdin.take().context("the run's process has no stdin")?;
-    serde_json::to_writer(input, plan)?;
+    serde_json::to_writer(input, scenario)?;
     let output = child.wait_with_output()?;
     serde_json::from_slice(&output.stdout)
-        .with_context(|| format!("seed {}: the run's process gave no verdict", plan.seed))
+        .with_context(|| format!("seed {}: the run's process gave no verdict", scenario.plan.seed))
 }
 
 /// Runs the plan that comes in, on madsim, and prints the verdict; both as JSON.
@@ -330,8 +330,8 @@ impl Run {
     }
 
     fn one(&self, seed: u64) -> anyhow::Result<Verdict> {
-        let plan = self.swarm.swarm().plan(seed);
-        let run = || once(self.swarm.driver(), &plan);
+        let scenario = self.swarm.scenario(seed);
+        let run = || once(self.swarm.driver(), &scenario);
         let mut verdict = run()?;
         if self.twice {
             verdict.violations.extend(differ(verdict.hash, run()?.hash));
@@ -408,9 +408,10 @@ fn differ(one: u64, other: u64) -> Option<String> {
 impl Replay {
     /// Does it.
     pub fn execute(self) -> anyhow::Result<ExitCode> {
-        let plan = self.source.plan()?;
-        let verdict = alone(self.source.driver(), &plan, true)?;
-        println!("knobs {}", serde_json::to_string(&plan.knobs)?);
+        let scenario = self.source.scenario()?;
+        let verdict = alone(self.source.driver(), &scenario, true)?;
+        println!("knobs {}", serde_json::to_string(&scenario.plan.knobs)?);
+        println!("extras {}", serde_json::to_string(&scenario.extras)?);
         for traced in &verdict.trace {
             if text::concerns(traced, self.member, self.quiet) {
                 println!("{}", text::line(traced));

@@ -14,7 +14,11 @@ use super::{
     run::once,
     source::{self, Source},
 };
-use crate::{check::rules, plan::Plan, tools::shrink};
+use crate::{
+    check::rules,
+    plan::{Plan, Scenario},
+    tools::shrink,
+};
 
 /// Minimizes a failing run.
 #[derive(Debug, Args)]
@@ -33,23 +37,23 @@ impl Shrink {
     /// Does it.
     #[allow(clippy::disallowed_methods, reason = "a person waits")]
     pub fn execute(self) -> anyhow::Result<ExitCode> {
-        let plan = self.source.plan()?;
-        let first = once(self.source.driver(), &plan)?;
+        let scenario = self.source.scenario()?;
+        let first = once(self.source.driver(), &scenario)?;
         let Some(violation) = first.violations.first() else {
             println!("nothing is wrong: there is nothing to shrink");
             return Ok(ExitCode::from(2));
         };
         let rule = rules::of(violation);
-        println!("{} events break {rule}: {violation}", shrink::events(&plan));
+        println!("{} events break {rule}: {violation}", shrink::events(&scenario.plan));
         let (began, budget) = (Instant::now(), Duration::from_secs(self.budget));
         let bar =
             ProgressBar::new_spinner().with_style(ProgressStyle::with_template("{spinner} {elapsed} {msg}")?);
         let (mut runs, mut broken) = (0, None);
-        let mut fails = |plan: &Plan| {
+        let mut fails = |scenario: &Scenario| {
             if began.elapsed() >= budget {
                 return None;
             }
-            match once(self.source.driver(), plan) {
+            match once(self.source.driver(), scenario) {
                 Ok(verdict) => Some(rules::is_broken(&rule, &verdict.violations)),
                 Err(error) => {
                     broken = Some(error);
@@ -65,19 +69,26 @@ impl Shrink {
             ));
             bar.tick();
         };
-        let small = shrink::shrink(plan.clone(), &mut fails, &mut tell);
+        let small = shrink::shrink_scenario(scenario.clone(), &mut fails, &mut tell);
         bar.finish_and_clear();
         if let Some(error) = broken {
             return Err(error);
         }
-        self.finish(&plan, &small, runs, began.elapsed())
+        self.finish(&scenario.plan, &small, runs, began.elapsed())
     }
 
-    fn finish(&self, plan: &Plan, small: &Plan, runs: u64, took: Duration) -> anyhow::Result<ExitCode> {
+    fn finish(
+        &self,
+        plan: &Plan,
+        scenario: &Scenario,
+        runs: u64,
+        took: Duration,
+    ) -> anyhow::Result<ExitCode> {
+        let small = &scenario.plan;
         let out = self.out.clone().unwrap_or_else(|| format!("seed-{}.small.json", plan.seed).into());
-        source::write(&out, &serde_json::to_string_pretty(small)?)?;
+        source::write(&out, &serde_json::to_string_pretty(scenario)?)?;
         println!(
-            "{} of {} events are left after {runs} runs in {:.0} s: {} faults, {} steps of {} clients, {} members",
+            "{} of {} events are left after {runs} runs in {:.0} s: {} faults, {} steps of {} clients, {} members, extras {}",
             shrink::events(small),
             shrink::events(plan),
             took.as_secs_f64(),
@@ -85,8 +96,9 @@ impl Shrink {
             shrink::events(small) - small.faults.len(),
             small.clients.iter().filter(|steps| !steps.is_empty()).count(),
             small.knobs.members,
+            serde_json::to_string(&scenario.extras)?,
         );
-        for violation in once(self.source.driver(), small)?.violations.iter().take(1) {
+        for violation in once(self.source.driver(), scenario)?.violations.iter().take(1) {
             println!("  {violation}");
         }
         let (program, plan) = (source::program(), self.source.with_plan(&out));

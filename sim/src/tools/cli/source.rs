@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-use crate::plan::{Plan, swarm::Swarm};
+use crate::plan::{Scenario, swarm::Swarm};
 
 /// What runs the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -47,8 +47,13 @@ impl SwarmArguments {
         self.driver
     }
 
+    /// What a seed means under them.
+    pub fn scenario(&self, seed: u64) -> Scenario {
+        Scenario::drawn(self.swarm().plan(seed))
+    }
+
     /// The swarm that they ask for.
-    pub fn swarm(&self) -> Swarm {
+    fn swarm(&self) -> Swarm {
         Swarm {
             stormy: self.stormy * 1_000_000,
             steps_max: self.steps,
@@ -94,15 +99,15 @@ pub struct Source {
 }
 
 impl Source {
-    /// The plan.
+    /// The plan, with its extras.
     ///
     /// # Errors
     /// If the file can't be read or holds no plan.
-    pub fn plan(&self) -> anyhow::Result<Plan> {
+    pub fn scenario(&self) -> anyhow::Result<Scenario> {
         match &self.plan {
             Some(path) => serde_json::from_str(&read(path)?)
                 .with_context(|| format!("{} is not a valid plan", path.display())),
-            None => Ok(self.swarm.swarm().plan(self.seed.unwrap_or_default())),
+            None => Ok(self.swarm.scenario(self.seed.unwrap_or_default())),
         }
     }
 

@@ -16,7 +16,7 @@ mod plain;
 
 use crate::{
     base::units::Micros,
-    plan::{Plan, Step},
+    plan::{Plan, Scenario, Step},
 };
 
 pub use self::ddmin::ddmin;
@@ -70,6 +70,27 @@ pub fn shrink(
     }
     shrinker.plain_events();
     shrinker.plan
+}
+
+/// Likewise for a plan with extras, which go first, and once more at the end.
+pub(crate) fn shrink_scenario(
+    scenario: Scenario,
+    fails: &mut dyn FnMut(&Scenario) -> Option<bool>,
+    tell: &mut dyn FnMut(Progress<'_>),
+) -> Scenario {
+    let Scenario { plan, extras } = fewer_extras(scenario, fails);
+    let plan = shrink(plan, &mut |plan| fails(&Scenario::new(plan.clone(), extras.clone())), tell);
+    fewer_extras(Scenario { plan, extras }, fails)
+}
+
+fn fewer_extras(mut scenario: Scenario, fails: &mut dyn FnMut(&Scenario) -> Option<bool>) -> Scenario {
+    for extra in scenario.extras.clone() {
+        scenario.extras.remove(&extra);
+        if fails(&scenario) != Some(true) {
+            scenario.extras.insert(extra);
+        }
+    }
+    scenario
 }
 
 impl Shrinker<'_> {

@@ -1,0 +1,84 @@
+//! A plan with the extras of its run: all that a file needs to replay it.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::Plan;
+use crate::base::rng::Rng;
+
+/// Something that a run has or has not. Its details are drawn from the plan's seed, by a generator of its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Extra {
+    /// The run ends as soon as the cluster has come to rest.
+    EarlyEnd,
+    /// Members' tasks and threads are held wherever they let go of state.
+    Holds,
+    /// Tasks that are ready run by priority.
+    Priorities,
+
+    /// Clients also send the rarer methods and fields, and requests that must be refused.
+    WholeApi,
+
+    /// Clients reuse ids, repeat old requests, and use what they no longer hold.
+    Rude,
+
+    /// Faults follow a member's start closely.
+    Aftershocks,
+
+    /// Members talk through the shipped peer transport.
+    Transport,
+
+    /// Clients go through the gRPC proxy.
+    Proxy,
+}
+
+/// In how many of a million seeds each extra is drawn.
+pub(crate) const SHARES: &[(Extra, u32)] = &[
+    (Extra::Holds, 500_000),
+    (Extra::Priorities, 400_000),
+    //
+    (Extra::WholeApi, 400_000),
+    //
+    (Extra::Rude, 500_000),
+    //
+    (Extra::Aftershocks, 400_000),
+    //
+    (Extra::Transport, 500_000),
+    //
+    (Extra::Proxy, 160_000),
+];
+
+impl Extra {
+    /// The extras of a seed.
+    pub(crate) fn drawn(seed: u64) -> BTreeSet<Self> {
+        let drawn = |(extra, share): &&(Self, u32)| Rng::of(seed, &format!("extra {extra:?}")).chance(*share);
+        SHARES.iter().filter(drawn).map(|(extra, _)| *extra).collect()
+    }
+}
+
+/// A plan and its extras. A file that names none has none, so a pinned plan keeps its meaning when others are added.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Scenario {
+    /// What the run has beyond its plan.
+    #[serde(default)]
+    pub extras: BTreeSet<Extra>,
+    /// The cluster, its faults and its clients.
+    #[serde(flatten)]
+    pub plan: Plan,
+}
+
+impl Scenario {
+    /// A plan with these extras.
+    pub fn new(plan: Plan, extras: impl IntoIterator<Item = Extra>) -> Self {
+        Self { extras: extras.into_iter().collect(), plan }
+    }
+
+    /// A plan with the extras of its seed.
+    pub fn drawn(plan: Plan) -> Self {
+        Self { extras: Extra::drawn(plan.seed), plan }
+    }
+}
