@@ -12,11 +12,14 @@ mod raw;
 
 pub use raw::RawKeyValue;
 
+/// The descriptors of `proto/`, as an encoded `FileDescriptorSet`.
+#[doc(hidden)]
+pub static DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
 /// The descriptors of `proto/`, which the build has written.
 #[cfg(not(madsim))]
 pub static DESCRIPTORS: std::sync::LazyLock<prost_reflect::DescriptorPool> = std::sync::LazyLock::new(|| {
-    let bytes = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
-    prost_reflect::DescriptorPool::decode(&bytes[..]).expect("invalid generated file descriptor set")
+    prost_reflect::DescriptorPool::decode(DESCRIPTOR_SET).expect("invalid generated file descriptor set")
 });
 
 /// Raft's messages and entries.

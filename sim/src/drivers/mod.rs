@@ -2,6 +2,7 @@
 
 pub mod host;
 pub mod leaks;
+pub(crate) mod reach;
 pub mod storm;
 #[cfg(madsim)]
 pub mod whole;

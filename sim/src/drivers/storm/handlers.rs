@@ -16,7 +16,10 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 use crate::{
-    drivers::host::{Host, Process, Proof, Renewed, connection_reset, only_renewal, renewals, with_proof},
+    drivers::{
+        host::{Host, Process, Proof, Renewed, connection_reset, only_renewal, renewals, with_proof},
+        reach::Rpc,
+    },
     history::{Call, Reply},
 };
 
@@ -47,9 +50,11 @@ pub(super) async fn serve_watch<M: MemberApi>(
     asked: mpsc::UnboundedReceiver<pb::WatchRequest>,
     responses: mpsc::Sender<Result<pb::WatchResponse, Status>>,
 ) {
-    let requests = stream::unfold(asked, |mut asked| async { Some((Ok(asked.recv().await?), asked)) });
+    let requests = stream::unfold(asked, |mut asked| async { Some((asked.recv().await?, asked)) });
+    let rpc = Rpc::of("Watch");
+    let requests = rpc.sending(requests).map(Ok);
     match api.watch_over(with_proof(Box::pin(requests), proof.as_ref())).await {
-        Ok(served) => forward(served.into_inner(), responses).await,
+        Ok(served) => forward(served.into_inner().inspect(|answer| rpc.answered(answer)), responses).await,
         Err(status) => drop(responses.send(Err(status)).await),
     }
 }
@@ -67,7 +72,10 @@ macro_rules! dispatch {
     ($api:ident, $call:ident, $proof:ident; $($name:ident => $service:ident::$method:ident;)* ; $($other:pat => $other_body:expr,)*) => {
         match $call {
             $(Call::$name(request) => {
-                $service::$method($api, with_proof(request, $proof)).await.map(|r| Reply::from(r.into_inner()))
+                let rpc = Rpc::with(stringify!($name), &request);
+                let answer = $service::$method($api, with_proof(request, $proof)).await;
+                rpc.answered(&answer);
+                answer.map(|response| Reply::from(response.into_inner()))
             })*
             $($other => $other_body,)*
         }
@@ -136,7 +144,8 @@ pub(super) async fn renew<M: MemberApi>(
     leases: Vec<i64>,
     proof: Option<&Proof>,
 ) -> Result<Renewed, Status> {
-    let count = leases.len();
-    let renewed = api.keep_alive_over(with_proof(renewals(leases).map(Ok).boxed(), proof)).await?;
-    Ok(renewed.into_inner().take(count).collect().await)
+    let (count, rpc) = (leases.len(), Rpc::of("LeaseKeepAlive"));
+    let renewed =
+        api.keep_alive_over(with_proof(rpc.sending(renewals(leases)).map(Ok).boxed(), proof)).await?;
+    Ok(renewed.into_inner().take(count).inspect(|answer| rpc.answered(answer)).collect().await)
 }

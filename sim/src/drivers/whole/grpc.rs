@@ -30,6 +30,7 @@ use crate::{
     base::units::Address,
     drivers::{
         host::{Proof, Renewed, only_renewal, renewals, with_proof},
+        reach::Rpc,
         storm::forward,
     },
     history::{Call, Reply},
@@ -68,10 +69,12 @@ pub(super) fn channel(address: Address) -> Result<Channel, Status> {
 macro_rules! remote {
     ($channel:ident, $call:ident, $proof:ident; $($name:ident => $client:ident::$method:ident;)*) => {
         match $call {
-            $(Call::$name(request) => $client::new($channel)
-                .$method(with_proof(request, $proof.as_ref()))
-                .await
-                .map(|response| Reply::from(response.into_inner())),)*
+            $(Call::$name(request) => {
+                let rpc = Rpc::with(stringify!($name), &request);
+                let answer = $client::new($channel).$method(with_proof(request, $proof.as_ref())).await;
+                rpc.answered(&answer);
+                answer.map(|response| Reply::from(response.into_inner()))
+            })*
             Call::LeaseKeepAlive(request) => only_renewal(renew($channel, vec![request.id], $proof).await?),
         }
     };
@@ -134,10 +137,11 @@ pub(super) async fn renew(
     leases: Vec<i64>,
     proof: Option<Proof>,
 ) -> Result<Renewed, Status> {
-    let count = leases.len();
-    let renewed =
-        LeaseClient::new(channel).lease_keep_alive(with_proof(renewals(leases), proof.as_ref())).await?;
-    Ok(renewed.into_inner().take(count).collect().await)
+    let (count, rpc) = (leases.len(), Rpc::of("LeaseKeepAlive"));
+    let renewed = LeaseClient::new(channel)
+        .lease_keep_alive(with_proof(rpc.sending(renewals(leases)), proof.as_ref()))
+        .await?;
+    Ok(renewed.into_inner().take(count).inspect(|answer| rpc.answered(answer)).collect().await)
 }
 
 /// Watches over a stream with the member at an address.
@@ -147,9 +151,10 @@ pub(super) async fn watch(
     requests: mpsc::UnboundedReceiver<pb::WatchRequest>,
     responses: mpsc::Sender<Result<pb::WatchResponse, Status>>,
 ) {
-    match open_watch(channel(address), proof, Requests(requests)).await {
+    let rpc = Rpc::of("Watch");
+    match open_watch(channel(address), proof, rpc.sending(Requests(requests))).await {
         // Who drops the responses drops the requests too, and their end is the stream's.
-        Ok(stream) => forward(stream, responses).await,
+        Ok(stream) => forward(stream.inspect(|answer| rpc.answered(answer)), responses).await,
         Err(status) => forward(stream::iter([Err(status)]), responses).await,
     }
 }
@@ -157,7 +162,7 @@ pub(super) async fn watch(
 async fn open_watch(
     channel: Result<Channel, Status>,
     proof: Option<Proof>,
-    requests: Requests,
+    requests: impl Stream<Item = pb::WatchRequest> + Send + Sync + 'static,
 ) -> Result<Streaming<pb::WatchResponse>, Status> {
     Ok(WatchClient::new(channel?).watch(with_proof(requests, proof.as_ref())).await?.into_inner())
 }

@@ -26,6 +26,7 @@ use crate::{
         rng::mix,
     },
     check::rules,
+    drivers::reach,
     plan::Scenario,
     run::{
         Verdict,
@@ -39,6 +40,9 @@ const FAULTS_SHOWN_MAX: usize = 4;
 /// Searches that the oracles may give up: so many always, and one in so many runs.
 const UNDECIDED_ALWAYS: u64 = 3;
 const UNDECIDED_EACH: u64 = 50;
+
+/// Set for the process of one run, if its requests are to be counted.
+const COUNT_REQUESTS: &str = "SIM_COUNT_REQUESTS";
 
 /// Runs seeds and checks each history with the oracles.
 #[derive(Debug, Args)]
@@ -64,6 +68,9 @@ pub struct Run {
     /// Print which combinations of calls, outcomes and faults were covered.
     #[arg(long)]
     coverage: bool,
+    /// Print which methods, request fields and enum values of the API the clients sent.
+    #[arg(long)]
+    reach: bool,
     /// Stop after this many CPU seconds.
     #[arg(long)]
     cpu_seconds: Option<u64>,
@@ -135,6 +142,7 @@ fn elsewhere(scenario: &Scenario) -> anyhow::Result<Verdict> {
     let own = std::env::current_exe().context("find the simulator's executable")?;
     let mut child = Command::new(own)
         .args(["one"])
+        .envs(reach::is_enabled().then_some((COUNT_REQUESTS, "1")))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
@@ -142,11 +150,13 @@ fn elsewhere(scenario: &Scenario) -> anyhow::Result<Verdict> {
     let input = child.stdin.take().context("the run's process has no stdin")?;
     serde_json::to_writer(input, scenario)?;
     let output = child.wait_with_output()?;
-    serde_json::from_slice(&output.stdout)
-        .with_context(|| format!("seed {}: the run's process gave no verdict", scenario.plan.seed))
+    let (verdict, reached): (Verdict, Option<reach::Report>) = serde_json::from_slice(&output.stdout)
+        .with_context(|| format!("seed {}: the run's process gave no verdict", scenario.plan.seed))?;
+    reached.into_iter().for_each(reach::Report::merge);
+    Ok(verdict)
 }
 
-/// Runs the plan that comes in, on madsim, and prints the verdict; both as JSON.
+/// Runs the plan that comes in, on madsim, and prints the verdict and the requests that it reached; all as JSON.
 #[derive(Debug, Args)]
 pub struct One {}
 
@@ -154,7 +164,11 @@ impl One {
     /// Does it.
     pub fn execute(&self) -> anyhow::Result<ExitCode> {
         let plan = serde_json::from_reader(std::io::stdin()).context("stdin is not a valid plan")?;
-        println!("{}", serde_json::to_string(&alone(Driver::Whole, &plan, false)?)?);
+        if std::env::var_os(COUNT_REQUESTS).is_some() {
+            reach::enable();
+        }
+        let verdict = alone(Driver::Whole, &plan, false)?;
+        println!("{}", serde_json::to_string(&(verdict, reach::Report::now()))?);
         Ok(ExitCode::SUCCESS)
     }
 }
@@ -270,6 +284,9 @@ impl Run {
     pub fn execute(self) -> anyhow::Result<ExitCode> {
         let (from, to) = self.seed.map_or(self.seeds, |seed| (seed, seed + 1));
         let bar = bar(from, to)?;
+        if self.reach {
+            reach::enable();
+        }
         let stop = Arc::new(AtomicBool::new(false));
         // A second Ctrl-C ends it at once, the first when the runs under way are over.
         signal_hook::flag::register_conditional_default(signal_hook::consts::SIGINT, stop.clone())?;
@@ -368,6 +385,7 @@ impl Run {
                 "happened": totals.counts,
                 "outcomes": totals.outcomes,
                 "never_reached": if self.coverage { missing } else { Vec::new() },
+                "reach": reach::Report::now().map(|report| report.json()),
                 "failed": failed,
             });
             println!("{}", serde_json::to_string_pretty(&result)?);
@@ -396,6 +414,7 @@ impl Run {
         if self.coverage {
             totals.coverage.print();
         }
+        reach::Report::now().inspect(|report| print!("{report}"));
         Ok(())
     }
 }

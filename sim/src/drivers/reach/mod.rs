@@ -1,0 +1,164 @@
+//! Which methods, request fields and enum values of `proto/` the clients send, and what becomes of them.
+//!
+//! The drivers report each request that they carry. Nothing is counted before [`enable`], and from then on all runs of
+//! the process count together. No run reads the tally, so it changes none.
+
+mod schema;
+
+use std::{
+    collections::BTreeMap,
+    fmt,
+    sync::{Arc, Mutex, OnceLock},
+};
+
+use futures_util::{Stream, StreamExt as _};
+use serde::{Deserialize, Serialize};
+use tonic::Status;
+
+use self::schema::{Item, Kind, LEFT_OUT, Schema};
+use crate::{base::lock::lock, history::Outcome};
+
+static TALLY: OnceLock<Tally> = OnceLock::new();
+
+struct Tally {
+    schema: Schema,
+    reached: Mutex<BTreeMap<Item, Level>>,
+}
+
+/// How far the most successful request with an item came.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+enum Level {
+    Unsent,
+    Sent,
+    Refused,
+    Served,
+}
+
+/// Counts from now on.
+pub(crate) fn enable() {
+    TALLY.get_or_init(|| {
+        let schema = Schema::new();
+        let reached = Mutex::new(schema.items().into_iter().map(|item| (item, Level::Unsent)).collect());
+        Tally { schema, reached }
+    });
+}
+
+pub(crate) fn is_enabled() -> bool {
+    TALLY.get().is_some()
+}
+
+fn raise(items: impl IntoIterator<Item = (Item, Level)>) {
+    let Some(tally) = TALLY.get() else { return };
+    let mut reached = lock(&tally.reached);
+    for (item, level) in items {
+        reached.entry(item).and_modify(|known| *known = level.max(*known));
+    }
+}
+
+/// One call or stream of a method. Clones are the same one.
+#[derive(Clone)]
+pub(crate) struct Rpc {
+    method: &'static str,
+    /// What was sent since the last response; none while nothing is counted.
+    unanswered: Option<Arc<Mutex<Vec<Item>>>>,
+}
+
+impl Rpc {
+    pub fn of(method: &'static str) -> Self {
+        Self { method, unanswered: is_enabled().then(Arc::default) }
+    }
+
+    /// A call whose only request is sent now.
+    pub fn with(method: &'static str, request: &impl prost::Message) -> Self {
+        let rpc = Self::of(method);
+        rpc.sent(request);
+        rpc
+    }
+
+    /// The requests of a stream, each counted when it is taken.
+    pub fn sending<S: Stream<Item: prost::Message>>(
+        &self,
+        requests: S,
+    ) -> impl Stream<Item = S::Item> + use<S> {
+        let rpc = self.clone();
+        requests.inspect(move |request| rpc.sent(request))
+    }
+
+    fn sent(&self, request: &impl prost::Message) {
+        let (Some(unanswered), Some(tally)) = (&self.unanswered, TALLY.get()) else { return };
+        let items = tally.schema.items_of(self.method, &request.encode_to_vec());
+        lock(unanswered).extend(items.iter().cloned());
+        raise(items.into_iter().map(|item| (item, Level::Sent)));
+    }
+
+    pub fn answered<T>(&self, answer: &Result<T, Status>) {
+        let Some(unanswered) = &self.unanswered else { return };
+        let level = match answer {
+            Ok(_) => Level::Served,
+            Err(status) if Outcome::from_status(status.code() as i32, status.message()).is_unknown() => {
+                return;
+            }
+            Err(_) => Level::Refused,
+        };
+        raise(std::mem::take(&mut *lock(unanswered)).into_iter().map(|item| (item, level)));
+    }
+}
+
+/// All that can be sent, and how far each has come.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Report(Vec<(Item, Level)>);
+
+impl Report {
+    /// None unless requests are counted.
+    pub fn now() -> Option<Self> {
+        Some(Self(lock(&TALLY.get()?.reached).clone().into_iter().collect()))
+    }
+
+    /// Adds what another process has reached to the tally of this one.
+    pub fn merge(self) {
+        raise(self.0);
+    }
+
+    /// Of each kind, how many were sent, and how many there are.
+    fn totals(&self) -> [(&'static str, usize, usize); 3] {
+        [("methods", Kind::Method), ("fields", Kind::Field), ("enum_values", Kind::Value)].map(
+            |(name, kind)| {
+                let all = self.0.iter().filter(|(item, _)| item.kind == kind);
+                (name, all.clone().filter(|(_, level)| *level > Level::Unsent).count(), all.count())
+            },
+        )
+    }
+
+    fn gaps(&self) -> [(&'static str, Vec<&str>); 3] {
+        let gaps = [
+            ("never_sent", Level::Unsent),
+            ("never_answered", Level::Sent),
+            ("only_refused", Level::Refused),
+        ];
+        gaps.map(|(name, wanted)| {
+            let items = self.0.iter().filter(|(_, level)| *level == wanted);
+            (name, items.map(|(item, _)| item.name.as_str()).collect())
+        })
+    }
+
+    pub fn json(&self) -> serde_json::Value {
+        let totals =
+            self.totals().map(|(name, sent, all)| (name, serde_json::json!({"sent": sent, "of": all})));
+        let gaps = self.gaps().map(|(name, items)| (name, items.into()));
+        totals.into_iter().chain(gaps).collect()
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let totals =
+            self.totals().map(|(name, sent, all)| format!("{sent} of {all} {}", name.replace('_', " ")));
+        writeln!(f, "sent: {}", totals.join(", "))?;
+        for (name, items) in self.gaps() {
+            writeln!(f, "{}: {}", name.replace('_', " "), items.len())?;
+            items.iter().try_for_each(|item| writeln!(f, "  {item}"))?;
+        }
+        writeln!(f, "not counted:")?;
+        LEFT_OUT.iter().try_for_each(|(package, why)| writeln!(f, "  {package}: {why}"))
+    }
+}

@@ -1,0 +1,196 @@
+//! What a client can send, and what one request does send, by the descriptors of `proto/`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use prost::{
+    Message as _,
+    encoding::{WireType, decode_key, decode_varint},
+};
+use prost_types::{
+    DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet, MethodDescriptorProto,
+    field_descriptor_proto::{Label, Type},
+};
+use serde::{Deserialize, Serialize};
+
+/// Packages that no simulated client can use, and why.
+pub(super) const LEFT_OUT: [(&str, &str); 4] = [
+    ("kontikipb", "the services of the console and `ctl top` are not in the simulator's build"),
+    ("raftpb", "messages between members, without a service"),
+    ("internalpb", "entries of the log, without a service"),
+    ("walpb", "records on disk, without a service"),
+];
+
+/// What an [`Item`] is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Kind {
+    Method,
+    /// A field counts as sent if it is on the wire: a scalar with its default value is not.
+    Field,
+    /// A value of an enum, in one field.
+    Value,
+}
+
+/// Something that a client can send. A message that several methods take counts for each of them.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Item {
+    /// Such as `KV.Txn`, `KV.Txn Compare.result` or `KV.Txn Compare.result=LESS`.
+    pub name: String,
+    pub kind: Kind,
+}
+
+/// The services of etcd's API, and the messages and enums by their full names.
+#[derive(Debug, Default)]
+pub(super) struct Schema {
+    /// Each method, with the name of its service.
+    methods: Vec<(String, MethodDescriptorProto)>,
+    messages: BTreeMap<String, DescriptorProto>,
+    enums: BTreeMap<String, EnumDescriptorProto>,
+}
+
+impl Schema {
+    pub fn new() -> Self {
+        let set = FileDescriptorSet::decode(kontiki::wire::DESCRIPTOR_SET).expect("the build wrote it");
+        let mut schema = Self::default();
+        for file in set.file.iter().filter(|file| LEFT_OUT.iter().all(|(left, _)| *left != file.package())) {
+            for service in &file.service {
+                let methods = service.method.iter().map(|method| (service.name().to_owned(), method.clone()));
+                schema.methods.extend(methods);
+            }
+            schema.add(&format!(".{}", file.package()), &file.message_type, &file.enum_type);
+        }
+        schema
+    }
+
+    fn add(&mut self, scope: &str, messages: &[DescriptorProto], enums: &[EnumDescriptorProto]) {
+        self.enums.extend(enums.iter().map(|one| (format!("{scope}.{}", one.name()), one.clone())));
+        for message in messages {
+            let name = format!("{scope}.{}", message.name());
+            self.add(&name, &message.nested_type, &message.enum_type);
+            self.messages.insert(name, message.clone());
+        }
+    }
+
+    /// All that can be sent.
+    pub fn items(&self) -> BTreeSet<Item> {
+        let mut items = BTreeSet::new();
+        for (service, method) in &self.methods {
+            let name = format!("{service}.{}", method.name());
+            self.possible(&name, &self.messages[method.input_type()], &mut items);
+            items.insert(Item { name, kind: Kind::Method });
+        }
+        items
+    }
+
+    fn possible(&self, method: &str, message: &DescriptorProto, items: &mut BTreeSet<Item>) {
+        for field in &message.field {
+            // A transaction holds transactions.
+            if !items.insert(field_item(method, message, field)) {
+                continue;
+            }
+            if let Some(nested) = self.messages.get(field.type_name()) {
+                self.possible(method, nested, items);
+            }
+            let values = self.enums.get(field.type_name()).into_iter().flat_map(|one| &one.value);
+            items.extend(values.filter_map(|value| self.value_item(method, message, field, value.number())));
+        }
+    }
+
+    /// What an encoded request of a method holds. Rust's spelling of the method's name will do.
+    pub fn items_of(&self, method: &str, request: &[u8]) -> BTreeSet<Item> {
+        let found = self.methods.iter().find(|(_, known)| known.name().eq_ignore_ascii_case(method));
+        let (service, method) = found.expect("clients call the methods of proto/");
+        let (name, mut items) = (format!("{service}.{}", method.name()), BTreeSet::new());
+        self.present(&name, &self.messages[method.input_type()], request, &mut items)
+            .expect("prost encoded it");
+        items.insert(Item { name, kind: Kind::Method });
+        items
+    }
+
+    /// None if the bytes are not such a message.
+    fn present(
+        &self,
+        method: &str,
+        message: &DescriptorProto,
+        mut bytes: &[u8],
+        items: &mut BTreeSet<Item>,
+    ) -> Option<()> {
+        let mut absent: Vec<&FieldDescriptorProto> = message.field.iter().collect();
+        while !bytes.is_empty() {
+            let (tag, wire_type) = decode_key(&mut bytes).ok()?;
+            let field = message.field.iter().find(|field| i64::from(field.number()) == i64::from(tag))?;
+            absent.retain(|other| other.number != field.number);
+            items.insert(field_item(method, message, field));
+            // The API has no numbers of fixed width, so this is a value or a length.
+            let number = decode_varint(&mut bytes).ok()?;
+            if wire_type == WireType::Varint {
+                items.extend(self.value_item(method, message, field, number as i32));
+                continue;
+            }
+            let mut body = bytes.split_off(..usize::try_from(number).ok()?)?;
+            if let Some(nested) = self.messages.get(field.type_name()) {
+                self.present(method, nested, body, items)?;
+            }
+            while field.r#type() == Type::Enum && !body.is_empty() {
+                items.extend(self.value_item(method, message, field, decode_varint(&mut body).ok()? as i32));
+            }
+        }
+        // An enum's first value is sent by leaving its field out.
+        let single = absent.into_iter().filter(|field| field.label() != Label::Repeated);
+        items.extend(single.filter_map(|field| self.value_item(method, message, field, 0)));
+        Some(())
+    }
+
+    /// None if the field is no enum, or has no such value.
+    fn value_item(
+        &self,
+        method: &str,
+        message: &DescriptorProto,
+        field: &FieldDescriptorProto,
+        number: i32,
+    ) -> Option<Item> {
+        let value = self.enums.get(field.type_name())?.value.iter().find(|value| value.number() == number)?;
+        let name = format!("{}={}", field_item(method, message, field).name, value.name());
+        Some(Item { name, kind: Kind::Value })
+    }
+}
+
+fn field_item(method: &str, message: &DescriptorProto, field: &FieldDescriptorProto) -> Item {
+    Item { name: format!("{method} {}.{}", message.name(), field.name()), kind: Kind::Field }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki::wire::etcdserverpb::{self as pb, compare::TargetUnion, watch_request::RequestUnion};
+
+    use super::*;
+
+    fn names(method: &str, request: &impl prost::Message) -> Vec<String> {
+        let schema = Schema::new();
+        let items = schema.items_of(method, &request.encode_to_vec());
+        assert!(items.is_subset(&schema.items()), "{items:?}");
+        items.into_iter().map(|item| item.name).collect()
+    }
+
+    #[test]
+    fn nested_fields_arms_and_first_values_count() {
+        let target_union = Some(TargetUnion::Version(0));
+        let compare = vec![pb::Compare { result: 2, target_union, ..Default::default() }];
+        let expected = [
+            "KV.Txn",
+            "KV.Txn Compare.result",
+            "KV.Txn Compare.result=LESS",
+            "KV.Txn Compare.target=VERSION",
+            "KV.Txn Compare.version",
+            "KV.Txn TxnRequest.compare",
+        ];
+        assert_eq!(names("Txn", &pb::TxnRequest { compare, ..Default::default() }), expected);
+    }
+
+    #[test]
+    fn a_list_of_values_has_only_those_in_it() {
+        let create = pb::WatchCreateRequest { filters: vec![1, 9], ..Default::default() };
+        let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let values: Vec<_> = names("Watch", &request).into_iter().filter(|name| name.contains('=')).collect();
+        assert_eq!(values, ["Watch.Watch WatchCreateRequest.filters=NODELETE"]);
+    }
+}
