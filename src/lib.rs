@@ -39,6 +39,8 @@ pub mod runtime;
 pub mod server;
 pub mod state;
 pub mod storage;
+#[doc(hidden)]
+pub mod sync;
 pub mod table;
 pub mod types;
 pub mod v2;

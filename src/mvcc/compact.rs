@@ -4,12 +4,10 @@
 //! which changes nothing that anyone can read. It may stop anywhere. The next start goes on, because it finds in
 //! the tables that a compaction was scheduled and not finished.
 
-use super::{
-    rows::FINISHED,
-    store::{Store, lock},
-};
+use super::{rows::FINISHED, store::Store};
 use crate::{
     error::Fault,
+    sync::lock,
     table::{Batch, Table, Tables},
     types::{Revision, SubRevision},
 };

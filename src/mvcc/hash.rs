@@ -7,10 +7,11 @@ use super::{
     Error,
     hasher::{Hash, Hasher},
     index::Seen,
-    store::{Store, lock},
+    store::Store,
 };
 use crate::{
     error::{Fault, Refusal},
+    sync::lock,
     table::Tables,
     types::{Revision, SubRevision},
 };

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard,
+        Arc,
         atomic::{AtomicI64, Ordering},
     },
     task::{Context, Poll, Waker},
@@ -20,6 +20,7 @@ use super::{
 };
 use crate::{
     error::{Fault, REPLACE_OR_SALVAGE, Refusal},
+    sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard, lock},
     table::{Scan, Table, Tables},
     types::{LeaseId, Revision, SubRevision},
 };
@@ -166,11 +167,6 @@ fn missing(SubRevision { main, sub }: SubRevision) -> Fault {
     ))
 }
 
-/// Ignores that a thread panicked with the lock. The panic stops the node, and until then the data can be used.
-pub(super) fn lock<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl<T: Tables> Store<T> {
     /// A store over `tables` and their `index`. `finished` is the last finished compaction.
     pub(super) fn new(tables: T, options: StoreOptions, index: KeyIndex, finished: Revision) -> Self {
@@ -252,14 +248,17 @@ impl<T: Tables> Store<T> {
         }
     }
 
+    #[track_caller]
     pub(super) fn index(&self) -> RwLockReadGuard<'_, KeyIndex> {
-        self.index.read().unwrap_or_else(PoisonError::into_inner)
+        self.index.read()
     }
 
+    #[track_caller]
     pub(super) fn index_mut(&self) -> RwLockWriteGuard<'_, KeyIndex> {
-        self.index.write().unwrap_or_else(PoisonError::into_inner)
+        self.index.write()
     }
 
+    #[track_caller]
     pub(super) fn writing(&self) -> MutexGuard<'_, Writing> {
         lock(&self.writing)
     }

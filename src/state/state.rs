@@ -1,8 +1,8 @@
 //! What readers hold: the tables, and what was built from them.
 
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
-use crate::{auth::AuthStore, mvcc::Store, table::Tables, v2};
+use crate::{auth::AuthStore, mvcc::Store, sync::RwLock, table::Tables, v2};
 
 /// Tables, the index of their keys, and their users. They belong together, so a reader holds all of them at once.
 ///
@@ -56,14 +56,15 @@ impl<T: Tables> Current<T> {
     }
 
     /// The present state. A reader that reads more than once for one answer must keep it.
+    #[track_caller]
     pub fn get(&self) -> Arc<State<T>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 
     /// Gives readers another state from now on.
     pub fn set(&self, state: State<T>) {
         let state = Arc::new(state);
-        let before = std::mem::replace(&mut *self.0.write().unwrap_or_else(PoisonError::into_inner), state);
+        let before = std::mem::replace(&mut *self.0.write(), state);
         // Drop it after the lock is released: the last holder of replaced tables closes them.
         drop(before);
     }

@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     ops::Bound,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use bytes::Bytes;
 use super::{Backend, Done};
 use crate::{
     error::Fault,
+    sync::{Mutex, MutexGuard, lock},
     table::{Batch, OneMoment, RowFn, Scan, Table, Tables, Write},
 };
 
@@ -87,6 +88,7 @@ impl MemBackend {
         lock(&self.found).clone()
     }
 
+    #[track_caller]
     fn lock(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
     }
@@ -94,11 +96,6 @@ impl MemBackend {
     fn view(&self) -> Contents {
         self.lock().visible.clone()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A holder that panics stops the process or fails the test. The tables are consistent between calls.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl State {

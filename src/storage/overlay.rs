@@ -1,15 +1,12 @@
 //! Tables with changes that stay in memory, so that a stopped member's log can be applied without writing to its disk.
 
-use std::{
-    collections::BTreeMap,
-    ops::Bound,
-    sync::{Arc, PoisonError, RwLock},
-};
+use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 
 use crate::{
     error::Fault,
+    sync::RwLock,
     table::{Batch, RowFn, Scan, Table, Tables, Write},
 };
 
@@ -29,7 +26,7 @@ impl Overlay {
 
     pub fn write(&self, batch: Batch) -> Result<(), Fault> {
         let set = |table, key, value| {
-            let mut changes = self.changes.write().unwrap_or_else(PoisonError::into_inner);
+            let mut changes = self.changes.write();
             changes.entry(table).or_default().insert(key, value);
         };
         for write in batch.writes {
@@ -52,7 +49,7 @@ impl Overlay {
 
 impl Tables for Overlay {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
-        let changes = self.changes.read().unwrap_or_else(PoisonError::into_inner);
+        let changes = self.changes.read();
         match changes.get(&table).and_then(|rows| rows.get(key)) {
             Some(changed) => Ok(changed.clone()),
             None => self.base.get(table, key),
@@ -60,7 +57,7 @@ impl Tables for Overlay {
     }
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, row: &mut RowFn<'_>) -> Result<(), Fault> {
-        let changes = self.changes.read().unwrap_or_else(PoisonError::into_inner);
+        let changes = self.changes.read();
         let Some(rows) = changes.get(&table).filter(|_| end.is_none_or(|end| start < end)) else {
             return self.base.scan(table, start, end, row);
         };

@@ -1,6 +1,6 @@
 //! The store and its reads.
 
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::Arc;
 
 use super::{
     AUTH, Action, Base, DEPTH_MAX, Error, ErrorCode, Event, KEYS, Node, Request, Timestamp,
@@ -8,6 +8,7 @@ use super::{
     path::{CLUSTER, ancestors, clean, is_hidden, is_within},
     tree::{Stored, Tree, is_root},
 };
+use crate::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// Whether a store's index and nodes are those of the other members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -195,10 +196,10 @@ impl SharedStore {
     }
 
     pub fn read(&self) -> RwLockReadGuard<'_, Store> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        self.0.read()
     }
 
     pub fn write(&self) -> RwLockWriteGuard<'_, Store> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+        self.0.write()
     }
 }

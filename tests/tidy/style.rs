@@ -43,6 +43,7 @@ const IMPURE: &[&str] = &[
 /// The layers of `src`, from the lowest to the highest: a file imports from its own layer and from those below.
 const LAYERS: &[&str] = &[
     "types",
+    "sync",
     "error",
     "table",
     "framed",

@@ -1,13 +1,9 @@
 //! Limits the rate of log lines that any client can cause, and reports how many were suppressed.
 
-use std::{
-    collections::BTreeMap,
-    net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
 use super::MemberApi;
+use crate::sync::{Mutex, MutexGuard, lock};
 
 const WINDOW: Duration = Duration::from_secs(1);
 /// Lines in a window.
@@ -49,7 +45,7 @@ impl LogLimit {
     }
 
     fn window(&self) -> MutexGuard<'_, Window> {
-        self.window.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.window)
     }
 }
 

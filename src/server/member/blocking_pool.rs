@@ -7,10 +7,7 @@
 //!
 //! However much one client asks for, every other client waits for one step of that work, not for all of it.
 
-use std::{
-    collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::VecDeque, sync::Arc};
 
 use tokio::sync::{mpsc, oneshot};
 
@@ -18,6 +15,7 @@ use crate::{
     error::Refusal,
     runtime::Runtime,
     server::api::{Asker, Connection, fits},
+    sync::{Mutex, lock},
 };
 
 /// Workers, and the jobs that wait for them.
@@ -92,10 +90,6 @@ impl BlockingPool {
         }
         done.await.map_err(|_| Refusal::Stopped)
     }
-}
-
-fn lock(waiting: &Mutex<Waiting>) -> MutexGuard<'_, Waiting> {
-    waiting.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// A worker that does one step whenever it is woken, and wakes itself while there is more to do.

@@ -1,7 +1,7 @@
 //! What all parts of a member share: facts that any task can read at once, and the channels to the workers.
 
 use std::sync::{
-    Arc, Mutex, PoisonError,
+    Arc,
     atomic::{AtomicU64, Ordering::Relaxed},
 };
 
@@ -31,6 +31,7 @@ use crate::{
     server::{api::Header, settings::MemberOptions},
     state::{self, Alarm, AlarmKind, Command, Current, State},
     storage::Paths,
+    sync::{Mutex, lock},
     types::{ClusterId, Index, KeyRange, NodeId, RangeEnd, Revision, Term},
     watch::Hub,
     wire,
@@ -140,7 +141,7 @@ impl Facts {
         self.term.store(lead.term.0, Relaxed);
         // Another leader may not have that entry.
         self.rejected.store(0, Relaxed);
-        let for_clients = self.leader_for_clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let for_clients = lock(&self.leader_for_clients);
         for sender in for_clients.iter().chain([&self.leader]) {
             sender.send_if_modified(|leader| std::mem::replace(leader, lead.leader) != lead.leader);
         }
@@ -148,7 +149,7 @@ impl Facts {
 
     /// The other members reject this one as removed.
     pub fn note_removed(&self) {
-        if let Some(sender) = self.leader_for_clients.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(sender) = lock(&self.leader_for_clients).take() {
             sender.send_replace(None);
         }
     }
@@ -205,6 +206,7 @@ impl<R: Runtime> Shared<R> {
 
     /// Returns the current state. A caller that reads more than once for one answer must keep this value: an
     /// installed snapshot replaces it.
+    #[track_caller]
     pub fn state(&self) -> Arc<State<R::Backend>> {
         self.current.get()
     }

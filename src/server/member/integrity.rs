@@ -4,7 +4,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
@@ -17,6 +17,7 @@ use crate::{
     runtime::{IntegrityOptions, Runtime},
     state::{Check, State},
     storage::Backend,
+    sync::{Mutex, MutexGuard, lock},
     types::{Index, Instant, NodeId},
 };
 
@@ -110,7 +111,7 @@ impl<R: Runtime> Integrity<R> {
     }
 
     pub(super) fn findings(&self) -> MutexGuard<'_, Findings<R>> {
-        self.findings.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.findings)
     }
 
     /// The check with the request id `id` was applied. It takes the place of any that is still under way.

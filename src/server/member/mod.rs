@@ -55,7 +55,7 @@ mod watch_worker;
 
 /// The locks of [`handover`], in whose place its test puts others.
 mod sync {
-    pub(super) use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
+    pub(super) use crate::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 }
 
 pub use exit::Exit;

@@ -1,7 +1,7 @@
 //! A member's users' sessions: the tokens that the member knows, and the workers that hash and compare passwords.
 //! Passwords have their own workers because hashing takes long.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -14,6 +14,7 @@ use crate::{
         api::{Asker, LogLimit},
         settings::{MemberOptions, PasswordHasher, TokenSigner},
     },
+    sync::{Mutex, lock},
     types::Instant,
 };
 
@@ -52,13 +53,13 @@ impl Sessions {
         if sessions.is_empty() {
             return;
         }
-        let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tokens = lock(&self.tokens);
         sessions.into_iter().for_each(|session| tokens.note(session, now));
     }
 
     /// Forgets all tokens: authorization was turned off, or a snapshot stands for entries that may have ended them.
     pub fn end_all(&self) {
-        self.tokens.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        lock(&self.tokens).clear();
     }
 
     /// Signs tokens. None if tokens are simple.
@@ -68,7 +69,7 @@ impl Sessions {
 
     /// The user that a simple token stands for.
     pub fn user_of(&self, token: &str, now: Instant) -> Option<String> {
-        self.tokens.lock().unwrap_or_else(PoisonError::into_inner).user_of(token, now)
+        lock(&self.tokens).user_of(token, now)
     }
 
     /// Hashes a password with a new salt.

@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
@@ -14,6 +14,7 @@ use std::{
 use futures_util::Stream;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::sync::{Mutex, lock};
 use crate::v2::{
     self, Action, ErrorCode, Event, Outcome, Request, SharedStore, Standing, Store, WatchStart, Watcher,
     Watchers,
@@ -45,11 +46,6 @@ pub(crate) struct V2Member {
     expiring: watch::Sender<bool>,
     /// Whether it was logged that the store has diverged.
     diverged: AtomicBool,
-}
-
-/// Ignores that a thread panicked with the lock: that stops the process anyway.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl V2Member {

@@ -22,10 +22,11 @@ use std::{
     collections::BTreeMap,
     io,
     path::{Component, Path},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use super::{Disk, DiskFile, OpenMode};
+use crate::sync::{Mutex, MutexGuard, lock};
 use node::{DirNode, FileNode};
 
 /// Bytes of a sector. A disk writes a sector whole or, at worst, torn once.
@@ -99,9 +100,9 @@ impl MemDisk {
         })))
     }
 
+    #[track_caller]
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        // A holder that panics leaves no half-done change that matters to a test.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// How many operations were counted since the last crash, from 0.

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -15,7 +15,12 @@ use super::{
     slow::Slow,
     window::{Load, Window},
 };
-use crate::{server::api::notes::Subject, types::LeaseId, watch::StreamId};
+use crate::{
+    server::api::notes::Subject,
+    sync::{Mutex, lock},
+    types::LeaseId,
+    watch::StreamId,
+};
 
 /// Load is counted in windows of this length. A report has the current one and the one before it.
 const WINDOW: Duration = Duration::from_secs(10);
@@ -51,10 +56,6 @@ impl Windows {
             (self.previous, self.since) = (Some(previous), since);
         }
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Accounts {

@@ -3,7 +3,7 @@
 use std::{
     net::SocketAddr,
     pin::Pin,
-    sync::{Arc, Mutex, OnceLock},
+    sync::{Arc, OnceLock},
     task::{Context, Poll, ready},
 };
 
@@ -18,12 +18,16 @@ use tonic::{Code, Status, body::Body};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{
-    book::{Accounts, SLOW_MAX, lock},
+    book::{Accounts, SLOW_MAX},
     caller::{Caller, cut},
     counts::Counts,
     slow::Slow,
 };
-use crate::{server::api::notes::Notes, watch::StreamId};
+use crate::{
+    server::api::notes::Notes,
+    sync::{Mutex, lock},
+    watch::StreamId,
+};
 
 /// The accounts, for one connection.
 #[derive(Debug)]

@@ -1,6 +1,6 @@
 //! What the archiver shares with the rest of the member: the applier puts entries in, and the metrics read its state.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use tokio::sync::Notify;
 
@@ -13,6 +13,7 @@ use crate::{
     server::member::stats::Count,
     state::{Applied, Machine},
     storage::{Paths, wal},
+    sync::{Mutex, MutexGuard, lock},
     table::Tables,
     types::{Index, Instant, Revision},
 };
@@ -128,10 +129,10 @@ impl Feed {
     }
 
     pub fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.known)
     }
 
     pub(super) fn backlog(&self) -> MutexGuard<'_, Backlog> {
-        self.backlog.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.backlog)
     }
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::Future,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -27,6 +27,7 @@ use crate::{
     runtime::{Clock, Entropy, PeerNet, Runtime},
     server::{api::MemberApi as _, settings::MemberOptions},
     storage::Paths,
+    sync::{Mutex, MutexGuard, lock},
     types::{Instant, NodeId},
 };
 
@@ -149,7 +150,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
     }
 
     fn state(&self) -> MutexGuard<'_, State<R>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     fn now(&self) -> Instant {

@@ -1,0 +1,178 @@
+//! The standard library's locks, which also tell a simulator when a thread takes one and lets go of it.
+//!
+//! Between two locks another thread may change whatever the first one guarded. The simulator has one real thread, so
+//! it has to be told of these points to let others run there. Without debug assertions nothing is told, at no cost.
+
+use std::{
+    cell::Cell,
+    ops::{Deref, DerefMut},
+    panic::Location,
+    sync::{self as std_sync, LockResult, TryLockResult},
+};
+
+pub(crate) use std::sync::{PoisonError, TryLockError};
+
+/// What a thread does with a lock.
+#[derive(Clone, Copy, Debug)]
+pub enum LockEvent {
+    /// It is about to take one, at this place in the source.
+    Locking(&'static Location<'static>),
+    /// It has let go of one, or has not got it.
+    Unlocked,
+}
+
+thread_local! {
+    static OBSERVER: Cell<Option<fn(LockEvent)>> = const { Cell::new(None) };
+}
+
+/// Has `observer` hear of this thread's locks from now on. It may block.
+pub fn observe_locks(observer: Option<fn(LockEvent)>) {
+    OBSERVER.set(observer);
+}
+
+#[inline]
+fn tell(event: LockEvent) {
+    if cfg!(debug_assertions)
+        && let Some(observer) = OBSERVER.get()
+    {
+        observer(event);
+    }
+}
+
+/// Lasts from before a lock is taken until after it is released.
+#[derive(Debug)]
+struct Section;
+
+impl Section {
+    #[inline]
+    #[cfg_attr(debug_assertions, track_caller)]
+    fn enter() -> Self {
+        tell(LockEvent::Locking(Location::caller()));
+        Self
+    }
+
+    #[inline]
+    fn around<G>(self, locked: LockResult<G>) -> LockResult<Guard<G>> {
+        match locked {
+            Ok(guard) => Ok(Guard { guard, _section: self }),
+            Err(poisoned) => Err(PoisonError::new(Guard { guard: poisoned.into_inner(), _section: self })),
+        }
+    }
+
+    #[inline]
+    fn around_try<G>(self, tried: TryLockResult<G>) -> TryLockResult<Guard<G>> {
+        match tried {
+            Ok(guard) => Ok(self.around(Ok(guard))?),
+            Err(TryLockError::Poisoned(poisoned)) => Ok(self.around(Err(poisoned))?),
+            Err(TryLockError::WouldBlock) => Err(TryLockError::WouldBlock),
+        }
+    }
+}
+
+impl Drop for Section {
+    #[inline]
+    fn drop(&mut self) {
+        tell(LockEvent::Unlocked);
+    }
+}
+
+/// A guard of the standard library. Its fields are dropped in order: the lock is free when that is told.
+#[derive(Debug)]
+pub(crate) struct Guard<G> {
+    guard: G,
+    _section: Section,
+}
+
+impl<G: Deref> Deref for Guard<G> {
+    type Target = G::Target;
+
+    fn deref(&self) -> &G::Target {
+        &self.guard
+    }
+}
+
+impl<G: DerefMut> DerefMut for Guard<G> {
+    fn deref_mut(&mut self) -> &mut G::Target {
+        &mut self.guard
+    }
+}
+
+pub(crate) type MutexGuard<'a, T> = Guard<std_sync::MutexGuard<'a, T>>;
+pub(crate) type RwLockReadGuard<'a, T> = Guard<std_sync::RwLockReadGuard<'a, T>>;
+pub(crate) type RwLockWriteGuard<'a, T> = Guard<std_sync::RwLockWriteGuard<'a, T>>;
+
+/// [`std::sync::Mutex`].
+#[derive(Debug, Default)]
+pub(crate) struct Mutex<T>(std_sync::Mutex<T>);
+
+impl<T> Mutex<T> {
+    pub const fn new(value: T) -> Self {
+        Self(std_sync::Mutex::new(value))
+    }
+
+    #[cfg_attr(debug_assertions, track_caller)]
+    pub fn lock(&self) -> LockResult<MutexGuard<'_, T>> {
+        Section::enter().around(self.0.lock())
+    }
+
+    #[cfg_attr(debug_assertions, track_caller)]
+    pub fn try_lock(&self) -> TryLockResult<MutexGuard<'_, T>> {
+        Section::enter().around_try(self.0.try_lock())
+    }
+}
+
+/// Locks a mutex, also after a panic of its last holder: that stops the member anyway.
+#[cfg_attr(debug_assertions, track_caller)]
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// [`std::sync::RwLock`], which like [`lock`] ignores a holder's panic.
+#[derive(Debug, Default)]
+pub(crate) struct RwLock<T>(std_sync::RwLock<T>);
+
+impl<T> RwLock<T> {
+    pub const fn new(value: T) -> Self {
+        Self(std_sync::RwLock::new(value))
+    }
+
+    #[cfg_attr(debug_assertions, track_caller)]
+    pub fn read(&self) -> RwLockReadGuard<'_, T> {
+        Section::enter().around(self.0.read()).unwrap_or_else(PoisonError::into_inner)
+    }
+
+    #[cfg_attr(debug_assertions, track_caller)]
+    pub fn write(&self) -> RwLockWriteGuard<'_, T> {
+        Section::enter().around(self.0.write()).unwrap_or_else(PoisonError::into_inner)
+    }
+
+    #[cfg_attr(debug_assertions, track_caller)]
+    pub fn try_write(&self) -> TryLockResult<RwLockWriteGuard<'_, T>> {
+        Section::enter().around_try(self.0.try_write())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    thread_local! {
+        static TOLD: RefCell<Vec<(Option<u32>, bool)>> = const { RefCell::new(Vec::new()) };
+    }
+
+    static LOCK: Mutex<()> = Mutex::new(());
+
+    #[test]
+    #[cfg(debug_assertions)]
+    fn an_observer_hears_of_a_lock_while_it_is_free() {
+        observe_locks(Some(|event| {
+            let line = if let LockEvent::Locking(at) = event { Some(at.line()) } else { None };
+            TOLD.with_borrow_mut(|told| told.push((line, LOCK.0.try_lock().is_ok())));
+        }));
+        let (line, ()) = (line!(), drop(lock(&LOCK)));
+        observe_locks(None);
+        assert_eq!(TOLD.take(), [(Some(line), true), (None, true)]);
+    }
+}
