@@ -45,17 +45,26 @@ impl Zoo {
     /// Does it.
     pub fn execute(self) -> anyhow::Result<ExitCode> {
         let scratch = Scratch::new(self.scratch.clone().map_or_else(cache, Ok)?)?;
-        let control = scratch.build_control()?;
         let patches = scratch.patches()?;
+        let wanted = |name: &String| self.only.is_empty() || self.only.contains(name);
+        let whole =
+            patches.iter().filter(|(name, _)| wanted(name)).filter_map(|(_, patch)| patch.as_ref().ok());
+        let (control, woven) = match scratch.build_woven(&whole.collect::<Vec<_>>()) {
+            Ok(built) => built,
+            Err(why) => {
+                eprintln!("sim: each patch gets its own build, since one build of all has failed: {why:#}");
+                (scratch.build_control()?, BTreeMap::new())
+            }
+        };
         let names: Vec<&str> = patches.iter().map(|(name, _)| name.as_str()).collect();
         let mut table = self.write.then(|| Table::read(scratch.score_file(), &names));
         let mut rows = Vec::new();
         for (name, patch) in patches.clone() {
-            if !self.only.is_empty() && !self.only.contains(&name) {
+            if !wanted(&name) {
                 continue;
             }
             let row = match patch {
-                Ok(patch) => self.row(&scratch, &patch, &control)?,
+                Ok(patch) => self.row(&scratch, &patch, woven.get(&patch.id), &control)?,
                 Err(why) => {
                     Row { id: name, tier: String::new(), oracle: String::new(), end: End::Broken(why) }
                 }
@@ -78,8 +87,14 @@ impl Zoo {
     }
 
     /// One bug. The scratch copy is as it was afterwards.
-    fn row(&self, scratch: &Scratch, patch: &Patch, control: &Path) -> anyhow::Result<Row> {
-        let ran = scratch.plant(patch).and_then(|()| scratch.build());
+    fn row(
+        &self,
+        scratch: &Scratch,
+        patch: &Patch,
+        woven: Option<&PathBuf>,
+        control: &Path,
+    ) -> anyhow::Result<Row> {
+        let ran = woven.cloned().map_or_else(|| scratch.plant(patch).and_then(|()| scratch.build()), Ok);
         let ran = ran.and_then(|program| self.hunt(scratch, &program, control));
         scratch.restore()?;
         let end = ran.map_or_else(|why| End::Broken(format!("{why:#}")), End::Ran);

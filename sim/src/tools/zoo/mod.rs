@@ -6,12 +6,14 @@
 //!                                  └──────────── as it was, for the next patch ◀────────────┘
 //! ```
 //!
-//! The scratch copy and its builds stay between rows and calls, so each row builds only what its patch changes. The
+//! Most patches share one build (`weave`). The scratch copy and its builds stay between rows and calls, so each of the
+//! others builds only what it changes. The
 //! checkout itself is never touched. Left out: shrinking what was caught.
 
 mod patch;
 mod score;
 mod scratch;
+mod weave;
 
 pub use self::{
     patch::Patch,

@@ -2,9 +2,10 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "files and programs of the checkout")]
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs,
     io::Write,
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
@@ -12,7 +13,7 @@ use std::{
 use anyhow::{Context, bail, ensure};
 use serde::Deserialize;
 
-use super::Patch;
+use super::{Patch, weave};
 
 /// How much of a failed build's words is kept.
 const WORDS_MAX: usize = 1_500;
@@ -195,6 +196,50 @@ impl Scratch {
         let control = self.root.join("control");
         fs::copy(self.build()?, &control).context("keep the program without a patch")?;
         Ok(control)
+    }
+
+    /// Builds one simulator with all of these patches that fit into one, none of which is on. Gives the program, and for
+    /// each of those patches a script that starts it with this patch on.
+    pub(crate) fn build_woven(
+        &self,
+        patches: &[&Patch],
+    ) -> anyhow::Result<(PathBuf, BTreeMap<String, PathBuf>)> {
+        let source = |file: &str| fs::read_to_string(self.checkout.join(file)).unwrap_or_default();
+        let mut versions: BTreeMap<&str, BTreeMap<usize, String>> = BTreeMap::new();
+        let mut scripts = BTreeMap::new();
+        for (number, patch) in patches.iter().enumerate() {
+            let files = patch.text.lines().filter_map(|line| line.strip_prefix("+++ b/"));
+            let read = |file| Ok((file, fs::read_to_string(self.tree().join(file))?));
+            let patched: anyhow::Result<Vec<(&str, String)>> =
+                self.plant(patch).and_then(|()| files.map(read).collect());
+            self.restore()?;
+            // Why one does not apply is told when it is planted alone.
+            let Ok(patched) = patched else { continue };
+            if patched.iter().all(|(file, text)| weave::fits(&source(file), text)) {
+                patched
+                    .into_iter()
+                    .for_each(|(file, text)| drop(versions.entry(file).or_default().insert(number, text)));
+                scripts.insert(patch.id.clone(), self.write_script(number)?);
+            }
+        }
+        for (file, patched) in &versions {
+            fs::write(self.tree().join(file), weave::weave(&source(file), patched))?;
+        }
+        let root = self.tree().join("src/lib.rs");
+        fs::write(&root, fs::read_to_string(&root)? + &weave::switch())?;
+        let control = self.build_control();
+        self.restore()?;
+        Ok((control?, scripts))
+    }
+
+    fn write_script(&self, number: usize) -> anyhow::Result<PathBuf> {
+        let script = self.root.join(format!("planted-{number}"));
+        fs::write(
+            &script,
+            format!("#!/bin/sh\n{}={number} exec \"${{0%/*}}/control\" \"$@\"\n", weave::SWITCH),
+        )?;
+        fs::set_permissions(&script, fs::Permissions::from_mode(0o755))?;
+        Ok(script)
     }
 
     /// Whether one seed fails.
