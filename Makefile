@@ -16,7 +16,7 @@ export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc) + 2)))
 # What a recipe prints may be read by a script: `$(make build)`.
 .SILENT:
 .PHONY: help run build test test-build test-ignored test-deploy lint check semver reference fmt sim sim-build sim-test-build
-.PHONY: console test-console storm zoo demo bench fuzz mutants chaos upgrade conformance judges clients
+.PHONY: console test-console storm sim-coverage zoo demo bench fuzz mutants chaos upgrade conformance judges clients
 help: ## List the targets
 	grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
 
@@ -64,6 +64,9 @@ sim-build: ## Build the simulator and print its path
 storm: ## Seeds until Ctrl-C, or through SEEDS=A..B; [JOBS=1]
 	$(SETUP); $(SIM) cargo build --locked --profile sim -p sim; \
 	exec "$$CARGO_TARGET_DIR-sim/sim/sim" run --seeds "$(SEEDS)" --jobs "$(or $(JOBS),1)" --keep-going --coverage
+
+sim-coverage: ## Which lines, branches and request fields a run of seeds reaches, with Python; [SEEDS=0..2000]
+	$(SETUP); tools/sim-coverage --seeds "$(patsubst 0..,0..2000,$(SEEDS))"
 
 zoo: ## Plant historic bugs one by one, and count those that the simulator finds
 	$(SETUP); export CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-sim" RUSTFLAGS="--cfg madsim"; cargo build --locked --profile sim -p sim; \
