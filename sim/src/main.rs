@@ -17,6 +17,8 @@ struct Arguments {
 enum Command {
     #[command(flatten)]
     Plans(Box<cli::Command>),
+    /// Runs seeds, keeps the plans that reach something new, and runs mutants of them.
+    Explore(cli::Explore),
     /// Runs seeds of managed membership: pods that scale, restart and lose volumes.
     Managed(Managed),
 }
@@ -24,6 +26,7 @@ enum Command {
 fn main() -> ExitCode {
     let done = match Arguments::parse().command {
         Command::Plans(command) => command.execute(),
+        Command::Explore(explore) => explore.execute(),
         Command::Managed(managed) => Ok(managed.execute()),
     };
     match done {

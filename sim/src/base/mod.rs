@@ -1,6 +1,7 @@
 //! What everything else in the simulator uses.
 
 pub mod effort;
+pub(crate) mod fiber;
 pub mod lock;
 pub mod panics;
 pub mod rng;

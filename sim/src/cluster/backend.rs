@@ -16,7 +16,10 @@ use super::{
     pace::Pace,
     threads::{self, Stops, Work},
 };
-use crate::base::{effort, units::Micros};
+use crate::{
+    base::{effort, units::Micros},
+    drivers::holds,
+};
 
 /// What a batch brings the tables to.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -156,14 +159,17 @@ impl Backend for SimBackend {
         };
         let compacted = batch.writes.iter().any(gone);
         let shown = self.archiving.as_ref().map(|archiving| (archiving, batch.clone()));
-        self.tables.write(batch)?;
-        if let Some(brought) = brought {
-            shown.inspect(|(archiving, batch)| (archiving.took)(&self.tables, batch, brought.index));
-            (self.on_batch)(Change::Brought(brought));
-        }
-        if compacted {
-            (self.on_batch)(Change::Compacted);
-        }
+        holds::noted(|| {
+            self.tables.write(batch)?;
+            if let Some(brought) = brought {
+                shown.inspect(|(archiving, batch)| (archiving.took)(&self.tables, batch, brought.index));
+                (self.on_batch)(Change::Brought(brought));
+            }
+            if compacted {
+                (self.on_batch)(Change::Compacted);
+            }
+            Ok::<_, Fault>(())
+        })?;
         // Written, and not yet published.
         self.stops.here(Work::Apply);
         Ok(())
@@ -171,25 +177,34 @@ impl Backend for SimBackend {
 
     fn flush(&self) -> Result<(), Fault> {
         self.stops.here(Work::Keep);
-        if self.pace.is_full() {
-            (self.on_batch)(Change::NotFlushed);
-            return Err(Fault::io("flush the tables", io::ErrorKind::StorageFull.into()));
-        }
-        self.tables.flush()?;
-        (self.on_batch)(Change::Flushed);
-        Ok(())
+        holds::noted(|| {
+            if self.pace.is_full() {
+                (self.on_batch)(Change::NotFlushed);
+                return Err(Fault::io("flush the tables", io::ErrorKind::StorageFull.into()));
+            }
+            self.tables.flush()?;
+            (self.on_batch)(Change::Flushed);
+            Ok(())
+        })
     }
 
     fn snapshot(&self) -> Result<Self::View, Fault> {
         // The applier takes the views for checks.
-        if threads::is_at(Work::Apply) { self.flawed.view(&self.tables) } else { self.tables.snapshot() }
+        if threads::is_at(Work::Apply) {
+            holds::noted(|| self.flawed.view(&self.tables))
+        } else {
+            self.tables.snapshot()
+        }
     }
 
     fn replace(&self, batches: &mut dyn Iterator<Item = Result<Batch, Fault>>) -> Result<Self, Fault> {
-        let tables = self.tables.replace(&mut batches.inspect(|_| self.stops.here(Work::Apply)))?;
-        self.flawed.set(None);
-        (self.on_batch)(Change::Replaced);
-        self.archiving.iter().for_each(|archiving| (archiving.replaced)());
+        let tables = holds::noted(|| {
+            let tables = self.tables.replace(&mut batches.inspect(|_| self.stops.here(Work::Apply)))?;
+            self.flawed.set(None);
+            (self.on_batch)(Change::Replaced);
+            self.archiving.iter().for_each(|archiving| (archiving.replaced)());
+            Ok::<_, Fault>(tables)
+        })?;
         // It is long work, and what is built of the tables follows.
         self.stops.long(Work::Apply);
         Ok(Self { tables, ..self.clone() })

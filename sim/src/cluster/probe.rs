@@ -18,6 +18,7 @@ use crate::{
         lock::lock,
         units::{Address, Micros},
     },
+    drivers::holds::Hold,
     history::Outcome,
 };
 
@@ -246,6 +247,15 @@ impl Probe {
 
     fn fold_numbers(&self, kind: u8, numbers: &[u64]) {
         self.lock().fold_numbers(kind, numbers);
+    }
+
+    /// A member's task is held.
+    pub(crate) fn held(&self, Hold { task, place, span }: &Hold) {
+        self.count("task held");
+        self.event(|| {
+            let place = place.map_or("an await".into(), |place| format!("{}:{}", place.file(), place.line()));
+            Event::Fault { member: 0, text: format!("{task} is held at {place} for {span} µs") }
+        });
     }
 
     /// A message goes out; gives its number.

@@ -1,6 +1,6 @@
 //! The server's seams on a simulated host.
 
-use std::{collections::BTreeSet, future::Future, path::Path, time::Duration};
+use std::{any::type_name_of_val, collections::BTreeSet, future::Future, path::Path, time::Duration};
 
 use bytes::Bytes;
 use kontiki::{
@@ -23,10 +23,14 @@ use super::{
 use crate::{
     base::{
         effort,
+        fiber::Turn,
         rng::Rng,
         units::{Address, Micros},
     },
-    drivers::host::{Host, Process},
+    drivers::{
+        holds,
+        host::{Host, Process},
+    },
 };
 
 /// How often a thread that waits for a slow disk looks whether the disk is well again.
@@ -112,7 +116,7 @@ impl<H: Host> Runtime for SimRuntime<H> {
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.host.spawn(self.process, Box::pin(task));
+        self.host.spawn(self.process, holds::task(&self.host, type_name_of_val(&task), task));
     }
 
     fn spawn_worker<T: Send + 'static>(
@@ -132,7 +136,7 @@ impl<H: Host> Runtime for SimRuntime<H> {
         let (host, pace, rng) = (self.host.clone(), self.pace.clone(), self.rng.clone());
         let work = async move {
             let mut thread = Thread::new(work, act);
-            let mut batch = Vec::new();
+            let (mut batch, mut spared_until) = (Vec::new(), 0);
             while inbox.recv_many(&mut batch, batch_max).await > 0 {
                 // What a job takes for sure passes before its effects: nobody sees them earlier either way.
                 if let Some((low, high, not_before)) = pace.of(work) {
@@ -146,17 +150,20 @@ impl<H: Host> Runtime for SimRuntime<H> {
                     }
                 }
                 thread.give(std::mem::take(&mut batch));
-                loop {
+                let mut last = 0;
+                holds::run(&host, &mut spared_until, |spared| {
                     effort::take();
-                    let stopped = thread.go_on();
-                    let spent = effort::take();
-                    if stopped.is_some() || spent > 0 {
-                        host.sleep(stopped.unwrap_or(0) + spent).await;
+                    thread.spare(spared);
+                    match (thread.go_on(), effort::take()) {
+                        (Some(span), spent) => Turn::Stopped(span + spent),
+                        (None, spent) => {
+                            last = spent;
+                            Turn::Done
+                        }
                     }
-                    if stopped.is_none() {
-                        break;
-                    }
-                }
+                })
+                .await;
+                host.sleep(last).await;
             }
         };
         self.host.spawn_thread(self.process, Box::pin(work));

@@ -9,19 +9,23 @@
 //! ```
 //!
 //! A job never stops while it holds a lock that somebody else waits for: there is one real thread, which would wait
-//! for ever. So it stops at few places, each named in [`crate::cluster::backend`] and [`crate::cluster::seams`].
+//! for ever. It stops at the points of `drivers/holds.rs`, and at the slow places that [`crate::cluster::backend`] and
+//! [`crate::cluster::seams`] name.
 
 use std::{
     cell::Cell,
     sync::{Arc, Mutex},
 };
 
-use generator::{Generator, Gn};
-
-use crate::base::{lock::lock, rng::Rng, units::Micros};
-
-/// The stack of a job, in words: as large as that of a real thread.
-const STACK_WORDS: usize = 1 << 18;
+use crate::{
+    base::{
+        fiber::{Fiber, Turn, give_up_turn},
+        lock::lock,
+        rng::Rng,
+        units::Micros,
+    },
+    drivers::holds,
+};
 
 /// How long something takes that takes long.
 const LONG: (Micros, Micros) = (1_000, 500_000);
@@ -50,34 +54,11 @@ pub(super) fn is_at(work: Work) -> bool {
     AT_WORK.get() == Some(work)
 }
 
-/// Why a job gave up its turn.
-enum Turn {
-    /// Others go first for so long.
-    Stopped(Micros),
-    /// It is done.
-    Done,
-}
-
 /// A thread that does one batch of jobs after the other.
 pub struct Thread<T> {
     work: Work,
     jobs: Arc<Mutex<Vec<T>>>,
-    /// None once it is dropped.
-    code: Option<Code>,
-}
-
-type Code = Generator<'static, (), Turn>;
-
-/// The stacks of threads that have ended. To map a new one costs more than most threads ever do.
-static SPARE: Mutex<Vec<Code>> = Mutex::new(Vec::new());
-
-impl<T> Drop for Thread<T> {
-    fn drop(&mut self) {
-        // After a panic nothing is known of the stack.
-        let Some(mut code) = self.code.take().filter(|code| !code.is_done()) else { return };
-        code.cancel();
-        lock(&SPARE).push(code);
-    }
+    fiber: Fiber,
 }
 
 impl<T: Send + 'static> Thread<T> {
@@ -85,16 +66,26 @@ impl<T: Send + 'static> Thread<T> {
     pub fn new(work: Work, mut act: impl FnMut(Vec<T>) + Send + 'static) -> Self {
         let jobs = Arc::new(Mutex::new(Vec::new()));
         let given = jobs.clone();
-        let spare = lock(&SPARE).pop();
-        let mut code = spare.unwrap_or_else(|| Gn::<()>::new_opt(STACK_WORDS, || Turn::Done));
-        code.init_code(move || {
+        let name = match work {
+            Work::Log => "log worker",
+            Work::Apply => "applier",
+            Work::Keep => "keeper",
+            Work::Watch => "watch worker",
+            Work::Other => "worker",
+        };
+        let fiber = Fiber::new(holds::context(name), move || {
             loop {
                 let batch = std::mem::take(&mut *lock(&given));
                 act(batch);
                 give_up_turn(Turn::Done);
             }
         });
-        Self { work, jobs, code: Some(code) }
+        Self { work, jobs, fiber }
+    }
+
+    /// Says whether it is spared long holds for now.
+    pub(super) fn spare(&mut self, spared: bool) {
+        self.fiber.spare(spared);
     }
 
     /// Gives it its next jobs.
@@ -113,16 +104,11 @@ impl<T: Send + 'static> Thread<T> {
         }
         AT_WORK.set(Some(self.work));
         let _over = Over;
-        match self.code.as_mut()?.resume() {
-            Some(Turn::Stopped(span)) => Some(span),
-            Some(Turn::Done) | None => None,
+        match self.fiber.resume() {
+            Turn::Stopped(span) => Some(span),
+            Turn::Pending(_) | Turn::Done => None,
         }
     }
-}
-
-#[allow(deprecated, reason = "the other way hands a value through all calls, and these are the server's")]
-fn give_up_turn(turn: Turn) {
-    generator::yield_with(turn);
 }
 
 /// When a member's threads are overtaken. Clones are the same.

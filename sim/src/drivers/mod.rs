@@ -1,5 +1,6 @@
 //! What runs the tasks of a simulated cluster: one seam, [`host::Host`], and two drivers behind it.
 
+pub(crate) mod holds;
 pub mod host;
 pub mod leaks;
 pub(crate) mod reach;

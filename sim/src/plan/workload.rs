@@ -26,6 +26,111 @@ struct Profile {
     values: u64,
     serializable: u32,
     nested: bool,
+    scale: Scale,
+}
+
+/// How much there is of what has a name, and how long things last.
+#[derive(Clone, Copy)]
+struct Scale {
+    /// The longest TTL, in seconds.
+    ttl: u64,
+    /// How many revisions a client looks back or ahead at most.
+    revisions: u64,
+    /// Locks, and elections.
+    names: u64,
+    /// Users beside root, and roles beside root.
+    users: u64,
+    watch_ids: u64,
+    /// How many in a million puts are on a lease.
+    leased: u32,
+    /// By what all spans are divided.
+    haste: Micros,
+}
+
+impl Scale {
+    const LARGE: Self =
+        Self { ttl: 12, revisions: 200, names: 2, users: 3, watch_ids: 6, leased: 250_000, haste: 1 };
+
+    fn span(self, rng: &Rng, low: Micros, high: Micros) -> Micros {
+        rng.log_between((low / self.haste).max(MS), high / self.haste)
+    }
+
+    fn ttl(self, rng: &Rng) -> i64 {
+        rng.log_between(1, self.ttl) as i64
+    }
+}
+
+/// What all clients of a tiny world are about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Feature {
+    Keys,
+    History,
+    Watches,
+    Leases,
+    Turns,
+    Auth,
+}
+
+impl Feature {
+    pub const ALL: [Self; 6] =
+        [Self::Keys, Self::History, Self::Watches, Self::Leases, Self::Turns, Self::Auth];
+
+    /// Its kinds of steps, as [`action`] numbers them.
+    const fn kinds(self) -> &'static [u8] {
+        match self {
+            Self::Keys => &[0, 0, 2, 2, 4, 5, 5, 19],
+            Self::History => &[0, 0, 2, 2, 4, 5, 7, 16, 19],
+            Self::Watches => &[0, 0, 0, 4, 4, 5, 5, 7, 13, 19],
+            Self::Leases => &[0, 0, 2, 4, 5, 8, 8, 9, 10, 10, 11, 12, 18, 19],
+            Self::Turns => &[15, 17, 17, 17, 17, 19],
+            Self::Auth => &[0, 0, 2, 4, 5, 8, 9, 10, 11, 13, 17, 19, 20, 20, 20, 21],
+        }
+    }
+}
+
+/// The steps of the clients of a tiny world, who are all at the same few things.
+pub(crate) fn crowd(rng: &Rng, knobs: &Knobs, calm_from: Micros, feature: Feature) -> Vec<Vec<Step>> {
+    let weighted = |kind: &u8| std::iter::repeat_n(*kind, rng.log_between(1, 6) as usize);
+    let leased = if feature == Feature::Leases { 700_000 } else { *rng.pick(&[0, 0, 250_000]) };
+    let scale = Scale {
+        ttl: rng.between(1, 2),
+        revisions: rng.log_between(2, 12),
+        names: rng.between(1, 2),
+        users: rng.between(1, 2),
+        watch_ids: 2,
+        leased: if feature.kinds().contains(&8) { leased } else { 0 },
+        haste: *rng.pick(&[8, 24]),
+    };
+    let profile = Profile {
+        keys: rng.between(2, 3) as u8,
+        own: 0,
+        single: false,
+        leases: rng.between(1, 2) as u8,
+        kinds: feature.kinds().iter().flat_map(weighted).collect(),
+        values: *rng.pick(&[16, 16, 2_000]),
+        serializable: rng.below(500_000) as u32,
+        nested: rng.chance(300_000),
+        scale,
+    };
+    let count = rng.between(2, 6);
+    let each = rng.log_between(40, 240) / count;
+    // They begin when there may be a leader, and come in bursts: a pause, and some steps close upon each other.
+    let (begin, burst) = (2 * knobs.tick_ms * knobs.election_ticks * MS, rng.between(1, 8));
+    let pause = calm_from.saturating_sub(begin) / each.max(1);
+    let client = |_| {
+        let user = somebody(rng, scale).filter(|_| knobs.auth);
+        let step = |_| Step {
+            wait: if rng.below(burst) == 0 { rng.below(2 * burst * pause) } else { rng.below(MS) },
+            action: action(rng, knobs, &profile),
+        };
+        [Step { wait: rng.below(begin), action: Action::Become { user } }]
+            .into_iter()
+            .chain((0..each).map(step))
+            .collect()
+    };
+    let mut all: Vec<Vec<Step>> = (0..count).map(client).collect();
+    all.extend(knobs.auth.then(|| admin(rng, &profile, calm_from / 2)));
+    all
 }
 
 /// The steps of all clients of a run.
@@ -52,6 +157,7 @@ pub fn clients(rng: &Rng, knobs: &Knobs, calm_from: Micros, steps_max: u64) -> V
         values: *rng.pick(&[64, 64, 64, 64, 2_000, 2_000, 2_000, 40_000]),
         serializable: rng.below(500_000) as u32,
         nested: rng.chance(500_000),
+        scale: Scale::LARGE,
     };
     let total = rng.log_between(steps_max / 8, steps_max);
     let each = (total / count).max(1);
@@ -60,7 +166,7 @@ pub fn clients(rng: &Rng, knobs: &Knobs, calm_from: Micros, steps_max: u64) -> V
     let mut all: Vec<Vec<Step>> = (0..count)
         .map(|_| {
             let mut steps = vec![];
-            let user = if knobs.auth { somebody(rng) } else { None };
+            let user = if knobs.auth { somebody(rng, profile.scale) } else { None };
             if knobs.auth {
                 steps.push(Step { wait: 0, action: Action::Become { user } });
             }
@@ -106,7 +212,7 @@ const THEMES: [&[u8]; 4] = [&[8, 10, 11, 18, 18], &[0, 0, 4, 7, 16], &[0, 7, 13,
 fn action(rng: &Rng, knobs: &Knobs, profile: &Profile) -> Action {
     if knobs.auth && rng.chance(30_000) {
         return match rng.chance(500_000) {
-            true => Action::Become { user: somebody(rng) },
+            true => Action::Become { user: somebody(rng, profile.scale) },
             false => Action::Auth(auth(rng, profile)),
         };
     }
@@ -121,11 +227,11 @@ fn action(rng: &Rng, knobs: &Knobs, profile: &Profile) -> Action {
         },
         5 | 6 => Action::Txn(txn(rng, profile, 0)),
         7 => Action::Compact {
-            rev: revision(rng, 30_000),
+            rev: revision(rng, profile, 30_000),
             physical: rng.chance(300_000),
             hash: rng.chance(300_000),
         },
-        8 => Action::Grant { lease, ttl: rng.log_between(1, 12) as i64 },
+        8 => Action::Grant { lease, ttl: profile.scale.ttl(rng) },
         9 => Action::Revoke { lease },
         10 if rng.chance(400_000) => {
             let leases = (0..rng.between(2, 6)).map(|_| rng.below(profile.leases.into()) as u8);
@@ -136,21 +242,23 @@ fn action(rng: &Rng, knobs: &Knobs, profile: &Profile) -> Action {
         12 => Action::Leases,
         13 | 14 => Action::Watch(stream(rng, profile)),
         15 => Action::Lock {
-            name: rng.below(2) as u8,
-            ttl: rng.log_between(1, 12) as i64,
-            hold: rng.log_between(MS, 3 * SECOND),
+            name: rng.below(profile.scale.names) as u8,
+            ttl: profile.scale.ttl(rng),
+            hold: profile.scale.span(rng, MS, 3 * SECOND),
         },
         16 => match rng.below(6) {
             0 => Action::Defragment,
             1 => Action::Status,
-            2 => Action::HashKv { rev: revision(rng, 300_000) },
+            2 => Action::HashKv { rev: revision(rng, profile, 300_000) },
             _ => Action::HashAll { rev: Rev::Back(rng.log_between(1, 10) as i64 - 1) },
         },
         17 => match rng.below(5) {
-            0 => Action::Leader { name: rng.below(2) as u8 },
-            _ => Action::Turn(turn(rng)),
+            0 => Action::Leader { name: rng.below(profile.scale.names) as u8 },
+            _ => Action::Turn(turn(rng, profile)),
         },
         18 => Action::Sessions(sessions(rng, profile)),
+        20 => Action::Auth(auth(rng, profile)),
+        21 => Action::Become { user: somebody(rng, profile.scale) },
         _ => Action::Move { to: rng.between(1, knobs.members.into()) as Address },
     }
 }
@@ -200,18 +308,18 @@ fn span(rng: &Rng, profile: &Profile) -> Span {
 }
 
 /// Zero, one seen a while ago, or one that is not yet; `ahead` in a million of the last.
-fn revision(rng: &Rng, ahead: u32) -> Rev {
+fn revision(rng: &Rng, profile: &Profile, ahead: u32) -> Rev {
     if rng.chance(ahead) {
-        return Rev::Ahead(rng.log_between(1, 50) as i64);
+        return Rev::Ahead(rng.log_between(1, profile.scale.revisions.min(50)) as i64);
     }
     match rng.below(20) {
         0 => Rev::Exactly(1),
-        _ => Rev::Back(rng.log_between(1, 200) as i64 - 1),
+        _ => Rev::Back(rng.log_between(1, profile.scale.revisions) as i64 - 1),
     }
 }
 
 fn put(rng: &Rng, profile: &Profile) -> PutStep {
-    let lease = rng.chance(250_000).then(|| rng.below(profile.leases.into()) as u8);
+    let lease = rng.chance(profile.scale.leased).then(|| rng.below(profile.leases.into()) as u8);
     PutStep {
         key: rng.below(profile.keys.into()) as u8,
         size: rng.log_between(1, profile.values) as u32,
@@ -223,10 +331,10 @@ fn put(rng: &Rng, profile: &Profile) -> PutStep {
 }
 
 fn range(rng: &Rng, profile: &Profile, alone: bool) -> RangeStep {
-    let bound = || rng.chance(60_000).then(|| revision(rng, 50_000));
+    let bound = || rng.chance(60_000).then(|| revision(rng, profile, 50_000));
     RangeStep {
         span: span(rng, profile),
-        rev: if rng.chance(700_000) { Rev::Now } else { revision(rng, 50_000) },
+        rev: if rng.chance(700_000) { Rev::Now } else { revision(rng, profile, 50_000) },
         limit: if rng.chance(250_000) { rng.log_between(1, 8) as i64 } else { 0 },
         sort: if rng.chance(250_000) { (rng.below(3) as i32, rng.below(5) as i32) } else { (0, 0) },
         serializable: alone && rng.chance(profile.serializable),
@@ -254,7 +362,7 @@ fn txn(rng: &Rng, profile: &Profile, depth: u32) -> TxnStep {
 }
 
 fn compare(rng: &Rng, profile: &Profile) -> CompareStep {
-    let rev = if rng.chance(400_000) { Rev::Now } else { revision(rng, 50_000) };
+    let rev = if rng.chance(400_000) { Rev::Now } else { revision(rng, profile, 50_000) };
     CompareStep {
         span: if rng.chance(800_000) {
             Span::Key(rng.below(profile.keys.into()) as u8)
@@ -273,41 +381,41 @@ fn stream(rng: &Rng, profile: &Profile) -> StreamStep {
     let count = if rng.chance(500_000) { 1 } else { rng.between(2, 5) };
     StreamStep {
         watches: (0..count).map(|_| watch(rng, profile)).collect(),
-        span_micros: (!rng.chance(300_000)).then(|| rng.log_between(SECOND, 40 * SECOND)),
-        slow: if rng.chance(250_000) { rng.log_between(MS, SECOND) } else { 0 },
-        ask_progress: if rng.chance(250_000) { rng.log_between(20 * MS, 5 * SECOND) } else { 0 },
+        span_micros: (!rng.chance(300_000)).then(|| profile.scale.span(rng, SECOND, 40 * SECOND)),
+        slow: if rng.chance(250_000) { profile.scale.span(rng, MS, SECOND) } else { 0 },
+        ask_progress: if rng.chance(250_000) { profile.scale.span(rng, 20 * MS, 5 * SECOND) } else { 0 },
     }
 }
 
 fn watch(rng: &Rng, profile: &Profile) -> WatchStep {
     let rev = match rng.below(10) {
         0..4 => Rev::Now,
-        4..7 => revision(rng, 0),
-        7 | 8 => Rev::Ahead(rng.log_between(1, 30) as i64),
+        4..7 => revision(rng, profile, 0),
+        7 | 8 => Rev::Ahead(rng.log_between(1, profile.scale.revisions.min(30)) as i64),
         _ => Rev::Exactly(*rng.pick(&[1, 1, -1, 2])),
     };
     WatchStep {
-        wait: if rng.chance(500_000) { 0 } else { rng.log_between(MS, 5 * SECOND) },
+        wait: if rng.chance(500_000) { 0 } else { profile.scale.span(rng, MS, 5 * SECOND) },
         span: span(rng, profile),
         rev,
         prev_kv: rng.chance(500_000),
         progress: rng.chance(400_000),
         fragment: rng.chance(300_000),
         filters: if rng.chance(150_000) { vec![rng.below(2) as i32] } else { Vec::new() },
-        id: if rng.chance(250_000) { rng.between(1, 6) as i64 } else { 0 },
-        cancel: rng.chance(250_000).then(|| rng.log_between(MS, 10 * SECOND)),
+        id: if rng.chance(250_000) { rng.between(1, profile.scale.watch_ids) as i64 } else { 0 },
+        cancel: rng.chance(250_000).then(|| profile.scale.span(rng, MS, 10 * SECOND)),
         again: rng.chance(500_000),
     }
 }
 
 /// A turn at a lock or an election.
-fn turn(rng: &Rng) -> TurnStep {
+fn turn(rng: &Rng, profile: &Profile) -> TurnStep {
     TurnStep {
         election: rng.chance(400_000),
-        name: rng.below(2) as u8,
-        ttl: rng.log_between(1, 12) as i64,
+        name: rng.below(profile.scale.names) as u8,
+        ttl: profile.scale.ttl(rng),
         renew: rng.chance(500_000),
-        hold: rng.log_between(MS, 6 * SECOND),
+        hold: profile.scale.span(rng, MS, 6 * SECOND),
         proclaim: rng.chance(300_000),
         leave: rng.chance(700_000),
         revoke: rng.chance(500_000),
@@ -317,10 +425,10 @@ fn turn(rng: &Rng) -> TurnStep {
 fn sessions(rng: &Rng, profile: &Profile) -> SessionsStep {
     SessionsStep {
         count: rng.log_between(1, 5) as u8,
-        ttl: rng.log_between(1, 12) as i64,
+        ttl: profile.scale.ttl(rng),
         key: rng.below(profile.keys.into()) as u8,
         renew_first: rng.chance(300_000),
-        renewals: if rng.chance(300_000) { 0 } else { rng.log_between(1, 12) as u8 },
+        renewals: if rng.chance(300_000) { 0 } else { rng.log_between(1, profile.scale.ttl) as u8 },
         renew_percent: *rng.pick(&[20, 33, 60, 85, 95]),
         together: rng.chance(400_000),
         late: rng.chance(400_000),
@@ -328,14 +436,10 @@ fn sessions(rng: &Rng, profile: &Profile) -> SessionsStep {
     }
 }
 
-/// Users beside root, and roles beside root.
-const USERS: u64 = 3;
-const ROLES: u64 = 3;
-
 /// Users, roles and what they may, from nothing to authorization that is on.
 fn users(rng: &Rng, profile: &Profile) -> Vec<AuthStep> {
     let mut steps = vec![AuthStep::UserAdd { user: 0 }, AuthStep::GrantRole { user: 0, role: 0 }];
-    for role in 1..=ROLES as u8 {
+    for role in 1..=profile.scale.users as u8 {
         steps.push(AuthStep::RoleAdd { role });
         // Each key of users' own by itself; one role may read them, one may write them, and one both.
         let access = i32::from(role) - 1;
@@ -344,9 +448,9 @@ fn users(rng: &Rng, profile: &Profile) -> Vec<AuthStep> {
             steps.push(permit(rng, profile, role));
         }
     }
-    for user in 1..=USERS as u8 {
+    for user in 1..=profile.scale.users as u8 {
         steps.push(AuthStep::UserAdd { user });
-        steps.push(AuthStep::GrantRole { user, role: rng.between(1, ROLES) as u8 });
+        steps.push(AuthStep::GrantRole { user, role: rng.between(1, profile.scale.users) as u8 });
     }
     steps.push(AuthStep::Enable);
     steps
@@ -359,8 +463,8 @@ fn permit(rng: &Rng, profile: &Profile, role: u8) -> AuthStep {
 
 /// A change of users or roles, or a question; what can't be done is asked for as well.
 fn auth(rng: &Rng, profile: &Profile) -> AuthStep {
-    let user = rng.between(1, USERS) as u8;
-    let role = rng.between(1, ROLES) as u8;
+    let user = rng.between(1, profile.scale.users) as u8;
+    let role = rng.between(1, profile.scale.users) as u8;
     let any_user = if rng.chance(50_000) { 0 } else { user };
     let any_role = if rng.chance(50_000) { 0 } else { role };
     match rng.below(20) {
@@ -385,10 +489,10 @@ fn auth(rng: &Rng, profile: &Profile) -> AuthStep {
 }
 
 /// Whom a client logs in as: root, a user, or nobody.
-fn somebody(rng: &Rng) -> Option<u8> {
+fn somebody(rng: &Rng, scale: Scale) -> Option<u8> {
     match rng.below(10) {
         0..3 => Some(0),
-        3..9 => Some(rng.between(1, USERS) as u8),
+        3..9 => Some(rng.between(1, scale.users) as u8),
         _ => None,
     }
 }

@@ -38,6 +38,14 @@ pub(super) async fn are_done<H: Host>(world: &World<H>) {
     }
 }
 
+/// Whether all members that are counted on have converged by now.
+pub(super) fn are_done_now<H: Host>(world: &World<H>) -> bool {
+    let done = |member: &Address| {
+        world.handle(*member).is_some_and(|handle| undone(world, *member, handle.header().revision).is_none())
+    };
+    votes_and_serves(world).iter().all(done)
+}
+
 /// What a member has yet to do, when the cluster has reached the revision `written`.
 fn undone<H: Host>(world: &World<H>, member: Address, written: Revision) -> Option<String> {
     let handle = world.handle(member)?;

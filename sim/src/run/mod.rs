@@ -7,7 +7,9 @@ mod archive;
 mod availability;
 mod convergence;
 pub mod coverage;
+mod early_end;
 mod liveness;
+mod settings;
 mod stuck;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -44,10 +46,11 @@ use crate::{
         world::{End, World},
     },
     drivers::{
+        holds,
         host::{Host, Process},
         storm::{Executor, Order},
     },
-    history::{Call, History, Micros as Time, Outcome, Reply, Settings},
+    history::{History, Outcome, Reply},
     nemesis::{Nemesis, OPERATOR_MAX},
     plan::{Extra, Plan, Scenario, link::Link},
 };
@@ -60,12 +63,6 @@ pub const CALM: Micros = 5_000_000;
 
 /// From the end of the faults on, so long later leases are granted that then end.
 const LEASES_AFTER: Micros = 16_000_000;
-
-/// How late a lease may end in the liveness phase: the leader notices, proposes, and commits.
-const LEASE_LATE_MAX: Micros = 5_000_000;
-
-/// How often a leader proposes to end some leases more.
-const REVOKED_EVERY: Micros = 500_000;
 
 /// How often messages are counted.
 const REST_LOOKED_AT: Micros = 50_000;
@@ -115,7 +112,16 @@ pub fn storm(plan: &Plan, keep_trace: bool) -> Verdict {
 }
 
 /// Runs a scenario on the event loop. A panic of the member's code is a violation.
-pub fn storm_scenario(Scenario { plan, extras }: &Scenario, keep_trace: bool) -> Verdict {
+pub fn storm_scenario(scenario: &Scenario, keep_trace: bool) -> Verdict {
+    on_event_loop(scenario, keep_trace, keep_trace)
+}
+
+/// Likewise; the verdict has the history, and no trace.
+pub(crate) fn storm_with_history(scenario: &Scenario) -> Verdict {
+    on_event_loop(scenario, false, true)
+}
+
+fn on_event_loop(Scenario { plan, extras }: &Scenario, keep_trace: bool, keep_history: bool) -> Verdict {
     let began = cpu_time();
     let executor = Executor::new();
     let world =
@@ -124,13 +130,17 @@ pub fn storm_scenario(Scenario { plan, extras }: &Scenario, keep_trace: bool) ->
     let rng = Rng::of(plan.seed, "order");
     let (running, main_plan) = (world.clone(), plan.clone());
     let run = || {
-        let done = executor.run(&rng, order, async move {
+        let main = async move {
             tokio::select! {
                 biased;
                 () = drive(&running, &main_plan) => {}
                 () = without_rest(&running) => {}
             }
-        });
+        };
+        let done = match world.has(Extra::Priorities) {
+            true => executor.run_by_priority(&rng, main),
+            false => executor.run(&rng, order, main),
+        };
         if done.is_none() {
             world.fail("nothing was left that could ever happen".into());
         }
@@ -139,7 +149,7 @@ pub fn storm_scenario(Scenario { plan, extras }: &Scenario, keep_trace: bool) ->
     if let Some(panic) = panicked {
         world.fail(panic);
     }
-    let verdict = judge(&world, plan, began, keep_trace);
+    let verdict = judge(&world, plan, began, keep_history);
     world.end();
     executor.clear();
     verdict
@@ -190,7 +200,13 @@ pub fn whole_scenario(scenario: &Scenario, keep_trace: bool) -> Verdict {
 pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
     let phase = |name: &str| world.probe.event(|| Event::Phase { name: name.to_owned() });
     phase("storm");
-    archive::begin(world, plan);
+    if world.has(Extra::Holds) {
+        let probe = world.probe.clone();
+        holds::begin(world.host.clone(), plan.seed, plan.calm_from, move |hold| probe.held(&hold));
+    }
+    if !world.has(Extra::EarlyEnd) {
+        archive::begin(world, plan);
+    }
     for address in world.addresses() {
         world.start(address);
     }
@@ -211,7 +227,7 @@ pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
         let clients = v2::run(world.clone(), plan.clone(), plan.calm_from + SETTLE);
         world.host.spawn(Process::WORLD, Box::pin(clients));
     }
-    let lost = Lost::draw(plan);
+    let lost = Lost::draw(plan, !world.has(Extra::EarlyEnd));
     let all: Vec<Address> = (1..=plan.knobs.members).collect();
     world.until(lost.from).await;
     let gone = if lost.from < plan.calm_from { lost.go(world, &all) } else { Vec::new() };
@@ -226,6 +242,9 @@ pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
         lost.go(world, &all);
     }
     heal(world);
+    if world.has(Extra::EarlyEnd) && early_end::comes_to_rest(world, plan).await {
+        return;
+    }
     if plan.changes_members() {
         world.until(plan.calm_from + 2 * OPERATOR_MAX).await;
         lost.go(world, &world.voters());
@@ -266,7 +285,9 @@ async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micro
     let end = end.max(world.host.now() + CALM);
     census(world).await;
     world.until(end).await;
-    settings(world, plan, end, doomed);
+    let mut settings = settings::of(world, plan, SETTLE, end);
+    settings.calm_from = settings.calm_from.filter(|_| !doomed);
+    world.record(|history| history.settings = settings);
     if !doomed {
         match Rng::of(plan.seed, "newer").below(20) {
             0 => from_a_newer_version(world).await,
@@ -394,9 +415,9 @@ struct Lost {
 }
 
 impl Lost {
-    fn draw(plan: &Plan) -> Self {
+    fn draw(plan: &Plan, may_be: bool) -> Self {
         let rng = Rng::of(plan.seed, "lost");
-        let (any, how) = (rng.chance(400_000), rng.below(6));
+        let (any, how) = (rng.chance(400_000) && may_be, rng.below(6));
         let early = !plan.changes_members() && rng.chance(500_000);
         let from = if early { rng.between(plan.calm_from / 3, plan.calm_from) } else { plan.calm_from };
         Self { rng, any, how, from }
@@ -434,43 +455,14 @@ impl Lost {
     }
 }
 
-fn settings<H: Host>(world: &World<H>, plan: &Plan, end: Micros, doomed: bool) {
-    let excused = world.excused();
-    let sound = |member: &u32| world.id(*member).is_some() && !excused.contains(member);
-    let calm_members: Vec<u32> = world.living().into_iter().filter(sound).collect();
-    let calm_nodes = calm_members.iter().filter_map(|member| world.id(*member)).map(|id| id.0).collect();
-    let election = plan.knobs.tick_ms * plan.knobs.election_ticks * 1_000;
-    // At worst all leases that there ever were end at once, and wait for their turn.
-    let granted = world
-        .record(|history| history.ops.iter().filter(|op| matches!(op.call, Call::LeaseGrant(_))).count());
-    let turns = granted / plan.knobs.tuning.revokes_max;
-    let settings = Settings {
-        clock_drift_ppm: 2 * plan.knobs.drift_ppm,
-        lease_late_max: Time(LEASE_LATE_MAX + 4 * election + turns as Micros * REVOKED_EVERY),
-        lease_checkpoint: Some(Time(plan.knobs.lease_checkpoint_ms * 1_000)),
-        token_life_min: Time(plan.knobs.token_life().as_secs() * (1_000_000 - plan.knobs.drift_ppm)),
-        calm_from: (!doomed).then_some(Time(plan.calm_from)),
-        settle_max: Time(SETTLE),
-        calm_op_max: Time(5_000_000),
-        lag_max: 0,
-        calm_nodes,
-        calm_members,
-        retention: (plan.knobs.retention_ms > 0).then_some(Time(plan.knobs.retention_ms * 1_000)),
-        // Told of when it has been idle for an interval, by a clock that may be slow.
-        progress_max: Some(Time(3_000 * plan.knobs.watch_progress_ms + 2_000_000)),
-        ended: Time(end),
-        ..Settings::default()
-    };
-    world.record(|history| history.settings = settings);
-}
-
 /// What this thread has used of a processor: others who use it too do not count.
 fn cpu_time() -> Duration {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::new(now.tv_sec.unsigned_abs(), now.tv_nsec.unsigned_abs() as u32)
 }
 
-fn judge<H: Host>(world: &World<H>, plan: &Plan, began: Duration, keep_trace: bool) -> Verdict {
+fn judge<H: Host>(world: &World<H>, plan: &Plan, began: Duration, keep_history: bool) -> Verdict {
+    holds::end();
     let ran = cpu_time().saturating_sub(began);
     let simulated = Duration::from_micros(world.host.now());
     let history = world.take_history();
@@ -499,6 +491,6 @@ fn judge<H: Host>(world: &World<H>, plan: &Plan, began: Duration, keep_trace: bo
             .collect(),
         coverage: Coverage::of(plan, &history, &world.probe.hits()),
         trace: world.probe.take_trace(),
-        history: if keep_trace { history } else { History::default() },
+        history: if keep_history { history } else { History::default() },
     }
 }

@@ -1,6 +1,7 @@
 //! What people use the simulator with.
 
 pub mod cli;
+mod explore;
 pub mod managed;
 pub mod report;
 pub mod shrink;

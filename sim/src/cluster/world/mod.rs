@@ -49,6 +49,7 @@ use super::{
 };
 use crate::{
     base::{
+        fiber::atomically,
         lock::lock,
         rng::Rng,
         units::{Address, CLIENTS, Micros, PEER_PORT, address_of, peer_url},
@@ -203,8 +204,14 @@ impl<H: Host> World<H> {
         };
         let draws = Rng::of(seed, "network");
         let moments = Moments::default();
-        let net =
-            Net::new(host.clone(), draws, probe.clone(), knobs.link, Arc::new(on_message), moments.clone());
+        let net = Net::new(
+            host.clone(),
+            draws,
+            probe.clone(),
+            knobs.link,
+            Arc::new(move |message| atomically(|| on_message(message))),
+            moments.clone(),
+        );
         let world = Self {
             host,
             net,

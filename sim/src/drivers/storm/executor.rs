@@ -31,7 +31,7 @@ use kontiki::{
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::handlers;
+use super::{handlers, priorities::Priorities};
 use crate::{
     base::{
         effort,
@@ -39,7 +39,10 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    drivers::host::{Host, Process, Proof, Renewed, Work},
+    drivers::{
+        holds,
+        host::{Host, Process, Proof, Renewed, Work},
+    },
     history::{Call, Reply},
 };
 
@@ -164,9 +167,7 @@ impl Executor {
         order: Order,
         main: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
-        let done = Arc::new(Mutex::new(None));
-        let result = done.clone();
-        self.spawn(Process::WORLD, Box::pin(async move { *lock(&result) = Some(main.await) }));
+        let done = self.start_main(main);
         let mut turn: Vec<Arc<Task>> = Vec::new();
         let mut due = Vec::new();
         loop {
@@ -195,6 +196,38 @@ impl Executor {
                 }
             }
         }
+    }
+
+    /// Likewise, but of the tasks that are ready the one with the highest priority runs.
+    pub(crate) fn run_by_priority<T: Send + 'static>(
+        &self,
+        rng: &Rng,
+        main: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        let done = self.start_main(main);
+        let (mut ready, mut due) = (Priorities::new(rng.clone()), Vec::new());
+        loop {
+            if let Some(result) = lock(&done).take() {
+                return Some(result);
+            }
+            lock(&self.0.ready).drain(..).for_each(|task| ready.add(task.number, task));
+            match ready.next() {
+                Some(task) => self.poll(task),
+                None if self.advance(&mut due) => {}
+                None => return None,
+            }
+        }
+    }
+
+    /// Gives the place at which the result of `main` will be.
+    fn start_main<T: Send + 'static>(
+        &self,
+        main: impl Future<Output = T> + Send + 'static,
+    ) -> Arc<Mutex<Option<T>>> {
+        let done = Arc::new(Mutex::new(None));
+        let result = done.clone();
+        self.spawn(Process::WORLD, Box::pin(async move { *lock(&result) = Some(main.await) }));
+        done
     }
 
     /// Ends everything: tasks may hold each other, and the executor.
@@ -380,7 +413,9 @@ impl Host for Executor {
         call: Call,
         proof: Option<Proof>,
     ) -> impl Future<Output = Result<Reply, Status>> + Send {
-        handlers::run_in(self, process, async move { handlers::dispatch(&api, call, proof.as_ref()).await })
+        handlers::run_as(self, process, call.name(), async move {
+            handlers::dispatch(&api, call, proof.as_ref()).await
+        })
     }
 
     fn renew<M: MemberApi>(
@@ -403,7 +438,10 @@ impl Host for Executor {
         requests: mpsc::UnboundedReceiver<pb::WatchRequest>,
         responses: mpsc::Sender<Result<pb::WatchResponse, Status>>,
     ) {
-        self.spawn(process, Box::pin(handlers::serve_watch(api, proof, requests, responses)));
+        self.spawn(
+            process,
+            holds::task(self, "Watch", handlers::serve_watch(api, proof, requests, responses)),
+        );
     }
 }
 

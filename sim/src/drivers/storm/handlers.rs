@@ -1,5 +1,7 @@
 //! Clients without a connection: the code behind tonic is called as it is, with its checks and texts.
 
+use std::any::type_name_of_val;
+
 use futures_util::{Stream, StreamExt, stream};
 use kontiki::{
     server::api::{Api, MemberApi},
@@ -17,6 +19,7 @@ use tonic::Status;
 
 use crate::{
     drivers::{
+        holds,
         host::{Host, Process, Proof, Renewed, connection_reset, only_renewal, renewals, with_proof},
         reach::Rpc,
     },
@@ -29,6 +32,16 @@ pub(crate) async fn run_in<H: Host, T: Send + 'static>(
     process: Process,
     handler: impl Future<Output = Result<T, Status>> + Send + 'static,
 ) -> Result<T, Status> {
+    run_as(host, process, type_name_of_val(&handler), handler).await
+}
+
+/// Likewise, for a handler of the kind with this name.
+pub(super) async fn run_as<H: Host, T: Send + 'static>(
+    host: &H,
+    process: Process,
+    name: &'static str,
+    handler: impl Future<Output = Result<T, Status>> + Send + 'static,
+) -> Result<T, Status> {
     let (mut reply, answered) = oneshot::channel();
     let answering = async move {
         // As behind a connection: a client that has gone takes its handler along.
@@ -39,7 +52,7 @@ pub(crate) async fn run_in<H: Host, T: Send + 'static>(
         };
         drop(reply.send(answer));
     };
-    host.spawn(process, Box::pin(answering));
+    host.spawn(process, holds::task(host, name, answering));
     answered.await.unwrap_or_else(|_| Err(connection_reset()))
 }
 

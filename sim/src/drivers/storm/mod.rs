@@ -6,6 +6,7 @@
 
 mod executor;
 mod handlers;
+mod priorities;
 
 pub use executor::{Executor, Order};
 pub use handlers::forward;

@@ -4,12 +4,15 @@
 //! drawn rates, since much that is rare shows only where something else is missing or frequent.
 
 mod faults;
+mod mutate;
+mod tiny;
 mod tuning;
 mod upkeep;
 
 use kontiki::server::settings::Tuning;
 
-use super::{Knobs, Plan, link::Link, workload::clients};
+pub(crate) use self::mutate::mutate;
+use super::{Knobs, Plan, Scenario, link::Link, workload::clients};
 use crate::base::{rng::Rng, units::Micros};
 
 const MS: Micros = 1_000;
@@ -60,6 +63,23 @@ impl Swarm {
             knobs.certified = certificates.between(1, clients.len() as u64) as u32;
         }
         Plan { seed, knobs, faults, clients, calm_from }
+    }
+
+    /// The tiny world of a seed: a short run in which all clients are at the same few things.
+    pub fn tiny(&self, seed: u64) -> Scenario {
+        let rng = Rng::of(seed, "tiny");
+        let members =
+            if self.members > 0 { self.members } else { *rng.pick(&[1, 1, 1, 2, 3, 3, 3, 3, 3, 5]) };
+        let mut knobs = knobs(&rng, members);
+        knobs.tuning = tuning::tuning(&rng);
+        let mut scenario = tiny::world(&rng, seed, knobs, self.stormy);
+        let plan = &mut scenario.plan;
+        if !self.fair_weather && rng.chance(700_000) {
+            plan.faults = faults::faults(&rng, &plan.knobs, plan.calm_from);
+        }
+        let each = (self.steps_max as usize / plan.clients.len()).max(1);
+        plan.clients.iter_mut().for_each(|steps| steps.truncate(each));
+        scenario
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Exit codes: 0 for nothing wrong, 1 for a violation, 2 for a command that could not be carried out.
 
+mod explore;
 mod report;
 mod run;
 mod shrink;
@@ -12,6 +13,8 @@ mod zoo;
 use std::process::ExitCode;
 
 use clap::Subcommand;
+
+pub use self::explore::Explore;
 
 /// What the simulator can do.
 #[derive(Debug, Subcommand)]

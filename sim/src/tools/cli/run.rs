@@ -103,7 +103,6 @@ fn seeds(text: &str) -> Result<(u64, u64), String> {
 ///
 /// # Errors
 /// If the thread can't be started.
-#[allow(clippy::disallowed_methods)]
 pub fn alone(driver: Driver, scenario: &Scenario, keep_trace: bool) -> anyhow::Result<Verdict> {
     #[cfg(not(madsim))]
     anyhow::ensure!(
@@ -111,17 +110,23 @@ pub fn alone(driver: Driver, scenario: &Scenario, keep_trace: bool) -> anyhow::R
         "this simulator was built without madsim: set RUSTFLAGS=\"--cfg madsim\" for --driver whole"
     );
     let scenario = scenario.clone();
-    let run = std::thread::Builder::new()
-        .name(format!("seed {}", scenario.plan.seed))
-        .stack_size(16 << 20)
-        .spawn(move || match driver {
-            Driver::Storm => crate::run::storm_scenario(&scenario, keep_trace),
-            #[cfg(madsim)]
-            Driver::Whole => crate::run::whole_scenario(&scenario, keep_trace),
-            #[cfg(not(madsim))]
-            Driver::Whole => Verdict::default(),
-        })
-        .context("start a thread")?;
+    on_own_thread(scenario.plan.seed, move || match driver {
+        Driver::Storm => crate::run::storm_scenario(&scenario, keep_trace),
+        #[cfg(madsim)]
+        Driver::Whole => crate::run::whole_scenario(&scenario, keep_trace),
+        #[cfg(not(madsim))]
+        Driver::Whole => Verdict::default(),
+    })
+}
+
+/// Gives the run of a seed a new thread with a large stack.
+///
+/// # Errors
+/// If the thread can't be started.
+#[allow(clippy::disallowed_methods)]
+pub fn on_own_thread(seed: u64, run: impl FnOnce() -> Verdict + Send + 'static) -> anyhow::Result<Verdict> {
+    let thread = std::thread::Builder::new().name(format!("seed {seed}")).stack_size(16 << 20);
+    let run = thread.spawn(run).context("start a thread")?;
     run.join().map_err(|_| anyhow::anyhow!("the run's thread panicked outside the run"))
 }
 

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-use crate::plan::{Scenario, swarm::Swarm};
+use crate::plan::{Extra, Scenario, swarm::Swarm};
 
 /// What runs the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -15,12 +15,29 @@ pub enum Driver {
     Whole,
 }
 
+/// Which worlds seeds stand for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Worlds {
+    /// A large one for every eighth seed, and tiny ones for the others: each kind gets about half of the time.
+    Mixed,
+    /// Long runs with many keys and features.
+    Large,
+    /// Short runs in which all clients are at the same few things.
+    Tiny,
+}
+
+/// Of mixed worlds, one in so many is large.
+const LARGE_EACH: u64 = 8;
+
 /// What kind of runs.
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
 pub struct SwarmArguments {
     /// The executor that runs the server.
     #[arg(long, value_enum, default_value_t = Driver::Storm)]
     driver: Driver,
+    /// The size of the worlds.
+    #[arg(long, value_enum, default_value_t = Worlds::Mixed)]
+    worlds: Worlds,
     /// Maximum length of the fault phase, in virtual seconds.
     #[arg(long, default_value_t = 40)]
     stormy: u64,
@@ -37,7 +54,14 @@ pub struct SwarmArguments {
 
 impl Default for SwarmArguments {
     fn default() -> Self {
-        Self { driver: Driver::Storm, stormy: 40, steps: 1_000, members: 0, fair_weather: false }
+        Self {
+            driver: Driver::Storm,
+            worlds: Worlds::Mixed,
+            stormy: 40,
+            steps: 1_000,
+            members: 0,
+            fair_weather: false,
+        }
     }
 }
 
@@ -49,7 +73,16 @@ impl SwarmArguments {
 
     /// What a seed means under them.
     pub fn scenario(&self, seed: u64) -> Scenario {
-        Scenario::drawn(self.swarm().plan(seed))
+        let large = match self.worlds {
+            Worlds::Mixed => seed.is_multiple_of(LARGE_EACH),
+            worlds => worlds == Worlds::Large,
+        };
+        let mut scenario =
+            if large { Scenario::drawn(self.swarm().plan(seed)) } else { self.swarm().tiny(seed) };
+        if self.fair_weather {
+            scenario.extras.remove(&Extra::Holds);
+        }
+        scenario
     }
 
     /// The swarm that they ask for.
@@ -69,6 +102,11 @@ impl SwarmArguments {
         if self.driver == Driver::Whole {
             said.push_str(" --driver whole");
         }
+        said.push_str(match self.worlds {
+            Worlds::Mixed => "",
+            Worlds::Large => " --worlds large",
+            Worlds::Tiny => " --worlds tiny",
+        });
         for (name, value, usual) in [
             ("stormy", self.stormy, usual.stormy),
             ("steps", self.steps, usual.steps),
@@ -105,8 +143,7 @@ impl Source {
     /// If the file can't be read or holds no plan.
     pub fn scenario(&self) -> anyhow::Result<Scenario> {
         match &self.plan {
-            Some(path) => serde_json::from_str(&read(path)?)
-                .with_context(|| format!("{} is not a valid plan", path.display())),
+            Some(path) => read_plan(path),
             None => Ok(self.swarm.scenario(self.seed.unwrap_or_default())),
         }
     }
@@ -134,6 +171,14 @@ impl Source {
 /// How this program was called, for commands that a reader can run again.
 pub fn program() -> String {
     std::env::args().next().unwrap_or_else(|| "sim".into())
+}
+
+/// The plan in a file.
+///
+/// # Errors
+/// If the file can't be read or holds no plan.
+pub fn read_plan(path: &Path) -> anyhow::Result<Scenario> {
+    serde_json::from_str(&read(path)?).with_context(|| format!("{} is not a valid plan", path.display()))
 }
 
 /// A file as text.

@@ -11,15 +11,20 @@ const SHOWN_MAX: usize = 5;
 
 /// Tells of a failing seed; `again` are the arguments that its swarm needs besides.
 pub fn failure(seed: u64, again: &str, verdict: &Verdict) {
-    println!("seed {seed} fails:");
+    failed(&format!("seed {seed}"), &format!("{seed}{again}"), verdict);
+}
+
+/// Tells of a failing run; `source` are the arguments that name it.
+pub fn failed(name: &str, source: &str, verdict: &Verdict) {
+    println!("{name} fails:");
     for violation in verdict.violations.iter().take(SHOWN_MAX) {
         println!("  {violation}");
     }
     if verdict.violations.len() > SHOWN_MAX {
         println!("  and {} more", verdict.violations.len() - SHOWN_MAX);
     }
-    println!("  replay: {} replay {seed}{again}", program());
-    what_next(&format!("{seed}{again}"));
+    println!("  replay: {} replay {source}", program());
+    what_next(source);
 }
 
 /// What else can be done with a failing run.

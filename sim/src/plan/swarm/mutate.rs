@@ -1,0 +1,109 @@
+//! Small changes of a plan. What is added is drawn for the plan's own knobs, so a mutant is as valid as a seed's plan.
+
+use super::faults;
+use crate::{
+    base::{rng::Rng, units::Micros},
+    plan::{Plan, Scenario, Step, scenario::SHARES, workload::clients},
+};
+
+/// A mutant has at most so many faults, and a client so many steps: generations must not grow without end.
+const FAULTS_MAX: usize = 150;
+const STEPS_MAX: usize = 1_000;
+
+/// How many steps are added, moved or removed at once at most.
+const PIECE_MAX: u64 = 12;
+
+/// How far a fault is moved, or follows another, at most.
+const SHIFT_MAX: Micros = 500_000;
+
+/// A plan that differs from this one in a few places.
+pub(crate) fn mutate(rng: &Rng, mut scenario: Scenario) -> Scenario {
+    for _ in 0..rng.log_between(1, 6) {
+        match rng.below(10) {
+            // The same plan with other delays, orders and holds.
+            0 => scenario.plan.seed = rng.bits() >> 16,
+            1 => {
+                let (extra, _) = rng.pick(SHARES);
+                if !scenario.extras.remove(extra) {
+                    scenario.extras.insert(*extra);
+                }
+            }
+            2..6 => change_faults(rng, &mut scenario.plan),
+            _ => change_steps(rng, &mut scenario.plan),
+        }
+    }
+    scenario
+}
+
+fn change_faults(rng: &Rng, plan: &mut Plan) {
+    let at = rng.below(plan.faults.len() as u64) as usize;
+    let shift = rng.log_between(1, SHIFT_MAX);
+    let behind = plan.faults.get(at).map_or_else(
+        || rng.below(plan.calm_from),
+        |fault| fault.at + shift + if rng.chance(500_000) { fault.what.span() } else { 0 },
+    );
+    match rng.below(5) {
+        0 if at < plan.faults.len() => drop(plan.faults.remove(at)),
+        1 if at < plan.faults.len() => {
+            let when = &mut plan.faults[at].at;
+            *when = if rng.chance(500_000) { *when + shift } else { when.saturating_sub(shift) };
+        }
+        // One of its own faults or a new one, right behind the beginning or the end of another.
+        own @ 0..5 if plan.faults.len() < FAULTS_MAX => {
+            let from =
+                if own == 2 { plan.faults.clone() } else { faults::faults(rng, &plan.knobs, plan.calm_from) };
+            if !from.is_empty() && behind < plan.calm_from {
+                let mut fault = rng.pick(&from).clone();
+                fault.at = behind;
+                plan.faults.push(fault);
+            }
+        }
+        _ => {}
+    }
+    plan.faults.sort_by_key(|fault| fault.at);
+}
+
+fn change_steps(rng: &Rng, plan: &mut Plan) {
+    let client = rng.below(plan.clients.len() as u64) as usize;
+    let mut added = match rng.below(4) {
+        0 => Vec::new(),
+        1 => piece(rng, &clients(rng, &plan.knobs, plan.calm_from, 100)),
+        _ => piece(rng, &plan.clients),
+    };
+    let Some(steps) = plan.clients.get_mut(client) else { return };
+    if rng.chance(500_000) {
+        added.iter_mut().for_each(|step| step.wait = 0);
+    }
+    let from = rng.below(steps.len() as u64 + 1) as usize;
+    let removed =
+        if added.is_empty() || rng.chance(500_000) { rng.log_between(1, PIECE_MAX) as usize } else { 0 };
+    steps.splice(from..steps.len().min(from + removed), added);
+    steps.truncate(STEPS_MAX);
+}
+
+/// Some steps of one of these clients that follow each other.
+fn piece(rng: &Rng, clients: &[Vec<Step>]) -> Vec<Step> {
+    let steps = clients.get(rng.below(clients.len() as u64) as usize).map_or(&[][..], Vec::as_slice);
+    let from = rng.below(steps.len() as u64) as usize;
+    steps.iter().skip(from).take(rng.log_between(1, PIECE_MAX) as usize).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::swarm::Swarm;
+
+    #[test]
+    fn mutants_differ_stay_bounded_and_survive_their_file() {
+        let (rng, mut scenario, mut changed) = (Rng::of(1, "mutants"), Swarm::default().tiny(1), 0);
+        for _ in 0..500 {
+            let mutant = mutate(&rng, scenario.clone());
+            changed += u32::from(mutant != scenario);
+            scenario = mutant;
+        }
+        assert!(changed > 400, "{changed}");
+        assert!(scenario.plan.faults.len() <= FAULTS_MAX);
+        let file = serde_json::to_string(&scenario).expect("it is JSON");
+        assert_eq!(serde_json::from_str::<Scenario>(&file).expect("it is read"), scenario);
+    }
+}

@@ -1,0 +1,72 @@
+//! Ends a run as soon as its cluster is at rest: most of a full liveness phase is idle ticks.
+//!
+//! Nothing is waived by it. A run ends early only if it has already done all that the liveness oracles would demand later;
+//! any other run gets the full phase.
+
+use futures_util::future::join_all;
+use kontiki::wire::etcdserverpb as pb;
+
+use super::{
+    convergence,
+    liveness::{census, votes_and_serves},
+    settings,
+};
+use crate::{
+    base::units::{Address, Micros},
+    check,
+    clients::client::Client,
+    cluster::world::World,
+    drivers::host::Host,
+    history::{Micros as Time, Reply, Settings},
+    plan::Plan,
+};
+
+/// How long after the faults a run may still end early: before the full phase does anything.
+const WITHIN: Micros = 9_000_000;
+
+const LOOK_EVERY: Micros = 250_000;
+
+/// How long watches and members that lag have to catch up, and calls to be answered.
+const CATCH_UP: Micros = 500_000;
+
+/// Whether the cluster came to rest. Then the history has its settings, and the run is over.
+pub(super) async fn comes_to_rest<H: Host>(world: &World<H>, plan: &Plan) -> bool {
+    let client = Client::new(world.clone(), 912, CATCH_UP).as_root();
+    while !is_idle(world, &client).await {
+        if world.host.now() > plan.calm_from + WITHIN {
+            return false;
+        }
+        world.host.sleep(LOOK_EVERY).await;
+    }
+    let settled = world.host.now();
+    let all = pb::RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
+    join_all(votes_and_serves(world).into_iter().map(|member| client.call(member, all.clone()))).await;
+    census(world).await;
+    world.until(settled + CATCH_UP + 1).await;
+    let strict = Settings {
+        calm_op_max: Time(CATCH_UP),
+        progress_max: None,
+        ..settings::of(world, plan, settled - plan.calm_from, world.host.now())
+    };
+    let rests = world.record(|history| {
+        history.settings = strict;
+        check::all(history).is_clean()
+    });
+    world.probe.count(if rests { "run ended early" } else { "run went on, with something left to do" });
+    rests
+}
+
+/// Whether each member that is counted on takes a write, has no lease left, and has done its background work.
+async fn is_idle<H: Host>(world: &World<H>, client: &Client<H>) -> bool {
+    let members = votes_and_serves(world);
+    let Some(first) = members.first() else { return false };
+    let leases = client.call(*first, pb::LeaseLeasesRequest {}).await;
+    if !matches!(leases.reply(), Some(Reply::LeaseLeases(left)) if left.leases.is_empty()) {
+        return false;
+    }
+    let writes = async |member: &Address| {
+        let put = pb::PutRequest { key: format!("alive{member}").into(), ..Default::default() };
+        client.call(*member, put).await.reply().is_some()
+    };
+    convergence::are_done_now(world) && join_all(members.iter().map(writes)).await.into_iter().all(|ok| ok)
+}

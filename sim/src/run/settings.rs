@@ -1,0 +1,45 @@
+//! What the oracles are told of a run: its clocks, its limits, and from when on it has to be alive.
+
+use crate::{
+    base::units::Micros,
+    cluster::world::World,
+    drivers::host::Host,
+    history::{Call, Micros as Time, Settings},
+    plan::Plan,
+};
+
+/// How late a lease may end in the liveness phase: the leader notices, proposes, and commits.
+const LEASE_LATE_MAX: Micros = 5_000_000;
+
+/// How often a leader proposes to end some leases more.
+const REVOKED_EVERY: Micros = 500_000;
+
+/// The settings of a run that ends at `end`, and whose cluster had `settle` to recover.
+pub(super) fn of<H: Host>(world: &World<H>, plan: &Plan, settle: Micros, end: Micros) -> Settings {
+    let excused = world.excused();
+    let sound = |member: &u32| world.id(*member).is_some() && !excused.contains(member);
+    let calm_members: Vec<u32> = world.living().into_iter().filter(sound).collect();
+    let calm_nodes = calm_members.iter().filter_map(|member| world.id(*member)).map(|id| id.0).collect();
+    let election = plan.knobs.tick_ms * plan.knobs.election_ticks * 1_000;
+    // At worst all leases that there ever were end at once, and wait for their turn.
+    let granted = world
+        .record(|history| history.ops.iter().filter(|op| matches!(op.call, Call::LeaseGrant(_))).count());
+    let turns = granted / plan.knobs.tuning.revokes_max;
+    Settings {
+        clock_drift_ppm: 2 * plan.knobs.drift_ppm,
+        lease_late_max: Time(LEASE_LATE_MAX + 4 * election + turns as Micros * REVOKED_EVERY),
+        lease_checkpoint: Some(Time(plan.knobs.lease_checkpoint_ms * 1_000)),
+        token_life_min: Time(plan.knobs.token_life().as_secs() * (1_000_000 - plan.knobs.drift_ppm)),
+        calm_from: Some(Time(plan.calm_from)),
+        settle_max: Time(settle),
+        calm_op_max: Time(5_000_000),
+        lag_max: 0,
+        calm_nodes,
+        calm_members,
+        retention: (plan.knobs.retention_ms > 0).then_some(Time(plan.knobs.retention_ms * 1_000)),
+        // Told of when it has been idle for an interval, by a clock that may be slow.
+        progress_max: Some(Time(3_000 * plan.knobs.watch_progress_ms + 2_000_000)),
+        ended: Time(end),
+        ..Settings::default()
+    }
+}

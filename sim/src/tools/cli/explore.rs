@@ -1,0 +1,152 @@
+//! `explore`.
+#![allow(clippy::disallowed_methods, reason = "threads and files of the command, not of a run")]
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::ExitCode,
+    sync::Mutex,
+    time::Duration,
+};
+
+use anyhow::Context;
+use clap::Args;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{
+    source::{self, Driver, SwarmArguments},
+    text,
+};
+use crate::{
+    base::{
+        lock::{lock, unlock},
+        rng::Rng,
+    },
+    plan::{Scenario, swarm::mutate},
+    run::{Verdict, storm_with_history},
+    tools::explore::{Corpus, features},
+};
+
+/// Runs seeds, keeps the plans that reach something new, and runs mutants of them.
+#[derive(Debug, Args)]
+pub struct Explore {
+    /// Stop after this many CPU seconds.
+    #[arg(long, default_value_t = 600)]
+    cpu_seconds: u64,
+    /// The first seed.
+    #[arg(long, default_value_t = 0)]
+    from: u64,
+    /// How many of 100 runs are mutants; the others are fresh seeds.
+    #[arg(long, default_value_t = 70, value_parser = clap::value_parser!(u32).range(..=100))]
+    mutants: u32,
+    /// Start with the plans in this folder, and leave the kept ones there.
+    #[arg(long)]
+    corpus: Option<PathBuf>,
+    /// The folder for the plans that fail.
+    #[arg(long, default_value = ".")]
+    out: PathBuf,
+    /// Number of parallel runs.
+    #[arg(long, default_value_t = 1)]
+    jobs: usize,
+    /// Continue after a violation.
+    #[arg(long)]
+    keep_going: bool,
+    #[command(flatten)]
+    swarm: SwarmArguments,
+}
+
+#[derive(Default)]
+struct Search {
+    corpus: Corpus,
+    /// Plans of the folder that have not run yet.
+    stored: Vec<Scenario>,
+    runs: u64,
+    fresh: u64,
+    failed: u64,
+    cpu: Duration,
+    stopped: bool,
+}
+
+impl Explore {
+    /// Does it.
+    pub fn execute(self) -> anyhow::Result<ExitCode> {
+        anyhow::ensure!(self.swarm.driver() == Driver::Storm, "explore runs only on --driver storm");
+        let stored = self.corpus.as_deref().map(read_plans).transpose()?.unwrap_or_default();
+        fs::create_dir_all(&self.out).with_context(|| format!("create {}", self.out.display()))?;
+        let (search, rng) =
+            (Mutex::new(Search { stored, ..Search::default() }), Rng::of(self.from, "explore"));
+        std::thread::scope(|scope| {
+            let work = || {
+                let done = self.work(&search, &rng);
+                lock(&search).stopped = true;
+                done
+            };
+            let jobs: Vec<_> = (0..self.jobs.max(1)).map(|_| scope.spawn(work)).collect();
+            jobs.into_iter().try_for_each(|job| job.join().map_err(|_| anyhow::anyhow!("a job panicked"))?)
+        })?;
+        let Search { corpus, runs, fresh, failed, cpu, .. } = unlock(search);
+        let (kept, reached) = corpus.size();
+        println!(
+            "{runs} runs, {fresh} of them fresh seeds, {failed} failed, in {:.0} CPU seconds: {reached} features, {kept} plans kept",
+            cpu.as_secs_f64()
+        );
+        Ok(ExitCode::from(u8::from(failed > 0)))
+    }
+
+    fn work(&self, search: &Mutex<Search>, rng: &Rng) -> anyhow::Result<()> {
+        while let Some(scenario) = self.next(search, rng) {
+            let own = scenario.clone();
+            let verdict = super::run::on_own_thread(scenario.plan.seed, move || storm_with_history(&own))?;
+            let cost = (verdict.history.ops.len() + verdict.history.messages.len()) as u64;
+            let reached = features(&verdict);
+            let search = &mut *lock(search);
+            search.runs += 1;
+            search.cpu += verdict.took.0 + verdict.took.1;
+            if !verdict.is_clean() {
+                search.failed += 1;
+                search.stopped |= !self.keep_going;
+                self.tell(&scenario, &verdict)?;
+            } else if search.corpus.add(&scenario, reached, cost)
+                && let Some(folder) = &self.corpus
+            {
+                save(folder, "plan", &scenario)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn next(&self, search: &Mutex<Search>, rng: &Rng) -> Option<Scenario> {
+        let search = &mut *lock(search);
+        if search.stopped || search.cpu.as_secs() >= self.cpu_seconds {
+            return None;
+        }
+        let mut mutant =
+            || Some(mutate(rng, rng.chance(self.mutants * 10_000).then(|| search.corpus.pick(rng))??));
+        search.stored.pop().or_else(&mut mutant).or_else(|| {
+            search.fresh += 1;
+            Some(self.swarm.scenario(self.from.wrapping_add(search.fresh - 1)))
+        })
+    }
+
+    fn tell(&self, scenario: &Scenario, verdict: &Verdict) -> anyhow::Result<()> {
+        let file = save(&self.out, "failed", scenario)?;
+        text::failed(&file.display().to_string(), &format!("--plan {}", file.display()), verdict);
+        Ok(())
+    }
+}
+
+/// Writes a plan into a file that is named by its contents.
+fn save(folder: &Path, prefix: &str, scenario: &Scenario) -> anyhow::Result<PathBuf> {
+    let json = serde_json::to_string(scenario)?;
+    let file = folder.join(format!("{prefix}-{:016x}.json", xxh3_64(json.as_bytes())));
+    source::write(&file, &json).map(|()| file)
+}
+
+fn read_plans(folder: &Path) -> anyhow::Result<Vec<Scenario>> {
+    let listed = fs::create_dir_all(folder)
+        .and_then(|()| fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect());
+    let mut files: Vec<PathBuf> = listed.with_context(|| format!("list {}", folder.display()))?;
+    files.retain(|file| file.extension().is_some_and(|extension| extension == "json"));
+    files.sort();
+    files.iter().map(|file| source::read_plan(file)).collect()
+}

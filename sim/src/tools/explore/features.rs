@@ -1,0 +1,71 @@
+//! What a run has reached, as a set of hashes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    hash::{Hash, Hasher as _},
+    mem::discriminant,
+};
+
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::{
+    history::{History, Op, Outcome},
+    run::Verdict,
+};
+
+/// With how many of the calls that began next a call may be paired.
+const OVERLAPS_MAX: usize = 8;
+
+fn hash(what: impl Hash) -> u64 {
+    let mut hasher = Xxh3::new();
+    what.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// The features of a run whose verdict has its history:
+///
+/// - each counted event, with the magnitude of its count;
+/// - each method with each of its outcomes, alone and while another such call was under way at the same member;
+/// - each order of three different things that a member did: kinds of messages, starts and crashes.
+pub(crate) fn features(verdict: &Verdict) -> BTreeSet<u64> {
+    let mut all: BTreeSet<u64> =
+        verdict.counts.iter().map(|(what, count)| hash((what, count.checked_ilog(4)))).collect();
+    let ops = &verdict.history.ops;
+    let kinds: Vec<u64> = ops.iter().map(kind).collect();
+    for (at, op) in ops.iter().enumerate() {
+        let later = ops.iter().zip(&kinds).skip(at + 1).take(OVERLAPS_MAX);
+        let beside = later.filter(|(other, _)| other.member == op.member && Some(other.start) < op.end);
+        all.extend(beside.map(|(_, other)| kinds[at].rotate_left(1) ^ other));
+    }
+    all.extend(kinds);
+    all.extend(sequences(&verdict.history));
+    all
+}
+
+/// A call's method and how it ended, without the numbers in an error's text.
+fn kind(op: &Op) -> u64 {
+    let error = match &op.outcome {
+        Outcome::Ok(_) => "",
+        Outcome::Refused { message, .. } | Outcome::Unknown(message) => message,
+    };
+    let words: Vec<&str> =
+        error.split(' ').filter(|word| !word.contains(|c: char| c.is_ascii_digit())).collect();
+    hash((op.call.name(), words))
+}
+
+fn sequences(history: &History) -> Vec<u64> {
+    let sent =
+        history.messages.iter().map(|message| (message.at, message.from, Ok(discriminant(&message.fact))));
+    let boots = history.boots.iter().map(|boot| (boot.at, boot.node, Err("start")));
+    let crashes = history.crashes.iter().map(|crash| (crash.at, crash.node, Err("crash")));
+    let mut done: Vec<_> = sent.chain(boots).chain(crashes).collect();
+    done.sort_by_key(|(at, ..)| *at);
+    let mut by_member: BTreeMap<u64, Vec<_>> = BTreeMap::new();
+    for (_, member, what) in done {
+        let own = by_member.entry(member).or_default();
+        if !own.iter().rev().take(2).any(|last| *last == what) {
+            own.push(what);
+        }
+    }
+    by_member.values().flat_map(|own| own.windows(3).map(hash)).collect()
+}
