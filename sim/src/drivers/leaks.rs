@@ -10,6 +10,7 @@
 //! | addresses of memory | nothing is ordered or hashed by them |
 //! | order of wake-ups of `tokio::sync::watch`, which draws from randomness of its thread | `storm` puts what is ready in order before the next is drawn ([`super::storm::Executor`]); a run of `whole` has a process of its own |
 //! | statics | members share none that changes; runs share only the empty stacks of threads that have ended |
+//! | thread-locals of a task that is held in the middle of a poll | a stop saves and restores the only one, that of `async_stream` |
 //!
 //! `run --twice` runs each seed two times and compares the hashes of all that happened: messages, batches with their
 //! state hashes, answers and watch responses, each with its time.
