@@ -11,26 +11,36 @@ use std::{
 };
 
 use kontiki::{error::Refusal, server::api::Api, wire::etcdserverpb as pb};
-use tonic::Status;
+use tokio::sync::mpsc;
+use tonic::{Status, metadata::AsciiMetadataValue};
 
+use super::visit::Visit;
 use crate::{
     base::{
         lock::lock,
         units::{Address, CLIENTS, Micros},
     },
+    check::api::refusals,
     cluster::{
         probe::Event,
         world::{SimHandle, World},
     },
     drivers::{
-        host::{Host, Process, Proof},
+        host::{Host, Process, Proof, connection_reset, with_proof},
         storm::run_in,
+        streams::{Opening, Part},
     },
     history::{Call, Op, Outcome, Reply},
 };
 
 /// The user who may do everything.
 pub const ROOT: &str = "root";
+
+/// Keys and values that a client sends with each request.
+pub(crate) type Metadata = &'static [(&'static str, &'static str)];
+
+/// Asks to be refused by a member that has no leader.
+pub(crate) const WANTS_LEADER: Metadata = &[("hasleader", "true")];
 
 /// How many of a user's last passwords are tried: a change that was not answered may not have been made.
 const PASSWORDS_TRIED_MAX: u32 = 3;
@@ -93,7 +103,7 @@ const LOG_IN_PAUSE: Micros = 2_000_000;
 /// A client. Clones are the same one.
 #[derive(Clone)]
 pub struct Client<H: Host> {
-    world: World<H>,
+    pub(super) world: World<H>,
     /// Its number.
     pub number: u32,
     /// How long it waits for an answer.
@@ -101,6 +111,7 @@ pub struct Client<H: Host> {
     passwords: Passwords,
     /// Whether it shows a certificate with its user's name. It never logs in then.
     certified: bool,
+    metadata: Metadata,
     session: Arc<Mutex<Session>>,
 }
 
@@ -108,7 +119,7 @@ impl<H: Host> Client<H> {
     /// A client with a number of its own.
     pub fn new(world: World<H>, number: u32, patience: Micros) -> Self {
         let (passwords, session) = (Passwords::default(), Arc::default());
-        Self { world, number, patience, passwords, certified: false, session }
+        Self { world, number, patience, passwords, certified: false, metadata: &[], session }
     }
 
     /// The same client, who can log in with one of these passwords.
@@ -127,6 +138,24 @@ impl<H: Host> Client<H> {
     #[must_use]
     pub fn patient(&self, patience: Micros) -> Self {
         Self { patience, ..self.clone() }
+    }
+
+    /// The same client, who sends this with its calls and with the streams of [`super::api`].
+    pub(crate) fn sending(&self, metadata: Metadata) -> Self {
+        Self { metadata, ..self.clone() }
+    }
+
+    pub(crate) fn wants_leader(&self) -> bool {
+        self.metadata == WANTS_LEADER
+    }
+
+    /// A request without its message.
+    pub(super) fn envelope(&self, proof: Option<Proof>) -> tonic::Request<()> {
+        let mut envelope = with_proof((), proof.as_ref());
+        for (key, value) in self.metadata {
+            envelope.metadata_mut().insert(*key, AsciiMetadataValue::from_static(value));
+        }
+        envelope
     }
 
     /// From now on it is this user, or nobody, as soon as somebody asks.
@@ -234,6 +263,20 @@ impl<H: Host> Client<H> {
         self.note_answer(noted, answer)
     }
 
+    /// Sends a request that must be refused. The history does not get it: to most oracles it would be a change that
+    /// may have been made.
+    pub(super) async fn call_unrecorded(&self, member: Address, call: Call) {
+        let (probe, client, name) = (&self.world.probe, self.number, call.name());
+        let answer = self.within(self.exchange(member, call, self.shown().0)).await;
+        let error =
+            answer.and_then(Result::err).map(|status| status.message().to_owned()).unwrap_or_default();
+        probe.fold(error.as_bytes());
+        probe.event(|| Event::Watch { client, text: format!("unrecorded {name} at {member}: {error}") });
+        if asks_who(&error) {
+            self.log_in(member).await;
+        }
+    }
+
     /// Renews leases on one stream, without waiting in between. In the history each is a call of its own.
     pub async fn renew_together(&self, member: Address, leases: &[i64]) {
         let note = |&id| self.note_call(member, &pb::LeaseKeepAliveRequest { id }.into());
@@ -253,7 +296,7 @@ impl<H: Host> Client<H> {
     }
 
     /// Notes that a call begins. Gives its place in the history, and its name.
-    fn note_call(&self, member: Address, call: &Call) -> (u64, &'static str) {
+    pub(super) fn note_call(&self, member: Address, call: &Call) -> (u64, &'static str) {
         let world = &self.world;
         let (start, user) = (world.time(), self.shown().1);
         let place = world.record(|history| {
@@ -280,7 +323,7 @@ impl<H: Host> Client<H> {
     }
 
     /// Notes how a call has ended.
-    fn note_answer(
+    pub(super) fn note_answer(
         &self,
         (place, name): (u64, &'static str),
         answer: Option<Result<Reply, Status>>,
@@ -310,7 +353,7 @@ impl<H: Host> Client<H> {
         outcome
     }
 
-    async fn within<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    pub(super) async fn within<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
             done = work => Some(done),
@@ -319,11 +362,48 @@ impl<H: Host> Client<H> {
     }
 
     /// Request there, answer back. Never ends if one of them is lost.
-    async fn exchange(&self, member: Address, call: Call, proof: Option<Proof>) -> Result<Reply, Status> {
+    pub(super) async fn exchange(
+        &self,
+        member: Address,
+        call: Call,
+        proof: Option<Proof>,
+    ) -> Result<Reply, Status> {
         let (process, api) = self.reach(member).await?;
-        let answer = self.world.host.call(process, member, api, call, proof).await;
+        let visit = Visit::begin(&self.world, member, Some(&call), self.wants_leader());
+        let answer = if self.metadata.is_empty() {
+            self.world.host.call(process, member, api, call.clone(), proof).await
+        } else {
+            let (parts, mut coming) = mpsc::channel(1);
+            self.world.host.open(
+                process,
+                member,
+                api,
+                Opening::Call(call.clone()),
+                self.envelope(proof),
+                parts,
+            );
+            match coming.recv().await {
+                Some(Ok(Part::Reply(reply))) => Ok(reply),
+                Some(Err(status)) => Err(status),
+                Some(Ok(_)) | None => Err(connection_reset()),
+            }
+        };
+        self.judge(member, visit, &call, answer.as_ref());
         self.travel(member, CLIENTS).await;
         answer
+    }
+
+    /// Judges an answer as it leaves its member.
+    fn judge(&self, member: Address, visit: Option<Visit>, call: &Call, answer: Result<&Reply, &Status>) {
+        let world = &self.world;
+        let Some(served) = visit.and_then(|visit| visit.so_far(world, Some(call))) else { return };
+        let refusal = refusals::wrong(call, served.request_bytes_max, answer.err());
+        if let Some((rule, wrong)) =
+            refusal.map(|wrong| ("api/refusal", wrong)).or_else(|| served.call(call, answer))
+        {
+            let (at, number, name) = (world.time(), self.number, call.name());
+            world.fail(format!("{rule} at {at}: client {number}'s {name} at member {member}: {wrong}"));
+        }
     }
 
     /// Runs `work` on a member's handle, in its process, as a request would be. None if no response arrives.
@@ -346,7 +426,7 @@ impl<H: Host> Client<H> {
     }
 
     /// The way of a request to a member's services.
-    async fn reach(&self, member: Address) -> Result<(Process, Api<SimHandle<H>>), Status> {
+    pub(super) async fn reach(&self, member: Address) -> Result<(Process, Api<SimHandle<H>>), Status> {
         self.travel(CLIENTS, member).await;
         self.world.api(member).ok_or_else(|| Status::unavailable("connection refused"))
     }

@@ -10,6 +10,7 @@ use kontiki::{
 use tokio::sync::mpsc;
 use tonic::Status;
 
+use super::streams::{Opening, Parts};
 use crate::{
     base::units::{Address, Micros},
     history::{Call, Reply},
@@ -139,6 +140,20 @@ pub trait Host: Clone + Send + Sync + 'static {
         requests: mpsc::UnboundedReceiver<pb::WatchRequest>,
         responses: mpsc::Sender<Result<pb::WatchResponse, Status>>,
     );
+
+    /// Sends a request to the member at an address, with the metadata and extensions of `envelope`. What comes back goes
+    /// to `parts`; dropping their receiver is what a client does that gives up. A host that does not implement this
+    /// resets the connection.
+    fn open<M: MemberApi>(
+        &self,
+        _process: Process,
+        _address: Address,
+        _api: Api<M>,
+        _opening: Opening,
+        _envelope: tonic::Request<()>,
+        _parts: Parts,
+    ) {
+    }
 
     /// Waits.
     fn sleep(&self, micros: Micros) -> impl Future<Output = ()> + Send + 'static {

@@ -5,5 +5,6 @@ pub mod host;
 pub mod leaks;
 pub(crate) mod reach;
 pub mod storm;
+pub mod streams;
 #[cfg(madsim)]
 pub mod whole;

@@ -8,7 +8,9 @@ mod availability;
 mod convergence;
 pub mod coverage;
 mod early_end;
+mod leaderless;
 mod liveness;
+mod quiet;
 mod settings;
 mod stuck;
 
@@ -36,6 +38,7 @@ use crate::{
     },
     check,
     clients::{
+        api,
         client::{Client, Passwords},
         stream::{Reading, Wanted, keep_watching},
         v2,
@@ -223,6 +226,7 @@ pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
         let work = worker.work(steps.clone());
         world.host.spawn(Process::WORLD, Box::pin(work));
     }
+    api::start(world, plan);
     if v2::are_in(plan.seed) && !world.has(Extra::EarlyEnd) {
         let clients = v2::run(world.clone(), plan.clone(), plan.calm_from + SETTLE);
         world.host.spawn(Process::WORLD, Box::pin(clients));
@@ -243,6 +247,9 @@ pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
     }
     heal(world);
     if world.has(Extra::EarlyEnd) && early_end::comes_to_rest(world, plan).await {
+        if quiet::is_in_early(world, plan) {
+            quiet::examine(world, plan).await;
+        }
         return;
     }
     if plan.changes_members() {
@@ -293,6 +300,7 @@ async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micro
             0 => from_a_newer_version(world).await,
             1 => one_is_apart(world, plan).await,
             2..=7 => availability::stop_the_leader(world, plan).await,
+            _ if quiet::is_in(world, plan) => quiet::examine(world, plan).await,
             _ => archive::lose_all_disks(world, plan).await,
         }
     }

@@ -257,6 +257,9 @@ fn malformed_requests_are_refused() {
     let answers = vec![answer(Response::ResponsePut(pb::PutResponse { header: inner(5), prev_kv: None })); 2];
     taken.ok((90, 95), twice, pb::TxnResponse { header: header(5), succeeded: true, responses: answers });
     wrong(&taken, "linear/well-formed", "duplicate key given");
+    let mut confused = tale();
+    confused.refused((90, 95), put("", "3"), Refusal::KeyNotFound);
+    wrong(&confused, "linear/well-formed", "not with: etcdserver: key is not provided");
     let mut picky = tale();
     picky.refused((90, 95), put("a", "3"), Refusal::EmptyKey);
     wrong(&picky, "linear/well-formed", "which it is not");

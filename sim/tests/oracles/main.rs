@@ -1,5 +1,6 @@
 //! The oracles on written and generated histories: each accepts the correct ones and rejects the wrong ones.
 
+mod check_api;
 mod check_authz;
 mod check_jsonl;
 mod check_leases;

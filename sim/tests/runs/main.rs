@@ -1,8 +1,9 @@
-//! Runs of the simulator. `archive`, `embed`, `storm` and `whole` need `--cfg madsim`, which `make sim` sets.
+//! Runs of the simulator. `archive`, `embed`, `reach`, `storm` and `whole` need `--cfg madsim`, which `make sim` sets.
 
 mod archive;
 mod embed;
 mod pinned;
+mod reach;
 mod released_paths;
 mod report;
 mod rot;

@@ -16,12 +16,14 @@
 //! | [`locks`] | one holds at a time, in turn |
 //! | [`authz`] | what is answered was permitted, and what is denied was not |
 //! | [`revision`] | headers name one cluster, and never go back |
+//! | [`api`] | single answers and streams fit their requests and their member; it is asked while the run goes |
 //! | [`v2`] | the v2 API is linearizable, its watches are complete, and its keys expire; it reads calls of its own |
 //! | [`liveness`] | in the liveness phase, calls are answered and members come to the same state |
 //!
 //! What no history tells, such as who was made to differ, is judged while the run goes, by functions beside the oracle
 //! whose rule it is ([`state_hash::blame`], [`liveness::rest`], [`backup`]).
 
+pub mod api;
 pub mod auth;
 pub mod backup;
 pub mod kv;

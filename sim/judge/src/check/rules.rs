@@ -135,6 +135,22 @@ const WORDS: &[(&str, &str)] = &[
         "raft/",
         "Raft's own rules: one leader a term, logs that agree, nothing committed is lost, nothing promised before it is durable.",
     ),
+    (
+        "api/refusal",
+        "A request that can never succeed gets etcd's error, and no other request does. Here that was not so.",
+    ),
+    (
+        "api/has-leader",
+        "A client that asks for a leader is turned away when its member has none, and only then. Here that was not so.",
+    ),
+    (
+        "api/observe",
+        "An observer sees each leader of an election and each of its values, in order. Here it did not.",
+    ),
+    (
+        "api/",
+        "Each field of a response fits the request and the state of the member that gave it. Here one does not.",
+    ),
     ("disk/final", "A member stops when its disk fails to make something durable. Here it went on."),
     (
         "archive/",

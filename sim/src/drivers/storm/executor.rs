@@ -41,7 +41,8 @@ use crate::{
     },
     drivers::{
         holds,
-        host::{Host, Process, Proof, Renewed, Work},
+        host::{Host, Process, Proof, Renewed, Work, with_proof},
+        streams::{Opening, Parts},
     },
     history::{Call, Reply},
 };
@@ -414,7 +415,7 @@ impl Host for Executor {
         proof: Option<Proof>,
     ) -> impl Future<Output = Result<Reply, Status>> + Send {
         handlers::run_as(self, process, call.name(), async move {
-            handlers::dispatch(&api, call, proof.as_ref()).await
+            handlers::dispatch(&api, call, with_proof((), proof.as_ref())).await
         })
     }
 
@@ -426,7 +427,9 @@ impl Host for Executor {
         leases: Vec<i64>,
         proof: Option<Proof>,
     ) -> impl Future<Output = Result<Renewed, Status>> + Send {
-        handlers::run_in(self, process, async move { handlers::renew(&api, leases, proof.as_ref()).await })
+        handlers::run_in(self, process, async move {
+            handlers::renew(&api, leases, with_proof((), proof.as_ref())).await
+        })
     }
 
     fn watch<M: MemberApi>(
@@ -442,6 +445,18 @@ impl Host for Executor {
             process,
             holds::task(self, "Watch", handlers::serve_watch(api, proof, requests, responses)),
         );
+    }
+
+    fn open<M: MemberApi>(
+        &self,
+        process: Process,
+        _address: Address,
+        api: Api<M>,
+        opening: Opening,
+        envelope: tonic::Request<()>,
+        parts: Parts,
+    ) {
+        self.spawn(process, holds::task(self, opening.name(), handlers::open(api, opening, envelope, parts)));
     }
 }
 

@@ -15,13 +15,14 @@ use kontiki::{
     },
 };
 use tokio::sync::{mpsc, oneshot};
-use tonic::Status;
+use tonic::{Request, Status};
 
 use crate::{
     drivers::{
         holds,
         host::{Host, Process, Proof, Renewed, connection_reset, only_renewal, renewals, with_proof},
         reach::Rpc,
+        streams::{Opening, Part, Parts, pump, while_read},
     },
     history::{Call, Reply},
 };
@@ -72,6 +73,39 @@ pub(super) async fn serve_watch<M: MemberApi>(
     }
 }
 
+/// The member's end of any other stream.
+pub(super) async fn open<M: MemberApi>(api: Api<M>, opening: Opening, envelope: Request<()>, parts: Parts) {
+    let method = opening.name();
+    let serving = async {
+        match opening {
+            Opening::Call(call) => {
+                drop(parts.send(dispatch(&api, call, envelope).await.map(Part::Reply)).await)
+            }
+            Opening::RangeStream(request) => {
+                let rpc = Rpc::with(method, &request);
+                pump(rpc, api.range_stream(envelope.map(|()| request)).await, Part::Range, &parts).await;
+            }
+            Opening::Observe(request) => {
+                let rpc = Rpc::with(method, &request);
+                pump(rpc, api.observe(envelope.map(|()| request)).await, Part::reply, &parts).await;
+            }
+            Opening::Snapshot => {
+                let (rpc, request) = (Rpc::with(method, &()), envelope.map(|()| pb::SnapshotRequest {}));
+                pump(rpc, api.snapshot(request).await, Part::Snapshot, &parts).await;
+            }
+            Opening::IdleWatch => {
+                let opened = api.watch_over(envelope.map(|()| stream::pending())).await;
+                pump(Rpc::of(method), opened, Part::Watch, &parts).await;
+            }
+            Opening::IdleKeepAlive => {
+                let opened = api.keep_alive_over(envelope.map(|()| stream::pending())).await;
+                pump(Rpc::of(method), opened, Part::reply, &parts).await;
+            }
+        }
+    };
+    while_read(&parts, serving).await;
+}
+
 /// Hands on what comes, until one of the two ends is gone.
 pub async fn forward<T>(mut from: impl Stream<Item = T> + Unpin, to: mpsc::Sender<T>) {
     while let Some(next) = from.next().await {
@@ -82,11 +116,11 @@ pub async fn forward<T>(mut from: impl Stream<Item = T> + Unpin, to: mpsc::Sende
 }
 
 macro_rules! dispatch {
-    ($api:ident, $call:ident, $proof:ident; $($name:ident => $service:ident::$method:ident;)* ; $($other:pat => $other_body:expr,)*) => {
+    ($api:ident, $call:ident, $envelope:ident; $($name:ident => $service:ident::$method:ident;)* ; $($other:pat => $other_body:expr,)*) => {
         match $call {
             $(Call::$name(request) => {
                 let rpc = Rpc::with(stringify!($name), &request);
-                let answer = $service::$method($api, with_proof(request, $proof)).await;
+                let answer = $service::$method($api, $envelope.map(|()| request)).await;
                 rpc.answered(&answer);
                 answer.map(|response| Reply::from(response.into_inner()))
             })*
@@ -99,9 +133,9 @@ macro_rules! dispatch {
 pub(super) async fn dispatch<M: MemberApi>(
     api: &Api<M>,
     call: Call,
-    proof: Option<&Proof>,
+    envelope: Request<()>,
 ) -> Result<Reply, Status> {
-    dispatch! { api, call, proof;
+    dispatch! { api, call, envelope;
         Range => Kv::range;
         Put => Kv::put;
         DeleteRange => Kv::delete_range;
@@ -147,7 +181,7 @@ pub(super) async fn dispatch<M: MemberApi>(
         Leader => Election::leader;
         Resign => Election::resign;
         ;
-        Call::LeaseKeepAlive(request) => only_renewal(renew(api, vec![request.id], proof).await?),
+        Call::LeaseKeepAlive(request) => only_renewal(renew(api, vec![request.id], envelope).await?),
     }
 }
 
@@ -155,10 +189,10 @@ pub(super) async fn dispatch<M: MemberApi>(
 pub(super) async fn renew<M: MemberApi>(
     api: &Api<M>,
     leases: Vec<i64>,
-    proof: Option<&Proof>,
+    envelope: Request<()>,
 ) -> Result<Renewed, Status> {
     let (count, rpc) = (leases.len(), Rpc::of("LeaseKeepAlive"));
     let renewed =
-        api.keep_alive_over(with_proof(rpc.sending(renewals(leases)).map(Ok).boxed(), proof)).await?;
+        api.keep_alive_over(envelope.map(|()| rpc.sending(renewals(leases)).map(Ok).boxed())).await?;
     Ok(renewed.into_inner().take(count).inspect(|answer| rpc.answered(answer)).collect().await)
 }

@@ -22,7 +22,7 @@ use kontiki::{
 };
 use tokio::sync::mpsc;
 use tonic::{
-    Status, Streaming,
+    Request, Status, Streaming,
     transport::{Channel, Endpoint, Server},
 };
 
@@ -32,6 +32,7 @@ use crate::{
         host::{Proof, Renewed, only_renewal, renewals, with_proof},
         reach::Rpc,
         storm::forward,
+        streams::{Opening, Part, Parts, pump, while_read},
     },
     history::{Call, Reply},
 };
@@ -67,23 +68,23 @@ pub(super) fn channel(address: Address) -> Result<Channel, Status> {
 }
 
 macro_rules! remote {
-    ($channel:ident, $call:ident, $proof:ident; $($name:ident => $client:ident::$method:ident;)*) => {
+    ($channel:ident, $call:ident, $envelope:ident; $($name:ident => $client:ident::$method:ident;)*) => {
         match $call {
             $(Call::$name(request) => {
                 let rpc = Rpc::with(stringify!($name), &request);
-                let answer = $client::new($channel).$method(with_proof(request, $proof.as_ref())).await;
+                let answer = $client::new($channel).$method($envelope.map(|()| request)).await;
                 rpc.answered(&answer);
                 answer.map(|response| Reply::from(response.into_inner()))
             })*
-            Call::LeaseKeepAlive(request) => only_renewal(renew($channel, vec![request.id], $proof).await?),
+            Call::LeaseKeepAlive(request) => only_renewal(renew($channel, vec![request.id], $envelope).await?),
         }
     };
 }
 
 /// Calls the member at an address.
-pub(super) async fn call(address: Address, call: Call, proof: Option<Proof>) -> Result<Reply, Status> {
+pub(super) async fn call(address: Address, call: Call, envelope: Request<()>) -> Result<Reply, Status> {
     let channel = channel(address)?;
-    remote! { channel, call, proof;
+    remote! { channel, call, envelope;
         Range => KvClient::range;
         Put => KvClient::put;
         DeleteRange => KvClient::delete_range;
@@ -135,13 +136,53 @@ pub(super) async fn call(address: Address, call: Call, proof: Option<Proof>) -> 
 pub(super) async fn renew(
     channel: Channel,
     leases: Vec<i64>,
-    proof: Option<Proof>,
+    envelope: Request<()>,
 ) -> Result<Renewed, Status> {
     let (count, rpc) = (leases.len(), Rpc::of("LeaseKeepAlive"));
-    let renewed = LeaseClient::new(channel)
-        .lease_keep_alive(with_proof(rpc.sending(renewals(leases)), proof.as_ref()))
-        .await?;
+    let renewed =
+        LeaseClient::new(channel).lease_keep_alive(envelope.map(|()| rpc.sending(renewals(leases)))).await?;
     Ok(renewed.into_inner().take(count).inspect(|answer| rpc.answered(answer)).collect().await)
+}
+
+/// Opens any other stream with the member at an address.
+pub(super) async fn open(address: Address, opening: Opening, envelope: Request<()>, parts: Parts) {
+    let method = opening.name();
+    let reading = async {
+        let channel = match channel(address) {
+            Ok(channel) => channel,
+            Err(status) => return drop(parts.send(Err(status)).await),
+        };
+        match opening {
+            Opening::Call(request) => {
+                drop(parts.send(call(address, request, envelope).await.map(Part::Reply)).await)
+            }
+            Opening::RangeStream(request) => {
+                let rpc = Rpc::with(method, &request);
+                let opened = KvClient::new(channel).range_stream(envelope.map(|()| request)).await;
+                pump(rpc, opened, Part::Range, &parts).await;
+            }
+            Opening::Observe(request) => {
+                let rpc = Rpc::with(method, &request);
+                let opened = ElectionClient::new(channel).observe(envelope.map(|()| request)).await;
+                pump(rpc, opened, Part::reply, &parts).await;
+            }
+            Opening::Snapshot => {
+                let (rpc, request) = (Rpc::with(method, &()), envelope.map(|()| pb::SnapshotRequest {}));
+                pump(rpc, MaintenanceClient::new(channel).snapshot(request).await, Part::Snapshot, &parts)
+                    .await;
+            }
+            Opening::IdleWatch => {
+                let opened = WatchClient::new(channel).watch(envelope.map(|()| stream::pending())).await;
+                pump(Rpc::of(method), opened, Part::Watch, &parts).await;
+            }
+            Opening::IdleKeepAlive => {
+                let opened =
+                    LeaseClient::new(channel).lease_keep_alive(envelope.map(|()| stream::pending())).await;
+                pump(Rpc::of(method), opened, Part::reply, &parts).await;
+            }
+        }
+    };
+    while_read(&parts, reading).await;
 }
 
 /// Watches over a stream with the member at an address.

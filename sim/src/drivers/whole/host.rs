@@ -25,7 +25,10 @@ use crate::{
         lock::lock,
         units::{Address, Micros},
     },
-    drivers::host::{Host, Process, Proof, Renewed, Work},
+    drivers::{
+        host::{Host, Process, Proof, Renewed, Work, with_proof},
+        streams::{Opening, Parts},
+    },
     history::{Call, Reply},
 };
 
@@ -163,7 +166,7 @@ impl Host for MadsimHost {
         call: Call,
         proof: Option<Proof>,
     ) -> Result<Reply, Status> {
-        grpc::call(address, call, proof).await
+        grpc::call(address, call, with_proof((), proof.as_ref())).await
     }
 
     async fn renew<M: MemberApi>(
@@ -174,7 +177,7 @@ impl Host for MadsimHost {
         leases: Vec<i64>,
         proof: Option<Proof>,
     ) -> Result<Renewed, Status> {
-        grpc::renew(grpc::channel(address)?, leases, proof).await
+        grpc::renew(grpc::channel(address)?, leases, with_proof((), proof.as_ref())).await
     }
 
     fn watch<M: MemberApi>(
@@ -187,5 +190,17 @@ impl Host for MadsimHost {
         responses: mpsc::Sender<Result<pb::WatchResponse, Status>>,
     ) {
         self.spawn(Process::WORLD, Box::pin(grpc::watch(address, proof, requests, responses)));
+    }
+
+    fn open<M: MemberApi>(
+        &self,
+        _process: Process,
+        address: Address,
+        _api: Api<M>,
+        opening: Opening,
+        envelope: tonic::Request<()>,
+        parts: Parts,
+    ) {
+        self.spawn(Process::WORLD, Box::pin(grpc::open(address, opening, envelope, parts)));
     }
 }

@@ -75,7 +75,8 @@ fn asked(call: &Call) -> (Vec<i64>, bool) {
 fn txn(request: &pb::TxnRequest, revisions: &mut Vec<i64>) {
     for op in request.success.iter().chain(&request.failure) {
         match &op.request {
-            Some(Request::RequestRange(range)) if range.revision > 0 => revisions.push(range.revision),
+            // In a transaction etcd takes a negative revision as it is, and not for the newest.
+            Some(Request::RequestRange(range)) if range.revision != 0 => revisions.push(range.revision),
             Some(Request::RequestTxn(nested)) => txn(nested, revisions),
             Some(Request::RequestRange(_) | Request::RequestPut(_) | Request::RequestDeleteRange(_))
             | None => {}
@@ -101,7 +102,9 @@ fn reads(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Option<
             let text = format!("{} was refused as compacted, and nobody had asked for that", describe(op));
             // etcd 3.5.1 also refuses to hash at the revision compacted to.
             let kept = if matches!(op.call, Call::HashKv(_)) { oldest } else { oldest + 1 };
-            (!compactions.may_be(op, kept)).then(|| violation("compaction/refused", text, &[op]))
+            // A new store counts as compacted to -1.
+            (oldest >= -1 && !compactions.may_be(op, kept))
+                .then(|| violation("compaction/refused", text, &[op]))
         }
         Outcome::Refused { message, .. } if *message == Refusal::FutureRevision.to_string() => {
             let floor = timeline.seen.floor(op.start);

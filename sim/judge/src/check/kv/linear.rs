@@ -16,6 +16,8 @@
 //! revisions:   2: put a=1   3: nobody answered; put a=2 fits and had started   reads at 3: a=2 ✓
 //! ```
 
+use tonic::{Code, Status};
+
 use super::{
     order::{By, Seen},
     replay::Replay,
@@ -23,6 +25,7 @@ use super::{
 };
 use crate::{
     check::{
+        api::refusals::is_circumstantial,
         kv::claims::{Claims, Owner, Timeline, claim},
         violation::{LISTED_MAX, Violation, violation},
     },
@@ -79,6 +82,14 @@ const MALFORMED_TEXTS: [kontiki::error::Refusal; 5] = [
     kontiki::error::Refusal::DuplicateKey,
 ];
 
+/// Whether a malformed request got another error than that of its first flaw. An unknown sort option may come before it.
+fn is_other_than(refusal: kontiki::error::Refusal, code: i32, message: &str) -> bool {
+    let status = Status::new(code.into(), message);
+    let right = status.code() == Code::InvalidArgument
+        && [refusal, kontiki::error::Refusal::InvalidSortOption].iter().any(|one| one.to_string() == message);
+    !right && !is_circumstantial(&status)
+}
+
 /// Requests that are wrong in themselves are refused, and others are not refused for that.
 fn well_formed(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
@@ -92,6 +103,14 @@ fn well_formed(history: &History) -> Vec<Violation> {
                 if MALFORMED_TEXTS.iter().any(|text| text.to_string() == *message) =>
             {
                 format!("{} was refused as malformed ({message}), which it is not", request::describe(op))
+            }
+            (Outcome::Refused { code, message }, Validity::Wrong(refusal))
+                if is_other_than(refusal, *code, message) =>
+            {
+                format!(
+                    "{} was refused with code {code} ({message}), not with: {refusal}",
+                    request::describe(op)
+                )
             }
             _ => continue,
         };

@@ -1,0 +1,96 @@
+//! A model of the alarms, for a cluster in which one operator alone changes them.
+
+use std::collections::BTreeSet;
+
+use kontiki::wire::etcdserverpb::{self as pb, AlarmType, alarm_request::AlarmAction};
+
+use crate::{
+    check::kv::request::Writes,
+    history::{Call, Outcome, Reply},
+};
+
+const CORRUPT: &str = "etcdserver: corrupt cluster";
+const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
+
+/// How a status lists an alarm: as Go prints the message.
+pub(super) fn text(member: u64, kind: AlarmType) -> String {
+    let member = if member == 0 { String::new() } else { format!("memberID:{member} ") };
+    format!("{member}alarm:{} ", kind.as_str_name())
+}
+
+/// An answer lists an alarm that its request is not about, whatever alarms there are.
+pub(super) fn unrelated(request: &pb::AlarmRequest, listed: &[pb::AlarmMember]) -> Option<String> {
+    let related = |alarm: &pb::AlarmMember| match request.action() {
+        _ if alarm.alarm() == AlarmType::None => false,
+        AlarmAction::Get => request.alarm() == AlarmType::None || request.alarm == alarm.alarm,
+        AlarmAction::Activate | AlarmAction::Deactivate => {
+            (request.member_id, request.alarm) == (alarm.member_id, alarm.alarm)
+        }
+    };
+    listed.iter().find(|alarm| !related(alarm)).map(|alarm| format!("it lists {alarm:?} for {request:?}"))
+}
+
+/// The alarms that are raised: members and kinds.
+#[derive(Clone, Debug, Default)]
+pub struct Alarms(BTreeSet<(u64, AlarmType)>);
+
+impl Alarms {
+    /// Takes the next call, which is known to have been served or refused. Returns what is wrong with its outcome. A
+    /// `Status` must be of a member that has applied all calls before.
+    pub fn step(&mut self, call: &Call, outcome: &Outcome) -> Option<String> {
+        let wrong = match (call, outcome) {
+            (Call::Alarm(request), Outcome::Ok(Reply::Alarm(told))) => {
+                let mut listed: Vec<_> =
+                    told.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm())).collect();
+                listed.sort_unstable();
+                listed != self.act(request)
+            }
+            (_, Outcome::Ok(Reply::Status(status))) => {
+                let listed = status.errors.iter().filter(|error| error.contains("alarm:")).cloned();
+                listed.collect::<BTreeSet<_>>()
+                    != self.0.iter().map(|(member, kind)| text(*member, *kind)).collect()
+            }
+            (_, Outcome::Ok(_)) => self.blocks(call).is_some(),
+            (_, Outcome::Refused { message, .. }) if [CORRUPT, NO_SPACE].contains(&message.as_str()) => {
+                self.blocks(call) != Some(message)
+            }
+            (_, Outcome::Refused { .. } | Outcome::Unknown(_)) => false,
+        };
+        wrong.then(|| format!("api/alarm: the alarms are {:x?}, and {call:?} ends with {outcome:?}", self.0))
+    }
+
+    /// Returns the alarms that the answer lists.
+    fn act(&mut self, request: &pb::AlarmRequest) -> Vec<(u64, AlarmType)> {
+        let (alarm, any) = ((request.member_id, request.alarm()), request.alarm() == AlarmType::None);
+        match request.action() {
+            AlarmAction::Get => self.0.iter().filter(|(_, kind)| any || *kind == alarm.1).copied().collect(),
+            AlarmAction::Activate if any => Vec::new(),
+            AlarmAction::Activate => {
+                self.0.insert(alarm);
+                vec![alarm]
+            }
+            AlarmAction::Deactivate => self.0.take(&alarm).into_iter().collect(),
+        }
+    }
+
+    /// CORRUPT blocks all changes of keys and leases; NOSPACE blocks those that need room.
+    fn blocks(&self, call: &Call) -> Option<&'static str> {
+        let writes = Writes::of(call);
+        let grows = !writes.puts.is_empty() || matches!(call, Call::LeaseGrant(_));
+        let changes = grows || !writes.is_empty() || matches!(call, Call::Compact(_) | Call::LeaseRevoke(_));
+        let raised = |wanted| self.0.iter().any(|(_, kind)| *kind == wanted);
+        if changes && raised(AlarmType::Corrupt) {
+            return Some(CORRUPT);
+        }
+        (grows && raised(AlarmType::Nospace)).then_some(NO_SPACE)
+    }
+
+    /// The requests that take all alarms away.
+    pub fn disarming(&self) -> Vec<pb::AlarmRequest> {
+        let action = AlarmAction::Deactivate.into();
+        self.0
+            .iter()
+            .map(|&(member_id, kind)| pb::AlarmRequest { action, member_id, alarm: kind.into() })
+            .collect()
+    }
+}

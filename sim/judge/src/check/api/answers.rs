@@ -1,0 +1,309 @@
+//! An answer against the state of its member, which is known from just before the request arrived and from just after
+//! the answer left.
+
+use kontiki::{
+    error::Refusal,
+    membership::Member,
+    server::{
+        api::{self, Header},
+        settings::config::COMPAT_VERSION,
+    },
+    state::AlarmKind,
+    types::NodeId,
+    wire::etcdserverpb as pb,
+};
+use tonic::{Code, Status};
+
+use super::{
+    alarms,
+    refusals::{Error, any_range, is, is_circumstantial},
+};
+use crate::{
+    check::kv::request::txn_is_serializable,
+    history::{Call, Reply},
+};
+
+/// What a member that has no leader tells a client that wants one.
+pub const NO_LEADER: Error = (Code::Unavailable, "etcdserver: no leader");
+
+/// What a read of a compacted revision gets.
+pub const COMPACTED: Error = (Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted");
+
+const FUTURE: Error = (Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision");
+
+/// A member at one moment.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct State {
+    /// Its ids, revision and term.
+    pub header: Header,
+    /// The leader that it knows.
+    pub leader: Option<NodeId>,
+    /// Whether it is a learner.
+    pub learner: bool,
+    /// None while authorization is off.
+    pub auth_revision: Option<u64>,
+    /// Only needed for a call of `Status`.
+    pub status: Option<api::Status>,
+    /// The members that it knows. Only needed for `MemberList`.
+    pub members: Vec<Member>,
+    /// For `Compact`: whether it has removed all that the call compacts away.
+    pub has_compacted: bool,
+}
+
+/// One request in one process of a member.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Served {
+    /// The member before the request arrived.
+    pub before: State,
+    /// The member after the answer left.
+    pub after: State,
+    /// Whether its leader changed in between.
+    pub leader_changed: bool,
+    /// Whether the request had `hasleader: true`.
+    pub wants_leader: bool,
+    /// The newest revision that any member had applied before, if the request [`is_linearizable`]; else 0.
+    pub committed: i64,
+    /// The newest revision that any member had compacted to afterwards; -1 for none.
+    pub compacted: i64,
+    /// The member's quota.
+    pub quota_bytes: u64,
+    /// Its limit for the size of requests.
+    pub request_bytes_max: usize,
+}
+
+/// Whether a call is answered from a member's own state, after that has caught up with the cluster.
+pub fn is_linearizable(call: &Call) -> bool {
+    match call {
+        Call::Range(range) => !range.serializable,
+        Call::Txn(txn) => !txn_is_serializable(txn),
+        Call::MemberList(list) => list.linearizable,
+        _ => false,
+    }
+}
+
+impl Served {
+    /// Who wants a leader is refused at once without one, and nobody else is refused for that. `status` is none if the
+    /// request was served.
+    pub fn leader(&self, status: Option<&Status>) -> Option<String> {
+        const AT_ADMISSION: [Refusal; 3] =
+            [Refusal::NotSupportedForLearner, Refusal::InvalidClientApiVersion, Refusal::Stopped];
+        let steady = !self.leader_changed;
+        if status.is_some_and(|status| is(status, NO_LEADER)) {
+            let why = if self.wants_leader { "its member had one" } else { "it had not asked for one" };
+            return (!self.wants_leader || steady && self.before.leader.is_some())
+                .then(|| format!("it failed for want of a leader, and {why}"));
+        }
+        let later = |refusal| !AT_ADMISSION.contains(&refusal);
+        let admitted = status.is_none_or(|status| Refusal::of_text(status.message()).is_some_and(later));
+        (admitted && self.wants_leader && steady && self.before.leader.is_none())
+            .then(|| "it asked for a leader, and was admitted without one".to_owned())
+    }
+
+    /// A user without any role asked for something that needs one.
+    pub fn forbidden(&self, status: Option<&Status>) -> Option<String> {
+        let enforced =
+            self.before.auth_revision.is_some() && self.before.auth_revision == self.after.auth_revision;
+        (enforced && !status.is_some_and(is_circumstantial)).then(|| {
+            format!("a user without roles was not denied it; its error is {:?}", status.map(Status::message))
+        })
+    }
+
+    /// A stream of a range at `revision`, 0 for the current one, has failed as compacted.
+    pub fn compacted_under(&self, revision: i64) -> Option<String> {
+        let (read, compacted) =
+            (if revision > 0 { revision } else { self.before.header.revision.0 }, self.compacted);
+        (read >= compacted)
+            .then(|| format!("it failed as compacted at revision {read}, which is kept from {compacted} on"))
+    }
+
+    /// A header names its member, and a revision that the member had while it served the request.
+    pub fn header(&self, header: Option<&pb::ResponseHeader>) -> Option<String> {
+        let (before, after) = (self.before.header, self.after.header);
+        let Some(header) = header else { return Some("it has no header".to_owned()) };
+        let revisions = before.revision.0.max(self.committed)..=after.revision.0;
+        self.ids(header).or_else(|| {
+            (!revisions.contains(&header.revision)).then(|| {
+                format!("its header has revision {}, which is not in {revisions:?}", header.revision)
+            })
+        })
+    }
+
+    fn ids(&self, header: &pb::ResponseHeader) -> Option<String> {
+        let own = (self.before.header.cluster.0, self.before.header.member.0);
+        let named = (header.cluster_id, header.member_id);
+        (named != own).then(|| format!("its header names the cluster and member {named:x?}, not {own:x?}"))
+    }
+
+    /// The rule that the end of a call breaks, and how.
+    pub fn call(&self, call: &Call, answer: Result<&Reply, &Status>) -> Option<(&'static str, String)> {
+        let rule = |rule, wrong: Option<String>| wrong.map(|wrong| (rule, wrong));
+        // These wait for a leader in any case, and say so if none comes.
+        let forwarded =
+            matches!(call, Call::LeaseKeepAlive(_) | Call::LeaseTimeToLive(_) | Call::MemberPromote(_));
+        let leader = (!forwarded || answer.is_ok()).then(|| self.leader(answer.err())).flatten();
+        rule("api/has-leader", leader)
+            .or_else(|| rule("api/learner", self.learner(call, answer.err())))
+            .or_else(|| match answer {
+                Ok(reply) => rule("api/header", self.header_of(reply))
+                    .or_else(|| rule("api/maintenance", self.maintenance(call, reply)))
+                    .or_else(|| rule("api/members", self.members(call, reply))),
+                Err(status) => rule("api/revision", self.revision(call, status)),
+            })
+    }
+
+    fn header_of(&self, reply: &Reply) -> Option<String> {
+        match (reply, reply.header()) {
+            // As in etcd, these have none, and those of the cluster service have no revision.
+            (Reply::Defragment(_) | Reply::MoveLeader(_), _) => None,
+            (
+                Reply::MemberAdd(_)
+                | Reply::MemberRemove(_)
+                | Reply::MemberUpdate(_)
+                | Reply::MemberPromote(_)
+                | Reply::MemberList(_),
+                Some(header),
+            ) => self.ids(header).or_else(|| {
+                let (applied, committed) = (self.after.header.revision.0, self.committed);
+                (applied < committed).then(|| {
+                    format!("it is linearizable, and was served at revision {applied} of {committed}")
+                })
+            }),
+            (_, header) => self.header(header),
+        }
+    }
+
+    /// A learner serves its status and serializable ranges, and nothing else.
+    fn learner(&self, call: &Call, status: Option<&Status>) -> Option<String> {
+        let allowed =
+            matches!(call, Call::Status(_) | Call::Range(pb::RangeRequest { serializable: true, .. }));
+        let wrong = match status {
+            Some(status) => {
+                allowed && Refusal::of_text(status.message()) == Some(Refusal::NotSupportedForLearner)
+            }
+            None => !allowed && self.before.learner && self.after.learner,
+        };
+        wrong.then(|| format!("a learner must {} it", if allowed { "serve" } else { "refuse" }))
+    }
+
+    /// The current revision is never compacted, and one that the member has is not in the future.
+    fn revision(&self, call: &Call, status: &Status) -> Option<String> {
+        let asked = match call {
+            Call::Range(range) => range.revision,
+            Call::HashKv(hash) => hash.revision,
+            Call::Txn(txn) if !any_range(txn, |range| range.revision != 0) => 0,
+            _ => return None,
+        };
+        let (had, compacted) = (self.before.header.revision.0, self.compacted);
+        let wrong =
+            is(status, FUTURE) && asked <= had || is(status, COMPACTED) && (asked <= 0 || asked >= compacted);
+        wrong.then(|| {
+            format!("it asks for revision {asked} of {compacted} to {had}, and got {:?}", status.message())
+        })
+    }
+
+    fn maintenance(&self, call: &Call, reply: &Reply) -> Option<String> {
+        match (call, reply) {
+            (_, Reply::Status(status)) => {
+                let (before, after) = (self.before.status.as_ref()?, self.after.status.as_ref()?);
+                self.status(status, before, after).map(|field| format!("{field} is wrong in {status:?}"))
+            }
+            (Call::HashKv(request), Reply::HashKv(hash)) => {
+                let now = hash.header.as_ref()?.revision;
+                let asked = if request.revision == 0 { now } else { request.revision };
+                let compacted = -1..=self.compacted.min(if asked < 0 { now } else { asked }).max(0);
+                (hash.hash_revision != asked || asked > now || !compacted.contains(&hash.compact_revision))
+                    .then(|| format!("revision {} was asked for, and it says {hash:?}", request.revision))
+            }
+            (Call::Alarm(request), Reply::Alarm(told)) => alarms::unrelated(request, &told.alarms),
+            (Call::Compact(request), _) => (request.physical && !self.after.has_compacted)
+                .then(|| "it is physical, and was answered before the revisions were removed".to_owned()),
+            (Call::MoveLeader(request), _) => self.moved(NodeId(request.target_id)),
+            _ => None,
+        }
+    }
+
+    /// A transfer takes one term, and then its target leads.
+    fn moved(&self, target: NodeId) -> Option<String> {
+        let terms = self.after.header.term.0.saturating_sub(self.before.header.term.0);
+        let needed = u64::from(target != self.before.header.member);
+        let other = self.after.leader.filter(|leader| *leader != target && terms <= needed)?;
+        Some(format!("the leadership was to go to {target}, and {other} has it"))
+    }
+
+    /// The members that an answer lists are those that the call has left.
+    fn members(&self, call: &Call, reply: &Reply) -> Option<String> {
+        let find = |members: &[pb::Member], id: u64| members.iter().find(|member| member.id == id).cloned();
+        let has = |member: &pb::Member, urls: &[String]| {
+            member.peer_ur_ls.len() == urls.len() && urls.iter().all(|url| member.peer_ur_ls.contains(url))
+        };
+        let right = match (call, reply) {
+            (Call::MemberAdd(add), Reply::MemberAdd(told)) => told.member.as_ref().is_some_and(|added| {
+                has(added, &add.peer_ur_ls) && find(&told.members, added.id).as_ref() == Some(added)
+            }),
+            (Call::MemberRemove(remove), Reply::MemberRemove(told)) => {
+                find(&told.members, remove.id).is_none()
+            }
+            (Call::MemberUpdate(update), Reply::MemberUpdate(told)) => {
+                find(&told.members, update.id).is_some_and(|member| has(&member, &update.peer_ur_ls))
+            }
+            (Call::MemberPromote(promote), Reply::MemberPromote(told)) => {
+                find(&told.members, promote.id).is_some_and(|member| !member.is_learner)
+            }
+            (_, Reply::MemberList(told)) if self.before.members == self.after.members => {
+                let known = self
+                    .after
+                    .members
+                    .iter()
+                    .map(|m| (m.id.0, &m.name, &m.peer_urls, &m.client_urls, m.learner));
+                known.eq(told
+                    .members
+                    .iter()
+                    .map(|m| (m.id, &m.name, &m.peer_ur_ls, &m.client_ur_ls, m.is_learner)))
+            }
+            _ => true,
+        };
+        (!right).then(|| format!("{call:?} was answered with {reply:?}"))
+    }
+
+    /// The first field of a status that can't be.
+    fn status(
+        &self,
+        told: &pb::StatusResponse,
+        before: &api::Status,
+        after: &api::Status,
+    ) -> Option<&'static str> {
+        let same_state = before.applied == after.applied && before.alarms == after.alarms;
+        let sizes = |status: &api::Status| (status.db_size as i64, status.db_size_in_use as i64);
+        let same_size = same_state && sizes(before) == sizes(after);
+        let no_leader = (told.leader == 0).then(|| NO_LEADER.1.to_owned());
+        let alarms = before.alarms.iter().map(|alarm| {
+            let kind = if alarm.kind == AlarmKind::Corrupt {
+                pb::AlarmType::Corrupt
+            } else {
+                pb::AlarmType::Nospace
+            };
+            alarms::text(alarm.member.0, kind)
+        });
+        let errors: Vec<String> = no_leader.into_iter().chain(alarms).collect();
+        let fields = [
+            ("version", told.version == COMPAT_VERSION),
+            ("storageVersion", told.storage_version == "3.5.0"),
+            ("raftTerm", (before.term.0..=after.term.0).contains(&told.raft_term)),
+            ("raftIndex", (before.committed.0..=after.committed.0).contains(&told.raft_index)),
+            ("raftAppliedIndex", (before.applied.0..=after.applied.0).contains(&told.raft_applied_index)),
+            ("leader", self.leader_changed || told.leader == before.leader.unwrap_or_default().0),
+            ("isLearner", !same_state || [before.learner, after.learner].contains(&told.is_learner)),
+            ("errors", !same_state || told.errors == errors),
+            ("dbSize", !same_size || told.db_size == sizes(before).0),
+            (
+                "dbSizeInUse",
+                told.db_size_in_use <= told.db_size && (!same_size || told.db_size_in_use == sizes(before).1),
+            ),
+            ("dbSizeQuota", told.db_size_quota == i64::try_from(self.quota_bytes).unwrap_or(-1)),
+            ("downgradeInfo", told.downgrade_info == Some(pb::DowngradeInfo::default())),
+        ];
+        fields.into_iter().find(|(_, right)| !right).map(|(field, _)| field)
+    }
+}

@@ -1,0 +1,60 @@
+//! `Observe`: the stream has the current leader of an election, then each of its values, then the next leader. It may
+//! skip what was compacted before its member got to it.
+
+use bytes::Bytes;
+use kontiki::wire::v3electionpb::LeaderResponse;
+
+use crate::{
+    check::kv::{
+        claims::Timeline,
+        types::{Kv, Span, show_kv},
+    },
+    history::Micros,
+};
+
+/// What is wrong with the responses of a stream that was opened at `start`, as far as the timeline is certain.
+/// `compacted` is the newest revision that any member had compacted to when the stream ended.
+pub fn wrong(
+    timeline: &Timeline,
+    name: &[u8],
+    start: Micros,
+    responses: &[LeaderResponse],
+    compacted: i64,
+) -> Option<String> {
+    let end = |last: &[u8]| Bytes::from([name, last].concat());
+    let (model, line) = (&timeline.model, Span::new(&end(b"/"), &end(b"0")));
+    let mut previous: Option<Kv> = None;
+    for response in responses {
+        let (Some(header), Some(kv)) = (&response.header, response.kv.as_ref().and_then(Kv::from_raw)) else {
+            return Some(format!("a response lacks its header or its key: {response:?}"));
+        };
+        let now = header.revision;
+        if now > timeline.sound_until {
+            return None;
+        }
+        let leads = |at: i64| {
+            let oldest = model.scan(&line, at).map(|other| other.create_revision).min();
+            line.contains(&kv.key)
+                && model.get(&kv.key, at) == Some(&kv)
+                && oldest == Some(kv.create_revision)
+        };
+        let follows = match &previous {
+            None => leads(now) && now >= timeline.seen.floor(start),
+            Some(last) => {
+                let next =
+                    model.versions(&last.key).iter().find(|next| next.mod_revision > last.mod_revision);
+                let skips = compacted > last.mod_revision && now >= last.mod_revision;
+                match next.filter(|next| next.mod_revision <= now) {
+                    Some(next) if *next == kv => true,
+                    next => leads(now) && (skips || next.is_some_and(Kv::is_deletion)),
+                }
+            }
+        };
+        if !follows {
+            let after = previous.map_or("first".to_owned(), |last| format!("after {}", show_kv(&last)));
+            return Some(format!("{} at revision {now} can't come {after}", show_kv(&kv)));
+        }
+        previous = Some(kv);
+    }
+    None
+}

@@ -1,0 +1,187 @@
+//! Requests that can never succeed, and the error for each. Codes and texts are written out here, so that they are not
+//! the server's own.
+
+use kontiki::{
+    error::Refusal,
+    wire::etcdserverpb::{
+        self as pb,
+        alarm_request::AlarmAction,
+        downgrade_request::DowngradeAction,
+        range_request::{SortOrder, SortTarget},
+        request_op::Request,
+    },
+};
+use prost::Message as _;
+use tonic::{Code, Status};
+
+use crate::{
+    check::kv::request::{Validity, Writes, validity},
+    history::{Call, Settings},
+};
+
+/// An id that no member has.
+pub const STRANGER: u64 = 0x5eed;
+
+/// An entry has at most so many bytes beside its request: an id, a user's name and an auth revision.
+const ENTRY_HEADER_BYTES_MAX: usize = 100;
+
+const LEASE_TTL_MAX: i64 = 9_000_000_000;
+
+/// bcrypt's limit.
+const PASSWORD_BYTES_MAX: usize = 72;
+
+/// A gRPC code, and what the text begins with.
+pub type Error = (Code, &'static str);
+
+const TOO_LARGE: Error = (Code::InvalidArgument, "etcdserver: request is too large");
+const INVALID_SORT: Error = (Code::InvalidArgument, "etcdserver: invalid sort option");
+const UNKNOWN_METHOD: Error = (Code::Unknown, "etcdserver: unknown method");
+const NO_MEMBER: Error = (Code::NotFound, "etcdserver: member not found");
+const NO_LEADER_KEY: Error = (Code::Unknown, "\"leader\" field must be provided");
+
+/// Whether a status is this error.
+pub fn is(status: &Status, (code, text): Error) -> bool {
+    status.code() == code && status.message().starts_with(text)
+}
+
+/// Whether a call failed for a reason outside its request: the connection, the cluster's health, load, or the caller's
+/// rights. Other oracles judge those.
+pub fn is_circumstantial(status: &Status) -> bool {
+    use Refusal::*;
+    const REFUSALS: [Refusal; 12] = [
+        DeadlineExceeded,
+        TooManyRequests,
+        NoSpace,
+        Corrupt,
+        NotLeader,
+        NotEnoughStartedMembers,
+        InvalidClientApiVersion,
+        UserEmpty,
+        InvalidAuthToken,
+        AuthOldRevision,
+        PermissionDenied,
+        LeaderTransferTimeout,
+    ];
+    match Refusal::of_text(status.message()) {
+        Some(refusal) => status.code() == Code::Unavailable || REFUSALS.contains(&refusal),
+        None => matches!(status.code(), Code::Unavailable | Code::Unknown),
+    }
+}
+
+fn has_unknown_sort(range: &pb::RangeRequest) -> bool {
+    SortOrder::try_from(range.sort_order).is_err() || SortTarget::try_from(range.sort_target).is_err()
+}
+
+/// Whether any range of a transaction, at any depth, is such a one.
+pub(super) fn any_range(txn: &pb::TxnRequest, such: fn(&pb::RangeRequest) -> bool) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
+        Some(Request::RequestRange(range)) => such(range),
+        Some(Request::RequestTxn(nested)) => any_range(nested, such),
+        Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => false,
+    })
+}
+
+/// Members of Kontiki keep their cluster at 3.5, and don't go below.
+fn of_downgrade(request: &pb::DowngradeRequest) -> Error {
+    let numbers: Result<Vec<u8>, _> = request.version.split('.').map(str::parse).collect();
+    match (DowngradeAction::try_from(request.action), numbers.as_deref()) {
+        (Err(_), _) => UNKNOWN_METHOD,
+        (Ok(DowngradeAction::Cancel), _) => {
+            (Code::FailedPrecondition, "etcdserver: no inflight downgrade job")
+        }
+        (_, Ok([3, 4] | [3, 4, _])) => (Code::FailedPrecondition, "etcdserver: can't downgrade below 3.5"),
+        (_, Ok([_, _] | [_, _, _])) => {
+            (Code::InvalidArgument, "etcdserver: invalid downgrade target version")
+        }
+        (_, Ok(_) | Err(_)) => (Code::InvalidArgument, "etcdserver: wrong downgrade target version format"),
+    }
+}
+
+/// The error that a call must get. What [`validity`] finds wrong is left to the oracle of keys.
+pub fn required(call: &Call, request_bytes_max: usize) -> Option<Error> {
+    let formed = || !matches!(validity(call, Settings::default().txn_ops_max), Validity::Wrong(_));
+    let large = |bytes: usize| bytes > request_bytes_max && formed() && !Writes::of(call).is_empty();
+    let long = |password: &str| password.len() > PASSWORD_BYTES_MAX;
+    Some(match call {
+        Call::Range(range) if has_unknown_sort(range) && formed() => INVALID_SORT,
+        Call::Txn(txn) if any_range(txn, has_unknown_sort) && formed() => INVALID_SORT,
+        Call::Txn(txn) if large(txn.encoded_len()) => TOO_LARGE,
+        Call::Put(put) if large(put.encoded_len()) => TOO_LARGE,
+        Call::DeleteRange(delete) if large(delete.encoded_len()) => TOO_LARGE,
+        Call::Compact(compact) if compact.revision < 0 => {
+            (Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted")
+        }
+        Call::LeaseGrant(grant) if grant.ttl > LEASE_TTL_MAX && grant.id == 0 => {
+            (Code::OutOfRange, "etcdserver: too large lease TTL")
+        }
+        Call::MemberAdd(add)
+            if add.peer_ur_ls.is_empty() || add.peer_ur_ls.iter().any(|url| !url.contains("://")) =>
+        {
+            (Code::InvalidArgument, "etcdserver: given member URLs are invalid")
+        }
+        Call::MemberRemove(pb::MemberRemoveRequest { id: STRANGER })
+        | Call::MemberUpdate(pb::MemberUpdateRequest { id: STRANGER, .. })
+        | Call::MemberPromote(pb::MemberPromoteRequest { id: STRANGER }) => NO_MEMBER,
+        Call::MoveLeader(pb::MoveLeaderRequest { target_id: STRANGER }) => {
+            (Code::FailedPrecondition, "etcdserver: bad leader transferee")
+        }
+        Call::Alarm(alarm)
+            if AlarmAction::try_from(alarm.action).is_err()
+                || pb::AlarmType::try_from(alarm.alarm).is_err() =>
+        {
+            UNKNOWN_METHOD
+        }
+        Call::Downgrade(downgrade) => of_downgrade(downgrade),
+        Call::Proclaim(proclaim) if proclaim.leader.is_none() => NO_LEADER_KEY,
+        Call::Resign(resign) if resign.leader.is_none() => NO_LEADER_KEY,
+        Call::UserChangePassword(change) if long(&change.password) => {
+            (Code::Unknown, "bcrypt: password length exceeds 72 bytes")
+        }
+        _ => return None,
+    })
+}
+
+/// The error that a `RangeStream` must get.
+pub fn required_of_stream(range: &pb::RangeRequest) -> Option<Error> {
+    let filters = [
+        range.min_mod_revision,
+        range.max_mod_revision,
+        range.min_create_revision,
+        range.max_create_revision,
+    ];
+    let by_key = (range.sort_order(), range.sort_target()) == (SortOrder::Ascend, SortTarget::Key);
+    if range.key.is_empty() {
+        Some((Code::InvalidArgument, "etcdserver: key is not provided"))
+    } else if has_unknown_sort(range) {
+        Some(INVALID_SORT)
+    } else if range.sort_order() != SortOrder::None && !by_key {
+        Some((Code::Unimplemented, "RangeStream does not support custom sort orders"))
+    } else {
+        (filters != [0; 4]).then_some((Code::Unimplemented, "RangeStream does not support revision filters"))
+    }
+}
+
+/// A request that must get `required` was served, or failed with `status`.
+pub fn unmet(required: Error, status: Option<&Status>) -> Option<String> {
+    let met = status.is_some_and(|status| is(status, required) || is_circumstantial(status));
+    let got = status.map(|status| (status.code(), status.message()));
+    (!met).then(|| format!("it must be refused with {required:?}, and its error is {got:?}"))
+}
+
+/// What is wrong with the end of a call, by its request alone. `status` is none if it was served.
+pub fn wrong(call: &Call, request_bytes_max: usize, status: Option<&Status>) -> Option<String> {
+    if let Some(required) = required(call, request_bytes_max) {
+        return unmet(required, status);
+    }
+    let status = status?;
+    let baseless = match call {
+        Call::Put(put) => {
+            is(status, TOO_LARGE) && put.encoded_len() + ENTRY_HEADER_BYTES_MAX < request_bytes_max
+        }
+        Call::Range(range) => is(status, INVALID_SORT) && !has_unknown_sort(range),
+        Call::Txn(txn) => is(status, INVALID_SORT) && !any_range(txn, has_unknown_sort),
+        Call::Alarm(_) | Call::Status(_) | Call::Hash(_) | Call::MemberList(_) => !is_circumstantial(status),
+        _ => false,
+    };
+    baseless.then(|| format!("nothing in it is wrong, and it was refused with {:?}", status.message()))
+}

@@ -1,0 +1,100 @@
+//! The parts of streams, and when streams end.
+
+use kontiki::wire::etcdserverpb as pb;
+use sha2::{Digest as _, Sha256};
+
+use crate::history::Micros;
+
+/// The size of each blob of a backup but the last, as in etcd.
+const BLOB_BYTES: usize = 32 * 1024;
+
+/// Joins the parts of a `RangeStream` that has ended without an error. The last part alone has the header, `more` and
+/// `count`; the others have keys; a part ends with the key that reaches one of the limits.
+///
+/// # Errors
+/// If the parts are not so.
+pub fn join_range(
+    parts: Vec<pb::RangeStreamResponse>,
+    keys_max: usize,
+    bytes_max: usize,
+) -> Result<pb::RangeResponse, String> {
+    let (count, mut joined) = (parts.len(), pb::RangeResponse::default());
+    for (part, number) in parts.into_iter().zip(1..) {
+        let part = part.range_response.unwrap_or_default();
+        let bytes: usize = part.kvs.iter().rev().skip(1).map(|kv| kv.0.len()).sum();
+        let closes = part.header.is_some() || part.more || part.count != 0;
+        let wrong = match number < count {
+            true if closes => "has a header, `more` or `count`",
+            true if part.kvs.is_empty() => "is empty",
+            _ if part.kvs.len() > keys_max || bytes >= bytes_max => "is too large",
+            _ => {
+                joined.kvs.extend(part.kvs);
+                (joined.header, joined.more, joined.count) = (part.header, part.more, part.count);
+                continue;
+            }
+        };
+        return Err(format!("part {number} of {count} {wrong}"));
+    }
+    joined
+        .header
+        .is_some()
+        .then_some(joined)
+        .ok_or_else(|| format!("it ends after {count} parts without a header"))
+}
+
+/// Joins the parts of a `Snapshot` that has ended without an error. Each says how much is left, and the SHA-256 of all
+/// comes last.
+///
+/// # Errors
+/// If the parts are not so.
+pub fn join_backup(parts: &[pb::SnapshotResponse]) -> Result<Vec<u8>, String> {
+    let (checksum, blobs) = parts.split_last().ok_or("it has no parts")?;
+    let file = blobs.iter().map(|part| &part.blob[..]).collect::<Vec<_>>().concat();
+    let mut left = file.len();
+    for (part, number) in blobs.iter().zip(1..) {
+        let due = left.min(BLOB_BYTES);
+        left -= part.blob.len();
+        if (part.blob.len(), part.remaining_bytes) != (due, left as u64) {
+            let (bytes, remaining) = (part.blob.len(), part.remaining_bytes);
+            return Err(format!(
+                "part {number} has {bytes} bytes and {remaining} remaining, not {due} and {left}"
+            ));
+        }
+    }
+    let summed = checksum.remaining_bytes == 0 && checksum.blob[..] == Sha256::digest(&file)[..];
+    summed.then_some(file).ok_or_else(|| "it does not end with its SHA-256".to_owned())
+}
+
+/// A stream with `hasleader: true` ends when its member has been without a leader for `leaderless_max` at a stretch.
+/// `outages` are those stretches while the stream was open, and `ended` is when it ended for want of a leader, all by the
+/// member's clock. The member may notice each change up to `slack` late.
+pub fn cut(
+    outages: &[(Micros, Micros)],
+    ended: Option<Micros>,
+    leaderless_max: Micros,
+    slack: Micros,
+) -> Option<String> {
+    /// Timers round to milliseconds.
+    const ROUNDING: Micros = Micros::from_millis(2);
+    let due = |from: Micros| from.after(leaderless_max);
+    let long = outages.iter().find(|(from, to)| due(*from).after(slack).after(slack) <= *to);
+    let late =
+        long.is_some_and(|(from, _)| ended.is_none_or(|ended| ended > due(*from).after(slack).after(slack)));
+    let mut merged: Vec<(Micros, Micros)> = Vec::new();
+    for &(from, to) in outages {
+        match merged.last_mut() {
+            Some(last) if from.since(last.1) <= slack => last.1 = to,
+            _ => merged.push((from, to)),
+        }
+    }
+    let early = ended
+        .is_some_and(|ended| merged.iter().all(|(from, to)| due(*from) > ended.min(*to).after(ROUNDING)));
+    (late || early).then(|| {
+        let ended = ended.map_or("did not end".to_owned(), |at| format!("ended at {at}"));
+        let outages: Vec<String> = outages.iter().map(|(from, to)| format!("from {from} to {to}")).collect();
+        format!(
+            "it may go {leaderless_max} without a leader, had none {}, and {ended}",
+            outages.join(" and ")
+        )
+    })
+}

@@ -1,0 +1,129 @@
+//! Users whose password is given as a hash, or who have none; and what a user without roles must not do.
+//!
+//! The history has the password that a call amounts to, so that the oracle of authorization judges each login.
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use kontiki::{
+    error::Refusal,
+    server::settings::{Bcrypt, PasswordHasher as _},
+    wire::{
+        authpb,
+        etcdserverpb::{self as pb, alarm_request::AlarmAction},
+        v3electionpb as electionpb,
+    },
+};
+
+use super::{ApiClient, Incoming, NUMBER, PATIENCE};
+use crate::{
+    check::api::refusals::STRANGER,
+    clients::client::{Client, Passwords},
+    drivers::{host::Host, streams::Opening},
+    history::{Call, Outcome},
+};
+
+const HASHED: &str = "hashed";
+const WITHOUT: &str = "passwordless";
+
+/// A password as a client hashes it.
+fn hash(password: &str) -> String {
+    STANDARD.encode(Bcrypt(4).hash(password, [7; 16]))
+}
+
+impl<H: Host> ApiClient<H> {
+    /// Adds the users and logs in as them. None if a step failed, or the time ran out.
+    pub(super) async fn add_users(&self) -> Option<()> {
+        // By then most plans have turned authorization on.
+        self.world.until(self.rng.between(self.until / 3, self.until * 3 / 4)).await;
+        if self.rng.chance(400_000) { self.add_without_password().await } else { self.add_with_hash().await }
+    }
+
+    /// Sends one call, and records another that must have the same effect.
+    async fn change(&self, sent: impl Into<Call>, recorded: impl Into<Call>) -> Option<()> {
+        let member = self.member()?;
+        // This also gets a token, if one is needed.
+        self.client.call(member, pb::AuthUserListRequest {}).await.reply()?;
+        let noted = self.client.note_call(member, &recorded.into());
+        let answer =
+            self.client.within(self.client.exchange(member, sent.into(), self.client.shown().0)).await;
+        self.client.note_answer(noted, answer).reply().map(drop)
+    }
+
+    async fn log_in_as(&self, name: &str, password: &str) -> Option<Outcome> {
+        let request = pb::AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
+        let client = Client::new(self.world.clone(), NUMBER + 2, PATIENCE);
+        Some(client.call_once(self.member()?, request.into()).await)
+    }
+
+    async fn add_without_password(&self) -> Option<()> {
+        let add = |password: &str| pb::AuthUserAddRequest {
+            name: WITHOUT.to_owned(),
+            password: password.to_owned(),
+            options: Some(authpb::UserAddOptions { no_password: true }),
+            hashed_password: hash("given"),
+        };
+        self.change(add("given"), add("(none that anybody could give)")).await?;
+        for password in ["given", ""] {
+            if let Outcome::Refused { message, .. } = self.log_in_as(WITHOUT, password).await?
+                && message == Refusal::AuthFailed.to_string()
+            {
+                self.world.fail(format!(
+                    "api/no-password: a user who has no password was refused with {message:?}"
+                ));
+            }
+        }
+        Some(())
+    }
+
+    async fn add_with_hash(&self) -> Option<()> {
+        // As in etcd, a hash counts only in a change of password that has no plain one.
+        let (name, ignored, last) = (HASHED.to_owned(), hash("ignored"), Passwords::first(HASHED));
+        let options = self.rng.chance(500_000).then(authpb::UserAddOptions::default);
+        let add = pb::AuthUserAddRequest {
+            name,
+            password: "plain".into(),
+            options,
+            hashed_password: ignored.clone(),
+        };
+        self.change(add.clone(), add).await?;
+        self.log_in_as(HASHED, self.rng.pick::<&str>(&["plain", "ignored"])).await?;
+        let change = |password: &str, hashed_password| pb::AuthUserChangePasswordRequest {
+            name: HASHED.to_owned(),
+            password: password.to_owned(),
+            hashed_password,
+        };
+        let sent = if self.rng.chance(700_000) { change("", hash(&last)) } else { change(&last, ignored) };
+        self.change(sent, change(&last, String::new())).await?;
+        self.log_in_as(HASHED, self.rng.pick::<&str>(&["plain", "ignored", ""])).await?;
+        self.trespass().await
+    }
+
+    /// Asks for what needs a role, as a user who has none. The oracle of authorization sees none of these requests.
+    async fn trespass(&self) -> Option<()> {
+        let (client, member) = (Client::new(self.world.clone(), NUMBER + 1, PATIENCE), self.member()?);
+        client.become_user(Some(HASHED.to_owned()));
+        client.log_in(member).await.then_some(())?;
+        let alarm =
+            |action: AlarmAction| pb::AlarmRequest { action: action.into(), member_id: STRANGER, alarm: 0 };
+        let calls: [Call; 7] = [
+            alarm(AlarmAction::Activate).into(),
+            alarm(AlarmAction::Deactivate).into(),
+            pb::HashRequest {}.into(),
+            pb::DowngradeRequest::default().into(),
+            pb::MoveLeaderRequest { target_id: STRANGER }.into(),
+            pb::MemberRemoveRequest { id: STRANGER }.into(),
+            pb::MemberPromoteRequest { id: STRANGER }.into(),
+        ];
+        let streams = [
+            Opening::Snapshot,
+            Opening::RangeStream(pb::RangeRequest { key: "k".into(), ..Default::default() }),
+            Opening::Observe(electionpb::LeaderRequest { name: "observed".into() }),
+        ];
+        for opening in streams.into_iter().chain(calls.map(Opening::Call)) {
+            let mut stream = Incoming::open(&client, member, opening).await?;
+            let first = stream.next().await?;
+            self.world.probe.count("request without the role for it");
+            stream.fail_if("api/forbidden", stream.served()?.forbidden(first.as_ref().err()));
+        }
+        Some(())
+    }
+}

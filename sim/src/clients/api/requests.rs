@@ -1,0 +1,270 @@
+//! Draws requests at the edges of what the API takes. The oracles say which of them are valid.
+
+use bytes::Bytes;
+use kontiki::wire::{
+    etcdserverpb::{self as pb, alarm_request::AlarmAction, compare::TargetUnion, request_op::Request},
+    v3electionpb as electionpb,
+};
+
+use crate::{
+    base::rng::Rng,
+    check::api::refusals::STRANGER,
+    clients::names::key,
+    history::{Call, Settings},
+};
+
+/// Limits of requests up to this are also approached from below; a larger value would be costly to store.
+const STORED_BYTES_MAX: usize = 200_000;
+
+pub(super) struct Requests {
+    rng: Rng,
+    /// How many of the plan's keys are used.
+    keys: u64,
+    request_bytes_max: usize,
+}
+
+fn op(request: Request) -> pb::RequestOp {
+    pb::RequestOp { request: Some(request) }
+}
+
+fn then(success: Vec<pb::RequestOp>) -> pb::TxnRequest {
+    pb::TxnRequest { success, ..Default::default() }
+}
+
+impl Requests {
+    pub fn new(rng: Rng, request_bytes_max: usize) -> Self {
+        Self { keys: *rng.pick(&[3, 3, 8, 24]), rng, request_bytes_max }
+    }
+
+    fn rarely(&self) -> bool {
+        self.rng.chance(40_000)
+    }
+
+    fn sometimes(&self) -> bool {
+        self.rng.chance(250_000)
+    }
+
+    fn key(&self) -> Bytes {
+        if self.rarely() { Bytes::new() } else { key(self.rng.below(self.keys) as u8) }
+    }
+
+    /// A key and a range's end, which may be before the key or equal to it.
+    fn span(&self) -> (Bytes, Bytes) {
+        match self.rng.below(5) {
+            0 => (self.key(), Bytes::new()),
+            1 => (self.key(), Bytes::from_static(b"\0")),
+            2 => (Bytes::from_static(b"\0"), Bytes::from_static(b"\0")),
+            _ => (self.key(), self.key()),
+        }
+    }
+
+    /// One that no other write has.
+    pub fn value(&self) -> Bytes {
+        format!("api {:x}", self.rng.bits()).into()
+    }
+
+    /// A number near `now`, or at an end of its type.
+    fn near(&self, now: i64) -> i64 {
+        *self.rng.pick(&[now, now, now - 1, now - 3, now + 1, 1, -1, i64::MIN, i64::MAX])
+    }
+
+    /// One of the `known` values of an enum, or rarely another.
+    fn variant(&self, known: u64) -> i32 {
+        if self.rarely() { *self.rng.pick(&[known as i32, 99, -1]) } else { self.rng.below(known) as i32 }
+    }
+
+    /// A range of a member that is at revision `now`. Each filter and order comes in `special` of a million.
+    pub fn range(&self, now: i64, special: u32) -> pb::RangeRequest {
+        let (rng, (key, range_end)) = (&self.rng, self.span());
+        let filter = || if rng.chance(special) { self.near(now) } else { 0 };
+        let sorted = rng.chance(2 * special);
+        pb::RangeRequest {
+            key,
+            range_end,
+            limit: *rng.pick(&[0, 0, 0, 1, 2, 3, 7, -1, i64::MIN, i64::MAX]),
+            revision: if self.sometimes() { self.near(now) } else { 0 },
+            sort_order: if sorted { self.variant(3) } else { rng.below(2) as i32 },
+            sort_target: if sorted { self.variant(5) } else { 0 },
+            serializable: rng.chance(400_000),
+            keys_only: self.sometimes(),
+            count_only: rng.chance(100_000),
+            min_mod_revision: filter(),
+            max_mod_revision: filter(),
+            min_create_revision: filter(),
+            max_create_revision: filter(),
+        }
+    }
+
+    fn put(&self) -> pb::PutRequest {
+        let (ignore_value, ignore_lease) = (self.rng.chance(150_000), self.rng.chance(150_000));
+        pb::PutRequest {
+            key: self.key(),
+            value: if ignore_value && !self.sometimes() { Bytes::new() } else { self.value() },
+            // No such lease is ever granted.
+            lease: if self.rarely() || ignore_lease && self.sometimes() { -0x5eed } else { 0 },
+            prev_kv: self.sometimes(),
+            ignore_value,
+            ignore_lease,
+        }
+    }
+
+    fn delete(&self) -> pb::DeleteRangeRequest {
+        let (key, range_end) = if self.sometimes() { self.span() } else { (self.key(), self.key()) };
+        pb::DeleteRangeRequest { key, range_end, prev_kv: self.rng.chance(500_000) }
+    }
+
+    /// Its operand may be missing, or be of another kind than its target.
+    fn compare(&self, now: i64) -> pb::Compare {
+        let (key, range_end) = self.span();
+        let target = self.variant(5);
+        let target_union = match if self.sometimes() { self.rng.below(6) as i32 } else { target } {
+            0 => Some(TargetUnion::Version(self.near(2))),
+            1 => Some(TargetUnion::CreateRevision(self.near(now))),
+            2 => Some(TargetUnion::ModRevision(self.near(now))),
+            3 => Some(TargetUnion::Value((*self.rng.pick(&["", "api", "api 8"])).into())),
+            4 => Some(TargetUnion::Lease(self.near(0))),
+            _ => None,
+        };
+        pb::Compare { result: self.variant(4), target, key, range_end, target_union }
+    }
+
+    fn txn(&self, now: i64, depth: u32) -> pb::TxnRequest {
+        let one = |_| match self.rng.below(if depth < 2 { 8 } else { 5 }) {
+            _ if self.rng.chance(10_000) => pb::RequestOp { request: None },
+            0..3 => op(Request::RequestPut(self.put())),
+            3 => op(Request::RequestDeleteRange(self.delete())),
+            4 => op(Request::RequestRange(self.range(now, 150_000))),
+            _ => op(Request::RequestTxn(self.txn(now, depth + 1))),
+        };
+        let branch = || (0..self.rng.below(3)).map(one).collect();
+        let compare = (0..self.rng.below(2)).map(|_| self.compare(now)).collect();
+        pb::TxnRequest { compare, success: branch(), failure: branch() }
+    }
+
+    /// A transaction that only reads, often without a read barrier.
+    fn reads(&self, now: i64) -> pb::TxnRequest {
+        let serializable = self.rng.chance(600_000);
+        let read = |_| {
+            let range = self.range(now, 150_000);
+            op(Request::RequestRange(pb::RangeRequest {
+                serializable: serializable || range.serializable,
+                ..range
+            }))
+        };
+        let branch = || (0..self.rng.below(4)).map(read).collect();
+        let compare = (0..self.rng.below(3)).map(|_| self.compare(now)).collect();
+        pb::TxnRequest { compare, success: branch(), failure: branch() }
+    }
+
+    /// A transaction with as many operations as are allowed, or one more; a nested one may have some of them.
+    fn long(&self) -> pb::TxnRequest {
+        let list = |length: usize| {
+            let compare = pb::Compare { key: key(0), ..Default::default() };
+            let range = pb::RangeRequest { key: key(0), count_only: true, ..Default::default() };
+            let ops = vec![op(Request::RequestRange(range)); length];
+            match self.rng.below(3) {
+                0 => pb::TxnRequest { compare: vec![compare; length], ..Default::default() },
+                1 => pb::TxnRequest { failure: ops, ..Default::default() },
+                _ => then(ops),
+            }
+        };
+        let total = Settings::default().txn_ops_max + self.rng.below(2) as usize;
+        let inner = self.rng.below(2) as usize * self.rng.between(1, 100) as usize;
+        let mut outer = list(total - inner);
+        if inner > 0 {
+            let branch = if self.rng.chance(500_000) { &mut outer.success } else { &mut outer.failure };
+            branch.pop();
+            branch.push(op(Request::RequestTxn(list(inner))));
+        }
+        outer
+    }
+
+    /// A request of the KV service that ordinary clients don't send.
+    pub fn odd(&self, now: i64) -> Call {
+        match self.rng.below(32) {
+            0..6 => self.range(now, 150_000).into(),
+            6..9 => self.put().into(),
+            9..11 => self.delete().into(),
+            11..21 => self.txn(now, 0).into(),
+            21..24 => self.long().into(),
+            24 if self.request_bytes_max <= STORED_BYTES_MAX => {
+                self.sized(self.request_bytes_max - 200).into()
+            }
+            _ => self.reads(now).into(),
+        }
+    }
+
+    fn sized(&self, bytes: usize) -> pb::PutRequest {
+        let mut value = self.value().to_vec();
+        value.resize(bytes, 0);
+        pb::PutRequest { key: key(0), value: value.into(), ..Default::default() }
+    }
+
+    /// Writes many keys at once, so that ranges have several parts.
+    pub fn fill(&self) -> pb::TxnRequest {
+        let put =
+            |number| pb::PutRequest { key: key(number as u8), value: self.value(), ..Default::default() };
+        let some = (0..self.keys).filter(|_| self.rng.chance(700_000));
+        then(some.map(|number| op(Request::RequestPut(put(number)))).collect())
+    }
+
+    /// A maintenance call, or a list of the members. None of them changes anything.
+    pub fn query(&self, now: i64) -> Call {
+        let alarm = |action: AlarmAction, kinds| pb::AlarmRequest {
+            action: action.into(),
+            member_id: STRANGER,
+            alarm: self.rng.below(kinds) as i32,
+        };
+        match self.rng.below(12) {
+            0..3 => pb::StatusRequest {}.into(),
+            3 => pb::HashRequest {}.into(),
+            4 | 5 => pb::HashKvRequest { revision: if self.sometimes() { 0 } else { self.near(now) } }.into(),
+            6 => alarm(AlarmAction::Get, 3).into(),
+            7 => alarm(AlarmAction::Deactivate, 3).into(),
+            8 => alarm(AlarmAction::Activate, 1).into(),
+            _ => pb::MemberListRequest { linearizable: !self.sometimes() }.into(),
+        }
+    }
+
+    /// A request that can never succeed.
+    pub fn refused(&self) -> Call {
+        let (rng, id) = (&self.rng, STRANGER);
+        let urls = |urls: &[&str]| urls.iter().map(|url| (*url).to_owned()).collect();
+        match rng.below(18) {
+            0 => self.sized(self.request_bytes_max).into(),
+            1 => then(vec![op(Request::RequestPut(self.sized(self.request_bytes_max)))]).into(),
+            2 => {
+                pb::CompactionRequest { revision: *rng.pick(&[-1, -2, i64::MIN]), physical: self.sometimes() }
+                    .into()
+            }
+            3 => pb::LeaseGrantRequest { ttl: *rng.pick(&[9_000_000_001, i64::MAX]), id: 0 }.into(),
+            4 | 5 => {
+                let wrong: [&[&str]; 3] = [&[], &["10.0.0.99"], &["http://10.0.0.99:2380", ""]];
+                pb::MemberAddRequest {
+                    peer_ur_ls: urls(rng.pick::<&[&str]>(&wrong)),
+                    is_learner: rng.chance(500_000),
+                }
+                .into()
+            }
+            6 => pb::MemberRemoveRequest { id }.into(),
+            7 => pb::MemberUpdateRequest { id, peer_ur_ls: urls(&["http://10.0.0.99:2380"]) }.into(),
+            8 => pb::MemberPromoteRequest { id }.into(),
+            9 => pb::MoveLeaderRequest { target_id: id }.into(),
+            10 => {
+                let (action, alarm) = *rng.pick(&[(3, 1), (-1, 0), (1, 3), (0, -1)]);
+                pb::AlarmRequest { action, member_id: id, alarm }.into()
+            }
+            11 if rng.chance(500_000) => electionpb::ResignRequest { leader: None }.into(),
+            11 => electionpb::ProclaimRequest { leader: None, value: self.value() }.into(),
+            12 => {
+                let (name, password) = ("nobody".to_owned(), "p".repeat(73));
+                pb::AuthUserChangePasswordRequest { name, password, ..Default::default() }.into()
+            }
+            _ => {
+                let version =
+                    *rng.pick(&["3.4", "3.4.0", "3.5", "3.3", "3.6.0", "2.4", "", "3", "v3.4", "3.4.0.1"]);
+                pb::DowngradeRequest { action: self.variant(3), version: version.to_owned() }.into()
+            }
+        }
+    }
+}

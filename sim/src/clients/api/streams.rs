@@ -1,0 +1,230 @@
+//! Reads streams from members: ranges in parts, backups, and streams on which nothing happens.
+
+use std::path::Path;
+
+use kontiki::{
+    error::Fault,
+    interchange::{bbolt::Database, check_version},
+    storage::{Disk as _, DiskFile as _, MemDisk, OpenMode},
+    wire::etcdserverpb as pb,
+};
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use super::ApiClient;
+use crate::{
+    base::units::{Address, CLIENTS, Micros},
+    check::api::{
+        answers::{COMPACTED, NO_LEADER, Served},
+        refusals,
+        streams::{join_backup, join_range},
+    },
+    clients::{
+        client::{Client, asks_who},
+        visit::Visit,
+    },
+    cluster::probe::Event,
+    drivers::{
+        host::{Host, connection_reset},
+        streams::{Opening, Part},
+    },
+    history::{Call, Reply},
+};
+
+/// A trace shows so much of a part.
+const TRACED_CHARS_MAX: usize = 2_000;
+
+/// The client's end of a stream.
+pub(crate) struct Incoming<H: Host> {
+    client: Client<H>,
+    member: Address,
+    opening: Opening,
+    parts: mpsc::Receiver<Result<Part, Status>>,
+    visit: Option<Visit>,
+    /// Whether a part has come.
+    admitted: bool,
+}
+
+impl<H: Host> Incoming<H> {
+    /// Opens a stream. None if the member can't be reached.
+    pub async fn open(client: &Client<H>, member: Address, opening: Opening) -> Option<Self> {
+        let world = &client.world;
+        let (process, api) = client.within(client.reach(member)).await?.ok()?;
+        let call = if let Opening::RangeStream(range) = &opening { Some(range.clone().into()) } else { None };
+        let visit = Visit::begin(world, member, call.as_ref(), client.wants_leader());
+        let (sender, parts) = mpsc::channel(1);
+        world.host.open(process, member, api, opening.clone(), client.envelope(client.shown().0), sender);
+        Some(Self { client: client.clone(), member, opening, parts, visit, admitted: false })
+    }
+
+    /// The next part, as it leaves the member. There is none after an end or an error.
+    pub async fn leaving(&mut self) -> Result<Part, Status> {
+        let part = self.parts.recv().await.unwrap_or_else(|| Err(connection_reset()));
+        let (probe, client) = (&self.client.world.probe, self.client.number);
+        let text = || format!("{:?} at {}: {part:?}", self.opening, self.member);
+        probe.event(|| Event::Watch { client, text: text().chars().take(TRACED_CHARS_MAX).collect() });
+        probe.fold(part.as_ref().err().map_or("", Status::message).as_bytes());
+        let status = part.as_ref().err();
+        let cut = status.is_some_and(|status| refusals::is(status, NO_LEADER));
+        if let Some(served) = self.served().filter(|_| !self.admitted || cut) {
+            self.fail_if("api/has-leader", served.leader(status));
+        }
+        if let (Some(served), Ok(Part::Reply(reply))) = (self.served(), &part) {
+            self.fail_if("api/header", served.header(reply.header()));
+        }
+        self.admitted = true;
+        part
+    }
+
+    /// The next part, as it reaches the client. None if the client gives up.
+    pub async fn next(&mut self) -> Option<Result<Part, Status>> {
+        let client = self.client.clone();
+        let next = async {
+            let part = self.leaving().await;
+            client.travel(self.member, CLIENTS).await;
+            part
+        };
+        client.within(next).await
+    }
+
+    /// The member's state around the stream so far, unless its process has ended.
+    pub fn served(&self) -> Option<Served> {
+        self.visit.as_ref()?.so_far(&self.client.world, None)
+    }
+
+    /// Fails the run if something is wrong with the stream.
+    pub fn fail_if(&self, rule: &str, wrong: Option<String>) {
+        let (world, opening, member) = (&self.client.world, &self.opening, self.member);
+        world.fail_if(
+            wrong.map(|wrong| format!("{rule} at {}: {opening:?} at member {member}: {wrong}", world.time())),
+        );
+    }
+
+    /// Gets a token for the next time, if the stream failed for want of one.
+    pub async fn learn_from(&self, status: &Status) {
+        if asks_who(status.message()) {
+            self.client.log_in(self.member).await;
+        }
+    }
+}
+
+impl<H: Host> ApiClient<H> {
+    /// Reads a range in parts. In the history it is a `Range`, with the parts joined.
+    pub(super) async fn stream_a_range(&self, client: &Client<H>, member: Address) {
+        if self.rng.chance(300_000) {
+            self.client.call(member, self.requests.fill()).await;
+        }
+        let mut request = self.requests.range(self.revision(member), 60_000);
+        if self.rng.chance(500_000) {
+            (request.key, request.range_end) = (vec![0].into(), vec![0].into());
+        }
+        let noted = client.note_call(member, &Call::from(request.clone()));
+        let Some(mut stream) = Incoming::open(client, member, Opening::RangeStream(request.clone())).await
+        else {
+            client.note_answer(noted, None);
+            return;
+        };
+        let answer = self.read_range(&mut stream, &request).await;
+        let status = answer.as_ref().map(|answer| answer.as_ref().err());
+        if let (Some(required), Some(status)) = (refusals::required_of_stream(&request), status) {
+            stream.fail_if("api/refusal", refusals::unmet(required, status));
+        }
+        let failed = status.flatten().cloned();
+        client.note_answer(noted, answer.map(|answer| answer.map(Reply::from)));
+        if let Some(status) = failed {
+            stream.learn_from(&status).await;
+        }
+    }
+
+    async fn read_range(
+        &self,
+        stream: &mut Incoming<H>,
+        request: &pb::RangeRequest,
+    ) -> Option<Result<pb::RangeResponse, Status>> {
+        let (pause, mut parts) = (self.pause(), Vec::new());
+        // A reader that never comes back must not hold up compactions.
+        let (disturbed, stalls) = (self.rng.chance(400_000), self.rng.chance(100_000));
+        let failed = loop {
+            match stream.next().await? {
+                Ok(Part::Range(part)) => parts.push(part),
+                Ok(_) => break None,
+                Err(status) => break Some(status),
+            }
+            if parts.len() == 1 && disturbed {
+                self.disturb(stream.member).await;
+            }
+            if stalls {
+                return std::future::pending().await;
+            }
+            self.world.host.sleep(if self.world.host.now() < self.until { pause } else { 0 }).await;
+        };
+        let served = stream.served();
+        if let Some(status) = failed {
+            let compacted = served.filter(|_| refusals::is(&status, COMPACTED));
+            stream.fail_if(
+                "api/revision",
+                compacted.and_then(|served| served.compacted_under(request.revision)),
+            );
+            if !parts.is_empty() && refusals::is(&status, COMPACTED) {
+                self.world.probe.count("range stream compacted under its reader");
+            }
+            return Some(Err(status));
+        }
+        self.world.probe.count(if parts.len() > 1 { "range streamed in parts" } else { "range streamed" });
+        let tuning = &self.world.knobs.tuning;
+        let joined = join_range(parts, tuning.chunk_keys_max, tuning.chunk_bytes_max);
+        let joined = joined.map_err(|wrong| stream.fail_if("api/range-stream", Some(wrong))).ok()?;
+        stream.fail_if("api/header", served.and_then(|served| served.header(joined.header.as_ref())));
+        Some(Ok(joined))
+    }
+
+    /// Keeps a stream open on which nothing is asked, to see how it ends.
+    pub(super) async fn idle(&self, client: &Client<H>, member: Address) {
+        let opening = self.rng.pick(&[Opening::IdleWatch, Opening::IdleKeepAlive]).clone();
+        let Some(mut stream) = Incoming::open(client, member, opening).await else { return };
+        let part = tokio::select! {
+            biased;
+            part = stream.leaving() => part,
+            () = self.world.until(self.until) => return,
+        };
+        stream.fail_if("api/idle", part.ok().map(|part| format!("nothing was asked, and {part:?} came")));
+    }
+}
+
+/// Takes a backup, with a pause after each part. Returns whether all of it came.
+pub(crate) async fn back_up<H: Host>(client: &Client<H>, member: Address, pause: Micros) -> bool {
+    let Some(mut stream) = Incoming::open(client, member, Opening::Snapshot).await else { return false };
+    let mut parts = Vec::new();
+    loop {
+        match stream.next().await {
+            Some(Ok(Part::Snapshot(part))) => parts.push(part),
+            Some(Ok(_)) => break,
+            Some(Err(status)) => {
+                stream.learn_from(&status).await;
+                return false;
+            }
+            None => return false,
+        }
+        client.world.host.sleep(pause).await;
+    }
+    let file = join_backup(&parts);
+    // The stream ends early, without an error, when its member stops or has lost the leader that the client wants.
+    if file.is_err() && stream.served().is_none_or(|served| served.leader_changed) {
+        return false;
+    }
+    client.world.probe.count("backup streamed");
+    let checked = file.and_then(|file| open_backup(&file).map_err(|fault| fault.to_string()));
+    stream.fail_if("api/snapshot", checked.err());
+    true
+}
+
+fn open_backup(file: &[u8]) -> Result<(), Fault> {
+    let (disk, path) = (MemDisk::new(), "/backup");
+    let written = disk
+        .open(Path::new(path), OpenMode::Truncate)
+        .and_then(|mut copy| copy.write_at(0, file).map(|()| copy));
+    check_version(
+        &Database::open(written.map_err(|error| Fault::io("write the backup", error))?, path)?,
+        path,
+    )
+}

@@ -1,0 +1,82 @@
+//! A request's stay in one process of a member: the member's state around it, for the oracles of [`check::api`].
+//!
+//! [`check::api`]: crate::check::api
+
+use futures_util::FutureExt as _;
+use kontiki::{
+    server::api::MemberApi as _,
+    types::{NodeId, Revision},
+};
+use tokio::sync::watch;
+
+use crate::{
+    base::units::Address,
+    check::api::answers::{Served, State, is_linearizable},
+    cluster::world::{SimHandle, World},
+    drivers::host::{Host, Process},
+    history::Call,
+};
+
+/// A request that has arrived. It holds nothing that would outlive its member's process.
+pub(super) struct Visit {
+    member: Address,
+    process: Process,
+    leader: watch::Receiver<Option<NodeId>>,
+    served: Served,
+}
+
+fn state<H: Host>(handle: &SimHandle<H>, call: Option<&Call>) -> State {
+    let mut state = State::default();
+    state.header = handle.header();
+    state.leader = *handle.leader().borrow();
+    state.learner = handle.is_learner();
+    state.auth_revision = handle.auth_revision();
+    match call {
+        Some(Call::Status(_)) => state.status = Some(handle.status()),
+        Some(Call::MemberList(_)) => state.members = handle.members(),
+        Some(Call::Compact(compact)) => {
+            state.has_compacted =
+                handle.compaction_finished(Revision(compact.revision)).now_or_never().is_some();
+        }
+        _ => {}
+    }
+    state
+}
+
+impl Visit {
+    /// A request arrives now; `call` is what it amounts to, if there is such a call. None if nobody serves there.
+    pub fn begin<H: Host>(
+        world: &World<H>,
+        member: Address,
+        call: Option<&Call>,
+        wants_leader: bool,
+    ) -> Option<Self> {
+        let (process, handle) = (world.process(member)?, world.handle(member)?);
+        let mut leader = handle.leader().clone();
+        leader.mark_unchanged();
+        let mut served = Served::default();
+        served.before = state(&handle, call);
+        served.wants_leader = wants_leader;
+        served.quota_bytes = handle.limits().quota_bytes_max;
+        served.request_bytes_max = handle.limits().request_bytes_max;
+        if call.is_some_and(is_linearizable) {
+            let headers = world.living().into_iter().filter_map(|other| Some(world.handle(other)?.header()));
+            let peers = headers.filter(|header| header.cluster == served.before.header.cluster);
+            served.committed = peers.map(|header| header.revision.0).max().unwrap_or(0);
+        }
+        Some(Self { member, process, leader, served })
+    }
+
+    /// What is known of it by now. None if the process that it came to has ended.
+    pub fn so_far<H: Host>(&self, world: &World<H>, call: Option<&Call>) -> Option<Served> {
+        let handle =
+            world.handle(self.member).filter(|_| world.process(self.member) == Some(self.process))?;
+        let mut served = self.served.clone();
+        served.after = state(&handle, call);
+        // A member that stops closes the channel.
+        served.leader_changed = self.leader.has_changed().unwrap_or(true);
+        // A restored cluster has compactions behind it that its world has not seen.
+        served.compacted = if world.knobs.members == 0 { i64::MAX } else { world.compacted() };
+        Some(served)
+    }
+}

@@ -1,0 +1,192 @@
+//! A member loses its peers and keeps its clients. It must notice, tell those who want a leader, and go on serving
+//! what needs none.
+
+use std::{future::pending, sync::Mutex};
+
+use futures_util::future::{join, join_all};
+use kontiki::{
+    server::api::MemberApi as _,
+    wire::{
+        etcdserverpb::{self as pb, request_op::Request},
+        v3electionpb as electionpb,
+    },
+};
+
+use crate::{
+    base::{
+        lock::lock,
+        rng::Rng,
+        units::{Address, Micros},
+    },
+    check::api::{answers::NO_LEADER, refusals, streams},
+    clients::{
+        api::Incoming,
+        client::{Client, WANTS_LEADER},
+    },
+    cluster::world::{SimHandle, World},
+    drivers::{host::Host, streams::Opening},
+    history::{Call, Micros as Time, Outcome},
+};
+
+/// Within so many election timeouts a member knows that it has lost its leader, even by a slow clock.
+const NOTICES_WITHIN: Micros = 4;
+
+/// Within so many it has one again, as a rule.
+const FINDS_WITHIN: Micros = 10;
+
+/// How late a task may run, or a part may come, beside the stops of threads.
+const SLACK: Micros = 100_000;
+
+/// Cuts a member off, maybe twice. None if it has no leader to lose.
+pub(super) async fn cut_off<H: Host>(
+    world: &World<H>,
+    client: &Client<H>,
+    rng: &Rng,
+    member: Address,
+) -> Option<()> {
+    let (handle, voters) = (world.handle(member)?, world.voters());
+    let range = pb::RangeRequest { key: "alone".into(), ..Default::default() };
+    // This also gets a token, if one is needed.
+    client.call(member, range.clone()).await.reply()?;
+    (voters.len() > 1 && voters.contains(&member) && handle.leader().borrow().is_some()).then_some(())?;
+    world.probe.count("member cut off from its peers alone");
+    let slack = SLACK + 2 * (world.knobs.stops.1 + world.knobs.lag.1);
+    let leaderless_max = handle.limits().leaderless_max.as_micros() as Micros;
+    let cut = Cut { world, handle, member, outages: Mutex::default() };
+    let observe = Opening::Observe(electionpb::LeaderRequest { name: "alone".into() });
+    let clients = [client.sending(WANTS_LEADER), client.clone()];
+    let mut ends = Vec::new();
+    for opening in [Opening::IdleWatch, Opening::IdleKeepAlive, observe] {
+        for client in &clients {
+            ends.push((Incoming::open(client, member, opening.clone()).await?, client.wants_leader(), None));
+        }
+    }
+    let reading = join_all(ends.iter_mut().map(|(stream, _, end)| async {
+        *end = Some((stream.leaving().await, Time(cut.handle.micros())));
+    }));
+    let script = async {
+        world.host.sleep(slack).await;
+        if rng.chance(500_000) {
+            cut.lose_leader().await?;
+            cut.find_leader().await?;
+            world.host.sleep(slack + rng.below(leaderless_max)).await;
+        }
+        cut.lose_leader().await?;
+        cut.call(&clients, range).await;
+        world.host.sleep(2 * (leaderless_max + 2 * slack)).await;
+        Some(())
+    };
+    tokio::select! {
+        biased;
+        () = cut.note_outages() => return None,
+        _ = join(reading, pending::<()>()) => return None,
+        done = script => done?,
+    }
+    let now = Time(cut.handle.micros());
+    let outages: Vec<_> = lock(&cut.outages).iter().map(|(from, to)| (*from, to.unwrap_or(now))).collect();
+    for (stream, _, end) in ends.iter().filter(|(_, wants_leader, _)| *wants_leader) {
+        let ended = match end {
+            Some((Err(status), at)) if refusals::is(status, NO_LEADER) => Some(*at),
+            // An observer's first read may have failed.
+            Some(_) => continue,
+            None => None,
+        };
+        stream.fail_if("api/has-leader", streams::cut(&outages, ended, Time(leaderless_max), Time(slack)));
+    }
+    Some(())
+}
+
+struct Cut<'a, H: Host> {
+    world: &'a World<H>,
+    handle: SimHandle<H>,
+    member: Address,
+    /// From when to when the member had no leader, by its clock.
+    outages: Mutex<Vec<(Time, Option<Time>)>>,
+}
+
+impl<H: Host> Cut<'_, H> {
+    /// Ends when the member stops.
+    async fn note_outages(&self) {
+        let mut leader = self.handle.leader().clone();
+        loop {
+            let (lost, now) = (leader.borrow_and_update().is_none(), Time(self.handle.micros()));
+            {
+                let mut outages = lock(&self.outages);
+                match outages.last_mut().filter(|(_, to)| to.is_none()) {
+                    Some((_, to)) => *to = (!lost).then_some(now),
+                    None => outages.extend(lost.then_some((now, None))),
+                }
+            }
+            if leader.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn set_links(&self, peers: &[Address], cut: bool) {
+        for other in peers.iter().copied().filter(|other| *other != self.member) {
+            self.world.net.set_link(self.member, other, |link| link.cut = cut);
+            self.world.net.set_link(other, self.member, |link| link.cut = cut);
+        }
+    }
+
+    /// Whether the member comes to have a leader, or none, within so many election timeouts.
+    async fn comes_to(&self, has_leader: bool, elections: Micros) -> bool {
+        let (knobs, mut leader) = (&self.world.knobs, self.handle.leader().clone());
+        let timeout =
+            self.world.host.sleep(elections * knobs.tick_ms * knobs.election_ticks * 1_000 + 1_000_000);
+        tokio::select! {
+            biased;
+            _ = leader.wait_for(|leader| leader.is_some() == has_leader) => true,
+            () = timeout => false,
+        }
+    }
+
+    async fn lose_leader(&self) -> Option<()> {
+        self.set_links(&self.world.addresses(), true);
+        if !self.comes_to(false, NOTICES_WITHIN).await {
+            let member = self.member;
+            self.world
+                .fail(format!("api/has-leader: member {member} hears no peer, and still names a leader"));
+            return None;
+        }
+        Some(())
+    }
+
+    async fn find_leader(&self) -> Option<()> {
+        self.set_links(&self.world.living(), false);
+        self.comes_to(true, FINDS_WITHIN).await.then_some(())
+    }
+
+    /// Without a leader a member answers from its own state, and confirms nothing. What those who want a leader get is
+    /// judged as at any time.
+    async fn call(&self, [wanting, plain]: &[Client<H>; 2], range: pb::RangeRequest) {
+        let serializable = pb::RangeRequest { serializable: true, ..range.clone() };
+        let within = |range| {
+            let success = vec![pb::RequestOp { request: Some(Request::RequestRange(range)) }];
+            pb::TxnRequest { success, ..Default::default() }
+        };
+        let calls: [(Call, bool); 7] = [
+            (within(serializable.clone()).into(), true),
+            (within(range.clone()).into(), false),
+            (pb::StatusRequest {}.into(), true),
+            (serializable.into(), true),
+            (pb::MemberListRequest { linearizable: false }.into(), true),
+            (pb::MemberListRequest { linearizable: true }.into(), false),
+            (range.into(), false),
+        ];
+        let ask = async |(call, local): (Call, bool)| {
+            wanting.call_once(self.member, call.clone()).await;
+            let outcome = plain.patient(2_000_000).call_once(self.member, call.clone()).await;
+            let wrong = if local { outcome.is_unknown() } else { matches!(outcome, Outcome::Ok(_)) };
+            let text = || {
+                format!(
+                    "api/leaderless: member {} has no peers, and {call:?} ends with {outcome:?}",
+                    self.member
+                )
+            };
+            self.world.fail_if(wrong.then(text));
+        };
+        join_all(calls.map(ask)).await;
+    }
+}

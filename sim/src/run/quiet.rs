@@ -1,0 +1,242 @@
+//! The API of a healthy cluster that nobody else uses: there each answer is known exactly.
+
+use futures_util::FutureExt as _;
+use kontiki::{
+    server::api::MemberApi as _,
+    types::Revision,
+    wire::{
+        etcdserverpb::{self as pb, alarm_request::AlarmAction, request_op::Request},
+        v3electionpb as electionpb,
+    },
+};
+
+use super::{
+    leaderless,
+    liveness::{PATIENCE, RESTART_MAX, votes_and_serves},
+};
+use crate::{
+    base::{rng::Rng, units::Address},
+    check::{
+        api::{alarms::Alarms, refusals::STRANGER},
+        kv::types::Kv,
+    },
+    clients::{
+        api::{Incoming, back_up},
+        client::Client,
+    },
+    cluster::world::{End, World},
+    drivers::{
+        host::Host,
+        streams::{Opening, Part},
+    },
+    history::{Call, Outcome, Reply},
+    plan::{Extra, Plan},
+};
+
+const CLIENT: u32 = 875;
+
+/// How many calls are made among changing alarms.
+const ALARM_STEPS: u64 = 16;
+
+/// Whether the run of a plan ends so. One with a continuous backup has an end of its own.
+pub(super) fn is_in<H: Host>(world: &World<H>, plan: &Plan) -> bool {
+    world.has(Extra::WholeApi) && world.bucket().is_none() && Rng::of(plan.seed, "quiet").chance(800_000)
+}
+
+/// Likewise for a run that has come to rest early. It is cheap otherwise, so few end so; and none whose operators may
+/// still be at work.
+pub(super) fn is_in_early<H: Host>(world: &World<H>, plan: &Plan) -> bool {
+    let settled = plan.knobs.quota_bytes == 0 && !plan.changes_members();
+    settled && is_in(world, plan) && Rng::of(plan.seed, "quiet early").chance(150_000)
+}
+
+/// The last thing that happens. Each part is given up if a call has an unknown outcome.
+pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
+    let mut members = votes_and_serves(world);
+    members.retain(|member| world.handle(*member).is_some() && !world.excused().contains(member));
+    if members.is_empty() {
+        return;
+    }
+    let client = Client::new(world.clone(), CLIENT, PATIENCE).as_root();
+    let quiet = Quiet { world, client, rng: Rng::of(plan.seed, "quiet calls"), members };
+    // Members are cut off and restarted, so they may not apply the last entries.
+    world.record(|history| history.settings.calm_nodes.clear());
+    quiet.compare_members().await;
+    quiet.observe().await;
+    match quiet.rng.chance(500_000) {
+        true => quiet.raise_alarms().await,
+        false => leaderless::cut_off(world, &quiet.client, &quiet.rng, quiet.member()).await,
+    };
+}
+
+struct Quiet<'a, H: Host> {
+    world: &'a World<H>,
+    client: Client<H>,
+    rng: Rng,
+    members: Vec<Address>,
+}
+
+impl<H: Host> Quiet<'_, H> {
+    fn member(&self) -> Address {
+        *self.rng.pick(&self.members)
+    }
+
+    fn put(&self, key: &'static str) -> pb::PutRequest {
+        pb::PutRequest {
+            key: key.into(),
+            value: format!("{:x}", self.rng.bits()).into(),
+            ..Default::default()
+        }
+    }
+
+    /// A member's `Hash`, with the index that it has applied before and after. None while it changes its backend.
+    async fn hash(&self, member: Address) -> Option<(u64, u32)> {
+        let at_rest = || {
+            let handle = self.world.handle(member)?;
+            handle.compaction_finished(Revision(self.world.compacted())).now_or_never()?.ok()?;
+            let applied = handle.status().applied.0;
+            let id = handle.header().member.0;
+            let stored = self
+                .world
+                .record(|history| history.applied.iter().rfind(|one| one.node == id).map(|one| one.index));
+            (stored == Some(applied)).then_some(applied)
+        };
+        let index = at_rest()?;
+        let Outcome::Ok(Reply::Hash(hash)) = self.client.call(member, pb::HashRequest {}).await else {
+            return None;
+        };
+        (at_rest()? == index).then_some((index, hash.hash))
+    }
+
+    async fn hash_kv(&self, member: Address) -> Option<pb::HashKvResponse> {
+        let Outcome::Ok(Reply::HashKv(hash)) = self.client.call(member, pb::HashKvRequest::default()).await
+        else {
+            return None;
+        };
+        Some(hash)
+    }
+
+    /// Members at one index have one `Hash`; a write changes both hashes; a backup can be taken.
+    async fn compare_members(&self) -> Option<()> {
+        let (one, other) = (self.member(), self.member());
+        let (before, beside, keys_before) =
+            (self.hash(one).await, self.hash(other).await, self.hash_kv(one).await?);
+        if let Some((before, beside)) = before.zip(beside).filter(|(before, beside)| before.0 == beside.0) {
+            self.world.probe.count("hashes of backends compared");
+            let wrong = format!(
+                "api/hash: members {one} and {other} have the indices and hashes {before:?} and {beside:?}"
+            );
+            self.world.fail_if((before != beside).then_some(wrong));
+        }
+        self.client.call(one, self.put("hashed")).await.reply()?;
+        let (after, keys_after) = (self.hash(one).await, self.hash_kv(one).await?);
+        if keys_before.hash == keys_after.hash
+            || before.zip(after).is_some_and(|(before, after)| before.1 == after.1)
+        {
+            self.world
+                .fail(format!("api/hash: a put has not changed the Hash or the HashKV of member {one}"));
+        }
+        // The first try may only find that its token has expired.
+        if self.rng.chance(200_000)
+            && !back_up(&self.client, one, 0).await
+            && !back_up(&self.client, one, 0).await
+        {
+            self.world.fail(format!("api/snapshot: member {one} is healthy, and gives no backup"));
+        }
+        Some(())
+    }
+
+    /// An observer hears of each change of the leader or its value in time, and of nothing else.
+    async fn observe(&self) -> Option<()> {
+        let opening = Opening::Observe(electionpb::LeaderRequest { name: "quiet".into() });
+        let mut stream = Incoming::open(&self.client, self.member(), opening).await?;
+        let (first, again, second) = (self.put("quiet/b"), self.put("quiet/b"), self.put("quiet/a"));
+        let resign = pb::DeleteRangeRequest { key: first.key.clone(), ..Default::default() };
+        let steps: [(Call, _); 4] = [
+            (first.clone().into(), Some(first.value)),
+            (second.clone().into(), None),
+            (again.clone().into(), Some(again.value)),
+            (resign.into(), Some(second.value)),
+        ];
+        for (call, expected) in steps {
+            self.client.call(self.member(), call).await.reply()?;
+            let Some(expected) = expected else { continue };
+            let seen = match stream.next().await {
+                Some(Ok(Part::Reply(Reply::Leader(leader)))) => leader.kv.as_ref().and_then(Kv::from_raw),
+                Some(Err(_)) => return None,
+                Some(Ok(_)) | None => None,
+            };
+            // After a compaction the stream may begin anew, with what it has sent before.
+            if seen.as_ref().is_none_or(|seen| seen.value != expected && self.world.knobs.retention_ms == 0) {
+                stream.fail_if(
+                    "api/observe",
+                    Some(format!("the leader's value is {expected:?}, and {seen:?} came")),
+                );
+            }
+        }
+        Some(())
+    }
+
+    /// Alarms come and go, and members restart, while a client writes.
+    async fn raise_alarms(&self) -> Option<()> {
+        let Outcome::Ok(Reply::Alarm(found)) =
+            self.client.call(self.member(), pb::AlarmRequest::default()).await
+        else {
+            return None;
+        };
+        found.alarms.is_empty().then_some(())?;
+        self.world.probe.count("alarms raised by an operator");
+        let (mut alarms, restart_at) = (Alarms::default(), self.rng.below(3 * ALARM_STEPS));
+        for step in 0..ALARM_STEPS {
+            let member = self.member();
+            if step == restart_at {
+                self.world.crash(member, if self.rng.chance(500_000) { End::Power } else { End::Kill });
+                self.world.start(member);
+                self.world.host.sleep(RESTART_MAX).await;
+            }
+            self.among(&mut alarms, member, self.alarm_step()).await?;
+        }
+        for request in alarms.disarming() {
+            self.among(&mut alarms, self.member(), request.into()).await?;
+        }
+        self.among(&mut alarms, self.member(), self.put("alarmed").into()).await
+    }
+
+    async fn among(&self, alarms: &mut Alarms, member: Address, call: Call) -> Option<()> {
+        let outcome = self.client.call(member, call.clone()).await;
+        (!outcome.is_unknown()).then(|| self.world.fail_if(alarms.step(&call, &outcome)))?;
+        if let Outcome::Ok(Reply::Alarm(_)) = outcome {
+            let status = self.client.call(member, pb::StatusRequest {}).await;
+            self.world.fail_if(alarms.step(&pb::StatusRequest {}.into(), &status));
+        }
+        Some(())
+    }
+
+    fn alarm_step(&self) -> Call {
+        let rng = &self.rng;
+        // A member would act on an alarm that names it.
+        let (member_id, alarm) = (*rng.pick(&[0, STRANGER, u64::MAX]), *rng.pick(&[0, 1, 1, 1, 2, 2]));
+        let alarm = |action: AlarmAction| pb::AlarmRequest { action: action.into(), member_id, alarm }.into();
+        let delete = pb::DeleteRangeRequest { key: "alarmed".into(), ..Default::default() };
+        let around = |request| {
+            let ops = vec![pb::RequestOp { request: Some(request) }];
+            let (success, failure) = if rng.chance(500_000) { (ops, Vec::new()) } else { (Vec::new(), ops) };
+            pb::TxnRequest { compare: Vec::new(), success, failure }
+        };
+        match rng.below(16) {
+            0..4 => alarm(AlarmAction::Activate),
+            4..7 => alarm(AlarmAction::Deactivate),
+            7 => alarm(AlarmAction::Get),
+            8 => self.put("alarmed").into(),
+            9 => delete.into(),
+            10 => around(Request::RequestPut(self.put("alarmed"))).into(),
+            11 => around(Request::RequestTxn(around(Request::RequestPut(self.put("alarmed"))))).into(),
+            12 => around(Request::RequestDeleteRange(delete)).into(),
+            13 => pb::LeaseGrantRequest { ttl: 600, id: 0 }.into(),
+            14 => {
+                pb::CompactionRequest { revision: self.world.compacted().max(0) + 1, physical: false }.into()
+            }
+            _ => pb::RangeRequest { key: "alarmed".into(), ..Default::default() }.into(),
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! The clients use the whole API. These tests run seeds until all is reached, so they hold whatever a seed means.
+#![cfg(madsim)]
+#![allow(clippy::disallowed_methods, reason = "runs the command")]
+
+use std::{collections::BTreeSet, process::Command};
+
+use sim::{
+    plan::{Extra, Scenario, swarm::Swarm},
+    run,
+};
+
+/// Many times the seeds that it takes.
+const SEEDS_MAX: u64 = 1_000;
+
+const BATCH: u64 = 10;
+
+/// The report of some cheap runs.
+fn reach(seeds: &str, arguments: &[&str]) -> serde_json::Value {
+    let mut sim = Command::new(env!("CARGO_BIN_EXE_sim"));
+    sim.args([
+        "run",
+        "--reach",
+        "--json",
+        "--fair-weather",
+        "--members",
+        "1",
+        "--stormy",
+        "4",
+        "--steps",
+        "400",
+    ]);
+    let done = sim.args(["--seeds", seeds]).args(arguments).output().expect("the simulator runs");
+    let mut said: serde_json::Value = serde_json::from_slice(&done.stdout).expect("nothing but JSON");
+    assert!(done.status.success(), "{:#}", said["failed"]);
+    said["reach"].take()
+}
+
+#[test]
+fn each_method_field_and_enum_value_is_sent_and_answered() {
+    let mut missing: Option<BTreeSet<String>> = None;
+    for first in (0..SEEDS_MAX).step_by(BATCH as usize) {
+        let report = reach(&format!("{first}..{}", first + BATCH), &[]);
+        assert!(report["methods"]["of"].as_u64() >= Some(49), "{report:#}");
+        let gaps = ["never_sent", "never_answered"].map(|gap| report[gap].as_array().expect("a list"));
+        let gaps: BTreeSet<String> = gaps.into_iter().flatten().map(ToString::to_string).collect();
+        let missing = missing.get_or_insert_with(|| gaps.clone());
+        missing.retain(|item| gaps.contains(item));
+        if missing.is_empty() {
+            return;
+        }
+    }
+    panic!("no client sends these, or no member answers them: {missing:#?}");
+}
+
+#[test]
+fn runs_in_other_processes_are_counted() {
+    let report = reach("0..2", &["--driver", "whole", "--jobs", "2"]);
+    let sent = report["methods"]["sent"].as_u64().expect("a number");
+    assert!((3..49).contains(&sent), "{report:#}");
+}
+
+#[test]
+fn streams_alarms_and_the_loss_of_a_leader_are_judged() {
+    let mut missing = BTreeSet::from([
+        "range streamed in parts",
+        "backup streamed",
+        "leader observed",
+        "hashes of backends compared",
+        "alarms raised by an operator",
+        "member cut off from its peers alone",
+    ]);
+    let swarm = Swarm { members: 2, steps_max: 16, stormy: 4_000_000, fair_weather: true };
+    for seed in 0..SEEDS_MAX {
+        let mut plan = swarm.plan(seed);
+        plan.knobs.tuning.chunk_keys_max = 1;
+        let verdict = run::storm_scenario(&Scenario::new(plan, [Extra::WholeApi]), false);
+        assert!(verdict.is_clean(), "seed {seed}: {:?}", verdict.violations);
+        missing.retain(|event| !verdict.counts.contains_key(*event));
+        if missing.is_empty() {
+            return;
+        }
+    }
+    panic!("never: {missing:?}");
+}
