@@ -34,6 +34,8 @@ pub use backend::*;
 pub use disk::*;
 pub(crate) use frames_file::FramesWriter;
 pub use mem::MemBackend;
+#[doc(hidden)]
+pub use mem_disk::DiskEvent;
 pub use mem_disk::{EIO, ENOSPC, MemDisk, MemFile, SECTOR};
 #[cfg(not(madsim))]
 pub use os_disk::{OsDisk, OsFile};

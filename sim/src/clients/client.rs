@@ -284,7 +284,12 @@ impl<H: Host> Client<H> {
         let proof = self.shown().0;
         let exchange = async {
             let (process, api) = self.reach(member).await?;
+            let note = |&id| self.world.note_request(member, &pb::LeaseKeepAliveRequest { id }.into());
+            let requests: Vec<_> = leases.iter().map(note).collect();
             let renewed = self.world.host.renew(process, member, api, leases.to_vec(), proof).await;
+            for (request, renewed) in requests.into_iter().zip(renewed.iter().flatten()) {
+                renewed.iter().for_each(|renewed| self.world.observer.response(request, &(*renewed).into()));
+            }
             self.travel(member, CLIENTS).await;
             renewed
         };
@@ -369,6 +374,7 @@ impl<H: Host> Client<H> {
         proof: Option<Proof>,
     ) -> Result<Reply, Status> {
         let (process, api) = self.reach(member).await?;
+        let request = self.world.note_request(member, &call);
         let visit = Visit::begin(&self.world, member, Some(&call), self.wants_leader());
         let answer = if self.metadata.is_empty() {
             self.world.host.call(process, member, api, call.clone(), proof).await
@@ -389,6 +395,7 @@ impl<H: Host> Client<H> {
             }
         };
         self.judge(member, visit, &call, answer.as_ref());
+        answer.iter().for_each(|reply| self.world.observer.response(request, reply));
         self.travel(member, CLIENTS).await;
         answer
     }

@@ -141,7 +141,8 @@ impl Backend for SimBackend {
                 Write::Put(..) | Write::Delete(..) | Write::DeleteRange(..) => None,
             })
         };
-        let number = |wanted| row(wanted)?.as_ref().try_into().ok().map(u64::from_be_bytes);
+        let number =
+            |wanted| Some(u64::from_be_bytes(row(wanted)?[..].try_into().expect("a number has eight bytes")));
         let brought = number(b"consistent_index").map(|index| Brought {
             index,
             term: number(b"term").unwrap_or(0),

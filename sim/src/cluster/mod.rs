@@ -5,9 +5,11 @@
 pub mod backend;
 pub(crate) mod bucket;
 pub mod clock;
+mod durable_wal;
 pub(crate) mod flaw;
 pub mod moments;
 pub mod net;
+pub(crate) mod observer;
 pub mod pace;
 pub mod probe;
 pub mod seams;

@@ -63,9 +63,7 @@ pub(crate) struct Truth {
 impl Truth {
     /// `tables` have taken `batch`, which brings them to `index`. The first member that gets there counts.
     pub fn take(&mut self, tables: &MemBackend, batch: &Batch, index: u64, now: Micros) {
-        if !self.rest.contains_key(&index) {
-            self.rest.extend(Rest::of(tables).ok().map(|rest| (index, rest)));
-        }
+        self.rest.entry(index).or_insert_with(|| Rest::of(tables).expect("a member's leases can be read"));
         if index > self.applied() {
             self.reached.push((index, now));
             for write in &batch.writes {

@@ -77,13 +77,16 @@ fn uncompacted<H: Host>(world: &World<H>, handle: &SimHandle<H>, written: Revisi
 /// What would fill a disk in time: a log without checkpoints, and bodies of snapshots that were sent.
 fn untidy<H: Host>(world: &World<H>, member: Address, handle: &SimHandle<H>) -> Option<String> {
     let (disk, dir) = (world.disk(member)?, Paths::new(DATA.as_ref(), None).snap);
-    let newest = list_snapshots(&disk, &dir).ok()?.first().map_or(0, |last| last.index.0);
+    let (Ok(snapshots), Ok(files)) = (list_snapshots(&disk, &dir), disk.list(&dir)) else {
+        return Some(format!("has no readable {}", dir.display()));
+    };
+    let newest = snapshots.first().map_or(0, |last| last.index.0);
     let applied = handle.status().applied.0;
     if applied >= newest + world.started_with(member)?.snapshot_entries {
         return Some(format!("has applied {applied} entries, and its last checkpoint is at {newest}"));
     }
     let served = votes_and_serves(world).into_iter().filter_map(|peer| world.id(peer));
     let served: Vec<String> = served.map(|id| id.to_string()).collect();
-    let body = disk.list(&dir).ok()?.into_iter().find(|file| served.iter().any(|id| file.contains(id)))?;
+    let body = files.into_iter().find(|file| served.iter().any(|id| file.contains(id)))?;
     Some(format!("keeps the snapshot file {body}, which its peer no longer needs"))
 }

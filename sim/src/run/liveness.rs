@@ -207,7 +207,16 @@ pub(super) async fn write_and_read<H: Host>(
     let key = format!("alive{member}");
     let put = pb::PutRequest { key: key.clone().into(), value: vec![b'1'].into(), ..Default::default() };
     let get = pb::RangeRequest { key: key.into(), ..Default::default() };
-    for outcome in [client.call(member, put).await, client.call(member, get).await] {
+    let began = world.time();
+    let mut written = client.call(member, put.clone()).await;
+    let ended = world.time();
+    if written.is_unknown()
+        && world.record(|history| check::liveness::gets_snapshot(history, member, began, ended))
+    {
+        world.probe.count("write repeated: its entry may have come in a snapshot");
+        written = client.call(member, put).await;
+    }
+    for outcome in [written, client.call(member, get).await] {
         let since = Time(world.host.now() - plan.calm_from);
         world.fail_if(check::liveness::serves(member, &outcome, since));
     }

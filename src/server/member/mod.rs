@@ -63,3 +63,5 @@ pub use handle::Handle;
 #[cfg(not(any(madsim, fuzzing)))]
 pub(super) use start::start_observed;
 pub use start::{Running, start};
+#[doc(hidden)]
+pub use stored::read_as_a_start;

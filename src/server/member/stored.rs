@@ -6,9 +6,10 @@ use crate::{
     error::{Fault, REPLACE_OR_SALVAGE},
     raft::LogId,
     storage::{
-        Disk, Paths, snapshot_body,
-        wal::{self, Recovered},
+        Disk, Paths, snapshot_body, snapshot_file,
+        wal::{self, Recovered, Wal, WalOptions},
     },
+    table::Tables,
     types::Index,
 };
 
@@ -44,4 +45,18 @@ pub(crate) fn read_log<L>(
         )));
     }
     Ok((log, recovered))
+}
+
+/// What a start with this backend would read of the WAL, or why it would refuse. For the simulator.
+#[doc(hidden)]
+pub fn read_as_a_start(disk: &impl Disk, paths: &Paths, backend: &impl Tables) -> Result<Recovered, Fault> {
+    let applied = snapshot_body::applied_index(backend)?;
+    let from = recovery::read_from(&snapshot_file::list_snapshots(disk, &paths.snap)?, applied);
+    let read =
+        |start| Wal::lock(disk.clone(), &paths.wal, WalOptions { from, start, ..WalOptions::default() });
+    let (_, recovered) = read_log(disk, paths, applied, read)?;
+    if applied < recovered.start.last.index {
+        snapshot_body::check_received(disk, paths, recovered.start.last.index)?;
+    }
+    Ok(recovered)
 }

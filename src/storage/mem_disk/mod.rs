@@ -17,6 +17,7 @@
 //! Left out: a rename from one directory to another is two changes, and a crash may lose only one of them.
 
 mod node;
+mod observe;
 
 use std::{
     collections::BTreeMap,
@@ -28,6 +29,7 @@ use std::{
 use super::{Disk, DiskFile, OpenMode};
 use crate::sync::{Mutex, MutexGuard, lock};
 use node::{DirNode, FileNode};
+pub use observe::DiskEvent;
 
 /// Bytes of a sector. A disk writes a sector whole or, at worst, torn once.
 pub const SECTOR: u64 = 512;
@@ -58,6 +60,7 @@ struct Inner {
     operations: u64,
     crash_at: Option<u64>,
     fail_at: BTreeMap<u64, i32>,
+    observer: Option<observe::Observer>,
 }
 
 /// The disk; clones are the same one.
@@ -97,6 +100,7 @@ impl MemDisk {
             operations: 0,
             crash_at: None,
             fail_at: BTreeMap::new(),
+            observer: None,
         })))
     }
 
@@ -172,6 +176,7 @@ impl MemDisk {
         Self(Arc::new(Mutex::new(Inner {
             nodes: inner.nodes.clone(),
             fail_at: inner.fail_at.clone(),
+            observer: None,
             ..*inner
         })))
     }
@@ -450,38 +455,39 @@ impl Disk for MemDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.inner().change(|inner| inner.rename(from, to))
+        self.reporting(DiskEvent::Renamed(to), || self.inner().change(|inner| inner.rename(from, to)))
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.inner().change(|inner| {
+        let remove = |inner: &mut Inner| {
             let number = inner.find(path)?;
             inner.file(number)?;
             inner.unlink(path)
-        })
+        };
+        self.reporting(DiskEvent::Removed, || self.inner().change(remove))
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.inner().change(|inner| {
+        let remove = |inner: &mut Inner| {
             let number = inner.find(path)?;
             inner.dir(number)?;
             inner.unlink(path)
-        })
+        };
+        self.reporting(DiskEvent::Removed, || self.inner().change(remove))
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        let mut inner = self.inner();
-        inner.on()?;
-        let number = inner.find(path)?;
-        inner.dir(number)?;
-        match inner.gate() {
-            Ok(Gate::Go) => {
-                inner.dir(number)?.sync();
-                Ok(())
+        self.reporting(DiskEvent::DirSynced(path), || {
+            let mut inner = self.inner();
+            inner.on()?;
+            let number = inner.find(path)?;
+            inner.dir(number)?;
+            match inner.gate() {
+                Ok(Gate::Go) => inner.dir(number).map(DirNode::sync),
+                Ok(Gate::Last) => Err(power_off()),
+                Err((error, _)) => Err(error),
             }
-            Ok(Gate::Last) => Err(power_off()),
-            Err((error, _)) => Err(error),
-        }
+        })
     }
 
     /// It is full only when a fault says so.
@@ -526,7 +532,7 @@ impl DiskFile for MemFile {
     }
 
     fn set_len(&mut self, len: u64) -> io::Result<()> {
-        self.change(|file| file.set_len(len))
+        self.disk.reporting(DiskEvent::Resized, || self.change(|file| file.set_len(len)))
     }
 
     fn allocate(&mut self, len: u64) -> io::Result<()> {
@@ -538,7 +544,7 @@ impl DiskFile for MemFile {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.with(|inner| match inner.gate() {
+        let sync = |inner: &mut Inner| match inner.gate() {
             Ok(Gate::Go) => {
                 inner.file(self.node)?.sync();
                 Ok(())
@@ -550,7 +556,8 @@ impl DiskFile for MemFile {
                 }
                 Err(error)
             }
-        })
+        };
+        self.disk.reporting(DiskEvent::Synced(self.node), || self.with(sync))
     }
 
     fn try_lock(&mut self) -> io::Result<bool> {

@@ -60,6 +60,24 @@ impl FileNode {
         lens.rfind(|(_, len)| *len > 0).map_or(0, |(start, len)| start + len as u64)
     }
 
+    /// The durable bytes from `offset` on, up to the first sector that was never written.
+    pub(super) fn durable_from(&self, offset: u64) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        for (number, sector) in self.durable.range(offset / SECTOR..) {
+            let at = offset + bytes.len() as u64;
+            if *number != at / SECTOR {
+                break;
+            }
+            bytes.extend_from_slice(&sector[(at % SECTOR) as usize..]);
+        }
+        bytes.truncate(self.durable_len.saturating_sub(offset) as usize);
+        bytes
+    }
+
+    pub(super) fn is_synced(&self) -> bool {
+        self.dirty.is_empty() && self.durable_len == self.len
+    }
+
     pub(super) fn write(&mut self, offset: u64, bytes: &[u8]) {
         let mut at = offset;
         let end = offset + bytes.len() as u64;

@@ -6,7 +6,7 @@ use super::{
     kv::request::describe,
     violation::{LISTED_MAX, Violation, violation},
 };
-use crate::history::{History, Micros, Op, Outcome};
+use crate::history::{Fact, History, Micros, Op, Outcome};
 use kontiki::error::Refusal;
 
 /// Messages of a run: many times what any has whose members have nothing wrong.
@@ -47,6 +47,15 @@ pub fn takes_turns(took: Micros, long_read: Micros) -> Option<String> {
         .then(|| format!("liveness/fair: a short read took {took}, and a long one alone takes {long_read}"))
 }
 
+/// Whether a snapshot was sent to a member between two moments. As in etcd, it does not respond to a proposal whose entry it
+/// gets that way.
+pub fn gets_snapshot(history: &History, member: u32, from: Micros, to: Micros) -> bool {
+    let at = |node: u64| history.ups.iter().any(|up| (up.node, up.member) == (node, member));
+    let since = &history.messages[history.messages.partition_point(|sent| sent.at < from)..];
+    let mut during = since.iter().take_while(|sent| sent.at <= to);
+    during.any(|sent| matches!(sent.fact, Fact::Snapshot { .. }) && at(sent.to))
+}
+
 fn refused_by_learner(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Unknown(text) if *text == Refusal::NotSupportedForLearner.to_string())
 }
@@ -69,6 +78,7 @@ fn calls(history: &History) -> Vec<Violation> {
         let during = |at: Micros| op.start <= at && op.end.is_none_or(|end| at <= end);
         history.crashes.iter().any(|crash| during(crash.at) && at(crash.node))
     };
+    let skipped = |op: &Op| gets_snapshot(history, op.member, op.start, op.end.unwrap_or(settings.ended));
     let mut violations = Vec::new();
     for op in history.ops.iter().filter(due) {
         let took = op.end.map(|end| end.since(op.start));
@@ -76,7 +86,7 @@ fn calls(history: &History) -> Vec<Violation> {
             // What a learner refuses was asked of the wrong one; who goes away early is not answered.
             Some(_) if refused_by_learner(&op.outcome) => continue,
             Some(took) if gave_up(&op.outcome) && took < settings.calm_op_max => continue,
-            Some(_) if op.outcome.is_unknown() && ended(op) => continue,
+            Some(_) if op.outcome.is_unknown() && (ended(op) || skipped(op)) => continue,
             Some(took) if op.outcome.is_unknown() => format!("failed after {took}: {:?}", op.outcome),
             Some(took) if took > settings.calm_op_max => format!("took {took}"),
             Some(_) => continue,

@@ -21,7 +21,8 @@
 //! | [`liveness`] | in the liveness phase, calls are answered and members come to the same state |
 //!
 //! What no history tells, such as who was made to differ, is judged while the run goes, by functions beside the oracle
-//! whose rule it is ([`state_hash::blame`], [`liveness::rest`], [`backup`]).
+//! whose rule it is ([`state_hash::blame`], [`liveness::rest`], [`backup`]). In a simulated run, `promises`
+//! judges each message, response and sync at its moment.
 
 pub mod api;
 pub mod auth;
@@ -31,6 +32,8 @@ pub mod lease;
 pub mod liveness;
 pub mod locks;
 pub mod members;
+#[doc(hidden)]
+pub mod promises;
 pub mod raft;
 pub mod revision;
 pub mod rules;

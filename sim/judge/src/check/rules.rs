@@ -151,7 +151,18 @@ const WORDS: &[(&str, &str)] = &[
         "api/",
         "Each field of a response fits the request and the state of the member that gave it. Here one does not.",
     ),
+    (
+        "read/",
+        "A read waits until a quorum has confirmed the leader, and until its member has applied all that was committed \
+         when it came. Here it did not.",
+    ),
+    ("response/", "A response says only what is true when it leaves its member. Here it did not."),
+    ("oracle/blind", "An oracle that can't do its check fails the run. Here one lacked what it needs."),
     ("disk/final", "A member stops when its disk fails to make something durable. Here it went on."),
+    (
+        "disk/",
+        "At any moment a member could lose its power, start again, and find all that it has promised. Here not.",
+    ),
     (
         "archive/",
         "The continuous backup keeps up with the cluster, without a gap, and each moment within its retention can be \

@@ -37,7 +37,7 @@ use tokio::sync::{mpsc, oneshot};
 use bulk::Transfer;
 pub use peers::SimPeers;
 
-use super::{clock::SimClock, moments::Moments, probe::Probe};
+use super::{clock::SimClock, moments::Moments, observer::Observer, probe::Probe};
 use crate::{
     base::{
         lock::lock,
@@ -81,11 +81,13 @@ struct Endpoint {
     snap_dir: PathBuf,
     peers: Peers,
     served: Option<Arc<dyn Served>>,
+    observer: Option<Observer>,
 }
 
 impl Endpoint {
     /// A full inbox drops.
     fn tell(&self, event: PeerEvent) {
+        self.observer.iter().for_each(|observer| observer.comes(self.id, &event));
         let _ = self.inbox.try_send(event);
     }
 }
@@ -156,6 +158,8 @@ struct Inner {
     drawn: (Micros, bool),
     /// Who has another state than all others from which index on, by what is told of state hashes.
     apart: Option<(Address, u64)>,
+    /// Judges what members hand to their links, by what was put into their inboxes.
+    observer: Option<Observer>,
 }
 
 impl Inner {
@@ -211,6 +215,11 @@ impl<H: Host> Net<H> {
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         lock(&self.inner)
+    }
+
+    /// Members that start from now on are observed.
+    pub(crate) fn observe(&self, observer: Observer) {
+        self.lock().observer = Some(observer);
     }
 
     /// How the link from one address to another behaves now.
@@ -350,7 +359,7 @@ impl<H: Host> Net<H> {
         disk: MemDisk,
         clock: SimClock<H>,
     ) -> SimPeers<H> {
-        let peers = Peers::default();
+        let (peers, observer) = (Peers::default(), self.lock().observer.clone());
         let endpoint = Endpoint {
             process,
             ports,
@@ -361,11 +370,12 @@ impl<H: Host> Net<H> {
             snap_dir: local.snap_dir.clone(),
             peers: peers.clone(),
             served: None,
+            observer: observer.clone(),
         };
         self.lock().endpoints.insert(address, endpoint);
         let (net, known, id) = (self.clone(), peers.clone(), local.id);
         self.host.spawn(process, Box::pin(async move { net.dial(address, id, known).await }));
-        SimPeers { net: self.clone(), me: address, disk, clock, peers }
+        SimPeers { net: self.clone(), me: address, disk, clock, peers, observer }
     }
 
     /// As a member's streams do: it dials its peers again and again, and one that has removed it says so.

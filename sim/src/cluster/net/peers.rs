@@ -17,7 +17,7 @@ use crate::{
         lock::lock,
         units::{Address, place_of},
     },
-    cluster::clock::SimClock,
+    cluster::{clock::SimClock, observer::Observer},
     drivers::host::Host,
 };
 
@@ -29,6 +29,7 @@ pub struct SimPeers<H: Host> {
     pub(super) disk: MemDisk,
     pub(super) clock: SimClock<H>,
     pub(super) peers: Peers,
+    pub(super) observer: Option<Observer>,
 }
 
 impl<H: Host> SimPeers<H> {
@@ -53,6 +54,7 @@ impl<H: Host> SimPeers<H> {
 
 impl<H: Host> PeerNet for SimPeers<H> {
     fn send(&self, messages: Vec<Message>) {
+        self.observer.iter().for_each(|observer| observer.sent(&messages));
         for message in messages {
             if let Some(to) = self.linked(message.to) {
                 let bytes = wire::raft::encode_message(&message);
@@ -82,6 +84,7 @@ impl<H: Host> PeerNet for SimPeers<H> {
     }
 
     fn send_snapshot(&self, to: NodeId, message: Message, body: PathBuf) {
+        self.observer.iter().for_each(|observer| observer.sent(std::slice::from_ref(&message)));
         let Some(address) = self.address(to) else {
             return self.net.tell(self.me, PeerEvent::SnapshotSent { to, ok: false });
         };

@@ -129,6 +129,7 @@ impl<H: Host> World<H> {
             self.slot(address, |slot| (slot.process.take(), slot.up.take(), slot.id, slot.incarnation));
         let Some((process, up, id, incarnation)) = process else { return };
         self.net.close(address);
+        id.inspect(|id| self.observer.stopped(id.0));
         if let Some(process) = process {
             self.host.kill(process);
             if let Some(id) = id {

@@ -9,6 +9,7 @@ mod disks;
 mod ends;
 mod flags;
 mod notes;
+mod promises;
 mod repairs;
 mod secrets;
 
@@ -42,6 +43,7 @@ use super::{
     clock::{SimClock, TRUE_RATE},
     moments::Moments,
     net::{Answering, Coming, Net, Served},
+    observer::Observer,
     pace::Pace,
     probe::{Event, Probe},
     seams::SimRuntime,
@@ -81,6 +83,8 @@ pub struct World<H: Host> {
     pub rng: Rng,
     /// The cluster's knobs.
     pub knobs: Arc<Knobs>,
+    /// Judges the promises of members.
+    pub(crate) observer: Observer,
     seed: u64,
     extras: Arc<BTreeSet<Extra>>,
     hasher: Arc<Remembering>,
@@ -92,8 +96,6 @@ struct State<H: Host> {
     history: History,
     /// What should never be, found while the run goes.
     failures: Vec<String>,
-    /// How many promises members have made to each other.
-    promises: u64,
     /// To which revisions members have compacted.
     compacted: BTreeSet<i64>,
     /// Whether members that start now may grow as large as they want to.
@@ -188,16 +190,14 @@ impl<H: Host> World<H> {
             slots: BTreeMap::new(),
             history: History::default(),
             failures: Vec::new(),
-            promises: 0,
             compacted: BTreeSet::new(),
             roomy: false,
             bucket: None,
         };
         let state = Arc::new(Mutex::new(state));
-        let (seen, clock, segment_bytes) = (state.clone(), host.clone(), knobs.segment_bytes);
+        let (seen, clock) = (state.clone(), host.clone());
         let on_message = move |message: &Message| {
             if let Some(fact) = MessageFact::of(history::Micros(clock.now()), message) {
-                notes::look_behind(&seen, &fact, segment_bytes);
                 notes::look_at_campaign(&seen, &fact);
                 lock(&seen).history.messages.push(fact);
             }
@@ -212,6 +212,9 @@ impl<H: Host> World<H> {
             Arc::new(move |message| atomically(|| on_message(message))),
             moments.clone(),
         );
+        let clock = host.clone();
+        let observer = Observer::new(move || clock.now(), probe.clone(), 2 * knobs.drift_ppm);
+        net.observe(observer.clone());
         let world = Self {
             host,
             net,
@@ -219,6 +222,7 @@ impl<H: Host> World<H> {
             probe,
             rng,
             knobs: Arc::new(knobs),
+            observer,
             seed,
             extras: Arc::new(extras),
             hasher: Arc::default(),
@@ -418,7 +422,7 @@ impl<H: Host> World<H> {
 
     /// What should never be and was.
     pub fn failures(&self) -> Vec<String> {
-        self.lock().failures.clone()
+        self.observer.broken().into_iter().chain(self.lock().failures.clone()).collect()
     }
 
     /// Writes into the history.
@@ -494,6 +498,7 @@ impl<H: Host> World<H> {
         let id = handle.header().member;
         self.note_repair(address);
         self.note_founders(address, &handle);
+        self.observe(address, &handle);
         self.net.serve(address, Arc::new(Peer(handle.clone())));
         let (stop, asked) = oneshot::channel();
         self.slot(address, |slot| {

@@ -1,17 +1,14 @@
 //! What is noted of members in the history: whom they count, what their tables took, what they found at a start.
 
-use std::{
-    path::Path,
-    sync::{Arc, Mutex},
-};
+use std::sync::{Arc, Mutex};
 
 use kontiki::{
+    error::Fault,
     server::api::MemberApi as _,
     storage::{
-        Disk as _, MemBackend, MemDisk, snapshot_file,
+        Disk as _, MemBackend, MemDisk, Paths, snapshot_file,
         wal::{self, Wal, WalOptions},
     },
-    table::{Table, Tables as _},
     types::{Index, NodeId},
     wire::etcdserverpb as pb,
 };
@@ -20,7 +17,10 @@ use super::{DATA, SimHandle, Slot, State, World, repairs};
 use crate::{
     base::{lock::lock, units::Address},
     check,
-    cluster::backend::{Brought, Change, OnBatch},
+    cluster::{
+        backend::{Brought, Change, OnBatch},
+        observer::applied_index,
+    },
     drivers::host::Host,
     history::{Applied, Boot, ConfigFact, Configuration, Fact, LogFact, MessageFact, Micros, Op},
     plan::Moment,
@@ -46,12 +46,12 @@ impl<H: Host> World<H> {
             let Brought { index, term, hash, revision, config, compacted } = match change {
                 Change::Brought(brought) => brought,
                 Change::Compacted => return world.moments.come(Moment::Compacts, address),
-                Change::Flushed => {
-                    world.look_at_checkpoint(address);
-                    return world.moments.come(Moment::Flushes, address);
-                }
+                Change::Flushed => return world.moments.come(Moment::Flushes, address),
                 Change::NotFlushed => return world.demand_stop(address),
-                Change::Replaced => return world.moments.come(Moment::Installs, address),
+                Change::Replaced => {
+                    world.id(address).inspect(|id| world.observer.installed(id.0));
+                    return world.moments.come(Moment::Installs, address);
+                }
             };
             if config.is_some() {
                 world.moments.come(Moment::Changes, address);
@@ -66,7 +66,8 @@ impl<H: Host> World<H> {
             if let Some(revision) = compacted {
                 world.note_compaction(revision);
             }
-            let config = config.and_then(|row| serde_json::from_slice::<Configuration>(&row).ok());
+            let config = config.and_then(|row| world.configuration(address, &row));
+            world.observer.applied(node, LogFact { term, index }, revision, config.clone());
             world.record(|history| {
                 history.applied.push(Applied {
                     at,
@@ -83,16 +84,6 @@ impl<H: Host> World<H> {
                 }
             });
         })
-    }
-
-    /// Judges a member's newest checkpoint. Most are replaced before any start reads them.
-    fn look_at_checkpoint(&self, address: Address) {
-        let dir = Path::new(DATA).join("member/snap");
-        let snapshots = self.disk(address).and_then(|disk| snapshot_file::list_snapshots(&disk, &dir).ok());
-        if let Some(newest) = snapshots.unwrap_or_default().first() {
-            let named = LogFact { term: newest.term.0, index: newest.index.0 };
-            self.fail_if(self.record(|history| check::raft::misnamed(address, named, &history.applied)));
-        }
     }
 
     /// Members have compacted, maybe by themselves: whether a client's request did it shows in its answer. One that lags
@@ -112,68 +103,67 @@ impl<H: Host> World<H> {
         self.lock().compacted.last().copied().unwrap_or(-1)
     }
 
+    /// A configuration, from its row in a member's tables.
+    pub(super) fn configuration(&self, address: Address, row: &[u8]) -> Option<Configuration> {
+        let blind =
+            |error: &_| self.fail(format!("oracle/blind: the configuration of member {address}: {error}"));
+        serde_json::from_slice(row).inspect_err(blind).ok()
+    }
+
     /// Notes what the log of a member that starts now recovers, read from a copy of its disk.
     pub(super) fn note_boot(&self, address: Address) {
-        let found = self
-            .slot(address, |slot| (slot.disk.fork(), slot.tables.clone(), slot.incarnation, slot.forgets));
-        let Some((disk, tables, incarnation, forgets)) = found else { return };
-        if let Some(mut boot) = recover(disk, &tables, self.knobs.segment_bytes) {
-            (boot.at, boot.incarnation, boot.forgets) = (self.time(), incarnation, forgets);
-            self.record(|history| history.boots.push(boot));
+        let found = self.slot(address, |slot| {
+            let is_sound = !slot.health.damaged && !slot.excused;
+            (slot.disk.fork(), slot.tables.clone(), slot.incarnation, slot.forgets, is_sound)
+        });
+        let Some((disk, tables, incarnation, forgets, is_sound)) = found else { return };
+        if disk.is_off() {
+            return self.probe.count("recovery waived: the power was off");
+        }
+        // Faults that are announced are for the member's own start.
+        disk.heal();
+        disk.disown();
+        let had_log = is_sound && self.id(address).is_some() && !holds_no_promise(&disk);
+        match recover(disk, &tables, self.knobs.segment_bytes) {
+            Ok(Some(mut boot)) => {
+                (boot.at, boot.incarnation, boot.forgets) = (self.time(), incarnation, forgets);
+                self.record(|history| history.boots.push(boot));
+            }
+            Ok(None) if had_log => self.fail(format!("disk/restart: the WAL of member {address} is gone")),
+            Ok(None) => {}
+            Err(fault) if is_sound => {
+                self.fail(format!("disk/restart: the WAL of member {address} can't be read: {fault}"));
+            }
+            Err(_) => self.probe.count("recovery waived: the disk was damaged"),
         }
     }
 }
 
-/// What a start would recover from a disk.
-pub(super) fn recover(disk: MemDisk, tables: &MemBackend, segment_bytes: u64) -> Option<Boot> {
-    let dir = Path::new(DATA).join("member/wal");
-    // A founder that waits has promised nothing with what is on this disk.
-    let waits = disk.exists(&Path::new(DATA).join("member/kontiki-founding")).unwrap_or(false);
-    if waits || repairs::is_under_repair(&disk) || !wal::exists(&disk, &dir).unwrap_or(false) {
-        return None;
+/// Whether the disk is that of a founder that waits, or of a member under repair.
+fn holds_no_promise(disk: &MemDisk) -> bool {
+    let waits = disk.exists(&Paths::new(DATA.as_ref(), None).founding).expect("the disk has power");
+    waits || repairs::is_under_repair(disk)
+}
+
+/// What a start would recover from a disk; none if it has no log that holds a promise.
+pub(super) fn recover(disk: MemDisk, tables: &MemBackend, segment_bytes: u64) -> Result<Option<Boot>, Fault> {
+    let paths = Paths::new(DATA.as_ref(), None);
+    if holds_no_promise(&disk) || !wal::exists(&disk, &paths.wal)? {
+        return Ok(None);
     }
-    let index = tables.get(Table::Meta, b"consistent_index").ok().flatten();
-    let applied = index.and_then(|row| row[..].try_into().ok()).map_or(0, u64::from_be_bytes);
+    let applied = applied_index(tables);
     // What lies before a snapshot that the tables have is not read, and may be damaged.
-    let snapshots = snapshot_file::list_snapshots(&disk, &Path::new(DATA).join("member/snap"));
-    let mut snapshots = snapshots.iter().flatten().map(|snapshot| snapshot.index);
-    let from = snapshots.find(|Index(index)| *index <= applied).unwrap_or_default();
-    let options = WalOptions { segment_bytes, from, ..WalOptions::default() };
-    let (_, recovered) = Wal::open(disk, &dir, options).ok()?;
+    let snapshots = snapshot_file::list_snapshots(&disk, &paths.snap)?;
+    let from = snapshots.iter().map(|snapshot| snapshot.index).find(|Index(index)| *index <= applied);
+    let options = WalOptions { segment_bytes, from: from.unwrap_or_default(), ..WalOptions::default() };
+    let (_, recovered) = Wal::open(disk, &paths.wal, options)?;
     let mut boot = Boot::new(Micros::default(), recovered.identity.node.0, 0).recovered(
         &recovered.hard_state,
         recovered.start.last,
         &recovered.entries,
     );
     boot.applied = applied;
-    Some(boot)
-}
-
-/// One of so many acknowledgements is looked behind: to read a log costs as much as some hundred messages.
-const PROMISES_EACH: u64 = 256;
-
-/// Votes are rarer, and so is what is wrong with them.
-const VOTES_EACH: u64 = 4;
-
-/// A member makes a promise to another: now and then its disk is asked whether it would hold if the power went now.
-pub(super) fn look_behind<H: Host>(state: &Mutex<State<H>>, promise: &MessageFact, segment_bytes: u64) {
-    let each = match promise.fact {
-        Fact::AppendAccepted { .. } => PROMISES_EACH,
-        Fact::Vote { pre: false, .. } | Fact::VoteReply { pre: false, granted: true } => VOTES_EACH,
-        _ => return,
-    };
-    let found = {
-        let mut state = lock(state);
-        state.promises += 1;
-        let due = state.promises.is_multiple_of(each);
-        let mut slots = state.slots.values().filter(|_| due);
-        let slot = slots.find(|slot| slot.id == Some(NodeId(promise.from)) && !slot.forgets);
-        slot.filter(|slot| !slot.disk.is_off()).map(|slot| (slot.disk.fork(), slot.tables.clone()))
-    };
-    let Some((disk, tables)) = found else { return };
-    disk.crash(|_| 0);
-    let wrong = recover(disk, &tables, segment_bytes).and_then(|boot| check::raft::unsynced(promise, &boot));
-    lock(state).failures.extend(wrong);
+    Ok(Some(boot))
 }
 
 /// A member campaigns: it must know by whom to count.

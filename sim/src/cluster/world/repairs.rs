@@ -92,7 +92,7 @@ impl<H: Host> World<H> {
         if needless {
             self.fail(format!("repair/needless: member {address} had sound data, and has replaced them"));
         }
-        let Some(mut boot) = notes::recover(disk, &tables, self.knobs.segment_bytes) else {
+        let Ok(Some(mut boot)) = notes::recover(disk, &tables, self.knobs.segment_bytes) else {
             return self.fail(format!(
                 "repair/promises: the log of member {address} can't be read after its repair"
             ));

@@ -110,7 +110,9 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let slack = 10 * bucket::USUAL.1 + plan.knobs.lag.1 + if leader_uploads { 0 } else { PATIENCE };
     catches_up(world, &bucket, &client, member, lags * lag + slack).await;
     world.probe.count("archive: caught up");
-    let catalog = Catalog::read(&bucket.objects).now_or_never().and_then(Result::ok).unwrap_or_default();
+    let Some(Ok(catalog)) = Catalog::read(&bucket.objects).now_or_never() else {
+        return world.fail("oracle/blind: the archive's catalog can't be read".into());
+    };
     for (nth, timeline) in intact(&bucket).iter().enumerate() {
         for finding in judge_gaps(&bucket, timeline, nth > 0) {
             finding.map_or_else(|wrong| world.fail(wrong), |excuse| world.probe.count(excuse));

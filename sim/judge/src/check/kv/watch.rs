@@ -34,9 +34,9 @@ struct Event {
 
 fn event(event: &kontiki::wire::mvccpb::Event) -> Option<Event> {
     let kv = Kv::from_raw(event.kv.as_ref()?)?;
-    let prev = event.prev_kv.as_ref().map(Kv::from_raw);
+    let prev = event.prev_kv.as_ref().map_or(Some(None), |raw| Kv::from_raw(raw).map(Some))?;
     let deletes = event.r#type == EventType::Delete as i32;
-    Some(Event { kv, deletes, prev: prev.unwrap_or_default() })
+    Some(Event { kv, deletes, prev })
 }
 
 /// Compactions that may have been done: revision and start.

@@ -1,0 +1,244 @@
+//! When a member may campaign, vote and begin to lead.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kontiki::raft::{Body, Message};
+
+use super::{Broken, Kept, Member, Promises, is_voter};
+use crate::history::LogFact;
+
+/// What a member has seen of elections. Times are milliseconds of its own clock.
+#[derive(Debug, Default)]
+pub(super) struct Voter {
+    /// Its election timer was reset at this time or later.
+    reset: u64,
+    /// When it last asked for pre-votes.
+    asked: Option<u64>,
+    /// The term and time of its last response to a heartbeat.
+    lease: Option<(u64, u64)>,
+    /// It may have given up the leaders of all terms before this one.
+    loyal_from: u64,
+    /// The newest leader that has sent it anything: its term and id.
+    leader: (u64, u64),
+    /// The end of its log in memory is at least this, whatever its disk has yet to write.
+    holds: LogFact,
+    /// The terms whose leaders have told it to campaign.
+    told: BTreeSet<u64>,
+    /// By term, whether it is a pre-vote, and the other member: requests that it has received, and votes.
+    requests: BTreeMap<(u64, bool, u64), Candidacy>,
+    granted: BTreeSet<(u64, bool, u64)>,
+}
+
+/// A request for a vote, when it first came.
+#[derive(Clone, Copy, Debug)]
+struct Candidacy {
+    at: u64,
+    counts_from: u64,
+    /// Whether each copy of it named a log that is older than the voter's.
+    is_behind: bool,
+}
+
+impl Voter {
+    pub fn new(last: LogFact, clock: u64) -> Self {
+        Self { reset: clock, holds: last, ..Self::default() }
+    }
+
+    pub fn hears_leader(&mut self, term: u64, clock: u64) {
+        (self.reset, self.lease) = (clock, Some((term, clock)));
+    }
+
+    /// Its log is that of the leader of `term` up to `last`. Only a later leader can replace these entries.
+    pub fn agrees(&mut self, term: u64, last: LogFact) {
+        if term == self.leader.0 {
+            self.holds = self.holds.max(last);
+        }
+    }
+
+    fn note_leader(&mut self, term: u64, leader: u64) {
+        if term > self.leader.0 {
+            (self.leader, self.holds) = ((term, leader), LogFact::default());
+        }
+    }
+
+    pub fn receive(&mut self, message: &Message, counts_from: u64, clock: u64) {
+        let (from, term) = (message.from.0, message.term.0);
+        let mut loyal_from = term;
+        match message.body {
+            Body::Vote { pre, last, transfer } => {
+                let first = Candidacy { at: clock, counts_from, is_behind: true };
+                let is_behind = LogFact::from(last) < self.holds;
+                self.requests.entry((term, pre, from)).or_insert(first).is_behind &= is_behind;
+                if !transfer && from != self.leader.1 {
+                    return;
+                }
+            }
+            Body::VoteReply { pre, granted: true } => {
+                self.granted.insert((term, pre, from));
+                if pre {
+                    return;
+                }
+            }
+            Body::TimeoutNow => {
+                self.told.insert(term);
+                loyal_from += 1;
+            }
+            Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot(_) => self.note_leader(term, from),
+            _ => {}
+        }
+        self.loyal_from = self.loyal_from.max(loyal_from);
+    }
+}
+
+impl Member {
+    /// The least time in which an election timeout can pass: the first tick may come at once, and a stop adds one.
+    fn timeout_min(&self) -> u64 {
+        self.options.election_ticks.saturating_sub(2) * self.options.tick_ms
+    }
+
+    /// A vote is on the disk before anybody hears of it.
+    fn has_voted(&self, node: u64, term: u64, candidate: u64) -> Kept {
+        demand!(
+            (self.log.term(), self.log.vote()) == (term, Some(candidate)),
+            "raft/synced",
+            "{node:x} relies on its vote for {candidate:x} in term {term}, and its disk has {:x?} in term {}",
+            self.log.vote(),
+            self.log.term()
+        );
+        Ok(())
+    }
+}
+
+impl Promises {
+    /// A member asks for a vote or a pre-vote.
+    pub(super) fn campaigns(
+        &mut self,
+        node: u64,
+        term: u64,
+        pre: bool,
+        last: LogFact,
+        transfer: bool,
+        clock: u64,
+    ) -> Kept {
+        let commit = self.members[&node].log.commit();
+        self.counts_from(node, commit);
+        let member = &self.members[&node];
+        let (voter, applied) = (&member.voter, member.applied);
+        demand!(
+            self.committed.change_within(applied, commit).is_none() && applied >= member.log.base().index,
+            "raft/left-config",
+            "{node:x} campaigns with index {applied} applied, and has a snapshot or a change of the members up to {commit}"
+        );
+        demand!(
+            self.committed.configs(member.counts_from, applied).any(|config| is_voter(config, node)),
+            "raft/campaign",
+            "{node:x} campaigns in term {term}, and is no voter"
+        );
+        if !pre {
+            member.has_voted(node, term, node)?;
+            let durable = member.log.last();
+            demand!(
+                last == durable,
+                "raft/synced",
+                "{node:x} campaigns with {last:?}, and its disk has {durable:?}"
+            );
+        }
+        if transfer {
+            demand!(
+                voter.told.contains(&(term - 1)),
+                "raft/campaign",
+                "{node:x} campaigns in term {term} as a transferee, and the leader before has not told it to"
+            );
+        } else if !pre && member.options.pre_vote {
+            demand!(
+                self.has_quorum(node, |other| voter.granted.contains(&(term, true, other))),
+                "raft/campaign",
+                "{node:x} campaigns in term {term} without a quorum of pre-votes"
+            );
+        } else if voter.asked != Some(clock) {
+            let waited = clock.saturating_sub(voter.reset);
+            demand!(
+                waited >= member.timeout_min(),
+                "raft/timeout",
+                "{node:x} campaigns in term {term}, {waited} ms after its election timer was reset"
+            );
+        }
+        if pre {
+            let voter = &mut self.member(node).voter;
+            (voter.reset, voter.asked) = (clock, Some(clock));
+        }
+        Ok(())
+    }
+
+    /// A member gives a vote or a pre-vote.
+    pub(super) fn grants(&mut self, node: u64, candidate: u64, term: u64, pre: bool, clock: u64) -> Kept {
+        let member = &self.members[&node];
+        let Some(&request) = member.voter.requests.get(&(term, pre, candidate)) else {
+            let text = format!("{node:x} votes for {candidate:x} in term {term}, which has not asked it");
+            return Err(Broken { rule: "raft/vote", text });
+        };
+        // One that votes no more may hold entries that nobody needs.
+        let counts = || {
+            let mut configs = self.committed.configs(request.counts_from, u64::MAX);
+            request.counts_from > 0 && configs.all(|config| is_voter(config, node))
+        };
+        demand!(
+            !request.is_behind || !counts(),
+            "raft/vote",
+            "{node:x} votes for {candidate:x} in term {term}, whose log is older than its own"
+        );
+        let is_bound = |(led, _): &(u64, u64)| (member.voter.loyal_from..term).contains(led);
+        if let Some((led, at)) = member.voter.lease.filter(is_bound) {
+            let waited = clock.saturating_sub(at);
+            demand!(
+                waited >= member.timeout_min(),
+                "raft/leader-lease",
+                "{node:x} votes for {candidate:x} in term {term}, {waited} ms after it heard the leader of term {led}"
+            );
+        }
+        if pre {
+            return Ok(());
+        }
+        member.has_voted(node, term, candidate)?;
+        let voter = &mut self.member(node).voter;
+        voter.reset = voter.reset.max(request.at);
+        Ok(())
+    }
+
+    /// A member sends what only the leader of `term` sends.
+    pub(super) fn leads(&mut self, node: u64, term: u64, clock: u64) -> Kept {
+        self.members[&node].has_voted(node, term, node)?;
+        if self.members[&node].leads != Some(term) {
+            self.is_elected(node, term)?;
+            self.begin_leadership(node, term, clock);
+        }
+        let Member { voter, log, .. } = self.member(node);
+        voter.reset = clock;
+        voter.note_leader(term, node);
+        voter.agrees(term, log.last());
+        self.keeps_leading(node, term, clock)
+    }
+
+    fn is_elected(&self, node: u64, term: u64) -> Kept {
+        demand!(
+            !self.leaderships.contains_key(&term),
+            "raft/one-leader",
+            "{node:x} begins to lead in term {term}, which has had a leader"
+        );
+        let member = &self.members[&node];
+        demand!(
+            self.has_quorum(node, |other| member.voter.granted.contains(&(term, false, other))),
+            "raft/elected",
+            "{node:x} leads in term {term}, and has not received the votes of a quorum"
+        );
+        // Votes may be so late that the next leader has committed more by now.
+        let last = self.committed.last();
+        demand!(
+            term <= self.committed.term || member.log.holds(last),
+            "raft/leader-completeness",
+            "{node:x} leads in term {term}, and its disk lacks the committed entry {} of term {}",
+            last.index,
+            last.term
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,103 @@
+//! Read indices: a quorum confirms the leader after the read has come, and the index covers all that was committed then.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use kontiki::raft::{Body, Message};
+
+use super::{Broken, Kept, Promises, Step, is_quorum};
+
+/// When a read came, and what was committed then.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Arrival {
+    pub step: Step,
+    pub committed: u64,
+}
+
+/// A member's requests for read indices, sent and received.
+#[derive(Debug, Default)]
+pub(super) struct Reader {
+    /// When it sent each context, in any of its processes.
+    asked: BTreeMap<Bytes, Step>,
+    /// It has the response to a request that it sent at this step.
+    answered: Step,
+    /// By sender and context.
+    received: BTreeMap<(u64, Bytes), Arrival>,
+}
+
+impl Reader {
+    pub fn restarted(self) -> Self {
+        Self { asked: self.asked, ..Self::default() }
+    }
+
+    pub fn receive(&mut self, message: &Message, step: Step, committed: u64) {
+        match &message.body {
+            Body::ReadIndex { context } => {
+                self.received.entry((message.from.0, context.clone())).or_insert(Arrival { step, committed });
+            }
+            Body::ReadIndexReply { context, .. } => {
+                self.answered = self.answered.max(self.asked.get(context).copied().unwrap_or(0));
+            }
+            _ => {}
+        }
+    }
+}
+
+impl Promises {
+    /// A follower asks for a read index, under a context to which no late response can be on its way.
+    pub(super) fn asks_read_index(&mut self, node: u64, to: u64, context: &Bytes) -> Kept {
+        let step = self.step;
+        demand!(
+            self.member(node).reader.asked.insert(context.clone(), step).is_none(),
+            "read/context",
+            "{node:x} asks for a read index with the context {context:x}, which it has used before"
+        );
+        self.turns_to_leader(node, to)
+    }
+
+    /// A leader gives a follower a read index.
+    pub(super) fn gives_read_index(
+        &self,
+        node: u64,
+        to: u64,
+        term: u64,
+        index: u64,
+        context: &Bytes,
+    ) -> Kept {
+        let Some(arrival) = self.members[&node].reader.received.get(&(to, context.clone())) else {
+            let text =
+                format!("{node:x} gives {to:x} a read index for {context:x}, which that has not asked for");
+            return Err(Broken { rule: "read/context", text });
+        };
+        demand!(
+            index >= arrival.committed,
+            "read/index",
+            "{node:x} gives {to:x} the read index {index}, and {} was committed when the request came",
+            arrival.committed
+        );
+        let leadership = &self.leaderships[&term];
+        demand!(
+            self.has_quorum(node, |voter| leadership.is_confirmed_by(voter, arrival.step)),
+            "read/confirmed",
+            "{node:x} gives {to:x} a read index in term {term}, and no quorum has responded to a later heartbeat"
+        );
+        Ok(())
+    }
+
+    /// Whether a quorum has confirmed a leader, of those that `may_lead` names, since a request came.
+    pub(super) fn is_confirmed(&self, arrival: Arrival, may_lead: impl Fn(u64) -> bool) -> bool {
+        // A leader that serves reads has applied each change of the members before its commit index.
+        self.committed.configs(arrival.committed.saturating_sub(1), u64::MAX).any(|config| {
+            let is_alone = |voter: &u64| may_lead(*voter) && is_quorum(config, |other| other == *voter);
+            let mut leaderships = self.leaderships.values().rev().filter(|it| may_lead(it.leader));
+            config.voters.iter().any(is_alone)
+                || leaderships.any(|it| is_quorum(config, |voter| it.is_confirmed_by(voter, arrival.step)))
+        })
+    }
+
+    /// Whether a member has got a read index that was asked for after a request came.
+    pub(super) fn has_read_index(&self, node: u64, arrival: Arrival) -> bool {
+        self.members[&node].reader.answered > arrival.step
+            || self.is_confirmed(arrival, |leader| leader == node)
+    }
+}

@@ -1,0 +1,130 @@
+//! Lets the simulator follow what is durable, without a copy of the disk. Nothing here counts as an operation.
+
+use std::{fmt, io, path::Path, sync::Arc};
+
+use super::{Inner, MemDisk, Node, NodeNumber};
+use crate::sync::{Mutex, lock};
+
+/// An operation that has succeeded, and changes what a crash can leave.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DiskEvent<'a> {
+    /// The file with this number was synced.
+    Synced(u64),
+    /// A directory was synced.
+    DirSynced(&'a Path),
+    /// A file was given a new length.
+    Resized,
+    /// A file or directory was removed.
+    Removed,
+    /// A file or directory was given this name.
+    Renamed(&'a Path),
+}
+
+#[derive(Clone)]
+pub(super) struct Observer(Arc<dyn Fn(DiskEvent<'_>) + Send + Sync>);
+
+impl fmt::Debug for Observer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Observer")
+    }
+}
+
+impl Inner {
+    fn is_synced(&self, number: NodeNumber) -> bool {
+        !matches!(self.nodes.get(&number), Some(Node::File(file)) if !file.is_synced())
+    }
+}
+
+#[doc(hidden)]
+impl MemDisk {
+    /// Calls `observer` after each event, until [`MemDisk::unobserve`]. It may use the disk. Forks do not have it.
+    pub fn observe(&self, observer: impl Fn(DiskEvent<'_>) + Send + Sync + 'static) {
+        self.inner().observer = Some(Observer(Arc::new(observer)));
+    }
+
+    /// Drops the observer.
+    pub fn unobserve(&self) {
+        let observer = self.inner().observer.take();
+        drop(observer);
+    }
+
+    /// Runs an operation, and reports `event` if it succeeds.
+    #[track_caller]
+    pub(super) fn reporting(
+        &self,
+        event: DiskEvent<'_>,
+        operation: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
+        // The simulator lets no other thread run while this one has a lock, so the observer sees the same moment.
+        let step = Mutex::new(());
+        let _one_step = lock(&step);
+        operation()?;
+        let observer = self.inner().observer.clone();
+        observer.inspect(|Observer(observer)| observer(event));
+        Ok(())
+    }
+
+    /// The names in a directory that any crash leaves, with the numbers of their files.
+    pub fn durable_names(&self, dir: &Path) -> Vec<(String, u64)> {
+        let inner = self.inner();
+        let Some(Node::Dir(dir)) = inner.find(dir).ok().and_then(|number| inner.nodes.get(&number)) else {
+            return Vec::new();
+        };
+        let stays = |(name, _): &(&String, &NodeNumber)| dir.names.contains_key(*name);
+        dir.durable.iter().filter(stays).map(|(name, number)| (name.clone(), *number)).collect()
+    }
+
+    /// The durable bytes of a file from `offset` on, up to the first sector that was never written.
+    pub fn durable_bytes(&self, file: u64, offset: u64) -> Vec<u8> {
+        match self.inner().nodes.get(&file) {
+            Some(Node::File(file)) => file.durable_from(offset),
+            Some(Node::Dir(_)) | None => Vec::new(),
+        }
+    }
+
+    /// Whether all that was written to the file at `path` is synced. Its name may not be.
+    pub fn is_synced(&self, path: &Path) -> bool {
+        let inner = self.inner();
+        inner.find(path).is_ok_and(|number| inner.is_synced(number))
+    }
+
+    /// Whether any crash leaves a whole file at `path`: this one, or one that it has replaced.
+    pub fn is_durable(&self, path: &Path) -> bool {
+        let inner = self.inner();
+        let Ok((dir, name)) = inner.parent(path) else { return false };
+        let Some(Node::Dir(dir)) = inner.nodes.get(&dir) else { return false };
+        [&dir.names, &dir.durable]
+            .iter()
+            .all(|names| names.get(&name).is_some_and(|file| inner.is_synced(*file)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::{Disk, DiskFile, OpenMode};
+
+    #[test]
+    fn a_file_is_durable_when_its_bytes_and_its_name_are() -> io::Result<()> {
+        let (disk, dir, path) = (MemDisk::new(), Path::new("/dir"), Path::new("/dir/file"));
+        let events = Arc::new(Mutex::new(0));
+        let counted = events.clone();
+        disk.observe(move |_| *lock(&counted) += 1);
+        disk.create_dir_all(dir)?;
+        let mut file = disk.open(path, OpenMode::Create)?;
+        file.write_at(0, b"synced")?;
+        assert!(!disk.is_synced(path));
+        file.sync()?;
+        assert!(disk.is_synced(path) && !disk.is_durable(path) && disk.durable_names(dir).is_empty());
+        disk.sync_dir(dir)?;
+        assert!(disk.is_durable(path));
+        file.write_at(6, b", and not")?;
+        assert_eq!(disk.durable_bytes(disk.durable_names(dir)[0].1, 2), b"nced");
+        disk.fork().remove_file(path)?;
+        disk.remove_file(path)?;
+        assert!(disk.durable_names(dir).is_empty());
+        assert_eq!(*lock(&events), 3);
+        Ok(())
+    }
+}
