@@ -545,6 +545,11 @@ impl Raft {
         self.common.log.term_at(index)
     }
 
+    /// The entries that are not applied yet.
+    pub(crate) fn unapplied(&self) -> impl Iterator<Item = &super::Entry> {
+        self.common.log.unapplied()
+    }
+
     /// The size of the entries in memory.
     pub fn log_bytes(&self) -> usize {
         self.common.log.bytes()

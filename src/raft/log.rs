@@ -213,6 +213,11 @@ impl Log {
         slice
     }
 
+    /// The entries in memory that are not applied yet.
+    pub fn unapplied(&self) -> impl Iterator<Item = &Entry> {
+        self.entries.iter().skip(self.applied().0.saturating_sub(self.base.index.0) as usize)
+    }
+
     /// The indices of changes of the configuration in (`after`, `to`].
     pub fn changes(&self, after: Index, to: Index) -> Vec<Index> {
         let from = after.max(self.base.index);

@@ -26,6 +26,7 @@ use super::{
     handover::Handover,
     jobs::{ApplyJob, LogJob, MaintenanceJob, Waiter},
     lost_tail::LostTail,
+    pending_leases::PendingLeases,
     watch_worker::HubJob,
 };
 use crate::{
@@ -217,7 +218,12 @@ impl<R: Runtime> Core<R> {
     ) {
         // Every round checks the time, so that a full inbox does not delay ticks. It does so first, so that after a
         // pause of the process no lease is renewed with an outdated time.
-        self.next_tick = self.ticks(self.next_tick);
+        let due = self.next_tick;
+        self.next_tick = self.ticks(due);
+        // What a tick decides about leases is proposed before a report of the applier can make it outdated.
+        if self.next_tick != due && self.leads() {
+            self.flush();
+        }
         for event in heard {
             self.peer_event(event);
         }
@@ -360,6 +366,10 @@ impl<R: Runtime> Core<R> {
         if view.roster.members().any(foreign) {
             left.retain(|(_, seconds)| *seconds == 0);
         }
+        if left.iter().any(|(_, seconds)| *seconds > 0) {
+            let pending = PendingLeases::of(self.node.raft().unapplied());
+            left.retain(|(id, seconds)| *seconds == 0 || pending.may_checkpoint(*id));
+        }
         if left.is_empty() {
             return;
         }
@@ -429,7 +439,9 @@ impl<R: Runtime> Core<R> {
         self.node.step(Event::Request(Request::AsLeader { term, payload }));
     }
 
-    fn revoke(&mut self, term: Term, ids: Vec<LeaseId>) {
+    fn revoke(&mut self, term: Term, mut ids: Vec<LeaseId>) {
+        let pending = PendingLeases::of(self.node.raft().unapplied());
+        ids.retain(|id| pending.may_revoke(*id));
         self.shared.stats.leases_expired.add(ids.len() as u64);
         for id in ids {
             self.propose_own(term, Command::LeaseRevoke { id });

@@ -35,6 +35,7 @@ mod log_worker;
 mod lost_tail;
 mod maintenance;
 pub mod managed;
+mod pending_leases;
 mod quorum_watch;
 mod reads;
 mod recovery;
