@@ -190,6 +190,24 @@ fn what_has_ended_stays_so() {
 }
 
 #[test]
+fn an_id_that_is_granted_again_is_another_lease() {
+    let again = |ttl| pb::LeaseGrantResponse { header: header(3), ..granted(7, ttl) };
+    let mut tale = tale();
+    tale.ok((6 * SECOND, 6 * SECOND + 1), revoke(7), revoked(3));
+    tale.ok((7 * SECOND, 7 * SECOND + 1), grant(7, 3), again(3));
+    let renewed_at = |at, ttl| {
+        let mut tale = tale.clone();
+        tale.ok((at, at + 1), renew(7), renewed(7, ttl));
+        tale
+    };
+    right(&renewed_at(8 * SECOND, 3));
+    right(&renewed_at(11 * SECOND, 0));
+    wrong(&renewed_at(8 * SECOND, 10), "lease/ttl", "gave 10.");
+    wrong(&renewed_at(8 * SECOND, 0), "lease/early", "found no lease");
+    wrong(&renewed_at(6 * SECOND + 5, 10), "lease/renewed-after-end", "had ended by 6.");
+}
+
+#[test]
 fn a_lease_does_end() {
     let mut tale = tale();
     let settings = &mut tale.history.settings;

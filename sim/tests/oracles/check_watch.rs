@@ -43,7 +43,7 @@ fn b2() -> pb::WatchResponse {
 }
 
 fn create(start_revision: i64) -> pb::WatchCreateRequest {
-    pb::WatchCreateRequest { prev_kv: true, ..watch_all(start_revision) }
+    pb::WatchCreateRequest { prev_kv: true, progress_notify: true, ..watch_all(start_revision) }
 }
 
 fn progress(revision: i64) -> pb::WatchResponse {
@@ -183,6 +183,7 @@ fn the_calm_demands_events() {
     whole.history.settings = tale.history.settings.clone();
     right(&whole);
     whole.history.settings.progress_max = Some(Micros::from_secs(20));
+    whole.history.watches[0].create.progress_notify = false;
     right(&whole);
     whole.history.watches[0].create.progress_notify = true;
     wrong(&whole, "watch/progress", "no progress notice");
@@ -304,7 +305,7 @@ fn a_compaction_leaves_the_last_change_of_its_revision() {
             tale.history.ops.pop();
         }
         tale.watch(92, watch_all(7), witness.clone());
-        let create = pb::WatchCreateRequest { filters, ..watch_all(7) };
+        let create = pb::WatchCreateRequest { filters, progress_notify: true, ..watch_all(7) };
         tale.watch(98, create, (10..).map(|n| n * 10).zip(responses).collect());
         tale
     };
@@ -348,9 +349,30 @@ fn the_calm_demands_answers() {
     let end = pb::WatchResponse { canceled: true, ..events(6, vec![]) };
     left.history.watches[0].responses.push((Micros(190), end.clone()));
     right(&left);
-    left.history.watches[0].responses.push((Micros(195), end.clone()));
-    // A compaction may have ended it already, but nobody ends it three times.
-    right(&left);
     left.history.watches[0].responses.push((Micros(196), end));
     wrong(&left, "watch/after-cancel", "after it had been canceled");
+}
+
+#[test]
+fn an_id_is_taken_until_its_watch_is_canceled() {
+    let asking = pb::WatchCreateRequest { watch_id: 4, ..create(0) };
+    let mut tale = seen(asking.clone(), vec![pb::WatchResponse { watch_id: 4, ..created(6) }]);
+    let reason = "mvcc: duplicate watch ID provided on the WatchStream".to_owned();
+    let refusal = pb::WatchResponse { watch_id: -1, canceled: true, cancel_reason: reason, ..created(6) };
+    tale.watch(200, asking, vec![(201, refusal)]);
+    wrong(&tale, "watch/refused", "duplicate watch ID");
+    tale.history.watches[1].stream = tale.history.watches[0].stream;
+    right(&tale);
+    tale.history.watches[0].cancel = Some(Micros(199));
+    wrong(&tale, "watch/refused", "duplicate watch ID");
+}
+
+#[test]
+fn a_watch_gets_nothing_unasked() {
+    let quiet = pb::WatchCreateRequest { progress_notify: false, ..create(0) };
+    wrong(&seen(quiet, vec![created(6), events(6, vec![])]), "watch/progress", "did not ask for");
+    let canceled = pb::WatchResponse { canceled: true, cancel_reason: "x".to_owned(), ..events(6, vec![]) };
+    wrong(&seen(create(0), vec![created(6), canceled]), "watch/canceled", "unasked");
+    let compacted = pb::WatchResponse { compact_revision: 3, ..created(6) };
+    wrong(&seen(create(0), vec![compacted]), "watch/fields", "contradict");
 }

@@ -4,6 +4,7 @@ mod check_api;
 mod check_authz;
 mod check_jsonl;
 mod check_leases;
+mod check_ledger;
 mod check_linear;
 mod check_live;
 mod check_members;

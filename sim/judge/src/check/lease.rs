@@ -10,8 +10,12 @@
 //! ──●──────────────●────────────────✗──────────┤ not before: start of the renewal + 2 s
 //! ```
 //!
-//! That a revoked lease has no keys is checked in the replay. Left out: what a member says of leases it hears of late (`LeaseLeases`, and that there is no such lease), but for
-//! leases that should have ended long ago.
+//! An id may be granted again. Then a revocation excuses only the grants and renewals that it may have followed, and
+//! what has ended stays so until a grant that may have come after that end.
+//!
+//! That a revoked lease has no keys is checked in the replay. Left out: what a member says of leases it hears of late
+//! (`LeaseLeases`, and that there is no such lease), but for leases that should have ended long ago. Where the rows of
+//! the members are known, [`super::ledger`] judges these, too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,6 +28,7 @@ use super::{
         request::{Writes, describe},
         types::Span,
     },
+    matching::Matching,
     violation::{LISTED_MAX, Violation, violation},
 };
 use crate::history::{Call, Fact, History, Micros, Op, Outcome, Reply};
@@ -51,6 +56,31 @@ struct Life<'a> {
     questions: Vec<&'a Op>,
 }
 
+impl<'a> Life<'a> {
+    /// The grants that may have made the lease that a call saw, with the TTLs of those that were answered.
+    fn grants_for(&self, op: &Op) -> Vec<(&'a Op, Option<Micros>)> {
+        let answered = self.grants.iter().map(|(grant, ttl)| (*grant, Some(*ttl)));
+        let replaced = |grant: &Op| {
+            self.grants.iter().any(|(next, _)| precedes(grant, next.start) && precedes(next, op.start))
+        };
+        let all = answered.chain(self.open_grants.iter().map(|grant| (*grant, None)));
+        all.filter(|(grant, _)| !precedes(op, grant.start) && !replaced(grant)).collect()
+    }
+
+    /// Whether the lease that a call saw may have had a TTL. A member may raise the one that it is asked for.
+    fn may_have(&self, op: &Op, ttl: Micros) -> bool {
+        self.grants_for(op).into_iter().any(|(grant, granted)| match (granted, &grant.call) {
+            (None, Call::LeaseGrant(request)) => seconds(request.ttl) <= ttl,
+            _ => granted == Some(ttl),
+        })
+    }
+}
+
+/// Whether a call was answered before a moment.
+pub(crate) fn precedes(op: &Op, at: Micros) -> bool {
+    !op.outcome.is_unknown() && op.end.is_some_and(|end| end < at)
+}
+
 /// A key that was on a lease, until what took it off.
 struct Attached<'a> {
     key: &'a Bytes,
@@ -63,7 +93,7 @@ fn leads(fact: &Fact) -> bool {
 
 /// From when on a leader counts the time of all leases: in the liveness phase, its own election's, if
 /// messages were recorded.
-fn led_since(history: &History) -> Option<Micros> {
+pub(crate) fn led_since(history: &History) -> Option<Micros> {
     let calm = history.settings.calm_from?;
     let leading = history.messages.iter().filter(|message| leads(&message.fact));
     match leading.clone().map(|message| message.term).max() {
@@ -75,27 +105,6 @@ fn led_since(history: &History) -> Option<Micros> {
     }
 }
 
-/// Matches ends of leases that seem early with deletions that were not answered. A deletion is done once at most, so it
-/// excuses one end. For each deletion that is used up, this holds all that could excuse the same end.
-#[derive(Default)]
-struct Excuses(BTreeMap<u64, Vec<u64>>);
-
-impl Excuses {
-    /// Uses up one of `deletions`; false if other ends need all of them.
-    fn take(&mut self, deletions: Vec<u64>) -> bool {
-        self.augment(deletions, &mut BTreeSet::new())
-    }
-
-    fn augment(&mut self, deletions: Vec<u64>, tried: &mut BTreeSet<u64>) -> bool {
-        let free = deletions.iter().copied().find(|deletion| {
-            tried.insert(*deletion)
-                && self.0.get(deletion).cloned().is_none_or(|other| self.augment(other, tried))
-        });
-        self.0.extend(free.map(|deletion| (deletion, deletions)));
-        free.is_some()
-    }
-}
-
 struct Leases<'a> {
     history: &'a History,
     timeline: &'a Timeline,
@@ -103,7 +112,8 @@ struct Leases<'a> {
     attached: BTreeMap<i64, Vec<Attached<'a>>>,
     /// Calls without an answer that may have deleted keys.
     open_deletions: Vec<(&'a Op, Vec<Span>)>,
-    excuses: Excuses,
+    /// Ends that seem early, each with one of those that excuses it.
+    excuses: Matching,
     /// Lists of all leases.
     lists: Vec<&'a Op>,
     /// The last answered read or write to begin.
@@ -115,7 +125,7 @@ struct Leases<'a> {
     found: Vec<Violation>,
 }
 
-const fn seconds(ttl: i64) -> Micros {
+pub(crate) const fn seconds(ttl: i64) -> Micros {
     Micros((if ttl < 0 { 0 } else { ttl as u64 }).saturating_mul(1_000_000))
 }
 
@@ -129,7 +139,7 @@ impl<'a> Leases<'a> {
             lives,
             attached,
             open_deletions,
-            excuses: Excuses::default(),
+            excuses: Matching::default(),
             lists,
             latest,
             nameless,
@@ -241,19 +251,22 @@ impl<'a> Leases<'a> {
     /// The grant or renewal that shows that the lease, gone at `gone`, should have lived: one that was over when
     /// `asked` began.
     fn alive(&self, life: &Life<'a>, asked: Micros, gone: Micros) -> Option<(&'a Op, Micros)> {
-        if life.revocations.iter().any(|revoke| revoke.start <= gone) {
-            return None;
-        }
+        let revoked = |op: &Op| {
+            life.revocations.iter().any(|revoke| revoke.start <= gone && !precedes(revoke, op.start))
+        };
         let shown = life.grants.iter().chain(&life.renewals).copied();
         let shown =
-            shown.filter(|(op, ttl)| op.end.is_some_and(|end| end < asked) && self.certain(op, *ttl) > gone);
+            shown.filter(|(op, ttl)| precedes(op, asked) && self.certain(op, *ttl) > gone && !revoked(op));
         shown.max_by_key(|(op, ttl)| self.certain(op, *ttl))
     }
 
     fn never_early(&mut self, lease: i64, life: &Life<'a>) {
         for revision in life.ends.iter().filter(|revision| **revision <= self.timeline.sound_until) {
             let Some(gone) = self.timeline.seen.first(*revision) else { continue };
-            if let Some((shown, ttl)) = self.alive(life, gone, gone)
+            // What was answered between an end and its being seen may be of the next lease with this id.
+            let again = life.grants.len() + life.open_grants.len() > 1;
+            let before = if again { self.not_before(*revision) } else { gone };
+            if let Some((shown, ttl)) = self.alive(life, before, gone)
                 && !self.excuses.take(self.deletions(lease, *revision, gone))
             {
                 let text = format!(
@@ -266,7 +279,6 @@ impl<'a> Leases<'a> {
         }
         for op in &life.missed {
             let Some(end) = op.end else { continue };
-            // A grant of the same id in between would be another lease.
             if let Some((shown, ttl)) = self.alive(life, op.start, end) {
                 let text = format!(
                     "{} found no lease at {end}, and {} at {} gave it {ttl} more",
@@ -307,36 +319,41 @@ impl<'a> Leases<'a> {
         fitting.map(|(op, _)| op.id).collect()
     }
 
-    /// The first time that the lease was certainly gone for good: its end was seen, or its revocation was answered.
-    fn gone(&self, lease: i64, life: &Life<'a>) -> Option<Micros> {
+    /// A moment at which a revision was still to come: an answered write of an earlier one began then.
+    fn not_before(&self, revision: i64) -> Micros {
+        let mut earlier = (self.history.settings.first_revision..revision).rev();
+        let start = |revision| match self.timeline.owner(self.history, revision)? {
+            Owner::Op(op) => {
+                Some(&self.history.ops[op]).filter(|op| !op.outcome.is_unknown()).map(|op| op.start)
+            }
+            Owner::LeaseEnd(_) | Owner::Unexplained => None,
+        };
+        earlier.find_map(start).unwrap_or_default()
+    }
+
+    /// The spans within which the lease certainly ended: its end was seen, or its revocation was answered.
+    fn gone(&self, lease: i64, life: &Life<'a>) -> Vec<(Micros, Micros)> {
         let sound = life.ends.iter().filter(|revision| **revision <= self.timeline.sound_until);
         let seen = sound.filter_map(|revision| Some((*revision, self.timeline.seen.first(*revision)?)));
         let ends = seen.filter(|(revision, gone)| self.deletions(lease, *revision, *gone).is_empty());
-        let ended = ends.map(|(_, gone)| gone).min();
-        let revoked =
-            life.revocations.iter().filter(|op| op.outcome.reply().is_some()).filter_map(|op| op.end).min();
-        [ended, revoked].into_iter().flatten().min()
-    }
-
-    /// Whether the lease may have been granted once more after `at`.
-    fn granted_again(&self, life: &Life<'a>, at: Micros) -> bool {
-        let after = |op: &&Op| op.end.is_none_or(|end| end >= at) || op.outcome.is_unknown();
-        life.grants.iter().map(|(op, _)| *op).chain(life.open_grants.iter().copied()).any(|op| after(&op))
-            || life.grants.len() + life.open_grants.len() > 1
+        let ends = ends.map(|(revision, gone)| (self.not_before(revision), gone));
+        let revoked = life.revocations.iter().filter(|op| op.outcome.reply().is_some());
+        ends.chain(revoked.filter_map(|op| Some((op.start, op.end?)))).collect()
     }
 
     fn stays_gone(&mut self, lease: i64, life: &Life<'a>) {
-        if let Some(gone) = self.gone(lease, life).filter(|gone| !self.granted_again(life, *gone)) {
-            for (op, _) in life.renewals.iter().filter(|(op, _)| op.start > gone) {
-                let text =
-                    format!("{} was answered with a TTL, and the lease had ended by {gone}", describe(op));
-                self.tell("lease/renewed-after-end", text, &[op]);
-            }
-            for (_, op) in life.puts.iter().filter(|(_, op)| op.start > gone) {
-                let text =
-                    format!("{} was taken on lease {lease:x}, which had ended by {gone}", describe(op));
-                self.tell("lease/phantom", text, &[op]);
-            }
+        let (spans, once) = (self.gone(lease, life), life.grants.len() + life.open_grants.len() <= 1);
+        let gone = |op: &Op| {
+            let again = |from| !once && life.grants_for(op).iter().any(|(grant, _)| !precedes(grant, from));
+            spans.iter().filter(|(from, to)| *to < op.start && !again(*from)).map(|(_, to)| *to).min()
+        };
+        for (op, gone) in life.renewals.iter().filter_map(|(op, _)| Some((op, gone(op)?))) {
+            let text = format!("{} was answered with a TTL, and the lease had ended by {gone}", describe(op));
+            self.tell("lease/renewed-after-end", text, &[op]);
+        }
+        for (op, gone) in life.puts.iter().filter_map(|(_, op)| Some((op, gone(op)?))) {
+            let text = format!("{} was taken on lease {lease:x}, which had ended by {gone}", describe(op));
+            self.tell("lease/phantom", text, &[op]);
         }
         let never = life.grants.is_empty() && life.open_grants.is_empty() && !self.nameless;
         if let (Some((_, op)), true) = (life.puts.first(), never) {
@@ -428,11 +445,9 @@ impl<'a> Leases<'a> {
                 self.tell("lease/grant", text, &[grant]);
             }
         }
-        if life.grants.len() > 1 || !life.open_grants.is_empty() {
-            return;
-        }
+        let longest = life.grants.iter().map(|(_, ttl)| *ttl).max().filter(|_| life.open_grants.is_empty());
         for (op, renewed) in &life.renewals {
-            if *renewed != ttl {
+            if !life.may_have(op, *renewed) {
                 let text =
                     format!("{} gave {renewed}, and {} had given {ttl}", describe(op), describe(first));
                 self.tell("lease/ttl", text, &[first, op]);
@@ -441,7 +456,8 @@ impl<'a> Leases<'a> {
         for op in &life.questions {
             let Some(Reply::LeaseTimeToLive(reply)) = op.outcome.reply() else { continue };
             let there = reply.ttl >= 0;
-            if there && (seconds(reply.granted_ttl) != ttl || reply.ttl > reply.granted_ttl + EXTENDED_MAX) {
+            let too_long = longest.is_some_and(|longest| seconds(reply.ttl - EXTENDED_MAX) > longest);
+            if there && (!life.may_have(op, seconds(reply.granted_ttl)) || too_long) {
                 let text = format!(
                     "{} was answered with {} of {} s, and it was granted for {ttl}",
                     describe(op),
@@ -455,7 +471,7 @@ impl<'a> Leases<'a> {
 }
 
 /// How many seconds a new leader may add to what a lease has left: an election's time-out.
-const EXTENDED_MAX: i64 = 2;
+pub(crate) const EXTENDED_MAX: i64 = 2;
 
 /// How many seconds a checkpoint may be late, and what it is rounded up by.
 const CHECKPOINT_LATE_MAX: i64 = 3;

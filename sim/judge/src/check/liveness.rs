@@ -70,7 +70,7 @@ fn calls(history: &History) -> Vec<Violation> {
     let from = calm.after(settings.settle_max);
     let due = |op: &&Op| {
         let lives = settings.calm_members.is_empty() || settings.calm_members.contains(&op.member);
-        lives && op.start >= from && op.start.after(settings.calm_op_max) <= settings.ended
+        lives && !op.is_note() && op.start >= from && op.start.after(settings.calm_op_max) <= settings.ended
     };
     // One member is started again in the liveness phase.
     let ended = |op: &Op| {

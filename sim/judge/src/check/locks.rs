@@ -6,15 +6,29 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
+
 use super::{
     kv::{
         claims::{Owner, Timeline},
         request::{Writes, describe},
         types::{Kv, Span, show, show_kv},
     },
+    lease::precedes,
     violation::{LISTED_MAX, Violation, violation},
 };
 use crate::history::{Call, Held, History, Micros, Op, Outcome, Reply};
+
+/// The keys that wait for a name.
+pub(crate) fn queue(name: &[u8]) -> Span {
+    Span::new(&[name, b"/"].concat().into(), &[name, b"0"].concat().into())
+}
+
+/// The key with which a lease waits for a name: its id in hex, as Go prints it.
+pub fn key_of(name: &[u8], lease: i64) -> Bytes {
+    let sign = if lease < 0 { "-" } else { "" };
+    [name, format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()
+}
 
 /// The calls that grant, renew or revoke each lease.
 fn by_lease(history: &History) -> BTreeMap<i64, Vec<&Op>> {
@@ -23,6 +37,7 @@ fn by_lease(history: &History) -> BTreeMap<i64, Vec<&Op>> {
         let lease = match (&op.call, op.outcome.reply()) {
             (_, Some(Reply::LeaseGrant(reply))) => reply.id,
             (Call::LeaseKeepAlive(request), Some(_)) => request.id,
+            (Call::LeaseGrant(request), None) if op.outcome.is_unknown() => request.id,
             (Call::LeaseRevoke(request), _) => request.id,
             _ => continue,
         };
@@ -42,17 +57,34 @@ fn until(
     let settings = &history.settings;
     let mut until = held.until.unwrap_or(settings.ended);
     let mut lives = Micros(0);
+    // The key was still to be made then. If an id is granted again, what came later may be of another lease.
+    let queued = match timeline.owner(history, held.created).filter(|_| held.created <= timeline.sound_until)
+    {
+        Some(Owner::Op(op)) => history.ops[op].start,
+        Some(Owner::LeaseEnd(_) | Owner::Unexplained) | None => Micros(0),
+    };
+    let again = calls.iter().filter(|op| matches!(op.call, Call::LeaseGrant(_))).count() > 1;
     for op in calls {
         let ttl = match (&op.call, &op.outcome) {
             (_, Outcome::Ok(Reply::LeaseGrant(reply))) => reply.ttl,
             // One that finds no lease shows no life.
             (_, Outcome::Ok(Reply::LeaseKeepAlive(reply))) if reply.ttl > 0 => reply.ttl,
             (Call::LeaseRevoke(_), Outcome::Ok(_) | Outcome::Unknown(_)) => {
-                until = until.min(op.start);
+                if !precedes(op, queued) {
+                    until = until.min(op.start);
+                }
                 continue;
             }
             _ => continue,
         };
+        let revoked = |other: &&Op| {
+            matches!(other.call, Call::LeaseRevoke(_))
+                && precedes(other, queued)
+                && !precedes(other, op.start)
+        };
+        if again && (!precedes(op, lives.max(queued.after(Micros(1)))) || calls.iter().any(revoked)) {
+            continue;
+        }
         let ttl = u64::try_from(ttl).unwrap_or(0);
         let less = ttl * settings.clock_drift_ppm;
         lives = lives.max(Micros((op.start.0 + ttl * 1_000_000).saturating_sub(less)));
@@ -68,9 +100,9 @@ fn until(
             until = until.min(history.ops[op].start);
         }
     }
-    // So does who only may have.
+    // So does who only may have, or has put it on another lease.
     for (op, spans) in open {
-        let was_before = !op.outcome.is_unknown() && op.end.is_some_and(|end| end < held.from);
+        let was_before = precedes(op, if matches!(op.call, Call::Put(_)) { queued } else { held.from });
         if !was_before && spans.iter().any(|span| span.contains(held.key.as_bytes())) {
             until = until.min(op.start);
         }
@@ -78,14 +110,22 @@ fn until(
     until
 }
 
-/// Calls that may have deleted keys: those without an answer, and those behind what is known of the store.
+/// Calls that may have deleted keys: those without an answer, and those behind what is known of the store. And puts.
 fn open_deletions<'a>(history: &'a History, timeline: &Timeline) -> Vec<(&'a Op, Vec<Span>)> {
     let behind = |op: &Op| {
         let header = op.outcome.reply().and_then(Reply::header);
         header.is_some_and(|header| header.revision > timeline.sound_until)
     };
     let open = history.ops.iter().filter(|op| op.outcome.is_unknown() || behind(op));
-    open.map(|op| (op, Writes::of(&op.call).deletes)).filter(|(_, spans)| !spans.is_empty()).collect()
+    let puts = history.ops.iter().filter_map(|op| match (&op.call, &op.outcome) {
+        (Call::Put(put), Outcome::Ok(_) | Outcome::Unknown(_)) => {
+            let mut held = history.held.iter().filter(|held| put.key == held.key.as_bytes());
+            held.any(|held| held.lease != put.lease).then(|| (op, vec![Span::one(&put.key)]))
+        }
+        _ => None,
+    });
+    let deletions = open.map(|op| (op, Writes::of(&op.call).deletes)).filter(|(_, spans)| !spans.is_empty());
+    deletions.chain(puts).collect()
 }
 
 /// The newest revision that may have been when `at` came: behind it all owners had still to start.
@@ -122,7 +162,7 @@ fn turns(history: &History, timeline: &Timeline) -> Vec<Violation> {
             continue;
         }
         let from = timeline.seen.floor(op.start);
-        let line = Span::new(&key.slice(..=slash), &[&key[..slash], b"0"].concat().into());
+        let line = queue(&key[..slash]);
         // Each life of the key, with its end.
         let lives = lives(timeline, key).into_iter();
         let mut lives = lives.filter(|(created, _)| made.is_none_or(|made| made == *created));
@@ -174,8 +214,7 @@ fn leaders(history: &History, timeline: &Timeline) -> Vec<Violation> {
         if at > timeline.sound_until {
             continue;
         }
-        let name = &request.name[..];
-        let line = Span::new(&[name, b"/"].concat().into(), &[name, b"0"].concat().into());
+        let line = queue(&request.name);
         let oldest = timeline.model.scan(&line, at).min_by_key(|kv| kv.create_revision);
         let told = reply.kv.as_ref().and_then(Kv::from_raw);
         if oldest != told.as_ref() {

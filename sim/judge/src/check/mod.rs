@@ -15,6 +15,7 @@
 //! | [`lease`] | leases end, not early, and stay ended |
 //! | [`locks`] | one holds at a time, in turn |
 //! | [`authz`] | what is answered was permitted, and what is denied was not |
+//! | [`ledger`] | leases, locks and users change as requested, and answers describe them; it reads what members wrote |
 //! | [`revision`] | headers name one cluster, and never go back |
 //! | [`api`] | single answers and streams fit their requests and their member; it is asked while the run goes |
 //! | [`v2`] | the v2 API is linearizable, its watches are complete, and its keys expire; it reads calls of its own |
@@ -29,8 +30,10 @@ pub mod auth;
 pub mod backup;
 pub mod kv;
 pub mod lease;
+pub mod ledger;
 pub mod liveness;
 pub mod locks;
+mod matching;
 pub mod members;
 #[doc(hidden)]
 pub mod promises;
@@ -69,9 +72,23 @@ impl Report {
 
 /// Has every oracle look at `history`.
 pub fn all(history: &History) -> Report {
+    all_knowing(history, None)
+}
+
+/// Like [`all`], for a cluster whose rows are known. They also tell what calls without an answer did to the keys.
+pub fn with_ledger(history: &History, ledger: &ledger::Ledger) -> Report {
+    let mut exact = Report::default();
+    let written = ledger::check(history, ledger, &mut exact);
+    let mut report = all_knowing(history, written.as_ref());
+    report.violations.append(&mut exact.violations);
+    report.undecided.append(&mut exact.undecided);
+    report
+}
+
+fn all_knowing(history: &History, written: Option<&kv::model::Model>) -> Report {
     let responses: usize = history.watches.iter().map(|watch| watch.responses.len()).sum();
     let looked_at = history.ops.len() + responses + history.messages.len() + history.applied.len();
-    let timeline = kv::linear::timeline(history);
+    let timeline = kv::linear::timeline_knowing(history, written);
     // What members do wrong shows to clients; not the other way round.
     let mut violations = raft::check(history);
     violations.extend(members::check(history));

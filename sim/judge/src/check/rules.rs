@@ -97,6 +97,10 @@ const WORDS: &[(&str, &str)] = &[
         "Only compacted revisions are rejected as compacted, and only future revisions as future.",
     ),
     ("lease/early", "A lease lives as long as it was granted and renewed for. Here it expired sooner."),
+    (
+        "lease/checkpoint",
+        "A new leader gives a lease the time that its last checkpoint says. Here that was less than a client was told.",
+    ),
     ("lease/immortal", "A lease that is not renewed expires. Here it did not."),
     (
         "lease/",
@@ -106,6 +110,10 @@ const WORDS: &[(&str, &str)] = &[
     (
         "locks/turn",
         "A lock or election goes to the first waiter in the queue. Here it went to another, or to one that had left.",
+    ),
+    (
+        "locks/taken",
+        "A place in a queue goes only with its lease, or by a call that names it. Here another took it.",
     ),
     ("locks/", "A lock goes to whoever has waited longest. Here it did not."),
     ("authz/permitted", "Nobody reads or changes what no role of theirs permits. Here somebody did."),

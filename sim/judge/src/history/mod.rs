@@ -97,6 +97,11 @@ impl Op {
     /// The client that stands for members, who do some things by themselves.
     pub const NOBODY: u32 = u32::MAX - 1;
 
+    /// Whether it only notes what a member may do for a call of the lock or election service.
+    pub(crate) fn is_note(&self) -> bool {
+        matches!(&self.outcome, Outcome::Unknown(text) if text == Outcome::NOTE)
+    }
+
     /// What a member did at a moment without being asked.
     pub fn by_a_member(id: u64, at: Micros, call: impl Into<Call>) -> Self {
         let outcome = Outcome::Unknown(Outcome::NO_ANSWER.into());

@@ -24,6 +24,9 @@ impl Outcome {
     /// The words for a client that went away before it was answered.
     pub const NO_ANSWER: &str = "no answer";
 
+    /// The words for a transaction that a member may make for a call of the lock or election service.
+    pub const NOTE: &str = "done by the member";
+
     /// What a failed call's status says. A code that etcd gives for time-outs, lost leaders and lost connections
     /// leaves it open, and so does a code or text that is not known here.
     pub fn from_status(code: i32, message: &str) -> Self {

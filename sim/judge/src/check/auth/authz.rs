@@ -45,7 +45,7 @@ struct Token<'a> {
 }
 
 /// The index in a simple token: letters, a dot, the index.
-fn index_of(token: &str) -> Option<u64> {
+pub(crate) fn index_of(token: &str) -> Option<u64> {
     let (letters, index) = token.split_once('.')?;
     (letters.len() == 16 && letters.bytes().all(|b| b.is_ascii_alphabetic())).then(|| index.parse().ok())?
 }
@@ -242,8 +242,10 @@ impl<'a> Judge<'a> {
             until > to || self.timeline.owner(self.history, until) == Some(Owner::LeaseEnd(lease))
         };
         let all = self.attached.get(&lease).into_iter().flatten();
-        // The end of a lease by itself may be before the call.
-        let revoked = matches!(op.call, Call::LeaseRevoke(_));
+        // The end of a lease by itself may be before the call, and so may that of an earlier one with this id.
+        let grants = |other: &&Op| matches!(&other.call, Call::LeaseGrant(grant) if grant.id == lease);
+        let revoked =
+            matches!(op.call, Call::LeaseRevoke(_)) && self.history.ops.iter().filter(grants).count() <= 1;
         let stays = |a: &&Attached<'_>| {
             a.from <= from && (a.until > to || revoked && a.until > from && ends(a.until))
         };

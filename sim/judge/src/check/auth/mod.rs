@@ -1,6 +1,6 @@
 //! Authorization: what each request needs, what each user may, and whether the answers agree with both.
 
 pub mod authz;
-mod cover;
-mod needed;
-mod rights;
+pub(crate) mod cover;
+pub(crate) mod needed;
+pub(crate) mod rights;

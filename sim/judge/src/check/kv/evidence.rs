@@ -13,7 +13,7 @@ use kontiki::wire::{
 };
 
 use super::{
-    model::Change,
+    model::{Change, Model},
     types::{Kv, Span, show_kv},
 };
 use crate::history::{Call, History, Outcome, Reply, WatchLog};
@@ -85,6 +85,35 @@ impl Evidence {
         evidence
     }
 
+    /// Adds what the members wrote at `revisions`, if that is known. It tells what a watch over all keys would.
+    pub fn and_rows(mut self, written: Option<&Model>, revisions: &[i64]) -> Self {
+        let Some(written) = written else { return self };
+        let mut events: BTreeMap<i64, Vec<Kv>> = BTreeMap::new();
+        for &revision in revisions {
+            for Change { kv, .. } in written.changes(revision) {
+                self.changed(kv.is_deletion(), kv, &mut events);
+            }
+        }
+        let span = Span::new(&Bytes::new(), &Bytes::from_static(&[0]));
+        self.witnesses.push(Witness { watch: u64::MAX, span, from: 0, to: written.revision(), events });
+        self
+    }
+
+    /// Notes a change that was seen, among the `events` of its witness.
+    fn changed(&mut self, deleted: bool, kv: Kv, events: &mut BTreeMap<i64, Vec<Kv>>) {
+        let revision = kv.mod_revision;
+        if deleted {
+            self.deletions.entry(revision).or_default().insert(kv.key.clone());
+        } else {
+            self.puts.entry(revision).or_default().insert(kv.key.clone(), kv.clone());
+        }
+        let at = events.entry(revision).or_default();
+        // One that came twice is for the watches' oracle.
+        if !at.contains(&kv) {
+            at.push(kv);
+        }
+    }
+
     fn key_value(&mut self, raw: &RawKeyValue, revisions: &[i64]) {
         let Some(kv) = Kv::from_raw(raw) else { return };
         if revisions.binary_search(&kv.mod_revision).is_ok() {
@@ -143,16 +172,7 @@ impl Evidence {
                 continue;
             }
             self.watches.entry(revision).or_default().insert(watch.id);
-            if event.r#type == EventType::Delete as i32 {
-                self.deletions.entry(revision).or_default().insert(kv.key.clone());
-            } else {
-                self.puts.entry(revision).or_default().insert(kv.key.clone(), kv.clone());
-            }
-            let at = events.entry(revision).or_default();
-            // One that came twice is for the watches' oracle.
-            if !at.contains(&kv) {
-                at.push(kv);
-            }
+            self.changed(event.r#type == EventType::Delete as i32, kv, &mut events);
         }
         if let (Some((from, to)), true) = (covered(watch), watch.create.filters.is_empty()) {
             let span = Span::of_watch(&watch.create.key, &watch.create.range_end);

@@ -19,6 +19,7 @@
 use tonic::{Code, Status};
 
 use super::{
+    model::Model,
     order::{By, Seen},
     replay::Replay,
     request::{self, Validity},
@@ -162,11 +163,16 @@ fn started_before(history: &History, timeline: &Timeline, revision: i64, at: cra
 
 /// Replays the history.
 pub fn timeline(history: &History) -> Timeline {
+    timeline_knowing(history, None)
+}
+
+/// Replays the history. `written` is what the members wrote at each revision, if that is known.
+pub(crate) fn timeline_knowing(history: &History, written: Option<&Model>) -> Timeline {
     let seen = Seen::of(history);
     let (claims, mut violations) = Claims::of(history);
     violations.extend(real_time(history, &seen));
     violations.extend(well_formed(history));
-    let mut timeline = Replay::new(history, seen, claims).run();
+    let mut timeline = Replay::new(history, seen, claims, written).run();
     violations.append(&mut timeline.violations);
     timeline.violations = violations;
     let refused = absent_keys(history, &timeline);

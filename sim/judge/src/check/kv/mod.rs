@@ -14,5 +14,6 @@ mod replay;
 pub mod request;
 pub mod types;
 pub mod watch;
+mod watch_frames;
 
 pub use crate::deprecated::kv::*;

@@ -92,7 +92,7 @@ fn everything() -> Vec<Span> {
 }
 
 impl<'a> Replay<'a> {
-    pub fn new(history: &'a History, seen: Seen, claims: Claims) -> Self {
+    pub fn new(history: &'a History, seen: Seen, claims: Claims, written: Option<&Model>) -> Self {
         let first = history.settings.first_revision;
         let answered = claims.writes.len();
         let leases = history.ops.iter().filter(|op| matches!(op.call, Call::LeaseGrant(_))).count();
@@ -101,7 +101,7 @@ impl<'a> Replay<'a> {
         let last = seen.last().min(possible + 1);
         let gaps: Vec<i64> =
             (first + 1..=last).filter(|revision| !claims.writes.contains_key(revision)).collect();
-        let evidence = Evidence::collect(history, &gaps);
+        let evidence = Evidence::collect(history, &gaps).and_rows(written, &gaps);
         let mut replay = Self {
             history,
             seen,

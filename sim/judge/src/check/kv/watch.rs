@@ -11,7 +11,7 @@
 //! Until the replayed order is no longer sound, events are compared with the model's; order, uniqueness and atomicity
 //! are judged from the watch alone. Left out: whether a start that the client chose to resume at was a good one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use kontiki::wire::{etcdserverpb as pb, mvccpb::event::EventType};
 
@@ -65,8 +65,8 @@ struct Walk<'a> {
     /// The newest bookmark.
     bookmark: i64,
     canceled: bool,
-    /// Whether that was said once more, to its client who had asked for it.
-    twice: bool,
+    /// Whether a compaction did that, and its client's cancel is still to be confirmed.
+    compacted: bool,
     at: Micros,
     violations: Vec<Violation>,
 }
@@ -86,7 +86,7 @@ impl Walk<'_> {
     fn response(&mut self, response: &pb::WatchResponse) {
         if self.canceled {
             // A compaction and its client may both have ended it.
-            if response.canceled && self.log.cancel.is_some() && !std::mem::replace(&mut self.twice, true) {
+            if response.canceled && self.log.cancel.is_some() && std::mem::take(&mut self.compacted) {
                 return;
             }
             return self.tell("watch/after-cancel", "was answered after it had been canceled".to_owned());
@@ -300,6 +300,7 @@ impl Walk<'_> {
     fn cancel(&mut self, response: &pb::WatchResponse) {
         self.canceled = true;
         let compacted = response.compact_revision;
+        self.compacted = compacted != 0;
         if compacted == 0 {
             if self.log.cancel.is_none() && response.cancel_reason.is_empty() {
                 self.tell("watch/canceled", "was canceled without a reason".to_owned());
@@ -406,35 +407,10 @@ fn wanted(create: &pb::WatchCreateRequest, kv: &Kv) -> bool {
     !create.filters.contains(&(dropped as i32))
 }
 
-/// Two watches of a stream don't share an id.
-fn ids(history: &History) -> Vec<Violation> {
-    let mut taken: BTreeMap<(u64, i64), &WatchLog> = BTreeMap::new();
-    let mut violations = Vec::new();
-    for log in &history.watches {
-        let Some((at, created)) = log.responses.iter().find(|(_, response)| response.created) else {
-            continue;
-        };
-        if created.canceled {
-            continue;
-        }
-        let Some(other) = taken.insert((log.stream, created.watch_id), log) else { continue };
-        let over = other.responses.iter().any(|(end, response)| response.canceled && end <= at);
-        if !over {
-            let text = format!(
-                "watches {} and {} of one stream both have the id {}",
-                other.id, log.id, created.watch_id
-            );
-            let watches = vec![other.id, log.id];
-            violations.push(Violation { rule: "watch/id", text, ops: Vec::new(), watches, at: *at });
-        }
-    }
-    violations
-}
-
 /// Checks all watches.
 pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let (compactions, ahead) = (compactions(history), ahead(history, &timeline.seen));
-    let mut violations = ids(history);
+    let mut violations = super::watch_frames::check(history);
     for log in &history.watches {
         let mut walk = Walk {
             log,
@@ -448,7 +424,7 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
             fragment: false,
             bookmark: 0,
             canceled: false,
-            twice: false,
+            compacted: false,
             at: log.start,
             violations: Vec::new(),
         };

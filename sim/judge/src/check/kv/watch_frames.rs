@@ -1,0 +1,91 @@
+//! What a watch's responses say besides events: ids, refusals and their reasons, and fields that must be empty.
+
+use std::collections::BTreeMap;
+
+use kontiki::{error::Refusal, wire::etcdserverpb as pb};
+
+use super::types::Span;
+use crate::{
+    check::violation::{LISTED_MAX, Violation},
+    history::{History, Micros, WatchLog},
+};
+
+/// etcd's reasons to refuse a watch.
+const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
+const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
+
+/// A rule, and how a watch breaks it.
+type Wrong = (&'static str, String);
+
+/// The id that a watch got, if it was created.
+fn id_of(log: &WatchLog) -> Option<i64> {
+    let (_, created) = log.responses.iter().find(|(_, response)| response.created)?;
+    (!created.canceled).then_some(created.watch_id)
+}
+
+/// What is wrong with the answer to a request for a watch. `earlier` are the watches of its stream before it.
+fn created(log: &WatchLog, earlier: &[&WatchLog], at: Micros, response: &pb::WatchResponse) -> Option<Wrong> {
+    let span = Span::of_watch(&log.create.key, &log.create.range_end);
+    let empty = !span.is_one() && !span.is_open() && span.end <= span.key;
+    let with = |id: i64| earlier.iter().filter(move |other| id_of(other) == Some(id));
+    if !response.canceled {
+        let over = |other: &WatchLog| other.responses.iter().any(|(end, ended)| ended.canceled && *end <= at);
+        if let Some(other) = with(response.watch_id).find(|other| !over(other)) {
+            let (other, own, id) = (other.id, log.id, response.watch_id);
+            return Some((
+                "watch/id",
+                format!("was created: watches {other} and {own} of one stream both have the id {id}"),
+            ));
+        }
+        return empty.then(|| ("watch/refused", "was created for a range that can hold no key".to_owned()));
+    }
+    let right = match response.cancel_reason.as_str() {
+        // A stream's requests are handled in order. After a compaction, too, an id is taken until it is canceled.
+        DUPLICATE_ID => {
+            let id = log.create.watch_id;
+            id != 0 && with(id).any(|other| other.cancel.is_none_or(|cancel| cancel >= log.start))
+        }
+        EMPTY_RANGE => empty,
+        reason => reason != Refusal::Compacted.to_string() || log.create.start_revision < 0,
+    };
+    (!right).then(|| ("watch/refused", format!("was refused ({}), which is not so", response.cancel_reason)))
+}
+
+/// What is wrong with the fields of a response.
+fn fields(log: &WatchLog, at: Micros, response: &pb::WatchResponse) -> Option<Wrong> {
+    let pb::WatchResponse { created, canceled, compact_revision, fragment, .. } = *response;
+    let (events, reason) = (!response.events.is_empty(), !response.cancel_reason.is_empty());
+    if (created || canceled) && events
+        || fragment && !events
+        || !canceled && (reason || compact_revision != 0)
+    {
+        return Some((
+            "watch/fields",
+            format!("got a response whose fields contradict each other: {response:?}"),
+        ));
+    }
+    if canceled && !created && compact_revision == 0 && reason && log.cancel.is_none_or(|asked| asked > at) {
+        return Some(("watch/canceled", format!("was canceled ({}) unasked", response.cancel_reason)));
+    }
+    let notifies = !created && !canceled && !events && response.watch_id != -1;
+    (notifies && !log.create.progress_notify && log.asked.is_empty())
+        .then(|| ("watch/progress", "got a progress notification that it did not ask for".to_owned()))
+}
+
+pub(super) fn check(history: &History) -> Vec<Violation> {
+    let mut streams: BTreeMap<u64, Vec<&WatchLog>> = BTreeMap::new();
+    let mut violations = Vec::new();
+    for log in &history.watches {
+        let earlier = streams.entry(log.stream).or_default();
+        for (at, response) in &log.responses {
+            let answer = if response.created { created(log, earlier, *at, response) } else { None };
+            if let Some((rule, text)) = answer.or_else(|| fields(log, *at, response)) {
+                let text = format!("client {}'s watch {} (member {}) {text}", log.client, log.id, log.member);
+                violations.push(Violation { rule, text, ops: Vec::new(), watches: vec![log.id], at: *at });
+            }
+        }
+        earlier.push(log);
+    }
+    violations.truncate(LISTED_MAX);
+    violations
+}

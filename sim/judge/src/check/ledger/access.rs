@@ -1,0 +1,312 @@
+//! A request is served if and only if the state that decides it permits it, and never for a token that is void there.
+//!
+//! A write is decided by the state just before its revision, and a read by one at the revision that it shows. A member
+//! looks tokens up in what it has applied. Access to keys also needs the newest auth revision, so for that a token must
+//! be valid in the deciding state itself.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use kontiki::{error::Refusal, wire::etcdserverpb as pb};
+
+use super::{
+    queues::claim as queued_for,
+    states::{States, Window, end_of, failed_with},
+    store::{Store, is_empty},
+    users::is_hash_of,
+};
+use crate::{
+    check::{
+        auth::{
+            authz::index_of,
+            needed::{By, judged_by},
+            rights::Need,
+        },
+        kv::{claims::claim, request::describe, types::Span},
+        locks::{key_of, queue},
+        violation::{Violation, violation},
+    },
+    history::{Call, Micros, Op, Reply, WatchLog},
+};
+
+/// A token, as far as users and roles decide how long it is valid.
+#[derive(Clone, Copy, Debug)]
+struct Token {
+    given: Micros,
+    /// The first value of users and roles in which it is void, by its number. A signed token is void only for keys.
+    void_from: usize,
+    signed: bool,
+}
+
+/// A user or nobody, with the tokens that it may have shown; none for a certificate.
+struct Caller<'a> {
+    user: Option<&'a str>,
+    tokens: Vec<Token>,
+}
+
+struct Judge<'a> {
+    states: &'a States<'a>,
+    /// What each client was given as each user, in order.
+    tokens: BTreeMap<(u32, &'a str), Vec<Token>>,
+    found: Vec<Violation>,
+}
+
+/// What a call of the lock or election service needs. All but the last step may wait, so each state of the call counts.
+fn queue_needs(call: &Call) -> Option<Vec<Need>> {
+    let guarded = |key: &Bytes| vec![Need::Read(Span::one(key)), Need::Write(Span::one(key))];
+    let leased = |lease: i64| if lease == 0 { Need::User } else { Need::WriteLeased(lease) };
+    Some(match call {
+        Call::Unlock(request) => vec![Need::Write(Span::one(&request.key))],
+        Call::Leader(request) => vec![Need::Read(queue(&request.name))],
+        Call::Resign(request) => guarded(&request.leader.as_ref()?.key),
+        Call::Proclaim(request) => {
+            let leader = request.leader.as_ref()?;
+            [guarded(&leader.key), vec![leased(leader.lease)]].concat()
+        }
+        call => {
+            let (name, lease) = queued_for(call)?;
+            let own = (lease != 0).then(|| Need::Write(Span::one(&key_of(name, lease))));
+            [Need::Read(queue(name)), leased(lease)].into_iter().chain(own).collect()
+        }
+    })
+}
+
+impl<'a> Judge<'a> {
+    fn accepts(&self, store: &Store, request: &pb::AuthenticateRequest) -> Option<bool> {
+        match store.users.get(&request.name).filter(|user| store.enabled && !user.no_password) {
+            Some(user) => is_hash_of(self.states, &user.hash, &request.password),
+            None => Some(false),
+        }
+    }
+
+    /// A token is given only where its password is right: a simple one at its own index in the log, and a signed one at
+    /// the auth revision that it names.
+    fn login(&mut self, op: &'a Op, request: &'a pb::AuthenticateRequest, token: &str) {
+        let (states, window, index) = (self.states, self.states.window(op), index_of(token));
+        let numbers = states.all[*window.start()].store..=states.all[*window.end()].store;
+        let at_index = |index| states.stores.partition_point(|(state, _)| states.all[*state].index < index);
+        // The simulator's signed tokens are plain: the user, the revision, the end.
+        let revision = token.rsplit(' ').nth(1).and_then(|revision| revision.parse::<u64>().ok());
+        let fits = |number: &usize| {
+            revision.is_none_or(|revision| states.stores[*number].1.revision == revision)
+                && index.is_none_or(|index| at_index(index) == number + 1)
+                && self.accepts(&states.stores[*number].1, request) != Some(false)
+        };
+        let Some(issued) = numbers.rev().find(fits) else {
+            let text = format!("{} gave {} a token where the password was wrong", describe(op), request.name);
+            return self.found.push(violation("authz/password", text, &[op]));
+        };
+        let then = &states.stores[issued].1;
+        let voids = |(_, store): &(usize, Store)| match index {
+            // Each password has a salt of its own, so the same one set again has another hash.
+            Some(_) => {
+                let hash = |store: &Store| store.users.get(&request.name).map(|user| user.hash.clone());
+                !store.enabled || hash(store) != hash(then)
+            }
+            None => store.revision > then.revision,
+        };
+        let void_from =
+            states.stores[issued..].iter().position(voids).map_or(usize::MAX, |later| issued + later);
+        let token = Token { given: end_of(op), void_from, signed: index.is_none() };
+        let tokens = self.tokens.entry((op.client, &request.name)).or_default();
+        tokens.insert(tokens.partition_point(|other| other.given <= token.given), token);
+    }
+
+    fn failed_login(&mut self, op: &Op, request: &pb::AuthenticateRequest) {
+        let window = self.states.window(op);
+        let mut stores = self.states.stores_in(&window);
+        let right = if failed_with(op, Refusal::AuthFailed) {
+            stores.any(|store| store.enabled && self.accepts(store, request) != Some(true))
+        } else {
+            !failed_with(op, Refusal::AuthNotEnabled) || stores.any(|store| !store.enabled)
+        };
+        if !right {
+            let text = format!("{} got {:?}, and the password was right", describe(op), op.outcome);
+            self.found.push(violation("authz/password", text, &[op]));
+        }
+    }
+
+    /// A client shows the last token that it was given. One that came in that very moment may be the last, too.
+    fn caller(&self, client: u32, user: Option<&'a str>, at: Micros) -> Caller<'a> {
+        let all = user.and_then(|user| self.tokens.get(&(client, user))).map_or(&[] as &[_], Vec::as_slice);
+        let last = all.iter().map(|token| token.given).rfind(|given| *given < at).unwrap_or(at);
+        Caller {
+            user,
+            tokens: all.iter().filter(|token| (last..=at).contains(&token.given)).copied().collect(),
+        }
+    }
+
+    /// Whether a member that is in a state takes the caller for its user, or does not ask.
+    fn knows(&self, caller: &Caller<'_>, state: usize, for_keys: bool) -> bool {
+        let valid =
+            |token: &Token| token.signed && !for_keys || self.states.all[state].store < token.void_from;
+        !self.states.store(state).enabled || caller.tokens.is_empty() || caller.tokens.iter().any(valid)
+    }
+
+    /// Whether the users and roles of `state` permit something, with the leases' keys of the state `leases`.
+    fn permits(&self, user: Option<&str>, need: &Need, state: usize, leases: usize) -> bool {
+        let (states, store) = (self.states, self.states.store(state));
+        let each = |lease: i64, need: fn(Span) -> Need| {
+            states.keys_of(lease, leases).all(|key| store.permits(user, &need(Span::one(key))))
+        };
+        store.permits(user, &Need::Root)
+            || match need {
+                Need::WriteLeased(lease) => each(*lease, Need::Write),
+                Need::ReadLeased(lease) => each(*lease, Need::Read),
+                Need::ReadAllLeased => states.leases.keys().all(|lease| each(*lease, Need::Read)),
+                need => store.permits(user, need),
+            }
+    }
+
+    /// Whether a caller may have been served. `shown` are its member's states, and one of `deciding` decides.
+    fn may_serve(&self, caller: &Caller<'_>, needs: &[Need], shown: &Window, deciding: &[usize]) -> bool {
+        let admits = |state: usize| {
+            self.knows(caller, state, false)
+                && (!needs.contains(&Need::User)
+                    || self.states.store(state).permits(caller.user, &Need::User))
+        };
+        let for_keys = needs.iter().any(|need| matches!(need, Need::Read(_) | Need::Write(_)));
+        let permits = |&state: &usize| {
+            let mut needs = needs.iter().filter(|need| **need != Need::User);
+            (!for_keys || self.knows(caller, state, true))
+                && needs.all(|need| self.permits(caller.user, need, state, state))
+        };
+        shown.clone().rev().any(admits) && deciding.iter().rev().any(permits)
+    }
+
+    /// Whether a caller may have lacked a permission. The keys of a lease may be those that the leader has.
+    fn may_deny(&self, user: Option<&str>, needs: &[Need], window: &Window) -> bool {
+        let (first, last) = (self.states.all[*window.start()].store, self.states.all[*window.end()].store);
+        let mut stores = self.states.stores[first..=last].iter().filter(|(_, store)| store.enabled);
+        stores.any(|&(state, _)| {
+            needs.iter().any(|need| match need {
+                Need::ReadLeased(_) | Need::WriteLeased(_) | Need::ReadAllLeased => {
+                    window.clone().any(|leases| !self.permits(user, need, state, leases))
+                }
+                Need::Read(span) | Need::Write(span) if is_empty(span) => true,
+                need => !self.permits(user, need, state, state),
+            })
+        })
+    }
+
+    /// The states that may have decided a call that was served.
+    fn deciding(&self, op: &Op, window: &Window) -> Vec<usize> {
+        let states = self.states;
+        match (claim(0, op), &op.call) {
+            (Some(claim), _) if claim.wrote => states
+                .all
+                .partition_point(|state| state.revision < claim.revision)
+                .checked_sub(1)
+                .into_iter()
+                .collect(),
+            (Some(claim), _) => states.at_revision(window, claim.revision).collect(),
+            (None, Call::LeaseRevoke(request)) => {
+                let ends = states.generations(request.id).iter().filter_map(|lease| lease.ended);
+                ends.filter(|ended| window.contains(ended)).map(|ended| ended - 1).collect()
+            }
+            (None, _) => window.clone().collect(),
+        }
+    }
+
+    fn call(&mut self, op: &'a Op) {
+        let queued = || Some((By::Newest, queue_needs(&op.call)?));
+        let Some((by, mut needs)) = judged_by(&op.call).or_else(queued) else { return };
+        let caller = self.caller(op.client, op.user.as_deref(), op.start);
+        let shown = self.states.shown(op.member, op.start, end_of(op));
+        let window = if by == By::Newest { self.states.window(op) } else { shown.clone() };
+        let who = caller.user.unwrap_or("nobody");
+        if let Some(reply) = op.outcome.reply() {
+            if let Reply::LeaseTimeToLive(reply) = reply {
+                needs.extend(reply.keys.iter().map(|key| Need::Read(Span::one(key))));
+                needs.retain(|need| !matches!(need, Need::ReadLeased(_)));
+            }
+            // An answer that fits no state at all is for the other oracles.
+            let deciding = self.deciding(op, &window);
+            if !deciding.is_empty() && !self.may_serve(&caller, &needs, &shown, &deciding) {
+                let text =
+                    format!("{} was served, and {who} lacked a permission or a valid token", describe(op));
+                self.found.push(violation("authz/permitted", text, &[op]));
+            }
+        } else if failed_with(op, Refusal::AuthOldRevision) {
+            let newest = self.states.all[*shown.end()].store;
+            let outdated = |token: &Token| token.signed && token.void_from <= newest;
+            if self.states.stores_in(&shown).count() == 1 && !caller.tokens.iter().any(outdated) {
+                let text =
+                    format!("{} was refused for an old auth revision, and had the newest", describe(op));
+                self.found.push(violation("authz/denied", text, &[op]));
+            }
+        } else if failed_with(op, Refusal::PermissionDenied) {
+            // These are checked before they go to the log, too.
+            let twice = matches!(op.call, Call::UserAdd(_) | Call::UserChangePassword(_));
+            // The key of a lease that the member granted is not known.
+            needs.extend(
+                queued_for(&op.call)
+                    .filter(|(_, lease)| *lease == 0)
+                    .map(|(name, _)| Need::Write(queue(name))),
+            );
+            if !self.may_deny(caller.user, &needs, if twice { &shown } else { &window })
+                && !self.waited(op, &caller)
+            {
+                let text =
+                    format!("{} was denied, and {who} was permitted all of it all the time", describe(op));
+                self.found.push(violation("authz/denied", text, &[op]));
+            }
+        }
+    }
+
+    /// Whether a call may have been denied to watch the key before its own, which its member decides by what it has.
+    fn waited(&self, op: &Op, caller: &Caller<'_>) -> bool {
+        let shown = self.states.shown(op.member, op.start, end_of(op));
+        queued_for(&op.call)
+            .is_some_and(|(name, _)| self.may_deny(caller.user, &[Need::Read(queue(name))], &shown))
+    }
+
+    /// A watch is permitted when it is created, with the token that its stream was `opened` with.
+    fn watch(&mut self, log: &'a WatchLog, opened: Micros) {
+        let Some((at, created)) = log.responses.iter().find(|(_, response)| response.created) else { return };
+        let caller = self.caller(log.client, log.user.as_deref(), opened);
+        let needs = [Need::Read(Span::of_watch(&log.create.key, &log.create.range_end))];
+        let shown = self.states.shown(log.member, log.start, *at);
+        let denied = created.cancel_reason.contains(&Refusal::PermissionDenied.to_string());
+        let did = if !created.canceled
+            && !self.may_serve(&caller, &needs, &shown, &Vec::from_iter(shown.clone()))
+        {
+            "created without a permission or a valid token"
+        } else if denied && !log.create.key.is_empty() && !self.may_deny(caller.user, &needs, &shown) {
+            "denied, and was permitted all the time"
+        } else {
+            return;
+        };
+        let text = format!("client {}'s watch {} (member {}) was {did}", log.client, log.id, log.member);
+        self.found.push(Violation {
+            rule: "authz/watch",
+            text,
+            ops: Vec::new(),
+            watches: vec![log.id],
+            at: *at,
+        });
+    }
+}
+
+pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
+    let history = states.history;
+    let mut judge = Judge { states, tokens: BTreeMap::new(), found: Vec::new() };
+    for op in &history.ops {
+        match (&op.call, op.outcome.reply()) {
+            (Call::Authenticate(request), Some(Reply::Authenticate(reply))) => {
+                judge.login(op, request, &reply.token)
+            }
+            (Call::Authenticate(request), _) => judge.failed_login(op, request),
+            _ => {}
+        }
+    }
+    // While there never was a user, all is permitted, and only a denial can be wrong.
+    let any = states.stores.len() > 1;
+    history.ops.iter().filter(|op| any || op.outcome.reply().is_none()).for_each(|op| judge.call(op));
+    let mut opened: BTreeMap<u64, Micros> = BTreeMap::new();
+    for log in history.watches.iter().filter(|_| any) {
+        let first = *opened.entry(log.stream).or_insert(log.start);
+        judge.watch(log, first);
+    }
+    judge.found
+}

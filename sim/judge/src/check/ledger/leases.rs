@@ -1,0 +1,354 @@
+//! Each generation of a lease's id was granted by a call of its own, lasts as long as it was promised to unless a call
+//! of its own revokes it, and then ends. Each answer about a lease describes a state that its call may have seen.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kontiki::{error::Refusal, wire::etcdserverpb as pb};
+
+use super::states::{Generation, States, Window, end_of, failed_with, revision_of};
+use crate::{
+    check::{
+        auth::{needed::judged_by, rights::Need},
+        kv::request::describe,
+        lease::{EXTENDED_MAX, led_since, seconds},
+        matching::Matching,
+        violation::{Violation, violation},
+    },
+    history::{Call, Micros, Op, Outcome, Reply},
+};
+
+/// A remaining TTL is rounded down, and counted from the leader's last tick.
+const ROUNDED_MAX: Micros = Micros::from_millis(1_250);
+
+/// A call that was told that a lease lasts until then.
+type Promise<'a> = (Micros, &'a Op);
+
+/// The calls that grant, revoke and renew one id, and were not refused.
+#[derive(Default)]
+struct Calls<'a> {
+    grants: Vec<&'a Op>,
+    revocations: Vec<&'a Op>,
+    renewals: Vec<&'a Op>,
+}
+
+struct Judge<'a> {
+    states: &'a States<'a>,
+    /// Under id 0, the calls that may have had the member choose an id, and did not learn it.
+    calls: BTreeMap<i64, Calls<'a>>,
+    /// What was promised of each generation, by the state that it began with.
+    promises: BTreeMap<usize, Vec<Promise<'a>>>,
+    found: Vec<Violation>,
+}
+
+/// Whether the member grants a lease for this call.
+fn gets_a_session(call: &Call) -> bool {
+    match call {
+        Call::Lock(request) => request.lease == 0,
+        Call::Campaign(request) => request.lease == 0,
+        Call::Proclaim(request) => request.leader.as_ref().is_some_and(|leader| leader.lease == 0),
+        _ => false,
+    }
+}
+
+impl<'a> Judge<'a> {
+    fn new(states: &'a States<'a>) -> Self {
+        let mut calls: BTreeMap<i64, Calls<'_>> = BTreeMap::new();
+        for op in &states.history.ops {
+            match (&op.call, &op.outcome) {
+                (call, _) if gets_a_session(call) => calls.entry(0).or_default().grants.push(op),
+                (_, Outcome::Refused { .. }) => {}
+                (_, Outcome::Ok(Reply::LeaseGrant(reply))) => {
+                    calls.entry(reply.id).or_default().grants.push(op)
+                }
+                (Call::LeaseGrant(request), _) => calls.entry(request.id).or_default().grants.push(op),
+                (Call::LeaseRevoke(request), _) => calls.entry(request.id).or_default().revocations.push(op),
+                (Call::LeaseKeepAlive(request), _) => calls.entry(request.id).or_default().renewals.push(op),
+                _ => {}
+            }
+        }
+        Self { states, calls, promises: BTreeMap::new(), found: Vec::new() }
+    }
+
+    fn tell(&mut self, rule: &'static str, op: &Op, text: &str) {
+        self.found.push(violation(rule, format!("{} {text}", describe(op)), &[op]));
+    }
+
+    /// So many seconds after a moment, by the fastest clock.
+    fn after(&self, at: Micros, ttl: i64) -> Micros {
+        let drift = ttl.max(0) as u64 * self.states.history.settings.clock_drift_ppm;
+        at.after(seconds(ttl)).since(Micros(drift))
+    }
+
+    /// Whether a call may have made a state, at the revision that its answer names.
+    fn made(&self, op: &Op, state: usize) -> bool {
+        self.states.may_make(op, state)
+            && revision_of(op).is_none_or(|at| at == self.states.all[state].revision)
+    }
+
+    fn grants(&self, op: &Op, generation: &Generation) -> bool {
+        let ttl = generation.ttl;
+        match (&op.call, op.outcome.reply()) {
+            (_, Some(Reply::LeaseGrant(reply))) => reply.ttl == ttl && self.made(op, generation.granted),
+            (Call::LeaseGrant(request), _) => request.ttl <= ttl && self.made(op, generation.granted),
+            _ => op.start <= self.states.all[generation.granted].at,
+        }
+    }
+
+    /// The calls that may have revoked a generation.
+    fn revocations(&self, id: i64, generation: &Generation) -> Vec<u64> {
+        let calls = self.calls.get(&id).into_iter().flat_map(|calls| &calls.revocations);
+        calls
+            .filter(|op| generation.ended.is_some_and(|ended| self.made(op, ended)))
+            .map(|op| op.id)
+            .collect()
+    }
+
+    /// The generations of an id that a window has.
+    fn present(&self, id: i64, window: &Window) -> Vec<&'a Generation> {
+        self.states
+            .generations(id)
+            .iter()
+            .filter(|generation| !generation.within(window).is_empty())
+            .collect()
+    }
+
+    fn may_be_absent(&self, id: i64, window: &Window) -> bool {
+        self.states.generations(id).iter().all(|generation| generation.within(window) != *window)
+    }
+
+    /// Each generation has a grant of its own.
+    fn births(&mut self) {
+        let mut used = Matching::default();
+        for (id, generations) in &self.states.leases {
+            for generation in generations {
+                let calls = [*id, 0].into_iter().filter_map(|id| self.calls.get(&id));
+                let calls = calls.flat_map(|calls| calls.grants.iter().copied());
+                let mut calls: Vec<&Op> = calls.filter(|op| self.grants(op, generation)).collect();
+                let names_it =
+                    |op: &&Op| op.outcome.reply().is_some() && matches!(op.call, Call::LeaseGrant(_));
+                // An answer that fits this generation alone rules the calls without one out.
+                if generations.len() == 1 && calls.iter().any(names_it) {
+                    calls.retain(names_it);
+                }
+                let first = calls.iter().min_by_key(|op| op.start);
+                let promise = first.map(|op| (self.after(op.start, generation.ttl), *op));
+                self.promises.entry(generation.granted).or_default().extend(promise);
+                if !used.take(calls.iter().map(|op| op.id).collect()) {
+                    let text =
+                        format!("lease {id:x} was granted for {} s, and no call explains it", generation.ttl);
+                    self.found.push(self.states.violation("lease/grant", generation.granted, text, &[]));
+                }
+            }
+        }
+    }
+
+    /// Each answered grant and revocation has a change of its own.
+    fn changes(&mut self) {
+        let mut used = Matching::default();
+        for op in &self.states.history.ops {
+            let (rule, made): (_, Vec<usize>) = match (&op.call, op.outcome.reply()) {
+                (Call::LeaseGrant(request), Some(Reply::LeaseGrant(reply))) => {
+                    let sound = reply.error.is_empty() && (request.id != 0 || reply.id > 0);
+                    let all =
+                        self.states.generations(reply.id).iter().filter(|one| sound && self.grants(op, one));
+                    ("lease/grant", all.map(|generation| generation.granted).collect())
+                }
+                (Call::LeaseRevoke(request), Some(_)) => {
+                    let ends = self.states.generations(request.id).iter().filter_map(|one| one.ended);
+                    ("lease/revoked", ends.filter(|ended| self.made(op, *ended)).collect())
+                }
+                _ => continue,
+            };
+            if !used.take(made.into_iter().map(|state| state as u64).collect()) {
+                self.tell(rule, op, "was answered, and the lease did not change as the answer says");
+            }
+        }
+    }
+
+    fn renewal(&mut self, op: &'a Op, reply: &pb::LeaseKeepAliveResponse) {
+        let window = self.states.window(op);
+        if reply.ttl <= 0 {
+            if reply.ttl < 0 || !self.may_be_absent(reply.id, &window) {
+                self.tell("lease/absent", op, &format!("got the TTL {}, and the lease existed", reply.ttl));
+            }
+            return;
+        }
+        let mut present = self.present(reply.id, &window);
+        if present.is_empty() {
+            return self.tell("lease/renewed-after-end", op, "got a TTL, and the lease did not exist");
+        }
+        present.retain(|generation| generation.ttl == reply.ttl);
+        let until = self.after(op.start, reply.ttl);
+        let lasts = |generation: &&Generation| {
+            generation.ended.is_none_or(|ended| self.states.all[ended].at >= until)
+                || !self.revocations(reply.id, generation).is_empty()
+        };
+        match present[..] {
+            [] => self.tell("lease/ttl", op, &format!("got {} s, which the lease did not have", reply.ttl)),
+            [only] => self.promises.entry(only.granted).or_default().push((until, op)),
+            _ if present.iter().any(lasts) => {}
+            _ => self.tell("lease/early", op, &format!("gave it time until {until}, and it expired before")),
+        }
+    }
+
+    /// The longest promise among the answers that came before a moment.
+    fn promised(&self, generation: &Generation, before: Micros) -> Option<Promise<'a>> {
+        let all = self.promises.get(&generation.granted).into_iter().flatten().copied();
+        let binds = |op: &Op| !matches!(op.call, Call::LeaseKeepAlive(_)) || end_of(op) < before;
+        all.filter(|(_, op)| binds(op)).max_by_key(|(until, _)| *until)
+    }
+
+    fn time_to_live(
+        &mut self,
+        op: &Op,
+        asked: &pb::LeaseTimeToLiveRequest,
+        reply: &pb::LeaseTimeToLiveResponse,
+    ) {
+        let (states, window) = (self.states, self.states.window(op));
+        let said = format!("got {} of {} s and {} keys", reply.ttl, reply.granted_ttl, reply.keys.len());
+        if reply.id != asked.id || !asked.keys && !reply.keys.is_empty() {
+            return self.tell("lease/keys", op, &format!("{said} of lease {:x}, unasked", reply.id));
+        }
+        if reply.ttl < 0 {
+            let plain = reply.ttl == -1 && reply.granted_ttl == 0 && reply.keys.is_empty();
+            if !plain || !self.may_be_absent(asked.id, &window) {
+                self.tell("lease/absent", op, &format!("{said}, and the lease existed"));
+            }
+            return;
+        }
+        let present = self.present(asked.id, &window);
+        let granted = present.iter().filter(|generation| generation.ttl == reply.granted_ttl);
+        let mut moments = granted.flat_map(|generation| generation.within(&window)).peekable();
+        let listed: BTreeSet<_> = reply.keys.iter().collect();
+        // The leader reads the remaining time first, and then the lease, whose id may have been granted again since.
+        let fits = |generation: &&Generation| {
+            let left = self.after(end_of(op), reply.ttl).after(ROUNDED_MAX);
+            reply.ttl <= generation.ttl + EXTENDED_MAX
+                && self.promised(generation, op.start).is_none_or(|(until, _)| until <= left)
+        };
+        if moments.peek().is_none() || !present.iter().any(fits) {
+            self.tell("lease/ttl", op, &format!("{said}, which the lease did not have"));
+        } else if asked.keys
+            && !moments.any(|state| states.keys_of(asked.id, state).eq(listed.iter().copied()))
+        {
+            self.tell("lease/keys", op, &format!("{said}, which were not the lease's keys at any moment"));
+        }
+    }
+
+    /// A member lists the leases that it has applied.
+    fn list(&mut self, op: &Op, reply: &pb::LeaseLeasesResponse) {
+        let listed: BTreeSet<i64> = reply.leases.iter().map(|lease| lease.id).collect();
+        let fits = |state: usize| {
+            self.states.all[state].leases == reply.leases.len()
+                && listed.iter().all(|id| !self.may_be_absent(*id, &(state..=state)))
+        };
+        let shown = self.states.shown(op.member, op.start, end_of(op));
+        if listed.len() < reply.leases.len() || !shown.rev().any(fits) {
+            self.tell("lease/list", op, &format!("listed {listed:x?}, which its member never had meanwhile"));
+        }
+    }
+
+    fn refusal(&mut self, op: &Op) {
+        let window = self.states.window(op);
+        if let Call::LeaseGrant(request) = &op.call {
+            if failed_with(op, Refusal::LeaseExists) && self.present(request.id, &window).is_empty() {
+                self.tell("lease/phantom", op, "was refused because the lease exists, and it did not");
+            }
+        } else if failed_with(op, Refusal::LeaseNotFound) {
+            let leases = match &op.call {
+                Call::Lock(request) => vec![request.lease],
+                Call::Campaign(request) => vec![request.lease],
+                Call::Proclaim(request) => request.leader.iter().map(|leader| leader.lease).collect(),
+                call => {
+                    judged_by(call).iter().flat_map(|(_, all)| all).filter_map(Need::lease_to_write).collect()
+                }
+            };
+            if !leases.iter().any(|id| self.may_be_absent(*id, &window)) {
+                self.tell("lease/absent", op, "found no lease, and the lease existed");
+            }
+        }
+    }
+
+    /// A generation ends before its time only by a revocation of its own.
+    fn ends(&mut self) {
+        let mut used = Matching::default();
+        for (id, generations) in &self.states.leases {
+            for generation in generations {
+                let Some(ended) = generation.ended else { continue };
+                let Some((until, op)) = self.promised(generation, Micros(u64::MAX)) else { continue };
+                if self.states.all[ended].at < until && !used.take(self.revocations(*id, generation)) {
+                    let text =
+                        format!("lease {id:x} expired, and {} gave it time until {until}", describe(op));
+                    self.found.push(self.states.violation("lease/early", ended, text, &[op]));
+                }
+            }
+        }
+    }
+
+    /// Whoever leads next goes by the last checkpoint. So that never says less than a client has been told.
+    fn checkpoints(&mut self, id: i64, generation: &Generation) {
+        for (number, &(state, left)) in
+            generation.checkpoints.iter().enumerate().filter(|(_, (_, left))| *left > 0)
+        {
+            let next = generation.checkpoints.get(number + 1).map(|(next, _)| *next).or(generation.ended);
+            let replaced = next.map_or(Micros(u64::MAX), |next| self.states.all[next].at);
+            let Some((until, op)) = self.promised(generation, replaced) else { continue };
+            if self.states.all[state].at.after(seconds(left)) < until {
+                let text = format!(
+                    "a checkpoint leaves lease {id:x} {left} s, and {} gave it time until {until} while that stood",
+                    describe(op)
+                );
+                return self.found.push(self.states.violation("lease/checkpoint", state, text, &[op]));
+            }
+        }
+    }
+
+    /// In the liveness phase, a generation that nobody renews ends.
+    fn expires(&mut self, id: i64, generation: &Generation, led_since: Micros) {
+        let (states, settings) = (self.states, &self.states.history.settings);
+        let ended = generation.ended.map_or(settings.ended, |ended| states.all[ended].at.min(settings.ended));
+        let renewals = self.calls.get(&id).into_iter().flat_map(|calls| &calls.renewals);
+        // The member renews the lease that it has granted for a call, while that waits.
+        let sessions = self.calls.get(&0).into_iter().flat_map(|calls| &calls.grants);
+        let renewals = renewals.chain(sessions.filter(|op| gets_a_session(&op.call)));
+        let last = renewals.filter(|op| op.start <= ended).map(|op| end_of(op)).max().unwrap_or_default();
+        let drift = Micros(generation.ttl as u64 * settings.clock_drift_ppm);
+        let counted_from = last.max(led_since).max(states.all[generation.granted].at);
+        let due = counted_from.after(seconds(generation.ttl)).after(drift).after(settings.lease_late_max);
+        if ended > due {
+            let text =
+                format!("lease {id:x} was granted then, should have ended by {due}, and existed at {ended}");
+            self.found.push(states.violation("lease/immortal", generation.granted, text, &[]));
+        }
+    }
+}
+
+pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
+    let mut judge = Judge::new(states);
+    judge.births();
+    judge.changes();
+    for op in &states.history.ops {
+        if let Some(Reply::LeaseKeepAlive(reply)) = op.outcome.reply() {
+            judge.renewal(op, reply);
+        }
+    }
+    judge.ends();
+    for op in &states.history.ops {
+        match (&op.call, op.outcome.reply()) {
+            (Call::LeaseTimeToLive(asked), Some(Reply::LeaseTimeToLive(reply))) => {
+                judge.time_to_live(op, asked, reply);
+            }
+            (_, Some(Reply::LeaseLeases(reply))) => judge.list(op, reply),
+            (_, Some(_)) => {}
+            (_, None) => judge.refusal(op),
+        }
+    }
+    let led_since = led_since(states.history);
+    for (id, generations) in &states.leases {
+        for generation in generations {
+            judge.checkpoints(*id, generation);
+            led_since.inspect(|since| judge.expires(*id, generation, *since));
+        }
+    }
+    judge.found
+}

@@ -1,0 +1,191 @@
+//! The lock and election services: a turn goes to the oldest key of a queue, and a call changes no place but its own.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use kontiki::{
+    error::Refusal,
+    wire::v3electionpb::{CampaignRequest, LeaderKey},
+};
+
+use super::states::{States, failed_with, revision_of};
+use crate::{
+    check::{
+        kv::{
+            request::{Writes, describe},
+            types::{Kv, Span, show},
+        },
+        locks::{key_of, queue},
+        violation::{Violation, violation},
+    },
+    history::{Call, Op, Reply},
+};
+
+/// The name and the lease that a call waits with.
+pub(super) const fn claim(call: &Call) -> Option<(&Bytes, i64)> {
+    match call {
+        Call::Lock(request) => Some((&request.name, request.lease)),
+        Call::Campaign(request) => Some((&request.name, request.lease)),
+        _ => None,
+    }
+}
+
+/// Whether `key` may be the one that a call waits with. Without a lease it gets one from the member.
+fn is_key_of(call: &Call, key: &[u8]) -> bool {
+    claim(call).is_some_and(|(name, lease)| match lease {
+        0 => queue(name).contains(key),
+        _ => key_of(name, lease) == key,
+    })
+}
+
+/// One call, and the revisions that it may have seen.
+struct Judge<'a> {
+    states: &'a States<'a>,
+    op: &'a Op,
+    revisions: std::ops::RangeInclusive<i64>,
+}
+
+impl Judge<'_> {
+    fn first(&self, name: &[u8], revision: i64) -> Option<Kv> {
+        self.states.keys.scan(&queue(name), revision).min_by_key(|kv| kv.create_revision).cloned()
+    }
+
+    /// The revision that created a key; 0 while there is none.
+    fn created(&self, key: &[u8], revision: i64) -> i64 {
+        self.states.keys.get(key, revision).map_or(0, |kv| kv.create_revision)
+    }
+
+    fn ever(&self, holds: impl FnMut(i64) -> bool) -> bool {
+        self.revisions.clone().rev().any(holds)
+    }
+
+    /// The header is of the transaction that took the place, or found it.
+    fn is_elected(&self, request: &CampaignRequest, leader: &LeaderKey, taken: i64) -> bool {
+        let value = |at| self.states.keys.get(&leader.key, at).is_some_and(|kv| kv.value == request.value);
+        leader.name == request.name
+            && (request.lease == 0 || leader.lease == request.lease)
+            && leader.key == key_of(&leader.name, leader.lease)
+            && self.created(&leader.key, taken) == leader.rev
+            && self.ever(|at| at >= taken && value(at))
+            && self.ever(|at| {
+                self.first(&leader.name, at)
+                    .is_some_and(|kv| kv.key == leader.key && kv.create_revision == leader.rev)
+            })
+    }
+
+    /// The rule that an answer breaks, if any.
+    fn answer(&self, reply: &Reply) -> Option<&'static str> {
+        let at = reply.header().map_or(0, |header| header.revision);
+        let (rule, right) = match (&self.op.call, reply) {
+            (Call::Lock(request), Reply::Lock(reply)) => {
+                let first = self.first(&request.name, at).is_some_and(|kv| kv.key == reply.key);
+                ("locks/turn", first && is_key_of(&self.op.call, &reply.key))
+            }
+            (Call::Campaign(request), Reply::Campaign(reply)) => (
+                "locks/turn",
+                reply.leader.as_ref().is_some_and(|leader| self.is_elected(request, leader, at)),
+            ),
+            (Call::Unlock(request), _) => ("locks/release", self.created(&request.key, at) == 0),
+            (Call::Resign(request), _) => {
+                let is_gone =
+                    |leader: &LeaderKey| leader.rev == 0 || self.created(&leader.key, at) != leader.rev;
+                ("locks/release", request.leader.as_ref().is_some_and(is_gone))
+            }
+            (Call::Proclaim(request), _) => {
+                let is_put = |leader: &LeaderKey| {
+                    let kv = self.states.keys.get(&leader.key, at);
+                    let kv = kv.filter(|kv| kv.mod_revision == at && kv.value == request.value);
+                    self.created(&leader.key, at - 1) == leader.rev
+                        && kv.is_some_and(|kv| kv.lease == leader.lease || leader.lease == 0)
+                };
+                ("locks/proclaim", request.leader.as_ref().is_some_and(is_put))
+            }
+            (Call::Leader(request), Reply::Leader(reply)) => {
+                let told = reply.kv.as_ref().and_then(Kv::from_raw);
+                ("locks/leader", told.is_some() && told == self.first(&request.name, at))
+            }
+            _ => return None,
+        };
+        (!right || !self.revisions.contains(&at)).then_some(rule)
+    }
+
+    /// The rule that a failure breaks, if any.
+    fn failure(&self) -> Option<&'static str> {
+        let said = |refusal| failed_with(self.op, refusal);
+        let (rule, right) = match &self.op.call {
+            Call::Leader(request) if said(Refusal::NobodyElected) => {
+                ("locks/leader", self.ever(|at| self.first(&request.name, at).is_none()))
+            }
+            Call::Proclaim(request) if said(Refusal::NotElected) => {
+                let leader = request.leader.as_ref()?;
+                ("locks/proclaim", self.ever(|at| self.created(&leader.key, at) != leader.rev))
+            }
+            call @ (Call::Lock(_) | Call::Campaign(_))
+                if said(Refusal::SessionExpired) || said(Refusal::NotElected) =>
+            {
+                let lost = |kv: &Kv| kv.is_deletion() && is_key_of(call, &kv.key);
+                (
+                    "locks/lost",
+                    self.ever(|at| self.states.keys.changes(at).iter().any(|change| lost(&change.kv))),
+                )
+            }
+            _ => return None,
+        };
+        (!right).then_some(rule)
+    }
+}
+
+/// Whether a call may have deleted a key that was created at `created`, with the change to `state`.
+fn may_delete(states: &States<'_>, op: &Op, key: &Bytes, created: i64, state: usize) -> bool {
+    if !states.may_make(op, state) || revision_of(op).is_some_and(|at| at != states.all[state].revision) {
+        return false;
+    }
+    match &op.call {
+        Call::Unlock(request) => request.key == key,
+        Call::Resign(request) => {
+            request.leader.as_ref().is_some_and(|leader| leader.key == key && leader.rev == created)
+        }
+        // A call that does not get its turn gives up the place that it took, but none that an earlier call took.
+        call @ (Call::Lock(_) | Call::Campaign(_)) => {
+            let taken = states.all.partition_point(|state| state.revision < created);
+            op.outcome.is_unknown() && is_key_of(call, key) && states.may_make(op, taken)
+        }
+        call => !op.is_note() && Writes::of(call).deletes.iter().any(|span| span.contains(key)),
+    }
+}
+
+/// A key leaves its queue only with its lease, or by a call that may delete it.
+fn departures(states: &States<'_>, found: &mut Vec<Violation>) {
+    let ops = &states.history.ops;
+    let queues: BTreeSet<Span> =
+        ops.iter().filter_map(|op| claim(&op.call)).map(|(name, _)| queue(name)).collect();
+    let queued = states.keys.histories().filter(|(key, _)| queues.iter().any(|queue| queue.contains(key)));
+    for (key, versions) in queued {
+        for pair in versions.windows(2).filter(|pair| pair[1].is_deletion()) {
+            let (before, revision) = (&pair[0], pair[1].mod_revision);
+            let state = states.all.partition_point(|state| state.revision < revision);
+            let expired = states.generations(before.lease).iter().any(|lease| lease.ended == Some(state));
+            if !expired && !ops.iter().any(|op| may_delete(states, op, key, before.create_revision, state)) {
+                let text =
+                    format!("{} lost its place at revision {revision}, and no call may take it", show(key));
+                found.push(states.violation("locks/taken", state, text, &[]));
+            }
+        }
+    }
+}
+
+pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
+    let mut found = Vec::new();
+    for op in &states.history.ops {
+        let window = states.window(op);
+        let (from, to) = (states.all[*window.start()].revision, states.all[*window.end()].revision);
+        let judge = Judge { states, op, revisions: from..=to };
+        if let Some(rule) = op.outcome.reply().map_or_else(|| judge.failure(), |reply| judge.answer(reply)) {
+            let text =
+                format!("{} got {:?}, which fits no revision from {from} to {to}", describe(op), op.outcome);
+            found.push(violation(rule, text, &[op]));
+        }
+    }
+    departures(states, &mut found);
+    found
+}

@@ -1,0 +1,181 @@
+//! Users and roles as a value, and what each request of the auth service does to them, by etcd's rules.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use kontiki::{error::Refusal, wire::authpb};
+
+use crate::{
+    check::{
+        auth::{
+            cover::{bounds, cover},
+            rights::{Need, ROOT},
+        },
+        kv::types::Span,
+    },
+    history::Call,
+};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct User {
+    pub hash: Bytes,
+    pub no_password: bool,
+    pub roles: BTreeSet<String>,
+}
+
+/// All users and roles.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Store {
+    pub enabled: bool,
+    pub revision: u64,
+    pub users: BTreeMap<String, User>,
+    pub roles: BTreeMap<String, Vec<authpb::Permission>>,
+}
+
+impl Default for Store {
+    fn default() -> Self {
+        Self { enabled: false, revision: 1, users: BTreeMap::new(), roles: BTreeMap::new() }
+    }
+}
+
+/// Whether a call asks for a change of users or roles.
+pub(super) const fn is_change(call: &Call) -> bool {
+    matches!(
+        call,
+        Call::AuthEnable(_)
+            | Call::AuthDisable(_)
+            | Call::UserAdd(_)
+            | Call::UserDelete(_)
+            | Call::UserChangePassword(_)
+            | Call::UserGrantRole(_)
+            | Call::UserRevokeRole(_)
+            | Call::RoleAdd(_)
+            | Call::RoleDelete(_)
+            | Call::RoleGrantPermission(_)
+            | Call::RoleRevokePermission(_)
+    )
+}
+
+fn unless(wrong: bool, refusal: Refusal) -> Result<(), Refusal> {
+    if wrong { Err(refusal) } else { Ok(()) }
+}
+
+impl Store {
+    /// What a call makes of it. A password that it sets gets `hash`.
+    pub fn after(&self, call: &Call, hash: &Bytes) -> Result<Self, Refusal> {
+        let mut next = self.clone();
+        let counts = match call {
+            Call::AuthEnable(_) => {
+                unless(!self.users.contains_key(ROOT), Refusal::RootUserMissing)?;
+                unless(!self.has(ROOT, ROOT), Refusal::RootRoleMissing)?;
+                next.enabled = true;
+                false
+            }
+            Call::AuthDisable(_) => std::mem::take(&mut next.enabled),
+            _ => next.change_user(call, hash)? || next.change_role(call)?,
+        };
+        next.revision += u64::from(counts);
+        Ok(next)
+    }
+
+    fn user(&mut self, name: &str) -> Result<&mut User, Refusal> {
+        self.users.get_mut(name).ok_or(Refusal::UserNotFound)
+    }
+
+    /// Returns whether the call changed a user.
+    fn change_user(&mut self, call: &Call, hash: &Bytes) -> Result<bool, Refusal> {
+        let stored = |no_password| if no_password { Bytes::new() } else { hash.clone() };
+        match call {
+            Call::UserAdd(request) => {
+                unless(request.name.is_empty(), Refusal::UserEmpty)?;
+                let no_password = request.options.as_ref().is_some_and(|options| options.no_password);
+                let user = User { hash: stored(no_password), no_password, roles: BTreeSet::new() };
+                unless(self.users.insert(request.name.clone(), user).is_some(), Refusal::UserExists)?;
+            }
+            Call::UserDelete(request) => {
+                unless(self.enabled && request.name == ROOT, Refusal::InvalidAuthManagement)?;
+                self.users.remove(&request.name).ok_or(Refusal::UserNotFound)?;
+            }
+            Call::UserChangePassword(request) => {
+                let user = self.user(&request.name)?;
+                user.hash = stored(user.no_password);
+            }
+            Call::UserGrantRole(request) => {
+                let exists = request.role == ROOT || self.roles.contains_key(&request.role);
+                let user = self.user(&request.user)?;
+                unless(!exists, Refusal::RoleNotFound)?;
+                return Ok(user.roles.insert(request.role.clone()));
+            }
+            Call::UserRevokeRole(request) => {
+                let of_root = request.name == ROOT && request.role == ROOT;
+                unless(self.enabled && of_root, Refusal::InvalidAuthManagement)?;
+                unless(!self.user(&request.name)?.roles.remove(&request.role), Refusal::RoleNotGranted)?;
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    /// Returns whether the call changed a role.
+    fn change_role(&mut self, call: &Call) -> Result<bool, Refusal> {
+        match call {
+            Call::RoleAdd(request) => {
+                unless(request.name.is_empty(), Refusal::RoleEmpty)?;
+                unless(self.roles.insert(request.name.clone(), Vec::new()).is_some(), Refusal::RoleExists)?;
+            }
+            Call::RoleDelete(request) => {
+                unless(self.enabled && request.role == ROOT, Refusal::InvalidAuthManagement)?;
+                self.roles.remove(&request.role).ok_or(Refusal::RoleNotFound)?;
+                self.users.values_mut().for_each(|user| _ = user.roles.remove(&request.role));
+            }
+            Call::RoleGrantPermission(request) => {
+                let new = request.perm.clone().ok_or(Refusal::PermissionNotGiven)?;
+                let holds_nothing = new.key.is_empty() || is_empty(&Span::new(&new.key, &new.range_end));
+                unless(holds_nothing, Refusal::InvalidAuthManagement)?;
+                let all = self.roles.get_mut(&request.name).ok_or(Refusal::RoleNotFound)?;
+                // etcd compares only the first permission that has this key.
+                match all.iter_mut().find(|old| old.key == new.key) {
+                    Some(old) if old.range_end == new.range_end => *old = new,
+                    Some(_) | None => all.insert(all.partition_point(|old| old.key <= new.key), new),
+                }
+            }
+            Call::RoleRevokePermission(request) => {
+                let all = self.roles.get_mut(&request.role).ok_or(Refusal::RoleNotFound)?;
+                let before = all.len();
+                all.retain(|old| old.key != request.key || old.range_end != request.range_end);
+                unless(all.len() == before, Refusal::PermissionNotGranted)?;
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    fn has(&self, user: &str, role: &str) -> bool {
+        self.users.get(user).is_some_and(|user| user.roles.contains(role))
+    }
+
+    /// Whether a user, or nobody, is permitted something. The caller replaces needs of leases by those of their keys.
+    pub fn permits(&self, user: Option<&str>, need: &Need) -> bool {
+        let Some(user) = user.filter(|_| self.enabled) else { return !self.enabled };
+        let covers = |span: &Span, wanted: [i32; 2]| {
+            let roles = self.users.get(user).into_iter().flat_map(|user| &user.roles);
+            let all = roles.filter_map(|role| self.roles.get(role)).flatten();
+            let fitting = all.filter(|perm| wanted.contains(&perm.perm_type));
+            cover(fitting.map(|perm| bounds(&Span::new(&perm.key, &perm.range_end))).collect(), bounds(span))
+        };
+        self.has(user, ROOT)
+            || match need {
+                Need::User | Need::ReadLeased(_) | Need::ReadAllLeased | Need::WriteLeased(_) => true,
+                Need::Root => false,
+                Need::SameUser(name) => name == user,
+                Need::OwnRole(role) => self.has(user, role),
+                Need::Read(span) => covers(span, [0, 2]),
+                Need::Write(span) => covers(span, [1, 2]),
+            }
+    }
+}
+
+/// Whether no key can be in a range.
+pub(super) fn is_empty(span: &Span) -> bool {
+    !span.is_one() && !span.is_open() && span.end <= span.key
+}

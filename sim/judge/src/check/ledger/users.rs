@@ -1,0 +1,122 @@
+//! The auth service: each change of users and roles is what a call of its own asked for, and each answer describes a
+//! state that its call may have seen.
+
+use bytes::Bytes;
+use kontiki::error::Refusal;
+
+use super::{
+    states::{States, failed_with},
+    store::{Store, is_change},
+};
+use crate::{
+    check::{
+        auth::rights::Need,
+        kv::request::describe,
+        matching::Matching,
+        violation::{Violation, violation},
+    },
+    history::{Call, Op, Reply},
+};
+
+/// The refusals that follow from users and roles alone.
+const REFUSALS: [Refusal; 11] = [
+    Refusal::RootUserMissing,
+    Refusal::RootRoleMissing,
+    Refusal::UserExists,
+    Refusal::UserNotFound,
+    Refusal::RoleExists,
+    Refusal::RoleNotFound,
+    Refusal::RoleEmpty,
+    Refusal::RoleNotGranted,
+    Refusal::PermissionNotGiven,
+    Refusal::PermissionNotGranted,
+    Refusal::InvalidAuthManagement,
+];
+
+/// Whether a hash is that of a password; none if the ledger does not know what was hashed.
+pub(super) fn is_hash_of(states: &States<'_>, hash: &Bytes, password: &str) -> Option<bool> {
+    states.ledger.passwords.get(hash).map(|known| known == password)
+}
+
+/// Whether a call may have made the value `number` of users and roles out of the one before.
+pub(super) fn makes(states: &States<'_>, op: &Op, number: usize) -> bool {
+    let ((_, before), (state, after)) = (&states.stores[number - 1], &states.stores[number]);
+    if !states.may_make(op, *state) || !before.permits(op.user.as_deref(), &Need::Root) {
+        return false;
+    }
+    let set = match &op.call {
+        Call::UserAdd(request) => Some((&request.name, &request.password)),
+        Call::UserChangePassword(request) => Some((&request.name, &request.password)),
+        _ => None,
+    };
+    let hash =
+        set.and_then(|(name, _)| after.users.get(name)).map(|user| user.hash.clone()).unwrap_or_default();
+    // Without a password, a request may bring a hash.
+    let plain = set.map(|(_, password)| password).filter(|password| !password.is_empty());
+    plain.is_none_or(|password| is_hash_of(states, &hash, password) != Some(false))
+        && before.after(&op.call, &hash).is_ok_and(|made| made == *after)
+}
+
+/// Whether a store gives this answer; none for answers that don't describe it.
+fn describes(store: &Store, call: &Call, reply: &Reply) -> Option<bool> {
+    Some(match (call, reply) {
+        (_, Reply::AuthStatus(reply)) => {
+            (reply.enabled, reply.auth_revision) == (store.enabled, store.revision)
+        }
+        (_, Reply::UserList(reply)) => store.users.keys().eq(&reply.users),
+        (_, Reply::RoleList(reply)) => store.roles.keys().eq(&reply.roles),
+        (Call::UserGet(request), Reply::UserGet(reply)) => {
+            store.users.get(&request.name).is_some_and(|user| user.roles.iter().eq(&reply.roles))
+        }
+        (Call::RoleGet(request), Reply::RoleGet(reply)) => {
+            store.roles.get(&request.role) == Some(&reply.perm)
+        }
+        _ => return None,
+    })
+}
+
+/// Why a store refuses a call, if it does.
+fn refusal(store: &Store, call: &Call) -> Option<Refusal> {
+    match call {
+        Call::UserGet(request) => (!store.users.contains_key(&request.name)).then_some(Refusal::UserNotFound),
+        Call::RoleGet(request) => (!store.roles.contains_key(&request.role)).then_some(Refusal::RoleNotFound),
+        call => store.after(call, &Bytes::new()).err(),
+    }
+}
+
+pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
+    let (ops, mut found) = (&states.history.ops, Vec::new());
+    let changes: Vec<&Op> = ops.iter().filter(|op| is_change(&op.call)).collect();
+    let (mut calls_used, mut changes_used) = (Matching::default(), Matching::default());
+    for (number, (state, store)) in states.stores.iter().enumerate().skip(1) {
+        if !calls_used.take(changes.iter().filter(|op| makes(states, op, number)).map(|op| op.id).collect()) {
+            let before = &states.stores[number - 1].1;
+            let text =
+                format!("no permitted call explains that users and roles went from {before:?} to {store:?}");
+            found.push(states.violation("authz/change", *state, text, &[]));
+        }
+    }
+    for op in ops {
+        let window = states.window(op);
+        let mut stores = states.stores_in(&window);
+        let right = match op.outcome.reply() {
+            Some(_) if is_change(&op.call) => {
+                let made = (1..states.stores.len()).filter(|number| makes(states, op, *number));
+                stores.any(|store| store.after(&op.call, &Bytes::new()).is_ok_and(|after| after == *store))
+                    || changes_used.take(made.map(|number| number as u64).collect())
+            }
+            Some(reply) => stores.any(|store| describes(store, &op.call, reply) != Some(false)),
+            None if is_change(&op.call) || matches!(op.call, Call::UserGet(_) | Call::RoleGet(_)) => {
+                let said = REFUSALS.into_iter().find(|said| failed_with(op, *said));
+                said.is_none() || stores.any(|store| refusal(store, &op.call) == said)
+            }
+            None => true,
+        };
+        if !right {
+            let text =
+                format!("{} got {:?}, which fits no users and roles of its time", describe(op), op.outcome);
+            found.push(violation("authz/answer", text, &[op]));
+        }
+    }
+    found
+}
