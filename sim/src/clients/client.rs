@@ -158,6 +158,11 @@ impl<H: Host> Client<H> {
         envelope
     }
 
+    /// Another client, who knows the same passwords and has not logged in.
+    pub(super) fn other(&self, number: u32) -> Self {
+        Self::new(self.world.clone(), number, self.patience).knowing(self.passwords.clone())
+    }
+
     /// From now on it is this user, or nobody, as soon as somebody asks.
     pub fn become_user(&self, user: Option<String>) {
         *self.session() = Session { user, token: None, again: 0 };
@@ -238,7 +243,7 @@ impl<H: Host> Client<H> {
         let (start, user) = (self.world.time(), self.shown().1);
         self.world.record(|history| {
             let id = history.ops.len() as u64;
-            let outcome = Outcome::Unknown("done by the member".into());
+            let outcome = Outcome::Unknown(Outcome::NOTE.into());
             let client = self.number;
             history.ops.push(Op { id, client, member, user, start, end: None, call, outcome });
             id

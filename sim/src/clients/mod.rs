@@ -2,7 +2,10 @@
 
 pub(crate) mod api;
 pub mod client;
+mod manners;
 pub mod names;
+pub(crate) mod queues;
+mod rude;
 pub mod rush;
 pub mod sessions;
 pub mod stream;

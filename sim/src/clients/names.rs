@@ -47,6 +47,11 @@ pub fn turn_name(election: bool, number: u8) -> Bytes {
     format!("{kind}{number}").into_bytes().into()
 }
 
+/// Whether a name is an election's.
+pub(super) fn is_election(name: &[u8]) -> bool {
+    name.starts_with(b"elect")
+}
+
 /// The question who leads an election.
 pub fn lead_request(number: u8) -> Call {
     electionpb::LeaderRequest { name: turn_name(true, number) }.into()

@@ -10,20 +10,26 @@ use std::sync::{
 };
 
 use bytes::Bytes;
+use kontiki::error::Refusal;
 use kontiki::wire::{
     RawKeyValue,
     etcdserverpb::{
         self as pb, compare::TargetUnion, request_op::Request as OpRequest,
         response_op::Response as OpResponse,
     },
-    v3electionpb as electionpb, v3lockpb as lockpb,
+    v3electionpb::{self as electionpb, LeaderKey},
+    v3lockpb as lockpb,
 };
 
 use super::{client::Client, names::key, worker::Worker};
 use crate::{
-    base::{rng::Rng, units::Micros},
-    check::kv::types::Kv,
-    clients::names::turn_name,
+    base::{
+        lock::lock,
+        rng::Rng,
+        units::{Address, Micros},
+    },
+    check::{kv::types::Kv, locks::key_of},
+    clients::names::{is_election, turn_name},
     cluster::world::World,
     drivers::host::{Host, Process},
     history::{self, Call, Held, HeldKind, Outcome, Reply},
@@ -72,31 +78,95 @@ fn deleted(key: &Bytes) -> pb::DeleteRangeRequest {
     pb::DeleteRangeRequest { key: key.clone(), ..Default::default() }
 }
 
-/// A place in line that is held.
-struct Place {
-    key: Bytes,
+/// The lease that a grant of `id` has made, or has found to be there: a rude client uses it as if it were its own.
+fn session(id: i64, ttl: i64, outcome: Outcome) -> Option<pb::LeaseGrantResponse> {
+    match outcome {
+        Outcome::Ok(Reply::LeaseGrant(granted)) => Some(granted),
+        Outcome::Refused { message, .. } if message == Refusal::LeaseExists.to_string() => {
+            Some(pb::LeaseGrantResponse { id, ttl, ..Default::default() })
+        }
+        Outcome::Ok(_) | Outcome::Refused { .. } | Outcome::Unknown(_) => None,
+    }
+}
+
+/// Waits once for the lock or the election `name`. `again`: the lease may have a place there, with another value.
+pub(super) async fn queue_for<H: Host>(
+    client: &Client<H>,
+    member: Address,
+    name: Bytes,
     lease: i64,
-    /// The revision that made the key; 0 if it is not known.
-    created: i64,
-    leader: Option<electionpb::LeaderKey>,
+    again: bool,
+) -> Outcome {
+    let (key, election) = (key_of(&name, lease), is_election(&name));
+    let value: Bytes = if election { format!("{lease}").into() } else { Bytes::new() };
+    client.note_done_for(member, put_once(&key, value.clone(), lease));
+    if election && again {
+        let put = pb::PutRequest { key: key.clone(), value: value.clone(), lease, ..Default::default() };
+        let success = vec![pb::RequestOp { request: Some(OpRequest::RequestPut(put)) }];
+        client.note_done_for(member, pb::TxnRequest { success, ..Default::default() }.into());
+    }
+    // Without its turn it gives its place up, and may do so long before the client hears of that.
+    let given_up = client.note_done_for(member, deleted(&key).into());
+    let call = match election {
+        true => electionpb::CampaignRequest { name, lease, value }.into(),
+        false => lockpb::LockRequest { name, lease }.into(),
+    };
+    let outcome = client.call_once(member, call).await;
+    if outcome.reply().is_some() {
+        client.note_undone(given_up);
+    }
+    outcome
+}
+
+pub(super) async fn proclaim<H: Host>(client: &Client<H>, member: Address, place: LeaderKey, value: Bytes) {
+    let put = pb::PutRequest {
+        key: place.key.clone(),
+        value: value.clone(),
+        lease: place.lease,
+        ..Default::default()
+    };
+    let note = client.note_done_for(member, guarded(&place.key, place.rev, OpRequest::RequestPut(put)));
+    let outcome =
+        client.call_once(member, electionpb::ProclaimRequest { leader: Some(place), value }.into()).await;
+    if outcome == Outcome::Unknown(Refusal::NotElected.to_string()) {
+        client.note_undone(note);
+    }
+}
+
+pub(super) async fn resign<H: Host>(client: &Client<H>, member: Address, place: LeaderKey) {
+    client.note_done_for(
+        member,
+        guarded(&place.key, place.rev, OpRequest::RequestDeleteRange(deleted(&place.key))),
+    );
+    client.call_once(member, electionpb::ResignRequest { leader: Some(place) }.into()).await;
+}
+
+pub(super) async fn unlock<H: Host>(client: &Client<H>, member: Address, key: Bytes) -> Outcome {
+    client.note_done_for(member, deleted(&key).into());
+    client.call_once(member, lockpb::UnlockRequest { key }.into()).await
 }
 
 impl<H: Host> Worker<H> {
+    /// A lease for a turn.
+    async fn open_session(&mut self, ttl: i64) -> Option<pb::LeaseGrantResponse> {
+        let few = self.manners.leases;
+        let id = if !few.is_empty() && self.rng.chance(750_000) { *self.rng.pick(few) } else { 0 };
+        let outcome = self.call(pb::LeaseGrantRequest { ttl, id }).await;
+        session(id, ttl, outcome)
+    }
+
     /// Waits for a turn by a member's own service, holds it, and gives it back, or is gone.
     pub(crate) async fn take_turn(&mut self, step: &TurnStep) {
         let asked = self.world.time();
-        let Outcome::Ok(Reply::LeaseGrant(granted)) =
-            self.call(pb::LeaseGrantRequest { ttl: step.ttl, id: 0 }).await
-        else {
-            return;
-        };
+        let Some(granted) = self.open_session(step.ttl).await else { return };
         let (lease, ttl) = (granted.id, granted.ttl as u64 * SECOND);
         let renewing = step.renew.then(|| self.renew(vec![lease], ttl / 3, usize::MAX));
         let place = self.wait_for_turn(step, lease).await;
         // Without renewals the session ends, for its client, when the lease may have run out.
         let expires = if step.renew { Micros::MAX } else { asked.0 + ttl };
         if let Some(place) = place {
-            self.hold(step, &place, expires).await;
+            lock(&self.shared.places).push(place.clone());
+            self.hold(step, place, expires).await;
         }
         if let Some(renewing) = renewing {
             renewing.store(true, Relaxed);
@@ -106,31 +176,18 @@ impl<H: Host> Worker<H> {
         }
     }
 
-    async fn wait_for_turn(&mut self, step: &TurnStep, lease: i64) -> Option<Place> {
+    /// Returns the place that has its turn. A lock's answer does not say which revision made it.
+    async fn wait_for_turn(&mut self, step: &TurnStep, lease: i64) -> Option<LeaderKey> {
         let name = turn_name(step.election, step.name);
-        let key: Bytes = [&name[..], format!("/{lease:x}").as_bytes()].concat().into();
-        let value = if step.election { format!("{lease}").into_bytes().into() } else { Bytes::new() };
-        let call: Call = if step.election {
-            electionpb::CampaignRequest { name, lease, value: value.clone() }.into()
-        } else {
-            lockpb::LockRequest { name, lease }.into()
-        };
+        let again = self.manners.meddles > 0 || !self.manners.leases.is_empty();
         for _ in 0..2 {
-            self.client.note_done_for(self.member, put_once(&key, value.clone(), lease));
-            // Without its turn it gives its place up, and may do so long before the client hears of that.
-            let given_up = self.client.note_done_for(self.member, deleted(&key).into());
-            let outcome = self.client.patient(TURN_PATIENCE).call_once(self.member, call.clone()).await;
-            if outcome.reply().is_some() {
-                self.client.note_undone(given_up);
-            }
+            let outcome =
+                queue_for(&self.fickle(TURN_PATIENCE), self.member, name.clone(), lease, again).await;
             match outcome {
-                Outcome::Ok(Reply::Lock(_)) => {
-                    return Some(Place { key, lease, created: 0, leader: None });
+                Outcome::Ok(Reply::Lock(reply)) => {
+                    return Some(LeaderKey { name, key: reply.key, rev: 0, lease });
                 }
-                Outcome::Ok(Reply::Campaign(reply)) => {
-                    let created = reply.leader.as_ref().map_or(0, |leader| leader.rev);
-                    return Some(Place { key, lease, created, leader: reply.leader });
-                }
+                Outcome::Ok(Reply::Campaign(reply)) => return reply.leader,
                 _ => {}
             }
             if !self.client.would_pass(self.member, &outcome).await {
@@ -140,46 +197,22 @@ impl<H: Host> Worker<H> {
         None
     }
 
-    async fn hold(&mut self, step: &TurnStep, place: &Place, expires: Micros) {
+    async fn hold(&mut self, step: &TurnStep, place: LeaderKey, expires: Micros) {
         let from = self.world.time();
         let end = (from.0 + step.hold).min(expires).max(from.0);
-        if let Some(leader) = place.leader.clone().filter(|_| step.proclaim) {
+        if step.election && step.proclaim {
             self.world.host.sleep_until(from.0 + (end - from.0) / 2).await;
-            let value: Bytes = format!("{} again", place.lease).into_bytes().into();
-            let put = pb::PutRequest {
-                key: place.key.clone(),
-                value: value.clone(),
-                lease: place.lease,
-                ..Default::default()
-            };
-            let done = guarded(&place.key, leader.rev, OpRequest::RequestPut(put));
-            self.client.note_done_for(self.member, done);
-            self.client
-                .call_once(self.member, electionpb::ProclaimRequest { leader: Some(leader), value }.into())
-                .await;
+            proclaim(&self.client, self.member, place.clone(), format!("{} again", place.lease).into()).await;
         }
         self.world.host.sleep_until(end).await;
         let until = self.world.time();
-        if from.0 < expires && place.created > 0 {
-            self.note_held(step.election, step.name, place, (from, until));
+        if from.0 < expires && place.rev > 0 {
+            self.note_held(step.election, step.name, &place, (from, until));
         }
-        if !step.leave {
-            return;
-        }
-        match place.leader.clone() {
-            Some(leader) => {
-                let delete = OpRequest::RequestDeleteRange(deleted(&place.key));
-                self.client.note_done_for(self.member, guarded(&place.key, leader.rev, delete));
-                self.client
-                    .call_once(self.member, electionpb::ResignRequest { leader: Some(leader) }.into())
-                    .await;
-            }
-            None => {
-                self.client.note_done_for(self.member, deleted(&place.key).into());
-                self.client
-                    .call_once(self.member, lockpb::UnlockRequest { key: place.key.clone() }.into())
-                    .await;
-            }
+        match (step.leave, step.election) {
+            (true, true) => resign(&self.client, self.member, place).await,
+            (true, false) => drop(unlock(&self.client, self.member, place.key).await),
+            (false, _) => {}
         }
     }
 
@@ -187,7 +220,7 @@ impl<H: Host> Worker<H> {
         &self,
         election: bool,
         number: u8,
-        place: &Place,
+        place: &LeaderKey,
         (from, until): (history::Micros, history::Micros),
     ) {
         let name = format!("{}/", String::from_utf8_lossy(&turn_name(election, number)));
@@ -195,7 +228,7 @@ impl<H: Host> Worker<H> {
             kind: if election { HeldKind::Election } else { HeldKind::Lock },
             name,
             key: String::from_utf8_lossy(&place.key).into_owned(),
-            created: place.created,
+            created: place.rev,
             lease: place.lease,
             client: self.client.number,
             from,
@@ -238,6 +271,7 @@ impl<H: Host> Worker<H> {
             client: self.client.clone(),
             rng: self.rng.clone(),
             member: self.member,
+            ids: self.manners.leases,
             until: self.until,
             step: step.clone(),
         };
@@ -248,12 +282,9 @@ impl<H: Host> Worker<H> {
     pub(crate) async fn lock(&mut self, name: u8, ttl: i64, hold: Micros) {
         let prefix = format!("lock{name}/");
         let asked = self.world.time();
-        let Outcome::Ok(Reply::LeaseGrant(granted)) = self.call(pb::LeaseGrantRequest { ttl, id: 0 }).await
-        else {
-            return;
-        };
+        let Some(granted) = self.open_session(ttl).await else { return };
         let lease = granted.id;
-        let own = format!("{prefix}{lease:x}");
+        let own = String::from_utf8_lossy(&key_of(&turn_name(false, name), lease)).into_owned();
         let Some(created) = self.queue_up(&own, lease).await else { return };
         // The session ends, for its client, when the lease may have run out.
         let expires = asked.0 + granted.ttl as u64 * 1_000_000;
@@ -347,7 +378,9 @@ struct Life<H: Host> {
     world: World<H>,
     client: Client<H>,
     rng: Rng,
-    member: crate::base::units::Address,
+    member: Address,
+    /// The ids that it may ask for.
+    ids: &'static [i64],
     until: Micros,
     step: SessionsStep,
 }
@@ -368,8 +401,9 @@ impl<H: Host> Life<H> {
     async fn live(mut self) {
         let mut leases = Vec::new();
         for number in 0..self.step.count {
-            let grant = pb::LeaseGrantRequest { ttl: self.step.ttl, id: 0 };
-            let Outcome::Ok(Reply::LeaseGrant(granted)) = self.call(grant).await else { continue };
+            let id = self.ids.get(usize::from(number)).copied().unwrap_or(0);
+            let grant = pb::LeaseGrantRequest { ttl: self.step.ttl, id };
+            let Some(granted) = session(id, self.step.ttl, self.call(grant).await) else { continue };
             let key = key(self.step.key.wrapping_add(number));
             let value = format!("{:x}", granted.id).into_bytes().into();
             let put = pb::PutRequest { key, value, lease: granted.id, ..Default::default() };

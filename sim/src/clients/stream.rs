@@ -55,6 +55,8 @@ pub struct Wanted {
     phase: Phase,
     /// Its place in the history, on the stream before.
     before: Option<u64>,
+    /// Those that ask for its id, one after the other, each as soon as the one before it is to be canceled.
+    successors: Vec<Wanted>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,13 +76,27 @@ enum Phase {
 impl Wanted {
     /// One that is wanted from the start, for good.
     pub fn new(create: pb::WatchCreateRequest) -> Self {
-        Self { create, wait: 0, cancel: None, again: false, phase: Phase::Due(0), before: None }
+        Self {
+            create,
+            wait: 0,
+            cancel: None,
+            again: false,
+            phase: Phase::Due(0),
+            before: None,
+            successors: Vec::new(),
+        }
     }
 
     /// One that begins `wait` after the one before it, is canceled `cancel` later, and begins anew if a compaction ends
     /// it and `again`.
     pub fn later(create: pb::WatchCreateRequest, wait: Micros, cancel: Option<Micros>, again: bool) -> Self {
         Self { wait, cancel, again, ..Self::new(create) }
+    }
+
+    /// The same one, which asks for `id`. If it has `successors`, it is canceled for them `after` it was created.
+    pub(super) fn sharing(mut self, id: i64, after: Micros, successors: Vec<Self>) -> Self {
+        self.create.watch_id = id;
+        Self { cancel: if successors.is_empty() { self.cancel } else { Some(after) }, successors, ..self }
     }
 
     /// Its place in the history, while it is on the stream.
@@ -129,7 +145,7 @@ struct Stream<'a, H: Host> {
     world: &'a World<H>,
     client: &'a Client<H>,
     member: Address,
-    wanted: &'a mut [Wanted],
+    wanted: &'a mut Vec<Wanted>,
     /// Its number: the place in the history of its first watch.
     number: Option<u64>,
     opened: history::Micros,
@@ -141,14 +157,32 @@ struct Stream<'a, H: Host> {
     ids: BTreeMap<i64, u64>,
     /// Whether a watch was refused for want of a token.
     asks_who: bool,
+    /// An id that is to be canceled once more, although no watch has it any longer.
+    stray: Option<i64>,
+    /// How many requests for the progress are not answered. Several may get one answer.
+    progress_asked: u64,
 }
 
 impl<'a, H: Host> Stream<'a, H> {
-    fn new(world: &'a World<H>, client: &'a Client<H>, member: Address, wanted: &'a mut [Wanted]) -> Self {
+    fn new(world: &'a World<H>, client: &'a Client<H>, member: Address, wanted: &'a mut Vec<Wanted>) -> Self {
         let (proof, user) = client.shown();
         let opened = world.time();
         let (number, logs, ids, asks_who) = (None, Vec::new(), BTreeMap::new(), false);
-        Self { world, client, member, wanted, number, opened, proof, user, logs, ids, asks_who }
+        Self {
+            world,
+            client,
+            member,
+            wanted,
+            number,
+            opened,
+            proof,
+            user,
+            logs,
+            ids,
+            asks_who,
+            stray: None,
+            progress_asked: 0,
+        }
     }
 
     /// Runs it until it breaks, or nothing is left that is wanted.
@@ -225,10 +259,19 @@ impl<'a, H: Host> Stream<'a, H> {
 
     /// What is to be asked now.
     fn due(&mut self, now: Micros) -> Option<RequestUnion> {
+        if let Some(watch_id) = self.stray.take() {
+            return Some(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }));
+        }
         let leaving = |one: &Wanted| matches!(one.phase, Phase::Live(_, _, Some(at)) if at <= now);
         if let Some(one) = self.wanted.iter_mut().find(|one| leaving(one)) {
             let Phase::Live(log, watch_id, _) = one.phase else { return None };
             one.phase = Phase::Leaving(log, watch_id);
+            let mut successors = std::mem::take(&mut one.successors);
+            if let Some(mut next) = successors.pop() {
+                (next.create.watch_id, next.phase) = (watch_id, Phase::Due(now + next.wait));
+                self.stray = successors.is_empty().then_some(watch_id);
+                self.wanted.push(Wanted { successors, ..next });
+            }
             let at = self.world.time();
             self.world.record(|history| {
                 if let Some(log) = history.watches.get_mut(log as usize) {
@@ -280,7 +323,8 @@ impl<'a, H: Host> Stream<'a, H> {
         log
     }
 
-    fn ask_progress(&self) {
+    fn ask_progress(&mut self) {
+        self.progress_asked += 1;
         let at = self.world.time();
         let live: Vec<u64> = self.wanted.iter().filter_map(Wanted::log).collect();
         self.world.record(|history| {
@@ -300,6 +344,13 @@ impl<'a, H: Host> Stream<'a, H> {
             self.created(&response)
         } else if response.watch_id == -1 && !response.canceled {
             // A progress request is answered for the whole stream.
+            match self.progress_asked.checked_sub(1) {
+                Some(left) => self.progress_asked = left,
+                None => world.fail(format!(
+                    "watch/stray: member {} sent the progress of a stream to client {}, which had not requested it",
+                    self.member, self.client.number
+                )),
+            }
             let live = |one: &&Wanted| matches!(one.phase, Phase::Live(..) | Phase::Leaving(..));
             self.wanted.iter().filter(live).filter_map(Wanted::log).collect()
         } else {
@@ -429,7 +480,7 @@ mod tests {
         let knobs = Swarm::default().plan(1).knobs;
         let world = World::new(Executor::new(), knobs, 1, false);
         let client = Client::new(world.clone(), 5, 1);
-        let mut wanted = [Wanted::new(pb::WatchCreateRequest::default())];
+        let mut wanted = vec![Wanted::new(pb::WatchCreateRequest::default())];
         let mut stream = Stream::new(&world, &client, 3, &mut wanted);
         act(&mut stream);
         world.failures()
@@ -446,6 +497,7 @@ mod tests {
             assert!(stream.due(0).is_some());
             stream.hear(created.clone());
             stream.hear(about(7));
+            stream.ask_progress();
             stream.hear(about(-1));
         });
         assert!(right.is_empty(), "{right:?}");

@@ -9,10 +9,12 @@ use bytes::Bytes;
 use kontiki::wire::{
     authpb,
     etcdserverpb::{self as pb, compare::TargetUnion, request_op::Request as OpRequest},
+    v3electionpb::LeaderKey,
 };
 
 use super::{
     client::Client,
+    manners::Manners,
     names::lead_request,
     stream::{Reading, Wanted, keep_watching},
 };
@@ -25,9 +27,9 @@ use crate::{
     clients::names::{bounds, key, role_name, user_name},
     cluster::world::World,
     drivers::host::{Host, Process},
-    history::{Call, Outcome},
+    history::{Call, Outcome, Reply},
     plan::{
-        Action, AuthStep, CompareStep, OpStep, Plan, PutStep, RangeStep, Rev, Span, Step, StreamStep,
+        Action, AuthStep, CompareStep, Extra, OpStep, Plan, PutStep, RangeStep, Rev, Span, Step, StreamStep,
         TxnStep, WatchStep,
     },
 };
@@ -46,7 +48,8 @@ pub struct Worker<H: Host> {
     seen: i64,
     /// Makes its values unlike all others.
     written: u64,
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
+    pub(super) manners: Manners,
     /// When it stops.
     pub(crate) until: Micros,
 }
@@ -54,23 +57,30 @@ pub struct Worker<H: Host> {
 /// What the clients of a run share.
 #[derive(Debug, Default)]
 pub struct Shared {
-    /// How often each lease slot was granted: each grant has an id of its own.
-    leases: Mutex<BTreeMap<u8, i64>>,
+    /// The id that each lease slot has now, and how often it was granted.
+    leases: Mutex<BTreeMap<u8, (i64, i64)>>,
+    /// What they have sent, if they repeat it.
+    pub(super) requests: Mutex<Vec<Call>>,
+    /// The places that they have had in queues.
+    pub(super) places: Mutex<Vec<LeaderKey>>,
 }
 
 impl Shared {
-    fn leases(&self) -> MutexGuard<'_, BTreeMap<u8, i64>> {
+    fn leases(&self) -> MutexGuard<'_, BTreeMap<u8, (i64, i64)>> {
         lock(&self.leases)
     }
 
-    fn lease(&self, slot: u8) -> i64 {
-        let turn = self.leases().get(&slot).copied().unwrap_or(0);
-        LEASES * (i64::from(slot) + 1) + turn
+    pub(super) fn lease(&self, slot: u8) -> i64 {
+        self.leases().get(&slot).map_or(LEASES * (i64::from(slot) + 1), |(id, _)| *id)
     }
 
-    fn next_lease(&self, slot: u8) -> i64 {
-        *self.leases().entry(slot).or_insert(0) += 1;
-        self.lease(slot)
+    /// Gives a slot this id, or one that no lease has had.
+    fn next_lease(&self, slot: u8, id: Option<i64>) -> i64 {
+        let mut leases = self.leases();
+        let (now, turn) = leases.entry(slot).or_default();
+        *turn += 1;
+        *now = id.unwrap_or(LEASES * (i64::from(slot) + 1) + *turn);
+        *now
     }
 }
 
@@ -79,7 +89,8 @@ impl<H: Host> Worker<H> {
     pub fn new(world: World<H>, client: Client<H>, plan: &Plan, shared: Arc<Shared>) -> Self {
         let rng = Rng::of(plan.seed, &format!("client {}", client.number));
         let member = world.anywhere(&rng).expect("a cluster has members when its clients begin");
-        Self { world, client, rng, member, seen: 1, written: 0, shared, until: plan.calm_from }
+        let manners = if world.has(Extra::Rude) { Manners::of(plan.seed) } else { Manners::default() };
+        Self { world, client, rng, member, seen: 1, written: 0, shared, manners, until: plan.calm_from }
     }
 
     /// Does all steps, or as many as there is time for.
@@ -90,6 +101,7 @@ impl<H: Host> Worker<H> {
                 return;
             }
             self.step(step.action).await;
+            self.misbehave();
         }
     }
 
@@ -107,9 +119,7 @@ impl<H: Host> Worker<H> {
                 }
                 return;
             }
-            Action::Grant { lease, ttl } => {
-                pb::LeaseGrantRequest { ttl, id: self.shared.next_lease(lease) }.into()
-            }
+            Action::Grant { lease, ttl } => return self.grant(lease, ttl).await,
             Action::Revoke { lease } => pb::LeaseRevokeRequest { id: self.shared.lease(lease) }.into(),
             Action::KeepAlive { lease } => pb::LeaseKeepAliveRequest { id: self.shared.lease(lease) }.into(),
             Action::KeepAlives { leases } => {
@@ -139,11 +149,33 @@ impl<H: Host> Worker<H> {
         self.call(call).await;
     }
 
+    async fn grant(&mut self, slot: u8, ttl: i64) {
+        let few = self.manners.leases;
+        let id = match self.rng.chance(self.manners.nameless) {
+            true => 0,
+            false => self.shared.next_lease(slot, few.get(usize::from(slot) % few.len().max(1)).copied()),
+        };
+        let outcome = self.call(pb::LeaseGrantRequest { ttl, id }).await;
+        if let (0, Outcome::Ok(Reply::LeaseGrant(granted))) = (id, outcome) {
+            self.shared.next_lease(slot, Some(granted.id));
+        }
+    }
+
     pub(crate) async fn call(&mut self, call: impl Into<Call>) -> Outcome {
-        let outcome = self.client.call(self.member, call).await;
+        let call = call.into();
+        self.remember(&call);
+        if let Call::LeaseRevoke(request) = &call {
+            self.grant_again(request.id, None);
+        }
+        let outcome = self.fickle(self.client.patience).call(self.member, call).await;
         match &outcome {
             Outcome::Ok(reply) => {
                 self.seen = self.seen.max(reply.header().map_or(0, |header| header.revision));
+                if let Reply::LeaseGrant(pb::LeaseGrantResponse { id, ttl, .. })
+                | Reply::LeaseKeepAlive(pb::LeaseKeepAliveResponse { id, ttl, .. }) = reply
+                {
+                    self.grant_again(*id, Some(*ttl));
+                }
             }
             Outcome::Refused { .. } => {}
             // As clients do: what does not answer is left for another.
@@ -185,6 +217,9 @@ impl<H: Host> Worker<H> {
         self.written += 1;
         let mut value = format!("{}.{}", self.client.number, self.written).into_bytes();
         value.resize(value.len().max(step.size as usize), b'.');
+        if self.rng.chance(self.manners.same_value) {
+            value = b"same".to_vec();
+        }
         pb::PutRequest {
             key: key(step.key),
             value: if step.ignore_value { Bytes::new() } else { value.into() },
@@ -227,10 +262,11 @@ impl<H: Host> Worker<H> {
 
     /// Watches beside what follows, from another member whenever its own is lost, from where it was.
     fn watch(&self, step: &StreamStep) {
-        let wanted = step.watches.iter().map(|watch| self.wanted(watch)).collect();
+        let wanted = step.watches.iter().map(|watch| self.rudely(step, self.wanted(watch))).collect();
+        let span = self.rng.chance(self.manners.gives_up).then(|| self.moment()).or(step.span_micros);
         let reading = Reading {
             // Beyond the end of any run, or after a while.
-            until: step.span_micros.map_or(Micros::MAX, |span| self.world.host.now() + span),
+            until: span.map_or(Micros::MAX, |span| self.world.host.now() + span),
             slow: step.slow,
             slow_until: self.until,
             ask_progress: step.ask_progress,
@@ -238,6 +274,23 @@ impl<H: Host> Worker<H> {
         let (world, client) = (self.world.clone(), self.client.clone());
         let watching = keep_watching(world, client, self.rng.clone(), self.member, wanted, reading);
         self.world.host.spawn(Process::WORLD, Box::pin(watching));
+    }
+
+    /// A watch may ask for an id that another has, and be canceled soon for others of its stream that take its id.
+    fn rudely(&self, stream: &StreamStep, wanted: Wanted) -> Wanted {
+        if !self.rng.chance(self.manners.watch_ids) {
+            return wanted;
+        }
+        let successor = |_| {
+            let gap = if self.rng.chance(600_000) { 1 } else { self.moment() };
+            self.wanted(&WatchStep {
+                wait: gap,
+                cancel: Some(self.moment()),
+                ..self.rng.pick(&stream.watches).clone()
+            })
+        };
+        let successors = (0..self.rng.below(3)).map(successor).collect();
+        wanted.sharing(self.rng.below(3) as i64, self.moment(), successors)
     }
 
     fn wanted(&self, step: &WatchStep) -> Wanted {
@@ -273,9 +326,15 @@ impl<H: Host> Worker<H> {
                 | AuthStep::RoleGet { .. }
                 | AuthStep::RoleList
         );
+        let again = self.race(step).await;
         let call = self.auth(step);
         if self.call(call).await.is_unknown() && !asks {
             self.call(pb::AuthStatusRequest {}).await;
+        }
+        for call in again {
+            if self.world.host.now() < self.until {
+                self.call(call).await;
+            }
         }
     }
 

@@ -59,6 +59,9 @@ pub type OnBatch = Arc<dyn Fn(Change) + Send + Sync>;
 /// Hears of tables that have taken a batch, with the index that it brings them to.
 type Took = Arc<dyn Fn(&MemBackend, &Batch, u64) + Send + Sync>;
 
+/// Hears of the writes of a batch, with the applied index before and after it.
+pub(super) type Wrote = Arc<dyn Fn((u64, u64), &[Write]) + Send + Sync>;
+
 /// A member's part in a run with a continuous backup.
 #[derive(Clone)]
 pub(crate) struct Archiving {
@@ -79,6 +82,7 @@ pub struct SimBackend {
     /// The disk that they are flushed to.
     pace: Pace,
     archiving: Option<Archiving>,
+    wrote: Option<Wrote>,
     flawed: Flawed,
     /// How their member checks them.
     pub(super) integrity: IntegrityOptions,
@@ -89,7 +93,17 @@ impl SimBackend {
     pub fn new(tables: MemBackend, on_batch: OnBatch, stops: Stops, read: Micros, pace: Pace) -> Self {
         let mut integrity = IntegrityOptions::default();
         integrity.repair = false;
-        Self { tables, on_batch, stops, read, pace, archiving: None, flawed: Flawed::default(), integrity }
+        Self {
+            tables,
+            on_batch,
+            stops,
+            read,
+            pace,
+            archiving: None,
+            wrote: None,
+            flawed: Flawed::default(),
+            integrity,
+        }
     }
 
     /// The same tables in a run with a continuous backup.
@@ -100,6 +114,10 @@ impl SimBackend {
     /// Where they are backed up.
     pub(crate) fn archive(&self) -> Option<Archive> {
         self.archiving.as_ref()?.archive.clone()
+    }
+
+    pub(super) fn noting(self, wrote: Wrote) -> Self {
+        Self { wrote: Some(wrote), ..self }
     }
 
     pub(super) fn checked(self, integrity: IntegrityOptions, flawed: Flawed) -> Self {
@@ -161,6 +179,11 @@ impl Backend for SimBackend {
         let compacted = batch.writes.iter().any(gone);
         let shown = self.archiving.as_ref().map(|archiving| (archiving, batch.clone()));
         holds::noted(|| {
+            if let (Some(wrote), Some(brought)) = (&self.wrote, &brought) {
+                let before = self.tables.get(Table::Meta, b"consistent_index")?;
+                let before = before.and_then(|row| row.first_chunk().copied()).map_or(0, u64::from_be_bytes);
+                wrote((before, brought.index), &batch.writes);
+            }
             self.tables.write(batch)?;
             if let Some(brought) = brought {
                 shown.inspect(|(archiving, batch)| (archiving.took)(&self.tables, batch, brought.index));

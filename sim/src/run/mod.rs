@@ -282,6 +282,9 @@ async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micro
         archive::examine(world, plan).await;
         remember_the_removed(world);
         outlive_a_token(world, plan).await;
+        if world.has(Extra::Rude) {
+            crate::clients::queues::pass_turns(world, plan.seed, &votes_and_serves(world)).await;
+        }
         availability::lead_under_load(world, plan).await;
         if !lost.disturbs_elections(plan) {
             hand_to_the_lost(world, plan).await;
@@ -479,7 +482,7 @@ fn judge<H: Host>(world: &World<H>, plan: &Plan, began: Duration, keep_history: 
     // What a run that died left behind breaks more rules than it breaks.
     let died = |violation: &String| ["panic", "liveness/rest"].iter().any(|rule| violation.starts_with(rule));
     if !violations.iter().any(died) {
-        let report = check::all(&history);
+        let report = check::with_ledger(&history, &world.take_ledger());
         violations.extend(report.violations.iter().map(ToString::to_string));
         (undecided, judged) = (report.undecided, report.judged);
     }

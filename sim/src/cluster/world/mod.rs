@@ -8,6 +8,7 @@ mod archives;
 mod disks;
 mod ends;
 mod flags;
+mod ledger;
 mod notes;
 mod promises;
 mod repairs;
@@ -88,6 +89,7 @@ pub struct World<H: Host> {
     seed: u64,
     extras: Arc<BTreeSet<Extra>>,
     hasher: Arc<Remembering>,
+    ledger: Arc<Mutex<check::ledger::Ledger>>,
     state: Arc<Mutex<State<H>>>,
 }
 
@@ -226,6 +228,7 @@ impl<H: Host> World<H> {
             seed,
             extras: Arc::new(extras),
             hasher: Arc::default(),
+            ledger: Arc::default(),
             state,
         };
         let cluster: BTreeMap<_, _> =
@@ -461,6 +464,7 @@ impl<H: Host> World<H> {
                 read,
                 slot.pace.clone(),
             )
+            .noting(self.on_rows(address))
             .checked(self.integrity(), slot.health.flawed.clone());
             let runtime = SimRuntime {
                 host: self.host.clone(),

@@ -25,7 +25,7 @@ impl TokenSigner for PlainSigner {
 /// Bcrypt, at the least cost that it has, which remembers what it has hashed: to compare takes as long as to hash, and
 /// is done more often. What is stored is what members store.
 #[derive(Debug, Default)]
-pub(super) struct Remembering(Mutex<BTreeMap<String, String>>);
+pub(super) struct Remembering(pub Mutex<BTreeMap<String, String>>);
 
 const BCRYPT: Bcrypt = Bcrypt(4);
 

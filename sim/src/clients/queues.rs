@@ -1,0 +1,126 @@
+//! What the queue of a lock or an election must do in a healthy cluster: a waiter that gives up leaves it, and one that
+//! stays gets its turn, whenever the holder lets go.
+
+use bytes::Bytes;
+use futures_util::future::join;
+use kontiki::wire::etcdserverpb as pb;
+
+use super::{
+    client::Client,
+    names::turn_name,
+    sessions::{queue_for, unlock},
+};
+use crate::{
+    base::{
+        rng::Rng,
+        units::{Address, Micros},
+    },
+    check::locks::key_of,
+    cluster::world::World,
+    drivers::host::Host,
+    history::{Outcome, Reply},
+};
+
+/// Less than a call may take in the liveness phase, so that giving up is the client's choice.
+const PATIENCE: Micros = 4_900_000;
+
+/// Within what time a queue moves on.
+const MOVES_WITHIN: Micros = 3_500_000;
+
+/// The least pause between two looks at the queue.
+const LOOK_EVERY: Micros = 50_000;
+
+/// How often the turn is passed on.
+const TURNS: usize = 3;
+
+/// Longer than all of this takes, in seconds.
+const TTL: i64 = 60;
+
+/// Two leases pass a turn to and fro at the members that serve.
+pub(crate) async fn pass_turns<H: Host>(world: &World<H>, seed: u64, serve: &[Address]) {
+    let rng = Rng::of(seed, "queue");
+    if serve.is_empty() || !rng.chance(500_000) {
+        return;
+    }
+    // The lock's calls don't log in again, and a certificate does not expire.
+    let client = Client::new(world.clone(), 940, PATIENCE).certified(true).as_root();
+    let member = *rng.pick(serve);
+    let mut leases = Vec::new();
+    for _ in 0..2 {
+        if let Outcome::Ok(Reply::LeaseGrant(granted)) =
+            client.call(member, pb::LeaseGrantRequest { id: 0, ttl: TTL }).await
+        {
+            leases.push(granted.id);
+        }
+    }
+    // A name that no step of a plan has.
+    let queue = Queue { world, name: turn_name(rng.chance(500_000), u8::MAX), client, rng, member };
+    if let [one, other] = leases[..] {
+        world.fail_if(queue.pass((one, other)).await);
+    }
+    for id in leases {
+        queue.client.call(member, pb::LeaseRevokeRequest { id }).await;
+    }
+}
+
+struct Queue<'a, H: Host> {
+    world: &'a World<H>,
+    client: Client<H>,
+    rng: Rng,
+    member: Address,
+    name: Bytes,
+}
+
+impl<H: Host> Queue<'_, H> {
+    async fn wait(&self, lease: i64, patience: Micros) -> Outcome {
+        queue_for(&self.client.patient(patience), self.member, self.name.clone(), lease, false).await
+    }
+
+    /// Returns what is wrong. Calls that fail for other reasons are for the liveness oracle.
+    async fn pass(&self, (mut holder, mut waiter): (i64, i64)) -> Option<String> {
+        let (host, began) = (&self.world.host, self.world.host.now());
+        self.wait(holder, PATIENCE).await.reply()?;
+        // The holder lets go while the waiter joins, reads the queue, or begins to watch.
+        let commit = host.now() - began;
+        self.world.probe.count("turns passed in a healthy cluster");
+        for _ in 0..TURNS {
+            let asked = host.now();
+            let release = async {
+                host.sleep(self.rng.below(2 * commit)).await;
+                // A second call of the waiter's lease gives up, and has to leave the place to the first one.
+                if commit < MOVES_WITHIN / 20 && self.rng.chance(300_000) {
+                    self.wait(waiter, 3 * commit).await;
+                }
+                unlock(&self.client, self.member, key_of(&self.name, holder))
+                    .await
+                    .reply()
+                    .map(|_| host.now())
+            };
+            let (outcome, released) = join(self.wait(waiter, PATIENCE), release).await;
+            if outcome.reply().is_none() {
+                let waited = outcome == Outcome::Unknown(Outcome::NO_ANSWER.into());
+                return (waited && released? + MOVES_WITHIN < asked + PATIENCE).then(|| {
+                    format!("locks/woken: lease {waiter:x} still waits long after the holder let go")
+                });
+            }
+            (holder, waiter) = (waiter, holder);
+        }
+        let gave_up = self.wait(waiter, self.rng.below(3 * commit)).await;
+        (gave_up == Outcome::Unknown(Outcome::NO_ANSWER.into())).then_some(())?;
+        let (due, get) = (
+            host.now() + MOVES_WITHIN,
+            pb::RangeRequest { key: key_of(&self.name, waiter), ..Default::default() },
+        );
+        loop {
+            host.sleep(2 * commit + LOOK_EVERY).await;
+            let late = host.now() > due;
+            match self.client.call(self.member, get.clone()).await {
+                Outcome::Ok(Reply::Range(found)) if found.count > 0 && late => {
+                    return Some(format!("locks/abandoned: lease {waiter:x} gave up, and keeps its place"));
+                }
+                Outcome::Ok(Reply::Range(found)) if found.count > 0 => {}
+                Outcome::Ok(_) | Outcome::Refused { .. } | Outcome::Unknown(_) => return None,
+            }
+        }
+    }
+}

@@ -1,0 +1,190 @@
+//! What rude clients do besides their steps: they repeat old requests, give up at any moment, take ids and names that
+//! were just in use, and use places in queues and tokens that they no longer hold. [`super::manners`] says how often.
+
+use std::future::Future;
+
+use bytes::Bytes;
+use kontiki::wire::{etcdserverpb as pb, v3electionpb::LeaderKey};
+
+use super::{
+    client::{Client, Passwords, ROOT},
+    names::{key, role_name, user_name},
+    sessions::{proclaim, queue_for, resign, unlock},
+    worker::Worker,
+};
+use crate::{
+    base::{lock::lock, units::Micros},
+    drivers::host::{Host, Process},
+    history::Call,
+    plan::AuthStep,
+};
+
+/// The clients who keep their first token have numbers from here on.
+const STUBBORN: u32 = 100_000;
+
+/// How often such a client uses its token.
+const TOKEN_USES: usize = 6;
+
+/// One of the last few, or any.
+const RECENT: u64 = 4;
+
+impl<H: Host> Worker<H> {
+    /// From far less than a commit takes to an election timeout.
+    pub(super) fn moment(&self) -> Micros {
+        let knobs = &self.world.knobs;
+        self.rng.log_between(100, knobs.tick_ms * knobs.election_ticks * 1_000)
+    }
+
+    /// The client, who may give up this time before its call can have been answered.
+    pub(super) fn fickle(&self, patience: Micros) -> Client<H> {
+        self.client.patient(if self.rng.chance(self.manners.gives_up) { self.moment() } else { patience })
+    }
+
+    /// Does something beside the steps after a while, if the fault phase lasts that long.
+    fn beside(&self, wait: Micros, work: impl Future<Output: Send> + Send + 'static) {
+        let (host, until) = (self.world.host.clone(), self.until);
+        let later = async move {
+            host.sleep(wait).await;
+            if host.now() < until {
+                work.await;
+            }
+        };
+        self.world.host.spawn(Process::WORLD, Box::pin(later));
+    }
+
+    /// Sends a request to any member after a while, and does not wait for it.
+    pub(super) fn send(&self, wait: Micros, call: impl Into<Call>) {
+        let (client, call) = (self.fickle(self.client.patience), call.into());
+        let member = self.world.anywhere(&self.rng).unwrap_or(self.member);
+        self.beside(wait, async move { client.call(member, call).await });
+    }
+
+    fn one_of<T: Clone>(&self, all: &[T]) -> Option<T> {
+        let reach = if self.rng.chance(500_000) { RECENT } else { u64::MAX };
+        all.iter().rev().nth(self.rng.below(reach.min(all.len() as u64)) as usize).cloned()
+    }
+
+    /// Keeps a request that is about to be sent for later, and may send it twice.
+    pub(super) fn remember(&self, call: &Call) {
+        if self.manners.repeats > 0 && !matches!(call, Call::Range(_)) {
+            lock(&self.shared.requests).push(call.clone());
+            if self.rng.chance(self.manners.repeats) {
+                self.send(self.moment() / 16, call.clone());
+            }
+        }
+    }
+
+    /// What may follow any step.
+    pub(super) fn misbehave(&self) {
+        if self.rng.chance(self.manners.repeats) {
+            let old = self.one_of(&lock(&self.shared.requests));
+            old.into_iter().for_each(|call| self.send(0, call));
+        }
+        if self.rng.chance(self.manners.meddles) {
+            let place = self.one_of(&lock(&self.shared.places));
+            place.into_iter().for_each(|place| self.meddle(place));
+        }
+    }
+
+    /// Uses a place in a queue, whoever has it by now.
+    pub(super) fn meddle(&self, place: LeaderKey) {
+        self.world.probe.count("use of an old place in a queue");
+        let (client, member, key) = (self.fickle(self.client.patience), self.member, place.key.clone());
+        let value = Bytes::from(format!("{} meddles", client.number));
+        match self.rng.below(9) {
+            0 | 1 => self.beside(0, async move { proclaim(&client, member, place, value).await }),
+            2 | 3 => self.beside(0, async move { resign(&client, member, place).await }),
+            4 => self.beside(0, async move { unlock(&client, member, key).await }),
+            5 => self.send(0, pb::DeleteRangeRequest { key, ..Default::default() }),
+            6 => {
+                self.send(0, pb::PutRequest { key, value, lease: self.shared.lease(0), ..Default::default() })
+            }
+            _ => {
+                let client = client.patient(self.moment() * 2);
+                self.beside(
+                    0,
+                    async move { queue_for(&client, member, place.name, place.lease, true).await },
+                );
+            }
+        }
+    }
+
+    /// Grants a lease's id again while it is being revoked, or after `ttl` when it expires, revoked or not.
+    pub(super) fn grant_again(&self, id: i64, ttl: Option<i64>) {
+        if !self.manners.leases.contains(&id) || !self.rng.chance(600_000) {
+            return;
+        }
+        self.world.probe.count("lease id granted again");
+        let tick = self.world.knobs.tick_ms * 1_000;
+        let wait = ttl.map_or(0, |ttl| ttl as u64 * 1_000_000 + self.rng.below(2 * tick));
+        if ttl.is_some() && self.rng.chance(700_000) {
+            self.send(wait, pb::LeaseRevokeRequest { id });
+        }
+        for within in [self.world.knobs.link.delay.1, self.moment()] {
+            let ttl = self.rng.log_between(1, (self.until / 2_000_000).clamp(2, 12)) as i64;
+            self.send(wait + self.rng.below(within), pb::LeaseGrantRequest { id, ttl });
+        }
+    }
+
+    /// Somebody logs in just before or during a change of users, and goes on with that token whatever it is told. Returns
+    /// the requests that make again what the change takes away.
+    pub(super) async fn race(&self, step: AuthStep) -> Vec<Call> {
+        if !self.rng.chance(self.manners.races) {
+            return Vec::new();
+        }
+        let other = self.rng.log_between(1, 3) as u8;
+        let grant =
+            |user, role| pb::AuthUserGrantRoleRequest { user: user_name(user), role: role_name(role) };
+        let (user, again) = match step {
+            AuthStep::Password { user } | AuthStep::RevokeRole { user, .. } => (user, Vec::new()),
+            AuthStep::Forbid { .. } => (other, Vec::new()),
+            AuthStep::Disable => (other, vec![pb::AuthEnableRequest {}.into()]),
+            AuthStep::UserDelete { user } if user_name(user) != ROOT => {
+                let (name, same) = (user_name(user), self.rng.chance(500_000));
+                let password = if same { Passwords::first(&name) } else { self.client.new_password(&name) };
+                let add = pb::AuthUserAddRequest { name, password, ..Default::default() };
+                (user, vec![add.into(), grant(user, self.rng.below(4) as u8).into()])
+            }
+            AuthStep::RoleDelete { role } => (
+                other,
+                vec![pb::AuthRoleAddRequest { name: role_name(role) }.into(), grant(other, role).into()],
+            ),
+            _ => return Vec::new(),
+        };
+        self.keep_a_token(user_name(user));
+        self.world.host.sleep(self.moment() / 8).await;
+        again
+    }
+
+    fn keep_a_token(&self, user: String) {
+        let client = self.client.other(STUBBORN + self.world.probe.turn("token kept through a change"));
+        client.become_user(Some(user));
+        let anywhere = || self.world.anywhere(&self.rng).unwrap_or(self.member);
+        let draw = |_| {
+            let key = key(self.rng.below(2) as u8);
+            let call: Call = match self.rng.below(6) {
+                0 | 1 => {
+                    pb::PutRequest { key, value: client.number.to_string().into(), ..Default::default() }
+                        .into()
+                }
+                2 => pb::LeaseKeepAliveRequest { id: self.shared.lease(0) }.into(),
+                3 => pb::AuthUserListRequest {}.into(),
+                kind => pb::RangeRequest { key, serializable: kind == 4, ..Default::default() }.into(),
+            };
+            (self.rng.log_between(1_000, self.until / 8), anywhere(), call)
+        };
+        let (uses, member): (Vec<_>, _) = ((0..TOKEN_USES).map(draw).collect(), anywhere());
+        let (host, until) = (self.world.host.clone(), self.until);
+        self.beside(0, async move {
+            if !client.log_in(member).await {
+                return;
+            }
+            for (wait, member, call) in uses {
+                host.sleep(wait).await;
+                if host.now() < until {
+                    client.call_once(member, call).await;
+                }
+            }
+        });
+    }
+}
