@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     base::{lock::lock, units::Micros},
+    check::locks::key_of,
     drivers::host::{Host, Process},
     history::Call,
     plan::AuthStep,
@@ -82,29 +83,39 @@ impl<H: Host> Worker<H> {
         }
         if self.rng.chance(self.manners.meddles) {
             let place = self.one_of(&lock(&self.shared.places));
-            place.into_iter().for_each(|place| self.meddle(place));
+            place.into_iter().for_each(|place| self.meddle(0, place));
         }
     }
 
-    /// Uses a place in a queue, whoever has it by now.
-    pub(super) fn meddle(&self, place: LeaderKey) {
+    /// Somebody uses a place while its client waits or holds, with the revision that it had the last time.
+    pub(super) fn contest(&self, name: &Bytes, lease: i64) {
+        if self.rng.chance(self.manners.meddles.saturating_mul(3)) {
+            let key = key_of(name, lease);
+            let rev = lock(&self.shared.places).iter().rfind(|old| old.key == key).map_or(0, |old| old.rev);
+            self.meddle(self.moment() / 4, LeaderKey { name: name.clone(), key, rev, lease });
+        }
+    }
+
+    /// Uses a place in a queue after a while, whoever has it by then.
+    fn meddle(&self, wait: Micros, place: LeaderKey) {
         self.world.probe.count("use of an old place in a queue");
         let (client, member, key) = (self.fickle(self.client.patience), self.member, place.key.clone());
         let value = Bytes::from(format!("{} meddles", client.number));
-        match self.rng.below(9) {
-            0 | 1 => self.beside(0, async move { proclaim(&client, member, place, value).await }),
-            2 | 3 => self.beside(0, async move { resign(&client, member, place).await }),
-            4 => self.beside(0, async move { unlock(&client, member, key).await }),
-            5 => self.send(0, pb::DeleteRangeRequest { key, ..Default::default() }),
-            6 => {
-                self.send(0, pb::PutRequest { key, value, lease: self.shared.lease(0), ..Default::default() })
-            }
-            _ => {
-                let client = client.patient(self.moment() * 2);
-                self.beside(
-                    0,
-                    async move { queue_for(&client, member, place.name, place.lease, true).await },
-                );
+        match self.rng.below(10) {
+            0 | 1 => self.beside(wait, async move { proclaim(&client, member, place, value).await }),
+            2 | 3 => self.beside(wait, async move { resign(&client, member, place).await }),
+            4 => self.send(wait, pb::DeleteRangeRequest { key, ..Default::default() }),
+            5 => self
+                .send(wait, pb::PutRequest { key, value, lease: self.shared.lease(0), ..Default::default() }),
+            // The same lease queues once more: beside the place that it has, or after that was taken away.
+            kind => {
+                let patience = self.moment() * 2;
+                self.beside(wait, async move {
+                    if kind < 8 {
+                        unlock(&client, member, key).await;
+                    }
+                    queue_for(&client.patient(patience), member, place.name, place.lease, true).await
+                });
             }
         }
     }

@@ -165,6 +165,7 @@ impl<H: Host> Worker<H> {
         // Without renewals the session ends, for its client, when the lease may have run out.
         let expires = if step.renew { Micros::MAX } else { asked.0 + ttl };
         if let Some(place) = place {
+            self.contest(&place.name, lease);
             lock(&self.shared.places).push(place.clone());
             self.hold(step, place, expires).await;
         }
@@ -180,6 +181,7 @@ impl<H: Host> Worker<H> {
     async fn wait_for_turn(&mut self, step: &TurnStep, lease: i64) -> Option<LeaderKey> {
         let name = turn_name(step.election, step.name);
         let again = self.manners.meddles > 0 || !self.manners.leases.is_empty();
+        self.contest(&name, lease);
         for _ in 0..2 {
             let outcome =
                 queue_for(&self.fickle(TURN_PATIENCE), self.member, name.clone(), lease, again).await;

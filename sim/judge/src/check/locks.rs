@@ -240,7 +240,9 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let mut spans: Vec<(&Held, Micros)> = history.held.iter().map(|held| (held, until(held))).collect();
     spans.sort_by_key(|(held, _)| held.from);
     for (number, (held, until)) in spans.iter().enumerate() {
-        for (other, _) in spans[number + 1..].iter().take_while(|(other, _)| other.from < *until) {
+        let during = spans[number + 1..].iter().take_while(|(other, _)| other.from < *until);
+        // An answer may come when its key is gone already.
+        for (other, _) in during.filter(|(other, until)| other.from <= *until) {
             if (other.kind, &other.name) == (held.kind, &held.name) && other.key != held.key {
                 let text = format!(
                     "client {} held {} from {} and was sure of it until {until}, and client {} held it from {}",
