@@ -141,8 +141,8 @@ pub trait Host: Clone + Send + Sync + 'static {
         responses: mpsc::Sender<Result<pb::WatchResponse, Status>>,
     );
 
-    /// Sends a request to the member at an address, with the metadata and extensions of `envelope`. What comes back goes
-    /// to `parts`; dropping their receiver is what a client does that gives up. A host that does not implement this
+    /// Sends a request to the member at an address, with the metadata and extensions of `envelope`. What comes back
+    /// goes to `parts`; dropping their receiver is what a client does that gives up. A host that does not implement this
     /// resets the connection.
     fn open<M: MemberApi>(
         &self,

@@ -1,8 +1,8 @@
 //! A client for the corners of the API that a plan's steps leave out: streams of ranges, backups and leaders,
 //! maintenance calls, metadata, hashed passwords, and requests that are odd or must be refused.
 //!
-//! It is drawn from the seed, and is not part of the plan. Each of its steps is a task of its own, so that a short fault
-//! phase has them all.
+//! It is drawn from the seed, and is not part of the plan. Each of its steps is a task of its own, so that a short
+//! fault phase has them all.
 
 mod observers;
 mod passwords;

@@ -66,8 +66,8 @@ pub fn join_backup(parts: &[pb::SnapshotResponse]) -> Result<Vec<u8>, String> {
 }
 
 /// A stream with `hasleader: true` ends when its member has been without a leader for `leaderless_max` at a stretch.
-/// `outages` are those stretches while the stream was open, and `ended` is when it ended for want of a leader, all by the
-/// member's clock. The member may notice each change up to `slack` late.
+/// `outages` are those stretches while the stream was open, and `ended` is when it ended for want of a leader, all by
+/// the member's clock. The member may notice each change up to `slack` late.
 pub fn cut(
     outages: &[(Micros, Micros)],
     ended: Option<Micros>,

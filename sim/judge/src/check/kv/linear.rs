@@ -83,7 +83,7 @@ const MALFORMED_TEXTS: [kontiki::error::Refusal; 5] = [
     kontiki::error::Refusal::DuplicateKey,
 ];
 
-/// Whether a malformed request got another error than that of its first flaw. An unknown sort option may come before it.
+/// Whether a malformed request got another error than that of its first flaw. An unknown sort option may be first.
 fn is_other_than(refusal: kontiki::error::Refusal, code: i32, message: &str) -> bool {
     let status = Status::new(code.into(), message);
     let right = status.code() == Code::InvalidArgument
