@@ -40,7 +40,7 @@ pub mod net;
 pub mod peer;
 #[cfg(not(madsim))]
 pub mod ports;
-#[cfg(not(any(madsim, fuzzing)))]
+#[cfg(not(fuzzing))]
 pub mod proxy;
 pub mod settings;
 #[cfg(not(any(madsim, fuzzing)))]

@@ -98,6 +98,7 @@ const MADSIM_FILES: &[&str] = &[
     "src/server/api/mod.rs",
     "src/server/member/mod.rs",
     "src/server/mod.rs",
+    "src/server/proxy/mod.rs",
     "src/storage/mod.rs",
     "src/wire/mod.rs",
 ];

@@ -8,10 +8,8 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use tokio::{
-    sync::{mpsc, oneshot},
-    task::AbortHandle,
-};
+use futures_util::future::AbortHandle;
+use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 use crate::wire::{

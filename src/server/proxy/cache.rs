@@ -8,14 +8,11 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 
-use super::upstream::Caller;
+use super::caller::Caller;
 use crate::{
     types::KeyRange,
     wire::etcdserverpb::{RangeRequest, RangeResponse},
 };
-
-/// How many answers are kept; etcd's value.
-const ANSWERS_MAX: usize = 2_048;
 
 /// Who asked, and the encoded request.
 type Key = (Caller, Vec<u8>);
@@ -31,6 +28,7 @@ struct Kept {
 
 #[derive(Default)]
 pub(super) struct Cache {
+    answers_max: usize,
     answers: BTreeMap<Key, Kept>,
     /// The same, the oldest first.
     by_use: BTreeMap<u64, Key>,
@@ -46,6 +44,10 @@ fn key(caller: &Caller, request: &RangeRequest) -> Key {
 }
 
 impl Cache {
+    pub(super) fn new(answers_max: usize) -> Self {
+        Self { answers_max, ..Self::default() }
+    }
+
     /// How many answers there are.
     pub(super) fn len(&self) -> usize {
         self.answers.len()
@@ -87,7 +89,7 @@ impl Cache {
         if let Some(before) = self.answers.insert(key, kept) {
             self.by_use.remove(&before.used);
         }
-        if self.answers.len() > ANSWERS_MAX
+        if self.answers.len() > self.answers_max
             && let Some((_, oldest)) = self.by_use.pop_first()
         {
             self.answers.remove(&oldest);
@@ -127,6 +129,8 @@ pub(super) fn overlap(a: &KeyRange, b: &KeyRange) -> bool {
 mod tests {
     use super::*;
 
+    const ANSWERS_MAX: usize = 8;
+
     fn ask(key: &str, end: &str) -> RangeRequest {
         RangeRequest { key: key.to_owned().into(), range_end: end.to_owned().into(), ..Default::default() }
     }
@@ -137,7 +141,7 @@ mod tests {
 
     #[test]
     fn writes_drop_what_they_change() {
-        let (mut cache, me, answer) = (Cache::default(), Caller::default(), RangeResponse::default());
+        let (mut cache, me, answer) = (Cache::new(ANSWERS_MAX), Caller::default(), RangeResponse::default());
         for request in [ask("a", "c"), ask("b", ""), ask("d", "\0")] {
             cache.keep(&me, &request, &answer, 0);
         }
@@ -153,7 +157,7 @@ mod tests {
 
     #[test]
     fn old_revisions_go_when_they_are_compacted() {
-        let (mut cache, me, answer) = (Cache::default(), Caller::default(), RangeResponse::default());
+        let (mut cache, me, answer) = (Cache::new(ANSWERS_MAX), Caller::default(), RangeResponse::default());
         let at = |revision| RangeRequest { revision, ..ask("a", "") };
         cache.keep(&me, &at(5), &answer, 0);
         cache.written(&[range("a")]);
@@ -164,7 +168,7 @@ mod tests {
 
     #[test]
     fn the_one_not_used_for_longest_goes_first() {
-        let (mut cache, me, answer) = (Cache::default(), Caller::default(), RangeResponse::default());
+        let (mut cache, me, answer) = (Cache::new(ANSWERS_MAX), Caller::default(), RangeResponse::default());
         for number in 0..ANSWERS_MAX {
             cache.keep(&me, &ask(&number.to_string(), ""), &answer, 0);
         }

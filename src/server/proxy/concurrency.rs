@@ -5,10 +5,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
 use tonic::{Request, Response, Status};
 
-use super::{
-    namespace::Namespace,
-    upstream::{Caller, Upstream},
-};
+use super::{caller::Caller, namespace::Namespace, upstream::Upstream};
 use crate::wire::{
     v3electionpb::{self as election, election_client::ElectionClient, election_server::Election},
     v3lockpb::{self as lock, lock_client::LockClient, lock_server::Lock},

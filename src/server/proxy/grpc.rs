@@ -15,7 +15,7 @@ use std::{
     future::Future,
     net::SocketAddr,
     pin::Pin,
-    sync::{Arc, Mutex},
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -25,23 +25,15 @@ use futures_util::future::BoxFuture;
 use http_body_util::Either;
 use hyper::{Request, Response, body::Incoming};
 use tonic::{
-    Code, Status,
+    Status,
     body::Body as GrpcBody,
     server::{Grpc, UnaryService},
 };
 use tower::Service;
 
 use super::{
-    concurrency::ConcurrencyProxy,
-    kv::KvProxy,
-    lease::LeaseProxy,
-    leasing::Leasing,
-    namespace::Namespace,
-    pages::Pages,
-    payloads::Logged,
-    register::Register,
-    remote::Remote,
-    upstream::{Caller, Upstream},
+    concurrency::ConcurrencyProxy, kv::KvProxy, lease::LeaseProxy, pages::Pages, payloads::Logged,
+    production, register::Register, remote::Remote, services::Services, upstream::Upstream,
     watch::WatchProxy,
 };
 use crate::{
@@ -57,8 +49,8 @@ use crate::{
     wire::{
         codec::Codec,
         etcdserverpb::{
-            MemberListRequest, MemberListResponse, RangeRequest, kv_server::KvServer,
-            lease_server::LeaseServer, watch_server::WatchServer,
+            MemberListRequest, MemberListResponse, kv_server::KvServer, lease_server::LeaseServer,
+            watch_server::WatchServer,
         },
         v3electionpb::election_server::ElectionServer,
         v3lockpb::lock_server::LockServer,
@@ -102,12 +94,12 @@ pub(crate) struct Experimental {
 /// The service of a proxy's port.
 #[derive(Clone)]
 pub struct Proxy {
-    services: Arc<Services>,
+    routes: Arc<Routes>,
     /// Where the client is.
     peer: Option<SocketAddr>,
 }
 
-struct Services {
+struct Routes {
     kv: KvServer<KvProxy>,
     watch: WatchServer<WatchProxy>,
     lease: LeaseServer<LeaseProxy>,
@@ -115,15 +107,15 @@ struct Services {
     election: ElectionServer<ConcurrencyProxy>,
     register: Register,
     pages: Pages,
-    remote: Remote,
-    leasing: Option<Arc<Leasing>>,
+    services: Services,
+    upstream: Upstream,
     logging: bool,
 }
 
 /// The cluster's members bound what their clients may ask, so a proxy treats all connections alike.
 impl PerConnection for Proxy {
     fn over(&self, connection: &Connection) -> Self {
-        Self { services: Arc::clone(&self.services), peer: connection.remote() }
+        Self { routes: Arc::clone(&self.routes), peer: connection.remote() }
     }
 }
 
@@ -136,12 +128,7 @@ impl Proxy {
     /// The same, with experimental features. Returns when they are ready.
     pub(crate) async fn start_with(options: Options, experimental: &Experimental) -> Self {
         let proxy = Self::new(options, experimental);
-        if experimental.ordering {
-            recover_ordering(&proxy.services.remote).await;
-        }
-        if let Some(leasing) = proxy.services.leasing.clone() {
-            leasing.start().await;
-        }
+        proxy.routes.services.start().await;
         proxy
     }
 
@@ -151,20 +138,13 @@ impl Proxy {
         if !options.sync.is_zero() {
             tokio::spawn(upstream.clone().follow_members(options.sync));
         }
-        let namespace = Namespace::new(&options.namespace);
-        let ordering = experimental.ordering.then(Arc::default);
-        let remote = Remote { upstream: upstream.clone(), namespace: namespace.clone(), ordering };
-        let lease = LeaseProxy::new(upstream.clone(), namespace.clone());
-        let prefix = &experimental.leasing_prefix;
-        let leasing = (!prefix.is_empty()).then(|| Leasing::new(remote.clone(), lease.clone(), prefix));
-        let kv = KvProxy {
-            remote: remote.clone(),
-            leasing: leasing.clone(),
-            cache: Arc::new(Mutex::default()),
-            metrics: page.proxy.clone(),
-        };
-        let watch = WatchProxy::new(upstream.clone(), namespace.clone(), page.proxy.clone());
-        let concurrency = ConcurrencyProxy { upstream, namespace };
+        let runtime = production::runtime(upstream.clone(), page.proxy.clone());
+        let services =
+            Services::new(runtime, &options.namespace, experimental.ordering, &experimental.leasing_prefix);
+        let Services { kv, watch, lease } = services.clone();
+        let remote = kv.remote.clone();
+        let concurrency =
+            ConcurrencyProxy { upstream: upstream.clone(), namespace: remote.namespace.clone() };
         let register = Register {
             kv: kv.clone(),
             lease: lease.clone(),
@@ -176,47 +156,36 @@ impl Proxy {
             tokio::spawn(register.clone().run());
         }
         let max = options.request_bytes_max;
-        let services = Services {
-            pages: Pages { remote: remote.clone(), watch: watch.clone(), page, profiles: options.profiles },
+        let routes = Routes {
+            pages: Pages {
+                upstream: upstream.clone(),
+                remote,
+                watch: watch.clone(),
+                page,
+                profiles: options.profiles,
+            },
             kv: KvServer::new(kv).max_decoding_message_size(max),
             watch: WatchServer::new(watch).max_decoding_message_size(max),
             lease: LeaseServer::new(lease).max_decoding_message_size(max),
             lock: LockServer::new(concurrency.clone()).max_decoding_message_size(max),
             election: ElectionServer::new(concurrency).max_decoding_message_size(max),
             register,
-            remote,
-            leasing,
+            services,
+            upstream,
             logging: experimental.logging,
         };
-        Self { services: Arc::new(services), peer: None }
+        Self { routes: Arc::new(routes), peer: None }
     }
 
     /// The service of `--metrics-addr`.
     pub(crate) fn metrics_port(&self) -> MetricsPort {
-        MetricsPort(Arc::clone(&self.services))
-    }
-}
-
-/// Learns the cluster's revision, which is at least that of any response before a restart of the proxy.
-async fn recover_ordering(remote: &Remote) {
-    tracing::info!("waiting for linearized read from cluster to recover ordering");
-    let read = RangeRequest { key: "_".into(), keys_only: true, ..RangeRequest::default() };
-    while let Err(status) = remote.range(&Caller::default(), read.clone()).await {
-        let error = status.message();
-        if matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied) {
-            return tracing::warn!(
-                error,
-                "the proxy has no user to read with; ordering begins with the first response"
-            );
-        }
-        tracing::warn!(error, "ordering recovery failed, retrying in 1s");
-        tokio::time::sleep(Duration::from_secs(1)).await;
+        MetricsPort(Arc::clone(&self.routes))
     }
 }
 
 /// The service of a proxy's metrics port: metrics and health, and nothing else. That port may have no TLS.
 #[derive(Clone)]
-pub(crate) struct MetricsPort(Arc<Services>);
+pub(crate) struct MetricsPort(Arc<Routes>);
 
 impl PerConnection for MetricsPort {
     fn over(&self, _: &Connection) -> Self {
@@ -234,8 +203,8 @@ impl Service<Request<Incoming>> for MetricsPort {
     }
 
     fn call(&mut self, request: Request<Incoming>) -> Self::Future {
-        let (services, (head, _)) = (Arc::clone(&self.0), request.into_parts());
-        Box::pin(async move { Ok(services.pages.monitoring(head.method, head.uri.path()).await) })
+        let (routes, (head, _)) = (Arc::clone(&self.0), request.into_parts());
+        Box::pin(async move { Ok(routes.pages.monitoring(head.method, head.uri.path()).await) })
     }
 }
 
@@ -267,9 +236,9 @@ impl UnaryService<MemberListRequest> for MemberList {
     }
 }
 
-impl Services {
+impl Routes {
     async fn call(&self, request: Request<Counted<Received>>) -> Response<GrpcBody> {
-        let Remote { upstream, namespace, ordering } = &self.remote;
+        let (upstream, Remote { namespace, ordering, .. }) = (&self.upstream, &self.services.kv.remote);
         let path = request.uri().path();
         let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or((path, ""));
         let answer = match (service, method) {
@@ -325,18 +294,18 @@ impl Respond for Proxy {
     type Body = Body;
 
     fn respond(&mut self, request: Request<Received>) -> BoxFuture<'static, Response<Body>> {
-        let Self { services, peer } = self.clone();
+        let Self { routes, peer } = self.clone();
         Box::pin(async move {
             if !is_grpc(&request) {
                 let (method, uri) = (request.method().clone(), request.uri().clone());
-                return services.pages.answer(method, &uri).await;
+                return routes.pages.answer(method, &uri).await;
             }
-            let Some(logged) = services.logging.then(|| Logged::of(request.uri().path(), peer)).flatten()
+            let Some(logged) = routes.logging.then(|| Logged::of(request.uri().path(), peer)).flatten()
             else {
-                return services.counted(request).await;
+                return routes.counted(request).await;
             };
             let request = request.map(|body| Either::Right(Body::new(Arc::clone(&logged).request(body))));
-            let (head, body) = services.counted(request).await.into_parts();
+            let (head, body) = routes.counted(request).await.into_parts();
             let body = logged.response(&head.headers, body);
             Response::from_parts(head, Body::new(body))
         })

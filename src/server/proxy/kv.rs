@@ -7,24 +7,23 @@ use tonic::{Request, Response, Status};
 
 use super::{
     cache::Cache,
+    caller::Caller,
     leasing::Leasing,
     ordering::revision,
     remote::{Remote, written},
-    upstream::Caller,
+    runtime::Metric,
 };
 use crate::{
-    server::metrics::ProxyMetrics,
     types::KeyRange,
     wire::etcdserverpb::{self as pb, kv_server::Kv},
 };
 
 /// The service.
 #[derive(Clone)]
-pub(super) struct KvProxy {
+pub struct KvProxy {
     pub(super) remote: Remote,
     pub(super) leasing: Option<Arc<Leasing>>,
     pub(super) cache: Arc<Mutex<Cache>>,
-    pub(super) metrics: ProxyMetrics,
 }
 
 impl KvProxy {
@@ -43,7 +42,7 @@ impl KvProxy {
         let answer = request.await;
         let mut cache = self.cache();
         cache.written(ranges);
-        self.metrics.cache_keys.set(cache.len() as i64);
+        self.remote.runtime.measure(Metric::CacheKeys(cache.len()));
         answer.map(Response::new)
     }
 }
@@ -56,10 +55,10 @@ impl Kv for KvProxy {
         if request.serializable {
             let kept = self.cache().get(&caller, &request);
             if let Some(answer) = kept.filter(|kept| revision(kept.header) >= self.remote.floor()) {
-                self.metrics.cache_hits.inc();
+                self.remote.runtime.measure(Metric::CacheHit);
                 return Ok(Response::new(answer));
             }
-            self.metrics.cache_misses.inc();
+            self.remote.runtime.measure(Metric::CacheMiss);
         }
         let answer = match &self.leasing {
             Some(leasing) => leasing.range(&caller, request.clone()).await?,
@@ -67,7 +66,7 @@ impl Kv for KvProxy {
         };
         let mut cache = self.cache();
         cache.keep(&caller, &request, &answer, since);
-        self.metrics.cache_keys.set(cache.len() as i64);
+        self.remote.runtime.measure(Metric::CacheKeys(cache.len()));
         Ok(Response::new(answer))
     }
 

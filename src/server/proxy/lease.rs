@@ -3,26 +3,15 @@
 
 use std::{
     collections::BTreeMap,
-    pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
 };
 
-use futures_util::{StreamExt, TryStreamExt, stream::BoxStream};
+use futures_util::{Stream, StreamExt, TryStreamExt, stream::BoxStream};
 use tokio::sync::{mpsc, oneshot};
-use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{
-    namespace::Namespace,
-    upstream::{Caller, Upstream},
-};
-use crate::wire::etcdserverpb::{self as pb, lease_client::LeaseClient, lease_server::Lease};
-
-/// How many renewals of a client's stream may be under way.
-const RENEWALS_MAX: usize = 1_024;
-/// After this time without a renewal, the stream to the cluster is given up.
-const IDLE_MAX: Duration = Duration::from_secs(60);
+use super::{caller::Caller, namespace::Namespace, runtime::Runtime};
+use crate::wire::etcdserverpb::{self as pb, lease_server::Lease};
 
 type Renewed = Result<pb::LeaseKeepAliveResponse, Status>;
 /// A lease, and who waits for its renewal.
@@ -30,20 +19,33 @@ type Asked = (i64, oneshot::Sender<Renewed>);
 
 /// The service.
 #[derive(Clone)]
-pub(super) struct LeaseProxy {
-    upstream: Upstream,
+pub struct LeaseProxy {
+    runtime: Runtime,
     namespace: Namespace,
     /// The streams to the cluster, by who renews there.
     lines: Arc<Mutex<BTreeMap<Caller, mpsc::UnboundedSender<Asked>>>>,
 }
 
 impl LeaseProxy {
-    pub(super) fn new(upstream: Upstream, namespace: Namespace) -> Self {
-        Self { upstream, namespace, lines: Arc::default() }
+    pub(super) fn new(runtime: Runtime, namespace: Namespace) -> Self {
+        Self { runtime, namespace, lines: Arc::default() }
     }
 
     fn lines(&self) -> MutexGuard<'_, BTreeMap<Caller, mpsc::UnboundedSender<Asked>>> {
         self.lines.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// [`Lease::lease_keep_alive`] for any stream of requests.
+    pub fn keep_alive_over<R>(&self, request: Request<R>) -> BoxStream<'static, Renewed>
+    where
+        R: Stream<Item = Result<pb::LeaseKeepAliveRequest, Status>> + Send + 'static,
+    {
+        let (this, caller) = (self.clone(), Arc::new(Caller::of(request.metadata())));
+        let renewed = request.into_inner().map_ok(move |request| {
+            let (this, caller) = (this.clone(), caller.clone());
+            async move { this.renew(&caller, request.id).await }
+        });
+        renewed.try_buffer_unordered(self.runtime.limits.renewals_max).boxed()
     }
 
     pub(super) async fn renew(&self, caller: &Caller, id: i64) -> Renewed {
@@ -54,7 +56,7 @@ impl LeaseProxy {
             if lines.get(caller).is_none_or(mpsc::UnboundedSender::is_closed) {
                 let (line, asked) = mpsc::unbounded_channel();
                 lines.insert(caller.clone(), line);
-                tokio::spawn(self.clone().run(caller.clone(), asked));
+                self.runtime.spawn(self.clone().run(caller.clone(), asked));
             }
             let _ = lines[caller].send((id, waiter));
         }
@@ -63,7 +65,7 @@ impl LeaseProxy {
 
     /// Renews leases in the name of `caller` until nobody asks for a while.
     async fn run(self, caller: Caller, mut asked: mpsc::UnboundedReceiver<Asked>) {
-        while let Ok(Some(first)) = tokio::time::timeout(IDLE_MAX, asked.recv()).await {
+        while let Some(Some(first)) = self.runtime.timeout(self.runtime.limits.idle_max, asked.recv()).await {
             let mut waiting = BTreeMap::new();
             if let Err(status) = self.renew_all(&caller, first, &mut asked, &mut waiting).await {
                 let waiters = waiting.into_values().flatten();
@@ -90,23 +92,13 @@ impl LeaseProxy {
     ) -> Result<(), Status> {
         waiting.insert(first, vec![waiter]);
         let (requests, sent) = mpsc::unbounded_channel();
-        let sent = Mutex::new(Some(sent));
         let _ = requests.send(pb::LeaseKeepAliveRequest { id: first });
-        let opened = self.upstream.call(caller, (), |channel, request| {
-            let sent = sent.lock().unwrap_or_else(PoisonError::into_inner).take();
-            async move {
-                let sent = sent.ok_or_else(|| Status::unavailable("the cluster is unreachable"))?;
-                let request = request.map(|()| UnboundedReceiverStream::new(sent));
-                LeaseClient::new(channel).lease_keep_alive(request).await
-            }
-        });
-        let mut answers = opened.await?.into_inner();
+        let mut answers = self.runtime.cluster.lease_keep_alive(caller, sent).await?;
         loop {
-            let mut idle = pin!(tokio::time::sleep(IDLE_MAX));
             tokio::select! {
                 biased;
-                answer = answers.message() => {
-                    let answer = answer?
+                answer = answers.next() => {
+                    let answer = answer.transpose()?
                         .ok_or_else(|| Status::unavailable("the cluster closed the lease keepalive stream"))?;
                     for waiter in waiting.remove(&answer.id).unwrap_or_default() {
                         let _ = waiter.send(Ok(answer));
@@ -120,7 +112,7 @@ impl LeaseProxy {
                         let _ = requests.send(pb::LeaseKeepAliveRequest { id });
                     }
                 }
-                () = &mut idle, if waiting.is_empty() => return Ok(()),
+                () = self.runtime.sleep(self.runtime.limits.idle_max), if waiting.is_empty() => return Ok(()),
             }
         }
     }
@@ -133,10 +125,7 @@ impl Lease for LeaseProxy {
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
         let caller = Caller::of(request.metadata());
-        let grant = self.upstream.call(&caller, request.into_inner(), |channel, request| async move {
-            LeaseClient::new(channel).lease_grant(request).await
-        });
-        grant.await
+        self.runtime.cluster.lease_grant(&caller, request.into_inner()).await
     }
 
     async fn lease_revoke(
@@ -144,10 +133,7 @@ impl Lease for LeaseProxy {
         request: Request<pb::LeaseRevokeRequest>,
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
         let caller = Caller::of(request.metadata());
-        let revoke = self.upstream.call(&caller, request.into_inner(), |channel, request| async move {
-            LeaseClient::new(channel).lease_revoke(request).await
-        });
-        revoke.await
+        self.runtime.cluster.lease_revoke(&caller, request.into_inner()).await
     }
 
     type LeaseKeepAliveStream = BoxStream<'static, Renewed>;
@@ -156,12 +142,7 @@ impl Lease for LeaseProxy {
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let (this, caller) = (self.clone(), Arc::new(Caller::of(request.metadata())));
-        let renewed = request.into_inner().map_ok(move |request| {
-            let (this, caller) = (this.clone(), caller.clone());
-            async move { this.renew(&caller, request.id).await }
-        });
-        Ok(Response::new(renewed.try_buffer_unordered(RENEWALS_MAX).boxed()))
+        Ok(Response::new(self.keep_alive_over(request)))
     }
 
     async fn lease_time_to_live(
@@ -169,10 +150,7 @@ impl Lease for LeaseProxy {
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
         let caller = Caller::of(request.metadata());
-        let look = self.upstream.call(&caller, request.into_inner(), |channel, request| async move {
-            LeaseClient::new(channel).lease_time_to_live(request).await
-        });
-        let mut answer = look.await?;
+        let mut answer = self.runtime.cluster.lease_time_to_live(&caller, request.into_inner()).await?;
         let keys = std::mem::take(&mut answer.get_mut().keys);
         answer.get_mut().keys = self.namespace.leave_keys(keys);
         Ok(answer)
@@ -183,9 +161,6 @@ impl Lease for LeaseProxy {
         request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         let caller = Caller::of(request.metadata());
-        let list = self.upstream.call(&caller, request.into_inner(), |channel, request| async move {
-            LeaseClient::new(channel).lease_leases(request).await
-        });
-        list.await
+        self.runtime.cluster.lease_leases(&caller, request.into_inner()).await
     }
 }

@@ -4,7 +4,8 @@
 //! |---|---|
 //! | `tcp` | `gateway`: passes on connections |
 //! | `grpc` | `grpc-proxy`: speaks gRPC with both sides, with the files below |
-//! | `upstream` | the cluster, and in whose name it is asked |
+//! | `services`, `runtime` | keys, watches and leases, which the simulator runs, too; what they take from their surroundings |
+//! | `production`, `upstream`, `caller` | the real surroundings; the connections to the cluster; in whose name it is asked |
 //! | `kv`, `cache`, `remote`, `namespace` | keys |
 //! | `leasing`, `ordering` | linearizable reads without the cluster; serializable reads that never go back |
 //! | `concurrency` | locks and elections in a namespace |
@@ -17,18 +18,33 @@
 
 mod broadcast;
 mod cache;
+mod caller;
+#[cfg(not(madsim))]
 mod concurrency;
+#[cfg(not(madsim))]
 pub mod grpc;
 mod kv;
 mod lease;
 mod leasing;
 mod namespace;
 mod ordering;
+#[cfg(not(madsim))]
 mod pages;
+#[cfg(not(madsim))]
 mod payloads;
+#[cfg(not(madsim))]
+mod production;
+#[cfg(not(madsim))]
 mod register;
 mod remote;
+#[doc(hidden)]
+pub mod runtime;
+#[doc(hidden)]
+pub mod services;
+#[cfg(not(madsim))]
 pub mod tcp;
+#[cfg(not(madsim))]
 mod upstream;
+#[cfg(not(madsim))]
 pub(crate) mod v2;
 mod watch;

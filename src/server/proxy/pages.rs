@@ -11,7 +11,7 @@ use serde_json::json;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::{remote::Remote, upstream::Caller, watch::WatchProxy};
+use super::{caller::Caller, remote::Remote, upstream::Upstream, watch::WatchProxy};
 use crate::{
     server::{
         metrics::{self, ProxyPage},
@@ -33,6 +33,7 @@ const PAGE_BYTES_MAX: usize = 64 << 20;
 const KEY: Bytes = Bytes::from_static(b"a");
 
 pub(super) struct Pages {
+    pub(super) upstream: Upstream,
     pub(super) remote: Remote,
     pub(super) watch: WatchProxy,
     pub(super) page: Arc<ProxyPage>,
@@ -93,7 +94,7 @@ impl Pages {
     }
 
     async fn fetch(&self, path: &str) -> io::Result<Bytes> {
-        let (stream, host) = self.remote.upstream.open_http().await?;
+        let (stream, host) = self.upstream.open_http().await?;
         let (mut sender, connection) =
             http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
         let connection = tokio::spawn(connection);

@@ -3,21 +3,22 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tonic::{Response, Status, transport::Channel};
+use tonic::{Response, Status};
 
 use super::{
+    caller::Caller,
     namespace::Namespace,
     ordering::{Ordering, revision},
-    upstream::{Caller, Upstream},
+    runtime::Runtime,
 };
 use crate::{
     types::KeyRange,
-    wire::etcdserverpb::{self as pb, RequestOp, kv_client::KvClient, request_op},
+    wire::etcdserverpb::{self as pb, RequestOp, request_op},
 };
 
 #[derive(Clone)]
 pub(super) struct Remote {
-    pub(super) upstream: Upstream,
+    pub(super) runtime: Runtime,
     pub(super) namespace: Namespace,
     pub(super) ordering: Option<Arc<Ordering>>,
 }
@@ -39,10 +40,6 @@ pub(super) fn written<'a>(ops: impl IntoIterator<Item = &'a RequestOp>) -> Vec<K
 }
 
 impl Remote {
-    fn client(&self, channel: Channel) -> KvClient<Channel> {
-        KvClient::new(channel).max_decoding_message_size(self.upstream.answer_bytes_max())
-    }
-
     /// Makes a request that can be repeated.
     async fn read<R, F>(
         &self,
@@ -53,7 +50,7 @@ impl Remote {
         F: Future<Output = Result<Response<R>, Status>>,
     {
         match &self.ordering {
-            Some(ordering) => ordering.read(self.upstream.endpoints(), read, header).await,
+            Some(ordering) => ordering.read(self.runtime.cluster.endpoints(), read, header).await,
             None => read().await.map(Response::into_inner),
         }
     }
@@ -64,11 +61,7 @@ impl Remote {
         mut request: pb::RangeRequest,
     ) -> Result<pb::RangeResponse, Status> {
         self.namespace.enter(&mut request.key, &mut request.range_end)?;
-        let range = || {
-            self.upstream.call(caller, request.clone(), |channel, request| async move {
-                self.client(channel).range(request).await
-            })
-        };
+        let range = || self.runtime.cluster.range(caller, request.clone());
         let mut response = self.read(range, |response: &pb::RangeResponse| response.header).await?;
         response.kvs.iter_mut().for_each(|kv| self.namespace.leave(kv));
         Ok(response)
@@ -80,10 +73,7 @@ impl Remote {
         mut request: pb::PutRequest,
     ) -> Result<pb::PutResponse, Status> {
         self.namespace.enter(&mut request.key, &mut Bytes::new())?;
-        let put = self
-            .upstream
-            .call(caller, request, |channel, request| async move { self.client(channel).put(request).await });
-        let mut response = put.await?.into_inner();
+        let mut response = self.runtime.cluster.put(caller, request).await?.into_inner();
         self.wrote(response.header);
         response.prev_kv.iter_mut().for_each(|kv| self.namespace.leave(kv));
         Ok(response)
@@ -95,10 +85,7 @@ impl Remote {
         mut request: pb::DeleteRangeRequest,
     ) -> Result<pb::DeleteRangeResponse, Status> {
         self.namespace.enter(&mut request.key, &mut request.range_end)?;
-        let delete = self.upstream.call(caller, request, |channel, request| async move {
-            self.client(channel).delete_range(request).await
-        });
-        let mut response = delete.await?.into_inner();
+        let mut response = self.runtime.cluster.delete_range(caller, request).await?.into_inner();
         self.wrote(response.header);
         response.prev_kvs.iter_mut().for_each(|kv| self.namespace.leave(kv));
         Ok(response)
@@ -110,11 +97,7 @@ impl Remote {
         mut request: pb::TxnRequest,
     ) -> Result<pb::TxnResponse, Status> {
         self.namespace.enter_txn(&mut request)?;
-        let txn = || {
-            self.upstream.call(caller, request.clone(), |channel, request| async move {
-                self.client(channel).txn(request).await
-            })
-        };
+        let txn = || self.runtime.cluster.txn(caller, request.clone());
         let mut response = if written(request.success.iter().chain(&request.failure)).is_empty() {
             self.read(txn, |response: &pb::TxnResponse| response.header).await?
         } else {
@@ -130,10 +113,7 @@ impl Remote {
         caller: &Caller,
         request: pb::CompactionRequest,
     ) -> Result<pb::CompactionResponse, Status> {
-        let compact = self.upstream.call(caller, request, |channel, request| async move {
-            self.client(channel).compact(request).await
-        });
-        compact.await.map(Response::into_inner)
+        self.runtime.cluster.compact(caller, request).await.map(Response::into_inner)
     }
 
     fn wrote(&self, header: Option<pb::ResponseHeader>) {

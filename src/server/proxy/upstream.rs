@@ -1,67 +1,29 @@
-//! The cluster behind a proxy, and the clients for whom it is asked.
+//! A proxy's connections to the cluster.
 
 use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use hyper::{Version, header};
 use tokio::{
-    sync::{mpsc, watch},
+    sync::watch,
     time::{sleep, timeout},
 };
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::{
-    Request, Response, Status, Streaming,
+    Request, Response, Status,
     body::Body,
     codegen::{Body as HttpBody, StdError, http},
-    metadata::{AsciiMetadataValue, MetadataMap},
     transport::Channel,
 };
 use tower::{Service, ServiceExt};
 
+use super::caller::Caller;
 use crate::{
     server::net::{Picked, Pool, Reach, Stream, is_transport, is_unsent, without_scheme},
-    wire::etcdserverpb::{
-        MemberListRequest, WatchCreateRequest, WatchRequest, WatchResponse, cluster_client::ClusterClient,
-        watch_client::WatchClient, watch_request::RequestUnion,
-    },
+    wire::etcdserverpb::{MemberListRequest, cluster_client::ClusterClient},
 };
 
 /// How long a request waits for a member that answers; etcd's value.
 const PICK_MAX: Duration = Duration::from_secs(5);
-
-/// What of a request's metadata says who asks, and on which terms.
-const PASSED_ON: [&str; 3] = ["token", "authorization", "hasleader"];
-
-/// A client, as far as it matters to the cluster: its token, and whether it wants a leader.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Caller([Option<String>; PASSED_ON.len()]);
-
-impl Caller {
-    pub(super) fn of(metadata: &MetadataMap) -> Self {
-        Self(PASSED_ON.map(|name| Some(metadata.get(name)?.to_str().ok()?.to_owned())))
-    }
-
-    /// The proxy itself, for a stream that is to end when its member has no leader.
-    pub(super) fn requiring_leader() -> Self {
-        Self([None, None, Some("true".into())])
-    }
-
-    pub(super) fn has_token(&self) -> bool {
-        let [token, authorization, _] = &self.0;
-        token.is_some() || authorization.is_some()
-    }
-
-    /// A request in its name.
-    pub(super) fn request<M>(&self, message: M) -> Request<M> {
-        let mut request = Request::new(message);
-        for (name, value) in PASSED_ON.into_iter().zip(&self.0) {
-            if let Some(value) = value.as_ref().and_then(|value| AsciiMetadataValue::try_from(value).ok()) {
-                request.metadata_mut().insert(name, value);
-            }
-        }
-        request
-    }
-}
 
 /// The cluster.
 #[derive(Clone)]
@@ -77,13 +39,8 @@ impl Upstream {
         Self { pool: watch::Sender::new(Pool::open(reach)), answer_bytes_max }
     }
 
-    fn pool(&self) -> Arc<Pool> {
+    pub(super) fn pool(&self) -> Arc<Pool> {
         self.pool.borrow().clone()
-    }
-
-    /// How many endpoints there are.
-    pub(super) fn endpoints(&self) -> usize {
-        self.pool().reach().endpoints.len()
     }
 
     /// The largest answer that is read, in bytes.
@@ -167,25 +124,6 @@ impl Upstream {
                 return Err(Status::unavailable(status.message()));
             }
         }
-    }
-
-    /// Opens a stream with one watch. It ends when its requests are dropped: the cluster does not hear that nobody reads
-    /// the answers any more.
-    pub(super) async fn watch(
-        &self,
-        caller: &Caller,
-        create: WatchCreateRequest,
-    ) -> Result<(Streaming<WatchResponse>, mpsc::Sender<WatchRequest>), Status> {
-        let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        let opened = self.call(caller, create, |channel, request| async move {
-            let (requests, sent) = mpsc::channel(1);
-            requests.try_send(request.get_ref().clone()).expect("new channel is full or closed");
-            let request = request.map(|_| ReceiverStream::new(sent));
-            let max = self.answer_bytes_max;
-            let answers = WatchClient::new(channel).max_decoding_message_size(max).watch(request).await?;
-            Ok(answers.map(|answers| (answers, requests)))
-        });
-        opened.await.map(Response::into_inner)
     }
 
     /// Passes on a request that the proxy has nothing to do with, and its answer.

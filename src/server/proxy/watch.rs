@@ -12,32 +12,29 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{StreamExt, stream::BoxStream};
+use futures_util::{FutureExt, Stream, StreamExt, future::abortable, stream::BoxStream};
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     broadcast::{Broadcasts, Client, News, Watcher},
+    caller::Caller,
     namespace::Namespace,
-    upstream::{Caller, Upstream},
+    runtime::{Answers, Metric, Runtime},
 };
 use crate::{
     error::Refusal,
-    server::metrics::ProxyMetrics,
     watch::{DUPLICATE_ID, EMPTY_RANGE},
     wire::{
         etcdserverpb::{
             RangeRequest, ResponseHeader, WatchCancelRequest, WatchCreateRequest, WatchRequest,
-            WatchResponse, kv_client::KvClient, watch_create_request::FilterType,
-            watch_request::RequestUnion, watch_server::Watch,
+            WatchResponse, watch_create_request::FilterType, watch_request::RequestUnion,
+            watch_server::Watch,
         },
         mvccpb::event::EventType,
     },
 };
 
-/// How many answers may wait for a client: one for each of its watches, if all fire at once. (etcd has room for 1,024, and
-/// waits a little if that is full.)
-const ANSWERS_MAX: usize = 16 * 1_024;
 /// The pause before a broken watch of the cluster is opened again.
 const REOPEN_PAUSE: Duration = Duration::from_millis(100);
 /// The watch id of an answer to a watch that there never was.
@@ -51,29 +48,67 @@ struct Topic {
     range_end: Bytes,
 }
 
+/// What a client sends on its stream.
+pub trait Requests: Stream<Item = Result<WatchRequest, Status>> + Send + Unpin + 'static {}
+
+impl<S: Stream<Item = Result<WatchRequest, Status>> + Send + Unpin + 'static> Requests for S {}
+
 /// All watches.
 #[derive(Clone)]
-pub(super) struct WatchProxy {
+pub struct WatchProxy {
     hub: Arc<Hub>,
 }
 
 struct Hub {
-    upstream: Upstream,
+    runtime: Runtime,
     namespace: Namespace,
-    metrics: ProxyMetrics,
     topics: Mutex<BTreeMap<Topic, Broadcasts>>,
 }
 
 impl WatchProxy {
-    pub(super) fn new(upstream: Upstream, namespace: Namespace, metrics: ProxyMetrics) -> Self {
-        Self { hub: Arc::new(Hub { upstream, namespace, metrics, topics: Mutex::default() }) }
+    pub(super) fn new(runtime: Runtime, namespace: Namespace) -> Self {
+        Self { hub: Arc::new(Hub { runtime, namespace, topics: Mutex::default() }) }
+    }
+
+    /// [`Watch::watch`] for any stream of requests.
+    pub fn watch_over(
+        &self,
+        request: Request<impl Requests>,
+    ) -> BoxStream<'static, Result<WatchResponse, Status>> {
+        let (out, mut answers) = mpsc::channel(self.hub.runtime.limits.unread_max);
+        let (end, mut ended) = oneshot::channel();
+        let session = Session {
+            hub: self.hub.clone(),
+            caller: Caller::of(request.metadata()),
+            client: Client::new(out, end),
+            watches: BTreeMap::new(),
+            topics: BTreeSet::new(),
+        };
+        self.hub.runtime.spawn(session.run(request.into_inner()));
+        let answers = async_stream::stream! {
+            loop {
+                let answer = tokio::select! {
+                    biased;
+                    // Without a status, the client has ended it.
+                    status = &mut ended => status.ok().map(Err),
+                    answer = answers.recv() => answer.map(Ok),
+                };
+                let goes_on = matches!(answer, Some(Ok(_)));
+                if let Some(answer) = answer {
+                    yield answer;
+                }
+                if !goes_on {
+                    return;
+                }
+            }
+        };
+        answers.boxed()
     }
 
     /// Returns when the cluster has begun to watch a key.
-    pub(super) async fn is_served(&self, key: Bytes) -> Result<(), Status> {
+    pub async fn is_served(&self, key: Bytes) -> Result<(), Status> {
         let topic = Topic { caller: Caller::default(), key, range_end: Bytes::new() };
-        let (mut answers, _requests) = self.hub.open(&topic, 0).await?;
-        answers.message().await.map(drop)
+        self.hub.open(&topic, 0).await?.next().await.transpose().map(drop)
     }
 }
 
@@ -97,13 +132,15 @@ impl Hub {
 
     fn count(&self, topics: &BTreeMap<Topic, Broadcasts>) {
         let shared: usize = topics.values().map(Broadcasts::shared).sum();
-        self.metrics.watchers_coalescing.set(shared as i64);
+        self.runtime.measure(Metric::WatchersCoalescing(shared));
     }
 
     fn add(self: &Arc<Self>, topic: &Topic, watcher: Watcher, now: i64) {
         let mut topics = self.topics();
         if let Some(new) = topics.entry(topic.clone()).or_default().add(watcher, now) {
-            new.task = Some(tokio::spawn(Arc::clone(self).run(topic.clone(), new.id())).abort_handle());
+            let (task, handle) = abortable(Arc::clone(self).run(topic.clone(), new.id()));
+            new.task = Some(handle);
+            self.runtime.spawn(task.map(drop));
         }
         self.count(&topics);
     }
@@ -118,16 +155,12 @@ impl Hub {
                 }
                 Err(status) => tracing::debug!(%status, "upstream watch failed; reopening it"),
             }
-            tokio::time::sleep(REOPEN_PAUSE).await;
+            self.runtime.sleep(REOPEN_PAUSE).await;
         }
     }
 
     /// Opens a watch of the cluster from the revision `next`.
-    async fn open(
-        &self,
-        topic: &Topic,
-        next: i64,
-    ) -> Result<(Streaming<WatchResponse>, mpsc::Sender<WatchRequest>), Status> {
+    async fn open(&self, topic: &Topic, next: i64) -> Result<Answers<WatchResponse>, Status> {
         let create = WatchCreateRequest {
             key: topic.key.clone(),
             range_end: topic.range_end.clone(),
@@ -136,12 +169,12 @@ impl Hub {
             prev_kv: true,
             ..WatchCreateRequest::default()
         };
-        self.upstream.watch(&topic.caller, create).await
+        self.runtime.cluster.watch(&topic.caller, create).await
     }
 
     /// Watches the cluster from the revision `next` until the watch breaks.
     async fn watch(&self, topic: &Topic, id: u64, next: i64) -> Result<(), Status> {
-        let (mut answers, _requests) = self.open(topic, next).await?;
+        let mut answers = self.open(topic, next).await?;
         while let Some(answer) = answers.next().await {
             let answer = answer?;
             if answer.canceled && answer.cancel_reason.contains(&Refusal::InvalidAuthToken.to_string()) {
@@ -168,7 +201,7 @@ impl Hub {
             }
             let news = News { header: answer.header.unwrap_or_default(), events };
             let copies = self.with(topic, |broadcasts| broadcasts.publish(id, &news)).unwrap_or_default();
-            self.metrics.events_coalescing.inc_by(copies as u64);
+            self.runtime.measure(Metric::EventsCoalescing(copies));
         }
         Ok(())
     }
@@ -194,13 +227,13 @@ impl Drop for Session {
 
 impl Session {
     /// Answers requests until the client has gone, whatever the cluster does meanwhile.
-    async fn run(mut self, requests: Streaming<WatchRequest>) {
+    async fn run(mut self, requests: impl Requests) {
         let client = Arc::clone(&self.client);
         tokio::select! { biased; () = client.out.closed() => {}, () = self.answer(requests) => {} }
     }
 
-    async fn answer(&mut self, mut requests: Streaming<WatchRequest>) {
-        while let Ok(Some(WatchRequest { request_union: Some(request) })) = requests.message().await {
+    async fn answer(&mut self, mut requests: impl Requests) {
+        while let Some(Ok(WatchRequest { request_union: Some(request) })) = requests.next().await {
             let answer = match request {
                 RequestUnion::CreateRequest(create) => self.create(create).await,
                 RequestUnion::CancelRequest(WatchCancelRequest { watch_id }) => self.cancel(watch_id),
@@ -284,9 +317,7 @@ impl Session {
             limit: 1,
             ..RangeRequest::default()
         };
-        let answer = self.hub.upstream.call(&self.caller, request, |channel, request| async move {
-            KvClient::new(channel).range(request).await
-        });
+        let answer = self.hub.runtime.cluster.range(&self.caller, request);
         let answer = answer.await.map_err(|status| status.message().to_owned())?;
         Ok(answer.into_inner().header.unwrap_or_default())
     }
@@ -306,33 +337,6 @@ impl Watch for WatchProxy {
         &self,
         request: Request<Streaming<WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let (out, mut answers) = mpsc::channel(ANSWERS_MAX);
-        let (end, mut ended) = oneshot::channel();
-        let session = Session {
-            hub: self.hub.clone(),
-            caller: Caller::of(request.metadata()),
-            client: Client::new(out, end),
-            watches: BTreeMap::new(),
-            topics: BTreeSet::new(),
-        };
-        tokio::spawn(session.run(request.into_inner()));
-        let answers = async_stream::stream! {
-            loop {
-                let answer = tokio::select! {
-                    biased;
-                    // Without a status, the client has ended it.
-                    status = &mut ended => status.ok().map(Err),
-                    answer = answers.recv() => answer.map(Ok),
-                };
-                let goes_on = matches!(answer, Some(Ok(_)));
-                if let Some(answer) = answer {
-                    yield answer;
-                }
-                if !goes_on {
-                    return;
-                }
-            }
-        };
-        Ok(Response::new(answers.boxed()))
+        Ok(Response::new(self.watch_over(request)))
     }
 }

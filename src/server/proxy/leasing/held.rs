@@ -8,28 +8,22 @@
 //!   was in flight at any time during the read.
 //! - A write whose outcome is unknown removes its entries. If it commits later, newer leasing keys fail its guard.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tokio::time::Instant;
 
 use crate::{
-    types::{KeyRange, KeyValue, LeaseId, Revision},
+    server::proxy::runtime::Limits,
+    types::{Instant, KeyRange, KeyValue, LeaseId, Revision},
     wire::etcdserverpb::ResponseHeader,
 };
-
-/// Beyond these limits, the key that was not read for longest is given up.
-const KEYS_MAX: usize = 16_384;
-const VALUE_BYTES_MAX: usize = 64 << 20;
 
 /// A longer key is not held.
 const KEY_BYTES_MAX: usize = 1024;
 
-/// How long a revoked key is left to its writers; etcd's value.
-const BACKOFF: Duration = Duration::from_secs(2);
-
 #[derive(Debug, Default)]
 pub(super) struct Held {
+    limits: Limits,
     /// The session's lease, and until when it has surely not expired.
     session: Option<(LeaseId, Instant)>,
     entries: BTreeMap<Bytes, Entry>,
@@ -91,6 +85,10 @@ pub(super) struct Release {
 }
 
 impl Held {
+    pub fn new(limits: Limits) -> Self {
+        Self { limits, ..Self::default() }
+    }
+
     pub fn session(&self) -> Option<LeaseId> {
         self.session.map(|(lease, _)| lease)
     }
@@ -101,7 +99,8 @@ impl Held {
 
     /// Forgets all keys. Their leasing keys go with the lease.
     pub fn end_session(&mut self) {
-        *self = Self { writes: std::mem::take(&mut self.writes), clock: self.clock, ..Self::default() };
+        *self =
+            Self { writes: std::mem::take(&mut self.writes), clock: self.clock, ..Self::new(self.limits) };
     }
 
     fn live_session(&self, now: Instant) -> Option<LeaseId> {
@@ -199,7 +198,8 @@ impl Held {
     }
 
     fn evict(&mut self) {
-        while (self.entries.len() > KEYS_MAX || self.value_bytes > VALUE_BYTES_MAX)
+        while (self.entries.len() > self.limits.held_keys_max
+            || self.value_bytes > self.limits.held_bytes_max)
             && let Some((_, oldest)) = self.by_use.pop_first()
         {
             self.remove(&oldest);
@@ -227,10 +227,10 @@ impl Held {
     /// A writer has asked for a leasing key of this proxy.
     pub fn revoked(&mut self, key: &Bytes, created: Revision, now: Instant) {
         self.give_up(key, created);
-        if self.backoff.len() >= KEYS_MAX {
+        if self.backoff.len() >= self.limits.held_keys_max {
             self.backoff.clear();
         }
-        self.backoff.insert(key.clone(), now + BACKOFF);
+        self.backoff.insert(key.clone(), now.after(self.limits.backoff_ms));
     }
 
     /// A key's leasing key was deleted at this revision.
@@ -282,8 +282,8 @@ mod tests {
     static KEY: Bytes = Bytes::from_static(b"k");
 
     fn with_session() -> (Held, Instant) {
-        let (mut held, now) = (Held::default(), Instant::now());
-        held.renewed(SESSION, now + Duration::from_secs(60));
+        let (mut held, now) = (Held::default(), Instant(0));
+        held.renewed(SESSION, now.after(60_000));
         (held, now)
     }
 
@@ -318,10 +318,10 @@ mod tests {
     fn a_value_lasts_until_the_deadline_or_the_end_of_the_session() {
         let (mut held, now) = with_session();
         acquire(&mut held, &KEY, kv("1"), now);
-        assert_eq!(held.value(&KEY, now + Duration::from_secs(59)), Some(kv("1")));
-        assert_eq!(held.value(&KEY, now + Duration::from_secs(60)), None);
+        assert_eq!(held.value(&KEY, now.after(59_000)), Some(kv("1")));
+        assert_eq!(held.value(&KEY, now.after(60_000)), None);
         held.end_session();
-        held.renewed(LeaseId(8), now + Duration::from_secs(60));
+        held.renewed(LeaseId(8), now.after(60_000));
         assert_eq!(held.value(&KEY, now), None);
     }
 
@@ -333,7 +333,7 @@ mod tests {
         assert_eq!((held.value(&KEY, now), held.take_releases()), (None, release(&KEY).into()));
         assert!(matches!(held.next(&KEY, now), Next::Forward));
         // The revocation overtakes the response.
-        let late = ticket(held.next(&KEY, now + BACKOFF));
+        let late = ticket(held.next(&KEY, now.after(held.limits.backoff_ms)));
         held.revoked(&KEY, Revision(9), now);
         held.acquired(&late, kv("old"), at(9));
         assert_eq!(held.value(&KEY, now), None);
@@ -377,8 +377,9 @@ mod tests {
 
     #[test]
     fn the_key_not_read_for_longest_goes_first() {
-        let large = Bytes::from(vec![0; VALUE_BYTES_MAX / 4]);
-        for (count, value) in [(KEYS_MAX, None), (4, kv(large))] {
+        let limits = Limits::default();
+        let large = Bytes::from(vec![0; limits.held_bytes_max / 4]);
+        for (count, value) in [(limits.held_keys_max, None), (4, kv(large))] {
             let (mut held, now) = with_session();
             for number in 0..count {
                 acquire(&mut held, number.to_string().as_bytes(), value.clone(), now);

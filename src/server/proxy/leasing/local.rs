@@ -1,11 +1,9 @@
 //! Responses from the values that a proxy holds, as the cluster would give them.
 
-use tokio::time::Instant;
-
 use super::held::Held;
 use crate::{
     mvcc::{Op, RangeRequest, TxnRequest, check_range, check_txn, holds_for_key},
-    types::{KeyValue, RangeEnd, Revision},
+    types::{Instant, KeyValue, RangeEnd, Revision},
     wire::{
         RawKeyValue,
         etcdserverpb::{RangeResponse, ResponseHeader, ResponseOp, TxnResponse, response_op::Response},

@@ -19,10 +19,10 @@ mod write;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use tokio::{sync::Notify, time::Instant};
+use tokio::sync::{Notify, oneshot};
 use tonic::{Code, Status};
 
-use super::{lease::LeaseProxy, namespace::Namespace, remote::Remote, upstream::Caller};
+use super::{caller::Caller, lease::LeaseProxy, namespace::Namespace, remote::Remote, runtime::Runtime};
 use crate::{
     mvcc::{Compare, CompareResult, CompareTarget, Op, PutRequest, RangeRequest, TxnRequest},
     types::{KeyRange, KeyValue, LeaseId, Revision},
@@ -49,7 +49,12 @@ pub(super) struct Leasing {
 impl Leasing {
     pub(super) fn new(remote: Remote, leases: LeaseProxy, prefix: &str) -> Arc<Self> {
         let prefix = Namespace::new(prefix);
-        Arc::new(Self { remote, leases, prefix, held: Mutex::default(), doubt: Notify::new() })
+        let held = Mutex::new(Held::new(remote.runtime.limits));
+        Arc::new(Self { remote, leases, prefix, held, doubt: Notify::new() })
+    }
+
+    fn runtime(&self) -> &Runtime {
+        &self.remote.runtime
     }
 
     fn held(&self) -> MutexGuard<'_, Held> {
@@ -62,7 +67,7 @@ impl Leasing {
         let mut held = self.held();
         let result = change(&mut held);
         for release in held.take_releases() {
-            tokio::spawn(Arc::clone(self).release(release));
+            self.runtime().spawn(Arc::clone(self).release(release));
         }
         result
     }
@@ -77,7 +82,7 @@ impl Leasing {
         if caller.has_token() || !local::is_simple(&read) || self.prefix.all().contains(&request.key) {
             return self.remote.range(caller, request).await;
         }
-        let now = Instant::now();
+        let now = self.runtime().now();
         if let Some(response) = self.change(|held| local::range(held, &read, self.remote.floor(), now)) {
             return Ok(response);
         }
@@ -93,8 +98,10 @@ impl Leasing {
             }
             Next::Acquire(ticket) => {
                 // In a task, so that a client that gives up leaves no leasing key behind.
-                let acquire = tokio::spawn(Arc::clone(self).acquire(caller.clone(), ticket));
-                match acquire.await.map_err(|error| Status::internal(error.to_string()))? {
+                let (done, acquired) = oneshot::channel();
+                let acquire = Arc::clone(self).acquire(caller.clone(), ticket);
+                self.runtime().spawn(async move { drop(done.send(acquire.await)) });
+                match acquired.await.map_err(|error| Status::internal(error.to_string()))? {
                     Ok(found) => found,
                     Err(status) if status.code() == Code::Unavailable => return Err(status),
                     // A cluster that takes no writes may still serve the read.

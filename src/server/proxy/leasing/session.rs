@@ -2,14 +2,14 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use futures_util::StreamExt;
 use tonic::{Code, Request, Status};
 
 use super::{Leasing, REVOKE, created_at, held::Release};
 use crate::{
     mvcc::{DeleteRequest, Op, TxnRequest},
-    server::proxy::{ordering::revision, upstream::Caller},
-    types::{KeyRange, LeaseId, prefix_end},
+    server::proxy::{caller::Caller, ordering::revision},
+    types::{Instant, KeyRange, LeaseId, prefix_end},
     wire::{
         etcdserverpb::{self as pb, lease_server::Lease},
         kv,
@@ -17,11 +17,8 @@ use crate::{
     },
 };
 
-/// The TTL of the lease, in seconds; etcd's value.
-const TTL: i64 = 60;
-
 /// A lease is trusted for this much less than its TTL, since clocks run at different rates.
-const DRIFT: Duration = Duration::from_secs(1);
+const DRIFT_MS: u64 = 1_000;
 
 /// The pause after a request has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -35,14 +32,14 @@ struct Session {
 
 /// Until when a lease has surely not expired, if its grant or renewal was sent at `sent`.
 fn deadline(sent: Instant, ttl: i64) -> Instant {
-    sent + Duration::from_secs(ttl.unsigned_abs()).saturating_sub(DRIFT)
+    sent.after((ttl.unsigned_abs() * 1_000).saturating_sub(DRIFT_MS))
 }
 
 impl Leasing {
     /// Keeps up a session from now on. Returns after the first attempt to begin one.
     pub(in crate::server::proxy) async fn start(self: Arc<Self>) {
         let mut begun = self.begin().await;
-        tokio::spawn(async move {
+        self.runtime().clone().spawn(async move {
             let mut logged = None;
             loop {
                 match begun {
@@ -58,7 +55,7 @@ impl Leasing {
                                 "failed to create a leasing session; reads go to the cluster"
                             );
                         }
-                        sleep(RETRY_PAUSE).await;
+                        self.runtime().sleep(RETRY_PAUSE).await;
                     }
                 }
                 begun = self.begin().await;
@@ -66,9 +63,13 @@ impl Leasing {
         });
     }
 
+    fn ttl(&self) -> Duration {
+        Duration::from_secs(self.runtime().limits.session_ttl.unsigned_abs())
+    }
+
     async fn begin(&self) -> Result<Session, Status> {
-        let sent = Instant::now();
-        let grant = Request::new(pb::LeaseGrantRequest { ttl: TTL, id: 0 });
+        let sent = self.runtime().now();
+        let grant = Request::new(pb::LeaseGrantRequest { ttl: self.runtime().limits.session_ttl, id: 0 });
         let granted = self.leases.lease_grant(grant).await?.into_inner();
         let (lease, deadline) = (LeaseId(granted.id), deadline(sent, granted.ttl));
         self.held().renewed(lease, deadline);
@@ -87,7 +88,7 @@ impl Leasing {
         tracing::warn!(reason, "lost leasing session; dropped all cached keys");
         // Writers wait for its leasing keys. If this fails, they wait until the lease expires.
         let revoke = self.leases.lease_revoke(Request::new(pb::LeaseRevokeRequest { id: session.lease.0 }));
-        if let Ok(Err(status)) = timeout(Duration::from_secs(TTL.unsigned_abs()), revoke).await
+        if let Some(Err(status)) = self.runtime().timeout(self.ttl(), revoke).await
             && status.code() != Code::NotFound
         {
             tracing::warn!(
@@ -98,21 +99,22 @@ impl Leasing {
     }
 
     async fn keep_alive(&self, session: &Session) -> &'static str {
-        let (caller, period) = (Caller::default(), Duration::from_secs(TTL.unsigned_abs() / 3));
+        let (caller, period) = (Caller::default(), self.ttl() / 3);
         let (mut until, mut pause) = (session.deadline, period);
         loop {
             // Whether the pause is over or cut short, a renewal follows.
-            let _ = timeout(pause, self.doubt.notified()).await;
-            let sent = Instant::now();
-            pause = match timeout_at(until, self.leases.renew(&caller, session.lease.0)).await {
-                Ok(Ok(renewed)) if renewed.ttl <= 0 => return "the lease has expired or was revoked",
-                Ok(Ok(renewed)) => {
+            self.runtime().timeout(pause, self.doubt.notified()).await;
+            let sent = self.runtime().now();
+            let left = Duration::from_millis(until.since(sent));
+            pause = match self.runtime().timeout(left, self.leases.renew(&caller, session.lease.0)).await {
+                Some(Ok(renewed)) if renewed.ttl <= 0 => return "the lease has expired or was revoked",
+                Some(Ok(renewed)) => {
                     until = deadline(sent, renewed.ttl);
                     self.held().renewed(session.lease, until);
                     period
                 }
-                Ok(Err(_)) if sent < until => RETRY_PAUSE,
-                Ok(Err(_)) | Err(_) => return "the lease could not be renewed in time",
+                Some(Err(_)) if sent < until => RETRY_PAUSE,
+                Some(Err(_)) | None => return "the lease could not be renewed in time",
             };
         }
     }
@@ -130,9 +132,8 @@ impl Leasing {
         // A member without a leader ends the watch, so that it moves to one that sees revocations.
         let caller = Caller::requiring_leader();
         loop {
-            if let Ok((mut responses, _requests)) = self.remote.upstream.watch(&caller, create.clone()).await
-            {
-                while let Ok(Some(response)) = responses.message().await {
+            if let Ok(mut responses) = self.runtime().cluster.watch(&caller, create.clone()).await {
+                while let Some(Ok(response)) = responses.next().await {
                     if response.canceled {
                         return "the watch of the leasing keys was canceled";
                     }
@@ -147,7 +148,7 @@ impl Leasing {
                     }
                 }
             }
-            sleep(RETRY_PAUSE).await;
+            self.runtime().sleep(RETRY_PAUSE).await;
         }
     }
 
@@ -159,7 +160,7 @@ impl Leasing {
         self.change(|held| match event.r#type() {
             EventType::Delete => held.deleted(&kv.key, kv.modified),
             EventType::Put if kv.value == REVOKE && kv.lease == session.lease => {
-                held.revoked(&kv.key, kv.created, Instant::now());
+                held.revoked(&kv.key, kv.created, self.runtime().now());
             }
             EventType::Put => {}
         });
@@ -177,7 +178,7 @@ impl Leasing {
         };
         let is_current = || self.held().session() == Some(session);
         while is_current() && self.remote.txn(&Caller::default(), kv::txn_to_wire(&txn)).await.is_err() {
-            sleep(RETRY_PAUSE).await;
+            self.runtime().sleep(RETRY_PAUSE).await;
         }
     }
 }

@@ -3,13 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::{Leasing, REVOKE, created_at, first, get, held::Ticket, local, ranges, unexpected};
 use crate::{
     mvcc::{Compare, CompareResult, CompareTarget, Op, PutRequest, RangeRequest, TxnRequest},
-    server::proxy::{cache::overlap, ordering::revision, remote::written, upstream::Caller},
+    server::proxy::{cache::overlap, caller::Caller, ordering::revision, remote::written},
     types::{KeyRange, KeyValue, RangeEnd, Revision},
     wire::{
         etcdserverpb::{self as pb, request_op::Request, response_op::Response},
@@ -73,7 +72,7 @@ impl Leasing {
         if !caller.has_token() {
             let txn = kv::txn(request.clone());
             if let Some(response) =
-                self.change(|held| local::txn(held, &txn, self.remote.floor(), Instant::now()))
+                self.change(|held| local::txn(held, &txn, self.remote.floor(), self.runtime().now()))
             {
                 return Ok(response);
             }
@@ -160,15 +159,15 @@ impl Leasing {
                 start_revision: revision(asked.header) + 1,
                 ..Default::default()
             };
-            let (mut responses, _requests) = self.remote.upstream.watch(caller, create).await?;
-            while let Ok(Some(response)) = responses.message().await
+            let mut responses = self.runtime().cluster.watch(caller, create).await?;
+            while let Some(Ok(response)) = responses.next().await
                 && !response.canceled
             {
                 if response.events.iter().any(|event| event.r#type() == EventType::Delete) {
                     return Ok(());
                 }
             }
-            sleep(RETRY_PAUSE).await;
+            self.runtime().sleep(RETRY_PAUSE).await;
         }
     }
 }

@@ -1,0 +1,192 @@
+//! The gRPC proxy's [`Runtime`] in production: tonic's clients, tokio and Prometheus.
+
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use futures_util::{StreamExt, future::BoxFuture};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
+use tonic::{Status, transport::Channel};
+
+use super::{
+    caller::Caller,
+    runtime::{Answer, Answers, Cluster, Limits, Metric, Process, Runtime},
+    upstream::Upstream,
+};
+use crate::{
+    server::metrics::ProxyMetrics,
+    types::Instant,
+    wire::etcdserverpb::{
+        self as pb, kv_client::KvClient, lease_client::LeaseClient, watch_client::WatchClient,
+        watch_request::RequestUnion,
+    },
+};
+
+pub(super) fn runtime(upstream: Upstream, metrics: ProxyMetrics) -> Runtime {
+    let process = Tokio { began: tokio::time::Instant::now(), metrics };
+    Runtime { cluster: Arc::new(upstream), process: Arc::new(process), limits: Limits::default() }
+}
+
+struct Tokio {
+    began: tokio::time::Instant,
+    metrics: ProxyMetrics,
+}
+
+impl Process for Tokio {
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        tokio::spawn(task);
+    }
+
+    fn now(&self) -> Instant {
+        Instant(self.began.elapsed().as_millis() as u64)
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+        Box::pin(tokio::time::sleep(duration))
+    }
+
+    fn measure(&self, metric: Metric) {
+        match metric {
+            Metric::CacheHit => self.metrics.cache_hits.inc(),
+            Metric::CacheMiss => self.metrics.cache_misses.inc(),
+            Metric::CacheKeys(count) => self.metrics.cache_keys.set(count as i64),
+            Metric::WatchersCoalescing(count) => self.metrics.watchers_coalescing.set(count as i64),
+            Metric::EventsCoalescing(count) => self.metrics.events_coalescing.inc_by(count as u64),
+        }
+    }
+}
+
+impl Upstream {
+    fn kv(&self, channel: Channel) -> KvClient<Channel> {
+        KvClient::new(channel).max_decoding_message_size(self.answer_bytes_max())
+    }
+}
+
+#[tonic::async_trait]
+impl Cluster for Upstream {
+    fn endpoints(&self) -> usize {
+        self.pool().reach().endpoints.len()
+    }
+
+    async fn range(&self, caller: &Caller, request: pb::RangeRequest) -> Answer<pb::RangeResponse> {
+        self.call(caller, request, |channel, request| async move { self.kv(channel).range(request).await })
+            .await
+    }
+
+    async fn put(&self, caller: &Caller, request: pb::PutRequest) -> Answer<pb::PutResponse> {
+        self.call(caller, request, |channel, request| async move { self.kv(channel).put(request).await })
+            .await
+    }
+
+    async fn delete_range(
+        &self,
+        caller: &Caller,
+        request: pb::DeleteRangeRequest,
+    ) -> Answer<pb::DeleteRangeResponse> {
+        self.call(
+            caller,
+            request,
+            |channel, request| async move { self.kv(channel).delete_range(request).await },
+        )
+        .await
+    }
+
+    async fn txn(&self, caller: &Caller, request: pb::TxnRequest) -> Answer<pb::TxnResponse> {
+        self.call(caller, request, |channel, request| async move { self.kv(channel).txn(request).await })
+            .await
+    }
+
+    async fn compact(
+        &self,
+        caller: &Caller,
+        request: pb::CompactionRequest,
+    ) -> Answer<pb::CompactionResponse> {
+        self.call(caller, request, |channel, request| async move { self.kv(channel).compact(request).await })
+            .await
+    }
+
+    async fn lease_grant(
+        &self,
+        caller: &Caller,
+        request: pb::LeaseGrantRequest,
+    ) -> Answer<pb::LeaseGrantResponse> {
+        self.call(caller, request, |channel, request| async move {
+            LeaseClient::new(channel).lease_grant(request).await
+        })
+        .await
+    }
+
+    async fn lease_revoke(
+        &self,
+        caller: &Caller,
+        request: pb::LeaseRevokeRequest,
+    ) -> Answer<pb::LeaseRevokeResponse> {
+        self.call(caller, request, |channel, request| async move {
+            LeaseClient::new(channel).lease_revoke(request).await
+        })
+        .await
+    }
+
+    async fn lease_time_to_live(
+        &self,
+        caller: &Caller,
+        request: pb::LeaseTimeToLiveRequest,
+    ) -> Answer<pb::LeaseTimeToLiveResponse> {
+        self.call(caller, request, |channel, request| async move {
+            LeaseClient::new(channel).lease_time_to_live(request).await
+        })
+        .await
+    }
+
+    async fn lease_leases(
+        &self,
+        caller: &Caller,
+        request: pb::LeaseLeasesRequest,
+    ) -> Answer<pb::LeaseLeasesResponse> {
+        self.call(caller, request, |channel, request| async move {
+            LeaseClient::new(channel).lease_leases(request).await
+        })
+        .await
+    }
+
+    async fn lease_keep_alive(
+        &self,
+        caller: &Caller,
+        requests: mpsc::UnboundedReceiver<pb::LeaseKeepAliveRequest>,
+    ) -> Result<Answers<pb::LeaseKeepAliveResponse>, Status> {
+        let requests = Mutex::new(Some(requests));
+        let opened = self.call(caller, (), |channel, request| {
+            let requests = requests.lock().unwrap_or_else(PoisonError::into_inner).take();
+            async move {
+                let requests = requests.ok_or_else(|| Status::unavailable("the cluster is unreachable"))?;
+                let request = request.map(|()| UnboundedReceiverStream::new(requests));
+                LeaseClient::new(channel).lease_keep_alive(request).await
+            }
+        });
+        Ok(opened.await?.into_inner().boxed())
+    }
+
+    async fn watch(
+        &self,
+        caller: &Caller,
+        create: pb::WatchCreateRequest,
+    ) -> Result<Answers<pb::WatchResponse>, Status> {
+        let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let opened = self.call(caller, create, |channel, request| async move {
+            let (requests, sent) = mpsc::channel(1);
+            requests.try_send(request.get_ref().clone()).expect("new channel is full or closed");
+            let request = request.map(|_| ReceiverStream::new(sent));
+            let max = self.answer_bytes_max();
+            let answers = WatchClient::new(channel).max_decoding_message_size(max).watch(request).await?;
+            Ok(answers.map(|answers| (answers, requests)))
+        });
+        let (answers, requests) = opened.await?.into_inner();
+        // The stream ends when its requests are dropped: the cluster does not hear that nobody reads the answers any more.
+        let answers = answers.inspect(move |_| {
+            let _kept = &requests;
+        });
+        Ok(answers.boxed())
+    }
+}
