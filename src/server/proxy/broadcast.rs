@@ -112,7 +112,6 @@ impl Drop for Broadcast {
 #[derive(Default)]
 pub(super) struct Broadcasts {
     all: Vec<Broadcast>,
-    made: u64,
 }
 
 impl Broadcasts {
@@ -126,16 +125,15 @@ impl Broadcasts {
     }
 
     /// Adds a watch while the cluster is at the revision `now`. Returns the broadcast that has to be started for it, if
-    /// none will do.
-    pub(super) fn add(&mut self, watcher: Watcher, now: i64) -> Option<&mut Broadcast> {
+    /// none will do; that gets the `id`.
+    pub(super) fn add(&mut self, watcher: Watcher, now: i64, id: u64) -> Option<&mut Broadcast> {
         let fits = |broadcast: &&mut Broadcast| broadcast.live && broadcast.next <= watcher.next;
         if let Some(fits) = self.all.iter_mut().find(fits) {
             fits.watchers.push(watcher);
             return None;
         }
-        self.made += 1;
         let (next, live) = (watcher.next, watcher.next > now);
-        self.all.push(Broadcast { id: self.made, next, live, watchers: vec![watcher], task: None });
+        self.all.push(Broadcast { id, next, live, watchers: vec![watcher], task: None });
         self.all.last_mut()
     }
 
@@ -177,13 +175,19 @@ impl Broadcasts {
         copies
     }
 
-    /// Ends a broadcast and its watches, with what the cluster says to that.
+    /// Ends a broadcast and its watches, with what the cluster says to that. A compaction ends only the watches that
+    /// need a compacted revision; the broadcast goes on for the others.
     pub(super) fn end(&mut self, id: u64, last: &WatchResponse) {
         let Some(at) = self.all.iter().position(|broadcast| broadcast.id == id) else { return };
-        for watcher in &self.all[at].watchers {
+        let broadcast = &mut self.all[at];
+        let ends = |watcher: &mut Watcher| last.compact_revision == 0 || watcher.next < last.compact_revision;
+        for watcher in broadcast.watchers.extract_if(.., ends) {
             watcher.send(WatchResponse { watch_id: watcher.id, ..last.clone() });
         }
-        self.all.remove(at);
+        broadcast.next = broadcast.next.max(last.compact_revision);
+        if broadcast.watchers.is_empty() {
+            self.all.remove(at);
+        }
     }
 
     /// Ends a broadcast, and the streams of all its clients.
@@ -191,12 +195,6 @@ impl Broadcasts {
         let Some(at) = self.all.iter().position(|broadcast| broadcast.id == id) else { return };
         self.all[at].watchers.iter().for_each(|watcher| watcher.client.cut(status.clone()));
         self.all.remove(at);
-    }
-}
-
-impl Broadcast {
-    pub(super) fn id(&self) -> u64 {
-        self.id
     }
 }
 
@@ -229,12 +227,12 @@ mod tests {
     fn watches_share_a_broadcast_that_has_not_passed_them() {
         let (client, mut sent) = client();
         let mut broadcasts = Broadcasts::default();
-        let first = broadcasts.add(watcher(&client, 1, 5), 4).expect("there was none").id();
-        assert!(broadcasts.add(watcher(&client, 2, 7), 4).is_none());
+        let first = broadcasts.add(watcher(&client, 1, 5), 4, 1).expect("there was none").id;
+        assert!(broadcasts.add(watcher(&client, 2, 7), 4, 2).is_none());
         assert_eq!((broadcasts.shared(), broadcasts.publish(first, &news(5..=8, 8))), (1, 1));
         assert_eq!(sent(), [(1, 4), (2, 2)]);
         // It has passed 6, so this one needs a watch of its own until that has caught up.
-        let second = broadcasts.add(watcher(&client, 3, 6), 8).expect("none will do").id();
+        let second = broadcasts.add(watcher(&client, 3, 6), 8, 3).expect("none will do").id;
         broadcasts.publish(second, &news(6..=8, 8));
         assert_eq!((sent(), broadcasts.next(second)), (vec![(3, 3)], None));
         broadcasts.publish(first, &news(9..=9, 9));
@@ -249,8 +247,8 @@ mod tests {
     fn nobody_waits_for_the_past_of_others_or_hears_twice() {
         let (client, mut sent) = client();
         let mut broadcasts = Broadcasts::default();
-        let past = broadcasts.add(watcher(&client, 1, 2), 8).expect("there was none").id();
-        let present = broadcasts.add(watcher(&client, 2, 9), 8).expect("none tells the present").id();
+        let past = broadcasts.add(watcher(&client, 1, 2), 8, 1).expect("there was none").id;
+        let present = broadcasts.add(watcher(&client, 2, 9), 8, 2).expect("none tells the present").id;
         broadcasts.publish(past, &news(2..=7, 10));
         assert_eq!((broadcasts.next(past), broadcasts.next(present)), (Some(8), Some(9)));
         broadcasts.publish(past, &news(8..=10, 10));
@@ -260,12 +258,24 @@ mod tests {
     }
 
     #[test]
+    fn a_compaction_ends_only_the_watches_that_need_what_is_gone() {
+        let (client, mut sent) = client();
+        let mut broadcasts = Broadcasts::default();
+        let id = broadcasts.add(watcher(&client, 1, 5), 4, 1).expect("there was none").id;
+        assert!(broadcasts.add(watcher(&client, 2, 9), 8, 2).is_none());
+        broadcasts.end(id, &WatchResponse { canceled: true, compact_revision: 9, ..Default::default() });
+        assert_eq!((sent(), broadcasts.next(id)), (vec![(1, 0)], Some(9)));
+        broadcasts.publish(id, &news(9..=9, 9));
+        assert_eq!(sent(), [(2, 1)]);
+    }
+
+    #[test]
     fn a_client_that_does_not_read_is_cut_off() {
         let (out, _unread) = mpsc::channel(8);
         let (end, mut ended) = oneshot::channel();
         let client = Client::new(out, end);
         let mut broadcasts = Broadcasts::default();
-        let id = broadcasts.add(watcher(&client, 1, 1), 0).expect("there was none").id();
+        let id = broadcasts.add(watcher(&client, 1, 1), 0, 1).expect("there was none").id;
         for revision in 1..=8 {
             broadcasts.publish(id, &news(revision..=revision, revision));
         }

@@ -2,13 +2,13 @@
 //!
 //! Invariants: A client gets only what was read with its own token. What was written through this proxy is never hidden
 //! by an older answer: a write drops the answers that it touches before it begins and when it has ended, and what was
-//! read in the meantime is not kept.
+//! read in the meantime is not kept. Nor is what a member says that does not have the write yet.
 
 use std::collections::BTreeMap;
 
 use prost::Message;
 
-use super::caller::Caller;
+use super::{caller::Caller, ordering};
 use crate::{
     types::KeyRange,
     wire::etcdserverpb::{RangeRequest, RangeResponse},
@@ -35,6 +35,8 @@ pub(super) struct Cache {
     clock: u64,
     /// How many writes have begun or ended.
     writes: u64,
+    /// The revision of the newest write.
+    written: i64,
     compacted: i64,
 }
 
@@ -68,7 +70,7 @@ impl Cache {
         Some(kept.answer.clone())
     }
 
-    /// Keeps an answer, unless something was written after `since`.
+    /// Keeps an answer, unless it may hide a write, such as one after `since`. The answer before it goes in any case.
     pub(super) fn keep(
         &mut self,
         caller: &Caller,
@@ -76,19 +78,20 @@ impl Cache {
         answer: &RangeResponse,
         since: u64,
     ) {
-        let revision = request.revision;
-        if self.writes != since || (revision > 0 && revision < self.compacted) {
-            return;
-        }
-        let key = key(caller, request);
-        let range = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
-        self.clock += 1;
-        let range = (revision == 0).then_some(range);
-        let kept = Kept { answer: answer.clone(), range, revision, used: self.clock };
-        self.by_use.insert(self.clock, key.clone());
-        if let Some(before) = self.answers.insert(key, kept) {
+        let (key, revision) = (key(caller, request), request.revision);
+        if let Some(before) = self.answers.remove(&key) {
             self.by_use.remove(&before.used);
         }
+        let lags = request.serializable && ordering::revision(answer.header) < self.written;
+        if self.writes != since || lags || (revision > 0 && revision < self.compacted) {
+            return;
+        }
+        let range = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
+        self.clock += 1;
+        let range = (revision <= 0).then_some(range);
+        let kept = Kept { answer: answer.clone(), range, revision, used: self.clock };
+        self.by_use.insert(self.clock, key.clone());
+        self.answers.insert(key, kept);
         if self.answers.len() > self.answers_max
             && let Some((_, oldest)) = self.by_use.pop_first()
         {
@@ -96,9 +99,10 @@ impl Cache {
         }
     }
 
-    /// Drops what a write to these ranges changes.
-    pub(super) fn written(&mut self, ranges: &[KeyRange]) {
+    /// Drops what a write to these ranges changes. Its `revision` is 0 while that is not known.
+    pub(super) fn written(&mut self, ranges: &[KeyRange], revision: i64) {
         self.writes += 1;
+        self.written = self.written.max(revision);
         self.drop_if(|kept| kept.range.iter().any(|kept| ranges.iter().any(|range| overlap(kept, range))));
     }
 
@@ -128,6 +132,7 @@ pub(super) fn overlap(a: &KeyRange, b: &KeyRange) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::etcdserverpb::ResponseHeader;
 
     const ANSWERS_MAX: usize = 8;
 
@@ -148,7 +153,7 @@ mod tests {
         let serializable = RangeRequest { serializable: true, ..ask("b", "") };
         assert!(cache.get(&me, &serializable).is_some());
         let before = cache.now();
-        cache.written(&[range("b")]);
+        cache.written(&[range("b")], 0);
         assert_eq!((cache.len(), cache.get(&me, &ask("b", ""))), (1, None));
         // It was read before the write ended.
         cache.keep(&me, &ask("b", ""), &answer, before);
@@ -156,11 +161,35 @@ mod tests {
     }
 
     #[test]
+    fn no_older_answer_stays() {
+        let (mut cache, me) = (Cache::new(ANSWERS_MAX), Caller::default());
+        let at = |revision| RangeResponse {
+            header: Some(ResponseHeader { revision, ..Default::default() }),
+            ..Default::default()
+        };
+        // A negative revision is the current one.
+        let read = RangeRequest { serializable: true, revision: -1, ..ask("a", "") };
+        cache.keep(&me, &read, &at(4), cache.now());
+        cache.written(&[range("a")], 5);
+        assert_eq!(cache.get(&me, &read), None);
+        // Its member lags.
+        cache.keep(&me, &read, &at(4), cache.now());
+        assert_eq!(cache.get(&me, &read), None);
+        cache.keep(&me, &read, &at(5), cache.now());
+        assert_eq!(cache.get(&me, &read), Some(at(5)));
+        // A newer answer that can't be kept outdates it all the same.
+        let before = cache.now();
+        cache.written(&[range("b")], 7);
+        cache.keep(&me, &RangeRequest { serializable: false, ..read.clone() }, &at(6), before);
+        assert_eq!(cache.get(&me, &read), None);
+    }
+
+    #[test]
     fn old_revisions_go_when_they_are_compacted() {
         let (mut cache, me, answer) = (Cache::new(ANSWERS_MAX), Caller::default(), RangeResponse::default());
         let at = |revision| RangeRequest { revision, ..ask("a", "") };
         cache.keep(&me, &at(5), &answer, 0);
-        cache.written(&[range("a")]);
+        cache.written(&[range("a")], 0);
         assert!(cache.get(&me, &at(5)).is_some());
         cache.compacted(6);
         assert_eq!(cache.get(&me, &at(5)), None);

@@ -36,12 +36,13 @@ impl KvProxy {
     async fn write<R>(
         &self,
         ranges: &[KeyRange],
+        header: fn(&R) -> Option<pb::ResponseHeader>,
         request: impl Future<Output = Result<R, Status>>,
     ) -> Result<Response<R>, Status> {
-        self.cache().written(ranges);
+        self.cache().written(ranges, 0);
         let answer = request.await;
         let mut cache = self.cache();
-        cache.written(ranges);
+        cache.written(ranges, revision(answer.as_ref().ok().and_then(header)));
         self.remote.runtime.measure(Metric::CacheKeys(cache.len()));
         answer.map(Response::new)
     }
@@ -73,9 +74,10 @@ impl Kv for KvProxy {
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
         let (caller, request) = (Caller::of(request.metadata()), request.into_inner());
         let ranges = [KeyRange::single(request.key.clone())];
+        let header = |response: &pb::PutResponse| response.header;
         match &self.leasing {
-            Some(leasing) => self.write(&ranges, leasing.put(&caller, request)).await,
-            None => self.write(&ranges, self.remote.put(&caller, request)).await,
+            Some(leasing) => self.write(&ranges, header, leasing.put(&caller, request)).await,
+            None => self.write(&ranges, header, self.remote.put(&caller, request)).await,
         }
     }
 
@@ -85,18 +87,20 @@ impl Kv for KvProxy {
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         let (caller, request) = (Caller::of(request.metadata()), request.into_inner());
         let ranges = [KeyRange::from_wire(request.key.clone(), request.range_end.clone())];
+        let header = |response: &pb::DeleteRangeResponse| response.header;
         match &self.leasing {
-            Some(leasing) => self.write(&ranges, leasing.delete(&caller, request)).await,
-            None => self.write(&ranges, self.remote.delete(&caller, request)).await,
+            Some(leasing) => self.write(&ranges, header, leasing.delete(&caller, request)).await,
+            None => self.write(&ranges, header, self.remote.delete(&caller, request)).await,
         }
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
         let (caller, request) = (Caller::of(request.metadata()), request.into_inner());
         let ranges = written(request.success.iter().chain(&request.failure));
+        let header = |response: &pb::TxnResponse| response.header;
         match &self.leasing {
-            Some(leasing) => self.write(&ranges, leasing.txn(&caller, request)).await,
-            None => self.write(&ranges, self.remote.txn(&caller, request)).await,
+            Some(leasing) => self.write(&ranges, header, leasing.txn(&caller, request)).await,
+            None => self.write(&ranges, header, self.remote.txn(&caller, request)).await,
         }
     }
 

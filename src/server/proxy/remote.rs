@@ -113,7 +113,9 @@ impl Remote {
         caller: &Caller,
         request: pb::CompactionRequest,
     ) -> Result<pb::CompactionResponse, Status> {
-        self.runtime.cluster.compact(caller, request).await.map(Response::into_inner)
+        let response = self.runtime.cluster.compact(caller, request).await?.into_inner();
+        self.wrote(response.header);
+        Ok(response)
     }
 
     fn wrote(&self, header: Option<pb::ResponseHeader>) {

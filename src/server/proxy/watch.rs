@@ -7,7 +7,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -63,11 +66,15 @@ struct Hub {
     runtime: Runtime,
     namespace: Namespace,
     topics: Mutex<BTreeMap<Topic, Broadcasts>>,
+    /// No two broadcasts have the same id: the task of one that has ended may still run on another thread.
+    next_id: AtomicU64,
 }
 
 impl WatchProxy {
     pub(super) fn new(runtime: Runtime, namespace: Namespace) -> Self {
-        Self { hub: Arc::new(Hub { runtime, namespace, topics: Mutex::default() }) }
+        Self {
+            hub: Arc::new(Hub { runtime, namespace, topics: Mutex::default(), next_id: AtomicU64::new(0) }),
+        }
     }
 
     /// [`Watch::watch`] for any stream of requests.
@@ -82,7 +89,6 @@ impl WatchProxy {
             caller: Caller::of(request.metadata()),
             client: Client::new(out, end),
             watches: BTreeMap::new(),
-            topics: BTreeSet::new(),
         };
         self.hub.runtime.spawn(session.run(request.into_inner()));
         let answers = async_stream::stream! {
@@ -136,9 +142,9 @@ impl Hub {
     }
 
     fn add(self: &Arc<Self>, topic: &Topic, watcher: Watcher, now: i64) {
-        let mut topics = self.topics();
-        if let Some(new) = topics.entry(topic.clone()).or_default().add(watcher, now) {
-            let (task, handle) = abortable(Arc::clone(self).run(topic.clone(), new.id()));
+        let (mut topics, id) = (self.topics(), self.next_id.fetch_add(1, Ordering::Relaxed));
+        if let Some(new) = topics.entry(topic.clone()).or_default().add(watcher, now, id) {
+            let (task, handle) = abortable(Arc::clone(self).run(topic.clone(), id));
             new.task = Some(handle);
             self.runtime.spawn(task.map(drop));
         }
@@ -214,12 +220,12 @@ struct Session {
     client: Arc<Client>,
     /// Its watches, with their topics and the last header that each was sent.
     watches: BTreeMap<i64, (Topic, ResponseHeader)>,
-    topics: BTreeSet<Topic>,
 }
 
 impl Drop for Session {
     fn drop(&mut self) {
-        for topic in &self.topics {
+        let topics: BTreeSet<&Topic> = self.watches.values().map(|(topic, _)| topic).collect();
+        for topic in topics {
             self.hub.with(topic, |broadcasts| broadcasts.remove(&self.client, None));
         }
     }
@@ -302,7 +308,6 @@ impl Session {
         let topic = Topic { caller: self.caller.clone(), key, range_end };
         let now = header.revision;
         self.watches.insert(id, (topic.clone(), header));
-        self.topics.insert(topic.clone());
         self.hub.add(&topic, watcher, now);
         Ok(())
     }
