@@ -18,6 +18,7 @@
 //! | [`drivers`] | what runs the tasks of a simulated cluster |
 //! | [`cluster`] | members with their disks, backends and clocks, and the network between them |
 //! | [`clients`] | what clients do |
+//! | `proxy` | the gRPC proxy in front of the members, with its clients |
 //! | [`nemesis`] | what goes wrong, and what operators do |
 //! | [`run`] | one run, from the first start to the verdict |
 //! | [`managed`] | runs of another kind: pods with managed membership |
@@ -33,6 +34,7 @@ pub mod drivers;
 pub mod managed;
 pub mod nemesis;
 pub mod plan;
+mod proxy;
 pub mod run;
 pub mod tools;
 

@@ -56,6 +56,7 @@ use crate::{
     history::{History, Outcome, Reply},
     nemesis::{Nemesis, OPERATOR_MAX},
     plan::{Extra, Plan, Scenario, link::Link},
+    proxy,
 };
 
 /// From the end of the faults on, so long nothing is demanded.
@@ -227,6 +228,7 @@ pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
         world.host.spawn(Process::WORLD, Box::pin(work));
     }
     api::start(world, plan);
+    let proxies = proxy::begin(world, plan, &passwords);
     if v2::are_in(plan.seed) && !world.has(Extra::EarlyEnd) {
         let clients = v2::run(world.clone(), plan.clone(), plan.calm_from + SETTLE);
         world.host.spawn(Process::WORLD, Box::pin(clients));
@@ -246,6 +248,9 @@ pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
         lost.go(world, &all);
     }
     heal(world);
+    if world.has(Extra::EarlyEnd) {
+        proxies.await;
+    }
     if world.has(Extra::EarlyEnd) && early_end::comes_to_rest(world, plan).await {
         if quiet::is_in_early(world, plan) {
             quiet::examine(world, plan).await;
@@ -484,6 +489,7 @@ fn judge<H: Host>(world: &World<H>, plan: &Plan, began: Duration, keep_history: 
     if !violations.iter().any(died) {
         let report = check::with_ledger(&history, &world.take_ledger());
         violations.extend(report.violations.iter().map(ToString::to_string));
+        violations.extend(proxy::check(world, &history));
         (undecided, judged) = (report.undecided, report.judged);
     }
     Verdict {

@@ -10,6 +10,7 @@ mod check_live;
 mod check_members;
 mod check_operators;
 mod check_promises;
+mod check_proxy;
 mod check_storm;
 mod check_v2;
 mod check_watch;

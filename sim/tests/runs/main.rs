@@ -3,6 +3,7 @@
 mod archive;
 mod embed;
 mod pinned;
+mod proxy;
 mod reach;
 mod released_paths;
 mod report;

@@ -19,6 +19,7 @@
 //! | [`revision`] | headers name one cluster, and never go back |
 //! | [`api`] | single answers and streams fit their requests and their member; it is asked while the run goes |
 //! | [`v2`] | the v2 API is linearizable, its watches are complete, and its keys expire; it reads calls of its own |
+//! | [`proxy`] | the gRPC proxy tells its clients what the cluster has told it; it sees the proxy's two sides |
 //! | [`liveness`] | in the liveness phase, calls are answered and members come to the same state |
 //!
 //! What no history tells, such as who was made to differ, is judged while the run goes, by functions beside the oracle
@@ -37,6 +38,7 @@ mod matching;
 pub mod members;
 #[doc(hidden)]
 pub mod promises;
+pub mod proxy;
 pub mod raft;
 pub mod revision;
 pub mod rules;

@@ -184,6 +184,11 @@ const WORDS: &[(&str, &str)] = &[
     ),
     ("state/hash", "Members that have applied the same entries hold the same data. Here two differ."),
     (
+        "proxy/",
+        "The gRPC proxy gives each client what the cluster would: from its cache, its shared watches and the keys that it \
+         holds, within its namespace and its limits. Here it did not.",
+    ),
+    (
         "v2/",
         "The v2 API behaves as one store: each response fits the events up to its index, and keys expire on time. \
          Here one does not.",

@@ -86,6 +86,8 @@ pub struct World<H: Host> {
     pub knobs: Arc<Knobs>,
     /// Judges the promises of members.
     pub(crate) observer: Observer,
+    /// What was seen of each process of a gRPC proxy.
+    pub(crate) proxies: Arc<Mutex<Vec<Arc<Mutex<check::proxy::Observer>>>>>,
     seed: u64,
     extras: Arc<BTreeSet<Extra>>,
     hasher: Arc<Remembering>,
@@ -225,6 +227,7 @@ impl<H: Host> World<H> {
             rng,
             knobs: Arc::new(knobs),
             observer,
+            proxies: Arc::default(),
             seed,
             extras: Arc::new(extras),
             hasher: Arc::default(),

@@ -1,0 +1,305 @@
+//! A proxy's watches: those of its clients, and those of the cluster that they share.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use kontiki::{
+    error::Refusal,
+    watch::{DUPLICATE_ID, EMPTY_RANGE},
+    wire::etcdserverpb as pb,
+};
+use tonic::{Code, Status};
+
+use super::{
+    namespace::spans,
+    observer::{Observer, Shared, Stream, Who},
+};
+use crate::{
+    check::kv::{
+        claims::Timeline,
+        types::{Kv, Span},
+        watch,
+    },
+    history::{Call, History, Micros, WatchLog},
+};
+
+fn is_progress(response: &pb::WatchResponse) -> bool {
+    response.events.is_empty() && !response.created && !response.canceled
+}
+
+/// Up to which revision a response tells all; 0 if it tells nothing.
+fn reach(response: &pb::WatchResponse) -> i64 {
+    match response.events.last() {
+        Some(event) => event.kv.as_ref().and_then(Kv::from_raw).map_or(0, |kv| kv.mod_revision),
+        None => response.header.filter(|_| is_progress(response)).map_or(0, |header| header.revision),
+    }
+}
+
+fn span_of(log: &WatchLog) -> Span {
+    Span::new(&log.create.key, &log.create.range_end)
+}
+
+/// The first revision of a watch that is open.
+fn begins(log: &WatchLog) -> Option<i64> {
+    let header = log.responses.first()?.1.header?;
+    let is_open = log.cancel.is_none() && !log.responses.iter().any(|(_, response)| response.canceled);
+    is_open.then_some(if log.create.start_revision == 0 {
+        header.revision + 1
+    } else {
+        log.create.start_revision
+    })
+}
+
+/// The clients' side.
+impl Observer {
+    /// A client opens a stream. Returns its number.
+    pub fn open(&mut self, who: Who) -> u64 {
+        let number = self.tick();
+        let stream = Stream { who, asked: VecDeque::new(), ids: BTreeMap::new(), drained: self.deliveries };
+        self.streams.insert(number, stream);
+        number
+    }
+
+    /// The client requests a watch.
+    pub fn create(&mut self, number: u64, client: u32, create: &pb::WatchCreateRequest, at: Micros) {
+        let (now, span) =
+            (self.tick(), self.namespace().span(&Span::of_watch(&create.key, &create.range_end)));
+        let Some(stream) = self.streams.get_mut(&number) else { return };
+        stream.asked.push_back((now, self.logs.len()));
+        self.told.entry((stream.who.clone(), span.clone())).or_default();
+        let create = pb::WatchCreateRequest { key: span.key, range_end: span.end, ..create.clone() };
+        let log = WatchLog::new(self.logs.len() as u64, client, 0, create, at);
+        self.logs.push(WatchLog { stream: number, ..log });
+    }
+
+    /// The ids that the client has not asked to cancel.
+    pub fn ids(&self, number: u64) -> Vec<i64> {
+        let ids = self.streams.get(&number).into_iter().flat_map(|stream| &stream.ids);
+        ids.filter(|(_, log)| self.logs[**log].cancel.is_none()).map(|(id, _)| *id).collect()
+    }
+
+    /// The client asks to cancel one of these.
+    pub fn cancel(&mut self, number: u64, id: i64, at: Micros) {
+        if let Some(log) = self.streams.get(&number).and_then(|stream| stream.ids.get(&id)) {
+            self.logs[*log].cancel = Some(at);
+        }
+    }
+
+    /// The client reads all that has waited for it.
+    pub fn read(&mut self, number: u64, responses: Vec<pb::WatchResponse>, at: Micros) -> Option<String> {
+        self.streams.get_mut(&number)?.drained = self.deliveries;
+        let (count, max) = (responses.len(), self.setup.unread_max);
+        let excess =
+            (count > max).then(|| format!("proxy/limit: {count} responses were unread, and {max} may be"));
+        let wrong = responses.into_iter().filter_map(|mut response| {
+            let kvs =
+                response.events.iter_mut().flat_map(|event| event.kv.iter_mut().chain(&mut event.prev_kv));
+            kvs.for_each(|kv| self.namespace().restore(kv));
+            let why = self.hear(number, &response, at).err()?;
+            Some(format!("proxy/watch: {why}: stream {number} got {response:?}"))
+        });
+        wrong.reduce(|first, _| first).or(excess)
+    }
+
+    fn hear(&mut self, number: u64, response: &pb::WatchResponse, at: Micros) -> Result<(), &'static str> {
+        let stream = self.streams.get_mut(&number).ok_or("the stream has ended")?;
+        let (who, id) = (stream.who.clone(), response.watch_id);
+        if response.created {
+            let (asked, log) = stream.asked.pop_front().ok_or("no watch was requested")?;
+            let is_taken = stream.ids.contains_key(&self.logs[log].create.watch_id);
+            if !response.canceled {
+                stream.ids.insert(id, log);
+            }
+            self.logs[log].responses.push((at, response.clone()));
+            return self.created(&who, &self.logs[log], response, asked, is_taken);
+        }
+        let log = &mut self.logs[*stream.ids.get(&id).ok_or("no watch has this id")?];
+        log.responses.push((at, response.clone()));
+        let (reason, wants_progress) = (&response.cancel_reason, log.create.progress_notify);
+        if response.canceled && response.compact_revision == 0 && reason.is_empty() {
+            stream.ids.remove(&id);
+        }
+        if reach(response) > self.told.get(&(who.clone(), span_of(log))).copied().unwrap_or(0) {
+            return Err("the cluster has not told this token of that revision");
+        }
+        if is_progress(response) && !wants_progress {
+            return Err("it wants no progress notifications");
+        }
+        if !reason.is_empty() && !self.was_told(&who, reason, number) {
+            return Err("the cluster has not given this token that reason");
+        }
+        Ok(())
+    }
+
+    fn created(
+        &self,
+        who: &Who,
+        log: &WatchLog,
+        response: &pb::WatchResponse,
+        asked: u64,
+        is_taken: bool,
+    ) -> Result<(), &'static str> {
+        let (span, reason) = (span_of(log), response.cancel_reason.as_str());
+        let flaws = [
+            (log.create.start_revision < 0).then(|| Refusal::Compacted.to_string()),
+            (!span.contains(&span.key)).then(|| EMPTY_RANGE.to_owned()),
+            (log.create.watch_id != 0 && is_taken).then(|| DUPLICATE_ID.to_owned()),
+        ];
+        let mut flaws = flaws.iter().flatten();
+        if response.canceled {
+            let has_cause = flaws.any(|flaw| flaw == reason) || self.was_told(who, reason, asked);
+            return if has_cause { Ok(()) } else { Err("it is refused without cause") };
+        }
+        if flaws.next().is_some() {
+            return Err("the request is invalid");
+        }
+        let is_permitted = self.exchanges_since(who, asked).any(|exchange| {
+            let reply = exchange.outcome.reply().filter(|_| spans(&exchange.call) == [span.clone()]);
+            reply.is_some_and(|reply| reply.header() == response.header.as_ref())
+        });
+        if is_permitted {
+            Ok(())
+        } else {
+            Err("the cluster has not let this token read the range at that revision")
+        }
+    }
+
+    /// The client leaves its stream.
+    pub fn close(&mut self, number: u64) {
+        self.streams.remove(&number);
+    }
+
+    /// The proxy ends a client's stream.
+    pub fn cut(&mut self, number: u64, status: Option<&Status>) -> Option<String> {
+        let stream = self.streams.remove(&number)?;
+        let has_cause = status.is_some_and(|status| {
+            let text = status.message();
+            if status.code() == Code::Cancelled {
+                // Each response of the cluster may have been for each of its watches.
+                let each = (self.deliveries - stream.drained + 1) as usize;
+                return each * (stream.ids.len() + stream.asked.len()) > self.setup.unread_max;
+            }
+            let lasting = [Refusal::NoLeader, Refusal::InvalidAuthToken];
+            lasting.iter().any(|refusal| text.contains(&refusal.to_string()))
+                && self.was_told(&stream.who, text, number)
+        });
+        (!has_cause).then(|| format!("proxy/watch: stream {number} was ended without cause: {status:?}"))
+    }
+}
+
+/// The cluster's side.
+impl Observer {
+    /// The proxy opens a watch. Returns its number.
+    ///
+    /// # Errors
+    /// The violation, if it has no reason to.
+    pub fn watches(&mut self, who: &Who, create: &pb::WatchCreateRequest) -> Result<u64, String> {
+        let (number, topic) = (self.tick(), (who.clone(), Span::new(&create.key, &create.range_end)));
+        if self.leases_keys() && create.key.starts_with(&self.leasing_key(b"")) {
+            return Ok(number);
+        }
+        if !self.told.contains_key(&topic) {
+            return Err(format!("proxy/watch: no client has asked for {create:?} as {who:?}"));
+        }
+        let (start, progress) = (create.start_revision, create.progress_notify.then_some(0));
+        self.shared.insert(number, Shared { topic, start, heard: start - 1, progress, current: None });
+        Ok(number)
+    }
+
+    /// It takes a response of that watch.
+    pub fn delivered(&mut self, number: u64, response: &pb::WatchResponse) {
+        let (now, reach) = (self.tick(), reach(response));
+        let Some(shared) = self.shared.get_mut(&number) else { return };
+        self.deliveries += 1;
+        shared.heard = shared.heard.max(reach);
+        if is_progress(response) {
+            shared.progress = Some(reach);
+        }
+        if response.header.is_some_and(|header| header.revision == reach) {
+            shared.current.get_or_insert(now);
+        }
+        let topic = shared.topic.clone();
+        if !response.cancel_reason.is_empty() {
+            self.failed(&topic.0, &response.cancel_reason);
+        }
+        self.told.entry(topic).and_modify(|told| *told = reach.max(*told));
+    }
+
+    /// It drops that watch.
+    pub fn dropped(&mut self, number: u64) {
+        self.shared.remove(&number);
+    }
+}
+
+/// What is due when all watched ranges have had a put at `revision`, and a deletion after it.
+impl Observer {
+    /// Whether the cluster still owes the proxy these events; with `progress`, also a notification after them.
+    pub fn awaits(&self, deleted: i64, progress: bool) -> bool {
+        self.shared.values().any(|shared| {
+            // One that has not begun has no progress.
+            let is_due = progress && shared.start <= deleted;
+            shared.heard < deleted || (is_due && shared.progress.is_some_and(|at| at < deleted))
+        })
+    }
+
+    /// The open watches, with their topics and first revisions.
+    fn open_watches(&self) -> impl Iterator<Item = (&WatchLog, (Who, Span), i64)> {
+        self.streams.values().flat_map(|stream| {
+            let logs = stream.ids.values().map(|log| &self.logs[*log]);
+            logs.filter_map(|log| Some((log, (stream.who.clone(), span_of(log)), begins(log)?)))
+        })
+    }
+
+    /// Each request has its response, and each watch has heard of it; with `progress`, also a notification.
+    pub fn late(&self, revision: i64, progress: bool) -> Option<String> {
+        let waits = |stream: &Stream| {
+            !stream.asked.is_empty() || stream.ids.values().any(|log| self.logs[*log].cancel.is_some())
+        };
+        if let Some((number, _)) = self.streams.iter().find(|(_, stream)| waits(stream)) {
+            return Some(format!("proxy/late: a request on stream {number} has no response"));
+        }
+        let (log, ..) = self.open_watches().find(|(log, _, begins)| {
+            let mut recent =
+                log.responses.iter().map(|(_, response)| response).filter(|r| reach(r) >= revision);
+            let lacks_events = log.create.filters.len() < 2 && recent.clone().all(is_progress);
+            *begins <= revision
+                && (lacks_events || (progress && log.create.progress_notify && !recent.any(is_progress)))
+        })?;
+        Some(format!("proxy/late: watch {} has not heard of revision {revision}: {:?}", log.id, log.create))
+    }
+
+    /// Watches of a topic share one of the cluster's, unless they have not begun. Those that had caught up `before` the
+    /// put must have been merged. A topic without watches has none.
+    pub fn unshared(&self, revision: i64, before: u64) -> Option<String> {
+        self.shared.values().find_map(|Shared { topic, .. }| {
+            let begins: Vec<i64> =
+                self.open_watches().filter(|(_, of, _)| of == topic).map(|(.., at)| at).collect();
+            let ahead = begins.iter().filter(|begins| **begins > revision).count();
+            let counts =
+                |shared: &&Shared| begins.is_empty() || shared.current.is_some_and(|since| since < before);
+            let open = self.shared.values().filter(|shared| shared.topic == *topic).filter(counts).count();
+            (open > ahead + usize::from(ahead < begins.len())).then(|| {
+                format!("proxy/shared: {open} watches of the cluster serve {} of {topic:?}", begins.len())
+            })
+        })
+    }
+
+    /// Compares with the store what the clients' watches were told, and what was read of held keys. `is_proxy` tells the
+    /// clients that stand for proxies in the history.
+    pub fn check(&self, history: &History, timeline: &Timeline, is_proxy: fn(u32) -> bool) -> Vec<String> {
+        let ops = history.ops.iter().filter(|op| matches!(op.call, Call::Compact(_))).cloned().collect();
+        let own = History { ops, watches: self.logs.clone(), ..History::default() };
+        let mut violations = watch::check_with(&own, timeline);
+        // Unlike a member, a proxy ends a watch that the cluster refuses to resume. That reason has been judged.
+        let is_refused = |log: &u64| {
+            self.logs[*log as usize]
+                .responses
+                .iter()
+                .any(|(_, response)| !response.created && !response.cancel_reason.is_empty())
+        };
+        violations.retain(|violation| {
+            !(violation.rule.contains("cancel") && violation.watches.iter().any(is_refused))
+        });
+        let violations = violations.iter().map(|violation| format!("proxy/{violation}"));
+        violations.chain(self.check_held(history, timeline, is_proxy)).collect()
+    }
+}

@@ -1,0 +1,113 @@
+//! Clients that make calls through the proxies, and now and then past them.
+
+use bytes::Bytes;
+use futures_util::future::join;
+use kontiki::wire::etcdserverpb as pb;
+
+use super::{
+    instance::{Instance, Proxies},
+    site::{MS, SECOND, Site},
+};
+use crate::{
+    clients::client::asks_who,
+    drivers::host::Host,
+    history::{Call, Outcome},
+};
+
+/// Takes steps, one after the other, for ever.
+pub(super) async fn work<H: Host>(proxies: &Proxies<H>) {
+    let site = &*proxies.site;
+    loop {
+        let caller = Caller { site, instance: proxies.next().await, identity: site.logins.any(&site.rng) };
+        // Some give up while the proxy works for them.
+        let patience = if site.rng.chance(80_000) { site.rng.log_between(100, SECOND) } else { 8 * SECOND };
+        tokio::select! {
+            biased;
+            () = caller.step(proxies) => {}
+            () = site.world.host.sleep(patience) => {}
+        }
+    }
+}
+
+/// A client during one step.
+struct Caller<'a, H: Host> {
+    site: &'a Site<H>,
+    instance: Instance<H>,
+    identity: usize,
+}
+
+impl<H: Host> Caller<'_, H> {
+    async fn step(&self, proxies: &Proxies<H>) {
+        let (rng, requests) = (&self.site.rng, &self.site.requests);
+        match (rng.below(24), requests.call()) {
+            (0, _) => self.use_a_lease().await,
+            (1 | 2, _) => self.bypass(requests.put(requests.key()).lease).await,
+            (_, Call::LeaseKeepAlive(_)) => {
+                let leases = (0..rng.between(1, 4)).map(|_| requests.lease()).collect();
+                self.instance.renew(self.site.logins.metadata(self.identity), leases).await;
+            }
+            // In a namespace, this would be the key that is the prefix itself.
+            (_, Call::Range(range)) if rng.chance(10_000) => {
+                self.call(pb::RangeRequest { key: Bytes::new(), ..range }).await
+            }
+            (3..14, call) if !matches!(call, Call::Range(_)) => self.read_around(proxies, call).await,
+            (_, call) => self.call(call).await,
+        }
+    }
+
+    async fn call(&self, call: impl Into<Call>) {
+        let logins = &self.site.logins;
+        let ended = self.instance.call(logins.metadata(self.identity), call.into()).await;
+        if let Some((Outcome::Refused { message, .. } | Outcome::Unknown(message), _)) = ended
+            && asks_who(&message)
+        {
+            logins.log_in(self.identity, &self.site.rng).await;
+        }
+    }
+
+    /// Reads what a call changes: before it, during it and after it. What is left in a cache shows only until the next
+    /// write. The call goes through any proxy.
+    async fn read_around(&self, proxies: &Proxies<H>, call: Call) {
+        let (site, read) = (self.site, self.site.requests.read_of(&call));
+        let instance = site.rng.pick(&[proxies.ready(), vec![self.instance.clone()]].concat()).clone();
+        let writer = Caller { instance, ..*self };
+        if site.rng.chance(500_000) {
+            self.call(read.clone()).await;
+        }
+        let during = async {
+            if site.rng.chance(600_000) {
+                site.world.host.sleep(site.rng.log_between(1, 20 * MS)).await;
+                self.call(read.clone()).await;
+            }
+        };
+        join(writer.call(call), during).await;
+        self.call(read.clone()).await;
+        self.call(read).await;
+    }
+
+    /// Puts keys on a lease, and reads one of them before and after its end.
+    async fn use_a_lease(&self) {
+        let (requests, key) = (&self.site.requests, self.site.requests.key());
+        let (grant, read) = (requests.grant(), pb::RangeRequest { key: key.clone(), ..Default::default() });
+        self.call(grant).await;
+        join(self.call(pb::PutRequest { lease: grant.id, ..requests.put(key) }), self.bypass(grant.id)).await;
+        join(self.call(read.clone()), self.call(pb::LeaseTimeToLiveRequest { id: grant.id, keys: true }))
+            .await;
+        self.call(pb::LeaseRevokeRequest { id: grant.id }).await;
+        self.call(read).await;
+    }
+
+    /// Puts at a member: just outside the namespace, or a key that the proxies serve, unless they may hold it.
+    async fn bypass(&self, lease: i64) {
+        let site = self.site;
+        let (rng, namespace) = (&site.rng, site.setup.namespace.as_bytes());
+        let key = match namespace {
+            [head @ .., last] if rng.chance(500_000) => [head, &[*rng.pick(&[last - 1, last + 1])]].concat(),
+            _ if site.has_leasing() => return,
+            _ => [namespace, &site.requests.key()[..]].concat(),
+        };
+        if let Some(member) = site.world.anywhere(rng) {
+            site.logins.direct.call(member, pb::PutRequest { lease, ..site.requests.put(key.into()) }).await;
+        }
+    }
+}

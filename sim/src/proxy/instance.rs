@@ -1,0 +1,229 @@
+//! The proxies' processes: how they start, serve a call, and suffer faults.
+
+use std::{
+    future::poll_fn,
+    pin::pin,
+    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
+};
+
+use futures_util::StreamExt as _;
+use kontiki::{
+    server::proxy::{runtime::Runtime, services::Services},
+    wire::etcdserverpb::{self as pb, kv_server::Kv as _, lease_server::Lease as _},
+};
+use tonic::{Extensions, Request, Status, metadata::MetadataMap};
+
+use super::{
+    site::{SECOND, Site},
+    upstream::Upstream,
+};
+use crate::{
+    base::{lock::lock, units::Address},
+    check::proxy::{Observer, Served, Who},
+    drivers::{
+        host::{Host, renewals},
+        storm::run_in,
+    },
+    history::{Call, Outcome, Reply},
+};
+
+/// The address of the first proxy.
+const ADDRESS: Address = 200;
+
+pub(super) fn request<M>(metadata: &MetadataMap, message: M) -> Request<M> {
+    Request::from_parts(metadata.clone(), Extensions::default(), message)
+}
+
+/// One process of a proxy.
+#[derive(Clone)]
+pub(super) struct Instance<H: Host> {
+    pub upstream: Upstream<H>,
+    pub services: Services,
+    /// Whether it has begun to serve.
+    ready: Arc<Mutex<bool>>,
+}
+
+impl<H: Host> Instance<H> {
+    /// `floor` is the newest revision that the process before it has responded with.
+    fn start(site: &Arc<Site<H>>, place: usize, floor: i64) -> Self {
+        let (host, setup) = (&site.world.host, &site.setup);
+        let observer = Observer::new(setup.clone(), floor);
+        let upstream = Upstream::new(site.clone(), host.start(ADDRESS + place as Address), observer);
+        upstream.trace(|| format!("starts with {setup:?} and {:?}", site.limits));
+        let (cluster, process) = (Arc::new(upstream.clone()), Arc::new(upstream.clone()));
+        let runtime = Runtime { cluster, process, limits: site.limits };
+        let services = Services::new(runtime, setup.namespace, setup.ordering, setup.leasing_prefix);
+        let instance = Self { upstream, services, ready: Arc::default() };
+        let (services, ready) = (instance.services.clone(), instance.ready.clone());
+        let start = async move {
+            services.start().await;
+            *lock(&ready) = true;
+        };
+        host.spawn(instance.upstream.process, Box::pin(start));
+        instance
+    }
+
+    /// Has it serve a call. None if its process ends first, or if the response is wrong.
+    pub async fn call(&self, metadata: MetadataMap, call: Call) -> Option<(Outcome, Served)> {
+        let this = self.clone();
+        let handler = async move {
+            let number = this.begin(&metadata, &call);
+            let mut handler = pin!(this.dispatch(&metadata, call));
+            let answer = poll_fn(|context| {
+                *lock(&this.upstream.during) = Some(number);
+                let polled = handler.as_mut().poll(context);
+                *lock(&this.upstream.during) = None;
+                polled
+            });
+            Ok(this.end(number, answer.await))
+        };
+        run_in(&self.upstream.site.world.host, self.upstream.process, handler).await.ok()?
+    }
+
+    /// Has it renew leases on one stream, and returns when all have their response or the stream has failed.
+    pub async fn renew(&self, metadata: MetadataMap, leases: Vec<i64>) {
+        let this = self.clone();
+        let handler = async move {
+            let begin =
+                |id: &i64| (*id, this.begin(&metadata, &pb::LeaseKeepAliveRequest { id: *id }.into()));
+            let mut waiting: Vec<(i64, u64)> = leases.iter().map(begin).collect();
+            let mut renewed =
+                this.services.lease.keep_alive_over(request(&metadata, renewals(leases).map(Ok)));
+            while !waiting.is_empty() {
+                let answer =
+                    renewed.next().await.unwrap_or_else(|| Err(Status::internal("the stream has ended")));
+                let place =
+                    waiting.iter().position(|(id, _)| answer.as_ref().is_ok_and(|answer| answer.id == *id));
+                let (is_last, (_, number)) = (answer.is_err(), waiting.remove(place.unwrap_or(0)));
+                this.end(number, answer.map(Reply::from));
+                if is_last {
+                    break;
+                }
+            }
+            Ok(())
+        };
+        drop(run_in(&self.upstream.site.world.host, self.upstream.process, handler).await);
+    }
+
+    async fn dispatch(&self, metadata: &MetadataMap, call: Call) -> Result<Reply, Status> {
+        let Services { kv, lease, .. } = &self.services;
+        Ok(match call {
+            Call::Range(call) => kv.range(request(metadata, call)).await?.into_inner().into(),
+            Call::Put(call) => kv.put(request(metadata, call)).await?.into_inner().into(),
+            Call::DeleteRange(call) => kv.delete_range(request(metadata, call)).await?.into_inner().into(),
+            Call::Txn(call) => kv.txn(request(metadata, call)).await?.into_inner().into(),
+            Call::Compact(call) => kv.compact(request(metadata, call)).await?.into_inner().into(),
+            Call::LeaseGrant(call) => lease.lease_grant(request(metadata, call)).await?.into_inner().into(),
+            Call::LeaseRevoke(call) => lease.lease_revoke(request(metadata, call)).await?.into_inner().into(),
+            Call::LeaseLeases(call) => lease.lease_leases(request(metadata, call)).await?.into_inner().into(),
+            Call::LeaseTimeToLive(call) => {
+                lease.lease_time_to_live(request(metadata, call)).await?.into_inner().into()
+            }
+            other => unreachable!("a proxy only forwards {other:?}"),
+        })
+    }
+
+    fn begin(&self, metadata: &MetadataMap, call: &Call) -> u64 {
+        let (who, start) = (Who::of(metadata), self.upstream.site.world.time());
+        let number = self.upstream.observer().begin(who, call, start);
+        self.upstream.trace(|| format!("call {number} of {:?} is {call:?}", Who::of(metadata)));
+        number
+    }
+
+    fn end(&self, number: u64, answer: Result<Reply, Status>) -> Option<(Outcome, Served)> {
+        let site = &self.upstream.site;
+        let failed = |status: Status| Outcome::from_status(status.code() as i32, status.message());
+        let outcome = answer.map_or_else(failed, Outcome::Ok);
+        self.upstream.trace(|| format!("call {number} gets {outcome:?}"));
+        if let Some(reply) = outcome.reply() {
+            site.world.probe.fold(&reply.encode());
+            site.requests.saw(reply.header().map_or(0, |header| header.revision));
+        }
+        let served = self.upstream.observer().end(number, outcome.clone());
+        let served = served.map_err(|wrong| site.world.fail(wrong)).ok()?;
+        site.world.probe.count(match served {
+            Served::Cached => "proxy: response from the cache",
+            Served::Held => "proxy: response from held keys",
+            _ => "proxy: response relayed",
+        });
+        Some((outcome, served))
+    }
+}
+
+/// The proxies of a run, each with its newest process.
+pub(super) struct Proxies<H: Host> {
+    pub site: Arc<Site<H>>,
+    instances: Mutex<Vec<Instance<H>>>,
+}
+
+impl<H: Host> Proxies<H> {
+    pub fn start(site: &Arc<Site<H>>) -> Self {
+        let count = if site.rng.chance(if site.has_leasing() { 850_000 } else { 250_000 }) { 2 } else { 1 };
+        let instances = Mutex::new((0..count).map(|place| Instance::start(site, place, 0)).collect());
+        Self { site: site.clone(), instances }
+    }
+
+    /// Those that serve.
+    pub fn ready(&self) -> Vec<Instance<H>> {
+        lock(&self.instances).iter().filter(|instance| *lock(&instance.ready)).cloned().collect()
+    }
+
+    /// One of those, at a client's next step.
+    pub async fn next(&self) -> Instance<H> {
+        loop {
+            self.site.world.until(self.site.next_step()).await;
+            let ready = self.ready();
+            if !ready.is_empty() {
+                return self.site.rng.pick(&ready).clone();
+            }
+        }
+    }
+
+    /// Restarts and pauses proxies, and cuts them off.
+    pub async fn suffer(&self) {
+        let (site, host, rng) = (&self.site, &self.site.world.host, &self.site.rng);
+        for _ in 0..rng.below(4) {
+            host.sleep(rng.log_between(site.calm_from / 16, site.calm_from / 2)).await;
+            let place = rng.below(lock(&self.instances).len() as u64) as usize;
+            let upstream = lock(&self.instances)[place].upstream.clone();
+            // Some outlast a leasing session.
+            let span = rng.log_between(SECOND / 10, SECOND)
+                + rng.below(2) * 2 * site.limits.session_ttl.unsigned_abs() * SECOND;
+            match rng.below(3) {
+                0 => {
+                    site.world.probe.count("proxy: restart");
+                    host.kill(upstream.process);
+                    // With authentication it has no user to learn the revision with.
+                    let floor = if site.world.knobs.auth { 0 } else { upstream.observer().newest() };
+                    let restarted = Instance::start(site, place, floor);
+                    lock(&self.instances)[place] = restarted;
+                }
+                1 => {
+                    upstream.trace(|| format!("is cut off for {span} µs"));
+                    upstream.cut_until.store(host.now() + span, Relaxed);
+                }
+                _ => {
+                    upstream.trace(|| format!("pauses for {span} µs"));
+                    host.pause(upstream.process, true);
+                    host.sleep(span).await;
+                    host.pause(upstream.process, false);
+                }
+            }
+        }
+    }
+
+    fn upstreams(&self) -> Vec<Upstream<H>> {
+        lock(&self.instances).iter().map(|instance| instance.upstream.clone()).collect()
+    }
+
+    pub fn heal(&self) {
+        for upstream in self.upstreams() {
+            upstream.cut_until.store(0, Relaxed);
+            self.site.world.host.pause(upstream.process, false);
+        }
+    }
+
+    pub fn stop(&self) {
+        self.upstreams().iter().for_each(|upstream| self.site.world.host.kill(upstream.process));
+    }
+}

@@ -1,0 +1,232 @@
+//! Draws the requests of the proxies' clients. They have few keys, ranges and reads, so that they ask for the same.
+
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
+
+use bytes::Bytes;
+use kontiki::wire::etcdserverpb::{self as pb, compare::TargetUnion, request_op::Request};
+
+use crate::{base::rng::Rng, history::Call};
+
+/// The ids of leases begin here.
+const LEASES: i64 = 5_000_000;
+
+/// The kinds of calls.
+#[derive(Clone, Copy)]
+enum Kind {
+    Range,
+    Put,
+    Delete,
+    Txn,
+    Compact,
+    Lease,
+}
+
+pub(super) struct Requests {
+    rng: Rng,
+    /// In ascending order.
+    pub keys: Vec<Bytes>,
+    /// How often in a million a range is of one key.
+    single: u32,
+    /// How often in a million a read is serializable.
+    serializable: u32,
+    /// Each as often as it is in here.
+    kinds: Vec<Kind>,
+    reads: Vec<pb::RangeRequest>,
+    watched: Vec<(Bytes, Bytes)>,
+    /// The newest revision that a client has seen.
+    seen: AtomicI64,
+    /// The id of the last lease.
+    lease: AtomicI64,
+    /// Makes each value unlike all others.
+    written: AtomicI64,
+}
+
+impl Requests {
+    /// All keys begin with `stem`.
+    pub fn draw(rng: Rng, stem: &str, leasing: bool) -> Self {
+        let endings = &["0", "1", "1\0", "2", "3"][..rng.between(2, 5) as usize];
+        let mut kinds = vec![Kind::Range; rng.between(4, 12) as usize];
+        kinds.extend([Kind::Put; 2]);
+        for kind in [Kind::Put, Kind::Delete, Kind::Txn, Kind::Txn, Kind::Compact, Kind::Lease, Kind::Lease] {
+            kinds.extend(std::iter::repeat_n(kind, rng.below(3) as usize));
+        }
+        let mut requests = Self {
+            keys: endings.iter().map(|ending| format!("{stem}{ending}").into()).collect(),
+            single: if leasing { 850_000 } else { 500_000 },
+            serializable: if leasing { 200_000 } else { 700_000 },
+            kinds,
+            reads: Vec::new(),
+            watched: Vec::new(),
+            seen: AtomicI64::new(1),
+            lease: AtomicI64::new(LEASES),
+            written: AtomicI64::new(0),
+            rng: rng.clone(),
+        };
+        requests.reads = (0..rng.log_between(1, 4)).map(|_| requests.plain_read()).collect();
+        requests.watched = (0..rng.log_between(1, 3)).map(|_| requests.span()).collect();
+        requests
+    }
+
+    pub fn saw(&self, revision: i64) {
+        self.seen.fetch_max(revision, Relaxed);
+    }
+
+    pub fn key(&self) -> Bytes {
+        // One of them is hot.
+        if self.rng.chance(400_000) { &self.keys[1] } else { self.rng.pick(&self.keys) }.clone()
+    }
+
+    /// A range with at least one of the keys.
+    fn span(&self) -> (Bytes, Bytes) {
+        let (one, other, all) = (self.key(), self.key(), Bytes::from_static(&[0]));
+        match (self.rng.chance(self.single), self.rng.below(4)) {
+            (true, _) => (one, Bytes::new()),
+            (false, 0) => (all.clone(), all),
+            (false, 1) => (one, all),
+            _ if one == other => (one.clone(), [&one[..], b"~"].concat().into()),
+            _ => (one.clone().min(other.clone()), one.max(other)),
+        }
+    }
+
+    /// A revision that was seen lately.
+    fn recent(&self) -> i64 {
+        (self.seen.load(Relaxed) + 1 - self.rng.log_between(1, 12) as i64).max(1)
+    }
+
+    /// One of the last two leases.
+    pub fn lease(&self) -> i64 {
+        self.lease.load(Relaxed) - i64::from(self.rng.chance(300_000))
+    }
+
+    pub fn call(&self) -> Call {
+        let rng = &self.rng;
+        match rng.pick(&self.kinds) {
+            Kind::Range => self.read().into(),
+            Kind::Put => self.put(self.key()).into(),
+            Kind::Delete => self.delete().into(),
+            Kind::Txn => self.txn(true).into(),
+            Kind::Compact => pb::CompactionRequest { revision: self.recent(), physical: false }.into(),
+            Kind::Lease => match rng.below(10) {
+                0 | 1 => self.grant().into(),
+                2 => pb::LeaseRevokeRequest { id: self.lease() }.into(),
+                3 | 4 => pb::LeaseTimeToLiveRequest { id: self.lease(), keys: true }.into(),
+                5 if rng.chance(300_000) => pb::LeaseLeasesRequest {}.into(),
+                _ => pb::LeaseKeepAliveRequest { id: self.lease() }.into(),
+            },
+        }
+    }
+
+    pub fn grant(&self) -> pb::LeaseGrantRequest {
+        pb::LeaseGrantRequest {
+            id: self.lease.fetch_add(1, Relaxed) + 1,
+            ttl: self.rng.log_between(1, 3) as i64,
+        }
+    }
+
+    /// A read of what a call changes.
+    pub fn read_of(&self, call: &Call) -> pb::RangeRequest {
+        let read = self.read();
+        match call {
+            Call::Put(put) => pb::RangeRequest { key: put.key.clone(), range_end: Bytes::new(), ..read },
+            Call::Compact(compact) => pb::RangeRequest { revision: compact.revision - 1, ..read },
+            _ => read,
+        }
+    }
+
+    fn plain_read(&self) -> pb::RangeRequest {
+        let (key, range_end) = self.span();
+        // A negative revision is the current one, too.
+        pb::RangeRequest {
+            key,
+            range_end,
+            revision: -i64::from(self.rng.chance(100_000)),
+            ..Default::default()
+        }
+    }
+
+    /// One of the run's reads, or one that differs from it in one field.
+    fn read(&self) -> pb::RangeRequest {
+        let mut read = self.rng.pick(&self.reads).clone();
+        read.serializable = self.rng.chance(self.serializable);
+        // It stays the same for a while.
+        let past = (self.seen.load(Relaxed) / 8 * 8).max(1);
+        match self.rng.below(40) {
+            0..5 => read.revision = past,
+            5 => read.limit = 1,
+            6 => read.keys_only = true,
+            7 => read.count_only = true,
+            8 => read.sort_order = pb::range_request::SortOrder::Descend as i32,
+            9 => read.min_mod_revision = self.recent(),
+            10 => read.max_mod_revision = self.recent(),
+            11 => read.min_create_revision = self.recent(),
+            12 => read.max_create_revision = self.recent(),
+            _ => {}
+        }
+        read
+    }
+
+    pub fn put(&self, key: Bytes) -> pb::PutRequest {
+        let (rng, number) = (&self.rng, self.written.fetch_add(1, Relaxed));
+        let value = format!("proxied {number}{}", ".".repeat(rng.log_between(1, 40) as usize)).into();
+        let lease = if rng.chance(200_000) && self.lease() > LEASES { self.lease() } else { 0 };
+        pb::PutRequest { key, value, lease, prev_kv: rng.chance(300_000), ..Default::default() }
+    }
+
+    fn delete(&self) -> pb::DeleteRangeRequest {
+        let (key, range_end) = self.span();
+        pb::DeleteRangeRequest { key, range_end, prev_kv: self.rng.chance(400_000) }
+    }
+
+    fn compare(&self) -> pb::Compare {
+        let ((key, range_end), target) = (self.span(), self.rng.below(5) as i32);
+        let union = match target {
+            0 => TargetUnion::Version(self.rng.below(3) as i64),
+            1 => TargetUnion::CreateRevision(self.recent()),
+            2 => TargetUnion::ModRevision(self.recent()),
+            3 => TargetUnion::Value("proxied 3".into()),
+            _ => TargetUnion::Lease(0),
+        };
+        pb::Compare { result: self.rng.below(4) as i32, target, key, range_end, target_union: Some(union) }
+    }
+
+    fn txn(&self, may_nest: bool) -> pb::TxnRequest {
+        let (rng, op) = (&self.rng, |request| pb::RequestOp { request: Some(request) });
+        let (only_reads, writes_all) = (rng.chance(400_000), rng.chance(150_000));
+        let any = |_| match rng.below(if may_nest { 7 } else { 6 }) {
+            kind if only_reads || kind < 2 => Request::RequestRange(self.plain_read()),
+            2..5 => Request::RequestPut(self.put(self.key())),
+            5 => Request::RequestDeleteRange(self.delete()),
+            _ => Request::RequestTxn(self.txn(false)),
+        };
+        let branch = || match writes_all {
+            true => self.keys.iter().map(|key| op(Request::RequestPut(self.put(key.clone())))).collect(),
+            false => (0..rng.below(3)).map(any).map(op).collect(),
+        };
+        let compare = (0..rng.below(3)).map(|_| self.compare()).collect();
+        pb::TxnRequest { compare, success: branch(), failure: branch() }
+    }
+
+    pub fn watch(&self) -> pb::WatchCreateRequest {
+        let rng = &self.rng;
+        let (key, range_end) = rng.pick(&self.watched).clone();
+        let mut create = pb::WatchCreateRequest {
+            key,
+            range_end,
+            progress_notify: rng.chance(400_000),
+            prev_kv: rng.chance(500_000),
+            filters: (0..2).filter(|_| rng.chance(150_000)).collect(),
+            watch_id: if rng.chance(250_000) { rng.between(1, 4) as i64 } else { 0 },
+            ..Default::default()
+        };
+        match rng.below(40) {
+            0..14 => create.start_revision = self.recent(),
+            14..20 => create.start_revision = self.seen.load(Relaxed) + rng.log_between(1, 20) as i64,
+            20 | 21 => create.start_revision = 1,
+            22 => create.start_revision = -1,
+            23 => (create.key, create.range_end) = (self.keys[1].clone(), self.keys[0].clone()),
+            24 => (create.key, create.range_end) = (Bytes::new(), Bytes::from_static(&[0])),
+            _ => {}
+        }
+        create
+    }
+}

@@ -1,0 +1,360 @@
+//! A proxy's runtime in a run: the members behind links that hold up, lose and break, and a simulated process.
+//!
+//! Its calls go into the history, as those of the client whose token they carry.
+
+use std::{
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use futures_util::{StreamExt as _, future::BoxFuture, stream};
+use kontiki::{
+    runtime::Clock as _,
+    server::proxy::runtime::{self, Answer, Answers, Caller, Cluster, Metric},
+    types::Instant,
+    wire::etcdserverpb::{self as pb, watch_request::RequestUnion},
+};
+use tokio::sync::{mpsc, oneshot};
+use tonic::{Code, Response, Status};
+
+use super::site::{MS, SECOND, Site};
+use crate::{
+    base::{
+        lock::lock,
+        units::{Address, CLIENTS, Micros},
+    },
+    check::proxy::{Observer, Who},
+    clients::client::Client,
+    cluster::{
+        clock::{SimClock, TRUE_RATE},
+        probe::Event,
+    },
+    drivers::{
+        holds,
+        host::{Host, Process, connection_reset, with_proof},
+        storm::forward,
+    },
+    history::{Call, Outcome, Reply},
+};
+
+/// How long a request or a response is held up at most.
+const HOLD_MAX: Micros = 600 * MS;
+/// How often an idle stream looks whether its link is still there.
+const PING_EVERY: Micros = 300 * MS;
+/// How many responses of a watch travel together.
+const RESPONSES_MAX: usize = 8;
+
+/// What one proxy process has around it. Clones are the same one.
+#[derive(Clone)]
+pub(super) struct Upstream<H: Host> {
+    pub site: Arc<Site<H>>,
+    pub process: Process,
+    pub observer: Arc<Mutex<Observer>>,
+    /// It makes the calls without a token.
+    pub client: Client<H>,
+    /// The client's call whose handler runs right now.
+    pub during: Arc<Mutex<Option<u64>>>,
+    /// Until then it reaches no member.
+    pub cut_until: Arc<AtomicU64>,
+    turn: Arc<AtomicU64>,
+    clock: SimClock<H>,
+}
+
+fn who(caller: &Caller) -> Who {
+    Who::of(caller.request(()).metadata())
+}
+
+impl<H: Host> Upstream<H> {
+    pub fn new(site: Arc<Site<H>>, process: Process, observer: Observer) -> Self {
+        // Leasing counts on a clock that is hardly slower than the leader's.
+        let rate = TRUE_RATE + site.world.knobs.drift_ppm / 2;
+        let clock = SimClock::new(site.world.host.clone(), site.rng.below(1_000 * SECOND), rate);
+        let (observer, client) = (Arc::new(Mutex::new(observer)), site.logins.new_client());
+        lock(&site.world.proxies).push(observer.clone());
+        let (during, cut_until, turn) = Default::default();
+        Self { site, process, observer, client, during, cut_until, turn, clock }
+    }
+
+    pub fn observer(&self) -> MutexGuard<'_, Observer> {
+        lock(&self.observer)
+    }
+
+    pub fn trace(&self, text: impl FnOnce() -> String) {
+        let client = self.client.number;
+        self.site.world.probe.event(|| Event::Watch { client, text: format!("proxy: {}", text()) });
+    }
+
+    fn reaches(&self, member: Address) -> bool {
+        let world = &self.site.world;
+        let is_cut = world.net.link(CLIENTS, member).cut || world.net.link(member, CLIENTS).cut;
+        !is_cut && world.host.now() >= self.cut_until.load(Relaxed) && world.handle(member).is_some()
+    }
+
+    /// The next of the members that are connected.
+    async fn pick(&self) -> Result<Address, Status> {
+        let pinned = self.site.traffic().pinned;
+        let mut members = pinned.map_or_else(|| self.site.world.addresses(), |member| vec![member]);
+        members.retain(|member| self.reaches(*member));
+        if members.is_empty() {
+            self.site.traffic().failures += 1;
+            self.site.world.host.sleep(PING_EVERY).await;
+            return Err(Status::unavailable("no member is connected"));
+        }
+        Ok(members[self.turn.fetch_add(1, Relaxed) as usize % members.len()])
+    }
+
+    fn client_of(&self, who: &Who) -> Client<H> {
+        self.site.logins.client_of(who).unwrap_or_else(|| self.client.clone())
+    }
+
+    /// Sends a call on its way, which it goes on with whatever becomes of the proxy.
+    fn send(&self, who: &Who, member: Address, call: Call) -> oneshot::Receiver<Outcome> {
+        let (site, client, (reply, outcome)) = (self.site.clone(), self.client_of(who), oneshot::channel());
+        // The connection may break before the request arrives, or before the response does.
+        let (early, late) = (site.strikes(site.breaks / 2), site.strikes(site.breaks / 2));
+        let reply = (!early).then_some(reply);
+        site.traffic().calls += 1;
+        site.traffic().in_flight += 1;
+        let travel = async move {
+            if early || site.strikes(site.holds) {
+                site.hold(HOLD_MAX).await;
+            }
+            let outcome = client.call_once(member, call).await;
+            if site.strikes(site.holds) {
+                site.hold(HOLD_MAX).await;
+            }
+            site.traffic().in_flight -= 1;
+            site.traffic().failures += u64::from(outcome.is_unknown());
+            if let Some(reply) = reply.filter(|_| !late) {
+                drop(reply.send(outcome));
+            }
+        };
+        self.site.world.host.spawn(Process::WORLD, Box::pin(travel));
+        outcome
+    }
+
+    async fn call(&self, who: Who, member: Option<Address>, call: Call) -> Result<Reply, Status> {
+        let (during, outside) = (*lock(&self.during), self.observer().sends(&call));
+        self.site.world.fail_if(outside);
+        let outcome = async {
+            let member = if let Some(member) = member { member } else { self.pick().await? };
+            self.send(&who, member, call.clone()).await.map_err(|_| connection_reset())
+        };
+        let outcome = outcome.await.unwrap_or_else(|status| Outcome::Unknown(status.message().into()));
+        if let (None, Outcome::Ok(Reply::LeaseGrant(granted))) = (during, &outcome) {
+            self.site.traffic().sessions.push((self.client.number, granted.id));
+        }
+        self.observer().exchanged(during, who, call, outcome.clone());
+        match outcome {
+            Outcome::Ok(reply) => Ok(reply),
+            Outcome::Refused { code, message } => Err(Status::new(Code::from_i32(code), message)),
+            Outcome::Unknown(message) => Err(Status::unavailable(message)),
+        }
+    }
+
+    /// Has a member serve a watch.
+    async fn open(&self, caller: &Caller, create: pb::WatchCreateRequest) -> Result<Watch<H>, Status> {
+        let (site, who) = (&self.site, who(caller));
+        if site.strikes(site.holds) {
+            site.hold(HOLD_MAX).await;
+        }
+        let member = self.pick().await?;
+        let (process, api) = site.world.api(member).ok_or_else(connection_reset)?;
+        self.trace(|| format!("watches at {member}: {create:?}"));
+        let number = self.observer().watches(&who, &create);
+        let number = number.unwrap_or_else(|wrong| {
+            site.world.fail(wrong);
+            0
+        });
+        let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let requests = stream::iter([Ok(create)]).chain(stream::pending());
+        let mut request = with_proof(requests, self.client_of(&who).shown().0.as_ref());
+        if let Some(value) = caller.request(()).metadata().get("hasleader") {
+            request.metadata_mut().insert("hasleader", value.clone());
+        }
+        let (sent, responses) = mpsc::channel(RESPONSES_MAX);
+        let serve = async move {
+            match api.watch_over(request).await {
+                Ok(served) => tokio::select! {
+                    biased;
+                    () = sent.closed() => {}
+                    () = forward(served.into_inner(), sent.clone()) => {}
+                },
+                Err(status) => drop(sent.send(Err(status)).await),
+            }
+        };
+        site.world.host.spawn(process, holds::task(&site.world.host, "Watch", serve));
+        Ok(Watch { upstream: self.clone(), who, member, number, responses, arrived: Vec::new() })
+    }
+}
+
+/// A watch of the cluster, at the proxy's end.
+struct Watch<H: Host> {
+    upstream: Upstream<H>,
+    who: Who,
+    member: Address,
+    /// The observer's number for it.
+    number: u64,
+    responses: mpsc::Receiver<Result<pb::WatchResponse, Status>>,
+    /// The next one last.
+    arrived: Vec<Result<pb::WatchResponse, Status>>,
+}
+
+impl<H: Host> Watch<H> {
+    async fn next(&mut self) -> Result<pb::WatchResponse, Status> {
+        let next = self.receive().await;
+        let (upstream, number) = (&self.upstream, self.number);
+        upstream.trace(|| format!("its watch {number} gets {next:?}"));
+        match &next {
+            Ok(response) => upstream.observer().delivered(number, response),
+            Err(status) => upstream.observer().failed(&self.who, status.message()),
+        }
+        let mut traffic = upstream.site.traffic();
+        let is_wanted = traffic.pinned.is_none_or(|pinned| pinned == self.member);
+        traffic.failures += u64::from(is_wanted && next.is_err());
+        next
+    }
+
+    async fn receive(&mut self) -> Result<pb::WatchResponse, Status> {
+        let (site, member) = (&self.upstream.site, self.member);
+        loop {
+            let is_left = site.traffic().pinned.is_some_and(|pinned| pinned != member);
+            if is_left || !self.upstream.reaches(member) || site.strikes(site.breaks) {
+                return Err(connection_reset());
+            }
+            if let Some(next) = self.arrived.pop() {
+                return next;
+            }
+            let count = tokio::select! {
+                biased;
+                count = self.responses.recv_many(&mut self.arrived, RESPONSES_MAX) => count,
+                () = site.world.host.sleep(PING_EVERY) => continue,
+            };
+            self.arrived.reverse();
+            let delay = site.world.net.passage(member, CLIENTS).filter(|_| count > 0);
+            let delay = delay.ok_or_else(connection_reset)?;
+            if !site.is_calm() {
+                site.world.net.travel(delay).await;
+            }
+            if site.strikes(site.holds) {
+                site.hold(HOLD_MAX).await;
+            }
+        }
+    }
+}
+
+impl<H: Host> Drop for Watch<H> {
+    fn drop(&mut self) {
+        self.upstream.observer().dropped(self.number);
+    }
+}
+
+macro_rules! cluster {
+    ($($method:ident($request:ty) -> $name:ident($response:ty);)*) => {
+        #[tonic::async_trait]
+        impl<H: Host> Cluster for Upstream<H> {
+            fn endpoints(&self) -> usize {
+                self.site.world.addresses().len()
+            }
+
+            $(async fn $method(&self, caller: &Caller, request: $request) -> Answer<$response> {
+                match self.call(who(caller), None, request.into()).await? {
+                    Reply::$name(response) => Ok(Response::new(response)),
+                    other => unreachable!("a member has responded with {other:?}"),
+                }
+            })*
+
+            async fn lease_keep_alive(
+                &self,
+                caller: &Caller,
+                requests: mpsc::UnboundedReceiver<pb::LeaseKeepAliveRequest>,
+            ) -> Result<Answers<pb::LeaseKeepAliveResponse>, Status> {
+                self.renewals(who(caller), requests).await
+            }
+
+            async fn watch(
+                &self,
+                caller: &Caller,
+                create: pb::WatchCreateRequest,
+            ) -> Result<Answers<pb::WatchResponse>, Status> {
+                let watch = self.open(caller, create).await.inspect_err(|status| self.broke(&who(caller), status))?;
+                Ok(stream::unfold(watch, |mut watch| async { Some((watch.next().await, watch)) }).boxed())
+            }
+        }
+    };
+}
+
+cluster! {
+    range(pb::RangeRequest) -> Range(pb::RangeResponse);
+    put(pb::PutRequest) -> Put(pb::PutResponse);
+    delete_range(pb::DeleteRangeRequest) -> DeleteRange(pb::DeleteRangeResponse);
+    txn(pb::TxnRequest) -> Txn(pb::TxnResponse);
+    compact(pb::CompactionRequest) -> Compact(pb::CompactionResponse);
+    lease_grant(pb::LeaseGrantRequest) -> LeaseGrant(pb::LeaseGrantResponse);
+    lease_revoke(pb::LeaseRevokeRequest) -> LeaseRevoke(pb::LeaseRevokeResponse);
+    lease_time_to_live(pb::LeaseTimeToLiveRequest) -> LeaseTimeToLive(pb::LeaseTimeToLiveResponse);
+    lease_leases(pb::LeaseLeasesRequest) -> LeaseLeases(pb::LeaseLeasesResponse);
+}
+
+impl<H: Host> Upstream<H> {
+    /// A stream could not be opened.
+    fn broke(&self, who: &Who, status: &Status) {
+        self.site.traffic().failures += 1;
+        self.observer().failed(who, status.message());
+    }
+
+    /// A stream of renewals. A member responds to them in order, so each is a call after the one before.
+    async fn renewals(
+        &self,
+        who: Who,
+        requests: mpsc::UnboundedReceiver<pb::LeaseKeepAliveRequest>,
+    ) -> Result<Answers<pb::LeaseKeepAliveResponse>, Status> {
+        let member = self.pick().await.inspect_err(|status| self.broke(&who, status))?;
+        let upstream = self.clone();
+        let requests =
+            stream::unfold(requests, |mut requests| async { Some((requests.recv().await?, requests)) });
+        let renew = move |request: pb::LeaseKeepAliveRequest| {
+            let (upstream, who) = (upstream.clone(), who.clone());
+            async move {
+                match upstream
+                    .call(who, Some(member).filter(|at| upstream.reaches(*at)), request.into())
+                    .await?
+                {
+                    Reply::LeaseKeepAlive(response) => Ok(response),
+                    other => unreachable!("a member has responded with {other:?}"),
+                }
+            }
+        };
+        Ok(requests.then(renew).boxed())
+    }
+}
+
+impl<H: Host> runtime::Process for Upstream<H> {
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
+        let host = &self.site.world.host;
+        host.spawn(self.process, holds::task(host, "proxy", task));
+    }
+
+    fn now(&self) -> Instant {
+        self.clock.now()
+    }
+
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
+        let clock = self.clock.clone();
+        Box::pin(async move { clock.sleep(duration).await })
+    }
+
+    fn measure(&self, metric: Metric) {
+        let (world, max) = (&self.site.world, self.site.limits.cached_max);
+        match metric {
+            Metric::CacheKeys(count) if count > max => {
+                world.fail(format!("proxy/limit: the cache has {count} responses, and may have {max}"));
+            }
+            Metric::EventsCoalescing(1..) => world.probe.count("proxy: response shared by watches"),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Clients that watch through the proxies: they create and cancel watches, read fast or slowly, and leave.
+
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use kontiki::wire::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use tokio::sync::mpsc;
+use tonic::{Status, metadata::MetadataMap};
+
+use super::{
+    instance::{Instance, Proxies, request},
+    site::SECOND,
+    upstream::Upstream,
+};
+use crate::{
+    check::proxy::Who,
+    drivers::{host::Host, storm::run_in},
+};
+
+/// How many watches a stream has at most.
+const WATCHES_MAX: usize = 5;
+
+/// Opens one stream after the other. The one that is open at the end of the faults stays.
+pub(super) async fn work<H: Host>(proxies: &Proxies<H>) {
+    let site = &proxies.site;
+    while !site.is_calm() {
+        let (instance, identity) = (proxies.next().await, site.logins.any(&site.rng));
+        let (process, metadata) = (instance.upstream.process, site.logins.metadata(identity));
+        // In the proxy's process, so that it sees all that waits for it at one moment.
+        drop(run_in(&site.world.host, process, watch(instance, metadata).map(Ok)).await);
+    }
+}
+
+async fn watch<H: Host>(instance: Instance<H>, metadata: MetadataMap) {
+    let site = instance.upstream.site.clone();
+    let (requests, sent) = mpsc::unbounded_channel();
+    let sent = stream::unfold(sent, |mut sent| async { Some((Ok(sent.recv().await?), sent)) });
+    // When the client has gone, the proxy may not see the end of its requests.
+    let sent = if site.rng.chance(500_000) { sent.chain(stream::pending()).boxed() } else { sent.boxed() };
+    let mut responses = instance.services.watch.watch_over(request(&metadata, sent));
+    let number = instance.upstream.observer().open(Who::of(&metadata));
+    let stream = Stream { upstream: instance.upstream, number, requests };
+    let (slow, mut next_step) = (*site.rng.pick(&[0, 0, 50_000, 500_000]), site.world.host.now());
+    loop {
+        let first = tokio::select! {
+            biased;
+            () = site.world.until(next_step), if next_step < site.calm_from => {
+                if site.rng.chance(40_000) {
+                    return;
+                }
+                stream.step();
+                next_step = site.next_step();
+                continue;
+            }
+            first = responses.next() => first,
+        };
+        let (mut next, mut waited) = (Some(first), Vec::new());
+        while let Some(Some(Ok(response))) = next {
+            waited.push(response);
+            next = responses.next().now_or_never();
+        }
+        if let Some(last) = next {
+            return stream.cut(last.and_then(Result::err));
+        }
+        stream.read(waited);
+        if site.strikes(slow) {
+            site.hold(3 * SECOND).await;
+        }
+    }
+}
+
+/// A client's end of its stream.
+struct Stream<H: Host> {
+    upstream: Upstream<H>,
+    /// The observer's number for it.
+    number: u64,
+    requests: mpsc::UnboundedSender<pb::WatchRequest>,
+}
+
+impl<H: Host> Stream<H> {
+    fn step(&self) {
+        let (site, mut observer) = (&self.upstream.site, self.upstream.observer());
+        let (ids, now) = (observer.ids(self.number), site.world.time());
+        let request = if site.rng.chance(50_000) {
+            RequestUnion::ProgressRequest(pb::WatchProgressRequest {})
+        } else if site.rng.below(WATCHES_MAX as u64) < ids.len() as u64 {
+            let watch_id = *site.rng.pick(&ids);
+            observer.cancel(self.number, watch_id, now);
+            RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id })
+        } else {
+            let create = site.requests.watch();
+            observer.create(self.number, self.upstream.client.number, &create, now);
+            RequestUnion::CreateRequest(create)
+        };
+        self.upstream.trace(|| format!("stream {} sends {request:?}", self.number));
+        drop(self.requests.send(pb::WatchRequest { request_union: Some(request) }));
+    }
+
+    fn read(&self, responses: Vec<pb::WatchResponse>) {
+        let world = &self.upstream.site.world;
+        for response in &responses {
+            world.probe.fold(&prost::Message::encode_to_vec(response));
+            self.upstream.trace(|| format!("stream {} gets {response:?}", self.number));
+        }
+        let wrong = self.upstream.observer().read(self.number, responses, world.time());
+        world.fail_if(wrong);
+    }
+
+    fn cut(&self, status: Option<Status>) {
+        let world = &self.upstream.site.world;
+        world.probe.count("proxy: stream ended");
+        self.upstream.trace(|| format!("stream {} ends with {status:?}", self.number));
+        let wrong = self.upstream.observer().cut(self.number, status.as_ref());
+        world.fail_if(wrong);
+    }
+}
+
+impl<H: Host> Drop for Stream<H> {
+    fn drop(&mut self) {
+        self.upstream.observer().close(self.number);
+    }
+}

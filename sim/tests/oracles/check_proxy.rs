@@ -1,0 +1,119 @@
+//! The proxy's oracle on written exchanges: what clients asked, what the cluster said, and what the proxy responded.
+
+use kontiki::wire::etcdserverpb as pb;
+use sim::{
+    check::{
+        kv::linear::timeline,
+        proxy::{Observer, Served, Setup, Who},
+        rules,
+    },
+    history::{Call, Micros, Outcome, Reply},
+};
+use tonic::metadata::MetadataMap;
+
+use crate::histories::{Tale, created, done_put, events, found, get, kv, put, put_event};
+
+fn observer(change: impl FnOnce(&mut Setup)) -> Observer {
+    let mut setup = Setup::default();
+    setup.unread_max = 2;
+    change(&mut setup);
+    Observer::new(setup, 0)
+}
+
+fn with_token() -> Who {
+    let mut metadata = MetadataMap::new();
+    metadata.insert("token", "secret".parse().expect("a header"));
+    Who::of(&metadata)
+}
+
+/// The proxy responds without the cluster. Gives where that has come from, or the rule that it breaks.
+fn alone(
+    proxy: &mut Observer,
+    who: Who,
+    call: impl Into<Call>,
+    reply: impl Into<Reply>,
+) -> Result<Served, String> {
+    let number = proxy.begin(who, &call.into(), Micros(50));
+    proxy.end(number, Outcome::Ok(reply.into())).map_err(|wrong| rules::of(&wrong))
+}
+
+/// The proxy passes on a call and its response as they are.
+fn relay(proxy: &mut Observer, call: impl Into<Call>, reply: impl Into<Reply>) -> Result<Served, String> {
+    let (call, outcome) = (call.into(), Outcome::Ok(reply.into()));
+    let number = proxy.begin(Who::default(), &call, Micros(0));
+    proxy.exchanged(Some(number), Who::default(), call, outcome.clone());
+    proxy.end(number, outcome).map_err(|wrong| rules::of(&wrong))
+}
+
+fn serializable(key: &str) -> pb::RangeRequest {
+    pb::RangeRequest { serializable: true, ..get(key) }
+}
+
+#[test]
+fn the_cache_serves_one_token_its_serializable_reads_until_a_write() {
+    let (proxy, me, old) = (&mut observer(|_| {}), Who::default, || found(1, vec![]));
+    assert_eq!(relay(proxy, get("a"), old()), Ok(Served::Relayed));
+    assert_eq!(alone(proxy, me(), serializable("a"), old()), Ok(Served::Cached));
+    assert_eq!(alone(proxy, with_token(), serializable("a"), old()), Err("proxy/cache".into()));
+    assert_eq!(alone(proxy, me(), get("a"), old()), Err("proxy/relay".into()));
+    assert_eq!(relay(proxy, put("b", "1"), done_put(2)), Ok(Served::Relayed));
+    assert_eq!(alone(proxy, me(), serializable("a"), old()), Ok(Served::Cached));
+    assert_eq!(relay(proxy, put("a", "1"), done_put(3)), Ok(Served::Relayed));
+    assert_eq!(alone(proxy, me(), serializable("a"), old()), Err("proxy/cache".into()));
+}
+
+#[test]
+fn ordering_and_the_namespace_hold() {
+    let proxy = &mut observer(|setup| setup.ordering = true);
+    assert_eq!(relay(proxy, put("a", "1"), done_put(3)), Ok(Served::Relayed));
+    assert_eq!(relay(proxy, serializable("b"), found(2, vec![])), Err("proxy/ordering".into()));
+
+    let proxy = &mut observer(|setup| setup.namespace = "n/");
+    let to = |end: &'static str| Call::from(pb::RangeRequest { range_end: end.into(), ..get("n/a") });
+    assert_eq!(proxy.sends(&to("n0")), None);
+    assert!(proxy.sends(&to("\0")).is_some_and(|wrong| wrong.starts_with("proxy/namespace")));
+    assert_eq!(relay(proxy, get("a"), found(1, vec![])), Err("proxy/relay".into()));
+}
+
+#[test]
+fn a_held_value_is_current_unless_a_write_has_bypassed_the_proxies() {
+    let mut tale = Tale::new();
+    tale.ok((1, 2), put("a", "1"), done_put(2)).ok((3, 4), put("a", "2"), done_put(3));
+    let judged = |reply, is_proxy| {
+        let proxy = &mut observer(|setup| setup.leasing_prefix = "L/");
+        assert_eq!(alone(proxy, Who::default(), get("a"), reply), Ok(Served::Held));
+        let violations = proxy.check(&tale.history, &timeline(&tale.history), is_proxy);
+        violations.iter().map(|wrong| rules::of(wrong)).collect::<Vec<_>>().join(", ")
+    };
+    let stale = || found(2, vec![kv("a", "1", (2, 2, 1))]);
+    assert_eq!(judged(found(3, vec![kv("a", "2", (2, 3, 2))]), |_| true), "");
+    assert_eq!(judged(stale(), |_| true), "proxy/leasing");
+    assert_eq!(judged(stale(), |_| false), "");
+}
+
+#[test]
+fn a_watch_needs_its_own_permission_and_lets_go_of_the_cluster() {
+    let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
+    let event = events(2, vec![put_event(kv("a", "1", (2, 2, 1)), None)]);
+    let open = |proxy: &mut Observer, checked_as: Who| {
+        let stream = proxy.open(Who::default());
+        proxy.create(stream, 1, &create, Micros(0));
+        proxy.exchanged(None, checked_as, get("a").into(), Outcome::Ok(found(1, vec![]).into()));
+        (stream, proxy.read(stream, vec![created(1)], Micros(1)))
+    };
+    assert!(open(&mut observer(|_| {}), with_token()).1.is_some_and(|wrong| wrong.contains("has not let")));
+
+    let proxy = &mut observer(|_| {});
+    let (stream, wrong) = open(proxy, Who::default());
+    assert_eq!(wrong, None);
+    assert!(proxy.watches(&with_token(), &create).is_err());
+    let shared = proxy.watches(&Who::default(), &create).expect("a client wants it");
+    proxy.delivered(shared, &event);
+    assert!(proxy.late(2, false).is_some());
+    assert_eq!(proxy.read(stream, vec![event], Micros(2)), None);
+    assert_eq!((proxy.late(2, false), proxy.unshared(2, u64::MAX)), (None, None));
+    proxy.close(stream);
+    assert!(proxy.unshared(2, 0).is_some());
+    proxy.dropped(shared);
+    assert_eq!(proxy.unshared(2, 0), None);
+}

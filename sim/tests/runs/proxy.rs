@@ -1,0 +1,42 @@
+//! Runs with the gRPC proxy: they are clean, repeat exactly, and reach what its oracle judges.
+#![cfg(madsim)]
+
+use std::collections::BTreeSet;
+
+use sim::{
+    plan::{Extra, Scenario, swarm::Swarm},
+    run,
+};
+
+fn scenario(seed: u64) -> Scenario {
+    let swarm = Swarm { members: 3, steps_max: 20, stormy: 8_000_000, ..Swarm::default() };
+    Scenario::new(swarm.plan(seed), [Extra::Proxy, Extra::EarlyEnd])
+}
+
+#[test]
+fn clients_are_served_from_caches_and_shared_watches() {
+    let mut reached = BTreeSet::new();
+    for seed in 0..12 {
+        let verdict = run::storm_scenario(&scenario(seed), false);
+        // The simulator's hook for panics keeps their texts.
+        println!("seed {seed}: {:?} {:?}", verdict.violations, verdict.counts);
+        assert!(verdict.is_clean(), "seed {seed}");
+        reached.extend(verdict.counts.into_keys());
+    }
+    let wanted = [
+        "response from the cache",
+        "response from held keys",
+        "response shared by watches",
+        "restart",
+        "examined",
+    ];
+    for what in wanted {
+        assert!(reached.contains(&format!("proxy: {what}")), "never {what}");
+    }
+}
+
+#[test]
+fn a_run_with_proxies_repeats() {
+    let hash = || run::storm_scenario(&scenario(1), false).hash;
+    assert_eq!(hash(), hash());
+}
