@@ -260,3 +260,27 @@ fn a_renewal_is_confirmed_and_honoured() {
     assert_eq!(cluster.renew("first"), Ok(()));
     breaks(cluster.renew("first"), "lease/confirmed");
 }
+
+#[test]
+fn a_learner_is_promoted_only_when_it_has_caught_up() {
+    let promotes = |catches_up| {
+        let mut cluster = Cluster::serving();
+        let call = pb::MemberPromoteRequest { id: LEARNER }.into();
+        let request = cluster.promises.request(cluster.now(), LEADER, &call);
+        if catches_up {
+            cluster.acknowledge(LEARNER, entry(TERM, 2))?;
+        }
+        cluster.commit(entry(TERM, 3))?;
+        let config = Configuration { voters: vec![1, 2, 3, LEARNER], ..Configuration::default() };
+        cluster.promises.applied(
+            cluster.now(),
+            LEADER,
+            LogFact { term: TERM, index: 3 },
+            None,
+            Some(config),
+        )?;
+        cluster.promises.response(cluster.now(), &request, &pb::MemberPromoteResponse::default().into())
+    };
+    assert_eq!(promotes(true), Ok(()));
+    breaks(promotes(false), "members/promoted");
+}

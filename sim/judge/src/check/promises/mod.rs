@@ -222,7 +222,8 @@ impl Promises {
         member.voter.receive(message, member.counts_from, clock);
         member.reader.receive(message, step, committed);
         if member.leads == Some(message.term.0) {
-            self.leadership(message.term.0).receive(message);
+            let applied = member.applied;
+            self.leadership(message.term.0).receive(message, applied);
         }
     }
 

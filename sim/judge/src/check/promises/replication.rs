@@ -38,6 +38,8 @@ pub(super) struct Peer {
     promised: u64,
     /// It has responded to a heartbeat that was sent at this step or later.
     confirmed: Step,
+    /// Whether it has ever acknowledged nine tenths of what the leader had applied, as a promotion demands.
+    has_caught_up: bool,
     /// The leader's ticks when its last response came.
     heard: u64,
     /// Appends that follow each other and are not acknowledged: last index and bytes.
@@ -72,7 +74,12 @@ impl Leadership {
         self.term_at(id.index).is_none_or(|term| term == id.term)
     }
 
-    pub fn receive(&mut self, message: &Message) {
+    pub fn has_caught_up(&self, id: u64) -> bool {
+        self.peers.get(&id).is_some_and(|peer| peer.has_caught_up)
+    }
+
+    /// A message comes when the leader has applied up to `applied`.
+    pub fn receive(&mut self, message: &Message, applied: u64) {
         let (acked, confirmed) = match &message.body {
             Body::AppendAccepted { matched } => (matched.0, 0),
             Body::HeartbeatReply { context, .. } => (0, self.rounds.get(context).copied().unwrap_or(0)),
@@ -81,6 +88,7 @@ impl Leadership {
         };
         let ticks = self.ticks;
         let peer = self.peer(message.from.0);
+        peer.has_caught_up |= acked * 10 >= applied * 9;
         (peer.acked, peer.confirmed, peer.heard) =
             (peer.acked.max(acked), peer.confirmed.max(confirmed), ticks);
     }
@@ -109,16 +117,16 @@ impl Promises {
         let options = &self.members[&node].options;
         let (tick_ms, silent_max) = (options.tick_ms, SILENT_TIMEOUTS_MAX * options.election_ticks);
         let leadership = self.leadership(term);
-        // A process that stands still skips its ticks, so time alone says nothing.
-        if clock < leadership.ticked + tick_ms {
-            return Ok(());
-        }
         demand!(
             leadership.hurried.is_none(),
             "raft/transfer",
             "{node:x} leads on in term {term}, and has told {:x?} to campaign before that had the whole log",
             leadership.hurried
         );
+        // A process that stands still skips its ticks, so time alone says nothing.
+        if clock < leadership.ticked + tick_ms {
+            return Ok(());
+        }
         (leadership.ticks, leadership.ticked) = (leadership.ticks + 1, clock);
         let Leadership { peers, ticks, .. } = &self.leaderships[&term];
         demand!(

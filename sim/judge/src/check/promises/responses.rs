@@ -175,11 +175,21 @@ impl Promises {
                 "response/committed",
                 "{node:x} acknowledges the removal of {id:x}, which nobody has applied"
             ),
-            Basis::Voter(id) => demand!(
-                configs.any(|config| is_voter(config, id)),
-                "response/committed",
-                "{node:x} acknowledges the promotion of {id:x}, which nobody has applied"
-            ),
+            Basis::Voter(id) => {
+                let was_learner = configs.next().is_some_and(|config| config.learners.contains(&id));
+                demand!(
+                    self.committed
+                        .configs(arrival.committed.saturating_sub(1), u64::MAX)
+                        .any(|config| is_voter(config, id)),
+                    "response/committed",
+                    "{node:x} acknowledges the promotion of {id:x}, which nobody has applied"
+                );
+                demand!(
+                    !was_learner || self.leaderships.values().any(|leadership| leadership.has_caught_up(id)),
+                    "members/promoted",
+                    "{node:x} acknowledges the promotion of {id:x}, which has never caught up with a leader"
+                );
+            }
             Basis::Leader(id) => demand!(
                 id == node || member.leaders.get(&id) > Some(&arrival.step),
                 "response/leader",
