@@ -87,10 +87,6 @@ impl<H: Host> Queue<'_, H> {
             let asked = host.now();
             let release = async {
                 host.sleep(self.rng.below(2 * commit)).await;
-                // A second call of the waiter's lease gives up, and has to leave the place to the first one.
-                if commit < MOVES_WITHIN / 20 && self.rng.chance(300_000) {
-                    self.wait(waiter, 3 * commit).await;
-                }
                 unlock(&self.client, self.member, key_of(&self.name, holder))
                     .await
                     .reply()
