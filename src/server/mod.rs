@@ -13,7 +13,8 @@
 //! | `gateway` | the same as JSON | `api`, `net`, `metrics` |
 //! | `console` | the web console: its files, and who may use it | `gateway`, `api`, `net`, `settings` |
 //! | `member` | one running member | `api`, `settings` |
-//! | `peer` | etcd's peer protocol | `api`, `net`, `metrics` |
+//! | `transport` | streams, queues and snapshots between members, without sockets | |
+//! | `peer` | the peer port, and `transport` on real sockets | `transport`, `api`, `net`, `metrics` |
 //! | `v2` | the v2 API over HTTP | `api`, `gateway`, `member`, `peer`, `net`, `metrics` |
 //! | `inspect` | Kontiki's own services: usage, problems, a key's history | `api`, `member`, `peer`, `net`, `metrics` |
 //! | `ports` | listeners, HTTP endpoints, signals | all of these |
@@ -43,6 +44,8 @@ pub mod ports;
 #[cfg(not(fuzzing))]
 pub mod proxy;
 pub mod settings;
+#[doc(hidden)]
+pub mod transport;
 #[cfg(not(any(madsim, fuzzing)))]
 pub(crate) mod v2;
 

@@ -70,6 +70,7 @@ const LAYERS: &[&str] = &[
     "server/gateway",
     "server/console",
     "server/member",
+    "server/transport",
     "server/peer",
     "server/v2",
     "server/inspect",

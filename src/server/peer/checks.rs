@@ -1,16 +1,15 @@
 //! The requests with which members check each other's data, and repair their own.
 
-use std::{io, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use hyper::{StatusCode, header::HeaderValue};
 use serde::Deserialize;
 
-use super::{
-    Local,
-    client::{ClientError, PeerRequest, ask_any},
-    dial,
+use super::client::{ClientError, PeerRequest, ask_any};
+use crate::{
+    server::{net::Tls, transport::headers},
+    types::{ClusterId, Revision},
 };
-use crate::types::Revision;
 
 /// The route of Kontiki's own calls.
 pub(crate) const CALL_PATH: &str = "/kontiki/call";
@@ -25,7 +24,7 @@ const HASH_MAX: Duration = Duration::from_secs(300);
 /// Posts a call to `path` of the member at `urls`. Returns its response, or why there is none.
 #[cfg(not(fuzzing))]
 pub(crate) async fn call_member(
-    tls: &std::sync::Arc<crate::server::net::Tls>,
+    tls: &Arc<Tls>,
     urls: &[String],
     path: &str,
     call: bytes::Bytes,
@@ -46,7 +45,8 @@ pub(crate) async fn call_member(
 
 /// Asks a member, by its peer URLs, for its `HashKV` and the revision that it has compacted to.
 pub(super) async fn hash_kv(
-    local: &Local,
+    tls: &Arc<Tls>,
+    cluster: ClusterId,
     urls: &[String],
     at: Revision,
 ) -> Result<(u32, Revision), ClientError> {
@@ -58,8 +58,8 @@ pub(super) async fn hash_kv(
     }
     let body = format!("{{\"revision\":{}}}", at.0).into();
     let mut request = PeerRequest { body, ..PeerRequest::get("/members/hashkv") };
-    request.headers.extend(HeaderValue::from_str(&local.cluster.to_string()).map(|id| (dial::CLUSTER, id)));
-    ask_any(&local.tls, urls, request, HASH_MAX, |answer| {
+    request.headers.extend(HeaderValue::from_str(&cluster.to_string()).map(|id| (headers::CLUSTER, id)));
+    ask_any(tls, urls, request, HASH_MAX, |answer| {
         if answer.status != StatusCode::OK {
             return Ok(Err(answer.unknown()));
         }

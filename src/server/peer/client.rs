@@ -13,13 +13,14 @@ use prost::Message as _;
 use serde::Deserialize;
 use thiserror::Error;
 
-use super::dial::{self, Connection};
+use super::dial::Connection;
 use crate::{
     error::Refusal,
     membership::{Member, MemberJson},
     server::{
         api::LeaseInfo,
         net::{Tls, answers::Versions},
+        transport::headers,
     },
     types::{ClusterId, LeaseId, NodeId},
     wire::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveRequest},
@@ -151,7 +152,7 @@ impl<'a> PeerRequest<'a> {
 
 async fn ask(tls: &Arc<Tls>, url: &str, request: &PeerRequest<'_>, timeout: Duration) -> io::Result<Answer> {
     let exchange = async {
-        let mut connection = Connection::open_within(tls, url, timeout, timeout).await?;
+        let mut connection = Connection::open(tls, url, timeout).await?;
         ask_on(&mut connection, request, timeout).await
     };
     tokio::time::timeout(timeout, exchange).await?
@@ -165,7 +166,7 @@ async fn ask_on(
 ) -> io::Result<Answer> {
     let PeerRequest { method, path, headers, body, answer_bytes_max } = request;
     let kind = (!body.is_empty()).then_some("application/protobuf");
-    let request = dial::request(method.clone(), path, headers.clone(), kind, Body::from(body.clone()));
+    let request = headers::request(method.clone(), path, headers.clone(), kind, Body::from(body.clone()));
     let (head, body) = connection.send(request, timeout).await?.into_parts();
     let body = Limited::new(body, *answer_bytes_max).collect().await.map_err(io::Error::other)?.to_bytes();
     Ok(Answer { status: head.status, headers: head.headers, body })
@@ -209,7 +210,7 @@ fn view(answer: &Answer) -> io::Result<ClusterView> {
         return Err(answer.unknown());
     }
     let cluster: Option<ClusterId> =
-        dial::text(&answer.headers, dial::CLUSTER).and_then(|id| id.parse().ok());
+        headers::text(&answer.headers, headers::CLUSTER).and_then(|id| id.parse().ok());
     let cluster = cluster.ok_or_else(|| io::Error::other("response has no cluster ID"))?;
     let members: Vec<MemberJson> = serde_json::from_slice(&answer.body)?;
     Ok(ClusterView { cluster, members: members.into_iter().map(Into::into).collect() })
@@ -365,7 +366,7 @@ impl Renewer {
             self.kept = Some((to, connection));
             return Ok(answer);
         }
-        let mut connection = Connection::open_within(&self.tls, url, timeout, timeout).await?;
+        let mut connection = Connection::open(&self.tls, url, timeout).await?;
         let answer = ask_on(&mut connection, &request, timeout).await?;
         self.kept = Some((url.into(), connection));
         Ok(answer)

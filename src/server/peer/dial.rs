@@ -1,131 +1,30 @@
-//! Connections that this member opens, and the headers that it sends.
+//! Connections that this member opens.
 
 use std::{io, sync::Arc, time::Duration};
 
 use axum::body::Body;
-use http_body_util::BodyExt;
-use hyper::{
-    HeaderMap, Method, Request, Response,
-    body::Incoming,
-    header::{self, HeaderName, HeaderValue},
-};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _};
+use http_body_util::BodyExt as _;
+use hyper::{Request, Response, body::Incoming};
 
-use super::Local;
 use crate::{
     membership::urls::Url,
-    server::net::{HttpConnection, Route, Tls},
-    types::ClusterId,
+    server::{
+        net::{HttpConnection, Route, Tls},
+        transport,
+    },
 };
-
-pub(super) const FROM: HeaderName = HeaderName::from_static("x-server-from");
-pub(super) const VERSION: HeaderName = HeaderName::from_static("x-server-version");
-pub(super) const MIN_VERSION: HeaderName = HeaderName::from_static("x-min-cluster-version");
-pub(super) const CLUSTER: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
-pub(super) const URLS: HeaderName = HeaderName::from_static("x-peerurls");
-pub(super) const TO: HeaderName = HeaderName::from_static("x-raft-to");
-/// Kontiki's own header: the sender accepts Kontiki's snapshot bodies, or this body is one.
-pub(super) const KONTIKI: HeaderName = HeaderName::from_static("x-kontiki-snapshot");
-/// The value of [`KONTIKI`]. Releases that send 1 forward a promotion without the client's token, and those
-/// that send 1 or 2 have no v2 store.
-pub(super) const KONTIKI_LEVEL: HeaderValue = HeaderValue::from_static("5");
-/// From this level on, a member takes a snapshot as table files.
-pub(super) const TABLE_FILES_LEVEL: u8 = 4;
-/// From this level on, a member takes part in checks and repairs.
-pub(super) const CALLS_LEVEL: u8 = 5;
-
-/// The oldest cluster that this version can be part of.
-pub(super) const MIN_CLUSTER_VERSION: &str = "3.0.0";
-
-/// The headers that this member sends with each request.
-pub(super) fn own_headers(local: &Local) -> HeaderMap {
-    let value = |text: &str| HeaderValue::from_str(text).unwrap_or(HeaderValue::from_static(""));
-    HeaderMap::from_iter([
-        (FROM, value(&local.id.to_string())),
-        (VERSION, value(&local.server_version)),
-        (MIN_VERSION, HeaderValue::from_static(MIN_CLUSTER_VERSION)),
-        (CLUSTER, value(&local.cluster.to_string())),
-        (URLS, value(&local.peer_urls.join(","))),
-        (KONTIKI, KONTIKI_LEVEL),
-    ])
-}
-
-/// A header's text.
-pub(super) fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
-    headers.get(name)?.to_str().ok()
-}
-
-/// Checks that a request comes from a member of this cluster, and that the versions are compatible. The error is
-/// the body of the answer 412.
-pub(super) fn check(headers: &HeaderMap, local: &Local) -> Result<(), &'static str> {
-    let theirs = version(text(headers, VERSION).unwrap_or("2.0.0"));
-    let their_min = version(text(headers, MIN_VERSION).unwrap_or("2.0.0"));
-    if theirs < version(MIN_CLUSTER_VERSION) || their_min > version(&local.server_version) {
-        return Err("incompatible version");
-    }
-    if cluster(headers) != Some(local.cluster) {
-        return Err(OTHER_CLUSTER);
-    }
-    Ok(())
-}
-
-/// Why [`check`] refuses a member of another cluster.
-pub(super) const OTHER_CLUSTER: &str = "cluster ID mismatch";
-
-/// The cluster that the sender of these headers belongs to.
-pub(super) fn cluster(headers: &HeaderMap) -> Option<ClusterId> {
-    text(headers, CLUSTER)?.parse().ok()
-}
-
-/// Returns the major and minor version. A text that is no version counts as older than all.
-fn version(text: &str) -> (u32, u32) {
-    let mut parts = text.split('.').map(|part| part.parse().unwrap_or(0));
-    (parts.next().unwrap_or(0), parts.next().unwrap_or(0))
-}
-
-/// The version of etcd that sent these headers. None if Kontiki did.
-pub(super) fn etcd_version(headers: &HeaderMap) -> Option<[u32; 3]> {
-    let text = text(headers, VERSION).filter(|_| !headers.contains_key(KONTIKI))?;
-    // A version may go on, as in 3.6.0-rc.1.
-    let mut parts = text.split(['.', '-', '+']).map(|part| part.parse().ok());
-    Some([parts.next()??, parts.next()??, parts.next()??])
-}
-
-/// The value of [`KONTIKI`] in these headers; 0 if etcd sent them.
-pub(super) fn level(headers: &HeaderMap) -> u8 {
-    let level = text(headers, KONTIKI).and_then(|level| level.parse().ok()).unwrap_or(0);
-    level.max(u8::from(headers.contains_key(KONTIKI)))
-}
-
-/// Whether a release of Kontiki sent these headers that checks a promotion's user itself, and forwards no token.
-pub(super) fn forwards_no_token(headers: &HeaderMap) -> bool {
-    text(headers, KONTIKI) == Some("1")
-}
-
-/// Whether a release of Kontiki sent these headers that skips the entries of the v2 API.
-pub(super) fn lacks_v2_store(headers: &HeaderMap) -> bool {
-    matches!(text(headers, KONTIKI), Some("1" | "2"))
-}
 
 /// A connection for one request at a time. Dropping it closes it.
 pub(super) struct Connection(HttpConnection);
 
 impl Connection {
-    /// Opens a connection to a peer URL, with a link's timeouts.
-    pub(super) async fn open(url: &str, local: &Local) -> io::Result<Self> {
-        Self::open_within(&local.tls, url, local.dial_timeout, local.link_timeout).await
-    }
-
-    /// Opens a connection to a peer URL within `timeout`. After that, a write may wait for `write_timeout`.
-    pub(super) async fn open_within(
-        tls: &Arc<Tls>,
-        url: &str,
-        timeout: Duration,
-        write_timeout: Duration,
-    ) -> io::Result<Self> {
+    /// Opens a connection to a peer URL. After that, a write may wait for `write_timeout`.
+    pub(super) async fn open(tls: &Arc<Tls>, url: &str, write_timeout: Duration) -> io::Result<Self> {
         let url = Url::parse(url).map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let opening =
-            HttpConnection::open(Route::new(tls, url.scheme(), url.address())?, Some(write_timeout));
-        tokio::time::timeout(timeout, opening).await?.map(Self)
+        let route = Route::new(tls, url.scheme(), url.address())?;
+        HttpConnection::open(route, Some(write_timeout)).await.map(Self)
     }
 
     /// Sends a request and waits for its response's head, `timeout` at most.
@@ -138,32 +37,24 @@ impl Connection {
     }
 }
 
-/// Builds a request. `kind` is its content type.
-pub(super) fn request(
-    method: Method,
-    path: &str,
-    headers: HeaderMap,
-    kind: Option<&'static str>,
-    body: Body,
-) -> Request<Body> {
-    let mut request = Request::new(body);
-    *request.method_mut() = method;
-    *request.uri_mut() = path.parse().unwrap_or_default();
-    *request.headers_mut() = headers;
-    if let Some(kind) = kind {
-        request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+impl transport::Connection for Connection {
+    async fn send(&mut self, request: Request<transport::Body>) -> io::Result<Response<transport::Body>> {
+        Ok(self.0.send(request.map(outgoing)).await?.map(incoming))
     }
-    request
 }
 
-/// Reads the text of an answer, for a log line. Stops after about 4 KiB.
-pub(super) async fn body_text(mut body: Incoming, timeout: Duration) -> String {
-    let mut text = Vec::new();
-    while let Ok(Some(Ok(frame))) = tokio::time::timeout(timeout, body.frame()).await {
-        text.extend_from_slice(frame.data_ref().map_or(&[][..], |data| data));
-        if text.len() > 4096 {
-            break;
-        }
+/// Converts a body of the transport for hyper.
+pub(super) fn outgoing(body: transport::Body) -> Body {
+    match body {
+        transport::Body::Whole(bytes) => bytes.into(),
+        transport::Body::Chunks(chunks) => Body::from_stream(chunks),
     }
-    String::from_utf8_lossy(&text).into_owned()
+}
+
+/// Converts a body that is arriving for the transport.
+pub(super) fn incoming<B>(body: B) -> transport::Body
+where
+    B: hyper::body::Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + 'static,
+{
+    transport::Body::Chunks(body.into_data_stream().map_err(io::Error::other).boxed())
 }

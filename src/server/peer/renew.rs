@@ -5,18 +5,20 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::{
-    sync::{Mutex, mpsc},
-    task::AbortHandle,
+use tokio::sync::{Mutex, mpsc, oneshot};
+
+use super::client::{ClientError, Renewer};
+use crate::{
+    error::Refusal,
+    server::{
+        net::Tls,
+        transport::{Environment, link::Peer},
+    },
+    types::LeaseId,
 };
 
-use super::{
-    Shared,
-    client::{ClientError, Renewer},
-    link::{Peer, Renewal},
-};
-use crate::types::LeaseId;
-
+/// The most lease renewals that wait for one leader.
+const RENEWALS_MAX: usize = 64 * 1024;
 /// How many requests run at the same time to a leader that takes one lease in each.
 const WORKERS: usize = 4;
 /// The most renewals in one request.
@@ -24,21 +26,23 @@ const BATCH_MAX: usize = 4096;
 /// How long the leader may take to answer.
 const TIMEOUT: Duration = super::ASK_TIMEOUT;
 
+/// A lease to renew, and the channel for the seconds that it has after that: None if the lease does not exist. The
+/// channel is dropped if no answer came.
+pub(super) type Renewal = (LeaseId, oneshot::Sender<Result<Option<i64>, Refusal>>);
+
 type Queue = Arc<Mutex<mpsc::Receiver<Renewal>>>;
 
-/// Starts the workers, which end when they are aborted.
-pub(super) fn start(
-    shared: &Arc<Shared>,
-    peer: &Arc<Peer>,
-    renewals: mpsc::Receiver<Renewal>,
-) -> Vec<AbortHandle> {
+/// Starts the workers for a peer, and returns their queue.
+pub(super) fn start<E: Environment>(env: &E, tls: &Arc<Tls>, peer: &Arc<Peer<E>>) -> mpsc::Sender<Renewal> {
+    let (queue, renewals) = mpsc::channel(RENEWALS_MAX);
     let renewals = Arc::new(Mutex::new(renewals));
-    let renewer = || Renewer::new(Arc::clone(&shared.local.tls));
-    let worker = || work(Arc::clone(peer), Arc::clone(&renewals), renewer());
-    (0..WORKERS).map(|_| shared.runtime.spawn(worker()).abort_handle()).collect()
+    for _ in 0..WORKERS {
+        peer.spawn(env, work(Arc::clone(peer), Arc::clone(&renewals), Renewer::new(Arc::clone(tls))));
+    }
+    queue
 }
 
-async fn work(peer: Arc<Peer>, renewals: Queue, mut renewer: Renewer) {
+async fn work<E: Environment>(peer: Arc<Peer<E>>, renewals: Queue, mut renewer: Renewer) {
     let mut batch: Vec<Renewal> = Vec::new();
     loop {
         let mut queue = renewals.lock().await;

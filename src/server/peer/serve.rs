@@ -10,30 +10,27 @@ use axum::{
     routing::any,
 };
 use bytes::Bytes;
-use hyper::{
-    HeaderMap, Method, StatusCode,
-    header::{AUTHORIZATION, HeaderValue},
-};
+use hyper::{Method, StatusCode, header::AUTHORIZATION};
 use prost::Message as _;
 use serde_json::json;
 
-use super::{HttpPeers, Shared, StreamKind, checks, client::internal, dial, snapshot, table_files};
+use super::{
+    HttpPeers, Shared, checks,
+    client::internal,
+    dial::{incoming, outgoing},
+    table_files,
+};
 use crate::{
     error::Refusal,
     membership::{Member, MemberJson},
-    raft::Message,
-    runtime::PeerEvent,
     server::{
         api::LeaseInfo,
         net::answers::{Versions, answer, go_error, not_allowed, not_found},
+        transport::Refused,
     },
     types::{LeaseId, NodeId, Revision},
-    wire::{
-        etcdserverpb::{
-            LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader,
-        },
-        raft::WireError,
-        raftpb,
+    wire::etcdserverpb::{
+        LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseTimeToLiveResponse, ResponseHeader,
     },
 };
 
@@ -128,34 +125,18 @@ pub fn peer_router(peers: &HttpPeers, service: Arc<dyn PeerService>) -> Router {
 impl Port {
     /// Adds the header that all raft answers have.
     fn marked(&self, mut response: Response) -> Response {
-        if let Ok(id) = HeaderValue::from_str(&self.shared.local.cluster.to_string()) {
-            response.headers_mut().insert(dial::CLUSTER, id);
-        }
+        self.shared.mark(response.headers_mut());
         response
     }
 
-    /// Checks a raft request: its sender must be of this cluster. Remembers an unknown sender, so that it can be
-    /// answered.
-    fn admit(&self, headers: &HeaderMap) -> Result<(), (StatusCode, String)> {
-        if let Err(why) = dial::check(headers, &self.shared.local) {
-            if why == dial::OTHER_CLUSTER {
-                self.shared.log.refused_other_cluster(dial::cluster(headers));
-            }
-            return Err((StatusCode::PRECONDITION_FAILED, why.to_owned()));
-        }
-        let Some(from) = sender(headers) else { return Ok(()) };
-        if let Some(urls) = dial::text(headers, dial::URLS) {
-            self.shared.add_remote(from, urls);
-        }
-        if let Some(peer) = self.shared.target(from) {
-            peer.set_level(dial::level(headers));
-        }
-        Ok(())
+    /// The response to a raft request that has nothing to return.
+    fn taken(&self, result: Result<(), Refused>) -> Response {
+        self.marked(result.map_or_else(|(status, text)| go_error(status, &text), |()| no_content()))
     }
-}
 
-fn sender(headers: &HeaderMap) -> Option<NodeId> {
-    dial::text(headers, dial::FROM)?.parse().ok()
+    async fn read(&self, request: Request) -> Option<Bytes> {
+        self.shared.read_body(incoming(request.into_body())).await
+    }
 }
 
 fn no_content() -> Response {
@@ -168,40 +149,12 @@ async fn stream(State(port): State<Port>, request: Request) -> Response {
     if request.method() != Method::GET {
         return not_allowed("GET");
     }
-    let mut response = match open_stream(&port, &request) {
-        Ok(response) => response,
+    let mut response = match port.shared.open_stream(request.uri().path(), request.headers()) {
+        Ok(body) => Response::new(outgoing(body)),
         Err((status, text)) => go_error(status, &text),
     };
-    let headers = response.headers_mut();
-    if let Ok(version) = HeaderValue::from_str(&port.shared.local.server_version) {
-        headers.insert(dial::VERSION, version);
-    }
-    headers.insert(dial::KONTIKI, dial::KONTIKI_LEVEL);
+    port.shared.mark_stream(response.headers_mut());
     port.marked(response)
-}
-
-fn open_stream(port: &Port, request: &Request) -> Result<Response, (StatusCode, String)> {
-    let shared = &port.shared;
-    port.admit(request.headers())?;
-    let not_found = |text: &str| (StatusCode::NOT_FOUND, text.to_owned());
-    let (path, id) = request.uri().path().rsplit_once('/').unwrap_or_default();
-    let name = path.strip_prefix("/raft/stream/").unwrap_or_default();
-    let kind = StreamKind::ALL.into_iter().find(|kind| kind.name() == name);
-    let kind = kind.ok_or_else(|| not_found("invalid path"))?;
-    let from: NodeId = id.parse().map_err(|_| not_found("invalid from"))?;
-    if shared.is_removed(from) {
-        shared.log.refused_removed(from);
-        return Err((StatusCode::GONE, "removed member".into()));
-    }
-    let peer = shared.peer(from).ok_or_else(|| not_found("error sender not found"))?;
-    let to = dial::text(request.headers(), dial::TO);
-    if to != Some(shared.local.id.to_string().as_str()) {
-        shared.log.refused_other_member(from, to.and_then(|id| id.parse().ok()));
-        return Err((StatusCode::PRECONDITION_FAILED, "to field mismatch".into()));
-    }
-    shared.record_version(from, request.headers());
-    shared.log.writing(from, kind);
-    Ok(Response::new(Body::new(peer.attach(shared, kind))))
 }
 
 async fn post(State(port): State<Port>, request: Request) -> Response {
@@ -209,40 +162,7 @@ async fn post(State(port): State<Port>, request: Request) -> Response {
         return not_allowed("POST");
     }
     let (head, body) = request.into_parts();
-    let response = match take_post(&port, &head.headers, body).await {
-        Ok(()) => no_content(),
-        Err((status, text)) => go_error(status, &text),
-    };
-    port.marked(response)
-}
-
-async fn take_post(port: &Port, headers: &HeaderMap, body: Body) -> Result<(), (StatusCode, String)> {
-    port.admit(headers)?;
-    let bad = |text: &str| (StatusCode::BAD_REQUEST, text.to_owned());
-    let body = port.shared.bodies.read(body).await.ok_or_else(|| bad("error reading raft message"))?;
-    let size = body.len();
-    let wire = raftpb::Message::decode(body).map_err(|_| bad("error unmarshalling raft message"))?;
-    let message = match Message::try_from(wire) {
-        Ok(message) => message,
-        // As with etcd, a message that no member may send is dropped silently.
-        Err(WireError::Local(_) | WireError::Unknown { .. }) => return Ok(()),
-        Err(_) => return Err(bad("error unmarshalling raft message")),
-    };
-    let shared = &port.shared;
-    if let Some(peer) = shared.target(message.from) {
-        peer.counters.received_bytes.inc_by(size as u64);
-    }
-    if shared.is_removed(message.from) {
-        let text = json!({"message": "cannot process message from removed member"}).to_string();
-        return Err((StatusCode::FORBIDDEN, text));
-    }
-    // Newer versions of etcd answer 403 here. Their senders read that as "you were removed" and stop for good, so
-    // this answers 412.
-    if message.to != shared.local.id {
-        return Err((StatusCode::PRECONDITION_FAILED, "to field mismatch".into()));
-    }
-    shared.deliver(PeerEvent::Message(message)).await;
-    Ok(())
+    port.taken(port.shared.receive_message(&head.headers, incoming(body)).await)
 }
 
 async fn post_snapshot(State(port): State<Port>, request: Request) -> Response {
@@ -250,14 +170,7 @@ async fn post_snapshot(State(port): State<Port>, request: Request) -> Response {
         return not_allowed("POST");
     }
     let (head, body) = request.into_parts();
-    let response = match port.admit(&head.headers) {
-        Err((status, text)) => go_error(status, &text),
-        Ok(()) => match snapshot::receive(&port.shared, body).await {
-            Ok(()) => no_content(),
-            Err((status, text)) => go_error(status, &text),
-        },
-    };
-    port.marked(response)
+    port.taken(port.shared.receive_snapshot(&head.headers, incoming(body)).await)
 }
 
 /// Kontiki's own requests: a snapshot as table files.
@@ -267,8 +180,8 @@ async fn post_table_files(State(port): State<Port>, request: Request) -> Respons
     }
     let (head, body) = request.into_parts();
     let received = async {
-        port.admit(&head.headers)?;
-        table_files::receive(&port.shared, &head, body).await
+        port.shared.admit(&head.headers)?;
+        table_files::receive(&port.shared, &head, incoming(body)).await
     };
     port.marked(match received.await {
         Ok(json) if json.is_empty() => no_content(),
@@ -323,7 +236,7 @@ async fn promote(State(port): State<Port>, request: Request) -> Response {
     let token = token.map(|value| value.to_str().unwrap_or_default());
     let token = token.map(|token| token.strip_prefix("Bearer ").unwrap_or(token).to_owned());
     let promoted = async {
-        if token.is_some() || port.shared.read().tokenless.is_empty() {
+        if token.is_some() || !port.shared.has_tokenless_peer() {
             port.service.require_root(token.as_deref()).await?;
         }
         port.service.promote(NodeId(id)).await
@@ -382,7 +295,7 @@ async fn hash_kv(State(port): State<Port>, request: Request) -> Response {
         return not_allowed("GET");
     }
     let bad = |text| go_error(StatusCode::BAD_REQUEST, text);
-    let Some(body) = port.shared.bodies.read(request.into_body()).await else {
+    let Some(body) = port.read(request).await else {
         return bad("error reading body");
     };
     let Ok(question) = serde_json::from_slice::<serde_json::Value>(&body) else {
@@ -401,7 +314,7 @@ async fn call(State(port): State<Port>, request: Request) -> Response {
     if request.method() != Method::POST {
         return not_allowed("POST");
     }
-    let Some(body) = port.shared.bodies.read(request.into_body()).await else {
+    let Some(body) = port.read(request).await else {
         return go_error(StatusCode::BAD_REQUEST, "error reading body");
     };
     let response = port.service.answer_call(body).await;
@@ -456,7 +369,7 @@ async fn renew_lease(State(port): State<Port>, request: Request) -> Response {
         return post_only();
     }
     let bad = |text| go_error(StatusCode::BAD_REQUEST, text);
-    let Some(body) = port.shared.bodies.read(request.into_body()).await else {
+    let Some(body) = port.read(request).await else {
         return bad("error reading body");
     };
     let Ok(question) = LeaseKeepAliveRequest::decode(body) else { return bad("error unmarshalling request") };
@@ -478,7 +391,7 @@ async fn renew_leases(State(port): State<Port>, request: Request) -> Response {
         return post_only();
     }
     let bad = |text| go_error(StatusCode::BAD_REQUEST, text);
-    let Some(body) = port.shared.bodies.read(request.into_body()).await else {
+    let Some(body) = port.read(request).await else {
         return bad("error reading body");
     };
     let Ok(question) = internal::RenewRequest::decode(body) else {
@@ -497,7 +410,7 @@ async fn lease_info(State(port): State<Port>, request: Request) -> Response {
         return post_only();
     }
     let bad = |text| go_error(StatusCode::BAD_REQUEST, text);
-    let Some(body) = port.shared.bodies.read(request.into_body()).await else {
+    let Some(body) = port.read(request).await else {
         return bad("error reading body");
     };
     let question = internal::LeaseRequest::decode(body).ok().and_then(|question| question.time_to_live);

@@ -9,9 +9,9 @@ use std::{
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::link::weight;
 use crate::{
     raft::{Body, Message},
+    server::transport::link::weight,
     types::{Index, NodeId},
 };
 

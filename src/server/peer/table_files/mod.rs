@@ -27,9 +27,10 @@ pub(super) use receive::receive;
 pub(super) use send::send;
 use tokio::sync::Semaphore;
 
-use super::{HttpPeers, SNAPSHOT_RECEIVES_MAX};
+use super::HttpPeers;
 use crate::{
     raft::{Body, LogId, Message},
+    server::transport::SNAPSHOT_RECEIVES_MAX,
     storage::snapshot_dir,
     types::{Index, NodeId},
 };
@@ -91,8 +92,8 @@ impl TableFiles {
 impl HttpPeers {
     /// Sends and accepts snapshots as the files of the backend in `home`.
     pub(crate) fn with_table_files(self, home: PathBuf, check: Check) -> Self {
-        self.shared.table_files.get_or_init(|| TableFiles {
-            receiver: Mutex::new(receive::Receiver::new(&home, (self.shared.local.now)())),
+        self.shared.env.table_files.get_or_init(|| TableFiles {
+            receiver: Mutex::new(receive::Receiver::new(&home, (self.shared.env.now)())),
             home,
             check,
             requests: Arc::new(Semaphore::new(SNAPSHOT_RECEIVES_MAX)),
@@ -107,11 +108,11 @@ impl HttpPeers {
     /// Measures the load, and removes the files of a transfer that nobody has resumed. Call it once a second, on a thread
     /// that may block.
     pub(crate) fn tend_transfers(&self, applied: Index) {
-        let Some(files) = self.shared.table_files.get() else { return };
+        let Some(files) = self.shared.env.table_files.get() else { return };
         let progress = files.batches.load(Relaxed).wrapping_add(applied.0);
         files.load.store(progress.wrapping_sub(files.progress.swap(progress, Relaxed)), Relaxed);
         if let Ok(mut receiver) = files.receiver.try_lock() {
-            receiver.expire(&self.shared.metrics, (self.shared.local.now)());
+            receiver.expire(&self.shared.env.metrics, (self.shared.env.now)());
         }
     }
 }

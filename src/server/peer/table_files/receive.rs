@@ -1,8 +1,7 @@
 //! The receiver's side of a transfer of table files. The newest offer counts, and ends the transfer before it.
 
-use std::{io, path::Path, sync::Arc, time::Duration};
+use std::{io, path::Path, sync::Arc};
 
-use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use hyper::{StatusCode, http::request::Parts};
 
@@ -12,10 +11,8 @@ use crate::{
     runtime::PeerEvent,
     server::{
         metrics::Metrics,
-        peer::{
-            Shared, dial,
-            snapshot::{Refused, next_piece, take_message},
-        },
+        peer::Shared,
+        transport::{Body, Refused, headers, snapshot::take_message},
     },
     storage::{OsDisk, snapshot_inbox::Inbox},
     types::{Instant, NodeId},
@@ -47,10 +44,10 @@ pub(in crate::server::peer) async fn receive(
     body: Body,
 ) -> Result<Vec<u8>, Refused> {
     let unsupported = || (StatusCode::NOT_FOUND, "this member does not accept table files".to_owned());
-    let files = shared.table_files.get().ok_or_else(unsupported)?;
-    let id = |header| dial::text(&head.headers, header).and_then(|id| id.parse::<NodeId>().ok());
-    let from = id(dial::FROM).ok_or_else(|| bad("invalid from"))?;
-    if id(dial::TO) != Some(shared.local.id) {
+    let files = shared.env.table_files.get().ok_or_else(unsupported)?;
+    let id = |header| headers::text(&head.headers, header).and_then(|id| id.parse::<NodeId>().ok());
+    let from = id(headers::FROM).ok_or_else(|| bad("invalid from"))?;
+    if id(headers::TO) != Some(shared.local.id) {
         return Err((StatusCode::PRECONDITION_FAILED, "to field mismatch".into()));
     }
     if shared.is_removed(from) {
@@ -58,23 +55,23 @@ pub(in crate::server::peer) async fn receive(
     }
     let permit = Arc::clone(&files.requests).try_acquire_owned();
     let permit = permit.map_err(|_| failed("too many concurrent snapshot transfers"))?;
-    let body = read(body, shared.local.link_timeout).await?;
+    let body = read(shared, body).await?;
     let step = head.uri.path().strip_prefix(PATH).unwrap_or_default().to_owned();
     let shared = Arc::clone(shared);
     // This runs to its end even if the sender hangs up, so a body that is complete is also reported.
     let serve = move || {
         let _permit = permit;
-        let files = shared.table_files.get().ok_or_else(unsupported)?;
+        let files = shared.env.table_files.get().ok_or_else(unsupported)?;
         lock(&files.receiver).serve(&shared, files.check, from, &step, &body)
     };
     tokio::task::spawn_blocking(serve).await.map_err(failed)?
 }
 
-async fn read(mut body: Body, timeout: Duration) -> Result<Vec<Bytes>, Refused> {
+async fn read(shared: &Shared, mut body: Body) -> Result<Vec<Bytes>, Refused> {
     // Small parts are joined, so that a request of many takes no more memory than one of few.
     const SMALL: usize = 16 << 10;
     let (mut parts, mut small, mut length) = (Vec::new(), BytesMut::new(), 0);
-    while let Some(part) = next_piece(&mut body, timeout).await.map_err(bad)? {
+    while let Some(part) = shared.next_piece(&mut body).await.map_err(bad)? {
         length += part.len();
         if length > BODY_BYTES_MAX {
             return Err(bad(format!("the request exceeds the limit of {BODY_BYTES_MAX} bytes")));
@@ -133,19 +130,19 @@ impl Receiver {
             ["finish"] => self.finish(shared, check, from, &body.concat()).map(|()| Vec::new()),
             _ => Err(bad("invalid path")),
         };
-        self.expires = Some((shared.local.now)().after(SILENCE_MAX_MS));
+        self.expires = Some((shared.env.now)().after(SILENCE_MAX_MS));
         if let Err((_, why)) = &served {
-            self.fail(&shared.metrics, why);
+            self.fail(&shared.env.metrics, why);
         }
         served
     }
 
     fn begin(&mut self, shared: &Shared, from: NodeId) {
-        self.fail(&shared.metrics, "the transfer broke off, and another one begins");
+        self.fail(&shared.env.metrics, "the transfer broke off, and another one begins");
         // Anybody can invent senders, and each label stays for ever.
         let label = shared.target(from).map_or_else(|| "unknown".into(), |_| from.to_string());
-        shared.metrics.network.snapshot_receives.with_label_values(&[&label]).inc();
-        self.transfer = Some(Transfer { from, label, started: (shared.local.now)() });
+        shared.env.metrics.network.snapshot_receives.with_label_values(&[&label]).inc();
+        self.transfer = Some(Transfer { from, label, started: (shared.env.now)() });
     }
 
     fn offer(&mut self, body: &[u8]) -> Result<Vec<u8>, Refused> {
@@ -173,16 +170,15 @@ impl Receiver {
             );
             return Err((StatusCode::UNPROCESSABLE_ENTITY, text));
         }
-        let seconds_since = |then: Instant| (shared.local.now)().0.saturating_sub(then.0) as f64 / 1000.0;
-        let checked = (shared.local.now)();
+        let seconds_since = |then: Instant| (shared.env.now)().0.saturating_sub(then.0) as f64 / 1000.0;
+        let checked = (shared.env.now)();
         let body = self.inbox.commit(snapshot.meta.last.index).map_err(not_saved)?;
-        let Metrics { network, disk, .. } = &*shared.metrics;
+        let Metrics { network, disk, .. } = &*shared.env.metrics;
         disk.snap_db_fsync.observe(seconds_since(checked));
         let event = PeerEvent::SnapshotReceived { from, term, snapshot, body };
-        shared
-            .runtime
-            .block_on(shared.events.send(event))
-            .map_err(|_| failed("error processing raft message"))?;
+        if !shared.env.runtime.block_on(shared.deliver(event)) {
+            return Err(failed("error processing raft message"));
+        }
         if let Some(Transfer { label, started, .. }) = self.transfer.take() {
             network.snapshot_receives.with_label_values(&[&label]).dec();
             network.snapshot_receive_success.with_label_values(&[&label]).inc();

@@ -19,11 +19,12 @@ use super::{
 };
 use crate::{
     raft::Message,
-    server::peer::{
-        Shared,
-        dial::{self, Connection},
-        frames::put_framed,
-        link::Peer,
+    server::{
+        peer::{
+            Shared, Sockets,
+            dial::{self, Connection},
+        },
+        transport::{frames::put_framed, headers, link::Peer},
     },
     storage::{
         Disk as _, DiskFile as _, OpenMode, OsDisk, OsFile,
@@ -58,7 +59,7 @@ pub(in crate::server::peer) async fn send(
 struct Sender<'s> {
     shared: &'s Shared,
     files: &'s TableFiles,
-    peer: &'s Peer,
+    peer: &'s Peer<Sockets>,
     url: String,
     connection: Option<Connection>,
     pace: Pace,
@@ -117,7 +118,7 @@ impl Sender<'_> {
             posted?;
             self.spare = piece;
             (reader, piece) = next?;
-            self.peer.counters.sent_bytes.inc_by(length as u64);
+            self.peer.outer.sent_bytes.inc_by(length as u64);
             self.pace.sent(length, started.elapsed());
             self.pause(started.elapsed()).await;
         }
@@ -136,19 +137,19 @@ impl Sender<'_> {
         let local = &self.shared.local;
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => Connection::open(&self.url, local).await?,
+            None => self.shared.connect(&self.url).await?,
         };
-        let mut headers = dial::own_headers(local);
-        headers.extend(HeaderValue::from_str(&self.peer.id.to_string()).ok().map(|id| (dial::TO, id)));
+        let mut headers = headers::own_headers(local);
+        headers.extend(HeaderValue::from_str(&self.peer.id.to_string()).ok().map(|id| (headers::TO, id)));
         let kind = Some("application/octet-stream");
-        let request = dial::request(Method::POST, &format!("{PATH}{path}"), headers, kind, body.into());
+        let request = headers::request(Method::POST, &format!("{PATH}{path}"), headers, kind, body.into());
         let response = connection.send(request, timeout).await?;
         let status = response.status();
         if !status.is_success() {
             if matches!(status, StatusCode::NOT_FOUND | StatusCode::UNPROCESSABLE_ENTITY) {
                 lock(&self.files.refusing).insert(self.peer.id);
             }
-            let text = dial::body_text(response.into_body(), local.link_timeout).await;
+            let text = self.shared.body_text(dial::incoming(response.into_body())).await;
             return Err(io::Error::other(format!("{status}: {}", text.trim_end())));
         }
         let reading = axum::body::to_bytes(Body::new(response.into_body()), BODY_BYTES_MAX);

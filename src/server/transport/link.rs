@@ -1,10 +1,8 @@
 //! One peer: its URLs, the queues towards it, and which of its streams are up.
 
-use crate::server::peer::Refusal;
-use crate::types::LeaseId;
 use std::{
     collections::BTreeSet,
-    convert::Infallible,
+    io,
     pin::Pin,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
@@ -15,37 +13,25 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use hyper::body::{Body as HttpBody, Frame};
-use prometheus::IntCounter;
-use tokio::{
-    sync::{mpsc, oneshot},
-    task::AbortHandle,
-    time::{Interval, MissedTickBehavior},
+use futures_util::{
+    FutureExt as _, Stream,
+    future::{self, AbortHandle, BoxFuture},
 };
+use tokio::sync::mpsc;
 
-use super::{Shared, StreamKind, frames::FrameWriter};
+use super::{
+    Limits, Transport,
+    frames::{FrameWriter, StreamKind},
+    seam::{Count, Environment, Observation},
+};
 use crate::{
     raft::{Body, Entry, Message, Payload},
     runtime::PeerEvent,
     types::{Instant, NodeId},
 };
 
-/// The most messages that wait for one stream.
-const STREAM_QUEUE_MAX: usize = 4096;
-/// The most messages that wait for POSTs.
-const POST_QUEUE_MAX: usize = 64;
-/// While this many bytes wait for one peer, over all its queues, appends to it are dropped.
-const QUEUE_BYTES_MAX: usize = 64 << 20;
-/// The most lease renewals that wait for one leader.
-pub(super) const RENEWALS_MAX: usize = 64 * 1024;
-/// One write collects queued messages until it has this many bytes.
-const WRITE_BYTES_MAX: usize = 1 << 20;
 /// How often a silent stream sends a heartbeat: a third of the other end's timeout.
 const HEARTBEAT_PERIOD: Duration = Duration::from_nanos(5_000_000_000 / 3);
-
-/// A lease to renew, and the channel for the seconds that it has after that: None if the lease does not exist. The
-/// channel is dropped if no answer came.
-pub(super) type Renewal = (LeaseId, oneshot::Sender<Result<Option<i64>, Refusal>>);
 
 /// A queued message, and its size for the limit on queued bytes.
 pub(super) struct Parcel {
@@ -67,7 +53,7 @@ impl Drop for Parcel {
 }
 
 /// Estimates how many bytes a message takes.
-pub(super) fn weight(message: &Message) -> usize {
+pub(crate) fn weight(message: &Message) -> usize {
     let payload = |payload: &Payload| match payload {
         Payload::Command(data) => data.len() + 32,
         Payload::Empty | Payload::Change(_) => 256,
@@ -90,14 +76,6 @@ pub(super) fn weight(message: &Message) -> usize {
     }
 }
 
-/// This peer's counters in the metrics.
-pub(super) struct Counters {
-    pub(super) sent_bytes: IntCounter,
-    pub(super) received_bytes: IntCounter,
-    pub(super) sent_failures: IntCounter,
-    pub(super) received_failures: IntCounter,
-}
-
 /// The peer's URLs, and the one in use.
 struct Urls {
     list: Vec<String>,
@@ -114,36 +92,29 @@ struct State {
     incoming: [bool; 2],
     since: Option<Instant>,
     /// While they are not: since when, and the reasons that were logged.
-    failing: Option<(tokio::time::Instant, BTreeSet<String>)>,
+    failing: Option<(Duration, BTreeSet<String>)>,
     tasks: Vec<AbortHandle>,
 }
 
-/// The receiving ends of a peer's queues, for the tasks that send.
-pub(super) struct Waiting {
-    pub(super) parcels: mpsc::Receiver<Parcel>,
-    pub(super) renewals: mpsc::Receiver<Renewal>,
-}
-
 /// Another member, and the links to it.
-pub(super) struct Peer {
-    pub(super) id: NodeId,
+pub(crate) struct Peer<E: Environment> {
+    pub(crate) id: NodeId,
     state: Mutex<State>,
     post: mpsc::Sender<Parcel>,
-    /// Leases that the peer is asked to renew while it is the leader.
-    pub(super) renewals: mpsc::Sender<Renewal>,
     queued: Arc<AtomicUsize>,
     level: AtomicU8,
-    pub(super) counters: Counters,
+    /// What the environment keeps for it.
+    pub(crate) outer: E::PeerState,
 }
 
-impl Peer {
-    /// Creates a peer without links, and returns the queues that its tasks will read.
-    pub(super) fn new(shared: &Shared, id: NodeId, urls: Vec<String>) -> (Arc<Self>, Waiting) {
-        let (post, parcels) = mpsc::channel(POST_QUEUE_MAX);
-        let (renewals, asked) = mpsc::channel(RENEWALS_MAX);
-        let network = &shared.metrics.network;
-        let label = id.to_string();
-        let labels = [label.as_str()];
+impl<E: Environment> Peer<E> {
+    /// Creates a peer without links, and returns the queue for its POSTs.
+    pub(super) fn new(
+        transport: &Transport<E>,
+        id: NodeId,
+        urls: Vec<String>,
+    ) -> (Arc<Self>, mpsc::Receiver<Parcel>) {
+        let (post, parcels) = mpsc::channel(transport.local.limits.post_queue_max);
         let state = State {
             urls: Urls { list: urls, picked: 0 },
             lanes: [None, None],
@@ -157,26 +128,22 @@ impl Peer {
             id,
             state: Mutex::new(state),
             post,
-            renewals,
             queued: Arc::default(),
             level: AtomicU8::new(0),
-            counters: Counters {
-                sent_bytes: network.peer_sent_bytes.with_label_values(&labels),
-                received_bytes: network.peer_received_bytes.with_label_values(&labels),
-                sent_failures: network.peer_sent_failures.with_label_values(&labels),
-                received_failures: network.peer_received_failures.with_label_values(&labels),
-            },
+            outer: transport.env.peer_state(id),
         };
-        (Arc::new(peer), Waiting { parcels, renewals: asked })
+        (Arc::new(peer), parcels)
     }
 
-    /// Sets the tasks that serve this peer. [`Peer::stop`] ends them.
-    pub(super) fn keep(&self, tasks: Vec<AbortHandle>) {
-        self.lock().tasks = tasks;
+    /// Starts a task that serves this peer. [`Peer::stop`] ends it.
+    pub(crate) fn spawn(&self, env: &E, task: impl Future<Output = ()> + Send + 'static) {
+        let (task, abort) = future::abortable(task);
+        self.lock().tasks.push(abort);
+        env.spawn(task.map(drop));
     }
 
     /// Ends all links to this peer.
-    pub(super) fn stop(&self, shared: &Shared) {
+    pub(super) fn stop(&self, env: &E) {
         let mut state = self.lock();
         for task in state.tasks.drain(..) {
             task.abort();
@@ -184,11 +151,9 @@ impl Peer {
         state.lanes = [None, None];
         drop(state);
         for kind in StreamKind::ALL {
-            self.set_incoming(shared, kind, false);
+            self.set_incoming(env, kind, false);
         }
-        let labels = [&shared.local.id.to_string(), &self.id.to_string()];
-        drop(shared.metrics.network.known_peers.remove_label_values(&labels));
-        drop(shared.metrics.network.active_peers.remove_label_values(&labels));
+        env.count(&self.outer, Count::Stopped);
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -196,13 +161,13 @@ impl Peer {
     }
 
     /// The URL in use.
-    pub(super) fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         let state = self.lock();
         state.urls.list.get(state.urls.picked).cloned().unwrap_or_default()
     }
 
     /// Moves on to the next URL because `url` failed, unless another task has done so already.
-    pub(super) fn url_failed(&self, url: &str) {
+    pub(crate) fn url_failed(&self, url: &str) {
         let urls = &mut self.lock().urls;
         if urls.list.get(urls.picked).is_some_and(|picked| picked == url) {
             urls.picked = (urls.picked + 1) % urls.list.len();
@@ -210,7 +175,7 @@ impl Peer {
     }
 
     /// All its URLs. The one in use comes first.
-    pub(super) fn urls(&self) -> Vec<String> {
+    pub(crate) fn urls(&self) -> Vec<String> {
         let urls = &self.lock().urls;
         let mut list = urls.list.clone();
         list.rotate_left(urls.picked);
@@ -229,17 +194,17 @@ impl Peer {
         self.level.store(level, Ordering::Relaxed);
     }
 
-    pub(super) fn level(&self) -> u8 {
+    pub(crate) fn level(&self) -> u8 {
         self.level.load(Ordering::Relaxed)
     }
 
-    pub(super) fn is_kontiki(&self) -> bool {
+    pub(crate) fn is_kontiki(&self) -> bool {
         self.level() > 0
     }
 
     /// Queues a message for the stream of its kind, or for a POST if there is no stream. Returns false if the
     /// message was dropped.
-    pub(super) fn offer(&self, message: Message) -> bool {
+    pub(super) fn offer(&self, message: Message, limits: &Limits) -> bool {
         let kind = match &message.body {
             Body::Append { .. } => StreamKind::Append,
             // A snapshot needs its body, so `snapshot` sends it.
@@ -261,7 +226,7 @@ impl Peer {
         let parcel = Parcel { message, size, queued: Arc::clone(&self.queued) };
         // The limit on bytes holds only for appends. Heartbeats, votes and the like must always pass. So must an entry
         // that is larger than the limit, or the peer would never get past it.
-        if kind == StreamKind::Append && queued >= QUEUE_BYTES_MAX {
+        if kind == StreamKind::Append && queued >= limits.queue_bytes_max {
             return false;
         }
         let state = self.lock();
@@ -272,31 +237,29 @@ impl Peer {
     }
 
     /// Attaches a stream that the peer dialled. An older stream of the same kind ends.
-    pub(super) fn attach(self: &Arc<Self>, shared: &Arc<Shared>, kind: StreamKind) -> StreamBody {
-        let (lane, parcels) = mpsc::channel(STREAM_QUEUE_MAX);
+    pub(super) fn attach(self: &Arc<Self>, transport: &Arc<Transport<E>>, kind: StreamKind) -> StreamBody<E> {
+        let (lane, parcels) = mpsc::channel(transport.local.limits.stream_queue_max);
         let mut state = self.lock();
         state.streams += 1;
         let number = state.streams;
         state.lanes[kind.slot()] = Some((number, lane));
         drop(state);
-        let mut heartbeat = tokio::time::interval(HEARTBEAT_PERIOD);
-        heartbeat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         StreamBody {
-            shared: Arc::clone(shared),
+            transport: Arc::clone(transport),
             peer: Arc::clone(self),
             kind,
             number,
             parcels,
             writer: FrameWriter::new(kind),
-            heartbeat,
+            tick: future::ready(()).boxed(),
             wrote: false,
         }
     }
 
     /// Whether to log why the peer can't be reached: each reason once, and only if it lasts for `grace`.
-    pub(super) fn is_news(&self, why: &str, grace: Duration) -> bool {
+    pub(super) fn is_news(&self, env: &E, why: &str, grace: Duration) -> bool {
         let mut state = self.lock();
-        let now = tokio::time::Instant::now();
+        let now = env.elapsed();
         let (since, logged) = state.failing.get_or_insert_with(|| (now, BTreeSet::new()));
         // For a certificate that has run out, the text goes on with the time.
         let reason = why.split(": current time").next().unwrap_or(why);
@@ -304,23 +267,20 @@ impl Peer {
     }
 
     /// Records that a stream that this member dialled came up or went down.
-    pub(super) fn set_incoming(&self, shared: &Shared, kind: StreamKind, up: bool) {
+    pub(super) fn set_incoming(&self, env: &E, kind: StreamKind, up: bool) {
         let mut state = self.lock();
         state.incoming[kind.slot()] = up;
         let active = state.incoming == [true; 2];
         if active == state.since.is_some() {
             return;
         }
-        state.since = active.then(|| (shared.local.now)());
+        state.since = active.then(|| env.now());
         state.failing = None;
         drop(state);
-        let labels = [&shared.local.id.to_string(), &self.id.to_string()];
-        let network = &shared.metrics.network;
-        network.active_peers.with_label_values(&labels).set(active.into());
+        env.count(&self.outer, Count::Active(active));
         if active {
             tracing::info!(remote_peer_id = %self.id, url = self.url(), "peer became active");
         } else {
-            network.disconnected_peers.with_label_values(&labels).inc();
             let url = self.url();
             tracing::warn!(remote_peer_id = %self.id, url, "peer became inactive (message send to peer failed)");
         }
@@ -333,31 +293,30 @@ impl Peer {
 
 /// The body of a response that is a stream: it sends queued messages in batches, and heartbeats while there are
 /// none.
-pub(super) struct StreamBody {
-    shared: Arc<Shared>,
-    peer: Arc<Peer>,
+pub(super) struct StreamBody<E: Environment> {
+    transport: Arc<Transport<E>>,
+    peer: Arc<Peer<E>>,
     kind: StreamKind,
     number: u64,
     parcels: mpsc::Receiver<Parcel>,
     writer: FrameWriter,
-    heartbeat: Interval,
+    /// When a heartbeat is due, unless a message was written. The first is due at once.
+    tick: BoxFuture<'static, ()>,
     /// Whether a message was written since the last tick.
     wrote: bool,
 }
 
-impl HttpBody for StreamBody {
-    type Data = Bytes;
-    type Error = Infallible;
+impl<E: Environment> Stream for StreamBody<E> {
+    type Item = io::Result<Bytes>;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        let this = &mut *self;
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let this = self.get_mut();
+        let Transport { env, local, .. } = &*this.transport;
         let mut out = BytesMut::new();
-        while out.len() < WRITE_BYTES_MAX {
+        while out.len() < local.limits.write_bytes_max {
             match this.parcels.poll_recv(context) {
                 Poll::Ready(Some(parcel)) => {
+                    env.observe(Observation::Dequeued(parcel.message(), Some(this.kind)));
                     this.writer.message(parcel.message(), &mut out);
                     this.wrote = true;
                 }
@@ -366,21 +325,22 @@ impl HttpBody for StreamBody {
                 Poll::Ready(None) | Poll::Pending => break,
             }
         }
-        while this.heartbeat.poll_tick(context).is_ready() {
+        while this.tick.poll_unpin(context).is_ready() {
             if !this.wrote {
                 this.writer.heartbeat(&mut out);
             }
             this.wrote = false;
+            this.tick = env.sleep(HEARTBEAT_PERIOD).boxed();
         }
         if out.is_empty() {
             return Poll::Pending;
         }
-        this.peer.counters.sent_bytes.inc_by(out.len() as u64);
-        Poll::Ready(Some(Ok(Frame::data(out.freeze()))))
+        env.count(&this.peer.outer, Count::Sent(out.len() as u64));
+        Poll::Ready(Some(Ok(out.freeze())))
     }
 }
 
-impl Drop for StreamBody {
+impl<E: Environment> Drop for StreamBody<E> {
     fn drop(&mut self) {
         let mut state = self.peer.lock();
         let lane = &mut state.lanes[self.kind.slot()];
@@ -391,11 +351,11 @@ impl Drop for StreamBody {
         drop(state);
         // Nobody sends what still waits here.
         while self.parcels.try_recv().is_ok() {
-            self.peer.counters.sent_failures.inc();
+            self.transport.env.count(&self.peer.outer, Count::SendFailed);
         }
         if detached {
             // Messages on their way may be lost, too. This report makes raft ask where the peer's log stands.
-            self.shared.report(PeerEvent::Unreachable(self.peer.id));
+            self.transport.report(PeerEvent::Unreachable(self.peer.id));
         }
     }
 }

@@ -3,27 +3,19 @@
 
 use std::io;
 
-use super::StreamKind;
-use crate::{
-    server::net::Refusals,
-    types::{ClusterId, NodeId},
-};
+use super::{frames::StreamKind, seam::Environment};
+use crate::types::{ClusterId, NodeId};
 
 const ESTABLISHED: &str = "established TCP streaming connection with remote peer";
 
 /// Logs for one member.
-pub(super) struct StreamLog {
-    me: NodeId,
-    cluster: ClusterId,
-    /// A peer that is refused dials again at once.
-    refusals: Refusals,
+pub(super) struct StreamLog<'e, E> {
+    pub(super) me: NodeId,
+    pub(super) cluster: ClusterId,
+    pub(super) env: &'e E,
 }
 
-impl StreamLog {
-    pub(super) fn new(me: NodeId, cluster: ClusterId) -> Self {
-        Self { me, cluster, refusals: Refusals::new() }
-    }
-
+impl<E: Environment> StreamLog<'_, E> {
     /// A stream that this member dialled is up.
     pub(super) fn reading(&self, peer: NodeId, kind: StreamKind) {
         let stream_reader_type = kind.logged_name();
@@ -60,7 +52,7 @@ impl StreamLog {
 
     /// A request came from the cluster `theirs`.
     pub(super) fn refused_other_cluster(&self, theirs: Option<ClusterId>) {
-        if self.refusals.should_log(None, &format!("cluster {theirs:?}")).is_some() {
+        if self.env.should_log(&format!("cluster {theirs:?}")) {
             tracing::warn!(
                 local_member_id = %self.me,
                 local_member_cluster_id = %self.cluster,
@@ -72,7 +64,7 @@ impl StreamLog {
 
     /// A member that was removed has dialled.
     pub(super) fn refused_removed(&self, from: NodeId) {
-        if self.refusals.should_log(None, &format!("removed {from}")).is_some() {
+        if self.env.should_log(&format!("removed {from}")) {
             tracing::warn!(
                 local_member_id = %self.me, remote_peer_id_from = %from,
                 "rejected stream from remote peer because it was removed"
@@ -82,7 +74,7 @@ impl StreamLog {
 
     /// A peer has dialled this member's URL, and expects the member `to` there.
     pub(super) fn refused_other_member(&self, from: NodeId, to: Option<NodeId>) {
-        if self.refusals.should_log(None, &format!("misdirected {from}")).is_some() {
+        if self.env.should_log(&format!("misdirected {from}")) {
             tracing::warn!(
                 local_member_id = %self.me,
                 remote_peer_id_header = to.map(|id| id.to_string()),

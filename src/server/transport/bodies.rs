@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use axum::body::Body;
 use bytes::{Bytes, BytesMut};
-use http_body_util::BodyExt as _;
+use futures_util::StreamExt as _;
 use tokio::sync::Semaphore;
+
+use super::seam::{Body, Environment, within};
 
 /// The largest body, except for snapshots.
 const BYTES_MAX: usize = 64 << 20;
@@ -27,15 +28,15 @@ impl Default for Bodies {
 
 impl Bodies {
     /// Reads a whole body. None if it breaks off, takes too long, is too large, or if others leave no room for it.
-    pub async fn read(&self, body: Body) -> Option<Bytes> {
-        tokio::time::timeout(TIMEOUT, self.collect(body)).await.ok()?
+    pub async fn read(&self, env: &impl Environment, body: Body) -> Option<Bytes> {
+        within(env, TIMEOUT, self.collect(body)).await.ok()?
     }
 
     async fn collect(&self, mut body: Body) -> Option<Bytes> {
         let mut taken = self.0.try_acquire_many(0).ok()?;
         let mut bytes = BytesMut::new();
-        while let Some(frame) = body.frame().await {
-            let Ok(data) = frame.ok()?.into_data() else { continue };
+        while let Some(data) = body.next().await {
+            let data = data.ok()?;
             if bytes.len() + data.len() > BYTES_MAX {
                 return None;
             }
@@ -48,7 +49,7 @@ impl Bodies {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::{FutureExt as _, StreamExt as _, stream};
+    use futures_util::{FutureExt as _, stream};
 
     use super::*;
 
@@ -56,11 +57,15 @@ mod tests {
     async fn all_bodies_share_one_limit() {
         let bodies = Bodies(Semaphore::new(10));
         let seven = || stream::iter([Ok::<_, std::io::Error>(Bytes::from_static(b"seven b"))]);
-        let mut unfinished = Box::pin(bodies.read(Body::from_stream(seven().chain(stream::pending()))));
+        let mut unfinished = Box::pin(bodies.collect(Body::Chunks(seven().chain(stream::pending()).boxed())));
         assert_eq!((&mut unfinished).now_or_never(), None);
-        assert_eq!(bodies.read(Body::from_stream(seven())).await, None, "there is room for three bytes");
-        assert_eq!(bodies.read(Body::from("abc")).await.as_deref(), Some(&b"abc"[..]));
+        assert_eq!(
+            bodies.collect(Body::Chunks(seven().boxed())).await,
+            None,
+            "there is room for three bytes"
+        );
+        assert_eq!(bodies.collect(Body::Whole("abc".into())).await.as_deref(), Some(&b"abc"[..]));
         drop(unfinished);
-        assert_eq!(bodies.read(Body::from_stream(seven())).await.as_deref(), Some(&b"seven b"[..]));
+        assert_eq!(bodies.collect(Body::Chunks(seven().boxed())).await.as_deref(), Some(&b"seven b"[..]));
     }
 }

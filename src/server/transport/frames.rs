@@ -131,7 +131,7 @@ impl FrameWriter {
 }
 
 /// Writes a length and a message.
-pub(super) fn put_framed(message: &impl prost::Message, out: &mut BytesMut) {
+pub(crate) fn put_framed(message: &impl prost::Message, out: &mut BytesMut) {
     let len = message.encoded_len();
     out.reserve(8 + len);
     out.put_u64(len as u64);

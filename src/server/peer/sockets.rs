@@ -1,0 +1,229 @@
+//! The transport's environment in production: sockets, tokio, real files and Prometheus.
+
+use std::{
+    io,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use hyper::{HeaderMap, Method, StatusCode};
+use prometheus::IntCounter;
+use tokio::{runtime::Handle, sync::mpsc};
+
+use super::{
+    dial::Connection,
+    renew::{self, Renewal},
+    table_files::TableFiles,
+    traffic::Traffic,
+};
+use crate::{
+    runtime::PeerEvent,
+    server::{
+        metrics::Metrics,
+        net::{Refusals, Tls},
+        transport::{Body, Count, Environment, Observation, Progress, Transport, headers, link::Peer},
+    },
+    storage::OsDisk,
+    types::{Instant, NodeId},
+};
+
+/// How often a peer is probed, for the round trip's metric.
+const PROBE_PERIOD: Duration = Duration::from_secs(4);
+
+pub(super) struct Sockets {
+    me: NodeId,
+    pub tls: Arc<Tls>,
+    pub now: Arc<dyn Fn() -> Instant + Send + Sync>,
+    start: tokio::time::Instant,
+    pub metrics: Arc<Metrics>,
+    pub runtime: Handle,
+    refusals: Refusals,
+    /// Set only if somebody reads it.
+    pub traffic: OnceLock<Arc<Traffic>>,
+    /// Set only if the backend is RocksDB.
+    pub table_files: OnceLock<TableFiles>,
+}
+
+/// A peer's counters in the metrics, and its queue of renewals.
+pub(super) struct PeerState {
+    /// This member's id and the peer's.
+    labels: [String; 2],
+    pub sent_bytes: IntCounter,
+    received_bytes: IntCounter,
+    sent_failures: IntCounter,
+    received_failures: IntCounter,
+    /// Leases that the peer is asked to renew while it is the leader. Set once it is in the member list.
+    pub renewals: OnceLock<mpsc::Sender<Renewal>>,
+}
+
+impl Sockets {
+    /// Must be called within a tokio runtime.
+    pub fn new(
+        me: NodeId,
+        tls: Arc<Tls>,
+        now: Arc<dyn Fn() -> Instant + Send + Sync>,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        Self {
+            me,
+            tls,
+            now,
+            start: tokio::time::Instant::now(),
+            metrics,
+            runtime: Handle::current(),
+            refusals: Refusals::new(),
+            traffic: OnceLock::new(),
+            table_files: OnceLock::new(),
+        }
+    }
+
+    fn count_sending(&self, to: NodeId, progress: Progress) {
+        let (network, label) = (&self.metrics.network, [to.to_string()]);
+        network.snapshot_sends.with_label_values(&label).add(if progress == Progress::Began {
+            1
+        } else {
+            -1
+        });
+        match progress {
+            Progress::Began => {}
+            Progress::Done(took) => {
+                network.snapshot_send_success.with_label_values(&label).inc();
+                network.snapshot_send_seconds.with_label_values(&label).observe(took.as_secs_f64());
+            }
+            Progress::Failed => network.snapshot_send_failures.with_label_values(&label).inc(),
+        }
+    }
+
+    fn count_receiving(&self, from: Option<NodeId>, progress: Progress) {
+        let (network, label) = (&self.metrics.network, [from.map_or("unknown".into(), |id| id.to_string())]);
+        network.snapshot_receives.with_label_values(&label).add(if progress == Progress::Began {
+            1
+        } else {
+            -1
+        });
+        match progress {
+            Progress::Began => {}
+            Progress::Done(took) => {
+                network.snapshot_receive_success.with_label_values(&label).inc();
+                network.snapshot_receive_seconds.with_label_values(&label).observe(took.as_secs_f64());
+                self.metrics.disk.snap_db_save.observe(took.as_secs_f64());
+            }
+            Progress::Failed => network.snapshot_receive_failures.with_label_values(&label).inc(),
+        }
+    }
+}
+
+impl Environment for Sockets {
+    type Connection = Connection;
+    type Disk = OsDisk;
+    type PeerState = PeerState;
+
+    fn now(&self) -> Instant {
+        (self.now)()
+    }
+
+    fn elapsed(&self) -> Duration {
+        self.start.elapsed()
+    }
+
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send + 'static {
+        tokio::time::sleep(duration)
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.runtime.spawn(task);
+    }
+
+    fn spawn_blocking(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.runtime.spawn_blocking(|| futures_executor::block_on(task));
+    }
+
+    async fn connect(&self, url: &str, write_timeout: Duration) -> io::Result<Connection> {
+        Connection::open(&self.tls, url, write_timeout).await
+    }
+
+    fn disk(&self) -> OsDisk {
+        OsDisk
+    }
+
+    fn peer_state(&self, id: NodeId) -> PeerState {
+        let (network, label) = (&self.metrics.network, [id.to_string()]);
+        PeerState {
+            labels: [self.me.to_string(), id.to_string()],
+            sent_bytes: network.peer_sent_bytes.with_label_values(&label),
+            received_bytes: network.peer_received_bytes.with_label_values(&label),
+            sent_failures: network.peer_sent_failures.with_label_values(&label),
+            received_failures: network.peer_received_failures.with_label_values(&label),
+            renewals: OnceLock::new(),
+        }
+    }
+
+    #[inline]
+    fn count(&self, peer: &PeerState, count: Count) {
+        let network = &self.metrics.network;
+        match count {
+            Count::Sent(bytes) => peer.sent_bytes.inc_by(bytes),
+            Count::Received(bytes) => peer.received_bytes.inc_by(bytes),
+            Count::SendFailed => peer.sent_failures.inc(),
+            Count::ReceiveFailed => peer.received_failures.inc(),
+            Count::Active(active) => {
+                network.active_peers.with_label_values(&peer.labels).set(active.into());
+                if !active {
+                    network.disconnected_peers.with_label_values(&peer.labels).inc();
+                }
+            }
+            Count::Stopped => {
+                drop(network.known_peers.remove_label_values(&peer.labels));
+                drop(network.active_peers.remove_label_values(&peer.labels));
+            }
+        }
+    }
+
+    #[inline]
+    fn observe(&self, observation: Observation<'_>) {
+        match (observation, self.traffic.get()) {
+            (Observation::Offered(message), Some(traffic)) => traffic.sent(message),
+            (Observation::Received(message, _), Some(traffic)) => traffic.received(message),
+            (Observation::Reported(PeerEvent::Unreachable(id)), Some(traffic)) => traffic.failed(*id),
+            (Observation::Sending(to, progress), _) => self.count_sending(to, progress),
+            (Observation::Receiving(from, progress), _) => self.count_receiving(from, progress),
+            (Observation::Synced(took), _) => self.metrics.disk.snap_db_fsync.observe(took.as_secs_f64()),
+            _ => {}
+        }
+    }
+
+    fn should_log(&self, refusal: &str) -> bool {
+        self.refusals.should_log(None, refusal).is_some()
+    }
+}
+
+/// Starts what a member of the list has besides its links.
+pub(super) fn start(transport: &Arc<Transport<Sockets>>, peer: &Arc<Peer<Sockets>>) {
+    let env = &transport.env;
+    peer.outer.renewals.get_or_init(|| renew::start(env, &env.tls, peer));
+    peer.spawn(env, probe(Arc::clone(transport), Arc::clone(peer)));
+    env.metrics.network.known_peers.with_label_values(&peer.outer.labels).set(1);
+}
+
+/// Measures the round trip to a peer, until it is aborted.
+async fn probe(transport: Arc<Transport<Sockets>>, peer: Arc<Peer<Sockets>>) {
+    let mut period = tokio::time::interval(PROBE_PERIOD);
+    let seconds = transport.env.metrics.network.peer_round_trip.with_label_values(&[&peer.id.to_string()]);
+    let mut kept = None;
+    loop {
+        period.tick().await;
+        let connection = match kept.take() {
+            Some(connection) => Ok(connection),
+            None => transport.connect(&peer.url()).await,
+        };
+        let Ok(mut connection) = connection else { continue };
+        let request = headers::request(Method::GET, "/raft/probing", HeaderMap::new(), None, Body::default());
+        let started = tokio::time::Instant::now();
+        let Ok(response) = transport.request(&mut connection, request).await else { continue };
+        seconds.observe(started.elapsed().as_secs_f64());
+        if response.status() == StatusCode::OK {
+            transport.body_text(response.into_body()).await;
+            kept = Some(connection);
+        }
+    }
+}

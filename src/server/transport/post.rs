@@ -1,0 +1,86 @@
+//! Sends messages by POST while the peer has no stream open to this member: its first votes, and answers to an
+//! unknown sender.
+
+use std::{io, sync::Arc};
+
+use http::{Method, StatusCode};
+use prost::Message as _;
+use tokio::sync::{Mutex, mpsc};
+
+use super::{
+    Transport, headers,
+    link::{Parcel, Peer},
+    seam::{Body, Count, Environment, Observation},
+};
+use crate::{runtime::PeerEvent, wire::raftpb};
+
+/// How many POSTs to one peer run at the same time.
+const WORKERS: usize = 4;
+
+/// Starts the workers.
+pub(super) fn start<E: Environment>(
+    transport: &Arc<Transport<E>>,
+    peer: &Arc<Peer<E>>,
+    parcels: mpsc::Receiver<Parcel>,
+) {
+    let parcels = Arc::new(Mutex::new(parcels));
+    for _ in 0..WORKERS {
+        peer.spawn(&transport.env, work(Arc::clone(transport), Arc::clone(peer), Arc::clone(&parcels)));
+    }
+}
+
+async fn work<E: Environment>(
+    transport: Arc<Transport<E>>,
+    peer: Arc<Peer<E>>,
+    parcels: Arc<Mutex<mpsc::Receiver<Parcel>>>,
+) {
+    let env = &transport.env;
+    let mut kept = None;
+    loop {
+        let Some(parcel) = parcels.lock().await.recv().await else { return };
+        env.observe(Observation::Dequeued(parcel.message(), None));
+        let body = raftpb::Message::from(parcel.message()).encode_to_vec();
+        drop(parcel);
+        let url = peer.url();
+        let size = body.len();
+        match post(&transport, &peer, &url, &mut kept, body).await {
+            Ok(()) => env.count(&peer.outer, Count::Sent(size as u64)),
+            Err(error) => {
+                tracing::debug!(peer = %peer.id, url, %error, "failed to send raft message over the pipeline");
+                kept = None;
+                peer.url_failed(&url);
+                env.count(&peer.outer, Count::SendFailed);
+                transport.report(PeerEvent::Unreachable(peer.id));
+            }
+        }
+    }
+}
+
+async fn post<E: Environment>(
+    transport: &Transport<E>,
+    peer: &Peer<E>,
+    url: &str,
+    kept: &mut Option<E::Connection>,
+    body: Vec<u8>,
+) -> io::Result<()> {
+    let mut connection = match kept.take() {
+        Some(connection) => connection,
+        None => transport.connect(url).await?,
+    };
+    let (headers, body) = (headers::own_headers(&transport.local), Body::Whole(body.into()));
+    let request = headers::request(Method::POST, "/raft", headers, Some("application/protobuf"), body);
+    let response = transport.request(&mut connection, request).await?;
+    let status = response.status();
+    let text = transport.body_text(response.into_body()).await;
+    match status {
+        StatusCode::NO_CONTENT | StatusCode::OK => {
+            *kept = Some(connection);
+            Ok(())
+        }
+        StatusCode::FORBIDDEN => {
+            transport.deliver(PeerEvent::TurnedAwayBy(peer.id)).await;
+            Err(io::Error::other("this member was removed from the cluster"))
+        }
+        _ => Err(io::Error::other(format!("{status}: {}", text.trim_end()))),
+    }
+}

@@ -1,0 +1,166 @@
+//! The streams that this member dials. The peers send their messages down these streams.
+
+use std::{io, pin::pin, sync::Arc, time::Duration};
+
+use futures_util::StreamExt as _;
+use http::{HeaderValue, Method, StatusCode};
+
+use super::{
+    Transport,
+    frames::{Frame, FrameReader, StreamKind},
+    headers,
+    link::Peer,
+    seam::{Body, Count, Environment},
+};
+use crate::{runtime::PeerEvent, types::ClusterId};
+
+/// The shortest time between two attempts to dial a stream.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+
+/// How long a peer can't be reached before the log tells why. It is normal while members start and stop.
+const LOG_AFTER: Duration = Duration::from_secs(1);
+
+/// Why a stream ended.
+enum End {
+    /// The link broke, or the peer is not there yet.
+    Broken(io::Error),
+    /// The peer is of another cluster.
+    OtherCluster(Option<ClusterId>),
+    /// The peer refuses this member's version.
+    Incompatible,
+    /// The peer says that this member was removed.
+    Removed,
+}
+
+impl From<io::Error> for End {
+    fn from(error: io::Error) -> Self {
+        Self::Broken(error)
+    }
+}
+
+/// Dials one kind of stream to a peer, again and again, until it is aborted.
+pub(super) async fn run<E: Environment>(transport: Arc<Transport<E>>, peer: Arc<Peer<E>>, kind: StreamKind) {
+    let env = &transport.env;
+    loop {
+        let next = env.elapsed() + RECONNECT_PAUSE;
+        let url = peer.url();
+        let end = stream(&transport, &peer, kind, &url).await;
+        peer.set_incoming(env, kind, false);
+        let Err(end) = end;
+        match end {
+            End::Removed => {
+                transport.deliver(PeerEvent::TurnedAwayBy(peer.id)).await;
+                return;
+            }
+            End::Broken(error) => {
+                let text = error.to_string();
+                if peer.is_news(env, &text, LOG_AFTER) {
+                    tracing::info!(
+                        remote_peer_id = %peer.id, url, error = text, "failed to reach peer; retrying"
+                    );
+                }
+            }
+            End::OtherCluster(theirs) if peer.is_news(env, headers::OTHER_CLUSTER, Duration::ZERO) => {
+                transport.log().dialled_other_cluster(peer.id, &url, theirs);
+            }
+            End::Incompatible if peer.is_news(env, INCOMPATIBLE, Duration::ZERO) => {
+                tracing::warn!(remote_peer_id = %peer.id, url, "{INCOMPATIBLE}");
+            }
+            End::OtherCluster(_) | End::Incompatible => {}
+        }
+        peer.url_failed(&url);
+        env.count(&peer.outer, Count::ReceiveFailed);
+        env.sleep(next.saturating_sub(env.elapsed())).await;
+    }
+}
+
+/// Has no value: a stream never ends without an error.
+enum Never {}
+
+async fn stream<E: Environment>(
+    transport: &Transport<E>,
+    peer: &Peer<E>,
+    kind: StreamKind,
+    url: &str,
+) -> Result<Never, End> {
+    let local = &transport.local;
+    let mut connection = transport.connect(url).await?;
+    let mut headers = headers::own_headers(local);
+    if let Ok(to) = HeaderValue::from_str(&peer.id.to_string()) {
+        headers.insert(headers::TO, to);
+    }
+    let path = format!("/raft/stream/{}/{}", kind.name(), local.id);
+    let request = headers::request(Method::GET, &path, headers, None, Body::default());
+    let response = transport.request(&mut connection, request).await?;
+    let cluster = headers::cluster(response.headers());
+    match response.status() {
+        StatusCode::OK => {}
+        StatusCode::GONE => return Err(End::Removed),
+        status => {
+            let body = transport.body_text(response.into_body()).await;
+            return Err(refusal(status, body.trim_end(), cluster));
+        }
+    }
+    if response.headers().contains_key(headers::CLUSTER) && cluster != Some(local.cluster) {
+        return Err(End::OtherCluster(cluster));
+    }
+    peer.set_level(headers::level(response.headers()));
+    transport.record_version(peer.id, response.headers());
+    peer.set_incoming(&transport.env, kind, true);
+    transport.log().reading(peer.id, kind);
+    let Err(error) = read(transport, peer, kind, response.into_body()).await;
+    transport.log().lost(peer.id, kind, &error);
+    Err(End::Broken(error))
+}
+
+/// etcd's text, and what to do.
+const INCOMPATIBLE: &str = "request sent was ignored by remote peer due to server version incompatibility: run \
+    compatible versions on all members";
+
+/// Says why a peer of `cluster` did not open the stream.
+fn refusal(status: StatusCode, body: &str, cluster: Option<ClusterId>) -> End {
+    match (status, body) {
+        (StatusCode::PRECONDITION_FAILED, headers::OTHER_CLUSTER) => End::OtherCluster(cluster),
+        (StatusCode::PRECONDITION_FAILED, "incompatible version") => End::Incompatible,
+        // The peer does not know this member yet, or it is starting or stopping.
+        _ => End::Broken(io::Error::other(format!("{status}: {body}"))),
+    }
+}
+
+/// Reads frames until the stream breaks. A stream counts as broken when it is silent for too long.
+async fn read<E: Environment>(
+    transport: &Transport<E>,
+    peer: &Peer<E>,
+    kind: StreamKind,
+    mut body: Body,
+) -> io::Result<Never> {
+    let Transport { env, local, .. } = transport;
+    let mut reader = FrameReader::new(kind, peer.id, local.id);
+    // One timer serves many chunks: it is set again only when it has gone off.
+    let mut timer = pin!(env.sleep(local.link_timeout));
+    loop {
+        let deadline = env.elapsed() + local.link_timeout;
+        let chunk = loop {
+            tokio::select! {
+                biased;
+                chunk = body.next() => break chunk,
+                () = &mut timer => match deadline.saturating_sub(env.elapsed()) {
+                    Duration::ZERO => return Err(io::ErrorKind::TimedOut.into()),
+                    left => timer.set(env.sleep(left)),
+                },
+            }
+        };
+        let bytes = chunk.ok_or(io::ErrorKind::UnexpectedEof)??;
+        env.count(&peer.outer, Count::Received(bytes.len() as u64));
+        reader.feed(&bytes);
+        while let Some(frame) = reader.next_frame().map_err(io::Error::other)? {
+            match frame {
+                Frame::Message(message) if message.to == local.id => {
+                    transport.deliver_message(message, Some(kind)).await;
+                }
+                // A message for another member is dropped. Raft repeats the messages that matter.
+                Frame::Message(_) | Frame::Heartbeat | Frame::Ignored => {}
+            }
+        }
+    }
+}

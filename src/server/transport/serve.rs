@@ -1,0 +1,115 @@
+//! Serves the streams that the others dial, and their POSTs. The caller has routed the request by its method and path.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use http::{HeaderMap, HeaderValue, StatusCode};
+use prost::Message as _;
+use serde_json::json;
+
+use super::{
+    Refused, Transport,
+    frames::StreamKind,
+    headers,
+    seam::{Body, Count, Environment},
+};
+use crate::{
+    raft::Message,
+    types::NodeId,
+    wire::{raft::WireError, raftpb},
+};
+
+impl<E: Environment> Transport<E> {
+    /// Adds the header that all raft answers have.
+    pub fn mark(&self, headers: &mut HeaderMap) {
+        headers
+            .extend(HeaderValue::from_str(&self.local.cluster.to_string()).map(|id| (headers::CLUSTER, id)));
+    }
+
+    /// Adds the headers that each answer to a request for a stream has besides.
+    pub fn mark_stream(&self, headers: &mut HeaderMap) {
+        headers
+            .extend(HeaderValue::from_str(&self.local.server_version).map(|text| (headers::VERSION, text)));
+        headers.insert(headers::KONTIKI, headers::KONTIKI_LEVEL);
+    }
+
+    /// Reads the whole body of a request. None if it breaks off, takes too long or is too large.
+    pub(crate) async fn read_body(&self, body: Body) -> Option<Bytes> {
+        self.bodies.read(&self.env, body).await
+    }
+
+    /// Checks a raft request: its sender must be of this cluster. Remembers an unknown sender, so that it can be
+    /// answered.
+    pub(crate) fn admit(self: &Arc<Self>, headers: &HeaderMap) -> Result<(), Refused> {
+        if let Err(why) = headers::check(headers, &self.local) {
+            if why == headers::OTHER_CLUSTER {
+                self.log().refused_other_cluster(headers::cluster(headers));
+            }
+            return Err((StatusCode::PRECONDITION_FAILED, why.to_owned()));
+        }
+        let Some(from) = headers::text(headers, headers::FROM).and_then(|id| id.parse().ok()) else {
+            return Ok(());
+        };
+        if let Some(urls) = headers::text(headers, headers::URLS) {
+            self.add_remote(from, urls);
+        }
+        if let Some(peer) = self.target(from) {
+            peer.set_level(headers::level(headers));
+        }
+        Ok(())
+    }
+
+    /// Serves `GET /raft/stream/…`. Returns the body of the response.
+    pub fn open_stream(self: &Arc<Self>, path: &str, headers: &HeaderMap) -> Result<Body, Refused> {
+        self.admit(headers)?;
+        let not_found = |text: &str| (StatusCode::NOT_FOUND, text.to_owned());
+        let (path, id) = path.rsplit_once('/').unwrap_or_default();
+        let name = path.strip_prefix("/raft/stream/").unwrap_or_default();
+        let kind = StreamKind::ALL.into_iter().find(|kind| kind.name() == name);
+        let kind = kind.ok_or_else(|| not_found("invalid path"))?;
+        let from: NodeId = id.parse().map_err(|_| not_found("invalid from"))?;
+        if self.is_removed(from) {
+            self.log().refused_removed(from);
+            return Err((StatusCode::GONE, "removed member".into()));
+        }
+        let peer = self.peer(from).ok_or_else(|| not_found("error sender not found"))?;
+        let to = headers::text(headers, headers::TO);
+        if to != Some(self.local.id.to_string().as_str()) {
+            self.log().refused_other_member(from, to.and_then(|id| id.parse().ok()));
+            return Err((StatusCode::PRECONDITION_FAILED, "to field mismatch".into()));
+        }
+        self.record_version(from, headers);
+        self.log().writing(from, kind);
+        Ok(Body::Chunks(peer.attach(self, kind).boxed()))
+    }
+
+    /// Serves `POST /raft`.
+    pub async fn receive_message(self: &Arc<Self>, headers: &HeaderMap, body: Body) -> Result<(), Refused> {
+        self.admit(headers)?;
+        let bad = |text: &str| (StatusCode::BAD_REQUEST, text.to_owned());
+        let body = self.read_body(body).await.ok_or_else(|| bad("error reading raft message"))?;
+        let size = body.len();
+        let wire = raftpb::Message::decode(body).map_err(|_| bad("error unmarshalling raft message"))?;
+        let message = match Message::try_from(wire) {
+            Ok(message) => message,
+            // As with etcd, a message that no member may send is dropped silently.
+            Err(WireError::Local(_) | WireError::Unknown { .. }) => return Ok(()),
+            Err(_) => return Err(bad("error unmarshalling raft message")),
+        };
+        if let Some(peer) = self.target(message.from) {
+            self.env.count(&peer.outer, Count::Received(size as u64));
+        }
+        if self.is_removed(message.from) {
+            let text = json!({"message": "cannot process message from removed member"}).to_string();
+            return Err((StatusCode::FORBIDDEN, text));
+        }
+        // Newer versions of etcd answer 403 here. Their senders read that as "you were removed" and stop for good, so
+        // this answers 412.
+        if message.to != self.local.id {
+            return Err((StatusCode::PRECONDITION_FAILED, "to field mismatch".into()));
+        }
+        self.deliver_message(message, None).await;
+        Ok(())
+    }
+}
