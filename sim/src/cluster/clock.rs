@@ -83,6 +83,18 @@ impl<H: Host> SimClock<H> {
         (least.unsigned_abs(), greatest.unsigned_abs())
     }
 
+    /// Waits for `duration` on this clock, without borrowing it.
+    pub(crate) fn timer(&self, duration: Duration) -> impl Future<Output = ()> + Send + 'static {
+        let own = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX / 2);
+        let rate = self.lock().rate;
+        let world = match rate {
+            TRUE_RATE => own,
+            rate => (u128::from(own) * u128::from(TRUE_RATE) / u128::from(rate)) as u64,
+        };
+        let at = self.host.now().saturating_add(world);
+        self.host.sleep_until(at)
+    }
+
     /// What the clock showed, or will show, at a moment of the world.
     pub fn at(&self, world: Micros) -> Instant {
         Instant(self.lock().at(world) / 1000)
@@ -100,13 +112,6 @@ impl<H: Host> Clock for SimClock<H> {
     }
 
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send {
-        let own = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX / 2);
-        let rate = self.lock().rate;
-        let world = match rate {
-            TRUE_RATE => own,
-            rate => (u128::from(own) * u128::from(TRUE_RATE) / u128::from(rate)) as u64,
-        };
-        let at = self.host.now().saturating_add(world);
-        self.host.sleep_until(at)
+        self.timer(duration)
     }
 }

@@ -12,6 +12,7 @@ mod check_operators;
 mod check_promises;
 mod check_proxy;
 mod check_storm;
+mod check_transport;
 mod check_v2;
 mod check_watch;
 mod histories;

@@ -9,4 +9,5 @@ mod released_paths;
 mod report;
 mod rot;
 mod storm;
+mod transport;
 mod whole;

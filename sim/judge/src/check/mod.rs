@@ -20,6 +20,7 @@
 //! | [`api`] | single answers and streams fit their requests and their member; it is asked while the run goes |
 //! | [`v2`] | the v2 API is linearizable, its watches are complete, and its keys expire; it reads calls of its own |
 //! | [`proxy`] | the gRPC proxy tells its clients what the cluster has told it; it sees the proxy's two sides |
+//! | [`transport`] | links deliver what was sent, once; it follows each message while the run goes |
 //! | [`liveness`] | in the liveness phase, calls are answered and members come to the same state |
 //!
 //! What no history tells, such as who was made to differ, is judged while the run goes, by functions beside the oracle
@@ -43,6 +44,7 @@ pub mod raft;
 pub mod revision;
 pub mod rules;
 pub mod state_hash;
+pub mod transport;
 pub mod v2;
 pub mod violation;
 

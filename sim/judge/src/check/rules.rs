@@ -57,6 +57,11 @@ const WORDS: &[(&str, &str)] = &[
         "A read shows exactly the store as of its revision. Here it shows something else: an acknowledged write \
          is missing or wrong.",
     ),
+    (
+        "transport/",
+        "The links between members deliver only what was sent, once and to the right member, keep their limits, report \
+         what they lose, and come back after a fault. Here they did not.",
+    ),
     ("linear/write", "A write's response describes what the write did. Here it does not."),
     (
         "linear/",

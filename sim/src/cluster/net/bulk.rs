@@ -42,9 +42,7 @@ impl Transfer {
 impl<H: Host> Net<H> {
     pub(super) fn send_snapshot(&self, from: Address, to: Address, message: Message, body: Option<Vec<u8>>) {
         let link = self.link(from, to);
-        let number = self.probe.sent(from, to, &message);
-        (self.on_message)(&message);
-        self.moments.come(Moment::SendsSnapshot, from);
+        let number = self.announce(from, to, &message);
         let delay = self.delay(link);
         let lost = link.cut || self.rng.chance(link.loss) || body.is_none();
         let transfer = Transfer { from, to, number, message, body: body.unwrap_or_default().into(), lost };

@@ -1,16 +1,23 @@
-//! The requests with which members check each other's data, and repair their own.
+//! Questions to the leader, and the requests with which members check each other's data, and repair their own.
 
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use kontiki::types::Revision;
+use kontiki::{
+    error::Refusal,
+    runtime::{PeerAnswer, Question},
+    types::Revision,
+};
 use tokio::sync::oneshot;
 
-use super::{ANSWER_MAX, Coming, Net, Served};
+use super::{Coming, Net, Served};
 use crate::{
     base::units::{Address, Micros, place_of},
     drivers::host::{Host, Process},
 };
+
+/// How long a question waits for its answer: the peers' own limit in production.
+const ANSWER_MAX: Micros = 5_000_000;
 
 impl<H: Host> Net<H> {
     /// What `Runtime::call_member` does.
@@ -60,5 +67,34 @@ impl<H: Host> Net<H> {
         };
         self.host.spawn(Process::WORLD, Box::pin(exchange));
         tokio::select! { biased; answer = answered => answer.ok(), () = self.host.sleep(timeout) => None }
+    }
+
+    pub(super) async fn ask(
+        &self,
+        from: Address,
+        to: Address,
+        question: Question,
+    ) -> Option<Result<PeerAnswer, Refusal>> {
+        let there = self.link(from, to);
+        self.travel(self.delay(there)).await;
+        if there.cut || self.rng.chance(there.loss) {
+            return None;
+        }
+        let (process, served) = {
+            let inner = self.lock();
+            let endpoint = inner.endpoints.get(&to)?;
+            (endpoint.process, endpoint.served.clone()?)
+        };
+        let (reply, answered) = oneshot::channel();
+        let answering = served.answer(question);
+        self.host.spawn(process, Box::pin(async move { drop(reply.send(answering.await)) }));
+        let answer = tokio::select! {
+            biased;
+            answer = answered => answer.ok()?,
+            () = self.host.sleep(ANSWER_MAX) => return None,
+        };
+        let back = self.link(to, from);
+        self.travel(self.delay(back)).await;
+        (!back.cut && !self.rng.chance(back.loss)).then_some(answer)
     }
 }

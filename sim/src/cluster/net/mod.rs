@@ -7,11 +7,13 @@
 //! in long after, whatever became of the link and of both ends meanwhile: what raft has to bear, though no connection
 //! does it.
 //!
-//! Left out: HTTP, streams and their queues, which `tests/server/peer` tries on real sockets.
+//! In some runs, messages and snapshots go through the shipped transport instead, on connections over these links
+//! (`transport/`).
 
 mod bulk;
 mod calls;
 mod peers;
+mod transport;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +21,7 @@ use std::{
     ops::Deref,
     path::PathBuf,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard, OnceLock},
 };
 
 use bytes::Bytes;
@@ -32,7 +34,7 @@ use kontiki::{
     types::{ClusterId, NodeId, Revision},
     wire,
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 
 use bulk::Transfer;
 pub use peers::SimPeers;
@@ -119,13 +121,14 @@ pub struct Net<H: Host>(Arc<Shared<H>>);
 
 /// Each message on its way holds it.
 #[doc(hidden)]
-pub struct Shared<H> {
+pub struct Shared<H: Host> {
     host: H,
     rng: Rng,
     probe: Probe,
     on_message: OnMessage,
     moments: Moments,
     inner: Mutex<Inner>,
+    transports: OnceLock<transport::Transports<H>>,
 }
 
 impl<H: Host> Deref for Net<H> {
@@ -190,9 +193,6 @@ enum Held {
     Bulk(Transfer),
 }
 
-/// How long a question waits for its answer: the peers' own limit in production.
-const ANSWER_MAX: Micros = 5_000_000;
-
 /// How often it is looked whether what is long on its way comes in sooner.
 const LOOK_EVERY: Micros = 500_000;
 
@@ -209,8 +209,8 @@ impl<H: Host> Net<H> {
         on_message: OnMessage,
         moments: Moments,
     ) -> Self {
-        let inner = Inner { usual, ..Inner::default() };
-        Self(Arc::new(Shared { host, rng, probe, on_message, moments, inner: Mutex::new(inner) }))
+        let (inner, transports) = (Mutex::new(Inner { usual, ..Inner::default() }), OnceLock::new());
+        Self(Arc::new(Shared { host, rng, probe, on_message, moments, inner, transports }))
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -248,6 +248,7 @@ impl<H: Host> Net<H> {
         if goes_on {
             self.release(from, to);
         }
+        self.resume_connections(from, to);
     }
 
     /// Whether what ends now takes along what is on its way: one draw for all that ends at a moment.
@@ -335,6 +336,7 @@ impl<H: Host> Net<H> {
         for (from, to) in self.mend(usual) {
             self.release(from, to);
         }
+        self.heal_connections();
     }
 
     /// Makes all links what they are to be; gives those on which something is held.
@@ -365,7 +367,7 @@ impl<H: Host> Net<H> {
             ports,
             id: local.id,
             since: self.host.now(),
-            inbox,
+            inbox: inbox.clone(),
             disk: disk.clone(),
             snap_dir: local.snap_dir.clone(),
             peers: peers.clone(),
@@ -374,8 +376,13 @@ impl<H: Host> Net<H> {
         };
         self.lock().endpoints.insert(address, endpoint);
         let (net, known, id) = (self.clone(), peers.clone(), local.id);
-        self.host.spawn(process, Box::pin(async move { net.dial(address, id, known).await }));
-        SimPeers { net: self.clone(), me: address, disk, clock, peers, observer }
+        let mut peers =
+            SimPeers { net: self.clone(), me: address, disk, clock, peers, observer, links: None };
+        peers.links = transport::Links::open(&peers, process, local, inbox);
+        if peers.links.is_none() {
+            self.host.spawn(process, Box::pin(async move { net.dial(address, id, known).await }));
+        }
+        peers
     }
 
     /// As a member's streams do: it dials its peers again and again, and one that has removed it says so.
@@ -425,11 +432,13 @@ impl<H: Host> Net<H> {
     pub fn close(&self, address: Address) {
         let mut inner = self.lock();
         let endpoint = inner.endpoints.remove(&address);
-        if endpoint.is_some() && self.takes_along(&mut inner) {
+        let vanished = endpoint.is_some() && self.takes_along(&mut inner);
+        if vanished {
             inner.died.insert(address, self.host.now());
         }
         drop(inner);
         drop(endpoint);
+        self.close_links(address, vanished);
     }
 
     /// The cluster as the first that answers among some members' URLs tells it.
@@ -469,17 +478,23 @@ impl<H: Host> Net<H> {
         self.lock().apart.take_if(|(apart, _)| *apart == member);
     }
 
-    /// One message goes into a link.
-    fn send(&self, from: Address, to: Address, message: &Message, bytes: Vec<u8>) {
-        let link = self.link(from, to);
+    /// Tells those who watch that a member sends a message. Returns its number.
+    fn announce(&self, from: Address, to: Address, message: &Message) -> u64 {
         let number = self.probe.sent(from, to, message);
         (self.on_message)(message);
         match message.body {
             Body::Vote { pre: false, .. } => self.moments.come(Moment::Campaigns, from),
             Body::VoteReply { pre: false, granted: true } => self.moments.come(Moment::Votes, from),
             Body::TimeoutNow => self.moments.come(Moment::HandsOver, from),
+            Body::Snapshot(_) => self.moments.come(Moment::SendsSnapshot, from),
             _ => {}
         }
+        number
+    }
+
+    /// One message goes into a link.
+    fn send(&self, from: Address, to: Address, message: &Message, bytes: Vec<u8>) {
+        let (link, number) = (self.link(from, to), self.announce(from, to, message));
         // A connection never delivers twice. What raft promises to bear comes twice all the same; a proposal that did
         // would be two.
         let once = matches!(message.body, Body::Propose { .. });
@@ -543,34 +558,5 @@ impl<H: Host> Net<H> {
         if let Some(endpoint) = self.lock().endpoints.get(&to) {
             endpoint.tell(event);
         }
-    }
-
-    async fn ask(
-        &self,
-        from: Address,
-        to: Address,
-        question: Question,
-    ) -> Option<Result<PeerAnswer, Refusal>> {
-        let there = self.link(from, to);
-        self.travel(self.delay(there)).await;
-        if there.cut || self.rng.chance(there.loss) {
-            return None;
-        }
-        let (process, served) = {
-            let inner = self.lock();
-            let endpoint = inner.endpoints.get(&to)?;
-            (endpoint.process, endpoint.served.clone()?)
-        };
-        let (reply, answered) = oneshot::channel();
-        let answering = served.answer(question);
-        self.host.spawn(process, Box::pin(async move { drop(reply.send(answering.await)) }));
-        let answer = tokio::select! {
-            biased;
-            answer = answered => answer.ok()?,
-            () = self.host.sleep(ANSWER_MAX) => return None,
-        };
-        let back = self.link(to, from);
-        self.travel(self.delay(back)).await;
-        (!back.cut && !self.rng.chance(back.loss)).then_some(answer)
     }
 }

@@ -11,7 +11,7 @@ use kontiki::{
     wire,
 };
 
-use super::{Known, Net, Peers};
+use super::{Known, Net, Peers, transport::Links};
 use crate::{
     base::{
         lock::lock,
@@ -30,6 +30,8 @@ pub struct SimPeers<H: Host> {
     pub(super) clock: SimClock<H>,
     pub(super) peers: Peers,
     pub(super) observer: Option<Observer>,
+    /// The shipped transport, if the run uses it.
+    pub(super) links: Option<Links<H>>,
 }
 
 impl<H: Host> SimPeers<H> {
@@ -55,6 +57,9 @@ impl<H: Host> SimPeers<H> {
 impl<H: Host> PeerNet for SimPeers<H> {
     fn send(&self, messages: Vec<Message>) {
         self.observer.iter().for_each(|observer| observer.sent(&messages));
+        if let Some(links) = &self.links {
+            return links.send(messages);
+        }
         for message in messages {
             if let Some(to) = self.linked(message.to) {
                 let bytes = wire::raft::encode_message(&message);
@@ -71,9 +76,11 @@ impl<H: Host> PeerNet for SimPeers<H> {
             known.removed.remove(&id);
             known.places.insert(id, place);
         }
+        self.links.iter().for_each(|links| links.add_peer(id, &urls));
     }
 
     fn remove_peer(&self, id: NodeId) {
+        self.links.iter().for_each(|links| links.remove_peer(id));
         let mut known = self.known();
         known.removed.insert(id);
         known.places.remove(&id);
@@ -85,6 +92,9 @@ impl<H: Host> PeerNet for SimPeers<H> {
 
     fn send_snapshot(&self, to: NodeId, message: Message, body: PathBuf) {
         self.observer.iter().for_each(|observer| observer.sent(std::slice::from_ref(&message)));
+        if let Some(links) = &self.links {
+            return links.send_snapshot(to, message, body);
+        }
         let Some(address) = self.address(to) else {
             return self.net.tell(self.me, PeerEvent::SnapshotSent { to, ok: false });
         };
@@ -98,6 +108,9 @@ impl<H: Host> PeerNet for SimPeers<H> {
     }
 
     fn active_since(&self, id: NodeId) -> Option<Instant> {
+        if let Some(links) = &self.links {
+            return links.active_since(id);
+        }
         let peer = self.address(id)?;
         let inner = self.net.lock();
         let endpoint = inner.endpoints.get(&peer).filter(|endpoint| endpoint.id == id)?;

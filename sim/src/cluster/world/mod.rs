@@ -13,6 +13,7 @@ mod notes;
 mod promises;
 mod repairs;
 mod secrets;
+mod transport;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -234,6 +235,7 @@ impl<H: Host> World<H> {
             ledger: Arc::default(),
             state,
         };
+        world.choose_network();
         let cluster: BTreeMap<_, _> =
             (1..=world.knobs.members).map(|n| (name(n), vec![peer_url(n)])).collect();
         for address in 1..=world.knobs.members {

@@ -1,0 +1,285 @@
+//! Requests and responses over a connection: what hyper and the peer port's router do in production.
+
+use std::{
+    future::{pending, poll_fn},
+    io,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    task::{Poll, ready},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, stream};
+use http::{HeaderValue, Request, Response, StatusCode, request::Parts};
+use kontiki::{
+    runtime::Clock as _,
+    server::transport::{self, Body, Refused, StreamKind},
+    types::NodeId,
+};
+
+use super::{
+    Links, Site,
+    tcp::{Head, Packet, Socket, WINDOW_MAX},
+};
+use crate::{base::units::place_of, drivers::host::Host};
+
+/// At this port of each address, a member gets its requests as if they came from another cluster.
+pub(super) const FOREIGN_PORT: u16 = 2;
+
+/// How long a write of the peer port may wait.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+
+const CLUSTER: &str = "x-etcd-cluster-id";
+
+/// A connection that a member has opened.
+pub(crate) struct Client<H: Host> {
+    site: Arc<Site<H>>,
+    socket: Socket<H>,
+    /// Who has accepted it.
+    server: NodeId,
+    write_timeout: Duration,
+    carries_stream: bool,
+}
+
+/// The kind of stream that a path asks for.
+fn stream_kind(path: &str) -> Option<StreamKind> {
+    match path.strip_prefix("/raft/stream/")?.split_once('/')?.0 {
+        "message" => Some(StreamKind::Message),
+        "msgapp" => Some(StreamKind::Append),
+        _ => None,
+    }
+}
+
+impl<H: Host> Client<H> {
+    pub(super) async fn connect(site: &Arc<Site<H>>, url: &str, write_timeout: Duration) -> io::Result<Self> {
+        let net = &site.net;
+        let (address, port) = place_of(url).ok_or(io::ErrorKind::InvalidInput)?;
+        net.handshake(site.address, address).await;
+        let links = net.links_at(address).filter(|_| port == FOREIGN_PORT || net.listens(address, port));
+        let links = links.ok_or(io::ErrorKind::ConnectionRefused)?;
+        let [socket, accepted] = net.establish(site.address, address);
+        let server = links.site().clone();
+        server.spawn(serve(links, accepted, site.clone(), port == FOREIGN_PORT));
+        Ok(Self { site: site.clone(), socket, server: server.id, write_timeout, carries_stream: false })
+    }
+
+    /// The body of a response that is a stream.
+    fn stream(&mut self, kind: StreamKind) -> Body {
+        let (site, number) = (self.site.clone(), self.socket.number);
+        self.carries_stream = true;
+        self.socket.set_watched();
+        site.ledger().begin_reading(site.process.0, self.server, kind, number);
+        site.note_stream(number);
+        let mut body = read_body(self.socket.clone());
+        let tapped = stream::poll_fn(move |context| {
+            let polled = body.poll_next_unpin(context);
+            let bytes = if let Poll::Ready(Some(Ok(bytes))) = &polled { &bytes[..] } else { &[] };
+            if !bytes.is_empty() {
+                site.net.probe.fold(bytes);
+            }
+            site.judge(|ledger, _| ledger.read(number, bytes.len()));
+            polled
+        });
+        Body::Chunks(tapped.boxed())
+    }
+}
+
+impl<H: Host> transport::Connection for Client<H> {
+    async fn send(&mut self, request: Request<Body>) -> io::Result<Response<Body>> {
+        let (head, body) = request.into_parts();
+        let uri = head.uri.clone();
+        // Transfers are few and short, so the faults of a link seldom hit one.
+        if uri.path() == "/raft/snapshot" && self.site.net.rng.chance(400_000) {
+            self.socket.set_fragile();
+        }
+        // A server may answer, and close, before it has read the body.
+        let writing = async {
+            write(&self.site, &self.socket, Head::Request(head), body, self.write_timeout).await?;
+            pending().await
+        };
+        let head = tokio::select! { biased; head = read_head(&self.socket) => head?, failed = writing => return failed };
+        let Head::Response(head) = head else { return Err(io::ErrorKind::InvalidData.into()) };
+        let (site, server) = (&self.site, self.server);
+        match (head.status, uri.path(), stream_kind(uri.path())) {
+            (StatusCode::OK, _, Some(kind)) => return Ok(Response::from_parts(head, self.stream(kind))),
+            (StatusCode::NO_CONTENT, "/raft", _) => site.ledger().confirmed(site.process.0, server),
+            (StatusCode::NO_CONTENT, ..) => site.snapshot_confirmed(server),
+            _ => {}
+        }
+        Ok(Response::from_parts(head, Body::Chunks(read_body(self.socket.clone()).boxed())))
+    }
+}
+
+impl<H: Host> Drop for Client<H> {
+    fn drop(&mut self) {
+        let site = &self.site;
+        // The connections of a process that has ended are closed already.
+        if site.is_alive() {
+            self.socket.close();
+            if self.carries_stream {
+                let lost = site.ledger().end_reading(site.process.0, self.server, self.socket.number);
+                site.lose(lost);
+            }
+        }
+    }
+}
+
+/// Waits for the next head, and skips what is left of the body before it.
+async fn read_head<H: Host>(socket: &Socket<H>) -> io::Result<Head> {
+    let take = |packet: &mut Packet| packet.head.take().or_else(|| std::mem::take(packet).head);
+    loop {
+        if let Some(head) = poll_fn(|context| socket.poll_read(context, take)).await? {
+            return Ok(*head);
+        }
+    }
+}
+
+fn read_body<H: Host>(socket: Socket<H>) -> impl Stream<Item = io::Result<Bytes>> + Unpin {
+    let mut ended = false;
+    stream::poll_fn(move |context| {
+        while !ended {
+            let packet = ready!(socket.poll_read(context, std::mem::take))?;
+            ended = packet.last;
+            if !packet.data.is_empty() {
+                return Poll::Ready(Some(Ok(packet.data)));
+            }
+        }
+        Poll::Ready(None)
+    })
+}
+
+/// Writes a request or a response.
+async fn write<H: Host>(
+    site: &Site<H>,
+    socket: &Socket<H>,
+    head: Head,
+    body: Body,
+    timeout: Duration,
+) -> io::Result<()> {
+    let Body::Whole(data) = body else { return write_chunks(site, socket, head, body, timeout).await };
+    socket.write(Packet { head: Some(Box::new(head)), data, last: true });
+    Ok(())
+}
+
+/// Takes each chunk of the body only when there is room.
+async fn write_chunks<H: Host>(
+    site: &Site<H>,
+    socket: &Socket<H>,
+    head: Head,
+    mut chunks: impl Stream<Item = io::Result<Bytes>> + Unpin,
+    timeout: Duration,
+) -> io::Result<()> {
+    socket.write(Packet { head: Some(Box::new(head)), ..Packet::default() });
+    loop {
+        let window = if site.window < WINDOW_MAX && !site.net.is_calm() { site.window } else { WINDOW_MAX };
+        tokio::select! {
+            biased;
+            room = socket.room(window) => room?,
+            () = async { site.clock.sleep(timeout).await } => return Err(io::ErrorKind::TimedOut.into()),
+        }
+        let chunk = tokio::select! {
+            biased;
+            () = socket.over() => return Err(io::ErrorKind::BrokenPipe.into()),
+            chunk = chunks.next() => chunk.transpose()?,
+        };
+        let last = chunk.is_none();
+        socket.write(Packet { head: None, data: chunk.unwrap_or_default(), last });
+        if last {
+            return Ok(());
+        }
+    }
+}
+
+/// Serves the requests of one connection. A handler is dropped when the connection ends.
+async fn serve<H: Host>(links: Links<H>, socket: Socket<H>, client: Arc<Site<H>>, foreign: bool) {
+    let site = links.site();
+    while let Ok(Head::Request(mut request)) = read_head(&socket).await {
+        if foreign {
+            request.headers.insert(CLUSTER, HeaderValue::from_static("f0e1"));
+        } else {
+            site.note_sender(&client);
+        }
+        let removed = site.has_removed(client.id);
+        let body = Body::Chunks(read_body(socket.clone()).boxed());
+        let answer = tokio::select! { biased; answer = route(&links, &request, body) => answer, () = socket.over() => break };
+        let (status, body) =
+            answer.unwrap_or_else(|(status, text)| (status, Body::Whole((text + "\n").into())));
+        site.fail_if(misjudged(site, &client, &request, foreign, removed, status));
+        let (mut head, ()) = Response::new(()).into_parts();
+        head.status = status;
+        links.transport.mark(&mut head.headers);
+        if request.uri.path().starts_with("/raft/stream") {
+            links.transport.mark_stream(&mut head.headers);
+        }
+        let written = match stream_kind(request.uri.path()).filter(|_| status == StatusCode::OK) {
+            Some(kind) => write_stream(site, &socket, (client.id, kind), Head::Response(head), body).await,
+            None => write(site, &socket, Head::Response(head), body, WRITE_TIMEOUT).await,
+        };
+        if written.is_err() {
+            break;
+        }
+    }
+    socket.close();
+}
+
+async fn route<H: Host>(
+    links: &Links<H>,
+    request: &Parts,
+    body: Body,
+) -> Result<(StatusCode, Body), Refused> {
+    let (transport, headers) = (&links.transport, &request.headers);
+    match request.uri.path() {
+        "/raft" => transport.receive_message(headers, body).await?,
+        "/raft/snapshot" => transport.receive_snapshot(headers, body).await?,
+        path => return Ok((StatusCode::OK, transport.open_stream(path, headers)?)),
+    }
+    Ok((StatusCode::NO_CONTENT, Body::default()))
+}
+
+/// What is wrong with the status of a response. A client stops for good if it hears that it was removed.
+fn misjudged<H: Host>(
+    site: &Site<H>,
+    client: &Site<H>,
+    request: &Parts,
+    foreign: bool,
+    was_removed: bool,
+    status: StatusCode,
+) -> Option<String> {
+    let is_stream = stream_kind(request.uri.path()).is_some();
+    let meant = request.headers.get("x-raft-to").is_none_or(|to| *to == site.id.to_string());
+    let rule = if foreign || client.cluster != site.cluster {
+        (status != StatusCode::PRECONDITION_FAILED).then_some("cluster")
+    } else if was_removed {
+        (status.is_success() || is_stream && status != StatusCode::GONE).then_some("removed")
+    } else if matches!(status, StatusCode::GONE | StatusCode::FORBIDDEN) {
+        (!site.has_removed(client.id)).then_some("removed")
+    } else {
+        (status.is_success() && !meant).then_some("misdelivered")
+    }?;
+    Some(format!("transport/{rule}: {} of member {} is answered with {status}", request.uri, client.address))
+}
+
+/// Writes a response that is a stream to a peer.
+async fn write_stream<H: Host>(
+    site: &Site<H>,
+    socket: &Socket<H>,
+    (to, kind): (NodeId, StreamKind),
+    head: Head,
+    mut body: Body,
+) -> io::Result<()> {
+    let number = socket.number;
+    site.ledger().begin_writing(site.process.0, to, kind, number);
+    let tapped = stream::poll_fn(|context| {
+        site.polled_stream.store(number, Relaxed);
+        let polled = body.poll_next_unpin(context);
+        let bytes = if let Poll::Ready(Some(Ok(bytes))) = &polled { bytes.len() } else { 0 };
+        site.judge(|ledger, _| ledger.wrote(number, bytes));
+        polled
+    });
+    let written = write_chunks(site, socket, head, tapped, WRITE_TIMEOUT).await;
+    let lost = site.ledger().end_writing(site.process.0, to, kind, number);
+    site.lose(lost);
+    drop(body);
+    site.judge(|ledger, process| ledger.has_reported(process));
+    written
+}

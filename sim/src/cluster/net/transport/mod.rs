@@ -1,0 +1,251 @@
+//! Runs the shipped peer transport over simulated connections, in the runs that have `Extra::Transport`.
+//!
+//! ```text
+//!   member ─▶ Links ─▶ kontiki's Transport ─▶ Site ─▶ exchange ─▶ tcp ─▶ the links and their faults
+//!               │                              │         │
+//!               └──────────── ledger ◀─────────┴─────────┘     patrol: what takes time to judge
+//! ```
+//!
+//! Each process draws its own limits, and extra URLs of its peers that lead nowhere. Questions to the leader and calls
+//! about repairs do not use the transport.
+
+mod exchange;
+mod patrol;
+mod site;
+mod tcp;
+
+use std::{
+    collections::BTreeMap,
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use kontiki::{
+    raft::Message,
+    runtime::{Local, PeerEvent},
+    server::{
+        settings::config::COMPAT_VERSION,
+        transport::{Limits, Options, Transport},
+    },
+    types::{Instant, NodeId},
+};
+use site::{Site, Surroundings};
+use tokio::sync::mpsc;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::{Net, SimPeers};
+use crate::{
+    base::{
+        lock::lock,
+        rng::Rng,
+        units::{Address, Micros, address_of, peer_url_at},
+    },
+    check::transport::{Ledger, Snapshots},
+    cluster::observer::Observer,
+    drivers::host::{Host, Process},
+};
+
+/// Nobody listens at this port.
+const CLOSED_PORT: u16 = 1;
+
+/// Fails the run with a violation. If it names a member, a fault of that member's disk excuses it.
+pub(crate) type OnViolation = Box<dyn Fn(String, Option<Address>) + Send + Sync>;
+
+/// What the network keeps in such a run.
+pub(super) struct Transports<H: Host> {
+    rng: Rng,
+    election: Micros,
+    on_violation: OnViolation,
+    links: Mutex<BTreeMap<Address, Links<H>>>,
+    connections: Mutex<tcp::Connections>,
+    ledger: Mutex<Ledger>,
+    snapshots: Mutex<Snapshots>,
+}
+
+/// The transport of one process.
+#[derive(Clone)]
+pub(super) struct Links<H: Host> {
+    transport: Arc<Transport<Surroundings<H>>>,
+    /// The ports of each peer's URLs; None is the true one.
+    ports: &'static [Option<u16>],
+}
+
+impl<H: Host> Net<H> {
+    /// All members that start from now on use the shipped transport.
+    pub(crate) fn use_transport(&self, rng: Rng, election: Micros, on_violation: OnViolation) {
+        self.transports.get_or_init(|| Transports {
+            rng,
+            election,
+            on_violation,
+            links: Mutex::default(),
+            connections: Mutex::default(),
+            ledger: Mutex::default(),
+            snapshots: Mutex::default(),
+        });
+    }
+
+    fn shared(&self) -> &Transports<H> {
+        self.transports.get().expect("the run uses the transport")
+    }
+
+    fn connections(&self) -> MutexGuard<'_, tcp::Connections> {
+        lock(&self.shared().connections)
+    }
+
+    fn links_at(&self, address: Address) -> Option<Links<H>> {
+        lock(&self.shared().links).get(&address).cloned()
+    }
+
+    fn is_calm(&self) -> bool {
+        self.lock().calm_from.is_some()
+    }
+
+    /// Ends the transport at an address, if it has one.
+    pub(super) fn close_links(&self, address: Address, vanished: bool) {
+        if let Some(links) = self.transports.get().and_then(|all| lock(&all.links).remove(&address)) {
+            links.site().alive.store(false, Relaxed);
+            self.close_connections(address, vanished);
+        }
+    }
+}
+
+/// Small limits, in half of the cases each.
+fn draw_limits(rng: &Rng) -> Limits {
+    let usual = Limits::default();
+    let draw =
+        |low, high, usual| if rng.chance(500_000) { rng.log_between(low, high) as usize } else { usual };
+    Limits {
+        stream_queue_max: draw(16, 64, usual.stream_queue_max),
+        post_queue_max: draw(4, 32, usual.post_queue_max),
+        queue_bytes_max: draw(512, 16 << 10, usual.queue_bytes_max),
+        write_bytes_max: draw(1, 1 << 10, usual.write_bytes_max),
+        chunk_bytes: draw(128, 8 << 10, usual.chunk_bytes),
+    }
+}
+
+impl<H: Host> Links<H> {
+    /// Starts the transport of a process. None in a run without it.
+    pub fn open(
+        peers: &SimPeers<H>,
+        process: Process,
+        local: &Local,
+        inbox: mpsc::Sender<PeerEvent>,
+    ) -> Option<Self> {
+        let net = &peers.net;
+        let all = net.transports.get()?;
+        let rng = &all.rng;
+        let options = Options {
+            id: local.id,
+            cluster: local.cluster,
+            peer_urls: local.peer_urls.clone(),
+            server_version: COMPAT_VERSION.to_owned(),
+            dial_timeout: Duration::from_micros(1_000_000 + all.election),
+            link_timeout: Duration::from_secs(5),
+            snapshot_dir: local.snap_dir.clone(),
+            limits: draw_limits(rng),
+        };
+        lock(&all.ledger).open(process.0, local.id, options.limits);
+        let window =
+            if rng.chance(500_000) { rng.log_between(64, 16 << 10) as usize } else { tcp::WINDOW_MAX };
+        let site = Arc::new(Site::new(peers, process, local, window));
+        let narrow = rng.chance(150_000).then(|| rng.between(1, 4) as usize);
+        let events = forward(&site, inbox, narrow, peers.observer.clone());
+        let ports: &[_] = match rng.below(8) {
+            0 => &[Some(CLOSED_PORT), None],
+            1 => &[None, Some(exchange::FOREIGN_PORT)],
+            2 => &[Some(exchange::FOREIGN_PORT), Some(CLOSED_PORT), None],
+            _ => &[None],
+        };
+        let links = Self { transport: Transport::new(Surroundings(site), options, events), ports };
+        lock(&all.links).insert(peers.me, links.clone());
+        net.host.spawn(process, Box::pin(patrol::run(links.clone())));
+        Some(links)
+    }
+
+    fn site(&self) -> &Arc<Site<H>> {
+        &self.transport.env.0
+    }
+
+    pub fn send(&self, messages: Vec<Message>) {
+        let site = self.site();
+        if !site.is_alive() {
+            return;
+        }
+        let number = |message: Message| match site.address_of(message.to) {
+            Some(to) => {
+                let number = site.net.announce(site.address, to, &message);
+                (number, site.net.lock().as_told(site.address, to, message))
+            }
+            None => (0, message),
+        };
+        let batch: Vec<(u64, Message)> = messages.into_iter().map(number).collect();
+        let messages = batch.iter().map(|(_, message)| message.clone()).collect();
+        site.ledger().begin_batch(site.process.0, batch);
+        self.transport.send(messages);
+        site.lose(site.judge(Ledger::end_batch).unwrap_or_default());
+    }
+
+    pub fn add_peer(&self, id: NodeId, urls: &[String]) {
+        let site = self.site();
+        let Some(address) = urls.iter().find_map(|url| address_of(url)).filter(|_| site.is_alive()) else {
+            return;
+        };
+        site.ledger().add_peer(site.process.0, id);
+        site.note_urls(id, Some(urls));
+        let at =
+            |port: &Option<u16>| port.map_or_else(|| urls.to_vec(), |port| vec![peer_url_at(address, port)]);
+        self.transport.add_peer(id, self.ports.iter().flat_map(at).collect());
+    }
+
+    pub fn remove_peer(&self, id: NodeId) {
+        let site = self.site();
+        site.ledger().remove_peer(site.process.0, id);
+        site.note_urls(id, None);
+        self.transport.remove_peer(id);
+    }
+
+    pub fn send_snapshot(&self, to: NodeId, message: Message, body: PathBuf) {
+        let (site, net) = (self.site(), &self.site().net);
+        let number = site.address_of(to).map_or(0, |to| net.announce(site.address, to, &message));
+        let checksum = site.disk.contents(&body).ok().map(|bytes| xxh3_64(&bytes));
+        lock(&net.shared().snapshots).begin(
+            site.process.0,
+            net.host.now(),
+            number,
+            message.clone(),
+            checksum,
+        );
+        self.transport.send_snapshot(to, message, body);
+    }
+
+    pub fn active_since(&self, id: NodeId) -> Option<Instant> {
+        self.transport.active_since(id)
+    }
+}
+
+/// Puts a queue before a member's inbox, to see what really comes out of the transport. A `narrow` one has room for so
+/// many events, and is slow now and then, so that the transport finds it full.
+fn forward<H: Host>(
+    site: &Arc<Site<H>>,
+    inbox: mpsc::Sender<PeerEvent>,
+    narrow: Option<usize>,
+    observer: Option<Observer>,
+) -> mpsc::Sender<PeerEvent> {
+    let (events, mut queue) = mpsc::channel(narrow.unwrap_or(inbox.max_capacity()));
+    let own = site.clone();
+    let forward = async move {
+        while let Some(event) = queue.recv().await {
+            if let PeerEvent::SnapshotSent { to, ok } = event {
+                own.snapshot_reported(to, ok);
+            }
+            observer.iter().for_each(|observer| observer.comes(own.id, &event));
+            drop(inbox.send(event).await);
+            if narrow.is_some() && own.net.rng.chance(20_000) && !own.net.is_calm() {
+                own.net.host.sleep(own.net.rng.log_between(100, 200_000)).await;
+            }
+        }
+    };
+    site.net.host.spawn(site.process, Box::pin(forward));
+    events
+}

@@ -1,0 +1,123 @@
+//! Judges once a second what takes time: links come back and stay, transfers end, and nothing is left of those that failed.
+
+use std::path::Path;
+
+use kontiki::{
+    storage::{Disk as _, Paths},
+    types::NodeId,
+};
+
+use super::{Links, site::Site};
+use crate::{
+    base::{
+        lock::lock,
+        units::{Micros, place_of},
+    },
+    drivers::host::Host,
+};
+
+const ROUND: Micros = 1_000_000;
+
+/// A process that is later than this for its round has stood still.
+const LATE: Micros = ROUND / 2;
+
+/// How long a link may take to come back: the silence that ends a stream, and a few attempts to dial.
+const BACK_WITHIN: Micros = 10_000_000;
+
+/// Two streams are dialled ten times a second each, on a clock that may run fast.
+const FAILURES_A_ROUND_MAX: u64 = 2 * 25;
+
+/// Runs in the member's own process.
+pub(super) async fn run<H: Host>(links: Links<H>) {
+    let site = links.site();
+    let host = &site.net.host;
+    site.notes().ran = (host.now(), host.now());
+    loop {
+        host.sleep(ROUND).await;
+        let (now, mut notes) = (host.now(), site.notes());
+        let paused = now > notes.ran.1 + ROUND + LATE;
+        notes.ran = (if paused { now } else { notes.ran.0 }, now);
+        let failures = std::mem::take(&mut notes.failures);
+        let tidy = notes.file_tasks == 0 && !site.disk.is_off() && std::mem::take(&mut notes.touched_files);
+        let peers: Vec<NodeId> = notes.peers.keys().copied().collect();
+        drop(notes);
+        let eager = failures.into_iter().find(|(_, count)| !paused && *count > FAILURES_A_ROUND_MAX);
+        site.fail_if(
+            eager.map(|(id, count)| format!("transport/dial: {id} is dialled {count} times in a second")),
+        );
+        if let Some(name) = tidy.then(|| staged_body(site, &site.snap_dir)).flatten() {
+            let wrong =
+                format!("transport/snapshot: member {} keeps {name} after its transfer", site.address);
+            (site.net.shared().on_violation)(wrong, Some(site.address));
+        }
+        peers.into_iter().for_each(|id| site.fail_if(judge_link(&links, id)));
+    }
+}
+
+/// A body that has not got its final name.
+fn staged_body<H: Host>(site: &Site<H>, dir: &Path) -> Option<String> {
+    let is_staged = |name: &String| {
+        name.split_once('.')
+            .is_some_and(|(start, rest)| start.starts_with("tmp") && Paths::received_index(rest).is_some())
+    };
+    // On a copy, so that no fault that waits for an operation of the disk hits this one.
+    let disk = site.disk.fork();
+    disk.heal();
+    disk.list(dir).ok()?.into_iter().find(is_staged)
+}
+
+fn judge_link<H: Host>(links: &Links<H>, id: NodeId) -> Option<String> {
+    let (site, transport) = (links.site(), &links.transport);
+    let active = transport.active_since(id).is_some();
+    if active && !site.ledger().reads_both(site.process.0, id) {
+        return Some(format!("transport/active: {id} counts as connected without its streams"));
+    }
+    if active && !(transport.takes_kontiki_snapshots(id) && transport.answers_calls(id))
+        || transport.etcd_version(id).is_some()
+        || transport.lacks_v2_store(id)
+        || transport.has_tokenless_peer()
+    {
+        return Some(format!("transport/version: {id} is taken for etcd or an older release"));
+    }
+    let (peer, since) = undisturbed(site, id)?;
+    let (now, due) = (site.net.host.now(), since + BACK_WITHIN);
+    if now < due {
+        return None;
+    }
+    site.net.probe.count("link judged after the faults");
+    let Some(streams) = site.ledger().link(peer.site().process.0, site.process.0).filter(|_| active) else {
+        return Some(format!(
+            "transport/down: the streams from {id} are not up, without a fault since {since} µs"
+        ));
+    };
+    if streams.iter().any(|stream| site.notes().streams[stream] > due) {
+        return Some(format!("transport/down: a stream from {id} broke, without a fault since {since} µs"));
+    }
+    let sending = lock(&site.net.shared().snapshots).unreported_since(site.process.0, id)?;
+    (now > sending.max(since) + BACK_WITHIN)
+        .then(|| format!("transport/snapshot: a transfer to {id} does not end"))
+}
+
+/// A peer's transport, and since when nothing keeps a member from it. None if something does.
+fn undisturbed<H: Host>(site: &Site<H>, id: NodeId) -> Option<(Links<H>, Micros)> {
+    let (net, now) = (&site.net, site.net.host.now());
+    let mut since = net.lock().calm_from?;
+    let (address, port) = site.notes().peers.get(&id)?.0.iter().find_map(|url| place_of(url))?;
+    let links = net.links_at(address).filter(|_| net.listens(address, port))?;
+    let peer: &Site<H> = links.site();
+    if (peer.id, peer.cluster) != (id, site.cluster) {
+        return None;
+    }
+    for (one, other) in [(site, peer), (peer, site)] {
+        let notes = one.notes();
+        // Between clocks that differ much, heartbeats come too late.
+        let millis = one.clock.at(now + ROUND).0 - one.clock.at(now).0;
+        let good = net.link(one.address, other.address) == net.usual() && (900..=1100).contains(&millis);
+        if !good || notes.turned_away || now > notes.ran.1 + ROUND + LATE {
+            return None;
+        }
+        let changed = net.connections().changed.get(&(one.address, other.address)).copied();
+        since = since.max(notes.ran.0).max(notes.peers.get(&other.id)?.1).max(changed.unwrap_or(0));
+    }
+    Some((links, since))
+}

@@ -1,0 +1,297 @@
+//! The surroundings of one process's transport, which pass what they see on to the oracle.
+
+use std::{
+    any::type_name_of_val,
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use kontiki::{
+    raft::{Body, Message},
+    runtime::{Clock as _, Local, PeerEvent},
+    server::transport::{Count, Environment, Observation},
+    storage::MemDisk,
+    types::{ClusterId, Instant, NodeId},
+};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::exchange::Client;
+use crate::{
+    base::{
+        fiber::atomically,
+        lock::lock,
+        units::{Address, Micros, PEER_PORT, place_of},
+    },
+    check::transport::{Judged, Ledger},
+    cluster::{
+        clock::SimClock,
+        net::{Net, Peers, SimPeers},
+    },
+    drivers::{
+        holds,
+        host::{Host, Process},
+    },
+    plan::Moment,
+};
+
+/// One process of a member.
+pub(crate) struct Site<H: Host> {
+    pub(super) net: Net<H>,
+    pub(super) address: Address,
+    pub(super) process: Process,
+    pub(super) id: NodeId,
+    pub(super) cluster: ClusterId,
+    pub(super) clock: SimClock<H>,
+    pub(super) disk: MemDisk,
+    pub(super) snap_dir: PathBuf,
+    /// How many of the bytes that it writes on a connection may be unread, while the faults last.
+    pub(super) window: usize,
+    port: u16,
+    known: Peers,
+    /// What is dropped with a process that has ended says nothing.
+    pub(super) alive: AtomicBool,
+    /// The stream that is being asked for its next chunk.
+    pub(super) polled_stream: AtomicU64,
+    notes: Mutex<Notes>,
+}
+
+/// What the patrol needs to know of a process.
+#[derive(Default)]
+pub(super) struct Notes {
+    /// Its peers' URLs, and since when it knows them.
+    pub peers: BTreeMap<NodeId, (Vec<String>, Micros)>,
+    /// When it began to read each stream.
+    pub streams: BTreeMap<u64, Micros>,
+    /// How often its streams from each peer have failed since the last round.
+    pub failures: BTreeMap<NodeId, u64>,
+    pub turned_away: bool,
+    /// From when to when it has run without a pause.
+    pub ran: (Micros, Micros),
+    /// How many of its tasks that work on files run, and whether one has ended since the last round.
+    pub file_tasks: u32,
+    pub touched_files: bool,
+}
+
+impl<H: Host> Site<H> {
+    pub(super) fn new(peers: &SimPeers<H>, process: Process, local: &Local, window: usize) -> Self {
+        Self {
+            net: peers.net.clone(),
+            address: peers.me,
+            process,
+            id: local.id,
+            cluster: local.cluster,
+            clock: peers.clock.clone(),
+            disk: peers.disk.clone(),
+            snap_dir: local.snap_dir.clone(),
+            window,
+            port: local.peer_urls.iter().find_map(|url| place_of(url)).map_or(PEER_PORT, |(_, port)| port),
+            known: peers.peers.clone(),
+            alive: AtomicBool::new(true),
+            polled_stream: AtomicU64::new(0),
+            notes: Mutex::default(),
+        }
+    }
+
+    /// Starts a task that may be held at its awaits.
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.net.host.spawn(self.process, holds::task(&self.net.host, type_name_of_val(&task), task));
+    }
+
+    pub(super) fn is_alive(&self) -> bool {
+        self.alive.load(Relaxed)
+    }
+
+    pub(super) fn notes(&self) -> MutexGuard<'_, Notes> {
+        lock(&self.notes)
+    }
+
+    pub(super) fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        lock(&self.net.shared().ledger)
+    }
+
+    pub(super) fn fail_if(&self, wrong: Option<String>) {
+        if let Some(wrong) = wrong.filter(|_| self.is_alive()) {
+            (self.net.shared().on_violation)(format!("{wrong}, at member {}", self.address), None);
+        }
+    }
+
+    /// Takes a step in the ledger, which gets the number of this process.
+    pub(super) fn judge<T>(&self, step: impl FnOnce(&mut Ledger, u32) -> Judged<T>) -> Option<T> {
+        let judged = step(&mut self.ledger(), self.process.0);
+        judged.map_err(|wrong| self.fail_if(Some(wrong))).ok()
+    }
+
+    /// These messages will never arrive. One for an unknown member has no number.
+    pub(super) fn lose(&self, numbers: Vec<u64>) {
+        numbers.into_iter().filter(|number| *number > 0).for_each(|number| self.net.probe.lost(number));
+    }
+
+    pub(super) fn address_of(&self, id: NodeId) -> Option<Address> {
+        lock(&self.known).places.get(&id).map(|(address, _)| *address)
+    }
+
+    pub(super) fn has_removed(&self, id: NodeId) -> bool {
+        lock(&self.known).removed.contains(&id)
+    }
+
+    /// A request shows where its sender is.
+    pub(super) fn note_sender(&self, sender: &Self) {
+        if !self.has_removed(sender.id) && sender.cluster == self.cluster {
+            lock(&self.known).places.entry(sender.id).or_insert((sender.address, sender.port));
+        }
+    }
+
+    pub(super) fn note_urls(&self, id: NodeId, urls: Option<&[String]>) {
+        let peers = &mut self.notes().peers;
+        match urls {
+            Some(urls) if peers.get(&id).is_some_and(|(known, _)| known == urls) => None,
+            Some(urls) => peers.insert(id, (urls.to_vec(), self.net.host.now())),
+            None => peers.remove(&id),
+        };
+    }
+
+    pub(super) fn note_stream(&self, number: u64) {
+        self.net.probe.count("peer stream opened");
+        self.notes().streams.insert(number, self.net.host.now());
+    }
+
+    pub(super) fn snapshot_confirmed(&self, by: NodeId) {
+        let judged = lock(&self.net.shared().snapshots).confirmed(self.process.0, by);
+        self.fail_if(judged.err());
+    }
+
+    pub(super) fn snapshot_reported(&self, to: NodeId, ok: bool) {
+        self.net.probe.count(if ok { "snapshot transferred" } else { "snapshot transfer failed" });
+        let judged = lock(&self.net.shared().snapshots).reported(self.process.0, to, ok);
+        self.fail_if(judged.err());
+    }
+
+    /// The member is told of a snapshot: its body is on the disk, and would be after a power loss.
+    fn snapshot_arrived(&self, message: &Message, body: &Path) -> Judged {
+        let index = |message: &Message| match &message.body {
+            Body::Snapshot(snapshot) if message.to == self.id => Some(snapshot.meta.last.index),
+            _ => None,
+        };
+        let mut snapshots = lock(&self.net.shared().snapshots);
+        let number = snapshots.arrived(message)?;
+        // The member may just have discarded an earlier body of the same name.
+        if !self.disk.is_off() && self.disk.contents(body).is_ok() {
+            let disk = self.disk.fork();
+            disk.crash(|_| 0);
+            let like = |sent: &Message| index(sent) == index(message);
+            if !disk.contents(body).is_ok_and(|bytes| snapshots.has_body(like, xxh3_64(&bytes))) {
+                return Err(format!(
+                    "transport/snapshot: {} is not durable, or not what was sent",
+                    body.display()
+                ));
+            }
+        }
+        drop(snapshots);
+        self.net.probe.delivered(number, self.address, &[]);
+        self.net.moments.come(Moment::GetsSnapshot, self.address);
+        Ok(())
+    }
+
+    fn reported(&self, event: &PeerEvent) {
+        match event {
+            PeerEvent::Unreachable(id) => _ = self.judge(|ledger, process| ledger.unreachable(process, *id)),
+            PeerEvent::SnapshotReceived { from, term, snapshot, body } => {
+                let message =
+                    Message { from: *from, to: self.id, term: *term, body: Body::Snapshot(snapshot.clone()) };
+                self.fail_if(atomically(|| self.snapshot_arrived(&message, body)).err());
+            }
+            PeerEvent::TurnedAwayBy(_) => self.notes().turned_away = true,
+            PeerEvent::SnapshotSent { .. } | PeerEvent::Message(_) => {}
+        }
+    }
+}
+
+/// A [`Site`], as the transport sees it.
+pub(crate) struct Surroundings<H: Host>(pub(super) Arc<Site<H>>);
+
+impl<H: Host> Environment for Surroundings<H> {
+    type Connection = Client<H>;
+    type Disk = MemDisk;
+    type PeerState = NodeId;
+
+    fn now(&self) -> Instant {
+        self.0.clock.now()
+    }
+
+    fn elapsed(&self) -> Duration {
+        Duration::from_millis(self.now().0)
+    }
+
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send + 'static {
+        self.0.clock.timer(duration)
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.0.spawn(task);
+    }
+
+    fn spawn_blocking(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let site = self.0.clone();
+        site.notes().file_tasks += 1;
+        let counted = async move {
+            task.await;
+            let mut notes = site.notes();
+            (notes.file_tasks, notes.touched_files) = (notes.file_tasks - 1, true);
+        };
+        let host = &self.0.net.host;
+        host.spawn_thread(self.0.process, holds::task(host, type_name_of_val(&counted), counted));
+    }
+
+    async fn connect(&self, url: &str, write_timeout: Duration) -> io::Result<Client<H>> {
+        Client::connect(&self.0, url, write_timeout).await
+    }
+
+    fn disk(&self) -> MemDisk {
+        self.0.disk.clone()
+    }
+
+    fn peer_state(&self, id: NodeId) -> NodeId {
+        id
+    }
+
+    fn count(&self, peer: &NodeId, count: Count) {
+        if count == Count::ReceiveFailed {
+            *self.0.notes().failures.entry(*peer).or_default() += 1;
+        }
+    }
+
+    fn observe(&self, observation: Observation<'_>) {
+        let site = &self.0;
+        match observation {
+            _ if !site.is_alive() => {}
+            Observation::Offered(message) => {
+                _ = site.judge(|ledger, process| ledger.offered(process, message))
+            }
+            Observation::Dropped => {
+                site.net.probe.count("message dropped by a full queue");
+                site.lose(site.judge(Ledger::dropped).into_iter().collect());
+            }
+            Observation::Dequeued(message, kind) => {
+                let stream = kind.map(|_| site.polled_stream.load(Relaxed));
+                site.judge(|ledger, process| ledger.dequeued(process, stream, message));
+            }
+            Observation::Received(message, kind) => {
+                if let Some(number) = site.judge(|ledger, process| ledger.received(process, kind, message)) {
+                    site.net.probe.delivered(number, site.address, &[]);
+                }
+            }
+            Observation::Reported(event) => site.reported(event),
+            _ => {}
+        }
+    }
+
+    fn should_log(&self, _refusal: &str) -> bool {
+        false
+    }
+}

@@ -1,0 +1,29 @@
+//! Whether members talk through the shipped peer transport.
+
+use super::World;
+use crate::{
+    base::{lock::lock, rng::Rng},
+    drivers::host::Host,
+    plan::Extra,
+};
+
+impl<H: Host> World<H> {
+    pub(super) fn choose_network(&self) {
+        if !self.has(Extra::Transport) {
+            return;
+        }
+        let state = self.state.clone();
+        let on_violation = move |wrong, member| {
+            let mut state = lock(&state);
+            let excused = Option::is_some_and(member, |member| {
+                state.slots.get(&member).is_none_or(|slot| slot.excused)
+            });
+            // One wrong step puts the ledger out of step.
+            if !excused && !state.failures.iter().any(|known| known.starts_with("transport/")) {
+                state.failures.push(wrong);
+            }
+        };
+        let election = self.knobs.tick_ms * self.knobs.election_ticks * 1_000;
+        self.net.use_transport(Rng::of(self.seed, "transport"), election, Box::new(on_violation));
+    }
+}

@@ -1,0 +1,39 @@
+//! Runs in which members talk through the shipped peer transport.
+#![cfg(madsim)]
+
+use std::collections::BTreeSet;
+
+use sim::{
+    plan::{Extra, Scenario, swarm::Swarm},
+    run,
+};
+
+/// The transport has to reach all of [`REACHED`] within so many seeds.
+const SEEDS_MAX: u64 = 100;
+
+const REACHED: [&str; 6] = [
+    "connection reset",
+    "connection half open",
+    "writer held back by a full window",
+    "message dropped by a full queue",
+    "snapshot transferred",
+    "link judged after the faults",
+];
+
+fn scenario(seed: u64) -> Scenario {
+    Scenario::new(Swarm { members: 3, ..Swarm::default() }.plan(seed), [Extra::Transport])
+}
+
+#[test]
+fn the_transport_meets_its_faults_and_is_clean() {
+    let mut missing = BTreeSet::from(REACHED);
+    for seed in 0..SEEDS_MAX {
+        let verdict = run::storm_scenario(&scenario(seed), false);
+        assert!(verdict.is_clean(), "seed {seed}: {:?}", verdict.violations);
+        missing.retain(|what| !verdict.counts.contains_key(*what));
+        if missing.is_empty() {
+            return assert_eq!(run::storm_scenario(&scenario(seed), true).hash, verdict.hash, "seed {seed}");
+        }
+    }
+    panic!("never reached: {missing:?}");
+}
