@@ -48,9 +48,10 @@ pub(super) async fn comes_to_rest<H: Host>(world: &World<H>, plan: &Plan) -> boo
         progress_max: None,
         ..settings::of(world, plan, settled - plan.calm_from, world.host.now())
     };
+    let ledger = world.ledger();
     let rests = world.record(|history| {
         history.settings = strict;
-        check::all(history).is_clean()
+        check::with_ledger(history, &ledger).is_clean()
     });
     world.probe.count(if rests { "run ended early" } else { "run went on, with something left to do" });
     rests

@@ -487,7 +487,7 @@ fn judge<H: Host>(world: &World<H>, plan: &Plan, began: Duration, keep_history: 
     // What a run that died left behind breaks more rules than it breaks.
     let died = |violation: &String| ["panic", "liveness/rest"].iter().any(|rule| violation.starts_with(rule));
     if !violations.iter().any(died) {
-        let report = check::with_ledger(&history, &world.take_ledger());
+        let report = check::with_ledger(&history, &world.ledger());
         violations.extend(report.violations.iter().map(ToString::to_string));
         violations.extend(proxy::check(world, &history));
         (undecided, judged) = (report.undecided, report.judged);

@@ -18,9 +18,9 @@ impl<H: Host> World<H> {
         Arc::new(move |indices, writes| lock(&ledger).take(member, Micros(host.now()), indices, writes))
     }
 
-    /// Takes the ledger, for the oracles.
-    pub(crate) fn take_ledger(&self) -> Ledger {
-        let mut ledger = std::mem::take(&mut *lock(&self.ledger));
+    /// The ledger so far, for the oracles.
+    pub(crate) fn ledger(&self) -> Ledger {
+        let mut ledger = lock(&self.ledger).clone();
         lock(&self.hasher.0).iter().for_each(|(hash, password)| ledger.hashed(hash, password));
         ledger
     }
