@@ -125,7 +125,8 @@ pub(super) fn wal_options(options: &MemberOptions) -> WalOptions {
     WalOptions { segment_bytes: options.segment_bytes, wals_max: options.wals_max, ..WalOptions::default() }
 }
 
-/// Creates the directories, and checks that they are writable.
+/// Creates the directories, and checks that they are writable. It syncs them, too: a process that was killed may have left
+/// changes there that this start acts on, and that a power loss would take back.
 fn prepare_dirs(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     // This comes first, because leftovers may be what fills the disk.
     snapshot_file::remove_leftovers(disk, &paths.snap)?;
@@ -136,6 +137,7 @@ fn prepare_dirs(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
         let touch = dir.join(".touch");
         drop(disk.open(&touch, OpenMode::Truncate).map_err(fault)?);
         disk.remove_file(&touch).map_err(fault)?;
+        disk.sync_dir(dir).map_err(fault)?;
     }
     Ok(())
 }
@@ -294,7 +296,9 @@ fn finish<R: Runtime>(
     // A change of the commit index alone is not synced to the WAL, so the backend may be ahead of it.
     hard.commit = hard.commit.max(applied);
     if options.force_new_cluster {
-        let removals = recovery::force_alone(&mut entries, &mut hard, &config, joined.id)?;
+        let members = (machine.roster(), applied);
+        let removals =
+            recovery::force_alone(&mut entries, &mut hard, members, joined.id, options.learners_max)?;
         wal.append(&removals, Some(hard), true)?;
     }
     let start = Start {

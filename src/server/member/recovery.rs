@@ -1,11 +1,9 @@
 //! Decides how a member restarts from its log: where reading begins, which members it knows, and what
 //! `--force-new-cluster` leaves of the cluster. Pure: `boot` reads the disk and passes in what it found.
 
-use bytes::Bytes;
-
 use crate::{
     error::Fault,
-    membership::{Change, ChangeKind, ChangeStep, Configuration, Member, Roster},
+    membership::{Change, Member, Roster, removal},
     raft::{Entry, HardState, LogId, Payload, SnapshotMeta},
     state::Command,
     table::Batch,
@@ -128,69 +126,70 @@ impl Foreseen {
 }
 
 /// Implements etcd's `--force-new-cluster`: returns entries that remove all other members. They count as committed,
-/// and so do all entries before them. If this member is alone already, nothing changes.
+/// and so do all entries before them. `roster` has the members as of the entry `applied`.
 ///
 /// etcd drops all entries after the commit index on disk. That index may be a tick older than what clients were
-/// told, so Kontiki keeps those entries. It drops them only from the first uncommitted membership change on,
-/// because this flag decides who the members are.
+/// told, so Kontiki keeps those entries, and removes the members that they add, too. It drops entries only from an
+/// uncommitted removal of this member on.
 pub(super) fn force_alone(
     entries: &mut Vec<Entry>,
     hard: &mut HardState,
-    config: &Configuration,
+    (roster, applied): (&Roster, Index),
     me: NodeId,
+    learners_max: usize,
 ) -> Result<Vec<Entry>, Fault> {
-    let mut config = config.clone();
-    for entry in entries.iter().filter(|e| e.index <= hard.commit) {
-        if let Payload::Change(change) = &entry.payload
-            && let Ok(next) = config.apply(change)
-        {
-            config = next;
+    let (mut roster, mut kept) = (roster.clone(), entries.len());
+    for (at, entry) in entries.iter().enumerate().filter(|(_, entry)| entry.index > applied) {
+        let Payload::Change(change) = &entry.payload else { continue };
+        let mut next = roster.clone();
+        // A change that the roster refuses changes nothing.
+        drop(next.apply_change(change, learners_max, &mut Batch::default()));
+        if entry.index > hard.commit && next.is_removed(me) {
+            kept = at;
+            break;
         }
+        roster = next;
     }
-    if !config.is_voter(me) {
+    if roster.voters().all(|voter| voter.id != me) {
         return Err(Fault::Refused(format!(
             "--force-new-cluster: this member ({me}) is not a voting member, so it cannot form a new cluster"
         )));
     }
-    let others: Vec<NodeId> = config.members().filter(|node| *node != me).collect();
-    if others.is_empty() {
-        return Ok(Vec::new());
+    let others = roster.members().filter(|member| member.id != me);
+    let mut payloads: Vec<Payload> = others.map(|other| Payload::Change(removal(0, other.id))).collect();
+    if payloads.is_empty() && kept < entries.len() {
+        // The WAL drops entries only where another one takes their place.
+        payloads.push(Payload::Empty);
     }
-    let undecided = |entry: &Entry| entry.index > hard.commit && matches!(entry.payload, Payload::Change(_));
-    if let Some(first) = entries.iter().position(undecided) {
-        entries.truncate(first);
-    }
+    entries.truncate(kept);
     let last = entries.last().map_or(hard.commit, |entry| entry.index.max(hard.commit));
-    let removals: Vec<Entry> = others
+    let written: Vec<Entry> = payloads
         .into_iter()
         .zip(last.0 + 1..)
-        .map(|(node, index)| {
-            let step = ChangeStep { kind: ChangeKind::Remove, node };
-            let change = Change::Single { id: 0, step, context: Bytes::new() };
-            Entry { term: hard.term, index: Index(index), payload: Payload::Change(change) }
-        })
+        .map(|(payload, index)| Entry { term: hard.term, index: Index(index), payload })
         .collect();
-    hard.commit = Index(last.0 + removals.len() as u64);
-    entries.extend(removals.iter().cloned());
-    Ok(removals)
+    hard.commit = Index(last.0 + written.len() as u64);
+    entries.extend(written.iter().cloned());
+    Ok(written)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeSet, error::Error, fmt::Write as _};
+    use std::{error::Error, fmt::Write as _};
 
+    use bytes::Bytes;
     use goldenscript::Command;
 
     use super::*;
     use crate::{
-        membership::removal,
+        membership::ChangeKind,
         state::{self, Request},
     };
 
     /// ```text
     /// start applied=N base=N [snapshots=N,N] [records=N,N] [restored=N] [received]   what a start does with its backend
     /// bootstrapped [ENTRY]...                                         whether a log has only bootstrap entries
-    /// alone ME voters=N,N [learners=N,N] commit=N [ENTRY]...          --force-new-cluster
+    /// alone ME voters=N,N [learners=N,N] [applied=N] commit=N [ENTRY]...   --force-new-cluster
     /// members commit=N [ENTRY]...                                     the member list that peers get; `N*` has started
     /// ```
     /// An ENTRY is `TERM.INDEX:WHAT`; what is `put`, `+N`, `-N`, `~N` or `*N`: a voter added, a member removed, a learner
@@ -201,18 +200,17 @@ mod tests {
         text.split(',').filter(|id| !id.is_empty()).map(str::parse).collect()
     }
 
+    fn addition(id: NodeId, learner: bool) -> Change {
+        Member { id, peer_urls: vec![format!("http://{id}:2380")], learner, ..Member::default() }.to_add(0)
+    }
+
     fn entry(text: &str) -> Result<Entry, Box<dyn Error>> {
         let (place, what) = text.split_once(':').ok_or("an entry has a place")?;
         let (term, index) = place.split_once('.').ok_or("a place has a term")?;
         let node = || what[1..].parse().map(NodeId);
-        let added = |learner| -> Result<Payload, Box<dyn Error>> {
-            let id = node()?;
-            let member = Member { id, peer_urls: vec![format!("http://{id}")], learner, ..Member::default() };
-            Ok(Payload::Change(member.to_add(0)))
-        };
         let payload = match what.as_bytes()[0] {
-            b'+' => added(false)?,
-            b'~' => added(true)?,
+            b'+' => Payload::Change(addition(node()?, false)),
+            b'~' => Payload::Change(addition(node()?, true)),
             b'-' => Payload::Change(removal(0, node()?)),
             b'*' => {
                 let (id, client_urls) = (node()?, vec!["http://client".into()]);
@@ -300,10 +298,13 @@ mod tests {
                 let members = known.members.iter().map(show).collect::<Vec<_>>().join(" ");
                 return Ok(format!("{members}, until {} is applied", known.until));
             }
-            let set = |ids: Vec<u64>| ids.into_iter().map(NodeId).collect();
-            let (none, voters, learners) = (BTreeSet::new(), set(voters), set(learners));
-            let config = Configuration::new(voters, none.clone(), learners, none, false)?;
-            match force_alone(&mut entries, &mut hard, &config, me) {
+            let mut roster = Roster::default();
+            for (id, learner) in
+                voters.iter().map(|id| (id, false)).chain(learners.iter().map(|id| (id, true)))
+            {
+                roster.apply_change(&addition(NodeId(*id), learner), 1, &mut Batch::default()).0?;
+            }
+            match force_alone(&mut entries, &mut hard, (&roster, applied), me, 1) {
                 Ok(removals) => {
                     let texts = |entries: &[Entry]| entries.iter().map(show).collect::<Vec<_>>().join(" ");
                     write!(
