@@ -1,8 +1,11 @@
 //! What all parts of a member share: facts that any task can read at once, and the channels to the workers.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering::Relaxed},
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
 };
 
 use bytes::Bytes;
@@ -80,6 +83,8 @@ pub(crate) struct Facts {
     /// The leader, for clients. The channel closes when this member is rejected as removed, which ends their streams.
     pub leader_seen: watch::Receiver<Option<NodeId>>,
     leader_for_clients: Mutex<Option<watch::Sender<Option<NodeId>>>>,
+    /// The members that have rejected this one as removed, once they are enough.
+    pub removed_by: OnceLock<BTreeSet<NodeId>>,
     /// The index of an entry that the current leader sent and this member can't take; 0 if there is none.
     rejected: AtomicU64,
     /// The revision up to which old versions have been removed from the backend.
@@ -103,6 +108,7 @@ impl Facts {
             leader: watch::Sender::new(None),
             leader_seen,
             leader_for_clients: Mutex::new(Some(leader_for_clients)),
+            removed_by: OnceLock::new(),
             rejected: AtomicU64::new(0),
             compacted: watch::Sender::new(Revision(0)),
             compact: watch::Sender::new(Revision(0)),
@@ -147,8 +153,9 @@ impl Facts {
         }
     }
 
-    /// The other members reject this one as removed.
-    pub fn note_removed(&self) {
+    /// These members reject this one as removed.
+    pub fn note_removed(&self, by: &BTreeSet<NodeId>) {
+        self.removed_by.get_or_init(|| by.clone());
         if let Some(sender) = lock(&self.leader_for_clients).take() {
             sender.send_replace(None);
         }

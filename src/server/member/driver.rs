@@ -285,7 +285,7 @@ impl<R: Runtime> Core<R> {
             PeerEvent::TurnedAwayBy(peer) => {
                 self.turned_away_by.insert(peer);
                 if self.shared.facts.view().roster.may_leave(self.shared.me, &self.turned_away_by) {
-                    self.shared.facts.note_removed();
+                    self.shared.facts.note_removed(&self.turned_away_by);
                     self.shared.exits.report(Exit::Removed);
                 }
             }

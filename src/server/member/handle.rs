@@ -1,6 +1,7 @@
 //! A running member, as the API's handlers use it.
 
 mod promotion;
+mod removal;
 mod tokens;
 
 use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
@@ -512,16 +513,9 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
         if self.shared.settings.strict_reconfig_check {
             roster.may_remove(id, &self.connectivity())?;
         }
-        let mut leader = self.shared.facts.leader_seen.clone();
-        let removes_itself = id == self.shared.me && leader.has_changed().is_ok();
-        tokio::select! {
-            biased;
-            members = self.change(change) => Ok((None, members?)),
-            // The leader may close its links to this member before this one has learned that the entry is committed.
-            _ = async { while leader.changed().await.is_ok() {} }, if removes_itself => {
-                Ok((None, api::MemberApi::members(self).into_iter().filter(|member| member.id != id).collect()))
-            }
-        }
+        let members =
+            if id == self.shared.me { self.remove_self(change).await } else { self.change(change).await };
+        Ok((None, members?))
     }
 
     async fn member_update(&self, id: NodeId, peer_urls: Vec<String>) -> MembersReply {

@@ -1,0 +1,36 @@
+//! Removes this member itself. The others may close their links to it before it has learned that the entry is committed.
+
+use std::time::Duration;
+
+use super::{super::bootstrap, Handle};
+use crate::{
+    error::Refusal,
+    membership::{Change, Member},
+    runtime::Runtime,
+};
+
+/// How long the others may take to list the members. A removed member stops after a second.
+const RESPONSE_MAX: Duration = Duration::from_millis(500);
+
+impl<R: Runtime> Handle<R> {
+    /// Proposes `change`, which removes this member, and returns the members that are left.
+    pub(super) async fn remove_self(&self, change: Change) -> Result<Vec<Member>, Refusal> {
+        let mut leader = self.shared.facts.leader_seen.clone();
+        let is_member = leader.has_changed().is_ok();
+        let rejected = async {
+            while leader.changed().await.is_ok() {}
+            self.members_left().await
+        };
+        tokio::select! { biased; members = self.change(change) => members, members = rejected, if is_member => members }
+    }
+
+    /// Asks those that have applied the removal. This member's own list may lack any number of changes before it.
+    async fn members_left(&self) -> Result<Vec<Member>, Refusal> {
+        let (shared, view) = (&self.shared, self.shared.facts.view());
+        let aware = shared.facts.removed_by.get().into_iter().flatten();
+        let urls: Vec<_> = aware.filter_map(|id| Some(view.roster.member(*id)?.peer_urls.clone())).collect();
+        let mut lists = bootstrap::ask(&shared.runtime, urls, RESPONSE_MAX).await.into_values();
+        let found = lists.find(|(cluster, _)| *cluster == shared.cluster);
+        found.map(|(_, members)| members).ok_or(Refusal::Stopped)
+    }
+}
