@@ -87,7 +87,9 @@ async fn find_members<R: Runtime>(
     let contacts: BTreeSet<_> = damage.contacts.iter().map(|urls| sorted(urls)).collect();
     let heard = bootstrap::ask(runtime, contacts, QUICK).await;
     let is_me = |member: &&Member| {
-        member.name == options.name && sorted(&member.peer_urls) == sorted(&options.peer_urls)
+        // One that has just joined is listed without a name.
+        (member.name == options.name || member.name.is_empty())
+            && sorted(&member.peer_urls) == sorted(&options.peer_urls)
     };
     let by_flags = heard.values().find_map(|(cluster, members)| {
         Some(Identity { node: members.iter().find(is_me)?.id, cluster: *cluster })

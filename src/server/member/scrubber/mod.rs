@@ -67,6 +67,8 @@ struct Scrubber<R: Runtime> {
     /// When the last check ended, and how long the pause after it is.
     ended: Instant,
     pause_ms: u64,
+    /// When it last proposed a check.
+    proposed: Instant,
     /// How many checks in a row could not be compared, and how many of those found voters that differ.
     retries: u32,
     splits: u32,
@@ -86,6 +88,7 @@ pub(super) async fn run<R: Runtime>(handle: Handle<R>, is_new: bool) {
         started: now,
         ended: now,
         pause_ms: FIRST_MS,
+        proposed: now,
         retries: 0,
         splits: 0,
         damaged: None,
@@ -128,20 +131,25 @@ impl<R: Runtime> Scrubber<R> {
     async fn next_moment(&mut self) -> Option<Moment<R>> {
         let shared = self.handle.shared.clone();
         let due = || shared.integrity.findings().due.take();
-        if let Some(moment) = due() {
-            return Some(moment);
-        }
         let others = self.handle.others();
         let restarts_hash = !shared.integrity.hash_known.load(Relaxed)
             && !others.is_empty()
             && others.iter().all(|member| shared.peers.answers_calls(member.id));
-        let newly_accused = !std::mem::replace(&mut self.accused, shared.is_accused()) && self.accused;
-        let pause = if restarts_hash { self.pause_ms.min(RETRY_MS) } else { self.pause_ms };
-        if !newly_accused && self.now() < self.ended.after(pause) {
-            return None;
-        }
         let is_ready = shared.facts.leader.borrow().is_some()
             && shared.facts.view().roster.member(shared.me).is_some_and(Member::has_published);
+        // The checks of others restart no hash, so they must not put off its own for ever.
+        let is_overdue = restarts_hash
+            && is_ready
+            && self.handle.compares_contents()
+            && self.now() >= self.proposed.after(RETRY_MS);
+        if !is_overdue && let Some(moment) = due() {
+            return Some(moment);
+        }
+        let newly_accused = !std::mem::replace(&mut self.accused, shared.is_accused()) && self.accused;
+        let pause = if restarts_hash { self.pause_ms.min(RETRY_MS) } else { self.pause_ms };
+        if !newly_accused && !is_overdue && self.now() < self.ended.after(pause) {
+            return None;
+        }
         if !is_ready && self.now() < self.started.after(LEADER_MS) {
             return None;
         }
@@ -149,6 +157,7 @@ impl<R: Runtime> Scrubber<R> {
             let (id, entry) = self.handle.check_entry(Check { restarts_hash, urgent: false });
             // If the proposal fails, the member can still read its own files.
             let _ = self.handle.submit(id, entry).await;
+            self.proposed = self.now();
         }
         due().or_else(|| {
             let state = shared.state();
