@@ -31,6 +31,7 @@ mod member;
 pub(crate) mod replay;
 mod restore_rows;
 pub(crate) mod salvage;
+pub(crate) mod takeover;
 
 pub use adopt::adopt;
 pub(crate) use backup::append_checksum;
@@ -43,6 +44,8 @@ pub use handover::{Handed, caught_up, hand_over, take_over};
 pub use inspect::{Inspection, inspect};
 pub use member::{NewMember, make_member};
 pub use restore_rows::Reborn;
+#[doc(hidden)]
+pub use takeover::Takeover;
 
 use std::io;
 

@@ -22,7 +22,10 @@ use rustix::{
 use super::{archive_store, open::source, v2_deprecation::DISALLOWED};
 use crate::{
     go,
-    interchange::{self, Inspection},
+    interchange::{
+        self, Inspection,
+        takeover::{OLD, databases},
+    },
     server::{
         member::jwt,
         net::Tls,
@@ -32,9 +35,6 @@ use crate::{
     state::AlarmKind,
     storage::{Disk as _, OsDisk, Paths, SnapDb, wal::WalOptions},
 };
-
-/// Where etcd's files are kept after a takeover, in the data directory.
-pub(super) const OLD: &str = "etcd.old";
 
 /// How long a peer may take to report its version.
 pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -137,7 +137,8 @@ impl Report {
     fn check_room(&mut self, paths: &Paths, data_bytes: u64) {
         let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
         let mut copied = [files(&paths.wal, "wal"), files(&paths.snap, "snap")].concat();
-        copied.extend(databases(paths).into_iter().filter(|file| device(file) != device(&paths.data)));
+        copied
+            .extend(databases(&OsDisk, paths).into_iter().filter(|file| device(file) != device(&paths.data)));
         let copied: u64 = copied.iter().filter_map(|file| Some(fs::metadata(file).ok()?.len())).sum();
         // The server will reserve one more segment.
         let segment = WalOptions::default().segment_bytes;
@@ -277,12 +278,6 @@ impl Report {
         self.problems.extend(others);
         None
     }
-}
-
-/// etcd's database, and those that it has received from a leader.
-pub(super) fn databases(paths: &Paths) -> Vec<PathBuf> {
-    let is_received = |file: &PathBuf| file.to_string_lossy().ends_with(".snap.db");
-    files(&paths.snap, "db").into_iter().filter(is_received).chain([paths.snap.join("db")]).collect()
 }
 
 /// The files in a directory that have this extension. None if it can't be read, which other checks report.

@@ -1,0 +1,142 @@
+//! The steps by which the data directory of a stopped etcd becomes Kontiki's, in place.
+//!
+//! ```text
+//!   DATA/takeover.part          a copy of etcd's files, then named DATA/etcd.old
+//!   DATA/member/takeover.part   Kontiki's backend, then named DATA/member/kontiki
+//! ```
+//!
+//! The second rename makes the member Kontiki's. Until then, nothing of etcd's is changed. After it, `DATA/etcd.old` is a
+//! data directory as etcd left it, and etcd can start on it.
+//!
+//! The WAL and the snapshot files stay where they are, because both programs write the same formats. So do the
+//! directories, which may be mount points or links. The copy of a WAL in a directory of its own is `etcd.old/wal`.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use super::handover::{Handed, take_over};
+use crate::{
+    error::Fault,
+    storage::{Backend, Disk, Paths, SnapDb, placement::copy_file},
+};
+
+/// Where etcd's files are kept after a takeover, in the data directory.
+pub(crate) const OLD: &str = "etcd.old";
+
+/// The name of the staging directories.
+const PART: &str = "takeover.part";
+
+/// etcd's database, and those that it has received from a leader. Other checks report a directory that can't be read.
+pub(crate) fn databases(disk: &impl Disk, paths: &Paths) -> Vec<PathBuf> {
+    let mut names = disk.list(&paths.snap).unwrap_or_default();
+    names.retain(|name| name.ends_with(".snap.db"));
+    names.iter().map(String::as_str).chain([SnapDb::NAME]).map(|name| paths.snap.join(name)).collect()
+}
+
+/// A takeover. The caller keeps etcd from running on the directory meanwhile.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Takeover<D> {
+    disk: D,
+    pub(crate) from: Paths,
+    /// The staged copy of etcd's files, and the staged backend.
+    pub(crate) staged: Paths,
+}
+
+impl<D: Disk> Takeover<D> {
+    /// Whether the directory is still etcd's.
+    pub fn is_due(disk: &D, paths: &Paths) -> bool {
+        SnapDb::is_etcds(disk, paths) && !disk.exists(&paths.backend).unwrap_or(false)
+    }
+
+    /// Removes what a takeover of `from` has left that was killed.
+    pub fn begin(disk: D, from: Paths) -> Result<Self, Fault> {
+        let part = from.data.join(PART);
+        let is_separate =
+            disk.resolve(&from.wal).ok() != disk.resolve(&Paths::new(&from.data, None).wal).ok();
+        let copy = Paths::new(&part, is_separate.then(|| part.join("wal")).as_deref());
+        let staged = Paths { backend: from.member.join(PART), ..copy };
+        let takeover = Self { disk, from, staged };
+        takeover.discard()?;
+        Ok(takeover)
+    }
+
+    /// Stages the backend, which `open` opens, and the copy of etcd's files; durable on return. A database is copied only
+    /// if `link` fails to give it a second name.
+    pub fn stage<B: Backend>(
+        &self,
+        open: impl FnOnce(&Path) -> Result<B, Fault>,
+        link: impl Fn(&Path, &Path) -> io::Result<()>,
+    ) -> Result<Handed, Fault> {
+        let Self { disk, from, staged } = self;
+        let handed = take_over(disk, from, staged, open)?;
+        let keep = || {
+            for file in databases(disk, from) {
+                let kept = staged.snap.join(file.file_name().unwrap_or_default());
+                link(&file, &kept).or_else(|_| copy_file(disk, &file, &kept))?;
+            }
+            disk.sync_dir(&staged.snap)
+        };
+        keep().map_err(|error| {
+            Fault::io(format!("keep etcd's database in {}", staged.snap.display()), error)
+        })?;
+        Ok(handed)
+    }
+
+    /// Puts what was `staged` into place, or removes it after a failure. Returns what the operator should know.
+    pub fn finish(self, staged: Result<Handed, Fault>) -> Result<String, Fault> {
+        let (data, old) = (self.from.data.display(), self.from.data.join(OLD));
+        match staged.and_then(|handed| self.switch(&old).map(|()| handed)) {
+            Ok(handed) => {
+                self.remove_databases()?;
+                Ok(format!(
+                    "{data} is Kontiki's now: {handed}. {} is as etcd left it: start etcd on it only if all members go \
+                     back to that time. Otherwise the way back is kontiki utl export",
+                    old.display()
+                ))
+            }
+            Err(fault) => {
+                self.discard()?;
+                Err(Fault::Refused(format!(
+                    "{data} is not taken over, and nothing of etcd's was changed: {fault}"
+                )))
+            }
+        }
+    }
+
+    /// Gives the copy the name `old`, and the backend its place. If this fails, it undoes the first step. If the process
+    /// is killed in between, the operator is asked to move `old` away.
+    fn switch(&self, old: &Path) -> Result<(), Fault> {
+        let Self { disk, from, staged } = self;
+        disk.rename(&staged.data, old).map_err(|e| Fault::io(format!("make {}", old.display()), e))?;
+        disk.sync_dir(&from.data).and_then(|()| disk.rename(&staged.backend, &from.backend)).map_err(
+            |error| {
+                let _ = disk.rename(old, &staged.data);
+                Fault::io(format!("make {}", from.backend.display()), error)
+            },
+        )
+    }
+
+    /// Removes etcd's databases from the member, once the backend that replaces them is durable.
+    fn remove_databases(&self) -> Result<(), Fault> {
+        let (disk, Paths { member, snap, .. }) = (&self.disk, &self.from);
+        let remove = || {
+            disk.sync_dir(member)?;
+            databases(disk, &self.from).iter().try_for_each(|file| disk.remove_file(file))?;
+            disk.sync_dir(snap)
+        };
+        remove().map_err(|error| Fault::io(format!("remove etcd's database from {}", snap.display()), error))
+    }
+
+    fn discard(&self) -> Result<(), Fault> {
+        for dir in [&self.staged.data, &self.staged.backend] {
+            if self.disk.exists(dir).unwrap_or(false) {
+                let removed = self.disk.remove_dir_all(dir);
+                removed.map_err(|error| Fault::io(format!("remove {}", dir.display()), error))?;
+            }
+        }
+        Ok(())
+    }
+}
