@@ -22,6 +22,7 @@ use crate::{
     },
     check::api::refusals,
     cluster::{
+        moments::Output,
         probe::Event,
         world::{SimHandle, World},
     },
@@ -401,6 +402,7 @@ impl<H: Host> Client<H> {
         };
         self.judge(member, visit, &call, answer.as_ref());
         answer.iter().for_each(|reply| self.world.observer.response(request, reply));
+        self.world.moments.output(member, Output::Answer);
         self.travel(member, CLIENTS).await;
         answer
     }

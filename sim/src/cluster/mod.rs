@@ -5,6 +5,7 @@
 pub mod backend;
 pub(crate) mod bucket;
 pub mod clock;
+pub(crate) mod contents;
 mod durable_wal;
 pub(crate) mod flaw;
 pub mod moments;

@@ -9,12 +9,16 @@ mod backups;
 mod flaws;
 mod operators;
 mod rot;
+mod takeover;
 mod upkeep;
 
 use std::{
     collections::BTreeSet,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError, atomic::AtomicU32},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
 };
 
 use kontiki::{runtime::Clock as _, types::NodeId, wire::etcdserverpb as pb};
@@ -35,7 +39,7 @@ use crate::{
     },
     drivers::host::{Host, Process},
     history::Op,
-    plan::{Fault, Moment, Plan, Who, link::Link},
+    plan::{Extra, Fault, Moment, Plan, Who, link::Link},
 };
 
 /// How long after the last fault operators go on with what they have begun.
@@ -63,6 +67,8 @@ pub struct Nemesis<H: Host> {
     picked: Arc<Mutex<(Micros, Address)>>,
     /// Where the moment came that was waited for.
     struck: Option<Address>,
+    /// The member that a fault hit last.
+    last_hit: Arc<AtomicU32>,
     /// How many backups have been restored.
     restored: Arc<AtomicU32>,
 }
@@ -82,12 +88,22 @@ impl<H: Host> Nemesis<H> {
             promoting: Arc::default(),
             picked: Arc::default(),
             struck: None,
+            last_hit: Arc::default(),
             restored: Arc::default(),
         }
     }
 
     /// Sets all faults of a plan to go.
     pub fn unleash(&self, plan: &Plan) {
+        if self.world.has(Extra::Aftershocks) {
+            self.world.begin_aftershocks(Rng::of(plan.seed, "aftershocks"), plan.calm_from);
+        }
+        if self.world.has(Extra::Takeovers) {
+            self.plan_takeovers(plan);
+        }
+        if self.world.has(Extra::EtcdSnapshots) && !self.world.has(Extra::Transport) {
+            self.world.net.send_etcd_snapshots();
+        }
         for fault in &plan.faults {
             let (nemesis, fault) = (self.clone(), fault.clone());
             let host = self.world.host.clone();
@@ -111,7 +127,8 @@ impl<H: Host> Nemesis<H> {
         let leader = self.world.leader();
         match who {
             Who::At(address) => living.contains(&address).then_some(address),
-            Who::Struck => self.struck.filter(|address| living.contains(address)),
+            Who::Struck => Some(self.struck.unwrap_or(self.last_hit.load(Relaxed)))
+                .filter(|address| living.contains(address)),
             Who::Leader => leader.or_else(|| living.first().copied()),
             // Addresses are given in turn.
             Who::Newest => living.last().copied(),
@@ -162,6 +179,9 @@ impl<H: Host> Nemesis<H> {
     async fn carry_out(&self, fault: Fault) {
         let Some(who) = fault.who() else { return self.of_none(&fault).await };
         if let Some(member) = self.whose(who) {
+            if !matches!(fault, Fault::Rush { .. }) {
+                self.last_hit.store(member, Relaxed);
+            }
             self.note(member, &fault);
             self.of_one(&fault, member).await;
             self.mended(member, &fault);

@@ -173,6 +173,10 @@ impl<H: Host> Nemesis<H> {
     /// The members as anybody who answers knows them, and who that is.
     async fn members(&self) -> (u64, Vec<pb::Member>) {
         let member = self.world.leader().unwrap_or_else(|| self.anybody());
+        // One that does not know its cluster yet has not opened its client port.
+        if self.world.handle(member).is_some_and(|handle| handle.members().is_empty()) {
+            return (0, Vec::new());
+        }
         match self.operator.call(member, pb::MemberListRequest { linearizable: false }).await {
             Outcome::Ok(Reply::MemberList(reply)) => {
                 (reply.header.map_or(0, |header| header.member_id), reply.members)

@@ -15,7 +15,7 @@ pub enum Who {
     Leader,
     /// One that does not lead.
     Follower,
-    /// The one at which the moment came that was waited for.
+    /// The one at which the moment came that was waited for; without one, the one that a fault hit last.
     Struck,
     /// The one that joined last.
     Newest,

@@ -27,6 +27,12 @@ pub enum Extra {
 
     /// Faults follow a member's start closely.
     Aftershocks,
+    /// Members' directories are taken over from etcd.
+    Takeovers,
+    /// Leaders send their snapshots as etcd's database.
+    EtcdSnapshots,
+    /// A copy of a member is started with `--force-new-cluster`.
+    ForceNewCluster,
 
     /// Members talk through the shipped peer transport.
     Transport,
@@ -45,6 +51,9 @@ pub(crate) const SHARES: &[(Extra, u32)] = &[
     (Extra::Rude, 500_000),
     //
     (Extra::Aftershocks, 400_000),
+    (Extra::Takeovers, 150_000),
+    (Extra::EtcdSnapshots, 200_000),
+    (Extra::ForceNewCluster, 200_000),
     //
     (Extra::Transport, 500_000),
     //
@@ -77,8 +86,12 @@ impl Scenario {
         Self { extras: extras.into_iter().collect(), plan }
     }
 
-    /// A plan with the extras of its seed.
+    /// A plan with the extras of its seed. One without faults gets none that is a fault.
     pub fn drawn(plan: Plan) -> Self {
-        Self { extras: Extra::drawn(plan.seed), plan }
+        let mut extras = Extra::drawn(plan.seed);
+        extras.retain(|extra| {
+            !plan.faults.is_empty() || !matches!(extra, Extra::Aftershocks | Extra::Takeovers)
+        });
+        Self { extras, plan }
     }
 }

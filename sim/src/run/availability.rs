@@ -1,9 +1,12 @@
 //! Availability: a healthy majority takes writes soon, and nobody loses the leadership without a fault.
 
-use kontiki::wire::etcdserverpb::{
-    self as pb,
-    range_request::{SortOrder, SortTarget},
-    request_op::Request,
+use kontiki::{
+    table::{Scan, Table, Tables as _},
+    wire::etcdserverpb::{
+        self as pb,
+        range_request::{SortOrder, SortTarget},
+        request_op::Request,
+    },
 };
 
 use super::liveness::{PATIENCE, votes_and_serves};
@@ -28,6 +31,9 @@ const KEYS: usize = 100;
 
 /// How many clients read all of them, over and over.
 const READERS: usize = 3;
+
+/// How long a compaction may need just to read its rows, if it is to be answered in time.
+const COMPACTION_MAX: Micros = 2_000_000;
 
 /// How long an election takes at least to be called for.
 const fn election(knobs: &Knobs) -> Micros {
@@ -119,6 +125,16 @@ async fn read_little<H: Host>(world: &World<H>, client: &Client<H>, member: Addr
 
 /// A physical compaction waits for a read of what it removes. It is answered when that read is over.
 async fn compact_under_a_reader<H: Host>(world: &World<H>, client: &Client<H>, member: Address) {
+    let mut rows = 0;
+    let counted = world.copy_of_tables(member).map(|tables| {
+        tables.scan(Table::Rev, b"", None, &mut |_, _| {
+            rows += 1;
+            Ok(Scan::Continue)
+        })
+    });
+    if !matches!(counted, Some(Ok(()))) || rows * world.knobs.read > COMPACTION_MAX {
+        return world.probe.count("compaction under a reader left out: it would outlast a client's patience");
+    }
     world.probe.count("compaction under a reader");
     let reading = read_all(world.clone(), client.clone(), member, world.host.now() + election(&world.knobs));
     world.host.spawn(Process::WORLD, Box::pin(reading));

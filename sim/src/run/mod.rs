@@ -8,6 +8,7 @@ mod availability;
 mod convergence;
 pub mod coverage;
 mod early_end;
+mod forced;
 mod leaderless;
 mod liveness;
 mod quiet;
@@ -202,6 +203,10 @@ pub fn whole_scenario(scenario: &Scenario, keep_trace: bool) -> Verdict {
 
 /// The run itself, on any host.
 pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
+    futures_util::future::join(phases(world, plan), forced::force_new_cluster(world, plan)).await;
+}
+
+async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
     let phase = |name: &str| world.probe.event(|| Event::Phase { name: name.to_owned() });
     phase("storm");
     if world.has(Extra::Holds) {

@@ -5,6 +5,7 @@ mod embed;
 mod pinned;
 mod proxy;
 mod reach;
+mod recoveries;
 mod released_paths;
 mod report;
 mod rot;

@@ -169,6 +169,12 @@ impl MemDisk {
         inner.epoch += 1;
     }
 
+    /// Turns the power on again without a loss: in the operation of [`MemDisk::crash_at`] only the process was killed.
+    #[doc(hidden)]
+    pub fn revive(&self) {
+        self.inner().power = Power::On;
+    }
+
     /// Copies the disk in its present state, to try several crashes from one moment. The copy shares nothing with this
     /// one.
     pub fn fork(&self) -> Self {

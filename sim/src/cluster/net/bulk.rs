@@ -40,6 +40,11 @@ impl Transfer {
 }
 
 impl<H: Host> Net<H> {
+    /// From now on members make their snapshots as etcd does, and whoever gets one converts it.
+    pub(crate) fn send_etcd_snapshots(&self) {
+        self.lock().etcd_snapshots = true;
+    }
+
     pub(super) fn send_snapshot(&self, from: Address, to: Address, message: Message, body: Option<Vec<u8>>) {
         let link = self.link(from, to);
         let number = self.announce(from, to, &message);
@@ -99,7 +104,7 @@ impl<H: Host> Net<H> {
         };
         let Some((disk, dir)) = place else { return false };
         let Body::Snapshot(snapshot) = &message.body else { return false };
-        let name = Paths::received_name(snapshot.meta.last.index);
+        let name = Paths::arriving_name(snapshot.meta.last.index, body);
         let write = || {
             let mut file = StagedFile::create(disk, &dir, &name, transfer.number)?;
             body.chunks(CHUNK_BYTES).try_for_each(|piece| file.write(piece))?;
@@ -107,6 +112,9 @@ impl<H: Host> Net<H> {
             file.keep()
         };
         let Ok(path) = write() else { return false };
+        if name != Paths::received_name(snapshot.meta.last.index) {
+            self.probe.count("snapshot received as etcd's database");
+        }
         let Message { from, term, .. } = *message;
         self.moments.come(Moment::GetsSnapshot, *to);
         self.tell(*to, PeerEvent::SnapshotReceived { from, term, snapshot: snapshot.clone(), body: path });

@@ -39,7 +39,12 @@ use tokio::sync::mpsc;
 use bulk::Transfer;
 pub use peers::SimPeers;
 
-use super::{clock::SimClock, moments::Moments, observer::Observer, probe::Probe};
+use super::{
+    clock::SimClock,
+    moments::{Moments, Output},
+    observer::Observer,
+    probe::Probe,
+};
 use crate::{
     base::{
         lock::lock,
@@ -163,6 +168,8 @@ struct Inner {
     apart: Option<(Address, u64)>,
     /// Judges what members hand to their links, by what was put into their inboxes.
     observer: Option<Observer>,
+    /// Whether snapshots are sent as etcd's database.
+    etcd_snapshots: bool,
 }
 
 impl Inner {
@@ -482,6 +489,7 @@ impl<H: Host> Net<H> {
     fn announce(&self, from: Address, to: Address, message: &Message) -> u64 {
         let number = self.probe.sent(from, to, message);
         (self.on_message)(message);
+        self.moments.output(from, Output::Message);
         match message.body {
             Body::Vote { pre: false, .. } => self.moments.come(Moment::Campaigns, from),
             Body::VoteReply { pre: false, granted: true } => self.moments.come(Moment::Votes, from),
@@ -542,9 +550,11 @@ impl<H: Host> Net<H> {
         if message.to != receiver.id {
             return self.probe.lost(number);
         }
-        // As the peer port does by the sender's `X-PeerURLs`: one that is not known yet can be answered.
+        // As the peer port does by the sender's `X-PeerURLs`: one that is not known yet, or elsewhere, can be answered.
         let port = || sender.and_then(|sender| sender.ports.last().copied()).unwrap_or(PEER_PORT);
-        known.places.entry(message.from).or_insert_with(|| (from, port()));
+        if known.places.get(&message.from).is_none_or(|(address, _)| *address != from) {
+            known.places.insert(message.from, (from, port()));
+        }
         self.probe.delivered(number, to, bytes);
         receiver.tell(PeerEvent::Message(inner.as_told(from, to, message)));
     }

@@ -17,7 +17,11 @@ use crate::{
         lock::lock,
         units::{Address, place_of},
     },
-    cluster::{clock::SimClock, observer::Observer},
+    cluster::{
+        clock::SimClock,
+        observer::Observer,
+        threads::{self, Work},
+    },
     drivers::host::Host,
 };
 
@@ -87,7 +91,8 @@ impl<H: Host> PeerNet for SimPeers<H> {
     }
 
     fn takes_kontiki_snapshots(&self, _: NodeId) -> bool {
-        true
+        // Only who makes a snapshot is told otherwise: in all else the peer is Kontiki.
+        !(threads::is_at(Work::Keep) && self.net.lock().etcd_snapshots)
     }
 
     fn send_snapshot(&self, to: NodeId, message: Message, body: PathBuf) {

@@ -1,18 +1,19 @@
 //! What is known of the members' disks: which are broken, and how members that could not go on with theirs put it.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
 };
 
 use kontiki::{
     membership::Roster,
-    storage::{Disk, MemBackend, MemDisk},
+    storage::{Disk, MemBackend, MemDisk, Paths},
 };
 
-use super::{DATA, World, name};
+use super::{DATA, End, Slot, World, name, repairs};
 use crate::{
-    base::units::{Address, peer_url},
+    base::units::{Address, PEER_PORT, peer_url},
+    cluster::{flaw::Flawed, pace::Pace},
     drivers::host::Host,
     plan::{Knobs, USUAL_DISK, link::Link},
 };
@@ -47,6 +48,41 @@ impl<H: Host> World<H> {
         self.slot(address, |slot| (slot.disk, slot.tables) = (disk, tables));
     }
 
+    /// Puts a copy of a member at `address` of another world, as it would be found if its process ended now.
+    pub(crate) fn copy_member(&self, member: Address, end: End, to: &Self, address: Address) {
+        let copy = |slot: &mut Slot<H>| (slot.disk.fork(), slot.tables.clone(), slot.health.clone());
+        let Some((disk, tables, mut health)) = self.slot(member, copy) else { return };
+        disk.heal();
+        match end == End::Power || disk.is_off() {
+            true => disk.crash(|choices| to.rng.below(choices)),
+            // What a kill leaves in the system's cache is written back: the copy is judged by what it has now.
+            false => disk.crash(|choices| choices - 1),
+        }
+        to.add_member(address, disk, tables.crash(to.rng.below(tables.unflushed() as u64 + 1) as usize));
+        health.flawed = Flawed::default();
+        to.slot(address, |slot| slot.health = health);
+    }
+
+    /// Whether a member takes part in its cluster or has done so, and no fault has damaged its data.
+    pub(crate) fn has_sound_data(&self, address: Address) -> bool {
+        let sound = |slot: &mut Slot<H>| {
+            let founds = slot.disk.exists(&Paths::new(DATA.as_ref(), None).founding).unwrap_or(true);
+            let damaged = slot.excused || slot.health.damaged || repairs::is_under_repair(&slot.disk);
+            slot.id.is_some() && !founds && !damaged
+        };
+        self.slot(address, sound).unwrap_or(false)
+    }
+
+    /// A copy of a member's tables, with all that it has applied.
+    pub(crate) fn copy_of_tables(&self, address: Address) -> Option<MemBackend> {
+        self.slot(address, |slot| slot.tables.crash(usize::MAX))
+    }
+
+    /// Gives a member that is down other tables.
+    pub(crate) fn set_tables(&self, address: Address, tables: MemBackend) {
+        self.slot(address, |slot| slot.tables = tables);
+    }
+
     /// Its disk is broken from now on: what becomes of it is no fault of the member.
     pub fn excuse(&self, address: Address) {
         self.slot(address, |slot| (slot.excused, slot.forgets, slot.health.damaged) = (true, true, true));
@@ -57,9 +93,28 @@ impl<H: Host> World<H> {
         self.slot(address, |slot| (slot.excused, slot.health.damaged) = (true, true));
     }
 
+    /// Wipes the disk of a member that is down; whoever starts there next is a new member.
+    pub fn wipe(&self, address: Address, cluster: BTreeMap<String, Vec<String>>) {
+        self.slot(address, |slot| {
+            slot.disk = MemDisk::new();
+            slot.pace = Pace::new(&self.knobs);
+            slot.tables = MemBackend::new();
+            slot.cluster = cluster;
+            slot.existing = true;
+            slot.ports = BTreeSet::from([PEER_PORT]);
+            slot.flags = None;
+            slot.id = None;
+            slot.incarnation = 0;
+            slot.excused = false;
+            slot.forgets = false;
+            slot.health = repairs::Health::default();
+            slot.given_up = false;
+        });
+    }
+
     /// Takes the tables away from a member that is down.
     pub fn lose_tables(&self, address: Address) {
-        self.slot(address, |slot| slot.tables = MemBackend::new());
+        self.set_tables(address, MemBackend::new());
     }
 
     /// Its disk turned out to be whole.

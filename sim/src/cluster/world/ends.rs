@@ -56,6 +56,10 @@ impl<H: Host> World<H> {
 
     /// A process ended by itself.
     pub(super) fn ended(&self, address: Address, why: String) {
+        if self.is_struck(address) {
+            // The aftershock says how it ends.
+            return;
+        }
         // A member that lags still lists a removed one at the URL of its successor, which is refused then, as with etcd.
         let mistaken = self.names_a_removed_one(&why, "has already been bootstrapped");
         let removed = self.names_a_removed_one(&why, "has been removed from the cluster");
@@ -139,6 +143,9 @@ impl<H: Host> World<H> {
         drop(up);
         let rng = &self.rng;
         self.slot(address, |slot| {
+            if let Some(armed) = slot.armed.take() {
+                armed.disarm(&slot.disk);
+            }
             // A process that dies alone leaves its writes to the system; without one the power decides.
             if end == Some(End::Power) || slot.disk.is_off() {
                 slot.disk.crash(|choices| rng.below(choices));

@@ -40,6 +40,11 @@ impl<H: Host> World<H> {
         self.slot(address, |slot| slot.flags = Some(flags));
     }
 
+    /// Whether whoever starts at an address has `--force-new-cluster` from now on.
+    pub(crate) fn set_forced(&self, address: Address, forced: bool) {
+        self.slot(address, |slot| slot.forced = forced);
+    }
+
     /// Whoever starts from now on may grow as large as it wants to.
     pub fn lift_quotas(&self) {
         self.lock().roomy = true;
@@ -62,6 +67,7 @@ impl<H: Host> World<H> {
             client_urls: vec![format!("http://10.0.0.{address}:{client_port}")],
             cluster,
             existing,
+            force_new_cluster: slot.forced,
             tick_ms: knobs.tick_ms,
             election_ticks: knobs.election_ticks,
             pre_vote: knobs.pre_vote,

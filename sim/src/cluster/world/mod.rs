@@ -4,6 +4,7 @@
 //! A member is a slot at an address. Its disk, tables and clock outlive its processes; each process is one
 //! incarnation of the shipped server, started by `server::start` on the seams of [`super::seams`].
 
+mod aftershocks;
 mod archives;
 mod disks;
 mod ends;
@@ -107,6 +108,7 @@ struct State<H: Host> {
     roomy: bool,
     /// The store of the continuous backup, if there is one.
     bucket: Option<Bucket<H>>,
+    aftershocks: Option<aftershocks::Aftershocks>,
 }
 
 struct Slot<H: Host> {
@@ -141,6 +143,10 @@ struct Slot<H: Host> {
     /// Why its last process ended by itself, if it did.
     last_words: Option<String>,
     health: repairs::Health,
+    /// The aftershock that waits in its disk.
+    armed: Option<aftershocks::Armed>,
+    /// `--force-new-cluster`.
+    forced: bool,
 }
 
 /// How a member's name is made from its address.
@@ -198,6 +204,7 @@ impl<H: Host> World<H> {
             compacted: BTreeSet::new(),
             roomy: false,
             bucket: None,
+            aftershocks: None,
         };
         let state = Arc::new(Mutex::new(state));
         let (seen, clock) = (state.clone(), host.clone());
@@ -282,6 +289,8 @@ impl<H: Host> World<H> {
             given_up: false,
             last_words: None,
             health: repairs::Health::default(),
+            armed: None,
+            forced: false,
         };
         self.lock().slots.insert(address, slot);
     }
@@ -492,6 +501,7 @@ impl<H: Host> World<H> {
             self.probe.event(|| Event::Start { member: address });
             self.note_repair(address);
             self.note_boot(address);
+            self.follow_start(address);
             let (world, process) = (self.clone(), runtime.process);
             self.host.spawn(process, Box::pin(async move { world.live(address, runtime, options).await }));
         }
@@ -565,25 +575,6 @@ impl<H: Host> World<H> {
                 return;
             }
         }
-    }
-
-    /// Wipes the disk of a member that is down; whoever starts there next is a new member.
-    pub fn wipe(&self, address: Address, cluster: BTreeMap<String, Vec<String>>) {
-        self.slot(address, |slot| {
-            slot.disk = MemDisk::new();
-            slot.pace = Pace::new(&self.knobs);
-            slot.tables = MemBackend::new();
-            slot.cluster = cluster;
-            slot.existing = true;
-            slot.ports = BTreeSet::from([PEER_PORT]);
-            slot.flags = None;
-            slot.id = None;
-            slot.incarnation = 0;
-            slot.excused = false;
-            slot.forgets = false;
-            slot.health = repairs::Health::default();
-            slot.given_up = false;
-        });
     }
 
     /// Moves on when a time has come.

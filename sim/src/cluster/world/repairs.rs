@@ -76,7 +76,11 @@ impl<H: Host> World<H> {
     /// Notes what a repair has left, if the member has finished one since the last call.
     pub(super) fn note_repair(&self, address: Address) {
         let repaired = self.slot(address, |slot| {
-            slot.health.repairs = finished(&slot.disk).filter(|repairs| *repairs > slot.health.repairs)?;
+            let repairs = finished(&slot.disk).filter(|repairs| *repairs > slot.health.repairs)?;
+            // After a kill the marker may be gone, and come back with a power loss.
+            let durable = slot.disk.fork();
+            durable.crash(|_| 0);
+            slot.health.repairs = (!is_under_repair(&durable)).then_some(repairs)?;
             // The member may hold the locks of its WAL.
             let disk = slot.disk.fork();
             disk.disown();

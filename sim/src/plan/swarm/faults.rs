@@ -2,7 +2,8 @@
 //!
 //! A run is *broad*, with about half of all kinds, or *narrow*: one to three kinds that come thick and fast. Faults come
 //! alone or close upon each other, with clients that press on while they last or without; some wait for a moment of a
-//! member and come right behind it.
+//! member and come right behind it. In a *cluster* further faults hit the same member, while the first lasts or just as it
+//! ends. In a short fault phase pauses and faults shrink with it, so that members recover while others still fail.
 
 use super::{MS, SECOND, echo_after};
 use crate::{
@@ -25,6 +26,12 @@ const KINDS: u64 = 38;
 /// The kinds of members that join.
 const GROWTH: [u64; 2] = [28, 29];
 
+/// The kinds that follow another fault on the same member: crashes and disk errors above all.
+const FOLLOWING: [u64; 11] = [0, 0, 1, 1, 1, 3, 6, 7, 11, 12, 16];
+
+/// A fault phase up to this length is a short one.
+const SHORT: Micros = 8 * SECOND;
+
 /// How a run's faults are.
 struct Mood {
     kinds: Vec<u64>,
@@ -34,11 +41,15 @@ struct Mood {
     together: u32,
     /// How often clients press on meanwhile, in a million.
     rush: u32,
+    /// How often a fault begins a cluster, in a million.
+    cluster: u32,
     election: Micros,
+    /// How long the fault phase is, if it is short.
+    short: Option<Micros>,
 }
 
 impl Mood {
-    fn of(rng: &Rng, knobs: &Knobs) -> Self {
+    fn of(rng: &Rng, knobs: &Knobs, calm_from: Micros) -> Self {
         let election = knobs.tick_ms * knobs.election_ticks * MS;
         let narrow = rng.chance(400_000);
         let kinds: Vec<u64> = if narrow {
@@ -49,46 +60,69 @@ impl Mood {
         // Small clusters grow, often.
         let grows = knobs.members < 3 && rng.chance(600_000);
         let kinds = kinds.into_iter().chain(GROWTH.into_iter().filter(|_| grows)).collect();
-        let pause = if narrow { (election, 4 * SECOND.max(election)) } else { (200 * MS, 8 * SECOND) };
+        let short = (calm_from <= SHORT).then_some(calm_from);
+        let pause = match short {
+            Some(phase) => (phase / 16, phase / 4),
+            None if narrow => (election, 4 * SECOND.max(election)),
+            None => (200 * MS, 8 * SECOND),
+        };
         Self {
             kinds,
             pause: rng.log_between(pause.0, pause.1),
             together: *rng.pick(&[0, 0, 200_000, 500_000]),
             rush: *rng.pick(&[0, 150_000, 500_000, 900_000]),
+            cluster: *rng.pick(&[0, 0, 150_000, 400_000]),
             election,
+            short,
         }
+    }
+
+    /// In a short phase most of what would last to its end is made shorter.
+    fn fit(&self, rng: &Rng, span: Micros) -> Micros {
+        match self.short {
+            Some(phase) if span > phase / 2 && rng.chance(800_000) => rng.between(phase / 16, phase / 2),
+            Some(_) | None => span,
+        }
+    }
+
+    /// How long a member is down, up to `max`.
+    fn down(&self, rng: &Rng, max: Micros) -> Micros {
+        self.fit(rng, rng.log_between(10 * MS, max))
     }
 
     /// How long something lasts that concerns elections.
     fn span(&self, rng: &Rng) -> Micros {
         let election = self.election;
-        if rng.chance(150_000) {
-            return rng.log_between(2 * election, 15 * SECOND);
-        }
-        rng.log_between(election / 8, election * 6)
+        let (low, high) =
+            if rng.chance(150_000) { (2 * election, 15 * SECOND) } else { (election / 8, election * 6) };
+        self.fit(rng, rng.log_between(low, high))
     }
 }
 
 /// The faults of a run, by time.
 pub fn faults(rng: &Rng, knobs: &Knobs, calm_from: Micros) -> Vec<Timed<Fault>> {
-    let mood = Mood::of(rng, knobs);
+    let mood = Mood::of(rng, knobs, calm_from);
     let mut faults = Vec::new();
     if mood.kinds.is_empty() {
         return faults;
     }
     // A cluster starts without faults, sometimes.
-    let mut at = if rng.chance(700_000) { 2 * SECOND } else { 0 };
+    let mut at = if rng.chance(700_000) { (2 * SECOND).min(calm_from / 4) } else { 0 };
     let mut rushes = 0;
     while faults.len() < FAULTS_MAX {
         at += if rng.chance(mood.together) {
-            rng.below(mood.election)
+            rng.below(mood.election.min(calm_from / 4))
         } else {
             rng.between(mood.pause / 4, mood.pause * 2)
         };
         if at >= calm_from {
             break;
         }
-        for Timed { at: after, what } in fault(rng, knobs, &mood, *rng.pick(&mood.kinds)) {
+        let mut drawn = fault(rng, knobs, &mood, *rng.pick(&mood.kinds));
+        if let Some(first) = drawn.last().filter(|_| rng.chance(mood.cluster)) {
+            drawn.extend(cluster(rng, knobs, &mood, first));
+        }
+        for Timed { at: after, what } in drawn.into_iter().filter(|fault| at + fault.at < calm_from) {
             // With a burst of its own, a fault needs no other.
             let presses = matches!(what, Fault::Rush { .. });
             let pressed = !presses && rng.chance(mood.rush);
@@ -104,6 +138,18 @@ pub fn faults(rng: &Rng, knobs: &Knobs, calm_from: Micros) -> Vec<Timed<Fault>> 
         }
     }
     faults
+}
+
+/// Faults that follow `first` on the same member, each while the one before it lasts or right behind its end.
+fn cluster(rng: &Rng, knobs: &Knobs, mood: &Mood, first: &Timed<Fault>) -> Vec<Timed<Fault>> {
+    let (mut at, mut span) = (first.at, first.what.span());
+    let next = |_| {
+        at += if rng.chance(300_000) { rng.below(span) } else { span } + rng.log_between(2, mood.election);
+        let what = plain(rng, knobs, mood, Who::Struck, *rng.pick(&FOLLOWING));
+        span = what.span();
+        Timed { at, what }
+    };
+    (0..rng.between(1, 3)).map(next).collect()
 }
 
 /// Whom clients press on that feel a fault: who is hit, or else the leader.
@@ -140,7 +186,7 @@ pub(super) fn who(rng: &Rng, knobs: &Knobs) -> Who {
 /// One fault, or some of a kind, from now on.
 fn fault(rng: &Rng, knobs: &Knobs, mood: &Mood, kind: u64) -> Vec<Timed<Fault>> {
     match kind {
-        35 => asleep(rng),
+        35 => asleep(rng, mood),
         _ => at_once(rng, knobs, mood, kind).into_iter().map(|what| Timed { at: 0, what }).collect(),
     }
 }
@@ -158,7 +204,7 @@ fn at_once(rng: &Rng, knobs: &Knobs, mood: &Mood, kind: u64) -> Vec<Fault> {
             let slow = |n| Fault::SlowDisk { who: Who::At(n), sync: (low.min(high), high), span };
             (1..=knobs.members).filter(|_| rng.chance(750_000)).map(slow).collect()
         }
-        22 => vec![damage(rng, knobs)],
+        22 => vec![damage(rng, knobs, mood)],
         23 => vec![Fault::Update { who: who(rng, knobs) }; rng.between(1, 3) as usize],
         24 => vec![rush(rng, mood, who(rng, knobs))],
         31 | 32 => {
@@ -172,10 +218,12 @@ fn at_once(rng: &Rng, knobs: &Knobs, mood: &Mood, kind: u64) -> Vec<Fault> {
             vec![rush_along(rng, mood, &fault), fault]
         }
         33 => behind(rng, knobs, mood),
-        36 => vec![Fault::LoseTables { who: who(rng, knobs), down: rng.log_between(10 * MS, 2 * SECOND) }],
+        36 => vec![Fault::LoseTables { who: who(rng, knobs), down: mood.down(rng, 2 * SECOND) }],
         37 => {
-            let (rounds, up) =
-                (rng.between(2, 6) as u8, rng.log_between(mood.election / 8, 3 * mood.election));
+            let (rounds, up) = (
+                rng.between(2, 6) as u8,
+                mood.fit(rng, rng.log_between(mood.election / 8, 3 * mood.election)),
+            );
             let fault = Fault::CrashLoop { who: who(rng, knobs), rounds, up };
             vec![rush_along(rng, mood, &fault), fault]
         }
@@ -184,8 +232,8 @@ fn at_once(rng: &Rng, knobs: &Knobs, mood: &Mood, kind: u64) -> Vec<Fault> {
 }
 
 /// A disk that does not give back what was written.
-fn damage(rng: &Rng, knobs: &Knobs) -> Fault {
-    let (who, down) = (who(rng, knobs), rng.log_between(10 * MS, 2 * SECOND));
+fn damage(rng: &Rng, knobs: &Knobs, mood: &Mood) -> Fault {
+    let (who, down) = (who(rng, knobs), mood.down(rng, 2 * SECOND));
     let (one, other) = (rng.below(1 << 20), rng.below(1 << 20));
     if rng.chance(300_000) {
         return Fault::Misdirect { who, from: one, to: other, down };
@@ -199,7 +247,7 @@ const WAYS: [(bool, bool); 3] = [(true, true), (true, false), (false, true)];
 /// Faults that are one thing.
 fn plain(rng: &Rng, knobs: &Knobs, mood: &Mood, who: Who, kind: u64) -> Fault {
     let span = mood.span(rng);
-    let down = rng.log_between(10 * MS, 6 * SECOND);
+    let down = mood.down(rng, 6 * SECOND);
     let any = || rng.between(1, u64::from(knobs.members)) as Address;
     let ways = || *rng.pick(&WAYS);
     match kind {
@@ -210,7 +258,11 @@ fn plain(rng: &Rng, knobs: &Knobs, mood: &Mood, who: Who, kind: u64) -> Fault {
         // Also for as long as leases last.
         6 => Fault::Pause {
             who,
-            span: if rng.chance(400_000) { rng.log_between(SECOND, 15 * SECOND) } else { span },
+            span: if rng.chance(400_000) {
+                mood.fit(rng, rng.log_between(SECOND, 15 * SECOND))
+            } else {
+                span
+            },
         },
         7 => {
             let (inbound, outbound) = ways();
@@ -269,7 +321,7 @@ fn seesaw(rng: &Rng, mood: &Mood) -> Vec<Fault> {
 
 /// A follower falls behind while clients write, and then hears of it all at once: what it missed, or snapshots.
 fn behind(rng: &Rng, knobs: &Knobs, mood: &Mood) -> Vec<Fault> {
-    let span = rng.log_between(mood.election, 8 * mood.election);
+    let span = mood.fit(rng, rng.log_between(mood.election, 8 * mood.election));
     let who = if rng.chance(700_000) { Who::Follower } else { who(rng, knobs) };
     let mut faults = vec![press(rng, Who::Leader, span)];
     faults.push(if rng.chance(500_000) {
@@ -292,9 +344,9 @@ fn behind(rng: &Rng, knobs: &Knobs, mood: &Mood) -> Vec<Fault> {
 }
 
 /// A leader knows of leases and then of nothing, for longer than they last. Their holders renew them with another.
-fn asleep(rng: &Rng) -> Vec<Timed<Fault>> {
+fn asleep(rng: &Rng, mood: &Mood) -> Vec<Timed<Fault>> {
     let (who, after, span) =
-        (Who::Leader, rng.log_between(300 * MS, 3 * SECOND), rng.between(SECOND, 9 * SECOND));
+        (Who::Leader, mood.fit(rng, rng.log_between(300 * MS, 3 * SECOND)), rng.between(SECOND, 9 * SECOND));
     let what = match rng.below(5) {
         0..3 => Fault::Pause { who, span },
         3 => Fault::Isolate { who, inbound: true, outbound: true, span },
@@ -330,7 +382,7 @@ fn hand_over(rng: &Rng, knobs: &Knobs, mood: &Mood) -> Vec<Fault> {
 
 /// A change of the members; often something happens while it is under way.
 fn change(rng: &Rng, knobs: &Knobs, mood: &Mood, kind: u64) -> Vec<Fault> {
-    let down = rng.log_between(10 * MS, 6 * SECOND);
+    let down = mood.down(rng, 6 * SECOND);
     let one = || match kind {
         25 | 26 => Fault::Replace { who: who(rng, knobs), learner: rng.chance(500_000), down },
         27 => Fault::Leave { who: who(rng, knobs), linger: rng.log_between(1, 10 * SECOND) },

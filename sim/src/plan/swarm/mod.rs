@@ -12,7 +12,7 @@ mod upkeep;
 use kontiki::server::settings::Tuning;
 
 pub(crate) use self::mutate::mutate;
-use super::{Knobs, Plan, Scenario, link::Link, workload::clients};
+use super::{Extra, Knobs, Plan, Scenario, link::Link, workload::clients};
 use crate::base::{rng::Rng, units::Micros};
 
 const MS: Micros = 1_000;
@@ -76,6 +76,7 @@ impl Swarm {
         let plan = &mut scenario.plan;
         if !self.fair_weather && rng.chance(700_000) {
             plan.faults = faults::faults(&rng, &plan.knobs, plan.calm_from);
+            scenario.extras.extend(Extra::drawn(seed));
         }
         let each = (self.steps_max as usize / plan.clients.len()).max(1);
         plan.clients.iter_mut().for_each(|steps| steps.truncate(each));

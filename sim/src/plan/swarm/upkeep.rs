@@ -26,16 +26,17 @@ pub fn work(rng: &Rng, knobs: &Knobs, calm_from: Micros) -> Vec<Timed<Fault>> {
     if !rng.chance(350_000) {
         return work;
     }
-    let pause = rng.log_between(2 * SECOND, 15 * SECOND);
+    // A short fault phase has its share, too.
+    let pause = rng.log_between(2 * SECOND, 15 * SECOND).min(calm_from / 2).max(MS);
     let kinds: Vec<u64> = (0..rng.between(1, 3)).map(|_| *rng.pick(&KINDS)).collect();
-    let mut at = SECOND;
+    let mut at = SECOND.min(calm_from / 4);
     loop {
         at += rng.between(pause / 4, pause * 2);
         if at >= calm_from {
             return work;
         }
         let who = faults::who(rng, knobs);
-        let down = rng.log_between(10 * MS, 3 * SECOND);
+        let down = rng.log_between(10 * MS, 3 * SECOND).min(calm_from / 3);
         match rng.pick(&kinds) {
             0 => {
                 // Some take long, and others begin meanwhile.

@@ -1,0 +1,312 @@
+//! `--force-new-cluster` on a copy of a member, taken at any moment of the fault phase. The copy starts in a world of its own,
+//! with aftershocks, so the run itself goes on undisturbed.
+//!
+//! The rule `force-new-cluster` demands:
+//! - a member without a vote refuses, and any other one serves alone;
+//! - its log keeps every entry up to a removal of itself, and its state is what the member had applied, plus the rest of that log;
+//! - with the flag left on it keeps what it has acknowledged since, and drops a member that was being added;
+//! - without the flag it grows into a cluster again.
+
+use std::collections::BTreeMap;
+
+use kontiki::{
+    error::Fault,
+    membership::Roster,
+    raft::{Entry, Payload},
+    server::{api::MemberApi as _, settings::MemberOptions},
+    state::{self, Machine, MachineOptions},
+    storage::{
+        Backend as _, MemBackend, Paths, snapshot_file,
+        wal::{self, Recovered},
+    },
+    table::Batch,
+    types::{Index, NodeId},
+    wire::{command, etcdserverpb as pb},
+};
+
+use super::liveness::PATIENCE;
+use crate::{
+    base::{
+        rng::Rng,
+        units::{Address, Micros, peer_url},
+    },
+    clients::client::Client,
+    cluster::{
+        contents::{Contents, demand, same},
+        probe::Event,
+        world::{DATA, End, World, name},
+    },
+    drivers::host::Host,
+    history::{Call, Op, Outcome, Reply},
+    plan::{Extra, Flags, Moment, Plan},
+};
+
+/// Where the copy is, a member that joins it, and one that never starts.
+const COPY: Address = 190;
+const JOINER: Address = 191;
+const ABSENT: Address = 192;
+
+/// How long all of it may take once the faults have ended.
+const DONE_WITHIN: Micros = 90_000_000;
+
+const LOOK_EVERY: Micros = 20_000;
+
+/// Right behind these a member's log, commit index and tables are apart.
+const MOMENTS: [Moment; 8] = [
+    Moment::Asked,
+    Moment::Changes,
+    Moment::Changes,
+    Moment::LeaderChanges,
+    Moment::GetsSnapshot,
+    Moment::Installs,
+    Moment::Flushes,
+    Moment::Votes,
+];
+
+/// Forces a copy of a member, in some runs. It waits for its moment if the fault phase is not over, so it can run beside a run
+/// or after it.
+pub(super) async fn force_new_cluster<H: Host>(world: &World<H>, plan: &Plan) {
+    let rng = Rng::of(plan.seed, "force-new-cluster");
+    if !world.has(Extra::ForceNewCluster) {
+        return;
+    }
+    let Some(member) = choose(world, plan, &rng).await else { return };
+    let Some(applied) = world.copy_of_tables(member) else { return };
+    let new = world.beside();
+    world.copy_member(member, *rng.pick(&[End::Kill, End::Power]), &new, COPY);
+    world
+        .probe
+        .event(|| Event::Fault { member, text: "a copy of it is started with --force-new-cluster".into() });
+    let client = Client::new(new.clone(), Op::OPERATOR, PATIENCE).as_root();
+    let forced = Forced { new: new.clone(), client, rng, count: &|what| world.probe.count(what) };
+    let judged = tokio::select! {
+        biased;
+        judged = forced.judge(applied) => judged,
+        () = world.host.sleep_until(world.host.now().max(plan.calm_from) + DONE_WITHIN) => {
+            let last = new.record(|history| history.ops.last().map(|op| (op.call.name(), op.outcome.clone())));
+            Err(Fault::Refused(format!("it does not serve; the last call was {last:?}")))
+        }
+    };
+    for wrong in new.failures().into_iter().chain(judged.err().map(|fault| fault.to_string())) {
+        world.fail(format!("force-new-cluster: a copy of member {member}: {wrong}"));
+    }
+    new.end();
+}
+
+/// Waits for a drawn time or moment, and returns a member whose data are sound then.
+async fn choose<H: Host>(world: &World<H>, plan: &Plan, rng: &Rng) -> Option<Address> {
+    let latest = rng.between(plan.calm_from / 2, plan.calm_from);
+    world.until(rng.between(plan.calm_from / 8, latest)).await;
+    let struck = tokio::select! {
+        biased;
+        () = world.until(latest) => None,
+        struck = world.moments.next(*rng.pick(&MOMENTS), 0) => struck.ok(),
+    };
+    world.host.sleep(rng.log_between(1, 20_000)).await;
+    let mut sound = world.addresses();
+    sound.retain(|member| world.has_sound_data(*member));
+    let struck = struck.filter(|member| sound.contains(member) && rng.chance(700_000));
+    struck.or_else(|| (!sound.is_empty()).then(|| *rng.pick(&sound)))
+}
+
+/// The copy, in its world.
+struct Forced<'a, H: Host> {
+    new: World<H>,
+    client: Client<H>,
+    rng: Rng,
+    count: &'a (dyn Fn(&'static str) + Sync),
+}
+
+/// What becomes of a member's log when it is forced.
+struct Expected {
+    /// The entries that stay.
+    kept: Vec<Entry>,
+    /// The members after them.
+    roster: Roster,
+}
+
+impl Expected {
+    /// `roster` has the members as of the entry `from`.
+    fn of(log: &Recovered, mut roster: Roster, from: Index) -> Self {
+        let learners_max = MemberOptions::new("", DATA.into()).learners_max;
+        let mut kept = Vec::new();
+        for entry in &log.entries {
+            if let Payload::Change(change) = &entry.payload
+                && entry.index > from
+            {
+                let mut next = roster.clone();
+                drop(next.apply_change(change, learners_max, &mut Batch::default()));
+                if next.is_removed(log.identity.node) && entry.index > log.hard_state.commit {
+                    break;
+                }
+                roster = next;
+            }
+            kept.push(entry.clone());
+        }
+        Self { kept, roster }
+    }
+}
+
+impl<H: Host> Forced<'_, H> {
+    /// `applied` are the member's tables with all that it had applied, flushed or not.
+    async fn judge(&self, applied: MemBackend) -> Result<(), Fault> {
+        let (new, paths) = (&self.new, Paths::new(DATA.as_ref(), None));
+        let log = self.log()?;
+        let (me, start, index) = (log.identity.node, log.start.last, state::position(&applied)?.last.index);
+        let roster = if index >= start.index {
+            Roster::load(&applied)?
+        } else {
+            let file = paths.snap.join(snapshot_file::snapshot_name(start));
+            // The file may have rotted: the member does without it.
+            let snapshot = new.disk(COPY).and_then(|disk| snapshot_file::read_snapshot(&disk, &file).ok());
+            let Some(snapshot) = snapshot else { return Ok(()) };
+            (self.count)("force-new-cluster: before a snapshot was installed");
+            Roster::from_snapshot(&snapshot.data).map_err(Fault::corrupt)?
+        };
+        if roster.is_removed(me) {
+            // Its disk may know of that, or not.
+            return Ok(());
+        }
+        let expected = Expected::of(&log, roster, index.max(start.index));
+        // Without checkpoints its log stays whole, for the comparison.
+        new.set_flags(COPY, Flags { snapshot_entries: 1 << 40, ..new.knobs.flags() });
+        new.set_forced(COPY, true);
+        if expected.roster.voters().all(|voter| voter.id != me) {
+            return self.is_refused(&log).await;
+        }
+        self.start().await;
+        self.is_alone(me, &expected.roster).await?;
+        self.has_the_state(&expected, (index >= start.index).then_some(applied))?;
+        (self.count)("force-new-cluster: served alone");
+        // An alarm stays, and refuses writes.
+        if new.handle(COPY).is_some_and(|handle| handle.status().alarms.is_empty())
+            && self.rng.chance(600_000)
+        {
+            self.goes_on(me, &expected.roster).await?;
+        }
+        Ok(())
+    }
+
+    fn log(&self) -> Result<Recovered, Fault> {
+        wal::read(&self.new.disk(COPY).unwrap_or_default(), &Paths::new(DATA.as_ref(), None).wal, None)
+    }
+
+    /// Starts the copy, and waits until its aftershocks are over.
+    async fn start(&self) {
+        let until = self.new.host.now() + self.rng.log_between(10_000, 500_000);
+        self.new.begin_aftershocks(self.rng.clone(), until);
+        self.new.start(COPY);
+        self.new.until(until + LOOK_EVERY).await;
+    }
+
+    /// Asks the copy until it agrees.
+    async fn insist(&self, call: impl Into<Call>) -> Result<Reply, Fault> {
+        let call = call.into();
+        loop {
+            demand(self.new.runs(COPY), || "it has stopped".into())?;
+            if let Outcome::Ok(reply) = self.client.call(COPY, call.clone()).await {
+                return Ok(reply);
+            }
+            self.new.host.sleep(5 * LOOK_EVERY).await;
+        }
+    }
+
+    async fn is_refused(&self, before: &Recovered) -> Result<(), Fault> {
+        self.new.excuse_from_starting(COPY);
+        self.new.start(COPY);
+        while self.new.runs(COPY) {
+            demand(self.new.handle(COPY).is_none(), || "it has no vote, and starts".into())?;
+            self.new.host.sleep(LOOK_EVERY).await;
+        }
+        (self.count)("force-new-cluster: refused without a vote");
+        let words = self.new.last_words(COPY).unwrap_or_default();
+        demand(words.contains("is not a voting member"), || format!("it has no vote, and says: {words}"))?;
+        demand(self.log()?.entries == before.entries, || "it refuses, and has changed its log".into())
+    }
+
+    /// It commits a write by itself, lists nobody else, and turns away the members that it had `before`.
+    async fn is_alone(&self, me: NodeId, before: &Roster) -> Result<(), Fault> {
+        // A deletion is taken even if the old cluster was full.
+        self.insist(pb::DeleteRangeRequest { key: "nothing".into(), ..Default::default() }).await?;
+        let listed = self.new.handle(COPY).map(|handle| handle.members()).unwrap_or_default();
+        same("members", &listed.iter().map(|member| member.id).collect(), &vec![me])?;
+        let admitted =
+            before.members().find(|other| other.id != me && !self.new.net.turns_away(COPY, other.id));
+        demand(admitted.is_none(), || format!("it would admit {admitted:?}"))
+    }
+
+    /// Its log goes on from the entries that stay, and its tables are what that log makes of those that it had `applied`.
+    fn has_the_state(
+        &self,
+        Expected { kept, .. }: &Expected,
+        applied: Option<MemBackend>,
+    ) -> Result<(), Fault> {
+        let mut entries = self.log()?.entries;
+        let lost = kept.iter().zip(0..).find(|(entry, at)| entries.get(*at) != Some(entry));
+        demand(lost.is_none(), || format!("its log has lost {lost:?}"))?;
+        let (Some(tables), Some(found)) = (applied, self.new.copy_of_tables(COPY)) else { return Ok(()) };
+        let (had, has) = (state::position(&tables)?.last.index, state::position(&found)?.last.index);
+        let end = kept.last().map_or(had, |last| last.index);
+        demand(had <= end, || format!("it had applied entry {had}, and its log ended at {end}"))?;
+        entries.retain(|entry| entry.index <= has);
+        let mut machine = Machine::open(tables.clone(), MachineOptions::default())?;
+        tables.write(machine.apply(&entries, &command::decode)?.0)?;
+        Contents::of(&tables)?.are_in(&found)
+    }
+
+    /// It takes a write, and keeps it while it is forced once more, or grows, or both.
+    async fn goes_on(&self, me: NodeId, before: &Roster) -> Result<(), Fault> {
+        let (new, rng) = (&self.new, &self.rng);
+        let put = pb::PutRequest { key: "forced".into(), ..Default::default() };
+        self.insist(put).await?;
+        let grows = rng.chance(400_000);
+        if !grows || rng.chance(500_000) {
+            let add =
+                pb::MemberAddRequest { peer_ur_ls: vec![peer_url(ABSENT)], is_learner: rng.chance(300_000) };
+            self.client.patient(rng.log_between(500, 50_000)).call(COPY, add).await;
+            new.crash(COPY, *rng.pick(&[End::Kill, End::Power]));
+            self.start().await;
+            self.is_alone(me, before).await?;
+            self.has_the_write().await?;
+            (self.count)("force-new-cluster: forced again");
+        }
+        if grows {
+            new.crash(COPY, *rng.pick(&[End::Kill, End::Power]));
+            new.set_forced(COPY, false);
+            new.set_flags(COPY, new.knobs.flags());
+            self.start().await;
+            self.grow(me).await?;
+            (self.count)("force-new-cluster: grown again");
+        }
+        Ok(())
+    }
+
+    /// A learner joins, and gets the data.
+    async fn grow(&self, NodeId(id): NodeId) -> Result<(), Fault> {
+        self.insist(pb::MemberUpdateRequest { id, peer_ur_ls: vec![peer_url(COPY)] }).await?;
+        while self.new.handle(COPY).is_some_and(|handle| handle.members().len() < 2) {
+            self.client
+                .call(COPY, pb::MemberAddRequest { peer_ur_ls: vec![peer_url(JOINER)], is_learner: true })
+                .await;
+            self.new.host.sleep(LOOK_EVERY).await;
+        }
+        let cluster = BTreeMap::from([COPY, JOINER].map(|member| (name(member), vec![peer_url(member)])));
+        self.new.add_slot(JOINER, cluster, true);
+        let written = self.new.handle(COPY).map(|handle| handle.status().applied);
+        while self.new.handle(JOINER).map(|handle| handle.status().applied) < written {
+            // It gives up if the other one does not answer in time.
+            self.new.start(JOINER);
+            self.new.host.sleep(LOOK_EVERY).await;
+        }
+        let listed = self.new.handle(JOINER).map(|handle| handle.members().len());
+        same("members of the one that joined", &listed, &Some(2))?;
+        self.has_the_write().await
+    }
+
+    async fn has_the_write(&self) -> Result<(), Fault> {
+        let found = self.insist(pb::RangeRequest { key: "forced".into(), ..Default::default() }).await?;
+        demand(matches!(found, Reply::Range(range) if range.count == 1), || {
+            "it has lost an acknowledged write".into()
+        })
+    }
+}

@@ -1,0 +1,169 @@
+//! Members that fail while they recover, are forced into a cluster of their own, or are taken over from etcd.
+
+use std::collections::BTreeMap;
+
+use kontiki::{server::api::MemberApi as _, storage::EIO, wire::etcdserverpb as pb};
+use sim::{
+    base::{rng::Rng, units::peer_url},
+    clients::client::Client,
+    cluster::world::{End, World, name},
+    drivers::{
+        host::Host as _,
+        storm::{Executor, Order},
+    },
+    history::{Outcome, Reply},
+    plan::{Extra, Fault, Knobs, Scenario, Timed, USUAL_DISK, Who, link::Link, swarm::Swarm},
+    run,
+};
+
+const SECOND: u64 = 1_000_000;
+
+/// Plays a scene in a world of members that have yet to start. None of them may end by itself.
+fn play<F>(members: u32, scene: impl FnOnce(World<Executor>) -> F)
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    let usual = Swarm { members, fair_weather: true, ..Swarm::default() }.plan(0).knobs;
+    let knobs =
+        Knobs { tick_ms: 50, sync: USUAL_DISK, link: Link::default(), strict_reconfig_check: false, ..usual };
+    let executor = Executor::new();
+    let world = World::new(executor.clone(), knobs, 0, false);
+    executor.run(&Rng::of(0, "order"), Order::Turn, scene(world.clone())).expect("the scene ends");
+    let failures = world.failures();
+    world.end();
+    executor.clear();
+    assert_eq!(failures, Vec::<String>::new());
+}
+
+#[test]
+fn a_member_that_lags_and_removes_itself_lists_the_members_that_are_left() {
+    play(3, |world| async move {
+        world.addresses().into_iter().for_each(|member| world.start(member));
+        world.until(3 * SECOND).await;
+        let leader = world.leader().expect("a leader");
+        let behind = leader % 3 + 1;
+        world.pace(behind).expect("its disk").stall(60 * SECOND);
+        let client = Client::new(world.clone(), 1, 5 * SECOND);
+        let add = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(9)], is_learner: true };
+        assert!(client.call(leader, add).await.reply().is_some());
+        let id = world.id(behind).expect("it is up").0;
+        let Outcome::Ok(Reply::MemberRemove(reply)) =
+            client.call(behind, pb::MemberRemoveRequest { id }).await
+        else {
+            panic!("the removal is not acknowledged");
+        };
+        let left = world.handle(leader).expect("it is up").members();
+        assert_eq!(left.len(), 3);
+        assert!(
+            reply.members.iter().map(|member| member.id).eq(left.iter().map(|member| member.id.0)),
+            "{reply:?}"
+        );
+    });
+}
+
+/// Such as the removal of the bootstrap marker, if the member stopped before it had synced that.
+#[test]
+fn a_power_loss_takes_back_nothing_that_a_start_has_acted_on() {
+    for operation in 0..32 {
+        play(2, |world| async move {
+            let disk = world.disk(1).expect("its disk");
+            disk.fail_at(operation, EIO);
+            world.excuse_from_starting(1);
+            world.addresses().into_iter().for_each(|member| world.start(member));
+            world.until(SECOND / 2).await;
+            world.crash(1, End::Kill);
+            disk.heal();
+            world.forgive(1);
+            world.start(1);
+            world.until(3 * SECOND).await;
+            world.crash(1, End::Kill);
+            disk.crash(|_| 0);
+            world.start(1);
+            world.until(4 * SECOND).await;
+            assert!(world.runs(1), "operation {operation}: {:?}", world.last_words(1));
+        });
+    }
+}
+
+#[test]
+fn a_newcomer_whose_log_has_lost_its_id_repairs_itself_before_it_has_a_name() {
+    play(3, |world| async move {
+        world.addresses().into_iter().for_each(|member| world.start(member));
+        world.until(3 * SECOND).await;
+        let add = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(4)], is_learner: true };
+        let client = Client::new(world.clone(), 1, 5 * SECOND);
+        assert!(client.call(world.leader().expect("a leader"), add).await.reply().is_some());
+        world.until(4 * SECOND).await;
+        world.add_slot(4, (1..=4).map(|member| (name(member), vec![peer_url(member)])).collect(), true);
+        world.start(4);
+        while world.id(4).is_none() {
+            world.host.sleep(10).await;
+        }
+        world.crash(4, End::Power);
+        world.disk(4).expect("its disk").rot(&world.files(4)[0], 12, 0xff).expect("its WAL has a head");
+        world.excuse_from_starting(4);
+        world.start(4);
+        world.until(10 * SECOND).await;
+        assert!(world.learns(4) && world.probe.counts().contains_key("member repaired"));
+    });
+}
+
+/// What happens in some short runs of three members with an extra, of which one is down for long and another restarts.
+fn counts_with(extra: Extra, seeds: u64) -> BTreeMap<String, u64> {
+    let mut all = BTreeMap::new();
+    for seed in 0..seeds {
+        let swarm = Swarm { members: 3, fair_weather: true, steps_max: 60, stormy: 6 * SECOND };
+        let mut plan = swarm.plan(seed);
+        (plan.knobs.tick_ms, plan.knobs.election_ticks) = (100, 5);
+        (plan.knobs.snapshot_entries, plan.knobs.catchup_entries, plan.calm_from) = (5, 1, 6 * SECOND);
+        let crash = |who, down| Fault::Crash { who, power: seed % 2 == 0, down };
+        let rush = Fault::Rush { who: Who::Leader, pause: 30_000, span: SECOND, looks: false, leases: false };
+        plan.faults = vec![
+            Timed { at: 2 * SECOND, what: crash(Who::Follower, 3 * SECOND / 2) },
+            Timed { at: 2 * SECOND, what: rush },
+            Timed { at: 5 * SECOND, what: crash(Who::Leader, 1_000) },
+        ];
+        let verdict = run::storm_scenario(&Scenario::new(plan, [extra, Extra::EarlyEnd]), false);
+        assert!(verdict.is_clean(), "seed {seed}: {:?}", verdict.violations);
+        verdict.counts.into_iter().for_each(|(what, count)| *all.entry(what).or_default() += count);
+    }
+    all
+}
+
+#[track_caller]
+fn assert_seen(extra: Extra, seeds: u64, expected: &[&str]) {
+    let all = counts_with(extra, seeds);
+    assert!(expected.iter().all(|what| all.contains_key(*what)), "{expected:?}: {all:?}");
+}
+
+#[test]
+fn members_fail_again_as_they_recover() {
+    assert_seen(Extra::Aftershocks, 8, &["aftershock: during a start", "aftershock: after a start"]);
+}
+
+#[test]
+fn members_that_are_taken_over_rejoin() {
+    assert_seen(Extra::Takeovers, 5, &["takeover", "takeover interrupted", "takeover of an export"]);
+}
+
+#[test]
+fn snapshots_of_etcd_are_converted() {
+    assert_seen(Extra::EtcdSnapshots, 3, &["snapshot received as etcd's database"]);
+}
+
+#[test]
+fn a_forced_member_serves_alone() {
+    assert_seen(
+        Extra::ForceNewCluster,
+        6,
+        &["force-new-cluster: served alone", "force-new-cluster: forced again"],
+    );
+}
+
+#[test]
+fn short_fault_phases_have_faults() {
+    for seed in 0..200 {
+        let plan = Swarm { stormy: 4 * SECOND, steps_max: 1, ..Swarm::default() }.plan(seed);
+        assert!(plan.faults.iter().any(|fault| fault.at < plan.calm_from), "seed {seed}");
+    }
+}
