@@ -18,13 +18,10 @@ pub enum Extra {
     Holds,
     /// Tasks that are ready run by priority.
     Priorities,
-
     /// Clients also send the rarer methods and fields, and requests that must be refused.
     WholeApi,
-
     /// Clients reuse ids, repeat old requests, and use what they no longer hold.
     Rude,
-
     /// Faults follow a member's start closely.
     Aftershocks,
     /// Members' directories are taken over from etcd.
@@ -33,10 +30,8 @@ pub enum Extra {
     EtcdSnapshots,
     /// A copy of a member is started with `--force-new-cluster`.
     ForceNewCluster,
-
     /// Members talk through the shipped peer transport.
     Transport,
-
     /// Clients go through the gRPC proxy.
     Proxy,
 }
@@ -45,18 +40,13 @@ pub enum Extra {
 pub(crate) const SHARES: &[(Extra, u32)] = &[
     (Extra::Holds, 500_000),
     (Extra::Priorities, 400_000),
-    //
     (Extra::WholeApi, 400_000),
-    //
     (Extra::Rude, 500_000),
-    //
     (Extra::Aftershocks, 400_000),
     (Extra::Takeovers, 150_000),
     (Extra::EtcdSnapshots, 200_000),
     (Extra::ForceNewCluster, 200_000),
-    //
     (Extra::Transport, 500_000),
-    //
     (Extra::Proxy, 160_000),
 ];
 
