@@ -112,7 +112,9 @@ pub(crate) async fn auto_compact<R: Runtime>(handle: Handle<R>, retention: Reten
     loop {
         clock.sleep(every).await;
         let leads = *handle.shared.facts.leader.borrow() == Some(handle.shared.me);
-        if let Some(revision) = compactor.look(clock.now(), handle.shared.state().store().revision(), leads) {
+        // Before the time is read: a delay in between must not make the revision seem older than it is.
+        let revision = handle.shared.state().store().revision();
+        if let Some(revision) = compactor.look(clock.now(), revision, leads) {
             // If this compaction is refused, or lost with its leader, the next one covers it.
             if let Err(refusal) = handle.propose(Who::default(), Command::Compact { revision }).await {
                 tracing::warn!(%revision, %refusal, "failed auto compaction");
