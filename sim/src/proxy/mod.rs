@@ -27,7 +27,7 @@ use tokio::sync::oneshot;
 use self::{instance::Proxies, site::Site};
 use crate::{
     base::{lock::lock, rng::Rng},
-    check::kv::linear::timeline,
+    check::timeline_with_ledger,
     clients::client::Passwords,
     cluster::world::World,
     drivers::host::{Host, Process},
@@ -83,6 +83,6 @@ pub(crate) fn check<H: Host>(world: &World<H>, history: &History) -> Vec<String>
     if observers.is_empty() {
         return Vec::new();
     }
-    let timeline = timeline(history);
+    let timeline = timeline_with_ledger(history, &world.ledger());
     observers.iter().flat_map(|observer| lock(observer).check(history, &timeline, logins::is_proxy)).collect()
 }

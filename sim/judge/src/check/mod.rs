@@ -89,6 +89,11 @@ pub fn with_ledger(history: &History, ledger: &ledger::Ledger) -> Report {
     report
 }
 
+/// What happened at each revision. The ledger spares the search for what calls without an answer did.
+pub fn timeline_with_ledger(history: &History, ledger: &ledger::Ledger) -> kv::claims::Timeline {
+    kv::linear::timeline_knowing(history, ledger::check(history, ledger, &mut Report::default()).as_ref())
+}
+
 fn all_knowing(history: &History, written: Option<&kv::model::Model>) -> Report {
     let responses: usize = history.watches.iter().map(|watch| watch.responses.len()).sum();
     let looked_at = history.ops.len() + responses + history.messages.len() + history.applied.len();

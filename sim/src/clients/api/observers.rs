@@ -8,7 +8,7 @@ use kontiki::wire::{etcdserverpb as pb, v3electionpb as electionpb};
 use super::{ApiClient, Incoming};
 use crate::{
     base::units::Micros,
-    check::{api::observe, kv::linear},
+    check::{api::observe, timeline_with_ledger},
     clients::names::turn_name,
     drivers::{
         host::Host,
@@ -38,7 +38,8 @@ impl<H: Host> ApiClient<H> {
         let names = [ELECTION.into(), ELECTION.into(), turn_name(true, self.rng.below(2) as u8)];
         let observing = join_all(names.map(|name| self.observe(name)));
         let (observed, ()) = join(observing, self.in_time(self.stand())).await;
-        let timeline = self.world.record(|history| linear::timeline(history));
+        let ledger = self.world.ledger();
+        let timeline = self.world.record(|history| timeline_with_ledger(history, &ledger));
         for Observed { name, start, responses } in observed.into_iter().flatten() {
             responses.iter().for_each(|_| self.world.probe.count("leader observed"));
             let wrong = observe::wrong(&timeline, &name, start, &responses, self.world.compacted());
