@@ -48,12 +48,13 @@ pub(crate) struct Incoming<H: Host> {
 impl<H: Host> Incoming<H> {
     /// Opens a stream. None if the member can't be reached.
     pub async fn open(client: &Client<H>, member: Address, opening: Opening) -> Option<Self> {
-        let world = &client.world;
+        // Who the client is when it sends the request: it may log in while that travels.
+        let (world, proof) = (&client.world, client.shown().0);
         let (process, api) = client.within(client.reach(member)).await?.ok()?;
         let call = if let Opening::RangeStream(range) = &opening { Some(range.clone().into()) } else { None };
         let visit = Visit::begin(world, member, call.as_ref(), client.wants_leader());
         let (sender, parts) = mpsc::channel(1);
-        world.host.open(process, member, api, opening.clone(), client.envelope(client.shown().0), sender);
+        world.host.open(process, member, api, opening.clone(), client.envelope(proof), sender);
         Some(Self { client: client.clone(), member, opening, parts, visit, admitted: false })
     }
 
