@@ -11,6 +11,7 @@ use std::{io, path::Path};
 use kontiki::{
     error::Fault,
     interchange::{self, Takeover},
+    lease::Book,
     raft::{Entry, LogId},
     state,
     storage::{
@@ -96,7 +97,9 @@ impl<H: Host> Nemesis<H> {
         };
         world.probe.count("takeover of an export");
         stopped.export_and_take_back().unwrap_or_else(|fault| judged("export", fault));
-        if in_place {
+        // The database that stands for etcd's has no lease checkpoints, and a member must not lose any that the log gave it.
+        let checkpointed = |leases: Book| leases.iter().any(|(_, lease)| lease.remaining > 0);
+        if in_place && !Book::load(&stopped.tables).is_ok_and(checkpointed) {
             world.probe.count("takeover");
             world
                 .probe
