@@ -252,7 +252,7 @@ mod tests {
     use super::*;
     use crate::{
         plan::swarm::Swarm,
-        plan::{Action, Fault, Who},
+        plan::{Action, Fault},
     };
 
     /// A bug that needs a crash, a later compaction and a put by another client, and at least three members.
@@ -301,10 +301,7 @@ mod tests {
         assert_eq!(events(&small), 3, "of {before}: {small:?}");
         assert_eq!(small.knobs.members, 3);
         assert_eq!((small.knobs.drift_ppm, small.knobs.drawn_order), (0, false));
-        assert!(matches!(
-            small.faults[0].what,
-            Fault::Crash { power: false, who: Who::At(_) | Who::Leader | Who::Follower | Who::Newest, .. }
-        ));
+        assert!(matches!(small.faults[0].what, Fault::Crash { power: false, .. }));
         assert!(told > 10);
     }
 
