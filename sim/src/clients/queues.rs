@@ -101,6 +101,7 @@ impl<H: Host> Queue<'_, H> {
             }
             (holder, waiter) = (waiter, holder);
         }
+        H::CANCELS_CALLS.then_some(())?;
         let gave_up = self.wait(waiter, self.rng.below(3 * commit)).await;
         (gave_up == Outcome::Unknown(Outcome::NO_ANSWER.into())).then_some(())?;
         let (due, get) = (

@@ -80,6 +80,9 @@ pub trait Host: Clone + Send + Sync + 'static {
     /// Whether a member takes each call for one of another connection. It is fair between connections, not within one.
     const CONNECTS_FOR_EACH_CALL: bool;
 
+    /// Whether the handler of a call ends when its client gives up, as it does behind a real connection.
+    const CANCELS_CALLS: bool = true;
+
     /// The time.
     fn now(&self) -> Micros;
 

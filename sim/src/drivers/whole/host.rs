@@ -87,6 +87,8 @@ impl MadsimHost {
 
 impl Host for MadsimHost {
     const CONNECTS_FOR_EACH_CALL: bool = false;
+    // madsim's tonic runs each handler to its end.
+    const CANCELS_CALLS: bool = false;
 
     fn now(&self) -> Micros {
         TimeHandle::current().elapsed().as_micros() as Micros
