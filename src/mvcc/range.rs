@@ -66,9 +66,9 @@ impl<T: Tables> RangeCursor<T> {
 
     /// Lets compaction go on until the next chunk is read, which may be long if a client takes its time.
     pub fn rest(&mut self) {
-        if !self.resting {
+        // Noted first: if the thread is unwound behind the release, `drop` must not release the pin again.
+        if !std::mem::replace(&mut self.resting, true) {
             self.store.unpin(self.run.revision);
-            self.resting = true;
         }
     }
 }
