@@ -24,6 +24,8 @@ const LOG_AFTER: Duration = Duration::from_secs(1);
 enum End {
     /// The link broke, or the peer is not there yet.
     Broken(io::Error),
+    /// The peer is there, and does not know this member yet. A newcomer may need a snapshot for that.
+    Unknown(io::Error),
     /// The peer is of another cluster.
     OtherCluster(Option<ClusterId>),
     /// The peer refuses this member's version.
@@ -47,12 +49,16 @@ pub(super) async fn run<E: Environment>(transport: Arc<Transport<E>>, peer: Arc<
         let end = stream(&transport, &peer, kind, &url).await;
         peer.set_incoming(env, kind, false);
         let Err(end) = end;
+        // Snapshots and single messages take the same URL, so one that leads to the peer stays in use.
+        if !matches!(end, End::Unknown(_)) {
+            peer.url_failed(&url);
+        }
         match end {
             End::Removed => {
                 transport.deliver(PeerEvent::TurnedAwayBy(peer.id)).await;
                 return;
             }
-            End::Broken(error) => {
+            End::Broken(error) | End::Unknown(error) => {
                 let text = error.to_string();
                 if peer.is_news(env, &text, LOG_AFTER) {
                     tracing::info!(
@@ -68,7 +74,6 @@ pub(super) async fn run<E: Environment>(transport: Arc<Transport<E>>, peer: Arc<
             }
             End::OtherCluster(_) | End::Incompatible => {}
         }
-        peer.url_failed(&url);
         env.count(&peer.outer, Count::ReceiveFailed);
         env.sleep(next.saturating_sub(env.elapsed())).await;
     }
@@ -98,7 +103,7 @@ async fn stream<E: Environment>(
         StatusCode::GONE => return Err(End::Removed),
         status => {
             let body = transport.body_text(response.into_body()).await;
-            return Err(refusal(status, body.trim_end(), cluster));
+            return Err(refusal(status, body.trim_end(), cluster, local.cluster));
         }
     }
     if response.headers().contains_key(headers::CLUSTER) && cluster != Some(local.cluster) {
@@ -117,13 +122,15 @@ async fn stream<E: Environment>(
 const INCOMPATIBLE: &str = "request sent was ignored by remote peer due to server version incompatibility: run \
     compatible versions on all members";
 
-/// Says why a peer of `cluster` did not open the stream.
-fn refusal(status: StatusCode, body: &str, cluster: Option<ClusterId>) -> End {
+/// Says why a peer of `cluster` did not open the stream for a member of `own`.
+fn refusal(status: StatusCode, body: &str, cluster: Option<ClusterId>, own: ClusterId) -> End {
+    let error = || io::Error::other(format!("{status}: {body}"));
     match (status, body) {
         (StatusCode::PRECONDITION_FAILED, headers::OTHER_CLUSTER) => End::OtherCluster(cluster),
         (StatusCode::PRECONDITION_FAILED, "incompatible version") => End::Incompatible,
-        // The peer does not know this member yet, or it is starting or stopping.
-        _ => End::Broken(io::Error::other(format!("{status}: {body}"))),
+        (StatusCode::NOT_FOUND, _) if cluster == Some(own) => End::Unknown(error()),
+        // The peer is starting or stopping, or something else answers there.
+        _ => End::Broken(error()),
     }
 }
 

@@ -120,6 +120,23 @@ async fn messages_arrive_before_any_stream_is_up() {
     two.end().await;
 }
 
+/// A newcomer refuses streams until a snapshot tells it of the others.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_url_stays_in_use_while_its_peer_does_not_know_this_member() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let one = Node::start(1, CLUSTER, 0, dir.path()).await;
+    let mut two = Node::start(2, CLUSTER, 0, dir.path()).await;
+    one.peers.add_peer(NodeId(2), vec![two.url(), format!("http://{}", free_address())]);
+    // Over several attempts to open the streams.
+    for term in 1..=20 {
+        one.peers.send(vec![message(1, 2, term, Body::TimeoutNow)]);
+        assert_eq!(two.message().await, message(1, 2, term, Body::TimeoutNow));
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+    one.end().await;
+    two.end().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn links_come_back_after_a_restart_and_to_new_urls() {
     let dir = tempfile::tempdir().expect("a directory");
