@@ -172,10 +172,13 @@ pub(crate) fn is_received(disk: &impl Disk, paths: &Paths, index: Index) -> Resu
 pub(crate) fn tables_missing(disk: &impl Disk, paths: &Paths, base: Index) -> Fault {
     if super::SnapDb::is_etcds(disk, paths) {
         return Fault::Refused(format!(
-            "the WAL in {} starts after index {base}, but Kontiki's backend ends before that: etcd has used \
-             this directory since. Start etcd there, save a snapshot (etcdctl snapshot save FILE), and \
-             restore it into a new directory (kontiki utl snapshot restore FILE --data-dir NEW)",
-            paths.data.display()
+            "the WAL in {} starts after index {base}, but Kontiki's backend ends before that, and {} has a \
+             database of etcd. If etcd has used this directory since, start etcd there, save a snapshot (etcdctl \
+             snapshot save FILE), and restore it into a new directory (kontiki utl snapshot restore FILE --data-dir \
+             NEW). Otherwise a takeover has left that database, and the backend in this directory is damaged. \
+             {REPLACE_OR_SALVAGE}",
+            paths.data.display(),
+            paths.snap.display()
         ));
     }
     Fault::corrupt(format!(
