@@ -132,6 +132,10 @@ impl FileNode {
     }
 
     pub(super) fn sync(&mut self) {
+        // A failed sync may have dropped a change of the length, without which these sectors could not be read.
+        if self.dirty.last_key_value().is_some_and(|(number, _)| (number + 1) * SECTOR > self.durable_len) {
+            self.durable_len = self.len;
+        }
         // Only what was written since the last sync: a failed sync may have dropped older changes.
         for (number, versions) in std::mem::take(&mut self.dirty) {
             if let Some(newest) = versions.into_iter().next_back() {
