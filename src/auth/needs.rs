@@ -51,6 +51,11 @@ impl Need {
         vec![Self::Read(request.range.clone())]
     }
 
+    /// The need of a watch.
+    pub(crate) fn of_watch(range: &KeyRange) -> Self {
+        Self::Read(range.clone())
+    }
+
     /// The needs of a put.
     pub fn of_put(request: &PutRequest) -> Vec<Self> {
         let mut needs = Vec::new();

@@ -103,7 +103,7 @@ where
                 Step::Asked(Some(Ok(request)), taken) => {
                     if let Some(mut request) = kv::watch_request(request) {
                         if let WatchRequest::Create(create) = &request
-                            && let Err(refusal) = client.need(&[Need::Read(create.range.clone())]).await
+                            && let Err(refusal) = client.need(&[Need::of_watch(&create.range)]).await
                         {
                             // As Go prints an error with its code.
                             let reason = format!("rpc error: code = {:?} desc = {refusal}", refusal.code());

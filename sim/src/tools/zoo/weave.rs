@@ -4,8 +4,8 @@
 //!   fn vote(..) { match crate::planted() { 3 => { as patch 3 has it } 8 => { as patch 8 has it } _ => { as it is } } }
 //! ```
 //!
-//! A build takes longer than most patches need to be caught. This works for a patch that changes only the bodies of
-//! functions; any other gets a build of its own. Source is read as rustfmt leaves it.
+//! A build takes longer than most patches need to be caught. This works for a patch that only changes the bodies of
+//! functions, or adds one behind another; any other gets a build of its own. Source is read as rustfmt leaves it.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -28,6 +28,8 @@ struct Parts<'a> {
     /// What is before each body, and behind the last.
     frames: Vec<&'a str>,
     bodies: Vec<&'a str>,
+    /// Whole functions that a patch has added, by the frame that they stand before.
+    added: BTreeMap<usize, String>,
 }
 
 impl<'a> Parts<'a> {
@@ -55,7 +57,23 @@ impl<'a> Parts<'a> {
             at += line.len();
         }
         frames.push(&source[from..]);
-        Self { frames, bodies }
+        Self { frames, bodies, added: BTreeMap::new() }
+    }
+
+    /// The same for a patched file. A function whose frame is not the next one of `own` counts as added.
+    fn beside(own: &Self, patched: &'a str) -> Self {
+        let all = Self::of(patched);
+        let mut parts = Self { frames: Vec::new(), bodies: Vec::new(), added: BTreeMap::new() };
+        for (frame, body) in all.frames.iter().zip(&all.bodies) {
+            if own.frames.get(parts.frames.len()) == Some(frame) {
+                parts.frames.push(frame);
+                parts.bodies.push(body);
+            } else {
+                parts.added.entry(parts.frames.len()).or_default().extend([*frame, *body]);
+            }
+        }
+        parts.frames.extend(all.frames.last());
+        parts
     }
 }
 
@@ -65,10 +83,11 @@ fn begins_function(line: &str) -> bool {
     words.next() == Some("fn")
 }
 
-/// Whether `patched` differs from `source` only in bodies that can stand side by side. Two bodies of a function that
-/// returns an `impl Trait` have different types.
+/// Whether `patched` differs from `source` only in new functions, and in bodies that can stand side by side. Two bodies
+/// of a function that returns an `impl Trait` have different types.
 pub fn fits(source: &str, patched: &str) -> bool {
-    let (own, other) = (Parts::of(source), Parts::of(patched));
+    let own = Parts::of(source);
+    let other = Parts::beside(&own, patched);
     let opaque = |frame: &str| frame.rsplit("fn ").next().is_some_and(|head| head.contains("-> impl"));
     let mut bodies = own.bodies.iter().zip(&other.bodies).zip(&own.frames);
     own.frames == other.frames && bodies.all(|((own, other), frame)| own == other || !opaque(frame))
@@ -78,9 +97,10 @@ pub fn fits(source: &str, patched: &str) -> bool {
 pub fn weave(source: &str, patched: &BTreeMap<usize, String>) -> String {
     let own = Parts::of(source);
     let others: Vec<(&usize, Parts<'_>)> =
-        patched.iter().map(|(number, text)| (number, Parts::of(text))).collect();
+        patched.iter().map(|(number, text)| (number, Parts::beside(&own, text))).collect();
     let mut woven = String::new();
     for (at, frame) in own.frames.iter().enumerate() {
+        woven.extend(others.iter().filter_map(|(_, other)| other.added.get(&at).map(String::as_str)));
         woven.push_str(frame);
         let Some(body) = own.bodies.get(at) else { break };
         let mut arms = String::new();
@@ -108,6 +128,13 @@ mod tests {
         assert!(!fits(SOURCE, &SOURCE.replace('1', "4")));
         assert!(!fits(SOURCE, &SOURCE.replace('3', "4")));
         assert!(!fits(SOURCE, &SOURCE.replace("&self", "&mut self")));
+    }
+
+    #[test]
+    fn a_new_function_is_there_whichever_patch_is_on() {
+        let patched = SOURCE.replace("2\n    }\n", "2\n    }\n\n    fn new() {\n        5\n    }\n");
+        assert!(fits(SOURCE, &patched));
+        assert_eq!(weave(SOURCE, &BTreeMap::from([(0, patched.clone())])), patched);
     }
 
     #[test]
