@@ -8,7 +8,7 @@ use kontiki::{
     storage::MemDisk,
     wire::{raft::decode_entry, raftpb, walpb},
 };
-use prost::Message as _;
+use prost::Message;
 
 use crate::check::promises::Record;
 
@@ -17,6 +17,17 @@ const ENTRY: i64 = 2;
 const STATE: i64 = 3;
 const CRC: i64 = 4;
 const SNAPSHOT: i64 = 5;
+
+/// `walpb.Record` as etcd reads it. Kontiki's own fields may have rotted without harm.
+#[derive(Message)]
+struct Frame {
+    #[prost(int64, tag = "1")]
+    kind: i64,
+    #[prost(uint32, tag = "2")]
+    crc: u32,
+    #[prost(bytes = "bytes", tag = "3")]
+    data: Bytes,
+}
 
 /// How far a WAL has been read.
 #[derive(Debug)]
@@ -89,21 +100,20 @@ impl DurableWal {
     }
 
     /// The record that `bytes` begin with, and the length of its frame. None at the end of what is whole.
-    fn frame(&self, bytes: &Bytes) -> Option<(usize, walpb::Record)> {
+    fn frame(&self, bytes: &Bytes) -> Option<(usize, Frame)> {
         // The highest byte says how much padding follows.
         let len = (u64::from_le_bytes(*bytes.first_chunk()?) << 8 >> 8) as usize;
         let whole = Some(8 + len.next_multiple_of(8)).filter(|whole| len > 0 && *whole <= bytes.len())?;
-        let record = walpb::Record::decode(bytes.slice(8..8 + len)).ok()?;
-        let chain = crc32c::crc32c_append(self.chain, record.data.as_deref().unwrap_or_default());
-        (record.crc == chain || self.offset == 0 && record.r#type == CRC).then_some((whole, record))
+        let record = Frame::decode(bytes.slice(8..8 + len)).ok()?;
+        let chain = crc32c::crc32c_append(self.chain, &record.data);
+        (record.crc == chain || self.offset == 0 && record.kind == CRC).then_some((whole, record))
     }
 }
 
 /// What a record with a valid checksum says of the log, if anything.
-fn decode(record: walpb::Record) -> Option<Record> {
+fn decode(Frame { kind, data, .. }: Frame) -> Option<Record> {
     const WHOLE: &str = "a WAL record with a valid checksum can be decoded";
-    let data = record.data.unwrap_or_default();
-    match record.r#type {
+    match kind {
         ENTRY => Some(Record::Entry(decode_entry(data).expect(WHOLE))),
         STATE => Some(Record::State(raftpb::HardState::decode(data).expect(WHOLE).try_into().expect(WHOLE))),
         SNAPSHOT => {

@@ -58,10 +58,14 @@ impl<H: Host> Nemesis<H> {
         let range = pb::RangeRequest { serializable: true, ..everything() };
         let leases = ask(&new, &client, address, pb::LeaseLeasesRequest {}).await;
         let state = ask(&new, &client, address, range.clone()).await;
+        let has_lost_keys =
+            new.record(|history| history.applied.iter().any(|batch| batch.revision.is_some()));
         // A deletion is taken even if the old cluster was full.
         let delete = pb::DeleteRangeRequest { key: "nothing".into(), ..Default::default() };
         let written = ask(&new, &client, address, delete).await;
-        if let (Some(Reply::LeaseLeases(leases)), Some(Reply::Range(mut state)), Some(_)) =
+        if has_lost_keys {
+            world.probe.count("backup not compared: a lease ended before the restored cluster was read");
+        } else if let (Some(Reply::LeaseLeases(leases)), Some(Reply::Range(mut state)), Some(_)) =
             (leases, state, written)
         {
             world.probe.count("backup restored");

@@ -102,7 +102,7 @@ impl<H: Host> Nemesis<H> {
             self.plan_takeovers(plan);
         }
         if self.world.has(Extra::EtcdSnapshots) && !self.world.has(Extra::Transport) {
-            self.world.net.send_etcd_snapshots();
+            self.world.net.send_etcd_snapshots(true);
         }
         for fault in &plan.faults {
             let (nemesis, fault) = (self.clone(), fault.clone());

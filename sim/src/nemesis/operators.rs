@@ -255,7 +255,8 @@ impl<H: Host> Nemesis<H> {
             return;
         }
         self.wait(down).await;
-        // Whoever starts here from now on is not who was removed.
+        // The end of another fault may have started it again. Whoever starts here from now on is not who was removed.
+        self.world.crash(member, End::Kill);
         self.world.wipe(member, BTreeMap::new());
         self.world.give_up(member);
         match self.add(member, learner).await {

@@ -82,6 +82,10 @@ impl<H: Host> Nemesis<H> {
             return false;
         };
         disk.heal();
+        if in_place {
+            // What a kill has left in the system's cache is on the disk by now, unless a failed sync has dropped it.
+            disk.crash(|choices| choices - 1);
+        }
         let judged =
             |rule: &str, fault: Fault| world.fail(format!("takeover/{rule}: member {member}: {fault}"));
         let stopped = match Stopped::read(disk, tables) {
@@ -272,7 +276,7 @@ impl Stopped {
         } else {
             write("db", tables)?;
         }
-        // What a kill has left in the system's cache is on the disk by now.
+        // All of this is durable.
         disk.crash(|choices| choices - 1);
         databases_in(disk, paths)
     }

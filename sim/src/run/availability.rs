@@ -32,8 +32,8 @@ const KEYS: usize = 100;
 /// How many clients read all of them, over and over.
 const READERS: usize = 3;
 
-/// How long a compaction may need just to read its rows, if it is to be answered in time.
-const COMPACTION_MAX: Micros = 2_000_000;
+/// How long a compaction and the reads before it may need just for their rows, if it is to be answered in time.
+const COMPACTION_MAX: Micros = 4_500_000;
 
 /// How long an election takes at least to be called for.
 const fn election(knobs: &Knobs) -> Micros {
@@ -132,6 +132,7 @@ async fn compact_under_a_reader<H: Host>(world: &World<H>, client: &Client<H>, m
             Ok(Scan::Continue)
         })
     });
+    let rows = rows + ((READERS + 1) * KEYS) as Micros;
     if !matches!(counted, Some(Ok(()))) || rows * world.knobs.read > COMPACTION_MAX {
         return world.probe.count("compaction under a reader left out: it would outlast a client's patience");
     }

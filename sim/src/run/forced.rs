@@ -16,7 +16,7 @@ use kontiki::{
     server::{api::MemberApi as _, settings::MemberOptions},
     state::{self, Machine, MachineOptions},
     storage::{
-        Backend as _, MemBackend, Paths, snapshot_file,
+        Backend as _, Disk as _, MemBackend, Paths, snapshot_file,
         wal::{self, Recovered},
     },
     table::Batch,
@@ -151,6 +151,10 @@ impl<H: Host> Forced<'_, H> {
     /// `applied` are the member's tables with all that it had applied, flushed or not.
     async fn judge(&self, applied: MemBackend) -> Result<(), Fault> {
         let (new, paths) = (&self.new, Paths::new(DATA.as_ref(), None));
+        // A power loss may bring back the marker of a bootstrap, which the member had not got beyond.
+        if new.disk(COPY).is_some_and(|disk| disk.exists(&paths.founding).unwrap_or(true)) {
+            return Ok(());
+        }
         let log = self.log()?;
         let (me, start, index) = (log.identity.node, log.start.last, state::position(&applied)?.last.index);
         let roster = if index >= start.index {

@@ -62,7 +62,8 @@ pub fn check(history: &History) -> Vec<Violation> {
         return violations;
     }
     for op in &history.ops {
-        let Some(members) = listed(op) else { continue };
+        // A member that has applied nothing lists nobody. The simulator asks it before the binary would serve clients.
+        let Some(members) = listed(op).filter(|members| !members.is_empty()) else { continue };
         let of = |learner| {
             let some = members.iter().filter(|member| member.is_learner == learner);
             some.map(|member| member.id).collect::<BTreeSet<u64>>()

@@ -91,7 +91,7 @@ pub fn with_ledger(history: &History, ledger: &ledger::Ledger) -> Report {
 
 /// What happened at each revision. The ledger spares the search for what calls without an answer did.
 pub fn timeline_with_ledger(history: &History, ledger: &ledger::Ledger) -> kv::claims::Timeline {
-    kv::linear::timeline_knowing(history, ledger::check(history, ledger, &mut Report::default()).as_ref())
+    kv::linear::timeline_knowing(history, ledger::keys(history, ledger).as_ref())
 }
 
 fn all_knowing(history: &History, written: Option<&kv::model::Model>) -> Report {

@@ -40,9 +40,9 @@ impl Transfer {
 }
 
 impl<H: Host> Net<H> {
-    /// From now on members make their snapshots as etcd does, and whoever gets one converts it.
-    pub(crate) fn send_etcd_snapshots(&self) {
-        self.lock().etcd_snapshots = true;
+    /// Whether members make their snapshots as etcd does from now on. Whoever gets one converts it.
+    pub(crate) fn send_etcd_snapshots(&self, on: bool) {
+        self.lock().etcd_snapshots = on;
     }
 
     pub(super) fn send_snapshot(&self, from: Address, to: Address, message: Message, body: Option<Vec<u8>>) {

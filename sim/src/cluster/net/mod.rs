@@ -184,13 +184,16 @@ impl Inner {
         if let Body::Heartbeat { state: Some(state_hash), .. }
         | Body::HeartbeatReply { state: Some(state_hash), .. } = &mut message.body
             && (from == apart || to == apart)
-            && state_hash.index.0 > beyond
+            && state_hash.index.0 % RESTARTED > beyond
         {
             state_hash.hash = !state_hash.hash;
         }
         message
     }
 }
+
+/// What a member adds to the index of a state hash that was started anew.
+const RESTARTED: u64 = 1 << 61;
 
 /// What stays on its way.
 enum Held {

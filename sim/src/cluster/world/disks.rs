@@ -12,7 +12,10 @@ use kontiki::{
 
 use super::{DATA, End, Slot, World, name, repairs};
 use crate::{
-    base::units::{Address, PEER_PORT, peer_url},
+    base::{
+        rng::Rng,
+        units::{Address, PEER_PORT, peer_url},
+    },
     cluster::{flaw::Flawed, pace::Pace},
     drivers::host::Host,
     plan::{Knobs, USUAL_DISK, link::Link},
@@ -39,7 +42,9 @@ impl<H: Host> World<H> {
             keeper: USUAL_DISK,
             ..(*self.knobs).clone()
         };
-        Self { hasher: self.hasher.clone(), ..Self::new(self.host.clone(), knobs, self.seed, false) }
+        // Its members must not draw the request ids that their logs have already.
+        let rng = Rng::of(self.seed ^ self.host.now(), "beside");
+        Self { hasher: self.hasher.clone(), rng, ..Self::new(self.host.clone(), knobs, self.seed, false) }
     }
 
     /// A member that was made elsewhere, of a cluster of its own.

@@ -62,7 +62,8 @@ impl<H: Host> World<H> {
         }
         // A member that lags still lists a removed one at the URL of its successor, which is refused then, as with etcd.
         let mistaken = self.names_a_removed_one(&why, "has already been bootstrapped");
-        let removed = self.names_a_removed_one(&why, "has been removed from the cluster");
+        let removed = ["has been removed from the cluster", "was removed from the cluster before"];
+        let removed = removed.iter().any(|what| self.names_a_removed_one(&why, what));
         let excuse = |slot: &mut Slot<H>| {
             let joins = slot.id.is_none() && slot.existing;
             if slot.disk.is_off() {
@@ -75,7 +76,7 @@ impl<H: Host> World<H> {
                 Some("end excused: a newcomer was taken for whom it replaces")
             } else if removed {
                 slot.given_up = true;
-                Some("end excused: a founder was removed before it took part")
+                Some("end excused: a member was removed before it took part, or was repaired")
             } else {
                 None
             }

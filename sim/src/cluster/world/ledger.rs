@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::World;
 use crate::{
     base::{lock::lock, units::Address},
-    check::ledger::Ledger,
+    check::ledger::{Ledger, is_checkpoint},
     cluster::backend::Wrote,
     drivers::host::Host,
     history::Micros,
@@ -14,8 +14,14 @@ use crate::{
 impl<H: Host> World<H> {
     /// What hears of the batches of the member at an address.
     pub(super) fn on_rows(&self, member: Address) -> Wrote {
-        let (ledger, host) = (self.ledger.clone(), self.host.clone());
-        Arc::new(move |indices, writes| lock(&ledger).take(member, Micros(host.now()), indices, writes))
+        let (ledger, host, net) = (self.ledger.clone(), self.host.clone(), self.net.clone());
+        Arc::new(move |indices, writes| {
+            // etcd's database has no checkpoints of leases. Beside a real etcd, members clear them.
+            if writes.iter().any(is_checkpoint) {
+                net.send_etcd_snapshots(false);
+            }
+            lock(&ledger).take(member, Micros(host.now()), indices, writes);
+        })
     }
 
     /// The ledger so far, for the oracles.

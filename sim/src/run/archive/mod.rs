@@ -176,7 +176,10 @@ fn judge_gaps<H: Host>(
         let begins = |name: &&DeltaName| name.entries() == 0 && name.end.index == gap.last;
         let writers: Vec<_> =
             timeline.deltas.iter().filter(begins).map(|name| writer(name.to_string())).collect();
-        findings.push(if writers.iter().any(|(_, informed, _)| !informed) {
+        // Two that both lack entries each begin where they are.
+        let rival =
+            timeline.deltas.iter().any(|name| name.entries() == 0 && name.end.index == gap.first.prev());
+        findings.push(if writers.iter().any(|(_, informed, lost)| !informed || rival && *lost > 0) {
             Ok("archive: gap excused, two began at once")
         } else if writers.iter().any(|(.., lost)| *lost >= gap.first.prev().0) {
             Ok("archive: gap excused, the log was gone")

@@ -18,6 +18,9 @@ use super::{
 };
 use crate::history::{Call, History, Outcome, Reply, WatchLog};
 
+/// The number of the witness that the members' rows are.
+const ROWS: u64 = u64::MAX;
+
 /// What a watch without filters can testify to.
 #[derive(Clone, Debug)]
 struct Witness {
@@ -95,7 +98,7 @@ impl Evidence {
             }
         }
         let span = Span::new(&Bytes::new(), &Bytes::from_static(&[0]));
-        self.witnesses.push(Witness { watch: u64::MAX, span, from: 0, to: written.revision(), events });
+        self.witnesses.push(Witness { watch: ROWS, span, from: 0, to: written.revision(), events });
         self
     }
 
@@ -228,6 +231,10 @@ impl Evidence {
             let thinned = self.compacted.contains(&revision) && seen.len() < within.len();
             if thinned && seen.iter().all(|kv| within.contains(kv)) {
                 continue;
+            }
+            // Two calls may change the same keys in different orders. The order that a watch saw is for its own oracle.
+            if witness.watch == ROWS && within != seen {
+                return Some("the members wrote other rows, or in another order".into());
             }
             if within.len() != seen.len() || within.iter().any(|kv| !seen.contains(kv)) {
                 return Some(format!("watch {} saw {} events in its range", witness.watch, seen.len()));

@@ -26,8 +26,8 @@ mod states;
 mod store;
 mod users;
 
-pub use self::rows::Ledger;
 use self::states::States;
+pub use self::{rows::Ledger, states::is_checkpoint};
 use super::{Report, kv::model::Model, violation::LISTED_MAX};
 use crate::history::History;
 
@@ -43,4 +43,9 @@ pub fn check(history: &History, ledger: &Ledger, report: &mut Report) -> Option<
         report.violations.extend(oracle(&states).into_iter().take(LISTED_MAX));
     }
     Some(states.keys)
+}
+
+/// The keys that [`check`] returns, without a judgment of the history.
+pub(super) fn keys(history: &History, ledger: &Ledger) -> Option<Model> {
+    ledger.gap.is_none().then(|| States::of(history, ledger).ok())?.map(|states| states.keys)
 }

@@ -6,7 +6,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use kontiki::{table::Table, wire::authpb};
+use kontiki::{
+    table::{Table, Write},
+    wire::authpb,
+};
 use prost::Message;
 
 use super::{
@@ -71,6 +74,11 @@ struct LeaseRow {
     ttl: i64,
     #[prost(int64, tag = "3")]
     remaining: i64,
+}
+
+/// Whether a write gives a lease a checkpoint.
+pub fn is_checkpoint(write: &Write) -> bool {
+    matches!(write, Write::Put(Table::Lease, _, row) if LeaseRow::decode(&row[..]).is_ok_and(|row| row.remaining > 0))
 }
 
 pub(super) struct States<'a> {

@@ -263,6 +263,9 @@ impl Promises {
             last.term
         );
         self.member(node).applied = last.index;
+        if let Some(term) = self.member(node).leads.filter(|_| config.is_some()) {
+            self.leadership(term).forget_silence();
+        }
         self.committed.note_applied(last.index, revision, config);
         Ok(())
     }

@@ -51,6 +51,11 @@ impl Leadership {
         self.peers.entry(id).or_insert_with(|| Peer { heard: self.ticks, ..Peer::default() })
     }
 
+    /// The quorum has changed. The leader misses a new one only at its next look.
+    pub fn forget_silence(&mut self) {
+        self.peers.values_mut().for_each(|peer| peer.heard = self.ticks);
+    }
+
     pub fn acked(&self, id: u64) -> u64 {
         self.peers.get(&id).map_or(0, |peer| peer.acked)
     }

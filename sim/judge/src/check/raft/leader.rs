@@ -78,6 +78,20 @@ const fn commit(fact: &Fact) -> u64 {
     }
 }
 
+/// Whether the sender of a message may have committed an index without a word, as the leader of the term of its entry.
+fn may_have_committed(history: &History, now: &MessageFact, index: u64) -> bool {
+    let fewest = history.configs.iter().map(|fact| fact.config.voters.len()).min().unwrap_or(usize::MAX);
+    let earlier = history.messages.iter().filter(|sent| sent.from == now.from && sent.term < now.term);
+    let mut led =
+        earlier.filter(|sent| brought(sent).any(|(entry, _)| entry == LogFact { term: sent.term, index }));
+    led.any(|sent| {
+        let holds =
+            |ack: &&MessageFact| matches!(ack.fact, Fact::AppendAccepted { matched } if matched >= index);
+        let holders = history.messages.iter().filter(|ack| ack.term == sent.term).filter(holds);
+        holders.map(|ack| ack.from).collect::<BTreeSet<u64>>().len() + 1 > fewest / 2
+    })
+}
+
 /// A term: what was known to be committed when it began, its first entry, and the first index beyond that its leader
 /// said to be committed, and when.
 type Begun = (u64, Option<u64>, Option<(u64, Micros)>);
@@ -121,6 +135,7 @@ pub(super) fn own_term(history: &History, found: &mut Found) {
         // Where it begins may be heard of later: a leader that votes alone commits first.
         if let (Some(first), Some((commit, at))) = (*first, *said)
             && commit < first
+            && !may_have_committed(history, message, commit)
         {
             let text = format!(
                 "{:x} says as leader of term {} that {commit} is committed; before that term {began} was, and its own \
