@@ -17,6 +17,7 @@ use crate::{
     archive::Archive,
     error::{Fault, Refusal},
     membership::Member,
+    node::NodeOptions,
     raft::{Message, Snapshot},
     storage::{Backend, Disk},
     types::{ClusterId, Instant, LeaseId, NodeId, Revision},
@@ -82,6 +83,10 @@ pub trait Runtime: Clone + Send + Sync + 'static {
     fn integrity(&self) -> IntegrityOptions {
         IntegrityOptions { repair: false, ..IntegrityOptions::default() }
     }
+
+    /// Lowers limits of the node that no setting reaches. For the simulator.
+    #[doc(hidden)]
+    fn lower_limits(&self, _node: &mut NodeOptions) {}
 
     /// Opens the tables in a directory, and makes them if they do not exist.
     fn open_backend(&self, dir: &Path) -> Result<Self::Backend, Fault>;

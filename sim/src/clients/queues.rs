@@ -8,7 +8,7 @@ use kontiki::wire::etcdserverpb as pb;
 use super::{
     client::Client,
     names::turn_name,
-    sessions::{queue_for, unlock},
+    sessions::{SESSION_TTL, queue_for, queue_without_lease, unlock},
 };
 use crate::{
     base::{
@@ -61,6 +61,7 @@ pub(crate) async fn pass_turns<H: Host>(world: &World<H>, seed: u64, serve: &[Ad
     for id in leases {
         queue.client.call(member, pb::LeaseRevokeRequest { id }).await;
     }
+    world.fail_if(queue.take_without_lease().await);
 }
 
 struct Queue<'a, H: Host> {
@@ -74,6 +75,18 @@ struct Queue<'a, H: Host> {
 impl<H: Host> Queue<'_, H> {
     async fn wait(&self, lease: i64, patience: Micros) -> Outcome {
         queue_for(&self.client.patient(patience), self.member, self.name.clone(), lease, false).await
+    }
+
+    /// A call without a lease gets one, which has its key. Returns what is wrong.
+    async fn take_without_lease(&self) -> Option<String> {
+        let id = queue_without_lease(&self.client, self.member, self.name.clone()).await?;
+        self.world.probe.count("turn taken without a lease");
+        let told = self.client.call(self.member, pb::LeaseTimeToLiveRequest { id, keys: true }).await;
+        self.client.call(self.member, pb::LeaseRevokeRequest { id }).await;
+        let Outcome::Ok(Reply::LeaseTimeToLive(told)) = told else { return None };
+        (told.granted_ttl != SESSION_TTL || told.keys != [key_of(&self.name, id)]).then(|| {
+            format!("locks/session: a call without a lease got its turn, and then there is {told:?}")
+        })
     }
 
     /// Returns what is wrong. Calls that fail for other reasons are for the liveness oracle.

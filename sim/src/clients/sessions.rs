@@ -45,6 +45,9 @@ const LOCK_PAUSE: Micros = 200_000;
 /// How long a client waits for its turn.
 const TURN_PATIENCE: Micros = 20_000_000;
 
+/// The TTL of a lease that a member grants for a call without one.
+pub(super) const SESSION_TTL: i64 = 60;
+
 const SECOND: Micros = 1_000_000;
 
 /// How often leases that are about to be revoked are renewed once more.
@@ -116,6 +119,31 @@ pub(super) async fn queue_for<H: Host>(
         client.note_undone(given_up);
     }
     outcome
+}
+
+/// Waits for a turn without a lease, so that the member grants one. Returns that lease, if the turn came.
+pub(super) async fn queue_without_lease<H: Host>(
+    client: &Client<H>,
+    member: Address,
+    name: Bytes,
+) -> Option<i64> {
+    let done_for = |lease| {
+        let grant = pb::LeaseGrantRequest { id: lease, ttl: SESSION_TTL };
+        [grant.into(), put_once(&key_of(&name, lease), Bytes::new(), lease)]
+    };
+    let notes = done_for(0).map(|call| client.note_done_for(member, call));
+    let call = match is_election(&name) {
+        true => electionpb::CampaignRequest { name: name.clone(), ..Default::default() }.into(),
+        false => lockpb::LockRequest { name: name.clone(), lease: 0 }.into(),
+    };
+    let key = match client.call_once(member, call).await {
+        Outcome::Ok(Reply::Lock(locked)) => locked.key,
+        Outcome::Ok(Reply::Campaign(elected)) => elected.leader?.key,
+        Outcome::Ok(_) | Outcome::Refused { .. } | Outcome::Unknown(_) => return None,
+    };
+    let lease = i64::from_str_radix(std::str::from_utf8(key.get(name.len() + 1..)?).ok()?, 16).ok()?;
+    notes.into_iter().zip(done_for(lease)).for_each(|(note, call)| client.note_was(note, call));
+    Some(lease)
 }
 
 pub(super) async fn proclaim<H: Host>(client: &Client<H>, member: Address, place: LeaderKey, value: Bytes) {

@@ -295,6 +295,14 @@ impl<H: Host> Worker<H> {
 
     fn wanted(&self, step: &WatchStep) -> Wanted {
         let (key, range_end) = bounds(step.span);
+        // With randomness of its own, so that pinned plans keep theirs.
+        let odd = Rng::of(self.world.host.now(), "odd watch");
+        let (key, range_end) = match odd.below(3) {
+            _ if range_end.is_empty() || !odd.chance(self.manners.watch_ids / 4) => (key, range_end),
+            0 => (Bytes::new(), range_end),
+            1 => (key.clone(), key),
+            _ => (range_end, key),
+        };
         let create = pb::WatchCreateRequest {
             key,
             range_end,

@@ -86,6 +86,8 @@ pub struct SimBackend {
     flawed: Flawed,
     /// How their member checks them.
     pub(super) integrity: IntegrityOptions,
+    /// The seed of their member's small limits, if it has such.
+    pub(super) limits: Option<u64>,
 }
 
 impl SimBackend {
@@ -103,6 +105,7 @@ impl SimBackend {
             wrote: None,
             flawed: Flawed::default(),
             integrity,
+            limits: None,
         }
     }
 
@@ -118,6 +121,10 @@ impl SimBackend {
 
     pub(super) fn noting(self, wrote: Wrote) -> Self {
         Self { wrote: Some(wrote), ..self }
+    }
+
+    pub(super) fn limited(self, limits: Option<u64>) -> Self {
+        Self { limits, ..self }
     }
 
     pub(super) fn checked(self, integrity: IntegrityOptions, flawed: Flawed) -> Self {

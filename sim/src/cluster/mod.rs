@@ -8,6 +8,7 @@ pub mod clock;
 pub(crate) mod contents;
 mod durable_wal;
 pub(crate) mod flaw;
+mod limits;
 pub mod moments;
 pub mod net;
 pub(crate) mod observer;

@@ -7,6 +7,7 @@ use kontiki::{
     archive::Archive,
     error::Fault,
     membership::Member,
+    node::NodeOptions,
     runtime::{Entropy, IntegrityOptions, Local, PeerEvent, Runtime},
     storage::MemDisk,
     types::ClusterId,
@@ -16,6 +17,7 @@ use tokio::sync::mpsc;
 use super::{
     backend::SimBackend,
     clock::SimClock,
+    limits,
     net::{Net, Place, SimPeers},
     pace::Pace,
     threads::{Stops, Thread, Work},
@@ -90,6 +92,10 @@ impl<H: Host> Runtime for SimRuntime<H> {
 
     fn integrity(&self) -> IntegrityOptions {
         self.backend.integrity
+    }
+
+    fn lower_limits(&self, node: &mut NodeOptions) {
+        self.backend.limits.into_iter().for_each(|seed| limits::lower(node, seed));
     }
 
     fn open_backend(&self, _dir: &Path) -> Result<SimBackend, Fault> {

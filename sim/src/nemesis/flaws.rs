@@ -30,7 +30,7 @@ impl<H: Host> Nemesis<H> {
         match flaw {
             Some(flaw) => {
                 world.probe.count(if flaw == Flaw::WrongRow { "wrong row" } else { "unreadable tables" });
-                world.set_flaw(member, flaw);
+                world.set_flaw(member, Some(flaw));
             }
             None if self.hit(member, damage) => world.probe.count("damage while its member runs"),
             None => return,

@@ -34,6 +34,8 @@ pub enum Extra {
     Transport,
     /// Clients go through the gRPC proxy.
     Proxy,
+    /// Nodes have little room for entries, proposals and reads.
+    SmallLimits,
 }
 
 /// In how many of a million seeds each extra is drawn.
@@ -48,6 +50,7 @@ pub(crate) const SHARES: &[(Extra, u32)] = &[
     (Extra::ForceNewCluster, 200_000),
     (Extra::Transport, 500_000),
     (Extra::Proxy, 160_000),
+    (Extra::SmallLimits, 250_000),
 ];
 
 impl Extra {

@@ -7,6 +7,7 @@ mod archive;
 mod availability;
 mod convergence;
 pub mod coverage;
+mod divergence;
 mod early_end;
 mod forced;
 mod leaderless;
@@ -17,12 +18,7 @@ mod stuck;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use bytes::Bytes;
-use kontiki::{
-    raft::{Body, Message, Payload},
-    types::Term,
-    wire::etcdserverpb as pb,
-};
+use kontiki::wire::etcdserverpb as pb;
 use serde::{Deserialize, Serialize};
 
 use self::{
@@ -54,7 +50,7 @@ use crate::{
         host::{Host, Process},
         storm::{Executor, Order},
     },
-    history::{History, Outcome, Reply},
+    history::History,
     nemesis::{Nemesis, OPERATOR_MAX},
     plan::{Extra, Plan, Scenario, link::Link},
     proxy,
@@ -310,9 +306,10 @@ async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micro
     world.record(|history| history.settings = settings);
     if !doomed {
         match Rng::of(plan.seed, "newer").below(20) {
-            0 => from_a_newer_version(world).await,
-            1 => one_is_apart(world, plan).await,
+            0 => divergence::from_a_newer_version(world).await,
+            1 => divergence::one_is_apart(world, plan).await,
             2..=7 => availability::stop_the_leader(world, plan).await,
+            8 | 9 if divergence::may_split(world) => divergence::no_majority_agrees(world, plan).await,
             _ if quiet::is_in(world, plan) => quiet::examine(world, plan).await,
             _ => archive::lose_all_disks(world, plan).await,
         }
@@ -334,68 +331,6 @@ fn heal<H: Host>(world: &World<H>) {
         }
         world.start(address);
     }
-}
-
-/// The last thing that happens: all hashes say that one member's state is another than that of the others, who are a
-/// quorum. It is this one that repairs itself, or is accused if repairs are off; also if it leads.
-async fn one_is_apart<H: Host>(world: &World<H>, plan: &Plan) {
-    let serve: Vec<Address> =
-        votes_and_serves(world).into_iter().filter(|member| world.handle(*member).is_some()).collect();
-    if serve.len() - serve.len().min(1) <= world.voters().len() / 2 {
-        return;
-    }
-    let rng = Rng::of(plan.seed, "apart");
-    let leader = world.leader().filter(|leader| serve.contains(leader) && rng.chance(500_000));
-    let apart = leader.unwrap_or_else(|| *rng.pick(&serve));
-    world.probe.count("member with another state");
-    world.probe.event(|| Event::Fault { member: apart, text: "its state hash is made to diverge".into() });
-    world.addresses().into_iter().for_each(|member| world.excuse(member));
-    // What is accused stops to apply.
-    let beyond = world.record(|history| {
-        history.settings.calm_nodes.clear();
-        history.applied.iter().map(|applied| applied.index).max().unwrap_or(0)
-    });
-    let repairs = || serve.iter().map(|member| world.repairs(*member));
-    let before: Vec<u64> = repairs().collect();
-    world.net.set_apart(apart, beyond);
-    let client = Client::new(world.clone(), 905, PATIENCE).as_root();
-    let put = pb::PutRequest { key: "apart".into(), ..Default::default() };
-    client.call(serve[0], put).await;
-    world.until(world.host.now() + CALM).await;
-    if world.integrity().repair {
-        world.until(world.host.now() + SETTLE).await;
-        let repaired = serve.iter().zip(repairs().zip(before)).filter(|(_, (now, before))| now > before);
-        let repaired: Vec<u64> = repaired.filter_map(|(member, _)| Some(world.id(*member)?.0)).collect();
-        return world.fail_if(world.id(apart).and_then(|id| check::state_hash::blame(id.0, &repaired)));
-    }
-    for member in serve {
-        let Outcome::Ok(Reply::Alarm(told)) = client.call(member, pb::AlarmRequest::default()).await else {
-            continue;
-        };
-        let corrupt = told.alarms.iter().filter(|alarm| alarm.alarm == pb::AlarmType::Corrupt as i32);
-        let accused: Vec<u64> = corrupt.map(|alarm| alarm.member_id).collect();
-        return world.fail_if(world.id(apart).and_then(|id| check::state_hash::blame(id.0, &accused)));
-    }
-}
-
-/// The last thing that happens: a member of a version that is yet to come passes an operation on to its leader that this
-/// version does not know.
-async fn from_a_newer_version<H: Host>(world: &World<H>) {
-    const OPERATION: &[u8] = b"\x08\x07\xc2\xb2\x04\x04what";
-    let serve: Vec<Address> =
-        votes_and_serves(world).into_iter().filter(|member| world.handle(*member).is_some()).collect();
-    let Some((leader, to)) = world.leader().and_then(|leader| Some((leader, world.id(leader)?))) else {
-        return;
-    };
-    let newer = serve.iter().filter(|member| **member != leader).find_map(|member| world.id(*member));
-    let Some(from) = newer.filter(|_| serve.contains(&leader)) else { return };
-    world.probe.count("entry of a newer version");
-    world.addresses().into_iter().for_each(|member| world.excuse(member));
-    let payloads = vec![Payload::Command(Bytes::from_static(OPERATION))];
-    world.net.bring(leader, Message { from, to, term: Term(0), body: Body::Propose { payloads } });
-    world.until(world.host.now() + CALM).await;
-    let run: Vec<bool> = serve.iter().map(|member| world.runs(*member)).collect();
-    world.fail_if(check::state_hash::stopped_by_the_unknown(&run));
 }
 
 /// Ends when there are more messages than a run can have whose members come to rest, and says so.

@@ -155,7 +155,8 @@ fn start_booted<R: Runtime>(
     let peers = runtime.open_peers(&local, peer_tx)?;
     let view = View { roster: machine.roster().clone(), alarms: machine.alarms().get(AlarmKind::None) };
     apply_worker::point_links(&peers, me, &view.roster, &remotes);
-    let node_config = node_config(&options, runtime.memory(), me, runtime.entropy().next_u64());
+    let mut node_config = node_config(&options, runtime.memory(), me, runtime.entropy().next_u64());
+    runtime.lower_limits(&mut node_config);
     let shared = Arc::new(Shared {
         paths,
         me,

@@ -17,7 +17,7 @@ pub struct Tuning {
     pub unread_bytes_max: usize,
     /// How many keys are visited while the index is locked.
     pub chunk_keys_max: usize,
-    /// After this many bytes a chunk of a range ends.
+    /// After this many bytes a chunk of a range ends, or one of a hash.
     pub chunk_bytes_max: usize,
     /// The size of the entries in one message to a peer.
     pub append_bytes_max: usize,

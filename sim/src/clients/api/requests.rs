@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use kontiki::wire::{
+    authpb,
     etcdserverpb::{self as pb, alarm_request::AlarmAction, compare::TargetUnion, request_op::Request},
-    v3electionpb as electionpb,
+    v3electionpb as electionpb, v3lockpb as lockpb,
 };
 
 use crate::{
@@ -230,7 +231,7 @@ impl Requests {
     pub fn refused(&self) -> Call {
         let (rng, id) = (&self.rng, STRANGER);
         let urls = |urls: &[&str]| urls.iter().map(|url| (*url).to_owned()).collect();
-        match rng.below(18) {
+        match rng.below(22) {
             0 => self.sized(self.request_bytes_max).into(),
             1 => then(vec![op(Request::RequestPut(self.sized(self.request_bytes_max)))]).into(),
             2 => {
@@ -256,6 +257,23 @@ impl Requests {
             }
             11 if rng.chance(500_000) => electionpb::ResignRequest { leader: None }.into(),
             11 => electionpb::ProclaimRequest { leader: None, value: self.value() }.into(),
+            18 | 19 => {
+                let leader =
+                    Some(electionpb::LeaderKey { name: key(0), key: Bytes::new(), rev: 1, lease: 1 });
+                match rng.below(3) {
+                    0 => electionpb::ResignRequest { leader }.into(),
+                    1 => electionpb::ProclaimRequest { leader, value: self.value() }.into(),
+                    _ => lockpb::UnlockRequest::default().into(),
+                }
+            }
+            20 if rng.chance(500_000) => pb::AuthRoleAddRequest::default().into(),
+            20 => pb::AuthUserAddRequest { password: "p".into(), ..Default::default() }.into(),
+            21 => {
+                let (key, range_end) =
+                    rng.pick(&[(key(1), key(0)), (key(0), key(0)), Default::default()]).clone();
+                let perm = Some(authpb::Permission { key, range_end, ..Default::default() });
+                pb::AuthRoleGrantPermissionRequest { name: "root".into(), perm }.into()
+            }
             12 => {
                 let (name, password) = ("nobody".to_owned(), "p".repeat(73));
                 pb::AuthUserChangePasswordRequest { name, password, ..Default::default() }.into()

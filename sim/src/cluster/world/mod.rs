@@ -479,6 +479,7 @@ impl<H: Host> World<H> {
                 slot.pace.clone(),
             )
             .noting(self.on_rows(address))
+            .limited(self.has(Extra::SmallLimits).then_some(self.seed))
             .checked(self.integrity(), slot.health.flawed.clone());
             let runtime = SimRuntime {
                 host: self.host.clone(),

@@ -121,8 +121,8 @@ impl<H: Host> World<H> {
         self.slot(address, |slot| slot.health.has_faulty_disk = faulty);
     }
 
-    pub(crate) fn set_flaw(&self, address: Address, flaw: Flaw) {
-        self.slot(address, |slot| slot.health.flawed.set(Some(flaw)));
+    pub(crate) fn set_flaw(&self, address: Address, flaw: Option<Flaw>) {
+        self.slot(address, |slot| slot.health.flawed.set(flaw));
     }
 
     /// Leaves the tables of a member that is down as a takeover of etcd's does: without a state hash.

@@ -44,10 +44,11 @@ impl<'m, R: Runtime> Pass<'m, R> {
             Ok((kept.is_some(), Digest::new(compacted, kept.unwrap_or_default())))
         };
         let (is_comparable, mut digest) = self.blocking(begin).await?;
+        let step = self.shared.settings.tuning.chunk_bytes_max.min(STEP_BYTES);
         while digest.result().is_none() {
             let view = moment.view.clone();
             let read;
-            (read, digest) = self.blocking(move || Ok((digest.advance(&*view, STEP_BYTES)?, digest))).await?;
+            (read, digest) = self.blocking(move || Ok((digest.advance(&*view, step)?, digest))).await?;
             self.pace(read).await;
         }
         digest.result().filter(|_| is_comparable)

@@ -3,6 +3,7 @@
 
 use kontiki::{
     error::Refusal,
+    wire::authpb::Permission,
     wire::etcdserverpb::{
         self as pb,
         alarm_request::AlarmAction,
@@ -10,6 +11,7 @@ use kontiki::{
         range_request::{SortOrder, SortTarget},
         request_op::Request,
     },
+    wire::v3electionpb::LeaderKey,
 };
 use prost::Message as _;
 use tonic::{Code, Status};
@@ -38,6 +40,7 @@ const INVALID_SORT: Error = (Code::InvalidArgument, "etcdserver: invalid sort op
 const UNKNOWN_METHOD: Error = (Code::Unknown, "etcdserver: unknown method");
 const NO_MEMBER: Error = (Code::NotFound, "etcdserver: member not found");
 const NO_LEADER_KEY: Error = (Code::Unknown, "\"leader\" field must be provided");
+const NO_KEY: Error = (Code::Unknown, "etcdserver: key is not provided");
 
 /// Whether a status is this error.
 pub fn is(status: &Status, (code, text): Error) -> bool {
@@ -66,6 +69,10 @@ pub fn is_circumstantial(status: &Status) -> bool {
         Some(refusal) => status.code() == Code::Unavailable || REFUSALS.contains(&refusal),
         None => matches!(status.code(), Code::Unavailable | Code::Unknown),
     }
+}
+
+fn has_no_key(Permission { key, range_end, .. }: &Permission) -> bool {
+    key.is_empty() || !matches!(range_end[..], [] | [0]) && range_end <= key
 }
 
 fn has_unknown_sort(range: &pb::RangeRequest) -> bool {
@@ -99,8 +106,12 @@ fn of_downgrade(request: &pb::DowngradeRequest) -> Error {
 
 /// The error that a call must get. What [`validity`] finds wrong is left to the oracle of keys.
 pub fn required(call: &Call, request_bytes_max: usize) -> Option<Error> {
-    let formed = || !matches!(validity(call, Settings::default().txn_ops_max), Validity::Wrong(_));
-    let large = |bytes: usize| bytes > request_bytes_max && formed() && !Writes::of(call).is_empty();
+    let validity = || validity(call, Settings::default().txn_ops_max);
+    let formed = || !matches!(validity(), Validity::Wrong(_));
+    let large = |bytes: usize| {
+        bytes > request_bytes_max && validity() == Validity::Fine && !Writes::of(call).is_empty()
+    };
+    let keyless = |leader: &Option<LeaderKey>| leader.as_ref().is_some_and(|leader| leader.key.is_empty());
     let long = |password: &str| password.len() > PASSWORD_BYTES_MAX;
     Some(match call {
         Call::Range(range) if has_unknown_sort(range) && formed() => INVALID_SORT,
@@ -134,6 +145,18 @@ pub fn required(call: &Call, request_bytes_max: usize) -> Option<Error> {
         Call::Downgrade(downgrade) => of_downgrade(downgrade),
         Call::Proclaim(proclaim) if proclaim.leader.is_none() => NO_LEADER_KEY,
         Call::Resign(resign) if resign.leader.is_none() => NO_LEADER_KEY,
+        Call::Proclaim(proclaim) if keyless(&proclaim.leader) => NO_KEY,
+        Call::Resign(resign) if keyless(&resign.leader) => NO_KEY,
+        Call::Unlock(unlock) if unlock.key.is_empty() => NO_KEY,
+        Call::UserAdd(add) if add.name.is_empty() => {
+            (Code::InvalidArgument, "etcdserver: user name is empty")
+        }
+        Call::RoleAdd(add) if add.name.is_empty() => {
+            (Code::InvalidArgument, "etcdserver: role name is empty")
+        }
+        Call::RoleGrantPermission(grant) if grant.perm.as_ref().is_some_and(has_no_key) => {
+            (Code::InvalidArgument, "etcdserver: invalid auth management")
+        }
         Call::UserChangePassword(change) if long(&change.password) => {
             (Code::Unknown, "bcrypt: password length exceeds 72 bytes")
         }

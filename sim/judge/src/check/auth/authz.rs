@@ -421,7 +421,12 @@ impl<'a> Judge<'a> {
         let Some((at, created)) = log.responses.iter().find(|(_, response)| response.created) else { return };
         let user = log.user.as_deref();
         let from = self.oldest(self.token(log.client, user, opened)).min(log.start);
-        let need = Need::Read(Span::of_watch(&log.create.key, &log.create.range_end));
+        let span = Span::of_watch(&log.create.key, &log.create.range_end);
+        // As in etcd, no permission covers a range that can hold no key.
+        if span.is_empty() {
+            return;
+        }
+        let need = Need::Read(span);
         let who = user.unwrap_or("nobody");
         let denied =
             created.canceled && created.cancel_reason.contains(&Refusal::PermissionDenied.to_string());

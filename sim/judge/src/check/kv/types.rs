@@ -100,6 +100,11 @@ impl Span {
         self.end.as_ref() == [0]
     }
 
+    /// Whether it can hold no key.
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.is_one() && !self.is_open() && self.end <= self.key
+    }
+
     /// Whether it is of one key.
     pub fn is_one(&self) -> bool {
         self.end.is_empty()

@@ -25,8 +25,7 @@ fn id_of(log: &WatchLog) -> Option<i64> {
 
 /// What is wrong with the answer to a request for a watch. `earlier` are the watches of its stream before it.
 fn created(log: &WatchLog, earlier: &[&WatchLog], at: Micros, response: &pb::WatchResponse) -> Option<Wrong> {
-    let span = Span::of_watch(&log.create.key, &log.create.range_end);
-    let empty = !span.is_one() && !span.is_open() && span.end <= span.key;
+    let empty = Span::of_watch(&log.create.key, &log.create.range_end).is_empty();
     let with = |id: i64| earlier.iter().filter(move |other| id_of(other) == Some(id));
     if !response.canceled {
         let over = |other: &WatchLog| other.responses.iter().any(|(end, ended)| ended.canceled && *end <= at);
