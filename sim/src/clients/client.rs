@@ -347,6 +347,13 @@ impl<H: Host> Client<H> {
         let world = &self.world;
         let outcome = match answer {
             Some(Ok(reply)) => Outcome::Ok(reply),
+            // It may have taken its place in the queue by then, which it gives up.
+            Some(Err(status))
+                if matches!(name, "Lock" | "Campaign")
+                    && status.message() == Refusal::TooManyRequests.to_string() =>
+            {
+                Outcome::Unknown(status.message().into())
+            }
             Some(Err(status)) => Outcome::from_status(status.code() as i32, status.message()),
             None => Outcome::Unknown(Outcome::NO_ANSWER.into()),
         };

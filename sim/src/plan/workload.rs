@@ -101,9 +101,12 @@ pub(crate) fn crowd(rng: &Rng, knobs: &Knobs, calm_from: Micros, feature: Featur
         leased: if feature.kinds().contains(&8) { leased } else { 0 },
         haste: *rng.pick(&[8, 24]),
     };
+    let (keys, modest) = (rng.between(2, 3) as u8, knobs.auth && rng.chance(600_000));
+    // Modest users have the three roles that may read, write, and both.
+    let scale = Scale { users: if modest { 3 } else { scale.users }, ..scale };
     let profile = Profile {
-        keys: rng.between(2, 3) as u8,
-        own: 0,
+        keys,
+        own: if modest { keys - 1 } else { 0 },
         single: false,
         leases: rng.between(1, 2) as u8,
         kinds: feature.kinds().iter().flat_map(weighted).collect(),
@@ -121,7 +124,10 @@ pub(crate) fn crowd(rng: &Rng, knobs: &Knobs, calm_from: Micros, feature: Featur
         let user = somebody(rng, scale).filter(|_| knobs.auth);
         let step = |_| Step {
             wait: if rng.below(burst) == 0 { rng.below(2 * burst * pause) } else { rng.below(MS) },
-            action: action(rng, knobs, &profile),
+            action: match modest && user > Some(0) && rng.chance(600_000) {
+                true => permitted(rng, knobs, &profile, 400_000),
+                false => action(rng, knobs, &profile),
+            },
         };
         [Step { wait: rng.below(begin), action: Action::Become { user } }]
             .into_iter()
@@ -129,7 +135,7 @@ pub(crate) fn crowd(rng: &Rng, knobs: &Knobs, calm_from: Micros, feature: Featur
             .collect()
     };
     let mut all: Vec<Vec<Step>> = (0..count).map(client).collect();
-    all.extend(knobs.auth.then(|| admin(rng, &profile, calm_from / 2)));
+    all.extend(knobs.auth.then(|| admin(rng, &profile, calm_from)));
     all
 }
 
@@ -173,8 +179,11 @@ pub fn clients(rng: &Rng, knobs: &Knobs, calm_from: Micros, steps_max: u64) -> V
             let modest = profile.own > 0 && user.is_some_and(|user| user > 0);
             for _ in 0..each {
                 let wait = rng.below(pause * 2);
-                let action =
-                    if modest { permitted(rng, knobs, &profile) } else { action(rng, knobs, &profile) };
+                let action = if modest {
+                    permitted(rng, knobs, &profile, 100_000)
+                } else {
+                    action(rng, knobs, &profile)
+                };
                 steps.push(Step { wait, action });
             }
             steps
@@ -266,10 +275,10 @@ fn action(rng: &Rng, knobs: &Knobs, profile: &Profile) -> Action {
 /// How many keys are users' own at most.
 const OWN_KEYS_MAX: u8 = 6;
 
-/// What a user may do, or that with one forbidden thing inside.
-fn permitted(rng: &Rng, knobs: &Knobs, profile: &Profile) -> Action {
+/// What a user may do; in `bold` of a million, with one forbidden thing inside.
+fn permitted(rng: &Rng, knobs: &Knobs, profile: &Profile, bold: u32) -> Action {
     let own = Profile { keys: profile.own, single: true, ..profile.clone() };
-    if !rng.chance(100_000) {
+    if !rng.chance(bold) {
         return action(rng, knobs, &own);
     }
     let key = rng.between(profile.own.into(), u64::from(profile.keys) - 1) as u8;

@@ -76,8 +76,11 @@ impl Swarm {
         let plan = &mut scenario.plan;
         if !self.fair_weather && rng.chance(700_000) {
             plan.faults = faults::faults(&rng, &plan.knobs, plan.calm_from);
+            plan.faults.extend(upkeep::work(&rng, &plan.knobs, plan.calm_from));
+            plan.faults.sort_by_key(|fault| fault.at);
             scenario.extras.extend(Extra::drawn(seed));
         }
+        tiny::set_up_users_first(plan, self.stormy);
         let each = (self.steps_max as usize / plan.clients.len()).max(1);
         plan.clients.iter_mut().for_each(|steps| steps.truncate(each));
         scenario

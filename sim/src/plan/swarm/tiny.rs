@@ -6,7 +6,7 @@
 use crate::{
     base::{rng::Rng, units::Micros},
     plan::{
-        Extra, Knobs, Plan, Scenario,
+        Action, AuthStep, Extra, Knobs, Plan, Scenario,
         workload::{Feature, crowd},
     },
 };
@@ -14,8 +14,8 @@ use crate::{
 /// A tiny world without faults. Its fault phase lasts `stormy` at most.
 pub(super) fn world(rng: &Rng, seed: u64, mut knobs: Knobs, stormy: Micros) -> Scenario {
     let feature = *rng.pick(&Feature::ALL);
-    shrink_limits(rng, &mut knobs);
     knobs.auth = feature == Feature::Auth;
+    shrink_limits(rng, &mut knobs);
     knobs.certified = u32::from(knobs.auth && rng.chance(300_000));
     let election = knobs.tick_ms * knobs.election_ticks * 1_000;
     // Leases last a second at least, and have to end while clients still use them.
@@ -32,6 +32,22 @@ pub(super) fn world(rng: &Rng, seed: u64, mut knobs: Knobs, stormy: Micros) -> S
     scenario
 }
 
+/// Lets the last client turn authorization on before faults and the other clients begin: in so short a run they would
+/// often keep it off to the end.
+pub(super) fn set_up_users_first(plan: &mut Plan, stormy: Micros) {
+    let knobs = &plan.knobs;
+    let Some((admin, others)) = plan.clients.split_last_mut().filter(|_| knobs.auth) else { return };
+    let setup = admin.iter().take_while(|step| !matches!(step.action, Action::Auth(AuthStep::Enable)));
+    let commit = 3 * knobs.link.delay.1 + knobs.sync.1;
+    let elected = 2 * knobs.tick_ms * knobs.election_ticks * 1_000;
+    let done = elected + setup.skip(1).map(|step| step.wait + commit).sum::<Micros>();
+    let done = done.min(stormy - plan.calm_from);
+    admin[0].wait = elected;
+    others.iter_mut().for_each(|steps| steps[0].wait += done);
+    plan.faults.iter_mut().for_each(|fault| fault.at += done);
+    plan.calm_from += done;
+}
+
 /// Limits that three keys and a hundred entries reach, and times that fit into a few seconds.
 fn shrink_limits(rng: &Rng, knobs: &mut Knobs) {
     let tick_ms = *rng.pick(&[20, 50, 50]);
@@ -41,7 +57,7 @@ fn shrink_limits(rng: &Rng, knobs: &mut Knobs) {
     knobs.patience = rng.log_between(200_000, 4_000_000);
     knobs.token_ttl = knobs.token_ttl.min(2);
     knobs.lease_checkpoint_ms = rng.log_between(300, 3_000);
-    knobs.compaction_pause_ms = *rng.pick(&[0, 1, 10]);
+    knobs.compaction_pause_ms = *rng.pick(&[0, 1, 10, 100]);
     let often = || rng.chance(600_000);
     if often() {
         (knobs.snapshot_entries, knobs.catchup_entries) = (rng.log_between(5, 30), rng.log_between(1, 8));
@@ -61,5 +77,8 @@ fn shrink_limits(rng: &Rng, knobs: &mut Knobs) {
     }
     if rng.chance(100_000) {
         knobs.retention_ms = 1_000;
+    }
+    if rng.chance(if knobs.auth { 150_000 } else { 50_000 }) {
+        knobs.quota_bytes = rng.log_between(2_000, 8_000);
     }
 }

@@ -148,8 +148,7 @@ fn may_delete(states: &States<'_>, op: &Op, key: &Bytes, created: i64, state: us
         // A call that does not get its turn gives up the place that it took, but none that an earlier call took.
         call @ (Call::Lock(_) | Call::Campaign(_)) => {
             let taken = states.all.partition_point(|state| state.revision < created);
-            let failed = op.outcome.is_unknown() || failed_with(op, Refusal::TooManyRequests);
-            failed && is_key_of(call, key) && states.may_make(op, taken)
+            op.outcome.is_unknown() && is_key_of(call, key) && states.may_make(op, taken)
         }
         call => !op.is_note() && Writes::of(call).deletes.iter().any(|span| span.contains(key)),
     }
