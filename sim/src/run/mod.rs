@@ -14,7 +14,7 @@ mod leaderless;
 mod liveness;
 mod quiet;
 mod settings;
-mod stuck;
+pub(crate) mod stuck;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 

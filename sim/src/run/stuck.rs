@@ -31,6 +31,11 @@ pub(super) fn guarded<T>(seed: u64, now: impl Fn() -> Micros + Send, run: impl F
     })
 }
 
+/// The seed that hangs, by what [`guarded`] has said.
+pub(crate) fn seed_in(said: &str) -> Option<u64> {
+    said.lines().find_map(|line| line.strip_prefix("seed ")?.split_once(" hangs: ")?.0.parse().ok())
+}
+
 /// Where a run stands still; none if it came to its end.
 fn stands_still(over: &Receiver<()>, look_every: Duration, now: impl Fn() -> Micros) -> Option<Micros> {
     let (mut last, mut looks) = (now(), 0);

@@ -332,6 +332,12 @@ fn the_calm_demands_answers() {
     right(&last);
     behind.history.settings.calm_nodes = vec![1, 3];
     right(&behind);
+    // Also one that nobody counts on takes a snapshot at last.
+    for at in 3_000_000..3_000_060 {
+        let snapshot = Fact::Snapshot { last: log(2, 2), config: None };
+        said(&mut behind, vec![(at, 1, 2, 2, snapshot), (at, 2, 1, 2, Fact::AppendAccepted { matched: 1 })]);
+    }
+    wrong(&behind, "liveness/snapshots", "2 has responded to 51 snapshots");
 }
 
 /// An append of one entry that changes the members.

@@ -12,6 +12,9 @@ use kontiki::error::Refusal;
 /// Messages of a run: many times what any has whose members have nothing wrong.
 const MESSAGES_MAX: usize = 2_000_000;
 
+/// So many responses may cross a snapshot on its way.
+const SNAPSHOTS_PASSED_MAX: usize = 50;
+
 /// What one has applied so long before the end the others have applied by then.
 const CONVERGES_WITHIN: Micros = Micros::from_secs(1);
 
@@ -135,10 +138,34 @@ fn convergence(history: &History) -> Vec<Violation> {
     settings.calm_nodes.iter().filter(behind).map(tell).collect()
 }
 
+/// A member that responds to snapshots takes one at last, also if nobody counts on it.
+fn catching_up(history: &History) -> Option<Violation> {
+    let from = history.settings.calm_from?.after(history.settings.settle_max);
+    // For each member, the index of the snapshot that it has yet to respond to, and how many it has passed over.
+    let mut sent: BTreeMap<u64, (Option<u64>, usize)> = BTreeMap::new();
+    for message in history.messages.iter().filter(|message| message.at >= from) {
+        if let Fact::Snapshot { last, .. } = &message.fact {
+            sent.entry(message.to).or_default().0 = Some(last.index);
+        } else if let Fact::AppendAccepted { matched } = message.fact
+            && let Some((awaited, passed)) = sent.get_mut(&message.from)
+            && awaited.take().is_some_and(|index| matched < index)
+        {
+            *passed += 1;
+            if *passed > SNAPSHOTS_PASSED_MAX {
+                let text = format!("{:x} has responded to {passed} snapshots, and taken none", message.from);
+                let (ops, watches) = (Vec::new(), Vec::new());
+                return Some(Violation { rule: "liveness/snapshots", text, ops, watches, at: message.at });
+            }
+        }
+    }
+    None
+}
+
 /// Checks the liveness phase.
 pub fn check(history: &History) -> Vec<Violation> {
     let mut violations = calls(history);
     violations.extend(convergence(history));
+    violations.extend(catching_up(history));
     violations.truncate(LISTED_MAX);
     violations
 }

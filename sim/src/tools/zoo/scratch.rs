@@ -8,12 +8,14 @@ use std::{
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    time::Instant,
 };
 
 use anyhow::{Context, bail, ensure};
 use serde::Deserialize;
 
 use super::{Patch, weave};
+use crate::run::stuck;
 
 /// How much of a failed build's words is kept.
 const WORDS_MAX: usize = 1_500;
@@ -247,7 +249,7 @@ impl Scratch {
     /// # Errors
     /// If the simulator can't be run, or gives no result.
     pub fn fails(&self, program: &Path, seed: u64) -> anyhow::Result<bool> {
-        Ok(self.ask(program, &["--seed", &seed.to_string()])?.failed.is_some())
+        Ok(self.ask(program, seed, &["--seed", &seed.to_string()])?.failed.is_some())
     }
 
     /// Runs seeds from `from` on until one fails or the budget is spent.
@@ -257,19 +259,25 @@ impl Scratch {
     pub fn run(&self, program: &Path, from: u64, cpu_seconds: u64, jobs: usize) -> anyhow::Result<Catch> {
         let seeds = format!("{from}..");
         let (budget, jobs) = (cpu_seconds.to_string(), jobs.to_string());
-        self.ask(program, &["--seeds", &seeds, "--cpu-seconds", &budget, "--jobs", &jobs])
+        self.ask(program, from, &["--seeds", &seeds, "--cpu-seconds", &budget, "--jobs", &jobs])
     }
 
-    fn ask(&self, program: &Path, which: &[&str]) -> anyhow::Result<Catch> {
+    /// `from` is the first seed that `which` names.
+    fn ask(&self, program: &Path, from: u64, which: &[&str]) -> anyhow::Result<Catch> {
+        let began = Instant::now();
         let run = Command::new(program)
             .args(["run", "--json"])
             .args(which)
             .current_dir(&self.root)
             .output()
             .context("run the simulator")?;
-        let said = String::from_utf8_lossy(&run.stdout);
+        let (said, words) = (String::from_utf8_lossy(&run.stdout), String::from_utf8_lossy(&run.stderr));
+        // A task that never yields ends the process, without a result.
+        if let Some(seed) = stuck::seed_in(&words) {
+            let failed = Some((seed, vec!["a task never yields".into()]));
+            return Ok(Catch { runs: seed - from + 1, cpu_seconds: began.elapsed().as_secs_f64(), failed });
+        }
         let result: Result_ = serde_json::from_str(&said).with_context(|| {
-            let words = String::from_utf8_lossy(&run.stderr);
             format!(
                 "it ended with {} and said: {}",
                 run.status,
