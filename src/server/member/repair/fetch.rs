@@ -95,7 +95,11 @@ async fn find_members<R: Runtime>(
         Some(Identity { node: members.iter().find(is_me)?.id, cluster: *cluster })
     });
     let silence = || Failure::Later("no member of its cluster responds".into());
-    let identity = damage.identity().or(by_flags).ok_or_else(silence)?;
+    let unlisted = || later("its id is lost, and no member is listed with its --name and its peer URLs");
+    let identity = damage
+        .identity()
+        .or(by_flags)
+        .ok_or_else(|| if heard.is_empty() { silence() } else { unlisted() })?;
     damage.set_identity(identity);
     let lists: Vec<_> = heard.values().filter(|(cluster, _)| *cluster == identity.cluster).collect();
     let members =
