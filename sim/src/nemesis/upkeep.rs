@@ -40,7 +40,11 @@ impl<H: Host> Nemesis<H> {
         let Some(id) = self.world.id(member) else { return };
         // Whoever still waits for a place in the cluster knows the others from its flags alone.
         let waits = |other: &Address| self.world.id(*other).is_none() || self.world.waits(*other);
-        if !self.is_known_to_all(id) || self.world.living().iter().any(waits) {
+        // So does one whose damage has cost it its id.
+        if self.world.excused().contains(&member)
+            || !self.is_known_to_all(id)
+            || self.world.living().iter().any(waits)
+        {
             return;
         }
         let port = self.world.port(member) + 1;

@@ -51,13 +51,16 @@ async fn accused<H: Host>(client: &Client<H>, members: &[Address]) -> Option<Vec
     None
 }
 
-/// Whether members check their contents often, and are all there.
+/// Whether members check their contents often, and are all there. With more than three, two would need a wrong row, and a
+/// check under way may see only one of those.
 pub(super) fn may_split<H: Host>(world: &World<H>) -> bool {
     let voters = world.voters().len();
-    world.integrity().check_interval != Duration::ZERO && voters > 1 && serving(world).len() == voters
+    world.integrity().check_interval != Duration::ZERO
+        && matches!(voters, 2 | 3)
+        && serving(world).len() == voters
 }
 
-/// Half of the voters have a wrong row, and an odd one is down. Nobody can tell who is right: so there is an alarm, and no
+/// One voter has a wrong row, one has not, and a third is down. Nobody can tell who is right: so there is an alarm, and no
 /// repair. When the rows are equal again, the members withdraw their alarms.
 pub(super) async fn no_majority_agrees<H: Host>(world: &World<H>, plan: &Plan) {
     let (rng, mut serve) = (Rng::of(plan.seed, "split"), serving(world));
@@ -65,12 +68,10 @@ pub(super) async fn no_majority_agrees<H: Host>(world: &World<H>, plan: &Plan) {
     world.record(|history| history.settings.calm_nodes.clear());
     let first = rng.below(serve.len() as u64) as usize;
     serve.rotate_left(first);
-    if serve.len() % 2 == 1 {
-        serve.pop().into_iter().for_each(|odd| world.crash(odd, End::Kill));
-    }
+    serve.drain(2..).for_each(|third| world.crash(third, End::Kill));
     let client = Client::new(world.clone(), 905, PATIENCE).as_root();
     for (flaw, demand) in [(Some(Flaw::WrongRow), "raised"), (None, "withdrawn")] {
-        serve[..serve.len() / 2].iter().for_each(|member| world.set_flaw(*member, flaw));
+        world.set_flaw(serve[0], flaw);
         let due = world.host.now() + CHECKED_WITHIN;
         while accused(&client, &serve).await.is_none_or(|ids| ids.is_empty() == flaw.is_some()) {
             if world.host.now() > due {
@@ -134,4 +135,12 @@ pub(super) async fn from_a_newer_version<H: Host>(world: &World<H>) {
     world.until(world.host.now() + CALM).await;
     let run: Vec<bool> = serve.iter().map(|member| world.runs(*member)).collect();
     world.fail_if(check::state_hash::stopped_by_the_unknown(&run));
+    // By its bytes: the oracles decode entries as the members do.
+    let mut files =
+        world.files(leader).into_iter().filter_map(|path| world.disk(leader)?.contents(&path).ok());
+    if files.any(|bytes| bytes.windows(OPERATION.len()).any(|part| part == OPERATION)) {
+        world.fail(
+            "state/unknown-operation: the leader has an operation in its log that it does not know".into(),
+        );
+    }
 }
