@@ -65,8 +65,8 @@ storm: ## Seeds until Ctrl-C, or through SEEDS=A..B; [JOBS=1]
 	$(SETUP); $(SIM) cargo build --locked --profile sim -p sim; \
 	exec "$$CARGO_TARGET_DIR-sim/sim/sim" run --seeds "$(SEEDS)" --jobs "$(or $(JOBS),1)" --keep-going --coverage
 
-sim-coverage: ## Which lines, branches and request fields a run of seeds reaches, with Python; [SEEDS=0..2000]
-	$(SETUP); tools/sim-coverage --seeds "$(patsubst 0..,0..2000,$(SEEDS))"
+sim-coverage: ## Which lines, branches and request fields a run of seeds reaches, with Python; [SEEDS=0..1000]
+	$(SETUP); tools/sim-coverage --seeds "$(patsubst 0..,0..1000,$(SEEDS))"
 
 zoo: ## Plant historic bugs one by one, and count those that the simulator finds
 	$(SETUP); export CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-sim" RUSTFLAGS="--cfg madsim"; cargo build --locked --profile sim -p sim; \
