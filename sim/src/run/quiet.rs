@@ -30,7 +30,7 @@ use crate::{
         streams::{Opening, Part},
     },
     history::{Call, Outcome, Reply},
-    plan::{Extra, Plan},
+    plan::{Extra, Fault, Plan},
 };
 
 const CLIENT: u32 = 875;
@@ -46,7 +46,9 @@ pub(super) fn is_in<H: Host>(world: &World<H>, plan: &Plan) -> bool {
 /// Likewise for a run that has come to rest early. It is cheap otherwise, so few end so; and none whose operators may
 /// still be at work.
 pub(super) fn is_in_early<H: Host>(world: &World<H>, plan: &Plan) -> bool {
-    let settled = plan.knobs.quota_bytes == 0 && !plan.changes_members();
+    let restarts =
+        plan.faults.iter().any(|fault| matches!(fault.what, Fault::Move { .. } | Fault::Flags { .. }));
+    let settled = plan.knobs.quota_bytes == 0 && !plan.changes_members() && !restarts;
     settled && is_in(world, plan) && Rng::of(plan.seed, "quiet early").chance(150_000)
 }
 
