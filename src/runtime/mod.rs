@@ -86,7 +86,9 @@ pub trait Runtime: Clone + Send + Sync + 'static {
 
     /// Lowers limits of the node that no setting reaches. For the simulator.
     #[doc(hidden)]
-    fn lower_limits(&self, _node: &mut NodeOptions) {}
+    fn lower_limits(&self, node: NodeOptions) -> NodeOptions {
+        node
+    }
 
     /// Opens the tables in a directory, and makes them if they do not exist.
     fn open_backend(&self, dir: &Path) -> Result<Self::Backend, Fault>;

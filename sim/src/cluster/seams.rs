@@ -94,8 +94,9 @@ impl<H: Host> Runtime for SimRuntime<H> {
         self.backend.integrity
     }
 
-    fn lower_limits(&self, node: &mut NodeOptions) {
-        self.backend.limits.into_iter().for_each(|seed| limits::lower(node, seed));
+    fn lower_limits(&self, mut node: NodeOptions) -> NodeOptions {
+        self.backend.limits.into_iter().for_each(|seed| limits::lower(&mut node, seed));
+        node
     }
 
     fn open_backend(&self, _dir: &Path) -> Result<SimBackend, Fault> {

@@ -155,8 +155,7 @@ fn start_booted<R: Runtime>(
     let peers = runtime.open_peers(&local, peer_tx)?;
     let view = View { roster: machine.roster().clone(), alarms: machine.alarms().get(AlarmKind::None) };
     apply_worker::point_links(&peers, me, &view.roster, &remotes);
-    let mut node_config = node_config(&options, runtime.memory(), me, runtime.entropy().next_u64());
-    runtime.lower_limits(&mut node_config);
+    let node_config = node_config(&options, runtime.memory(), me, runtime.entropy().next_u64());
     let shared = Arc::new(Shared {
         paths,
         me,
@@ -184,7 +183,7 @@ fn start_booted<R: Runtime>(
     });
     let options = &shared.settings;
     shared.measure_state()?;
-    let node = Node::new(node_config, restored, start).map_err(|e| {
+    let node = Node::new(runtime.lower_limits(node_config), restored, start).map_err(|e| {
         Fault::corrupt(format!("{e}: cannot restart from the WAL in {}", shared.paths.wal.display()))
     })?;
 
