@@ -27,12 +27,19 @@ export function Dialog({ title, onClose, wide, busy, children }: DialogProps) {
       queueMicrotask(() => opener instanceof HTMLElement && opener.focus());
     };
   }, []);
+  // The browser's own `close` event comes a task later, and would close a dialog that was opened in between.
+  const cancel = (event: Event) => {
+    // A file picker's `cancel` bubbles up to here.
+    if (event.target !== ref.current) return;
+    event.preventDefault();
+    if (!busy) onClose();
+  };
   return (
     <dialog
       ref={ref}
       class={wide ? "dialog wide" : "dialog"}
       aria-labelledby={id}
-      onCancel={(event) => busy && event.preventDefault()}
+      onCancel={cancel}
       onClose={onClose}
     >
       <h2 id={id}>{title}</h2>

@@ -76,6 +76,20 @@ test("users and roles are managed, and their names stay text", async ({ page, st
   await expect(page.getByText("There are no roles yet")).toBeVisible();
 });
 
+test("a dialog that is opened right after Escape stays open", async ({ page, start }) => {
+  await page.goto((await start()).console("#/users"));
+  const add = page.getByRole("button", { name: "Add user" });
+  await add.click();
+  await expect(page.getByRole("dialog")).toBeVisible();
+  await add.first().evaluate(async (opener: HTMLElement) => {
+    document.querySelector("dialog")?.requestClose();
+    await Promise.resolve();
+    opener.click();
+    await new Promise((drawn) => requestAnimationFrame(() => requestAnimationFrame(drawn)));
+  });
+  await expect(page.getByRole("dialog")).toBeVisible();
+});
+
 test("authentication is turned on and off without locking the operator out", async ({ page, start }) => {
   const cluster = await start();
   await cluster.addUser("kube-apiserver", "secret", { "/registry/": "READWRITE" });
