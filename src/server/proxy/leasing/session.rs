@@ -86,15 +86,23 @@ impl Leasing {
         };
         self.held().end_session();
         tracing::warn!(reason, "lost leasing session; dropped all cached keys");
-        // Writers wait for its leasing keys. If this fails, they wait until the lease expires.
-        let revoke = self.leases.lease_revoke(Request::new(pb::LeaseRevokeRequest { id: session.lease.0 }));
-        if let Some(Err(status)) = self.runtime().timeout(self.ttl(), revoke).await
-            && status.code() != Code::NotFound
-        {
-            tracing::warn!(
-                error = status.message(),
-                "failed to revoke the lease of the lost leasing session"
-            );
+        self.end(session.lease).await;
+    }
+
+    /// Revokes the lease of a lost session, whose leasing keys writers wait for. Tries for as long as the cluster is
+    /// unavailable: no new session could begin meanwhile, and a new leader gives the lease its full TTL again.
+    async fn end(&self, LeaseId(id): LeaseId) {
+        loop {
+            let revoke = self.leases.lease_revoke(Request::new(pb::LeaseRevokeRequest { id }));
+            match self.runtime().timeout(self.ttl(), revoke).await {
+                Some(Ok(_)) => return,
+                Some(Err(status)) if status.code() == Code::NotFound => return,
+                Some(Err(status)) if status.code() != Code::Unavailable => {
+                    let error = status.message();
+                    return tracing::warn!(error, "failed to revoke the lease of the lost leasing session");
+                }
+                Some(Err(_)) | None => self.runtime().sleep(RETRY_PAUSE).await,
+            }
         }
     }
 
