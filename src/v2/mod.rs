@@ -42,7 +42,6 @@ pub use stats::Stats;
 pub use timestamp::Timestamp;
 
 pub(crate) use entry::{Base, Entry};
-pub(crate) use rows::ROW_PREFIX;
 pub(crate) use store::{SharedStore, Standing, Store, WatchStart};
 pub(crate) use watchers::{Watcher, Watchers};
 pub(crate) use write::{Effects, Outcome};

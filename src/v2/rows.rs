@@ -14,8 +14,6 @@ use crate::{
     table::{Batch, Scan, Table, Tables},
 };
 
-/// What the keys of all rows begin with.
-pub(crate) const ROW_PREFIX: &[u8] = b"kontiki_v2/";
 const HEAD: &[u8] = b"kontiki_v2/head";
 const EVENT: &[u8] = b"kontiki_v2/event";
 const NODE: &[u8] = b"kontiki_v2/node";

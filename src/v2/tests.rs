@@ -30,7 +30,7 @@ impl Rows {
     fn write(&mut self, batch: Batch) {
         for write in batch.writes {
             match write {
-                Write::Put(Table::Meta, key, value) if key.starts_with(ROW_PREFIX) => {
+                Write::Put(Table::Meta, key, value) if key.starts_with(b"kontiki_v2/") => {
                     self.0.insert(key, value)
                 }
                 Write::Delete(Table::Meta, key) => self.0.remove(&key),

@@ -8,16 +8,16 @@ use futures_util::stream::BoxStream;
 use super::handle::Handle;
 use crate::{
     error::{Fault, Refusal},
+    interchange::OWN_META_PREFIX,
     mvcc::{
-        self, Op, OpResponse, RangeChunk, RangeCursor, RangeRequest, RangeResponse, SAVED_INDEX_KEY, Store,
-        TxnRequest, TxnResponse,
+        self, Op, OpResponse, RangeChunk, RangeCursor, RangeRequest, RangeResponse, Store, TxnRequest,
+        TxnResponse,
     },
     runtime::Runtime,
     server::api::{Charge, Connection},
     storage::Backend,
     table::{Scan, Table, Tables},
     types::{RangeEnd, Revision},
-    v2,
 };
 
 /// A range that is read into one answer.
@@ -231,10 +231,9 @@ fn hash_tables<B: Backend>(backend: &B) -> Result<u32, Fault> {
     for table in Table::ALL {
         hash = crc32c::crc32c_append(hash, table.name().as_bytes());
         view.scan(table, b"", None, &mut |key, value| {
+            // A member whose data came from etcd has no state hash for a while, and is no different for that.
             let own = table == Table::Meta
-                && (matches!(key, b"consistent_index" | b"term")
-                    || key == SAVED_INDEX_KEY
-                    || key.starts_with(v2::ROW_PREFIX));
+                && (matches!(key, b"consistent_index" | b"term") || key.starts_with(OWN_META_PREFIX));
             if !own {
                 hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, key), value);
             }
