@@ -4,6 +4,7 @@ use kontiki::{
     error::Refusal,
     wire::etcdserverpb::{self as pb, compare::CompareTarget, request_op::Request, response_op::Response},
 };
+use sim::check::kv::types::Kv;
 
 use crate::histories::*;
 
@@ -266,4 +267,25 @@ fn malformed_requests_are_refused() {
     let mut there = tale();
     there.refused((90, 95), pb::PutRequest { ignore_value: true, ..put("a", "") }, Refusal::KeyNotFound);
     wrong(&there, "linear/refused", "its key is not there");
+}
+
+#[test]
+fn a_wrong_choice_is_taken_back_for_another_key_of_its_lease() {
+    let on = |key, revision, lease| Kv { lease, ..kv_of(key, "1", (revision, revision, 1)) }.to_raw();
+    let granted = |id| pb::LeaseGrantResponse { header: header(1), id, ttl: 60, ..Default::default() };
+    let revoked = |revision| pb::LeaseRevokeResponse { header: header(revision) };
+    // It never took effect, but fits what a watch tells of the compacted revision 3.
+    let lost =
+        vec![op(Request::RequestDeleteRange(delete("a"))), op(Request::RequestPut(leased("b", "1", 7)))];
+    let mut tale = Tale::new();
+    tale.ok((0, 1), pb::LeaseGrantRequest { id: 7, ttl: 60 }, granted(7))
+        .ok((2, 3), put("a", "1"), done_put(2))
+        .open(4, pb::TxnRequest { success: lost, ..Default::default() })
+        .open(5, delete("a"))
+        .open(6, pb::CompactionRequest { revision: 3, physical: false })
+        .ok((10, 11), leased("c", "1", 7), done_put(4))
+        .ok((12, 13), pb::LeaseRevokeRequest { id: 7 }, revoked(5));
+    let seen = vec![delete_event("a", 3, None), put_event(on("c", 4, 7), None), delete_event("c", 5, None)];
+    tale.watch(20, watch_all(3), vec![(21, created(5)), (22, events(5, seen))]);
+    right(&tale);
 }

@@ -228,7 +228,8 @@ impl Evidence {
                 }
             }
             let seen: Vec<&Kv> = witness.events.get(&revision).into_iter().flatten().collect();
-            let thinned = self.compacted.contains(&revision) && seen.len() < within.len();
+            let thinned =
+                witness.watch != ROWS && self.compacted.contains(&revision) && seen.len() < within.len();
             if thinned && seen.iter().all(|kv| within.contains(kv)) {
                 continue;
             }

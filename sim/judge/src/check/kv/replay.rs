@@ -398,11 +398,13 @@ impl<'a> Replay<'a> {
     /// Finds a cause for a revision that no answered write owns.
     fn gap(&mut self, revision: i64) -> Result<(), Mismatch> {
         let causes = self.causes(revision);
-        let spans = causes.iter().flat_map(|cause| self.touches(*cause)).collect();
+        let spans: Spans = causes.iter().flat_map(|cause| self.touches(*cause)).collect();
         if self.take(revision, causes, &spans, &Spans::new()) {
             return Ok(());
         }
-        let mismatch = self.unexplained(revision);
+        let mut mismatch = self.unexplained(revision);
+        // A cause may not fit because of another key that it touches, to which an earlier choice has done something.
+        mismatch.keys.extend(spans);
         let known = self.evidence.known(revision);
         self.model.force(known);
         self.owners.push(Owner::Unexplained);
