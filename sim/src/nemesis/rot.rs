@@ -243,8 +243,8 @@ impl<H: Host> Nemesis<H> {
             match world.last_words(member).filter(|_| !world.runs(member)) {
                 Some(words) if has_given_up(&words) => break words,
                 Some(words) if !OTHER_FAULTS.iter().any(|part| words.contains(part)) => {
-                    // With two voters left, the other one is no majority.
-                    if world.voters().len() < 3 {
+                    // With two voters left, the other one is no majority. A founder that was never admitted asks nobody.
+                    if world.voters().len() < 3 || world.is_unadmitted(member) {
                         break words;
                     }
                     return world

@@ -16,7 +16,7 @@ use kontiki::{
     server::{api::MemberApi as _, settings::MemberOptions},
     state::{self, Machine, MachineOptions},
     storage::{
-        Backend as _, Disk as _, MemBackend, Paths, snapshot_file,
+        Backend as _, MemBackend, Paths, snapshot_file,
         wal::{self, Recovered},
     },
     table::Batch,
@@ -152,7 +152,7 @@ impl<H: Host> Forced<'_, H> {
     async fn judge(&self, applied: MemBackend) -> Result<(), Fault> {
         let (new, paths) = (&self.new, Paths::new(DATA.as_ref(), None));
         // A power loss may bring back the marker of a bootstrap, which the member had not got beyond.
-        if new.disk(COPY).is_some_and(|disk| disk.exists(&paths.founding).unwrap_or(true)) {
+        if new.is_unadmitted(COPY) {
             return Ok(());
         }
         let log = self.log()?;

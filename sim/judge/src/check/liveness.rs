@@ -118,14 +118,6 @@ fn convergence(history: &History) -> Vec<Violation> {
     if last.is_empty() {
         return Vec::new();
     }
-    // What a snapshot brings is in no batch.
-    for message in history.messages.iter().filter(|message| Some(message.at) >= settings.calm_from) {
-        if let (Fact::Snapshot { last: brought, .. }, Some(index)) =
-            (&message.fact, last.get_mut(&message.to))
-        {
-            *index = brought.index.max(*index);
-        }
-    }
     let newest = settings.calm_nodes.iter().filter_map(|node| due.get(node)).max().copied().unwrap_or(0);
     // One of whom no batch was recorded was not watched.
     let behind = |node: &&u64| last.get(node).is_some_and(|index| index + settings.lag_max < newest);

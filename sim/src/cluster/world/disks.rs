@@ -7,10 +7,10 @@ use std::{
 
 use kontiki::{
     membership::Roster,
-    storage::{Disk, MemBackend, MemDisk, Paths},
+    storage::{Disk, MemBackend, MemDisk},
 };
 
-use super::{DATA, End, Slot, World, name, repairs};
+use super::{DATA, End, Slot, World, name, notes, repairs};
 use crate::{
     base::{
         rng::Rng,
@@ -68,10 +68,15 @@ impl<H: Host> World<H> {
         to.slot(address, |slot| slot.health = health);
     }
 
+    /// Whether a member's disk says that it has never taken part in its cluster.
+    pub(crate) fn is_unadmitted(&self, address: Address) -> bool {
+        self.disk(address).is_some_and(|disk| notes::has_bootstrap_marker(&disk))
+    }
+
     /// Whether a member takes part in its cluster or has done so, and no fault has damaged its data.
     pub(crate) fn has_sound_data(&self, address: Address) -> bool {
         let sound = |slot: &mut Slot<H>| {
-            let founds = slot.disk.exists(&Paths::new(DATA.as_ref(), None).founding).unwrap_or(true);
+            let founds = notes::has_bootstrap_marker(&slot.disk);
             let damaged = slot.excused || slot.health.damaged || repairs::is_under_repair(&slot.disk);
             slot.id.is_some() && !founds && !damaged
         };

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use kontiki::{
     error::Fault,
     server::api::MemberApi as _,
+    state,
     storage::{
         Disk as _, MemBackend, MemDisk, Paths, snapshot_file,
         wal::{self, Wal, WalOptions},
@@ -49,7 +50,7 @@ impl<H: Host> World<H> {
                 Change::Flushed => return world.moments.come(Moment::Flushes, address),
                 Change::NotFlushed => return world.demand_stop(address),
                 Change::Replaced => {
-                    world.id(address).inspect(|id| world.observer.installed(id.0));
+                    world.note_install(address, incarnation);
                     return world.moments.come(Moment::Installs, address);
                 }
             };
@@ -84,6 +85,22 @@ impl<H: Host> World<H> {
                 }
             });
         })
+    }
+
+    /// A member has replaced its backend by a snapshot. What a start or a repair installs is in its [`Boot`].
+    fn note_install(&self, address: Address, incarnation: u32) {
+        let Some(NodeId(node)) = self.id(address) else { return };
+        self.observer.installed(node);
+        let Some(tables) = self.handle(address).and_then(|_| self.copy_of_tables(address)) else { return };
+        let LogFact { term, index } = match state::position(&tables) {
+            Ok(position) => position.last.into(),
+            Err(fault) => {
+                return self.fail(format!("oracle/blind: the snapshot of member {address}: {fault}"));
+            }
+        };
+        let (at, hash, revision) = (self.time(), None, None);
+        let applied = Applied { at, node, incarnation, index, term, hash, revision, snapshot: true };
+        self.record(|history| history.applied.push(applied));
     }
 
     /// Members have compacted, maybe by themselves: whether a client's request did it shows in its answer. One that lags
@@ -141,8 +158,12 @@ impl<H: Host> World<H> {
 
 /// Whether the disk is that of a founder that waits, or of a member under repair.
 fn holds_no_promise(disk: &MemDisk) -> bool {
-    let waits = disk.exists(&Paths::new(DATA.as_ref(), None).founding).expect("the disk has power");
-    waits || repairs::is_under_repair(disk)
+    has_bootstrap_marker(disk) || repairs::is_under_repair(disk)
+}
+
+/// Whether the disk is that of a founder that the others have not admitted yet. One without power may be.
+pub(super) fn has_bootstrap_marker(disk: &MemDisk) -> bool {
+    disk.exists(&Paths::new(DATA.as_ref(), None).founding).unwrap_or(true)
 }
 
 /// What a start would recover from a disk; none if it has no log that holds a promise.
