@@ -253,7 +253,7 @@ impl<H: Host> Client<H> {
 
     /// It has turned out what exactly the member did for a note.
     pub(super) fn note_was(&self, note: u64, call: Call) {
-        self.world.record(|history| history.ops[note as usize].call = call);
+        self.world.record(|history| history.ops.get_mut(note as usize).map(|op| op.call = call));
     }
 
     /// It has turned out that the member did not do what was noted.

@@ -63,28 +63,29 @@ impl<H: Host> Nemesis<H> {
         // A deletion is taken even if the old cluster was full.
         let delete = pb::DeleteRangeRequest { key: "nothing".into(), ..Default::default() };
         let written = ask(&new, &client, address, delete).await;
-        if has_lost_keys {
-            world.probe.count("backup not compared: a lease ended before the restored cluster was read");
-        } else if let (Some(Reply::LeaseLeases(leases)), Some(Reply::Range(mut state)), Some(_)) =
-            (leases, state, written)
-        {
-            world.probe.count("backup restored");
-            world.fail_if(backup::stale(&seen, &state));
-            world.fail_if(backup::leaseless(&leases, &state));
-            // To the oracles it is what the old cluster showed when the backup began.
-            state.header = Some(pb::ResponseHeader {
-                revision: state.header.take().unwrap_or_default().revision,
-                member_id: Op::NOBODY.into(),
-                ..seen
-            });
-            let (user, end) = (self.operator.shown().1, Some(world.time()));
-            world.record(|history| {
-                let id = history.ops.len() as u64;
-                let (call, outcome) = (range.into(), Outcome::Ok(state.into()));
-                history.ops.push(Op { id, client: Op::OPERATOR, member: 0, user, start, end, call, outcome });
-            });
-        } else {
-            world.fail(format!("backup/serves: the cluster restored at {address} does not serve requests"));
+        match (leases, state, written) {
+            (Some(_), Some(_), Some(_)) if has_lost_keys => {
+                world.probe.count("backup not compared: a lease ended before the restored cluster was read");
+            }
+            (Some(Reply::LeaseLeases(leases)), Some(Reply::Range(mut state)), Some(_)) => {
+                world.probe.count("backup restored");
+                world.fail_if(backup::stale(&seen, &state));
+                world.fail_if(backup::leaseless(&leases, &state));
+                // To the oracles it is what the old cluster showed when the backup began.
+                state.header = Some(pb::ResponseHeader {
+                    revision: state.header.take().unwrap_or_default().revision,
+                    member_id: Op::NOBODY.into(),
+                    ..seen
+                });
+                let (user, end) = (self.operator.shown().1, Some(world.time()));
+                world.record(|history| {
+                    let (id, client) = (history.ops.len() as u64, Op::OPERATOR);
+                    let (call, outcome) = (range.into(), Outcome::Ok(state.into()));
+                    history.ops.push(Op { id, client, member: 0, user, start, end, call, outcome });
+                });
+            }
+            _ => world
+                .fail(format!("backup/serves: the cluster restored at {address} does not serve requests")),
         }
         new.failures().into_iter().for_each(|failure| world.fail(failure));
         new.end();

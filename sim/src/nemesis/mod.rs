@@ -21,6 +21,7 @@ use std::{
     },
 };
 
+use futures_util::FutureExt as _;
 use kontiki::{runtime::Clock as _, types::NodeId, wire::etcdserverpb as pb};
 
 use crate::{
@@ -71,6 +72,8 @@ pub struct Nemesis<H: Host> {
     last_hit: Arc<AtomicU32>,
     /// How many backups have been restored.
     restored: Arc<AtomicU32>,
+    /// How many faults and operators have yet to finish.
+    under_way: Arc<AtomicU32>,
 }
 
 impl<H: Host> Nemesis<H> {
@@ -90,6 +93,7 @@ impl<H: Host> Nemesis<H> {
             struck: None,
             last_hit: Arc::default(),
             restored: Arc::default(),
+            under_way: Arc::default(),
         }
     }
 
@@ -113,13 +117,24 @@ impl<H: Host> Nemesis<H> {
                     nemesis.carry_out(fault.what).await;
                 }
             };
-            self.world.host.spawn(Process::WORLD, Box::pin(work));
+            self.spawn(work);
         }
         if plan.knobs.quota_bytes > 0 {
             let nemesis = self.clone();
-            let work = async move { nemesis.keep_room().await };
-            self.world.host.spawn(Process::WORLD, Box::pin(work));
+            self.spawn(async move { nemesis.keep_room().await });
         }
+    }
+
+    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        let under_way = self.under_way.clone();
+        under_way.fetch_add(1, Relaxed);
+        let counted = work.map(move |()| _ = under_way.fetch_sub(1, Relaxed));
+        self.world.host.spawn(Process::WORLD, Box::pin(counted));
+    }
+
+    /// Whether all faults are over. Operators finish what they have begun, also in the liveness phase.
+    pub(crate) fn is_done(&self) -> bool {
+        self.under_way.load(Relaxed) == 0
     }
 
     fn whose(&self, who: Who) -> Option<Address> {

@@ -31,7 +31,7 @@ use crate::{
         probe::Event,
         world::{DATA, End},
     },
-    drivers::host::{Host, Process},
+    drivers::host::Host,
     plan::{Extra, Plan},
 };
 
@@ -64,7 +64,7 @@ impl<H: Host> Nemesis<H> {
                     }
                 }
             };
-            self.world.host.spawn(Process::WORLD, Box::pin(work));
+            self.spawn(work);
         }
     }
 

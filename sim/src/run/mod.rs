@@ -216,7 +216,8 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
         world.start(address);
     }
     let end = plan.calm_from + SETTLE + CALM;
-    Nemesis::new(world.clone(), plan).unleash(plan);
+    let nemesis = Nemesis::new(world.clone(), plan);
+    nemesis.unleash(plan);
     // Still open when the run ends.
     witness(world, plan, end + SETTLE);
     let (shared, passwords) = (Arc::new(Shared::default()), Passwords::default());
@@ -253,7 +254,7 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
         proxies.await;
     }
     if world.has(Extra::EarlyEnd) && early_end::comes_to_rest(world, plan).await {
-        if quiet::is_in_early(world, plan) {
+        if nemesis.is_done() && quiet::is_in_early(world, plan) {
             quiet::examine(world, plan).await;
         }
         return;

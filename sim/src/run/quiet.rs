@@ -30,7 +30,7 @@ use crate::{
         streams::{Opening, Part},
     },
     history::{Call, Outcome, Reply},
-    plan::{Extra, Fault, Plan},
+    plan::{Extra, Plan},
 };
 
 const CLIENT: u32 = 875;
@@ -43,13 +43,10 @@ pub(super) fn is_in<H: Host>(world: &World<H>, plan: &Plan) -> bool {
     world.has(Extra::WholeApi) && world.bucket().is_none() && Rng::of(plan.seed, "quiet").chance(800_000)
 }
 
-/// Likewise for a run that has come to rest early. It is cheap otherwise, so few end so; and none whose operators may
-/// still be at work.
+/// Likewise for a run that has come to rest early. It is cheap otherwise, so few end so; and none in which a change of
+/// the members may have got no answer.
 pub(super) fn is_in_early<H: Host>(world: &World<H>, plan: &Plan) -> bool {
-    let restarts =
-        plan.faults.iter().any(|fault| matches!(fault.what, Fault::Move { .. } | Fault::Flags { .. }));
-    let settled = plan.knobs.quota_bytes == 0 && !plan.changes_members() && !restarts;
-    settled && is_in(world, plan) && Rng::of(plan.seed, "quiet early").chance(150_000)
+    !plan.changes_members() && is_in(world, plan) && Rng::of(plan.seed, "quiet early").chance(150_000)
 }
 
 /// The last thing that happens. Each part is given up if a call has an unknown outcome.

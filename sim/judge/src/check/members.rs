@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use kontiki::wire::etcdserverpb as pb;
 
 use super::violation::{LISTED_MAX, Violation, violation};
-use crate::history::{Call, History, Op, Outcome, Reply};
+use crate::history::{Applied, Call, History, Op, Outcome, Reply};
 
 /// The members that an answer lists.
 fn listed(op: &Op) -> Option<&[pb::Member]> {
@@ -52,6 +52,14 @@ pub fn removed(history: &History, member: u32, id: u64) -> Option<String> {
         .then(|| format!("member {member} stopped as removed, and nobody had removed it"))
 }
 
+/// Whether the member of a call may have applied nothing since its start. Its first batch is written before it shows.
+fn may_know_nobody(history: &History, op: &Op) -> bool {
+    let end = op.end.unwrap_or(op.start);
+    let Some(up) = history.ups.iter().rfind(|up| up.member == op.member && up.at <= end) else { return true };
+    let before = |batch: &&Applied| batch.node == up.node && (up.at..op.start).contains(&batch.at);
+    history.applied.iter().filter(before).nth(1).is_none()
+}
+
 /// Checks what is said of members.
 pub fn check(history: &History) -> Vec<Violation> {
     let ids = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<u64>>();
@@ -62,8 +70,11 @@ pub fn check(history: &History) -> Vec<Violation> {
         return violations;
     }
     for op in &history.ops {
-        // A member that has applied nothing lists nobody. The simulator asks it before the binary would serve clients.
-        let Some(members) = listed(op).filter(|members| !members.is_empty()) else { continue };
+        let Some(members) = listed(op) else { continue };
+        // The simulator asks a member before the binary would serve clients.
+        if members.is_empty() && may_know_nobody(history, op) {
+            continue;
+        }
         let of = |learner| {
             let some = members.iter().filter(|member| member.is_learner == learner);
             some.map(|member| member.id).collect::<BTreeSet<u64>>()

@@ -51,6 +51,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros, PEER_PORT, place_of},
     },
+    check::promises::applied_index,
     drivers::host::{Host, Process},
     plan::{Moment, link::Link},
 };
@@ -184,16 +185,13 @@ impl Inner {
         if let Body::Heartbeat { state: Some(state_hash), .. }
         | Body::HeartbeatReply { state: Some(state_hash), .. } = &mut message.body
             && (from == apart || to == apart)
-            && state_hash.index.0 % RESTARTED > beyond
+            && applied_index(Some(*state_hash)) > beyond
         {
             state_hash.hash = !state_hash.hash;
         }
         message
     }
 }
-
-/// What a member adds to the index of a state hash that was started anew.
-const RESTARTED: u64 = 1 << 61;
 
 /// What stays on its way.
 enum Held {

@@ -17,7 +17,10 @@ use prost::Message as _;
 use tonic::{Code, Status};
 
 use crate::{
-    check::kv::request::{Validity, Writes, validity},
+    check::kv::{
+        request::{Validity, Writes, validity},
+        types::Span,
+    },
     history::{Call, Settings},
 };
 
@@ -72,7 +75,7 @@ pub fn is_circumstantial(status: &Status) -> bool {
 }
 
 fn has_no_key(Permission { key, range_end, .. }: &Permission) -> bool {
-    key.is_empty() || !matches!(range_end[..], [] | [0]) && range_end <= key
+    key.is_empty() || Span::new(key, range_end).is_empty()
 }
 
 fn has_unknown_sort(range: &pb::RangeRequest) -> bool {

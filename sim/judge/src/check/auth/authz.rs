@@ -423,9 +423,7 @@ impl<'a> Judge<'a> {
         let from = self.oldest(self.token(log.client, user, opened)).min(log.start);
         let span = Span::of_watch(&log.create.key, &log.create.range_end);
         // As in etcd, no permission covers a range that can hold no key.
-        if span.is_empty() {
-            return;
-        }
+        let is_coverable = !span.is_empty();
         let need = Need::Read(span);
         let who = user.unwrap_or("nobody");
         let denied =
@@ -435,7 +433,9 @@ impl<'a> Judge<'a> {
             && !self.facts.may_permit(user, &need, from, *at)
         {
             format!("was made for {who}, who was not permitted {need}")
-        } else if denied && !(self.facts.may_be_on(from, *at) && self.facts.may_deny(user, &need, from, *at))
+        } else if denied
+            && is_coverable
+            && !(self.facts.may_be_on(from, *at) && self.facts.may_deny(user, &need, from, *at))
         {
             format!("was denied to {who}, who was permitted it all the time")
         } else {

@@ -251,7 +251,7 @@ impl Promises {
 }
 
 /// How far the sender of a heartbeat or its response has applied at least. The highest bits are flags.
-fn applied_index(state: Option<StateHash>) -> u64 {
+pub fn applied_index(state: Option<StateHash>) -> u64 {
     state.map_or(0, |state| state.index.0 << 8 >> 8)
 }
 
