@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 
 use super::super::{
     calls::{Call, QUICK, Request, Response},
@@ -53,23 +53,30 @@ impl Compared {
     }
 }
 
-/// Compares the `own` digest of the check at `index` with those of the members there.
+/// Compares the `own` digest of the check at `index` with those of the members there. Returns as soon as a quorum decides,
+/// since the next check may supersede this one while a silent member is waited for. The future waits for the others.
 pub(super) async fn digests<R: Runtime>(
     handle: &Handle<R>,
     moment: &Moment<R>,
     index: Index,
     own: u64,
-) -> Compared {
+) -> (Compared, impl Future<Output = ()>) {
     let shared = &handle.shared;
     let config = state::position(&*moment.view).map(|at| at.config).unwrap_or_default();
     let others = config.members().filter(|id| *id != shared.me && shared.peers.answers_calls(*id));
-    let answers = join_all(others.map(async |id| Some((id, digest_of(handle, id, index).await?)))).await;
-    let digests = answers.into_iter().flatten().chain([(shared.me, own)]).collect();
+    let mut answers: FuturesUnordered<_> =
+        others.map(|id| async move { Some((id, digest_of(handle, id, index).await?)) }).collect();
+    let mut digests = BTreeMap::from([(shared.me, own)]);
+    while matches!(Verdict::of(shared.me, &config, &digests), Verdict::Split | Verdict::Unknown)
+        && let Some(answer) = answers.next().await
+    {
+        digests.extend(answer);
+    }
     let compared = Compared::of(shared.me, &config, &digests, format!("data at index {index}"));
     if compared.verdict == Verdict::Agreed {
         shared.stats.checked.contents.set(shared.runtime.clock().unix_millis() / 1000);
     }
-    compared
+    (compared, async move { while answers.next().await.is_some() {} })
 }
 
 async fn digest_of<R: Runtime>(handle: &Handle<R>, member: NodeId, index: Index) -> Option<u64> {

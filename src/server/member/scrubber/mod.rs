@@ -193,10 +193,11 @@ impl<R: Runtime> Scrubber<R> {
         let handle = self.handle.clone();
         let shared = &handle.shared;
         let index = moment.check.map(|(index, _)| index);
-        let mut compared = match (index, digest) {
+        let (mut compared, stragglers) = match (index, digest) {
             (Some(index), Some(digest)) => Some(compare::digests(&handle, moment, index, digest).await),
             _ => None,
-        };
+        }
+        .unzip();
         let is_open = compared.as_ref().is_none_or(|compared| compared.verdict == Verdict::Unknown);
         if is_open && handle.has_peers_without_checks() && self.wants_hash_kv() {
             compared = Some(hash_kv::compare_newest(&handle).await);
@@ -215,6 +216,10 @@ impl<R: Runtime> Scrubber<R> {
         // A member that was silent may be back for the next check, and decide it.
         if compared.verdict != Verdict::Split || compared.is_complete || self.splits > 2 {
             handle.act_on(&compared).await;
+        }
+        // This member's next check must not supersede that of a slower one.
+        if let Some(stragglers) = stragglers {
+            stragglers.await;
         }
         verdict
     }
