@@ -255,6 +255,10 @@ fn nobody_is_denied_what_is_permitted() {
     right(&replaced);
     token.refused(Some("root"), pb::MemberPromoteRequest { id: 3 }, Refusal::UserEmpty);
     wrong(&token.tale, "authz/nobody", "came from root");
+    // A member goes on with its old state until it has built the new one from a snapshot.
+    token.tale.history.applied = vec![applied(2, 1), Applied { snapshot: true, ..applied(3, 20) }];
+    let said = text(&sim::check::all(&token.tale.history).violations);
+    assert!(!said.contains("authz/nobody"), "{said}");
 }
 
 /// Who never logged in and is somebody showed a certificate.

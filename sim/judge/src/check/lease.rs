@@ -129,6 +129,15 @@ pub(crate) const fn seconds(ttl: i64) -> Micros {
     Micros((if ttl < 0 { 0 } else { ttl as u64 }).saturating_mul(1_000_000))
 }
 
+/// Whether a list of leases comes from a member that had not applied what another had by `then`. Members list their own.
+fn is_stale_list(history: &History, op: &Op, then: Micros) -> bool {
+    let Some(Reply::LeaseLeases(list)) = op.outcome.reply() else { return false };
+    let node = list.header.as_ref().map_or(0, |header| header.member_id);
+    let until = |at: Micros| history.applied.iter().filter(move |batch| batch.at <= at && !batch.snapshot);
+    let own = until(op.start).rfind(|batch| batch.node == node).map(|batch| batch.index);
+    own < until(then).map(|batch| batch.index).max()
+}
+
 impl<'a> Leases<'a> {
     fn of(history: &'a History, timeline: &'a Timeline) -> Self {
         let (lives, attached, open_deletions, lists, latest, found) = Default::default();
@@ -382,7 +391,8 @@ impl<'a> Leases<'a> {
         let lists = |op: &&&Op| matches!(op.outcome.reply(), Some(Reply::LeaseLeases(reply)) if reply.leases.iter().any(|l| l.id == lease));
         let asked = life.questions.iter().filter(left).chain(self.lists.iter().filter(lists)).copied();
         let keys = self.latest.filter(|_| self.holds_keys(lease));
-        if let Some(op) = asked.chain(keys).find(|op| op.start > due) {
+        if let Some(op) = asked.chain(keys).find(|op| op.start > due && !is_stale_list(self.history, op, due))
+        {
             let text = format!("{} finds lease {lease:x}, which should have ended by {due}", describe(op));
             self.tell("lease/immortal", text, &[op]);
         }

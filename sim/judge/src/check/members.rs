@@ -56,7 +56,8 @@ pub fn removed(history: &History, member: u32, id: u64) -> Option<String> {
 fn may_know_nobody(history: &History, op: &Op) -> bool {
     let end = op.end.unwrap_or(op.start);
     let Some(up) = history.ups.iter().rfind(|up| up.member == op.member && up.at <= end) else { return true };
-    let before = |batch: &&Applied| batch.node == up.node && (up.at..op.start).contains(&batch.at);
+    let before =
+        |batch: &&Applied| batch.node == up.node && !batch.snapshot && (up.at..op.start).contains(&batch.at);
     history.applied.iter().filter(before).nth(1).is_none()
 }
 

@@ -33,7 +33,7 @@ use crate::{
         },
         violation::{LISTED_MAX, Violation, violation},
     },
-    history::{Call, Fact, History, Micros, Op, Outcome, Reply, WatchLog},
+    history::{Applied, Call, Fact, History, Micros, Op, Outcome, Reply, WatchLog},
 };
 
 /// A token: the call that gave it.
@@ -80,11 +80,16 @@ struct Judge<'a> {
 /// Up to which index somebody had applied, from when on.
 type Progress = Vec<(Micros, u64)>;
 
+/// The batches that members have applied. An installed snapshot is left out: it serves requests only some time later.
+fn batches(history: &History) -> impl Iterator<Item = &Applied> {
+    history.applied.iter().filter(|applied| !applied.snapshot)
+}
+
 /// How far anybody, and how far each node, had applied at what time.
 fn progress(history: &History) -> (Progress, BTreeMap<u64, Progress>) {
     let mut applied: BTreeMap<u64, Progress> = BTreeMap::new();
     let mut newest = Progress::new();
-    for one in &history.applied {
+    for one in batches(history) {
         applied.entry(one.node).or_default().push((one.at, one.index));
         newest.push((one.at, one.index));
     }
@@ -344,8 +349,9 @@ impl<'a> Judge<'a> {
         if nodes.len() != 1 {
             return false;
         }
-        let applied = self.history.applied.iter();
-        let applied = applied.filter(|a| nodes.contains(&a.node) && a.at < op.start).map(|a| (a.at, a.index));
+        let applied = batches(self.history)
+            .filter(|a| nodes.contains(&a.node) && a.at < op.start)
+            .map(|a| (a.at, a.index));
         let boots = self.history.boots.iter();
         let boots = boots.filter(|b| nodes.contains(&b.node) && b.at < op.start).map(|b| (b.at, b.applied));
         let last = applied.chain(boots).max_by_key(|(at, _)| *at);

@@ -81,6 +81,10 @@ const fn commit(fact: &Fact) -> u64 {
 /// Whether the sender of a message may have committed an index without a word, as the leader of the term of its entry.
 fn may_have_committed(history: &History, now: &MessageFact, index: u64) -> bool {
     let fewest = history.configs.iter().map(|fact| fact.config.voters.len()).min().unwrap_or(usize::MAX);
+    // A sole voter commits what it has sent to nobody.
+    if history.configs.iter().any(|fact| fact.config.voters == [now.from]) {
+        return true;
+    }
     let earlier = history.messages.iter().filter(|sent| sent.from == now.from && sent.term < now.term);
     let mut led =
         earlier.filter(|sent| brought(sent).any(|(entry, _)| entry == LogFact { term: sent.term, index }));
