@@ -1,26 +1,33 @@
 //! Panics as findings: caught, with their place.
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
     panic::{self, AssertUnwindSafe},
     sync::Once,
 };
 
 thread_local! {
     static LAST: RefCell<Option<String>> = const { RefCell::new(None) };
+    static CATCHES: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs `act`; the text and place of its panic, if it did.
+/// Runs `act`; the text and place of its panic, if it did. Other panics, such as a test's, are printed as usual.
 pub fn caught(act: impl FnOnce()) -> Option<String> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
-        panic::set_hook(Box::new(|info| {
+        let usual = panic::take_hook();
+        panic::set_hook(Box::new(move |info| {
+            if !CATCHES.get() {
+                return usual(info);
+            }
             let text = format!("panic: {info}").replace('\n', " ");
             LAST.with(|last| *last.borrow_mut() = Some(text));
         }));
     });
     LAST.with(|last| *last.borrow_mut() = None);
+    let outer = CATCHES.replace(true);
     let outcome = panic::catch_unwind(AssertUnwindSafe(act));
+    CATCHES.set(outer);
     outcome.err().map(|_| LAST.with(|last| last.borrow_mut().take()).unwrap_or_else(|| "panic".into()))
 }
 

@@ -66,7 +66,9 @@ fn a_misdirected_write_is_noticed_at_both_ends() {
     });
     let count = |what| all.get(what).copied().unwrap_or(0);
     let noticed = count("member stopped by damage") + count("member repaired");
-    assert!(noticed > 4 && count("damage in the log") >= noticed, "{all:?}");
+    // Some runs end with a member that is made to differ, and repairs itself too.
+    let causes = count("damage in the log") + count("member with another state");
+    assert!(noticed > 4 && causes >= noticed, "{all:?}");
 }
 
 #[test]
