@@ -16,10 +16,10 @@ use std::{
 
 use kontiki::wire::etcdserverpb::{PutRequest, kv_client::KvClient};
 use support::{
-    cluster,
+    cluster, http,
     process::{self, etcd, kontiki},
     server::initial_cluster,
-    wait::{block_on, eventually_blocking},
+    wait::{block_on, eventually_blocking, until},
 };
 use tonic::transport::Endpoint;
 
@@ -74,10 +74,20 @@ impl Cluster {
         eventually_blocking(&args.join(" "), || command.run_blocking().result())
     }
 
+    /// Waits until every member lists member `n`. A new member of etcd asks only one, and exits if that one lags.
+    async fn known_to_all(&self, n: usize) {
+        let url = format!("\"{}\"", self.all.members[n].peer_url);
+        for member in self.members.iter().map(|at| &self.all.members[*at]) {
+            let lists = async || http::get(&member.peer_url, "/members").await.contains(&url);
+            until(&format!("{} lists {url}", member.name), lists).await;
+        }
+    }
+
     /// Adds a member, waits until it serves, and removes the first. Returns what the new one logged until it served.
     fn replace_first(&mut self, program: &Path, endpoints: &Mutex<Vec<String>>) -> String {
         let n = self.all.add(|member| member.line(FLAGS));
         self.ctl(&["member", "add", &self.all.members[n].name, "--peer-urls", &self.all.members[n].peer_url]);
+        block_on(self.known_to_all(n));
         self.members.push(n);
         let log = self.run(n, program, &[]);
         let first = self.members.remove(0);
