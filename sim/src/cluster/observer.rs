@@ -142,6 +142,11 @@ impl Observer {
         lock(&self.0).broken.clone()
     }
 
+    /// Judges nothing from now on.
+    pub fn look_away(&self) {
+        lock(&self.0).broken = Some("oracle/blind: promises are not judged in this world".into());
+    }
+
     /// Judges an event of a member. What a start does is judged at its end.
     fn judge(&self, node: u64, event: impl FnOnce(&mut Promises, &mut Machine, history::Micros) -> Kept) {
         let state = &mut *lock(&self.0);
@@ -155,6 +160,9 @@ impl Observer {
     /// A member's start is over.
     pub fn started(&self, node: u64, machine: Machine, started: Started<'_>) {
         let state = &mut *lock(&self.0);
+        if state.broken.is_some() {
+            return;
+        }
         let now = history::Micros((state.now)());
         let kept = state.promises.started(now, node, started);
         state.note(now, kept.and_then(|()| machine.can_restart(node, state.promises.log(node))));

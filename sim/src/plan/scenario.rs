@@ -36,6 +36,8 @@ pub enum Extra {
     Proxy,
     /// Nodes have little room for entries, proposals and reads.
     SmallLimits,
+    /// Faults beyond the cluster's tolerance take the place of the plan's faults and clients.
+    Disaster,
 }
 
 /// In how many of a million seeds each extra is drawn.

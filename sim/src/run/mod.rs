@@ -7,6 +7,7 @@ mod archive;
 mod availability;
 mod convergence;
 pub mod coverage;
+mod disaster;
 mod divergence;
 mod early_end;
 mod forced;
@@ -199,6 +200,9 @@ pub fn whole_scenario(scenario: &Scenario, keep_trace: bool) -> Verdict {
 
 /// The run itself, on any host.
 pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
+    if world.has(Extra::Disaster) {
+        return disaster::run(world, plan).await;
+    }
     futures_util::future::join(phases(world, plan), forced::force_new_cluster(world, plan)).await;
 }
 

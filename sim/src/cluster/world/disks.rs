@@ -18,7 +18,7 @@ use crate::{
     },
     cluster::{flaw::Flawed, pace::Pace},
     drivers::host::Host,
-    plan::{Knobs, USUAL_DISK, link::Link},
+    plan::{Extra, Knobs, USUAL_DISK, link::Link},
 };
 
 /// A member's disk while it is not there.
@@ -45,6 +45,21 @@ impl<H: Host> World<H> {
         // Its members must not draw the request ids that their logs have already.
         let rng = Rng::of(self.seed ^ self.host.now(), "beside");
         Self { hasher: self.hasher.clone(), rng, ..Self::new(self.host.clone(), knobs, self.seed, false) }
+    }
+
+    /// Another world on the same host, with this one's trace, whose `members` use the shipped transport. Their promises
+    /// are not judged.
+    pub(crate) fn unobserved(&self, members: u32) -> Self {
+        let calm = (*self.beside().knobs).clone();
+        let knobs = Knobs { members, tick_ms: 100, election_ticks: 10, auth: false, stops: (0, 0), ..calm };
+        let world = Self::with_extras(self.host.clone(), knobs, self.seed, [Extra::Transport].into(), false);
+        world.observer.look_away();
+        Self { probe: self.probe.clone(), ..world }
+    }
+
+    /// Gives a member that is down an empty disk. Its flags stay.
+    pub(crate) fn lose_disk(&self, address: Address) {
+        self.slot(address, |slot| (slot.disk, slot.tables, slot.health) = Default::default());
     }
 
     /// A member that was made elsewhere, of a cluster of its own.

@@ -60,6 +60,7 @@ impl<H: Host> World<H> {
             // The aftershock says how it ends.
             return;
         }
+        self.note_loss(address, &why);
         // A member that lags still lists a removed one at the URL of its successor, which is refused then, as with etcd.
         let mistaken = self.names_a_removed_one(&why, "has already been bootstrapped");
         let removed = ["has been removed from the cluster", "was removed from the cluster before"];

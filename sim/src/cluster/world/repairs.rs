@@ -29,6 +29,8 @@ pub(super) struct Health {
     pub damaged: bool,
     has_faulty_disk: bool,
     repairs: u64,
+    /// Whether the member has said, since its last repair, that it lacks entries which it had acknowledged.
+    noticed_loss: bool,
 }
 
 /// Whether a repair has begun on this disk. Its files hold no promise then.
@@ -66,6 +68,7 @@ impl<H: Host> World<H> {
         if self.slot(address, |slot| slot.health.damaged) == Some(false) {
             self.fail(format!("repair/needless: member {address} has sound data, and stops: {why}"));
         }
+        self.note_loss(address, &why);
         self.probe.count("member stopped for a repair");
         self.probe.event(|| Event::Exit { member: address, why });
         self.net.end_apart(address);
@@ -81,6 +84,7 @@ impl<H: Host> World<H> {
             let durable = slot.disk.fork();
             durable.crash(|_| 0);
             slot.health.repairs = (!is_under_repair(&durable)).then_some(repairs)?;
+            slot.health.noticed_loss = false;
             // The member may hold the locks of its WAL.
             let disk = slot.disk.fork();
             disk.disown();
@@ -109,6 +113,15 @@ impl<H: Host> World<H> {
             ));
         }
         self.record(|history| history.boots.push(boot));
+    }
+
+    /// A member has stopped, and has said `why`.
+    pub(super) fn note_loss(&self, address: Address, why: &str) {
+        self.slot(address, |slot| slot.health.noticed_loss |= why.contains("had acknowledged index"));
+    }
+
+    pub(crate) fn has_noticed_loss(&self, address: Address) -> bool {
+        self.slot(address, |slot| slot.health.noticed_loss) == Some(true)
     }
 
     /// How often the member at an address has repaired itself.

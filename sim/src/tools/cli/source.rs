@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-use crate::plan::{Extra, Scenario, swarm::Swarm};
+use crate::plan::{Extra, Plan, Scenario, swarm::Swarm};
 
 /// What runs the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -18,16 +18,21 @@ pub enum Driver {
 /// Which worlds seeds stand for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Worlds {
-    /// A large one for every eighth seed, and tiny ones for the others: each kind gets about half of the time.
+    /// A large one for every eighth seed, a disaster for every 32nd, and tiny ones for the others.
     Mixed,
     /// Long runs with many keys and features.
     Large,
     /// Short runs in which all clients are at the same few things.
     Tiny,
+    /// Faults that hit any number of members: the cluster may stop, but destroys no copy.
+    Disasters,
 }
 
 /// Of mixed worlds, one in so many is large.
 const LARGE_EACH: u64 = 8;
+
+/// Of mixed worlds, one in so many is a disaster.
+const DISASTER_EACH: u64 = 32;
 
 /// What kind of runs.
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
@@ -73,6 +78,11 @@ impl SwarmArguments {
 
     /// What a seed means under them.
     pub fn scenario(&self, seed: u64) -> Scenario {
+        let is_drawn = self.worlds == Worlds::Mixed && !self.fair_weather && self.members == 0;
+        if self.worlds == Worlds::Disasters || is_drawn && seed % DISASTER_EACH == DISASTER_EACH - 1 {
+            let plan = Plan { faults: Vec::new(), clients: Vec::new(), ..self.swarm().tiny(seed).plan };
+            return Scenario::new(plan, [Extra::Disaster]);
+        }
         let large = match self.worlds {
             Worlds::Mixed => seed.is_multiple_of(LARGE_EACH),
             worlds => worlds == Worlds::Large,
@@ -106,6 +116,7 @@ impl SwarmArguments {
             Worlds::Mixed => "",
             Worlds::Large => " --worlds large",
             Worlds::Tiny => " --worlds tiny",
+            Worlds::Disasters => " --worlds disasters",
         });
         for (name, value, usual) in [
             ("stormy", self.stormy, usual.stormy),

@@ -1,0 +1,351 @@
+//! Worlds beyond the tolerance: each fault hits a drawn number of members, up to all, and nothing is held back to keep a
+//! majority. Such a cluster may stop, so the usual oracles do not apply. These rules do:
+//!
+//! | rule | fails if |
+//! |---|---|
+//! | `disaster/copy` | a member serves without a write that it has served from the same disk before |
+//! | `disaster/durable` | a read lacks an acknowledged write, although no disk was lost, and each lost end of a log was noticed |
+//! | `disaster/amnesia` | a member has said that it lost acknowledged entries, and takes part again without a repair |
+//! | `disaster/removed` | a member exits as removed, and no operator has asked for that |
+//! | `disaster/available` | all members are started, a majority has lost nothing, and no write succeeds |
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use kontiki::{server::api::MemberApi as _, storage::MemDisk, wire::etcdserverpb as pb};
+
+use crate::{
+    base::{
+        rng::Rng,
+        units::{Address, Micros, peer_url},
+    },
+    clients::client::Client,
+    cluster::{
+        flaw::Flaw,
+        probe::Event,
+        world::{End, World, name},
+    },
+    drivers::host::Host,
+    history::{Op, Outcome, Reply},
+    plan::Plan,
+};
+
+const SECOND: Micros = 1_000_000;
+const ROUNDS: u32 = 5;
+
+/// How long a cluster that can serve may take to do so. A damaged member may wait half a minute for the others.
+const SERVES_WITHIN: Micros = 90 * SECOND;
+
+/// The longest that members stay down: longer than any timeout of the server's repair.
+const OUTAGE_MAX: Micros = 70 * SECOND;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fault {
+    /// A bit of the WAL flips while the member runs, and has applied all of it.
+    AppliedLogRots,
+    /// A bit of the WAL flips while the member is down, anywhere up to the last byte.
+    LogRots,
+    /// The disk has dropped the last bytes of the WAL, which it had synced.
+    LogLosesItsEnd,
+    TablesRot,
+    /// The member starts on an empty disk, with the flags that it had.
+    DiskIsLost,
+    /// The operator forces a new cluster, leaves the flag on that process, and adds the other members anew.
+    Forced,
+}
+
+const FAULTS: [Fault; 6] = [
+    Fault::AppliedLogRots,
+    Fault::LogRots,
+    Fault::LogLosesItsEnd,
+    Fault::TablesRot,
+    Fault::DiskIsLost,
+    Fault::Forced,
+];
+
+type Keys = BTreeSet<Bytes>;
+
+struct Disaster<'w, H: Host> {
+    /// The world that gets the verdict. It has no members.
+    judged: &'w World<H>,
+    world: World<H>,
+    client: Client<H>,
+    rng: Rng,
+    writes: u64,
+    /// None once a disk was lost.
+    acknowledged: Option<Keys>,
+    /// What each member has served from its disk.
+    held: BTreeMap<Address, Keys>,
+    /// The members that may need others to get their data back.
+    hurt: BTreeSet<Address>,
+    /// The members that have lost the end of their log, and may not know.
+    unaware: BTreeSet<Address>,
+    /// Whether such a member may have voted. Nothing keeps a write safe then.
+    is_forgetful: bool,
+}
+
+/// Takes the place of the plan's faults and clients.
+pub(super) async fn run<H: Host>(judged: &World<H>, plan: &Plan) {
+    let rng = Rng::of(plan.seed, "disaster");
+    let world = judged.unobserved(*rng.pick(&[1, 3, 3, 3, 3, 5]));
+    let faults: Vec<Fault> = (0..rng.between(1, 3)).map(|_| *rng.pick(&FAULTS)).collect();
+    let mut disaster = Disaster {
+        judged,
+        client: Client::new(world.clone(), Op::OPERATOR, SECOND),
+        world: world.clone(),
+        rng,
+        writes: 0,
+        acknowledged: Some(Keys::new()),
+        held: BTreeMap::new(),
+        hurt: BTreeSet::new(),
+        unaware: BTreeSet::new(),
+        is_forgetful: false,
+    };
+    if let Err(violation) = disaster.rounds(&faults).await {
+        judged.fail(violation);
+    }
+    world.end();
+}
+
+impl<H: Host> Disaster<'_, H> {
+    async fn rounds(&mut self, faults: &[Fault]) -> Result<(), String> {
+        self.recover().await?;
+        for _ in 0..ROUNDS {
+            self.stop_some().await;
+            self.work(0).await?;
+            self.inject(*self.rng.pick(faults)).await?;
+            self.work(self.rng.between(SECOND, 8 * SECOND)).await?;
+            self.unaware.retain(|member| !self.world.has_noticed_loss(*member));
+            self.is_forgetful |= !self.unaware.is_empty();
+            self.stop_some().await;
+            self.some().into_iter().for_each(|member| self.start(member));
+            self.work(self.rng.log_between(SECOND, OUTAGE_MAX)).await?;
+            if !self.recover().await? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// One member or more, up to all.
+    fn some(&self) -> Vec<Address> {
+        let mut members = self.world.addresses();
+        let all = members.len() as u64;
+        members.rotate_left(self.rng.below(all) as usize);
+        members.truncate(self.rng.log_between(1, all) as usize);
+        members
+    }
+
+    fn note(&self, member: Address, text: String) {
+        self.judged.probe.fold(text.as_bytes());
+        self.judged.probe.event(|| Event::Fault { member, text });
+    }
+
+    /// The operator starts a member, without `--force-new-cluster`.
+    fn start(&self, member: Address) {
+        if !self.world.runs(member) {
+            self.world.set_forced(member, false);
+            self.world.start(member);
+        }
+    }
+
+    async fn stop(&self, member: Address) {
+        match self.rng.below(3) {
+            0 => self.world.stop(member, SECOND).await,
+            1 => self.world.crash(member, End::Kill),
+            _ => self.world.crash(member, End::Power),
+        }
+    }
+
+    async fn stop_some(&self) {
+        if self.rng.chance(600_000) {
+            for member in self.some() {
+                self.stop(member).await;
+            }
+        }
+    }
+
+    async fn inject(&mut self, fault: Fault) -> Result<(), String> {
+        let (world, options) = (self.world.clone(), self.world.integrity());
+        let mut members = self.some();
+        match fault {
+            Fault::Forced => return self.force(members[0]).await,
+            Fault::AppliedLogRots => {
+                let serving = self.read().await?;
+                members.retain(|member| serving.contains(member));
+            }
+            Fault::TablesRot => {}
+            Fault::LogRots | Fault::LogLosesItsEnd | Fault::DiskIsLost => {
+                for member in &members {
+                    self.stop(*member).await;
+                }
+            }
+        }
+        let is_checked = options.repair && !options.check_interval.is_zero();
+        for member in members {
+            self.note(member, format!("{fault:?}"));
+            self.judged.probe.count("disaster: fault");
+            self.hurt.extend((fault != Fault::AppliedLogRots || !is_checked).then_some(member));
+            match fault {
+                Fault::AppliedLogRots | Fault::LogRots | Fault::LogLosesItsEnd => {
+                    self.damage_log(member, fault)
+                }
+                Fault::TablesRot => world.set_flaw(member, Some(Flaw::Unreadable)),
+                Fault::DiskIsLost | Fault::Forced => {
+                    world.lose_disk(member);
+                    self.held.remove(&member);
+                    self.acknowledged = None;
+                }
+            }
+            self.start(member);
+        }
+        if fault == Fault::AppliedLogRots {
+            self.work(2 * options.check_interval.as_micros() as Micros + 5 * SECOND).await?;
+        }
+        Ok(())
+    }
+
+    fn damage_log(&mut self, member: Address, fault: Fault) {
+        let disk: MemDisk = self.world.disk(member).unwrap_or_default();
+        let mut files = self.world.files(member).into_iter();
+        let Some(tail) = files.rfind(|path| path.extension().is_some_and(|kind| kind == "wal")) else {
+            return;
+        };
+        let bytes = disk.contents(&tail).unwrap_or_default();
+        let Some(last) = bytes.iter().rposition(|byte| *byte != 0) else { return };
+        let vouched = disk.vouched(&tail).unwrap_or(0);
+        let from = match fault {
+            Fault::AppliedLogRots => self.rng.below(vouched) as usize,
+            _ => last + 1 - self.rng.log_between(1, last as u64) as usize,
+        };
+        let masks = match fault {
+            Fault::LogLosesItsEnd => bytes[from..=last].to_vec(),
+            _ => vec![1 << self.rng.below(8)],
+        };
+        for (at, mask) in (from as u64..).zip(masks) {
+            disk.rot(&tail, at, mask).expect("the segment has that byte");
+        }
+        if fault == Fault::LogLosesItsEnd || from as u64 >= vouched {
+            self.unaware.insert(member);
+        }
+    }
+
+    async fn force(&mut self, survivor: Address) -> Result<(), String> {
+        let world = self.world.clone();
+        if self.hurt.contains(&survivor) {
+            return Ok(());
+        }
+        self.note(survivor, "Forced".into());
+        world.addresses().into_iter().for_each(|member| world.crash(member, End::Kill));
+        self.held.retain(|member, _| *member == survivor);
+        (self.acknowledged, self.hurt) = (Some(Keys::new()), BTreeSet::new());
+        world.set_forced(survivor, true);
+        world.start(survivor);
+        let mut cluster = BTreeMap::from([(name(survivor), vec![peer_url(survivor)])]);
+        let until = world.host.now() + SERVES_WITHIN;
+        for member in world.addresses().into_iter().filter(|member| *member != survivor) {
+            cluster.insert(name(member), vec![peer_url(member)]);
+            world.wipe(member, cluster.clone());
+            while !self.read().await?.contains(&member) {
+                if world.host.now() > until {
+                    return Err(format!("disaster/available: member {member} can't join a forced cluster"));
+                }
+                let add = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(member)], is_learner: false };
+                self.client.call(survivor, add).await;
+                self.start(member);
+                world.host.sleep(SECOND).await;
+            }
+        }
+        self.judged.probe.count("disaster: forced cluster grown");
+        Ok(())
+    }
+
+    /// Starts all members. Returns whether the cluster serves; it has to if a majority has lost nothing.
+    async fn recover(&mut self) -> Result<bool, String> {
+        let members = self.world.addresses();
+        let must = 2 * self.hurt.len() < members.len();
+        let until = self.world.host.now() + if must { SERVES_WITHIN } else { 10 * SECOND };
+        while self.world.host.now() < until {
+            members.iter().for_each(|member| self.start(*member));
+            self.world.host.sleep(SECOND).await;
+            if self.write().await {
+                self.work(5 * SECOND).await?;
+                return Ok(true);
+            }
+        }
+        self.judged.probe.count("disaster: cluster stopped");
+        if must && !self.is_forgetful {
+            return Err(format!(
+                "disaster/available: no write succeeds; only {:?} have lost data",
+                self.hurt
+            ));
+        }
+        self.read().await.map(|_| false)
+    }
+
+    /// Writes and reads for a while, and at least once.
+    async fn work(&mut self, span: Micros) -> Result<(), String> {
+        let until = self.world.host.now() + span;
+        loop {
+            for _ in 0..self.rng.log_between(1, 8) {
+                if !self.write().await {
+                    break;
+                }
+            }
+            self.read().await?;
+            if self.world.host.now() >= until {
+                return Ok(());
+            }
+            self.world.host.sleep(span / 4).await;
+        }
+    }
+
+    async fn write(&mut self) -> bool {
+        let mut up = self.world.addresses();
+        up.retain(|member| {
+            self.world.handle(*member).is_some_and(|handle| handle.leader().borrow().is_some())
+        });
+        if up.is_empty() {
+            return false;
+        }
+        self.writes += 1;
+        let key = Bytes::from(format!("k{}", self.writes));
+        let put = pb::PutRequest { key: key.clone(), ..Default::default() };
+        let done = matches!(self.client.call(*self.rng.pick(&up), put).await, Outcome::Ok(_));
+        if let Some(acknowledged) = self.acknowledged.as_mut().filter(|_| done) {
+            acknowledged.insert(key);
+        }
+        done
+    }
+
+    /// Judges all members, and returns those that serve a linearizable read.
+    async fn read(&mut self) -> Result<Vec<Address>, String> {
+        let (members, mut serving) = (self.world.addresses(), Vec::new());
+        let all = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+        let outcomes = join_all(members.iter().map(|member| self.client.call(*member, all.clone()))).await;
+        for (member, outcome) in members.into_iter().zip(outcomes) {
+            if !self.world.living().contains(&member) && self.acknowledged.is_some() {
+                return Err(format!("disaster/removed: member {member} has exited as removed"));
+            }
+            if self.world.has_noticed_loss(member) && self.world.handle(member).is_some() {
+                return Err(format!("disaster/amnesia: member {member} takes part without a repair"));
+            }
+            let Outcome::Ok(Reply::Range(found)) = outcome else { continue };
+            let keys: Keys = found.kvs.iter().filter_map(|kv| Some(kv.decode_kv().ok()?.key)).collect();
+            let is_judged = !self.is_forgetful && self.unaware.is_empty();
+            for (rule, due) in [("copy", self.held.get(&member)), ("durable", self.acknowledged.as_ref())] {
+                if let Some(key) = due.filter(|_| is_judged).and_then(|due| due.difference(&keys).next()) {
+                    return Err(format!("disaster/{rule}: member {member} serves without {key:?}"));
+                }
+            }
+            self.judged.probe.count(match is_judged {
+                true => "disaster: read judged",
+                false => "disaster: read waived, the lost end of a log may be unnoticed",
+            });
+            self.held.insert(member, keys);
+            serving.push(member);
+        }
+        Ok(serving)
+    }
+}
