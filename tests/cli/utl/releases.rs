@@ -91,7 +91,14 @@ fn assert_is_read(archive: &Path) {
         ["data", "backup.db", "restored", "answers.txt"].map(|name| dir.path().join(name));
     let answered = fs::read_to_string(answered).expect("what it answered");
     utl(&["snapshot", "restore", text(&backup), "--data-dir", text(&restored)]);
-    for data in [data, restored] {
+    let mut directories = vec![data, restored];
+    // From format 3 on there is a continuous backup, too.
+    let [continuous, replayed] = ["archive", "replayed"].map(|name| dir.path().join(name));
+    if continuous.exists() {
+        utl(&["archive", "restore", text(&continuous), "--data-dir", text(&replayed)]);
+        directories.push(replayed);
+    }
+    for data in directories {
         utl(&["verify", text(&data)]);
         let server = Server::start(&kontiki(), &data, &[]);
         // Each login takes a hash of the default cost. Root may read everything anyway.
