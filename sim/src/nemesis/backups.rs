@@ -8,6 +8,7 @@ use kontiki::{
     interchange::{NewMember, bbolt::Database, check_version, make_member},
     membership::Roster,
     server::{api::MemberApi as _, settings::MemberOptions},
+    state::{AlarmKind, Alarms},
     storage::{Disk, DiskFile as _, MemBackend, MemDisk, OpenMode},
     wire::etcdserverpb as pb,
 };
@@ -55,6 +56,7 @@ impl<H: Host> Nemesis<H> {
         }
         new.start(address);
         let client = Client::new(new.clone(), Op::OPERATOR, PATIENCE).as_root();
+        disarm_corrupt(&new, &client, address).await;
         let range = pb::RangeRequest { serializable: true, ..everything() };
         let leases = ask(&new, &client, address, pb::LeaseLeasesRequest {}).await;
         let state = ask(&new, &client, address, range.clone()).await;
@@ -108,6 +110,19 @@ impl<H: Host> Nemesis<H> {
             world.host.sleep(pause).await;
         }
         (file.len() as u64 == body.bytes).then_some(file)
+    }
+}
+
+/// As with etcd, a restore keeps the alarms of its backup, and the operator disarms them.
+async fn disarm_corrupt<H: Host>(world: &World<H>, client: &Client<H>, member: Address) {
+    let kept = world.copy_of_tables(member).and_then(|tables| Alarms::load(&tables).ok());
+    for alarm in kept.map(|alarms| alarms.get(AlarmKind::Corrupt)).unwrap_or_default() {
+        let disarm = pb::AlarmRequest {
+            action: pb::alarm_request::AlarmAction::Deactivate.into(),
+            member_id: alarm.member.0,
+            alarm: pb::AlarmType::Corrupt.into(),
+        };
+        ask(world, client, member, disarm).await;
     }
 }
 
