@@ -155,7 +155,24 @@ pub(crate) const REPLACE_OR_SALVAGE: &str = "If the other members are healthy, r
      If not, keep the directory, which may be the only copy: `kontiki utl salvage` saves what is left as a \
      backup.";
 
+/// What to do with a member whose history is not that of its peers.
+pub(crate) const OTHER_HISTORY_ADVICE: &str = "Nothing was changed. Keep this data directory: if the other members lost their disks, it is the only copy of the \
+     data. In that case stop them, and start this member with --force-new-cluster. Only if the others have the right \
+     data, remove this member from the cluster, move its data directory aside and add it again.";
+
+/// The errors with which Linux reports that stored bytes can't be read back: EIO, EBADMSG and EUCLEAN.
+pub(crate) const MEDIA_ERRORS: [(i32, &str); 3] =
+    [(5, "Input/output error"), (74, "Bad message"), (117, "Structure needs cleaning")];
+
 impl Fault {
+    /// The fault of a failed read. An error of the medium is corruption, as a wrong checksum is.
+    pub(crate) fn reading(what: String, source: std::io::Error) -> Self {
+        match MEDIA_ERRORS.iter().any(|(code, _)| source.raw_os_error() == Some(*code)) {
+            true => Self::Corrupt(format!("{what}: {source}; the file is corrupt. {REPLACE_OR_SALVAGE}")),
+            false => Self::Io { what, source },
+        }
+    }
+
     /// An I/O fault. `what` names the operation and the file.
     pub fn io(what: impl Into<String>, source: std::io::Error) -> Self {
         Self::Io { what: what.into(), source }

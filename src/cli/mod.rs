@@ -101,7 +101,7 @@ pub fn run_server(args: &[String]) -> i32 {
     let managed = args.first().is_some_and(|word| word == "managed");
     let args = &args[usize::from(managed)..];
     let variables = std::env::vars_os().map(|(name, value)| (words::text(name), words::text(value)));
-    let (start, extensions) = match server::parse_extended(args, &variables.collect()) {
+    let (mut start, extensions) = match server::parse_extended(args, &variables.collect()) {
         Ok(parsed) => parsed,
         Err(stop) => {
             let (out, err) = stop.output(clock::now());
@@ -142,6 +142,7 @@ pub fn run_server(args: &[String]) -> i32 {
             return 1;
         }
     };
+    ports::restart::skip_one_time_actions(&mut start.config);
     let restart = ports::restart::Restart::prepare();
     // Boxed, it is compiled once, and not for each kind of runtime.
     let ended = runtime.block_on(proxy_v2::serve(start.config, extensions, set_level, managed).boxed_local());

@@ -33,9 +33,11 @@ mod core;
 mod effect;
 mod event;
 mod forwarded;
+mod history;
 mod leases;
 mod options;
 mod policy;
+mod repair;
 mod state_hashes;
 mod verdict;
 mod waiters;
@@ -47,6 +49,11 @@ pub use self::{
     event::*,
     options::NodeOptions,
 };
-pub(crate) use self::{policy::CATCH_UP_SHARE, verdict::Verdict};
+pub(crate) use self::{
+    history::{HistoryId, Past, Relation, Standoff},
+    policy::CATCH_UP_SHARE,
+    repair::{Condition, PeerHealth, Remedy, RepairEvent},
+    verdict::Verdict,
+};
 
 pub use crate::deprecated::node::*;

@@ -38,6 +38,14 @@ impl Verdict {
             Self::Unknown
         }
     }
+
+    /// Whether all `digests` are equal, and their members are a quorum with those that are too `damaged` to make a digest.
+    /// No better copy can be had then, so damaged members may repair themselves from these contents.
+    pub fn is_unopposed(config: &Configuration, digests: &BTreeMap<NodeId, u64>, damaged: &[NodeId]) -> bool {
+        let responds = |id| Some(digests.contains_key(&id) || damaged.contains(&id));
+        digests.values().min() == digests.values().max()
+            && config.quorum().vote_result(responds) == VoteResult::Won
+    }
 }
 
 #[cfg(test)]

@@ -242,6 +242,16 @@ pub trait PeerNet: Clone + Send + Sync + 'static {
         std::future::ready(None)
     }
 
+    /// Sets the origin of this member's history. From now on the links refuse the peers that have another.
+    #[doc(hidden)]
+    fn set_origin(&self, _origin: u64) {}
+
+    /// The peers that were just refused for that, listed as members or not.
+    #[doc(hidden)]
+    fn foreign_peers(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
+
     /// Whether a peer ran a release of Kontiki without the v2 store when it last connected.
     fn lacks_v2_store(&self, _id: NodeId) -> bool {
         false

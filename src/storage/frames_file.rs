@@ -89,7 +89,7 @@ impl<F: DiskFile> FramesReader<F> {
             let length = self
                 .file
                 .read_at(self.offset, &mut read)
-                .map_err(|e| Fault::io(format!("read {}", self.path.display()), e))?;
+                .map_err(|e| Fault::reading(format!("read {}", self.path.display()), e))?;
             if length == 0 {
                 let checksum = self.frames.finish().map_err(|broken| self.corrupt(broken))?;
                 return match self.expected {

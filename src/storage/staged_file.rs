@@ -31,6 +31,14 @@ impl<D: Disk> StagedFile<D> {
         Ok(Self { disk, dir, name, staging, file, offset: 0, synced: false, kept: false })
     }
 
+    /// Makes `bytes` the contents of the file `name` in `dir`, atomically. Durable on return.
+    pub(crate) fn replace(disk: &D, dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+        let mut file = Self::create(disk.clone(), dir, name, 0)?;
+        file.write(bytes)?;
+        file.sync()?;
+        file.keep().map(drop)
+    }
+
     /// Appends `bytes`.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.synced = false;

@@ -278,12 +278,20 @@ impl Reconciler {
         if local.is_removed_by_leader(reports) {
             return Leave::Stop;
         }
-        let Some(me) = local.me() else {
+        if local.me().is_none() {
             let needed = has_quorum(local.voters(), |member| local.responds(member, reports));
             return if needed && self.listed.contains(&local.id) { Leave::Linger } else { Leave::Stop };
-        };
-        let dropped =
-            !lists(&self.list, me) || local.managed_peers(reports).any(|peer| peer.dropped.contains(&me.id));
-        if dropped && local.keeps_quorum_without(me.id, reports) { Leave::RemoveSelf } else { Leave::Stop }
+        }
+        match self.is_dropped(local, reports) && local.keeps_quorum_without(local.id, reports) {
+            true => Leave::RemoveSelf,
+            false => Leave::Stop,
+        }
+    }
+
+    /// Whether the member is still in its cluster, although the operator has taken it off a list.
+    pub(crate) fn is_dropped(&self, local: &Local, reports: &Reports) -> bool {
+        let by_a_peer = local.managed_peers(reports).any(|peer| peer.dropped.contains(&local.id));
+        !local.is_removed_by_leader(reports)
+            && local.me().is_some_and(|me| by_a_peer || !lists(&self.list, me))
     }
 }

@@ -82,6 +82,7 @@ impl<R: Runtime> Applier<R> {
     /// Applies entries. Those that change users and roles get runs of their own: see [`Machine::apply_until_auth`].
     fn apply(&mut self, entries: &[Entry]) -> Result<(), Fault> {
         let Some(last) = entries.last() else { return Ok(()) };
+        self.shared.note_first_command(entries)?;
         let clock = self.shared.runtime.clock();
         while self.machine.applied() < last.index {
             let (start, before) = (clock.micros(), self.machine.applied());
@@ -210,6 +211,7 @@ impl<R: Runtime> Applier<R> {
         let index = snapshot.meta.last.index;
         let shared = self.shared.clone();
         let _under_way = During::of(&shared.stats.snapshot_applies);
+        shared.note_skipped_entries();
         let (disk, old) = (shared.runtime.disk(), self.machine.tables());
         let backend = snapshot_body::install(&disk, &shared.paths, old, index)?;
         self.machine = self.open_installed(backend)?;

@@ -50,10 +50,12 @@ impl<R: Runtime> Backups<R> {
                 BackupJob::Begin(reply) if reply.is_closed() => {}
                 BackupJob::Begin(reply) => {
                     let begun = self.begin().map(Sweep::new);
-                    drop(reply.send(begun.map_err(|fault| refusal_for(&fault))));
+                    drop(reply.send(begun.map_err(|fault| refusal_for(&self.shared, &fault))));
                 }
                 BackupJob::Read(mut backup, reply) => {
-                    let piece = backup.next_piece(self.piece_bytes_max).map_err(|fault| refusal_for(&fault));
+                    let piece = backup
+                        .next_piece(self.piece_bytes_max)
+                        .map_err(|fault| refusal_for(&self.shared, &fault));
                     drop(reply.send((backup, piece.unwrap_or_default())));
                 }
             }
@@ -77,7 +79,8 @@ impl<R: Runtime> Backups<R> {
 }
 
 /// Turns a fault into an error for the client. A failed backup does not stop the member.
-fn refusal_for(fault: &Fault) -> Refusal {
+fn refusal_for<R: Runtime>(shared: &Shared<R>, fault: &Fault) -> Refusal {
+    shared.integrity.note_failed_read(fault);
     tracing::error!(error = %fault, "failed to create database snapshot for client");
     Refusal::BackupFailed
 }

@@ -6,6 +6,7 @@ use super::{
     admission::{self, InitialMember, Joined, sorted},
     aliases, bootstrap,
     directory::{self, Begin, Contents},
+    history_file::{self, Known},
     log_worker::SnapshotFiles,
     recovery::{self, Foreseen},
     space, stored,
@@ -16,7 +17,7 @@ use crate::{
     mvcc::{SavedIndexName, Unusable},
     node::Start,
     raft::{Entry, HardState, Payload, Restored, SnapshotMeta},
-    runtime::{Clock, Runtime},
+    runtime::{Clock, Entropy as _, Runtime},
     server::settings::MemberOptions,
     state::{AlarmKind, Machine, MachineOptions},
     storage::{
@@ -33,6 +34,7 @@ const JOIN_RESPONSE_MAX: Duration = Duration::from_secs(5);
 pub(crate) struct Booted<R: Runtime> {
     pub me: NodeId,
     pub cluster: ClusterId,
+    pub history: Known,
     pub wal: Wal<R::Disk>,
     pub end: wal::EndMark<<R::Disk as Disk>::File>,
     pub files: SnapshotFiles<R::Disk>,
@@ -82,6 +84,7 @@ pub(crate) async fn boot<R: Runtime>(
     }
     let identity = wal::Identity { node: joined.id, cluster: joined.cluster };
     wal::forget_end(&disk, paths)?;
+    history_file::store(&disk, paths, None)?;
     let mut wal = Wal::create(disk.clone(), &paths.wal, identity, wal_options(options))?;
     let entries: Vec<Entry> = first
         .into_iter()
@@ -98,7 +101,7 @@ pub(crate) async fn boot<R: Runtime>(
     tracing::info!(local_member_id = %joined.id, cluster_id = %joined.cluster, "starting local member");
     let start = SnapshotMeta::default();
     let backend = runtime.open_backend(&paths.backend)?;
-    let found = Found { backend, machine: None, hard, start, entries };
+    let found = Found { backend, machine: None, history: Known::Pending, hard, start, entries };
     finish(runtime, options, paths, joined, bootstraps, wal, found)
 }
 
@@ -113,6 +116,7 @@ struct Found<B: Backend> {
     backend: B,
     /// The state machine, if it was opened on the same backend while it was read-only.
     machine: Option<Opened<B>>,
+    history: Known,
     hard: HardState,
     start: SnapshotMeta,
     entries: Vec<Entry>,
@@ -194,6 +198,7 @@ fn restart<R: Runtime>(
     let disk = runtime.disk();
     let read_only = runtime.read_backend(&paths.backend)?;
     let applied = read_only.as_ref().map_or(Ok(Index(0)), snapshot_body::applied_index)?;
+    let history = Known::read(&disk, paths, applied);
     let from = recovery::read_from(&snapshot_file::list_snapshots(&disk, &paths.snap)?, applied);
     let read =
         |start| Wal::lock(disk.clone(), &paths.wal, WalOptions { from, start, ..wal_options(options) });
@@ -220,7 +225,7 @@ fn restart<R: Runtime>(
         local_member_id = %me, cluster_id = %cluster, commit_index = %hard.commit, "restarting local member"
     );
     warn_of_ignored(options, me, cluster);
-    let found = Found { backend, machine, hard, start, entries };
+    let found = Found { backend, machine, history, hard, start, entries };
     let joined = Joined { id: me, cluster, others: Vec::new() };
     finish(runtime, options, paths, joined, bootstraps, wal, found)
 }
@@ -274,7 +279,7 @@ fn finish<R: Runtime>(
     mut wal: Wal<R::Disk>,
     found: Found<R::Backend>,
 ) -> Result<Booted<R>, Fault> {
-    let Found { mut backend, machine, mut hard, start: snapshot, mut entries } = found;
+    let Found { mut backend, machine, mut history, mut hard, start: snapshot, mut entries } = found;
     let base = snapshot.last.index;
     if snapshot_body::applied_index(&backend)? < base {
         backend = snapshot_body::install_at_start(&runtime.disk(), paths, &backend, base)?;
@@ -300,7 +305,9 @@ fn finish<R: Runtime>(
         let removals =
             recovery::force_alone(&mut entries, &mut hard, members, joined.id, options.learners_max)?;
         wal.append(&removals, Some(hard), true)?;
+        history = history.id().map_or(history, |id| Known::Id(id.forked(runtime.entropy().next_u64())));
     }
+    history_file::store(&runtime.disk(), paths, history.id())?;
     let start = Start {
         now: runtime.clock().now(),
         leases: machine.leases().seconds().collect(),
@@ -313,7 +320,20 @@ fn finish<R: Runtime>(
     let restored = Restored { hard, snapshot, entries, applied, config };
     let end = wal::EndMark::open(&runtime.disk(), paths)?;
     let files = SnapshotFiles { disk: runtime.disk(), dir: paths.snap.clone(), max: options.snapshots_max };
-    Ok(Booted { me, cluster, wal, end, files, machine, restored, start, remotes, foreseen, initial_member })
+    Ok(Booted {
+        me,
+        cluster,
+        history,
+        wal,
+        end,
+        files,
+        machine,
+        restored,
+        start,
+        remotes,
+        foreseen,
+        initial_member,
+    })
 }
 
 /// Opens the state machine, with the saved key index if there is one.

@@ -7,7 +7,10 @@ use std::time::Duration;
 use bytes::{BufMut as _, Bytes};
 use serde::{Deserialize, Serialize};
 
-use crate::runtime::Runtime;
+use crate::{
+    node::{HistoryId, Past},
+    runtime::Runtime,
+};
 
 /// How long a response may take that needs no work.
 pub(super) const QUICK: Duration = Duration::from_secs(2);
@@ -30,6 +33,8 @@ pub(super) enum Call {
     Digest { index: u64 },
     /// Asks whether the member knows of damage to its own data.
     Health,
+    /// Asks what the newest state says about the caller's past.
+    History,
     /// The leader says that the member's state hash at this index is not the one of a quorum.
     Outvoted { index: u64 },
     /// The caller has left Raft, and asks for a check whose state it can take.
@@ -45,6 +50,9 @@ pub(super) enum Call {
 pub(super) enum Response {
     Done,
     Digest(u64),
+    History(Past),
+    /// The member takes part in Raft, but its backend is damaged.
+    Damaged,
     /// The member is working on it.
     Pending,
     /// The member has not applied that entry yet.
@@ -52,6 +60,7 @@ pub(super) enum Response {
     /// A majority has this state, and the member is in `term`. The snapshot's description follows, as in a `.snap` file.
     Offer {
         term: u64,
+        history: Option<HistoryId>,
     },
     /// Rows follow, which have this CRC-32C.
     Rows {

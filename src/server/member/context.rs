@@ -15,6 +15,7 @@ use super::{
     archiver::feed::Feed,
     blocking_pool::Readers,
     exit::Exits,
+    history_file::Known,
     integrity::Integrity,
     jobs::{ApplyJob, BackupJob, LogJob, MaintenanceJob, Waiter},
     recovery::Foreseen,
@@ -66,6 +67,7 @@ pub(crate) struct Shared<R: Runtime> {
     /// Set if the member has a continuous backup.
     pub archive: Option<Arc<Feed>>,
     pub integrity: Integrity<R>,
+    pub history: Mutex<Known>,
     /// The members that the log knew at the start.
     pub foreseen: Foreseen,
 }

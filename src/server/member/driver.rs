@@ -25,16 +25,15 @@ use super::{
     exit::Exit,
     handover::Handover,
     jobs::{ApplyJob, LogJob, MaintenanceJob, Waiter},
-    lost_tail::LostTail,
     pending_leases::PendingLeases,
     watch_worker::HubJob,
 };
 use crate::{
     auth::Who,
-    error::Fault,
+    error::{Fault, OTHER_HISTORY_ADVICE},
     membership::Member,
-    node::{Effect, Event, Node, Request},
-    raft::StepError,
+    node::{Condition, Effect, Event, Node, Request},
+    raft::{Body, Message, StepError},
     runtime::{Clock, PeerEvent, PeerNet, Runtime},
     state::{Alarm, AlarmAction, AlarmKind, Command},
     types::{Index, Instant, LeaseId, NodeId, Term},
@@ -58,7 +57,8 @@ pub(crate) struct Core<R: Runtime> {
     unfit: Index,
     /// The peers that have said that this member was removed.
     turned_away_by: BTreeSet<NodeId>,
-    lost_tail: LostTail,
+    /// Set once the member must neither vote nor acknowledge. The node gets no event from then on.
+    is_out: bool,
 }
 
 /// The core, and the workers' reports that it has not handled yet.
@@ -180,7 +180,9 @@ impl<R: Runtime> Driver<R> {
             self.turn();
         }
         // One last tick: the node now writes to the log what it had held back until a tick.
-        if let Ok(mut core) = self.shared.lock() {
+        if let Ok(mut core) = self.shared.lock()
+            && !core.is_out
+        {
             let now = core.clock.now();
             core.node.step(Event::Tick(now));
             core.flush();
@@ -206,7 +208,7 @@ impl<R: Runtime> Core<R> {
             shared,
             unfit: Index(0),
             turned_away_by: BTreeSet::new(),
-            lost_tail: LostTail::default(),
+            is_out: false,
         }
     }
 
@@ -219,6 +221,10 @@ impl<R: Runtime> Core<R> {
         // Every round checks the time, so that a full inbox does not delay ticks. It does so first, so that after a
         // pause of the process no lease is renewed with an outdated time.
         let due = self.next_tick;
+        if self.is_out {
+            self.next_tick = self.clock.now().after(self.tick_ms);
+            return;
+        }
         self.next_tick = self.ticks(due);
         // What a tick decides about leases is proposed before a report of the applier can make it outdated.
         if self.next_tick != due && self.leads() {
@@ -241,6 +247,7 @@ impl<R: Runtime> Core<R> {
         if now.since(next) >= self.tick_ms && self.leads() {
             self.shared.stats.heartbeat_failures.add(1);
         }
+        self.is_out |= self.shared.gives_way();
         self.detect_etcd_members();
         self.node.step(Event::Tick(now));
         drop(self.shared.hub.send(HubJob::Tick(now)));
@@ -262,17 +269,18 @@ impl<R: Runtime> Core<R> {
     }
 
     fn peer_event(&mut self, event: PeerEvent) {
+        let last = self.node.raft().last().index;
         match event {
-            PeerEvent::Message(message) => {
-                let patience = self.tick_ms * self.shared.settings.election_ticks;
-                self.shared.exits.check(self.lost_tail.look(
-                    &message,
-                    self.node.raft(),
-                    self.next_tick,
-                    patience,
-                ));
-                self.node.step(Event::Message(message));
+            _ if self.is_out => {}
+            // A heartbeat names only a commit index that its receiver has acknowledged. Damage to the end of the WAL can look
+            // like a torn write, so this may be the only sign of the loss.
+            PeerEvent::Message(Message { from, body: Body::Heartbeat { commit, .. }, .. })
+                if commit > last =>
+            {
+                self.is_out = true;
+                self.shared.stop_for_lost_entries(from, last, commit);
             }
+            PeerEvent::Message(message) => self.node.step(Event::Message(message)),
             PeerEvent::Unreachable(peer) => self.node.step(Event::Unreachable(peer)),
             PeerEvent::SnapshotSent { to, ok } => {
                 drop(self.shared.maintenance.send(MaintenanceJob::Sent(to)));
@@ -401,15 +409,10 @@ impl<R: Runtime> Core<R> {
         }
     }
 
-    fn diverged(&self, how: &StepError) {
-        self.shared.integrity.leave_to_operator();
-        self.shared.exits.report(Exit::Fault(Fault::corrupt(format!(
-            "{how}: the raft logs of the two members have diverged. Keep this data directory: if the \
-             other members lost their disks and bootstrapped again, it is the only copy of the data. In \
-             that case stop them, and start this member with --force-new-cluster. Only if the others \
-             have the right data, remove this member from the cluster, move its data directory aside, \
-             and add it again"
-        ))));
+    fn diverged(&mut self, how: &StepError) {
+        self.is_out = true;
+        let text = format!("{how}: the raft logs of the two members have diverged. {OTHER_HISTORY_ADVICE}");
+        self.shared.stop_in(Condition::OtherHistory, &text);
     }
 
     /// The state hash of `member` differs. If a quorum outvotes it, the member decides itself between a repair and an alarm.

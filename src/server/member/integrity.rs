@@ -11,12 +11,14 @@ use std::{
 
 use tokio::sync::{Notify, watch};
 
-use super::{blocking_pool::BlockingPool, calls::Response};
+use super::{blocking_pool::BlockingPool, calls::Response, ledger::Ledger};
 use crate::{
+    error::Fault,
+    node::{Condition, RepairEvent},
     raft::StateHash,
     runtime::{IntegrityOptions, Runtime},
     state::{Check, State},
-    storage::Backend,
+    storage::{Backend, Paths},
     sync::{Mutex, MutexGuard, lock},
     types::{Index, Instant, NodeId},
 };
@@ -75,28 +77,52 @@ pub(super) struct Findings<R: Runtime> {
     digests: VecDeque<(Index, Option<u64>)>,
     /// For each member under repair, with when it last asked.
     pub offers: BTreeMap<NodeId, (Offer<R>, Instant)>,
-    /// The damage that the last pass has found.
-    pub damage: Option<String>,
+    condition: Condition,
+    /// `--auto-repair`.
+    repairs: bool,
+    /// The fault that has shown damage last.
+    pub cause: String,
+    /// Whether the last pass has found damage in the WAL that no checkpoint has passed since.
+    pub is_log_damaged: bool,
+    pub ledger: Ledger,
     /// Members whose state hash is not a quorum's, and where, until that is acted on.
     pub outvoted: BTreeMap<NodeId, Index>,
     /// The index that the tables had when they were opened. What is said of earlier ones is not about them.
     pub opened_at: Index,
-    /// Whether the member stops because its data are not the majority's.
-    pub differs: bool,
-    /// Whether it stops for a cause that a repair must not cover up.
+    /// Whether the member stops for a cause that a repair must not cover up.
     pub needs_operator: bool,
 }
 
+impl<R: Runtime> Findings<R> {
+    pub fn condition(&self) -> Condition {
+        self.condition
+    }
+
+    /// Returns the new condition.
+    pub fn step(&mut self, event: RepairEvent) -> Condition {
+        match event {
+            RepairEvent::Scrubbed { log, .. } => self.is_log_damaged = log,
+            RepairEvent::Checkpointed => self.is_log_damaged = false,
+            _ => {}
+        }
+        self.condition = self.condition.after(event, self.repairs);
+        self.condition
+    }
+}
+
 impl<R: Runtime> Integrity<R> {
-    pub fn new(runtime: &R, applied: Index, hash_known: bool) -> Self {
+    pub fn new(runtime: &R, paths: &Paths, applied: Index, hash_known: bool) -> Self {
         let findings = Findings {
             due: None,
             digests: VecDeque::new(),
             offers: BTreeMap::new(),
-            damage: None,
+            condition: Condition::Sound,
+            repairs: runtime.integrity().repair,
+            cause: String::new(),
+            is_log_damaged: false,
+            ledger: Ledger::read(&runtime.disk(), paths),
             outvoted: BTreeMap::new(),
             opened_at: applied,
-            differs: false,
             needs_operator: false,
         };
         Self {
@@ -112,6 +138,23 @@ impl<R: Runtime> Integrity<R> {
 
     pub(super) fn findings(&self) -> MutexGuard<'_, Findings<R>> {
         lock(&self.findings)
+    }
+
+    pub fn condition(&self) -> Condition {
+        self.findings().condition
+    }
+
+    pub fn ledger(&self) -> Ledger {
+        self.findings().ledger.clone()
+    }
+
+    /// A read of the backend has failed, and the member can go on without its result.
+    pub(super) fn note_failed_read(&self, fault: &Fault) {
+        if let Fault::Corrupt(text) = fault {
+            let mut findings = self.findings();
+            findings.cause.clone_from(text);
+            findings.step(RepairEvent::Found(Condition::Damaged));
+        }
     }
 
     /// The check with the request id `id` was applied. It takes the place of any that is still under way.
@@ -144,10 +187,12 @@ impl<R: Runtime> Integrity<R> {
 
     /// The response to a request for the digest at `index`, by a member that had `applied` so far before this call.
     pub(super) fn digest(&self, index: Index, applied: Index) -> Response {
-        match self.findings().digests.iter().find(|(at, _)| *at == index) {
+        let findings = self.findings();
+        match findings.digests.iter().find(|(at, _)| *at == index) {
             Some((_, Some(digest))) => Response::Digest(*digest),
             None if *self.newest.borrow() == index => Response::Pending,
             None if applied < index => Response::Behind,
+            Some((_, None)) if findings.condition == Condition::Damaged => Response::Damaged,
             Some((_, None)) | None => Response::Refused("it has no digest of that check".into()),
         }
     }

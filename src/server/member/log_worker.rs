@@ -2,6 +2,8 @@
 
 use std::{path::PathBuf, sync::Arc};
 
+use tokio::sync::oneshot;
+
 use super::{
     driver::{Reports, Way},
     exit::{Exit, Exits},
@@ -17,6 +19,7 @@ use crate::{
         Disk, snapshot_file,
         wal::{EndMark, Wal},
     },
+    types::Index,
 };
 
 /// Writes the log and the snapshot files beside it.
@@ -28,6 +31,8 @@ pub(crate) struct LogWorker<R: Runtime> {
     pub exits: Exits,
     pub clock: R::Clock,
     pub stats: Arc<Stats>,
+    /// A [`LogJob::SetAside`] that waits for its checkpoint.
+    pub set_aside: Option<(Index, oneshot::Sender<()>)>,
     /// Set after a fault. The worker then writes nothing more, because it no longer knows what is durable.
     pub failed: bool,
 }
@@ -66,7 +71,6 @@ impl<R: Runtime> LogWorker<R> {
     }
 
     fn try_work(&mut self, jobs: Vec<LogJob>) -> Result<(), Fault> {
-        let before = self.wal.extent();
         let (mut checkpoint, mut rereads) = (None, Vec::new());
         let mut done: Option<PersistId> = None;
         let mut entries = 0;
@@ -79,6 +83,8 @@ impl<R: Runtime> LogWorker<R> {
                 }
                 LogJob::Checkpoint(snapshot) => checkpoint = Some(snapshot),
                 LogJob::Reread(from, bytes_max, reply) => rereads.push((from, bytes_max, reply)),
+                LogJob::Cut(reply) => _ = reply.send(self.wal.begin_segment()?),
+                LogJob::SetAside(index, reply) => self.set_aside = Some((index, reply)),
             }
         }
         if done.is_some() {
@@ -95,7 +101,7 @@ impl<R: Runtime> LogWorker<R> {
             // Sending fails if a newer check has begun.
             let _ = reply.send(self.wal.reread(from, bytes_max));
         }
-        self.end.set(before)
+        self.end.set(self.wal.extent())
     }
 
     fn append(&mut self, persist: Persist) -> Result<(), Fault> {
@@ -113,6 +119,10 @@ impl<R: Runtime> LogWorker<R> {
         let index = snapshot.meta.last.index;
         self.files.write(snapshot, &self.stats, &self.clock)?;
         self.wal.save_snapshot_record(&snapshot.meta, None)?;
+        if let Some((_, reply)) = self.set_aside.take_if(|(from, _)| *from <= index) {
+            self.wal.set_aside_before(index)?;
+            let _ = reply.send(());
+        }
         self.wal.release_to(index);
         self.wal.purge()?;
         self.files.purge()?;

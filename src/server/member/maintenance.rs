@@ -160,6 +160,7 @@ impl<R: Runtime> MaintenanceWorker<R> {
         let built = self.try_build(to);
         if let Err(error) = &built {
             tracing::warn!(%to, %error, "failed to create snapshot for a slow follower; will retry");
+            self.shared.integrity.note_failed_read(error);
             // If this fails, too, the next try removes it.
             let _ = self.remove_outgoing(to);
         }

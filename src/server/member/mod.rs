@@ -27,12 +27,16 @@ mod driver;
 mod exit;
 mod handle;
 mod handover;
+mod history;
+mod history_file;
 mod integrity;
 mod jobs;
 #[cfg(not(any(madsim, fuzzing)))]
 pub(super) mod jwt;
+// Only production builds export its counts.
+#[cfg_attr(any(madsim, fuzzing), allow(dead_code))]
+mod ledger;
 mod log_worker;
-mod lost_tail;
 mod maintenance;
 pub mod managed;
 mod pending_leases;

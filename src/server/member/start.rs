@@ -17,6 +17,7 @@ use super::{
     driver::{Core, Driver},
     exit::{Exit, Exits},
     handle::Handle,
+    history,
     integrity::Integrity,
     jobs::Waiter,
     log_worker::{LogWorker, SnapshotFiles},
@@ -30,15 +31,16 @@ use super::{
 use crate::{
     error::Fault,
     lease::ExpirerOptions,
-    node::{CATCH_UP_SHARE, Event, Node, NodeOptions},
-    raft::RaftOptions,
-    runtime::{Clock, Entropy, Local, MemoryBudget, Part, PeerEvent, Runtime, Task},
+    node::{CATCH_UP_SHARE, Event, Node, NodeOptions, Start},
+    raft::{RaftOptions, Restored},
+    runtime::{Clock, Entropy, Local, MemoryBudget, Part, PeerEvent, PeerNet as _, Runtime, Task},
     server::{api::MemberApi as _, settings::MemberOptions},
     state::{AlarmKind, Current, Machine},
     storage::{
         Disk, Paths,
         wal::{EndMark, Wal},
     },
+    sync::Mutex,
     types::NodeId,
     watch::{Hub, HubOptions},
     wire,
@@ -75,7 +77,8 @@ impl<R: Runtime> Running<R> {
         if !self.leaving {
             match self.exits.recv().await {
                 Some(Exit::Removed) => self.leaving = true,
-                other => return self.handle.shared.prepare_repair(other.unwrap_or(Exit::Stopped)),
+                Some(Exit::Fault(fault)) => return Exit::Fault(self.handle.shared.prepare_repair(fault)),
+                Some(Exit::Stopped) | None => return Exit::Stopped,
             }
         }
         let shared = &self.handle.shared;
@@ -149,15 +152,13 @@ fn start_booted<R: Runtime>(
     let (backups_tx, backups_rx) = mpsc::unbounded_channel();
     let (hub_tx, hub_rx) = mpsc::unbounded_channel();
 
-    let Booted { me, cluster, wal, end, files, machine, restored, start, remotes, foreseen, initial_member } =
-        booted;
+    let Booted { me, cluster, history, machine, restored, start, initial_member, .. } = booted;
     let local = Local { id: me, cluster, peer_urls: options.peer_urls.clone(), snap_dir: paths.snap.clone() };
     let peers = runtime.open_peers(&local, peer_tx)?;
+    history.id().inspect(|id| peers.set_origin(id.origin));
     let view = View { roster: machine.roster().clone(), alarms: machine.alarms().get(AlarmKind::None) };
-    apply_worker::point_links(&peers, me, &view.roster, &remotes);
-    let node_config = node_config(&options, runtime.memory(), me, runtime.entropy().next_u64());
+    apply_worker::point_links(&peers, me, &view.roster, &booted.remotes);
     let shared = Arc::new(Shared {
-        paths,
         me,
         cluster,
         current: Arc::new(Current::new(machine.state())),
@@ -176,19 +177,18 @@ fn start_booted<R: Runtime>(
         stats: Arc::new(Stats::default()),
         v2: Default::default(),
         archive: archive.map(|archive| archive.open(&machine, &runtime.clock())),
-        integrity: Integrity::new(&runtime, restored.applied, machine.state_hash().is_some()),
-        foreseen,
+        integrity: Integrity::new(&runtime, &paths, restored.applied, machine.state_hash().is_some()),
+        history: Mutex::new(history),
+        foreseen: booted.foreseen,
+        paths,
         runtime: runtime.clone(),
         settings: options,
     });
     let options = &shared.settings;
-    shared.measure_state()?;
-    let node = Node::new(runtime.lower_limits(node_config), restored, start).map_err(|e| {
-        Fault::corrupt(format!("{e}: cannot restart from the WAL in {}", shared.paths.wal.display()))
-    })?;
+    let node = open_node(&shared, restored, start).map_err(|fault| shared.prepare_repair(fault))?;
 
     let driver = Driver::new(Core::new(node, options.tick_ms, log_tx.clone(), shared.clone()));
-    let mut log = log_worker(&shared, wal, end, files, &driver);
+    let mut log = log_worker(&shared, booted.wal, booted.end, booted.files, &driver);
     runtime.spawn_worker("log", log_rx, LOG_BATCH_MAX, move |jobs| log.work(jobs));
     let mut applier = applier(&shared, machine, &driver);
     runtime.spawn_worker("applier", applier_rx, APPLY_BATCH_MAX, move |jobs| applier.work(jobs));
@@ -206,6 +206,18 @@ fn start_booted<R: Runtime>(
     let handle = Handle { shared };
     let (background_tasks, archiver) = (start_background_tasks(&handle, is_new), Archiver::start(&handle));
     Ok(Running { handle, exits: exited, leaving: false, stop, driver, background_tasks, archiver })
+}
+
+fn open_node<R: Runtime>(
+    shared: &Shared<R>,
+    restored: Restored,
+    start: Start,
+) -> Result<Node<Waiter>, Fault> {
+    let Shared { runtime, settings, paths, me, .. } = shared;
+    shared.measure_state()?;
+    let options = node_config(settings, runtime.memory(), *me, runtime.entropy().next_u64());
+    Node::new(runtime.lower_limits(options), restored, start)
+        .map_err(|e| Fault::corrupt(format!("{e}: cannot restart from the WAL in {}", paths.wal.display())))
 }
 
 /// Runs the driver. An initial member must be admitted first; until then its node handles no events.
@@ -246,6 +258,7 @@ fn log_worker<R: Runtime>(
         exits: shared.exits.clone(),
         clock: shared.runtime.clock(),
         stats: shared.stats.clone(),
+        set_aside: None,
         failed: false,
     }
 }
@@ -307,6 +320,7 @@ fn start_background_tasks<R: Runtime>(handle: &Handle<R>, is_new: bool) -> Vec<T
         Task::start(runtime, background::auto_compact(handle.clone(), options.retention)),
         Task::start(runtime, background::compact(handle.shared.clone())),
         Task::start(runtime, v2_api::expire(handle.clone())),
+        Task::start(runtime, history::learn(handle.clone())),
         Task::start(runtime, scrubber::run(handle.clone(), is_new)),
         Task::start(runtime, scrubber::act_on_state_hashes(handle.clone())),
         Task::start(runtime, scrubber::after_compactions(handle.clone())),

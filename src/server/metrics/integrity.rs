@@ -13,6 +13,7 @@ families! {
         scrubbed: IntCounter = counter("kontiki_check_read_bytes_total", "Bytes of rows and of the WAL that the scrubber has read.");
         hash_known: IntGauge = gauge(
             "kontiki_check_state_hash_known", "Whether this member has a state hash to compare with each heartbeat.");
+        damaged: IntGauge = gauge("kontiki_check_damaged", "Whether this member knows of damage that it has not repaired yet.");
         repairs: IntCounter = counter("kontiki_repairs_total", "How often this member has repaired itself, across restarts.");
         last_repair: IntGauge = gauge("kontiki_repair_last_timestamp_seconds", "When this member last repaired itself; 0 if never.");
     }

@@ -171,6 +171,14 @@ impl PeerNet for HttpPeers {
         self.shared.etcd_version(id)
     }
 
+    fn set_origin(&self, origin: u64) {
+        self.shared.set_origin(origin);
+    }
+
+    fn foreign_peers(&self) -> Vec<NodeId> {
+        self.shared.foreign_peers()
+    }
+
     fn answers_calls(&self, id: NodeId) -> bool {
         self.shared.answers_calls(id)
     }

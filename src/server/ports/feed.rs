@@ -6,13 +6,13 @@ use prometheus::{Histogram, IntCounter};
 
 use super::Production;
 use crate::{
+    node::Condition,
     runtime::{Part, Runtime as _},
     server::{
         api::Budget,
         member::{
             Handle,
             context::Shared,
-            repair::Ledger,
             stats::{Checked, Count, Observed},
         },
         metrics::Metrics,
@@ -63,10 +63,6 @@ impl Handle<Production> {
     /// Shows the checks of the stored data, and the repairs, from now on.
     pub(crate) fn feed_integrity_metrics(&self) {
         let (shown, shared) = (self.metrics().add_integrity(), Arc::downgrade(&self.shared));
-        // A repair comes before the start.
-        let ledger = Ledger::read(&self.shared.runtime.disk(), &self.shared.paths);
-        shown.repairs.inc_by(ledger.repairs);
-        shown.last_repair.set(gauge(ledger.times.first().copied().unwrap_or(0)));
         self.metrics().on_scrape(move || {
             let Some(shared) = shared.upgrade() else { return };
             let Checked { tables, log, contents, state_hash, hash_kv, compaction } = &shared.stats.checked;
@@ -80,6 +76,10 @@ impl Handle<Production> {
             ] {
                 shown.last_success.with_label_values(&[check]).set(gauge(time.get()));
             }
+            let ledger = shared.integrity.ledger();
+            shown.repairs.inc_by(ledger.count().saturating_sub(shown.repairs.get()));
+            shown.last_repair.set(gauge(ledger.last_time()));
+            shown.damaged.set((shared.integrity.condition() != Condition::Sound).into());
             catch_up(&shown.scrubbed, &shared.stats.scrubbed_bytes);
             shown.hash_known.set(shared.integrity.hash_known.load(Ordering::Relaxed).into());
         });

@@ -1,9 +1,28 @@
-//! Replaces the process with a new one of the same program, with the same arguments.
+//! Replaces the process with a new one of the same program, with the same arguments. The new process does not repeat
+//! what those ask to be done once.
 #![allow(clippy::disallowed_methods, reason = "it works on the program's own file")]
 
-use std::{env, io, os::unix::process::CommandExt as _, path::PathBuf, process::Command};
+use std::{
+    env, io,
+    os::unix::process::CommandExt as _,
+    path::PathBuf,
+    process::{self, Command},
+};
 
 use rustix::{fs::Mode, process::umask};
+
+use crate::server::settings::Config;
+
+/// The variable with the id of a process that has replaced itself. The id keeps it from applying to a child.
+const RESTARTED: &str = "KONTIKI_RESTARTED_PID";
+
+/// Clears the options that act once, if this process has replaced itself. They may have come from flags, variables or the
+/// configuration file. The options of a bootstrap need no clearing: they count only in a directory without a member.
+pub(crate) fn skip_one_time_actions(config: &mut Config) {
+    if env::var(RESTARTED).is_ok_and(|id| id == process::id().to_string()) {
+        (config.force_new_cluster, config.take_over_etcd) = (false, false);
+    }
+}
 
 /// What a new process has to get back.
 pub(crate) struct Restart {
@@ -33,6 +52,6 @@ impl Restart {
             None => "/proc/self/exe".into(),
         };
         umask(self.umask);
-        Command::new(program).arg0(called).args(args).exec()
+        Command::new(program).arg0(called).args(args).env(RESTARTED, process::id().to_string()).exec()
     }
 }

@@ -26,7 +26,8 @@ impl Handle<Production> {
     /// Watches the storage for as long as the member lives. Call it before clients are served.
     pub(crate) fn watch_storage(&self) -> Result<(), Fault> {
         let mut watch = StorageWatch::new(&self.shared.paths)?;
-        watch.look(&self.shared)?;
+        // A fault stops the member as a later one does, so that damage leads to a repair.
+        self.shared.exits.check(watch.look(&self.shared));
         let member = Arc::downgrade(&self.shared);
         let run = move |mut stop: Stop| {
             while stop.sleep(EVERY) {

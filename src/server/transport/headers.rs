@@ -16,6 +16,8 @@ pub(crate) const URLS: HeaderName = HeaderName::from_static("x-peerurls");
 pub(crate) const TO: HeaderName = HeaderName::from_static("x-raft-to");
 /// Kontiki's own header: the sender accepts Kontiki's snapshot bodies, or this body is one.
 pub(crate) const KONTIKI: HeaderName = HeaderName::from_static("x-kontiki-snapshot");
+/// Kontiki's own header: the origin of the sender's history, in hex.
+pub(crate) const ORIGIN: HeaderName = HeaderName::from_static("x-kontiki-origin");
 /// The value of [`KONTIKI`]. Releases that send 1 forward a promotion without the client's token, and those
 /// that send 1 or 2 have no v2 store.
 pub(crate) const KONTIKI_LEVEL: HeaderValue = HeaderValue::from_static("5");
@@ -27,8 +29,8 @@ pub(crate) const CALLS_LEVEL: u8 = 5;
 /// The oldest cluster that this version can be part of.
 pub(crate) const MIN_CLUSTER_VERSION: &str = "3.0.0";
 
-/// The headers that this member sends with each request.
-pub(crate) fn own_headers(local: &Options) -> HeaderMap {
+/// The headers of each request that never change.
+pub(super) fn own_headers(local: &Options) -> HeaderMap {
     let value = |text: &str| HeaderValue::from_str(text).unwrap_or(HeaderValue::from_static(""));
     HeaderMap::from_iter([
         (FROM, value(&local.id.to_string())),
@@ -65,6 +67,11 @@ pub(crate) const OTHER_CLUSTER: &str = "cluster ID mismatch";
 /// The cluster that the sender of these headers belongs to.
 pub(crate) fn cluster(headers: &HeaderMap) -> Option<ClusterId> {
     text(headers, CLUSTER)?.parse().ok()
+}
+
+/// The origin of the history that the sender of these headers has, if it knows that.
+pub(super) fn origin(headers: &HeaderMap) -> Option<u64> {
+    u64::from_str_radix(text(headers, ORIGIN)?, 16).ok()
 }
 
 /// Returns the major and minor version. A text that is no version counts as older than all.

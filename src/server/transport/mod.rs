@@ -17,7 +17,7 @@
 //!
 //! Invariants: Sending never blocks. A queue is bounded by messages and by bytes; a message that does not fit is
 //! dropped and reported as [`PeerEvent::Unreachable`]. Each peer has at most one stream of a kind, the newest.
-//! Messages from another cluster or from a removed member are refused. A received snapshot is durable under its
+//! Messages from another cluster or history, or from a removed member are refused. A received snapshot is durable under its
 //! final name before it is reported.
 //!
 //! Left out: etcd's snapshots without a body (v2 store).
@@ -25,6 +25,7 @@
 mod bodies;
 pub(super) mod frames;
 pub(super) mod headers;
+mod history;
 pub(super) mod link;
 mod post;
 mod receive;
@@ -140,6 +141,7 @@ pub struct Transport<E: Environment> {
     /// How many files were begun for snapshots.
     staged: AtomicU64,
     bodies: Bodies,
+    origins: history::Origins,
 }
 
 impl<E: Environment> Transport<E> {
@@ -155,7 +157,16 @@ impl<E: Environment> Transport<E> {
             without_v2: BTreeSet::new(),
         });
         let (receives, staged) = (Semaphore::new(SNAPSHOT_RECEIVES_MAX), AtomicU64::new(0));
-        Arc::new(Self { env, local, events, table, receives, staged, bodies: Bodies::default() })
+        Arc::new(Self {
+            env,
+            local,
+            events,
+            table,
+            receives,
+            staged,
+            bodies: Bodies::default(),
+            origins: Default::default(),
+        })
     }
 
     /// Queues messages. Those for unknown members are dropped.

@@ -3,12 +3,13 @@
 use std::{io, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::StreamExt as _;
-use http::{HeaderValue, Method, StatusCode};
+use http::{HeaderValue, Method, Response, StatusCode};
 
 use super::{
     Transport,
     frames::{Frame, FrameReader, StreamKind},
     headers,
+    history::OTHER_HISTORY,
     link::Peer,
     seam::{Body, Count, Environment},
 };
@@ -90,7 +91,7 @@ async fn stream<E: Environment>(
 ) -> Result<Never, End> {
     let local = &transport.local;
     let mut connection = transport.connect(url).await?;
-    let mut headers = headers::own_headers(local);
+    let mut headers = transport.own_headers();
     if let Ok(to) = HeaderValue::from_str(&peer.id.to_string()) {
         headers.insert(headers::TO, to);
     }
@@ -98,6 +99,9 @@ async fn stream<E: Environment>(
     let request = headers::request(Method::GET, &path, headers, None, Body::default());
     let response = transport.request(&mut connection, request).await?;
     let cluster = headers::cluster(response.headers());
+    if cluster == Some(local.cluster) {
+        transport.check_origin(peer.id, response.headers()).map_err(io::Error::other)?;
+    }
     match response.status() {
         StatusCode::OK => {}
         StatusCode::GONE => return Err(End::Removed),
@@ -113,7 +117,7 @@ async fn stream<E: Environment>(
     transport.record_version(peer.id, response.headers());
     peer.set_incoming(&transport.env, kind, true);
     transport.log().reading(peer.id, kind);
-    let Err(error) = read(transport, peer, kind, response.into_body()).await;
+    let Err(error) = read(transport, peer, kind, response).await;
     transport.log().lost(peer.id, kind, &error);
     Err(End::Broken(error))
 }
@@ -139,8 +143,9 @@ async fn read<E: Environment>(
     transport: &Transport<E>,
     peer: &Peer<E>,
     kind: StreamKind,
-    mut body: Body,
+    response: Response<Body>,
 ) -> io::Result<Never> {
+    let (origin, mut body) = (headers::origin(response.headers()), response.into_body());
     let Transport { env, local, .. } = transport;
     let mut reader = FrameReader::new(kind, peer.id, local.id);
     // One timer serves many chunks: it is set again only when it has gone off.
@@ -158,6 +163,9 @@ async fn read<E: Environment>(
             }
         };
         let bytes = chunk.ok_or(io::ErrorKind::UnexpectedEof)??;
+        if transport.is_foreign(origin) {
+            return Err(io::Error::other(OTHER_HISTORY));
+        }
         env.count(&peer.outer, Count::Received(bytes.len() as u64));
         reader.feed(&bytes);
         while let Some(frame) = reader.next_frame().map_err(io::Error::other)? {

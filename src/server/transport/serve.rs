@@ -32,6 +32,7 @@ impl<E: Environment> Transport<E> {
         headers
             .extend(HeaderValue::from_str(&self.local.server_version).map(|text| (headers::VERSION, text)));
         headers.insert(headers::KONTIKI, headers::KONTIKI_LEVEL);
+        self.add_origin(headers);
     }
 
     /// Reads the whole body of a request. None if it breaks off, takes too long or is too large.
@@ -51,6 +52,7 @@ impl<E: Environment> Transport<E> {
         let Some(from) = headers::text(headers, headers::FROM).and_then(|id| id.parse().ok()) else {
             return Ok(());
         };
+        self.check_origin(from, headers).map_err(|why| (StatusCode::PRECONDITION_FAILED, why.to_owned()))?;
         if let Some(urls) = headers::text(headers, headers::URLS) {
             self.add_remote(from, urls);
         }
@@ -81,7 +83,10 @@ impl<E: Environment> Transport<E> {
         }
         self.record_version(from, headers);
         self.log().writing(from, kind);
-        Ok(Body::Chunks(peer.attach(self, kind).boxed()))
+        // This member may learn its own origin while the stream is open.
+        let (transport, origin) = (Arc::clone(self), headers::origin(headers));
+        let is_welcome = move |_: &_| std::future::ready(!transport.is_foreign(origin));
+        Ok(Body::Chunks(peer.attach(self, kind).take_while(is_welcome).boxed()))
     }
 
     /// Serves `POST /raft`.

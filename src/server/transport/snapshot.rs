@@ -93,7 +93,7 @@ impl<E: Environment> Transport<E> {
                     "the peer now runs etcd; the next snapshot will be sent in etcd's format",
                 ));
             }
-            let (headers, kind) = (headers::own_headers(&self.local), Some("application/octet-stream"));
+            let (headers, kind) = (self.own_headers(), Some("application/octet-stream"));
             let request =
                 headers::request(Method::POST, "/raft/snapshot", headers, kind, Body::Chunks(body.boxed()));
             // This limit is for the whole exchange. If the receiver stops reading, the connection's write timeout ends
@@ -119,7 +119,7 @@ impl<E: Environment> Transport<E> {
     /// Asks the other end whether it takes Kontiki's bodies. Both programs answer 404 to a stream without a name, and
     /// Kontiki's answer has its header.
     async fn ask_level(&self, connection: &mut E::Connection) -> io::Result<u8> {
-        let headers = headers::own_headers(&self.local);
+        let headers = self.own_headers();
         let request = headers::request(Method::GET, "/raft/stream/", headers, None, Body::default());
         let response = self.request(connection, request).await?;
         let level = headers::level(response.headers());

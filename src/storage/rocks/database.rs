@@ -16,7 +16,7 @@ use rocksdb::{
 
 use super::files::{self, damaged};
 use crate::{
-    error::Fault,
+    error::{Fault, MEDIA_ERRORS},
     storage::{Disk as _, OsDisk},
     table::{Batch, RowFn, Scan, Table, Write},
 };
@@ -170,6 +170,9 @@ impl Database {
 
     /// Returns the error of a flush or compaction that failed since the database was opened.
     pub fn check(&self) -> Result<(), Fault> {
+        // RocksDB forgets an error from which it has recovered, such as a full disk, but it keeps the count. The count is
+        // read first, so that an error which comes meanwhile is not reported without its cause.
+        let failed = self.db.property_int_value(properties::BACKGROUND_ERRORS);
         // This call returns the error at once if there is one. Otherwise there is no need to wait.
         let mut options = WaitForCompactOptions::default();
         options.set_timeout(1);
@@ -177,8 +180,6 @@ impl Database {
             Err(error) if error.kind() != ErrorKind::TimedOut => return Err(self.fault("compact", error)),
             Ok(()) | Err(_) => {}
         }
-        // RocksDB forgets an error from which it has recovered, such as a full disk, but it keeps the count.
-        let failed = self.db.property_int_value(properties::BACKGROUND_ERRORS);
         if failed.map_err(|error| self.fault("measure", error))?.unwrap_or(0) == 0 {
             return Ok(());
         }
@@ -340,33 +341,37 @@ fn rocks_batch(db: &Db, batch: &Batch) -> WriteBatch {
 fn fault(doing: &str, path: &Path, error: rocksdb::Error) -> Fault {
     let dir = path.display();
     let text = error.to_string();
-    match error.kind() {
-        // RocksDB calls each table file that it can't open corrupt.
-        ErrorKind::Corruption if text.contains("Permission denied") => {
-            Fault::io(format!("{doing} {dir}"), io::Error::new(io_kind(&text), text))
-        }
-        ErrorKind::Corruption => damaged(path, &text),
-        ErrorKind::InvalidArgument if lacks_a_table(&error) => damaged(path, &text),
-        ErrorKind::IOError if doing == "open" && text.contains("No such file") => damaged(path, &text),
-        ErrorKind::IOError if is_locked(&text) => Fault::Refused(format!(
+    if is_damage(&error.kind(), &text) {
+        damaged(path, &text)
+    } else if is_locked(&text) {
+        Fault::Refused(format!(
             "{dir} is in use by another process ({text}). Stop that process, or give this member a data directory \
              of its own."
-        )),
-        ErrorKind::NotFound
+        ))
+    } else {
+        Fault::io(format!("{doing} {dir}"), io::Error::new(io_kind(&text), text))
+    }
+}
+
+/// Whether an error means that a file is gone, or does not give back what was written.
+fn is_damage(kind: &ErrorKind, text: &str) -> bool {
+    let says = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
+    // RocksDB calls each table file that it can't open corrupt.
+    if says(&["Permission denied", "Too many open files", "Cannot allocate memory", "No space left"]) {
+        return false;
+    }
+    match kind {
+        // Options never change, so an unknown version, checksum type or column family was read from a file.
+        ErrorKind::Corruption
         | ErrorKind::NotSupported
         | ErrorKind::InvalidArgument
-        | ErrorKind::IOError
-        | ErrorKind::MergeInProgress
-        | ErrorKind::Incomplete
-        | ErrorKind::ShutdownInProgress
-        | ErrorKind::TimedOut
-        | ErrorKind::Aborted
-        | ErrorKind::Busy
-        | ErrorKind::Expired
-        | ErrorKind::TryAgain
-        | ErrorKind::CompactionTooLarge
-        | ErrorKind::ColumnFamilyDropped
-        | ErrorKind::Unknown => Fault::io(format!("{doing} {dir}"), io::Error::new(io_kind(&text), text)),
+        | ErrorKind::NotFound => true,
+        ErrorKind::IOError => {
+            let reads =
+                says(&["While pread", "While reading", "random read", "sequentially reading", "stat a file"]);
+            says(&["No such file"]) || reads && says(&MEDIA_ERRORS.map(|(_, text)| text))
+        }
+        _ => false,
     }
 }
 
@@ -386,5 +391,24 @@ fn io_kind(text: &str) -> io::ErrorKind {
         io::ErrorKind::PermissionDenied
     } else {
         io::ErrorKind::Other
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damage_is_told_from_a_lack_of_resources_and_from_failed_writes() {
+        for (kind, text, expected) in [
+            (ErrorKind::Corruption, "block checksum mismatch", true),
+            (ErrorKind::NotSupported, "Unsupported compression method", true),
+            (ErrorKind::IOError, "While pread offset 0 len 53: 9.sst: Input/output error", true),
+            (ErrorKind::IOError, "While open a file for random read: 9.sst: No such file or directory", true),
+            (ErrorKind::IOError, "While fdatasync: 9.sst: Input/output error", false),
+            (ErrorKind::Corruption, "While open a file for random read: 9.sst: Too many open files", false),
+        ] {
+            assert_eq!(is_damage(&kind, text), expected, "{text}");
+        }
     }
 }

@@ -1,7 +1,7 @@
-//! Notices a log that has lost its end: its newest segment is missing, or cut short. By its own bytes, such a log looks
-//! like one that a crash has left.
+//! Notices a log that has lost its end: its newest segment is missing or cut short, or its last write is garbled. By its
+//! own bytes, such a log looks like one that a crash has left.
 //!
-//! So the durable offset that each batch carries is also written to a file of its own, without a sync. Whatever a crash
+//! So after each batch the durable offset is also written to a file of its own, without a sync. Whatever a crash
 //! leaves of that file is a lower bound, or fails its checksum and is ignored. etcd and earlier releases only append to
 //! the log, so the bound holds after they have run.
 
@@ -9,7 +9,10 @@ use std::{io, path::PathBuf};
 
 use bytes::Buf as _;
 
-use super::segment;
+use super::{
+    frame::{Damage, Reader},
+    segment,
+};
 use crate::{
     error::{Fault, REPLACE_OR_SALVAGE},
     storage::{Disk, DiskFile, OpenMode, Paths, read_all},
@@ -84,14 +87,47 @@ pub(crate) fn check_end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     missing_end(disk, paths)?.map_or(Ok(()), |what| Err(Fault::corrupt(corrupt(what))))
 }
 
+/// Fails if a record of the newest segment has wrong bytes, although the mark says that it was synced. A record with an empty
+/// sector passes, as in etcd: a copy of a running member's files has those. Call it before the log is opened for writing.
+pub(crate) fn check_last_write(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
+    let Some(Extent { seq, durable }) = marked(disk, paths)? else { return Ok(()) };
+    let Some(tail) = segment::list(disk, &paths.wal)?.pop().filter(|tail| tail.seq == seq) else {
+        return Ok(());
+    };
+    let path = tail.path(&paths.wal);
+    let bytes = segment::read(disk, &path)?;
+    let mut reader = Reader::new(&bytes, seq, None);
+    while (reader.offset as u64) < durable {
+        match reader.next() {
+            Ok(Some(_)) => {}
+            Ok(None) | Err(Damage::Cut | Damage::Hole) => break,
+            Err(Damage::Garbage(what)) => {
+                return Err(Fault::corrupt(format!(
+                    "the WAL is corrupt: {what} (the first {durable} bytes were synced) in {} at offset {}. Nothing \
+                     was changed. {REPLACE_OR_SALVAGE}",
+                    path.display(),
+                    reader.offset
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn fault(path: &std::path::Path, error: io::Error) -> Fault {
+    Fault::reading(format!("reading {}", path.display()), error)
+}
+
+fn marked(disk: &impl Disk, paths: &Paths) -> Result<Option<Extent>, Fault> {
+    match disk.open(&path(paths), OpenMode::Read).and_then(|file| read_all(&file)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => Ok(Extent::decode(&read.map_err(|error| fault(&path(paths), error))?)),
+    }
+}
+
 /// What is missing of the log's end, if anything.
 pub(super) fn missing_end(disk: &impl Disk, paths: &Paths) -> Result<Option<String>, Fault> {
-    let fault = |path: &std::path::Path, error| Fault::io(format!("reading {}", path.display()), error);
-    let marked = match disk.open(&path(paths), OpenMode::Read).and_then(|file| read_all(&file)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        read => Extent::decode(&read.map_err(|error| fault(&path(paths), error))?),
-    };
-    let Some(Extent { seq, durable }) = marked else { return Ok(None) };
+    let Some(Extent { seq, durable }) = marked(disk, paths)? else { return Ok(None) };
     let Some(tail) = segment::list(disk, &paths.wal)?.pop() else { return Ok(None) };
     let path = tail.path(&paths.wal);
     if tail.seq < seq {

@@ -27,7 +27,7 @@
 //!   sector is torn; all other damage is corruption.
 //!
 //! Each batch is covered only by the offset in the next one. So if the disk damages the newest batch alone, that looks
-//! like a crash.
+//! like a crash, except to `extent`.
 //!
 //! **A batch that was half written** and never acknowledged may come back in part. If its entries have a newer term
 //! than the last state, [`Recovered::hard_state`] has their term without a vote: a vote in that term would have been
@@ -37,6 +37,8 @@
 //! after it wrote a received snapshot's record and before it wrote the state, and entries follow, the log is refused as
 //! having a gap.
 
+mod beginning;
+mod content;
 mod extent;
 mod frame;
 mod recent;
@@ -44,6 +46,7 @@ mod recover;
 mod salvage;
 mod scrub;
 mod segment;
+mod suffix;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -55,11 +58,13 @@ pub use writer::Wal;
 
 pub use crate::deprecated::wal::*;
 
-pub(crate) use extent::{EndMark, check_end, forget_end};
+pub(crate) use beginning::{FirstCommand, first_command};
+pub(crate) use extent::{EndMark, check_end, check_last_write, forget_end};
 pub(crate) use recent::recent;
 pub(crate) use salvage::{Remains, identity, salvage};
 pub(crate) use scrub::{Piece, Place, Scrub};
 pub(super) use segment::hex;
+pub(crate) use suffix::Suffix;
 
 use super::{Disk, OpenMode};
 use crate::{

@@ -103,7 +103,7 @@ fn read_with<D: Disk>(
     read: impl FnOnce(&D::File) -> io::Result<Vec<u8>>,
 ) -> Result<Vec<u8>, Fault> {
     let bytes = disk.open(path, OpenMode::Read).and_then(|file| read(&file));
-    bytes.map_err(|error| Fault::io(format!("reading {}", path.display()), error))
+    bytes.map_err(|error| Fault::reading(format!("reading {}", path.display()), error))
 }
 
 pub(super) fn lock<F: DiskFile>(file: &mut F, path: &Path) -> Result<(), Fault> {
@@ -115,4 +115,20 @@ pub(super) fn lock<F: DiskFile>(file: &mut F, path: &Path) -> Result<(), Fault> 
         "the data directory is in use by another process, which has locked {}: stop that process first",
         path.display()
     )))
+}
+
+/// Renames the segments before number `seq` to `*.wal.broken`, the oldest first. They replace earlier files of that kind.
+pub(super) fn set_aside_before(disk: &impl Disk, dir: &Path, seq: u64) -> Result<(), Fault> {
+    let names = list(disk, dir)?;
+    let set_aside = || {
+        for earlier in disk.list(dir)?.iter().filter(|name| name.ends_with(".wal.broken")) {
+            disk.remove_file(&dir.join(earlier))?;
+        }
+        for name in names.iter().filter(|name| name.seq < seq) {
+            disk.rename(&name.path(dir), &name.path(dir).with_extension("wal.broken"))?;
+        }
+        disk.sync_dir(dir)
+    };
+    set_aside()
+        .map_err(|error| Fault::io(format!("setting damaged segments aside in {}", dir.display()), error))
 }

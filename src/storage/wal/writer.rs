@@ -386,6 +386,22 @@ impl<D: Disk> Wal<D> {
         Ok(removed)
     }
 
+    /// Begins a new segment. Returns the first index at which a checkpoint makes the earlier segments needless.
+    pub(crate) fn begin_segment(&mut self) -> Result<Index, Fault> {
+        self.usable()?;
+        let cut = self.cut();
+        self.poisoning("cutting", cut).map(|()| self.name.index)
+    }
+
+    /// Takes the segments out of the log that a start from the checkpoint at `index` does not read.
+    pub(crate) fn set_aside_before(&mut self, index: Index) -> Result<(), Fault> {
+        assert!(index <= self.snapshot, "setting WAL segments aside beyond the latest snapshot");
+        let mut names = self.held.iter().map(|(name, _)| *name).chain([self.name]);
+        let Some(first) = names.rfind(|name| name.index <= index) else { return Ok(()) };
+        self.held.retain(|(name, _)| name.seq >= first.seq);
+        segment::set_aside_before(&self.disk, &self.dir, first.seq)
+    }
+
     /// How far the log is durable now.
     pub(crate) fn extent(&self) -> Extent {
         Extent { seq: self.name.seq, durable: self.durable }
@@ -400,7 +416,7 @@ impl<D: Disk> Wal<D> {
         let found = segments[needed..].iter().find(|(name, _)| name.seq >= from.seq);
         let (name, file) = found.copied().unwrap_or((self.name, &self.tail));
         let (path, is_tail) = (name.path(&self.dir), name == self.name);
-        let fault = |error| Fault::io(format!("reading {}", path.display()), error);
+        let fault = |error| Fault::reading(format!("reading {}", path.display()), error);
         let at = if name.seq == from.seq { from } else { Place { seq: name.seq, offset: 0 } };
         let end = if is_tail { self.durable } else { file.len().map_err(fault)? };
         let left = end.saturating_sub(at.offset);

@@ -35,12 +35,12 @@ async fn running_members_find_flipped_bytes_and_repair_themselves_under_load() {
     assert!(cluster.is_running(first) && pid(first) == before, "the process is the same");
 
     let second = (first + 1) % 3;
-    flip_log(&cluster.members[second], 300);
+    flip(&cluster.members[second].data_dir.join("member/kontiki/CURRENT"), 3).expect("a file");
     repaired(&cluster, second, 1).await;
     load.finish(&cluster).await;
     let evidence = cluster.members[second].data_dir.join("damaged-1");
     assert!(
-        fs::read_to_string(evidence.join("cause.txt")).expect("a cause").starts_with("the WAL is corrupt")
+        fs::read_to_string(evidence.join("cause.txt")).expect("a cause").contains("the backend is corrupt")
     );
     let verified = utl(["verify"]).arg(evidence).run().await;
     assert_ne!(verified.code, Some(0), "the damaged files are kept as they were");
@@ -65,7 +65,7 @@ async fn a_member_that_cannot_start_repairs_itself_and_a_fourth_time_waits() {
         &|| flip(&segment(), 45).expect("a segment"),
         &|| flip(&files(&backend, "CURRENT")[0], 3).expect("a file"),
         &|| fs::remove_dir_all(&backend).expect("a directory"),
-        &|| flip(&segment(), 200).expect("a segment"),
+        &|| flip(&segment(), 45).expect("a segment"),
     ];
     for (damage, count) in damages.into_iter().zip(1..) {
         load.advance(10).await;
@@ -87,31 +87,11 @@ async fn a_member_that_cannot_start_repairs_itself_and_a_fourth_time_waits() {
 }
 
 #[tokio::test]
-async fn a_log_that_has_lost_its_last_write_is_noticed_by_the_leaders_heartbeats() {
-    let mut cluster = three(|_, member| member).await;
-    let n = (leader(&cluster).await + 1) % 3;
-    let (segment, mark) = {
-        let member = cluster.members[n].data_dir.join("member");
-        (files(&member.join("wal"), ".wal").remove(0), member.join("kontiki-wal-end"))
-    };
-    cluster[n].ctl().line("put last the-last-write").succeed().await;
-    cluster[n].kill();
-    // As after damage to that write: it is cut off, with the commit index behind it.
-    let mut bytes = fs::read(&segment).expect("a segment");
-    let at = bytes.windows(14).position(|part| part == b"the-last-write").expect("it is in the log");
-    bytes[at..].fill(0);
-    fs::write(&segment, bytes).and_then(|()| fs::remove_file(mark)).expect("files");
-    cluster.spawn(n).logged("had acknowledged index").await;
-    repaired(&cluster, n, 1).await;
-    assert!(cluster[n].ctl().line("get last").succeed().await.contains("the-last-write"));
-}
-
-#[tokio::test]
 async fn without_a_majority_a_damaged_member_changes_nothing_and_waits() {
     let metrics = free_url("http");
     let mut cluster = three(|_, member| member).await;
     for n in [1, 2] {
-        cluster[n].stop().await;
+        cluster[n].kill();
     }
     flip_log(&cluster.members[2], 300);
     let waiting = cluster.spawn_with(2, |member| member.line("--listen-metrics-urls").flag(&metrics));
@@ -142,8 +122,8 @@ async fn with_repairs_off_a_damaged_member_stops_and_changes_nothing() {
 async fn a_member_that_is_alone_raises_corrupt_and_can_still_be_saved() {
     let server = Member::new().line("--corrupt-check-time=200ms").start().await;
     server.ctl().args(["put", "k", SOUND]).succeed().await;
-    flip_log(&server.member, 300);
-    server.logged_all(&["raising a CORRUPT alarm", "save a snapshot", "the WAL is corrupt"]).await;
+    flip(&server.member.data_dir.join("member/kontiki/CURRENT"), 3).expect("a file");
+    server.logged_all(&["raising a CORRUPT alarm", "save a snapshot", "the backend is corrupt"]).await;
     let (id, _) = status(&server.member).await;
     until("the alarm", async || alarms(&server.member).await == [id]).await;
     assert!(server.ctl().line("put k other").run().await.err.contains("corrupt cluster"));

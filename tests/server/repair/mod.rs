@@ -2,6 +2,8 @@
 
 mod damage;
 mod divergence;
+mod history;
+mod two_faults;
 
 use std::{
     fs::{self, OpenOptions},
@@ -86,6 +88,12 @@ async fn repaired(cluster: &Cluster, n: usize, count: usize) {
     let member = &cluster.members[n];
     assert_eq!(http::metric(&member.client_url, "kontiki_repairs_total").await, Some(count as f64));
     assert!(member.data_dir.join(format!("damaged-{count}/member/wal")).is_dir());
+}
+
+/// Waits until a member has put a checkpoint in the place of a damaged part of its WAL.
+async fn checkpointed(server: &support::server::Server) {
+    server.logged("repaired the WAL with a checkpoint").await;
+    assert!(!server.member.data_dir.join("damaged-1").exists());
 }
 
 /// The files below `dir` whose names end so, the largest first.

@@ -129,6 +129,14 @@ impl<H: Host> PeerNet for SimPeers<H> {
         Some(self.clock.at(since).min(self.clock.now()))
     }
 
+    fn set_origin(&self, origin: u64) {
+        self.links.iter().for_each(|links| links.set_origin(origin));
+    }
+
+    fn foreign_peers(&self) -> Vec<NodeId> {
+        self.links.as_ref().map(Links::foreign_peers).unwrap_or_default()
+    }
+
     fn answers_calls(&self, _: NodeId) -> bool {
         true
     }

@@ -13,11 +13,7 @@ use crate::{
     node::{Answer, Request},
     runtime::{Clock as _, Runtime},
     server::{
-        api::MemberApi as _,
-        inspect::Inspector,
-        member::{context::Shared, repair::Ledger},
-        metrics::Metrics,
-        net::Tls,
+        api::MemberApi as _, inspect::Inspector, member::context::Shared, metrics::Metrics, net::Tls,
         settings::config::VERSION,
     },
     wire::kontikipb::{
@@ -40,15 +36,12 @@ pub(in crate::server::inspect) struct Reporter {
     client_tls: Arc<Tls>,
     /// By the monotonic clock.
     started_millis: u64,
-    /// A repair comes before the start.
-    repairs: Ledger,
 }
 
 impl Reporter {
     pub fn new<R: Runtime>(shared: &Shared<R>, metrics: &Metrics, client_tls: Arc<Tls>) -> Self {
         let first = totals(shared, metrics);
-        let repairs = Ledger::read(&shared.runtime.disk(), &shared.paths);
-        Self { started_millis: first.millis, history: Mutex::new(History::new(first)), client_tls, repairs }
+        Self { started_millis: first.millis, history: Mutex::new(History::new(first)), client_tls }
     }
 
     fn history(&self) -> MutexGuard<'_, History> {
@@ -116,7 +109,7 @@ impl<R: Runtime> Inspector<R> {
     fn scrub(&self, used_bytes: u64) -> ScrubState {
         let shared = &self.member.shared;
         let (checked, options, ledger) =
-            (&shared.stats.checked, &shared.integrity.options, &self.reporter.repairs);
+            (&shared.stats.checked, &shared.integrity.options, shared.integrity.ledger());
         // By default, the pause after a pass is 19 times as long as the pass.
         let pass = used_bytes.checked_div(options.scrub_bytes_per_second).unwrap_or(0);
         let round = pass.saturating_mul(20).saturating_add(options.check_interval.as_secs());
@@ -124,8 +117,8 @@ impl<R: Runtime> Inspector<R> {
             read_at: checked.tables.get().min(checked.log.get()) as i64,
             compared_at: checked.contents.get().max(checked.hash_kv.get()) as i64,
             due_seconds: round.saturating_mul(2).saturating_add(SCRUB_GRACE_SECONDS),
-            repairs: ledger.repairs,
-            repaired_at: ledger.times.first().map_or(0, |time| *time as i64),
+            repairs: ledger.count(),
+            repaired_at: ledger.last_time() as i64,
         }
     }
 

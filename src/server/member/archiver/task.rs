@@ -18,10 +18,7 @@ use crate::{
     auth::Who,
     error::Fault,
     runtime::{Clock, PeerNet as _, Runtime},
-    server::{
-        api::MemberApi as _,
-        member::{handle::Handle, repair::Ledger},
-    },
+    server::{api::MemberApi as _, member::handle::Handle},
     storage::{Backend, snapshot_body},
     types::{Index, Instant, NodeId},
 };
@@ -51,7 +48,7 @@ pub(super) async fn run<R: Runtime>(handle: Handle<R>, feed: Arc<Feed>, finish: 
     let uploader = Uploader {
         schedule: remote.schedule,
         timelines: Timelines::new(shared.clone(), remote.clone()),
-        repaired: Index(Ledger::read(&shared.runtime.disk(), &shared.paths).index),
+        repaired: Index(shared.integrity.ledger().index),
         handle,
         feed,
         remote,

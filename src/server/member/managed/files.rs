@@ -147,6 +147,10 @@ impl<D: Disk> Files<D> {
                     self.disk.sync_dir(member)?;
                 }
                 placement::move_member(&self.disk, &self.paths, &Paths::new(&moving, None))?;
+                if repair::is_marked(&self.disk, &self.paths) {
+                    self.disk.remove_file(&repair::marker(&self.paths))?;
+                    self.disk.sync_dir(member)?;
+                }
                 self.disk.rename(&moving, &kept)?;
                 self.disk.sync_dir(data)
             };
@@ -172,7 +176,12 @@ mod tests {
         let files =
             Files { disk: MemDisk::new(), paths: Paths::new(Path::new("/data"), wal_dir.map(Path::new)) };
         let Paths { backend, wal, .. } = &files.paths;
-        for file in [backend.join("file"), wal.join(SEGMENT), wal.join("lost+found/file")] {
+        for file in [
+            backend.join("file"),
+            wal.join(SEGMENT),
+            wal.join("lost+found/file"),
+            repair::marker(&files.paths),
+        ] {
             files.disk.put(&file, b"").unwrap();
         }
         files.mark_removed().unwrap();

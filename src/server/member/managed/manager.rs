@@ -466,7 +466,14 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
                 let reports = self.probe_all(targets, local.id).await;
                 let leave = self.state().reconciler.leave(&local, &reports);
                 if leave == Leave::Stop {
-                    return;
+                    if !self.state().reconciler.is_dropped(&local, &reports) {
+                        return;
+                    }
+                    // The voters that the quorum lacks may have left the cluster during the probes.
+                    self.within(ATTEMPT_MS, handle.read_barrier()).await;
+                    if handle.members() == local.members {
+                        return;
+                    }
                 }
                 if leave == Leave::RemoveSelf {
                     handle.hand_over().await;
@@ -498,8 +505,18 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
                 self.files.mark_removed().map(|()| true)
             }
             Exit::Fault(Fault::Refused(why)) => Ok(is_new && OUTDATED.iter().any(|text| why.contains(text))),
+            Exit::Fault(_) if self.has_bootstrapped_in_error() => self.files.mark_removed().map(|()| true),
             Exit::Fault(_) => Ok(false),
         }
+    }
+
+    /// Whether this process has bootstrapped a cluster, and has heard from an older one before any client wrote. Its data
+    /// can go aside then, so that it joins that cluster.
+    fn has_bootstrapped_in_error(&self) -> bool {
+        let state = self.state();
+        let (Some(Start::Bootstrap(_)), Some(handle)) = (&state.start, &state.handle) else { return false };
+        let is_empty = handle.header().revision.0 <= 1 && !handle.has_v2_content();
+        is_empty && handle.shared.integrity.condition().must_be_stored()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Fetches a snapshot that a majority has from one of the other members.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, io, path::Path, time::Duration};
 
 use bytes::{BufMut as _, Bytes};
 
@@ -14,8 +14,9 @@ use super::{
     identify::others_are_a_quorum,
 };
 use crate::{
-    error::{Fault, REPLACE_OR_SALVAGE},
-    membership::Member,
+    error::{Fault, OTHER_HISTORY_ADVICE},
+    membership::{Member, Roster},
+    node::{HistoryId, Past, Relation},
     raft::Snapshot,
     runtime::{Clock, Entropy, Runtime},
     server::settings::MemberOptions,
@@ -45,13 +46,20 @@ pub(super) struct Fetched {
     pub source: NodeId,
     /// The source's term after it had applied the snapshot's last entry.
     pub term: Term,
+    pub history: Option<HistoryId>,
     pub snapshot: Snapshot,
 }
 
 /// Why there is no snapshot.
 pub(super) enum Failure {
-    /// Another attempt may succeed.
+    /// No member has committed a check. Another attempt costs little.
     Later(String),
+    /// All members have read their data for a check, but no snapshot came of it.
+    Wasted(String),
+    /// This member's disk does not take the snapshot.
+    Local(Fault),
+    /// The other voters are not a majority.
+    Hopeless,
     Never(Fault),
 }
 
@@ -65,17 +73,27 @@ pub(super) async fn snapshot<R: Runtime>(
     let (identity, mut others) = find_members(runtime, options, damage).await?;
     let first = runtime.entropy().next_u64() as usize % others.len().max(1);
     others.rotate_left(first);
-    let mut refusals = Vec::new();
+    let disk = runtime.disk();
+    disk.create_dir_all(&paths.snap).map_err(|error| local(&paths.snap, error))?;
+    // What an earlier attempt has left may be what fills the disk.
+    let discard = || drop(disk.remove_file(&files::arriving(paths)));
+    discard();
+    snapshot_body::check_room(&disk, &paths.snap).map_err(Failure::Local)?;
+    let (mut refusals, mut is_wasted) = (Vec::new(), false);
+    let commit_max = Duration::from_millis(options.request_timeout_ms()) + QUICK;
     for member in others {
         let source = Source { runtime, identity, member: &member };
-        match source.fetch(options, paths, damage).await {
+        let fetch = async {
+            source.call(Call::BeginRepair, commit_max, 1).await?;
+            is_wasted = true;
+            source.fetch(paths, damage).await
+        };
+        match fetch.await.inspect_err(|_| discard()) {
             Err(Failure::Later(why)) => refusals.push(format!("{} ({}): {why}", member.name, member.id)),
             done => return done,
         }
-        // It may be what fills the disk. A next attempt replaces it anyway.
-        let _ = runtime.disk().remove_file(&files::arriving(paths));
     }
-    Err(Failure::Later(refusals.join("; ")))
+    Err(if is_wasted { Failure::Wasted } else { Failure::Later }(refusals.join("; ")))
 }
 
 /// Asks for the members as they are now. Returns who this member is, and the others that are up.
@@ -84,7 +102,13 @@ async fn find_members<R: Runtime>(
     options: &MemberOptions,
     damage: &mut Damage,
 ) -> Result<(Identity, Vec<Member>), Failure> {
-    let contacts: BTreeSet<_> = damage.contacts.iter().map(|urls| sorted(urls)).collect();
+    let flagged =
+        options.cluster.iter().filter(|(name, _)| damage.contacts.is_empty() && **name != options.name);
+    let contacts: BTreeSet<_> =
+        damage.contacts.iter().chain(flagged.map(|(_, urls)| urls)).map(|urls| sorted(urls)).collect();
+    if contacts.is_empty() {
+        return Err(Failure::Hopeless);
+    }
     let heard = bootstrap::ask(runtime, contacts, QUICK).await;
     let is_me = |member: &&Member| {
         // One that has just joined is listed without a name.
@@ -108,11 +132,8 @@ async fn find_members<R: Runtime>(
         list.iter().any(|member| member.id == identity.node)
             && !others_are_a_quorum(identity.node, list.iter())
     };
-    if !lists.is_empty() && lists.iter().all(|(_, list)| is_hopeless(list)) && !damage.can_run {
-        return Err(Failure::Never(Fault::corrupt(format!(
-            "{}. It cannot be repaired: the other voters are not a majority. {REPLACE_OR_SALVAGE}",
-            damage.cause
-        ))));
+    if !lists.is_empty() && lists.iter().all(|(_, list)| is_hopeless(list)) {
+        return Err(Failure::Hopeless);
     }
     let mut others: Vec<Member> = Vec::new();
     for member in members() {
@@ -138,38 +159,45 @@ fn later(why: impl ToString) -> Failure {
     Failure::Later(why.to_string())
 }
 
+fn local(path: &Path, error: io::Error) -> Failure {
+    Failure::Local(Fault::io(format!("write {}", path.display()), error))
+}
+
 impl<R: Runtime> Source<'_, R> {
-    async fn fetch(
-        &self,
-        options: &MemberOptions,
-        paths: &Paths,
-        damage: &Damage,
-    ) -> Result<Fetched, Failure> {
-        let commit_max = Duration::from_millis(options.request_timeout_ms()) + QUICK;
-        self.call(Call::BeginRepair, commit_max, 1).await?;
-        let (term, snapshot) = self.offer().await?;
-        let last = snapshot.meta.last;
-        if last.index.0 <= damage.applied {
-            return Err(Failure::Never(Fault::corrupt(format!(
-                "{}. It is not repaired: it had applied index {}, but the others are at {}, so they have another history. \
-                 Keep this data directory: if they lost their disks and bootstrapped again, it is the only copy. \
-                 `kontiki utl salvage` saves what is left as a backup",
-                damage.cause, damage.applied, last.index
-            ))));
+    /// Fetches the snapshot at the check that the source has just committed.
+    async fn fetch(&self, paths: &Paths, damage: &Damage) -> Result<Fetched, Failure> {
+        let (term, history, snapshot) = self.offer().await?;
+        let (last, roster) = (snapshot.meta.last, Roster::from_snapshot(&snapshot.data).map_err(later)?);
+        let published = roster.member(self.identity.node).is_none_or(Member::has_published);
+        // The check is newer than all that the member has applied.
+        let present = Past { history, applied: last.index.0.saturating_sub(1), published };
+        match damage.past.relation_to(&present) {
+            Relation::Continues => {}
+            Relation::BeforeFork => return Err(later("it has the history from before --force-new-cluster")),
+            Relation::Other(evidence) => {
+                return Err(Failure::Never(Fault::corrupt(format!(
+                    "{}. It is not repaired, because the others have another history: {evidence}. \
+                     {OTHER_HISTORY_ADVICE} If it can't start, `kontiki utl salvage` saves what is left as a backup",
+                    damage.cause
+                ))));
+            }
         }
         if !snapshot.meta.config.contains(self.identity.node) || term < last.term {
             return Err(later("its snapshot does not have this member"));
         }
         self.download(paths, last.index).await?;
-        Ok(Fetched { identity: self.identity, source: self.member.id, term, snapshot })
+        let history = history.or(damage.past.history);
+        Ok(Fetched { identity: self.identity, source: self.member.id, term, history, snapshot })
     }
 
-    async fn offer(&self) -> Result<(Term, Snapshot), Failure> {
+    async fn offer(&self) -> Result<(Term, Option<HistoryId>, Snapshot), Failure> {
         let (clock, mut pause) = (self.runtime.clock(), POLL.0);
         let until = clock.now().after(OFFER_MAX_MS);
         while clock.now() < until {
-            if let (Response::Offer { term }, file) = self.call(Call::Offer, QUICK, TRIES_MAX).await? {
-                return Ok((Term(term), snapshot_file::decode_snapshot(file).map_err(later)?));
+            if let (Response::Offer { term, history }, file) =
+                self.call(Call::Offer, QUICK, TRIES_MAX).await?
+            {
+                return Ok((Term(term), history, snapshot_file::decode_snapshot(file).map_err(later)?));
             }
             clock.sleep(pause).await;
             pause = (2 * pause).min(POLL.1);
@@ -180,7 +208,7 @@ impl<R: Runtime> Source<'_, R> {
     /// Writes the rows as the body of a snapshot. Durable on return.
     async fn download(&self, paths: &Paths, index: Index) -> Result<(), Failure> {
         let (disk, path) = (self.runtime.disk(), files::arriving(paths));
-        let mut body = FramesWriter::create(&disk, &path, state::SNAPSHOT_MAGIC).map_err(later)?;
+        let mut body = FramesWriter::create(&disk, &path, state::SNAPSHOT_MAGIC).map_err(Failure::Local)?;
         let (mut cursor, mut found) = (Some(Cursor::default()), None);
         while let Some(from) = cursor {
             let answer = self.call(Call::Rows { index: index.0, from }, ROWS_MAX, TRIES_MAX).await?;
@@ -191,17 +219,17 @@ impl<R: Runtime> Source<'_, R> {
                 return Err(later("its rows were damaged on the way"));
             }
             found = state::index_in(&state::decode_rows(rows.clone()).map_err(later)?).or(found);
-            snapshot_body::check_room(&disk, &paths.snap).map_err(later)?;
+            snapshot_body::check_room(&disk, &paths.snap).map_err(Failure::Local)?;
             if !rows.is_empty() {
-                body.frame(|out| out.put_slice(&rows)).map_err(later)?;
+                body.frame(|out| out.put_slice(&rows)).map_err(Failure::Local)?;
             }
             cursor = next;
         }
         if found != Some(index) {
             return Err(later("its rows are of another snapshot"));
         }
-        let synced = body.end().map_err(later)?.0.sync();
-        synced.map_err(|error| later(Fault::io(format!("write {}", path.display()), error)))
+        let synced = body.end().map_err(Failure::Local)?.0.sync();
+        synced.map_err(|error| local(&path, error))
     }
 
     async fn call(&self, call: Call, timeout: Duration, tries: u32) -> Result<(Response, Bytes), Failure> {

@@ -2,29 +2,26 @@
 //!
 //! | path | what it is |
 //! |---|---|
-//! | `member/repairing.json` | the marker: while it exists, the member does not start from the files beside it |
-//! | `member/repairs.json` | the ledger of past repairs |
+//! | `member/repairing.json` | the marker: the condition in which the member has stopped |
 //! | `member/snap/tmp-repair` | the snapshot, while it arrives |
 //! | `damaged-N/` | a data directory with the files that a repair has replaced, and `cause.txt` |
 
 use std::{
     io,
     path::{Path, PathBuf},
-    time::Duration,
 };
 
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 
 use crate::{
-    error::Fault,
+    error::{Fault, OTHER_HISTORY_ADVICE, REPLACE_OR_SALVAGE},
     membership::Member,
-    runtime::IntegrityOptions,
+    node::{Condition, Past, RepairEvent},
     storage::{Disk, OpenMode, Paths, StagedFile, placement, read_all, wal::Identity},
     types::{ClusterId, Index, NodeId},
 };
 
 const MARKER: &str = "repairing.json";
-const LEDGER: &str = "repairs.json";
 const EVIDENCE: &str = "damaged-";
 
 /// How many directories of damaged files are kept.
@@ -33,15 +30,22 @@ const EVIDENCE_MAX: usize = 2;
 /// The contents of the marker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Damage {
+    /// A marker of 6af470c names none, and may stand for lost entries.
+    #[serde(default = "lost_entries")]
+    pub condition: Condition,
     pub cause: String,
     /// The ids of the member and of its cluster, if they can be read.
     ids: Option<(u64, u64)>,
     /// The peer URLs of each member that may know the cluster.
     pub contacts: Vec<Vec<String>>,
-    /// An index that the member is known to have applied.
-    pub applied: u64,
-    /// Whether the member may go on with its own data if it can't be repaired.
-    pub can_run: bool,
+    /// What a snapshot has to continue.
+    #[serde(flatten)]
+    pub past: Past,
+    /// Whether the process that stopped had `--force-new-cluster`. The flag has had its effect then.
+    #[serde(default)]
+    pub forced: bool,
+    /// Always false. 6af470c needs the field, and with true it would start from the member's own files.
+    can_run: bool,
     /// The number of the directory that its files go to, once the first may have moved.
     evidence: Option<u64>,
     /// Whether all have moved. What is in their place then is the beginning of a repaired member.
@@ -53,31 +57,30 @@ fn failed(doing: &str, path: &Path) -> impl Fn(io::Error) -> Fault + use<> {
     move |error| Fault::io(what.clone(), error)
 }
 
-fn read<T: DeserializeOwned>(disk: &impl Disk, path: &Path) -> io::Result<T> {
-    Ok(serde_json::from_slice(&read_all(&disk.open(path, OpenMode::Read)?)?)?)
+const fn lost_entries() -> Condition {
+    Condition::LostEntries
+}
+
+fn read(disk: &impl Disk, path: &Path) -> io::Result<Damage> {
+    let damage: Damage = serde_json::from_slice(&read_all(&disk.open(path, OpenMode::Read)?)?)?;
+    Ok(if damage.evidence.is_some() { Damage { condition: Condition::Replacing, ..damage } } else { damage })
 }
 
 fn write(disk: &impl Disk, dir: &Path, name: &str, bytes: &[u8]) -> Result<(), Fault> {
-    let write = || {
-        let mut file = StagedFile::create(disk.clone(), dir, name, 0)?;
-        file.write(bytes)?;
-        file.sync()?;
-        file.keep().map(drop)
-    };
-    write().map_err(failed("write", &dir.join(name)))
+    StagedFile::replace(disk, dir, name, bytes).map_err(failed("write", &dir.join(name)))
 }
 
-fn json(value: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(value).expect("failed to encode the state of a repair as JSON")
+pub(crate) fn marker(paths: &Paths) -> PathBuf {
+    paths.member.join(MARKER)
 }
 
 /// Whether a repair has begun in this data directory. It may have no WAL then.
 pub(crate) fn is_marked(disk: &impl Disk, paths: &Paths) -> bool {
-    disk.exists(&paths.member.join(MARKER)).unwrap_or(false)
+    disk.exists(&marker(paths)).unwrap_or(false)
 }
 
 pub(super) fn unmark(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
-    let path = paths.member.join(MARKER);
+    let path = marker(paths);
     match disk.remove_file(&path).and_then(|()| disk.sync_dir(&paths.member)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", &path)(error)),
         Ok(()) | Err(_) => Ok(()),
@@ -110,15 +113,22 @@ pub(super) fn keep_body(disk: &impl Disk, paths: &Paths, index: Index) -> Result
 
 impl Damage {
     pub fn new<'m>(
+        condition: Condition,
         cause: &str,
         identity: Option<Identity>,
-        applied: Index,
+        past: Past,
         members: impl Iterator<Item = &'m Member>,
     ) -> Self {
         let others = members.filter(|member| identity.is_none_or(|own| own.node != member.id));
-        let contacts = others.map(|member| member.peer_urls.clone()).collect();
+        // Without contacts, 6af470c does not repair a member from another history either.
+        let contacts =
+            others.filter(|_| condition.needs_snapshot()).map(|member| member.peer_urls.clone()).collect();
         let ids = identity.map(|own| (own.node.0, own.cluster.0));
-        Self { cause: cause.into(), ids, contacts, applied: applied.0, ..Self::default() }
+        Self { condition, cause: cause.into(), ids, contacts, past, ..Self::default() }
+    }
+
+    pub fn step(&mut self, event: RepairEvent, repairs: bool) {
+        self.condition = self.condition.after(event, repairs);
     }
 
     pub fn identity(&self) -> Option<Identity> {
@@ -131,7 +141,7 @@ impl Damage {
 
     /// Reads the marker, if there is one.
     pub fn read(disk: &impl Disk, paths: &Paths) -> Result<Option<Self>, Fault> {
-        let path = paths.member.join(MARKER);
+        let path = marker(paths);
         match read(disk, &path) {
             Ok(damage) => Ok(Some(damage)),
             Err(error)
@@ -150,17 +160,43 @@ impl Damage {
     }
 
     pub fn write(&self, disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
-        write(disk, &paths.member, MARKER, &json(self))
+        let json = serde_json::to_vec(self).expect("failed to encode the state of a repair as JSON");
+        write(disk, &paths.member, MARKER, &json)
     }
 
-    /// Leaves the member with its own files, unless they have begun to move.
-    pub fn give_up(&self, disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
-        let Some(number) = self.evidence else { return unmark(disk, paths) };
-        Err(Fault::Refused(format!(
-            "a repair of this member was interrupted after it had begun to move its files to {}. Start the member with \
-             --auto-repair and without --force-new-cluster while the others are up, so that it can finish",
-            evidence(paths, number).display()
-        )))
+    /// As [`Self::write`]. If that fails and the condition must not be forgotten, this leaves an empty marker, which a full
+    /// disk still takes, and which no start passes.
+    pub fn write_or_block(&self, disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
+        self.write(disk, paths).inspect_err(|_| {
+            if self.condition.must_be_stored() {
+                let _ =
+                    disk.open(&marker(paths), OpenMode::Truncate).and_then(|_| disk.sync_dir(&paths.member));
+            }
+        })
+    }
+
+    /// Why the member stays down, and what the operator can do.
+    pub fn refusal(&self, paths: &Paths) -> Fault {
+        if let Some(number) = self.evidence {
+            return Fault::Refused(format!(
+                "a repair of this member was interrupted after it had begun to move its files to {}. Start the member \
+                 with --auto-repair and without --force-new-cluster while the others are up, so that it can finish",
+                evidence(paths, number).display()
+            ));
+        }
+        let advice = if self.condition.needs_snapshot() { REPLACE_OR_SALVAGE } else { OTHER_HISTORY_ADVICE };
+        Fault::corrupt(format!("{}. {advice}{}", self.cause, self.override_hint(paths)))
+    }
+
+    /// How an operator starts the member from its own files, if a start can read those.
+    pub fn override_hint(&self, paths: &Paths) -> String {
+        if matches!(self.condition, Condition::Withdrawn | Condition::Unreadable | Condition::Replacing) {
+            return String::new();
+        }
+        format!(
+            " To let it take part as it is, which may lose acknowledged writes, delete {}.",
+            marker(paths).display()
+        )
     }
 
     /// Moves the member's files aside, and returns where to. From now on only a finished repair lets it start.
@@ -180,6 +216,7 @@ impl Damage {
             return Ok(dir);
         }
         self.can_run = false;
+        self.step(RepairEvent::Fetched, true);
         self.write(disk, paths)?;
         disk.create_dir_all(&dir).map_err(&fault)?;
         write(disk, &dir, "cause.txt", format!("{}\n", self.cause).as_bytes())?;
@@ -199,43 +236,6 @@ fn evidence(paths: &Paths, number: u64) -> PathBuf {
     paths.data.join(format!("{EVIDENCE}{number}"))
 }
 
-/// A member's past repairs.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Ledger {
-    pub repairs: u64,
-    /// When the last ones were, in seconds since 1970, the newest first.
-    pub times: Vec<u64>,
-    /// The index of the last one's snapshot. What the member held before that index may have been wrong.
-    pub index: u64,
-    /// Whether the member may disarm a CORRUPT alarm that names it, once its data are the majority's.
-    pub owns_alarm: bool,
-}
-
-impl Ledger {
-    /// An empty one if it can't be read: nothing that must be safe depends on it.
-    pub fn read(disk: &impl Disk, paths: &Paths) -> Self {
-        read(disk, &paths.member.join(LEDGER)).unwrap_or_default()
-    }
-
-    pub fn write(&self, disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
-        write(disk, &paths.member, LEDGER, &json(self))
-    }
-
-    pub(super) fn with_repair(self, now: u64) -> Self {
-        let times = [now].iter().chain(&self.times).copied().take(IntegrityOptions::REPAIRS_MAX).collect();
-        Self { repairs: self.repairs.saturating_add(1), times, owns_alarm: true, ..self }
-    }
-
-    /// How long the next repair has to wait. Never longer than the window, whatever the clock did.
-    pub(super) fn wait(&self, now: u64, window: Duration) -> Duration {
-        let oldest = self.times.get(IntegrityOptions::REPAIRS_MAX - 1);
-        oldest.map_or(Duration::ZERO, |then| {
-            window.saturating_sub(Duration::from_secs(now.saturating_sub(*then)))
-        })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -244,13 +244,12 @@ mod tests {
     const SEGMENT: &str = "0000000000000000-0000000000000000.wal";
 
     #[test]
-    fn the_fourth_repair_in_a_window_waits() {
-        let hour = Duration::from_secs(3600);
-        let two = Ledger::default().with_repair(1_000).with_repair(1_100);
-        assert_eq!(two.wait(1_101, hour), Duration::ZERO);
-        let three = two.with_repair(1_200);
-        assert_eq!([1_600, 4_600, 5].map(|now| three.wait(now, hour).as_secs()), [3_000, 0, 3_600]);
-        assert_eq!(three.with_repair(4_600).wait(4_601, hour).as_secs(), 99);
+    fn a_marker_of_6af470c_counts_as_lost_entries() {
+        let (disk, paths) = (MemDisk::new(), Paths::new(Path::new("/data"), None));
+        let old = r#"{"cause":"c","ids":[1,2],"contacts":[],"applied":7,"can_run":true,"evidence":null,"moved":false}"#;
+        disk.put(&marker(&paths), old.as_bytes()).expect("no fault");
+        let damage = Damage::read(&disk, &paths).expect("no fault").expect("a marker");
+        assert_eq!((damage.condition, damage.past.applied), (Condition::LostEntries, 7));
     }
 
     #[test]
@@ -264,7 +263,7 @@ mod tests {
             for file in [paths.backend.join("CURRENT"), paths.wal.join(SEGMENT)] {
                 disk.put(&file, b"damaged").expect("no fault");
             }
-            let first = Damage { can_run: true, ..Damage::default() };
+            let first = Damage { condition: Condition::Withdrawn, ..Damage::default() };
             disk.crash_at(disk.operations() + step);
             let half = first.clone().move_aside(&disk, &paths).is_ok();
             disk.crash(|outcomes| survives % outcomes);
@@ -274,7 +273,9 @@ mod tests {
             }
             let marked = Damage::read(&disk, &paths).expect("no fault");
             let is_whole = disk.exists(&paths.wal.join(SEGMENT)).expect("no fault") && !half;
-            assert!(is_whole || marked.as_ref().is_some_and(|marked| marked.give_up(&disk, &paths).is_err()));
+            assert!(
+                is_whole || marked.as_ref().is_some_and(|marked| marked.condition == Condition::Replacing)
+            );
             let dir = marked.unwrap_or(first).move_aside(&disk, &paths).expect("no fault");
             let kept = Paths::new(&dir, None);
             for file in [kept.backend.join("CURRENT"), kept.wal.join(SEGMENT)] {

@@ -1,8 +1,12 @@
 //! Finds out who a member is that can't start, and whom it can ask: from whatever of its files can still be read.
 
-use super::{super::recovery::Foreseen, files::Damage};
+use super::{
+    super::{history_file::Known, recovery::Foreseen},
+    files::Damage,
+};
 use crate::{
     membership::{Member, Roster},
+    node::{Condition, Past},
     runtime::Runtime,
     server::settings::MemberOptions,
     storage::{Disk as _, Paths, snapshot_body, snapshot_file, wal},
@@ -55,7 +59,10 @@ pub(super) fn of_directory<R: Runtime>(
     // Without its id, the member must not wait for itself at a URL that it once had.
     let may_be_other =
         |member: &&Member| identity.is_some() || members.len() > 1 && member.name != options.name;
-    let mut damage = Damage::new(cause, identity, applied, members.iter().filter(may_be_other));
+    let published = identity.and_then(|own| roster.member(own.node)).is_some_and(Member::has_published);
+    let past = Past { history: Known::read(&disk, paths, applied).id(), applied: applied.0, published };
+    let mut damage =
+        Damage::new(Condition::Unreadable, cause, identity, past, members.iter().filter(may_be_other));
     damage.contacts.extend(
         options.cluster.iter().filter(|(name, _)| **name != options.name).map(|(_, urls)| urls.clone()),
     );

@@ -1,6 +1,7 @@
 //! Self-repair: a member whose data are damaged, or are not the majority's, replaces them by another member's.
+//! `node::Condition` has the states, and what a member may do in each.
 //!
-//! It does so before it starts, so it serves nobody, and neither votes nor acknowledges meanwhile:
+//! It repairs itself before it starts, so it serves nobody, and neither votes nor acknowledges meanwhile:
 //!
 //! ```text
 //!   damaged member                         a healthy member
@@ -24,89 +25,61 @@
 //!   had passed T when it acknowledged the check, and none votes for such a log afterwards. Each quorum has a member of Q. So
 //!   that election is lost for good, and a second vote in its term can't make two leaders.
 //!
+//! All of this holds within one history, so the snapshot has to continue the member's own past (`node::Past`).
+//!
 //! A crash at any step leaves the marker (`files`), and the next start begins again with a new check.
 
 mod fetch;
 mod files;
 mod identify;
+mod stop;
 
 use std::time::Duration;
 
-pub(super) use self::fetch::REMOVED;
-pub(crate) use self::files::{Ledger, is_marked};
+pub(crate) use self::files::{is_marked, marker};
+pub(super) use self::{fetch::REMOVED, stop::cause_of};
 use self::{
     fetch::{Failure, Fetched},
     files::Damage,
 };
-use super::{boot, context::Shared, exit::Exit};
+use super::{
+    boot,
+    history_file::{self, Known},
+    ledger::Ledger,
+};
 use crate::{
-    error::{Fault, REPLACE_OR_SALVAGE},
+    error::Fault,
+    node::RepairEvent,
     raft::HardState,
-    runtime::{Clock, Entropy, IntegrityOptions, PeerNet, Runtime},
+    runtime::{Clock, Entropy, IntegrityOptions, Runtime},
     server::settings::MemberOptions,
     storage::{
-        Paths, snapshot_file,
-        wal::{self, Identity, Wal},
+        Backend as _, Paths, snapshot_body, snapshot_file,
+        wal::{self, Suffix, Wal},
     },
+    types::Term,
 };
 
-/// Ends the text of the fault with which a member stops for a repair.
-const AT_NEXT_START: &str = "The member repairs itself from the others when it starts again";
-
-/// The pause between two attempts: the first, and the longest.
+/// The pause between two attempts: the first, and the longest while attempts cost the others nothing.
 const PAUSE_MS: (u64, u64) = (200, 2_000);
 
-/// How long a member that can still run tries, before it goes on with its own data.
-const PATIENCE_MS: u64 = 30_000;
+/// After an attempt that cost them a check, the pause grows to this share of the repair window: five minutes.
+const PAUSES_PER_WINDOW: u64 = 12;
+
+/// After how long without a snapshot the member's condition gets [`RepairEvent::NoSource`].
+const NO_SOURCE_MS: u64 = 30_000;
 
 /// After how long the wait is first logged, and how often then.
 const LOG_AFTER_MS: (u64, u64) = (5_000, 60_000);
 
-impl Exit {
-    /// Whether the member has stopped for a repair. Start it again, and it repairs itself.
-    pub fn awaits_repair(&self) -> bool {
-        matches!(self, Self::Fault(Fault::Corrupt(text)) if text.ends_with(AT_NEXT_START))
-    }
-}
-
-/// The text of a fault without its advice to an operator.
-pub(super) fn cause_of(text: &str) -> &str {
-    let advice = [". Nothing was changed", ". Stop this member", ": put the ", "; put the ", ": move the "];
-    let end = advice.into_iter().chain([REPLACE_OR_SALVAGE]).filter_map(|advice| text.find(advice)).min();
-    text[..end.unwrap_or(text.len())].trim_end_matches(['.', ' '])
-}
-
-impl<R: Runtime> Shared<R> {
-    /// Whether repairs are on, the others can be a quorum, and one of them can be the source.
-    pub(super) fn can_be_repaired(&self) -> bool {
-        let view = self.facts.view();
-        let mut others = view.roster.members().filter(|member| member.id != self.me);
-        self.integrity.options.repair
-            && identify::others_are_a_quorum(self.me, view.roster.members())
-            && others.any(|member| self.peers.answers_calls(member.id))
-    }
-
-    /// If the member stops because of damage and can be repaired, this leaves the marker for its next start.
-    pub(super) fn prepare_repair(&self, exit: Exit) -> Exit {
-        let Exit::Fault(Fault::Corrupt(text)) = &exit else { return exit };
-        let (differs, needs_operator) = {
-            let findings = self.integrity.findings();
-            (findings.differs, findings.needs_operator)
-        };
-        if needs_operator || !self.can_be_repaired() {
-            return exit;
-        }
-        let identity = Identity { node: self.me, cluster: self.cluster };
-        let (view, applied) = (self.facts.view(), self.facts.applied());
-        let mut damage = Damage::new(cause_of(text), Some(identity), applied, view.roster.members());
-        damage.can_run = !differs;
-        if let Err(error) = damage.write(&self.runtime.disk(), &self.paths) {
-            tracing::error!(%error, "failed to prepare a repair");
-            return exit;
-        }
-        Exit::Fault(Fault::corrupt(format!("{}. {AT_NEXT_START}", damage.cause)))
-    }
-}
+/// What the log says of each kind of failed attempt.
+const WAITS: &str = "the repair waits for a majority of the voters that are up without this member, one of which runs \
+     Kontiki. Start the other members. If they are lost, stop this one and keep its directory: `kontiki utl salvage` saves \
+     what is left as a backup.";
+const NO_SNAPSHOT: &str =
+    "the other members are up, but none has given a snapshot for the repair. See their logs.";
+const NO_DISK: &str =
+    "the repair cannot write its snapshot to this member's disk. Free up space, or fix the disk.";
 
 /// Boots the member. If it is damaged, it is repaired first, and `repairing` is called before that.
 pub(super) async fn boot_repaired<R: Runtime>(
@@ -115,71 +88,114 @@ pub(super) async fn boot_repaired<R: Runtime>(
     paths: &Paths,
     repairing: &(dyn Fn() + Sync),
 ) -> Result<boot::Booted<R>, Fault> {
-    let disk = runtime.disk();
-    let repairs = runtime.integrity().repair && !options.force_new_cluster;
+    let (disk, repairs) = (runtime.disk(), runtime.integrity().repair);
+    let mut known = Damage::read(&disk, paths)?;
+    let was_forced = known.as_ref().is_some_and(|damage| damage.forced);
+    if was_forced && options.force_new_cluster {
+        tracing::warn!(
+            "--force-new-cluster is ignored: the process that found the damage had it, too. To force a new cluster \
+             again, first delete {}",
+            files::marker(paths).display()
+        );
+    }
+    let forces = options.force_new_cluster && !was_forced;
+    let options = &MemberOptions { force_new_cluster: forces, ..options.clone() };
+    if let Some(damage) = &mut known {
+        damage.step(if forces { RepairEvent::Forced } else { RepairEvent::Started }, repairs);
+    }
     loop {
-        let damage = match Damage::read(&disk, paths)? {
-            Some(damage) if repairs => damage,
-            marked => {
-                marked.map_or(Ok(()), |damage| damage.give_up(&disk, paths))?;
-                match boot::boot(runtime, options, paths).await {
-                    Err(Fault::Corrupt(text)) if repairs => {
-                        identify::of_directory(runtime, options, paths, cause_of(&text))
-                            .ok_or(Fault::Corrupt(text))?
+        let mut damage = match known.take_if(|damage| !damage.condition.takes_part()) {
+            Some(damage) => damage,
+            None => match boot::boot(runtime, options, paths).await {
+                Err(Fault::Corrupt(text)) if repairs => {
+                    if checkpoint_past_damage(runtime, paths, cause_of(&text))? {
+                        continue;
                     }
-                    booted => return booted,
+                    let found = identify::of_directory(runtime, options, paths, cause_of(&text));
+                    found.filter(|_| !forces).ok_or(Fault::Corrupt(text))?
                 }
-            }
+                Ok(booted) if known.is_some() => return files::unmark(&disk, paths).map(|()| booted),
+                booted => return booted,
+            },
         };
+        if !repairs || forces || !damage.condition.needs_snapshot() {
+            return Err(damage.refusal(paths));
+        }
         wal::check_unused(&disk, &paths.wal)?;
         tracing::error!(
             error = damage.cause,
             "this member's data is damaged; repairing it from the other members"
         );
         repairing();
-        repair(runtime, options, paths, damage).await?;
+        damage.forced = was_forced;
+        repair(runtime, options, paths, &mut damage).await?;
+        known = Some(damage);
     }
 }
 
-/// Tries until the member is repaired, or is to go on with its own data. The marker is gone then.
+/// Repairs a WAL whose damage lies only in entries that the backend has. Returns whether that was the case.
+fn checkpoint_past_damage<R: Runtime>(runtime: &R, paths: &Paths, cause: &str) -> Result<bool, Fault> {
+    let disk = runtime.disk();
+    let found = runtime.read_backend(&paths.backend).ok().flatten().and_then(|backend| {
+        let snapshot = snapshot_body::describe(&backend.snapshot().ok()?).ok()?;
+        // A snapshot of term 1 is how a start knows a restored member.
+        let last = Some(snapshot.meta.last).filter(|last| last.term > Term(1))?;
+        Some((Suffix::read(&disk, paths, last)?, snapshot))
+    });
+    let Some((suffix, snapshot)) = found else { return Ok(false) };
+    tracing::error!(error = cause, "the WAL is damaged, but only in entries that are applied");
+    history_file::store(&disk, paths, Known::read(&disk, paths, snapshot.meta.last.index).id())?;
+    snapshot_file::write_snapshot(&disk, &paths.snap, &snapshot)?;
+    suffix.write(&disk, &paths.wal, &snapshot.meta)?;
+    let mut ledger = Ledger::read(&disk, paths);
+    ledger.note_checkpoint(runtime.clock().unix_millis() / 1000);
+    ledger.write(&disk, paths).map(|()| true)
+}
+
+/// Tries until the member's condition lets it start.
 async fn repair<R: Runtime>(
     runtime: &R,
     options: &MemberOptions,
     paths: &Paths,
-    mut damage: Damage,
+    damage: &mut Damage,
 ) -> Result<(), Fault> {
     let (clock, disk) = (runtime.clock(), runtime.disk());
     wait_for_turn(runtime, paths).await;
     let began = clock.now();
+    let long_pause = PAUSE_MS.1.max(runtime.integrity().repair_window.as_millis() as u64 / PAUSES_PER_WINDOW);
     let (mut pause, mut log_after) = (PAUSE_MS.0, LOG_AFTER_MS.0);
     loop {
-        let why = match fetch::snapshot(runtime, options, paths, &mut damage).await {
+        let (why, retry) = match fetch::snapshot(runtime, options, paths, damage).await {
             Ok(fetched) => return replace(runtime, options, paths, damage, &fetched),
-            Err(Failure::Later(why)) => why,
-            Err(Failure::Never(fault)) => {
-                // If files were moved already, the marker stays.
-                let _ = damage.give_up(&disk, paths);
-                return Err(fault);
-            }
+            Err(Failure::Later(why)) => (why, Some((WAITS, PAUSE_MS.1))),
+            Err(Failure::Wasted(why)) => (why, Some((NO_SNAPSHOT, long_pause))),
+            Err(Failure::Local(fault)) => (fault.to_string(), Some((NO_DISK, long_pause))),
+            Err(Failure::Hopeless) => ("the other voters are not a majority".into(), None),
+            Err(Failure::Never(fault)) => return Err(fault),
         };
         let waited = clock.now().since(began);
-        if damage.can_run && waited >= PATIENCE_MS {
-            tracing::warn!(why, "no member can repair this one now; starting it with its own data");
-            return damage.give_up(&disk, paths);
+        if retry.is_none() || waited >= NO_SOURCE_MS {
+            damage.step(RepairEvent::NoSource, true);
         }
+        if damage.condition.takes_part() {
+            tracing::warn!(why, "no member can repair this one now; starting it if its WAL is sound");
+            let ledger = Ledger::read(&disk, paths);
+            // Without the count, the next attempt only comes sooner.
+            let _ = Ledger { failures: ledger.failures.saturating_add(1), ..ledger }.write(&disk, paths);
+            return Ok(());
+        }
+        let Some((message, pause_max)) = retry else {
+            damage.cause = format!("{}. It cannot be repaired: {why}", damage.cause);
+            return Err(damage.refusal(paths));
+        };
         if waited >= log_after {
             log_after = waited + LOG_AFTER_MS.1;
-            tracing::error!(
-                why,
-                seconds = waited / 1_000,
-                "the repair waits for a majority of the voters that are up without this member and agree on their data. \
-                 Start the other members. If they are lost, stop this one and keep its directory: `kontiki utl salvage` \
-                 saves what is left as a backup"
-            );
+            tracing::error!(why, seconds = waited / 1_000, "{message}{}", damage.override_hint(paths));
         }
+        pause = pause.min(pause_max);
         // Two members under repair must not keep overtaking each other's checks.
         clock.sleep(Duration::from_millis(pause + runtime.entropy().next_u64() % pause)).await;
-        pause = (2 * pause).min(PAUSE_MS.1);
+        pause *= 2;
     }
 }
 
@@ -204,13 +220,14 @@ fn replace<R: Runtime>(
     runtime: &R,
     options: &MemberOptions,
     paths: &Paths,
-    mut damage: Damage,
+    damage: &mut Damage,
     fetched: &Fetched,
 ) -> Result<(), Fault> {
-    let (disk, Fetched { identity, source, term, snapshot }) = (runtime.disk(), fetched);
+    let (disk, Fetched { identity, source, term, history, snapshot }) = (runtime.disk(), fetched);
     let (index, now) = (snapshot.meta.last.index, runtime.clock().unix_millis() / 1000);
     let evidence = damage.move_aside(&disk, paths)?;
     files::keep_notes(&disk, paths, &evidence);
+    history_file::store(&disk, paths, *history)?;
     files::keep_body(&disk, paths, index)?;
     snapshot_file::write_snapshot(&disk, &paths.snap, snapshot)?;
     let mut wal = Wal::create(disk.clone(), &paths.wal, *identity, boot::wal_options(options))?;
@@ -218,6 +235,7 @@ fn replace<R: Runtime>(
     wal.save_snapshot_record(&snapshot.meta, Some(hard))?;
     Ledger { index: index.0, ..Ledger::read(&disk, paths).with_repair(now) }.write(&disk, paths)?;
     files::unmark(&disk, paths)?;
+    damage.step(RepairEvent::Replaced, true);
     tracing::warn!(
         from = %source, %index, evidence = %evidence.display(),
         "repaired this member from a snapshot; its damaged files are kept, and can be deleted"

@@ -3,25 +3,19 @@
 use super::{
     super::{
         calls::{Call, QUICK},
-        exit::Exit,
         handle::Handle,
-        repair::Ledger,
     },
     compare::Compared,
 };
 use crate::{
     auth::Who,
     error::{Fault, REPLACE_OR_SALVAGE},
-    node::Verdict,
+    node::{Condition, Verdict},
     runtime::{PeerNet, Runtime},
     server::api::MemberApi as _,
     state::{Alarm, AlarmAction, AlarmKind, Command},
     types::NodeId,
 };
-
-pub(super) const NO_SOURCE: &str = "this member's data is damaged, and too few healthy members are connected to repair it \
-     from. Nothing was changed. Start the other members if there are any, and it repairs itself; otherwise save a snapshot \
-     while it still runs, or take a backup, and restore that";
 
 const NO_MAJORITY: &str = "no majority of the members has the same data, so none is repaired and nothing was changed. Start \
      the members that are down, which may decide it; otherwise compare the members (endpoint hashkv --cluster), keep the \
@@ -92,16 +86,15 @@ impl<R: Runtime> Handle<R> {
     }
 
     pub(super) async fn stop_as_outvoted(&self, what: &str) {
-        self.shared.integrity.findings().differs = true;
         let cause =
             format!("found data inconsistency with peers: this member's {what} differs from the majority's");
-        self.stop_for(format!("{cause}. {}", REPLACE_OR_SALVAGE)).await;
+        self.stop_for(Condition::Outvoted, &format!("{cause}. {REPLACE_OR_SALVAGE}")).await;
     }
 
     /// Stops the member with a fault, which leads to a repair if it can have one.
-    pub(super) async fn stop_for(&self, cause: String) {
+    pub(super) async fn stop_for(&self, found: Condition, cause: &str) {
         self.hand_over().await;
-        self.shared.exits.report(Exit::Fault(Fault::Corrupt(cause)));
+        self.shared.stop_in(found, cause);
     }
 
     /// Raises CORRUPT for this member, and logs `why`. Returns whether the alarm is there.
@@ -120,8 +113,8 @@ impl<R: Runtime> Handle<R> {
     async fn withdraw_own_alarm(&self) {
         let shared = &self.shared;
         if self.shared.is_accused()
-            && shared.integrity.findings().damage.is_none()
-            && Ledger::read(&shared.runtime.disk(), &shared.paths).owns_alarm
+            && shared.integrity.condition().is_source()
+            && shared.integrity.ledger().owns_alarm
             && self.set_alarm(AlarmAction::Deactivate, shared.me).await
         {
             tracing::info!("this member's data is the majority's; disarmed its CORRUPT alarm");
@@ -143,8 +136,7 @@ impl<R: Runtime> Handle<R> {
     }
 
     fn set_owns_alarm(&self, owns_alarm: bool) -> Result<(), Fault> {
-        let (disk, paths) = (self.shared.runtime.disk(), &self.shared.paths);
-        Ledger { owns_alarm, ..Ledger::read(&disk, paths) }.write(&disk, paths)
+        self.shared.update_ledger(|ledger| ledger.owns_alarm = owns_alarm)
     }
 
     async fn set_alarm(&self, action: AlarmAction, member: NodeId) -> bool {

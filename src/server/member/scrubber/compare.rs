@@ -39,6 +39,8 @@ pub(super) struct Compared {
     pub differing: Vec<NodeId>,
     /// Whether all voters have answered.
     pub is_complete: bool,
+    /// See [`Verdict::is_unopposed`].
+    pub is_unopposed: bool,
 }
 
 impl Compared {
@@ -49,6 +51,7 @@ impl Compared {
             what,
             differing: differing.map(|(id, _)| *id).collect(),
             is_complete: config.voters().iter().all(|id| digests.contains_key(id)),
+            is_unopposed: false,
         }
     }
 }
@@ -66,20 +69,25 @@ pub(super) async fn digests<R: Runtime>(
     let others = config.members().filter(|id| *id != shared.me && shared.peers.answers_calls(*id));
     let mut answers: FuturesUnordered<_> =
         others.map(|id| async move { Some((id, digest_of(handle, id, index).await?)) }).collect();
-    let mut digests = BTreeMap::from([(shared.me, own)]);
+    let (mut digests, mut damaged) = (BTreeMap::from([(shared.me, own)]), Vec::new());
     while matches!(Verdict::of(shared.me, &config, &digests), Verdict::Split | Verdict::Unknown)
         && let Some(answer) = answers.next().await
     {
-        digests.extend(answer);
+        match answer {
+            Some((id, Response::Digest(digest))) => _ = digests.insert(id, digest),
+            Some((id, Response::Damaged)) => damaged.push(id),
+            Some(_) | None => {}
+        }
     }
-    let compared = Compared::of(shared.me, &config, &digests, format!("data at index {index}"));
+    let mut compared = Compared::of(shared.me, &config, &digests, format!("data at index {index}"));
+    compared.is_unopposed = Verdict::is_unopposed(&config, &digests, &damaged);
     if compared.verdict == Verdict::Agreed {
         shared.stats.checked.contents.set(shared.runtime.clock().unix_millis() / 1000);
     }
     (compared, async move { while answers.next().await.is_some() {} })
 }
 
-async fn digest_of<R: Runtime>(handle: &Handle<R>, member: NodeId, index: Index) -> Option<u64> {
+async fn digest_of<R: Runtime>(handle: &Handle<R>, member: NodeId, index: Index) -> Option<Response> {
     let shared = &handle.shared;
     let (clock, mut pause) = (shared.runtime.clock(), POLL.0);
     let pace = shared.integrity.options.scrub_bytes_per_second.clamp(1, 32 << 20);
@@ -88,10 +96,9 @@ async fn digest_of<R: Runtime>(handle: &Handle<R>, member: NodeId, index: Index)
     loop {
         shared.peers.active_since(member)?;
         let patience = match handle.call(member, Call::Digest { index: index.0 }, QUICK).await {
-            Ok(Response::Digest(digest)) => return Some(digest),
             Ok(Response::Pending) => PENDING_MS + PENDING_FACTOR * reading_ms,
             Ok(Response::Behind) | Err(_) => BEHIND_MS,
-            Ok(_) => return None,
+            Ok(response) => return Some(response),
         };
         if clock.now().since(began) > patience {
             return None;
@@ -127,7 +134,12 @@ impl<R: Runtime> Handle<R> {
         (id, check.append_to(&request))
     }
 
-    pub(super) async fn call(&self, to: NodeId, call: Call, timeout: Duration) -> Result<Response, String> {
+    pub(in super::super) async fn call(
+        &self,
+        to: NodeId,
+        call: Call,
+        timeout: Duration,
+    ) -> Result<Response, String> {
         let shared = &self.shared;
         let urls = shared.facts.view().roster.member(to).ok_or("it is not a member")?.peer_urls.clone();
         let request = Request { cluster: shared.cluster.0, from: shared.me.0, to: to.0, call };

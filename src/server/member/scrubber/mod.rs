@@ -4,14 +4,15 @@
 //!   any member ── check entry ──▶ log ──▶ each member: view of the tables ─▶ digest ─▶ asks the others for theirs
 //! ```
 //!
-//! Each member judges itself (`node::Verdict`). One that a quorum outvotes, or that has found damage, stops for a repair
-//! (`repair`), provided that the others are a quorum without it. Otherwise it raises CORRUPT and changes nothing.
+//! Each member judges itself (`node::Verdict`). One that a quorum outvotes stops for a repair (`repair`). If no data have a
+//! quorum, it raises CORRUPT and changes nothing. `damage` deals with files that fail their checksums.
 //!
 //! A member proposes a check when its own last one is old enough, and soon after it has started. So the members need no
 //! schedule in common. One that is alone, or has peers that run etcd or an earlier release, only reads its own files.
 
 mod alarm;
 mod compare;
+mod damage;
 mod hash_kv;
 mod pass;
 mod serve;
@@ -21,16 +22,14 @@ use std::{
     time::Duration,
 };
 
-use self::pass::Pass;
 pub(super) use self::{
     alarm::act_on_state_hashes,
     hash_kv::{after_compactions, before_serving},
 };
+use self::{damage::Treatment, pass::Pass};
 use super::{
-    calls::{Call, QUICK, Response},
     handle::Handle,
     integrity::{Moment, Offer},
-    repair,
 };
 use crate::{
     membership::Member,
@@ -55,9 +54,6 @@ const RETRY_MS: u64 = 2_000;
 const FIRST_MS: u64 = 500;
 const LEADER_MS: u64 = 10_000;
 
-/// How long a damaged member waits for enough healthy ones before it raises CORRUPT.
-const DAMAGE_PATIENCE_MS: u64 = 10_000;
-
 /// How long a member under repair may be silent before its offer is dropped.
 const OFFER_IDLE_MS: u64 = 120_000;
 
@@ -72,8 +68,6 @@ struct Scrubber<R: Runtime> {
     /// How many checks in a row could not be compared, and how many of those found voters that differ.
     retries: u32,
     splits: u32,
-    /// Since when damage is known, and whether CORRUPT was raised for it.
-    damaged: Option<(Instant, bool)>,
     /// Whether a CORRUPT alarm named this member when it last looked.
     accused: bool,
 }
@@ -91,12 +85,12 @@ pub(super) async fn run<R: Runtime>(handle: Handle<R>, is_new: bool) {
         proposed: now,
         retries: 0,
         splits: 0,
-        damaged: None,
         accused: false,
     };
     if is_new {
         scrubber.pause_ms = scrubber.usual_pause(0);
     }
+    let mut treatment = Treatment::new(now);
     loop {
         let left = Duration::from_millis(scrubber.ended.after(scrubber.pause_ms).since(clock.now()));
         let wait = if left.is_zero() { LOOK_EVERY / 10 } else { left.min(LOOK_EVERY) };
@@ -107,7 +101,7 @@ pub(super) async fn run<R: Runtime>(handle: Handle<R>, is_new: bool) {
             let superseded = async { drop(newest.wait_for(|newest| *newest > index).await) };
             tokio::select! { biased; () = superseded => {}, () = scrubber.check(moment) => {} }
         }
-        scrubber.act_on_damage().await;
+        treatment.advance(&scrubber.handle).await;
         let now = clock.now();
         let idle = |_: &_, (_, asked): &mut (Offer<R>, Instant)| now.since(*asked) > OFFER_IDLE_MS;
         let expired: Vec<_> = integrity.findings().offers.extract_if(.., idle).collect();
@@ -175,7 +169,6 @@ impl<R: Runtime> Scrubber<R> {
             handle.shared.integrity.keep_digest(index, digest);
         }
         pass.read_files().await;
-        handle.shared.integrity.findings().damage = pass.damage;
         let took = self.now().since(began);
         let verdict = self.compare(&moment, digest).await;
         self.pause_ms = self.usual_pause(took);
@@ -198,6 +191,7 @@ impl<R: Runtime> Scrubber<R> {
             _ => None,
         }
         .unzip();
+        let is_unopposed = compared.as_ref().is_some_and(|compared| compared.is_unopposed);
         let is_open = compared.as_ref().is_none_or(|compared| compared.verdict == Verdict::Unknown);
         if is_open && handle.has_peers_without_checks() && self.wants_hash_kv() {
             compared = Some(hash_kv::compare_newest(&handle).await);
@@ -205,7 +199,9 @@ impl<R: Runtime> Scrubber<R> {
         let verdict = compared.as_ref().map(|compared| compared.verdict);
         if let Some(index) = index {
             // The rows of an offer must be readable.
-            handle.settle_offers(index, moment, verdict.filter(|_| digest.is_some()));
+            let offered =
+                verdict.map(|of| if of == Verdict::Unknown && is_unopposed { Verdict::Agreed } else { of });
+            handle.settle_offers(index, moment, offered.filter(|_| digest.is_some()));
         }
         let Some(compared) = compared else {
             return (index.is_some() || handle.compares_contents() || shared.facts.leader.borrow().is_none())
@@ -233,31 +229,5 @@ impl<R: Runtime> Scrubber<R> {
         leads && !shared.integrity.options.check_interval.is_zero()
             || self.accused
             || shared.integrity.findings().offers.values().any(is_wanted)
-    }
-
-    /// Stops for a repair if the others can do without this member. If they can't for long, raises CORRUPT.
-    async fn act_on_damage(&mut self) {
-        let (handle, now) = (&self.handle, self.now());
-        let Some(damage) = handle.shared.integrity.findings().damage.clone() else {
-            return self.damaged = None;
-        };
-        let (since, raised) = self.damaged.get_or_insert_with(|| {
-            tracing::error!(error = repair::cause_of(&damage), "the scrubber has found damage");
-            (now, false)
-        });
-        let voters: Vec<Member> = handle.others().into_iter().filter(|member| !member.learner).collect();
-        let is_healthy = async |id| match handle.shared.peers.answers_calls(id) {
-            true => handle.call(id, Call::Health, QUICK).await == Ok(Response::Done),
-            false => handle.shared.peers.active_since(id).is_some(),
-        };
-        let answers = futures_util::future::join_all(voters.iter().map(|voter| is_healthy(voter.id))).await;
-        let all = handle.shared.facts.view().roster.voters().count();
-        if 2 * answers.into_iter().filter(|healthy| *healthy).count() > all {
-            return handle.stop_for(damage).await;
-        }
-        if !*raised && (2 * voters.len() <= all || now.since(*since) >= DAMAGE_PATIENCE_MS) {
-            let why = format!("{}. The damage: {}", alarm::NO_SOURCE, repair::cause_of(&damage));
-            *raised = handle.raise_own_alarm(&why, alarm::Until::Agreed).await;
-        }
     }
 }

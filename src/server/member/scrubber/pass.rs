@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::super::{context::Shared, handle::Handle, integrity::Moment, jobs::LogJob};
+use super::super::{context::Shared, handle::Handle, integrity::Moment, jobs::LogJob, repair::cause_of};
 use crate::{
     error::Fault,
     mvcc::{self, FINISHED, SCHEDULED},
+    node::RepairEvent,
     runtime::{Clock, Runtime},
     server::api::Asker,
     state::Digest,
-    storage::{Backend as _, EIO, wal::Scrub},
+    storage::{Backend as _, wal::Scrub},
     types::Revision,
 };
 
@@ -22,8 +23,8 @@ pub(super) struct Pass<'m, R: Runtime> {
     shared: &'m Shared<R>,
     /// 0 for no limit.
     bytes_per_second: u64,
-    /// The first damage that was found.
-    pub damage: Option<String>,
+    /// The first damage that was found in the part that is being read.
+    damage: Option<String>,
 }
 
 impl<'m, R: Runtime> Pass<'m, R> {
@@ -54,15 +55,22 @@ impl<'m, R: Runtime> Pass<'m, R> {
         digest.result().filter(|_| is_comparable)
     }
 
-    /// Checks the files of the backend beyond their rows, and the WAL.
-    pub async fn read_files(&mut self) {
+    /// Checks the files of the backend beyond their rows, and the WAL. That ends the pass.
+    pub async fn read_files(mut self) {
         let (shared, state) = (self.shared, self.shared.state());
         let seconds = || shared.runtime.clock().unix_millis() / 1000;
         if self.blocking(move || state.tables().verify()).await.is_some() && self.damage.is_none() {
             shared.stats.checked.tables.set(seconds());
         }
+        let backend = self.damage.take();
         if self.read_log().await.is_some() {
             shared.stats.checked.log.set(seconds());
+        }
+        let mut findings = shared.integrity.findings();
+        findings.step(RepairEvent::Scrubbed { log: self.damage.is_some(), backend: backend.is_some() });
+        if let Some(cause) = backend.or(self.damage) {
+            tracing::error!(error = cause_of(&cause), "the scrubber has found damage");
+            findings.cause = cause;
         }
     }
 
@@ -79,7 +87,7 @@ impl<'m, R: Runtime> Pass<'m, R> {
         }
     }
 
-    /// Runs `work` on the scrubber's thread.
+    /// Reads the backend with `work`, on the scrubber's thread.
     async fn blocking<T: Send + 'static>(
         &mut self,
         work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
@@ -87,27 +95,15 @@ impl<'m, R: Runtime> Pass<'m, R> {
         let mut work = Some(work);
         let done = self.shared.integrity.pool.run(Asker::default(), move || work.take().map(|work| work()));
         let done = done.await.ok()?;
-        self.noting(done)
+        self.noting(done.inspect_err(|fault| self.shared.integrity.note_failed_read(fault)))
     }
 
     /// Notes a fault that is damage. Others, such as a lack of file descriptors, say nothing about the data.
     fn noting<T>(&mut self, result: Result<T, Fault>) -> Option<T> {
-        let fault = match result {
+        match result {
             Ok(value) => return Some(value),
-            Err(fault) => fault,
-        };
-        let is_damage = match &fault {
-            Fault::Corrupt(_) => true,
-            // RocksDB gives only the text.
-            Fault::Io { source, .. } => {
-                source.raw_os_error() == Some(EIO) || source.to_string().contains("Input/output error")
-            }
-            Fault::Refused(_) => false,
-        };
-        if is_damage {
-            self.damage.get_or_insert(fault.to_string());
-        } else {
-            tracing::warn!(error = %fault, "failed to check the stored data; will try again");
+            Err(Fault::Corrupt(text)) => _ = self.damage.get_or_insert(text),
+            Err(fault) => tracing::warn!(error = %fault, "failed to check the stored data; will try again"),
         }
         None
     }

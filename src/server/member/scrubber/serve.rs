@@ -11,7 +11,7 @@ use super::super::{
 };
 use crate::{
     error::Fault,
-    node::Verdict,
+    node::{Condition, Verdict},
     runtime::{Clock, PeerNet, Runtime},
     server::api::Asker,
     state::{self, Check, Rows},
@@ -57,8 +57,17 @@ impl<R: Runtime> Handle<R> {
         }
         match call {
             Call::Digest { index } => bare(integrity.digest(Index(index), shared.facts.applied())),
-            Call::Health if integrity.findings().damage.is_some() => Err("its data is damaged".into()),
+            Call::Health if integrity.condition() == Condition::Damaged => bare(Response::Damaged),
+            Call::Health | Call::BeginRepair if !integrity.condition().is_source() => {
+                Err("its data is damaged".into())
+            }
             Call::Health => bare(Response::Done),
+            Call::History => {
+                shared.catch_up().await.map_err(|refusal| refusal.to_string())?;
+                let present = shared.past_of(from);
+                let is_removed = shared.facts.view().roster.is_removed(from);
+                bare(if is_removed { Response::Removed } else { Response::History(present) })
+            }
             Call::Outvoted { index } if *shared.facts.leader.borrow() == Some(from) => {
                 integrity.note_outvoted(shared.me, Index(index));
                 bare(Response::Done)
@@ -118,7 +127,8 @@ impl<R: Runtime> Handle<R> {
         let Some((index, view)) = self.offered(member)? else { return bare(Response::Pending) };
         let snapshot = snapshot_body::describe(&*view).map_err(|fault| fault.to_string())?;
         tracing::info!(%member, %index, "sending a snapshot to a member that repairs itself");
-        Ok((Response::Offer { term: self.shared.facts.term().0 }, snapshot_file::encode_snapshot(&snapshot)))
+        let (term, history) = (self.shared.facts.term().0, self.shared.past_of(member).history);
+        Ok((Response::Offer { term, history }, snapshot_file::encode_snapshot(&snapshot)))
     }
 
     async fn rows(&self, member: NodeId, index: Index, cursor: Cursor) -> Answered {

@@ -134,12 +134,11 @@ impl Sender<'_> {
 
     /// Returns the body of a successful response.
     async fn post(&mut self, path: &str, body: Bytes, timeout: Duration) -> io::Result<Bytes> {
-        let local = &self.shared.local;
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => self.shared.connect(&self.url).await?,
         };
-        let mut headers = headers::own_headers(local);
+        let mut headers = self.shared.own_headers();
         headers.extend(HeaderValue::from_str(&self.peer.id.to_string()).ok().map(|id| (headers::TO, id)));
         let kind = Some("application/octet-stream");
         let request = headers::request(Method::POST, &format!("{PATH}{path}"), headers, kind, body.into());

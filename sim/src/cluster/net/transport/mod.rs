@@ -219,6 +219,14 @@ impl<H: Host> Links<H> {
         self.transport.send_snapshot(to, message, body);
     }
 
+    pub fn set_origin(&self, origin: u64) {
+        self.transport.set_origin(origin);
+    }
+
+    pub fn foreign_peers(&self) -> Vec<NodeId> {
+        self.transport.foreign_peers()
+    }
+
     pub fn active_since(&self, id: NodeId) -> Option<Instant> {
         self.transport.active_since(id)
     }

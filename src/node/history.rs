@@ -1,0 +1,154 @@
+//! The identity of a history, and what a member concludes from its peers' identities.
+//!
+//! A cluster's id follows from its flags. So a cluster that is bootstrapped or restored again has the same id, and goes
+//! through the same terms and indices with other entries. Raft would splice the two logs, or overwrite one.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::types::NodeId;
+
+/// Identifies one sequence of committed entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HistoryId {
+    /// Changes with each bootstrap and restore. Members with different origins exchange no Raft messages.
+    pub origin: u64,
+    /// How often a new cluster was forced since. That removes all other members, which keeps the branches apart.
+    pub forks: u64,
+    /// Drawn at the last fork.
+    pub branch: u64,
+}
+
+impl HistoryId {
+    pub const fn new(origin: u64) -> Self {
+        Self { origin, forks: 0, branch: 0 }
+    }
+
+    /// The history whose first command is this. A command has a request id, which is random, or etcd's time of startup.
+    pub fn of_first_command(command: &[u8]) -> Self {
+        Self::new(xxh3_64(command))
+    }
+
+    /// The history that `--force-new-cluster` begins.
+    pub const fn forked(self, random: u64) -> Self {
+        Self { forks: self.forks.saturating_add(1), branch: random, ..self }
+    }
+}
+
+impl fmt::Display for HistoryId {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.forks {
+            0 => write!(out, "{:016x}", self.origin),
+            forks => write!(out, "{:016x}-{forks}-{:016x}", self.origin, self.branch),
+        }
+    }
+}
+
+/// What one applied state says about a member's past.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Past {
+    /// None if the state's owner has not learned the identity, or runs a release without identities.
+    pub history: Option<HistoryId>,
+    pub applied: u64,
+    /// Whether the member has published its client URLs.
+    pub published: bool,
+}
+
+/// How a cluster's present state relates to a member's past.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Relation {
+    Continues,
+    /// The state is of the history that the member's was forced from, or its owner has not learned of the fork yet.
+    BeforeFork,
+    /// The state is of another history. The text has the evidence.
+    Other(String),
+}
+
+impl Past {
+    /// Compares a member's own past with a state that a quorum has confirmed as the newest afterwards.
+    pub fn relation_to(&self, present: &Self) -> Relation {
+        match self.history.zip(present.history) {
+            Some((own, its)) if own.origin != its.origin || own.forks == its.forks && own != its => {
+                Relation::Other(format!("its history is {own}, and theirs is {its}"))
+            }
+            Some((own, its)) if its.forks < own.forks => Relation::BeforeFork,
+            _ if present.applied < self.applied => Relation::Other(format!(
+                "it has applied index {}, and they are at {}",
+                self.applied, present.applied
+            )),
+            None if self.published && !present.published => {
+                Relation::Other("it has served clients, and they have never seen it start".into())
+            }
+            Some(_) | None => Relation::Continues,
+        }
+    }
+}
+
+/// What follows for a member from the peers that have another origin.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Standoff {
+    /// The member goes on without those peers.
+    Ignores,
+    /// Its other voters can't be a quorum. It stops, and would find the same at its next start.
+    LacksQuorum,
+    /// It has a quorum, but more members than it has voters count it to their cluster: it has bootstrapped again from flags
+    /// that don't name them. It must stay down, or it would serve until they reach it again.
+    Outnumbered,
+}
+
+impl Standoff {
+    pub fn of(voters: &[NodeId], foreign: &[NodeId]) -> Self {
+        let own = voters.iter().filter(|id| !foreign.contains(id)).count();
+        if voters.is_empty() {
+            Self::Ignores
+        } else if 2 * own <= voters.len() {
+            Self::LacksQuorum
+        } else if foreign.len() > own {
+            Self::Outnumbered
+        } else {
+            Self::Ignores
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_indices_prove_no_common_history() {
+        let first = HistoryId::of_first_command(b"first");
+        let (again, forced) = (HistoryId::of_first_command(b"again"), first.forked(7));
+        for (own, history, applied, published, expected) in [
+            (Some(first), Some(first), 10, true, "Continues"),
+            (Some(first), Some(first), 9, true, "Other"),
+            (Some(first), Some(again), 10, true, "Other"),
+            (Some(first), Some(forced), 20, true, "Continues"),
+            (Some(forced), Some(first), 20, true, "BeforeFork"),
+            (Some(forced), Some(first.forked(8)), 20, true, "Other"),
+            (Some(first), None, 20, true, "Continues"),
+            (Some(first), None, 20, false, "Other"),
+            (None, Some(again), 20, false, "Other"),
+        ] {
+            let past = Past { history: own, applied: 10, published: true };
+            let relation = format!("{:?}", past.relation_to(&Past { history, applied, published }));
+            assert!(relation.starts_with(expected), "{own:?} and {history:?}: {relation}");
+        }
+    }
+
+    #[test]
+    fn the_smaller_side_stops() {
+        let of = |voters: &[u64], foreign: &[u64]| {
+            let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
+            Standoff::of(&ids(voters), &ids(foreign))
+        };
+        assert_eq!(of(&[1, 2, 3], &[3]), Standoff::Ignores);
+        assert_eq!(of(&[1, 2, 3], &[2, 3]), Standoff::LacksQuorum);
+        assert_eq!(of(&[1, 2, 3], &[4, 5]), Standoff::Ignores);
+        assert_eq!(of(&[1], &[2]), Standoff::Ignores);
+        assert_eq!(of(&[1], &[2, 3]), Standoff::Outnumbered);
+    }
+}

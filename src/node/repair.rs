@@ -1,0 +1,205 @@
+//! The state machine of self-repair. Its rule: what a member does by itself never leaves the cluster worse off than
+//! stopping would.
+//!
+//! | [`Condition`] | the member | votes, acknowledges, serves | is a source | leaves it by |
+//! |---|---|---|---|---|
+//! | `Sound` | knows of no damage | yes | yes | a finding |
+//! | `LogDamaged` | has a damaged WAL, and all its entries in memory or in the backend | yes | yes | a checkpoint |
+//! | `Damaged` | has a file that fails its checksum | yes | no | withdrawing, once the others can do without it |
+//! | `Withdrawn` | has stopped for such damage | no | no | a repair; without a source, a start from its own files |
+//! | `Unreadable` | has files that a start refuses | no | no | a repair |
+//! | `Outvoted` | has other data than a majority | no | no | a repair, or an operator |
+//! | `LostEntries` | lacks entries that it has acknowledged | no | no | a repair, or an operator |
+//! | `OtherHistory` | has no common past with its peers | no | no | an operator |
+//! | `Replacing` | has begun to move its files aside | no | no | the end of that repair |
+//!
+//! Time ends only `Withdrawn`, which is no safety condition: a start checks the WAL, and a checksum keeps each read right.
+//! The conditions from `Outvoted` on can't be seen in the files, so they are stored, and outlive the process.
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::NodeId;
+
+/// What a member knows about its own data, from the best to the worst. The module has the meanings.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Condition {
+    #[default]
+    Sound,
+    LogDamaged,
+    Damaged,
+    Withdrawn,
+    Unreadable,
+    Outvoted,
+    LostEntries,
+    OtherHistory,
+    Replacing,
+}
+
+/// What changes a [`Condition`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RepairEvent {
+    /// A pass of the scrubber has ended, with or without damage in each part.
+    Scrubbed { log: bool, backend: bool },
+    /// A checkpoint has made the damaged part of the WAL needless.
+    Checkpointed,
+    /// The member is in this condition at least.
+    Found(Condition),
+    /// A process has started, and has read the stored condition.
+    Started,
+    /// An operator has started the member with `--force-new-cluster`.
+    Forced,
+    /// No member has given a snapshot for a while.
+    NoSource,
+    /// A snapshot of the member's own history is on its disk.
+    Fetched,
+    /// That snapshot has taken the place of the member's files.
+    Replaced,
+}
+
+impl Condition {
+    /// The condition after `event`. `repairs` is `--auto-repair`.
+    pub fn after(self, event: RepairEvent, repairs: bool) -> Self {
+        match (self, event) {
+            (_, RepairEvent::Found(found)) => self.max(found),
+            (_, RepairEvent::Scrubbed { log, backend }) if self.takes_part() => match (log, backend) {
+                (false, false) => Self::Sound,
+                (true, false) if repairs => Self::LogDamaged,
+                (_, _) => Self::Damaged,
+            },
+            (Self::LogDamaged, RepairEvent::Checkpointed)
+            | (Self::Withdrawn, RepairEvent::NoSource)
+            | (Self::Replacing, RepairEvent::Replaced) => Self::Sound,
+            // The log keeps all promises. The member finds the same again, and exits or raises CORRUPT.
+            (Self::Withdrawn | Self::Outvoted, RepairEvent::Started) if !repairs => Self::Sound,
+            (_, RepairEvent::Forced) if self != Self::Replacing => Self::Sound,
+            (_, RepairEvent::Fetched) if self.needs_snapshot() => Self::Replacing,
+            (_, _) => self,
+        }
+    }
+
+    /// Whether the member may vote, acknowledge entries and serve clients.
+    pub fn takes_part(self) -> bool {
+        self <= Self::Damaged
+    }
+
+    /// Whether another member may repair itself from this member's backend.
+    pub fn is_source(self) -> bool {
+        self <= Self::LogDamaged
+    }
+
+    /// Whether a snapshot from another member ends the condition.
+    pub fn needs_snapshot(self) -> bool {
+        !self.takes_part() && self != Self::OtherHistory
+    }
+
+    /// Whether a start that did not know of the condition could lose acknowledged writes.
+    pub fn must_be_stored(self) -> bool {
+        self >= Self::LostEntries
+    }
+}
+
+/// What a damaged member has heard of another voter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PeerHealth {
+    /// The voter is healthy, and can give a snapshot.
+    Source,
+    /// The voter is connected, and runs etcd or a release without repairs.
+    Connected,
+    Damaged,
+    Unreachable,
+}
+
+/// What a running member does in [`Condition::Damaged`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Remedy {
+    Withdraw,
+    /// The member goes on serving, for this reason.
+    Wait(&'static str),
+    /// The other voters can never be a quorum, so only an operator can help.
+    Alarm,
+}
+
+impl Remedy {
+    /// Decides for the member `me` of a cluster with so many `voters`. Damaged members withdraw in the order of their ids.
+    pub fn of(me: NodeId, voters: usize, others: &[(NodeId, PeerHealth)], repairs: bool) -> Self {
+        let stays = |(id, health): &&(NodeId, PeerHealth)| match health {
+            PeerHealth::Source | PeerHealth::Connected => true,
+            PeerHealth::Damaged => repairs && *id > me,
+            PeerHealth::Unreachable => false,
+        };
+        if 2 * others.len() <= voters {
+            Self::Alarm
+        } else if 2 * others.iter().filter(stays).count() <= voters {
+            Self::Wait("the others have no quorum without it. Start the members that are down")
+        } else if repairs && others.iter().all(|(_, health)| *health != PeerHealth::Source) {
+            Self::Wait(
+                "no healthy voter runs a release that can repair it. Save a snapshot, and replace this member",
+            )
+        } else {
+            Self::Withdraw
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Condition::*, RepairEvent::*, *};
+
+    const ALL: [Condition; 9] =
+        [Sound, LogDamaged, Damaged, Withdrawn, Unreadable, Outvoted, LostEntries, OtherHistory, Replacing];
+
+    #[test]
+    fn only_a_repair_or_an_operator_ends_a_safety_condition() {
+        let passes = [0, 1, 2, 3].map(|bits| Scrubbed { log: bits & 1 > 0, backend: bits & 2 > 0 });
+        let events = [&passes[..], &ALL.map(Found), &[Checkpointed, Started, NoSource, Fetched]].concat();
+        for condition in [LostEntries, OtherHistory, Replacing] {
+            for (event, repairs) in events.iter().flat_map(|event| [(*event, true), (*event, false)]) {
+                let next = condition.after(event, repairs);
+                assert!(next.must_be_stored() && !next.takes_part(), "{condition:?}, {event:?}: {next:?}");
+            }
+        }
+        assert_eq!(LostEntries.after(Fetched, true).after(Replaced, true), Sound);
+        assert_eq!(OtherHistory.after(Fetched, true).after(Replaced, true), OtherHistory);
+        let forced = [LostEntries, OtherHistory, Replacing].map(|condition| condition.after(Forced, true));
+        assert_eq!(forced, [Sound, Sound, Replacing]);
+    }
+
+    #[test]
+    fn time_ends_only_a_withdrawal() {
+        let ended = ALL.into_iter().filter(|condition| condition.after(NoSource, true) != *condition);
+        assert_eq!(ended.collect::<Vec<_>>(), [Withdrawn]);
+    }
+
+    /// `*` is the member that decides. The others are a source, connected, damaged, or unreachable (`-`).
+    #[test]
+    fn a_damaged_member_withdraws_only_if_the_others_keep_a_quorum() {
+        for (voters, repairs, expected) in [
+            ("*", true, "Alarm"),
+            ("*s", true, "Alarm"),
+            ("*ss", true, "Withdraw"),
+            ("*sc", true, "Withdraw"),
+            ("*s-", true, "Wait"),
+            ("*cc", true, "Wait"),
+            ("*cc", false, "Withdraw"),
+            ("*ds", true, "Withdraw"),
+            ("*ds", false, "Wait"),
+            ("d*s", true, "Wait"),
+            ("*dd", true, "Wait"),
+            ("d*sss", true, "Withdraw"),
+            ("d*ss-", true, "Wait"),
+        ] {
+            let health = |(id, letter)| match letter {
+                's' => Some((NodeId(id), PeerHealth::Source)),
+                'c' => Some((NodeId(id), PeerHealth::Connected)),
+                'd' => Some((NodeId(id), PeerHealth::Damaged)),
+                '-' => Some((NodeId(id), PeerHealth::Unreachable)),
+                _ => None,
+            };
+            let others: Vec<_> = (0..).zip(voters.chars()).filter_map(health).collect();
+            let me = NodeId(voters.find('*').expect("a member decides") as u64);
+            let remedy = format!("{:?}", Remedy::of(me, voters.len(), &others, repairs));
+            assert!(remedy.starts_with(expected), "{voters}: {remedy}");
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! `member/repairs.json`: counts a member's repairs, and spaces them out.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    error::Fault,
+    runtime::IntegrityOptions,
+    storage::{Disk, OpenMode, Paths, StagedFile, read_all},
+};
+
+const NAME: &str = "repairs.json";
+
+/// A member's past repairs.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Ledger {
+    /// How many repairs took a snapshot from another member.
+    pub repairs: u64,
+    /// When the last ones were, in seconds since 1970, the newest first.
+    pub times: Vec<u64>,
+    /// The index of the last one's snapshot. What the member held before that index may have been wrong.
+    pub index: u64,
+    /// Whether the member may disarm a CORRUPT alarm that names it, once its data are the majority's.
+    pub owns_alarm: bool,
+    /// How often the member has withdrawn and got no snapshot, since its last repair.
+    pub failures: u32,
+    /// How many repairs of the WAL needed only a checkpoint, and when the last was.
+    pub checkpoints: u64,
+    pub checkpoint_time: u64,
+}
+
+impl Ledger {
+    /// An empty one if it can't be read: nothing that must be safe depends on it.
+    pub fn read(disk: &impl Disk, paths: &Paths) -> Self {
+        let bytes = disk.open(&paths.member.join(NAME), OpenMode::Read).and_then(|file| read_all(&file));
+        serde_json::from_slice(&bytes.unwrap_or_default()).unwrap_or_default()
+    }
+
+    pub fn write(&self, disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
+        let json = serde_json::to_vec(self).expect("failed to encode the ledger as JSON");
+        StagedFile::replace(disk, &paths.member, NAME, &json)
+            .map_err(|error| Fault::io(format!("write {}", paths.member.join(NAME).display()), error))
+    }
+
+    /// How many repairs of either kind there were.
+    pub fn count(&self) -> u64 {
+        self.repairs.saturating_add(self.checkpoints)
+    }
+
+    /// When the last repair of either kind was; 0 if there was none.
+    pub fn last_time(&self) -> u64 {
+        self.times.first().map_or(0, |time| *time).max(self.checkpoint_time)
+    }
+
+    /// Counts and logs a repair of the WAL.
+    pub(super) fn note_checkpoint(&mut self, now: u64) {
+        (self.checkpoints, self.checkpoint_time) = (self.checkpoints.saturating_add(1), now);
+        tracing::warn!(
+            "repaired the WAL with a checkpoint; the old segments are kept as *.wal.broken, and can be deleted"
+        );
+    }
+
+    /// How long a damaged member serves after its start before it withdraws again.
+    pub(super) fn pause(&self, window: Duration) -> Duration {
+        let doublings = self.failures.checked_sub(1);
+        doublings.map_or(Duration::ZERO, |doublings| {
+            (window / 60).saturating_mul(1 << doublings.min(6)).min(window)
+        })
+    }
+
+    pub(super) fn with_repair(self, now: u64) -> Self {
+        let times = [now].iter().chain(&self.times).copied().take(IntegrityOptions::REPAIRS_MAX).collect();
+        Self { repairs: self.repairs.saturating_add(1), times, owns_alarm: true, failures: 0, ..self }
+    }
+
+    /// How long the next repair has to wait. Never longer than the window, whatever the clock did.
+    pub(super) fn wait(&self, now: u64, window: Duration) -> Duration {
+        let oldest = self.times.get(IntegrityOptions::REPAIRS_MAX - 1);
+        oldest.map_or(Duration::ZERO, |then| {
+            window.saturating_sub(Duration::from_secs(now.saturating_sub(*then)))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_fourth_repair_in_a_window_waits() {
+        let hour = Duration::from_secs(3600);
+        let two = Ledger::default().with_repair(1_000).with_repair(1_100);
+        assert_eq!(two.wait(1_101, hour), Duration::ZERO);
+        let three = two.with_repair(1_200);
+        assert_eq!([1_600, 4_600, 5].map(|now| three.wait(now, hour).as_secs()), [3_000, 0, 3_600]);
+        assert_eq!(three.with_repair(4_600).wait(4_601, hour).as_secs(), 99);
+    }
+
+    #[test]
+    fn each_failed_repair_doubles_the_pause() {
+        let pause =
+            |failures| Ledger { failures, ..Ledger::default() }.pause(Duration::from_secs(3600)).as_secs();
+        assert_eq!([0, 1, 2, 3, 7, u32::MAX].map(pause), [0, 60, 120, 240, 3600, 3600]);
+    }
+}

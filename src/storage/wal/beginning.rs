@@ -1,0 +1,111 @@
+//! Finds the first command of a log, which identifies its history.
+
+use std::path::Path;
+
+use bytes::Bytes;
+
+use super::{
+    content::Content,
+    frame::Reader,
+    segment::{self, Name},
+};
+use crate::{
+    raft::Payload,
+    storage::Disk,
+    types::{Index, Term},
+};
+
+/// What a log says about the first command after its cluster's bootstrap or restore.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum FirstCommand {
+    Committed(Bytes),
+    /// The first command is the next that the member applies.
+    Pending,
+    /// The log's beginning was purged, replaced by a snapshot, or damaged.
+    Unknown,
+}
+
+/// Reads the log of a member whose backend has `applied` so far. Call it before the log is locked.
+pub(crate) fn first_command(disk: &impl Disk, dir: &Path, applied: Index) -> FirstCommand {
+    let names = segment::list(disk, dir).unwrap_or_default();
+    search(disk, dir, &names, applied).unwrap_or(FirstCommand::Unknown)
+}
+
+fn search(disk: &impl Disk, dir: &Path, names: &[Name], applied: Index) -> Option<FirstCommand> {
+    // The term at each index, from 0 on.
+    let mut terms = vec![Term(0)];
+    let (mut first, mut is_torn, mut chain) = (None::<(Index, Bytes)>, false, Some(0));
+    for (name, seq) in names.iter().zip(0..) {
+        (name.seq == seq && !is_torn).then_some(())?;
+        let bytes = segment::read(disk, &name.path(dir)).ok()?;
+        let mut reader = Reader::new(&bytes, seq, chain);
+        while let Ok(Some((_, record))) = reader.next() {
+            let commit = match Content::of(record)? {
+                Content::Entry(entry) => {
+                    (entry.index.0 <= terms.len() as u64).then_some(())?;
+                    terms.truncate(entry.index.0 as usize);
+                    terms.push(entry.term);
+                    first.take_if(|(index, _)| *index >= entry.index);
+                    if let Payload::Command(command) = entry.payload {
+                        first.get_or_insert((entry.index, command));
+                    }
+                    continue;
+                }
+                Content::State(hard) => hard.commit,
+                Content::Snapshot(last) if terms.get(last.index.0 as usize) == Some(&last.term) => last.index,
+                Content::Snapshot(_) => return None,
+                Content::Head => continue,
+            };
+            if let Some((_, command)) = first.take_if(|(index, _)| *index <= commit) {
+                return Some(FirstCommand::Committed(command));
+            }
+        }
+        (is_torn, chain) = (reader.offset < segment::used(&bytes), reader.chain);
+    }
+    match first.filter(|(index, _)| *index <= applied) {
+        // Behind damage, another entry may have taken its place.
+        Some((_, command)) => (!is_torn).then_some(FirstCommand::Committed(command)),
+        None => (applied.0 < terms.len() as u64).then_some(FirstCommand::Pending),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        raft::{Entry, HardState, LogId, SnapshotMeta},
+        storage::{
+            MemDisk,
+            wal::{Identity, Wal, WalOptions},
+        },
+        types::{ClusterId, NodeId},
+    };
+
+    #[test]
+    fn only_a_command_that_is_known_to_be_committed_counts() {
+        for gets_snapshot in [false, true] {
+            let (disk, dir) = (MemDisk::new(), Path::new("/wal"));
+            let own = Identity { node: NodeId(1), cluster: ClusterId(2) };
+            let options = WalOptions { segment_bytes: 200, ..WalOptions::default() };
+            let mut wal = Wal::create(disk.clone(), dir, own, options).expect("no fault");
+            let hard = |term, commit| Some(HardState { term: Term(term), vote: None, commit: Index(commit) });
+            for (term, text) in [(2, "replaced"), (3, "first")] {
+                let entry =
+                    Entry { term: Term(term), index: Index(1), payload: Payload::Command(text.into()) };
+                wal.append(&[entry], hard(term, 0), true).expect("no fault");
+                assert_eq!(first_command(&disk, dir, Index(0)), FirstCommand::Pending);
+            }
+            let first = FirstCommand::Committed("first".into());
+            assert_eq!(first_command(&disk, dir, Index(1)), first);
+            if gets_snapshot {
+                let meta =
+                    SnapshotMeta { last: LogId { term: Term(2), index: Index(9) }, ..Default::default() };
+                wal.save_snapshot_record(&meta, hard(4, 9)).expect("no fault");
+                assert_eq!(first_command(&disk, dir, Index(9)), FirstCommand::Unknown);
+            } else {
+                wal.append(&[], hard(3, 1), true).expect("no fault");
+                assert_eq!(first_command(&disk, dir, Index(0)), first);
+            }
+        }
+    }
+}

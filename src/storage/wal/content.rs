@@ -1,0 +1,34 @@
+//! Decodes a record, for the readers that need no reason when that fails.
+
+use prost::Message as _;
+
+use super::frame::{Kind, Record};
+use crate::{
+    raft::{Entry, HardState, LogId},
+    types::{Index, Term},
+    wire::{raft::decode_entry, raftpb, walpb},
+};
+
+/// What a record says about the log.
+pub(super) enum Content {
+    Entry(Entry),
+    State(HardState),
+    Snapshot(LogId),
+    /// The checksum or the metadata with which a segment begins.
+    Head,
+}
+
+impl Content {
+    pub fn of(record: Record<'_>) -> Option<Self> {
+        let data = record.data.unwrap_or_default();
+        Some(match record.kind {
+            Kind::Crc | Kind::Metadata => Self::Head,
+            Kind::Entry => Self::Entry(decode_entry(data).ok()?),
+            Kind::State => Self::State(raftpb::HardState::decode(data).ok()?.try_into().ok()?),
+            Kind::Snapshot => {
+                let snapshot = walpb::Snapshot::decode(data).ok()?;
+                Self::Snapshot(LogId { term: Term(snapshot.term), index: Index(snapshot.index) })
+            }
+        })
+    }
+}

@@ -1,0 +1,168 @@
+//! Continues a damaged log from a checkpoint, if nothing that a start needs lies in or before the damage.
+//!
+//! A hard state replaces all earlier ones, and an entry replaces all from its index on. So the records after the last
+//! damage are the whole log after the backend's last entry, if they have a hard state, and entries from there on.
+
+use std::path::Path;
+
+use prost::Message as _;
+
+use super::{
+    Identity,
+    content::Content,
+    extent::missing_end,
+    frame::{Encoder, Kind, Reader},
+    salvage::identity,
+    segment::{self, Name},
+};
+use crate::{
+    error::Fault,
+    raft::{Entry, HardState, LogId, SnapshotMeta},
+    storage::{Disk, DiskFile as _, OpenMode, Paths},
+    wire::{raft::encode_entry, raftpb, walpb},
+};
+
+/// All that a damaged log has after an applied entry.
+pub(crate) struct Suffix {
+    identity: Identity,
+    hard: HardState,
+    entries: Vec<Entry>,
+    /// The number of the log's last segment.
+    seq: u64,
+}
+
+/// What the records since the last damage say.
+#[derive(Default)]
+struct Run {
+    hard: Option<HardState>,
+    /// The entries after the applied one; None while some of them may be missing.
+    entries: Option<Vec<Entry>>,
+}
+
+impl Run {
+    fn take(&mut self, content: Content, applied: LogId) {
+        match content {
+            Content::State(hard) => self.hard = Some(hard),
+            Content::Entry(entry) if entry.index <= applied.index => {
+                self.entries = (LogId { term: entry.term, index: entry.index } == applied).then(Vec::new);
+            }
+            Content::Entry(entry) => {
+                let mut entries = self.entries.take().unwrap_or_default();
+                let at = entry.index.0 - applied.index.0 - 1;
+                if at <= entries.len() as u64 {
+                    entries.truncate(at as usize);
+                    entries.push(entry);
+                    self.entries = Some(entries);
+                }
+            }
+            // A snapshot from a peer has replaced the log.
+            Content::Snapshot(last) if last.index > applied.index => self.entries = None,
+            Content::Snapshot(_) | Content::Head => {}
+        }
+    }
+}
+
+impl Suffix {
+    /// Reads the log after the entry `applied`. None if the log has no damage, or may have lost more than applied entries.
+    pub fn read(disk: &impl Disk, paths: &Paths, applied: LogId) -> Option<Self> {
+        missing_end(disk, paths).ok()?.is_none().then_some(())?;
+        let names = segment::list(disk, &paths.wal).ok()?;
+        let (mut run, mut is_damaged, mut chain) = (Run::default(), false, None);
+        for name in segment::newest_run(&names) {
+            let bytes = segment::read_whole(disk, &name.path(&paths.wal)).ok()?;
+            let (used, mut reader) = (segment::used(&bytes), Reader::new(&bytes, name.seq, chain));
+            (used > 0).then_some(())?;
+            while reader.offset < used {
+                match reader.next() {
+                    Ok(Some((_, record))) if record.ours => run.take(Content::of(record)?, applied),
+                    // Only Kontiki's own checksum shows that a record is in its place.
+                    Ok(Some(_)) => run = Run::default(),
+                    Ok(None) | Err(_) => {
+                        reader.skip_damage(used);
+                        (run, is_damaged) = (Run::default(), true);
+                    }
+                }
+            }
+            chain = reader.chain;
+        }
+        let (hard, entries) = run.hard.zip(run.entries).filter(|_| is_damaged)?;
+        let last = entries.last().map_or(applied.index, |entry| entry.index);
+        let follows = entries.first().is_none_or(|entry| entry.term >= applied.term);
+        let (identity, seq) = (identity(disk, &paths.wal)?, names.last()?.seq);
+        let hard = HardState { commit: hard.commit.max(applied.index), ..hard };
+        (follows && hard.commit <= last).then_some(Self { identity, hard, entries, seq })
+    }
+
+    /// Replaces the log in `dir` by one that begins with the `checkpoint` at the applied entry. Durable on return.
+    pub fn write(&self, disk: &impl Disk, dir: &Path, checkpoint: &SnapshotMeta) -> Result<(), Fault> {
+        // A start reads no segment before a gap in the numbers, so one rename replaces the whole log.
+        let name = Name { seq: self.seq + 2, index: checkpoint.last.index };
+        let metadata = walpb::Metadata { node_id: self.identity.node.0, cluster_id: self.identity.cluster.0 };
+        let mut records = Encoder::new(name.seq, 0, 0);
+        records.push(Kind::Crc, None, Some(0));
+        records.push(Kind::Metadata, Some(&metadata.encode_to_vec()), None);
+        records.push(Kind::Snapshot, Some(&walpb::Snapshot::from(checkpoint).encode_to_vec()), None);
+        for entry in &self.entries {
+            records.push(Kind::Entry, Some(&encode_entry(entry)), None);
+        }
+        records.push(Kind::State, Some(&raftpb::HardState::from(&self.hard).encode_to_vec()), None);
+        records.push(Kind::Crc, None, Some(records.end()));
+        let write = || {
+            let mut file = disk.open(&name.staging(dir), OpenMode::Truncate)?;
+            file.write_at(0, &records.out)?;
+            file.sync()?;
+            disk.rename(&name.staging(dir), &name.path(dir))?;
+            disk.sync_dir(dir)
+        };
+        write().map_err(|error| Fault::io(format!("writing {}", name.path(dir).display()), error))?;
+        segment::set_aside_before(disk, dir, name.seq)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        raft::Payload,
+        storage::{
+            MemDisk,
+            wal::{self, Wal, WalOptions},
+        },
+        types::{ClusterId, Index, NodeId, Term},
+    };
+
+    #[test]
+    fn whichever_byte_is_damaged_a_suffix_has_every_vote_and_unapplied_entry() {
+        let (sound, paths) = (MemDisk::new(), Paths::new(Path::new("/data"), None));
+        let own = Identity { node: NodeId(1), cluster: ClusterId(2) };
+        let options = WalOptions { segment_bytes: 500, ..WalOptions::default() };
+        let mut log = Wal::create(sound.clone(), &paths.wal, own, options).expect("no fault");
+        for (term, index) in [(2, 1), (2, 2), (2, 3), (2, 4), (2, 5), (2, 6), (2, 7), (3, 6), (4, 7)] {
+            let hard = HardState { term: Term(term), vote: Some(NodeId(term)), commit: Index(index.min(3)) };
+            let entry =
+                Entry { term: hard.term, index: Index(index), payload: Payload::Command("put".into()) };
+            log.append(&[entry], Some(hard), true).expect("no fault");
+        }
+        let whole = wal::read(&sound, &paths.wal, None).expect("no fault");
+        let applied = SnapshotMeta { last: LogId { term: Term(2), index: Index(4) }, ..Default::default() };
+        assert!(Suffix::read(&sound, &paths, applied.last).is_none());
+        let (mut continued, mut refused) = (0, 0);
+        for path in sound.list(&paths.wal).expect("no fault").iter().map(|name| paths.wal.join(name)) {
+            for at in 0..sound.contents(&path).expect("no fault").len() as u64 {
+                let disk = sound.fork();
+                disk.rot(&path, at, 4).expect("it is so long");
+                let Some(suffix) = Suffix::read(&disk, &paths, applied.last) else {
+                    refused += 1;
+                    continue;
+                };
+                continued += 1;
+                suffix.write(&disk, &paths.wal, &applied).expect("no fault");
+                disk.crash(|_| 0);
+                let found = wal::read(&disk, &paths.wal, None).expect("the new log is sound");
+                assert_eq!(found.hard_state, HardState { commit: Index(4), ..whole.hard_state }, "at {at}");
+                assert_eq!((found.identity, &found.entries[..]), (own, &whole.entries[4..]), "at {at}");
+            }
+        }
+        assert!(continued > 200 && refused > 200, "{continued} and {refused}");
+    }
+}

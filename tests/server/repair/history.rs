@@ -1,0 +1,134 @@
+//! Clusters with the same id and different histories.
+
+use std::{fs, path::PathBuf};
+
+use support::{
+    cluster::Cluster,
+    process::{Signal, utl},
+    server::{Member, initial_cluster},
+    wait::{eventually, until},
+};
+
+use super::{SOUND, checkpointed, flip_log, three, value};
+
+fn path(member: &Member) -> PathBuf {
+    member.data_dir.join("member/kontiki-history")
+}
+
+async fn identity(member: &Member) -> String {
+    eventually("an identity", async || fs::read_to_string(path(member))).await
+}
+
+/// Members 0 and 1 lose their disks, bootstrap again, and get further than member 2 is.
+async fn bootstrap_again(cluster: &mut Cluster) {
+    for n in [0, 1] {
+        cluster[n].kill();
+        fs::remove_dir_all(&cluster.members[n].data_dir).expect("a directory");
+    }
+    cluster.spawn(0);
+    cluster.spawn(1).ready().await;
+    for _ in 0..12 {
+        cluster[1].ctl().line("put k other").succeed().await;
+    }
+}
+
+async fn assert_stops(cluster: &Cluster, n: usize) {
+    assert_eq!(cluster[n].exited().await.code(), Some(1));
+    cluster[n].logged_all(&["fatal", "another history", "--force-new-cluster"]).await;
+    assert!(!cluster.members[n].data_dir.join("damaged-1").exists());
+}
+
+#[tokio::test]
+async fn the_only_copy_stays_in_place() {
+    // The leader of the new history would send a snapshot.
+    let flags = "--snapshot-count=3 --experimental-snapshot-catchup-entries=1";
+    let mut cluster = three(|_, member| member.line(flags)).await;
+    cluster[2].signal(Signal::STOP);
+    bootstrap_again(&mut cluster).await;
+    cluster[2].signal(Signal::CONT);
+    assert_stops(&cluster, 2).await;
+
+    // As the directory of an earlier release.
+    fs::remove_file(path(&cluster.members[2])).expect("a file");
+    cluster.spawn(2);
+    assert_stops(&cluster, 2).await;
+
+    // With damage that only a snapshot would repair.
+    flip_log(&cluster.members[2], 45);
+    cluster.spawn(2);
+    assert_stops(&cluster, 2).await;
+    flip_log(&cluster.members[2], 45);
+
+    assert_eq!(value(&cluster, 0).await, "other");
+    (0..2).for_each(|n| cluster[n].kill());
+    cluster.spawn_with(2, |member| member.flag("--force-new-cluster"));
+    assert_eq!(value(&cluster, 2).await, SOUND);
+}
+
+#[tokio::test]
+async fn a_sole_initial_member_that_has_lost_its_disk_stays_down() {
+    let mut cluster = Cluster::new(1, |_, member| member.line("--strict-reconfig-check=false")).start().await;
+    for _ in 0..2 {
+        let n = cluster.add(|member| member.line("--initial-cluster-state=existing"));
+        let add = format!("member add m{n} --peer-urls={}", cluster.members[n].peer_url);
+        eventually("the member is added", async || cluster[0].ctl().line(&add).run().await.result()).await;
+        cluster.spawn(n).ready().await;
+    }
+    (0..3).for_each(|n| cluster[n].kill());
+    fs::remove_dir_all(&cluster.members[0].data_dir).expect("a directory");
+    cluster.spawn(0).ready().await;
+    cluster.spawn(1);
+    cluster.spawn(2).ready().await;
+    assert_stops(&cluster, 0).await;
+    (1..3).for_each(|n| cluster[n].kill());
+    cluster.spawn(0);
+    assert_stops(&cluster, 0).await;
+}
+
+#[tokio::test]
+async fn a_restore_and_a_forced_cluster_change_the_identity_and_a_restart_does_not() {
+    let member = Member::new();
+    let mut server = member.start().await;
+    let (first, backup) = (identity(&member).await, member.dir().join("backup.db"));
+    server.ctl().line("snapshot save").arg(&backup).succeed().await;
+    fs::write(path(&member), first.replace(" 0 ", " 1 ")).expect("a file");
+    server.restart().await;
+    assert_eq!(identity(&member).await, first, "a damaged file is written anew");
+    server.stop().await;
+    member.clone().flag("--force-new-cluster").start().await.stop().await;
+    let mut seen = vec![first, identity(&member).await];
+    assert_ne!(seen[0], seen[1]);
+    for _ in 0..2 {
+        fs::remove_dir_all(&member.data_dir).expect("a directory");
+        let (name, url, all) = (&member.name, &member.peer_url, initial_cluster([&member]));
+        let flags =
+            format!("--name={name} --initial-advertise-peer-urls={url} --initial-cluster={all} --data-dir");
+        utl(["snapshot", "restore"]).arg(&backup).line(&flags).arg(&member.data_dir).succeed().await;
+        member.start().await.stop().await;
+        let restored = identity(&member).await;
+        assert!(!seen.contains(&restored));
+        seen.push(restored);
+    }
+}
+
+#[tokio::test]
+async fn a_cluster_whose_first_command_is_purged_agrees_on_an_identity() {
+    let mut cluster = three(|_, member| member.line("--corrupt-check-time=200ms")).await;
+    for n in 0..3 {
+        flip_log(&cluster.members[n], 300);
+        checkpointed(&cluster[n]).await;
+    }
+    for n in 0..3 {
+        cluster[n].stop().await;
+        fs::remove_file(path(&cluster.members[n])).expect("a file");
+    }
+    cluster.spawn_all();
+    let drawn = identity(&cluster.members[0]).await;
+    for member in &cluster.members {
+        assert_eq!(identity(member).await, drawn);
+    }
+    cluster[1].stop().await;
+    fs::remove_file(path(&cluster.members[1])).expect("a file");
+    cluster.spawn(1);
+    until("it is learned again", async || identity(&cluster.members[1]).await == drawn).await;
+}

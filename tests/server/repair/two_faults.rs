@@ -1,0 +1,122 @@
+//! Damage on several members, beside a member that is down, or together with a flag that acts once.
+
+use std::fs;
+
+use support::{
+    cluster::Cluster,
+    http,
+    process::utl,
+    server::Member,
+    wait::{eventually, until},
+};
+
+use super::{Load, SOUND, checkpointed, files, flip, flip_log, leader, repaired, three, value};
+
+/// Where `text` is in a member's only WAL segment.
+fn offset_of(member: &Member, text: &str) -> usize {
+    let bytes = fs::read(&files(&member.data_dir.join("member/wal"), ".wal")[0]).expect("a segment");
+    bytes.windows(text.len()).position(|part| part == text.as_bytes()).expect("it is in the log")
+}
+
+fn damage_backend(member: &Member) {
+    flip(&files(&member.data_dir.join("member/kontiki"), "CURRENT")[0], 3).expect("a file");
+}
+
+#[tokio::test]
+async fn damage_to_applied_entries_needs_no_other_member() {
+    let mut cluster = three(|_, member| member.line("--corrupt-check-time=200ms")).await;
+    cluster[2].stop().await;
+    cluster.members.iter().for_each(|member| flip_log(member, 300));
+    for n in [0, 1] {
+        checkpointed(&cluster[n]).await;
+        assert_eq!(http::metric(cluster[n].url(), "kontiki_repairs_total").await, Some(1.0));
+    }
+    cluster[0].ctl().line("put after the-checkpoint").succeed().await;
+    for n in [0, 1] {
+        cluster[n].kill();
+        utl(["verify"]).arg(&cluster.members[n].data_dir).succeed().await;
+    }
+    checkpointed(cluster.spawn(2)).await;
+    cluster.spawn(0);
+    cluster.spawn(1);
+    Load::start(&cluster).finish(&cluster).await;
+    assert!(cluster[2].ctl().line("get after").succeed().await.contains("the-checkpoint"));
+}
+
+#[tokio::test]
+async fn two_damaged_backends_take_writes_and_are_repaired_in_turn() {
+    let mut cluster = three(|_, member| member.line("--corrupt-check-time=500ms")).await;
+    cluster[2].stop().await;
+    for n in [0, 1] {
+        damage_backend(&cluster.members[n]);
+        cluster[n].logged("goes on serving").await;
+        assert_eq!(http::metric(cluster[n].url(), "kontiki_check_damaged").await, Some(1.0));
+    }
+    let load = Load::start(&cluster);
+    load.advance(5).await;
+    cluster.spawn(2);
+    for n in [0, 1] {
+        repaired(&cluster, n, 1).await;
+    }
+    load.finish(&cluster).await;
+}
+
+#[tokio::test]
+async fn a_member_that_has_lost_its_last_write_stays_out_until_it_is_repaired() {
+    let mut cluster = three(|_, member| member).await;
+    let n = (leader(&cluster).await + 1) % 3;
+    let without_repair = |member: Member| member.line("--auto-repair=false");
+    cluster[n].ctl().line("put last the-last-write").succeed().await;
+    cluster[n].kill();
+    // As if the disk had dropped that write, with the commit index behind it.
+    let member = cluster.members[n].data_dir.join("member");
+    let segment = files(&member.join("wal"), ".wal").remove(0);
+    let mut bytes = fs::read(&segment).expect("a segment");
+    bytes[offset_of(&cluster.members[n], "the-last-write")..].fill(0);
+    fs::write(&segment, bytes).and_then(|()| fs::remove_file(member.join("kontiki-wal-end"))).expect("files");
+    cluster.spawn_with(n, without_repair).logged("had acknowledged index").await;
+    cluster[n].exited().await;
+
+    // No leader is left to tell it again.
+    (1..3).for_each(|step| cluster[(n + step) % 3].kill());
+    assert_eq!(cluster.spawn_with(n, without_repair).exited().await.code(), Some(1));
+    cluster[n].logged_all(&["had acknowledged index", "repairing.json"]).await;
+    cluster.spawn_all();
+    repaired(&cluster, n, 1).await;
+    assert!(cluster[n].ctl().line("get last").succeed().await.contains("the-last-write"));
+}
+
+#[tokio::test]
+async fn a_flipped_bit_in_the_last_write_is_not_taken_for_a_crash() {
+    // No tick writes a commit index behind the entry.
+    let member = Member::new().line("--heartbeat-interval=5000 --election-timeout=50000");
+    let server = member.start().await;
+    server.ctl().line("put last the-last-write").succeed().await;
+    server.kill();
+    flip_log(&member, offset_of(&member, "the-last-write") as u64);
+    member.spawn().logged_all(&["fatal", "the WAL is corrupt"]).await;
+}
+
+#[tokio::test]
+async fn a_repair_does_not_force_a_new_cluster_again() {
+    let mut cluster = Cluster::new(1, |_, member| member).start().await;
+    cluster[0].ctl().args(["put", "k", SOUND]).succeed().await;
+    cluster[0].stop().await;
+    let flags = "--corrupt-check-time=500ms --strict-reconfig-check=false";
+    cluster.spawn_with(0, |member| member.env("ETCD_FORCE_NEW_CLUSTER", "true").line(flags)).ready().await;
+    for _ in 0..2 {
+        let n = cluster.add(|member| member.line("--initial-cluster-state=existing"));
+        let add = format!("member add m{n} --peer-urls={}", cluster.members[n].peer_url);
+        eventually("the member is added", async || cluster[0].ctl().line(&add).run().await.result()).await;
+        cluster.spawn(n).ready().await;
+    }
+    for count in [1, 2] {
+        damage_backend(&cluster.members[0]);
+        repaired(&cluster, 0, count).await;
+    }
+    until("three members", async || {
+        cluster[0].ctl().line("member list").run().await.out.lines().count() == 3
+    })
+    .await;
+    assert_eq!(value(&cluster, 2).await, SOUND);
+}
