@@ -124,6 +124,12 @@ impl AuthStore {
         needs.iter().try_for_each(|need| self.permits_one(who, need, leases))
     }
 
+    /// Whether an open watch of `user` on `range` may go on. The user's token may have expired since it was created.
+    pub(crate) fn permits_watch(&self, user: Option<&str>, range: &KeyRange) -> bool {
+        let who = user.map_or_else(Who::default, |user| Who { user: user.into(), revision: self.revision });
+        self.permits(&who, &[Need::of_watch(range)], &Book::default()).is_ok()
+    }
+
     fn permits_one(&self, who: &Who, need: &Need, leases: &Book) -> Result<(), Refusal> {
         let attached = |id: LeaseId| leases.get(id).into_iter().flat_map(|lease| lease.keys());
         match need {

@@ -230,13 +230,13 @@ impl Hub {
     }
 
     /// Frees a watch's id. Returns whether the id was in use.
-    fn end_watch(&mut self, key: WatchKey) -> bool {
+    pub(super) fn end_watch(&mut self, key: WatchKey) -> bool {
         let Some(stream) = self.streams.get_mut(&key.stream) else { return false };
         let slot = stream.slots.remove(&key.id);
         stream.forget(key.id);
         match slot {
             None => return false,
-            Some(Slot::Compacted) => return true,
+            Some(Slot::Canceled) => return true,
             Some(Slot::Live(watch)) if watch.behind => {
                 stream.behind.remove(&key.id);
                 assert!(self.behind.remove(&(watch.next, key)), "{MISPLACED}");
@@ -369,7 +369,7 @@ impl Hub {
             self.behind.remove(&(next, key));
             if let Some(stream) = self.streams.get_mut(&key.stream) {
                 stream.behind.remove(&key.id);
-                stream.slots.insert(key.id, Slot::Compacted);
+                stream.slots.insert(key.id, Slot::Canceled);
                 stream.forget(key.id);
             }
             self.forget_idle(key);
@@ -397,7 +397,7 @@ impl Hub {
             .flat_map(|(id, stream)| stream.slots.iter().map(move |(watch, slot)| (*id, *watch, slot)))
             .filter_map(|(stream, id, slot)| match slot {
                 Slot::Live(watch) if !watch.behind => Some((WatchKey { stream, id }, watch.next.max(from))),
-                Slot::Live(_) | Slot::Compacted => None,
+                Slot::Live(_) | Slot::Canceled => None,
             })
             .filter(|(_, next)| *next <= revision)
             .collect();
@@ -484,7 +484,7 @@ impl Hub {
         self.push(id, Queued::Progress { id: WatchId::NONE, revision });
     }
 
-    fn push(&mut self, id: StreamId, queued: Queued) {
+    pub(super) fn push(&mut self, id: StreamId, queued: Queued) {
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.queue.push_back(queued);
             if stream.queue.len() == 1 {

@@ -43,7 +43,7 @@
 //! - A progress notification is sent only if the same is true of its watch.
 //! - A watch that starts at a future revision gets no event below it, even if a snapshot is restored in between.
 //!
-//! Left out: permissions (the API checks them before it creates a watch, see [`Hub::refuse`]), the wire's encoding
+//! Left out: permissions (the caller decides them, for [`Hub::refuse`] and `Hub::revoke`), the wire's encoding
 //! (`wire::kv`), and the loss of the leader (the API ends the stream).
 
 mod catch_up;
@@ -51,6 +51,7 @@ mod hub;
 mod index;
 mod lag;
 mod memory;
+mod revoke;
 mod stream;
 
 use std::borrow::Cow;

@@ -33,8 +33,8 @@ impl Watch {
 #[derive(Debug)]
 pub(super) enum Slot {
     Live(Watch),
-    /// A compaction ended the watch. As in etcd, the id stays taken until the client cancels it.
-    Compacted,
+    /// A compaction or a revocation ended the watch. As in etcd, the id stays taken until the client cancels it.
+    Canceled,
 }
 
 /// What waits to be sent.
@@ -90,14 +90,14 @@ impl Stream {
     pub fn watch(&self, id: WatchId) -> Option<&Watch> {
         match self.slots.get(&id)? {
             Slot::Live(watch) => Some(watch),
-            Slot::Compacted => None,
+            Slot::Canceled => None,
         }
     }
 
     pub fn watch_mut(&mut self, id: WatchId) -> Option<&mut Watch> {
         match self.slots.get_mut(&id)? {
             Slot::Live(watch) => Some(watch),
-            Slot::Compacted => None,
+            Slot::Canceled => None,
         }
     }
 

@@ -309,6 +309,7 @@ impl Probe {
         self.count(match response {
             r if r.created => "watch created",
             r if r.canceled && r.compact_revision > 0 => "watch canceled by compaction",
+            r if r.canceled && !r.created && !r.cancel_reason.is_empty() => "watch revoked",
             r if r.canceled => "watch canceled",
             r if r.fragment => "watch fragment",
             r if r.events.is_empty() => "watch progress",

@@ -13,11 +13,12 @@ use std::{future::Future, sync::Arc};
 
 use tonic::{Request, metadata::MetadataMap};
 
-use super::{Header, MemberApi, Stage, admit, notes, stages};
+use super::{Header, MemberApi, Stage, WatchStream, admit, notes, stages};
 use crate::{
     auth::{Need, Who},
     error::Refusal,
     state::{Command, Reply},
+    types::KeyRange,
 };
 
 pub(crate) use admit::OnLearner;
@@ -114,6 +115,19 @@ impl<'m, M: MemberApi> Client<'m, M> {
         let who = self.who().await?;
         self.member.permits(&who, needs).await?;
         Ok(who)
+    }
+
+    /// Refuses the client unless it may watch `range`, and records its user in `stream` for later checks. Returns whether
+    /// the client was authenticated, which it is not while authorization is off.
+    pub async fn authorize_watch(&self, stream: &WatchStream, range: &KeyRange) -> Result<bool, Refusal> {
+        let who = self.need(&[Need::of_watch(range)]).await?;
+        let is_authenticated = who != Who::default();
+        if is_authenticated {
+            stream.user.get_or_init(|| who.user);
+        } else if let Credentials { token: None, name: Some(CommonName(name)) } = &self.credentials {
+            stream.user.get_or_init(|| name.to_string());
+        }
+        Ok(is_authenticated)
     }
 
     /// Proposes a command, and waits until it is applied. Permissions are checked then.

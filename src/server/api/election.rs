@@ -8,7 +8,7 @@ use futures_util::stream::{BoxStream, StreamExt};
 use tonic::{Request, Response, Status};
 
 use super::{
-    Api, Header, MemberApi,
+    Api, Header, MemberApi, WatchStream,
     admit::{cut, wants_leader},
     client::{Client, Credentials, OnLearner},
     convert, error,
@@ -126,7 +126,7 @@ fn observe<M: MemberApi>(
             let create = Create::of(KeyRange::single(leader.key), header.revision.next());
             let mut watch = wait_queue::open(&client, create).await.map_err(error::without_code)?;
             'led: loop {
-                let frame = watch.frame().await.ok_or_else(|| error::without_code(Refusal::Stopped))?;
+                let frame = next_frame(&mut watch).await.map_err(error::without_code)?;
                 // The watch's start was compacted, so values may be missing. The next round reads the newest.
                 if frame.canceled {
                     break;
@@ -169,7 +169,7 @@ async fn elected<M: MemberApi>(client: &Client<'_, M>, name: &[u8]) -> Result<(H
         let create = Create { no_delete: true, ..Create::of(wait_queue::line(name), header.revision.next()) };
         let mut watch = wait_queue::open(client, create).await?;
         loop {
-            let frame = watch.frame().await.ok_or(Refusal::Stopped)?;
+            let frame = next_frame(&mut watch).await?;
             if frame.canceled {
                 break;
             }
@@ -178,6 +178,12 @@ async fn elected<M: MemberApi>(client: &Client<'_, M>, name: &[u8]) -> Result<(H
             }
         }
     }
+}
+
+/// The next frame of an observer's watch, unless its user has lost the permission to read it.
+async fn next_frame(watch: &mut WatchStream) -> Result<Frame, Refusal> {
+    let frame = watch.frame().await.ok_or(Refusal::Stopped)?;
+    if frame.is_revocation() { Err(Refusal::PermissionDenied) } else { Ok(frame) }
 }
 
 fn first_put(frame: &Frame) -> Result<Option<KeyValue>, Refusal> {

@@ -24,6 +24,14 @@ pub(super) fn without_code(refusal: Refusal) -> Status {
     Status::unknown(refusal.to_string())
 }
 
+/// Ends a watch stream from before authentication was enabled. Its client may have a password that it had no use for:
+/// at this code, etcd's clients log in and resume their watches.
+pub(super) fn auth_enabled() -> Status {
+    Status::unavailable(
+        "etcdserver: permission denied: authentication was enabled after this watch was created",
+    )
+}
+
 /// The beginning of tonic's error for a message over the limit.
 const TONIC_TOO_LARGE: &str = "Error, decoded message length too large: found ";
 

@@ -312,8 +312,8 @@ pub(super) async fn open<M: MemberApi>(
     client: &Client<'_, M>,
     create: Create,
 ) -> Result<WatchStream, Refusal> {
-    client.need(&[Need::Read(create.range.clone())]).await?;
     let watch = client.member.open_watch().await?;
+    client.authorize_watch(&watch, &create.range).await?;
     watch.ask(WatchRequest::Create(create)).await;
     Ok(watch)
 }

@@ -17,7 +17,6 @@ use super::{
     convert, error, notes,
 };
 use crate::{
-    auth::Need,
     error::Refusal,
     watch::WatchRequest,
     wire::{
@@ -64,6 +63,11 @@ enum Step {
     Frames(usize),
 }
 
+/// Refuses a watch, with the reason as Go prints an error with its code.
+fn refused(refusal: &Refusal) -> WatchRequest {
+    WatchRequest::Refused(format!("rpc error: code = {:?} desc = {refusal}", refusal.code()))
+}
+
 /// Serves a stream until the caller drops what this returns.
 fn serve<M, R>(
     member: M,
@@ -82,6 +86,7 @@ where
         let client = Client::new(&member, credentials);
         // A client that has closed its side of the stream still receives events, as with etcd.
         let mut asks = true;
+        let mut predates_auth = false;
         loop {
             let permits = watches.requests.clone();
             let asked = async {
@@ -102,12 +107,11 @@ where
                 }
                 Step::Asked(Some(Ok(request)), taken) => {
                     if let Some(mut request) = kv::watch_request(request) {
-                        if let WatchRequest::Create(create) = &request
-                            && let Err(refusal) = client.need(&[Need::of_watch(&create.range)]).await
-                        {
-                            // As Go prints an error with its code.
-                            let reason = format!("rpc error: code = {:?} desc = {refusal}", refusal.code());
-                            request = WatchRequest::Refused(reason);
+                        if let WatchRequest::Create(create) = &request {
+                            match client.authorize_watch(&watches, &create.range).await {
+                                Ok(is_authenticated) => predates_auth |= !is_authenticated,
+                                Err(refusal) => request = refused(&refusal),
+                            }
                         }
                         watches.send(WatchInput::Asked { stream: watches.id, request, taken });
                     }
@@ -124,6 +128,10 @@ where
                 Step::Frames(count) => {
                     let header = convert::full(member.header());
                     for frame in frames.drain(..) {
+                        if predates_auth && frame.is_revocation() {
+                            yield Err(error::auth_enabled());
+                            return;
+                        }
                         let work = match frame.created {
                             true => Work::WatchCreated,
                             false => Work::WatchEvents(frame.events.len()),

@@ -1,6 +1,9 @@
 //! One client's stream of watches, as a member opens it: requests go to the hub, frames come back.
 
-use std::{fmt, sync::Arc};
+use std::{
+    fmt,
+    sync::{Arc, OnceLock},
+};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
@@ -33,6 +36,8 @@ pub struct WatchStream {
     send: Box<dyn Fn(WatchInput) + Send + Sync>,
     pub(super) frames: mpsc::UnboundedReceiver<Frame>,
     pub(super) requests: Arc<Semaphore>,
+    /// The user whose permissions the watches need, once known. The hub's worker shares it.
+    pub(crate) user: Arc<OnceLock<String>>,
 }
 
 impl WatchStream {
@@ -44,7 +49,8 @@ impl WatchStream {
         send: impl Fn(WatchInput) + Send + Sync + 'static,
         frames: mpsc::UnboundedReceiver<Frame>,
     ) -> Self {
-        Self { id, send: Box::new(send), frames, requests: Arc::new(Semaphore::new(REQUESTS_MAX)) }
+        let requests = Arc::new(Semaphore::new(REQUESTS_MAX));
+        Self { id, send: Box::new(send), frames, requests, user: Arc::default() }
     }
 
     pub(super) fn send(&self, input: WatchInput) {

@@ -148,6 +148,7 @@ impl<R: Runtime> Applier<R> {
         self.shared.sessions.note(applied.sessions, self.shared.runtime.clock().now());
         if applied.auth_changed {
             self.show_state();
+            let _ = self.shared.hub.send(HubJob::Users(self.machine.auth().clone()));
         }
         let stats = &self.shared.stats;
         stats.note_run(replies.iter().filter_map(|replied| replied.reply.as_ref().ok()), &events);

@@ -1,9 +1,12 @@
 //! The watch hub's worker: passes changes to the pure hub, and the hub's frames to the streams.
+//!
+//! A change of users or roles arrives in log order with the events. So a watch that it forbids is canceled before the hub
+//! knows of any later revision.
 
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering::SeqCst, fence},
     },
 };
@@ -15,12 +18,13 @@ use super::{
     stats::Stats,
 };
 use crate::{
+    auth::AuthStore,
     error::Fault,
     mvcc::{Event, Store},
     runtime::{Clock as _, Runtime},
     server::api::{WatchInput, WatchStream},
     state::Current,
-    types::{Instant, Revision},
+    types::{Instant, KeyRange, Revision},
     watch::{Frame, Hub, StreamId, WatchRequest},
 };
 
@@ -35,6 +39,8 @@ pub(crate) enum HubJob {
     Events(Vec<Event>, Revision),
     /// Revisions older than this one were compacted.
     Compacted(Revision),
+    /// Users or roles have changed to these.
+    Users(Arc<AuthStore>),
     /// A snapshot was installed, and a new store with it.
     Restored,
     /// Time has passed.
@@ -95,6 +101,14 @@ pub(crate) struct Outlet {
     frames: mpsc::UnboundedSender<Frame>,
     /// The number of events in each frame that the client has not received yet, the oldest first.
     pending: VecDeque<u64>,
+    /// The stream's user, once known.
+    user: Arc<OnceLock<String>>,
+}
+
+impl Outlet {
+    fn may_read(&self, users: &AuthStore, range: &KeyRange) -> bool {
+        users.permits_watch(self.user.get().map(String::as_str), range)
+    }
 }
 
 /// The hub and where its frames go.
@@ -146,15 +160,15 @@ impl<R: Runtime> HubWorker<R> {
                 }
                 let stream = self.hub.open_stream();
                 let (frames, received) = mpsc::unbounded_channel();
-                self.streams.insert(stream, Outlet { frames, pending: VecDeque::new() });
                 let hub = self.again.clone();
                 let send = move |input| _ = hub.upgrade().map(|hub| hub.send(HubJob::Input(input)));
+                let opened = WatchStream::new(stream, send, received);
+                self.streams
+                    .insert(stream, Outlet { frames, pending: VecDeque::new(), user: opened.user.clone() });
                 // If its client has left meanwhile, the stream is dropped, and tells the hub.
-                drop(reply.send(WatchStream::new(stream, send, received)));
+                drop(reply.send(opened));
             }
-            HubJob::Input(WatchInput::Asked { stream, request, taken: _ }) => {
-                self.hub.request(stream, request, self.store.revision(), self.now);
-            }
+            HubJob::Input(WatchInput::Asked { stream, request, taken: _ }) => self.request(stream, request),
             HubJob::Input(WatchInput::Drained(stream, frames)) => {
                 self.count_received(stream, frames);
                 self.hub.drained(stream, frames);
@@ -162,9 +176,12 @@ impl<R: Runtime> HubWorker<R> {
             HubJob::Input(WatchInput::Closed(stream)) => self.close(stream),
             HubJob::Events(events, revision) => self.hub.events(&events, revision),
             HubJob::Compacted(revision) => self.hub.compacted(revision),
+            HubJob::Users(users) => self.revoke(&users),
             HubJob::Restored => {
                 self.store = self.current.get().store().clone();
                 self.hub.restored(self.store.revision());
+                // Read after the revision, so that the users are at least as new.
+                self.revoke(self.current.get().users());
             }
             HubJob::Tick(now) => {
                 self.now = now;
@@ -181,6 +198,25 @@ impl<R: Runtime> HubWorker<R> {
             }
             HubJob::Poll => {}
             HubJob::Look(Look(look)) => look(&self.hub),
+        }
+    }
+
+    fn request(&mut self, stream: StreamId, request: WatchRequest) {
+        let range =
+            if let WatchRequest::Create(create) = &request { Some(create.range.clone()) } else { None };
+        self.hub.request(stream, request, self.store.revision(), self.now);
+        let (Some(range), Some(outlet)) = (range, self.streams.get(&stream)) else { return };
+        // A revocation may have overtaken the request since the API permitted it.
+        let state = self.current.get();
+        if !outlet.may_read(state.users(), &range) {
+            self.hub.revoke(stream, |range| outlet.may_read(state.users(), range));
+        }
+    }
+
+    /// Cancels the watches that `users` do not permit.
+    fn revoke(&mut self, users: &AuthStore) {
+        for (stream, outlet) in self.streams.iter().filter(|_| users.enabled()) {
+            self.hub.revoke(*stream, |range| outlet.may_read(users, range));
         }
     }
 

@@ -183,8 +183,13 @@ impl Hub {
         let mut answers = self.open(topic, next).await?;
         while let Some(answer) = answers.next().await {
             let answer = answer?;
-            if answer.canceled && answer.cancel_reason.contains(&Refusal::InvalidAuthToken.to_string()) {
-                // The member has forgotten it. When the stream breaks, clients log in again and go on.
+            let is_for = |refusal: Refusal| answer.cancel_reason.contains(&refusal.to_string());
+            if answer.canceled
+                && (is_for(Refusal::InvalidAuthToken)
+                    || is_for(Refusal::UserEmpty)
+                    || is_for(Refusal::AuthOldRevision))
+            {
+                // The member wants a new token. When the stream breaks, clients log in again and go on.
                 let status = Status::unavailable(answer.cancel_reason);
                 self.with(topic, |broadcasts| broadcasts.cut(id, &status));
                 return Ok(());

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::{
     Api, HIDDEN_FIELD, HIDDEN_HEADER,
+    auth::Permit,
     call::Call,
     failure::{Failure, Outcome},
     form::{self, Form},
@@ -27,11 +28,11 @@ impl<R: Runtime> Api<R> {
         let form = read_form(call, body).await?;
         let (mut request, omits_nodes) = parse(&call.head.method, key, &form, self.host.store.now())?;
         drop(form);
-        self.require_access(call, key, request.recursive).await?;
+        let permit = self.require_access(call, key, request.recursive).await?;
         request.hidden = request.hidden && self.require_root(call).await.is_ok();
         let method = if request.quorum { "QGET" } else { call.head.method.as_str() };
         let outcome = if request.wait {
-            self.wait(request).await
+            self.wait(request, permit).await
         } else {
             self.metrics.received.with_label_values(&[method]).inc();
             self.execute(call, request, omits_nodes).await.inspect(|_| {
@@ -64,12 +65,21 @@ impl<R: Runtime> Api<R> {
     }
 
     /// Sends the head at once, and each event when it comes. A client that leaves drops the body, and with it the watcher.
-    async fn wait(&self, request: v2::Request) -> Outcome {
+    /// The body ends in place of an event that the client may no longer read.
+    async fn wait(&self, request: v2::Request, permit: Permit) -> Outcome {
         self.metrics.watch_requests.inc();
         let watch = self.host.store.watch(request).await.map_err(failure)?;
         let mut stopping = self.host.stopping.clone();
         let stopped = async move { stopping.wait_for(|stopping| *stopping).await.is_ok() };
-        let lines = watch.events.map(|event| Ok::<_, Infallible>(json::line(&for_client(event))));
+        let (store, mut events) = (self.host.store.clone(), watch.events);
+        let lines = async_stream::stream! {
+            while let Some(event) = events.next().await {
+                if !permit.holds(&*store).await.unwrap_or(false) {
+                    return;
+                }
+                yield Ok::<_, Infallible>(json::line(&for_client(event)));
+            }
+        };
         let response = answer(StatusCode::OK, JSON, "").map(|_| Body::from_stream(lines.take_until(stopped)));
         Ok(self.with_indexes(response, watch.start_index))
     }

@@ -48,7 +48,7 @@ pub fn showing(ca: &Authority, name: &str) -> Security {
 /// A gRPC connection, and the metadata of its requests. Errors are texts.
 #[derive(Clone)]
 pub struct Client {
-    channel: Channel,
+    pub channel: Channel,
     metadata: Vec<(&'static str, String)>,
 }
 
@@ -76,6 +76,15 @@ impl Client {
         client
     }
 
+    /// A request with this client's metadata.
+    pub fn request<M>(&self, message: M) -> Request<M> {
+        let mut request = Request::new(message);
+        for (key, value) in &self.metadata {
+            request.metadata_mut().insert(*key, value.parse().expect("it is ASCII"));
+        }
+        request
+    }
+
     /// Sends one message, and returns the first answer. A path without a package is of `etcdserverpb`.
     pub async fn call<M, A>(&self, path: &str, message: M) -> Result<A, String>
     where
@@ -85,10 +94,7 @@ impl Client {
         // A proxy ends a stream when its requests end.
         let stays_open = ["Watch/Watch", "Lease/LeaseKeepAlive"].contains(&path);
         let rest = stream::pending().take(usize::from(stays_open));
-        let mut request = Request::new(stream::iter([message]).chain(rest));
-        for (key, value) in &self.metadata {
-            request.metadata_mut().insert(*key, value.parse().expect("it is ASCII"));
-        }
+        let request = self.request(stream::iter([message]).chain(rest));
         let package = if path.contains('.') { "" } else { "etcdserverpb." };
         let uri = format!("/{package}{path}").parse().expect("a path");
         let call = async {

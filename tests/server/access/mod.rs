@@ -10,6 +10,7 @@ mod modes;
 mod routes;
 mod tokens;
 mod v2;
+mod watches;
 
 use std::path::Path;
 

@@ -123,6 +123,10 @@ const WORDS: &[(&str, &str)] = &[
     ("locks/", "A lock goes to whoever has waited longest. Here it did not."),
     ("authz/permitted", "Nobody reads or changes what no role of theirs permits. Here somebody did."),
     ("authz/denied", "What somebody's roles permit is not denied to them. Here it was."),
+    (
+        "authz/revoked",
+        "A watch ends when its user may no longer read it, and only then. Here it was otherwise.",
+    ),
     ("authz/watch", "A watch is made only for who may read all of its range. Here it was otherwise."),
     (
         "authz/",

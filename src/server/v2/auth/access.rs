@@ -10,7 +10,7 @@ use super::{
 use crate::{
     runtime::Runtime,
     server::{
-        api::{Asker, CommonName, MemberApi as _},
+        api::{Asker, CommonName, MemberApi as _, V2Api},
         v2::{Api, call::Call, failure::Failure},
     },
     v2::ErrorCode,
@@ -26,6 +26,38 @@ enum Sender {
     Rejected,
 }
 
+/// The access that a request was permitted, for a watch to check again.
+pub(in crate::server::v2) struct Permit {
+    /// The name that the sender has proved, if any.
+    user: Option<String>,
+    key: String,
+    writes: bool,
+    recursive: bool,
+}
+
+impl Permit {
+    /// Whether the current users and roles still permit the access.
+    pub async fn holds(&self, store: &dyn V2Api) -> Result<bool, Failure> {
+        let records = Records(store);
+        if !records.enabled().await? {
+            return Ok(true);
+        }
+        let user = records.user(self.user.as_deref().unwrap_or_default(), Read::Local).await?;
+        self.is_for(user.map_or(Sender::Guest, Sender::User), records).await
+    }
+
+    async fn is_for(&self, sender: Sender, records: Records<'_>) -> Result<bool, Failure> {
+        let (names, recursive) = match sender {
+            Sender::User(user) => (user.roles.unwrap_or_default(), self.recursive),
+            // As in etcd, a guest's permission for a directory covers recursive requests for it.
+            Sender::Guest => (vec![GUEST.to_owned()], false),
+            Sender::Rejected => return Ok(false),
+        };
+        let roles = records.roles(&names).await?;
+        Ok(roles.iter().any(|role| role.permits(&self.key, self.writes, recursive)))
+    }
+}
+
 impl<R: Runtime> Api<R> {
     pub(super) fn records(&self) -> Records<'_> {
         Records(&*self.host.store)
@@ -37,24 +69,24 @@ impl<R: Runtime> Api<R> {
         permitted.then_some(()).ok_or_else(|| Failure::Message(StatusCode::UNAUTHORIZED, INSUFFICIENT.into()))
     }
 
+    /// Refuses a request for `key` unless its sender has the permission.
     pub(in crate::server::v2) async fn require_access(
         &self,
         call: &Call,
         key: &str,
         recursive: bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<Permit, Failure> {
+        let name = call.head.extensions.get().map(|CommonName(name)| name.to_string());
+        let mut permit = Permit { user: name, key: key.into(), writes: !call.is_read(), recursive };
         if !self.records().enabled().await? {
-            return Ok(());
+            return Ok(permit);
         }
-        let (names, recursive) = match self.sender(call).await? {
-            Sender::User(user) => (user.roles.unwrap_or_default(), recursive),
-            // As in etcd, a guest's permission for a directory covers recursive requests for it.
-            Sender::Guest => (vec![GUEST.to_owned()], false),
-            Sender::Rejected => (Vec::new(), recursive),
-        };
-        let roles = self.records().roles(&names).await?;
-        let permitted = roles.iter().any(|role| role.permits(key, !call.is_read(), recursive));
-        permitted.then_some(()).ok_or_else(|| Failure::coded(ErrorCode::UNAUTHORIZED, INSUFFICIENT))
+        let sender = self.sender(call).await?;
+        if let Sender::User(user) = &sender {
+            permit.user = Some(user.user.clone());
+        }
+        let permitted = permit.is_for(sender, self.records()).await?;
+        permitted.then_some(permit).ok_or_else(|| Failure::coded(ErrorCode::UNAUTHORIZED, INSUFFICIENT))
     }
 
     /// The header `Authorization` takes precedence over the client's certificate.

@@ -10,6 +10,7 @@ use hyper::{Method, Response, StatusCode};
 use serde::Serialize;
 use serde_json::json;
 
+pub(super) use self::access::Permit;
 use super::{
     Api,
     call::Call,

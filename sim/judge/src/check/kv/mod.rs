@@ -14,6 +14,6 @@ mod replay;
 pub mod request;
 pub mod types;
 pub mod watch;
-mod watch_frames;
+pub(super) mod watch_frames;
 
 pub use crate::deprecated::kv::*;

@@ -65,8 +65,8 @@ struct Walk<'a> {
     /// The newest bookmark.
     bookmark: i64,
     canceled: bool,
-    /// Whether a compaction did that, and its client's cancel is still to be confirmed.
-    compacted: bool,
+    /// Whether a compaction or a revocation did that, and its client's cancel is still to be confirmed.
+    keeps_id: bool,
     at: Micros,
     violations: Vec<Violation>,
 }
@@ -85,8 +85,8 @@ impl Walk<'_> {
 
     fn response(&mut self, response: &pb::WatchResponse) {
         if self.canceled {
-            // A compaction and its client may both have ended it.
-            if response.canceled && self.log.cancel.is_some() && std::mem::take(&mut self.compacted) {
+            // Its member and its client may both have ended it.
+            if response.canceled && self.log.cancel.is_some() && std::mem::take(&mut self.keeps_id) {
                 return;
             }
             return self.tell("watch/after-cancel", "was answered after it had been canceled".to_owned());
@@ -300,7 +300,7 @@ impl Walk<'_> {
     fn cancel(&mut self, response: &pb::WatchResponse) {
         self.canceled = true;
         let compacted = response.compact_revision;
-        self.compacted = compacted != 0;
+        self.keeps_id = compacted != 0 || super::watch_frames::is_revocation(response);
         if compacted == 0 {
             if self.log.cancel.is_none() && response.cancel_reason.is_empty() {
                 self.tell("watch/canceled", "was canceled without a reason".to_owned());
@@ -424,7 +424,7 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
             fragment: false,
             bookmark: 0,
             canceled: false,
-            compacted: false,
+            keeps_id: false,
             at: log.start,
             violations: Vec::new(),
         };

@@ -17,6 +17,13 @@ const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 /// A rule, and how a watch breaks it.
 type Wrong = (&'static str, String);
 
+/// Whether a response cancels an open watch for lack of permission.
+pub(in crate::check) fn is_revocation(response: &pb::WatchResponse) -> bool {
+    response.canceled
+        && !response.created
+        && response.cancel_reason.contains(&Refusal::PermissionDenied.to_string())
+}
+
 /// The id that a watch got, if it was created.
 fn id_of(log: &WatchLog) -> Option<i64> {
     let (_, created) = log.responses.iter().find(|(_, response)| response.created)?;
@@ -63,7 +70,9 @@ fn fields(log: &WatchLog, at: Micros, response: &pb::WatchResponse) -> Option<Wr
             format!("got a response whose fields contradict each other: {response:?}"),
         ));
     }
-    if canceled && !created && compact_revision == 0 && reason && log.cancel.is_none_or(|asked| asked > at) {
+    // The ledger's oracle judges revocations.
+    let needs_request = canceled && !created && compact_revision == 0 && reason && !is_revocation(response);
+    if needs_request && log.cancel.is_none_or(|asked| asked > at) {
         return Some(("watch/canceled", format!("was canceled ({}) unasked", response.cancel_reason)));
     }
     let notifies = !created && !canceled && !events && response.watch_id != -1;

@@ -22,7 +22,12 @@ use crate::{
             needed::{By, judged_by},
             rights::Need,
         },
-        kv::{claims::claim, request::describe, types::Span},
+        kv::{
+            claims::claim,
+            request::describe,
+            types::{Kv, Span},
+            watch_frames::is_revocation,
+        },
         locks::{key_of, queue},
         violation::{Violation, violation},
     },
@@ -286,6 +291,35 @@ impl<'a> Judge<'a> {
             at: *at,
         });
     }
+
+    /// A watch is canceled for lack of permission only if its user lacked it. It gets an event only if its user may read
+    /// the range at that event or later: a user who may read now may read the history, too.
+    fn revocation(&mut self, log: &WatchLog) {
+        let (states, user) = (self.states, log.user.as_deref());
+        let needs = [Need::Read(Span::of_watch(&log.create.key, &log.create.range_end))];
+        let wrong = log.responses.iter().find_map(|(at, response)| {
+            let shown = || states.shown(log.member, log.start, *at);
+            if is_revocation(response) {
+                let did = "was canceled, and was permitted all the time";
+                return (!self.may_deny(user, &needs, &shown())).then(|| (*at, did.to_owned()));
+            }
+            let revision = Kv::from_raw(response.events.last()?.kv.as_ref()?)?.mod_revision;
+            let since = states.all.partition_point(|state| state.revision < revision)..=*shown().end();
+            let may_read =
+                since.is_empty() || states.stores_in(&since).any(|store| store.permits(user, &needs[0]));
+            (!may_read).then(|| (*at, format!("got revision {revision} after it had lost its permission")))
+        });
+        if let Some((at, did)) = wrong {
+            let text = format!("client {}'s watch {} (member {}) {did}", log.client, log.id, log.member);
+            self.found.push(Violation {
+                rule: "authz/revoked",
+                text,
+                ops: Vec::new(),
+                watches: vec![log.id],
+                at,
+            });
+        }
+    }
 }
 
 pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
@@ -308,5 +342,7 @@ pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
         let first = *opened.entry(log.stream).or_insert(log.start);
         judge.watch(log, first);
     }
+    let is_revoked = |log: &WatchLog| log.responses.iter().any(|(_, response)| is_revocation(response));
+    history.watches.iter().filter(|log| any || is_revoked(log)).for_each(|log| judge.revocation(log));
     judge.found
 }

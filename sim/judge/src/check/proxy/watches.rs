@@ -178,7 +178,8 @@ impl Observer {
                 let each = (self.deliveries - stream.drained + 1) as usize;
                 return each * (stream.ids.len() + stream.asked.len()) > self.setup.unread_max;
             }
-            let lasting = [Refusal::NoLeader, Refusal::InvalidAuthToken];
+            let lasting =
+                [Refusal::NoLeader, Refusal::InvalidAuthToken, Refusal::UserEmpty, Refusal::AuthOldRevision];
             lasting.iter().any(|refusal| text.contains(&refusal.to_string()))
                 && self.was_told(&stream.who, text, number)
         });

@@ -1,0 +1,41 @@
+//! Cancels the watches whose user has lost the permission to read them.
+
+use super::{
+    Frame, Hub, StreamId,
+    index::WatchKey,
+    stream::{Queued, Slot},
+};
+use crate::types::KeyRange;
+
+/// The reason for such a cancellation: etcd's text for a watch that it does not permit.
+const REVOKED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
+
+impl Frame {
+    /// Whether the frame cancels a watch whose user has lost the permission to read it.
+    pub(crate) fn is_revocation(&self) -> bool {
+        self.canceled && !self.created && self.cancel_reason == REVOKED
+    }
+}
+
+impl Hub {
+    /// Cancels each watch of a stream whose range `may_read` refuses, and drops its queued events.
+    pub(crate) fn revoke(&mut self, id: StreamId, may_read: impl Fn(&KeyRange) -> bool) {
+        let Some(stream) = self.streams.get(&id) else { return };
+        let is_denied =
+            |id: &_| stream.watch(*id).is_some_and(|watch| !may_read(&watch.span.shown(usize::MAX)));
+        let denied: Vec<_> = stream.slots.keys().copied().filter(is_denied).collect();
+        // Ending a watch walks the queue, so all end before their frames lengthen it.
+        for watch_id in &denied {
+            self.end_watch(WatchKey { stream: id, id: *watch_id });
+        }
+        if let Some(stream) = self.streams.get_mut(&id) {
+            stream.slots.extend(denied.iter().map(|watch_id| (*watch_id, Slot::Canceled)));
+        }
+        for watch_id in denied {
+            let (revision, cancel_reason) = (self.revision, REVOKED.into());
+            let frame = Frame { watch_id, revision, canceled: true, cancel_reason, ..Frame::default() };
+            self.push(id, Queued::Control(frame));
+        }
+        self.answer_progress(id);
+    }
+}
