@@ -24,6 +24,7 @@ mod pings;
 pub mod pki;
 mod pool;
 mod proxy;
+mod reload;
 mod repaired;
 pub(crate) mod resolver;
 mod self_signed;

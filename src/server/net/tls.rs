@@ -7,17 +7,18 @@
 //!     └─ invalid: keep ◄────┴──────► ClientConfig ──► handshakes with dialled servers
 //! ```
 //!
-//! Invariants: At most one thread at a time reads the files, and a disk that hangs blocks no handshake. Files that
-//! can't be used change nothing, and the log says why. Open connections are not affected.
+//! Invariants: Each [`Part`] is reloaded by itself, so a file that is missing, invalid or hangs holds back no other. Open
+//! connections are not affected.
 
 use std::{
+    collections::BTreeSet,
     io,
     net::{IpAddr, Ipv4Addr},
-    os::unix::fs::MetadataExt,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
+use futures_util::future::join_all;
 use rustls::{
     ClientConfig, ServerConfig, SupportedProtocolVersion,
     client::Resumption,
@@ -33,6 +34,7 @@ use super::{
     certificates::{self, FileError},
     explain::explained,
     pki::Certificate,
+    reload::Reloaded,
     stream::{Socket, Stream},
     trust::{Guard, Roots, with_rejection},
 };
@@ -48,8 +50,14 @@ pub(super) const HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// How long a handshake waits for the check whether the files have changed.
 const LOOK_MAX: Duration = Duration::from_millis(500);
 
-/// Identifies the version of a file that was read: its inode, its size, and the time of its last change.
-type Stamp = Option<(u64, u64, i64, i64)>;
+/// What is reloaded as one: a file, or a certificate with its key.
+#[derive(Clone, Copy)]
+enum Part {
+    Own,
+    Shown,
+    Roots,
+    Revoked,
+}
 
 /// TLS for connections with clients, or for those with peers.
 #[derive(Debug, Default)]
@@ -58,24 +66,23 @@ pub struct Tls {
     rules: TlsRules,
     /// The local address of outgoing connections. With None the system chooses it.
     from: Option<IpAddr>,
-    loaded: Mutex<Option<Arc<Loaded>>>,
-    /// Locked while the files are read. Holds the last error.
-    reading: Mutex<String>,
+    own: Reloaded<Arc<CertifiedKey>>,
+    shown: Reloaded<Arc<CertifiedKey>>,
+    roots: Reloaded<Arc<Roots>>,
+    revoked: Reloaded<Arc<BTreeSet<Vec<u8>>>>,
 }
 
 /// The content of the files.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Loaded {
-    stamps: Vec<Stamp>,
-    provider: Arc<CryptoProvider>,
-    /// None if this side does not listen with TLS.
-    server: Option<Arc<ServerConfig>>,
     /// The certificate that it listens with.
     own: Option<Arc<CertifiedKey>>,
-    /// The certificate for servers that ask for one.
+    /// The certificate for servers that ask for one; None uses `own`.
     shown: Option<Arc<CertifiedKey>>,
     /// None uses the system's CAs.
     roots: Option<Arc<Roots>>,
+    /// The serial numbers in the revocation list.
+    revoked: Arc<BTreeSet<Vec<u8>>>,
 }
 
 /// The system's CAs, read when they are first needed.
@@ -88,11 +95,6 @@ fn system_roots() -> Arc<Roots> {
 fn server_name(address: &str) -> &str {
     let address = address.rsplit('/').next().unwrap_or(address);
     split_host_port(address).map_or(address, |(host, _)| host)
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // The value is consistent even if a thread panicked while it held the lock.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Tls {
@@ -108,62 +110,52 @@ impl Tls {
 
     /// Reads the files now, for callers that must know at once whether they can be used. Writes nothing.
     pub fn load(&self) -> Result<(), FileError> {
-        let loaded = self.read()?;
-        *lock(&self.loaded) = Some(Arc::new(loaded));
-        Ok(())
+        self.parts().try_for_each(|part| self.refresh(part))?;
+        if self.files.cert.is_empty() {
+            return Ok(());
+        }
+        let config = self.loaded().and_then(|loaded| self.server_config(loaded));
+        config.map(drop).map_err(|error| FileError::content(&self.files.cert, error))
     }
 
-    fn paths(&self) -> impl Iterator<Item = &str> {
+    /// The parts that are configured.
+    fn parts(&self) -> impl Iterator<Item = Part> + use<> {
+        let TlsFiles { cert, client_cert, trusted_ca, crl, .. } = &self.files;
+        let all =
+            [(Part::Own, cert), (Part::Shown, client_cert), (Part::Roots, trusted_ca), (Part::Revoked, crl)];
+        all.map(|(part, path)| (!path.is_empty()).then_some(part)).into_iter().flatten()
+    }
+
+    /// Reads the files of a part if they have changed.
+    fn refresh(&self, part: Part) -> Result<(), FileError> {
         let TlsFiles { cert, key, client_cert, client_key, trusted_ca, crl, .. } = &self.files;
-        let paths = [cert, key, client_cert, client_key, trusted_ca, crl].into_iter().map(String::as_str);
-        paths.filter(|path| !path.is_empty())
+        let identity = |certificate: &str, key: &str| {
+            let (leaf, found) = certificates::identity(certificate, key, &self.provider())?;
+            certificates::announce(certificate, &leaf);
+            Ok(found)
+        };
+        match part {
+            Part::Own => self.own.refresh(&[cert, key], || identity(cert, key)),
+            Part::Shown => {
+                self.shown.refresh(&[client_cert, client_key], || identity(client_cert, client_key))
+            }
+            Part::Roots => self.roots.refresh(&[trusted_ca], || Roots::of_file(trusted_ca).map(Arc::new)),
+            Part::Revoked => self.revoked.refresh(&[crl], || certificates::revoked(crl).map(Arc::new)),
+        }
     }
 
-    fn stamps(&self) -> Vec<Stamp> {
-        let stamp = |path| {
-            let found = std::fs::metadata(path).ok()?;
-            Some((found.ino(), found.len(), found.mtime(), found.mtime_nsec()))
-        };
-        self.paths().map(stamp).collect()
-    }
-
-    fn read(&self) -> Result<Loaded, FileError> {
-        // Take the stamps before reading the files, so that a change during the read is noticed next time.
-        let stamps = self.stamps();
-        let TlsFiles { cert, key, client_cert, client_key, trusted_ca, crl, .. } = &self.files;
-        let provider = Arc::new(self.provider());
-        let identity = |certificate: &str, key: &str| match certificate.is_empty() {
-            true => Ok(None),
-            false => {
-                let (leaf, found) = certificates::identity(certificate, key, &provider)?;
-                certificates::announce(certificate, &leaf);
-                Ok(Some(found))
+    /// The last valid content of each part. Fails if a part never had any.
+    fn loaded(&self) -> io::Result<Loaded> {
+        let mut loaded = Loaded::default();
+        for part in self.parts() {
+            match part {
+                Part::Own => loaded.own = Some(self.own.get()?),
+                Part::Shown => loaded.shown = Some(self.shown.get()?),
+                Part::Roots => loaded.roots = Some(self.roots.get()?),
+                Part::Revoked => loaded.revoked = self.revoked.get()?,
             }
-        };
-        let own = identity(cert, key)?;
-        let shown = identity(client_cert, client_key)?.or_else(|| own.clone());
-        let roots = match trusted_ca.is_empty() {
-            true => None,
-            false => Some(Arc::new(Roots::of_file(trusted_ca)?)),
-        };
-        let revoked = if crl.is_empty() { Default::default() } else { certificates::revoked(crl)? };
-        let guard = |roots| Guard {
-            roots: Some(roots),
-            revoked: Arc::new(revoked),
-            names: self.files.allowed_names.clone(),
-            hosts: self.files.allowed_hosts.clone(),
-            server: String::new(),
-        };
-        let asked = self.files.asks_for_certificates();
-        let guard = asked.then(|| guard(roots.clone().unwrap_or_else(system_roots)));
-        let server = match own.clone() {
-            Some(own) => {
-                let config = self.server_config(&provider, own, guard);
-                Some(Arc::new(config.map_err(|error| FileError::content(cert, error))?))
-            }
-            None => None,
-        };
-        Ok(Loaded { stamps, provider, server, own, shown, roots })
+        }
+        Ok(loaded)
     }
 
     /// AWS-LC's cryptography, with the cipher suites that are allowed.
@@ -188,14 +180,17 @@ impl Tls {
         }
     }
 
-    fn server_config(
-        &self,
-        provider: &Arc<CryptoProvider>,
-        own: Arc<CertifiedKey>,
-        guard: Option<Guard>,
-    ) -> Result<ServerConfig, rustls::Error> {
-        let builder = ServerConfig::builder_with_provider(Arc::clone(provider));
-        let builder = builder.with_protocol_versions(&self.versions())?;
+    fn server_config(&self, loaded: Loaded) -> io::Result<ServerConfig> {
+        let own = loaded.own.ok_or_else(|| io::Error::other("no server certificate configured"))?;
+        let guard = self.files.asks_for_certificates().then(|| Guard {
+            roots: Some(loaded.roots.unwrap_or_else(system_roots)),
+            revoked: loaded.revoked,
+            names: self.files.allowed_names.clone(),
+            hosts: self.files.allowed_hosts.clone(),
+            server: String::new(),
+        });
+        let builder = ServerConfig::builder_with_provider(Arc::new(self.provider()));
+        let builder = builder.with_protocol_versions(&self.versions()).map_err(io::Error::other)?;
         let builder = match guard {
             Some(guard) => builder.with_client_cert_verifier(Arc::new(guard)),
             None => builder.with_no_client_auth(),
@@ -209,23 +204,21 @@ impl Tls {
     }
 
     /// Returns the files' current content, or the previous one if they can't be read.
-    async fn current(self: &Arc<Self>) -> io::Result<Arc<Loaded>> {
-        let this = Arc::clone(self);
-        let looked = tokio::task::spawn_blocking(move || this.look());
+    async fn current(self: &Arc<Self>) -> io::Result<Loaded> {
+        let refreshed = join_all(self.parts().map(|part| {
+            let this = Arc::clone(self);
+            tokio::task::spawn_blocking(move || this.refresh(part))
+        }));
         // If another thread is reading, or reading takes long, go on with the content that is loaded.
-        let _ = tokio::time::timeout(LOOK_MAX, looked).await;
-        let loaded = lock(&self.loaded).clone();
-        loaded.ok_or_else(|| match self.reading.try_lock() {
-            Ok(last_error) => io::Error::other(last_error.clone()),
-            Err(_) => io::Error::other("TLS files are still being loaded"),
-        })
+        let _ = tokio::time::timeout(LOOK_MAX, refreshed).await;
+        self.loaded()
     }
 
     /// For each file of certificates in use, the one that decides when the file stops working, with the file's flag as it is
     /// for clients, without dashes.
     #[cfg_attr(fuzzing, allow(dead_code))]
     pub(crate) async fn certificates(self: &Arc<Self>) -> Vec<(&'static str, Certificate)> {
-        if lock(&self.loaded).is_none() {
+        if self.loaded().is_err() {
             return Vec::new();
         }
         let Ok(loaded) = self.current().await else { return Vec::new() };
@@ -234,7 +227,7 @@ impl Tls {
         };
         let first_to_end = |chain: &[Certificate]| chain.iter().min_by_key(|one| one.not_after).cloned();
         let own = chain(loaded.own.as_ref());
-        let shown = chain(loaded.shown.as_ref().filter(|_| !self.files.client_cert.is_empty()));
+        let shown = chain(loaded.shown.as_ref());
         let found = [
             (if self.files.auto { "auto-tls" } else { "cert-file" }, first_to_end(&own)),
             ("client-cert-file", first_to_end(&shown)),
@@ -243,36 +236,9 @@ impl Tls {
         found.into_iter().filter_map(|(flag, certificate)| Some((flag, certificate?))).collect()
     }
 
-    /// Reads the files if they have changed.
-    fn look(&self) {
-        let known = lock(&self.loaded).clone();
-        let mut last_error = match &known {
-            None => lock(&self.reading),
-            Some(_) => match self.reading.try_lock() {
-                Ok(last_error) => last_error,
-                Err(_) => return,
-            },
-        };
-        if known.is_some_and(|known| known.stamps == self.stamps()) {
-            return;
-        }
-        match self.load() {
-            Ok(()) => last_error.clear(),
-            Err(error) => {
-                let error = error.to_string();
-                if *last_error != error {
-                    tracing::error!(error, "failed to load TLS files; keeping the previous ones");
-                    *last_error = error;
-                }
-            }
-        }
-    }
-
     /// Does the handshake with a client that has connected. A client that is refused is told why.
     pub(super) async fn accept(self: &Arc<Self>, socket: Socket) -> io::Result<TlsStream<Socket>> {
-        let loaded = self.current().await?;
-        let config =
-            loaded.server.clone().ok_or_else(|| io::Error::other("no server certificate configured"))?;
+        let config = Arc::new(self.server_config(self.current().await?)?);
         let handshake = tokio_rustls::TlsAcceptor::from(config).accept(socket).into_fallible();
         let (error, socket) = match with_rejection(handshake).await {
             (Ok(accepted), _) => return Ok(TlsStream::Server(accepted)),
@@ -340,10 +306,10 @@ impl Tls {
             hosts: self.files.allowed_hosts.clone(),
             server: host.into(),
         };
-        let builder = ClientConfig::builder_with_provider(Arc::clone(&loaded.provider));
+        let builder = ClientConfig::builder_with_provider(Arc::new(self.provider()));
         let builder = builder.with_protocol_versions(&self.versions()).map_err(io::Error::other)?;
         let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(guard));
-        let mut config = match &loaded.shown {
+        let mut config = match loaded.shown.as_ref().or(loaded.own.as_ref()) {
             Some(shown) => {
                 builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(shown))))
             }

@@ -4,4 +4,5 @@ mod auto;
 mod clients;
 mod go_verdicts;
 mod peers;
+mod reload;
 mod tokens;
