@@ -260,7 +260,7 @@ static SERVING: &[F] = &[
         "allowed Host headers; * allows all",
     )
     .by_default("*"),
-    flag("cors", Value::Origins(|s, v| s.config.cors = v), "allowed CORS origins; * allows all")
+    flag("cors", Value::Origins(|s, v| s.config.cors = v), "allowed CORS origins; * allows all, and none with the console or client certificates")
         .by_default("*"),
     flag(
         "enable-grpc-gateway",
@@ -303,7 +303,7 @@ static MISC: &[F] = &[
     flag(
         "metrics-prefixes",
         Value::Int(|s, v| s.extensions.metrics_prefixes = usize::try_from(v).ok()),
-        "how many of the largest key prefixes the metrics name, at most 500; -1 for 20, and for none while auth is on",
+        "how many of the largest key prefixes the metrics name, at most 500; -1 for 20, and for none with auth or client certificates",
     )
     .by_default("-1"),
     flag(

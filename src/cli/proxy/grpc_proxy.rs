@@ -153,7 +153,7 @@ pub async fn start(flags: &Flags) -> Result<Infallible, Failure> {
         leasing_prefix: flags.text("experimental-leasing-prefix").into(),
         logging: flags.on("experimental-enable-grpc-logging"),
     };
-    let proxy = Proxy::start_with(options, &experimental).await;
+    let proxy = Proxy::start_with(options, &experimental, !flags.text("trusted-ca-file").is_empty()).await;
     let interval = flags.duration("grpc-keepalive-interval");
     let options = ServeOptions {
         concurrent_streams_max: u32::try_from(flags.int("max-concurrent-streams")).unwrap_or(u32::MAX),

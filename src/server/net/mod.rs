@@ -18,6 +18,7 @@ mod hpack;
 pub(crate) mod http2;
 mod http_client;
 mod inbound;
+pub(crate) mod origin;
 mod output;
 mod pings;
 #[doc(hidden)]

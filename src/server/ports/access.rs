@@ -1,4 +1,4 @@
-//! etcd's rules for HTTP requests from browsers: the whitelist of hosts, and CORS.
+//! The rules for HTTP requests from browsers: etcd's whitelist of hosts and its CORS, and which origins are served at all.
 
 use axum::body::Body;
 use hyper::{
@@ -9,7 +9,24 @@ use hyper::{
 use crate::server::net::{
     answers::go_error,
     host::{OverTls, host_of},
+    origin,
 };
+
+/// The pages of which other origins may send requests to a port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origins {
+    /// All, as in etcd: `--cors` decides only who may read a response.
+    Any,
+    /// Those that `--cors` names, which `*` does not.
+    Named,
+}
+
+impl Origins {
+    /// A port is protected if it has the console, or requires client certificates.
+    pub fn of(is_protected: bool) -> Self {
+        if is_protected { Self::Named } else { Self::Any }
+    }
+}
 
 /// Who may send HTTP requests.
 #[derive(Clone, Debug)]
@@ -28,16 +45,17 @@ impl Default for Access {
 }
 
 impl Access {
-    /// Has `serve` respond to a request that passes the host check, and applies the CORS rules.
+    /// Has `serve` respond to a request that passes the checks of host and origin, and applies the CORS rules.
     pub(crate) async fn guard<F: Future<Output = Response<Body>>>(
         &self,
         request: Request<Body>,
+        origins: Origins,
         serve: impl FnOnce(Request<Body>) -> F,
     ) -> Response<Body> {
-        if let Some(refusal) = self.check_host(&request) {
+        if let Some(refusal) = self.check_host(&request).or_else(|| self.check_origin(&request, origins)) {
             return refusal;
         }
-        let origin = self.origin(request.headers().get(header::ORIGIN));
+        let origin = self.allowed_origin(&request, origins);
         let mut response = if request.method() == Method::OPTIONS {
             Response::new(Body::empty())
         } else {
@@ -51,6 +69,9 @@ impl Access {
             headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
             let names = HeaderValue::from_static("accept, content-type, authorization");
             headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, names);
+        } else if origins == Origins::Named {
+            // With a member's `*`, any page could read a forwarded response from the browser's cache.
+            response.headers_mut().remove(header::ACCESS_CONTROL_ALLOW_ORIGIN);
         }
         response
     }
@@ -66,13 +87,28 @@ impl Access {
         self.hosts.is_empty() || self.hosts.iter().any(|known| known == "*" || known == host)
     }
 
+    /// Returns the refusal of a request from a page whose origin is not among `origins`.
+    pub(super) fn check_origin<B>(&self, request: &Request<B>, origins: Origins) -> Option<Response<Body>> {
+        let is_allowed = origins == Origins::Any
+            || !origin::is_foreign(request)
+            || self.allowed_origin(request, origins).is_some();
+        let text = "requests from pages of other origins are refused where the console is on or client certificates are \
+                    required: name the origin in --cors (\"*\" names none). A reverse proxy has to pass the Host header on";
+        (!is_allowed).then(|| go_error(StatusCode::FORBIDDEN, text))
+    }
+
     /// The value of `Access-Control-Allow-Origin`, if the origin is allowed.
-    fn origin(&self, origin: Option<&HeaderValue>) -> Option<HeaderValue> {
-        if self.cors.is_empty() || self.cors.iter().any(|allowed| allowed == "*") {
+    fn allowed_origin<B>(&self, request: &Request<B>, origins: Origins) -> Option<HeaderValue> {
+        if origins == Origins::Any && (self.cors.is_empty() || self.cors.iter().any(|allowed| allowed == "*"))
+        {
             return Some(HeaderValue::from_static("*"));
         }
-        let origin = origin?;
-        self.cors.iter().any(|allowed| allowed.as_bytes() == origin.as_bytes()).then(|| origin.clone())
+        let value = request.headers().get(header::ORIGIN)?;
+        let text = value.to_str().ok()?;
+        self.cors
+            .iter()
+            .any(|allowed| allowed != "*" && origin::is_same(allowed, text))
+            .then(|| value.clone())
     }
 }
 

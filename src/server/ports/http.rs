@@ -1,7 +1,7 @@
 //! HTTP on the client port and on the metrics port: version, health, metrics, and the way to the gRPC services.
 //!
-//! A request with the content type of gRPC goes to the gRPC services at once. Every other request passes the host check
-//! and the CORS rules, as in etcd. Then an endpoint answers it, or the JSON gateway. If neither has its path, the
+//! A request with the content type of gRPC passes only the check of its origin. Every other request also passes the host
+//! check and CORS, as in etcd. Then an endpoint answers it, or the JSON gateway. If neither has its path, the
 //! answer is 404 with Go's text.
 //!
 //! ```text
@@ -34,6 +34,7 @@ use serde_json::json;
 use tower::Service;
 
 pub use super::access::Access;
+pub(crate) use super::access::Origins;
 use super::{profiles, query::query_values, redirect};
 use crate::{
     server::{
@@ -128,7 +129,15 @@ pub fn grpc_router<G>(grpc: G, endpoints: Arc<Endpoints>) -> PortService<G> {
 /// The service of a port without gRPC: a metrics port, or `--listen-client-http-urls`.
 pub fn http_router<G>(endpoints: Arc<Endpoints>) -> PortService<G> {
     let connection = Connection::default();
-    PortService { grpc: None, grpc_only: false, endpoints, v2: None, console: None, connection }
+    PortService {
+        grpc: None,
+        grpc_only: false,
+        endpoints,
+        v2: None,
+        console: None,
+        origins: Origins::Any,
+        connection,
+    }
 }
 
 /// A port's service, for [`super::listen::serve`].
@@ -139,6 +148,7 @@ pub struct PortService<G> {
     endpoints: Arc<Endpoints>,
     v2: Option<Router>,
     console: Option<Router>,
+    origins: Origins,
     connection: Connection,
 }
 
@@ -149,10 +159,10 @@ impl<G> PortService<G> {
         Self { v2, ..self }
     }
 
-    /// Adds the routes of `/console`.
+    /// Adds the routes of `/console`, and sets the origins that may use the other routes.
     #[cfg(not(fuzzing))]
-    pub(super) fn with_console(self, console: Router) -> Self {
-        Self { console: Some(console), ..self }
+    pub(super) fn with_console(self, console: Router, origins: Origins) -> Self {
+        Self { console: Some(console), origins, ..self }
     }
 }
 
@@ -166,6 +176,7 @@ impl<G: PerConnection> PerConnection for PortService<G> {
             endpoints,
             v2: self.v2.clone(),
             console: self.console.clone(),
+            origins: self.origins,
             connection: connection.clone(),
         }
     }
@@ -224,6 +235,9 @@ impl<G> PortService<G> {
         let plain = |response: Response<Body>| response.map(|body| Counted::plain(Either::Right(body)));
         match &mut self.grpc {
             Some(grpc) if is_grpc(&request) => {
+                if let Some(refusal) = self.endpoints.access.check_origin(&request, self.origins) {
+                    return std::future::ready(plain(refusal)).boxed();
+                }
                 let call = self.endpoints.metrics.grpc.begin(request.uri().path(), request.headers());
                 let answer = grpc.call(request.map(|body| match &call {
                     Some(call) => call.request(body),
@@ -244,12 +258,14 @@ impl<G> PortService<G> {
                 std::future::ready(plain(go_error(StatusCode::UNSUPPORTED_MEDIA_TYPE, text))).boxed()
             }
             _ => {
-                let (endpoints, v2) = (Arc::clone(&self.endpoints), self.v2.clone());
+                let (endpoints, v2, origins) = (Arc::clone(&self.endpoints), self.v2.clone(), self.origins);
                 let is_console = request.uri().path().split('/').nth(1) == Some("console");
                 let console = self.console.clone().filter(|_| is_console);
                 // The JSON gateway and the v2 API need it.
                 request.extensions_mut().insert(self.connection.clone());
-                Box::pin(async move { plain(endpoints.answer(request.map(Body::new), v2, console).await) })
+                Box::pin(async move {
+                    plain(endpoints.answer(request.map(Body::new), v2, console, origins).await)
+                })
             }
         }
     }
@@ -295,6 +311,7 @@ impl Endpoints {
         request: Request<Body>,
         v2: Option<Router>,
         console: Option<Router>,
+        origins: Origins,
     ) -> Response<Body> {
         if let Some(mut console) = console {
             if let Some(refusal) = self.access.check_host(&request) {
@@ -306,7 +323,7 @@ impl Endpoints {
         if self.metrics_only {
             return self.endpoint(request, None).await;
         }
-        self.access.guard(request, |request| self.endpoint(request, v2)).await
+        self.access.guard(request, origins, |request| self.endpoint(request, v2)).await
     }
 
     async fn endpoint(&self, request: Request<Body>, v2: Option<Router>) -> Response<Body> {

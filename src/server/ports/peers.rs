@@ -22,7 +22,10 @@ use super::{
 use crate::server::{
     api::{Connection, Grpc, PerConnection},
     member::Handle,
-    net::http2::{Received, Respond},
+    net::{
+        http2::{Received, Respond},
+        origin,
+    },
     settings::Config,
 };
 
@@ -74,6 +77,8 @@ impl Respond for PeerPort {
             Some(clients) if for_clients => {
                 clients.respond(request).map(|answer| answer.map(Body::new)).boxed()
             }
+            // Clients and peers often share a CA, so a browser's certificate may be valid here.
+            _ if origin::is_foreign(&request) => std::future::ready(origin::refusal()).boxed(),
             _ => self.members.call(request.map(Body::new)).map(|Ok(answer)| answer).boxed(),
         }
     }

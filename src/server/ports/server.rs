@@ -110,7 +110,7 @@ impl Server {
         startup_log::addresses(&handle, config, &extensions);
 
         let grpc = Grpc::with_spans(handle.clone(), spans);
-        let inspector = inspector(&handle, &grpc, &tls, &extensions);
+        let inspector = inspector(&handle, &grpc, &tls, config, &extensions);
         server.listeners.spawn(inspector.clone().sample_until(until(stopped.clone())));
         let grpc = grpc.with_own(inspector.clone());
         handle.feed_memory_metrics(&grpc.budget());
@@ -130,9 +130,11 @@ impl Server {
         };
         let v2 = v2::routes(config, &extensions.v2, &handle, &grpc, &stopped);
         let console = console::router(config, &extensions, &handle, &grpc, handle.metrics());
+        let origins =
+            http::Origins::of(extensions.enable_console || config.client_tls.asks_for_certificates());
         let router =
             if config.listen_client_http.is_empty() { http::client_router } else { http::grpc_router };
-        let all = router(grpc, endpoints(false)).with_v2(v2.clone()).with_console(console.clone());
+        let all = router(grpc, endpoints(false)).with_v2(v2.clone()).with_console(console.clone(), origins);
         let peers = PeerPort::new(config, peer_routes(&handle, hooks)?.merge(inspector.peer_routes()), &all);
         let secure = Arc::new(Secure::new(tls.peers, "peer", !config.peer_tls.skip_client_san));
         for bound in sockets.peers {
@@ -147,7 +149,7 @@ impl Server {
         }
         // As in etcd, clients that connect too early wait in the queue of the listener.
         let http_only = http::http_router::<Grpc<Handle<Production>>>(endpoints(false));
-        let http_only = http_only.with_v2(v2).with_console(console);
+        let http_only = http_only.with_v2(v2).with_console(console, origins);
         let secure = Arc::new(Secure::new(tls.clients, "client", false));
         let names_are_users = config.client_tls.client_cert_auth;
         server.clients = Some(Box::new(move |server| {
@@ -286,9 +288,12 @@ fn inspector(
     handle: &Handle<Production>,
     grpc: &Grpc<Handle<Production>>,
     tls: &Transport,
+    config: &Config,
     extensions: &Extensions,
 ) -> Arc<Inspector<Production>> {
-    let usage = UsageState::start(handle, grpc.accounts(), &handle.metrics(), extensions.metrics_prefixes);
+    // On all ports: a proxy with a certificate passes the metrics of a client port on.
+    let prefixes = extensions.metrics_prefixes.or(config.client_tls.asks_for_certificates().then_some(0));
+    let usage = UsageState::start(handle, grpc.accounts(), &handle.metrics(), prefixes);
     Inspector::new(handle.clone(), handle.metrics(), tls.peers.clone(), tls.clients.clone(), usage)
 }
 

@@ -43,6 +43,7 @@ use crate::{
         net::{
             Reach,
             http2::{Received, Respond},
+            origin,
         },
         ports::http::is_grpc,
     },
@@ -122,17 +123,18 @@ impl PerConnection for Proxy {
 impl Proxy {
     /// Starts to connect to the cluster.
     pub fn start(options: Options) -> Self {
-        Self::new(options, &Experimental::default())
+        Self::new(options, &Experimental::default(), false)
     }
 
-    /// The same, with experimental features. Returns when they are ready.
-    pub(crate) async fn start_with(options: Options, experimental: &Experimental) -> Self {
-        let proxy = Self::new(options, experimental);
+    /// The same, with experimental features. Returns when they are ready. `protected` says whether clients need
+    /// certificates.
+    pub(crate) async fn start_with(options: Options, experimental: &Experimental, protected: bool) -> Self {
+        let proxy = Self::new(options, experimental, protected);
         proxy.routes.services.start().await;
         proxy
     }
 
-    fn new(options: Options, experimental: &Experimental) -> Self {
+    fn new(options: Options, experimental: &Experimental, protected: bool) -> Self {
         let page = Arc::new(ProxyPage::default());
         let upstream = Upstream::open(options.reach, options.answer_bytes_max);
         if !options.sync.is_zero() {
@@ -163,6 +165,7 @@ impl Proxy {
                 watch: watch.clone(),
                 page,
                 profiles: options.profiles,
+                protected,
             },
             kv: KvServer::new(kv).max_decoding_message_size(max),
             watch: WatchServer::new(watch).max_decoding_message_size(max),
@@ -297,6 +300,10 @@ impl Respond for Proxy {
         let Self { routes, peer } = self.clone();
         Box::pin(async move {
             if !is_grpc(&request) {
+                // This includes the preflight, without which a browser sends no gRPC.
+                if routes.pages.protected && origin::is_foreign(&request) {
+                    return origin::refusal();
+                }
                 let (method, uri) = (request.method().clone(), request.uri().clone());
                 return routes.pages.answer(method, &uri).await;
             }

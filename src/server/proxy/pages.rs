@@ -39,6 +39,8 @@ pub(super) struct Pages {
     pub(super) page: Arc<ProxyPage>,
     /// Whether there are profiles (`--enable-pprof`).
     pub(super) profiles: bool,
+    /// Whether the proxy requires client certificates. Its members may not, and then name keys in their metrics.
+    pub(super) protected: bool,
 }
 
 impl Pages {
@@ -82,9 +84,12 @@ impl Pages {
         watched.map_err(|_| "WATCH TIMEOUT".to_owned())?.map_err(|status| status.message().to_owned())
     }
 
-    /// The metrics of a member, as it has them.
+    /// The metrics of a member.
     async fn members_page(&self) -> Response<Body> {
         match timeout(PAGE_MAX, self.fetch("/metrics")).await.map_err(io::Error::from).flatten() {
+            Ok(page) if self.protected => {
+                answer(StatusCode::OK, metrics::CONTENT_TYPE, without_prefixes(&page))
+            }
             Ok(page) => answer(StatusCode::OK, metrics::CONTENT_TYPE, page),
             Err(error) => {
                 tracing::debug!(%error, "failed to fetch metrics from the cluster");
@@ -108,6 +113,12 @@ impl Pages {
         }
         Ok(body.map_err(io::Error::other)?.to_bytes())
     }
+}
+
+/// A page of metrics without the series that name key prefixes.
+fn without_prefixes(page: &[u8]) -> Vec<u8> {
+    let lines = page.split_inclusive(|byte| *byte == b'\n');
+    lines.filter(|line| !line.starts_with(b"kontiki_prefix_")).flatten().copied().collect()
 }
 
 fn health(checked: Result<(), String>) -> Response<Body> {

@@ -35,7 +35,8 @@ pub struct Extensions {
     pub integrity: IntegrityOptions,
     /// Whether the web console is served at `/console`, wherever clients are served HTTP (`--enable-console`).
     pub enable_console: bool,
-    /// How many of the largest prefixes are metrics (`--metrics-prefixes`). None for 20, and for none while auth is on.
+    /// How many of the largest prefixes are metrics (`--metrics-prefixes`). None for 20, and for none while auth is on
+    /// or clients need certificates.
     pub metrics_prefixes: Option<usize>,
 }
 

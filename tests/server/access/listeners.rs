@@ -1,4 +1,5 @@
 //! Every listener of every command × every route × every kind of credential, with authorization off and on.
+//! A member that requires client certificates is protected, even while it has no users.
 //!
 //! [`Cell::is_served`] is the table. Kontiki must do exactly what it says, and so must real etcd, except in the cells
 //! that [`Cell::differs_in_etcd`] names.
@@ -8,10 +9,11 @@ use std::{collections::BTreeMap, path::Path};
 use kontiki::{server::net::Security, wire::etcdserverpb as pb};
 use support::{
     certs::{Authority, named},
+    http,
     ports::free_address,
     process::{Process, etcd, kontiki},
     server::{Member, Server},
-    wait::eventually,
+    wait::{eventually, until},
 };
 use tempfile::TempDir;
 
@@ -130,6 +132,8 @@ struct Cell<'a> {
     shown: Shown,
     token: Token,
     auth: bool,
+    /// Whether the member requires client certificates.
+    certificates: bool,
     /// Whether the member has `--client-cert-auth`, and not only `--trusted-ca-file`.
     names_are_users: bool,
 }
@@ -154,7 +158,10 @@ impl Cell<'_> {
             }
             Kind::Json | Kind::DebugVars | Kind::LogLevel => &[Client, ClientHttp],
             Kind::ConsolePage | Kind::ConsoleApi => &[Client, ClientHttp],
-            Kind::Monitoring => &[Client, ClientHttp, Metrics, Proxy, ProxyMetrics],
+            // These members have the console on, and a proxy has none.
+            Kind::OtherOrigin if !self.certificates && self.route.contains("pprof") => &[Proxy],
+            Kind::OtherOrigin => &[],
+            Kind::Monitoring | Kind::Prefixes => &[Client, ClientHttp, Metrics, Proxy, ProxyMetrics],
             Kind::Probes => &[Client, ClientHttp, Metrics],
             Kind::Version => &[Client, ClientHttp, Peer, OpenPeer],
             Kind::Profiles => &[Client, ClientHttp, Proxy],
@@ -189,6 +196,7 @@ impl Cell<'_> {
 
     fn is_permitted(&self) -> bool {
         match self.kind {
+            Kind::Prefixes => !self.auth && !self.certificates,
             _ if !self.auth => true,
             // The gateway can't pass a certificate's name on, and refuses rather than ignore it.
             Kind::Json if self.common_name().is_some() => false,
@@ -212,6 +220,8 @@ impl Cell<'_> {
         match (self.listener.role, self.kind) {
             // etcd 3.4 had the first, and etcd never had the others.
             (_, Kind::LogLevel | Kind::KontikiPeer | Kind::ConsolePage | Kind::ConsoleApi) => true,
+            // etcd serves any origin, and has no such metrics.
+            (_, Kind::OtherOrigin | Kind::Prefixes) => true,
             // etcd 3.5 serves gRPC there.
             (Role::OpenPeer, Kind::Grpc | Kind::GrpcOfGateway | Kind::GrpcOfUser | Kind::GrpcHealth) => true,
             // etcd's proxy has no health service. Ours forwards it to a member, which answers anybody.
@@ -298,10 +308,17 @@ impl<'a> Table<'a> {
 
     /// Tries all cells of a member's listeners. The first one serves gRPC.
     async fn check(&mut self, listeners: &[&Listener], names_are_users: bool) {
-        let tls = listeners[0].transport == Transport::Tls;
-        let security = self.security(if tls { Shown::Root } else { Shown::Plaintext });
-        let admin = Client::of(&listeners[0].url(tls), &security).await;
+        let certificates = listeners[0].transport == Transport::Tls;
+        let security = self.security(if certificates { Shown::Root } else { Shown::Plaintext });
+        let admin = Client::of(&listeners[0].url(certificates), &security).await;
         eventually("a leader", async || admin.put("secret/1", "value").await).await;
+        if !certificates && !self.is_etcd {
+            let url = listeners[0].url(false);
+            until("the prefixes are counted", async || {
+                http::get(&url, "/metrics").await.contains("kontiki_prefix_keys{")
+            })
+            .await;
+        }
         for auth in [false, true] {
             if auth {
                 admin.enable_auth().await;
@@ -321,7 +338,16 @@ impl<'a> Table<'a> {
                     let probed = probe(&listener.url(tls), &security, text.as_deref(), watches).await;
                     for (kind, route, served) in probed {
                         self.judge(
-                            &Cell { listener, kind, route, shown, token, auth, names_are_users },
+                            &Cell {
+                                listener,
+                                kind,
+                                route,
+                                shown,
+                                token,
+                                auth,
+                                certificates,
+                                names_are_users,
+                            },
                             served,
                         );
                     }

@@ -7,6 +7,7 @@ mod forwarding;
 mod listeners;
 mod logins;
 mod modes;
+mod origins;
 mod routes;
 mod tokens;
 mod v2;

@@ -34,6 +34,10 @@ pub enum Kind {
     ConsolePage,
     /// The console's API, with requests that need root.
     ConsoleApi,
+    /// Requests that a browser sends for a page of another origin.
+    OtherOrigin,
+    /// The metrics that name key prefixes.
+    Prefixes,
     Monitoring,
     Probes,
     Version,
@@ -52,7 +56,7 @@ pub enum Kind {
 const RANGE: &str = r#"{"key":"c2VjcmV0LzE="}"#;
 
 /// Each with its request, its body, and a text that only the route itself answers with.
-const HTTP: [(Kind, &str, &str, &str); 27] = [
+const HTTP: [(Kind, &str, &str, &str); 28] = [
     (Kind::Json, "POST /v3/kv/range", RANGE, "\"kvs\""),
     (Kind::Json, "POST /v3beta/kv/range", RANGE, "\"kvs\""),
     (Kind::Json, "POST /v3/auth/user/list", "{}", "\"header\""),
@@ -60,6 +64,7 @@ const HTTP: [(Kind, &str, &str, &str); 27] = [
     (Kind::ConsoleApi, "POST /console/api/kv/range", RANGE, "\"kvs\""),
     (Kind::Monitoring, "GET /health", "", "\"health\":"),
     (Kind::Monitoring, "GET /metrics", "", "etcd_server_has_leader"),
+    (Kind::Prefixes, "GET /metrics", "", "kontiki_prefix_keys{"),
     (Kind::Probes, "GET /livez?verbose", "", "]serializable_read"),
     (Kind::Probes, "GET /readyz?verbose", "", "]serializable_read"),
     (Kind::Version, "GET /version", "", "\"etcdserver\""),
@@ -89,7 +94,7 @@ pub type Probed = (Kind, &'static str, bool);
 pub async fn probe(url: &str, security: &Security, token: Option<&str>, watches: bool) -> Vec<Probed> {
     let probes = async {
         let mut probed = grpc(Client::dial(url, security).await.ok(), token, watches).await;
-        let mut http = Http { url, security, token, connection: None };
+        let mut http = Http { url, security, token, origin: None, connection: None };
         // A connection that is refused is so for every route.
         let is_open = http.request("GET /", "").await.is_some();
         for (kind, request, body, mark) in HTTP {
@@ -101,6 +106,15 @@ pub async fn probe(url: &str, security: &Security, token: Option<&str>, watches:
             "websocket /v3/watch",
             is_open && http.watch_over_websocket().await.is_some(),
         ));
+        http.origin = Some("https://other.test");
+        let kinds = [Kind::Json, Kind::Version, Kind::Profiles];
+        for (_, request, body, mark) in HTTP.into_iter().filter(|(kind, ..)| is_open && kinds.contains(kind))
+        {
+            let answer = http.request(request, body).await;
+            probed.push((Kind::OtherOrigin, request, answer.is_some_and(|answer| answer.contains(mark))));
+        }
+        let watches = is_open && http.watch_over_websocket().await.is_some();
+        probed.push((Kind::OtherOrigin, "websocket /v3/watch", watches));
         probed
     };
     timeout(PATIENCE, probes).await.unwrap_or_else(|_| panic!("{url} does not answer"))
@@ -158,6 +172,7 @@ struct Http<'a> {
     url: &'a str,
     security: &'a Security,
     token: Option<&'a str>,
+    origin: Option<&'static str>,
     connection: Option<http1::SendRequest<Full<Bytes>>>,
 }
 
@@ -184,6 +199,9 @@ impl Http<'_> {
         if let Some(token) = self.token {
             request = request.header("authorization", token);
         }
+        if let Some(origin) = self.origin {
+            request = request.header("origin", origin);
+        }
         let connection = self.connection.as_mut()?;
         connection.ready().await.ok()?;
         let answer =
@@ -199,6 +217,9 @@ impl Http<'_> {
         let mut request = "ws://localhost/v3/watch".into_client_request().expect("a URL");
         if let Some(token) = self.token {
             request.headers_mut().insert("cookie", format!("token={token}").parse().expect("it is ASCII"));
+        }
+        if let Some(origin) = self.origin {
+            request.headers_mut().insert("origin", origin.parse().expect("it is ASCII"));
         }
         let (mut socket, _) = client_async(request, self.security.open(self.url).await.ok()?).await.ok()?;
         socket.send(Message::text(format!("{{\"create_request\":{RANGE}}}"))).await.ok()?;

@@ -30,7 +30,7 @@ use crate::server::{
     api::{Connection, PerConnection},
     metrics::{self, V2ProxyPage},
     net::answers::{TEXT, answer, not_allowed},
-    ports::http::{Access, is_grpc},
+    ports::http::{Access, Origins, is_grpc},
 };
 
 /// The size of a request's body, which is held until a member responds; and of all that are held.
@@ -59,6 +59,7 @@ const HOP_BY_HOP: [&str; 9] = [
 pub(super) struct Forwarder {
     director: Arc<Director>,
     access: Access,
+    origins: Origins,
     read_only: bool,
     page: V2ProxyPage,
     /// A permit for each byte of the bodies.
@@ -66,9 +67,17 @@ pub(super) struct Forwarder {
 }
 
 impl Forwarder {
-    pub(super) fn service(director: Arc<Director>, access: Access, read_only: bool) -> PortService {
+    pub(super) fn service(
+        director: Arc<Director>,
+        access: Access,
+        origins: Origins,
+        read_only: bool,
+    ) -> PortService {
         let (page, memory) = (V2ProxyPage::default(), Semaphore::new(BODIES_BYTES_MAX));
-        PortService { forwarder: Arc::new(Self { director, access, read_only, page, memory }), client: None }
+        PortService {
+            forwarder: Arc::new(Self { director, access, origins, read_only, page, memory }),
+            client: None,
+        }
     }
 
     async fn serve(&self, request: Request<Body>, client: Option<IpAddr>) -> Response<Body> {
@@ -91,7 +100,7 @@ impl Forwarder {
                 _ => self.forward(request, client).await.unwrap_or_else(ProxyError::into_response),
             }
         };
-        self.access.guard(request, route).await
+        self.access.guard(request, self.origins, route).await
     }
 
     fn endpoints(&self) -> Response<Body> {

@@ -15,7 +15,7 @@ use crate::{
         net::Tls,
         ports::{
             self, Ended,
-            http::Access,
+            http::{Access, Origins},
             listen::{self, ServeOptions},
             notify,
             proxy_ports::{ProxyPorts, ProxySockets},
@@ -87,7 +87,8 @@ async fn run(config: &Config, options: V2ProxyOptions) -> Result<i32, Fault> {
         started = start(config, options) => started?,
     };
     let access = Access { cors: config.cors.clone(), hosts: config.host_whitelist.clone() };
-    let service = Forwarder::service(Arc::clone(&director), access, read_only);
+    let origins = Origins::of(config.client_tls.asks_for_certificates());
+    let service = Forwarder::service(Arc::clone(&director), access, origins, read_only);
     let options = ServeOptions { grace: GRACE, ..listeners.options };
     let serve = |port| listen::serve(port, service.clone(), options, signal.clone().map(drop));
     let serving = tokio::spawn(join_all(listeners.ports.into_iter().map(serve)));
