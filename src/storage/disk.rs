@@ -27,8 +27,8 @@ pub trait Disk: Clone + Send + Sync + 'static {
     /// An open file.
     type File: DiskFile;
 
-    /// Makes a directory with mode 0700, and its missing parents. Does nothing if the directory exists. For a dangling
-    /// link, it makes the link's target. The names that it makes are durable on return.
+    /// Makes a directory with mode 0700, and its missing parents. Does nothing if the directory exists. Fails at a
+    /// dangling link. The names that it makes are durable on return.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
 
     /// The names in a directory, sorted. A missing directory is `NotFound`.

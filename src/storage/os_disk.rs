@@ -15,7 +15,7 @@ use rustix::{
     process::umask,
 };
 
-use super::{Disk, DiskFile, OpenMode, placement::copy_file};
+use super::{Disk, DiskFile, OpenMode, paths::dangling, placement::copy_file};
 
 /// Only the owner may enter directories, as with etcd.
 const DIR_MODE: u32 = 0o700;
@@ -112,7 +112,7 @@ impl Disk for OsDisk {
         let parent = path.parent().unwrap_or(Path::new(""));
         self.create_dir_all(parent)?;
         if path.is_symlink() && !path.try_exists()? {
-            return self.create_dir_all(&parent.join(fs::read_link(path)?));
+            return Err(io::Error::other(dangling(path, &fs::read_link(path)?)));
         }
         match fs::DirBuilder::new().mode(DIR_MODE).create(path) {
             Ok(()) => {}

@@ -2,7 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use super::Disk;
 use crate::{
+    error::Fault,
     raft::{Body, Message},
     state::SNAPSHOT_MAGIC,
     types::Index,
@@ -47,6 +49,18 @@ impl Paths {
             restoring: data.join(Self::RESTORING),
             member,
         }
+    }
+
+    /// Refuses a dangling link at or above any of the directories. The data may be on a disk that is not mounted, and
+    /// must not be taken for missing.
+    pub(crate) fn check_links(&self, disk: &impl Disk) -> Result<(), Fault> {
+        let dirs = [&self.wal, &self.snap, &self.backend, &self.index];
+        let mut entries = dirs.into_iter().flat_map(|dir| dir.ancestors());
+        let Some((link, target)) = entries.find_map(|entry| Some((entry, missing_target(disk, entry)?)))
+        else {
+            return Ok(());
+        };
+        Err(Fault::Refused(dangling(link, &target)))
     }
 
     /// [`Paths::backend`] for the links to peers, which know only [`Paths::snap`].
@@ -98,4 +112,21 @@ impl Paths {
         };
         self.outgoing(message.to, index)
     }
+}
+
+/// The target of `entry`, if it is a dangling link. Errors are left to whoever opens it.
+fn missing_target(disk: &impl Disk, entry: &Path) -> Option<PathBuf> {
+    let entry = Path::new(".").join(entry);
+    let target = disk.resolve(&entry).ok()?;
+    let is_link = target != disk.resolve(entry.parent()?).ok()?.join(entry.file_name()?);
+    (is_link && !disk.exists(&entry).ok()?).then_some(target)
+}
+
+/// Says why a dangling link is refused as a directory.
+pub(super) fn dangling(link: &Path, target: &Path) -> String {
+    format!(
+        "{} is a symbolic link to {}, which does not exist: mount its disk, or create that directory if it is new",
+        link.display(),
+        target.display()
+    )
 }

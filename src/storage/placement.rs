@@ -38,6 +38,7 @@ pub(crate) struct Target<'d, D> {
 
 impl<'d, D: Disk> Target<'d, D> {
     pub fn new(disk: &'d D, data: &Path, wal_dir: Option<&Path>) -> Result<Self, Fault> {
+        Paths::new(data, wal_dir).check_links(disk)?;
         let resolve =
             |path: &Path| disk.resolve(path).map_err(|e| Fault::io(format!("resolve {}", path.display()), e));
         let usual = Paths::new(&resolve(data)?, None);

@@ -108,6 +108,7 @@ async fn a_failed_start_says_why_and_harms_no_other_member() {
     let (data, other) = (dir.path().join("data"), dir.path().join("other"));
     let member = ready(Config::loopback(&data)).await;
     std::os::unix::fs::symlink(&data, dir.path().join("link")).unwrap();
+    std::os::unix::fs::symlink(&other, dir.path().join("dangling")).unwrap();
     let other_config = || Config::loopback(&other);
     for (config, text) in [
         (Config::loopback(&data), "in use by another member in this process"),
@@ -115,6 +116,7 @@ async fn a_failed_start_says_why_and_harms_no_other_member() {
         (Config::loopback(other.join("../data")), "in use by another member in this process"),
         (Config { wal_dir: Some(data.join("member/wal")), ..other_config() }, "in use by another member"),
         (Config { listen_client: member.client_urls().to_vec(), ..other_config() }, "address already in use"),
+        (Config::loopback(dir.path().join("dangling")), "which does not exist: mount its disk"),
         (Config { heartbeat_ms: 0, ..other_config() }, "--heartbeat-interval must be >0"),
         (Config { memory_lock: true, ..other_config() }, "memory_lock is not supported"),
     ] {

@@ -67,7 +67,7 @@ pub fn import(flags: &Flags) -> Outcome {
 /// `export` makes a new directory for etcd.
 pub fn export(flags: &Flags) -> Outcome {
     let (data, output) = (Path::new(flags.text("data-dir")), Path::new(flags.text("output-dir")));
-    let from = member_paths(flags, data);
+    let from = member_paths(flags, data)?;
     if !from.backend.is_dir() {
         return Err(failed(format!("{} is not a Kontiki data directory", data.display())));
     }

@@ -168,7 +168,7 @@ fn read(dir: &Path) -> Result<wal::Recovered, Failure> {
 /// The member's paths. The argument is its data directory, or only the directory of its WAL.
 fn find_wal(flags: &Flags) -> Result<Paths, Failure> {
     let path = Path::new(&flags.args[0]);
-    let paths = member_paths(flags, path);
+    let paths = member_paths(flags, path)?;
     if flags.given("wal-dir") || wal::exists(&OsDisk, &paths.wal)? {
         return Ok(paths);
     }

@@ -113,9 +113,11 @@ fn wal_dir(flags: &Flags, data: &Path) -> Option<PathBuf> {
     Paths::separate_log(data, given.map(PathBuf::from))
 }
 
-/// The paths of the member in `data`.
-fn member_paths(flags: &Flags, data: &Path) -> Paths {
-    Paths::new(data, wal_dir(flags, data).as_deref())
+/// The paths of the member in `data`, unless one leads through a dangling link.
+fn member_paths(flags: &Flags, data: &Path) -> Result<Paths, Fault> {
+    let paths = Paths::new(data, wal_dir(flags, data).as_deref());
+    paths.check_links(&OsDisk)?;
+    Ok(paths)
 }
 
 /// The format that was asked for.

@@ -37,7 +37,7 @@ fn open_tables(dir: &Path) -> Result<RocksBackend, Fault> {
 /// Returns the directory's paths. It must be a directory of Kontiki.
 fn kontikis_paths(flags: &Flags) -> Result<Paths, Failure> {
     let data = Path::new(flags.text("data-dir"));
-    let paths = member_paths(flags, data);
+    let paths = member_paths(flags, data)?;
     if paths.backend.is_dir() {
         return Ok(paths);
     }

@@ -23,7 +23,7 @@ const LISTED_MAX: usize = 100;
 /// Runs the command. It succeeds if it has made a backup, whatever is lost.
 pub fn salvage(flags: &Flags) -> Outcome {
     let (data, output) = (Path::new(flags.text("data-dir")), Path::new(flags.text("output")));
-    let paths = member_paths(flags, data);
+    let paths = member_paths(flags, data)?;
     if !paths.backend.exists() && (SnapDb::is_etcds(&OsDisk, &paths) || !paths.member.exists()) {
         return Err(failed(format!("{} is not a Kontiki data directory", data.display())));
     }

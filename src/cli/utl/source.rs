@@ -36,10 +36,10 @@ impl Source {
     /// Opens what the command's argument names. Of a member, the committed entries of its log count, too.
     pub fn open(flags: &Flags) -> Result<Self, Failure> {
         let path = &flags.args[0];
+        let paths = member_paths(flags, Path::new(path))?;
         if !Path::new(path).is_dir() {
             return Ok(Self::File(Database::open(open(path)?, path)?));
         }
-        let paths = member_paths(flags, Path::new(path));
         if !paths.backend.is_dir() {
             return Ok(Self::File(etcds_database(&paths)?));
         }

@@ -24,8 +24,9 @@ use crate::{
 pub fn verify(flags: &Flags) -> Outcome {
     let format = format(flags)?;
     let path = &flags.args[0];
+    let paths = member_paths(flags, Path::new(path))?;
     let findings = if Path::new(path).is_dir() {
-        directory(&member_paths(flags, Path::new(path)))?
+        directory(&paths)?
     } else {
         let file = open(path)?;
         [vec![hash(path)?], tables(Database::open(file, path))?].concat()

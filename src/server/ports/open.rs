@@ -12,6 +12,7 @@ use crate::{
         net::{FileError, Listener, Secure, Tls, self_signed},
         settings::{Config, TlsFiles, gates::SET_MEMBER_LOCAL_ADDR},
     },
+    storage::{OsDisk, Paths},
 };
 
 /// A socket for one or more URLs. As in etcd, an `http://` and an `https://` URL may have the same address.
@@ -99,8 +100,10 @@ pub(super) struct Transport {
 }
 
 impl Transport {
-    /// Reads the files, and makes those that `--auto-tls` and `--peer-auto-tls` ask for.
+    /// Reads the files, and makes those that `--auto-tls` and `--peer-auto-tls` ask for. This is a start's first use of
+    /// the data directory, so it refuses dangling links.
     pub(super) fn prepare(config: &Config) -> Result<Self, Fault> {
+        Paths::new(&config.data_dir, config.wal_dir.as_deref()).check_links(&OsDisk)?;
         let refused = |error: FileError| Fault::Refused(error.to_string());
         let clients = [&config.listen_client[..], &config.listen_client_http].concat();
         let dir = config.data_dir.join("fixtures");

@@ -54,6 +54,7 @@ pub(crate) async fn check(config: &Config, extensions: &Extensions) -> Report {
     let mut report = Report::default();
     let peer_tls = report.check_files(config);
     let paths = Paths::new(&config.data_dir, config.wal_dir.as_deref());
+    report.problems.extend(paths.check_links(&OsDisk).err().map(|fault| fault.to_string()));
     let database = paths.snap.join("db");
     match fs::metadata(&database) {
         _ if paths.backend.exists() => {}

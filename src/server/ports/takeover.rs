@@ -86,6 +86,7 @@ struct Locked {
 impl Locked {
     fn prepare(data: &Path, wal: Option<&Path>) -> Result<Self, Fault> {
         let from = Paths::new(data, wal);
+        from.check_links(&OsDisk)?;
         let _lock = lock(&from)?;
         let takeover = Takeover::begin(OsDisk, from)?;
         let mut report = Report::default();

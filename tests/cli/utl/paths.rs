@@ -20,8 +20,8 @@ type Layout = [&'static str; 4];
 
 const ANY_USER: [Layout; 5] = [
     ["mkdir -p data/lost+found w/lost+found wal.tmp; ln -s w wal", "data/", "wal/.", "data/file"],
-    ["ln -s far/d data; ln -s far/w wal; ln -s far/f file", "data/.", "wal/", "file"],
-    ["mkdir data m; ln -s ../m data/member; ln -s ../w m/wal", "data", "", "data/member/file"],
+    ["mkdir -p far/d far/w; ln -s far/d data; ln -s far/w wal; ln -s far/f file", "data/.", "wal/", "file"],
+    ["mkdir data m w; ln -s ../m data/member; ln -s ../w m/wal", "data", "", "data/member/file"],
     ["", "..", ".", "../file"],
     ["", "new/.", "./new/", "file"],
 ];
@@ -31,7 +31,12 @@ const ROOT: [Layout; 5] = [
     ["disk data wal; chmod 711 .", "data", "wal", "data/file"],
     ["disk data data/member data/member/snap data/member/wal", "data", "", "data/member/file"],
     ["own data data/member; disk data/member/wal", "data", "data/member/wal/", "data/file"],
-    ["disk m w; own data; ln -s ../m data/member; ln -s ../w/new m/wal; ln -s w/f file", "data", "", "file"],
+    [
+        "disk m w; own data w/new; ln -s ../m data/member; ln -s ../w/new m/wal; ln -s w/f file",
+        "data",
+        "",
+        "file",
+    ],
     ["chmod 733 .; chmod 700 ..", "data", "wal", "file"],
 ];
 
@@ -258,12 +263,35 @@ fn a_path_that_cannot_be_used_changes_nothing() {
         (["ln -s data data", "data", "", ""], "too many levels of symbolic links"),
         (["touch data", "data", "", ""], "data-dir \"data\" not empty"),
         (["mkdir data; touch data/file", "data/new/..", "", ""], "not empty"),
-        (["ln -s d data; touch wal", "data", "wal", ""], "wal-dir \"wal\" exists"),
+        (["mkdir d; ln -s d data; touch wal", "data", "wal", ""], "wal-dir \"wal\" exists"),
     ] {
         let place = Place::new(&inputs, layout);
         let before = place.entries();
         let error = place.run(RESTORE).unwrap_err();
         assert!(error.to_lowercase().contains(expected), "{layout:?}: {error}");
+        assert_eq!(place.entries(), before, "{layout:?}");
+    }
+}
+
+#[test]
+fn a_dangling_link_is_refused_and_its_target_not_created() {
+    let inputs = Inputs::new(false);
+    for layout in [
+        ["ln -s gone data", "data/", "", "file"],
+        ["ln -s gone next; ln -s next above", "above/data", "", "file"],
+        ["ln -s gone wal", "data", "wal/.", "file"],
+        ["mkdir data; ln -s gone data/member", "data", "", "file"],
+        ["mkdir -p data/member; ln -s gone data/member/wal", "data", "", "file"],
+        ["mkdir -p data/member; ln -s gone data/member/snap", "data", "", "file"],
+        ["mkdir -p data/member; ln -s gone data/member/kontiki", "data", "", "file"],
+    ] {
+        let place = Place::new(&inputs, layout);
+        let before = place.entries();
+        let lines = [RESTORE, "utl verify DATA --wal-dir WAL", "utl import --data-dir DATA --wal-dir WAL"];
+        let errors = lines.map(|line| place.run(line).unwrap_err());
+        for error in errors.into_iter().chain([serve(&place).unwrap_err()]) {
+            assert!(error.contains("gone, which does not exist: mount its disk"), "{layout:?}: {error}");
+        }
         assert_eq!(place.entries(), before, "{layout:?}");
     }
 }
