@@ -1,6 +1,6 @@
 //! Where the state machine stores its tables: in RocksDB, or in memory.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::{
     error::Fault,
@@ -74,10 +74,16 @@ pub trait Backend: Tables + Clone + 'static {
     /// Returns [`Fault::Refused`] if the disk has no room for that.
     fn defragment(&self, done: Done) -> Result<(), Fault>;
 
-    /// Checks the files as the next start would find them, without what is cached. It need not read the revisions: the
+    /// Checks the files as the next start would find them, without its own caches. It need not read the revisions: the
     /// caller reads those through a view.
     fn verify(&self) -> Result<(), Fault> {
         Ok(())
+    }
+
+    /// The files that the next start would read, to be compared with the device. They may grow or be removed, but their
+    /// bytes never change.
+    fn live_files(&self) -> Result<Vec<PathBuf>, Fault> {
+        Ok(Vec::new())
     }
 
     /// Returns the fault of work in the background, if any has failed.

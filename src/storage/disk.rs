@@ -91,6 +91,12 @@ pub trait DiskFile: Send + Sync + 'static {
     /// Reads up to `buf.len()` bytes at `offset`; fewer only at the end of the file.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize>;
 
+    /// Like [`DiskFile::read_at`], but from the device, whatever the system has cached. No other read of this handle may
+    /// run meanwhile. The default is for a disk without a cache.
+    fn read_device_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
+        self.read_at(offset, buf)
+    }
+
     /// Writes all of `bytes` at `offset`; the file grows as needed.
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 

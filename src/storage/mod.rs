@@ -2,6 +2,7 @@
 //! traits [`Disk`] and [`Backend`].
 
 mod backend;
+pub(crate) mod device;
 mod disk;
 mod frames_file;
 pub(crate) mod index_file;

@@ -100,6 +100,30 @@ fn resolve(path: &Path, links_left: &mut u32) -> io::Result<PathBuf> {
 #[derive(Debug)]
 pub struct OsFile(File);
 
+#[cfg(target_os = "linux")]
+impl OsFile {
+    /// Reads with `O_DIRECT`, which leaves the page cache as it is. The flag is set on this handle for the time of the
+    /// read, because closing a second handle would release the file's lock.
+    fn read_direct(&self, offset: u64, buf: &mut [u8]) -> Result<usize, Errno> {
+        use rustix::fs::{OFlags, fcntl_getfl, fcntl_setfl};
+        /// The offset, length and address of a direct read must be multiples of the device's block size.
+        const ALIGN: usize = 4096;
+        let skip = (offset % ALIGN as u64) as usize;
+        let len = (skip + buf.len()).next_multiple_of(ALIGN);
+        let mut memory = vec![0; len + ALIGN];
+        let start = memory.as_ptr().addr().wrapping_neg() % ALIGN;
+        let blocks = &mut memory[start..start + len];
+        let flags = fcntl_getfl(&self.0)?;
+        fcntl_setfl(&self.0, flags | OFlags::DIRECT)?;
+        let read =
+            rustix::io::retry_on_intr(|| rustix::io::pread(&self.0, &mut *blocks, offset - skip as u64));
+        fcntl_setfl(&self.0, flags)?;
+        let count = read?.saturating_sub(skip).min(buf.len());
+        buf[..count].copy_from_slice(&blocks[skip..skip + count]);
+        Ok(count)
+    }
+}
+
 impl Disk for OsDisk {
     type File = OsFile;
 
@@ -197,6 +221,28 @@ impl DiskFile for OsFile {
             }
         }
         Ok(done)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn read_device_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
+        let done = match self.read_direct(offset, buf) {
+            // The file system has no direct reads, so evict the range. Linux evicts only the folios that lie wholly in it.
+            Err(Errno::INVAL | Errno::OPNOTSUPP) => {
+                const FOLIO_MAX: u64 = 2 << 20;
+                let start = offset - offset % FOLIO_MAX;
+                let len = (offset + buf.len() as u64).next_multiple_of(FOLIO_MAX) - start;
+                let _ = rustix::fs::fadvise(
+                    &self.0,
+                    start,
+                    std::num::NonZeroU64::new(len),
+                    rustix::fs::Advice::DontNeed,
+                );
+                0
+            }
+            read => read?,
+        };
+        // This also keeps a short direct read from passing for the end of the file.
+        Ok(done + self.read_at(offset + done as u64, &mut buf[done..])?)
     }
 
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {

@@ -86,6 +86,10 @@ impl<F: DiskFile> DiskFile for SyncOptionFile<F> {
         self.file.read_at(offset, buf)
     }
 
+    fn read_device_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
+        self.file.read_device_at(offset, buf)
+    }
+
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.file.write_at(offset, bytes)
     }

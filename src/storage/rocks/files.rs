@@ -48,6 +48,12 @@ pub(super) fn table_files(dir: &Path) -> Result<Vec<String>, Fault> {
     }
 }
 
+/// The names of `CURRENT` and of the MANIFEST files in `dir`.
+pub(super) fn manifests(dir: &Path) -> Result<Vec<String>, Fault> {
+    let names = OsDisk.list(dir).map_err(failed("list", dir))?.into_iter();
+    Ok(names.filter(|name| name == "CURRENT" || name.starts_with("MANIFEST-")).collect())
+}
+
 /// Fails with [`Fault::Corrupt`] if `CURRENT`, which names the MANIFEST, is missing.
 pub(super) fn check_current(dir: &Path) -> Result<(), Fault> {
     let current = dir.join("CURRENT");

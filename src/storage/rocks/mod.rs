@@ -17,7 +17,7 @@ mod usage;
 
 use std::{
     fs::File,
-    path::Path,
+    path::{Path, PathBuf},
     sync::{
         Arc, Mutex,
         atomic::{AtomicBool, Ordering},
@@ -350,6 +350,14 @@ impl Backend for RocksBackend {
     fn verify(&self) -> Result<(), Fault> {
         // A first failure may come from a MANIFEST that was being written.
         self.reopen().or_else(|_| self.reopen())
+    }
+
+    fn live_files(&self) -> Result<Vec<PathBuf>, Fault> {
+        let database = self.inner.database();
+        let tables = database.db.live_files().map_err(|error| database.fault("list", error))?;
+        let names =
+            files::manifests(self.path())?.into_iter().chain(tables.into_iter().map(|file| file.name));
+        Ok(names.map(|name| self.path().join(name.trim_start_matches('/'))).collect())
     }
 
     fn check(&self) -> Result<(), Fault> {

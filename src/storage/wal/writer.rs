@@ -406,7 +406,7 @@ impl<D: Disk> Wal<D> {
         let left = end.saturating_sub(at.offset);
         let mut bytes = vec![0; left.min(bytes_max as u64) as usize];
         // What a file that was cut short lacks stays zeros, which are damage.
-        file.read_at(at.offset, &mut bytes).map_err(fault)?;
+        file.read_device_at(at.offset, &mut bytes).map_err(fault)?;
         let log_end = Place { seq: self.name.seq, offset: self.durable };
         Ok(Piece { path, at, ends_segment: bytes.len() as u64 == left, log_end, bytes })
     }

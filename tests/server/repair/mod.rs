@@ -1,6 +1,7 @@
 //! Checks and repairs on real members: RocksDB, the WAL's files and the peer port.
 
 mod damage;
+mod device;
 mod divergence;
 
 use std::{

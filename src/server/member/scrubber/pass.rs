@@ -11,7 +11,7 @@ use crate::{
     runtime::{Clock, Runtime},
     server::api::Asker,
     state::Digest,
-    storage::{Backend as _, EIO, wal::Scrub},
+    storage::{Backend as _, EIO, device, wal::Scrub},
     types::Revision,
 };
 
@@ -56,14 +56,31 @@ impl<'m, R: Runtime> Pass<'m, R> {
 
     /// Checks the files of the backend beyond their rows, and the WAL.
     pub async fn read_files(&mut self) {
-        let (shared, state) = (self.shared, self.shared.state());
+        let shared = self.shared;
         let seconds = || shared.runtime.clock().unix_millis() / 1000;
-        if self.blocking(move || state.tables().verify()).await.is_some() && self.damage.is_none() {
+        if self.read_backend().await.is_some() && self.damage.is_none() {
             shared.stats.checked.tables.set(seconds());
         }
         if self.read_log().await.is_some() {
             shared.stats.checked.log.set(seconds());
         }
+    }
+
+    async fn read_backend(&mut self) -> Option<()> {
+        let state = self.shared.state();
+        for path in
+            self.blocking(move || state.tables().verify().and_then(|()| state.tables().live_files())).await?
+        {
+            for offset in (0..).step_by(STEP_BYTES) {
+                let (disk, path) = (self.shared.runtime.disk(), path.clone());
+                let read = self.blocking(move || device::compare(&disk, &path, offset, STEP_BYTES)).await?;
+                self.pace(read).await;
+                if read < STEP_BYTES {
+                    break;
+                }
+            }
+        }
+        Some(())
     }
 
     async fn read_log(&mut self) -> Option<()> {
