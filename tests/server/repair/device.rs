@@ -34,6 +34,9 @@ async fn the_scrubber_finds_it_in_each_kind_of_file() {
         let dir = member.dir().to_owned();
         let member = member.data_dir(dir.join("disk")).current_dir(&dir);
         let server = member.prefix(["unshare", "--mount", "sh", "-ec", MOUNT, "sh"]).start().await;
+        for _ in 0..6 {
+            server.ctl().line("put k v").succeed().await;
+        }
         server.logged("saved snapshot").await;
         checked(&server.member, "log").await;
         assert!(!server.log().contains("is corrupt"), "{}", server.log());
@@ -41,7 +44,7 @@ async fn the_scrubber_finds_it_in_each_kind_of_file() {
         // RocksDB may be about to replace some of the files.
         for file in files(Path::new(&disk), "").iter().filter(|file| file.to_string_lossy().contains(kind)) {
             let _cached = fs::read(file);
-            let extents = Program::new("filefrag").line("-sv -b1024").arg(file).run().await.stdout;
+            let extents = Program::new("filefrag").line("-sv -b1024").arg(file).run().await.out;
             if let Some(first) = extents.lines().find(|line| line.trim_start().starts_with("0:")) {
                 let block = first.split([':', '.']).nth(4).and_then(|block| block.trim().parse::<u64>().ok());
                 flip(&dir.join("image"), block.expect(first) * 1024 + offset).expect("the image");
