@@ -260,8 +260,12 @@ static SERVING: &[F] = &[
         "allowed Host headers; * allows all",
     )
     .by_default("*"),
-    flag("cors", Value::Origins(|s, v| s.config.cors = v), "allowed CORS origins; * allows all, and none with the console or client certificates")
-        .by_default("*"),
+    flag(
+        "cors",
+        Value::Origins(|s, v| s.config.cors = v),
+        "allowed CORS origins; * allows all, and none with the console or client certificates",
+    )
+    .by_default("*"),
     flag(
         "enable-grpc-gateway",
         Value::Bool(|s, v| s.config.enable_grpc_gateway = v),

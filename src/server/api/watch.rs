@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     error::Refusal,
-    watch::WatchRequest,
+    watch::{Frame, WatchRequest},
     wire::{
         etcdserverpb::{self as pb, watch_server::Watch},
         kv,
@@ -66,6 +66,10 @@ enum Step {
 /// Refuses a watch, with the reason as Go prints an error with its code.
 fn refused(refusal: &Refusal) -> WatchRequest {
     WatchRequest::Refused(format!("rpc error: code = {:?} desc = {refusal}", refusal.code()))
+}
+
+fn work_of(frame: &Frame) -> Work {
+    if frame.created { Work::WatchCreated } else { Work::WatchEvents(frame.events.len()) }
 }
 
 /// Serves a stream until the caller drops what this returns.
@@ -132,13 +136,9 @@ where
                             yield Err(error::auth_enabled());
                             return;
                         }
-                        let work = match frame.created {
-                            true => Work::WatchCreated,
-                            false => Work::WatchEvents(frame.events.len()),
-                        };
                         notes::frame(watches.id, &frame);
                         // The stream goes on behind the `yield` when the connection can take more.
-                        let _timer = Timer::start(&member, work);
+                        let _timer = Timer::start(&member, work_of(&frame));
                         yield Ok(kv::watch_response(frame, header));
                     }
                     watches.send(WatchInput::Drained(watches.id, count));

@@ -42,6 +42,7 @@ pub(crate) fn is_same(one: &str, other: &str) -> bool {
 }
 
 /// The response of a port that serves no other origin, whatever `--cors` says.
+#[cfg_attr(fuzzing, allow(dead_code))]
 pub(crate) fn refusal() -> Response<Body> {
     go_error(StatusCode::FORBIDDEN, "this port takes no requests from pages of other origins")
 }

@@ -6,10 +6,13 @@ use hyper::{
     header::{self, HeaderValue},
 };
 
-use crate::server::net::{
-    answers::go_error,
-    host::{OverTls, host_of},
-    origin,
+use crate::server::{
+    net::{
+        answers::go_error,
+        host::{OverTls, host_of},
+        origin,
+    },
+    settings::Config,
 };
 
 /// The pages of which other origins may send requests to a port.
@@ -23,8 +26,9 @@ pub(crate) enum Origins {
 
 impl Origins {
     /// A port is protected if it has the console, or requires client certificates.
-    pub fn of(is_protected: bool) -> Self {
-        if is_protected { Self::Named } else { Self::Any }
+    #[cfg_attr(fuzzing, allow(dead_code))]
+    pub fn of(config: &Config, has_console: bool) -> Self {
+        if has_console || config.client_tls.asks_for_certificates() { Self::Named } else { Self::Any }
     }
 }
 

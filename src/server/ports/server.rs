@@ -114,9 +114,8 @@ impl Server {
         server.listeners.spawn(inspector.clone().sample_until(until(stopped.clone())));
         let grpc = grpc.with_own(inspector.clone());
         handle.feed_memory_metrics(&grpc.budget());
-        let gateway = config
-            .enable_grpc_gateway
-            .then(|| gateway::router(handle.clone(), grpc.clone(), handle.metrics()));
+        let gateway = || gateway::router(handle.clone(), grpc.clone(), handle.metrics());
+        let gateway = config.enable_grpc_gateway.then(gateway);
         let endpoints = |metrics_only: bool| {
             Arc::new(Endpoints {
                 service: Arc::new(handle.clone()),
@@ -130,8 +129,7 @@ impl Server {
         };
         let v2 = v2::routes(config, &extensions.v2, &handle, &grpc, &stopped);
         let console = console::router(config, &extensions, &handle, &grpc, handle.metrics());
-        let origins =
-            http::Origins::of(extensions.enable_console || config.client_tls.asks_for_certificates());
+        let origins = http::Origins::of(config, extensions.enable_console);
         let router =
             if config.listen_client_http.is_empty() { http::client_router } else { http::grpc_router };
         let all = router(grpc, endpoints(false)).with_v2(v2.clone()).with_console(console.clone(), origins);

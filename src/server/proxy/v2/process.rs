@@ -87,7 +87,7 @@ async fn run(config: &Config, options: V2ProxyOptions) -> Result<i32, Fault> {
         started = start(config, options) => started?,
     };
     let access = Access { cors: config.cors.clone(), hosts: config.host_whitelist.clone() };
-    let origins = Origins::of(config.client_tls.asks_for_certificates());
+    let origins = Origins::of(config, false);
     let service = Forwarder::service(Arc::clone(&director), access, origins, read_only);
     let options = ServeOptions { grace: GRACE, ..listeners.options };
     let serve = |port| listen::serve(port, service.clone(), options, signal.clone().map(drop));
