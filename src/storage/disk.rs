@@ -27,8 +27,8 @@ pub trait Disk: Clone + Send + Sync + 'static {
     /// An open file.
     type File: DiskFile;
 
-    /// Makes a directory with mode 0700, and its missing parents. Does nothing if the directory exists. For a dangling
-    /// link, it makes the link's target. The names that it makes are durable on return.
+    /// Makes a directory with mode 0700, and its missing parents. Does nothing if the directory exists. Fails at a
+    /// dangling link. The names that it makes are durable on return.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
 
     /// The names in a directory, sorted. A missing directory is `NotFound`.
@@ -90,6 +90,12 @@ pub trait DiskFile: Send + Sync + 'static {
 
     /// Reads up to `buf.len()` bytes at `offset`; fewer only at the end of the file.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize>;
+
+    /// Like [`DiskFile::read_at`], but from the device, whatever the system has cached. No other read of this handle may
+    /// run meanwhile. The default is for a disk without a cache.
+    fn read_device_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
+        self.read_at(offset, buf)
+    }
 
     /// Writes all of `bytes` at `offset`; the file grows as needed.
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;

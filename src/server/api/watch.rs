@@ -17,9 +17,8 @@ use super::{
     convert, error, notes,
 };
 use crate::{
-    auth::Need,
     error::Refusal,
-    watch::WatchRequest,
+    watch::{Frame, WatchRequest},
     wire::{
         etcdserverpb::{self as pb, watch_server::Watch},
         kv,
@@ -64,6 +63,15 @@ enum Step {
     Frames(usize),
 }
 
+/// Refuses a watch, with the reason as Go prints an error with its code.
+fn refused(refusal: &Refusal) -> WatchRequest {
+    WatchRequest::Refused(format!("rpc error: code = {:?} desc = {refusal}", refusal.code()))
+}
+
+fn work_of(frame: &Frame) -> Work {
+    if frame.created { Work::WatchCreated } else { Work::WatchEvents(frame.events.len()) }
+}
+
 /// Serves a stream until the caller drops what this returns.
 fn serve<M, R>(
     member: M,
@@ -82,6 +90,7 @@ where
         let client = Client::new(&member, credentials);
         // A client that has closed its side of the stream still receives events, as with etcd.
         let mut asks = true;
+        let mut predates_auth = false;
         loop {
             let permits = watches.requests.clone();
             let asked = async {
@@ -102,12 +111,11 @@ where
                 }
                 Step::Asked(Some(Ok(request)), taken) => {
                     if let Some(mut request) = kv::watch_request(request) {
-                        if let WatchRequest::Create(create) = &request
-                            && let Err(refusal) = client.need(&[Need::of_watch(&create.range)]).await
-                        {
-                            // As Go prints an error with its code.
-                            let reason = format!("rpc error: code = {:?} desc = {refusal}", refusal.code());
-                            request = WatchRequest::Refused(reason);
+                        if let WatchRequest::Create(create) = &request {
+                            match client.authorize_watch(&watches, &create.range).await {
+                                Ok(is_authenticated) => predates_auth |= !is_authenticated,
+                                Err(refusal) => request = refused(&refusal),
+                            }
                         }
                         watches.send(WatchInput::Asked { stream: watches.id, request, taken });
                     }
@@ -124,13 +132,13 @@ where
                 Step::Frames(count) => {
                     let header = convert::full(member.header());
                     for frame in frames.drain(..) {
-                        let work = match frame.created {
-                            true => Work::WatchCreated,
-                            false => Work::WatchEvents(frame.events.len()),
-                        };
+                        if predates_auth && frame.is_revocation() {
+                            yield Err(error::auth_enabled());
+                            return;
+                        }
                         notes::frame(watches.id, &frame);
                         // The stream goes on behind the `yield` when the connection can take more.
-                        let _timer = Timer::start(&member, work);
+                        let _timer = Timer::start(&member, work_of(&frame));
                         yield Ok(kv::watch_response(frame, header));
                     }
                     watches.send(WatchInput::Drained(watches.id, count));

@@ -18,12 +18,14 @@ mod hpack;
 pub(crate) mod http2;
 mod http_client;
 mod inbound;
+pub(crate) mod origin;
 mod output;
 mod pings;
 #[doc(hidden)]
 pub mod pki;
 mod pool;
 mod proxy;
+mod reload;
 mod repaired;
 pub(crate) mod resolver;
 mod self_signed;

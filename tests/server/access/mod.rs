@@ -7,9 +7,11 @@ mod forwarding;
 mod listeners;
 mod logins;
 mod modes;
+mod origins;
 mod routes;
 mod tokens;
 mod v2;
+mod watches;
 
 use std::path::Path;
 
