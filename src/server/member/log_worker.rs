@@ -71,6 +71,7 @@ impl<R: Runtime> LogWorker<R> {
     }
 
     fn try_work(&mut self, jobs: Vec<LogJob>) -> Result<(), Fault> {
+        let before = self.wal.extent();
         let (mut checkpoint, mut rereads) = (None, Vec::new());
         let mut done: Option<PersistId> = None;
         let mut entries = 0;
@@ -101,7 +102,7 @@ impl<R: Runtime> LogWorker<R> {
             // Sending fails if a newer check has begun.
             let _ = reply.send(self.wal.reread(from, bytes_max));
         }
-        self.end.set(self.wal.extent())
+        self.end.set(before, self.wal.extent())
     }
 
     fn append(&mut self, persist: Persist) -> Result<(), Fault> {

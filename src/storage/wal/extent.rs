@@ -1,7 +1,7 @@
 //! Notices a log that has lost its end: its newest segment is missing or cut short, or its last write is garbled. By its
 //! own bytes, such a log looks like one that a crash has left.
 //!
-//! So after each batch the durable offset is also written to a file of its own, without a sync. Whatever a crash
+//! So the durable offsets before and after each batch are also written to a file of its own, without a sync. Whatever a crash
 //! leaves of that file is a lower bound, or fails its checksum and is ignored. etcd and earlier releases only append to
 //! the log, so the bound holds after they have run.
 
@@ -17,6 +17,11 @@ use crate::{
     error::{Fault, REPLACE_OR_SALVAGE},
     storage::{Disk, DiskFile, OpenMode, Paths, read_all},
 };
+
+/// The places of the two extents in the file. Earlier releases write only the first.
+const BEFORE_BATCH: usize = 0;
+const AFTER_BATCH: usize = 1;
+const EXTENT_BYTES: usize = 20;
 
 /// How far the log reaches at least. The file has these fields and their CRC-32C, big endian.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,7 +54,7 @@ fn path(paths: &Paths) -> PathBuf {
 pub(crate) struct EndMark<F> {
     file: F,
     path: PathBuf,
-    marked: Option<Extent>,
+    marked: Option<[Extent; 2]>,
 }
 
 impl<F: DiskFile> EndMark<F> {
@@ -60,11 +65,12 @@ impl<F: DiskFile> EndMark<F> {
         Ok(Self { file, path, marked: None })
     }
 
-    pub fn set(&mut self, extent: Extent) -> Result<(), Fault> {
-        if self.marked.replace(extent) == Some(extent) {
+    /// Marks how far the log was durable `before` the last batch, and is `after` it.
+    pub fn set(&mut self, before: Extent, after: Extent) -> Result<(), Fault> {
+        if self.marked.replace([before, after]) == Some([before, after]) {
             return Ok(());
         }
-        let written = self.file.write_at(0, &extent.encode());
+        let written = self.file.write_at(0, &[before.encode(), after.encode()].concat());
         written.map_err(|error| Fault::io(format!("writing {}", self.path.display()), error))
     }
 }
@@ -87,10 +93,10 @@ pub(crate) fn check_end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     missing_end(disk, paths)?.map_or(Ok(()), |what| Err(Fault::corrupt(corrupt(what))))
 }
 
-/// Fails if a record of the newest segment has wrong bytes, although the mark says that it was synced. A record with an empty
-/// sector passes, as in etcd: a copy of a running member's files has those. Call it before the log is opened for writing.
+/// Fails if a record of the newest segment has wrong bytes, although the mark says that it was synced. A record that looks
+/// unfinished passes, as in etcd: a copy of a running member's files has those. Call it before the log is opened for writing.
 pub(crate) fn check_last_write(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
-    let Some(Extent { seq, durable }) = marked(disk, paths)? else { return Ok(()) };
+    let Some(Extent { seq, durable }) = marked(disk, paths, AFTER_BATCH)? else { return Ok(()) };
     let Some(tail) = segment::list(disk, &paths.wal)?.pop().filter(|tail| tail.seq == seq) else {
         return Ok(());
     };
@@ -101,6 +107,7 @@ pub(crate) fn check_last_write(disk: &impl Disk, paths: &Paths) -> Result<(), Fa
         match reader.next() {
             Ok(Some(_)) => {}
             Ok(None) | Err(Damage::Cut | Damage::Hole) => break,
+            Err(_) if reader.is_at_unfinished_record() => break,
             Err(Damage::Garbage(what)) => {
                 return Err(Fault::corrupt(format!(
                     "the WAL is corrupt: {what} (the first {durable} bytes were synced) in {} at offset {}. Nothing \
@@ -118,16 +125,17 @@ fn fault(path: &std::path::Path, error: io::Error) -> Fault {
     Fault::reading(format!("reading {}", path.display()), error)
 }
 
-fn marked(disk: &impl Disk, paths: &Paths) -> Result<Option<Extent>, Fault> {
+fn marked(disk: &impl Disk, paths: &Paths, which: usize) -> Result<Option<Extent>, Fault> {
     match disk.open(&path(paths), OpenMode::Read).and_then(|file| read_all(&file)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        read => Ok(Extent::decode(&read.map_err(|error| fault(&path(paths), error))?)),
+        Err(error) => Err(fault(&path(paths), error)),
+        Ok(bytes) => Ok(bytes.chunks(EXTENT_BYTES).nth(which).and_then(Extent::decode)),
     }
 }
 
 /// What is missing of the log's end, if anything.
 pub(super) fn missing_end(disk: &impl Disk, paths: &Paths) -> Result<Option<String>, Fault> {
-    let Some(Extent { seq, durable }) = marked(disk, paths)? else { return Ok(None) };
+    let Some(Extent { seq, durable }) = marked(disk, paths, BEFORE_BATCH)? else { return Ok(None) };
     let Some(tail) = segment::list(disk, &paths.wal)?.pop() else { return Ok(None) };
     let path = tail.path(&paths.wal);
     if tail.seq < seq {

@@ -339,6 +339,12 @@ impl<'a> Reader<'a> {
         Ok(record)
     }
 
+    /// Whether only zeros follow from within the next record on. One zero at its end may be a part of its checksum.
+    pub fn is_at_unfinished_record(&self) -> bool {
+        let Ok(Some((body, end))) = frame(self.bytes, self.offset) else { return false };
+        body.ends_with(&[0; 2]) && self.bytes[end..].iter().all(|byte| *byte == 0)
+    }
+
     /// Whether a sector is all zeros in its part that lies in `[start, end)`.
     fn has_hole(&self, start: usize, end: usize) -> bool {
         let mut at = start;
