@@ -36,6 +36,8 @@ pub enum Extra {
     Proxy,
     /// Nodes have little room for entries, proposals and reads.
     SmallLimits,
+    /// At the end, the disks of some members or all become slow and stay so.
+    SlowDisks,
 }
 
 /// In how many of a million seeds each extra is drawn.
@@ -51,6 +53,7 @@ pub(crate) const SHARES: &[(Extra, u32)] = &[
     (Extra::Transport, 500_000),
     (Extra::Proxy, 160_000),
     (Extra::SmallLimits, 250_000),
+    (Extra::SlowDisks, 200_000),
 ];
 
 impl Extra {
@@ -83,7 +86,8 @@ impl Scenario {
     pub fn drawn(plan: Plan) -> Self {
         let mut extras = Extra::drawn(plan.seed);
         extras.retain(|extra| {
-            !plan.faults.is_empty() || !matches!(extra, Extra::Aftershocks | Extra::Takeovers)
+            !plan.faults.is_empty()
+                || !matches!(extra, Extra::Aftershocks | Extra::Takeovers | Extra::SlowDisks)
         });
         Self { extras, plan }
     }

@@ -36,7 +36,7 @@ const READERS: usize = 3;
 const COMPACTION_MAX: Micros = 4_500_000;
 
 /// How long an election takes at least to be called for.
-const fn election(knobs: &Knobs) -> Micros {
+pub(super) const fn election(knobs: &Knobs) -> Micros {
     knobs.tick_ms * knobs.election_ticks * 1_000
 }
 
@@ -61,7 +61,7 @@ pub(super) async fn writes_soon<H: Host>(world: World<H>, plan: Plan) {
 }
 
 /// Whether nothing but a mistake can cost a leader its place.
-fn is_steady(knobs: &Knobs) -> bool {
+pub(super) fn is_steady(knobs: &Knobs) -> bool {
     let slowest = 2 * knobs.link.delay.1 + knobs.sync.1;
     knobs.link.loss == 0 && slowest * 4 < election(knobs) && knobs.drift_ppm <= 20_000
 }
@@ -160,7 +160,7 @@ async fn read_all<H: Host>(world: World<H>, client: Client<H>, member: Address, 
 }
 
 /// Who leads, and since which term.
-fn leads<H: Host>(world: &World<H>) -> Option<(Address, u64)> {
+pub(super) fn leads<H: Host>(world: &World<H>) -> Option<(Address, u64)> {
     let leader = world.leader()?;
     Some((leader, world.term(leader)?))
 }

@@ -14,6 +14,7 @@ mod leaderless;
 mod liveness;
 mod quiet;
 mod settings;
+mod slow_disks;
 pub(crate) mod stuck;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -256,6 +257,8 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
     if world.has(Extra::EarlyEnd) && early_end::comes_to_rest(world, plan).await {
         if nemesis.is_done() && quiet::is_in_early(world, plan) {
             quiet::examine(world, plan).await;
+        } else if nemesis.is_done() && !plan.changes_members() && slow_disks::are_in(world) {
+            slow_disks::examine(world, plan).await;
         }
         return;
     }
@@ -309,8 +312,11 @@ async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micro
         match Rng::of(plan.seed, "newer").below(20) {
             0 => divergence::from_a_newer_version(world).await,
             1 => divergence::one_is_apart(world, plan).await,
-            2..=7 => availability::stop_the_leader(world, plan).await,
             8 | 9 if divergence::may_split(world) => divergence::no_majority_agrees(world, plan).await,
+            _ if slow_disks::are_in(world) && !lost.disturbs_elections(plan) => {
+                slow_disks::examine(world, plan).await
+            }
+            2..=7 => availability::stop_the_leader(world, plan).await,
             _ if quiet::is_in(world, plan) => quiet::examine(world, plan).await,
             _ => archive::lose_all_disks(world, plan).await,
         }

@@ -1,0 +1,150 @@
+//! Disks become slow and stay so, as throttled or shared storage does. That must cost time and nothing else: the cluster
+//! serves, keeps its leader unless another member does better, and elects one when it has to.
+
+use futures_util::future::join_all;
+use kontiki::wire::etcdserverpb as pb;
+
+use super::{
+    availability::{election, is_steady, leads},
+    liveness::votes_and_serves,
+};
+use crate::{
+    base::{
+        rng::Rng,
+        units::{Address, Micros},
+    },
+    clients::client::Client,
+    cluster::world::{End, World},
+    drivers::host::Host,
+    plan::{Extra, Plan},
+};
+
+const CLIENT: u32 = 876;
+
+/// Longer than a member's own request timeout.
+const CALL_TIMEOUT: Micros = 10_000_000;
+
+/// The slowest fsync. A write may wait for several, and must not reach the request timeout.
+const SYNC_MAX: Micros = 2_000_000;
+
+/// For how many rounds clients use the cluster.
+const LOAD_ROUNDS: Micros = 5;
+
+/// Within how many rounds a cluster serves again after it has lost its leader.
+const RECOVERY_ROUNDS: Micros = 20;
+
+/// Whether a run ends with slow disks. One with a continuous backup has an end of its own.
+pub(super) fn are_in<H: Host>(world: &World<H>) -> bool {
+    world.has(Extra::SlowDisks) && world.bucket().is_none()
+}
+
+/// The last thing that happens in a run.
+pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
+    let (rng, election) = (Rng::of(plan.seed, "slow disks"), election(&plan.knobs));
+    let sync = rng.between(election / 4, (4 * election).min(SYNC_MAX));
+    let range = (sync - sync * rng.pick(&[0, 10, 30]) / 100, sync);
+    let share = *rng.pick(&[400_000, 700_000, 1_000_000, 1_000_000]);
+    let slow: Vec<Address> = world.living().into_iter().filter(|_| rng.chance(share)).collect();
+    // Slow members may not apply the last entries.
+    world.record(|history| history.settings.calm_nodes.clear());
+    world.probe.count("lasting slow disks");
+    slow.iter().filter_map(|member| world.pace(*member)).for_each(|pace| pace.set_sync(range));
+    let client = Client::new(world.clone(), CLIENT, CALL_TIMEOUT).as_root();
+    let cluster = SlowCluster { world, client, rng, slow, sync, round: election + sync };
+    if let Err((rule, what)) = cluster.examine().await {
+        let (ms, slow) = (sync / 1_000, &cluster.slow);
+        world.fail(format!("{rule}: an fsync takes up to {ms} ms on the members {slow:?}, and {what}"));
+    }
+}
+
+/// The error is the violated rule, and what happened.
+type Checked = Result<(), (&'static str, String)>;
+
+struct SlowCluster<'a, H: Host> {
+    world: &'a World<H>,
+    client: Client<H>,
+    rng: Rng,
+    slow: Vec<Address>,
+    sync: Micros,
+    /// An election timeout and an fsync: the unit of all bounds.
+    round: Micros,
+}
+
+impl<H: Host> SlowCluster<'_, H> {
+    async fn examine(&self) -> Checked {
+        self.keeps_its_leader().await?;
+        self.serves().await?;
+        self.lose_the_leader();
+        self.serves().await
+    }
+
+    /// Under load the term stays, unless a slow leader makes way for a fast one. Then that one's term stays.
+    async fn keeps_its_leader(&self) -> Checked {
+        let world = self.world;
+        let all_slow = votes_and_serves(world).iter().all(|voter| self.slow.contains(voter));
+        for _ in 0..2 {
+            let before = leads(world);
+            self.load().await;
+            let Some((leader, term)) = before.filter(|_| is_steady(&world.knobs)) else { break };
+            let now = leads(world);
+            if now == before {
+                break;
+            }
+            if all_slow || !self.slow.contains(&leader) {
+                let what =
+                    format!("member {leader} led in term {term}; none does better, yet now it is {now:?}");
+                return Err(("liveness/needless-election", what));
+            }
+            self.serves().await?;
+        }
+        Ok(())
+    }
+
+    async fn load(&self) {
+        let until = self.world.host.now() + LOAD_ROUNDS * self.round;
+        let work = async |member| {
+            while self.world.host.now() < until {
+                self.write_and_read(member).await;
+            }
+        };
+        let members = votes_and_serves(self.world);
+        join_all((0..3).map(|_| work(*self.rng.pick(&members)))).await;
+    }
+
+    /// A member takes a write and a read.
+    async fn serves(&self) -> Checked {
+        let limit = RECOVERY_ROUNDS * self.round + CALL_TIMEOUT;
+        let until = self.world.host.now() + limit;
+        while self.world.host.now() < until {
+            let calls = votes_and_serves(self.world).into_iter().map(|member| self.write_and_read(member));
+            if join_all(calls).await.contains(&true) {
+                return Ok(());
+            }
+        }
+        Err(("liveness/slow-disks", format!("no member has served for {} ms", limit / 1_000)))
+    }
+
+    async fn write_and_read(&self, member: Address) -> bool {
+        self.world.host.sleep(self.rng.below(self.sync)).await;
+        let value = format!("{:x}", self.rng.bits()).into();
+        let put = pb::PutRequest { key: "slow".into(), value, ..Default::default() };
+        let get = pb::RangeRequest { key: "slow".into(), ..Default::default() };
+        self.client.call(member, put).await.reply().is_some()
+            && self.client.call(member, get).await.reply().is_some()
+    }
+
+    /// Kills the leader or all members. A leader that the quorum can spare stays down.
+    fn lose_the_leader(&self) {
+        let world = self.world;
+        // A damaged member may not start again.
+        let Some(leader) = world.leader().filter(|_| world.excused().is_empty()) else { return };
+        let spare = votes_and_serves(world).len() > world.voters().len() / 2 + 1;
+        let all = self.rng.chance(400_000);
+        for member in world.living().into_iter().filter(|member| all || *member == leader) {
+            world.crash(member, End::Kill);
+            if all || !spare {
+                world.start(member);
+            }
+        }
+    }
+}
