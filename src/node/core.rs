@@ -223,6 +223,7 @@ impl<W> Node<W> {
         if let Some(hard) = self.unsaved.take() {
             self.effects.push(Effect::Persist(Persist { hard: Some(hard), ..Persist::default() }));
         }
+        self.raft.set_etcd_peers(self.has_etcd_members());
         self.input(Input::Tick);
         self.compare_state_hashes();
         self.expire_proposals();
@@ -247,6 +248,10 @@ impl<W> Node<W> {
         let Some(expirer) = self.leases.expirer().filter(|_| self.raft.role() == RoleKind::Leader) else {
             return;
         };
+        // A renewal that came in time must not lose its lease while it waits for this member's disk.
+        for lease in self.reads.renewals_beyond(self.raft.durable()) {
+            expirer.renew(lease, self.now);
+        }
         let (due, left) = (expirer.due(self.now, usize::MAX), expirer.checkpoint(self.now));
         if !due.is_empty() {
             self.effects.push(Effect::RevokeLeases(term, due));

@@ -173,6 +173,16 @@ impl<W> Reads<W> {
         }
     }
 
+    /// The leases of the confirmed renewals that wait for an entry after `index`.
+    pub fn renewals_beyond(&self, index: Index) -> impl Iterator<Item = LeaseId> {
+        let readers = self.confirmed.range(index.next()..).flat_map(|(_, readers)| readers);
+        let leases = readers.flat_map(|reader| match &reader.purpose {
+            Purpose::Renew(leases, _) => leases.as_slice(),
+            Purpose::Read | Purpose::Remaining(..) => &[],
+        });
+        leases.copied()
+    }
+
     /// Takes the readers that `applied` suffices for.
     pub fn ready(&mut self, applied: Index) -> Vec<Reader<W>> {
         let mut out = Vec::new();

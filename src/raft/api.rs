@@ -39,7 +39,8 @@ pub struct RaftOptions {
     /// A leader that hears from no quorum for an election timeout steps down, and members that hear from a
     /// leader ignore candidates (thesis sections 6.2 and 4.2.3).
     pub check_quorum: bool,
-    /// A leader steps down, and nobody campaigns, while a log write has been outstanding for more ticks.
+    /// While a log write has been outstanding for more ticks, a member does not campaign, and a leader steps down for
+    /// a voter that writes much faster.
     pub persist_ticks_max: u64,
     /// A snapshot whose sending is not reported after this many ticks counts as lost.
     pub snapshot_ticks_max: u64,

@@ -2,6 +2,9 @@
 //!
 //! A candidate sends its requests only after its own vote and its log are durable. If it crashed before, it might
 //! come back with less log, campaign in the same term again, and win with votes that it got for the longer one.
+//!
+//! A vote takes an fsync, which may outlast any timeout. So a candidate that times out goes on counting the votes of its
+//! term while it asks about the next one. Its term, vote and log are unchanged, so by the paper it is still a candidate.
 
 use std::collections::BTreeMap;
 
@@ -20,14 +23,16 @@ type Votes = BTreeMap<NodeId, bool>;
 #[derive(Debug)]
 pub(super) struct PreCandidate {
     votes: Votes,
+    /// Its campaign in the current term, if that has timed out undecided.
+    pub undecided: Option<Candidate>,
 }
 
 impl PreCandidate {
     /// Asks the others.
-    pub fn ask(common: &mut Common) -> Self {
+    pub fn ask(common: &mut Common, undecided: Option<Candidate>) -> Self {
         let (term, last) = (next_term(common.term), common.log.last());
         request_votes(common, term, true, last, false);
-        Self { votes: BTreeMap::from([(common.id(), true)]) }
+        Self { votes: BTreeMap::from([(common.id(), true)]), undecided }
     }
 
     /// An answer came. A grant names the term that it is for; a refusal comes in the voter's own.
@@ -44,7 +49,7 @@ impl PreCandidate {
 }
 
 /// Campaigns in a term of its own.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Candidate {
     votes: Votes,
     /// The log that it campaigns with.

@@ -9,6 +9,9 @@ use crate::{
     types::{Index, NodeId, Term},
 };
 
+/// A slow disk stretches a wait for peers to at most this many election timeouts.
+const STRETCH_MAX: u64 = 6;
+
 /// What a role wants this member to be after an input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
@@ -52,6 +55,8 @@ pub(super) struct Common {
     pub questions: u64,
     pub nonce: u64,
     pub state_hash: Option<StateHash>,
+    /// Whether some peers run etcd, which responds to no heartbeat during an fsync.
+    pub etcd_peers: bool,
     withheld: Vec<Withheld>,
     /// What the next [`Ready`] holds already.
     pub out: Ready,
@@ -106,6 +111,7 @@ impl Common {
             questions: 0,
             nonce,
             state_hash: None,
+            etcd_peers: false,
             withheld: Vec::new(),
             out: Ready::default(),
             options,
@@ -136,7 +142,29 @@ impl Common {
             self.options.election_ticks + next_random(&mut self.random) % self.options.election_ticks;
     }
 
-    /// Whether a log write is out for so long that this member must be taken for crashed.
+    /// Advances the election timer, and returns whether it has run out.
+    ///
+    /// As in etcd, a tick does not count if it was all spent waiting for the disk. The election that is going on may
+    /// depend on that write, and a leader that runs etcd sends no heartbeat while it syncs the same entries.
+    pub fn tick_timer(&mut self) -> bool {
+        if self.log.oldest_write() > 1 {
+            return false;
+        }
+        self.elapsed += 1;
+        // Votes take an fsync. The jitter grows, too: candidates that are less than an fsync apart split the vote again.
+        let campaigned = self.vote == Some(self.id()) && self.log.last().term < self.term;
+        let election = self.options.election_ticks;
+        self.elapsed >= if campaigned { self.timeout * self.sync_timeout() / election } else { self.timeout }
+    }
+
+    /// How many ticks to wait for peers that sync before they respond: an election timeout, or more if this member's
+    /// disk is slow, as theirs may be. A peer may have to finish another fsync first; the third is a margin.
+    pub fn sync_timeout(&self) -> u64 {
+        let election = self.options.election_ticks;
+        (3 * self.log.write_ticks()).clamp(election, STRETCH_MAX * election)
+    }
+
+    /// Whether a log write is out for so long that another member had better lead.
     pub fn disk_is_stuck(&self) -> bool {
         self.log.oldest_write() > self.options.persist_ticks_max
     }
@@ -297,6 +325,10 @@ impl Common {
         let may = self.vote == Some(from) || free || (pre && term > self.term);
         if !may || !self.has_what_counts(from, last) {
             return self.send(from, Body::VoteReply { pre, granted: false });
+        }
+        // A vote that is still being synced may decide this term's election, which the next term would cut short.
+        if pre && self.vote.is_some() && !self.promises_kept(Index(0)) {
+            return;
         }
         if pre {
             return self.send_in(term, from, Body::VoteReply { pre, granted: true });

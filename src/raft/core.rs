@@ -13,20 +13,12 @@ use super::{
     follower::Follower,
     leader::Leader,
     reads::Asker,
+    role::Role,
 };
 use crate::{
     membership::{Change, Configuration},
     types::{Index, NodeId, Term},
 };
-
-/// What a member is, with what only that role has.
-#[derive(Debug)]
-enum Role {
-    Follower(Follower),
-    PreCandidate(PreCandidate),
-    Candidate(Candidate),
-    Leader(Leader),
-}
 
 /// A member of a raft cluster. See the module for how it is driven.
 #[derive(Debug)]
@@ -147,8 +139,7 @@ impl Raft {
             Role::Follower(follower) => follower.tick((self.common.options.election_ticks / 2).max(1)),
             Role::PreCandidate(_) | Role::Candidate(_) => {}
         }
-        self.common.elapsed += 1;
-        if self.common.elapsed >= self.common.timeout {
+        if self.common.tick_timer() {
             self.campaign(false);
         }
     }
@@ -392,7 +383,11 @@ impl Raft {
                 candidate.answered(common, from, term, granted);
                 candidate.count(common)
             }
-            (Role::Candidate(candidate), Body::VoteReply { pre: false, granted }) => {
+            (
+                Role::Candidate(candidate)
+                | Role::PreCandidate(PreCandidate { undecided: Some(candidate), .. }),
+                Body::VoteReply { pre: false, granted },
+            ) => {
                 candidate.answered(common, from, term, granted);
                 candidate.count(common)
             }
@@ -437,7 +432,7 @@ impl Raft {
             let candidate = Candidate::new(&mut self.common, transfer);
             return self.become_role(Role::Candidate(candidate));
         }
-        let candidate = PreCandidate::ask(&mut self.common);
+        let candidate = PreCandidate::ask(&mut self.common, self.role.undecided_campaign());
         let next = candidate.count(&self.common);
         self.become_role(Role::PreCandidate(candidate));
         self.turn(next);
@@ -476,6 +471,11 @@ impl Raft {
         self.common.restart_timer();
     }
 
+    /// Records whether any member runs etcd.
+    pub(crate) fn set_etcd_peers(&mut self, any: bool) {
+        self.common.etcd_peers = any;
+    }
+
     /// This member's id.
     pub fn id(&self) -> NodeId {
         self.common.id()
@@ -493,12 +493,7 @@ impl Raft {
 
     /// What this member is.
     pub fn role(&self) -> RoleKind {
-        match &self.role {
-            Role::Follower(_) => RoleKind::Follower,
-            Role::PreCandidate(_) => RoleKind::PreCandidate,
-            Role::Candidate(_) => RoleKind::Candidate,
-            Role::Leader(_) => RoleKind::Leader,
-        }
+        self.role.kind()
     }
 
     /// Who leads, as far as is known.

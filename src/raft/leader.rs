@@ -16,6 +16,10 @@ use crate::{
     types::{Index, NodeId},
 };
 
+/// How many times faster a voter must be for its leader to step down. Equal disks can differ by a factor of two, when
+/// an entry just misses an fsync on one of them.
+const FASTER_BY: u64 = 4;
+
 /// Who is to lead next.
 #[derive(Debug)]
 struct Transfer {
@@ -99,17 +103,18 @@ impl Leader {
     }
 
     pub fn tick(&mut self, common: &mut Common) -> Next {
-        if common.disk_is_stuck() {
-            // A leader that can't write must step down: nobody else is elected while it sends heartbeats. The voter
-            // that has most of the log may campaign at once, without waiting for its timeout.
-            if let Some(transferee) = self.best_transferee(common) {
-                common.send(transferee, Body::TimeoutNow);
-            }
+        for peer in self.peers.values_mut() {
+            peer.latency.tick(peer.matched, common.log.last().index, common.options.election_ticks);
+        }
+        if let Some(transferee) = self.faster_voter(common) {
+            // Nobody else is elected while this member sends heartbeats, and the transferee need not wait for its timeout.
+            common.send(transferee, Body::TimeoutNow);
             return Next::Follow;
         }
         self.since_heartbeat += 1;
         self.since_quorum += 1;
-        if self.since_quorum >= common.options.election_ticks {
+        let window = if common.etcd_peers { common.sync_timeout() } else { common.options.election_ticks };
+        if self.since_quorum >= window {
             self.since_quorum = 0;
             let own = common.id();
             let heard = |id| Some(id == own || self.peers.get(&id).is_some_and(|peer| peer.recent_active));
@@ -120,7 +125,7 @@ impl Leader {
         }
         if let Some(transfer) = &mut self.transfer {
             transfer.ticks += 1;
-            if transfer.ticks >= common.options.election_ticks {
+            if transfer.ticks >= common.sync_timeout() {
                 self.transfer = None;
             }
         }
@@ -424,11 +429,21 @@ impl Leader {
         Ok(())
     }
 
-    /// The recently active voter with the highest match index.
-    fn best_transferee(&self, common: &Common) -> Option<NodeId> {
-        let voters =
-            self.peers.iter().filter(|(id, peer)| peer.recent_active && common.members.is_voter(**id));
-        voters.max_by_key(|(_, peer)| peer.matched).map(|(id, _)| *id)
+    /// The voter to step down for, if this member's disk is stuck: one that has synced what this member still waits for,
+    /// and has been much faster with all recent entries. Of several, the one with the highest match index.
+    fn faster_voter(&self, common: &Common) -> Option<NodeId> {
+        // If every quorum includes this member, the next leader would wait for the same disk.
+        let others = |id| Some(id != common.id());
+        if !common.disk_is_stuck() || common.members.quorum().vote_result(others) != VoteResult::Won {
+            return None;
+        }
+        let faster = self.peers.iter().filter(|(id, peer)| {
+            common.members.is_voter(**id)
+                && peer.recent_active
+                && peer.matched >= common.log.oldest_write_covers()
+                && FASTER_BY * peer.latency.worst() < common.log.oldest_write()
+        });
+        faster.max_by_key(|(_, peer)| peer.matched).map(|(id, _)| *id)
     }
 
     /// Tells the transferee to campaign once it has the whole log; again with each heartbeat, as messages get lost.

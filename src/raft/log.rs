@@ -77,6 +77,8 @@ pub(super) struct Log {
     writes: VecDeque<Write>,
     last_id: PersistId,
     clock: u64,
+    /// How many ticks the last acknowledgement took.
+    last_write: u64,
     /// The hard state as last handed out, and the part of it that is durable.
     written: HardState,
     durable_vote: (Term, Option<NodeId>),
@@ -111,6 +113,7 @@ impl Log {
             writes: VecDeque::new(),
             last_id: PersistId(0),
             clock: 0,
+            last_write: 0,
             written: hard,
             durable_vote: (hard.term, hard.vote),
         };
@@ -410,6 +413,7 @@ impl Log {
         if id > self.last_id {
             return false;
         }
+        self.last_write = self.oldest_write();
         while let Some(write) = self.writes.pop_front_if(|write| write.id <= id) {
             assert!(write.term >= self.durable_vote.0, "writes completed out of order");
             self.durable = self.durable.max(write.covers);
@@ -436,5 +440,15 @@ impl Log {
     /// How many ticks the oldest write has been under way.
     pub fn oldest_write(&self) -> u64 {
         self.writes.front().map_or(0, |write| self.clock - write.since)
+    }
+
+    /// The index that the oldest write in flight makes durable.
+    pub fn oldest_write_covers(&self) -> Index {
+        self.writes.front().map_or(self.durable, |write| write.covers)
+    }
+
+    /// How many ticks a write takes at present.
+    pub fn write_ticks(&self) -> u64 {
+        self.last_write.max(self.oldest_write())
     }
 }

@@ -37,7 +37,8 @@
 //!   log can bring the state machine up to date after a crash.
 //! - A commit index goes up only to where the log is known to be the leader's, and nothing at or below it is ever
 //!   replaced; a message that would is [`StepError::Diverged`].
-//! - A member whose disk does not answer neither leads nor campaigns, but goes on following and answering.
+//! - A member whose disk does not answer does not campaign, but goes on following and answering. If it leads, it steps down
+//!   only for a voter that is known to write much faster: where all disks are slow, an election makes nothing better.
 //! - A change of the members counts from when it is applied, not from when it is in the log (below). It is applied, and
 //!   others hear that it is committed, when a restart would know that, too. A member that was removed ends, so nobody
 //!   could tell this one again.
@@ -88,11 +89,13 @@ mod check;
 mod common;
 mod core;
 mod follower;
+mod latency;
 mod leader;
 mod log;
 mod message;
 mod progress;
 mod reads;
+mod role;
 
 pub use self::core::Raft;
 pub use api::*;

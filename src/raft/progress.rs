@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::{PeerState, PeerStatus, RaftOptions};
+use super::{PeerState, PeerStatus, RaftOptions, latency::Latency};
 use crate::types::Index;
 
 /// How appends go to a peer.
@@ -29,6 +29,7 @@ pub(super) struct Progress {
     pub next: Index,
     pub pace: Pace,
     pub recent_active: bool,
+    pub latency: Latency,
     /// The commit index in the last append.
     pub sent_commit: Index,
     /// Whether an append is due even without entries, to see whether any got lost.
@@ -47,6 +48,7 @@ impl Progress {
             next,
             pace: Pace::Probe { waiting: false },
             recent_active,
+            latency: Latency::default(),
             sent_commit: Index(0),
             poke: false,
             round: 0,

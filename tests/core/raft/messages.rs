@@ -417,6 +417,7 @@ fn a_write_is_under_way_since_it_was_asked_for() {
     settle(&mut raft);
     raft.step(Input::Propose(vec![Payload::Empty])).expect("taken");
     assert!(raft.poll_ready().is_some_and(|ready| ready.persist.is_some()));
+    receive(&mut raft, 3, Body::AppendAccepted { matched: Index(6) }).expect("taken");
     tick(&mut raft, 5);
     assert_eq!(raft.role(), RoleKind::Leader);
     tick(&mut raft, 1);

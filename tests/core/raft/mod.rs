@@ -4,6 +4,7 @@
 mod messages;
 mod quorum;
 mod script;
+mod slow_disks;
 mod strangers;
 
 use support::models::raft_storm;

@@ -1,0 +1,131 @@
+//! Clusters whose fsyncs take a given number of ticks, of which ten are an election timeout.
+
+use std::collections::BTreeMap;
+
+use kontiki::{
+    raft::{Input, Payload, RoleKind},
+    types::{NodeId, Term},
+};
+use support::models::raft_cluster::Cluster;
+
+/// Which voters have a slow disk (`s`), have a fast one (`f`), or are down (`-`).
+const SHAPES: &[&str] =
+    &["s", "ss", "sf", "sss", "ssf", "sff", "ss-", "sf-", "ssss", "sssss", "sss--", "sff--"];
+
+struct Timed {
+    cluster: Cluster,
+    shape: &'static str,
+    sync_ticks: u64,
+    now: u64,
+    /// The fsyncs in flight: when each ends, and how many writes it covers.
+    syncs: BTreeMap<NodeId, (u64, usize)>,
+}
+
+impl Timed {
+    fn new(shape: &'static str, seed: u64, pre_vote: bool) -> Self {
+        let cluster = Cluster::new(shape.len() as u64, 0, |options| {
+            (options.seed, options.pre_vote) = (seed, pre_vote)
+        });
+        let mut timed = Self { cluster, shape, sync_ticks: 0, now: 0, syncs: BTreeMap::new() };
+        for id in timed.members('-') {
+            timed.cluster.node(id).raft = None;
+        }
+        timed
+    }
+
+    fn members(&self, kind: char) -> Vec<NodeId> {
+        self.shape.match_indices(kind).map(|(at, _)| NodeId(at as u64 + 1)).collect()
+    }
+
+    fn slow_down(&mut self, sync_ticks: u64) {
+        self.sync_ticks = sync_ticks;
+        for id in self.members('s') {
+            self.cluster.node(id).held = true;
+        }
+    }
+
+    fn leader(&self) -> Option<(Term, NodeId)> {
+        let rafts = self.cluster.nodes.values().filter_map(|node| node.raft.as_ref());
+        rafts.filter(|raft| raft.role() == RoleKind::Leader).map(|raft| (raft.term(), raft.id())).max()
+    }
+
+    /// One tick on each member. Some ticks bring a proposal.
+    fn tick(&mut self) {
+        self.now += 1;
+        if let Some((_, leader)) = self.leader().filter(|_| self.now.is_multiple_of(5)) {
+            self.cluster.input(leader, Input::Propose(vec![Payload::Empty])).expect("it leads");
+        }
+        for id in (1..=self.shape.len() as u64).map(NodeId) {
+            self.sync(id);
+            self.cluster.input(id, Input::Tick).expect("taken");
+            while !self.cluster.net.is_empty() {
+                self.cluster.deliver(0);
+            }
+        }
+    }
+
+    fn sync(&mut self, id: NodeId) {
+        if let Some(&(end, writes)) = self.syncs.get(&id) {
+            if self.now < end {
+                return;
+            }
+            self.syncs.remove(&id);
+            for _ in 0..writes {
+                self.cluster.persist(id);
+            }
+        }
+        let writes = &self.cluster.node(id).writes;
+        if writes.iter().any(|write| write.id.is_some()) {
+            // The disks differ a little, so that their fsyncs drift apart.
+            self.syncs.insert(id, (self.now + self.sync_ticks + id.0 % 3, writes.len()));
+        }
+    }
+
+    fn commits_within(&mut self, ticks: u64) -> bool {
+        let before = self.cluster.committed.len();
+        (0..ticks).any(|_| {
+            self.tick();
+            self.cluster.committed.len() > before
+        })
+    }
+}
+
+/// Each shape with each length of an fsync and some seeds.
+fn cases(seeds: u64) -> impl Iterator<Item = (&'static str, u64, u64)> {
+    let disks = SHAPES.iter().flat_map(|shape| [6, 12, 30].map(|sync| (*shape, sync)));
+    disks.flat_map(move |(shape, sync)| (0..seeds).map(move |seed| (shape, sync, seed)))
+}
+
+#[test]
+fn a_leader_is_elected() {
+    for case @ (shape, sync, seed) in cases(20) {
+        let mut timed = Timed::new(shape, seed, true);
+        timed.slow_down(sync);
+        assert!(timed.commits_within(20 + 7 * sync), "{case:?}");
+    }
+}
+
+#[test]
+fn equal_disks_elect_a_leader_without_pre_vote() {
+    for case @ (shape, sync, seed) in cases(20).filter(|(shape, ..)| !shape.contains('f')) {
+        let mut timed = Timed::new(shape, seed, false);
+        timed.slow_down(sync);
+        assert!(timed.commits_within(100 * sync), "{case:?}");
+    }
+}
+
+#[test]
+fn leadership_moves_at_most_once_and_only_to_a_fast_disk() {
+    for case @ (shape, sync, seed) in cases(3) {
+        let mut timed = Timed::new(shape, seed, true);
+        timed.cluster.input(NodeId(1), Input::Campaign).expect("taken");
+        timed.tick();
+        timed.slow_down(sync);
+        while timed.now < 600 {
+            assert!(timed.commits_within(20 + 5 * sync), "{case:?}");
+        }
+        let (term, leader) = timed.leader().expect("a leader");
+        let moves = shape.len() > 2 && shape.contains('f');
+        assert_eq!((term.0, timed.members('f').contains(&leader)), (2 + u64::from(moves), moves), "{case:?}");
+    }
+}
