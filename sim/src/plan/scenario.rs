@@ -38,6 +38,8 @@ pub enum Extra {
     SmallLimits,
     /// Faults beyond the cluster's tolerance take the place of the plan's faults and clients.
     Disaster,
+    /// At the end, the disks of some members or all become slow and stay so.
+    SlowDisks,
 }
 
 /// In how many of a million seeds each extra is drawn.
@@ -53,6 +55,7 @@ pub(crate) const SHARES: &[(Extra, u32)] = &[
     (Extra::Transport, 500_000),
     (Extra::Proxy, 160_000),
     (Extra::SmallLimits, 250_000),
+    (Extra::SlowDisks, 200_000),
 ];
 
 impl Extra {
@@ -85,7 +88,8 @@ impl Scenario {
     pub fn drawn(plan: Plan) -> Self {
         let mut extras = Extra::drawn(plan.seed);
         extras.retain(|extra| {
-            !plan.faults.is_empty() || !matches!(extra, Extra::Aftershocks | Extra::Takeovers)
+            !plan.faults.is_empty()
+                || !matches!(extra, Extra::Aftershocks | Extra::Takeovers | Extra::SlowDisks)
         });
         Self { extras, plan }
     }
