@@ -19,6 +19,7 @@ use crate::{
     cluster::world::World,
     drivers::host::Host,
     history::{Outcome, Reply},
+    plan::Extra,
 };
 
 /// Less than a call may take in the liveness phase, so that giving up is the client's choice.
@@ -26,6 +27,9 @@ const PATIENCE: Micros = 4_900_000;
 
 /// Within what time a queue moves on.
 const MOVES_WITHIN: Micros = 3_500_000;
+
+/// How much longer a key stays if several calls have waited with it.
+const SHARED_STAYS: Micros = 4_000_000;
 
 /// The least pause between two looks at the queue.
 const LOOK_EVERY: Micros = 50_000;
@@ -53,8 +57,9 @@ pub(crate) async fn pass_turns<H: Host>(world: &World<H>, seed: u64, serve: &[Ad
             leases.push(granted.id);
         }
     }
+    let second = world.has(Extra::Retries).then(|| *rng.pick(serve));
     // A name that no step of a plan has.
-    let queue = Queue { world, name: turn_name(rng.chance(500_000), u8::MAX), client, rng, member };
+    let queue = Queue { world, name: turn_name(rng.chance(500_000), u8::MAX), client, rng, member, second };
     if let [one, other] = leases[..] {
         world.fail_if(queue.pass((one, other)).await);
     }
@@ -69,6 +74,8 @@ struct Queue<'a, H: Host> {
     client: Client<H>,
     rng: Rng,
     member: Address,
+    /// Where the waiter that gives up repeats its call.
+    second: Option<Address>,
     name: Bytes,
 }
 
@@ -115,10 +122,17 @@ impl<H: Host> Queue<'_, H> {
             (holder, waiter) = (waiter, holder);
         }
         H::CANCELS_CALLS.then_some(())?;
-        let gave_up = self.wait(waiter, self.rng.below(3 * commit)).await;
-        (gave_up == Outcome::Unknown(Outcome::NO_ANSWER.into())).then_some(())?;
+        let repeat = async {
+            let member = self.second?;
+            host.sleep(self.rng.below(commit)).await;
+            let client = self.client.patient(self.rng.below(6 * commit));
+            Some(queue_for(&client, member, self.name.clone(), waiter, true).await)
+        };
+        let (first, second) = join(self.wait(waiter, self.rng.below(3 * commit)), repeat).await;
+        let gave_up = |outcome: &Outcome| *outcome == Outcome::Unknown(Outcome::NO_ANSWER.into());
+        (gave_up(&first) && second.iter().all(gave_up)).then_some(())?;
         let (due, get) = (
-            host.now() + MOVES_WITHIN,
+            host.now() + MOVES_WITHIN + second.map_or(0, |_| SHARED_STAYS),
             pb::RangeRequest { key: key_of(&self.name, waiter), ..Default::default() },
         );
         loop {

@@ -42,7 +42,7 @@ impl<H: Host> Worker<H> {
     }
 
     /// Does something beside the steps after a while, if the fault phase lasts that long.
-    fn beside(&self, wait: Micros, work: impl Future<Output: Send> + Send + 'static) {
+    pub(super) fn beside(&self, wait: Micros, work: impl Future<Output: Send> + Send + 'static) {
         let (host, until) = (self.world.host.clone(), self.until);
         let later = async move {
             host.sleep(wait).await;

@@ -21,7 +21,7 @@ use kontiki::wire::{
     v3lockpb as lockpb,
 };
 
-use super::{client::Client, names::key, worker::Worker};
+use super::{client::Client, names::key, retries, worker::Worker};
 use crate::{
     base::{
         lock::lock,
@@ -77,6 +77,14 @@ fn guarded(key: &Bytes, created: i64, op: OpRequest) -> Call {
     pb::TxnRequest { compare: vec![compare], success, failure: Vec::new() }.into()
 }
 
+/// The put by which calls that share a key claim it. One note stands for any number of these puts.
+fn rewrite(key: &Bytes) -> Call {
+    let put =
+        pb::PutRequest { key: key.clone(), ignore_value: true, ignore_lease: true, ..Default::default() };
+    let success = vec![pb::RequestOp { request: Some(OpRequest::RequestPut(put)) }];
+    pb::TxnRequest { success, ..Default::default() }.into()
+}
+
 fn deleted(key: &Bytes) -> pb::DeleteRangeRequest {
     pb::DeleteRangeRequest { key: key.clone(), ..Default::default() }
 }
@@ -102,7 +110,13 @@ pub(super) async fn queue_for<H: Host>(
 ) -> Outcome {
     let (key, election) = (key_of(&name, lease), is_election(&name));
     let value: Bytes = if election { format!("{lease}").into() } else { Bytes::new() };
-    client.note_done_for(member, put_once(&key, value.clone(), lease));
+    let is_noted = |call: &Call| client.world.record(|history| history.ops.iter().any(|op| op.call == *call));
+    let create = put_once(&key, value.clone(), lease);
+    let again = again || is_noted(&create);
+    client.note_done_for(member, create);
+    if again && !is_noted(&rewrite(&key)) {
+        client.note_done_for(member, rewrite(&key));
+    }
     if election && again {
         let put = pb::PutRequest { key: key.clone(), value: value.clone(), lease, ..Default::default() };
         let success = vec![pb::RequestOp { request: Some(OpRequest::RequestPut(put)) }];
@@ -210,6 +224,11 @@ impl<H: Host> Worker<H> {
         let name = turn_name(step.election, step.name);
         let again = self.manners.meddles > 0 || !self.manners.leases.is_empty();
         self.contest(&name, lease);
+        self.abandon(retries::LONG_CALLS, |client, member| {
+            let name = name.clone();
+            async move { queue_for(&client, member, name, lease, again).await }
+        })
+        .await;
         for _ in 0..2 {
             let outcome =
                 queue_for(&self.fickle(TURN_PATIENCE), self.member, name.clone(), lease, again).await;

@@ -16,6 +16,7 @@ use super::{
     client::Client,
     manners::Manners,
     names::lead_request,
+    retries,
     stream::{Reading, Wanted, keep_watching},
 };
 use crate::{
@@ -163,6 +164,11 @@ impl<H: Host> Worker<H> {
 
     pub(crate) async fn call(&mut self, call: impl Into<Call>) -> Outcome {
         let call = call.into();
+        self.abandon(retries::SHORT_CALLS, |client, member| {
+            let call = call.clone();
+            async move { client.call_once(member, call).await }
+        })
+        .await;
         self.remember(&call);
         if let Call::LeaseRevoke(request) = &call {
             self.grant_again(request.id, None);

@@ -36,6 +36,8 @@ pub enum Extra {
     Proxy,
     /// Nodes have little room for entries, proposals and reads.
     SmallLimits,
+    /// Clients abandon calls, and repeat them on other members.
+    Retries,
 }
 
 /// In how many of a million seeds each extra is drawn.
@@ -44,6 +46,7 @@ pub(crate) const SHARES: &[(Extra, u32)] = &[
     (Extra::Priorities, 400_000),
     (Extra::WholeApi, 400_000),
     (Extra::Rude, 500_000),
+    (Extra::Retries, 400_000),
     (Extra::Aftershocks, 400_000),
     (Extra::Takeovers, 150_000),
     (Extra::EtcdSnapshots, 200_000),

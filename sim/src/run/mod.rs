@@ -289,7 +289,7 @@ async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micro
         archive::examine(world, plan).await;
         remember_the_removed(world);
         outlive_a_token(world, plan).await;
-        if world.has(Extra::Rude) {
+        if world.has(Extra::Rude) || world.has(Extra::Retries) {
             crate::clients::queues::pass_turns(world, plan.seed, &votes_and_serves(world)).await;
         }
         availability::lead_under_load(world, plan).await;

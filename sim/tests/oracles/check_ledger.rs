@@ -207,6 +207,24 @@ fn a_place_is_changed_only_by_who_names_it() {
     });
 }
 
+#[test]
+fn an_abandoned_call_leaves_its_key_to_a_later_call() {
+    let lock = || lockpb::LockRequest { name: bytes("l"), lease: 7 };
+    let (at, gone) = (3 * SECOND, [row("l/7", 5, None)]);
+    let mut run = granted_again();
+    run.tale.open(at, lock());
+    run.wrote(at + 5, &[row("l/7", 4, Some(7))]);
+    run.breaks(&[], |run| run.wrote(at + 50, &gone));
+    run.breaks(&["locks/shared"], |run| {
+        let locked = lockpb::LockResponse { header: header(4), key: bytes("l/7") };
+        run.ok(at + 20, lock(), locked, &[]).wrote(at + 50, &gone)
+    });
+    run.breaks(&["locks/shared"], |run| {
+        run.tale.refused((at + 20, at + 60), lock(), Refusal::SessionExpired);
+        run.wrote(at + 50, &gone)
+    });
+}
+
 fn user(name: &str, hash: &str, roles: &[&str], revision: u64) -> [Write; 2] {
     let roles = roles.iter().map(|role| (*role).to_owned()).collect();
     let user = authpb::User { name: bytes(name), password: bytes(hash), roles, options: None };

@@ -120,6 +120,10 @@ const WORDS: &[(&str, &str)] = &[
         "locks/taken",
         "A place in a queue goes only with its lease, or by a call that names it. Here another took it.",
     ),
+    (
+        "locks/shared",
+        "An abandoned call leaves a key to the other calls of its lease. Here it deleted the key.",
+    ),
     ("locks/", "A lock goes to whoever has waited longest. Here it did not."),
     ("authz/permitted", "Nobody reads or changes what no role of theirs permits. Here somebody did."),
     ("authz/denied", "What somebody's roles permit is not denied to them. Here it was."),

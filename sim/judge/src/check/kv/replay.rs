@@ -20,7 +20,7 @@ use super::{
     evidence::Evidence,
     model::{Model, Refused},
     order::Seen,
-    request::{Writes, describe},
+    request::{Writes, describe, is_rewrite},
     types::{Span, show, show_kv},
 };
 use crate::{
@@ -36,6 +36,9 @@ const CAUSES_MAX: usize = 4_096;
 
 /// With more causes left, a gap counts as ambiguous without a look at each.
 const COMPARED_MAX: usize = 64;
+
+/// How many revisions one note of rewrites is expected to explain at most.
+const REWRITES_MAX: usize = 1_000;
 
 /// Ranges of keys, each once: a search meets the same ones again and again.
 type Spans = BTreeSet<Span>;
@@ -96,7 +99,8 @@ impl<'a> Replay<'a> {
         let first = history.settings.first_revision;
         let answered = claims.writes.len();
         let leases = history.ops.iter().filter(|op| matches!(op.call, Call::LeaseGrant(_))).count();
-        let possible = first + (answered + claims.open.len() + leases) as i64;
+        let rewrites = REWRITES_MAX * history.ops.iter().filter(|op| is_rewrite(op)).count();
+        let possible = first + (answered + claims.open.len() + leases + rewrites) as i64;
         // Behind what is possible at all, one gap is as good as many.
         let last = seen.last().min(possible + 1);
         let gaps: Vec<i64> =
@@ -427,7 +431,9 @@ impl<'a> Replay<'a> {
             if !self.try_cause(revision, cause) {
                 continue;
             }
-            if let Owner::Op(op) = cause {
+            if let Owner::Op(op) = cause
+                && !is_rewrite(&self.history.ops[op])
+            {
                 self.used.insert(op);
             }
             self.owners.push(cause);
@@ -486,7 +492,9 @@ impl<'a> Replay<'a> {
         if let Some(kv) = self.evidence.a_put(revision) {
             let mut numbers: Vec<usize> = self.putters.get(&kv.key).into_iter().flatten().copied().collect();
             numbers.retain(open);
-            numbers.sort_by_key(elsewhere);
+            // A rewrite is never used up, so no later gap can miss it.
+            let is_single = |number: &usize| !is_rewrite(&self.history.ops[self.claims.open[*number].0]);
+            numbers.sort_by_key(|number| (is_single(number), elsewhere(number)));
             return numbers.into_iter().map(owner).collect();
         }
         let mut leases: Vec<i64> = self.model.leases().collect();

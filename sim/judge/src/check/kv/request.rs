@@ -188,6 +188,11 @@ impl Writes {
     }
 }
 
+/// Whether `op` notes that members may put a key of a queue again, unchanged, any number of times.
+pub(super) fn is_rewrite(op: &Op) -> bool {
+    op.is_note() && matches!(Writes::of(&op.call).puts[..], [(_, None)])
+}
+
 /// Whether an answered transaction changed anything.
 pub fn txn_wrote(response: &pb::TxnResponse) -> bool {
     response.responses.iter().any(|op| match &op.response {

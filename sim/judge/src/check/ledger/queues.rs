@@ -18,8 +18,11 @@ use crate::{
         locks::{key_of, queue},
         violation::{Violation, violation},
     },
-    history::{Call, Op, Reply},
+    history::{Call, Micros, Op, Reply},
 };
+
+/// How long a waiter has to claim a key that another call has released: the members' two seconds, on a fast clock.
+const CLAIM_WITHIN: Micros = Micros(1_600_000);
 
 /// The name and the lease that a call waits with.
 pub(super) const fn claim(call: &Call) -> Option<(&Bytes, i64)> {
@@ -135,8 +138,14 @@ impl Judge<'_> {
     }
 }
 
-/// Whether a call may have deleted a key that was created at `created`, with the change to `state`.
-fn may_delete(states: &States<'_>, op: &Op, key: &Bytes, created: i64, state: usize) -> bool {
+/// The first state at `revision`.
+fn state_at(states: &States<'_>, revision: i64) -> usize {
+    states.all.partition_point(|state| state.revision < revision)
+}
+
+/// Whether a call may have deleted `kv`, with the change to `state`.
+fn may_delete(states: &States<'_>, op: &Op, kv: &Kv, state: usize) -> bool {
+    let (key, created) = (&kv.key, kv.create_revision);
     if !states.may_make(op, state) || revision_of(op).is_some_and(|at| at != states.all[state].revision) {
         return false;
     }
@@ -145,16 +154,35 @@ fn may_delete(states: &States<'_>, op: &Op, key: &Bytes, created: i64, state: us
         Call::Resign(request) => {
             request.leader.as_ref().is_some_and(|leader| leader.key == key && leader.rev == created)
         }
-        // A call that does not get its turn gives up the place that it took, but none that an earlier call took.
+        // A call that does not get its turn deletes its key only if it was the last to write it.
         call @ (Call::Lock(_) | Call::Campaign(_)) => {
-            let taken = states.all.partition_point(|state| state.revision < created);
-            op.outcome.is_unknown() && is_key_of(call, key) && states.may_make(op, taken)
+            let written = state_at(states, kv.mod_revision);
+            op.outcome.is_unknown() && is_key_of(call, key) && states.may_make(op, written)
         }
         call => !op.is_note() && Writes::of(call).deletes.iter().any(|span| span.contains(key)),
     }
 }
 
-/// A key leaves its queue only with its lease, or by a call that may delete it.
+/// Whether `op` had its turn with `kv`, or was waiting with it when the change to `state` deleted it.
+fn relies_on(states: &States<'_>, op: &Op, kv: &Kv, state: usize) -> bool {
+    if claim(&op.call).is_none_or(|(name, lease)| key_of(name, lease) != kv.key) {
+        return false;
+    }
+    if let Some(at) = revision_of(op) {
+        return states.keys.get(&kv.key, at).is_some_and(|held| held.create_revision == kv.create_revision);
+    }
+    let lost = failed_with(op, Refusal::SessionExpired) || failed_with(op, Refusal::NotElected);
+    let window = states.window(op);
+    let deletions = states.keys.versions(&kv.key).iter().filter(|kv| kv.is_deletion());
+    let deletions = deletions.map(|kv| state_at(states, kv.mod_revision)).filter(|at| window.contains(at));
+    // The call that created the key and the one that released it have both written it before.
+    let written = states.all[state_at(states, kv.mod_revision)].at;
+    let unclaimed = kv.version > 2 && written.after(CLAIM_WITHIN) <= states.all[state].at;
+    lost && deletions.eq([state]) && !unclaimed
+}
+
+/// A key leaves its queue only with its lease, or by a call that may delete it. An abandoned call takes no key from
+/// another call.
 fn departures(states: &States<'_>, found: &mut Vec<Violation>) {
     let ops = &states.history.ops;
     let queues: BTreeSet<Span> =
@@ -163,12 +191,23 @@ fn departures(states: &States<'_>, found: &mut Vec<Violation>) {
     for (key, versions) in queued {
         for pair in versions.windows(2).filter(|pair| pair[1].is_deletion()) {
             let (before, revision) = (&pair[0], pair[1].mod_revision);
-            let state = states.all.partition_point(|state| state.revision < revision);
+            let state = state_at(states, revision);
             let expired = states.generations(before.lease).iter().any(|lease| lease.ended == Some(state));
-            if !expired && !ops.iter().any(|op| may_delete(states, op, key, before.create_revision, state)) {
+            let causes: Vec<&Op> = ops.iter().filter(|op| may_delete(states, op, before, state)).collect();
+            if expired || causes.iter().any(|op| claim(&op.call).is_none()) {
+                continue;
+            }
+            if causes.is_empty() {
                 let text =
                     format!("{} lost its place at revision {revision}, and no call may take it", show(key));
                 found.push(states.violation("locks/taken", state, text, &[]));
+            } else if let Some(op) = ops.iter().find(|op| relies_on(states, op, before, state)) {
+                let text = format!(
+                    "an abandoned call took {} from {} at revision {revision}",
+                    show(key),
+                    describe(op)
+                );
+                found.push(states.violation("locks/shared", state, text, &[op]));
             }
         }
     }
