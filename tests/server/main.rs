@@ -9,6 +9,7 @@ mod discovery;
 mod embed;
 mod flags;
 mod http2;
+mod locks;
 mod managed;
 mod memory;
 mod names;

@@ -5,8 +5,32 @@
 //! client, not all. A key lives as long as its lease, so a client that has disappeared does not block the others.
 //!
 //! Kontiki is stricter than etcd in three ways. While a call waits, the server renews the lease that it granted for
-//! the call; etcd lets it expire. If a call ends without acquiring the name, it does not give up a place that an
-//! earlier call took. After its wait, a candidate in an election must still have its key, as a lock must.
+//! the call; etcd lets it expire. After its wait, a candidate in an election must still have its key, as a lock must.
+//! And an abandoned call leaves the key to the other calls of its lease.
+//!
+//! # Calls that share a key
+//!
+//! A client that repeats a call has two calls with one key, perhaps on two members. They may arrive in either order,
+//! and either member may crash. So the calls agree through the key itself: a call *claims* the key by putting it
+//! again, unchanged. Each put and deletion is conditional on the key's last revision.
+//!
+//! Two rules keep a holder's key, whatever the timing:
+//!
+//! 1. A call acquires the name only while the last write of the key is its own.
+//! 2. A call deletes the key only if it wrote the key while an older key was ahead, and no other call has since.
+//!
+//! So no call deletes a key that was the first when it was created, and such a key needs no claim.
+//!
+//! The last call to claim a key may yet be the abandoned one. So it *releases* a shared key before it deletes it, and
+//! any call that still waits claims the key back. The key's version says which put is which:
+//!
+//! | version | the key is | when the call that wrote it gives up, it |
+//! |---|---|---|
+//! | 1 | not shared | deletes the key |
+//! | even | claimed | puts the key, which releases it, and goes on as below |
+//! | odd, from 3 | released | deletes the key after [`RELEASE_TIMEOUT`] |
+//!
+//! Counting the calls instead would need no timeout, but a call on a member that crashed would count for ever.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -36,6 +60,9 @@ const SESSION_SECONDS: i64 = 60;
 /// How often that lease is renewed while the call waits.
 const SESSION_RENEWAL: Duration = Duration::from_secs(SESSION_SECONDS as u64 / 3);
 
+/// How long waiting calls have to claim a released key. A slower call loses its place, and fails.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// A place in the queue for a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Place {
@@ -52,7 +79,7 @@ pub(super) struct Acquired {
     pub place: Place,
     /// The header of the transaction that took the place.
     pub taken: Header,
-    /// The header of the read that found the place to be the first.
+    /// The header of the request that found the place to be the first.
     pub found_first: Header,
 }
 
@@ -81,6 +108,11 @@ fn one_of(line: KeyRange, order: SortOrder, made_max: Revision) -> RangeRequest 
     }
 }
 
+/// Requests the oldest key under `name`.
+fn oldest(name: &[u8]) -> RangeRequest {
+    one_of(line(name), SortOrder::Ascend, Revision(0))
+}
+
 /// Does a linearizable read. Returns the first key found, and the header of that revision.
 async fn read_one<M: MemberApi>(
     client: &Client<'_, M>,
@@ -99,7 +131,7 @@ pub(super) async fn first_of<M: MemberApi>(
     client: &Client<'_, M>,
     name: &[u8],
 ) -> Result<(Option<KeyValue>, Header), Refusal> {
-    read_one(client, &one_of(line(name), SortOrder::Ascend, Revision(0))).await
+    read_one(client, &oldest(name)).await
 }
 
 /// Grants a lease for a call that came without one.
@@ -133,6 +165,16 @@ fn guarded(key: &Bytes, created: Revision, success: Vec<Op>, failure: Vec<Op>) -
         result: CompareResult::Equal,
     };
     TxnRequest { compare: vec![made], success, failure }
+}
+
+/// A transaction whose condition is that `key` was last written at `modified`.
+fn if_unchanged(key: &Bytes, modified: Revision, success: Vec<Op>) -> TxnRequest {
+    let unchanged = Compare {
+        range: KeyRange::single(key.clone()),
+        target: CompareTarget::Mod(modified),
+        result: CompareResult::Equal,
+    };
+    TxnRequest { compare: vec![unchanged], success, failure: Vec::new() }
 }
 
 /// Proposes a transaction. The header has its revision.
@@ -198,75 +240,214 @@ pub(super) async fn acquire<M: MemberApi>(client: &Client<'_, M>, claim: Claim) 
     acquired.await.map_err(|_| Refusal::Stopped)?
 }
 
-async fn attend<M: MemberApi>(
-    member: M,
-    credentials: Credentials,
-    claim: Claim,
-    mut answer: oneshot::Sender<Result<Acquired, Refusal>>,
-) {
+/// Where a call's outcome goes. It is closed once the client has left.
+type Answer = oneshot::Sender<Result<Acquired, Refusal>>;
+
+async fn attend<M: MemberApi>(member: M, credentials: Credentials, claim: Claim, mut answer: Answer) {
     let client = &Client::new(&member, credentials);
-    let Joined { place, new, taken, first, own_lease } = match join(client, &claim).await {
-        Ok(joined) => joined,
+    let mut waiter = match join(client, &claim, &answer).await {
+        Ok(waiter) => waiter,
         Err(refusal) => return drop(answer.send(Err(refusal))),
     };
-    let acquired = async {
-        let found_first = if first { taken } else { wait(client, &claim, &place).await? };
-        Ok(Acquired { place: place.clone(), taken, found_first })
-    };
-    let kept = async {
-        if own_lease { keep_session(&member, place.lease).await } else { std::future::pending().await }
-    };
+    let (own_lease, lease) = (claim.lease == LeaseId(0), waiter.place.lease);
+    let kept =
+        async { if own_lease { keep_session(&member, lease).await } else { std::future::pending().await } };
     let outcome = tokio::select! {
         biased;
-        () = answer.closed() => Err(Refusal::WatchCanceled),
         never = kept => match never {},
-        outcome = acquired => outcome,
+        outcome = waiter.wait(&mut answer) => outcome,
     };
-    // Give up the place before answering, as in etcd: a client that gets an error has no place any more.
-    if new && outcome.is_err() {
-        let _ = leave(client, &place).await;
-    }
-    if let Err(Ok(_)) = answer.send(outcome)
-        && new
-    {
-        let _ = leave(client, &place).await;
+    match outcome {
+        Ok(found_first) => {
+            let acquired = Acquired { place: waiter.place.clone(), taken: waiter.taken, found_first };
+            if answer.send(Ok(acquired)).is_err() {
+                let _ = waiter.give_up().await;
+            }
+        }
+        // Give up the place before answering, as in etcd.
+        Err(refusal) => {
+            let _ = waiter.give_up().await;
+            let _ = answer.send(Err(refusal));
+        }
     }
 }
 
-struct Joined {
+/// One put of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Write {
+    revision: Revision,
+    version: i64,
+}
+
+impl Write {
+    const fn of(kv: &KeyValue) -> Self {
+        Self { revision: kv.modified, version: kv.version }
+    }
+
+    const fn is_claim(self) -> bool {
+        self.version % 2 == 0
+    }
+
+    const fn is_release(self) -> bool {
+        self.version > 1 && !self.is_claim()
+    }
+}
+
+/// What ends a call's wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Step {
+    Acquire,
+    /// Claim the key, whose last put is this.
+    Claim(Write),
+    /// The key has been deleted.
+    Fail,
+}
+
+/// Decides from the call's `own` last put, the key's `last` put, and whether no older key is left. `None` is to wait.
+fn step(own: Write, last: Option<Write>, first: bool) -> Option<Step> {
+    match last {
+        Some(last) if first && last == own => Some(Step::Acquire),
+        Some(last) => (first || last.is_release()).then_some(Step::Claim(last)),
+        // As in etcd, the call fails only when its turn would have come.
+        None => first.then_some(Step::Fail),
+    }
+}
+
+/// A call that has a place.
+struct Waiter<'a, M> {
+    client: &'a Client<'a, M>,
+    claim: &'a Claim,
     place: Place,
-    /// Whether this call made the place.
-    new: bool,
+    /// The header of the transaction that took the place, or found it.
     taken: Header,
-    /// Whether it is the first already.
-    first: bool,
-    own_lease: bool,
+    /// The call's last put of the key, or the key's creation if that needs no claim.
+    own: Write,
+    /// Set if the key was the first at that put: the header of the transaction that showed it.
+    first: Option<Header>,
 }
 
-/// Takes a place, or finds the one that the lease has already.
-async fn join<M: MemberApi>(client: &Client<'_, M>, claim: &Claim) -> Result<Joined, Refusal> {
-    let own_lease = claim.lease == LeaseId(0);
-    let lease = if own_lease { new_session(client).await? } else { claim.lease };
+/// Takes a place, or claims the one that the lease has already.
+async fn join<'a, M: MemberApi>(
+    client: &'a Client<'a, M>,
+    claim: &'a Claim,
+    answer: &Answer,
+) -> Result<Waiter<'a, M>, Refusal> {
+    let lease = if claim.lease == LeaseId(0) { new_session(client).await? } else { claim.lease };
     let key = key_of(&claim.name, lease);
     let put = PutRequest { key: key.clone(), value: claim.value.clone(), lease, ..PutRequest::default() };
     quota::check(client.member, quota::put(&put.key, &put.value)).await?;
     let get = Op::Range(RangeRequest::of(KeyRange::single(key.clone())));
-    let oldest = Op::Range(one_of(line(&claim.name), SortOrder::Ascend, Revision(0)));
-    let txn = guarded(&key, Revision(0), vec![Op::Put(put), oldest.clone()], vec![get, oldest]);
-    let (done, taken) = propose_txn(client, txn).await?;
-    let [mine, oldest] = &done.responses[..] else { return Err(Refusal::Stopped) };
-    let older = found(mine)?;
-    let created = older.as_ref().map_or(done.revision, |kv| kv.created);
-    let place = Place { key, created, lease };
-    let first = found(oldest)?.is_some_and(|kv| kv.created == created);
-    if let Some(older) = older
-        && claim.overwrite
-        && older.value != claim.value
-        && !put_at(client, &place, claim.value.clone()).await?.0
-    {
-        return Err(claim.lost);
+    let head = Op::Range(oldest(&claim.name));
+    let txn = guarded(&key, Revision(0), vec![Op::Put(put.clone()), head.clone()], vec![get, head]);
+    // Another round follows only if the key changed between the transaction and the claim.
+    while !answer.is_closed() {
+        let (done, taken) = propose_txn(client, txn.clone()).await?;
+        let [mine, head] = &done.responses[..] else { return Err(Refusal::Stopped) };
+        let existing = found(mine)?;
+        let created = existing.as_ref().map_or(done.revision, |kv| kv.created);
+        let first = found(head)?.is_some_and(|kv| kv.created == created).then_some(taken);
+        let (place, own) =
+            (Place { key: key.clone(), created, lease }, Write { revision: created, version: 1 });
+        let mut waiter = Waiter { client, claim, place, taken, own, first };
+        let Some(existing) = existing else { return Ok(waiter) };
+        let overwrite = claim.overwrite && existing.value != claim.value;
+        if first.is_some() && !overwrite && waiter.was_created_first().await {
+            return Ok(waiter);
+        }
+        let put = if overwrite { put.clone() } else { unchanged(&key) };
+        if !answer.is_closed() && waiter.put(put, Write::of(&existing)).await? {
+            return Ok(waiter);
+        }
     }
-    Ok(Joined { place, new: done.succeeded, taken, first, own_lease })
+    Err(Refusal::WatchCanceled)
+}
+
+/// A put that changes only the revision and the version of `key`.
+fn unchanged(key: &Bytes) -> PutRequest {
+    PutRequest { key: key.clone(), ignore_value: true, ignore_lease: true, ..PutRequest::default() }
+}
+
+impl<M: MemberApi> Waiter<'_, M> {
+    /// Whether the key is known to have been the first when it was created. That revision may be compacted.
+    async fn was_created_first(&self) -> bool {
+        let then = RangeRequest { revision: self.place.created, ..oldest(&self.claim.name) };
+        matches!(read_one(self.client, &then).await, Ok((Some(kv), _)) if kv.created == self.place.created)
+    }
+
+    /// Puts the key. Returns false if `last` is no longer its last put.
+    async fn put(&mut self, put: PutRequest, last: Write) -> Result<bool, Refusal> {
+        let ops = vec![Op::Put(put), Op::Range(oldest(&self.claim.name))];
+        let (done, header) =
+            propose_txn(self.client, if_unchanged(&self.place.key, last.revision, ops)).await?;
+        let [_, head] = &done.responses[..] else { return Ok(false) };
+        self.first = found(head)?.is_some_and(|kv| kv.created == self.place.created).then_some(header);
+        self.own = Write { revision: done.revision, version: last.version + 1 };
+        Ok(true)
+    }
+
+    /// Waits until no older key is left. Returns the header of the request that found the place to be the first.
+    async fn wait(&mut self, answer: &mut Answer) -> Result<Header, Refusal> {
+        // Claiming a claimed key takes two puts.
+        if self.first.is_none() && self.own.is_release() {
+            self.put(unchanged(&self.place.key), self.own).await?;
+        }
+        loop {
+            if let Some(header) = self.first {
+                return Ok(header);
+            }
+            // A put is never cancelled: the call must know its last one to give up the place.
+            let (step, header) = tokio::select! {
+                biased;
+                () = answer.closed() => return Err(Refusal::WatchCanceled),
+                next = self.next_step() => next?,
+            };
+            match step {
+                Step::Acquire => return Ok(header),
+                Step::Claim(last) => self.put(unchanged(&self.place.key), last).await?,
+                Step::Fail => return Err(self.claim.lost),
+            };
+        }
+    }
+
+    /// Watches the queue until there is a step to take. The header is of the read that showed it.
+    async fn next_step(&self) -> Result<(Step, Header), Refusal> {
+        let Self { client, claim, place, .. } = self;
+        let before = one_of(line(&claim.name), SortOrder::Descend, Revision(place.created.0 - 1));
+        let key = KeyRange::single(place.key.clone());
+        loop {
+            let (ahead, seen) = read_one(client, &before).await?;
+            // The session may have expired in the meantime, and with it the place.
+            let (mine, header) = read_one(client, &RangeRequest::of(key.clone())).await?;
+            let last = mine.filter(|kv| kv.created == place.created).as_ref().map(Write::of);
+            if let Some(step) = step(self.own, last, ahead.is_none()) {
+                return Ok((step, header));
+            }
+            let Some(ahead) = ahead else { continue };
+            let deleted =
+                Create { no_put: true, ..Create::of(KeyRange::single(ahead.key), seen.revision.next()) };
+            let written = Create { no_delete: true, ..Create::of(key.clone(), header.revision.next()) };
+            let watch = open(client, deleted).await?;
+            watch.ask(WatchRequest::Create(written)).await;
+            any_event(watch).await?;
+        }
+    }
+
+    /// Deletes the key, unless another call may rely on it.
+    async fn give_up(mut self) -> Result<(), Refusal> {
+        // No other call has a lease that was granted for this one.
+        if self.claim.lease == LeaseId(0) {
+            return leave(self.client, &self.place).await.map(drop);
+        }
+        let key = self.place.key.clone();
+        if self.first.is_some() || (self.own.is_claim() && !self.put(unchanged(&key), self.own).await?) {
+            return Ok(());
+        }
+        if self.own.is_release() {
+            self.client.member.sleep(RELEASE_TIMEOUT).await;
+        }
+        let delete = Op::Delete(DeleteRequest { range: KeyRange::single(key.clone()), prev_kv: false });
+        propose_txn(self.client, if_unchanged(&key, self.own.revision, vec![delete])).await.map(drop)
+    }
 }
 
 /// The key that a range in a transaction found.
@@ -279,24 +460,8 @@ fn found(response: &OpResponse) -> Result<Option<KeyValue>, Refusal> {
     }
 }
 
-/// Waits until no older key is left. Returns the header of the read that found the place to be the first.
-async fn wait<M: MemberApi>(client: &Client<'_, M>, claim: &Claim, place: &Place) -> Result<Header, Refusal> {
-    let before = Revision(place.created.0 - 1);
-    loop {
-        let (ahead, header) =
-            read_one(client, &one_of(line(&claim.name), SortOrder::Descend, before)).await?;
-        let Some(ahead) = ahead else { break };
-        gone(client, ahead.key, header.revision).await?;
-    }
-    // The session may have expired in the meantime, and with it the place.
-    let (mine, header) = read_one(client, &RangeRequest::of(KeyRange::single(place.key.clone()))).await?;
-    if mine.is_some_and(|kv| kv.created == place.created) { Ok(header) } else { Err(claim.lost) }
-}
-
-/// Waits until a key that existed at revision `seen` may be gone.
-async fn gone<M: MemberApi>(client: &Client<'_, M>, key: Bytes, seen: Revision) -> Result<(), Refusal> {
-    let create = Create { no_put: true, ..Create::of(KeyRange::single(key), seen.next()) };
-    let mut watch = open(client, create).await?;
+/// Waits until a watch of the stream has an event, or may have missed one.
+async fn any_event(mut watch: WatchStream) -> Result<(), Refusal> {
     loop {
         match watch.frame().await {
             None => return Err(Refusal::Stopped),
