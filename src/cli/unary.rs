@@ -6,9 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 use tonic::{Request, Status, client::Grpc, codegen::http::uri::PathAndQuery, transport::Channel};
 
-use crate::wire::{
-    codec::Raw, etcdserverpb as pb, kontikipb as own, v3electionpb as election, v3lockpb as locks,
-};
+use crate::wire::{codec::Raw, etcdserverpb as pb, kontikipb as own};
 
 /// A request of a method with one answer.
 pub trait Unary: Message {
@@ -85,12 +83,6 @@ unary! {
         Sizes own::SizesRequest => own::SizesResponse,
         Load own::LoadRequest => own::LoadResponse,
         Watches own::WatchesRequest => own::WatchesResponse,
-    }
-    "v3lockpb.Lock" {
-        Lock locks::LockRequest => locks::LockResponse,
-    }
-    "v3electionpb.Election" {
-        Campaign election::CampaignRequest => election::CampaignResponse,
     }
 }
 

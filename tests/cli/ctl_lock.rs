@@ -8,7 +8,7 @@ use support::{
     ports::free_address,
     process::{Output, Process, Program, Signal, kontiki, send_signal},
     server::Server,
-    wait::{PATIENCE, until},
+    wait::{PATIENCE, until, within},
 };
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
@@ -87,6 +87,59 @@ async fn a_lock_is_held_for_as_long_as_its_command_runs() {
     let (code, out, error) = run(&server, &["lock", "a", "--ttl=2", "--", "sh", "-c", &get]).await;
     assert!(out.starts_with("a/"), "{out}");
     assert_eq!((code, error.as_str()), (Some(255), "Error: signal: killed\n"));
+}
+
+#[tokio::test]
+async fn a_holder_fails_when_its_key_is_deleted() {
+    let server = Server::start().await;
+    for words in [&["lock", "a", "--ttl=600"], &["elect", "e", "me"]] {
+        let (holder, said) = hold(&server, words, 2).await;
+        run(&server, &["del", &said[0]]).await;
+        let ended = within("the holder exits", holder.wait_with_output()).await.expect("it runs");
+        let expected = format!("Error: session expired: key {} was deleted\n", said[0]);
+        assert_eq!((ended.status.code(), String::from_utf8_lossy(&ended.stderr)), (Some(1), expected.into()));
+    }
+}
+
+#[tokio::test]
+async fn a_lost_lock_ends_the_command_and_its_descendants() {
+    let server = Server::start().await;
+    let script = "(trap '' TERM; echo $ETCD_LOCK_KEY; sleep 600; true); true";
+    let (deleted, said) = hold(&server, &["lock", "a", "--ttl=600", "--", "sh", "-c", script], 1).await;
+    let (expired, _) = hold(&server, &["lock", "b", "--ttl=4", "--", "sh", "-c", script], 1).await;
+    let ends = async |holder: Child| {
+        // Standard error stays open while any of the processes runs.
+        let ended = within("all processes exit", holder.wait_with_output()).await.expect("it runs");
+        assert_eq!(ended.status.code(), Some(1));
+        assert!(String::from_utf8_lossy(&ended.stderr).contains("lock lost"), "{ended:?}");
+    };
+    run(&server, &["del", &said[0]]).await;
+    ends(deleted).await;
+    server.signal(Signal::STOP);
+    ends(expired).await;
+}
+
+#[tokio::test]
+async fn a_frozen_endpoint_costs_no_lease_and_no_turn() {
+    let server = Server::start().await;
+    let listen = free_address();
+    let between = relay(&server, &listen).await;
+    let endpoints = format!("{listen},{}", server.address());
+    // Without pings, the connection to the frozen endpoint never breaks.
+    let start = |line: &str| support::process::ctl(&endpoints).arg("--keepalive-time=0").line(line).spawn();
+    let holder = start("lock a --ttl=5");
+    until("the lock is held", async || !holder.stdout().is_empty()).await;
+    let waiter = start("lock a --ttl=5 echo mine");
+    let (_, granted, _) = run(&server, &["lease", "grant", "5"]).await;
+    let keeper = start(&format!("lease keep-alive {}", granted.split(' ').nth(1).expect("its id")));
+    let renewals = || keeper.stdout().matches("keepalived").count();
+    until("two renewals", async || renewals() >= 2).await;
+    between.signal(Signal::STOP);
+    let before = renewals();
+    until("renewals for longer than the TTL", async || renewals() >= before + 5).await;
+    assert_eq!((holder.status(), waiter.stdout().as_str()), (None, ""), "{}", holder.log());
+    assert!(holder.stop().await.success() && waiter.exited().await.success(), "{}", waiter.log());
+    until("the command's output", async || waiter.stdout() == "mine\n").await;
 }
 
 /// A script may go through a list on its standard input, and lock for each line.

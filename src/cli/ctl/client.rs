@@ -5,6 +5,7 @@
 //! - Writes are tried again only if they can't have left this process, or if a learner refused them.
 //! - If a token is no longer valid, the client asks an endpoint for a new one, and tries again there: the other
 //!   endpoints may not accept that token.
+//! - Requests that keep a lease or a lock are hedged: they also go to the next endpoint if one is slow to respond.
 //! - Each failed try is one JSON line on standard error.
 
 use std::{
@@ -14,7 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use prost::Message;
 use tokio::time::Instant;
 use tonic::{Code, Request, Status, metadata::AsciiMetadataValue};
@@ -37,6 +38,8 @@ use crate::{
 const TRIES_MAX: u32 = 100;
 /// Pause between rounds of tries.
 const TRY_PAUSE: Duration = Duration::from_millis(25);
+/// The time between the attempts of a hedged request. Several fit into the shortest TTL of a lease.
+const HEDGE_DELAY: Duration = Duration::from_millis(250);
 /// What the server answers if a token is too old.
 const STALE_TOKEN: [Refusal; 2] = [Refusal::InvalidAuthToken, Refusal::AuthOldRevision];
 
@@ -219,6 +222,19 @@ impl Client {
         self.pool.broken(picked);
     }
 
+    /// Converts the status of a call to `picked`, and marks the channel as broken if its connection failed.
+    pub fn failed(&self, picked: &Picked, status: Status) -> CallError {
+        let transport = is_transport(&status);
+        if transport {
+            self.broken(picked);
+        }
+        match CallError::from(status) {
+            // tonic has several codes for a connection that broke; gRPC has one.
+            CallError::Status(status) if transport => Status::unavailable(status.message()).into(),
+            error => error,
+        }
+    }
+
     /// A request with this client's metadata.
     pub fn request<M>(&self, message: M) -> Request<M> {
         let mut request = Request::new(message);
@@ -236,15 +252,7 @@ impl Client {
     /// The same for a stream to `picked`, which is not tried again. If the token may come from another endpoint, a new one
     /// is fetched from `picked` first. etcd's client logs in before each stream.
     pub async fn stream_request<M>(&self, picked: &Picked, message: M) -> Request<M> {
-        if self.pool.reach().endpoints.len() > 1 {
-            lock(&self.login).doubtful = true;
-        }
-        self.short_stream_request(picked, message).await
-    }
-
-    /// The same for a stream that the caller can open again. A new token is fetched only if this one is in doubt.
-    pub async fn short_stream_request<M>(&self, picked: &Picked, message: M) -> Request<M> {
-        if lock(&self.login).doubtful {
+        if self.pool.reach().endpoints.len() > 1 || lock(&self.login).doubtful {
             // If this fails, the stream does so too, and says why.
             let _ = self.log_in_at(Some(picked.clone())).await;
         }
@@ -259,6 +267,65 @@ impl Client {
         message: M,
     ) -> Result<M::Answer, CallError> {
         decoded(self.call_encoded(timeout, retry, M::PATH, message.encode_to_vec().into()).await?)
+    }
+
+    /// Runs `attempt` at one endpoint after the other, until one is available. A slow attempt keeps running beside
+    /// the later ones, so neither a frozen member nor a slow cluster needs a timeout. Each endpoint has at most one
+    /// attempt in flight.
+    pub async fn hedged<T>(
+        &self,
+        attempt: impl AsyncFn(Picked) -> Result<T, CallError>,
+    ) -> Result<T, CallError> {
+        let logged_in = async |picked: Picked| match attempt(picked.clone()).await {
+            Err(error) if self.is_stale(&error) => {
+                self.log_in_at(Some(picked.clone())).await?;
+                attempt(picked).await
+            }
+            result => result,
+        };
+        let (mut attempts, mut busy, mut due) = (FuturesUnordered::new(), Vec::new(), None);
+        loop {
+            let next = async {
+                if let Some(due) = due {
+                    tokio::time::sleep_until(due).await;
+                }
+                self.pool.pick_except(&busy).await
+            };
+            tokio::select! {
+                biased;
+                Some((index, result)) = attempts.next() => match result {
+                    Err(error) if self.is_transient(&error) => busy.retain(|other| *other != index),
+                    result => return result,
+                },
+                picked = next => {
+                    let index = picked.index;
+                    busy.push(index);
+                    attempts.push(logged_in(picked).map(move |result| (index, result)));
+                    due = Some(Instant::now() + HEDGE_DELAY);
+                }
+            }
+        }
+    }
+
+    /// Whether another attempt of a hedged request may succeed.
+    fn is_transient(&self, error: &CallError) -> bool {
+        if error.says(Refusal::NotSupportedForLearner) {
+            return self.pool.reach().endpoints.len() > 1;
+        }
+        matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
+            || error.says(Refusal::TooManyRequests)
+            || error.says(Refusal::AuthOldRevision) && self.settings.user.is_some()
+    }
+
+    /// Makes a [hedged](Self::hedged) call. The request may be applied more than once, also after this has returned.
+    pub async fn call_hedged<M: Unary>(&self, message: M) -> Result<M::Answer, CallError> {
+        self.hedged(async |picked| self.call_at(picked, &message).await).await
+    }
+
+    /// Makes one attempt of a call at `picked`, without a timeout.
+    pub async fn call_at<M: Unary>(&self, picked: Picked, message: &M) -> Result<M::Answer, CallError> {
+        let answer = self.attempt(None, M::PATH, message.encode_to_vec().into(), Some(picked)).await;
+        decoded(answer.map_err(|(error, _)| error).inspect_err(|error| self.log_failure(0, error))?)
     }
 
     async fn call_encoded(
@@ -364,17 +431,8 @@ impl Client {
             };
             let answer = unary::call(picked.channel.clone(), path, request, self.decoded_bytes_max).await;
             answer.map_err(|status| {
-                let transport = is_transport(&status);
-                if transport {
-                    self.broken(&picked);
-                }
-                let unsent = transport && is_unsent(&status);
-                let error = match CallError::from(status) {
-                    // tonic has several codes for a connection that broke; gRPC has one.
-                    CallError::Status(status) if transport => Status::unavailable(status.message()).into(),
-                    error => error,
-                };
-                (error, unsent)
+                let unsent = is_unsent(&status);
+                (self.failed(&picked, status), unsent)
             })
         };
         match deadline {

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use tokio::{sync::mpsc, time::Instant};
-use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
+use tokio::time::Instant;
+use tokio_stream::StreamExt as _;
 use tonic::Status;
 
 use super::{
@@ -15,12 +15,13 @@ use super::{
 use crate::{
     error::Refusal,
     go,
+    server::net::Picked,
     wire::etcdserverpb::{self as pb, lease_client::LeaseClient},
 };
 
 /// How long to wait for the first renewal, when no lifetime is known yet.
 const FIRST_RENEWAL: Duration = Duration::from_secs(6);
-/// Pause before a broken stream of renewals is opened again.
+/// Pause before a stream that failed is opened again.
 pub(super) const REOPEN_PAUSE: Duration = Duration::from_millis(500);
 
 fn lease_id(text: &str) -> Result<i64, Failure> {
@@ -91,69 +92,59 @@ pub async fn keep_alive(context: Context) -> Outcome {
     let once = context.flags.on("once");
     let session = context.connect().await?;
     if once {
-        let response = renew_once(&session, id).await.map_err(bad_connection)?;
+        let (_, response) = renew_once(&session, id).await.map_err(bad_connection)?;
         return session.print(&Reply::KeepAlive(response));
     }
     renew(&session, id).await?;
     super::emit(format!("lease {id:016x} expired or revoked.\n").into())
 }
 
-/// Renews a lease once, on a stream of its own.
-pub(super) async fn renew_once(session: &Session, id: i64) -> Result<pb::LeaseKeepAliveResponse, CallError> {
-    let mut is_first_refusal = true;
-    loop {
-        let picked = session.client.pick().await;
+/// When a renewal was sent, and its response. The lease lasts for at least its TTL from that time.
+type Renewal = (Instant, pb::LeaseKeepAliveResponse);
+
+/// Renews a lease once, at whichever endpoint responds.
+async fn renew_once(session: &Session, id: i64) -> Result<Renewal, CallError> {
+    let client = &session.client;
+    let renew = async |picked: Picked| {
         // A proxy ends the stream when its requests end.
         let once = tokio_stream::once(pb::LeaseKeepAliveRequest { id }).chain(tokio_stream::pending());
-        let request = session.client.short_stream_request(&picked, once).await;
-        let answer = match LeaseClient::new(picked.channel.clone()).lease_keep_alive(request).await {
-            Ok(stream) => stream.into_inner().message().await,
-            Err(status) => Err(status),
-        };
-        match answer {
-            Ok(Some(response)) if response.ttl > 0 => return Ok(response),
-            Ok(Some(_)) => return Err(Status::from(Refusal::LeaseNotFound).into()),
-            Ok(None) => {}
-            Err(status) if status.code() == tonic::Code::Unavailable => session.client.broken(&picked),
-            Err(status) => {
-                // The token may have expired: the next try gets a new one.
-                session.client.broken(&picked);
-                let error = CallError::from(status);
-                if !session.client.is_stale(&error) || !std::mem::take(&mut is_first_refusal) {
-                    return Err(error);
-                }
-            }
+        let sent = Instant::now();
+        let answer =
+            match LeaseClient::new(picked.channel.clone()).lease_keep_alive(client.request(once)).await {
+                Ok(stream) => stream.into_inner().message().await,
+                Err(status) => Err(status),
+            };
+        match answer.map_err(|status| client.failed(&picked, status))? {
+            Some(response) if response.ttl > 0 => Ok((sent, response)),
+            Some(_) => Err(Status::from(Refusal::LeaseNotFound).into()),
+            None => Err(Status::unavailable("the stream ended without a response").into()),
         }
-        tokio::time::sleep(REOPEN_PAUSE).await;
-    }
+    };
+    client.hedged(renew).await
 }
 
-/// Renews the lease every third of its TTL, until it no longer exists. Opens a new stream when one breaks.
-async fn renew(session: &Session, id: i64) -> Outcome {
-    let mut deadline = Instant::now() + FIRST_RENEWAL;
-    while let Ok(picked) = tokio::time::timeout_at(deadline, session.client.pick()).await {
-        let (sender, receiver) = mpsc::channel(1);
-        // The channel is new, so it has room.
-        let _ = sender.try_send(pb::LeaseKeepAliveRequest { id });
-        let request = session.client.stream_request(&picked, ReceiverStream::new(receiver)).await;
-        let mut client = LeaseClient::new(picked.channel.clone());
-        if let Ok(Ok(stream)) = tokio::time::timeout_at(deadline, client.lease_keep_alive(request)).await {
-            let mut stream = stream.into_inner();
-            while let Ok(Ok(Some(response))) = tokio::time::timeout_at(deadline, stream.message()).await {
-                if response.ttl <= 0 {
-                    return Ok(());
-                }
-                let ttl = Duration::from_secs(response.ttl.unsigned_abs());
-                deadline = Instant::now() + ttl;
-                session.print(&Reply::KeepAlive(response))?;
-                tokio::time::sleep(ttl / 3).await;
-                if sender.send(pb::LeaseKeepAliveRequest { id }).await.is_err() {
-                    break;
-                }
+/// Renews a lease, and retries after any error. Returns `None` if the lease does not exist, or at `deadline`.
+pub(super) async fn renew_before(session: &Session, id: i64, deadline: Instant) -> Option<Renewal> {
+    let renew = async {
+        loop {
+            match renew_once(session, id).await {
+                Ok(renewal) => return Some(renewal),
+                Err(error) if error.code() == tonic::Code::NotFound => return None,
+                Err(_) => tokio::time::sleep(REOPEN_PAUSE).await,
             }
         }
-        session.client.broken(&picked);
-        tokio::time::sleep(REOPEN_PAUSE).await;
+    };
+    tokio::time::timeout_at(deadline, renew).await.ok()?
+}
+
+/// Renews the lease every third of its TTL, until it no longer exists.
+async fn renew(session: &Session, id: i64) -> Outcome {
+    let mut deadline = Instant::now() + FIRST_RENEWAL;
+    while let Some((sent, response)) = renew_before(session, id, deadline).await {
+        let ttl = Duration::from_secs(response.ttl.unsigned_abs());
+        deadline = Instant::now() + ttl;
+        session.print(&Reply::KeepAlive(response))?;
+        tokio::time::sleep_until(sent + ttl / 3).await;
     }
     Ok(())
 }

@@ -67,7 +67,8 @@ struct State {
 /// The channel that was picked for a call.
 #[derive(Clone, Debug)]
 pub struct Picked {
-    index: usize,
+    /// The index of its endpoint.
+    pub(crate) index: usize,
     /// Tells it from earlier channels to the same endpoint.
     connection: u64,
     /// The channel.
@@ -96,9 +97,14 @@ impl Pool {
 
     /// Waits until an endpoint is connected, and picks the next in turn.
     pub async fn pick(&self) -> Picked {
+        self.pick_except(&[]).await
+    }
+
+    /// Like [`Self::pick`], but skips the endpoints with these indices.
+    pub(crate) async fn pick_except(&self, skipped: &[usize]) -> Picked {
         loop {
             let ready = self.ready.notified();
-            if let Some(picked) = self.next() {
+            if let Some(picked) = self.next(skipped) {
                 return picked;
             }
             ready.await;
@@ -119,12 +125,14 @@ impl Pool {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn next(&self) -> Option<Picked> {
+    fn next(&self, skipped: &[usize]) -> Option<Picked> {
         let mut state = self.lock();
         let count = state.channels.len();
         for step in 0..count {
             let index = (state.next + step) % count;
-            if let Some(picked) = state.channels[index].clone() {
+            if !skipped.contains(&index)
+                && let Some(picked) = state.channels[index].clone()
+            {
                 state.next = index + 1;
                 return Some(picked);
             }

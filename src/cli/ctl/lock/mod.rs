@@ -1,7 +1,11 @@
 //! `lock` and `elect`: a place in a queue that this process holds for as long as it runs.
 //!
-//! The server's lock and election services keep the queue. A lease keeps the place. This process renews the lease,
-//! and revokes it at the end, so that the next client in the queue does not have to wait until it expires.
+//! A lease keeps the place. This process renews the lease, and revokes it at the end, so that the next client in the
+//! queue does not have to wait until it expires. A holder fails as soon as its key is deleted or its lease may have
+//! expired, and ends its command.
+
+mod queue;
+mod terminate;
 
 use std::{
     cell::Cell,
@@ -21,19 +25,17 @@ use tonic::{Code, Streaming};
 
 use super::{
     Context, Session,
-    client::{CallError, Retry},
+    client::CallError,
     fail::{Exit, Failure, Outcome, exec_text},
     lease,
     output::Reply,
 };
 use crate::{
-    cli::unary::Unary,
-    error::Refusal,
     server::net::is_transport,
+    types::KeyValue,
     wire::{
         etcdserverpb as pb,
         v3electionpb::{self as election, election_client::ElectionClient},
-        v3lockpb::{self as locks},
     },
 };
 
@@ -54,8 +56,12 @@ impl<'s> Place<'s> {
     async fn new(session: &'s Session, ttl: i64) -> Result<Self, Failure> {
         let ttl = if ttl <= 0 { TTL_DEFAULT } else { ttl };
         let request = pb::LeaseGrantRequest { ttl, id: 0 };
-        let asked = Instant::now();
-        let granted = session.client.call(None, Retry::Repeatable, request).await?;
+        // The TTL counts from the attempt that succeeds. Leases of other attempts have no keys, and expire.
+        let grant = async |picked| {
+            let asked = Instant::now();
+            Ok((asked, session.client.call_at(picked, &request).await?))
+        };
+        let (asked, granted) = session.client.hedged(grant).await?;
         let ttl = Duration::from_secs(granted.ttl.unsigned_abs());
         // From here on, an interrupt gives up the place instead of ending the process.
         let listen = |kind| signal(kind).map_err(|error| Failure::new(Exit::Io, error.to_string()));
@@ -72,24 +78,46 @@ impl<'s> Place<'s> {
         let lost = expiry(session, *lease, *ttl, until);
         tokio::select! {
             biased;
+            lost = lost => Err(lost),
             done = work => done.map(Some),
             _ = interrupt.recv() => Ok(None),
             _ = terminate.recv() => Ok(None),
-            () = lost => Err(Failure::new(Exit::Error, "session expired")),
         }
     }
 
-    /// Runs a command to its end, and renews the lease meanwhile. An interrupt also goes to the command, which decides what
-    /// to do.
-    async fn during_command(&self, command: Command, program: &str) -> Outcome {
-        let mut running = std::pin::pin!(run(command, program));
-        tokio::select! {
+    /// Waits until this place is the first under `name`. Returns its key, and the response that showed it.
+    async fn acquire(&mut self, name: &str, value: String) -> Result<(KeyValue, pb::RangeResponse), Failure> {
+        let acquiring = queue::acquire(&self.session.client, name, self.lease, value.into());
+        let acquired = self.during(async { Ok(acquiring.await?) }).await?;
+        acquired.ok_or_else(|| Failure::new(Exit::Error, "context canceled"))
+    }
+
+    /// Acquires `name`, prints the key as `get` would, and holds it until an interrupt.
+    async fn hold(&mut self, name: &str, value: String) -> Outcome {
+        let (session, (held, response)) = (self.session, self.acquire(name, value).await?);
+        session.print(&Reply::Get { response, value_only: false })?;
+        self.during::<()>(async { Err(deletion(session, &held).await) }).await.map(drop)
+    }
+
+    /// Acquires `name`, and holds it while a command runs. An interrupt also goes to the command, which decides what to do.
+    async fn run(&mut self, name: &str, program: &str, arguments: &[String]) -> Outcome {
+        let (held, response) = self.acquire(name, String::new()).await?;
+        let revision = response.header.map_or(0, |header| header.revision);
+        let mut command = Command::new(program);
+        // What ctl reads is not meant for the command: it may be the list that a script goes through.
+        command.args(arguments).stdin(Stdio::null()).env("ETCD_LOCK_REV", revision.to_string());
+        command.env("ETCD_LOCK_KEY", String::from_utf8_lossy(&held.key).as_ref());
+        let mut child =
+            command.spawn().map_err(|error| Failure::new(Exit::Error, exec_text(program, &error)))?;
+        let lost = tokio::select! {
             biased;
-            outcome = &mut running => return outcome,
-            () = expiry(self.session, self.lease, self.ttl, &self.until) => {}
-        }
-        tell!("lease expired: another client may acquire the lock while the command is still running");
-        running.await
+            lost = expiry(self.session, self.lease, self.ttl, &self.until) => lost,
+            ended = child.wait() => return outcome_of(&ended, program),
+            lost = deletion(self.session, &held) => lost,
+        };
+        tell!("lock lost: terminating the command, because another client may acquire the lock");
+        terminate::terminate(child).await;
+        Err(lost)
     }
 
     /// Revokes the lease, which gives up the place at once.
@@ -99,53 +127,33 @@ impl<'s> Place<'s> {
         }
         let request = pb::LeaseRevokeRequest { id: self.lease };
         // If this fails, the lease expires by itself.
-        let _ = self.session.call(Retry::Once, request).await;
-    }
-
-    /// Prints the place's key, as `get` would.
-    async fn show(&self, key: bytes::Bytes) -> Outcome {
-        let request = pb::RangeRequest { key, ..Default::default() };
-        let response = self.session.client.call(None, Retry::Repeatable, request).await?;
-        self.session.print(&Reply::Get { response, value_only: false })
+        let revoke = self.session.client.call_hedged(request);
+        let _ = tokio::time::timeout(self.session.settings.command_timeout, revoke).await;
     }
 }
-
-/// The pause before a renewal that failed is tried again.
-const RENEWAL_PAUSE: Duration = Duration::from_millis(500);
 
 /// Renews a lease, and ends when it has expired: the cluster says so, or has not renewed it for as long as it lasts.
-async fn expiry(session: &Session, lease: i64, ttl: Duration, until: &Cell<Instant>) {
-    let mut pause = ttl / 3;
+async fn expiry(session: &Session, lease: i64, ttl: Duration, until: &Cell<Instant>) -> Failure {
     loop {
-        if tokio::time::timeout_at(until.get(), tokio::time::sleep(pause)).await.is_err() {
-            return;
-        }
-        let asked = Instant::now();
-        match tokio::time::timeout_at(until.get(), lease::renew_once(session, lease)).await {
-            Ok(Ok(_)) => {
-                until.set(asked + ttl);
-                pause = ttl / 3;
-            }
-            Ok(Err(error)) if error.code() != Code::NotFound => pause = RENEWAL_PAUSE,
-            Ok(Err(_)) | Err(_) => return,
-        }
+        tokio::time::sleep_until(until.get() - (ttl - ttl / 3)).await;
+        let Some((sent, _)) = lease::renew_before(session, lease, until.get()).await else {
+            until.set(Instant::now());
+            return Failure::new(Exit::Error, "session expired");
+        };
+        until.set(sent + ttl);
     }
 }
 
-/// The answers to a call whose place was given up. A member does so when a call breaks off, and the next call may have found
-/// the place before.
-const GIVEN_UP: [Refusal; 2] = [Refusal::SessionExpired, Refusal::NotElected];
-
-/// Asks for a place, for as long as it takes: a member that stops breaks the call off.
-async fn queue<M: Unary + Clone>(session: &Session, request: M) -> Result<M::Answer, Failure> {
-    loop {
-        match session.client.call(None, Retry::Repeatable, request.clone()).await {
-            Err(error)
-                if error.code() == Code::Unavailable
-                    || GIVEN_UP.iter().any(|refusal| error.says(*refusal)) => {}
-            answer => return Ok(answer?),
-        }
+/// Ends when the holder's key has been deleted.
+async fn deletion(session: &Session, held: &KeyValue) -> Failure {
+    // A read that is refused says nothing about the key.
+    while queue::deleted(&session.client, held).await.is_err() {
+        tokio::time::sleep(lease::REOPEN_PAUSE).await;
     }
+    Failure::new(
+        Exit::Error,
+        format!("session expired: key {} was deleted", String::from_utf8_lossy(&held.key)),
+    )
 }
 
 /// `lock` holds the lock until an interrupt, or while a command runs.
@@ -156,40 +164,19 @@ pub async fn lock(context: Context) -> Outcome {
     let (name, command, ttl) = (name.clone(), command.to_vec(), context.flags.int("ttl"));
     let session = context.connect().await?;
     let mut place = Place::new(&session, ttl).await?;
-    let outcome = hold_lock(&mut place, name, &command).await;
+    let outcome = match command.as_slice() {
+        [] => place.hold(&name, String::new()).await,
+        [program, arguments @ ..] => place.run(&name, program, arguments).await,
+    };
     place.leave().await;
     outcome
 }
 
-async fn hold_lock(place: &mut Place<'_>, name: String, command: &[String]) -> Outcome {
-    let session = place.session;
-    let request = locks::LockRequest { name: name.into(), lease: place.lease };
-    let locking = queue(session, request);
-    let Some(locked) = place.during(locking).await? else {
-        return Err(Failure::new(Exit::Error, "context canceled"));
-    };
-    let revision = locked.header.as_ref().map_or(0, |header| header.revision);
-    match command {
-        [] => {
-            place.show(locked.key).await?;
-            place.during(std::future::pending::<Outcome>()).await.map(drop)
-        }
-        [program, arguments @ ..] => {
-            let mut child = Command::new(program);
-            // What ctl reads is not meant for the command: it may be the list that a script goes through.
-            child.args(arguments).stdin(Stdio::null()).env("ETCD_LOCK_REV", revision.to_string());
-            child.env("ETCD_LOCK_KEY", String::from_utf8_lossy(&locked.key).as_ref());
-            place.during_command(child, program).await
-        }
-    }
-}
-
-async fn run(mut command: Command, program: &str) -> Outcome {
-    let ended = command.status().await;
-    match &ended {
+fn outcome_of(ended: &io::Result<ExitStatus>, program: &str) -> Outcome {
+    match ended {
         Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(Failure::of_program(status.code().unwrap_or(255), end_text(&ended, program))),
-        Err(_) => Err(Failure::new(Exit::Error, end_text(&ended, program))),
+        Ok(status) => Err(Failure::of_program(status.code().unwrap_or(255), end_text(ended, program))),
+        Err(_) => Err(Failure::new(Exit::Error, end_text(ended, program))),
     }
 }
 
@@ -230,20 +217,9 @@ pub async fn elect(context: Context) -> Outcome {
     let session = context.connect().await?;
     let Some(proposal) = proposal else { return observe(&session, name).await };
     let mut place = Place::new(&session, TTL_DEFAULT).await?;
-    let outcome = lead(&mut place, name, proposal).await;
+    let outcome = place.hold(&name, proposal).await;
     place.leave().await;
     outcome
-}
-
-async fn lead(place: &mut Place<'_>, name: String, proposal: String) -> Outcome {
-    let session = place.session;
-    let request = election::CampaignRequest { name: name.into(), lease: place.lease, value: proposal.into() };
-    let campaign = queue(session, request);
-    let Some(elected) = place.during(campaign).await? else {
-        return Err(Failure::new(Exit::Error, "context canceled"));
-    };
-    place.show(elected.leader.map(|leader| leader.key).unwrap_or_default()).await?;
-    place.during(std::future::pending::<Outcome>()).await.map(drop)
 }
 
 /// Opens the stream of an election's leaders, for as long as it takes.

@@ -1,0 +1,137 @@
+//! The queue of a lock or an election, kept with keys and watches as etcd's `concurrency` package does.
+//!
+//! The Lock and Election services use the same keys, but are not called. When such a call breaks off, etcd deletes
+//! its key at some later time, even if a repeated call has acquired the lock with that key. Each request here can
+//! safely be repeated, or arrive late.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio_stream::StreamExt as _;
+use tonic::Status;
+
+use crate::{
+    cli::ctl::{
+        client::{CallError, Client},
+        lease::REOPEN_PAUSE,
+    },
+    server::{api::key_of, net::Picked},
+    types::{KeyValue, LeaseId},
+    wire::etcdserverpb::{
+        self as pb,
+        compare::{CompareResult, CompareTarget, TargetUnion},
+        range_request::{SortOrder, SortTarget},
+        request_op::Request,
+        watch_client::WatchClient,
+        watch_request::RequestUnion,
+    },
+};
+
+/// How long a silent watch is trusted before its key is read again: its member may be frozen or cut off.
+const WATCH_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Queues for `name` until the lease's key is the oldest. Returns that key, and the response that showed it.
+pub(super) async fn acquire(
+    client: &Client,
+    name: &str,
+    lease: i64,
+    value: Bytes,
+) -> Result<(KeyValue, pb::RangeResponse), CallError> {
+    let key = key_of(name.as_bytes(), LeaseId(lease));
+    // A waiter whose key is deleted queues again.
+    loop {
+        client.call_hedged(create(&key, &value, lease)).await?;
+        let (Some(mine), _) = read(client, get(&key)).await? else { continue };
+        while let (Some(ahead), _) = read(client, predecessor(name, &mine)).await? {
+            deleted(client, &ahead).await?;
+        }
+        if let Some(response) = find(client, &mine).await? {
+            return Ok((mine, response));
+        }
+    }
+}
+
+/// Waits until `kv` has been deleted.
+pub(super) async fn deleted(client: &Client, kv: &KeyValue) -> Result<(), CallError> {
+    while let Some(response) = find(client, kv).await? {
+        let seen = response.header.map_or(0, |header| header.revision);
+        match tokio::time::timeout(WATCH_TIMEOUT, watch(client, &kv.key, seen)).await {
+            Ok(Some(())) => break,
+            Ok(None) => tokio::time::sleep(REOPEN_PAUSE).await,
+            Err(_) => {}
+        }
+    }
+    Ok(())
+}
+
+/// Waits for a deletion of `key` after revision `seen`. Returns `None` if the watch ends first.
+async fn watch(client: &Client, key: &Bytes, seen: i64) -> Option<()> {
+    let open = async |picked: Picked| {
+        let create = pb::WatchCreateRequest {
+            key: key.clone(),
+            start_revision: seen + 1,
+            filters: vec![pb::watch_create_request::FilterType::Noput.into()],
+            ..Default::default()
+        };
+        let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        // A proxy ends the stream when its requests end.
+        let requests = client.request(tokio_stream::once(create).chain(tokio_stream::pending()));
+        let opened = WatchClient::new(picked.channel.clone()).watch(requests).await;
+        opened.map_err(|status| client.failed(&picked, status))
+    };
+    let mut stream = client.hedged(open).await.ok()?.into_inner();
+    loop {
+        let response = stream.message().await.ok()?.filter(|response| !response.canceled)?;
+        if !response.events.is_empty() {
+            return Some(());
+        }
+    }
+}
+
+/// Reads the key of `kv`. Returns `None` if it has been deleted, even if it was created again.
+async fn find(client: &Client, kv: &KeyValue) -> Result<Option<pb::RangeResponse>, CallError> {
+    let (found, response) = read(client, get(&kv.key)).await?;
+    Ok(found.is_some_and(|found| found.created == kv.created).then_some(response))
+}
+
+/// Returns the first key of a range, and the whole response.
+async fn read(
+    client: &Client,
+    request: pb::RangeRequest,
+) -> Result<(Option<KeyValue>, pb::RangeResponse), CallError> {
+    let response = client.call_hedged(request).await?;
+    let first = response.kvs.first().map(|kv| kv.decode_kv()).transpose();
+    Ok((first.map_err(|_| Status::internal("the response has a malformed key-value"))?, response))
+}
+
+fn get(key: &Bytes) -> pb::RangeRequest {
+    pb::RangeRequest { key: key.clone(), ..Default::default() }
+}
+
+/// Requests the youngest key under `name` that is older than `mine`.
+fn predecessor(name: &str, mine: &KeyValue) -> pb::RangeRequest {
+    pb::RangeRequest {
+        key: format!("{name}/").into(),
+        // '0' is the character after '/'.
+        range_end: format!("{name}0").into(),
+        limit: 1,
+        sort_order: SortOrder::Descend.into(),
+        sort_target: SortTarget::Create.into(),
+        max_create_revision: mine.created.0 - 1,
+        ..Default::default()
+    }
+}
+
+/// Puts `key` unless it exists.
+fn create(key: &Bytes, value: &Bytes, lease: i64) -> pb::TxnRequest {
+    let absent = pb::Compare {
+        key: key.clone(),
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Create.into(),
+        target_union: Some(TargetUnion::CreateRevision(0)),
+        ..Default::default()
+    };
+    let put = pb::PutRequest { key: key.clone(), value: value.clone(), lease, ..Default::default() };
+    let success = vec![pb::RequestOp { request: Some(Request::RequestPut(put)) }];
+    pb::TxnRequest { compare: vec![absent], success, failure: Vec::new() }
+}
