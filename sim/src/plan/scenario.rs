@@ -40,6 +40,8 @@ pub enum Extra {
     Disaster,
     /// At the end, the disks of some members or all become slow and stay so.
     SlowDisks,
+    /// Clients abandon calls, and repeat them on other members.
+    Retries,
 }
 
 /// In how many of a million seeds each extra is drawn.
@@ -48,6 +50,7 @@ pub(crate) const SHARES: &[(Extra, u32)] = &[
     (Extra::Priorities, 400_000),
     (Extra::WholeApi, 400_000),
     (Extra::Rude, 500_000),
+    (Extra::Retries, 400_000),
     (Extra::Aftershocks, 400_000),
     (Extra::Takeovers, 150_000),
     (Extra::EtcdSnapshots, 200_000),
