@@ -248,8 +248,8 @@ impl<W> Node<W> {
         let Some(expirer) = self.leases.expirer().filter(|_| self.raft.role() == RoleKind::Leader) else {
             return;
         };
-        // A renewal that came in time must not lose its lease while it waits for this member's disk.
-        for lease in self.reads.renewals_beyond(self.raft.durable()) {
+        // A renewal that came in time must not lose its lease while it waits for a slow disk or quorum.
+        for lease in self.reads.renewals() {
             expirer.renew(lease, self.now);
         }
         let (due, left) = (expirer.due(self.now, usize::MAX), expirer.checkpoint(self.now));

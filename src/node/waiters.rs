@@ -173,9 +173,10 @@ impl<W> Reads<W> {
         }
     }
 
-    /// The leases of the confirmed renewals that wait for an entry after `index`.
-    pub fn renewals_beyond(&self, index: Index) -> impl Iterator<Item = LeaseId> {
-        let readers = self.confirmed.range(index.next()..).flat_map(|(_, readers)| readers);
+    /// The leases of the renewals that wait.
+    pub fn renewals(&self) -> impl Iterator<Item = LeaseId> {
+        let asked = self.round.iter().flat_map(|round| &round.readers);
+        let readers = self.next.iter().chain(asked).chain(self.confirmed.values().flatten());
         let leases = readers.flat_map(|reader| match &reader.purpose {
             Purpose::Renew(leases, _) => leases.as_slice(),
             Purpose::Read | Purpose::Remaining(..) => &[],
