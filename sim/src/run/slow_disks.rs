@@ -41,7 +41,9 @@ pub(super) fn are_in<H: Host>(world: &World<H>) -> bool {
 /// The last thing that happens in a run.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let (rng, election) = (Rng::of(plan.seed, "slow disks"), election(&plan.knobs));
-    let sync = rng.between(election / 4, (4 * election).min(SYNC_MAX));
+    // Without pre-vote, a member that times out ends the election whose votes are still being synced.
+    let slowest = if plan.knobs.pre_vote { 4 * election } else { election };
+    let sync = rng.between(election / 4, slowest.min(SYNC_MAX));
     let range = (sync - sync * rng.pick(&[0, 10, 30]) / 100, sync);
     let share = *rng.pick(&[400_000, 700_000, 1_000_000, 1_000_000]);
     let slow: Vec<Address> = world.living().into_iter().filter(|_| rng.chance(share)).collect();
