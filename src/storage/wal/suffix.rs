@@ -102,6 +102,9 @@ impl Suffix {
         records.push(Kind::Crc, None, Some(0));
         records.push(Kind::Metadata, Some(&metadata.encode_to_vec()), None);
         records.push(Kind::Snapshot, Some(&walpb::Snapshot::from(checkpoint).encode_to_vec()), None);
+        // As in any log, the hard state that commits a snapshot follows its record.
+        let committed = HardState { commit: checkpoint.last.index, ..self.hard };
+        records.push(Kind::State, Some(&raftpb::HardState::from(&committed).encode_to_vec()), None);
         for entry in &self.entries {
             records.push(Kind::Entry, Some(&encode_entry(entry)), None);
         }
