@@ -55,7 +55,7 @@ impl Treatment {
         // In a segment that is not the last, no start takes the damage for a torn write.
         if is_log_damaged && self.sound_from.is_none() {
             let (reply, cut) = oneshot::channel();
-            drop(handle.shared.log.upgrade().map(|log| log.send(LogJob::Cut(reply))));
+            handle.shared.log.upgrade().inspect(|log| drop(log.send(LogJob::Cut(reply))));
             self.sound_from = cut.await.ok();
         }
         match (condition, self.sound_from) {
@@ -75,7 +75,7 @@ impl Treatment {
         }
         if shared.facts.applied() >= index && self.set_aside.is_none() {
             let (reply, done) = oneshot::channel();
-            drop(shared.log.upgrade().map(|log| log.send(LogJob::SetAside(index, reply))));
+            shared.log.upgrade().inspect(|log| drop(log.send(LogJob::SetAside(index, reply))));
             drop(shared.maintenance.send(MaintenanceJob::Checkpoint));
             self.set_aside = Some(done);
         }
