@@ -7,6 +7,7 @@ use kontiki::server::api::MemberApi as _;
 
 use super::{
     oracles::{Client, PODS_MAX},
+    plan::{Action, Plan},
     pods::{Pods, SECOND},
 };
 use crate::{
@@ -17,8 +18,6 @@ use crate::{
     cluster::world::End,
     drivers::host::{Host, Process},
 };
-
-const EPISODES: u32 = 5;
 
 /// How long faults go on in an episode. A member that no list has is removed if it is unreachable for much longer.
 const FAULTS_FOR: Micros = 8 * SECOND;
@@ -34,37 +33,25 @@ struct Operator {
     faulty: bool,
 }
 
-/// Installs the set, and goes through the episodes.
-pub(super) async fn run(pods: Pods, rng: Rng) {
+/// Goes through the episodes of the plan.
+pub(super) async fn run(pods: Pods, plan: Plan) {
     let client = Client::new(pods.clone());
     pods.host.spawn(Process::WORLD, Box::pin(pods.clone().kubelet()));
-    pods.host.spawn(Process::WORLD, Box::pin(client.clone().write(Rng::of(rng.bits(), "writes"))));
-    let mut operator =
-        Operator { pods: pods.clone(), client: client.clone(), faulty: rng.chance(700_000), rng };
-    let mut replicas = *operator.rng.pick(&[1, 1, 2, 3, 3, 3, 5]);
-    operator.install(replicas).await;
-    let mut ids = client.converge(replicas).await;
-    for _ in 0..EPISODES {
+    pods.host.spawn(Process::WORLD, Box::pin(client.clone().write(Rng::of(plan.seed, "managed writes"))));
+    let (mut replicas, mut ids) = (0, Vec::new());
+    for (number, episode) in plan.episodes().iter().enumerate() {
         if pods.has_failed() {
             return;
         }
-        operator.faulty = operator.rng.chance(700_000);
+        // How many draws an episode takes depends on the server, so each has a stream of its own.
+        let rng = Rng::of(plan.seed, &format!("managed episode {number}"));
+        let mut operator =
+            Operator { pods: pods.clone(), client: client.clone(), rng, faulty: episode.faults };
         client.take_longest_gap();
-        let target = *operator.rng.pick(&[1, 1, 2, 3, 3, 3, 4, 5, 5, PODS_MAX]);
-        let (mut replaced, mut available) = (BTreeSet::new(), !operator.faulty);
-        match operator.rng.below(6) {
-            0 if replicas >= 3 => replaced = operator.lose_minority(replicas).await,
-            1 if replicas >= 2 => (replaced, available) = (operator.lose_quorum(replicas).await, false),
-            _ if target > replicas => {
-                replaced = operator.grow(replicas, target).await;
-                replicas = target;
-            }
-            _ if target < replicas => {
-                operator.shrink(replicas, target).await;
-                replicas = target;
-            }
-            _ => operator.restart_all(replicas).await,
-        }
+        let replaced = operator.perform(&episode.action, replicas).await;
+        let available =
+            !episode.faults && !matches!(episode.action, Action::Install { .. } | Action::LoseAllBut(_));
+        replicas = episode.action.replicas_after(replicas);
         let before = std::mem::replace(&mut ids, client.converge(replicas).await);
         for (pod, (old, new)) in (1..).zip(before.iter().zip(&ids)) {
             if old != new && !replaced.contains(&pod) {
@@ -79,6 +66,19 @@ pub(super) async fn run(pods: Pods, rng: Rng) {
 }
 
 impl Operator {
+    /// Acts on a set of so many `replicas`. Returns the pods that have lost their volumes.
+    async fn perform(&mut self, action: &Action, replicas: u32) -> BTreeSet<Address> {
+        match action {
+            Action::Install { replicas, early } => self.install(*replicas, *early).await,
+            Action::Shrink { to } => self.shrink(replicas, *to).await,
+            Action::RestartAll => self.restart_all(replicas).await,
+            Action::Grow { to, rolls } => return self.grow(replicas, *to, *rolls).await,
+            Action::LoseVolumes(lost) => return self.lose_minority(replicas, lost.clone()).await,
+            Action::LoseAllBut(survivor) => return self.lose_quorum(replicas, *survivor).await,
+        }
+        BTreeSet::new()
+    }
+
     fn begin(&self, episode: &'static str, detail: String) {
         self.pods.probe.count(episode);
         self.pods.log(format!(
@@ -154,10 +154,8 @@ impl Operator {
         }
     }
 
-    async fn install(&self, replicas: u32) {
+    async fn install(&self, replicas: u32, early: u32) {
         self.begin("install", replicas.to_string());
-        // The first pods may be from before the operator changed their mind.
-        let early = if self.rng.chance(250_000) { self.any(replicas) } else { replicas };
         for pod in 1..=replicas {
             self.pods.create(pod, if pod <= early { early } else { replicas }, self.delay(6 * SECOND));
         }
@@ -165,7 +163,7 @@ impl Operator {
     }
 
     /// Returns the pod that lost its volume meanwhile, if one did.
-    async fn grow(&self, from: u32, to: u32) -> BTreeSet<Address> {
+    async fn grow(&self, from: u32, to: u32, rolls: bool) -> BTreeSet<Address> {
         self.begin("grow", format!("{from} to {to}"));
         for pod in from + 1..=to {
             self.pods.create(pod, to, self.delay(4 * SECOND));
@@ -181,8 +179,7 @@ impl Operator {
             if loses {
                 self.pods.lose_volume(victim, self.delay(2 * SECOND));
             }
-            // Otherwise the old pods keep their outdated lists.
-            if self.rng.chance(600_000) {
+            if rolls {
                 self.roll(from, to).await;
             }
         };
@@ -241,8 +238,7 @@ impl Operator {
         join(join_all((1..=replicas).map(restart)), self.faults(replicas)).await;
     }
 
-    async fn lose_minority(&mut self, replicas: u32) -> BTreeSet<Address> {
-        let lost: BTreeSet<Address> = (0..(replicas - 1) / 2).map(|_| self.any(replicas)).collect();
+    async fn lose_minority(&mut self, replicas: u32, lost: BTreeSet<Address>) -> BTreeSet<Address> {
         // If an outdated list has none but these, only a call from the others keeps them from bootstrapping.
         let all_lost =
             |pod: &Address| (1..=self.pods.listed(*pod).unwrap_or(0)).all(|other| lost.contains(&other));
@@ -257,8 +253,7 @@ impl Operator {
     }
 
     /// Loses all volumes but one. The pods must wait and say so, until the operator forces a new cluster.
-    async fn lose_quorum(&self, replicas: u32) -> BTreeSet<Address> {
-        let survivor = self.any(replicas);
+    async fn lose_quorum(&self, replicas: u32, survivor: Address) -> BTreeSet<Address> {
         self.begin("lose all volumes but one", format!("at m{survivor}"));
         self.roll(replicas, replicas).await;
         // No majority is left to vouch for the last writes, so the survivor gets all of them first.

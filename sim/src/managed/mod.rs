@@ -1,6 +1,6 @@
 //! Simulates managed membership: the pods of a StatefulSet, each the shipped server under the shipped manager.
 //!
-//! A seed is an installation and some episodes. In each the operator scales the set, or volumes are lost, mostly while pods
+//! A [`Plan`] is an installation and some episodes. In each the operator scales the set, or volumes are lost, mostly while pods
 //! are killed and the network is partitioned. Nobody ever changes the members by hand. These runs have random streams of
 //! their own, and share no plan with `sim run`.
 //!
@@ -16,17 +16,19 @@
 
 mod episodes;
 mod oracles;
+mod plan;
 mod pods;
 
 use std::collections::BTreeMap;
 
+pub use self::plan::Plan;
 use self::pods::Pods;
 use crate::{
     base::{panics, rng::Rng},
     drivers::storm::{Executor, Order},
 };
 
-/// The result of one seed.
+/// The result of one run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
     /// What the oracles found.
@@ -41,10 +43,15 @@ pub struct Outcome {
 
 /// Runs one seed.
 pub fn run(seed: u64) -> Outcome {
-    let executor = Executor::new();
+    run_plan(&Plan::drawn(seed))
+}
+
+/// Runs one plan.
+pub fn run_plan(plan: &Plan) -> Outcome {
+    let (seed, executor) = (plan.seed, Executor::new());
     let pods = Pods::new(executor.clone(), seed);
     let panicked = panics::caught(|| {
-        let episodes = episodes::run(pods.clone(), Rng::of(seed, "managed episodes"));
+        let episodes = episodes::run(pods.clone(), plan.clone());
         if executor.run(&Rng::of(seed, "managed order"), Order::Drawn, episodes).is_none() {
             pods.fail("the run is stuck".into());
         }

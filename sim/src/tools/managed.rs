@@ -1,36 +1,57 @@
 //! `sim managed`: runs seeds of managed membership.
 
-use std::{collections::BTreeMap, process::ExitCode};
+use std::{collections::BTreeMap, path::PathBuf, process::ExitCode};
 
+use anyhow::Context as _;
 use clap::Args;
 
-use crate::managed;
+use super::cli::read;
+use crate::managed::{self, Plan};
 
 /// Runs seeds of managed membership, and prints the violations and the counts.
 #[derive(Debug, Args)]
 pub struct Managed {
-    /// The first seed.
-    #[arg(long, default_value_t = 0)]
-    seed: u64,
+    /// The first seed. The default is 0, or the seed in the file of `--plan`.
+    #[arg(long)]
+    seed: Option<u64>,
     /// Number of seeds.
     #[arg(long, default_value_t = 1)]
     count: u64,
-    /// Print each run's event log.
+    /// Take the episodes from this JSON file. The seeds then decide only the timing and the faults.
+    #[arg(long)]
+    plan: Option<PathBuf>,
+    /// Print each run's plan and event log.
     #[arg(long)]
     log: bool,
 }
 
 impl Managed {
-    /// Runs them. Fails if any has a violation.
+    /// Runs them. Fails if any has a violation, or with 2 if the plan can't be read.
     pub fn execute(self) -> ExitCode {
+        self.run().unwrap_or_else(|error| {
+            eprintln!("sim: {error:#}");
+            ExitCode::from(2)
+        })
+    }
+
+    fn run(&self) -> anyhow::Result<ExitCode> {
+        let read_plan = |path: &PathBuf| {
+            let plan = serde_json::from_str::<Plan>(&read(path)?);
+            plan.with_context(|| format!("{} is not a valid plan of managed membership", path.display()))
+        };
+        let given = self.plan.as_ref().map(read_plan).transpose()?;
+        let again = self.plan.as_ref().map_or(String::new(), |path| format!(" --plan {}", path.display()));
+        let first = self.seed.or(given.as_ref().map(|plan| plan.seed)).unwrap_or(0);
         let (mut counts, mut failed) = (BTreeMap::new(), 0);
-        for seed in self.seed..self.seed.saturating_add(self.count) {
-            let outcome = managed::run(seed);
+        for seed in first..first.saturating_add(self.count) {
+            let mut plan = given.clone().unwrap_or_else(|| Plan::drawn(seed));
+            plan.seed = seed;
+            let outcome = managed::run_plan(&plan);
             if self.log {
-                println!("{}", outcome.log.join("\n"));
+                println!("{}\n{}", serde_json::to_string(&plan)?, outcome.log.join("\n"));
             }
             if let Some(violation) = outcome.violations.first() {
-                println!("seed {seed} fails: {violation}\n  replay: sim managed --seed {seed} --log");
+                println!("seed {seed} fails: {violation}\n  replay: sim managed{again} --seed {seed} --log");
                 failed += 1;
             }
             for (what, count) in outcome.counts {
@@ -39,6 +60,6 @@ impl Managed {
         }
         counts.iter().for_each(|(what, count)| println!("{count:>10}  {what}"));
         println!("{failed} of {} seeds failed", self.count);
-        ExitCode::from(u8::from(failed > 0))
+        Ok(ExitCode::from(u8::from(failed > 0)))
     }
 }

@@ -15,6 +15,7 @@ use std::process::ExitCode;
 use clap::Subcommand;
 
 pub use self::explore::Explore;
+pub(super) use self::source::read;
 
 /// What the simulator can do.
 #[derive(Debug, Subcommand)]
