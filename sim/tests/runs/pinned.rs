@@ -37,3 +37,15 @@ fn what_was_mended_stays_so() {
 fn what_was_mended_on_madsim_stays_so() {
     stay_clean("pinned/whole", run::whole_scenario);
 }
+
+#[test]
+fn what_was_fixed_in_managed_membership_stays_so() {
+    for text in [
+        include_str!("../fixtures/pinned/managed/first-pod-loses-its-volume.json"),
+        include_str!("../fixtures/pinned/managed/shrink-from-five-to-one.json"),
+    ] {
+        let plan: sim::managed::Plan = serde_json::from_str(text).expect("a plan");
+        let outcome = sim::managed::run_plan(&plan);
+        assert!(outcome.violations.is_empty(), "{}", outcome.log.join("\n"));
+    }
+}

@@ -71,16 +71,6 @@ fn managed_membership_is_clean_and_repeatable() {
     assert_eq!(sim::managed::run(0), outcomes[0]);
 }
 
-/// These have no file: their episodes come from a stream of their own, which this test holds in place.
-#[test]
-fn what_was_fixed_in_managed_membership_stays_so() {
-    for (seed, episode) in [(5091, "all on a list lose their volumes"), (5300, "shrink in two steps")] {
-        let outcome = sim::managed::run(seed);
-        assert!(outcome.violations.is_empty(), "seed {seed}:\n{}", outcome.log.join("\n"));
-        assert!(outcome.counts.contains_key(episode), "seed {seed} no longer has the episode: {episode}");
-    }
-}
-
 #[test]
 fn a_failure_ends_with_1_and_names_the_commands() {
     // Nobody can be alive where members need longer to elect a leader than they are given.
