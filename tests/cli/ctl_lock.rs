@@ -120,6 +120,35 @@ async fn a_lost_lock_ends_the_command_and_its_descendants() {
 }
 
 #[tokio::test]
+async fn a_full_standard_error_does_not_keep_the_command_running() {
+    let server = Server::start().await;
+    let script = "yes >&2 & sleep 0.2; echo $ETCD_LOCK_KEY; echo $$; exec sleep 600";
+    let (_holder, said) = hold(&server, &["lock", "a", "--ttl=600", "--", "sh", "-c", script], 2).await;
+    run(&server, &["del", &said[0]]).await;
+    until("the command ends", async || !std::path::Path::new("/proc").join(&said[1]).exists()).await;
+}
+
+#[tokio::test]
+async fn an_observer_logs_in_when_it_has_to_and_fails_when_it_is_refused() {
+    let server = Server::start().await;
+    for line in ["user add root:r", "user grant-role root root", "user add bob:b", "put e/1 first"] {
+        server.ctl().line(line).succeed().await;
+    }
+    let mut observer = ctl(&server, &["--user=root:r", "elect", "-l", "e"]).spawn().expect("it starts");
+    let mut lines = BufReader::new(observer.stdout.take().expect("a pipe")).lines();
+    let mut shows = async |value| {
+        while within("a line", lines.next_line()).await.expect("text").expect("no end") != value {}
+    };
+    shows("first").await;
+    for line in ["auth enable", "--user=root:r put e/1 second"] {
+        server.ctl().line(line).succeed().await;
+    }
+    shows("second").await;
+    let (code, _, error) = run(&server, &["--user=bob:b", "elect", "-l", "e"]).await;
+    assert!(code == Some(1) && error.ends_with("permission denied\n"), "{error}");
+}
+
+#[tokio::test]
 async fn a_frozen_endpoint_costs_no_lease_and_no_turn() {
     let server = Server::start().await;
     let listen = free_address();

@@ -8,7 +8,7 @@ use tonic::Status;
 
 use super::{
     Context, Session,
-    client::{CallError, Retry},
+    client::{CallError, Client, Retry},
     fail::{Exit, Failure, Outcome},
     output::Reply,
 };
@@ -92,7 +92,7 @@ pub async fn keep_alive(context: Context) -> Outcome {
     let once = context.flags.on("once");
     let session = context.connect().await?;
     if once {
-        let (_, response) = renew_once(&session, id).await.map_err(bad_connection)?;
+        let (_, response) = renew_once(&session.client, id).await.map_err(bad_connection)?;
         return session.print(&Reply::KeepAlive(response));
     }
     renew(&session, id).await?;
@@ -103,8 +103,7 @@ pub async fn keep_alive(context: Context) -> Outcome {
 type Renewal = (Instant, pb::LeaseKeepAliveResponse);
 
 /// Renews a lease once, at whichever endpoint responds.
-async fn renew_once(session: &Session, id: i64) -> Result<Renewal, CallError> {
-    let client = &session.client;
+async fn renew_once(client: &Client, id: i64) -> Result<Renewal, CallError> {
     let renew = async |picked: Picked| {
         // A proxy ends the stream when its requests end.
         let once = tokio_stream::once(pb::LeaseKeepAliveRequest { id }).chain(tokio_stream::pending());
@@ -124,10 +123,10 @@ async fn renew_once(session: &Session, id: i64) -> Result<Renewal, CallError> {
 }
 
 /// Renews a lease, and retries after any error. Returns `None` if the lease does not exist, or at `deadline`.
-pub(super) async fn renew_before(session: &Session, id: i64, deadline: Instant) -> Option<Renewal> {
+pub(super) async fn renew_before(client: &Client, id: i64, deadline: Instant) -> Option<Renewal> {
     let renew = async {
         loop {
-            match renew_once(session, id).await {
+            match renew_once(client, id).await {
                 Ok(renewal) => return Some(renewal),
                 Err(error) if error.code() == tonic::Code::NotFound => return None,
                 Err(_) => tokio::time::sleep(REOPEN_PAUSE).await,
@@ -140,7 +139,7 @@ pub(super) async fn renew_before(session: &Session, id: i64, deadline: Instant) 
 /// Renews the lease every third of its TTL, until it no longer exists.
 async fn renew(session: &Session, id: i64) -> Outcome {
     let mut deadline = Instant::now() + FIRST_RENEWAL;
-    while let Some((sent, response)) = renew_before(session, id, deadline).await {
+    while let Some((sent, response)) = renew_before(&session.client, id, deadline).await {
         let ttl = Duration::from_secs(response.ttl.unsigned_abs());
         deadline = Instant::now() + ttl;
         session.print(&Reply::KeepAlive(response))?;

@@ -25,9 +25,10 @@ use tonic::{Code, Streaming};
 
 use super::{
     Context, Session,
-    client::CallError,
+    client::{CallError, Client},
     fail::{Exit, Failure, Outcome, exec_text},
     lease,
+    log::Logger,
     output::Reply,
 };
 use crate::{
@@ -75,7 +76,7 @@ impl<'s> Place<'s> {
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<Option<T>, Failure> {
         let Self { session, lease, ttl, until, interrupts: [interrupt, terminate] } = self;
-        let lost = expiry(session, *lease, *ttl, until);
+        let lost = expiry(&session.client, *lease, *ttl, until);
         tokio::select! {
             biased;
             lost = lost => Err(lost),
@@ -96,7 +97,7 @@ impl<'s> Place<'s> {
     async fn hold(&mut self, name: &str, value: String) -> Outcome {
         let (session, (held, response)) = (self.session, self.acquire(name, value).await?);
         session.print(&Reply::Get { response, value_only: false })?;
-        self.during::<()>(async { Err(deletion(session, &held).await) }).await.map(drop)
+        self.during::<()>(async { Err(deletion(&session.client, &held).await) }).await.map(drop)
     }
 
     /// Acquires `name`, and holds it while a command runs. An interrupt also goes to the command, which decides what to do.
@@ -109,14 +110,16 @@ impl<'s> Place<'s> {
         command.env("ETCD_LOCK_KEY", String::from_utf8_lossy(&held.key).as_ref());
         let mut child =
             command.spawn().map_err(|error| Failure::new(Exit::Error, exec_text(program, &error)))?;
+        // Nothing is logged while the command runs: it may have filled standard error, and a write would block.
+        let client = self.session.client.clone().logged_as(Logger::Silent);
         let lost = tokio::select! {
             biased;
-            lost = expiry(self.session, self.lease, self.ttl, &self.until) => lost,
+            lost = expiry(&client, self.lease, self.ttl, &self.until) => lost,
             ended = child.wait() => return outcome_of(&ended, program),
-            lost = deletion(self.session, &held) => lost,
+            lost = deletion(&client, &held) => lost,
         };
-        tell!("lock lost: terminating the command, because another client may acquire the lock");
         terminate::terminate(child).await;
+        tell!("lock lost: terminated the command, because another client may acquire the lock");
         Err(lost)
     }
 
@@ -133,10 +136,10 @@ impl<'s> Place<'s> {
 }
 
 /// Renews a lease, and ends when it has expired: the cluster says so, or has not renewed it for as long as it lasts.
-async fn expiry(session: &Session, lease: i64, ttl: Duration, until: &Cell<Instant>) -> Failure {
+async fn expiry(client: &Client, lease: i64, ttl: Duration, until: &Cell<Instant>) -> Failure {
     loop {
         tokio::time::sleep_until(until.get() - (ttl - ttl / 3)).await;
-        let Some((sent, _)) = lease::renew_before(session, lease, until.get()).await else {
+        let Some((sent, _)) = lease::renew_before(client, lease, until.get()).await else {
             until.set(Instant::now());
             return Failure::new(Exit::Error, "session expired");
         };
@@ -145,9 +148,9 @@ async fn expiry(session: &Session, lease: i64, ttl: Duration, until: &Cell<Insta
 }
 
 /// Ends when the holder's key has been deleted.
-async fn deletion(session: &Session, held: &KeyValue) -> Failure {
+async fn deletion(client: &Client, held: &KeyValue) -> Failure {
     // A read that is refused says nothing about the key.
-    while queue::deleted(&session.client, held).await.is_err() {
+    while queue::deleted(client, held).await.is_err() {
         tokio::time::sleep(lease::REOPEN_PAUSE).await;
     }
     Failure::new(
@@ -241,20 +244,43 @@ async fn observed(
     }
 }
 
+/// Returns None if the stream has ended, and another one may go on. A refusal is final if it follows a new login.
+async fn next_leader(
+    session: &Session,
+    stream: &mut Streaming<election::LeaderResponse>,
+    was_refused: &mut bool,
+) -> Result<Option<election::LeaderResponse>, CallError> {
+    let error = match stream.message().await {
+        Ok(leader) => {
+            *was_refused = false;
+            return Ok(leader);
+        }
+        Err(status) => CallError::from(status),
+    };
+    session.client.log_failure(0, &error);
+    let is_refused =
+        matches!(error.code(), Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument);
+    if std::mem::replace(was_refused, is_refused) && is_refused {
+        return Err(error);
+    }
+    if is_refused {
+        // If this fails, the next stream says why.
+        let _ = session.client.log_in().await;
+    }
+    Ok(None)
+}
+
 /// Prints the current leader and each new one, until an interrupt.
 async fn observe(session: &Session, name: String) -> Outcome {
     let listen = |kind| signal(kind).map_err(|error| Failure::new(Exit::Io, error.to_string()));
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
     let request = election::LeaderRequest { name: name.into() };
     let leaders = async {
-        let mut shown = None;
+        let (mut shown, mut was_refused) = (None, false);
         // A member that stops ends its stream. Another one begins with the leader that was shown last.
         loop {
             let mut stream = observed(session, &request).await?;
-            while let Some(leader) = stream.message().await.unwrap_or_else(|status| {
-                session.client.log_failure(0, &status.into());
-                None
-            }) {
+            while let Some(leader) = next_leader(session, &mut stream, &mut was_refused).await? {
                 if shown != leader.kv {
                     shown.clone_from(&leader.kv);
                     let kvs = leader.kv.into_iter().collect();
@@ -262,6 +288,7 @@ async fn observe(session: &Session, name: String) -> Outcome {
                     session.print(&Reply::Get { response, value_only: false })?;
                 }
             }
+            tokio::time::sleep(lease::REOPEN_PAUSE).await;
         }
     };
     tokio::select! {
