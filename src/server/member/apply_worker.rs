@@ -215,6 +215,7 @@ impl<R: Runtime> Applier<R> {
         shared.note_skipped_entries();
         let (disk, old) = (shared.runtime.disk(), self.machine.tables());
         let backend = snapshot_body::install(&disk, &shared.paths, old, index)?;
+        let users = shared.current.get().users().clone();
         self.machine = self.open_installed(backend)?;
         assert!(
             self.machine.applied() == index,
@@ -234,7 +235,7 @@ impl<R: Runtime> Applier<R> {
         self.renew_view();
         self.members_changed();
         self.shared.facts.note_applied(index);
-        let _ = self.shared.hub.send(HubJob::Restored);
+        let _ = self.shared.hub.send(HubJob::Restored(users));
         tracing::info!(incoming_leader_snapshot_index = index.0, "applied snapshot");
         let report = Report {
             index,

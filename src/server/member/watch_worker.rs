@@ -41,8 +41,8 @@ pub(crate) enum HubJob {
     Compacted(Revision),
     /// Users or roles have changed to these.
     Users(Arc<AuthStore>),
-    /// A snapshot was installed, and a new store with it.
-    Restored,
+    /// A snapshot was installed, and a new store with it. These were the users before it.
+    Restored(Arc<AuthStore>),
     /// Time has passed.
     Tick(Instant),
     /// The hub has more frames to hand out.
@@ -137,7 +137,7 @@ impl<R: Runtime> HubWorker<R> {
             HubJob::Input(WatchInput::Asked { request: WatchRequest::Create(create), .. }) => {
                 create.start != Revision(0) && create.start <= self.hub.revision()
             }
-            job => matches!(job, HubJob::Tick(_) | HubJob::Restored),
+            job => matches!(job, HubJob::Tick(_) | HubJob::Restored(_)),
         });
         for job in jobs {
             self.job(job);
@@ -177,11 +177,13 @@ impl<R: Runtime> HubWorker<R> {
             HubJob::Events(events, revision) => self.hub.events(&events, revision),
             HubJob::Compacted(revision) => self.hub.compacted(revision),
             HubJob::Users(users) => self.revoke(&users),
-            HubJob::Restored => {
+            HubJob::Restored(before) => {
                 self.store = self.current.get().store().clone();
                 self.hub.restored(self.store.revision());
                 // Read after the revision, so that the users are at least as new.
-                self.revoke(self.current.get().users());
+                let state = self.current.get();
+                self.close_replaced(&before, state.users());
+                self.revoke(state.users());
             }
             HubJob::Tick(now) => {
                 self.now = now;
@@ -217,6 +219,18 @@ impl<R: Runtime> HubWorker<R> {
     fn revoke(&mut self, users: &AuthStore) {
         for (stream, outlet) in self.streams.iter().filter(|_| users.enabled()) {
             self.hub.revoke(*stream, |range| outlet.may_read(users, range));
+        }
+    }
+
+    /// Ends the streams of users who have another password after a snapshot: they may be other users of the same names.
+    fn close_replaced(&mut self, before: &AuthStore, users: &AuthStore) {
+        let is_replaced = |name: &String| {
+            let (old, new) = (before.user(name), users.user(name));
+            users.enabled() && old.zip(new).is_some_and(|(old, new)| old.password != new.password)
+        };
+        let streams = self.streams.iter().filter(|(_, outlet)| outlet.user.get().is_some_and(is_replaced));
+        for stream in streams.map(|(stream, _)| *stream).collect::<Vec<_>>() {
+            self.close(stream);
         }
     }
 

@@ -10,9 +10,10 @@ use kontiki::{
 };
 use support::{
     certs::Authority,
+    cluster::Cluster,
     http::request_with,
     ports::free_address,
-    process::kontiki,
+    process::{Signal, kontiki},
     server::{Member, Server},
     wait::{eventually, until, within},
 };
@@ -115,6 +116,27 @@ async fn each_kind_of_revocation_ends_only_the_watches_that_it_forbids() {
 }
 
 #[tokio::test]
+async fn a_snapshot_does_not_hide_that_a_user_was_replaced() {
+    let flags = "--snapshot-count=3 --experimental-snapshot-catchup-entries=1";
+    let mut cluster = Cluster::new(3, |_, member| running(member, &kontiki()).line(flags)).start().await;
+    let client = Client::of(cluster[2].url(), &Security::default()).await;
+    client.enable_auth().await;
+    run(&cluster[2], &["role add a", "role grant-permission a read a", "user grant-role alice a"]).await;
+    let mut stream = watch(&client.as_user("alice").await, &["a"]).await;
+    // Without their connections to it, no entry waits in a buffer for the frozen member.
+    cluster[2].signal(Signal::STOP);
+    (0..2).for_each(|n| cluster[n].kill());
+    cluster.spawn(1);
+    cluster.spawn(0).ready().await;
+    run(&cluster[0], &["user delete alice", "user add alice:other", "user grant-role alice a"]).await;
+    run(&cluster[0], &["put a secret"; 12]).await;
+    cluster[2].signal(Signal::CONT);
+    cluster[2].logged("applied snapshot").await;
+    let ended = within("the end", stream.message()).await.expect_err("no event");
+    assert_eq!(ended.code(), Code::Unavailable);
+}
+
+#[tokio::test]
 async fn enabling_authentication_spares_permitted_certificates() {
     let ca = Authority::new();
     let member = running(Member::new().client_scheme("https"), &kontiki());
@@ -156,20 +178,25 @@ async fn a_v2_watch_ends_in_place_of_a_forbidden_event() {
     put("auth/users/root", r#"{"user":"root","password":"pw"}"#).await;
     put("auth/roles/guest", r#"{"role":"guest"}"#).await;
     put("auth/roles/r", r#"{"role":"r","permissions":{"kv":{"read":["/a"]}}}"#).await;
-    put("auth/users/u", r#"{"user":"u","password":"p","roles":["r"]}"#).await;
     put("auth/enable", "").await;
-    let mut watch = BufReader::new(TcpStream::connect(server.address()).await.expect("a connection"));
-    // u:p
-    let request = "GET /v2/keys/a?wait=true&stream=true HTTP/1.0\r\nAuthorization: Basic dTpw\r\n\r\n";
-    watch.write_all(request.as_bytes()).await.expect("it is sent");
-    let mut text = String::new();
-    within("the head", watch.read_line(&mut text)).await.expect("a line");
-    put("keys/a?value=open", "").await;
-    while !text.contains("open") {
-        assert_ne!(within("an event", watch.read_line(&mut text)).await.expect("a line"), 0, "{text}");
+    put("auth/users/u", r#"{"user":"u","password":"p"}"#).await;
+    // A user with another password may have been deleted and made again.
+    for change in [r#"{"user":"u","revoke":["r"]}"#, r#"{"user":"u","password":"other"}"#] {
+        put("auth/users/u", r#"{"user":"u","grant":["r"]}"#).await;
+        let mut watch = BufReader::new(TcpStream::connect(server.address()).await.expect("a connection"));
+        // u:p
+        let request = "GET /v2/keys/a?wait=true&stream=true HTTP/1.0\r\nAuthorization: Basic dTpw\r\n\r\n";
+        watch.write_all(request.as_bytes()).await.expect("it is sent");
+        let mut text = String::new();
+        within("the head", watch.read_line(&mut text)).await.expect("a line");
+        put("keys/a?value=open", "").await;
+        while !text.contains("open") {
+            assert_ne!(within("an event", watch.read_line(&mut text)).await.expect("a line"), 0, "{text}");
+        }
+        text.clear();
+        put("auth/users/u", change).await;
+        put("keys/a?value=secret", "").await;
+        within("the end", watch.read_to_string(&mut text)).await.expect("the rest");
+        assert!(!text.contains("secret"), "{text}");
     }
-    put("auth/users/u", r#"{"user":"u","revoke":["r"]}"#).await;
-    put("keys/a?value=secret", "").await;
-    within("the end", watch.read_to_string(&mut text)).await.expect("the rest");
-    assert!(!text.contains("secret"), "{text}");
 }

@@ -30,6 +30,8 @@ enum Sender {
 pub(in crate::server::v2) struct Permit {
     /// The name that the sender has proved, if any.
     user: Option<String>,
+    /// The hash of the password that has proved it. A user with another one may be somebody else.
+    password: Option<String>,
     key: String,
     writes: bool,
     recursive: bool,
@@ -43,6 +45,7 @@ impl Permit {
             return Ok(true);
         }
         let user = records.user(self.user.as_deref().unwrap_or_default(), Read::Local).await?;
+        let user = user.filter(|user| self.password.as_ref().is_none_or(|hash| *hash == user.password));
         self.is_for(user.map_or(Sender::Guest, Sender::User), records).await
     }
 
@@ -77,13 +80,15 @@ impl<R: Runtime> Api<R> {
         recursive: bool,
     ) -> Result<Permit, Failure> {
         let name = call.head.extensions.get().map(|CommonName(name)| name.to_string());
-        let mut permit = Permit { user: name, key: key.into(), writes: !call.is_read(), recursive };
+        let mut permit =
+            Permit { user: name, password: None, key: key.into(), writes: !call.is_read(), recursive };
         if !self.records().enabled().await? {
             return Ok(permit);
         }
         let sender = self.sender(call).await?;
         if let Sender::User(user) = &sender {
             permit.user = Some(user.user.clone());
+            permit.password = (!call.header(header::AUTHORIZATION).is_empty()).then(|| user.password.clone());
         }
         let permitted = permit.is_for(sender, self.records()).await?;
         permitted.then_some(permit).ok_or_else(|| Failure::coded(ErrorCode::UNAUTHORIZED, INSUFFICIENT))
