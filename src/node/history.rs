@@ -8,13 +8,39 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::types::NodeId;
+use crate::types::{NodeId, Revision};
+
+/// Where a history began: the store's revision then, and a hash of its first command. Each has 32 bits, and is 0 while
+/// it is unknown.
+///
+/// The revision is known before the first command. It keeps a member that has just bootstrapped or restored from
+/// applying the log of a history that began with other data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Origin(pub u64);
+
+impl Origin {
+    /// Of a history that begins at this revision, and has no command yet.
+    pub const fn at(revision: Revision) -> Self {
+        Self((revision.0 as u64) << 32)
+    }
+
+    /// A command has a request id, which is random, or etcd's time of startup.
+    pub fn with_first_command(self, command: &[u8]) -> Self {
+        Self(self.0 | u64::from((xxh3_64(command) as u32).max(1)))
+    }
+
+    /// Whether both know a part, and differ in it. Such members exchange no Raft messages.
+    pub fn contradicts(self, other: Self) -> bool {
+        let differ = |own: u32, its: u32| own != 0 && its != 0 && own != its;
+        differ((self.0 >> 32) as u32, (other.0 >> 32) as u32) || differ(self.0 as u32, other.0 as u32)
+    }
+}
 
 /// Identifies one sequence of committed entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HistoryId {
-    /// Changes with each bootstrap and restore. Members with different origins exchange no Raft messages.
-    pub origin: u64,
+    /// Changes with each bootstrap and restore.
+    pub origin: Origin,
     /// How often a new cluster was forced since. That removes all other members, which keeps the branches apart.
     pub forks: u64,
     /// Drawn at the last fork.
@@ -22,13 +48,13 @@ pub(crate) struct HistoryId {
 }
 
 impl HistoryId {
-    pub const fn new(origin: u64) -> Self {
+    pub const fn new(origin: Origin) -> Self {
         Self { origin, forks: 0, branch: 0 }
     }
 
-    /// The history whose first command is this. A command has a request id, which is random, or etcd's time of startup.
-    pub fn of_first_command(command: &[u8]) -> Self {
-        Self::new(xxh3_64(command))
+    /// The history whose first command is applied to a store at `revision`.
+    pub fn of_first_command(revision: Revision, command: &[u8]) -> Self {
+        Self::new(Origin::at(revision).with_first_command(command))
     }
 
     /// The history that `--force-new-cluster` begins.
@@ -40,8 +66,8 @@ impl HistoryId {
 impl fmt::Display for HistoryId {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.forks {
-            0 => write!(out, "{:016x}", self.origin),
-            forks => write!(out, "{:016x}-{forks}-{:016x}", self.origin, self.branch),
+            0 => write!(out, "{:016x}", self.origin.0),
+            forks => write!(out, "{:016x}-{forks}-{:016x}", self.origin.0, self.branch),
         }
     }
 }
@@ -120,8 +146,8 @@ mod tests {
 
     #[test]
     fn equal_indices_prove_no_common_history() {
-        let first = HistoryId::of_first_command(b"first");
-        let (again, forced) = (HistoryId::of_first_command(b"again"), first.forked(7));
+        let first = HistoryId::of_first_command(Revision(1), b"first");
+        let (again, forced) = (HistoryId::of_first_command(Revision(1), b"again"), first.forked(7));
         for (own, history, applied, published, expected) in [
             (Some(first), Some(first), 10, true, "Continues"),
             (Some(first), Some(first), 9, true, "Other"),
@@ -136,6 +162,27 @@ mod tests {
             let past = Past { history: own, applied: 10, published: true };
             let relation = format!("{:?}", past.relation_to(&Past { history, applied, published }));
             assert!(relation.starts_with(expected), "{own:?} and {history:?}: {relation}");
+        }
+    }
+
+    #[test]
+    fn origins_contradict_each_other_only_in_what_both_know() {
+        let (empty, restored) = (Origin::at(Revision(1)), Origin::at(Revision(12)));
+        let (first, again) = (empty.with_first_command(b"first"), empty.with_first_command(b"again"));
+        for (one, other, expected) in [
+            (first, first, false),
+            (first, again, true),
+            (first, empty, false),
+            (first, restored, true),
+            (first, restored.with_first_command(b"first"), true),
+            (empty, restored, true),
+            (first, Origin::default(), false),
+        ] {
+            assert_eq!(
+                (one.contradicts(other), other.contradicts(one)),
+                (expected, expected),
+                "{one:?}, {other:?}"
+            );
         }
     }
 

@@ -50,7 +50,7 @@ pub use self::{
     options::NodeOptions,
 };
 pub(crate) use self::{
-    history::{HistoryId, Past, Relation, Standoff},
+    history::{HistoryId, Origin, Past, Relation, Standoff},
     policy::CATCH_UP_SHARE,
     repair::{Condition, PeerHealth, Remedy, RepairEvent},
     verdict::Verdict,

@@ -76,7 +76,8 @@ impl Follower {
         let last = common.log.last();
         let verified = if last.term == common.term { last.index } else { common.verified };
         common.commit_to(commit.min(verified));
-        let state = common.state_hash;
+        // Where the logs may differ, another hash would pass for damage, and a repair would hide that they have diverged.
+        let state = common.state_hash.filter(|_| verified >= common.log.commit());
         common.send(from, Body::HeartbeatReply { context, state });
     }
 

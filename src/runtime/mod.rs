@@ -242,7 +242,7 @@ pub trait PeerNet: Clone + Send + Sync + 'static {
         std::future::ready(None)
     }
 
-    /// Sets the origin of this member's history. From now on the links refuse the peers that have another.
+    /// Sets what is known of the origin of this member's history. From now on the links refuse the peers that contradict it.
     #[doc(hidden)]
     fn set_origin(&self, _origin: u64) {}
 

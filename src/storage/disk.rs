@@ -72,6 +72,12 @@ pub trait DiskFile: Send + Sync + 'static {
         Ok(self.len()? == 0)
     }
 
+    /// A number that a copy of the file does not share. None if there is none, or if `sync` promises nothing.
+    #[doc(hidden)]
+    fn identity(&self) -> Option<u64> {
+        None
+    }
+
     /// Its length without the zeros at its end. The default reads them, backwards, into a small buffer.
     fn used_len(&self) -> io::Result<u64> {
         const CHUNK: u64 = 256 << 10;

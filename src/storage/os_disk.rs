@@ -7,6 +7,7 @@ use std::{
     io,
     os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, lchown},
     path::{Component, Path, PathBuf},
+    time::UNIX_EPOCH,
 };
 
 use rustix::{
@@ -208,6 +209,13 @@ impl Disk for OsDisk {
 impl DiskFile for OsFile {
     fn len(&self) -> io::Result<u64> {
         Ok(self.0.metadata()?.len())
+    }
+
+    /// With the time of creation, where there is one: a copy may get the inode number of a deleted original.
+    fn identity(&self) -> Option<u64> {
+        let metadata = self.0.metadata().ok()?;
+        let created = metadata.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
+        Some(metadata.ino() ^ created.unwrap_or_default().as_nanos() as u64)
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {

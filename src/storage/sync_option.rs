@@ -78,6 +78,10 @@ impl<F: DiskFile> DiskFile for SyncOptionFile<F> {
         self.file.len()
     }
 
+    fn identity(&self) -> Option<u64> {
+        self.file.identity().filter(|_| self.syncs)
+    }
+
     fn used_len(&self) -> io::Result<u64> {
         self.file.used_len()
     }

@@ -2,8 +2,8 @@
 //!
 //! | the member | takes the identity from |
 //! |---|---|
-//! | applies the first command after a bootstrap or restore, or still has it in its WAL | that command |
-//! | began with a snapshot, or has purged that command under etcd or an earlier release | a peer whose state continues its own |
+//! | applies the first command after a bootstrap or restore, or still has a bootstrap's in its WAL | that command |
+//! | began with a snapshot, or has passed that command under etcd or an earlier release | a peer whose state continues its own |
 //! | has the lowest id, and all other members say that they have no identity | a random number |
 //!
 //! So the log has no entry for it, and members that run etcd need not know of it.
@@ -26,7 +26,7 @@ use super::{
 use crate::{
     error::{Fault, OTHER_HISTORY_ADVICE, Refusal},
     membership::Member,
-    node::{Condition, HistoryId, Past, Relation, Request, Standoff},
+    node::{Condition, HistoryId, Origin, Past, Relation, Request, Standoff},
     raft::{Entry, Payload},
     runtime::{Clock, Entropy, PeerNet, Runtime},
     sync::lock,
@@ -77,7 +77,7 @@ async fn ask_peers<R: Runtime>(handle: &Handle<R>) -> Result<bool, Fault> {
             && members.iter().min() == Some(&shared.me)
             && shared.catch_up().await.is_ok() =>
         {
-            HistoryId::new(shared.runtime.entropy().next_u64())
+            HistoryId::new(Origin(shared.runtime.entropy().next_u64()))
         }
         None => return Ok(false),
     };
@@ -108,6 +108,14 @@ impl<R: Runtime> Shared<R> {
         self.ask(|waiter| Request::Read { waiter }).await.map(drop)
     }
 
+    /// The member is about to take part with a log of its own. Until its first command, it shows the revision that it
+    /// begins with. Not earlier: a peer that gave way to it could no longer refuse its admission.
+    pub(super) fn show_beginning(&self) {
+        if *lock(&self.history) == Known::Pending {
+            self.peers.set_origin(Origin::at(self.current.get().store().revision()).0);
+        }
+    }
+
     /// The applier is about to apply these committed entries.
     pub(super) fn note_first_command(&self, entries: &[Entry]) -> Result<(), Fault> {
         let mut known = lock(&self.history);
@@ -115,22 +123,26 @@ impl<R: Runtime> Shared<R> {
             Payload::Command(command) => Some(command),
             Payload::Empty | Payload::Change(_) => None,
         });
-        match first.filter(|_| *known == Known::Pending) {
-            Some(command) => self.set_history(&mut known, HistoryId::of_first_command(command)),
-            None => Ok(()),
-        }
+        let Some(command) = first.filter(|_| *known == Known::Pending) else { return Ok(()) };
+        self.set_history(
+            &mut known,
+            HistoryId::of_first_command(self.current.get().store().revision(), command),
+        )
     }
 
     /// The applier is about to install a snapshot in place of entries.
     pub(super) fn note_skipped_entries(&self) {
         let mut known = lock(&self.history);
-        *known = known.id().map_or(Known::Missed, Known::Id);
+        if *known == Known::Pending {
+            *known = Known::Missed;
+            self.peers.set_origin(Origin::default().0);
+        }
     }
 
     fn set_history(&self, known: &mut Known, id: HistoryId) -> Result<(), Fault> {
         history_file::store(&self.runtime.disk(), &self.paths, Some(id))?;
         *known = Known::Id(id);
-        self.peers.set_origin(id.origin);
+        self.peers.set_origin(id.origin.0);
         tracing::info!(history = %id, "learned the identity of the cluster's history");
         Ok(())
     }

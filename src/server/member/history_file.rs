@@ -5,12 +5,12 @@ use std::io;
 
 use crate::{
     error::Fault,
-    node::HistoryId,
+    node::{HistoryId, Origin},
     storage::{
         Disk, OpenMode, Paths, StagedFile, read_all,
         wal::{self, FirstCommand},
     },
-    types::Index,
+    types::{Index, Revision},
 };
 
 const NAME: &str = "kontiki-history";
@@ -29,7 +29,7 @@ impl Known {
     /// Reads the file, or else the WAL's beginning. Call it before the WAL is locked.
     pub fn read(disk: &impl Disk, paths: &Paths, applied: Index) -> Self {
         let of_log = || match wal::first_command(disk, &paths.wal, applied) {
-            FirstCommand::Committed(command) => Self::Id(HistoryId::of_first_command(&command)),
+            FirstCommand::Committed(command) => Self::Id(HistoryId::of_first_command(Revision(1), &command)),
             FirstCommand::Pending => Self::Pending,
             FirstCommand::Unknown => Self::Missed,
         };
@@ -42,7 +42,7 @@ impl Known {
 }
 
 /// One line: the three numbers and the CRC-32C of their text, in hex.
-fn encode(HistoryId { origin, forks, branch }: HistoryId) -> String {
+fn encode(HistoryId { origin: Origin(origin), forks, branch }: HistoryId) -> String {
     let text = format!("{origin:016x} {forks:x} {branch:016x}");
     format!("{text} {:08x}\n", crc32c::crc32c(text.as_bytes()))
 }
@@ -52,7 +52,8 @@ fn read(disk: &impl Disk, paths: &Paths) -> Option<HistoryId> {
     let bytes = disk.open(&paths.member.join(NAME), OpenMode::Read).and_then(|file| read_all(&file)).ok()?;
     let text = String::from_utf8(bytes).ok()?;
     let mut numbers = text.split(' ').map(|hex| u64::from_str_radix(hex, 16).ok());
-    let id = HistoryId { origin: numbers.next()??, forks: numbers.next()??, branch: numbers.next()?? };
+    let id =
+        HistoryId { origin: Origin(numbers.next()??), forks: numbers.next()??, branch: numbers.next()?? };
     (encode(id) == text).then_some(id)
 }
 

@@ -41,7 +41,7 @@ use crate::{
         wal::{EndMark, Wal},
     },
     sync::Mutex,
-    types::NodeId,
+    types::{Index, NodeId},
     watch::{Hub, HubOptions},
     wire,
 };
@@ -142,7 +142,7 @@ fn start_booted<R: Runtime>(
     booted: Booted<R>,
     archive: Option<Unopened>,
 ) -> Result<Running<R>, Fault> {
-    let is_new = booted.is_new();
+    let (is_new, has_log) = (booted.is_new(), booted.restored.hard.commit > Index(0));
     let (exits, exited) = Exits::new();
     let (driver_tx, driver_rx) = mpsc::unbounded_channel();
     let (peer_tx, peer_rx) = mpsc::channel(PEER_EVENTS_MAX);
@@ -155,7 +155,7 @@ fn start_booted<R: Runtime>(
     let Booted { me, cluster, history, machine, restored, start, initial_member, .. } = booted;
     let local = Local { id: me, cluster, peer_urls: options.peer_urls.clone(), snap_dir: paths.snap.clone() };
     let peers = runtime.open_peers(&local, peer_tx)?;
-    history.id().inspect(|id| peers.set_origin(id.origin));
+    history.id().inspect(|id| peers.set_origin(id.origin.0));
     let view = View { roster: machine.roster().clone(), alarms: machine.alarms().get(AlarmKind::None) };
     apply_worker::point_links(&peers, me, &view.roster, &booted.remotes);
     let shared = Arc::new(Shared {
@@ -201,8 +201,10 @@ fn start_booted<R: Runtime>(
     runtime.spawn_worker("watch", hub_rx, HUB_BATCH_MAX, move |jobs: Vec<HubJob>| hub.work(jobs));
 
     let (stop, stopped) = oneshot::channel();
-    let driver =
-        Task::start(&runtime, drive(driver, shared.clone(), initial_member, (driver_rx, peer_rx), stopped));
+    let driver = Task::start(
+        &runtime,
+        drive(driver, shared.clone(), initial_member, has_log, (driver_rx, peer_rx), stopped),
+    );
     let handle = Handle { shared };
     let (background_tasks, archiver) = (start_background_tasks(&handle, is_new), Archiver::start(&handle));
     Ok(Running { handle, exits: exited, leaving: false, stop, driver, background_tasks, archiver })
@@ -225,6 +227,7 @@ async fn drive<R: Runtime>(
     driver: Arc<Driver<R>>,
     shared: Arc<Shared<R>>,
     initial_member: Option<InitialMember>,
+    has_log: bool,
     (requests, peer_events): (mpsc::UnboundedReceiver<Event<Waiter>>, mpsc::Receiver<PeerEvent>),
     mut stopped: oneshot::Receiver<()>,
 ) {
@@ -237,6 +240,9 @@ async fn drive<R: Runtime>(
         if shared.exits.check(admitted).is_none() {
             return;
         }
+    }
+    if has_log {
+        shared.show_beginning();
     }
     let clock = shared.runtime.clock();
     drop(shared);

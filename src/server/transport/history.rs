@@ -3,14 +3,17 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering::SeqCst},
+    },
     time::Duration,
 };
 
 use http::{HeaderMap, HeaderValue};
 
 use super::{REMOTES_MAX, Transport, headers, seam::Environment};
-use crate::types::NodeId;
+use crate::{node::Origin, types::NodeId};
 
 /// Why a request from another history is refused.
 pub(super) const OTHER_HISTORY: &str = "history mismatch";
@@ -20,7 +23,7 @@ const REMEMBERED_FOR: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(super) struct Origins {
-    own: OnceLock<u64>,
+    own: AtomicU64,
     /// The peers of other histories, and when each was last refused.
     foreign: Mutex<BTreeMap<NodeId, Duration>>,
 }
@@ -29,7 +32,7 @@ impl<E: Environment> Transport<E> {
     /// Sets the origin of this member's history. Streams that are open with other histories end.
     #[doc(hidden)]
     pub fn set_origin(&self, origin: u64) {
-        self.origins.own.get_or_init(|| origin);
+        self.origins.own.store(origin, SeqCst);
     }
 
     /// The peers that have just shown another origin, listed as members or not.
@@ -52,14 +55,14 @@ impl<E: Environment> Transport<E> {
     }
 
     pub(super) fn add_origin(&self, headers: &mut HeaderMap) {
-        let origin =
-            self.origins.own.get().and_then(|own| HeaderValue::from_str(&format!("{own:016x}")).ok());
+        let own = Some(self.origins.own.load(SeqCst)).filter(|own| *own != 0);
+        let origin = own.and_then(|own| HeaderValue::from_str(&format!("{own:016x}")).ok());
         headers.extend(origin.map(|origin| (headers::ORIGIN, origin)));
     }
 
-    /// Whether a peer's origin and this member's are both known, and differ.
+    /// Whether a peer's origin contradicts this member's.
     pub(super) fn is_foreign(&self, origin: Option<u64>) -> bool {
-        origin.zip(self.origins.own.get()).is_some_and(|(its, own)| its != *own)
+        origin.is_some_and(|its| Origin(its).contradicts(Origin(self.origins.own.load(SeqCst))))
     }
 
     /// Fails if `peer` has sent headers of another history, and records that.

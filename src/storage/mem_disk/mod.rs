@@ -521,6 +521,11 @@ impl MemFile {
 }
 
 impl DiskFile for MemFile {
+    /// This disk is copied only as a whole, at one moment.
+    fn identity(&self) -> Option<u64> {
+        Some(0)
+    }
+
     fn len(&self) -> io::Result<u64> {
         self.with(|inner| Ok(inner.file(self.node)?.len))
     }

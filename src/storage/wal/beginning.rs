@@ -18,10 +18,11 @@ use crate::{
 /// What a log says about the first command after its cluster's bootstrap or restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum FirstCommand {
+    /// It was applied to an empty store.
     Committed(Bytes),
     /// The first command is the next that the member applies.
     Pending,
-    /// The log's beginning was purged, replaced by a snapshot, or damaged.
+    /// The log's beginning was purged, replaced by a snapshot, or damaged; or the store that a restore began with has changed.
     Unknown,
 }
 
@@ -35,6 +36,12 @@ fn search(disk: &impl Disk, dir: &Path, names: &[Name], applied: Index) -> Optio
     // The term at each index, from 0 on.
     let mut terms = vec![Term(0)];
     let (mut first, mut is_torn, mut chain) = (None::<(Index, Bytes)>, false, Some(0));
+    let mut is_restored = false;
+    let committed = |(index, command), is_restored| match is_restored {
+        false => FirstCommand::Committed(command),
+        true if index > applied => FirstCommand::Pending,
+        true => FirstCommand::Unknown,
+    };
     for (name, seq) in names.iter().zip(0..) {
         (name.seq == seq && !is_torn).then_some(())?;
         let bytes = segment::read(disk, &name.path(dir)).ok()?;
@@ -52,19 +59,22 @@ fn search(disk: &impl Disk, dir: &Path, names: &[Name], applied: Index) -> Optio
                     continue;
                 }
                 Content::State(hard) => hard.commit,
-                Content::Snapshot(last) if terms.get(last.index.0 as usize) == Some(&last.term) => last.index,
+                Content::Snapshot(last) if terms.get(last.index.0 as usize) == Some(&last.term) => {
+                    is_restored |= last.term == Term(1);
+                    last.index
+                }
                 Content::Snapshot(_) => return None,
                 Content::Head => continue,
             };
-            if let Some((_, command)) = first.take_if(|(index, _)| *index <= commit) {
-                return Some(FirstCommand::Committed(command));
+            if let Some(first) = first.take_if(|(index, _)| *index <= commit) {
+                return Some(committed(first, is_restored));
             }
         }
         (is_torn, chain) = (reader.offset < segment::used(&bytes), reader.chain);
     }
     match first.filter(|(index, _)| *index <= applied) {
         // Behind damage, another entry may have taken its place.
-        Some((_, command)) => (!is_torn).then_some(FirstCommand::Committed(command)),
+        Some(first) => (!is_torn).then(|| committed(first, is_restored)),
         None => (applied.0 < terms.len() as u64).then_some(FirstCommand::Pending),
     }
 }
@@ -80,6 +90,21 @@ mod tests {
         },
         types::{ClusterId, NodeId},
     };
+
+    #[test]
+    fn the_log_of_a_restore_does_not_show_what_its_first_command_was_applied_to() {
+        let (disk, dir) = (MemDisk::new(), Path::new("/wal"));
+        let own = Identity { node: NodeId(1), cluster: ClusterId(2) };
+        let mut wal = Wal::create(disk.clone(), dir, own, WalOptions::default()).expect("no fault");
+        let hard = |at| Some(HardState { term: Term(at), vote: None, commit: Index(at) });
+        let entry = |at, payload| Entry { term: Term(at), index: Index(at), payload };
+        wal.append(&[entry(1, Payload::Empty)], hard(1), true).expect("no fault");
+        let meta = SnapshotMeta { last: LogId { term: Term(1), index: Index(1) }, ..Default::default() };
+        wal.save_snapshot_record(&meta, hard(1)).expect("no fault");
+        wal.append(&[entry(2, Payload::Command("first".into()))], hard(2), true).expect("no fault");
+        assert_eq!(first_command(&disk, dir, Index(1)), FirstCommand::Pending);
+        assert_eq!(first_command(&disk, dir, Index(2)), FirstCommand::Unknown);
+    }
 
     #[test]
     fn only_a_command_that_is_known_to_be_committed_counts() {

@@ -4,6 +4,9 @@
 //! So the durable offsets before and after each batch are also written to a file of its own, without a sync. Whatever a crash
 //! leaves of that file is a lower bound, or fails its checksum and is ignored. etcd and earlier releases only append to
 //! the log, so the bound holds after they have run.
+//!
+//! In a copy of a running member's files, the mark may be newer than the log, which then has zeros where the mark expects
+//! records. etcd starts from such a copy. So the mark names its own file, and zeros count as a loss only in the original.
 
 use std::{io, path::PathBuf};
 
@@ -18,10 +21,10 @@ use crate::{
     storage::{Disk, DiskFile, OpenMode, Paths, read_all},
 };
 
-/// The places of the two extents in the file. Earlier releases write only the first.
-const BEFORE_BATCH: usize = 0;
-const AFTER_BATCH: usize = 1;
 const EXTENT_BYTES: usize = 20;
+
+/// A record ends in fewer zeros than this, and is longer.
+const LAST_BYTES: usize = 16;
 
 /// How far the log reaches at least. The file has these fields and their CRC-32C, big endian.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -54,7 +57,13 @@ fn path(paths: &Paths) -> PathBuf {
 pub(crate) struct EndMark<F> {
     file: F,
     path: PathBuf,
+    identity: Vec<u8>,
     marked: Option<[Extent; 2]>,
+}
+
+/// What follows the extents in `file`: its identity, or zeros.
+fn identity(file: &impl DiskFile) -> Vec<u8> {
+    file.identity().map_or(vec![0; EXTENT_BYTES], |number| Extent { seq: number, durable: 0 }.encode())
 }
 
 impl<F: DiskFile> EndMark<F> {
@@ -62,7 +71,7 @@ impl<F: DiskFile> EndMark<F> {
         let path = path(paths);
         let file = disk.open(&path, OpenMode::Create);
         let file = file.map_err(|error| Fault::io(format!("opening {}", path.display()), error))?;
-        Ok(Self { file, path, marked: None })
+        Ok(Self { identity: identity(&file), file, path, marked: None })
     }
 
     /// Marks how far the log was durable `before` the last batch, and is `after` it.
@@ -70,7 +79,8 @@ impl<F: DiskFile> EndMark<F> {
         if self.marked.replace([before, after]) == Some([before, after]) {
             return Ok(());
         }
-        let written = self.file.write_at(0, &[before.encode(), after.encode()].concat());
+        let written =
+            self.file.write_at(0, &[&before.encode()[..], &after.encode(), &self.identity].concat());
         written.map_err(|error| Fault::io(format!("writing {}", self.path.display()), error))
     }
 }
@@ -93,30 +103,33 @@ pub(crate) fn check_end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     missing_end(disk, paths)?.map_or(Ok(()), |what| Err(Fault::corrupt(corrupt(what))))
 }
 
-/// Fails if a record of the newest segment has wrong bytes, although the mark says that it was synced. A record that looks
-/// unfinished passes, as in etcd: a copy of a running member's files has those. Call it before the log is opened for writing.
+/// Fails if the newest segment can't be read as far as the mark says that it was synced. In the last batch, a record that
+/// looks unfinished passes, as in etcd. Call it before the log is opened for writing.
 pub(crate) fn check_last_write(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
-    let Some(Extent { seq, durable }) = marked(disk, paths, AFTER_BATCH)? else { return Ok(()) };
+    let mark = Mark::read(disk, paths)?;
+    let Some(Extent { seq, durable }) = mark.after else { return Ok(()) };
     let Some(tail) = segment::list(disk, &paths.wal)?.pop().filter(|tail| tail.seq == seq) else {
         return Ok(());
     };
+    let whole =
+        mark.before.filter(|before| mark.is_original && before.seq == seq).unwrap_or_default().durable;
     let path = tail.path(&paths.wal);
     let bytes = segment::read(disk, &path)?;
     let mut reader = Reader::new(&bytes, seq, None);
     while (reader.offset as u64) < durable {
-        match reader.next() {
-            Ok(Some(_)) => {}
-            Ok(None) | Err(Damage::Cut | Damage::Hole) => break,
-            Err(_) if reader.is_at_unfinished_record() => break,
-            Err(Damage::Garbage(what)) => {
-                return Err(Fault::corrupt(format!(
-                    "the WAL is corrupt: {what} (the first {durable} bytes were synced) in {} at offset {}. Nothing \
-                     was changed. {REPLACE_OR_SALVAGE}",
-                    path.display(),
-                    reader.offset
-                )));
-            }
-        }
+        let what = match reader.next() {
+            Ok(Some(_)) => continue,
+            Ok(None) if (reader.offset as u64) < whole => Damage::Hole.text(),
+            Err(damage) if (reader.offset as u64) < whole => damage.text(),
+            Err(Damage::Garbage(what)) if !reader.is_at_unfinished_record() => what,
+            Ok(None) | Err(_) => break,
+        };
+        return Err(Fault::corrupt(format!(
+            "the WAL is corrupt: {what} (the first {durable} bytes were synced) in {} at offset {}. Nothing was \
+             changed. {REPLACE_OR_SALVAGE}",
+            path.display(),
+            reader.offset
+        )));
     }
     Ok(())
 }
@@ -125,26 +138,48 @@ fn fault(path: &std::path::Path, error: io::Error) -> Fault {
     Fault::reading(format!("reading {}", path.display()), error)
 }
 
-fn marked(disk: &impl Disk, paths: &Paths, which: usize) -> Result<Option<Extent>, Fault> {
-    match disk.open(&path(paths), OpenMode::Read).and_then(|file| read_all(&file)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(fault(&path(paths), error)),
-        Ok(bytes) => Ok(bytes.chunks(EXTENT_BYTES).nth(which).and_then(Extent::decode)),
+/// What the file says, as far as its checksums are right.
+#[derive(Default)]
+struct Mark {
+    before: Option<Extent>,
+    /// Earlier releases write only `before`.
+    after: Option<Extent>,
+    /// Whether a member has written this very file.
+    is_original: bool,
+}
+
+impl Mark {
+    fn read(disk: &impl Disk, paths: &Paths) -> Result<Self, Fault> {
+        let read = |file| Ok((read_all(&file)?, identity(&file)));
+        let (bytes, own) = match disk.open(&path(paths), OpenMode::Read).and_then(read) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
+            read => read.map_err(|error| fault(&path(paths), error))?,
+        };
+        let mut parts = bytes.chunks(EXTENT_BYTES).map(Extent::decode);
+        let (before, after, named) = (parts.next().flatten(), parts.next().flatten(), parts.next().flatten());
+        Ok(Self { before, after, is_original: named.is_some_and(|named| named.encode() == own) })
     }
 }
 
 /// What is missing of the log's end, if anything.
 pub(super) fn missing_end(disk: &impl Disk, paths: &Paths) -> Result<Option<String>, Fault> {
-    let Some(Extent { seq, durable }) = marked(disk, paths, BEFORE_BATCH)? else { return Ok(None) };
-    let Some(tail) = segment::list(disk, &paths.wal)?.pop() else { return Ok(None) };
+    let mark = Mark::read(disk, paths)?;
+    let Some(Extent { seq, durable }) = mark.before else { return Ok(None) };
+    let Some(tail) = segment::list(disk, &paths.wal)?.pop().filter(|tail| tail.seq <= seq) else {
+        return Ok(None);
+    };
     let path = tail.path(&paths.wal);
     if tail.seq < seq {
         return Ok(Some(format!("segment {seq:016x}-*.wal, after {}, is missing", path.display())));
     }
-    let length =
-        disk.open(&path, OpenMode::Read).and_then(|file| file.len()).map_err(|error| fault(&path, error))?;
-    let cut = tail.seq == seq && length < durable;
-    Ok(cut.then(|| {
-        format!("{} is truncated: it has {length} bytes, but {durable} were synced", path.display())
-    }))
+    let mut last = [0; LAST_BYTES];
+    let read = disk.open(&path, OpenMode::Read).and_then(|file| {
+        file.read_at(durable.saturating_sub(LAST_BYTES as u64), &mut last).and_then(|_| file.len())
+    });
+    let (length, shown) = (read.map_err(|error| fault(&path, error))?, path.display());
+    if length < durable {
+        return Ok(Some(format!("{shown} is truncated: it has {length} bytes, but {durable} were synced")));
+    }
+    let is_zeroed = mark.is_original && durable > 0 && last == [0; LAST_BYTES];
+    Ok(is_zeroed.then(|| format!("{shown} has zeros before offset {durable}, up to which it was synced")))
 }

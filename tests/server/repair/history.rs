@@ -132,3 +132,25 @@ async fn a_cluster_whose_first_command_is_purged_agrees_on_an_identity() {
     cluster.spawn(1);
     until("it is learned again", async || identity(&cluster.members[1]).await == drawn).await;
 }
+
+#[tokio::test]
+async fn a_restored_member_takes_no_entries_of_the_history_before() {
+    let mut cluster = three(|_, member| member).await;
+    let backup = cluster.members[0].dir().join("backup.db");
+    cluster[0].ctl().line("snapshot save").arg(&backup).succeed().await;
+    (0..3).for_each(|n| cluster[n].kill());
+    let all = initial_cluster(&cluster.members);
+    for member in &cluster.members[..2] {
+        fs::remove_dir_all(&member.data_dir).expect("a directory");
+        let (name, url) = (&member.name, &member.peer_url);
+        let flags =
+            format!("--name={name} --initial-advertise-peer-urls={url} --initial-cluster={all} --data-dir");
+        utl(["snapshot", "restore"]).arg(&backup).line(&flags).arg(&member.data_dir).succeed().await;
+        // As if they had admitted each other, and not yet elected a leader.
+        fs::remove_file(member.data_dir.join("member/kontiki-founding")).expect("a marker");
+    }
+    cluster.spawn(2);
+    cluster.spawn(0).logged("refused a peer").await;
+    cluster.spawn(1).ready().await;
+    assert_stops(&cluster, 2).await;
+}

@@ -1,6 +1,6 @@
 //! Damage on several members, beside a member that is down, or together with a flag that acts once.
 
-use std::fs;
+use std::{fs, os::unix::fs::FileExt as _, process::Command};
 
 use support::{
     cluster::Cluster,
@@ -119,4 +119,55 @@ async fn a_repair_does_not_force_a_new_cluster_again() {
     })
     .await;
     assert_eq!(value(&cluster, 2).await, SOUND);
+}
+
+#[tokio::test]
+async fn a_zeroed_page_of_synced_writes_is_not_taken_for_a_crash_except_in_a_copy() {
+    let member = Member::new();
+    let server = member.start().await;
+    for n in 0..6 {
+        server.ctl().line(&format!("put k write-{n}")).succeed().await;
+    }
+    server.kill();
+    let segment = files(&member.data_dir.join("member/wal"), ".wal").remove(0);
+    let (from, file) = (offset_of(&member, "write-1"), fs::File::options().write(true).open(segment));
+    file.and_then(|file| file.write_all_at(&[0; 4096], from as u64)).expect("a segment");
+    member.spawn().logged_all(&["fatal", "the WAL is corrupt", "has zeros"]).await;
+    assert!(utl(["verify"]).arg(&member.data_dir).run().await.result().is_err());
+
+    // This is also what `cp` makes of a running member, if it copies the WAL first.
+    let (mark, copy) = (member.data_dir.join("member/kontiki-wal-end"), member.dir().join("copy"));
+    fs::copy(&mark, &copy).and_then(|_| fs::rename(&copy, &mark)).expect("a copy");
+    assert!(member.start().await.ctl().line("get k").succeed().await.contains("write-0"));
+}
+
+#[tokio::test]
+async fn a_member_whose_committed_entries_the_others_have_lost_is_not_repaired() {
+    let mut cluster = three(|_, member| member).await;
+    let backup = |member: &Member| member.dir().join("older");
+    for n in [0, 1] {
+        cluster[n].stop().await;
+        let member = &cluster.members[n];
+        let copied = Command::new("cp").arg("-a").arg(&member.data_dir).arg(backup(member)).status();
+        assert!(copied.expect("cp runs").success());
+    }
+    cluster.spawn(0);
+    cluster.spawn(1).ready().await;
+    eventually("a write", async || cluster[2].ctl().line("put only here").run().await.result()).await;
+    (0..3).for_each(|n| cluster[n].kill());
+    for member in &cluster.members[..2] {
+        let dir = &member.data_dir;
+        fs::remove_dir_all(dir).and_then(|()| fs::rename(backup(member), dir)).expect("directories");
+    }
+    // They go through later terms, and further than member 2 is.
+    for _ in 0..3 {
+        cluster.spawn(0);
+        cluster.spawn(1).ready().await;
+        (0..2).for_each(|n| cluster[n].kill());
+    }
+    cluster.spawn(0);
+    cluster.spawn(1).ready().await;
+    assert_eq!(cluster.spawn(2).exited().await.code(), Some(1));
+    cluster[2].logged_all(&["fatal", "diverged"]).await;
+    assert!(!cluster.members[2].data_dir.join("damaged-1").exists());
 }
