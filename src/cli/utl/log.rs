@@ -193,9 +193,9 @@ pub fn log(flags: &Flags) -> Outcome {
         return Err(Failure::new(Exit::BadFeature, "log supports only the output formats simple and json"));
     }
     let paths = find_wal(flags)?;
-    wal::check_end(&OsDisk, &paths)?;
     let backend = revisions::Backend::open(&paths);
     let log = read(&paths.wal)?;
+    wal::check_end(&OsDisk, &paths)?;
     let number = |name| {
         u64::try_from(flags.int(name))
             .map_err(|_| Failure::args(format!("--{name} must be a non-negative Raft index")))

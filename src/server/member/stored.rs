@@ -23,11 +23,10 @@ pub(crate) fn read_log<L>(
     applied: Index,
     read: impl Fn(Option<LogId>) -> Result<(L, Recovered), Fault>,
 ) -> Result<(L, Recovered), Fault> {
-    wal::check_end(disk, paths)?;
-    let last_write = wal::check_last_write(disk, paths);
+    let end = wal::check_end(disk, paths);
     let (mut log, mut recovered) = read(None)?;
     // Of damage further in front, the read says more.
-    last_write?;
+    end?;
     let base = recovered.start.last.index;
     let received = applied < base && snapshot_body::is_received(disk, paths, base)?;
     let missing = || snapshot_body::tables_missing(disk, paths, base);

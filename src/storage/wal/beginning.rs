@@ -37,11 +37,6 @@ fn search(disk: &impl Disk, dir: &Path, names: &[Name], applied: Index) -> Optio
     let mut terms = vec![Term(0)];
     let (mut first, mut is_torn, mut chain) = (None::<(Index, Bytes)>, false, Some(0));
     let mut is_restored = false;
-    let committed = |(index, command), is_restored| match is_restored {
-        false => FirstCommand::Committed(command),
-        true if index > applied => FirstCommand::Pending,
-        true => FirstCommand::Unknown,
-    };
     for (name, seq) in names.iter().zip(0..) {
         (name.seq == seq && !is_torn).then_some(())?;
         let bytes = segment::read(disk, &name.path(dir)).ok()?;
@@ -66,15 +61,18 @@ fn search(disk: &impl Disk, dir: &Path, names: &[Name], applied: Index) -> Optio
                 Content::Snapshot(_) => return None,
                 Content::Head => continue,
             };
-            if let Some(first) = first.take_if(|(index, _)| *index <= commit) {
-                return Some(committed(first, is_restored));
+            if let Some((index, command)) = first.take_if(|(index, _)| *index <= commit) {
+                return match is_restored {
+                    false => Some(FirstCommand::Committed(command)),
+                    true => (index > applied).then_some(FirstCommand::Pending),
+                };
             }
         }
         (is_torn, chain) = (reader.offset < segment::used(&bytes), reader.chain);
     }
     match first.filter(|(index, _)| *index <= applied) {
         // Behind damage, another entry may have taken its place.
-        Some(first) => (!is_torn).then(|| committed(first, is_restored)),
+        Some((_, command)) => (!is_torn && !is_restored).then_some(FirstCommand::Committed(command)),
         None => (applied.0 < terms.len() as u64).then_some(FirstCommand::Pending),
     }
 }

@@ -8,7 +8,10 @@
 //! In a copy of a running member's files, the mark may be newer than the log, which then has zeros where the mark expects
 //! records. etcd starts from such a copy. So the mark names its own file, and zeros count as a loss only in the original.
 
-use std::{io, path::PathBuf};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 use bytes::Buf as _;
 
@@ -57,13 +60,9 @@ fn path(paths: &Paths) -> PathBuf {
 pub(crate) struct EndMark<F> {
     file: F,
     path: PathBuf,
-    identity: Vec<u8>,
+    /// The file's identity, or 0. It follows the extents.
+    identity: u64,
     marked: Option<[Extent; 2]>,
-}
-
-/// What follows the extents in `file`: its identity, or zeros.
-fn identity(file: &impl DiskFile) -> Vec<u8> {
-    file.identity().map_or(vec![0; EXTENT_BYTES], |number| Extent { seq: number, durable: 0 }.encode())
 }
 
 impl<F: DiskFile> EndMark<F> {
@@ -71,7 +70,7 @@ impl<F: DiskFile> EndMark<F> {
         let path = path(paths);
         let file = disk.open(&path, OpenMode::Create);
         let file = file.map_err(|error| Fault::io(format!("opening {}", path.display()), error))?;
-        Ok(Self { identity: identity(&file), file, path, marked: None })
+        Ok(Self { identity: file.identity().unwrap_or(0), file, path, marked: None })
     }
 
     /// Marks how far the log was durable `before` the last batch, and is `after` it.
@@ -79,9 +78,10 @@ impl<F: DiskFile> EndMark<F> {
         if self.marked.replace([before, after]) == Some([before, after]) {
             return Ok(());
         }
-        let written =
-            self.file.write_at(0, &[&before.encode()[..], &after.encode(), &self.identity].concat());
-        written.map_err(|error| Fault::io(format!("writing {}", self.path.display()), error))
+        let bytes = [&before.encode()[..], &after.encode(), &self.identity.to_be_bytes()].concat();
+        self.file
+            .write_at(0, &bytes)
+            .map_err(|error| Fault::io(format!("writing {}", self.path.display()), error))
     }
 }
 
@@ -96,90 +96,103 @@ pub(crate) fn forget_end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     }
 }
 
-/// Fails unless the log reaches the marked extent. It changes nothing. Call it before the log is opened for writing:
-/// closing a segment releases this process's lock of it.
+/// Fails unless the log can be read as far as it is marked. It changes nothing. Call it before the log is opened for
+/// writing: closing a segment releases this process's lock of it.
 pub(crate) fn check_end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
-    let corrupt = |what| format!("the WAL is corrupt: {what}. Nothing was changed. {REPLACE_OR_SALVAGE}");
-    missing_end(disk, paths)?.map_or(Ok(()), |what| Err(Fault::corrupt(corrupt(what))))
-}
-
-/// Fails if the newest segment can't be read as far as the mark says that it was synced. In the last batch, a record that
-/// looks unfinished passes, as in etcd. Call it before the log is opened for writing.
-pub(crate) fn check_last_write(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
-    let mark = Mark::read(disk, paths)?;
-    let Some(Extent { seq, durable }) = mark.after else { return Ok(()) };
-    let Some(tail) = segment::list(disk, &paths.wal)?.pop().filter(|tail| tail.seq == seq) else {
-        return Ok(());
+    let Some(end) = MarkedEnd::read(disk, paths)? else { return Ok(()) };
+    let what = match end.missing(disk)? {
+        None => end.unreadable(disk)?,
+        missing => missing,
     };
-    let whole =
-        mark.before.filter(|before| mark.is_original && before.seq == seq).unwrap_or_default().durable;
-    let path = tail.path(&paths.wal);
-    let bytes = segment::read(disk, &path)?;
-    let mut reader = Reader::new(&bytes, seq, None);
-    while (reader.offset as u64) < durable {
-        let what = match reader.next() {
-            Ok(Some(_)) => continue,
-            Ok(None) if (reader.offset as u64) < whole => Damage::Hole.text(),
-            Err(damage) if (reader.offset as u64) < whole => damage.text(),
-            Err(Damage::Garbage(what)) if !reader.is_at_unfinished_record() => what,
-            Ok(None) | Err(_) => break,
-        };
-        return Err(Fault::corrupt(format!(
-            "the WAL is corrupt: {what} (the first {durable} bytes were synced) in {} at offset {}. Nothing was \
-             changed. {REPLACE_OR_SALVAGE}",
-            path.display(),
-            reader.offset
-        )));
-    }
-    Ok(())
+    let corrupt = |what| format!("the WAL is corrupt: {what}. Nothing was changed. {REPLACE_OR_SALVAGE}");
+    what.map_or(Ok(()), |what| Err(Fault::corrupt(corrupt(what))))
 }
 
-fn fault(path: &std::path::Path, error: io::Error) -> Fault {
+/// What is missing of the log's end, if anything. It is for readers that go on behind a damaged record.
+pub(super) fn missing_end(disk: &impl Disk, paths: &Paths) -> Result<Option<String>, Fault> {
+    MarkedEnd::read(disk, paths)?.map_or(Ok(None), |end| end.missing(disk))
+}
+
+fn fault(path: &Path, error: io::Error) -> Fault {
     Fault::reading(format!("reading {}", path.display()), error)
 }
 
-/// What the file says, as far as its checksums are right.
-#[derive(Default)]
-struct Mark {
-    before: Option<Extent>,
+/// What the mark says, as far as its checksums are right, and the newest segment.
+struct MarkedEnd {
+    before: Extent,
     /// Earlier releases write only `before`.
     after: Option<Extent>,
     /// Whether a member has written this very file.
     is_original: bool,
+    seq: u64,
+    segment: PathBuf,
 }
 
-impl Mark {
-    fn read(disk: &impl Disk, paths: &Paths) -> Result<Self, Fault> {
-        let read = |file| Ok((read_all(&file)?, identity(&file)));
+impl MarkedEnd {
+    /// None without a mark or without a segment.
+    fn read(disk: &impl Disk, paths: &Paths) -> Result<Option<Self>, Fault> {
+        let read = |file| Ok((read_all(&file)?, DiskFile::identity(&file)));
         let (bytes, own) = match disk.open(&path(paths), OpenMode::Read).and_then(read) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             read => read.map_err(|error| fault(&path(paths), error))?,
         };
-        let mut parts = bytes.chunks(EXTENT_BYTES).map(Extent::decode);
-        let (before, after, named) = (parts.next().flatten(), parts.next().flatten(), parts.next().flatten());
-        Ok(Self { before, after, is_original: named.is_some_and(|named| named.encode() == own) })
+        let mut parts = bytes.chunks(EXTENT_BYTES);
+        let Some(before) = parts.next().and_then(Extent::decode) else { return Ok(None) };
+        let after = parts.next().and_then(Extent::decode);
+        let is_original = own.is_some_and(|own| parts.next() == Some(&own.to_be_bytes()));
+        let tail = segment::list(disk, &paths.wal)?.pop();
+        Ok(tail.map(|tail| Self {
+            before,
+            after,
+            is_original,
+            seq: tail.seq,
+            segment: tail.path(&paths.wal),
+        }))
     }
-}
 
-/// What is missing of the log's end, if anything.
-pub(super) fn missing_end(disk: &impl Disk, paths: &Paths) -> Result<Option<String>, Fault> {
-    let mark = Mark::read(disk, paths)?;
-    let Some(Extent { seq, durable }) = mark.before else { return Ok(None) };
-    let Some(tail) = segment::list(disk, &paths.wal)?.pop().filter(|tail| tail.seq <= seq) else {
-        return Ok(None);
-    };
-    let path = tail.path(&paths.wal);
-    if tail.seq < seq {
-        return Ok(Some(format!("segment {seq:016x}-*.wal, after {}, is missing", path.display())));
+    /// Describes bytes before the last batch that are gone.
+    fn missing(&self, disk: &impl Disk) -> Result<Option<String>, Fault> {
+        let (Extent { seq, durable }, shown) = (self.before, self.segment.display());
+        if self.seq != seq {
+            return Ok(
+                (self.seq < seq).then(|| format!("segment {seq:016x}-*.wal, after {shown}, is missing"))
+            );
+        }
+        let mut last = [0; LAST_BYTES];
+        let read = disk.open(&self.segment, OpenMode::Read).and_then(|file| {
+            file.read_at(durable.saturating_sub(LAST_BYTES as u64), &mut last).and_then(|_| file.len())
+        });
+        let length = read.map_err(|error| fault(&self.segment, error))?;
+        if length < durable {
+            return Ok(Some(format!(
+                "{shown} is truncated: it has {length} bytes, but {durable} were synced"
+            )));
+        }
+        let is_zeroed = self.is_original && durable > 0 && last == [0; LAST_BYTES];
+        Ok(is_zeroed.then(|| format!("{shown} has zeros before offset {durable}, up to which it was synced")))
     }
-    let mut last = [0; LAST_BYTES];
-    let read = disk.open(&path, OpenMode::Read).and_then(|file| {
-        file.read_at(durable.saturating_sub(LAST_BYTES as u64), &mut last).and_then(|_| file.len())
-    });
-    let (length, shown) = (read.map_err(|error| fault(&path, error))?, path.display());
-    if length < durable {
-        return Ok(Some(format!("{shown} is truncated: it has {length} bytes, but {durable} were synced")));
+
+    /// Describes a synced record that is damaged. In the last batch, one that looks unfinished passes, as in etcd.
+    fn unreadable(&self, disk: &impl Disk) -> Result<Option<String>, Fault> {
+        let Some(Extent { seq, durable }) = self.after.filter(|after| after.seq == self.seq) else {
+            return Ok(None);
+        };
+        let whole = if self.is_original && self.before.seq == seq { self.before.durable } else { 0 };
+        let bytes = segment::read(disk, &self.segment)?;
+        let mut reader = Reader::new(&bytes, seq, None);
+        while (reader.offset as u64) < durable {
+            let what = match reader.next() {
+                Ok(Some(_)) => continue,
+                Ok(None) if (reader.offset as u64) < whole => Damage::Hole.text(),
+                Err(damage) if (reader.offset as u64) < whole => damage.text(),
+                Err(Damage::Garbage(what)) if !reader.is_at_unfinished_record() => what,
+                Ok(None) | Err(_) => break,
+            };
+            let (shown, offset) = (self.segment.display(), reader.offset);
+            return Ok(Some(format!(
+                "{what} (the first {durable} bytes were synced) in {shown} at offset {offset}"
+            )));
+        }
+        Ok(None)
     }
-    let is_zeroed = mark.is_original && durable > 0 && last == [0; LAST_BYTES];
-    Ok(is_zeroed.then(|| format!("{shown} has zeros before offset {durable}, up to which it was synced")))
 }

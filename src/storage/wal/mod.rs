@@ -59,7 +59,7 @@ pub use writer::Wal;
 pub use crate::deprecated::wal::*;
 
 pub(crate) use beginning::{FirstCommand, first_command};
-pub(crate) use extent::{EndMark, check_end, check_last_write, forget_end};
+pub(crate) use extent::{EndMark, check_end, forget_end};
 pub(crate) use recent::recent;
 pub(crate) use salvage::{Remains, identity, salvage};
 pub(crate) use scrub::{Piece, Place, Scrub};
