@@ -24,11 +24,6 @@ impl Origin {
         Self((revision.0 as u64) << 32)
     }
 
-    /// A command has a request id, which is random, or etcd's time of startup.
-    pub fn with_first_command(self, command: &[u8]) -> Self {
-        Self(self.0 | u64::from((xxh3_64(command) as u32).max(1)))
-    }
-
     /// Whether both know a part, and differ in it. Such members exchange no Raft messages.
     pub fn contradicts(self, other: Self) -> bool {
         let differ = |own: u32, its: u32| own != 0 && its != 0 && own != its;
@@ -52,9 +47,10 @@ impl HistoryId {
         Self { origin, forks: 0, branch: 0 }
     }
 
-    /// The history whose first command is applied to a store at `revision`.
+    /// The history whose first command is applied to a store at `revision`. A command has a request id, which is
+    /// random, or etcd's time of startup.
     pub fn of_first_command(revision: Revision, command: &[u8]) -> Self {
-        Self::new(Origin::at(revision).with_first_command(command))
+        Self::new(Origin(Origin::at(revision).0 | u64::from((xxh3_64(command) as u32).max(1))))
     }
 
     /// The history that `--force-new-cluster` begins.
@@ -168,13 +164,14 @@ mod tests {
     #[test]
     fn origins_contradict_each_other_only_in_what_both_know() {
         let (empty, restored) = (Origin::at(Revision(1)), Origin::at(Revision(12)));
-        let (first, again) = (empty.with_first_command(b"first"), empty.with_first_command(b"again"));
+        let origin = |revision, command| HistoryId::of_first_command(Revision(revision), command).origin;
+        let (first, again) = (origin(1, b"first"), origin(1, b"again"));
         for (one, other, expected) in [
             (first, first, false),
             (first, again, true),
             (first, empty, false),
             (first, restored, true),
-            (first, restored.with_first_command(b"first"), true),
+            (first, origin(12, b"first"), true),
             (empty, restored, true),
             (first, Origin::default(), false),
         ] {

@@ -14,7 +14,8 @@
 //! | `Replacing` | has begun to move its files aside | no | no | the end of that repair |
 //!
 //! Time ends only `Withdrawn`, which is no safety condition: a start checks the WAL, and a checksum keeps each read right.
-//! The conditions from `Outvoted` on can't be seen in the files, so they are stored, and outlive the process.
+//! A condition that leads to a repair is stored. Those from `LostEntries` on are stored without one, too: the files don't
+//! show them, and a start that did not know of them could lose writes.
 
 use serde::{Deserialize, Serialize};
 

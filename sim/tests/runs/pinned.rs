@@ -3,13 +3,11 @@
 
 use std::{ffi::OsStr, path::Path};
 
-use sim::{
-    plan::Scenario,
-    run::{self, Verdict},
-};
+use serde::de::DeserializeOwned;
+use sim::{managed, run};
 
-/// Runs each plan of a folder.
-fn stay_clean(folder: &str, run: fn(&Scenario, bool) -> Verdict) {
+/// Runs each plan of a folder. `run` returns the violations.
+fn stay_clean<P: DeserializeOwned>(folder: &str, mut run: impl FnMut(&P) -> Vec<String>) {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(folder);
     let mut count = 0;
     for file in std::fs::read_dir(&dir).expect("the fixtures") {
@@ -18,10 +16,9 @@ fn stay_clean(folder: &str, run: fn(&Scenario, bool) -> Verdict) {
             continue;
         }
         let text = std::fs::read_to_string(&path).expect("a plan");
-        let plan: Scenario =
-            serde_json::from_str(&text).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-        let verdict = run(&plan, false);
-        assert!(verdict.is_clean(), "{}: {:?}", path.display(), verdict.violations);
+        let plan = serde_json::from_str(&text).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+        let violations = run(&plan);
+        assert!(violations.is_empty(), "{}: {violations:?}", path.display());
         count += 1;
     }
     assert!(count > 0, "there are plans in {}", dir.display());
@@ -29,23 +26,24 @@ fn stay_clean(folder: &str, run: fn(&Scenario, bool) -> Verdict) {
 
 #[test]
 fn what_was_mended_stays_so() {
-    stay_clean("pinned", run::storm_scenario);
+    stay_clean("pinned", |plan| run::storm_scenario(plan, false).violations);
 }
 
 #[cfg(madsim)]
 #[test]
 fn what_was_mended_on_madsim_stays_so() {
-    stay_clean("pinned/whole", run::whole_scenario);
+    stay_clean("pinned/whole", |plan| run::whole_scenario(plan, false).violations);
 }
 
 #[test]
 fn what_was_fixed_in_managed_membership_stays_so() {
-    for text in [
-        include_str!("../fixtures/pinned/managed/first-pod-loses-its-volume.json"),
-        include_str!("../fixtures/pinned/managed/shrink-from-five-to-one.json"),
-    ] {
-        let plan: sim::managed::Plan = serde_json::from_str(text).expect("a plan");
-        let outcome = sim::managed::run_plan(&plan);
-        assert!(outcome.violations.is_empty(), "{}", outcome.log.join("\n"));
+    let mut reached = Vec::new();
+    stay_clean("pinned/managed", |plan| {
+        let outcome = managed::run_plan(plan);
+        reached.extend(outcome.counts.into_keys());
+        outcome.violations
+    });
+    for episode in ["all on a list lose their volumes", "shrink in two steps"] {
+        assert!(reached.contains(&episode), "no plan has the episode: {episode}");
     }
 }

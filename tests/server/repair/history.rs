@@ -1,6 +1,9 @@
 //! Clusters with the same id and different histories.
 
-use std::{fs, path::PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use support::{
     cluster::Cluster,
@@ -10,6 +13,15 @@ use support::{
 };
 
 use super::{SOUND, checkpointed, flip_log, three, value};
+
+/// Replaces a member's data by a backup, for the cluster of `all`.
+async fn restore(member: &Member, backup: &Path, all: &str) {
+    fs::remove_dir_all(&member.data_dir).expect("a directory");
+    let (name, url) = (&member.name, &member.peer_url);
+    let flags =
+        format!("--name={name} --initial-advertise-peer-urls={url} --initial-cluster={all} --data-dir");
+    utl(["snapshot", "restore"]).arg(backup).line(&flags).arg(&member.data_dir).succeed().await;
+}
 
 fn path(member: &Member) -> PathBuf {
     member.data_dir.join("member/kontiki-history")
@@ -99,11 +111,7 @@ async fn a_restore_and_a_forced_cluster_change_the_identity_and_a_restart_does_n
     let mut seen = vec![first, identity(&member).await];
     assert_ne!(seen[0], seen[1]);
     for _ in 0..2 {
-        fs::remove_dir_all(&member.data_dir).expect("a directory");
-        let (name, url, all) = (&member.name, &member.peer_url, initial_cluster([&member]));
-        let flags =
-            format!("--name={name} --initial-advertise-peer-urls={url} --initial-cluster={all} --data-dir");
-        utl(["snapshot", "restore"]).arg(&backup).line(&flags).arg(&member.data_dir).succeed().await;
+        restore(&member, &backup, &initial_cluster([&member])).await;
         member.start().await.stop().await;
         let restored = identity(&member).await;
         assert!(!seen.contains(&restored));
@@ -141,11 +149,7 @@ async fn a_restored_member_takes_no_entries_of_the_history_before() {
     (0..3).for_each(|n| cluster[n].kill());
     let all = initial_cluster(&cluster.members);
     for member in &cluster.members[..2] {
-        fs::remove_dir_all(&member.data_dir).expect("a directory");
-        let (name, url) = (&member.name, &member.peer_url);
-        let flags =
-            format!("--name={name} --initial-advertise-peer-urls={url} --initial-cluster={all} --data-dir");
-        utl(["snapshot", "restore"]).arg(&backup).line(&flags).arg(&member.data_dir).succeed().await;
+        restore(member, &backup, &all).await;
         // As if they had admitted each other, and not yet elected a leader.
         fs::remove_file(member.data_dir.join("member/kontiki-founding")).expect("a marker");
     }
