@@ -324,6 +324,18 @@ impl<'a> Reader<'a> {
         None
     }
 
+    /// Goes on behind the record after the damaged one, and returns it. None, and nothing changes, unless the damage is
+    /// one record long, and Kontiki wrote the next.
+    pub fn skip_damaged_record(&mut self) -> Option<Record<'a>> {
+        let (_, next) = frame(self.bytes, self.offset).ok()??;
+        // A damaged length may lead past intact records.
+        let intact = |at| Some((at, unverified(self.bytes, self.seq, at)?));
+        let (at, (record, end)) = (self.offset + 8..=next).step_by(8).find_map(intact)?;
+        (at == next && record.ours).then_some(())?;
+        (self.offset, self.chain) = (end, Some(record.crc));
+        Some(record)
+    }
+
     fn verify(&mut self, record: Record<'a>) -> Result<Record<'a>, &'static str> {
         const WRONG: &str = "record checksum mismatch";
         let chain = match (record.kind, self.chain) {

@@ -2,6 +2,7 @@
 //!
 //! A hard state replaces all earlier ones, and an entry replaces all from its index on. So the records after the last
 //! damage are the whole log after the backend's last entry, if they have a hard state, and entries from there on.
+//! That entry itself may be the damaged record.
 
 use std::path::Path;
 
@@ -37,10 +38,17 @@ struct Run {
     hard: Option<HardState>,
     /// The entries after the applied one; None while some of them may be missing.
     entries: Option<Vec<Entry>>,
+    /// Whether the log has come as far as the entry before the applied one, and no further.
+    awaits_applied: bool,
 }
 
 impl Run {
     fn take(&mut self, content: Content, applied: LogId) {
+        self.awaits_applied = match &content {
+            Content::Entry(entry) => entry.index.next() == applied.index,
+            Content::Snapshot(last) => self.awaits_applied && last.index < applied.index,
+            Content::State(_) | Content::Head => self.awaits_applied,
+        };
         match content {
             Content::State(hard) => self.hard = Some(hard),
             Content::Entry(entry) if entry.index <= applied.index => {
@@ -78,8 +86,16 @@ impl Suffix {
                     // Only Kontiki's own checksum shows that a record is in its place.
                     Ok(Some(_)) => run = Run::default(),
                     Ok(None) | Err(_) => {
-                        reader.skip_damage(used);
+                        let next = run.awaits_applied.then(|| reader.skip_damaged_record()).flatten();
                         (run, is_damaged) = (Run::default(), true);
+                        match next {
+                            // One record can hide the applied entry, but none after it.
+                            Some(record) => {
+                                run.entries = Some(Vec::new());
+                                run.take(Content::of(record)?, applied);
+                            }
+                            None => _ = reader.skip_damage(used),
+                        }
                     }
                 }
             }
@@ -151,9 +167,10 @@ mod tests {
         assert!(Suffix::read(&sound, &paths, applied.last).is_none());
         let (mut continued, mut refused) = (0, 0);
         for path in sound.list(&paths.wal).expect("no fault").iter().map(|name| paths.wal.join(name)) {
-            for at in 0..sound.contents(&path).expect("no fault").len() as u64 {
+            let length = sound.contents(&path).expect("no fault").len() as u64;
+            for (at, bit) in (0..length).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
                 let disk = sound.fork();
-                disk.rot(&path, at, 4).expect("it is so long");
+                disk.rot(&path, at, 1 << bit).expect("it is so long");
                 let Some(suffix) = Suffix::read(&disk, &paths, applied.last) else {
                     refused += 1;
                     continue;
@@ -166,6 +183,24 @@ mod tests {
                 assert_eq!((found.identity, &found.entries[..]), (own, &whole.entries[4..]), "at {at}");
             }
         }
-        assert!(continued > 200 && refused > 200, "{continued} and {refused}");
+        assert!(continued > 1600 && refused > 1600, "{continued} and {refused}");
+    }
+
+    #[test]
+    fn the_damaged_record_may_be_the_applied_entry_but_not_the_next() {
+        let (sound, paths) = (MemDisk::new(), Paths::new(Path::new("/data"), None));
+        let own = Identity { node: NodeId(1), cluster: ClusterId(2) };
+        let mut log = Wal::create(sound.clone(), &paths.wal, own, WalOptions::default()).expect("no fault");
+        let hard = |commit| HardState { term: Term(2), vote: Some(NodeId(1)), commit: Index(commit) };
+        for (index, text) in [(1, "first"), (2, "last")] {
+            let entry = Entry { term: Term(2), index: Index(index), payload: Payload::Command(text.into()) };
+            log.append(&[entry], Some(hard(index)), true).expect("no fault");
+        }
+        let path = paths.wal.join(&sound.list(&paths.wal).expect("no fault")[0]);
+        let at = sound.contents(&path).expect("no fault").windows(4).position(|part| part == b"last");
+        sound.rot(&path, at.expect("it is in the log") as u64, 1).expect("it is so long");
+        let read = |applied| Suffix::read(&sound, &paths, LogId { term: Term(2), index: Index(applied) });
+        assert!(read(2).is_some_and(|suffix| suffix.hard == hard(2) && suffix.entries.is_empty()));
+        assert!(read(1).is_none());
     }
 }
