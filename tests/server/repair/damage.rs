@@ -76,7 +76,7 @@ async fn a_member_that_cannot_start_repairs_itself_and_a_fourth_time_waits() {
             repaired(&cluster, 2, count).await;
         }
     }
-    cluster[2].logged("has just been repaired 3 times").await;
+    cluster[2].logged_all(&["has just been repaired", "after 3 repairs"]).await;
     let kept = [1, 2, 3].map(|n| member.data_dir.join(format!("damaged-{n}")).exists());
     assert_eq!(kept, [false, true, true]);
 

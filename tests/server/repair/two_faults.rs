@@ -1,7 +1,8 @@
 //! Damage on several members, beside a member that is down, or together with a flag that acts once.
 
-use std::{fs, os::unix::fs::FileExt as _, process::Command};
+use std::{fs, os::unix::fs::FileExt as _, process::Command, time::SystemTime};
 
+use serde_json::json;
 use support::{
     cluster::Cluster,
     http,
@@ -87,6 +88,26 @@ async fn a_member_that_has_lost_its_last_write_stays_out_until_it_is_repaired() 
 }
 
 #[tokio::test]
+async fn a_member_that_waits_for_a_fourth_repair_serves_meanwhile_if_it_can() {
+    let mut cluster = three(|_, member| member).await;
+    cluster[2].stop().await;
+    cluster[1].kill();
+    let now = SystemTime::UNIX_EPOCH.elapsed().expect("it is after 1970").as_secs();
+    for (name, text) in [
+        ("repairs.json", json!({"repairs": 3, "times": [now, now, now]})),
+        (
+            "repairing.json",
+            json!({"condition": "withdrawn", "cause": "a read", "contacts": [], "can_run": false, "moved": false}),
+        ),
+    ] {
+        fs::write(cluster.members[2].data_dir.join("member").join(name), text.to_string()).expect("a file");
+    }
+    cluster.spawn(2).logged("after 3 repairs").await;
+    cluster[2].ready().await;
+    cluster[0].ctl().line("put with-a quorum").succeed().await;
+}
+
+#[tokio::test]
 async fn a_flipped_bit_in_the_last_write_is_not_taken_for_a_crash() {
     // No tick writes a commit index behind the entry.
     let member = Member::new().line("--heartbeat-interval=5000 --election-timeout=50000");
@@ -145,29 +166,30 @@ async fn a_zeroed_page_of_synced_writes_is_not_taken_for_a_crash_except_in_a_cop
 async fn a_member_whose_committed_entries_the_others_have_lost_is_not_repaired() {
     let mut cluster = three(|_, member| member).await;
     let backup = |member: &Member| member.dir().join("older");
-    for n in [0, 1] {
-        cluster[n].stop().await;
-        let member = &cluster.members[n];
+    // It leads throughout, so the others can't begin the term of its write again.
+    let n = leader(&cluster).await;
+    let others = [(n + 1) % 3, (n + 2) % 3];
+    for other in others {
+        cluster[other].stop().await;
+        let member = &cluster.members[other];
         let copied = Command::new("cp").arg("-a").arg(&member.data_dir).arg(backup(member)).status();
         assert!(copied.expect("cp runs").success());
+        cluster.spawn(other).ready().await;
     }
-    cluster.spawn(0);
-    cluster.spawn(1).ready().await;
-    eventually("a write", async || cluster[2].ctl().line("put only here").run().await.result()).await;
-    (0..3).for_each(|n| cluster[n].kill());
-    for member in &cluster.members[..2] {
-        let dir = &member.data_dir;
-        fs::remove_dir_all(dir).and_then(|()| fs::rename(backup(member), dir)).expect("directories");
+    cluster[n].ctl().line("put only here").succeed().await;
+    others.into_iter().for_each(|other| cluster[other].kill());
+    // A clean stop stores what it knows to be committed.
+    cluster[n].stop().await;
+    for other in others {
+        let (dir, older) = (&cluster.members[other].data_dir, backup(&cluster.members[other]));
+        fs::remove_dir_all(dir).and_then(|()| fs::rename(older, dir)).expect("directories");
+        cluster.spawn(other);
     }
-    // They go through later terms, and further than member 2 is.
-    for _ in 0..3 {
-        cluster.spawn(0);
-        cluster.spawn(1).ready().await;
-        (0..2).for_each(|n| cluster[n].kill());
+    // They get further than it is.
+    for _ in 0..10 {
+        eventually("a write", async || cluster[others[0]].ctl().line("put k v").run().await.result()).await;
     }
-    cluster.spawn(0);
-    cluster.spawn(1).ready().await;
-    assert_eq!(cluster.spawn(2).exited().await.code(), Some(1));
-    cluster[2].logged_all(&["fatal", "diverged"]).await;
-    assert!(!cluster.members[2].data_dir.join("damaged-1").exists());
+    assert_eq!(cluster.spawn(n).exited().await.code(), Some(1));
+    cluster[n].logged_all(&["fatal", "diverged"]).await;
+    assert!(!cluster.members[n].data_dir.join("damaged-1").exists());
 }

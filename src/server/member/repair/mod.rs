@@ -78,6 +78,8 @@ const WAITS: &str = "the repair waits for a majority of the voters that are up w
      what is left as a backup.";
 const NO_SNAPSHOT: &str =
     "the other members are up, but none has given a snapshot for the repair. See their logs.";
+const TOO_OFTEN: &str = "this member has just been repaired several times, so its disk or memory is probably faulty; it \
+     waits before the next repair. Move it to another machine.";
 const NO_DISK: &str =
     "the repair cannot write its snapshot to this member's disk. Free up space, or fix the disk.";
 
@@ -160,13 +162,20 @@ async fn repair<R: Runtime>(
     damage: &mut Damage,
 ) -> Result<(), Fault> {
     let (clock, disk) = (runtime.clock(), runtime.disk());
-    wait_for_turn(runtime, paths).await;
-    let began = clock.now();
-    let long_pause = PAUSE_MS.1.max(runtime.integrity().repair_window.as_millis() as u64 / PAUSES_PER_WINDOW);
+    let (began, window) = (clock.now(), runtime.integrity().repair_window);
+    let long_pause = PAUSE_MS.1.max(window.as_millis() as u64 / PAUSES_PER_WINDOW);
     let (mut pause, mut log_after) = (PAUSE_MS.0, LOG_AFTER_MS.0);
     loop {
-        let (why, retry) = match fetch::snapshot(runtime, options, paths, damage).await {
+        let attempt = match Ledger::read(&disk, paths).wait(clock.unix_millis() / 1000, window) {
+            Duration::ZERO => fetch::snapshot(runtime, options, paths, damage).await,
+            wait => Err(Failure::TooSoon(wait)),
+        };
+        let (why, retry) = match attempt {
             Ok(fetched) => return replace(runtime, options, paths, damage, &fetched),
+            Err(Failure::TooSoon(wait)) => {
+                let (count, seconds) = (IntegrityOptions::REPAIRS_MAX, wait.as_secs());
+                (format!("after {count} repairs, the next waits {seconds} s"), Some((TOO_OFTEN, PAUSE_MS.1)))
+            }
             Err(Failure::Later(why)) => (why, Some((WAITS, PAUSE_MS.1))),
             Err(Failure::Wasted(why)) => (why, Some((NO_SNAPSHOT, long_pause))),
             Err(Failure::Local(fault)) => (fault.to_string(), Some((NO_DISK, long_pause))),
@@ -196,22 +205,6 @@ async fn repair<R: Runtime>(
         // Two members under repair must not keep overtaking each other's checks.
         clock.sleep(Duration::from_millis(pause + runtime.entropy().next_u64() % pause)).await;
         pause *= 2;
-    }
-}
-
-/// Waits while the member has been repaired too often lately.
-async fn wait_for_turn<R: Runtime>(runtime: &R, paths: &Paths) {
-    let clock = runtime.clock();
-    let ledger = Ledger::read(&runtime.disk(), paths);
-    let wait = ledger.wait(clock.unix_millis() / 1000, runtime.integrity().repair_window);
-    if !wait.is_zero() {
-        tracing::error!(
-            seconds = wait.as_secs(),
-            "this member has just been repaired {} times, so its disk or memory is probably faulty; it waits before the \
-             next repair. Move it to another machine",
-            IntegrityOptions::REPAIRS_MAX
-        );
-        clock.sleep(wait).await;
     }
 }
 

@@ -93,20 +93,12 @@ impl Treatment {
     /// Stops for a repair, once the others can do without this member and the repair can succeed.
     async fn withdraw<R: Runtime>(&mut self, handle: &Handle<R>, cause: &str) {
         let shared = &handle.shared;
-        let health = async |id| match shared.peers.active_since(id) {
-            None => (id, PeerHealth::Unreachable),
-            Some(_) if !shared.peers.answers_calls(id) => (id, PeerHealth::Connected),
-            Some(_) => match handle.call(id, Call::Health, QUICK).await {
-                Ok(Response::Done) => (id, PeerHealth::Source),
-                Ok(Response::Damaged) => (id, PeerHealth::Damaged),
-                Ok(_) | Err(_) => (id, PeerHealth::Unreachable),
-            },
-        };
-        let voters: Vec<_> = shared.facts.view().roster.voters().map(|member| member.id).collect();
-        let others = join_all(voters.iter().copied().filter(|id| *id != shared.me).map(health)).await;
-        let why = match Remedy::of(shared.me, voters.len(), &others, shared.integrity.options.repair) {
+        let why = match remedy(handle).await {
             Remedy::Withdraw => match self.check_ready(handle) {
-                Ok(()) => return handle.stop_for(Condition::Withdrawn, cause).await,
+                Ok(()) if others_commit(handle).await => {
+                    return handle.stop_for(Condition::Withdrawn, cause).await;
+                }
+                Ok(()) => "too few of the others have stored a new entry in time".into(),
                 Err(fault) => fault.to_string(),
             },
             Remedy::Wait(why) => why.into(),
@@ -156,4 +148,27 @@ impl Treatment {
             Ok(())
         }
     }
+}
+
+/// Asks the other voters for their health.
+async fn remedy<R: Runtime>(handle: &Handle<R>) -> Remedy {
+    let shared = &handle.shared;
+    let health = async |id| match shared.peers.active_since(id) {
+        None => (id, PeerHealth::Unreachable),
+        Some(_) if !shared.peers.answers_calls(id) => (id, PeerHealth::Connected),
+        Some(_) => match handle.call(id, Call::Health, QUICK).await {
+            Ok(Response::Done) => (id, PeerHealth::Source),
+            Ok(Response::Damaged) => (id, PeerHealth::Damaged),
+            Ok(_) | Err(_) => (id, PeerHealth::Unreachable),
+        },
+    };
+    let voters: Vec<_> = shared.facts.view().roster.voters().map(|member| member.id).collect();
+    let others = join_all(voters.iter().copied().filter(|id| *id != shared.me).map(health)).await;
+    Remedy::of(shared.me, voters.len(), &others, shared.integrity.options.repair)
+}
+
+/// Whether enough voters store a new entry. In an idle cluster, a frozen disk would not show.
+async fn others_commit<R: Runtime>(handle: &Handle<R>) -> bool {
+    let proposed = handle.propose(Who::default(), handle.shared.own_attributes()).await;
+    proposed.is_ok() && remedy(handle).await == Remedy::Withdraw
 }

@@ -61,7 +61,11 @@ impl<R: Runtime> Handle<R> {
             Call::Health | Call::BeginRepair if !integrity.condition().is_source() => {
                 Err("its data is damaged".into())
             }
-            Call::Health => bare(Response::Done),
+            // Only what the WAL has synced is applied, so a member with a frozen disk does not respond.
+            Call::Health => {
+                shared.catch_up().await.map_err(|refusal| refusal.to_string())?;
+                bare(Response::Done)
+            }
             Call::History => {
                 shared.catch_up().await.map_err(|refusal| refusal.to_string())?;
                 let present = shared.past_of(from);
