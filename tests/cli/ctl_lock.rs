@@ -104,7 +104,8 @@ async fn a_holder_fails_when_its_key_is_deleted() {
 #[tokio::test]
 async fn a_lost_lock_ends_the_command_and_its_descendants() {
     let server = Server::start().await;
-    let script = "(trap '' TERM; echo $ETCD_LOCK_KEY; sleep 600; true); true";
+    // One process ignores SIGTERM, and one is started by it.
+    let script = "trap 'sleep 600 & exit' TERM; (trap '' TERM; echo $ETCD_LOCK_KEY; sleep 600; true) & wait";
     let (deleted, said) = hold(&server, &["lock", "a", "--ttl=600", "--", "sh", "-c", script], 1).await;
     let (expired, _) = hold(&server, &["lock", "b", "--ttl=4", "--", "sh", "-c", script], 1).await;
     let ends = async |holder: Child| {
@@ -206,6 +207,23 @@ async fn a_lease_is_renewed_by_the_next_leader() {
         two.signal(Signal::CONT);
     });
     assert_eq!(renewed, (Some(0), format!("lease {lease} keepalived with TTL(600)\n"), String::new()));
+}
+
+#[tokio::test]
+async fn a_question_about_a_lease_does_not_wait_for_a_frozen_leader() {
+    let cluster = Cluster::new(3, |_, member| member).start().await;
+    let (_, granted, _) = run(&cluster[0], &["lease", "grant", "600"]).await;
+    let mut leads = Vec::new();
+    for n in 0..3 {
+        leads.push(http::metric(cluster[n].url(), "etcd_server_is_leader").await == Some(1.0));
+    }
+    let leader = leads.iter().position(|leads| *leads).expect("one has granted the lease");
+    cluster[leader].signal(Signal::STOP);
+    // Unlike `keep-alive`, this is not repeated, and gives up before a call to another member does.
+    let words =
+        ["lease", "timetolive", granted.split(' ').nth(1).expect("its id"), "--command-timeout=4900ms"];
+    let (code, _, error) = run(&cluster[(leader + 1) % 3], &words).await;
+    assert_eq!(code, Some(0), "{error}");
 }
 
 /// `gateway`, as something between a client and a member that can break.

@@ -132,7 +132,13 @@ impl<R: Runtime> Handle<R> {
                 let answer = if known == self.shared.me {
                     Some(self.answer_as_leader(&question).await)
                 } else {
-                    self.shared.peers.ask_with_token(known, question.clone(), token).await
+                    // A frozen leader would hold the question for longer than a short lease lasts.
+                    let mut next = leader.clone();
+                    tokio::select! {
+                        biased;
+                        answer = self.shared.peers.ask_with_token(known, question.clone(), token) => answer,
+                        _ = next.wait_for(|leader| *leader != Some(known)) => None,
+                    }
                 };
                 match answer {
                     None | Some(Err(Refusal::Timeout)) => unsure = true,

@@ -43,6 +43,9 @@ use crate::{
 /// The lease's TTL in seconds for `--ttl=0` and for `elect`; etcdctl's value.
 const TTL_DEFAULT: i64 = 60;
 
+/// A command has a tenth of the TTL between SIGTERM and SIGKILL, and this at most.
+const GRACE_MAX: Duration = Duration::from_secs(2);
+
 /// A place in the queue, and the lease that keeps it.
 struct Place<'s> {
     session: &'s Session,
@@ -76,7 +79,7 @@ impl<'s> Place<'s> {
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<Option<T>, Failure> {
         let Self { session, lease, ttl, until, interrupts: [interrupt, terminate] } = self;
-        let lost = expiry(&session.client, *lease, *ttl, until);
+        let lost = expiry(&session.client, *lease, *ttl, until, Duration::ZERO);
         tokio::select! {
             biased;
             lost = lost => Err(lost),
@@ -112,13 +115,14 @@ impl<'s> Place<'s> {
             command.spawn().map_err(|error| Failure::new(Exit::Error, exec_text(program, &error)))?;
         // Nothing is logged while the command runs: it may have filled standard error, and a write would block.
         let client = self.session.client.clone().logged_as(Logger::Silent);
+        let grace = GRACE_MAX.min(self.ttl / 10);
         let lost = tokio::select! {
             biased;
-            lost = expiry(&client, self.lease, self.ttl, &self.until) => lost,
+            lost = expiry(&client, self.lease, self.ttl, &self.until, grace) => lost,
             ended = child.wait() => return outcome_of(&ended, program),
             lost = deletion(&client, &held) => lost,
         };
-        terminate::terminate(child).await;
+        terminate::terminate(child, grace).await;
         tell!("lock lost: terminated the command, because another client may acquire the lock");
         Err(lost)
     }
@@ -135,11 +139,17 @@ impl<'s> Place<'s> {
     }
 }
 
-/// Renews a lease, and ends when it has expired: the cluster says so, or has not renewed it for as long as it lasts.
-async fn expiry(client: &Client, lease: i64, ttl: Duration, until: &Cell<Instant>) -> Failure {
+/// Renews a lease. Ends when the cluster says that it has expired, or when only `margin` is left of it.
+async fn expiry(
+    client: &Client,
+    lease: i64,
+    ttl: Duration,
+    until: &Cell<Instant>,
+    margin: Duration,
+) -> Failure {
     loop {
         tokio::time::sleep_until(until.get() - (ttl - ttl / 3)).await;
-        let Some((sent, _)) = lease::renew_before(client, lease, until.get()).await else {
+        let Some((sent, _)) = lease::renew_before(client, lease, until.get() - margin).await else {
             until.set(Instant::now());
             return Failure::new(Exit::Error, "session expired");
         };
@@ -260,12 +270,11 @@ async fn next_leader(
     session.client.log_failure(0, &error);
     let is_refused =
         matches!(error.code(), Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument);
-    if std::mem::replace(was_refused, is_refused) && is_refused {
-        return Err(error);
-    }
-    if is_refused {
-        // If this fails, the next stream says why.
-        let _ = session.client.log_in().await;
+    match (std::mem::replace(was_refused, is_refused), is_refused) {
+        (true, true) => return Err(error),
+        // If the login fails, the next stream says why.
+        (false, true) => _ = session.client.log_in().await,
+        (_, false) => {}
     }
     Ok(None)
 }

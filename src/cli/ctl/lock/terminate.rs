@@ -8,40 +8,57 @@ use std::{
     time::Duration,
 };
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, getpid, kill_process};
 use tokio::{process::Child, time::Instant};
-
-/// The time between SIGTERM and SIGKILL. It is short because another client may hold the lock already.
-const KILL_AFTER: Duration = Duration::from_secs(2);
 
 /// The pause between two checks of which processes still run.
 const POLL_PAUSE: Duration = Duration::from_millis(50);
 
-/// Sends SIGTERM to `child` and its descendants, and SIGKILL to those that don't exit in time.
-pub(super) async fn terminate(mut child: Child) {
-    let root = child.id().and_then(|id| i32::try_from(id).ok());
-    let mut tree = with_descendants(root.into_iter().collect(), &parents());
-    send(&tree, Signal::TERM);
-    let deadline = Instant::now() + KILL_AFTER;
-    while Instant::now() < deadline && (!tree.is_empty() || matches!(child.try_wait(), Ok(None))) {
-        tokio::time::sleep(POLL_PAUSE).await;
+/// Sends SIGTERM to `child` and its descendants, and SIGKILL to those that run after `grace`.
+pub(super) async fn terminate(mut child: Child, grace: Duration) {
+    let deadline = Instant::now() + grace;
+    let (own, root) = (getpid(), child.id().and_then(|id| i32::try_from(id).ok()));
+    // A shell that has replaced itself by `ctl` may have left it other children.
+    let mut others = children(own, &parents());
+    others.retain(|pid| Some(*pid) != root);
+    // Orphans become children of this process, so none gets away while its parent ends.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::process::set_child_subreaper(Some(own));
+    let tree = || {
         let parents = parents();
-        tree.retain(|pid| parents.contains_key(pid));
-        tree = with_descendants(tree, &parents);
+        with_descendants(&children(own, &parents) - &others, &parents)
+    };
+    let mut told = BTreeSet::new();
+    let mut running: Vec<_> = root.into_iter().chain(tree()).collect();
+    while Instant::now() < deadline && (!running.is_empty() || matches!(child.try_wait(), Ok(None))) {
+        send(running.into_iter().filter(|pid| told.insert(*pid)), Signal::TERM);
+        tokio::time::sleep_until(deadline.min(Instant::now() + POLL_PAUSE)).await;
+        running = tree();
     }
-    send(&tree, Signal::KILL);
+    // A process may fork until it is killed. One that is stuck in the kernel gets only one signal.
+    told.clear();
+    while !running.is_empty() {
+        told.extend(&running);
+        send(running, Signal::KILL);
+        running = tree().into_iter().filter(|pid| !told.contains(pid)).collect();
+    }
     let _ = child.kill().await;
 }
 
-fn send(pids: &[i32], signal: Signal) {
-    for pid in pids.iter().copied().filter_map(Pid::from_raw) {
+fn send(pids: impl IntoIterator<Item = i32>, signal: Signal) {
+    for pid in pids.into_iter().filter_map(Pid::from_raw) {
         // The process may have exited meanwhile.
         let _ = kill_process(pid, signal);
     }
 }
 
-/// Appends all descendants of `pids`. Parents come first, so that a shell does not go on to its next command.
-fn with_descendants(mut pids: Vec<i32>, parents: &BTreeMap<i32, i32>) -> Vec<i32> {
+fn children(of: Pid, parents: &BTreeMap<i32, i32>) -> BTreeSet<i32> {
+    parents.iter().filter(|(_, parent)| **parent == of.as_raw_pid()).map(|(pid, _)| *pid).collect()
+}
+
+/// Adds all descendants of `roots`. Parents come first, so that a shell does not go on to its next command.
+fn with_descendants(roots: BTreeSet<i32>, parents: &BTreeMap<i32, i32>) -> Vec<i32> {
+    let mut pids = Vec::from_iter(roots);
     loop {
         let known: BTreeSet<i32> = pids.iter().copied().collect();
         let children = parents.iter().filter(|(pid, parent)| known.contains(parent) && !known.contains(pid));
