@@ -8,12 +8,20 @@
 //! | `disaster/amnesia` | a member has said that it lost acknowledged entries, and takes part again without a repair |
 //! | `disaster/removed` | a member exits as removed, and no operator has asked for that |
 //! | `disaster/available` | all members are started, a majority has lost nothing, and no write succeeds |
+//! | `disaster/pause` | writes stop for damage that no request has met, while a majority of the disks works |
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use kontiki::{server::api::MemberApi as _, storage::MemDisk, wire::etcdserverpb as pb};
+use kontiki::{
+    server::api::MemberApi as _,
+    storage::{MemBackend, MemDisk},
+    wire::etcdserverpb as pb,
+};
 
 use crate::{
     base::{
@@ -24,7 +32,7 @@ use crate::{
     cluster::{
         flaw::Flaw,
         probe::Event,
-        world::{End, World, name},
+        world::{DATA, End, World, name},
     },
     drivers::host::Host,
     history::{Op, Outcome, Reply},
@@ -40,6 +48,9 @@ const SERVES_WITHIN: Micros = 90 * SECOND;
 /// The longest that members stay down: longer than any timeout of the server's repair.
 const OUTAGE_MAX: Micros = 70 * SECOND;
 
+/// How long writes may pause in a cluster that has a working majority.
+const PAUSE_MAX: Micros = 20 * SECOND;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
     /// A bit of the WAL flips while the member runs, and has applied all of it.
@@ -53,15 +64,18 @@ enum Fault {
     DiskIsLost,
     /// The operator forces a new cluster, leaves the flag on that process, and adds the other members anew.
     Forced,
+    /// The operator restores the member from an earlier backup, with the cluster's first flags.
+    Restored,
 }
 
-const FAULTS: [Fault; 6] = [
+const FAULTS: [Fault; 7] = [
     Fault::AppliedLogRots,
     Fault::LogRots,
     Fault::LogLosesItsEnd,
     Fault::TablesRot,
     Fault::DiskIsLost,
     Fault::Forced,
+    Fault::Restored,
 ];
 
 type Keys = BTreeSet<Bytes>;
@@ -73,6 +87,7 @@ struct Disaster<'w, H: Host> {
     client: Client<H>,
     rng: Rng,
     writes: u64,
+    backup: Option<MemBackend>,
     /// None once a disk was lost.
     acknowledged: Option<Keys>,
     /// What each member has served from its disk.
@@ -96,6 +111,7 @@ pub(super) async fn run<H: Host>(judged: &World<H>, plan: &Plan) {
         world: world.clone(),
         rng,
         writes: 0,
+        backup: None,
         acknowledged: Some(Keys::new()),
         held: BTreeMap::new(),
         hurt: BTreeSet::new(),
@@ -108,10 +124,29 @@ pub(super) async fn run<H: Host>(judged: &World<H>, plan: &Plan) {
     world.end();
 }
 
+/// How many bytes of `segment` were synced before its last batch, if the member's end mark says so.
+fn marked(disk: &MemDisk, segment: &Path) -> Option<u64> {
+    let mark = disk.contents(&Path::new(DATA).join("member/kontiki-wal-end")).ok()?;
+    let name = segment.file_name()?.to_str()?;
+    let durable = |extent: &[u8]| {
+        let number = |at: usize| Some(u64::from_be_bytes(extent.get(at..at + 8)?.try_into().ok()?));
+        let is_intact = extent.get(16..)? == crc32c::crc32c(&extent[..16]).to_be_bytes();
+        number(8)
+            .filter(|_| is_intact && number(0).is_some_and(|seq| name.starts_with(&format!("{seq:016x}"))))
+    };
+    durable(mark.get(20..40)?).and(durable(mark.get(..20)?))
+}
+
 impl<H: Host> Disaster<'_, H> {
     async fn rounds(&mut self, faults: &[Fault]) -> Result<(), String> {
         self.recover().await?;
         for _ in 0..ROUNDS {
+            if let Some(member) =
+                self.read().await?.first().filter(|_| self.backup.is_none() || self.rng.chance(300_000))
+            {
+                self.backup = self.world.backup(*member);
+                self.work(SECOND).await?;
+            }
             self.stop_some().await;
             self.work(0).await?;
             self.inject(*self.rng.pick(faults)).await?;
@@ -168,15 +203,15 @@ impl<H: Host> Disaster<'_, H> {
 
     async fn inject(&mut self, fault: Fault) -> Result<(), String> {
         let (world, options) = (self.world.clone(), self.world.integrity());
-        let mut members = self.some();
+        let (mut members, mut is_cold) = (self.some(), false);
         match fault {
             Fault::Forced => return self.force(members[0]).await,
             Fault::AppliedLogRots => {
                 let serving = self.read().await?;
                 members.retain(|member| serving.contains(member));
             }
-            Fault::TablesRot => {}
-            Fault::LogRots | Fault::LogLosesItsEnd | Fault::DiskIsLost => {
+            Fault::TablesRot => is_cold = self.freeze_minority().await?,
+            Fault::LogRots | Fault::LogLosesItsEnd | Fault::DiskIsLost | Fault::Restored => {
                 for member in &members {
                     self.stop(*member).await;
                 }
@@ -192,8 +227,12 @@ impl<H: Host> Disaster<'_, H> {
                     self.damage_log(member, fault)
                 }
                 Fault::TablesRot => world.set_flaw(member, Some(Flaw::Unreadable)),
-                Fault::DiskIsLost | Fault::Forced => {
+                Fault::DiskIsLost | Fault::Forced | Fault::Restored => {
                     world.lose_disk(member);
+                    if let Some(backup) = self.backup.as_ref().filter(|_| fault == Fault::Restored) {
+                        let restored = world.restore_member(member, world.knobs.members, backup);
+                        restored.map_err(|fault| format!("disaster/restore: {fault}"))?;
+                    }
                     self.held.remove(&member);
                     self.acknowledged = None;
                 }
@@ -202,6 +241,36 @@ impl<H: Host> Disaster<'_, H> {
         }
         if fault == Fault::AppliedLogRots {
             self.work(2 * options.check_interval.as_micros() as Micros + 5 * SECOND).await?;
+        }
+        if is_cold {
+            self.keep_writing().await?;
+        }
+        Ok(())
+    }
+
+    /// May freeze the disks of a minority, if all of three or more members serve. Returns whether they all do.
+    async fn freeze_minority(&mut self) -> Result<bool, String> {
+        let all = self.world.addresses().len();
+        let is_whole = all > 2 && self.read().await?.len() == all;
+        for member in self.some().into_iter().take(all / 2).filter(|_| is_whole && self.rng.chance(700_000)) {
+            self.note(member, "its disk freezes".into());
+            self.judged.probe.count("disaster: disk frozen");
+            self.world.pace(member).inspect(|pace| pace.stall(self.world.host.now() + 2 * PAUSE_MAX));
+        }
+        Ok(is_whole)
+    }
+
+    /// Writes until the disks have thawed.
+    async fn keep_writing(&mut self) -> Result<(), String> {
+        let began = self.world.host.now();
+        let mut written = began;
+        while self.world.host.now() < began + 2 * PAUSE_MAX {
+            self.world.host.sleep(SECOND / 2).await;
+            if self.write().await {
+                written = self.world.host.now();
+            } else if self.world.host.now() > written + PAUSE_MAX {
+                return Err("disaster/pause: no write succeeds, for damage that no request has met".into());
+            }
         }
         Ok(())
     }
@@ -226,7 +295,9 @@ impl<H: Host> Disaster<'_, H> {
         for (at, mask) in (from as u64..).zip(masks) {
             disk.rot(&tail, at, mask).expect("the segment has that byte");
         }
-        if fault == Fault::LogLosesItsEnd || from as u64 >= vouched {
+        let changed = from + bytes[from..].iter().take_while(|byte| **byte == 0).count();
+        let is_marked = marked(&disk, &tail).is_some_and(|durable| (changed as u64) < durable);
+        if !is_marked && (fault == Fault::LogLosesItsEnd || from as u64 >= vouched) {
             self.unaware.insert(member);
         }
     }
@@ -321,6 +392,8 @@ impl<H: Host> Disaster<'_, H> {
 
     /// Judges all members, and returns those that serve a linearizable read.
     async fn read(&mut self) -> Result<Vec<Address>, String> {
+        // A connection that is half open ends now, as by TCP's keepalive.
+        self.world.net.heal(self.world.net.usual());
         let (members, mut serving) = (self.world.addresses(), Vec::new());
         let all = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
         let outcomes = join_all(members.iter().map(|member| self.client.call(*member, all.clone()))).await;

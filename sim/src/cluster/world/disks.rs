@@ -6,7 +6,10 @@ use std::{
 };
 
 use kontiki::{
+    error::Fault,
+    interchange::{NewMember, make_member},
     membership::Roster,
+    server::settings::MemberOptions,
     storage::{Disk, MemBackend, MemDisk},
 };
 
@@ -66,6 +69,31 @@ impl<H: Host> World<H> {
     pub fn add_member(&self, address: Address, disk: MemDisk, tables: MemBackend) {
         self.add_slot(address, BTreeMap::from([(name(address), vec![peer_url(address)])]), false);
         self.slot(address, |slot| (slot.disk, slot.tables) = (disk, tables));
+    }
+
+    /// Does what `snapshot restore` does, for a cluster at the addresses from 1 to `members`.
+    pub(crate) fn restore_member(
+        &self,
+        address: Address,
+        members: Address,
+        backup: &MemBackend,
+    ) -> Result<(), Fault> {
+        let cluster: BTreeMap<_, _> = (1..=members).map(|n| (name(n), vec![peer_url(n)])).collect();
+        let token = MemberOptions::new("", DATA.into()).token;
+        let founders =
+            Roster::initial(&cluster, &token).map_err(|error| Fault::Refused(error.to_string()))?;
+        let me = founders.members().find(|member| member.name == name(address)).map(|member| member.id);
+        let (disk, tables, me) = (MemDisk::new(), MemBackend::new(), me.unwrap_or_default());
+        let member = NewMember { data: DATA.into(), wal: None, founders, me, bump: 0 };
+        make_member(&disk, &member, backup, |_| Ok(tables.clone()))?;
+        self.add_slot(address, cluster, false);
+        self.slot(address, |slot| (slot.disk, slot.tables) = (disk, tables));
+        Ok(())
+    }
+
+    /// A copy of a member's tables.
+    pub(crate) fn backup(&self, address: Address) -> Option<MemBackend> {
+        self.slot(address, |slot| slot.tables.crash(usize::MAX))
     }
 
     /// Puts a copy of a member at `address` of another world, as it would be found if its process ended now.

@@ -1,14 +1,12 @@
 //! Restores from the archive, and compares them with what the cluster had.
 
-use std::{collections::BTreeMap, path::Path};
+use std::path::Path;
 
 use futures_util::FutureExt as _;
 use kontiki::{
     archive::{Catalog, Listed, Point, Restore, Target, Timeline, UnixMillis},
     error::Fault,
-    interchange::{NewMember, make_member},
-    membership::Roster,
-    server::{api::MemberApi as _, settings::MemberOptions},
+    server::api::MemberApi as _,
     storage::{MemBackend, MemDisk},
     types::Revision,
     wire::etcdserverpb as pb,
@@ -17,14 +15,14 @@ use kontiki::{
 use crate::{
     base::{
         rng::Rng,
-        units::{Address, Micros, peer_url},
+        units::{Address, Micros},
     },
     clients::client::Client,
     cluster::{
         bucket::Bucket,
         clock::BEGAN_UNIX_MS,
         truth::{self, Rest},
-        world::{DATA, End, World, name},
+        world::{End, World},
     },
     drivers::host::Host,
     history::{Op, Reply},
@@ -166,16 +164,7 @@ pub(in crate::run) async fn lose_all_disks<H: Host>(world: &World<H>, plan: &Pla
 
 /// Starts a cluster of `members` from restored tables.
 fn found<H: Host>(new: &World<H>, members: Address, restored: &MemBackend) -> Result<(), Fault> {
-    let cluster: BTreeMap<_, _> = (1..=members).map(|n| (name(n), vec![peer_url(n)])).collect();
-    let token = MemberOptions::new("", DATA.into()).token;
-    let founders = Roster::initial(&cluster, &token).map_err(|error| Fault::Refused(error.to_string()))?;
-    for address in 1..=members {
-        let me = founders.members().find(|member| member.name == name(address)).map(|member| member.id);
-        let (disk, tables, me) = (MemDisk::new(), MemBackend::new(), me.unwrap_or_default());
-        let member = NewMember { data: DATA.into(), wal: None, founders: founders.clone(), me, bump: 0 };
-        make_member(&disk, &member, restored, |_| Ok(tables.clone()))?;
-        new.add_member(address, disk, tables);
-    }
+    (1..=members).try_for_each(|address| new.restore_member(address, members, restored))?;
     (1..=members).for_each(|address| new.start(address));
     Ok(())
 }

@@ -89,6 +89,9 @@ pub struct Replay {
     /// Omit messages between members.
     #[arg(long)]
     quiet: bool,
+    /// Print what the members log, before the trace.
+    #[arg(long)]
+    log: bool,
 }
 
 fn seeds(text: &str) -> Result<(u64, u64), String> {
@@ -433,6 +436,9 @@ impl Replay {
     /// Does it.
     pub fn execute(self) -> anyhow::Result<ExitCode> {
         let scenario = self.source.scenario()?;
+        if self.log {
+            tracing_subscriber::fmt().without_time().with_ansi(false).init();
+        }
         let verdict = alone(self.source.driver(), &scenario, true)?;
         println!("knobs {}", serde_json::to_string(&scenario.plan.knobs)?);
         println!("extras {}", serde_json::to_string(&scenario.extras)?);
