@@ -94,14 +94,13 @@ impl Remains {
             return self.gap(format!("{path} is empty"));
         }
         let mut reader = Reader::new(bytes, name.seq, None);
-        loop {
+        while reader.offset < used {
             let offset = reader.offset;
             let (what, kind) = match reader.next() {
                 Ok(Some((_, record))) => match self.take(record) {
                     Ok(()) => continue,
                     Err(what) => (what, Some(record.kind)),
                 },
-                Ok(None) if offset >= used => return,
                 Ok(None) => ("a record has a zeroed sector".to_owned(), reader.skip_damage(used)),
                 Err(damage) => (damage.text().to_owned(), reader.skip_damage(used)),
             };
@@ -149,6 +148,22 @@ impl Remains {
     fn drop_older(&mut self, commit: Index, term: Term) {
         if self.entries.values().next_back().is_some_and(|last| last.term < term) {
             drop(self.entries.split_off(&commit.next()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::frame::Encoder, *};
+
+    #[test]
+    fn zeros_that_are_too_few_for_a_frame_end_a_segment() {
+        let mut records = Encoder::new(0, 0, 0);
+        records.push(Kind::Crc, None, Some(0));
+        for zeros in 0..=8 {
+            let (mut remains, bytes) = (Remains::default(), [&records.out[..], &vec![0; zeros]].concat());
+            remains.segment(Name { seq: 0, index: Index(0) }, &bytes, "the segment");
+            assert_eq!(remains.damage, Vec::<String>::new(), "{zeros} zeros");
         }
     }
 }
