@@ -22,6 +22,9 @@ use crate::{
 /// The least that one response with rows holds, however small the frames of snapshots are.
 const ROWS_BYTES_MIN: usize = 16 << 10;
 
+/// Why a member that is no source refuses.
+const DAMAGED: &str = "its data is damaged";
+
 /// A response with its further bytes, or why the call is refused.
 type Answered = Result<(Response, Bytes), String>;
 
@@ -57,15 +60,17 @@ impl<R: Runtime> Handle<R> {
         }
         match call {
             Call::Digest { index } => bare(integrity.digest(Index(index), shared.facts.applied())),
-            Call::Health if integrity.condition() == Condition::Damaged => bare(Response::Damaged),
-            Call::Health | Call::BeginRepair if !integrity.condition().is_source() => {
-                Err("its data is damaged".into())
-            }
             // Only what the WAL has synced is applied, so a member with a frozen disk does not respond.
             Call::Health => {
                 shared.catch_up().await.map_err(|refusal| refusal.to_string())?;
-                bare(Response::Done)
+                match integrity.condition() {
+                    Condition::Damaged => bare(Response::Damaged),
+                    condition if condition.is_source() => bare(Response::Done),
+                    _ => Err(DAMAGED.into()),
+                }
             }
+            Call::BeginRepair if integrity.condition().is_source() => self.begin_repair(from).await,
+            Call::BeginRepair => Err(DAMAGED.into()),
             Call::History => {
                 shared.catch_up().await.map_err(|refusal| refusal.to_string())?;
                 let present = shared.past_of(from);
@@ -77,7 +82,6 @@ impl<R: Runtime> Handle<R> {
                 bare(Response::Done)
             }
             Call::Outvoted { .. } => Err("it follows another leader".into()),
-            Call::BeginRepair => self.begin_repair(from).await,
             Call::Offer => self.offer(from),
             Call::Rows { index, from: cursor } => self.rows(from, Index(index), cursor).await,
         }
