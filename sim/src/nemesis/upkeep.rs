@@ -40,8 +40,8 @@ impl<H: Host> Nemesis<H> {
         let Some(id) = self.world.id(member) else { return };
         // Whoever still waits for a place in the cluster knows the others from its flags alone.
         let waits = |other: &Address| self.world.id(*other).is_none() || self.world.waits(*other);
-        // So does one whose damage has cost it its id.
-        if self.world.excused().contains(&member)
+        // A damaged one does not listen, so it would not learn of the move.
+        if !self.world.excused().is_empty()
             || !self.is_known_to_all(id)
             || self.world.living().iter().any(waits)
         {
