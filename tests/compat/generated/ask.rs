@@ -17,10 +17,20 @@ use tonic::{Code, Status, client::Grpc, codec::Streaming, metadata::MetadataValu
 use super::{forms::Body, requests::Request};
 use crate::own::OWN;
 
+type Json = http1::SendRequest<Full<Bytes>>;
+
+async fn connect_json(address: &str) -> Json {
+    let stream = TcpStream::connect(address).await.expect("it listens");
+    let (json, connection) = http1::handshake(TokioIo::new(stream)).await.expect("HTTP/1.1");
+    tokio::spawn(connection);
+    json
+}
+
 /// Both connections to one server.
 pub struct Client {
     grpc: Grpc<Channel>,
-    json: http1::SendRequest<Full<Bytes>>,
+    /// None if each request in JSON gets a connection of its own.
+    json: Option<Json>,
     /// The server's ports, as they stand in URLs.
     ports: [String; 2],
     /// The tokens of those who have logged in.
@@ -28,12 +38,15 @@ pub struct Client {
 }
 
 impl Client {
+    /// For Kontiki, which has to keep its connection after every answer in JSON.
     pub async fn connect(server: &Server) -> Self {
-        let stream = TcpStream::connect(server.address()).await.expect("it listens");
-        let (json, connection) = http1::handshake(TokioIo::new(stream)).await.expect("HTTP/1.1");
-        tokio::spawn(connection);
+        Self { json: Some(connect_json(server.address()).await), ..Self::reconnecting(server) }
+    }
+
+    /// For etcd, whose connection may end between two requests in JSON.
+    pub fn reconnecting(server: &Server) -> Self {
         let ports = [server.address(), address_of(&server.member.peer_url)].map(str::to_owned);
-        Self { grpc: Grpc::new(server.channel()), json, ports, tokens: BTreeMap::new() }
+        Self { grpc: Grpc::new(server.channel()), json: None, ports, tokens: BTreeMap::new() }
     }
 
     /// `OK` and the answer, or the error's code and text; `waits` if there is none within `patience`.
@@ -75,7 +88,11 @@ impl Client {
     }
 
     async fn json(&mut self, request: &Request, text: &str, token: Option<String>) -> String {
-        self.json.ready().await.expect("the connection stays");
+        let json = match &mut self.json {
+            Some(json) => json,
+            None => &mut connect_json(&self.ports[0]).await,
+        };
+        json.ready().await.expect("the connection stays");
         let asked = hyper::Request::builder()
             .method(Method::POST)
             .uri(format!("/v3/{}", request.method.path))
@@ -85,7 +102,7 @@ impl Client {
             None => asked,
         };
         let asked = asked.body(Full::new(Bytes::from(text.to_owned()))).expect("a request");
-        let answer = self.json.send_request(asked).await.expect("an answer");
+        let answer = json.send_request(asked).await.expect("an answer");
         let status = answer.status().as_u16();
         let body = answer.into_body().collect().await.expect("the body is whole").to_bytes();
         format!("{status} {}", String::from_utf8_lossy(&body).trim_end())

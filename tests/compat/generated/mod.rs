@@ -114,13 +114,13 @@ pub fn successful_methods() -> BTreeSet<String> {
     methods
 }
 
-async fn start(program: PathBuf) -> (Client, Server) {
-    let server = Member::new().binary(program).name("g1").flag("--bcrypt-cost=4").start().await;
-    (Client::connect(&server).await, server)
+async fn start(program: PathBuf) -> Server {
+    Member::new().binary(program).name("g1").flag("--bcrypt-cost=4").start().await
 }
 
 async fn replay(session: Session) {
-    let (mut client, _server) = start(kontiki()).await;
+    let server = start(kontiki()).await;
+    let mut client = Client::connect(&server).await;
     for (i, (request, wanted)) in Requests::new(session).zip(recorded(session)).enumerate() {
         let answer = client.ask(&request, if wanted == "waits" { WAITS / 4 } else { PATIENCE }).await;
         assert!(
@@ -143,12 +143,14 @@ async fn compare_with_etcds(session: Session) {
     let before = if recording { Vec::new() } else { recorded(session) };
     // 3.5.1 permits much that later versions don't.
     let names = &["etcd-3.5.1", "etcd"][usize::from(session.later)..];
-    let mut etcds = future::join_all(names.iter().map(|name| start(etcd(name)))).await;
-    let (mut client, _ours) = start(kontiki()).await;
+    let theirs = future::join_all(names.iter().map(|name| start(etcd(name)))).await;
+    let mut etcds: Vec<_> = theirs.iter().map(Client::reconnecting).collect();
+    let ours = start(kontiki()).await;
+    let mut client = Client::connect(&ours).await;
     let (mut lines, mut differ) = (Vec::new(), 0);
     for (i, request) in Requests::new(session).take(REQUESTS).enumerate() {
         let calls = etcds.iter_mut().enumerate();
-        let calls = calls.map(|(n, (etcd, _))| etcd.ask(&request, patience_with_etcd(before.get(i), n)));
+        let calls = calls.map(|(n, etcd)| etcd.ask(&request, patience_with_etcd(before.get(i), n)));
         let mut wanted = future::join_all(calls).await;
         wanted.dedup();
         let patience = if wanted[0] == "waits" { WAITS } else { PATIENCE };
