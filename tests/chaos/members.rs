@@ -160,21 +160,9 @@ async fn learn(cluster: &mut Cluster) {
     verify::same_hash(cluster, &[0, 1, 2, at], revision).await;
 }
 
-/// Which of the members leads.
-async fn leader(cluster: &Cluster) -> usize {
-    let answer = retried(|| {
-        let mut client = cluster.members[0].contact.maintenance();
-        async move { client.status(pb::StatusRequest {}).await }
-    });
-    let id = answer.await.leader;
-    let members = cluster.member_list(0).await;
-    let name = &members.iter().find(|m| m.id == id).expect("somebody leads").name;
-    cluster.members.iter().position(|m| m.contact.name == *name).expect("it is one of them")
-}
-
 /// All but a copy of the leader's directory is lost.
 async fn left_alone(cluster: &mut Cluster) {
-    let leader = leader(cluster).await;
+    let leader = cluster.processes.leader().await;
     write_many(&cluster.members[leader].contact, "last").await;
     // Before its next tick, with which the commit index goes to the disk.
     cluster.kill(leader).await;

@@ -209,23 +209,6 @@ async fn a_lease_is_renewed_by_the_next_leader() {
     assert_eq!(renewed, (Some(0), format!("lease {lease} keepalived with TTL(600)\n"), String::new()));
 }
 
-#[tokio::test]
-async fn a_question_about_a_lease_does_not_wait_for_a_frozen_leader() {
-    let cluster = Cluster::new(3, |_, member| member).start().await;
-    let (_, granted, _) = run(&cluster[0], &["lease", "grant", "600"]).await;
-    let mut leads = Vec::new();
-    for n in 0..3 {
-        leads.push(http::metric(cluster[n].url(), "etcd_server_is_leader").await == Some(1.0));
-    }
-    let leader = leads.iter().position(|leads| *leads).expect("one has granted the lease");
-    cluster[leader].signal(Signal::STOP);
-    // Unlike `keep-alive`, this is not repeated, and gives up before a call to another member does.
-    let words =
-        ["lease", "timetolive", granted.split(' ').nth(1).expect("its id"), "--command-timeout=4900ms"];
-    let (code, _, error) = run(&cluster[(leader + 1) % 3], &words).await;
-    assert_eq!(code, Some(0), "{error}");
-}
-
 /// `gateway`, as something between a client and a member that can break.
 async fn relay(server: &Server, listen: &str) -> Process {
     let flags = format!("gateway start --endpoints={} --listen-addr={listen}", server.address());

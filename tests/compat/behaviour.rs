@@ -101,16 +101,8 @@ async fn id(server: &Server) -> u64 {
 
 /// The numbers of the leader and of a follower.
 async fn leader_and_follower(cluster: &Cluster) -> (usize, usize) {
-    let count = cluster.members.len();
-    eventually("no member leads", async || {
-        for n in 0..count {
-            if status(&cluster[n]).await.leader == id(&cluster[n]).await {
-                return Ok((n, (n + 1) % count));
-            }
-        }
-        Err(cluster.tails())
-    })
-    .await
+    let leader = cluster.leader().await;
+    (leader, (leader + 1) % cluster.members.len())
 }
 
 /// The peer URLs of a member, and whether it is a learner.

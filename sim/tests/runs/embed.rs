@@ -95,6 +95,24 @@ fn acknowledged_writes_survive_a_power_loss_of_all_members() {
 }
 
 #[test]
+fn a_question_about_a_lease_goes_to_the_next_leader_as_soon_as_there_is_one() {
+    each_seed(|cluster| async move {
+        let old = cluster.leader().await;
+        let follower = cluster.client((old + 1) % 3);
+        put(&follower, "a", "1").await;
+        follower.lease().lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 600 }).await.unwrap();
+        cluster.partition(&[old]);
+        let mut lease = follower.lease();
+        let asked = madsim::task::spawn(async move {
+            lease.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 7, keys: false }).await
+        });
+        put(&follower, "a", "2").await;
+        let answer = timeout(SECOND / 2, asked).await.expect("it waits for the old leader");
+        assert_eq!(answer.unwrap().unwrap().into_inner().granted_ttl, 600);
+    });
+}
+
+#[test]
 fn a_follower_forwards_lease_requests_and_can_be_removed() {
     each_seed(|cluster| async move {
         let leader = cluster.leader().await;

@@ -10,14 +10,14 @@ use support::{
     wait::{eventually, until},
 };
 
-use super::{Load, SOUND, alarms, checked, files, flip, flip_log, leader, repaired, status, three, value};
+use super::{Load, SOUND, alarms, checked, files, flip, flip_log, repaired, status, three, value};
 
 #[tokio::test]
 async fn running_members_find_flipped_bytes_and_repair_themselves_under_load() {
     let cluster = three(|_, member| member.line("--corrupt-check-time=500ms --snapshot-count=50")).await;
     let load = Load::start(&cluster);
     load.advance(120).await;
-    let (first, pid) = (leader(&cluster).await, |n: usize| cluster[n].pid());
+    let (first, pid) = (cluster.leader().await, |n: usize| cluster[n].pid());
     let before = pid(first);
     let backend = cluster.members[first].data_dir.join("member/kontiki");
     // RocksDB may be about to replace the file that is hit.
@@ -136,7 +136,7 @@ async fn a_member_is_repaired_while_etcd_leads() {
     let mut cluster = three(|n, member| member.binary(if n == 0 { etcd("etcd") } else { kontiki() })).await;
     let (id, _) = status(&cluster.members[0]).await;
     eventually("etcd leads", async || {
-        let n = leader(&cluster).await;
+        let n = cluster.leader().await;
         cluster[n].ctl().line(&format!("move-leader {id:x}")).run().await.result()
     })
     .await;

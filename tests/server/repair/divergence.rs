@@ -9,9 +9,7 @@ use support::{
     wait::{eventually, until},
 };
 
-use super::{
-    Load, SOUND, WRONG, alarms, checked, falsify, leader, repaired, replace_value, status, three, value,
-};
+use super::{Load, SOUND, WRONG, alarms, checked, falsify, repaired, replace_value, status, three, value};
 
 async fn stop_all(cluster: &Cluster) {
     for n in 0..3 {
@@ -154,7 +152,7 @@ async fn members_that_came_from_etcd_start_the_state_hash_anew_and_compare() {
             async || http::metric(&member.client_url, "kontiki_check_state_hash_known").await == Some(1.0);
         until("a state hash", is_known).await;
     }
-    checked(&cluster.members[leader(&cluster).await], "state_hash").await;
+    checked(&cluster.members[cluster.leader().await], "state_hash").await;
     assert!(alarms(&cluster.members[0]).await.is_empty());
 }
 
@@ -170,7 +168,7 @@ async fn a_leader_compares_hash_kv_with_etcd_and_raises_corrupt_for_it() {
     cluster[2].stop().await;
     cluster.spawn(2).ready().await;
     let n = eventually("Kontiki leads", async || {
-        Some(leader(&cluster).await).filter(|n| *n < 2).ok_or("etcd leads")
+        Some(cluster.leader().await).filter(|n| *n < 2).ok_or("etcd leads")
     })
     .await;
     checked(&cluster.members[n], "hash_kv").await;

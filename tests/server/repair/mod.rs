@@ -58,19 +58,6 @@ async fn status(member: &Member) -> (u64, pb::StatusResponse) {
     (status.header.as_ref().expect("a header").member_id, status)
 }
 
-async fn leader(cluster: &Cluster) -> usize {
-    eventually("a leader", async || {
-        for (n, member) in cluster.members.iter().enumerate() {
-            let (id, status) = status(member).await;
-            if status.leader == id {
-                return Ok(n);
-            }
-        }
-        Err("nobody leads")
-    })
-    .await
-}
-
 /// Waits until a check has succeeded on a member.
 async fn checked(member: &Member, check: &str) {
     let series = format!("kontiki_check_last_success_timestamp_seconds{{check=\"{check}\"}}");

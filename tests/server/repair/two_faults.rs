@@ -11,7 +11,7 @@ use support::{
     wait::{eventually, until},
 };
 
-use super::{Load, SOUND, checkpointed, files, flip, flip_log, leader, repaired, three, value};
+use super::{Load, SOUND, checkpointed, files, flip, flip_log, repaired, three, value};
 
 /// Where `text` is in a member's only WAL segment.
 fn offset_of(member: &Member, text: &str) -> usize {
@@ -65,7 +65,7 @@ async fn two_damaged_backends_take_writes_and_are_repaired_in_turn() {
 #[tokio::test]
 async fn a_member_that_has_lost_its_last_write_stays_out_until_it_is_repaired() {
     let mut cluster = three(|_, member| member).await;
-    let n = (leader(&cluster).await + 1) % 3;
+    let n = (cluster.leader().await + 1) % 3;
     let without_repair = |member: Member| member.line("--auto-repair=false");
     cluster[n].ctl().line("put last the-last-write").succeed().await;
     cluster[n].kill();
@@ -167,7 +167,7 @@ async fn a_member_whose_committed_entries_the_others_have_lost_is_not_repaired()
     let mut cluster = three(|_, member| member).await;
     let backup = |member: &Member| member.dir().join("older");
     // It leads throughout, so the others can't begin the term of its write again.
-    let n = leader(&cluster).await;
+    let n = cluster.leader().await;
     let others = [(n + 1) % 3, (n + 2) % 3];
     for other in others {
         cluster[other].stop().await;

@@ -9,7 +9,12 @@
 
 use std::{ops::Index, sync::Arc};
 
-use crate::server::{Member, Server, initial_cluster};
+use kontiki::wire::etcdserverpb::{StatusRequest, maintenance_client::MaintenanceClient};
+
+use crate::{
+    server::{Member, Server, initial_cluster},
+    wait::eventually,
+};
 
 /// Members and their processes. `cluster[n]` is the latest process of member `n`.
 #[derive(Debug, Default)]
@@ -80,6 +85,21 @@ impl Cluster {
         for server in self.servers.iter().filter_map(|servers| servers.last()) {
             server.ready().await;
         }
+    }
+
+    /// Waits until a member says that it leads, and returns its number. None may be frozen.
+    pub async fn leader(&self) -> usize {
+        eventually("a member leads", async || {
+            for (n, member) in self.members.iter().enumerate() {
+                let status = MaintenanceClient::new(member.channel()).status(StatusRequest {}).await;
+                let Ok(status) = status.map(tonic::Response::into_inner) else { continue };
+                if status.header.is_some_and(|header| header.member_id == status.leader) {
+                    return Ok(n);
+                }
+            }
+            Err(self.tails())
+        })
+        .await
     }
 
     /// The client URLs of all members, as `--endpoints` takes them.
