@@ -17,39 +17,37 @@ const POLL_PAUSE: Duration = Duration::from_millis(50);
 /// Sends SIGTERM to `child` and its descendants, and SIGKILL to those that run after `grace`.
 pub(super) async fn terminate(mut child: Child, grace: Duration) {
     let deadline = Instant::now() + grace;
-    let (own, root) = (getpid(), child.id().and_then(|id| i32::try_from(id).ok()));
+    let own = getpid();
     // A shell that has replaced itself by `ctl` may have left it other children.
-    let mut others = children(own, &parents());
-    others.retain(|pid| Some(*pid) != root);
+    let others = &children(own, &parents()) - &running(&mut child);
     // Orphans become children of this process, so none gets away while its parent ends.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_child_subreaper(Some(own));
-    let tree = || {
+    let mut sent = BTreeMap::new();
+    loop {
         let parents = parents();
-        with_descendants(&children(own, &parents) - &others, &parents)
-    };
-    let mut told = BTreeSet::new();
-    let mut running: Vec<_> = root.into_iter().chain(tree()).collect();
-    while Instant::now() < deadline && (!running.is_empty() || matches!(child.try_wait(), Ok(None))) {
-        send(running.into_iter().filter(|pid| told.insert(*pid)), Signal::TERM);
+        let roots = &(&children(own, &parents) - &others) | &running(&mut child);
+        let mut pids = with_descendants(roots, &parents);
+        let signal = if Instant::now() < deadline { Signal::TERM } else { Signal::KILL };
+        // A process may fork until it is killed. One that is stuck in the kernel is not waited for.
+        pids.retain(|pid| sent.get(pid) != Some(&Signal::KILL));
+        if pids.is_empty() {
+            break;
+        }
+        for pid in pids.into_iter().filter(|pid| sent.insert(*pid, signal) != Some(signal)) {
+            // The process may have exited meanwhile.
+            let _ = Pid::from_raw(pid).map(|pid| kill_process(pid, signal));
+        }
         tokio::time::sleep_until(deadline.min(Instant::now() + POLL_PAUSE)).await;
-        running = tree();
     }
-    // A process may fork until it is killed. One that is stuck in the kernel gets only one signal.
-    told.clear();
-    while !running.is_empty() {
-        told.extend(&running);
-        send(running, Signal::KILL);
-        running = tree().into_iter().filter(|pid| !told.contains(pid)).collect();
-    }
-    let _ = child.kill().await;
+    let _ = child.wait().await;
 }
 
-fn send(pids: impl IntoIterator<Item = i32>, signal: Signal) {
-    for pid in pids.into_iter().filter_map(Pid::from_raw) {
-        // The process may have exited meanwhile.
-        let _ = kill_process(pid, signal);
-    }
+/// The id of `child`, unless it has exited.
+fn running(child: &mut Child) -> BTreeSet<i32> {
+    // A child that has been waited for has no id.
+    let _ = child.try_wait();
+    child.id().and_then(|id| i32::try_from(id).ok()).into_iter().collect()
 }
 
 fn children(of: Pid, parents: &BTreeMap<i32, i32>) -> BTreeSet<i32> {
