@@ -37,7 +37,7 @@ pub(crate) async fn publish<R: Runtime>(handle: Handle<R>) {
     while views.wait_for(|view| is_stale(&view.roster)).await.is_ok() {
         // A refused proposal is tried again. The cause may be that there is no leader, or that a learner is not
         // known yet.
-        let _ = handle.propose(Who::default(), handle.shared.own_attributes()).await;
+        handle.announce().await;
         handle.sleep(RETRY).await;
     }
 }

@@ -62,6 +62,12 @@ impl<R: Runtime> Handle<R> {
             .await;
     }
 
+    /// Commits this member's name and client URLs, and returns whether that succeeded. Once they are published, this is
+    /// an entry that changes nothing and that etcd can apply.
+    pub(super) async fn announce(&self) -> bool {
+        api::MemberApi::propose(self, Who::default(), self.shared.own_attributes()).await.is_ok()
+    }
+
     /// The members, for other members that ask which of them have started.
     pub fn members_known(&self) -> Vec<membership::Member> {
         self.shared.members_known()

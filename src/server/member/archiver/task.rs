@@ -15,10 +15,9 @@ use super::{
 };
 use crate::{
     archive::{self, DeltaName, Link, Point, SnapshotName, UnixMillis},
-    auth::Who,
     error::Fault,
     runtime::{Clock, PeerNet as _, Runtime},
-    server::{api::MemberApi as _, member::handle::Handle},
+    server::member::handle::Handle,
     storage::{Backend, snapshot_body},
     types::{Index, Instant, NodeId},
 };
@@ -342,9 +341,8 @@ impl<R: Runtime> Uploader<R> {
         let shared = self.handle.shared.clone();
         self.state.survey_at = self.now();
         if self.state.announced.is_none() || self.feed.backlog().head().is_none() {
-            let proposed = self.handle.propose(Who::default(), shared.own_attributes()).await;
-            self.state.announced = proposed.is_ok().then(|| self.now());
-            return Ok(proposed.is_ok());
+            self.state.announced = self.handle.announce().await.then(|| self.now());
+            return Ok(self.state.announced.is_some());
         }
         let others =
             if in_doubt { shared.facts.view().roster.members().count().saturating_sub(1) } else { 0 };

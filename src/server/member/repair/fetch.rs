@@ -52,8 +52,6 @@ pub(super) struct Fetched {
 
 /// Why there is no snapshot.
 pub(super) enum Failure {
-    /// The member has been repaired too often, and may try again after this time.
-    TooSoon(Duration),
     /// No member has committed a check. Another attempt costs little.
     Later(String),
     /// All members have read their data for a check, but no snapshot came of it.

@@ -165,22 +165,21 @@ async fn repair<R: Runtime>(
     let (began, window) = (clock.now(), runtime.integrity().repair_window);
     let long_pause = PAUSE_MS.1.max(window.as_millis() as u64 / PAUSES_PER_WINDOW);
     let (mut pause, mut log_after) = (PAUSE_MS.0, LOG_AFTER_MS.0);
+    let wait = Ledger::read(&disk, paths).wait(clock.unix_millis() / 1000, window);
+    let allowed = began.after(wait.as_millis() as u64);
     loop {
-        let attempt = match Ledger::read(&disk, paths).wait(clock.unix_millis() / 1000, window) {
-            Duration::ZERO => fetch::snapshot(runtime, options, paths, damage).await,
-            wait => Err(Failure::TooSoon(wait)),
-        };
-        let (why, retry) = match attempt {
-            Ok(fetched) => return replace(runtime, options, paths, damage, &fetched),
-            Err(Failure::TooSoon(wait)) => {
-                let (count, seconds) = (IntegrityOptions::REPAIRS_MAX, wait.as_secs());
-                (format!("after {count} repairs, the next waits {seconds} s"), Some((TOO_OFTEN, PAUSE_MS.1)))
+        let (why, retry) = if clock.now() < allowed {
+            let (count, seconds) = (IntegrityOptions::REPAIRS_MAX, allowed.since(clock.now()) / 1_000);
+            (format!("after {count} repairs, the next waits {seconds} s"), Some((TOO_OFTEN, PAUSE_MS.1)))
+        } else {
+            match fetch::snapshot(runtime, options, paths, damage).await {
+                Ok(fetched) => return replace(runtime, options, paths, damage, &fetched),
+                Err(Failure::Later(why)) => (why, Some((WAITS, PAUSE_MS.1))),
+                Err(Failure::Wasted(why)) => (why, Some((NO_SNAPSHOT, long_pause))),
+                Err(Failure::Local(fault)) => (fault.to_string(), Some((NO_DISK, long_pause))),
+                Err(Failure::Hopeless) => ("the other voters are not a majority".into(), None),
+                Err(Failure::Never(fault)) => return Err(fault),
             }
-            Err(Failure::Later(why)) => (why, Some((WAITS, PAUSE_MS.1))),
-            Err(Failure::Wasted(why)) => (why, Some((NO_SNAPSHOT, long_pause))),
-            Err(Failure::Local(fault)) => (fault.to_string(), Some((NO_DISK, long_pause))),
-            Err(Failure::Hopeless) => ("the other voters are not a majority".into(), None),
-            Err(Failure::Never(fault)) => return Err(fault),
         };
         let waited = clock.now().since(began);
         if retry.is_none() || waited >= NO_SOURCE_MS {

@@ -15,7 +15,6 @@ use super::{
     alarm::Until,
 };
 use crate::{
-    auth::Who,
     error::Fault,
     node::{Condition, PeerHealth, Remedy, RepairEvent},
     runtime::{Clock, PeerNet, Runtime},
@@ -71,7 +70,7 @@ impl Treatment {
         let shared = &handle.shared;
         if shared.facts.applied() < index && shared.facts.leader.borrow().is_some() {
             // An idle cluster would not get there. If this fails, the next step tries again.
-            let _ = handle.propose(Who::default(), shared.own_attributes()).await;
+            handle.announce().await;
         }
         if shared.facts.applied() >= index && self.set_aside.is_none() {
             let (reply, done) = oneshot::channel();
@@ -169,6 +168,5 @@ async fn remedy<R: Runtime>(handle: &Handle<R>) -> Remedy {
 
 /// Whether enough voters store a new entry. In an idle cluster, a frozen disk would not show.
 async fn others_commit<R: Runtime>(handle: &Handle<R>) -> bool {
-    let proposed = handle.propose(Who::default(), handle.shared.own_attributes()).await;
-    proposed.is_ok() && remedy(handle).await == Remedy::Withdraw
+    handle.announce().await && remedy(handle).await == Remedy::Withdraw
 }
