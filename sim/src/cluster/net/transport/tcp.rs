@@ -6,8 +6,8 @@
 //! | is cut or held | hangs until the link is back; a new one is not answered |
 //! | is cut, or bad in any way | may break: both ends learn of it, or neither does (half open) |
 //!
-//! A process that ends closes its connections, unless its machine vanishes with it. A writer waits while a window of bytes
-//! is unread.
+//! A process that ends closes its connections, unless its machine vanishes with it. TCP's keepalive ends a connection that
+//! is half open. A writer waits while a window of bytes is unread.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -33,6 +33,9 @@ const RETRANSMIT_AFTER: Micros = 200_000;
 
 /// When an unanswered request for a connection is sent again.
 const SYN_EVERY: Micros = 1_000_000;
+
+/// When TCP's keepalive probes a silent connection; the server sets this.
+const KEEPALIVE_AFTER: Micros = 30_000_000;
 
 /// The window of a good network, in bytes.
 pub(super) const WINDOW_MAX: usize = 4 << 20;
@@ -92,6 +95,15 @@ struct Connection {
     watched: bool,
     /// At how many more packets in a million it breaks than others on its link.
     fragility: u32,
+}
+
+impl Connection {
+    /// What TCP's keepalive does: resets a connection that is half open. A watched client is not told.
+    fn probe(&mut self) {
+        if self.half_open {
+            self.ends[usize::from(self.watched)..].iter_mut().for_each(End::reset);
+        }
+    }
 }
 
 /// All connections.
@@ -159,14 +171,11 @@ impl<H: Host> Net<H> {
         }
     }
 
-    /// All links are healed. A half-open connection is reset, as by TCP's keepalive, but a watched client is not told.
+    /// All links are healed. The time to recover counts from now, so the keepalive comes at once.
     pub(in crate::cluster::net) fn heal_connections(&self) {
         for socket in self.transports.get().map(|_| self.sockets(|_| true)).unwrap_or_default() {
             socket.advance(None);
-            let mut connection = lock(&socket.connection);
-            if connection.half_open && !(connection.watched && socket.side == 0) {
-                connection.ends[socket.side].reset();
-            }
+            lock(&socket.connection).probe();
         }
     }
 
@@ -175,7 +184,9 @@ impl<H: Host> Net<H> {
         self.connections().vanished.insert(address, vanished);
         for socket in self.sockets(|at| at == address) {
             let mut connection = lock(&socket.connection);
-            connection.half_open |= vanished && !self.is_calm() && !connection.ends[socket.side].closed;
+            if vanished && !self.is_calm() && !connection.ends[socket.side].closed {
+                socket.leave_half_open(&mut connection);
+            }
             drop(connection);
             socket.close();
         }
@@ -250,13 +261,19 @@ impl<H: Host> Socket<H> {
         if self.net.is_calm() || connection.half_open {
             return;
         }
-        connection.half_open = true;
+        self.leave_half_open(connection);
         if self.net.rng.chance(600_000) {
             self.net.probe.count("connection reset");
             connection.ends.iter_mut().for_each(End::reset);
         } else {
             self.net.probe.count("connection half open");
         }
+    }
+
+    fn leave_half_open(&self, connection: &mut Connection) {
+        connection.half_open = true;
+        let (host, connection) = (&self.net.host, self.connection.clone());
+        host.at(host.now() + KEEPALIVE_AFTER, Box::new(move || lock(&connection).probe()));
     }
 
     /// Makes readable what has travelled its way, if the link lets it in. `travelled` is one more such packet.
