@@ -1,25 +1,24 @@
 //! Backups: taken from any member at any moment, restored into a new cluster, and compared with the state of that
 //! moment.
 
-use std::{collections::BTreeMap, path::Path, sync::atomic::Ordering::Relaxed};
+use std::{path::Path, sync::atomic::Ordering::Relaxed};
 
 use kontiki::{
     error::Fault,
-    interchange::{NewMember, bbolt::Database, check_version, make_member},
-    membership::Roster,
-    server::{api::MemberApi as _, settings::MemberOptions},
+    interchange::{bbolt::Database, check_version},
+    server::api::MemberApi as _,
     state::{AlarmKind, Alarms},
-    storage::{Disk, DiskFile as _, MemBackend, MemDisk, OpenMode},
+    storage::{Disk, DiskFile as _, MemDisk, OpenMode},
     wire::etcdserverpb as pb,
 };
 use tokio::sync::oneshot;
 
 use super::{Nemesis, PATIENCE};
 use crate::{
-    base::units::{Address, Micros, peer_url},
+    base::units::{Address, Micros},
     check::backup,
     clients::client::Client,
-    cluster::world::{DATA, World, name},
+    cluster::world::World,
     drivers::host::{Host, Process},
     history::{Call, Op, Outcome, Reply},
 };
@@ -50,9 +49,8 @@ impl<H: Host> Nemesis<H> {
         let restored = self.restored.fetch_add(1, Relaxed);
         let address = RESTORED_AT.start + restored % RESTORED_AT.len() as Address;
         let new = world.beside();
-        match restore(&file, address) {
-            Ok((disk, tables)) => new.add_member(address, disk, tables),
-            Err(fault) => return world.fail(format!("backup/whole: it can't be restored: {fault}")),
+        if let Err(fault) = restore(&new, address, &file) {
+            return world.fail(format!("backup/whole: it can't be restored: {fault}"));
         }
         new.start(address);
         let client = Client::new(new.clone(), Op::OPERATOR, PATIENCE).as_root();
@@ -143,9 +141,9 @@ async fn ask<H: Host>(
     None
 }
 
-/// What `snapshot restore` makes of a backup: the disk and the tables of the only member of a new cluster.
-fn restore(file: &[u8], address: Address) -> Result<(MemDisk, MemBackend), Fault> {
-    let (disk, tables, path) = (MemDisk::new(), MemBackend::new(), "/backup");
+/// Restores the file of a backup as the only member of a new cluster.
+fn restore<H: Host>(new: &World<H>, address: Address, file: &[u8]) -> Result<(), Fault> {
+    let (disk, path) = (MemDisk::new(), "/backup");
     let write = || -> std::io::Result<_> {
         let mut copy = disk.open(Path::new(path), OpenMode::Truncate)?;
         copy.write_at(0, file)?;
@@ -153,12 +151,5 @@ fn restore(file: &[u8], address: Address) -> Result<(MemDisk, MemBackend), Fault
     };
     let database = Database::open(write().map_err(|error| Fault::io("write the backup", error))?, path)?;
     check_version(&database, path)?;
-    let own = name(address);
-    let cluster = BTreeMap::from([(own.clone(), vec![peer_url(address)])]);
-    let founders = Roster::initial(&cluster, &MemberOptions::new(&own, DATA.into()).token)
-        .map_err(|error| Fault::Refused(error.to_string()))?;
-    let me = founders.members().map(|member| member.id).next().unwrap_or_default();
-    let member = NewMember { data: DATA.into(), wal: None, founders, me, bump: 0 };
-    make_member(&disk, &member, &database, |_| Ok(tables.clone()))?;
-    Ok((disk, tables))
+    new.restore_member(address, address..=address, &database)
 }

@@ -230,7 +230,7 @@ impl<H: Host> Disaster<'_, H> {
                 Fault::DiskIsLost | Fault::Forced | Fault::Restored => {
                     world.lose_disk(member);
                     if let Some(backup) = self.backup.as_ref().filter(|_| fault == Fault::Restored) {
-                        let restored = world.restore_member(member, world.knobs.members, backup);
+                        let restored = world.restore_member(member, 1..=world.knobs.members, backup);
                         restored.map_err(|fault| format!("disaster/restore: {fault}"))?;
                     }
                     self.held.remove(&member);
@@ -392,8 +392,6 @@ impl<H: Host> Disaster<'_, H> {
 
     /// Judges all members, and returns those that serve a linearizable read.
     async fn read(&mut self) -> Result<Vec<Address>, String> {
-        // A connection that is half open ends now, as by TCP's keepalive.
-        self.world.net.heal(self.world.net.usual());
         let (members, mut serving) = (self.world.addresses(), Vec::new());
         let all = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
         let outcomes = join_all(members.iter().map(|member| self.client.call(*member, all.clone()))).await;

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
     path::{Path, PathBuf},
 };
 
@@ -11,6 +12,7 @@ use kontiki::{
     membership::Roster,
     server::settings::MemberOptions,
     storage::{Disk, MemBackend, MemDisk},
+    table::Tables,
 };
 
 use super::{DATA, End, Slot, World, name, notes, repairs};
@@ -71,14 +73,14 @@ impl<H: Host> World<H> {
         self.slot(address, |slot| (slot.disk, slot.tables) = (disk, tables));
     }
 
-    /// Does what `snapshot restore` does, for a cluster at the addresses from 1 to `members`.
+    /// Does what `snapshot restore` does, for a cluster at the addresses `members`.
     pub(crate) fn restore_member(
         &self,
         address: Address,
-        members: Address,
-        backup: &MemBackend,
+        members: RangeInclusive<Address>,
+        backup: &impl Tables,
     ) -> Result<(), Fault> {
-        let cluster: BTreeMap<_, _> = (1..=members).map(|n| (name(n), vec![peer_url(n)])).collect();
+        let cluster: BTreeMap<_, _> = members.map(|n| (name(n), vec![peer_url(n)])).collect();
         let token = MemberOptions::new("", DATA.into()).token;
         let founders =
             Roster::initial(&cluster, &token).map_err(|error| Fault::Refused(error.to_string()))?;

@@ -164,7 +164,7 @@ pub(in crate::run) async fn lose_all_disks<H: Host>(world: &World<H>, plan: &Pla
 
 /// Starts a cluster of `members` from restored tables.
 fn found<H: Host>(new: &World<H>, members: Address, restored: &MemBackend) -> Result<(), Fault> {
-    (1..=members).try_for_each(|address| new.restore_member(address, members, restored))?;
+    (1..=members).try_for_each(|address| new.restore_member(address, 1..=members, restored))?;
     (1..=members).for_each(|address| new.start(address));
     Ok(())
 }
