@@ -58,6 +58,10 @@ impl<H: Host> Nemesis<H> {
         self.world.listen(member, port, told.reply().is_some());
         self.wait(down).await;
         self.world.start(member);
+        if told.reply().is_none() {
+            // A member that loses its id is known by its peer URLs, so the operator must not leave this open.
+            self.update(member).await;
+        }
     }
 
     /// Looks after a store that may grow only so far, until the liveness phase; then it may grow as it wants to.
