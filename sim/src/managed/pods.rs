@@ -95,11 +95,14 @@ struct Pod {
 struct Probes {
     pods: Pods,
     from: Address,
+    /// How long this process may take to resolve a peer's name and to connect.
+    connect_max: Micros,
 }
 
 impl Transport for Probes {
     async fn probe(&self, urls: Urls, probe: Request) -> Option<Report> {
         let (net, to) = (&self.pods.net, address_of(urls.first()?)?);
+        self.pods.host.sleep(self.pods.rng.below(self.connect_max)).await;
         let Some(there) = net.passage(self.from, to) else { return std::future::pending().await };
         net.travel(there).await;
         let manager = self.pods.with(to, |pod| pod.manager.clone());
@@ -297,9 +300,10 @@ impl Pods {
     /// One run of a pod's process, as `kontiki managed` goes through it.
     async fn container(self, address: Address, process: Process, listed: u32) {
         let options = self.options(address, listed);
+        let connect_max = *self.rng.pick(&[1_000, 1_000, 1_000, 50_000, 3 * SECOND]);
         let manager = Manager::new(
             self.runtime(address, process),
-            Probes { pods: self.clone(), from: address },
+            Probes { pods: self.clone(), from: address, connect_max },
             &options,
         );
         let exit = self

@@ -1,23 +1,33 @@
 //! Plans that once broke a promise, cut down to what it took: they mean the same whatever the swarm draws since.
 #![allow(clippy::disallowed_methods, reason = "reads the fixtures")]
 
-use std::{ffi::OsStr, path::Path};
+use std::{
+    ffi::OsStr,
+    path::{Path, PathBuf},
+};
 
 use serde::de::DeserializeOwned;
 use sim::{managed, run};
 
+fn fixtures(folder: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(folder)
+}
+
+fn read<P: DeserializeOwned>(path: &Path) -> P {
+    let text = std::fs::read_to_string(path).expect("a plan");
+    serde_json::from_str(&text).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+}
+
 /// Runs each plan of a folder. `run` returns the violations.
-fn stay_clean<P: DeserializeOwned>(folder: &str, mut run: impl FnMut(&P) -> Vec<String>) {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(folder);
+fn stay_clean<P: DeserializeOwned>(folder: &str, run: impl Fn(&P) -> Vec<String>) {
+    let dir = fixtures(folder);
     let mut count = 0;
     for file in std::fs::read_dir(&dir).expect("the fixtures") {
         let path = file.expect("a fixture").path();
         if path.extension() != Some(OsStr::new("json")) {
             continue;
         }
-        let text = std::fs::read_to_string(&path).expect("a plan");
-        let plan = serde_json::from_str(&text).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-        let violations = run(&plan);
+        let violations = run(&read(&path));
         assert!(violations.is_empty(), "{}: {violations:?}", path.display());
         count += 1;
     }
@@ -35,15 +45,23 @@ fn what_was_mended_on_madsim_stays_so() {
     stay_clean("pinned/whole", |plan| run::whole_scenario(plan, false).violations);
 }
 
-#[test]
-fn what_was_fixed_in_managed_membership_stays_so() {
-    let mut reached = Vec::new();
-    stay_clean("pinned/managed", |plan| {
-        let outcome = managed::run_plan(plan);
-        reached.extend(outcome.counts.into_keys());
-        outcome.violations
-    });
-    for episode in ["all on a list lose their volumes", "shrink in two steps"] {
-        assert!(reached.contains(&episode), "no plan has the episode: {episode}");
+/// Runs a plan of managed membership with several timings, from its own on. Each has to reach `episode`.
+fn managed_stays_clean(file: &str, timings: u64, episode: &str) {
+    let mut plan: managed::Plan = read(&fixtures("pinned/managed").join(file));
+    for _ in 0..timings {
+        let outcome = managed::run_plan(&plan);
+        assert!(outcome.violations.is_empty(), "seed {}: {:?}", plan.seed, outcome.violations);
+        assert!(outcome.counts.contains_key(episode), "seed {} lacks the episode: {episode}", plan.seed);
+        plan.seed += 1;
     }
+}
+
+#[test]
+fn a_pod_that_loses_its_volume_joins_although_it_lists_only_itself() {
+    managed_stays_clean("first-pod-loses-its-volume.json", 1, "all on a list lose their volumes");
+}
+
+#[test]
+fn pods_that_are_scaled_away_together_all_leave() {
+    managed_stays_clean("shrink-from-five-to-one.json", 30, "shrink in two steps");
 }
