@@ -72,13 +72,13 @@ zoo: ## Plant historic bugs one by one, and count those that the simulator finds
 	$(SETUP); export CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-sim" RUSTFLAGS="--cfg madsim"; cargo build --locked --profile sim -p sim; \
 	exec "$$CARGO_TARGET_DIR/sim/sim" zoo $(ZOO)
 
-check: ## rustfmt; clippy, also without default features and under madsim; whether fuzz/ compiles and the zoo's patches apply
+check: ## rustfmt; clippy, also without default features and under madsim; whether fuzz/ and the mutants' crate compile and the zoo's patches apply
 	$(SETUP); cargo fmt --all --check; cargo clippy --locked --workspace --all-targets -- -D warnings; \
 	cargo clippy --locked --no-default-features -- -D warnings; \
 	$(SIM) cargo clippy --locked --profile sim -p sim -p judge --all-targets -- -D warnings; \
 	$(SIM) cargo clippy --locked --profile sim -p kontiki --lib --examples -- -D warnings; \
 	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-fuzz" RUSTFLAGS="--cfg fuzzing" cargo check --locked --manifest-path fuzz/Cargo.toml; \
-	sim/zoo/check.sh --apply
+	fuzz/mutants --check --scratch "$$CARGO_TARGET_DIR-mutants"; sim/zoo/check.sh --apply
 
 lint: $(NODE_MODULES) ## shellcheck, ruff, mypy, gofmt, go vet, cargo deny, and the console's checks; after tools/install-test-deps
 	tools/lint
