@@ -15,7 +15,7 @@ export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc) + 2)))
 
 # What a recipe prints may be read by a script: `$(make build)`.
 .SILENT:
-.PHONY: help run build test test-build test-ignored test-deploy lint check semver reference fmt sim sim-build sim-test-build
+.PHONY: help run build test test-build test-ignored test-deploy test-upgrade lint check semver reference fmt sim sim-build sim-test-build
 .PHONY: console test-console storm sim-coverage zoo demo bench fuzz mutants chaos upgrade conformance judges clients
 help: ## List the targets
 	grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -110,9 +110,15 @@ chaos: ## Real members in namespaces under every fault: make chaos MINUTES=5 [ME
 	KONTIKI_CHAOS_SECONDS=$$((60 * $(or $(MINUTES),3))) KONTIKI_CHAOS_CALM=40 KONTIKI_CHAOS_MEMBERS=$(or $(MEMBERS),3) \
 	KONTIKI_CHAOS_HISTORY="$$CARGO_TARGET_DIR/chaos" cargo test --locked --workspace --test chaos -- --ignored --exact chaos::chaos --nocapture
 
-upgrade: ## Members go from an older release to this build and back, under faults: make upgrade BEFORE=/path/to/kontiki
-	$(SETUP); KONTIKI_BIN_BEFORE="$(or $(realpath $(BEFORE)),$(error BEFORE has to name the binary of an older release))" \
-	cargo test --locked --workspace --test chaos -- --include-ignored --nocapture
+upgrade: ## Members go from the previous release to this build and back, under faults: make upgrade [BEFORE=/path/to/kontiki]
+	$(SETUP); before="$(if $(BEFORE),$(or $(realpath $(BEFORE)),$(error BEFORE names no file)),$$(tools/build-previous))"; \
+	KONTIKI_BIN_BEFORE="$$before" cargo test --locked --workspace --test chaos -- --include-ignored --nocapture
+
+# A name that matches no test would pass, so the count is checked.
+test-upgrade: test-build ## One short test of `make upgrade`: kills and snapshots in a cluster with the previous release
+	$(SETUP); before="$$(tools/build-previous)"; log="$$(mktemp)"; trap 'rm -f "$$log"' EXIT; \
+	KONTIKI_BIN_BEFORE="$$before" cargo test --locked --workspace --test chaos -- --color never \
+	--exact storm::nothing_acknowledged_is_lost_with_snapshots_all_the_time | tee "$$log"; grep -q 'ok. 1 passed' "$$log"
 
 conformance: ## etcd's and Kubernetes' own tests, with Go: make conformance [SUITE="common e2e kubernetes robustness"] [TESTS=REGEX]
 	$(RELEASE); k="$$CARGO_TARGET_DIR/release/kontiki"; cd tests/go; worse=0; \

@@ -30,7 +30,7 @@ jobs:
     steps: &steps
       - uses: actions/checkout@v4
         with:
-          # `make semver` reads the last release.
+          # `make semver` and `tools/build-previous` read earlier releases.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: mamba-org/setup-micromamba@v2
@@ -41,7 +41,7 @@ jobs:
             /usr/local/cargo/registry
             ~/go/pkg/mod
             ~/.npm
-          key: ${{ github.job }}-${{ strategy.job-index }}-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml', 'tests/go/go.sum') }}
+          key: ${{ github.job }}-${{ strategy.job-index }}-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml', 'tests/go/go.sum', 'tools/build-previous') }}
           restore-keys: ${{ github.job }}-${{ strategy.job-index }}-
       - name: Run
         shell: bash
