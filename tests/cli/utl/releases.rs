@@ -1,7 +1,10 @@
 //! This build reads what each release has written. `tests/fixtures/releases` has an archive for each: a data directory
-//! as `kill -9` left it, a backup, and what that release answered.
+//! as `kill -9` left it, a backup, and what that release answered. From `format-3` on there is a continuous backup too.
+//! `format-3-v2`, also written by `6af470c`, adds v2 data and the answers at an earlier revision.
 //!
-//! A new version gets its archive from `KONTIKI_RECORD=1 cargo test --test cli utl::releases`. An archive never changes.
+//! A new version gets its archive from `KONTIKI_RECORD=1 cargo test --test cli utl::releases`. With
+//! `KONTIKI_RECORD_AS=format-4` the archive has that name, and `KONTIKI_BIN` selects the release that writes it.
+//! An archive never changes.
 
 use std::{
     env, fs,
@@ -9,11 +12,19 @@ use std::{
     thread,
 };
 
-use support::process::kontiki;
+use serde_json::Value;
+use support::{
+    http,
+    process::{self, kontiki},
+    wait::{block_on, eventually_blocking},
+};
 
 use super::server::{Server, succeed, text, utl};
 
 const ROOT: &str = "--user=root:secret";
+
+/// The revision of `earlier-answers.txt`: after the continuous backup's snapshot, and before its last delta.
+const EARLIER: &str = "--revision=7";
 
 fn archives() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/releases")
@@ -32,12 +43,44 @@ fn answers(server: &Server) -> String {
     answers + hash.split_once(", ").expect("endpoint and hash").1
 }
 
-/// Writes one of each kind of thing. A stop flushes the first ones; the last ones are in the log alone.
-fn record(archive: &Path) {
-    let dir = tempfile::tempdir().expect("a directory");
-    let flags = ["--snapshot-count=10"];
-    let server = Server::start(&kontiki(), &dir.path().join("data"), &flags);
-    let granted = ctl(&server, "lease grant 1000000");
+/// The keys and roles of the v2 store, without the remaining TTLs.
+fn v2_answers(server: &Server) -> String {
+    let paths = ["/v2/keys/?recursive=true&sorted=true", "/v2/keys/_hidden", "/v2/auth/roles"];
+    let answers = paths.map(|path| block_on(http::get(server.url(), path))).concat();
+    let ttl = regex::Regex::new(r#""ttl":[0-9]+,"#).expect("a valid expression");
+    ttl.replace_all(&answers, "").into_owned()
+}
+
+fn v2_write(server: &Server, line: &str, body: &str) {
+    let response = block_on(http::request(server.url(), line, body.as_bytes())).expect(line);
+    assert!(response.starts_with("HTTP/1.0 20"), "{line}: {response}");
+}
+
+/// Waits until the continuous backup ends at `revision`.
+fn await_backup(continuous: &Path, revision: i64) {
+    eventually_blocking("the continuous backup", || {
+        let listed =
+            process::utl(["archive", "list", "-w", "json", text(continuous)]).run_blocking().result()?;
+        let spans: Vec<Value> = serde_json::from_str(&listed).expect("JSON");
+        if spans.iter().any(|span| span["toRevision"] == revision) { Ok(()) } else { Err(listed) }
+    });
+}
+
+/// Writes one of each kind of thing, up to revision 6.
+fn fill(server: &Server) {
+    for line in [
+        "PUT /v2/keys/dir/key?value=1",
+        "PUT /v2/keys/empty?dir=true",
+        "PUT /v2/keys/_hidden?value=1",
+        "PUT /v2/keys/expiring?value=1&ttl=3000000000",
+        "PUT /v2/keys/gone?value=1",
+        "POST /v2/keys/queue?value=1",
+    ] {
+        v2_write(server, line, "");
+    }
+    let role = r#"{"role":"reader","permissions":{"kv":{"read":["/dir/*"]}}}"#;
+    v2_write(server, "PUT /v2/auth/roles/reader", role);
+    let granted = ctl(server, "lease grant 1000000");
     let leased = format!("put leased 1 --lease={}", granted.split(' ').nth(1).expect("its id"));
     for line in [
         "put a 1",
@@ -54,13 +97,34 @@ fn record(archive: &Path) {
         "auth enable",
         &format!("{ROOT} member add far --learner --peer-urls=http://127.0.0.1:1"),
     ] {
-        ctl(&server, line);
+        ctl(server, line);
     }
+}
+
+/// A stop flushes the first writes and saves the key index; they are in the continuous backup's snapshot. The last ones
+/// are in the log and the deltas alone.
+fn record(archive: &Path) {
+    let dir = tempfile::tempdir().expect("a directory");
+    let [data, continuous, backup] = ["data", "archive", "backup.db"].map(|name| dir.path().join(name));
+    let save =
+        |name: &str, answered: String| fs::write(dir.path().join(name), answered).expect("there is room");
+    let server = Server::start(&kontiki(), &data, &["--enable-v2", "--snapshot-count=10"]);
+    fill(&server);
     server.stop();
-    let server = Server::start(&kontiki(), &dir.path().join("data"), &[]);
+    let flags = ["--enable-v2", "--backup-max-lag=250ms", "--backup-url", text(&continuous)];
+    let server = Server::start(&kontiki(), &data, &flags);
+    await_backup(&continuous, 6);
+    v2_write(&server, "PUT /v2/keys/dir/key?value=2", "");
+    ctl(&server, &format!("{ROOT} put b 1"));
+    save("earlier-answers.txt", answers(&server));
+    ctl(&server, &format!("{ROOT} del b"));
+    v2_write(&server, "DELETE /v2/keys/gone", "");
+    v2_write(&server, "POST /v2/keys/queue?value=2", "");
     ctl(&server, &format!("{ROOT} put a 3"));
-    server.ctl(&[ROOT, "snapshot", "save", text(&dir.path().join("backup.db"))]);
-    fs::write(dir.path().join("answers.txt"), answers(&server)).expect("there is room");
+    await_backup(&continuous, 9);
+    server.ctl(&[ROOT, "snapshot", "save", text(&backup)]);
+    save("answers.txt", answers(&server));
+    save("v2.txt", v2_answers(&server));
     drop(server);
     // RocksDB's notes for people name this machine's paths.
     succeed("tar", ["-czSf", text(archive), "--exclude=LOG*", "-C", text(dir.path()), "."]);
@@ -68,7 +132,8 @@ fn record(archive: &Path) {
 
 #[test]
 fn directories_and_backups_of_all_releases_are_read() {
-    let own = archives().join(concat!(env!("CARGO_PKG_VERSION"), ".tar.gz"));
+    let name = env::var("KONTIKI_RECORD_AS").unwrap_or_else(|_| env!("CARGO_PKG_VERSION").into());
+    let own = archives().join(format!("{name}.tar.gz"));
     if !own.exists() {
         assert!(
             env::var_os("KONTIKI_RECORD").is_some(),
@@ -84,21 +149,40 @@ fn directories_and_backups_of_all_releases_are_read() {
     });
 }
 
-fn assert_is_read(archive: &Path) {
+#[test]
+fn the_v2_data_and_the_saved_index_of_format_3_are_read() {
+    let dir = unpack(&archives().join("format-3-v2.tar.gz"));
+    let server = Server::start(&kontiki(), &dir.path().join("data"), &["--enable-v2"]);
+    assert_eq!(v2_answers(&server), fs::read_to_string(dir.path().join("v2.txt")).expect("what it answered"));
+    v2_write(&server, "PUT /v2/keys/dir/key?value=3&prevValue=2", "");
+    assert!(!server.log().contains("failed to load the saved key index"), "{}", server.log());
+}
+
+fn unpack(archive: &Path) -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("a directory");
     succeed("tar", ["-xzf", text(archive), "--no-same-owner", "-C", text(dir.path())]);
-    let [data, backup, restored, answered] =
+    dir
+}
+
+fn assert_is_read(archive: &Path) {
+    let dir = unpack(archive);
+    let [data, backup, restored, last] =
         ["data", "backup.db", "restored", "answers.txt"].map(|name| dir.path().join(name));
-    let answered = fs::read_to_string(answered).expect("what it answered");
     utl(&["snapshot", "restore", text(&backup), "--data-dir", text(&restored)]);
-    let mut directories = vec![data, restored];
-    // From format 3 on there is a continuous backup, too.
-    let [continuous, replayed] = ["archive", "replayed"].map(|name| dir.path().join(name));
+    let mut directories = vec![(data, &last), (restored, &last)];
+    let [continuous, replayed, rewound, earlier] =
+        ["archive", "replayed", "rewound", "earlier-answers.txt"].map(|name| dir.path().join(name));
     if continuous.exists() {
+        utl(&["archive", "verify", text(&continuous)]);
         utl(&["archive", "restore", text(&continuous), "--data-dir", text(&replayed)]);
-        directories.push(replayed);
+        directories.push((replayed, &last));
     }
-    for data in directories {
+    if earlier.exists() {
+        utl(&["archive", "restore", text(&continuous), EARLIER, "--data-dir", text(&rewound)]);
+        directories.push((rewound, &earlier));
+    }
+    for (data, answered) in directories {
+        let answered = fs::read_to_string(answered).expect("what it answered");
         utl(&["verify", text(&data)]);
         let server = Server::start(&kontiki(), &data, &[]);
         // Each login takes a hash of the default cost. Root may read everything anyway.
