@@ -1,14 +1,17 @@
 //! Each setting has a test that starts the binary with its flag and observes the effect from outside.
 
+mod backup;
 mod cluster;
 mod connections;
+mod integrity;
 mod requests;
 mod storage;
+mod v2;
 
 use std::{collections::BTreeSet, env};
 
 use kontiki::{
-    server::settings::Config,
+    server::settings::{Config, Extensions},
     wire::etcdserverpb::{self as pb, kv_client::KvClient, request_op::Request},
 };
 use support::{process::Program, server::Server};
@@ -71,6 +74,74 @@ fn each_setting_has_an_effect_test() {
         enable_pprof => "observe::who_asks_for_gos_other_profiles_is_told_what_there_is";
         tracing => "observe::traces::a_collector_hears_how_long_each_stage_took";
     };
+    assert_all_run(&tests);
+}
+
+/// The same for [`Extensions`] and the options in it.
+#[test]
+fn each_extension_has_an_effect_test() {
+    let tests = [
+        ("v2.enabled v2.deprecation", "flags::effects::v2::the_deprecation_stage_refuses_or_drops_v2_data"),
+        ("v2.v2v3_prefix", "v2v3::responses_and_keys_are_the_recorded_ones"),
+        ("proxy.mode", "v2_proxy::a_readonly_proxy_streams_a_wait_until_its_client_leaves"),
+        ("proxy.discovery_fallback", "v2_proxy::a_member_that_comes_too_late_becomes_a_proxy_or_exits"),
+        ("proxy.read_timeout", "v2_proxy::requests_fail_over_unless_a_write_may_have_arrived"),
+        (
+            "proxy.dial_timeout proxy.write_timeout proxy.failure_wait",
+            "flags::effects::v2::the_proxy_waits_as_long_as_the_flags_say",
+        ),
+        ("proxy.refresh_interval", "flags::effects::v2::the_proxy_refreshes_at_the_given_interval"),
+        ("memory_budget_bytes", "memory::a_store_larger_than_its_caches_keeps_to_the_budget"),
+        ("backup_url backup.lag_max", "flags::effects::backup::the_lag_decides_when_a_write_is_uploaded"),
+        (
+            "backup.snapshot_interval backup.retention",
+            "flags::effects::backup::new_snapshots_replace_those_beyond_the_retention",
+        ),
+        ("snap_db_interval", "flags::effects::backup::snap_db_follows_the_member"),
+        (
+            "integrity.check_interval integrity.scrub_bytes_per_second",
+            "flags::effects::integrity::the_scrubber_has_the_given_interval_and_speed",
+        ),
+        (
+            "integrity.initial_check",
+            "repair::divergence::with_the_initial_check_a_wrong_value_is_never_served",
+        ),
+        (
+            "integrity.compact_check integrity.compact_check_interval",
+            "flags::effects::integrity::compactions_are_checked_at_the_given_interval",
+        ),
+        ("integrity.repair", "repair::damage::with_repairs_off_a_damaged_member_stops_and_changes_nothing"),
+        ("enable_console", "access::console::files_have_their_types_and_are_revalidated"),
+        ("metrics_prefixes", "usage::sizes::the_largest_prefixes_are_metrics_unless_auth_hides_them"),
+    ];
+    let without_flag = ["backup.backlog_bytes_max", "integrity.repair_window"];
+    let listed = tests.iter().flat_map(|(fields, _)| fields.split(' ')).chain(without_flag);
+    assert_eq!(listed.map(String::from).collect::<BTreeSet<_>>(), extension_fields());
+    assert_all_run(&tests);
+}
+
+/// The fields of [`Extensions`], such as `backup.lag_max`. They are read from its `Debug` output, because a pattern
+/// can't be exhaustive for a `#[non_exhaustive]` struct.
+fn extension_fields() -> BTreeSet<String> {
+    let printed = format!("{:#?}", Extensions::default());
+    let (mut parents, mut fields) = (Vec::new(), BTreeSet::new());
+    for line in printed.lines().map(str::trim) {
+        match line.split_once(": ") {
+            Some((name, value)) if value.ends_with('{') => parents.push(name),
+            Some((name, _)) => {
+                fields.insert([parents.as_slice(), &[name]].concat().join("."));
+            }
+            None if line.starts_with('}') => {
+                parents.pop();
+            }
+            None => {}
+        }
+    }
+    fields
+}
+
+/// Each pair has settings and the name of their test.
+fn assert_all_run(tests: &[(&str, &str)]) {
     let running = &test_names("") - &test_names("--ignored");
     let untested: Vec<_> = tests.iter().filter(|(_, test)| !running.contains(*test)).collect();
     assert!(untested.is_empty(), "the tests of these settings are missing or ignored: {untested:#?}");

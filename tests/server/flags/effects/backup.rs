@@ -1,0 +1,65 @@
+//! The effects of the flags for the continuous backup and for `member/snap/db`.
+
+use serde_json::Value;
+use support::{
+    http::metric,
+    process::utl,
+    server::{Member, Server},
+    wait::{eventually, until},
+};
+
+use super::write_revisions;
+
+/// Starts a member that backs up to `archive` in its temporary directory, and waits for the first snapshot.
+async fn start_archiving(flags: &str) -> Server {
+    let member = Member::new();
+    let archive = member.dir().join("archive");
+    let server = member.line(flags).flag("--backup-url").flag(archive).start().await;
+    until("the first snapshot", async || archived(&server).await == 1).await;
+    server
+}
+
+/// The newest revision in the backup.
+async fn archived(server: &Server) -> i64 {
+    metric(server.url(), "kontiki_backup_revision").await.unwrap_or_default() as i64
+}
+
+#[tokio::test]
+async fn the_lag_decides_when_a_write_is_uploaded() {
+    let (lazy, usual) = tokio::join!(start_archiving("--backup-max-lag=1h"), start_archiving(""));
+    write_revisions(&lazy, 1).await;
+    for _ in 0..2 {
+        let revision = write_revisions(&usual, 1).await;
+        until("an upload", async || archived(&usual).await == revision).await;
+    }
+    assert_eq!(archived(&lazy).await, 1);
+}
+
+#[tokio::test]
+async fn new_snapshots_replace_those_beyond_the_retention() {
+    let server =
+        start_archiving("--backup-max-lag=250ms --backup-snapshot-interval=1s --backup-retention=1s").await;
+    let list = utl(["archive", "list", "-w", "json"]).arg(server.member.dir().join("archive"));
+    eventually("the first snapshot is removed", async || {
+        write_revisions(&server, 1).await;
+        let listed = list.run().await.result()?;
+        let spans: Value = serde_json::from_str(&listed).unwrap();
+        if spans[0]["fromRevision"].as_i64() > Some(1) { Ok(()) } else { Err(listed) }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn snap_db_follows_the_member() {
+    let server = Server::start_with(&["--snap-db-interval=1s"]).await;
+    let status = utl(["snapshot", "status", "-w", "json"]).arg(server.member.data_dir.join("member/snap/db"));
+    for _ in 0..2 {
+        let revision = write_revisions(&server, 1).await;
+        eventually("a refresh", async || {
+            let printed = status.run().await.result()?;
+            let saved: Value = serde_json::from_str(&printed).unwrap();
+            if saved["revision"] == revision { Ok(()) } else { Err(printed) }
+        })
+        .await;
+    }
+}
