@@ -217,24 +217,14 @@ fn spoilt_storms_do_not() {
     assert!(spoilt > 150, "{spoilt}");
 }
 
-/// The processor time of this thread: others may share the machine. None where the system doesn't tell.
-#[cfg(madsim)]
-fn processor_time() -> Option<std::time::Duration> {
-    let text = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
-    text.split_whitespace().next()?.parse().ok().map(std::time::Duration::from_nanos)
-}
-
 /// In the optimized build only: the other one takes a minute for it.
 #[cfg(madsim)]
 #[test]
-fn a_million_calls_take_seconds() {
+fn a_million_calls_are_decided_within_the_search_budget() {
     let storm = Storm { ops: 1_000_000, keys: 5_000, clients: 200, lost: 1, watched: true };
-    let history = generate(&storm, 7);
-    #[allow(clippy::disallowed_types, reason = "it measures the check, and is no part of it")]
-    let (began, clock) = (processor_time(), std::time::Instant::now());
-    let report = check::all(&history);
+    let report = check::all(&generate(&storm, 7));
     assert!(report.is_clean(), "{}", text(&report.violations));
-    let took = processor_time().zip(began).map_or_else(|| clock.elapsed(), |(ended, began)| ended - began);
-    println!("{} calls in {took:?} of one processor, {} looked at", history.ops.len(), report.looked_at);
-    assert!(took.as_secs() < 30, "{took:?}");
+    assert!(report.undecided.is_empty(), "{:?}", report.undecided);
+    // Each call, and at most one watch response for each.
+    assert!((storm.ops..=2 * storm.ops).contains(&report.looked_at), "{}", report.looked_at);
 }
