@@ -10,6 +10,5 @@ mod ctl_lock;
 mod ctl_top;
 mod ctl_undo;
 mod guides;
-mod links;
 mod recorded;
 mod utl;

@@ -1,4 +1,5 @@
 //! Each relative link in the repository's Markdown files leads to a file, and to a heading if it names one.
+#![allow(clippy::disallowed_methods, reason = "reads the repository")]
 
 use std::{
     collections::BTreeSet,
