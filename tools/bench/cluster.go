@@ -100,7 +100,7 @@ func (c *cluster) start(i, size int, state string) error {
 		}
 		listener.Close()
 	}
-	command := slices.Concat([]string{c.server.path}, c.identity(i, size), []string{
+	command := slices.Concat(c.server.command, c.identity(i, size), []string{
 		"--listen-client-urls", c.clientURL(i), "--advertise-client-urls", c.clientURL(i),
 		"--listen-peer-urls", c.peerURL(i), "--initial-cluster-state", state, "--log-level", "error",
 	}, c.flags, c.server.flags)

@@ -67,18 +67,21 @@ func repeat(send func(context.Context, *clientv3.Client) error) func(context.Con
 	}
 }
 
-func fill(ctx context.Context, client *clientv3.Client) error {
-	const batch = 100
-	for first := 0; first < keyCount; first += batch {
+// fill writes keys in transactions of at most 100 puts and about a MiB, and returns the last revision.
+func fill(ctx context.Context, client *clientv3.Client, keys int, value string) (revision int64, err error) {
+	batch := min(100, max(1, mib/(len(value)+1)))
+	for first := 0; first < keys; first += batch {
 		var puts []clientv3.Op
-		for i := range batch {
-			puts = append(puts, clientv3.OpPut(smallKey(first+i), smallValue))
+		for i := range min(batch, keys-first) {
+			puts = append(puts, clientv3.OpPut(smallKey(first+i), value))
 		}
-		if _, err := client.Txn(ctx).Then(puts...).Commit(); err != nil {
-			return err
+		response, err := client.Txn(ctx).Then(puts...).Commit()
+		if err != nil {
+			return 0, err
 		}
+		revision = response.Header.Revision
 	}
-	return nil
+	return revision, nil
 }
 
 func put(ctx context.Context, client *clientv3.Client) error {

@@ -15,12 +15,15 @@ import (
 const (
 	etcdName    = "etcd"
 	kontikiName = "Kontiki"
+
+	defaultPort    = 24300
+	defaultTimeout = 2 * time.Hour
 )
 
 // A server is one of the programs that are compared.
 type server struct {
 	name, path, version string
-	flags               []string
+	command, flags      []string // before and after the flags of a member
 	utl                 []string // the command that restores a backup; empty if there is none
 }
 
@@ -38,9 +41,20 @@ type options struct {
 const usage = `Usage:
   tools/bench/run [-etcd PATH] [-kontiki PATH] [OPTION...]   measure, and print tables
   tools/bench/run report [-svg FILE] RESULTS.json...         print tables of earlier results
+  tools/bench/run compare|restart [OPTION...]                compare.py and restart.py, with options of their own
 
 Options:
 `
+
+func parseCommand(args []string) (*options, error) {
+	switch {
+	case len(args) > 0 && args[0] == "compare":
+		return parseCompare(args[1:])
+	case len(args) > 0 && args[0] == "restart":
+		return parseRestart(args[1:])
+	}
+	return parseOptions(args)
+}
 
 func parseOptions(args []string) (*options, error) {
 	o := &options{}
@@ -58,19 +72,26 @@ func parseOptions(args []string) (*options, error) {
 	flags.IntVar(&o.objects, "objects", 30_000, "kubernetes: number of objects")
 	flags.IntVar(&o.size, "size", 4096, "kubernetes: bytes of an object")
 	flags.IntVar(&o.updates, "updates", 60_000, "kubernetes: number of updates")
-	flags.DurationVar(&o.timeout, "timeout", 2*time.Hour, "limit for one run")
-	flags.IntVar(&o.port, "port", 24300, "first port on 127.0.0.1; each member takes three")
+	flags.DurationVar(&o.timeout, "timeout", defaultTimeout, "limit for one run")
+	flags.IntVar(&o.port, "port", defaultPort, "first port on 127.0.0.1; each member takes three")
 	flags.StringVar(&o.json, "json", "", "`file` for the results of all runs")
 	flags.StringVar(&o.svg, "svg", "", "`file` for the chart")
-	flags.Parse(args)
-	if flags.NArg() > 0 {
-		return nil, fmt.Errorf("unexpected argument %q; -help lists the options", flags.Arg(0))
+	if err := parseFlags(flags, args); err != nil {
+		return nil, err
 	}
 
 	var loadsErr, phasesErr error
 	o.loads, loadsErr = choose("load", strings.ReplaceAll(*loads, "requests", strings.Join(loadNames()[1:], ",")), loadNames())
 	o.phases, phasesErr = choose("phase", *phases, phaseNames())
-	return o, errors.Join(loadsErr, phasesErr, o.parseMembers(*members), o.checkNumbers(), o.findServers(*etcd, *kontiki))
+	serversErr := o.findServers(*etcd, *kontiki, func(path string) []string { return []string{path} })
+	return o, errors.Join(loadsErr, phasesErr, o.parseMembers(*members), o.checkNumbers(), serversErr)
+}
+
+func parseFlags(flags *flag.FlagSet, args []string) error {
+	if flags.Parse(args); flags.NArg() > 0 {
+		return fmt.Errorf("unexpected argument %q; -help lists the options", flags.Arg(0))
+	}
+	return nil
 }
 
 func choose(kind, list string, known []string) ([]string, error) {
@@ -104,7 +125,7 @@ func (o *options) checkNumbers() error {
 	return nil
 }
 
-func (o *options) findServers(etcd, kontiki string) error {
+func (o *options) findServers(etcd, kontiki string, command func(string) []string) error {
 	if etcd == "" && kontiki == "" {
 		return errors.New("give -etcd, -kontiki or both; -help lists the options")
 	}
@@ -115,7 +136,8 @@ func (o *options) findServers(etcd, kontiki string) error {
 		if s.path == "" {
 			continue
 		}
-		version, err := exec.Command(s.path, "--version").Output()
+		s.command = command(s.path)
+		version, err := exec.Command(s.command[0], slices.Concat(s.command[1:], []string{"--version"})...).Output()
 		if err != nil {
 			return fmt.Errorf("%s --version: %w", s.path, err)
 		}
@@ -145,8 +167,11 @@ func (o *options) server(name string) server {
 
 func (o *options) setup(load string, members int) setup {
 	s := setup{Members: members, Size: valueSize, EtcdFlags: o.etcdFlags, KontikiFlags: o.kontikiFlags}
-	if load == kubernetesLoad {
+	switch load {
+	case kubernetesLoad:
 		s.Objects, s.Size, s.Updates = o.objects, o.size, o.updates
+	case restartLoad:
+		s.Keys, s.Size = o.objects, o.size
 	}
 	return s
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -56,9 +57,17 @@ func spawn(command []string, log string, fail func(error)) (*process, error) {
 }
 
 func (p *process) kill() {
+	p.stop(context.Background(), syscall.SIGKILL)
+}
+
+// stop sends a signal, and waits until the process has exited or ctx has ended.
+func (p *process) stop(ctx context.Context, signal syscall.Signal) {
 	p.killed.Store(true)
-	p.cmd.Process.Kill()
-	<-p.exited
+	p.cmd.Process.Signal(signal)
+	select {
+	case <-p.exited:
+	case <-ctx.Done():
+	}
 }
 
 func (p *process) logExcerpt() string {

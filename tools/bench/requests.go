@@ -75,7 +75,7 @@ func prepare(ctx context.Context, c *cluster, l load, members int) ([]*clientv3.
 	}
 	connections, err := c.connectMany(l.connections)
 	if err == nil && l.filled {
-		err = fill(ctx, connections[0])
+		_, err = fill(ctx, connections[0], keyCount, smallValue)
 	}
 	// Serializable reads need the keys on every member.
 	for i := 0; i < members && err == nil; i++ {

@@ -32,7 +32,8 @@ type figures map[column]float64
 type setup struct {
 	Members      int    `json:"members"`
 	Size         int    `json:"size"`
-	Objects      int    `json:"objects,omitempty"` // zero for small requests
+	Objects      int    `json:"objects,omitempty"` // of the kubernetes load
+	Keys         int    `json:"keys,omitempty"`    // of the restart load
 	Updates      int    `json:"updates,omitempty"`
 	EtcdFlags    string `json:"etcd_flags,omitempty"`
 	KontikiFlags string `json:"kontiki_flags,omitempty"`

@@ -22,8 +22,7 @@ import tempfile
 import threading
 import time
 
-import compare
-
+START_MAX = 30  # seconds
 LEAD_MAX = 30  # seconds that a leader on a stuck disk is waited for
 
 
@@ -60,12 +59,42 @@ class Disks:
         shutil.rmtree(self.dir, ignore_errors=True)
 
 
-def members(command, disks, base, program):
-    """Members on the disks, in place of the temporary directory."""
-    cluster = compare.Cluster.__new__(compare.Cluster)
-    cluster.dir = None
-    cluster.start(command, len(disks.mounts), base, program, disks.mounts)
-    return cluster
+class Cluster:
+    """One member on each of the disks. `program` is the client."""
+
+    def __init__(self, command, disks, base, program):
+        self.program = program
+        self.endpoints = [f"127.0.0.1:{base + 2 * i}" for i in range(len(disks.mounts))]
+        peers = [f"http://127.0.0.1:{base + 2 * i + 1}" for i in range(len(disks.mounts))]
+        cluster = ",".join(f"m{i}={peer}" for i, peer in enumerate(peers))
+        self.processes = []
+        for i, mount in enumerate(disks.mounts):
+            client = f"http://{self.endpoints[i]}"
+            words = shlex.split(command) + ["--name", f"m{i}", "--data-dir", os.path.join(mount, "data"),
+                "--listen-client-urls", client, "--advertise-client-urls", client, "--listen-peer-urls", peers[i],
+                "--initial-advertise-peer-urls", peers[i], "--initial-cluster", cluster, "--log-level", "error"]  # fmt: skip
+            with open(os.path.join(mount, "log"), "wb") as log:
+                self.processes.append(subprocess.Popen(words, stdout=log, stderr=log))
+        deadline = time.monotonic() + START_MAX
+        for endpoint, process, mount in zip(self.endpoints, self.processes, disks.mounts):
+            while ctl(program, endpoint, "endpoint", "health") is None:
+                if time.monotonic() > deadline or process.poll() is not None:
+                    self.stop()
+                    with open(os.path.join(mount, "log"), errors="replace") as log:
+                        raise RuntimeError(f"{command} did not start at {endpoint}:\n{log.read()[-2000:]}")
+                time.sleep(0.05)
+
+    def bench(self, load, seconds):
+        words = shlex.split(f"{self.program} bench {load} --json --duration {seconds}s --endpoints {self.endpoints[0]}")
+        result = json.loads(subprocess.run(words, stdout=subprocess.PIPE, timeout=seconds + 90).stdout)
+        if result["errors"]:
+            print(f"  errors in {load}: {result['errors']}", file=sys.stderr)
+        return result
+
+    def stop(self):
+        for process in self.processes:
+            process.kill()
+            process.wait()
 
 
 def ctl(program, endpoint, *words):
@@ -93,7 +122,7 @@ def reads(cluster, seconds):
 def on_one(command, base, program, seconds):
     disks = Disks(1)
     try:
-        cluster = members(command, disks, base, program)
+        cluster = Cluster(command, disks, base, program)
         try:
             cluster.bench("range --fill --clients 1 --conns 1 --key-space-size 1000", 0.2)
             before = reads(cluster, seconds)
@@ -114,7 +143,7 @@ def on_one(command, base, program, seconds):
 def on_three(command, base, program):
     disks = Disks(3)
     try:
-        cluster = members(command, disks, base, program)
+        cluster = Cluster(command, disks, base, program)
         try:
             lead = leader(program, cluster.endpoints[0])[0]
             at = next(i for i, endpoint in enumerate(cluster.endpoints) if leader(program, endpoint)[1] == lead)

@@ -24,6 +24,9 @@ func markdown(summaries []*summary) string {
 }
 
 func (s setup) title() string {
+	if s.Keys > 0 {
+		return fmt.Sprintf("Restart: %s keys of %s", thousands(s.Keys), byteSize(s.Size))
+	}
 	if s.Objects == 0 {
 		return "Requests of " + byteSize(s.Size)
 	}
