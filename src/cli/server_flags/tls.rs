@@ -16,7 +16,7 @@ pub(super) static TLS: &[F] = &[
     flag(
         "client-cert-file",
         Value::Text(|s, v| v.clone_into(&mut s.config.client_tls.client_cert)),
-        "validated but unused: this server opens no connections to client URLs",
+        "TLS client certificate file for the connections of the v2 proxy (--proxy) to members",
     ),
     flag(
         "client-key-file",
