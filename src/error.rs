@@ -142,7 +142,7 @@ pub enum Fault {
         /// The system's error.
         source: std::io::Error,
     },
-    /// Stored bytes are not those that were written. The text says where, and what to do.
+    /// Stored bytes are not those that were written. The text says where. A member that stops adds what to do.
     #[error("{0}")]
     Corrupt(String),
     /// The operator asked for something that can't be done. The text says what, and what to do.
@@ -150,15 +150,46 @@ pub enum Fault {
     Refused(String),
 }
 
-/// What to do with a member whose data can't be used. It never has the holder of the only copy delete it.
-pub(crate) const REPLACE_OR_SALVAGE: &str = "If the other members are healthy, remove this member, move its data directory aside and add it again. \
-     If not, keep the directory, which may be the only copy: `kontiki utl salvage` saves what is left as a \
-     backup.";
+/// What an operator can do about a member's corrupt data. A [`Fault::Corrupt`] has only the cause: what helps depends on who
+/// meets it, so the advice is added where the fault is printed. No advice has the holder of the only copy delete it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Advice {
+    /// Replace the member, or salvage its data.
+    Replace,
+    /// As `Replace`, for a start that has written nothing.
+    ReplaceUnchanged,
+    /// Have the backend rebuilt from the WAL.
+    RebuildBackend,
+    /// Put back the backend that the WAL continues.
+    RestoreBackend,
+    /// Keep the directory, whose history is not that of its peers.
+    KeepHistory,
+}
 
-/// What to do with a member whose history is not that of its peers.
-pub(crate) const OTHER_HISTORY_ADVICE: &str = "Nothing was changed. Keep this data directory: if the other members lost their disks, it is the only copy of the \
-     data. In that case stop them, and start this member with --force-new-cluster. Only if the others have the right \
-     data, remove this member from the cluster, move its data directory aside and add it again.";
+impl Advice {
+    /// The sentences for an operator: `cause`, then this advice.
+    pub(crate) fn after(self, cause: &str) -> String {
+        const REPLACE: &str = "If the other members are healthy, remove this member, move its data directory aside and add \
+             it again. If not, keep the directory, which may be the only copy: `kontiki utl salvage` saves what is left as a \
+             backup.";
+        let cause = cause.trim_end_matches(['.', ' ']);
+        match self {
+            Self::Replace => format!("{cause}. {REPLACE}"),
+            Self::ReplaceUnchanged => format!("{cause}. Nothing was changed. {REPLACE}"),
+            Self::RebuildBackend => format!(
+                "{cause}. Stop this member, move the directory member/kontiki out of its data directory and restart: the \
+                 backend is rebuilt if the WAL still has all entries. If it does not, put the directory back. {REPLACE}"
+            ),
+            Self::RestoreBackend => format!("{cause}: put the backend directory back if you can. {REPLACE}"),
+            Self::KeepHistory => format!(
+                "{cause}. Nothing was changed. Keep this data directory: if the other members lost their disks, it is the \
+                 only copy of the data. In that case stop them, and start this member with --force-new-cluster. Only if the \
+                 others have the right data, remove this member from the cluster, move its data directory aside and add it \
+                 again."
+            ),
+        }
+    }
+}
 
 /// The errors with which Linux reports that stored bytes can't be read back: EIO, EBADMSG and EUCLEAN.
 pub(crate) const MEDIA_ERRORS: [(i32, &str); 3] =
@@ -168,7 +199,7 @@ impl Fault {
     /// The fault of a failed read. An error of the medium is corruption, as a wrong checksum is.
     pub(crate) fn reading(what: String, source: std::io::Error) -> Self {
         match MEDIA_ERRORS.iter().any(|(code, _)| source.raw_os_error() == Some(*code)) {
-            true => Self::Corrupt(format!("{what}: {source}; the file is corrupt. {REPLACE_OR_SALVAGE}")),
+            true => Self::Corrupt(format!("{what}: {source}; the file is corrupt")),
             false => Self::Io { what, source },
         }
     }
@@ -178,7 +209,7 @@ impl Fault {
         Self::Io { what: what.into(), source }
     }
 
-    /// A corruption fault. `text` says where the damage is, and what to do.
+    /// A corruption fault. `text` says where the damage is.
     pub fn corrupt(text: impl Into<String>) -> Self {
         Self::Corrupt(text.into())
     }

@@ -19,6 +19,8 @@
 //! | `distributed-tracing` | traces of requests for an OpenTelemetry collector (`--enable-distributed-tracing`) |
 //! | `object-store` | continuous backup (`--backup-url`), and the commands that read its archive |
 //! | `profiling` | CPU profiles under `/debug/pprof/` (`--enable-pprof`) |
+//!
+//! The feature `internals` is off, and only for this repository's simulator: what it adds is no public API.
 // These builds leave out the offline commands, which alone use some of the storage.
 #![cfg_attr(any(madsim, fuzzing, not(feature = "cli")), allow(dead_code, unused_imports))]
 
@@ -30,6 +32,9 @@ pub mod error;
 pub mod framed;
 pub mod go;
 pub mod interchange;
+#[cfg(feature = "internals")]
+#[doc(hidden)]
+pub mod internals;
 pub mod lease;
 pub mod membership;
 pub mod mvcc;

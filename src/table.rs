@@ -66,8 +66,7 @@ impl Table {
     /// The fault of a row that can't be read, and what to do about it.
     pub fn unreadable(self, key: &[u8], why: &str) -> Fault {
         Fault::corrupt(format!(
-            "failed to read row {:?} of bucket {} ({why}): move the backend directory away, so that it is \
-             rebuilt from the WAL or from the other members",
+            "failed to read row {:?} of bucket {} ({why})",
             String::from_utf8_lossy(key),
             self.name()
         ))

@@ -15,7 +15,7 @@ use crate::{
     error::Fault,
     go, interchange,
     server::{
-        ports::archive_store::{self, StoreError},
+        backup::store::{self, StoreError},
         settings::ArchiveUrl,
     },
     storage::{Disk as _, OpenMode, OsDisk, RocksBackend},
@@ -34,7 +34,7 @@ impl Opened {
     pub async fn open(url: &str) -> Result<Self, Failure> {
         let refused = |why| Failure::args(format!("cannot open the archive: {why}"));
         let url = ArchiveUrl::parse(url).map_err(refused)?;
-        let store = archive_store::open(&url, Vec::new()).map_err(refused)?;
+        let store = store::open(&url, Vec::new()).map_err(refused)?;
         let catalog = Catalog::read(&*store).await.map_err(failure)?;
         if catalog.timelines.is_empty() {
             let text = format!("there is no archive at {url}: give the --backup-url of the cluster");

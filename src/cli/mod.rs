@@ -62,7 +62,7 @@ use futures_util::FutureExt as _;
 #[cfg(not(fuzzing))]
 use self::output::emit;
 #[cfg(not(fuzzing))]
-use crate::server::{ports, proxy::v2 as proxy_v2};
+use crate::server::{Exit, member::StopReason, process::restart, proxy::v2 as proxy_v2};
 
 /// What the binary was called to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,25 +142,25 @@ pub fn run_server(args: &[String]) -> i32 {
             return 1;
         }
     };
-    ports::restart::skip_one_time_actions(&mut start.config);
-    let restart = ports::restart::Restart::prepare();
+    restart::skip_one_time_actions(&mut start.config);
+    let restart = restart::Restart::prepare();
     // Boxed, it is compiled once, and not for each kind of runtime.
     let ended = runtime.block_on(proxy_v2::serve(start.config, extensions, set_level, managed).boxed_local());
-    if let ports::Ended::Exit(exit @ crate::server::Exit::Fault(fault)) = &ended
-        && exit.awaits_repair()
-    {
+    let awaits_repair = matches!(ended, Err(StopReason::Repair { .. }));
+    let ended = ended.map_err(Exit::from);
+    if awaits_repair && let Err(Exit::Fault(fault)) = &ended {
         tracing::error!(error = %fault, "stopped serving; starting again");
         tracing::error!(error = %restart.exec(), "failed to start again");
     }
     // Whoever is still at work there has nobody left to work for.
     runtime.shutdown_background();
     match ended {
-        ports::Ended::Exit(crate::server::Exit::Fault(fault)) => {
+        Err(Exit::Fault(fault)) => {
             tracing::error!(fatal = true, error = %fault, "stopped");
             1
         }
-        ports::Ended::Exit(crate::server::Exit::Removed | crate::server::Exit::Stopped) => 0,
-        ports::Ended::Signal(number) => end_by(number),
+        Err(Exit::Removed | Exit::Stopped) => 0,
+        Ok(number) => end_by(number),
     }
 }
 

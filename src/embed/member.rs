@@ -12,7 +12,7 @@ use crate::{
     membership::urls::Url,
     server::{
         Exit,
-        ports::embedded::{self, Progress},
+        process::embedded::{self, Progress},
         settings::{Config, Extensions, ExtensionsError, V2ProxyMode, config::ConfigError},
     },
 };

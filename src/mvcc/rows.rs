@@ -7,7 +7,7 @@ use super::{
     values::KvRef,
 };
 use crate::{
-    error::{Fault, REPLACE_OR_SALVAGE},
+    error::Fault,
     table::{Scan, Table, Tables},
     types::{Revision, SubRevision},
 };
@@ -26,7 +26,7 @@ pub(super) fn decode(bytes: &[u8], at: SubRevision) -> Result<KvRef<'_>, Fault> 
         Ok(kv) => format!("the stored key-value has mod revision {}", kv.modified),
         Err(error) => error.to_string(),
     };
-    Err(Fault::corrupt(format!("revision {}.{}: {why}. {REPLACE_OR_SALVAGE}", at.main, at.sub)))
+    Err(Fault::corrupt(format!("revision {}.{}: {why}", at.main, at.sub)))
 }
 
 /// The revision to which a compaction was [`SCHEDULED`] or [`FINISHED`]; -1 if there was none.

@@ -19,7 +19,7 @@ use super::{
     rows::decode,
 };
 use crate::{
-    error::{Fault, REPLACE_OR_SALVAGE, Refusal},
+    error::{Fault, Refusal},
     sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard, lock},
     table::{Scan, Table, Tables},
     types::{LeaseId, Revision, SubRevision},
@@ -162,9 +162,7 @@ fn unpin(pins: &Mutex<Pins>, revision: Revision) {
 }
 
 fn missing(SubRevision { main, sub }: SubRevision) -> Fault {
-    Fault::corrupt(format!(
-        "revision {main}.{sub} is in the key index but not in the backend. {REPLACE_OR_SALVAGE}"
-    ))
+    Fault::corrupt(format!("revision {main}.{sub} is in the key index but not in the backend"))
 }
 
 impl<T: Tables> Store<T> {

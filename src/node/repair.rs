@@ -19,7 +19,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::NodeId;
+use crate::{membership::Member, types::NodeId};
 
 /// What a member knows about its own data, from the best to the worst. The module has the meanings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -59,6 +59,15 @@ pub(crate) enum RepairEvent {
 }
 
 impl Condition {
+    /// The condition of the member `me`, which has lost entries that it had acknowledged to `leader`.
+    pub fn after_lost_entries(me: NodeId, leader: NodeId, members: &[Member]) -> Self {
+        let voters: Vec<_> =
+            members.iter().filter(|member| !member.learner).map(|member| member.id).collect();
+        // Of two voters, the other has each committed entry, and no election is won without its vote.
+        let is_harmless = voters.len() == 2 && voters.contains(&me) && voters.contains(&leader);
+        if is_harmless { Self::Withdrawn } else { Self::LostEntries }
+    }
+
     /// The condition after `event`. `repairs` is `--auto-repair`.
     pub fn after(self, event: RepairEvent, repairs: bool) -> Self {
         match (self, event) {

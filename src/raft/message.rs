@@ -175,3 +175,19 @@ pub struct StateHash {
     /// The rolling hash of all write batches up to it.
     pub hash: u64,
 }
+
+impl StateHash {
+    /// Added to the index of a hash that was started anew. An earlier release goes on with the old hash, and so never has
+    /// one to compare with.
+    const RESTARTED: u64 = 1 << 61;
+
+    /// A hash that was started anew, as peers get it.
+    pub(crate) const fn marked_restarted(self) -> Self {
+        Self { index: Index(self.index.0 | Self::RESTARTED), ..self }
+    }
+
+    /// The index of a hash, without that mark.
+    pub(crate) const fn unmarked(index: Index) -> Index {
+        Index(index.0 & !Self::RESTARTED)
+    }
+}

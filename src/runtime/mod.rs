@@ -2,6 +2,9 @@
 //!
 //! Production uses tokio, real files, RocksDB, and HTTP between peers. The simulator uses madsim's tasks and time, a
 //! simulated disk and backend, and encoded messages over a simulated network. All other code is the same.
+//!
+//! A default method keeps a runtime that was written for an earlier release compiling, and does without the feature. The
+//! runtimes in this repository implement each one that is not deprecated; `tests/tidy` checks that.
 
 use std::{
     collections::BTreeMap,
@@ -23,10 +26,12 @@ use crate::{
     types::{ClusterId, Instant, LeaseId, NodeId, Revision},
 };
 
+mod capabilities;
 mod integrity;
 mod memory;
 mod task;
 
+pub use capabilities::{PeerCapabilities, SnapshotForm};
 pub use integrity::IntegrityOptions;
 pub use memory::MemoryBudget;
 pub(crate) use memory::Part;
@@ -70,22 +75,26 @@ pub trait Runtime: Clone + Send + Sync + 'static {
     fn disk(&self) -> Self::Disk;
 
     /// How much memory the member may use.
+    #[deprecated = "only `server::start` reads this"]
     fn memory(&self) -> MemoryBudget {
         MemoryBudget::default()
     }
 
     /// Where the member keeps its continuous backup; None if it has none. A start asks once.
+    #[deprecated = "only `server::start` reads this"]
     fn archive(&self) -> Option<Archive> {
         None
     }
 
     /// How the member checks its data. By default it does not repair itself: that needs [`Runtime::call_member`].
+    #[deprecated = "only `server::start` reads this"]
     fn integrity(&self) -> IntegrityOptions {
         IntegrityOptions { repair: false, ..IntegrityOptions::default() }
     }
 
     /// Lowers limits of the node that no setting reaches. For the simulator.
     #[doc(hidden)]
+    #[deprecated = "only `server::start` reads this"]
     fn lower_limits(&self, node: NodeOptions) -> NodeOptions {
         node
     }
@@ -176,14 +185,22 @@ pub trait PeerNet: Clone + Send + Sync + 'static {
     /// Ends the links to a member.
     fn remove_peer(&self, id: NodeId);
 
-    /// Whether a peer takes the bodies of snapshots that Kontiki's members send each other. Every peer takes a database
-    /// of etcd.
-    fn takes_kontiki_snapshots(&self, id: NodeId) -> bool;
-
-    /// Whether a snapshot for a peer may be the files of [`Backend::link_files`]. The links then find that directory
-    /// themselves.
-    fn takes_table_files(&self, _id: NodeId) -> bool {
-        false
+    /// What a peer can do. The default asks the deprecated methods below.
+    #[allow(deprecated)]
+    fn capabilities(&self, id: NodeId) -> PeerCapabilities {
+        let runs_kontiki = self.takes_kontiki_snapshots(id);
+        PeerCapabilities {
+            runs_kontiki,
+            etcd_version: self.etcd_version(id),
+            snapshots: match (self.takes_table_files(id), runs_kontiki) {
+                (true, _) => SnapshotForm::TableFiles,
+                (false, true) => SnapshotForm::Rows,
+                (false, false) => SnapshotForm::EtcdDatabase,
+            },
+            answers_calls: self.answers_calls(id),
+            lacks_v2_store: self.lacks_v2_store(id),
+            forwards_no_token: false,
+        }
     }
 
     /// Sends a snapshot and its body, which is a file that the node wrote. The result comes back as
@@ -225,17 +242,6 @@ pub trait PeerNet: Clone + Send + Sync + 'static {
         std::future::ready(None)
     }
 
-    /// The version of etcd (major, minor, patch) that a peer ran when it last connected. None if it ran Kontiki, or has not
-    /// connected yet.
-    fn etcd_version(&self, _id: NodeId) -> Option<[u32; 3]> {
-        None
-    }
-
-    /// Whether a peer ran a release that answers [`Runtime::call_member`] when it last connected.
-    fn answers_calls(&self, _id: NodeId) -> bool {
-        false
-    }
-
     /// Asks a peer, which may run etcd, for its `HashKV` at a revision: the hash, and the revision that it has compacted to.
     /// None if it did not give one.
     fn hash_kv(&self, _id: NodeId, _at: Revision) -> impl Future<Output = Option<(u32, Revision)>> + Send {
@@ -243,16 +249,40 @@ pub trait PeerNet: Clone + Send + Sync + 'static {
     }
 
     /// Sets what is known of the origin of this member's history. From now on the links refuse the peers that contradict it.
-    #[doc(hidden)]
     fn set_origin(&self, _origin: u64) {}
 
     /// The peers that were just refused for that, listed as members or not.
-    #[doc(hidden)]
     fn foreign_peers(&self) -> Vec<NodeId> {
         Vec::new()
     }
 
+    /// Whether a peer takes the bodies of snapshots that Kontiki's members send each other. Every peer takes a database
+    /// of etcd.
+    #[deprecated = "use `capabilities`"]
+    fn takes_kontiki_snapshots(&self, id: NodeId) -> bool;
+
+    /// Whether a snapshot for a peer may be the files of [`Backend::link_files`]. The links then find that directory
+    /// themselves.
+    #[deprecated = "use `capabilities`"]
+    fn takes_table_files(&self, _id: NodeId) -> bool {
+        false
+    }
+
+    /// The version of etcd (major, minor, patch) that a peer ran when it last connected. None if it ran Kontiki, or has not
+    /// connected yet.
+    #[deprecated = "use `capabilities`"]
+    fn etcd_version(&self, _id: NodeId) -> Option<[u32; 3]> {
+        None
+    }
+
+    /// Whether a peer ran a release that answers [`Runtime::call_member`] when it last connected.
+    #[deprecated = "use `capabilities`"]
+    fn answers_calls(&self, _id: NodeId) -> bool {
+        false
+    }
+
     /// Whether a peer ran a release of Kontiki without the v2 store when it last connected.
+    #[deprecated = "use `capabilities`"]
     fn lacks_v2_store(&self, _id: NodeId) -> bool {
         false
     }

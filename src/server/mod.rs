@@ -24,6 +24,7 @@
 //! propose. What an entry does to the replicated state is decided in the pure modules, so that all members apply it alike.
 
 pub mod api;
+pub(crate) mod backup;
 #[cfg(not(any(madsim, fuzzing)))]
 mod console;
 #[cfg(not(madsim))]
@@ -32,6 +33,8 @@ pub mod discovery;
 pub mod gateway;
 #[cfg(not(any(madsim, fuzzing)))]
 mod inspect;
+mod integrity;
+pub mod managed;
 pub mod member;
 #[cfg(not(madsim))]
 pub mod metrics;
@@ -41,14 +44,20 @@ pub mod net;
 pub mod peer;
 #[cfg(not(madsim))]
 pub mod ports;
+#[cfg(not(any(madsim, fuzzing)))]
+pub mod process;
 #[cfg(not(fuzzing))]
 pub mod proxy;
+mod running;
 pub mod settings;
+#[cfg(not(any(madsim, fuzzing)))]
+pub mod takeover;
 #[doc(hidden)]
 pub mod transport;
 #[cfg(not(any(madsim, fuzzing)))]
 pub(crate) mod v2;
 
-pub use member::{Exit, Handle, Running, start};
+pub use member::{Exit, Handle};
+pub use running::Running;
 
 pub use crate::deprecated::server::*;

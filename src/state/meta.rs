@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::{
-    error::{Fault, REPLACE_OR_SALVAGE},
+    error::Fault,
     membership::Configuration,
     raft::Entry,
     table::{Batch, Table, Tables, Write},
@@ -76,7 +76,7 @@ impl Meta {
         }
         Err(Fault::corrupt(format!(
             "WAL entry {} has term {}, but the backend applied an entry of term {}: the WAL and the backend \
-             do not belong together; put the original data directory back if you can. {REPLACE_OR_SALVAGE}",
+             do not belong together, as if one of them came from another data directory",
             entry.index, entry.term, self.term
         )))
     }

@@ -6,7 +6,7 @@
 use std::{io, path::Path};
 
 use super::{Disk, DiskFile as _, OpenMode};
-use crate::error::{Fault, REPLACE_OR_SALVAGE};
+use crate::error::Fault;
 
 /// Compares up to `bytes_max` bytes of an append-only file with the device. Returns how many: 0 at the end of the file, or
 /// if it has been removed.
@@ -24,7 +24,7 @@ pub(crate) fn compare(disk: &impl Disk, path: &Path, offset: u64, bytes_max: usi
     }
     let equal = cached.iter().zip(&stored).take_while(|(cached, stored)| cached == stored).count();
     Err(Fault::corrupt(format!(
-        "the backend is corrupt: the device and the page cache differ in {} at offset {}. {REPLACE_OR_SALVAGE}",
+        "the backend is corrupt: the device and the page cache differ in {} at offset {}",
         path.display(),
         offset + equal as u64
     )))

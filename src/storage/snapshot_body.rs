@@ -9,7 +9,7 @@ use super::{
     snapshot_dir,
 };
 use crate::{
-    error::{Fault, REPLACE_OR_SALVAGE},
+    error::{Advice, Fault},
     membership::Roster,
     raft::Snapshot,
     state::{self, Rows},
@@ -150,13 +150,12 @@ fn replace<B: Backend>(disk: &impl Disk, paths: &Paths, old: &B, index: Index) -
     Ok(new)
 }
 
-/// Tells the operator what to do about a received body that the log names but that is damaged.
+/// Names the file of a received body that the log needs but that is damaged.
 fn not_whole(paths: &Paths, index: Index, fault: Fault) -> Fault {
     match fault {
-        Fault::Corrupt(why) => Fault::corrupt(format!(
-            "the snapshot {} is corrupt: {why}. Nothing was changed. {REPLACE_OR_SALVAGE}",
-            paths.received(index).display()
-        )),
+        Fault::Corrupt(why) => {
+            Fault::corrupt(format!("the snapshot {} is corrupt: {why}", paths.received(index).display()))
+        }
         fault @ (Fault::Io { .. } | Fault::Refused(_)) => fault,
     }
 }
@@ -171,19 +170,17 @@ pub(crate) fn is_received(disk: &impl Disk, paths: &Paths, index: Index) -> Resu
 /// The fault of a start whose log begins after the last entry that the tables hold.
 pub(crate) fn tables_missing(disk: &impl Disk, paths: &Paths, base: Index) -> Fault {
     if super::SnapDb::is_etcds(disk, paths) {
-        return Fault::Refused(format!(
+        return Fault::Refused(Advice::Replace.after(&format!(
             "the WAL in {} starts after index {base}, but Kontiki's backend ends before that, and {} has a \
              database of etcd. If etcd has used this directory since, start etcd there, save a snapshot (etcdctl \
              snapshot save FILE), and restore it into a new directory (kontiki utl snapshot restore FILE --data-dir \
-             NEW). Otherwise a takeover has left that database, and the backend in this directory is damaged. \
-             {REPLACE_OR_SALVAGE}",
+             NEW). Otherwise a takeover has left that database, and the backend in this directory is damaged",
             paths.data.display(),
             paths.snap.display()
-        ));
+        )));
     }
     Fault::corrupt(format!(
-        "the WAL starts after index {base}, but the backend in {} ends before that: put the backend \
-         directory back if you can. {REPLACE_OR_SALVAGE}",
+        "the WAL starts after index {base}, but the backend in {} ends before that",
         paths.backend.display()
     ))
 }

@@ -1,14 +1,21 @@
 //! The server's seams on a simulated host.
 
-use std::{any::type_name_of_val, collections::BTreeSet, future::Future, path::Path, time::Duration};
+use std::{
+    any::type_name_of_val,
+    collections::{BTreeMap, BTreeSet},
+    future::Future,
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use kontiki::{
-    archive::Archive,
     error::Fault,
+    internals::Settings,
     membership::Member,
-    node::NodeOptions,
-    runtime::{Entropy, IntegrityOptions, Local, PeerEvent, Runtime},
+    runtime::{Entropy, Local, PeerEvent, Runtime},
+    server::settings::MemberOptions,
     storage::MemDisk,
     types::ClusterId,
 };
@@ -65,6 +72,19 @@ pub struct SimRuntime<H: Host> {
     pub ports: BTreeSet<u16>,
 }
 
+impl<H: Host> SimRuntime<H> {
+    /// The settings of this incarnation.
+    pub(crate) fn settings(&self, options: MemberOptions) -> Settings {
+        let (mut settings, limits) = (Settings::from(options), self.backend.limits);
+        (settings.archive, settings.integrity) = (self.backend.archive(), self.backend.integrity);
+        settings.lower_limits = Arc::new(move |mut node| {
+            limits.into_iter().for_each(|seed| limits::lower(&mut node, seed));
+            node
+        });
+        settings
+    }
+}
+
 impl<H: Host> Runtime for SimRuntime<H> {
     type Clock = SimClock<H>;
     type Entropy = SimEntropy;
@@ -86,21 +106,12 @@ impl<H: Host> Runtime for SimRuntime<H> {
         self.disk.clone()
     }
 
-    fn archive(&self) -> Option<Archive> {
-        self.backend.archive()
-    }
-
-    fn integrity(&self) -> IntegrityOptions {
-        self.backend.integrity
-    }
-
-    fn lower_limits(&self, mut node: NodeOptions) -> NodeOptions {
-        self.backend.limits.into_iter().for_each(|seed| limits::lower(&mut node, seed));
-        node
-    }
-
     fn open_backend(&self, _dir: &Path) -> Result<SimBackend, Fault> {
         Ok(self.backend.clone())
+    }
+
+    fn read_backend(&self, dir: &Path) -> Result<Option<SimBackend>, Fault> {
+        self.open_backend(dir).map(Some)
     }
 
     fn open_peers(&self, local: &Local, inbox: mpsc::Sender<PeerEvent>) -> Result<SimPeers<H>, Fault> {
@@ -120,6 +131,11 @@ impl<H: Host> Runtime for SimRuntime<H> {
         timeout: Duration,
     ) -> Result<Bytes, String> {
         self.net.call_member(self.address, &urls, request, timeout).await
+    }
+
+    /// Simulated URLs have no names.
+    async fn resolve_hosts(&self, _: Vec<String>) -> BTreeMap<String, Result<Vec<String>, String>> {
+        BTreeMap::new()
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {

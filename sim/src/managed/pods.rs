@@ -7,16 +7,16 @@ use std::{
 };
 
 use kontiki::{
-    error::Fault,
+    internals::{self, StopReason},
     membership::{
         Member,
         managed::{List, Probe as Request, Report, Urls},
     },
     runtime::Question,
     server::{
-        self, Exit,
+        Exit,
         api::MemberApi as _,
-        member::managed::{ClientRequest, Manager, Start, Transport},
+        managed::{ClientRequest, Manager, Start, Transport},
         settings::MemberOptions,
     },
     storage::{Disk as _, MemBackend, MemDisk, OpenMode},
@@ -306,11 +306,9 @@ impl Pods {
             Probes { pods: self.clone(), from: address, connect_max },
             &options,
         );
-        let exit = self
-            .serve(address, process, options, &manager)
-            .await
-            .unwrap_or_else(|fault| Some(Exit::Fault(fault)));
-        let again = exit.as_ref().map_or(Ok(false), |exit| manager.finish(exit));
+        let reason = self.serve(address, process, options, &manager).await.unwrap_or_else(Some);
+        let again = reason.as_ref().map_or(Ok(false), |reason| internals::starts_over(&manager, reason));
+        let exit = reason.map(Exit::from);
         self.log(format!("m{address} exits: {exit:?}, starts over: {again:?}"));
         match (&exit, &again) {
             (Some(Exit::Fault(fault)), Ok(false)) | (_, Err(fault)) if !self.disk(address).is_off() => {
@@ -329,7 +327,7 @@ impl Pods {
         process: Process,
         mut options: MemberOptions,
         manager: &PodManager,
-    ) -> Result<Option<Exit>, Fault> {
+    ) -> Result<Option<StopReason>, StopReason> {
         let start = manager.prepare()?;
         self.with(address, |pod| pod.manager = Some(manager.clone()));
         let start = match start {
@@ -357,8 +355,9 @@ impl Pods {
         self.probe.count(what);
         // A real start takes a while, and answers no probe.
         self.host.sleep(self.rng.log_between(1_000, SECOND)).await;
-        let mut running =
-            server::start(self.runtime(address, process), MemberOptions { existing, ..options }).await?;
+        let runtime = self.runtime(address, process);
+        let settings = runtime.settings(MemberOptions { existing, ..options });
+        let mut running = internals::start(runtime, settings).await?;
         let handle = running.handle.clone();
         self.log(format!("m{address} {what} as {}", handle.header().member));
         manager.attach(&handle)?;
@@ -371,7 +370,7 @@ impl Pods {
         );
         tokio::select! {
             biased;
-            exit = running.exit() => return Ok(Some(exit)),
+            exit = internals::stopped(&mut running) => return Ok(Some(exit)),
             Ok(()) = signalled => {}
         }
         manager.leave().await;

@@ -314,14 +314,15 @@ impl<H: Host> Disaster<'_, H> {
         world.set_forced(survivor, true);
         world.start(survivor);
         let mut cluster = BTreeMap::from([(name(survivor), vec![peer_url(survivor)])]);
-        let until = world.host.now() + SERVES_WITHIN;
         for member in world.addresses().into_iter().filter(|member| *member != survivor) {
+            let until = world.host.now() + SERVES_WITHIN;
             cluster.insert(name(member), vec![peer_url(member)]);
             world.wipe(member, cluster.clone());
             while !self.read().await?.contains(&member) {
                 if world.host.now() > until {
                     return Err(format!("disaster/available: member {member} can't join a forced cluster"));
                 }
+                self.end_network_faults_before(until);
                 let add = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(member)], is_learner: false };
                 self.client.call(survivor, add).await;
                 self.start(member);
@@ -332,12 +333,22 @@ impl<H: Host> Disaster<'_, H> {
         Ok(())
     }
 
+    /// Transfers may fail again and again, so availability by `until` is demanded only of a network without faults.
+    fn end_network_faults_before(&self, until: Micros) {
+        if self.world.host.now() + SERVES_WITHIN / 2 > until {
+            self.world.net.heal(self.world.net.usual());
+        }
+    }
+
     /// Starts all members. Returns whether the cluster serves; it has to if a majority has lost nothing.
     async fn recover(&mut self) -> Result<bool, String> {
         let members = self.world.addresses();
         let must = 2 * self.hurt.len() < members.len();
         let until = self.world.host.now() + if must { SERVES_WITHIN } else { 10 * SECOND };
         while self.world.host.now() < until {
+            if must {
+                self.end_network_faults_before(until);
+            }
             members.iter().for_each(|member| self.start(*member));
             self.world.host.sleep(SECOND).await;
             if self.write().await {

@@ -12,7 +12,7 @@ use crate::{
     server::{
         discovery::srv::Target,
         net::{listen_at, resolver, without_scheme},
-        ports::notify,
+        process::notify,
         proxy::tcp,
     },
 };

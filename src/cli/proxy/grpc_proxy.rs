@@ -9,10 +9,8 @@ use crate::{
     server::{
         discovery::srv::Endpoint,
         net::{Listener, Reach, Secure, Security, Tls, self_signed, without_name},
-        ports::{
-            listen::{Port, ServeOptions, serve, serve_grpc},
-            notify,
-        },
+        ports::listen::{Port, ServeOptions, serve, serve_grpc},
+        process::notify,
         proxy::grpc::{Experimental, Options, Proxy},
         settings::{TlsError, TlsFiles, TlsRules},
     },

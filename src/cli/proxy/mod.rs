@@ -23,7 +23,7 @@ use crate::{
     server::{
         discovery::srv::{self, Endpoint},
         net::{Proxy, Tls},
-        ports::signals,
+        process::signals,
         settings::Logging,
     },
 };

@@ -15,8 +15,8 @@ use crate::{
         words,
     },
     server::{
-        ports::preflight::{self, Report},
         settings::{Config, Logging},
+        takeover::preflight::{self, Report},
     },
 };
 

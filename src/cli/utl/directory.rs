@@ -11,7 +11,7 @@ use crate::{
     },
     error::Fault,
     go, interchange,
-    server::ports::takeover,
+    server::takeover::convert,
     storage::{Disk as _, OsDisk, placement::Target},
 };
 
@@ -60,7 +60,7 @@ impl Drop for Staging {
 /// `import` makes the directory Kontiki's, and keeps the old one beside it.
 pub fn import(flags: &Flags) -> Outcome {
     let data = Path::new(flags.text("data-dir"));
-    let report = takeover::take_over(data, wal_dir(flags, data).as_deref())?;
+    let report = convert::take_over(data, wal_dir(flags, data).as_deref())?;
     emit(format!("{report}.\n").into())
 }
 

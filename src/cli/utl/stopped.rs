@@ -6,7 +6,7 @@ use crate::{
     error::Fault,
     interchange::replay::{acknowledged, replay},
     raft::Entry,
-    server::member::stored::read_log,
+    server::member::{StopReason, stored::read_log},
     state,
     storage::{
         MemBackend, OsDisk, Overlay, Paths, RocksBackend, snapshot_body,
@@ -47,7 +47,7 @@ impl Stopped {
     pub fn log(&self) -> Result<Recovered, Fault> {
         let applied = state::position(&self.flushed())?.last.index;
         let read = |start| Ok(((), wal::read(&OsDisk, &self.paths.wal, start)?));
-        let ((), log) = read_log(&OsDisk, &self.paths, applied, read)?;
+        let ((), log) = read_log(&OsDisk, &self.paths, applied, read).map_err(StopReason::into_cause)?;
         if applied < log.start.last.index {
             snapshot_body::check_received(&OsDisk, &self.paths, log.start.last.index)?;
             return Err(Fault::Refused(format!(

@@ -154,7 +154,7 @@ impl Peers {
 
 /// Handles what arrives at a member's peer port.
 pub(super) async fn serve<R: Runtime<PeerNet = Peers>>(member: Handle<R>) {
-    let port = member.shared.peers.port.clone();
+    let port = member.links().port.clone();
     while let Ok((packet, from)) = port.0.recv_from_raw(PACKETS).await {
         let Ok(packet) = packet.downcast::<Packet>() else { continue };
         member.spawn(handle(member.clone(), *packet, from));
@@ -162,7 +162,7 @@ pub(super) async fn serve<R: Runtime<PeerNet = Peers>>(member: Handle<R>) {
 }
 
 async fn handle<R: Runtime<PeerNet = Peers>>(member: Handle<R>, packet: Packet, from: SocketAddr) {
-    let peers = &member.shared.peers;
+    let peers = member.links();
     let port = &peers.port;
     match packet {
         Packet::Raft(message) => {

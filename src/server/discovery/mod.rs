@@ -22,7 +22,7 @@ use futures_util::future::join_all;
 use names::{Own, Peer};
 pub(crate) use observer::peer_urls;
 use registry::RegistryError;
-use service::join;
+use service::{Denial, join};
 use tokio::time::{sleep, timeout};
 
 use crate::{
@@ -48,35 +48,44 @@ const LOOKUP_PAUSE: Duration = Duration::from_secs(1);
 /// Fills in the first members, if they are to be found, and has this one call itself as they do. `again` says that it has
 /// already begun to found the cluster, and was stopped.
 pub async fn find_members(config: &mut Config, again: bool) -> Result<(), Fault> {
+    discover(config, again).await.map_err(|(Undiscovered::Full(fault) | Undiscovered::Failed(fault))| fault)
+}
+
+/// Why the initial members were not found.
+pub(crate) enum Undiscovered {
+    /// The cluster has all of its members already.
+    Full(Fault),
+    Failed(Fault),
+}
+
+/// [`find_members`], with the kind of its failure.
+pub(crate) async fn discover(config: &mut Config, again: bool) -> Result<(), Undiscovered> {
+    let refused = |why| Undiscovered::Failed(Fault::Refused(why));
     let discovery = &config.discovery;
     if discovery.has_registry() {
         return register(config, again).await.map_err(|error| {
-            let advice = if error == v2::SAME_ID {
+            let advice = if error == Denial::SameId {
                 "check data dir if previous bootstrap succeeded or use a new discovery token if previous bootstrap failed"
             } else {
                 "do not reuse discovery token; generate a new one to bootstrap a cluster"
             };
-            tracing::warn!(error, "{advice}");
-            not_joined(&error)
+            tracing::warn!(%error, "{advice}");
+            let text = format!("failed to join discovery cluster ({error})");
+            match error {
+                Denial::Registry(RegistryError::Full) => Undiscovered::Full(Fault::Refused(text)),
+                Denial::Registry(_) | Denial::SameId | Denial::Other(_) => refused(text),
+            }
         });
     }
     if !discovery.srv.is_empty() {
-        let refused = |error| Fault::Refused(format!("error setting up initial cluster: {error}"));
-        return ask_dns(config).await.map_err(refused);
+        return ask_dns(config)
+            .await
+            .map_err(|error| refused(format!("error setting up initial cluster: {error}")));
     }
     if config.initial_state == InitialState::New {
-        match_advertised_urls(config).await.map_err(|error| Fault::Refused(error.to_string()))?;
+        match_advertised_urls(config).await.map_err(|error| refused(error.to_string()))?;
     }
     Ok(())
-}
-
-fn not_joined(error: &str) -> Fault {
-    Fault::Refused(format!("failed to join discovery cluster ({error})"))
-}
-
-/// Whether [`find_members`] failed because the cluster had all of its members already.
-pub(crate) fn is_full(fault: &Fault) -> bool {
-    fault.to_string() == not_joined(&RegistryError::Full.to_string()).to_string()
 }
 
 /// `--initial-cluster` may have a host's name where this member advertises its address, or the other way round. If both lead
@@ -114,7 +123,7 @@ pub(crate) async fn resolve(hosts: impl IntoIterator<Item = String>) -> Resolved
 }
 
 /// Registers this member, and waits until the others have come.
-async fn register(config: &mut Config, again: bool) -> Result<(), String> {
+async fn register(config: &mut Config, again: bool) -> Result<(), Denial> {
     let discovery = &config.discovery;
     let token = if discovery.url.is_empty() { &discovery.registry.token } else { &discovery.url };
     let urls: Vec<String> = config.advertise_peer.iter().map(Url::to_string).collect();

@@ -1,6 +1,9 @@
 //! Finds the initial members for a proxy, which is not one of them and registers nowhere.
 
-use super::{service::observe, srv, v2, v3};
+use super::{
+    service::{Denial, observe},
+    srv, v2, v3,
+};
 use crate::{error::Fault, server::settings::Config};
 
 /// The peer URLs of the initial members: at least one, sorted. Waits until all of a registry's members have registered.
@@ -13,14 +16,14 @@ pub(crate) async fn peer_urls(config: &Config) -> Result<Vec<String>, Fault> {
     let members = config.initial_members().map_err(|error| Fault::Refused(error.to_string()))?;
     let mut urls: Vec<String> = members.into_values().flatten().collect();
     if urls.is_empty() {
-        return Err(refused("--initial-cluster names no member".into()));
+        return Err(refused(Denial::Other("--initial-cluster names no member".into())));
     }
     urls.sort();
     Ok(urls)
 }
 
 /// The value of `--initial-cluster`; None if no discovery is asked for.
-async fn discover(config: &Config) -> Result<Option<String>, String> {
+async fn discover(config: &Config) -> Result<Option<String>, Denial> {
     let discovery = &config.discovery;
     let cluster = if !discovery.url.is_empty() {
         observe(&mut v2::Directory::new(&discovery.url, &discovery.proxy, "", false)?).await?

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::registry::{Next, Registry};
+use super::registry::{Next, Registry, RegistryError};
 
 /// Why a registry gave no answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -10,7 +10,24 @@ pub(super) enum Failure {
     /// It may give one later.
     Passing(String),
     /// It never will.
-    Final(String),
+    Final(Denial),
+}
+
+/// Why a member will never get its cluster from a registry.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Denial {
+    #[error(transparent)]
+    Registry(#[from] RegistryError),
+    #[error("discovery: found duplicate id")]
+    SameId,
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<String> for Denial {
+    fn from(why: String) -> Self {
+        Self::Other(why)
+    }
 }
 
 /// Where a registry is kept.
@@ -29,16 +46,16 @@ pub(super) trait Service {
 const DOUBLINGS_MAX: u32 = 8;
 
 /// Returns the `--initial-cluster` that all members agree on, once there are enough of them.
-pub(super) async fn join(service: &mut impl Service, me: &str, urls: &str) -> Result<String, String> {
+pub(super) async fn join(service: &mut impl Service, me: &str, urls: &str) -> Result<String, Denial> {
     follow(service, Some(me), urls).await
 }
 
 /// The same for a proxy, which does not register.
-pub(super) async fn observe(service: &mut impl Service) -> Result<String, String> {
+pub(super) async fn observe(service: &mut impl Service) -> Result<String, Denial> {
     follow(service, None, "").await
 }
 
-async fn follow(service: &mut impl Service, me: Option<&str>, urls: &str) -> Result<String, String> {
+async fn follow(service: &mut impl Service, me: Option<&str>, urls: &str) -> Result<String, Denial> {
     let mut failures = 0;
     loop {
         let why = match step(service, me, urls).await {
@@ -60,7 +77,7 @@ async fn follow(service: &mut impl Service, me: Option<&str>, urls: &str) -> Res
 /// Does what the registry asks for. Returns the cluster if that is complete.
 async fn step(service: &mut impl Service, me: Option<&str>, urls: &str) -> Result<Option<String>, Failure> {
     let (registry, read_at) = service.read().await?;
-    match registry.next(me).map_err(|error| Failure::Final(error.to_string()))? {
+    match registry.next(me).map_err(|error| Failure::Final(error.into()))? {
         Next::Found(cluster) => {
             tracing::info!(cluster, "found all needed peers from discovery service");
             return Ok(Some(cluster));

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::{
     registry::{Entry, Registry},
-    service::{Failure, Service},
+    service::{Denial, Failure, Service},
 };
 use crate::{
     membership::urls::Scheme,
@@ -27,9 +27,6 @@ const ANSWER_BYTES_MAX: usize = 1 << 20;
 /// The service's codes for a key that is not there, and for one that is there already.
 const NO_KEY: u64 = 100;
 const KEY_EXISTS: u64 = 105;
-
-/// Why a member is turned away that has registered before.
-pub(super) const SAME_ID: &str = "discovery: found duplicate id";
 
 /// The registry of one new cluster.
 pub(super) struct Directory {
@@ -107,7 +104,9 @@ impl Directory {
     async fn ask_soon(&self, method: Method, path: &str, form: String) -> Result<(Answer, i64), Failure> {
         let answer = timeout(ANSWER_MAX, self.ask(method, path, form)).await.map_err(io::Error::from);
         answer.flatten().map_err(|error| match error.kind() {
-            io::ErrorKind::InvalidData => Failure::Final("discovery: bad discovery endpoint".into()),
+            io::ErrorKind::InvalidData => {
+                Failure::Final(Denial::Other("discovery: bad discovery endpoint".into()))
+            }
             _ => Failure::Passing(format!("{}: {error}", self.address)),
         })
     }
@@ -125,7 +124,7 @@ impl Answer {
     /// An error as etcd's client writes it.
     fn failed(&self) -> Failure {
         let Self { error_code, message, cause, index, .. } = self;
-        Failure::Final(format!("{error_code}: {message} ({cause}) [{index}]"))
+        Failure::Final(format!("{error_code}: {message} ({cause}) [{index}]").into())
     }
 }
 
@@ -147,7 +146,7 @@ impl Service for Directory {
         };
         let entries: Vec<Entry> = directory.node.nodes.into_iter().filter_map(entry).collect();
         if !self.registered && entries.iter().any(|entry| entry.member == self.me) {
-            return Err(Failure::Final(SAME_ID.into()));
+            return Err(Failure::Final(Denial::SameId));
         }
         Ok((Registry { size, entries }, index))
     }

@@ -96,7 +96,7 @@ impl Cluster {
             Ok(answer) => Ok(AsciiMetadataValue::try_from(answer.into_inner().token).ok()),
             Err(status) if status.message() == "etcdserver: authentication is not enabled" => Ok(None),
             Err(status) if status.code() == Code::InvalidArgument => {
-                Err(Failure::Final(status.message().into()))
+                Err(Failure::Final(status.message().to_owned().into()))
             }
             Err(status) => Err(status.into()),
         }

@@ -54,9 +54,9 @@ impl<R: Runtime> Browse for Inspector<R> {
         let limit = if limit == 0 { REVISIONS_MAX } else { REVISIONS_MAX.min(limit as usize) };
         let needs = vec![Need::Read(KeyRange::single(key.clone()))];
         let read = async {
-            let store = self.member.shared.state().store().clone();
+            let store = self.member.state().store().clone();
             let read = move || Some(store.key_history(&key, before, limit, BYTES_MAX));
-            self.member.checked(self.member.shared.readers.pieces.run(asker, read).await?)
+            self.member.checked(self.member.readers().pieces.run(asker, read).await?)
         };
         let history = client.read(|| needs, read).await?;
         let events = history.events.into_iter().map(|event| Event {

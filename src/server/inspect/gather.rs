@@ -39,7 +39,7 @@ impl<R: Runtime> Inspector<R> {
         body: &impl Message,
         timeout: Duration,
     ) -> Result<A, String> {
-        let path = format!("/kontiki/inspect/{}/{}/{question}", self.member.shared.cluster.0, member.id.0);
+        let path = format!("/kontiki/inspect/{}/{}/{question}", self.member.cluster().0, member.id.0);
         let call =
             peer::call_member(&self.peer_tls, &member.peer_urls, &path, body.encode_to_vec().into(), timeout);
         // The call gives each URL that long.
@@ -54,8 +54,8 @@ impl<R: Runtime> Inspector<R> {
         body: &impl Message,
         wanted: impl Fn(&Member) -> bool,
     ) -> (Vec<A>, Vec<Absent>) {
-        let view = self.member.shared.facts.view();
-        let others = view.roster.members().filter(|other| other.id != self.member.shared.me && wanted(other));
+        let view = self.member.view();
+        let others = view.roster.members().filter(|other| other.id != self.member.id() && wanted(other));
         let others: Vec<&Member> = others.collect();
         let answers = join_all(others.iter().map(|other| self.ask(other, question, body, ANSWER_MAX))).await;
         let (mut parts, mut absent) = (Vec::new(), Vec::new());
@@ -73,9 +73,9 @@ impl<R: Runtime> Inspector<R> {
     /// The route on which the other members ask this one.
     pub fn peer_routes(self: Arc<Self>) -> Router {
         let serve = async move |Path((cluster, to, question)): Path<(u64, u64, String)>, body: Bytes| {
-            let shared = &self.member.shared;
-            if (cluster, to) != (shared.cluster.0, shared.me.0) {
-                let text = format!("this is member {} of cluster {}", shared.me, shared.cluster);
+            let handle = &self.member;
+            if (cluster, to) != (handle.cluster().0, handle.id().0) {
+                let text = format!("this is member {} of cluster {}", handle.id(), handle.cluster());
                 return go_error(StatusCode::PRECONDITION_FAILED, &text);
             }
             let part = self.answer_peer(&question, body).await;

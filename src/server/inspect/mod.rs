@@ -24,19 +24,20 @@ use tonic::{
     codegen::{CompressionEncoding, Service as _, http},
 };
 
-use super::{
-    api::{
-        Answering, Connection, MemberApi as _, OwnServices,
-        client::{Client, OnLearner},
-    },
-    member::Handle,
-    metrics::Metrics,
-    net::Tls,
-};
 use crate::{
     auth::Need,
     error::Refusal,
     runtime::Runtime,
+    server::{
+        api::{
+            Answering, Connection, MemberApi as _, OwnServices,
+            client::{Client, OnLearner},
+        },
+        member::Handle,
+        metrics::Metrics,
+        net::Tls,
+        running::Running,
+    },
     wire::kontikipb::{
         browse_server::BrowseServer, overview_server::OverviewServer, usage_server::UsageServer,
     },
@@ -49,20 +50,20 @@ pub(crate) struct Inspector<R: Runtime> {
     member: Handle<R>,
     metrics: Arc<Metrics>,
     peer_tls: Arc<Tls>,
-    reporter: overview::Reporter,
+    reporter: overview::Reporter<R>,
     usage: Arc<UsageState>,
 }
 
 impl<R: Runtime> Inspector<R> {
     pub fn new(
-        member: Handle<R>,
+        running: &Running<R>,
         metrics: Arc<Metrics>,
         peer_tls: Arc<Tls>,
         client_tls: Arc<Tls>,
         usage: Arc<UsageState>,
     ) -> Arc<Self> {
-        let reporter = overview::Reporter::new(&member.shared, &metrics, client_tls);
-        Arc::new(Self { member, metrics, peer_tls, reporter, usage })
+        let reporter = overview::Reporter::new(running, &metrics, client_tls);
+        Arc::new(Self { member: running.handle.clone(), metrics, peer_tls, reporter, usage })
     }
 
     /// The client that sent a request. Learners serve it, too.
@@ -107,7 +108,7 @@ impl<R: Runtime> OwnServices for Inspector<R> {
 
 impl<R: Runtime> fmt::Debug for Inspector<R> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Inspector").field(&self.member.shared.me).finish()
+        f.debug_tuple("Inspector").field(&self.member.id()).finish()
     }
 }
 

@@ -42,11 +42,11 @@ use crate::{
 };
 
 /// A member's peer URLs, sorted. They identify a member before its id is known.
-pub(super) type Urls = Vec<String>;
+pub(crate) type Urls = Vec<String>;
 
 /// The answers of the others: each one's cluster id and members. Members that did not answer, or that do not know
 /// any members yet, are missing here.
-pub(super) type Heard = BTreeMap<Urls, (ClusterId, Vec<Member>)>;
+pub(crate) type Heard = BTreeMap<Urls, (ClusterId, Vec<Member>)>;
 
 /// A member that has written the first log of a new cluster, and does not take part yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,7 +67,7 @@ pub(super) enum Verdict {
     Waits(usize),
 }
 
-pub(super) fn sorted(urls: &[String]) -> Urls {
+pub(crate) fn sorted(urls: &[String]) -> Urls {
     let mut urls = urls.to_vec();
     urls.sort();
     urls

@@ -1,19 +1,16 @@
 //! Applies committed entries: steps the state machine, writes the backend, publishes the new state to readers, then
 //! reports to the driver.
 
-use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use super::{
     context::{Shared, View},
     driver::{Reports, Way},
-    exit::Exit,
-    integrity::{Moment, as_restarted},
+    hooks::Moment,
     jobs::ApplyJob,
     roster_log, slow, space,
     stats::During,
+    stop_reason::StopReason,
     watch_worker::HubJob,
 };
 use crate::{
@@ -75,7 +72,7 @@ impl<R: Runtime> Applier<R> {
         }
         if let Err(fault) = act(self) {
             self.failed = true;
-            self.shared.exits.report(Exit::Fault(fault));
+            self.shared.exits.report(StopReason::of_backend(fault));
         }
     }
 
@@ -93,8 +90,8 @@ impl<R: Runtime> Applier<R> {
             self.machine.publish();
             let check = self.machine.take_check();
             self.serve_checks(check, &mut applied)?;
-            if let Some(feed) = &self.shared.archive {
-                feed.applied(entries, &applied, &clock);
+            if let Some(backup) = &self.shared.backup {
+                backup.applied(entries, &applied, &clock);
             }
             if let Some(begun) = begun {
                 self.shared.stats.logged.applied(begun, applied.replies.iter().map(|replied| replied.id));
@@ -117,19 +114,23 @@ impl<R: Runtime> Applier<R> {
     fn serve_checks(&self, check: Option<Check>, applied: &mut Applied) -> Result<(), Fault> {
         if self.machine.is_hash_restarted() {
             let all = applied.state_hash.iter_mut().chain(&mut applied.state_hashes);
-            all.for_each(|state_hash| *state_hash = as_restarted(*state_hash));
+            all.for_each(|state_hash| *state_hash = state_hash.marked_restarted());
         }
         let Some(check) = check else { return Ok(()) };
         let (integrity, index) = (&self.shared.integrity, applied.index);
         // The attributes that the entry publishes are almost never new.
         applied.members_changed &= self.shared.facts.view().roster != *self.machine.roster();
         if check.restarts_hash {
-            integrity.hash_known.store(true, Relaxed);
+            integrity.hash_restarted();
             tracing::info!(%index, "started the state hash anew; members compare it with every heartbeat");
         }
         let view = Arc::new(self.machine.tables().snapshot()?);
         let id = applied.replies.last().map_or(0, |replied| replied.id);
-        integrity.begin(id, index, Moment { view, state: self.shared.state(), check: Some((index, check)) });
+        integrity.check_applied(
+            id,
+            index,
+            Moment { view, state: self.shared.state(), check: Some((index, check)) },
+        );
         Ok(())
     }
 
@@ -221,8 +222,8 @@ impl<R: Runtime> Applier<R> {
             self.machine.applied() == index,
             "applied index is not {index} after installing the snapshot at that index"
         );
-        if let Some(feed) = &shared.archive {
-            feed.installed(index, &shared.runtime.clock());
+        if let Some(backup) = &shared.backup {
+            backup.installed(index, &shared.runtime.clock());
         }
         // The entries that the snapshot stands for may have changed passwords, and so ended tokens.
         shared.sessions.end_all();

@@ -3,7 +3,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{blocking_pool::BlockingPool, context::Shared, exit::Exit, handle::Handle, jobs::MaintenanceJob};
+use super::{
+    blocking_pool::BlockingPool,
+    context::{Handle, Shared},
+    jobs::MaintenanceJob,
+    stop_reason::StopReason,
+};
 use crate::{
     auth::Who,
     error::Fault,
@@ -73,7 +78,7 @@ async fn monitor_downgrade<R: Runtime>(handle: &Handle<R>) {
         handle.sleep(RETRY).await;
         let others: Vec<NodeId> = facts.view().roster.members().map(|m| m.id).filter(|id| id != me).collect();
         let mut etcd = Vec::new();
-        for id in others.into_iter().filter(|id| !peers.takes_kontiki_snapshots(*id)) {
+        for id in others.into_iter().filter(|id| !peers.capabilities(*id).runs_kontiki) {
             etcd.push(peers.server_version(id).await.as_deref().and_then(Version::of_target));
         }
         // A member that replays its log sees downgrades that have ended.
@@ -173,7 +178,7 @@ pub(crate) async fn compact<R: Runtime>(shared: Arc<Shared<R>>) {
                 }
                 began = clock.micros();
             }
-            Err(fault) => return shared.exits.report(Exit::Fault(fault)),
+            Err(fault) => return shared.exits.report(StopReason::of_backend(fault)),
         }
     }
 }

@@ -80,7 +80,7 @@ impl<R: Runtime> Backups<R> {
 
 /// Turns a fault into an error for the client. A failed backup does not stop the member.
 fn refusal_for<R: Runtime>(shared: &Shared<R>, fault: &Fault) -> Refusal {
-    shared.integrity.note_failed_read(fault);
+    shared.integrity.read_failed(fault);
     tracing::error!(error = %fault, "failed to create database snapshot for client");
     Refusal::BackupFailed
 }

@@ -9,10 +9,12 @@ use super::{
     history_file::{self, Known},
     log_worker::SnapshotFiles,
     recovery::{self, Foreseen},
-    space, stored,
+    space,
+    stop_reason::StopReason,
+    stored,
 };
 use crate::{
-    error::{Fault, REPLACE_OR_SALVAGE},
+    error::Fault,
     membership::{Change, Member, Roster},
     mvcc::{SavedIndexName, Unusable},
     node::Start,
@@ -46,7 +48,7 @@ pub(crate) struct Booted<R: Runtime> {
     /// The members that the log knows. Others may ask for them before the backend has caught up.
     pub foreseen: Foreseen,
     /// Set if the member must first ask the others whether it may take part.
-    pub initial_member: Option<InitialMember>,
+    pub(super) initial_member: Option<InitialMember>,
 }
 
 impl<R: Runtime> Booted<R> {
@@ -61,7 +63,7 @@ pub(crate) async fn boot<R: Runtime>(
     runtime: &R,
     options: &MemberOptions,
     paths: &Paths,
-) -> Result<Booted<R>, Fault> {
+) -> Result<Booted<R>, StopReason> {
     let disk = runtime.disk();
     wal::check_unused(&disk, &paths.wal)?;
     let contents = look(&disk, paths)?;
@@ -100,7 +102,7 @@ pub(crate) async fn boot<R: Runtime>(
     }
     tracing::info!(local_member_id = %joined.id, cluster_id = %joined.cluster, "starting local member");
     let start = SnapshotMeta::default();
-    let backend = runtime.open_backend(&paths.backend)?;
+    let backend = runtime.open_backend(&paths.backend).map_err(StopReason::of_backend)?;
     let found = Found { backend, machine: None, history: Known::Pending, hard, start, entries };
     finish(runtime, options, paths, joined, bootstraps, wal, found)
 }
@@ -125,7 +127,7 @@ struct Found<B: Backend> {
 /// A state machine, and why it could not use the saved key index.
 type Opened<B> = (Machine<B>, Option<Unusable>);
 
-pub(super) fn wal_options(options: &MemberOptions) -> WalOptions {
+pub(crate) fn wal_options(options: &MemberOptions) -> WalOptions {
     WalOptions { segment_bytes: options.segment_bytes, wals_max: options.wals_max, ..WalOptions::default() }
 }
 
@@ -177,27 +179,28 @@ fn new_cluster(options: &MemberOptions) -> Result<(Joined, Vec<Change>), Fault> 
 }
 
 /// For a running cluster: asks its members for their list, and finds this member in it.
-async fn join<R: Runtime>(runtime: &R, options: &MemberOptions) -> Result<Joined, Fault> {
+async fn join<R: Runtime>(runtime: &R, options: &MemberOptions) -> Result<Joined, StopReason> {
     let others = options.cluster.iter().filter(|(name, _)| **name != options.name);
     let heard = bootstrap::ask(runtime, others.map(|(_, urls)| sorted(urls)), JOIN_RESPONSE_MAX).await;
     let resolved = runtime.resolve_hosts(aliases::names_to_resolve(&options.cluster, &heard)).await;
     let (cluster, heard) = aliases::respell(&options.cluster, heard, &resolved);
     admission::join(&options.name, &cluster, &heard).map_err(|why| {
         let unresolved = resolved.values().filter_map(|addresses| addresses.as_ref().err());
-        Fault::Refused(unresolved.fold(why, |text, error| format!("{text} ({error})")))
+        StopReason::NotAdmitted(unresolved.fold(why, |text, error| format!("{text} ({error})")))
     })
 }
 
-/// Goes on from the data directory. All that can refuse it comes before the first write.
+/// Goes on from the data directory. The WAL and the backend are checked before the first write.
 fn restart<R: Runtime>(
     runtime: &R,
     options: &MemberOptions,
     paths: &Paths,
     bootstraps: bool,
-) -> Result<Booted<R>, Fault> {
+) -> Result<Booted<R>, StopReason> {
     let disk = runtime.disk();
-    let read_only = runtime.read_backend(&paths.backend)?;
-    let applied = read_only.as_ref().map_or(Ok(Index(0)), snapshot_body::applied_index)?;
+    let read_only = runtime.read_backend(&paths.backend).map_err(StopReason::of_backend)?;
+    let applied = read_only.as_ref().map_or(Ok(Index(0)), snapshot_body::applied_index);
+    let applied = applied.map_err(StopReason::of_backend)?;
     let history = Known::read(&disk, paths, applied);
     let from = recovery::read_from(&snapshot_file::list_snapshots(&disk, &paths.snap)?, applied);
     let read =
@@ -205,13 +208,13 @@ fn restart<R: Runtime>(
     let (locked, recovered) = stored::read_log(&disk, paths, applied, read)?;
     let base = recovered.start.last.index;
     let machine = if applied < base {
-        check_received(runtime, paths, base)?;
+        check_received(runtime, paths, base).map_err(StopReason::unchanged)?;
         drop(read_only);
         None
     } else {
         read_only.map(|backend| open_machine(&disk, options, paths, &backend)).transpose()?
     };
-    let backend = runtime.open_backend(&paths.backend)?;
+    let backend = runtime.open_backend(&paths.backend).map_err(StopReason::of_backend)?;
     let wal = locked.repair()?;
     if let Some(repaired) = &recovered.repaired {
         tracing::warn!(repaired, "repaired WAL: truncated a torn write left by a crash");
@@ -241,7 +244,7 @@ fn check_received<R: Runtime>(runtime: &R, paths: &Paths, index: Index) -> Resul
         return Ok(());
     }
     Err(Fault::corrupt(format!(
-        "the snapshot {} is corrupt: it has no backend at index {index}. Nothing was changed. {REPLACE_OR_SALVAGE}",
+        "the snapshot {} is corrupt: it has no backend at index {index}",
         dir.display()
     )))
 }
@@ -278,7 +281,7 @@ fn finish<R: Runtime>(
     bootstraps: bool,
     mut wal: Wal<R::Disk>,
     found: Found<R::Backend>,
-) -> Result<Booted<R>, Fault> {
+) -> Result<Booted<R>, StopReason> {
     let Found { mut backend, machine, mut history, mut hard, start: snapshot, mut entries } = found;
     let base = snapshot.last.index;
     if snapshot_body::applied_index(&backend)? < base {
@@ -342,9 +345,9 @@ fn open_machine<B: Backend>(
     options: &MemberOptions,
     paths: &Paths,
     backend: &B,
-) -> Result<Opened<B>, Fault> {
+) -> Result<Opened<B>, StopReason> {
     let config = MachineOptions { learners_max: options.learners_max, store: options.tuning.store() };
     let mut saved = index_file::open(disk, paths, backend)?;
     let pieces = saved.as_mut().map(|pieces| pieces as &mut dyn Iterator<Item = _>);
-    Machine::open_from(backend.clone(), config, pieces)
+    Machine::open_from(backend.clone(), config, pieces).map_err(StopReason::of_backend)
 }

@@ -8,7 +8,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use super::admission::{Heard, InitialMember, Urls, Verdict};
+use super::{
+    admission::{Heard, InitialMember, Urls, Verdict},
+    stop_reason::StopReason,
+};
 use crate::{
     error::Fault,
     runtime::{Clock, Runtime},
@@ -43,7 +46,7 @@ pub(super) fn end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
 }
 
 /// Asks members for their cluster id and member list, all at the same time.
-pub(super) async fn ask<R: Runtime>(
+pub(crate) async fn ask<R: Runtime>(
     runtime: &R,
     whom: impl IntoIterator<Item = Urls>,
     response_max: Duration,
@@ -68,7 +71,7 @@ pub(super) async fn admit<R: Runtime>(
     runtime: &R,
     paths: &Paths,
     initial_member: &InitialMember,
-) -> Result<(), Fault> {
+) -> Result<(), StopReason> {
     let clock = runtime.clock();
     let began = clock.now();
     let (mut pause, mut log_after) = (PAUSE_MS.0, LOG_AFTER_MS.0);
@@ -76,8 +79,8 @@ pub(super) async fn admit<R: Runtime>(
     loop {
         heard.extend(ask(runtime, initial_member.whom(&heard), RESPONSE_MAX).await);
         let missing = match initial_member.judge(&heard) {
-            Verdict::Admitted => return end(&runtime.disk(), paths),
-            Verdict::Refused(why) => return Err(Fault::Refused(why)),
+            Verdict::Admitted => return Ok(end(&runtime.disk(), paths)?),
+            Verdict::Refused(why) => return Err(StopReason::NotAdmitted(why)),
             Verdict::Waits(missing) => missing,
         };
         let waited = clock.now().since(began);

@@ -12,41 +12,50 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{
-    archiver::feed::Feed,
     blocking_pool::Readers,
-    exit::Exits,
     history_file::Known,
-    integrity::Integrity,
+    hooks::{BackupHooks, IntegrityHooks},
     jobs::{ApplyJob, BackupJob, LogJob, MaintenanceJob, Waiter},
     recovery::Foreseen,
     sessions::Sessions,
     stats::Stats,
+    stop_reason::{Exits, StopReason},
     v2::V2Member,
-    watch_worker::{Audience, HubJob, Look},
+    watch_worker::{Audience, HubJob},
 };
 use crate::{
     auth::Who,
-    error::{Fault, Refusal},
+    error::{Advice, Fault, Refusal},
     membership::{Member, Roster},
     mvcc::{self, RangeRequest},
-    node::{Answer, Event, Lead, Request},
+    node::{Answer, Condition, Event, Lead, Request},
     raft::Raft,
     runtime::Runtime,
-    server::{api::Header, settings::MemberOptions},
+    server::{api::Header, settings::Settings},
     state::{self, Alarm, AlarmKind, Command, Current, State},
     storage::Paths,
     sync::{Mutex, lock},
     types::{ClusterId, Index, KeyRange, NodeId, RangeEnd, Revision, Term},
-    watch::Hub,
     wire,
 };
 
-pub(crate) struct Shared<R: Runtime> {
+/// A running member. Cheap to clone.
+pub struct Handle<R: Runtime> {
+    pub(super) shared: Arc<Shared<R>>,
+}
+
+impl<R: Runtime> Clone for Handle<R> {
+    fn clone(&self) -> Self {
+        Self { shared: self.shared.clone() }
+    }
+}
+
+pub(super) struct Shared<R: Runtime> {
     pub runtime: R,
     pub paths: Paths,
     pub me: NodeId,
     pub cluster: ClusterId,
-    pub settings: MemberOptions,
+    pub settings: Settings,
     /// The backend, index and users that readers see.
     pub current: Arc<Current<R::Backend>>,
     pub peers: R::PeerNet,
@@ -65,8 +74,8 @@ pub(crate) struct Shared<R: Runtime> {
     pub stats: Arc<Stats>,
     pub v2: V2Member,
     /// Set if the member has a continuous backup.
-    pub archive: Option<Arc<Feed>>,
-    pub integrity: Integrity<R>,
+    pub backup: Option<Arc<dyn BackupHooks<R::Clock>>>,
+    pub integrity: Arc<dyn IntegrityHooks<R, Handle<R>>>,
     pub history: Mutex<Known>,
     /// The members that the log knew at the start.
     pub foreseen: Foreseen,
@@ -80,7 +89,7 @@ pub(crate) struct View {
 }
 
 /// Facts that the workers publish and any task can read.
-pub(crate) struct Facts {
+pub(super) struct Facts {
     pub leader: watch::Sender<Option<NodeId>>,
     /// The leader, for clients. The channel closes when this member is rejected as removed, which ends their streams.
     pub leader_seen: watch::Receiver<Option<NodeId>>,
@@ -202,6 +211,25 @@ impl Facts {
 }
 
 impl<R: Runtime> Shared<R> {
+    pub fn handle(self: &Arc<Self>) -> Handle<R> {
+        Handle { shared: self.clone() }
+    }
+
+    /// Stops the member, which has `found` itself in that condition. The advice is for the case that no repair follows.
+    pub fn stop_in(self: &Arc<Self>, found: Condition, cause: String, advice: Advice) {
+        self.exits.report(self.integrity.withdraw(&self.handle(), found, cause, advice));
+    }
+
+    /// Makes a repair follow if the member stops for damage, wherever that was met.
+    pub fn prepare_repair(self: &Arc<Self>, reason: StopReason) -> StopReason {
+        match reason {
+            StopReason::Corrupt { cause, advice } if self.integrity.condition().takes_part() => {
+                self.integrity.withdraw(&self.handle(), Condition::Withdrawn, cause, advice)
+            }
+            other => other,
+        }
+    }
+
     /// Whether a CORRUPT alarm names this member.
     pub fn is_accused(&self) -> bool {
         self.facts.view().alarms.contains(&Alarm { member: self.me, kind: AlarmKind::Corrupt })
@@ -233,17 +261,6 @@ impl<R: Runtime> Shared<R> {
         self.driver.send(Event::Request(request(waiter))).map_err(|_| Refusal::Stopped)?;
         // When the driver ends, it drops its waiters, and this fails.
         answer.await.map_err(|_| Refusal::Stopped)?
-    }
-
-    /// Runs `look` on the hub's worker.
-    pub async fn look_at_hub<T: Send + 'static>(
-        &self,
-        look: impl FnOnce(&Hub) -> T + Send + 'static,
-    ) -> Result<T, Refusal> {
-        let (sender, receiver) = oneshot::channel();
-        let look = Look(Box::new(move |hub| drop(sender.send(look(hub)))));
-        self.hub.send(HubJob::Look(look)).map_err(|_| Refusal::Stopped)?;
-        receiver.await.map_err(|_| Refusal::Stopped)
     }
 
     /// Takes the measures of a state that was just opened.

@@ -22,18 +22,18 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::{
     context::Shared,
-    exit::Exit,
     handover::Handover,
     jobs::{ApplyJob, LogJob, MaintenanceJob, Waiter},
     pending_leases::PendingLeases,
+    stop_reason::StopReason,
     watch_worker::HubJob,
 };
 use crate::{
     auth::Who,
-    error::{Fault, OTHER_HISTORY_ADVICE},
+    error::{Advice, Fault},
     membership::Member,
     node::{Condition, Effect, Event, Node, Request},
-    raft::{Body, Message, StepError},
+    raft::{Body, Message, StateHash, StepError},
     runtime::{Clock, PeerEvent, PeerNet, Runtime},
     state::{Alarm, AlarmAction, AlarmKind, Command},
     types::{Index, Instant, LeaseId, NodeId, Term},
@@ -263,7 +263,7 @@ impl<R: Runtime> Core<R> {
         let peers = &self.shared.peers;
         for id in self.shared.facts.view().roster.members().map(|member| member.id) {
             if id != self.shared.me && peers.active_since(id).is_some() {
-                self.node.set_runs_etcd(id, !peers.takes_kontiki_snapshots(id));
+                self.node.set_runs_etcd(id, !peers.capabilities(id).runs_kontiki);
             }
         }
     }
@@ -278,7 +278,7 @@ impl<R: Runtime> Core<R> {
                 if commit > last =>
             {
                 self.is_out = true;
-                self.shared.stop_for_lost_entries(from, last, commit);
+                self.lost_entries(from, last, commit);
             }
             PeerEvent::Message(message) => self.node.step(Event::Message(message)),
             PeerEvent::Unreachable(peer) => self.node.step(Event::Unreachable(peer)),
@@ -294,7 +294,7 @@ impl<R: Runtime> Core<R> {
                 self.turned_away_by.insert(peer);
                 if self.shared.facts.view().roster.may_leave(self.shared.me, &self.turned_away_by) {
                     self.shared.facts.note_removed(&self.turned_away_by);
-                    self.shared.exits.report(Exit::Removed);
+                    self.shared.exits.report(StopReason::Removed);
                 }
             }
         }
@@ -317,9 +317,7 @@ impl<R: Runtime> Core<R> {
 
     /// Stops the member because a worker has ended. Clients and peers would wait for that worker forever.
     fn broken(&self, what: &str) {
-        self.shared
-            .exits
-            .report(Exit::Fault(Fault::Refused(format!("{what}: this is a bug, please report it"))));
+        self.shared.exits.report(Fault::Refused(format!("{what}: this is a bug, please report it")));
     }
 
     fn apply(&self, job: ApplyJob<R>) {
@@ -369,7 +367,7 @@ impl<R: Runtime> Core<R> {
     fn checkpoint_leases(&mut self, term: Term, mut left: Vec<(LeaseId, i64)>) {
         let view = self.shared.facts.view();
         let foreign = |member: &Member| {
-            member.id != self.shared.me && !self.shared.peers.takes_kontiki_snapshots(member.id)
+            member.id != self.shared.me && !self.shared.peers.capabilities(member.id).runs_kontiki
         };
         if view.roster.members().any(foreign) {
             left.retain(|(_, seconds)| *seconds == 0);
@@ -411,17 +409,30 @@ impl<R: Runtime> Core<R> {
 
     fn diverged(&mut self, how: &StepError) {
         self.is_out = true;
-        let text = format!("{how}: the raft logs of the two members have diverged. {OTHER_HISTORY_ADVICE}");
-        self.shared.stop_in(Condition::OtherHistory, &text);
+        let cause = format!("{how}: the raft logs of the two members have diverged");
+        self.shared.stop_in(Condition::OtherHistory, cause, Advice::KeepHistory);
+    }
+
+    /// Stops the member because its log ends at `last`, although it has `acknowledged` a later index to `leader`.
+    fn lost_entries(&self, leader: NodeId, last: Index, acknowledged: Index) {
+        let cause = format!(
+            "the WAL is corrupt: it ends at index {last}, but this member had acknowledged index {acknowledged} to the leader"
+        );
+        let condition = Condition::after_lost_entries(self.shared.me, leader, &self.shared.members_known());
+        self.shared.stop_in(condition, cause, Advice::Replace);
     }
 
     /// The state hash of `member` differs. If a quorum outvotes it, the member decides itself between a repair and an alarm.
     fn alarm(&mut self, term: Term, member: NodeId) {
         let Shared { me, peers, integrity, .. } = &*self.shared;
         // A leader proposes its own alarm at once: it hands over with the next tick, and takes no proposal then.
-        let decides = if member == *me { self.shared.can_be_repaired() } else { peers.answers_calls(member) };
+        let decides = if member == *me {
+            integrity.can_repair(&self.shared.handle())
+        } else {
+            peers.capabilities(member).answers_calls
+        };
         if let Some(index) = self.node.outvoted_at(member).filter(|_| decides) {
-            return integrity.note_outvoted(member, index);
+            return integrity.outvoted(member, StateHash::unmarked(index));
         }
         let alarm = Alarm { member, kind: AlarmKind::Corrupt };
         if self.shared.facts.view().alarms.contains(&alarm) {

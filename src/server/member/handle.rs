@@ -1,8 +1,11 @@
 //! A running member, as the API's handlers use it.
 
+mod features;
 mod promotion;
 mod removal;
 mod tokens;
+
+pub(crate) use features::WeakHandle;
 
 use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 
@@ -12,7 +15,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{
     backups,
-    context::Shared,
+    context::Handle,
     jobs::{ApplyJob, BackupJob, MaintenanceJob},
     sessions, space,
     stats::During,
@@ -38,17 +41,6 @@ use crate::{
     types::{LeaseId, NodeId, Revision},
 };
 
-/// A running member. Cheap to clone.
-pub struct Handle<R: Runtime> {
-    pub(crate) shared: Arc<Shared<R>>,
-}
-
-impl<R: Runtime> Clone for Handle<R> {
-    fn clone(&self) -> Self {
-        Self { shared: self.shared.clone() }
-    }
-}
-
 impl<R: Runtime> Handle<R> {
     /// Waits until the cluster has a leader and knows where this member serves clients.
     pub async fn ready(&self) {
@@ -64,13 +56,18 @@ impl<R: Runtime> Handle<R> {
 
     /// Commits this member's name and client URLs, and returns whether that succeeded. Once they are published, this is
     /// an entry that changes nothing and that etcd can apply.
-    pub(super) async fn announce(&self) -> bool {
+    pub(crate) async fn announce(&self) -> bool {
         api::MemberApi::propose(self, Who::default(), self.shared.own_attributes()).await.is_ok()
     }
 
     /// The members, for other members that ask which of them have started.
     pub fn members_known(&self) -> Vec<membership::Member> {
         self.shared.members_known()
+    }
+
+    /// Answers what another member has passed to [`Runtime::call_member`].
+    pub async fn answer_member(&self, request: &[u8]) -> Bytes {
+        self.shared.integrity.clone().respond(self.clone(), request).await
     }
 
     /// Called before a stop. A leader transfers its leadership to the voter that has been connected the longest, so
@@ -214,7 +211,7 @@ impl<R: Runtime> Handle<R> {
     }
 
     /// Proposes an encoded request, and waits until it is applied here.
-    pub(super) async fn submit(&self, id: u64, payload: Bytes) -> Result<Answer, Refusal> {
+    pub(crate) async fn submit(&self, id: u64, payload: Bytes) -> Result<Answer, Refusal> {
         let stats = &self.shared.stats;
         let _pending = During::of(&stats.proposals_pending);
         let answer = self.shared.ask(|waiter| Request::Propose { id, payload, waiter }).await;

@@ -6,9 +6,9 @@ use tokio::sync::oneshot;
 
 use super::{
     driver::{Reports, Way},
-    exit::{Exit, Exits},
     jobs::LogJob,
     stats::Stats,
+    stop_reason::Exits,
 };
 use crate::{
     error::Fault,
@@ -66,7 +66,7 @@ impl<R: Runtime> LogWorker<R> {
         }
         if let Err(fault) = self.try_work(jobs) {
             self.failed = true;
-            self.exits.report(Exit::Fault(fault));
+            self.exits.report(fault);
         }
     }
 

@@ -4,7 +4,6 @@ use std::{path::Path, sync::Arc};
 
 use super::{
     context::Shared,
-    exit::Exit,
     jobs::{LogJob, MaintenanceJob},
 };
 use crate::{
@@ -13,7 +12,7 @@ use crate::{
     mvcc::{Changed, Occasion, SavedIndexName},
     node::Event,
     raft::Snapshot,
-    runtime::{PeerNet as _, Runtime},
+    runtime::{PeerNet as _, Runtime, SnapshotForm},
     state::State,
     storage::{
         Backend, Disk, OpenMode, Paths,
@@ -35,7 +34,7 @@ impl<R: Runtime> MaintenanceWorker<R> {
     pub fn work(&mut self, jobs: Vec<MaintenanceJob>) {
         for job in jobs {
             if let Err(fault) = self.job(job) {
-                self.shared.exits.report(Exit::Fault(fault));
+                self.shared.exits.report(fault);
             }
         }
     }
@@ -160,7 +159,7 @@ impl<R: Runtime> MaintenanceWorker<R> {
         let built = self.try_build(to);
         if let Err(error) = &built {
             tracing::warn!(%to, %error, "failed to create snapshot for a slow follower; will retry");
-            self.shared.integrity.note_failed_read(error);
+            self.shared.integrity.read_failed(error);
             // If this fails, too, the next try removes it.
             let _ = self.remove_outgoing(to);
         }
@@ -171,13 +170,14 @@ impl<R: Runtime> MaintenanceWorker<R> {
     fn try_build(&self, to: NodeId) -> Result<Snapshot, Fault> {
         self.remove_outgoing(to)?;
         let state = self.shared.state();
-        if self.shared.peers.takes_table_files(to)
+        let form = self.shared.peers.capabilities(to).snapshots;
+        if form == SnapshotForm::TableFiles
             && let Some(snapshot) = self.link_files(&state, to)?
         {
             return Ok(snapshot);
         }
         let view = state.tables().snapshot()?;
-        let for_kontiki = self.shared.peers.takes_kontiki_snapshots(to);
+        let for_kontiki = form != SnapshotForm::EtcdDatabase;
         let snapshot =
             if for_kontiki { snapshot_body::describe(&view)? } else { ForEtcd(&view).snapshot()? };
         let disk = self.shared.runtime.disk();

@@ -5,54 +5,46 @@
 //!                  ▲               ▲       │  │
 //!      frames      │    replies    │       │  └▶ log_worker ── WAL, snapshot files
 //!   watch_worker ◀─┼─ events ─ apply_worker ◀──┘
-//!                  └─── reads ──▶ store       maintenance: flushes, snapshots; backups; scrubber
+//!                  └─── reads ──▶ store       maintenance: flushes, snapshots; backups
 //!                       └ long ones ─▶ blocking_pool
 //! ```
+//!
+//! `context::Shared` is private to this folder. The features beside it use `handle/features.rs`, and are called through `hooks`.
 //!
 //! Invariant: after a fault, a worker does nothing more, and the member stops.
 
 mod admission;
 mod aliases;
 mod apply_worker;
-pub(super) mod archiver;
 mod background;
 mod backups;
 mod blocking_pool;
 mod boot;
 mod bootstrap;
-mod calls;
-pub(super) mod context;
+mod context;
 mod directory;
 mod driver;
-mod exit;
 mod handle;
 mod handover;
 mod history;
-mod history_file;
-mod integrity;
+pub(super) mod history_file;
+pub(super) mod hooks;
 mod jobs;
 #[cfg(not(any(madsim, fuzzing)))]
 pub(super) mod jwt;
-// Only production builds export its counts.
-#[cfg_attr(any(madsim, fuzzing), allow(dead_code))]
-mod ledger;
 mod log_worker;
 mod maintenance;
-pub mod managed;
 mod pending_leases;
 mod quorum_watch;
 mod reads;
 mod recovery;
-pub(super) mod repair;
 mod roster_log;
-mod scrubber;
 mod sessions;
 mod slow;
 mod space;
 mod start;
-// Only production builds export these counts.
-#[cfg_attr(any(madsim, fuzzing), allow(dead_code))]
 pub(super) mod stats;
+pub(crate) mod stop_reason;
 pub(crate) mod stored;
 mod v2;
 mod v2_api;
@@ -63,10 +55,19 @@ mod sync {
     pub(super) use crate::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 }
 
-pub use exit::Exit;
-pub use handle::Handle;
-#[cfg(not(any(madsim, fuzzing)))]
-pub(super) use start::start_observed;
-pub use start::{Running, start};
+pub(super) use self::{
+    admission::sorted,
+    blocking_pool::BlockingPool,
+    boot::{Booted, boot, wal_options},
+    bootstrap::ask as fetch_clusters,
+    handle::WeakHandle,
+    recovery::{Foreseen, is_only_bootstrapped},
+    start::{Hooks, Workers, start as start_workers},
+};
+pub use context::Handle;
+pub use stop_reason::Exit;
+pub(crate) use stop_reason::{AT_NEXT_START, REMOVED_BEFORE_REPAIR, StopReason};
 #[doc(hidden)]
 pub use stored::read_as_a_start;
+
+pub use crate::deprecated::member::*;

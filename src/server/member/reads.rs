@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::stream::BoxStream;
 
-use super::handle::Handle;
+use super::context::Handle;
 use crate::{
     error::{Fault, Refusal},
     interchange::OWN_META_PREFIX,
@@ -199,7 +199,7 @@ impl<R: Runtime> Handle<R> {
     }
 
     /// Hashes the revisions up to `revision`, as etcd's `HashKV` does.
-    pub(super) async fn hash_revisions(
+    pub(crate) async fn hash_revisions(
         &self,
         revision: Revision,
         connection: Connection,

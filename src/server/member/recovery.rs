@@ -55,7 +55,7 @@ pub(super) fn backend_recovery(
 }
 
 /// Whether a log holds only what an initial member writes before it takes part: no vote, and no proposed entry.
-pub(super) fn is_only_bootstrapped(hard: &HardState, start: &SnapshotMeta, entries: &[Entry]) -> bool {
+pub(crate) fn is_only_bootstrapped(hard: &HardState, start: &SnapshotMeta, entries: &[Entry]) -> bool {
     let bootstraps = |entry: &Entry| matches!(entry.payload, Payload::Change(_)) && entry.term.0 == 1;
     start.last == LogId::default()
         && hard.vote.is_none()

@@ -1,4 +1,4 @@
-//! Starts a member: boots it, starts its workers, and returns its handle.
+//! Starts the workers of a member that has booted, and stops them.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -7,24 +7,21 @@ use tokio::sync::{mpsc, oneshot};
 use super::{
     admission::InitialMember,
     apply_worker::{self, Applier},
-    archiver::{Archiver, feed::Unopened},
     background,
     backups::Backups,
     blocking_pool::Readers,
     boot::Booted,
     bootstrap,
-    context::{Facts, Shared, View},
+    context::{Facts, Handle, Shared, View},
     driver::{Core, Driver},
-    exit::{Exit, Exits},
-    handle::Handle,
-    history,
-    integrity::Integrity,
+    hooks::{BackupHooks, IntegrityHooks},
     jobs::Waiter,
     log_worker::{LogWorker, SnapshotFiles},
     maintenance::MaintenanceWorker,
-    quorum_watch, repair, scrubber,
+    quorum_watch,
     sessions::Sessions,
     stats::Stats,
+    stop_reason::{Exits, StopReason},
     v2_api,
     watch_worker::{self, HubJob, HubWorker},
 };
@@ -34,7 +31,10 @@ use crate::{
     node::{CATCH_UP_SHARE, Event, Node, NodeOptions, Start},
     raft::{RaftOptions, Restored},
     runtime::{Clock, Entropy, Local, MemoryBudget, Part, PeerEvent, PeerNet as _, Runtime, Task},
-    server::{api::MemberApi as _, settings::MemberOptions},
+    server::{
+        api::MemberApi as _,
+        settings::{MemberOptions, Settings},
+    },
     state::{AlarmKind, Current, Machine},
     storage::{
         Disk, Paths,
@@ -46,39 +46,28 @@ use crate::{
     wire,
 };
 
-/// A member that runs until it is stopped or stops by itself.
-pub struct Running<R: Runtime> {
-    /// The listeners for clients and peers answer through it.
+/// The tasks and workers of a member.
+pub(crate) struct Workers<R: Runtime> {
     pub handle: Handle<R>,
-    exits: mpsc::UnboundedReceiver<Exit>,
+    /// The tasks that end when the member stops.
+    pub tasks: Vec<Task>,
+    exits: mpsc::UnboundedReceiver<StopReason>,
     /// Set when the member was removed. It then runs only until the others know.
     leaving: bool,
     stop: oneshot::Sender<()>,
     driver: Task,
-    background_tasks: Vec<Task>,
-    archiver: Option<Archiver>,
 }
 
-impl<R: Runtime> Running<R> {
-    /// Waits until clients may be served: the member is [ready](Handle::ready), and has passed the initial corruption check
-    /// if that is on.
-    pub fn may_serve(&self) -> impl Future<Output = ()> + Send + use<R> {
-        let handle = self.handle.clone();
-        async move {
-            handle.ready().await;
-            scrubber::before_serving(&handle).await;
-        }
-    }
-
+impl<R: Runtime> Workers<R> {
     /// Waits until the member stops by itself. A removed leader leads until others know that it is removed, as they need its
     /// vote until then. After that it keeps running for a moment, to answer its clients. The caller may drop this future and
     /// call again.
-    pub async fn exit(&mut self) -> Exit {
+    pub async fn stopped(&mut self) -> StopReason {
         if !self.leaving {
             match self.exits.recv().await {
-                Some(Exit::Removed) => self.leaving = true,
-                Some(Exit::Fault(fault)) => return Exit::Fault(self.handle.shared.prepare_repair(fault)),
-                Some(Exit::Stopped) | None => return Exit::Stopped,
+                Some(StopReason::Removed) => self.leaving = true,
+                Some(reason) => return self.handle.shared.prepare_repair(reason),
+                None => return StopReason::Stopped,
             }
         }
         let shared = &self.handle.shared;
@@ -86,21 +75,18 @@ impl<R: Runtime> Running<R> {
         // The sender lives as long as the member.
         let _ = leader.wait_for(|leader| *leader != Some(shared.me)).await;
         self.handle.sleep(LEAVING).await;
-        Exit::Removed
+        StopReason::Removed
     }
 
     /// Stops the member: it accepts nothing new, and writes to the log what is on its way there.
     pub async fn stop(self) {
-        for task in self.background_tasks {
+        for task in self.tasks {
             task.abort();
         }
         self.handle.shared.v2.end_watches();
         let _ = self.stop.send(());
         // When the driver ends, the workers' queues close, except for senders that the handle still holds.
         self.driver.ended().await;
-        if let Some(archiver) = self.archiver {
-            archiver.stop().await;
-        }
     }
 }
 
@@ -117,32 +103,19 @@ const MAINTENANCE_BATCH_MAX: usize = 1;
 const BACKUP_BATCH_MAX: usize = 1;
 const HUB_BATCH_MAX: usize = 4096;
 
-/// Starts a member on `runtime`. One whose data are damaged first repairs itself from the others, if the runtime allows
-/// that; it waits for them as long as it takes.
-pub async fn start<R: Runtime>(runtime: R, options: MemberOptions) -> Result<Running<R>, Fault> {
-    start_observed(runtime, options, &|| ()).await
-}
+/// The features that a member calls.
+pub(crate) type Hooks<R> =
+    (Arc<dyn IntegrityHooks<R, Handle<R>>>, Option<Arc<dyn BackupHooks<<R as Runtime>::Clock>>>);
 
-/// As [`start`]. Calls `repairing` when a repair begins.
-pub(crate) async fn start_observed<R: Runtime>(
+/// Starts the workers of a member that has booted.
+pub(crate) fn start<R: Runtime>(
     runtime: R,
-    options: MemberOptions,
-    repairing: &(dyn Fn() + Sync),
-) -> Result<Running<R>, Fault> {
-    let paths = Paths::new(&options.data_dir, options.wal_dir.as_deref());
-    let archive = Unopened::read(&runtime, &paths);
-    let booted = repair::boot_repaired(&runtime, &options, &paths, repairing).await?;
-    start_booted(runtime, options, paths, booted, archive)
-}
-
-fn start_booted<R: Runtime>(
-    runtime: R,
-    options: MemberOptions,
+    settings: Settings,
     paths: Paths,
     booted: Booted<R>,
-    archive: Option<Unopened>,
-) -> Result<Running<R>, Fault> {
-    let (is_new, has_log) = (booted.is_new(), booted.restored.hard.commit > Index(0));
+    hooks: impl FnOnce(&Machine<R::Backend>) -> Hooks<R>,
+) -> Result<Workers<R>, StopReason> {
+    let has_log = booted.restored.hard.commit > Index(0);
     let (exits, exited) = Exits::new();
     let (driver_tx, driver_rx) = mpsc::unbounded_channel();
     let (peer_tx, peer_rx) = mpsc::channel(PEER_EVENTS_MAX);
@@ -153,11 +126,16 @@ fn start_booted<R: Runtime>(
     let (hub_tx, hub_rx) = mpsc::unbounded_channel();
 
     let Booted { me, cluster, history, machine, restored, start, initial_member, .. } = booted;
-    let local = Local { id: me, cluster, peer_urls: options.peer_urls.clone(), snap_dir: paths.snap.clone() };
+    let local =
+        Local { id: me, cluster, peer_urls: settings.peer_urls.clone(), snap_dir: paths.snap.clone() };
     let peers = runtime.open_peers(&local, peer_tx)?;
     history.id().inspect(|id| peers.set_origin(id.origin.0));
     let view = View { roster: machine.roster().clone(), alarms: machine.alarms().get(AlarmKind::None) };
     apply_worker::point_links(&peers, me, &view.roster, &booted.remotes);
+    let (sessions, readers) =
+        (Sessions::new(&runtime, &settings), Readers::start(&runtime, settings.readers));
+    let facts = Facts::new(me, runtime.entropy().next_u64(), view, restored.applied);
+    let (integrity, backup) = hooks(&machine);
     let shared = Arc::new(Shared {
         me,
         cluster,
@@ -171,21 +149,21 @@ fn start_booted<R: Runtime>(
         hub: hub_tx,
         audience: Arc::default(),
         exits,
-        sessions: Sessions::new(&runtime, &options),
-        readers: Readers::start(&runtime, options.readers),
-        facts: Facts::new(me, runtime.entropy().next_u64(), view, restored.applied),
+        sessions,
+        readers,
+        facts,
         stats: Arc::new(Stats::default()),
         v2: Default::default(),
-        archive: archive.map(|archive| archive.open(&machine, &runtime.clock())),
-        integrity: Integrity::new(&runtime, &paths, restored.applied, machine.state_hash().is_some()),
+        backup,
+        integrity,
         history: Mutex::new(history),
         foreseen: booted.foreseen,
         paths,
         runtime: runtime.clone(),
-        settings: options,
+        settings,
     });
     let options = &shared.settings;
-    let node = open_node(&shared, restored, start).map_err(|fault| shared.prepare_repair(fault))?;
+    let node = open_node(&shared, restored, start).map_err(|fault| shared.prepare_repair(fault.into()))?;
 
     let driver = Driver::new(Core::new(node, options.tick_ms, log_tx.clone(), shared.clone()));
     let mut log = log_worker(&shared, booted.wal, booted.end, booted.files, &driver);
@@ -206,8 +184,14 @@ fn start_booted<R: Runtime>(
         drive(driver, shared.clone(), initial_member, has_log, (driver_rx, peer_rx), stopped),
     );
     let handle = Handle { shared };
-    let (background_tasks, archiver) = (start_background_tasks(&handle, is_new), Archiver::start(&handle));
-    Ok(Running { handle, exits: exited, leaving: false, stop, driver, background_tasks, archiver })
+    Ok(Workers {
+        tasks: start_background_tasks(&handle),
+        handle,
+        exits: exited,
+        leaving: false,
+        stop,
+        driver,
+    })
 }
 
 fn open_node<R: Runtime>(
@@ -217,8 +201,8 @@ fn open_node<R: Runtime>(
 ) -> Result<Node<Waiter>, Fault> {
     let Shared { runtime, settings, paths, me, .. } = shared;
     shared.measure_state()?;
-    let options = node_config(settings, runtime.memory(), *me, runtime.entropy().next_u64());
-    Node::new(runtime.lower_limits(options), restored, start)
+    let options = node_config(settings, settings.memory, *me, runtime.entropy().next_u64());
+    Node::new((settings.lower_limits)(options), restored, start)
         .map_err(|e| Fault::corrupt(format!("{e}: cannot restart from the WAL in {}", paths.wal.display())))
 }
 
@@ -237,8 +221,8 @@ async fn drive<R: Runtime>(
             _ = &mut stopped => return,
             admitted = bootstrap::admit(&shared.runtime, &shared.paths, &initial_member) => admitted,
         };
-        if shared.exits.check(admitted).is_none() {
-            return;
+        if let Err(reason) = admitted {
+            return shared.exits.report(reason);
         }
     }
     if has_log {
@@ -302,7 +286,7 @@ fn hub_worker<R: Runtime>(shared: &Arc<Shared<R>>) -> HubWorker<R> {
     shared.runtime.spawn(watch_worker::distribute(rounds));
     HubWorker {
         out,
-        bytes_max: shared.runtime.memory().share(Part::Watches),
+        bytes_max: options.memory.share(Part::Watches),
         hub: Hub::new(config, shared.state().store().revision()),
         store: shared.state().store().clone(),
         current: shared.current.clone(),
@@ -317,7 +301,7 @@ fn hub_worker<R: Runtime>(shared: &Arc<Shared<R>>) -> HubWorker<R> {
     }
 }
 
-fn start_background_tasks<R: Runtime>(handle: &Handle<R>, is_new: bool) -> Vec<Task> {
+fn start_background_tasks<R: Runtime>(handle: &Handle<R>) -> Vec<Task> {
     let (runtime, options) = (&handle.shared.runtime, &handle.shared.settings);
     vec![
         Task::start(runtime, background::publish(handle.clone())),
@@ -326,10 +310,6 @@ fn start_background_tasks<R: Runtime>(handle: &Handle<R>, is_new: bool) -> Vec<T
         Task::start(runtime, background::auto_compact(handle.clone(), options.retention)),
         Task::start(runtime, background::compact(handle.shared.clone())),
         Task::start(runtime, v2_api::expire(handle.clone())),
-        Task::start(runtime, history::learn(handle.clone())),
-        Task::start(runtime, scrubber::run(handle.clone(), is_new)),
-        Task::start(runtime, scrubber::act_on_state_hashes(handle.clone())),
-        Task::start(runtime, scrubber::after_compactions(handle.clone())),
     ]
 }
 

@@ -1,9 +1,12 @@
 //! Reads a member's WAL from where its backend needs it, and checks that the two fit. It changes nothing, so a start and
 //! the offline commands refuse the same directories, and leave them as they are.
 
-use super::recovery::{self, BackendRecovery};
+use super::{
+    recovery::{self, BackendRecovery},
+    stop_reason::StopReason,
+};
 use crate::{
-    error::{Fault, REPLACE_OR_SALVAGE},
+    error::{Advice, Fault},
     raft::LogId,
     storage::{
         Disk, Paths, snapshot_body, snapshot_file,
@@ -22,14 +25,14 @@ pub(crate) fn read_log<L>(
     paths: &Paths,
     applied: Index,
     read: impl Fn(Option<LogId>) -> Result<(L, Recovered), Fault>,
-) -> Result<(L, Recovered), Fault> {
+) -> Result<(L, Recovered), StopReason> {
     let end = wal::check_end(disk, paths);
-    let (mut log, mut recovered) = read(None)?;
+    let (mut log, mut recovered) = read(None).map_err(StopReason::unchanged)?;
     // Of damage further in front, the read says more.
-    end?;
+    end.map_err(StopReason::unchanged)?;
     let base = recovered.start.last.index;
     let received = applied < base && snapshot_body::is_received(disk, paths, base)?;
-    let missing = || snapshot_body::tables_missing(disk, paths, base);
+    let missing = || StopReason::of(snapshot_body::tables_missing(disk, paths, base), Advice::RestoreBackend);
     match recovery::backend_recovery(applied, base, &recovered.snapshot_records, received) {
         BackendRecovery::Ready | BackendRecovery::Install => {}
         BackendRecovery::Lost => return Err(missing()),
@@ -40,11 +43,11 @@ pub(crate) fn read_log<L>(
     }
     let last = recovered.entries.last().map_or(recovered.start.last.index, |entry| entry.index);
     if last < applied {
-        return Err(Fault::corrupt(format!(
+        return Err(StopReason::unchanged(Fault::corrupt(format!(
             "the WAL in {} ends at index {last}, but the backend has applied index {applied}: entries are \
-             missing. Nothing was changed. {REPLACE_OR_SALVAGE}",
+             missing",
             paths.wal.display()
-        )));
+        ))));
     }
     Ok((log, recovered))
 }
@@ -56,7 +59,7 @@ pub fn read_as_a_start(disk: &impl Disk, paths: &Paths, backend: &impl Tables) -
     let from = recovery::read_from(&snapshot_file::list_snapshots(disk, &paths.snap)?, applied);
     let read =
         |start| Wal::lock(disk.clone(), &paths.wal, WalOptions { from, start, ..WalOptions::default() });
-    let (_, recovered) = read_log(disk, paths, applied, read)?;
+    let (_, recovered) = read_log(disk, paths, applied, read).map_err(StopReason::into_fault)?;
     if applied < recovered.start.last.index {
         snapshot_body::check_received(disk, paths, recovered.start.last.index)?;
     }

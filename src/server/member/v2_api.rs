@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture};
 
-use super::{handle::Handle, v2::DIVERGED};
+use super::{context::Handle, v2::DIVERGED};
 use crate::{
     error::Refusal,
     runtime::{Clock as _, PeerNet as _, Runtime},
@@ -106,7 +106,7 @@ impl<R: Runtime> Handle<R> {
     /// Whether a member is known to run etcd.
     fn is_beside_etcd(&self) -> bool {
         let view = self.shared.facts.view();
-        view.roster.members().any(|member| self.shared.peers.etcd_version(member.id).is_some())
+        view.roster.members().any(|member| self.shared.peers.capabilities(member.id).etcd_version.is_some())
     }
 
     /// Refuses to serve a store that is not the same as the other members'.
@@ -125,14 +125,13 @@ impl<R: Runtime> Handle<R> {
         let cluster = view.roster.version().and_then(Version::of_target);
         let past_3_5 = cluster > Version::of_target("3.5.0");
         for id in view.roster.members().map(|member| member.id).filter(|id| *id != self.shared.me) {
-            let why = match peers.etcd_version(id) {
+            let peer = peers.capabilities(id);
+            let why = match peer.etcd_version {
                 Some(version) if version >= [3, 6, 0] => {
                     "runs etcd 3.6 or later, which crashes on them: replace it"
                 }
-                None if peers.lacks_v2_store(id) => {
-                    "runs a release of Kontiki without the v2 store: upgrade it"
-                }
-                None if past_3_5 && !peers.takes_kontiki_snapshots(id) => {
+                None if peer.lacks_v2_store => "runs a release of Kontiki without the v2 store: upgrade it",
+                None if past_3_5 && !peer.runs_kontiki => {
                     "has not connected, and may run etcd 3.6 or later, which crashes on them: start or remove it"
                 }
                 Some(_) | None => continue,

@@ -14,8 +14,8 @@ use std::{
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    exit::{Exit, Exits},
     stats::Stats,
+    stop_reason::{Exits, StopReason},
 };
 use crate::{
     auth::AuthStore,
@@ -146,7 +146,7 @@ impl<R: Runtime> HubWorker<R> {
             self.stats.watch_bytes.set(self.hub.share_memory(self.bytes_max) as u64);
         }
         if let Err(fault) = self.hand_out() {
-            self.exits.report(Exit::Fault(fault));
+            self.exits.report(StopReason::of_backend(fault));
         }
     }
 

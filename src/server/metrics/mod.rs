@@ -42,6 +42,8 @@ use prometheus::{
 pub(crate) use proxy::V2ProxyPage;
 pub use proxy::{ProxyMetrics, ProxyPage};
 #[cfg(not(fuzzing))]
+pub(crate) use snap_db::SnapDbMetrics;
+#[cfg(not(fuzzing))]
 pub(crate) use v2::V2Metrics;
 
 use crate::types::NodeId;
@@ -108,6 +110,16 @@ macro_rules! families {
     };
 }
 pub(crate) use families;
+
+/// Raises a counter to `count`.
+pub(crate) fn catch_up(shown: &IntCounter, count: u64) {
+    shown.inc_by(count.saturating_sub(shown.get()));
+}
+
+/// The value of a gauge. A larger count is shown as the largest value.
+pub(crate) fn gauge(value: u64) -> i64 {
+    i64::try_from(value).unwrap_or(i64::MAX)
+}
 
 families! {
     /// The member and its part in the cluster.

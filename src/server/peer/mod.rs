@@ -4,7 +4,6 @@
 //! The other requests between members are here:
 //!
 //! ```text
-//!   table_files ─ POST /kontiki/snapshot/… ───────────▶ directory ▷ PeerEvent
 //!   renew.rs ──── POST /leases ───────────────────────▶ the leader's clock
 //!   client.rs ─── members, versions, promotions ──────▶ serve.rs
 //!   checks.rs ─── hashes, checks and repairs ─────────▶ serve.rs
@@ -16,7 +15,6 @@ mod dial;
 mod renew;
 mod serve;
 mod sockets;
-mod table_files;
 #[cfg_attr(fuzzing, allow(dead_code))]
 mod traffic;
 
@@ -40,13 +38,16 @@ pub use super::transport::frames::{
 use crate::{
     error::Refusal,
     raft::Message,
-    runtime::{PeerAnswer, PeerEvent, PeerNet, Question},
+    runtime::{PeerAnswer, PeerCapabilities, PeerEvent, PeerNet, Question, SnapshotForm},
     server::{
         metrics::Metrics,
         net::Tls,
-        transport::{Limits, Options, Transport, headers},
+        transport::{
+            Limits, Options, Transport,
+            snapshot::table_files::{self, TableFiles},
+        },
     },
-    types::{ClusterId, Instant, NodeId, Revision},
+    types::{ClusterId, Index, Instant, NodeId, Revision},
 };
 
 /// What the links need to know of this member.
@@ -117,6 +118,20 @@ impl HttpPeers {
         Arc::clone(self.shared.env.traffic.get_or_init(Arc::default))
     }
 
+    /// Sends and accepts snapshots as the files of the backend in `home`.
+    pub(crate) fn with_table_files(self, home: PathBuf, check: table_files::Check) -> Self {
+        let env = &self.shared.env;
+        env.table_files
+            .get_or_init(|| Arc::new(TableFiles::new(home, check, env.metrics.clone(), (env.now)())));
+        self
+    }
+
+    /// Looks after the transfers of table files. Call it once a second, on a thread that may block.
+    pub(crate) fn tend_transfers(&self, applied: Index) {
+        let env = &self.shared.env;
+        env.table_files.get().inspect(|files| files.tend(applied, (env.now)()));
+    }
+
     /// Ends all links. Connections that others opened are served until the listener ends.
     pub fn stop(&self) {
         self.shared.stop();
@@ -142,13 +157,21 @@ impl PeerNet for HttpPeers {
         }
     }
 
+    fn capabilities(&self, id: NodeId) -> PeerCapabilities {
+        let mut capabilities = self.shared.capabilities(id);
+        let takes_files = || self.shared.env.table_files.get().is_some_and(|files| !files.is_refused_by(id));
+        if capabilities.snapshots == SnapshotForm::TableFiles && !takes_files() {
+            capabilities.snapshots = SnapshotForm::Rows;
+        }
+        capabilities
+    }
+
     fn takes_kontiki_snapshots(&self, id: NodeId) -> bool {
-        self.shared.takes_kontiki_snapshots(id)
+        self.capabilities(id).runs_kontiki
     }
 
     fn takes_table_files(&self, id: NodeId) -> bool {
-        self.shared.env.table_files.get().is_some_and(|files| !files.is_refused_by(id))
-            && self.shared.target(id).is_some_and(|peer| peer.level() >= headers::TABLE_FILES_LEVEL)
+        self.capabilities(id).snapshots == SnapshotForm::TableFiles
     }
 
     fn send_snapshot(&self, to: NodeId, message: Message, body: PathBuf) {
@@ -168,7 +191,7 @@ impl PeerNet for HttpPeers {
     }
 
     fn etcd_version(&self, id: NodeId) -> Option<[u32; 3]> {
-        self.shared.etcd_version(id)
+        self.capabilities(id).etcd_version
     }
 
     fn set_origin(&self, origin: u64) {
@@ -180,7 +203,7 @@ impl PeerNet for HttpPeers {
     }
 
     fn answers_calls(&self, id: NodeId) -> bool {
-        self.shared.answers_calls(id)
+        self.capabilities(id).answers_calls
     }
 
     async fn hash_kv(&self, id: NodeId, at: Revision) -> Option<(u32, Revision)> {
@@ -189,7 +212,7 @@ impl PeerNet for HttpPeers {
     }
 
     fn lacks_v2_store(&self, id: NodeId) -> bool {
-        self.shared.lacks_v2_store(id)
+        self.capabilities(id).lacks_v2_store
     }
 
     async fn check_promotion(&self, leader: NodeId, learner: NodeId) -> Option<Result<(), Refusal>> {

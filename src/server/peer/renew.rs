@@ -46,7 +46,7 @@ async fn work<E: Environment>(peer: Arc<Peer<E>>, renewals: Queue, mut renewer: 
     let mut batch: Vec<Renewal> = Vec::new();
     loop {
         let mut queue = renewals.lock().await;
-        let together = peer.is_kontiki();
+        let together = peer.capabilities().runs_kontiki;
         if queue.recv_many(&mut batch, if together { BATCH_MAX } else { 1 }).await == 0 {
             return;
         }

@@ -18,7 +18,6 @@ use super::{
     HttpPeers, Shared, checks,
     client::internal,
     dial::{incoming, outgoing},
-    table_files,
 };
 use crate::{
     error::Refusal,
@@ -26,7 +25,7 @@ use crate::{
     server::{
         api::LeaseInfo,
         net::answers::{Versions, answer, go_error, not_allowed, not_found},
-        transport::Refused,
+        transport::{Refused, snapshot::table_files},
     },
     types::{LeaseId, NodeId, Revision},
     wire::etcdserverpb::{
@@ -181,7 +180,8 @@ async fn post_table_files(State(port): State<Port>, request: Request) -> Respons
     let (head, body) = request.into_parts();
     let received = async {
         port.shared.admit(&head.headers)?;
-        table_files::receive(&port.shared, &head, incoming(body)).await
+        table_files::receive(&port.shared, port.shared.env.table_files.get().cloned(), &head, incoming(body))
+            .await
     };
     port.marked(match received.await {
         Ok(json) if json.is_empty() => no_content(),

@@ -13,7 +13,6 @@ use tokio::{runtime::Handle, sync::mpsc};
 use super::{
     dial::Connection,
     renew::{self, Renewal},
-    table_files::TableFiles,
     traffic::Traffic,
 };
 use crate::{
@@ -21,7 +20,10 @@ use crate::{
     server::{
         metrics::Metrics,
         net::{Refusals, Tls},
-        transport::{Body, Count, Environment, Observation, Progress, Transport, headers, link::Peer},
+        transport::{
+            Body, Count, Environment, Observation, Progress, Transport, headers, link::Peer,
+            snapshot::table_files::TableFiles,
+        },
     },
     storage::OsDisk,
     types::{Instant, NodeId},
@@ -41,7 +43,7 @@ pub(super) struct Sockets {
     /// Set only if somebody reads it.
     pub traffic: OnceLock<Arc<Traffic>>,
     /// Set only if the backend is RocksDB.
-    pub table_files: OnceLock<TableFiles>,
+    pub table_files: OnceLock<Arc<TableFiles>>,
 }
 
 /// A peer's counters in the metrics, and its queue of renewals.

@@ -10,7 +10,7 @@ const RESERVED_MAX: usize = 1_024;
 
 /// How many connections the server accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Connections {
+pub(crate) struct Connections {
     /// From clients, on all ports together.
     pub clients_max: usize,
     /// From peers.

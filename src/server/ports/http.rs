@@ -155,13 +155,13 @@ pub struct PortService<G> {
 impl<G> PortService<G> {
     /// Adds the routes of the v2 API, if it is enabled.
     #[cfg(not(fuzzing))]
-    pub(super) fn with_v2(self, v2: Option<Router>) -> Self {
+    pub(crate) fn with_v2(self, v2: Option<Router>) -> Self {
         Self { v2, ..self }
     }
 
     /// Adds the routes of `/console`, and sets the origins that may use the other routes.
     #[cfg(not(fuzzing))]
-    pub(super) fn with_console(self, console: Router, origins: Origins) -> Self {
+    pub(crate) fn with_console(self, console: Router, origins: Origins) -> Self {
         Self { console: Some(console), origins, ..self }
     }
 }

@@ -150,11 +150,11 @@ pub(crate) async fn serve_grpc(
 
 /// The server's ends of socket pairs, whose other ends are in this process, too.
 #[cfg_attr(fuzzing, allow(dead_code))]
-pub(super) type InProcess = mpsc::UnboundedReceiver<std::os::unix::net::UnixStream>;
+pub(crate) type InProcess = mpsc::UnboundedReceiver<std::os::unix::net::UnixStream>;
 
 /// As [`serve_grpc`], for connections that need neither a port nor TLS.
 #[cfg_attr(fuzzing, allow(dead_code))]
-pub(super) async fn serve_in_process(
+pub(crate) async fn serve_in_process(
     mut sockets: InProcess,
     service: impl HyperService + Respond,
     options: ServeOptions,

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// A socket for one or more URLs. As in etcd, an `http://` and an `https://` URL may have the same address.
-pub(super) struct Bound {
+pub(crate) struct Bound {
     address: String,
     listener: Listener,
     plain: bool,
@@ -24,18 +24,18 @@ pub(super) struct Bound {
 }
 
 /// All sockets of a member.
-pub(super) struct Sockets {
-    pub(super) peers: Vec<Bound>,
-    pub(super) clients: Vec<Bound>,
-    pub(super) clients_http: Vec<Bound>,
-    pub(super) metrics: Vec<Bound>,
+pub(crate) struct Sockets {
+    pub(crate) peers: Vec<Bound>,
+    pub(crate) clients: Vec<Bound>,
+    pub(crate) clients_http: Vec<Bound>,
+    pub(crate) metrics: Vec<Bound>,
     /// The connections of a program that embeds the member.
-    pub(super) in_process: Option<InProcess>,
+    pub(crate) in_process: Option<InProcess>,
 }
 
 impl Sockets {
     /// Opens the sockets that the flags name.
-    pub(super) async fn bind(config: &Config) -> Result<Self, Fault> {
+    pub(crate) async fn bind(config: &Config) -> Result<Self, Fault> {
         Ok(Self {
             peers: bind_all(&config.listen_peer, config.reuse_port).await?,
             clients: bind_all(&config.listen_client, config.reuse_port).await?,
@@ -48,7 +48,7 @@ impl Sockets {
 
 impl Bound {
     /// Another handle of a TCP socket.
-    pub(super) fn duplicate(&self) -> Option<Self> {
+    pub(crate) fn duplicate(&self) -> Option<Self> {
         let Listener::Tcp(listener) = &self.listener else { return None };
         let listener = TcpListener::from_std(listener.as_fd().try_clone_to_owned().ok()?.into()).ok()?;
         Some(Self { address: self.address.clone(), listener: Listener::Tcp(listener), ..*self })
@@ -56,7 +56,7 @@ impl Bound {
 }
 
 /// `url` with the port that the system chose, if it has port 0 and is the URL of one of `sockets`.
-pub(super) fn resolve_port(url: &Url, sockets: &[Bound]) -> Url {
+pub(crate) fn resolve_port(url: &Url, sockets: &[Bound]) -> Url {
     let resolved = || {
         let bound = sockets.iter().find(|bound| bound.address == url.address())?;
         let Listener::Tcp(listener) = &bound.listener else { return None };
@@ -94,15 +94,15 @@ async fn bind_all(urls: &[Url], reuse_port: bool) -> Result<Vec<Bound>, Fault> {
 }
 
 /// TLS for clients and for peers, with certificates and keys.
-pub(super) struct Transport {
-    pub(super) clients: Arc<Tls>,
-    pub(super) peers: Arc<Tls>,
+pub(crate) struct Transport {
+    pub(crate) clients: Arc<Tls>,
+    pub(crate) peers: Arc<Tls>,
 }
 
 impl Transport {
     /// Reads the files, and makes those that `--auto-tls` and `--peer-auto-tls` ask for. This is a start's first use of
     /// the data directory, so it refuses dangling links.
-    pub(super) fn prepare(config: &Config) -> Result<Self, Fault> {
+    pub(crate) fn prepare(config: &Config) -> Result<Self, Fault> {
         Paths::new(&config.data_dir, config.wal_dir.as_deref()).check_links(&OsDisk)?;
         let refused = |error: FileError| Fault::Refused(error.to_string());
         let clients = [&config.listen_client[..], &config.listen_client_http].concat();
@@ -132,7 +132,7 @@ impl Transport {
 
 /// The address that connections to peers start from (`SetMemberLocalAddr`): the first advertised one that is not a
 /// loopback address. Peers may check certificates by address. Then a machine with several addresses must use this one.
-pub(super) fn source(config: &Config) -> Option<IpAddr> {
+pub(crate) fn source(config: &Config) -> Option<IpAddr> {
     if !config.gates.enabled(SET_MEMBER_LOCAL_ADDR) {
         return None;
     }
@@ -149,7 +149,7 @@ pub(super) fn source(config: &Config) -> Option<IpAddr> {
 }
 
 /// The hosts that a certificate for these URLs must name.
-pub(super) fn hosts(urls: &[Url]) -> Vec<String> {
+pub(crate) fn hosts(urls: &[Url]) -> Vec<String> {
     let mut hosts: Vec<String> =
         urls.iter().map(|url| url.host().to_owned()).filter(|host| !host.is_empty()).collect();
     hosts.sort();
@@ -159,7 +159,7 @@ pub(super) fn hosts(urls: &[Url]) -> Vec<String> {
 
 impl Bound {
     /// Logs that clients are served here from now on. `traffic` is `grpc`, `http` or `grpc+http`.
-    pub(super) fn log_serving(&self, traffic: &str) {
+    pub(crate) fn log_serving(&self, traffic: &str) {
         let address = self.address.as_str();
         if self.plain {
             tracing::info!(
@@ -174,7 +174,7 @@ impl Bound {
     }
 
     /// Makes a port of the socket. It has TLS (`secure`) if one of its URLs asks for it.
-    pub(super) fn port(self, secure: &Arc<Secure>, names_are_users: bool) -> Port {
+    pub(crate) fn port(self, secure: &Arc<Secure>, names_are_users: bool) -> Port {
         let secure = self.secure.then(|| Arc::clone(secure));
         Port { listener: self.listener, secure, plain: self.plain, names_are_users }
     }

@@ -8,20 +8,15 @@ use std::{
     task::{Context, Poll},
 };
 
-use axum::{Router, body::Body};
+use axum::{BoxError, Router, body::Body};
 use futures_util::{FutureExt as _, future::BoxFuture};
 use http_body_util::Either;
 use hyper::{Request, Response, body::Incoming};
 use tower::Service;
 
-use super::{
-    Production,
-    http::{PortService, is_grpc},
-    listen::OverTls,
-};
+use super::{http::is_grpc, listen::OverTls};
 use crate::server::{
-    api::{Connection, Grpc, PerConnection},
-    member::Handle,
+    api::{Connection, PerConnection},
     net::{
         http2::{Received, Respond},
         origin,
@@ -29,30 +24,28 @@ use crate::server::{
     settings::Config,
 };
 
-type ClientApi = PortService<Grpc<Handle<Production>>>;
-
-/// The service of the peer port.
+/// The service of the peer port. `C` is the service of the client port.
 #[derive(Clone)]
-pub(super) struct PeerPort {
+pub(crate) struct PeerPort<C> {
     members: Router,
-    clients: Option<ClientApi>,
+    clients: Option<C>,
 }
 
-impl PeerPort {
-    pub(super) fn new(config: &Config, members: Router, clients: &ClientApi) -> Self {
+impl<C: Clone> PeerPort<C> {
+    pub(crate) fn new(config: &Config, members: Router, clients: &C) -> Self {
         let serves_clients = !config.peer_tls.is_given() && !config.client_tls.asks_for_certificates();
         Self { members, clients: serves_clients.then(|| clients.clone()) }
     }
 }
 
-impl PerConnection for PeerPort {
+impl<C: PerConnection> PerConnection for PeerPort<C> {
     fn over(&self, connection: &Connection) -> Self {
         let clients = self.clients.as_ref().map(|clients| clients.over(connection));
         Self { members: self.members.clone(), clients }
     }
 }
 
-impl Service<Request<Incoming>> for PeerPort {
+impl<C: Respond<Body: hyper::body::Body<Error: Into<BoxError>>>> Service<Request<Incoming>> for PeerPort<C> {
     type Response = Response<Body>;
     type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
@@ -66,7 +59,7 @@ impl Service<Request<Incoming>> for PeerPort {
     }
 }
 
-impl Respond for PeerPort {
+impl<C: Respond<Body: hyper::body::Body<Error: Into<BoxError>>>> Respond for PeerPort<C> {
     type Body = Body;
 
     fn respond(&mut self, request: Request<Received>) -> BoxFuture<'static, Response<Body>> {

@@ -4,9 +4,9 @@ use std::{path::Path, sync::Arc};
 
 use super::{
     files::Connections,
+    limits::client_options,
     listen::{Port, ServeOptions},
     open::{Sockets, Transport, hosts},
-    options::client_options,
 };
 use crate::{
     error::Fault,

@@ -1,7 +1,7 @@
 //! What the operator asked for. It is checked once, and then turned into what a member needs.
 //!
-//! [`Config`] and [`Extensions`] have the flags. [`MemberOptions`] are what a member starts with, whoever parsed them; the
-//! simulator makes its own. [`Tuning`] has the limits that no flag sets.
+//! [`Config`] and [`Extensions`] have the flags. A server turns them into one `Settings`, which is all that its member runs
+//! with; the simulator makes its own. [`Tuning`] has the limits that no flag sets.
 
 mod archive_url;
 pub mod config;
@@ -11,6 +11,7 @@ mod extensions;
 pub mod gates;
 mod limits;
 mod logging;
+pub(crate) mod member;
 mod options;
 mod tls;
 mod tracing;
@@ -26,6 +27,7 @@ pub use extensions::{Extensions, ExtensionsError};
 pub use gates::Gates;
 pub use limits::Limits;
 pub use logging::{JOURNAL, LogRotation, Logging, SetLevel};
+pub(crate) use member::Settings;
 pub use options::MemberOptions;
 pub use tls::{TlsError, TlsFiles, TlsRules, TlsVersion};
 pub use tracing::{Tracing, TracingError};

@@ -6,7 +6,10 @@ use http::{
 };
 
 use super::Options;
-use crate::types::ClusterId;
+use crate::{
+    runtime::{PeerCapabilities, SnapshotForm},
+    types::ClusterId,
+};
 
 pub(crate) const FROM: HeaderName = HeaderName::from_static("x-server-from");
 pub(crate) const VERSION: HeaderName = HeaderName::from_static("x-server-version");
@@ -18,13 +21,8 @@ pub(crate) const TO: HeaderName = HeaderName::from_static("x-raft-to");
 pub(crate) const KONTIKI: HeaderName = HeaderName::from_static("x-kontiki-snapshot");
 /// Kontiki's own header: the origin of the sender's history, in hex.
 pub(crate) const ORIGIN: HeaderName = HeaderName::from_static("x-kontiki-origin");
-/// The value of [`KONTIKI`]. Releases that send 1 forward a promotion without the client's token, and those
-/// that send 1 or 2 have no v2 store.
+/// The value of [`KONTIKI`]. [`capabilities`] says what each level means.
 pub(crate) const KONTIKI_LEVEL: HeaderValue = HeaderValue::from_static("5");
-/// From this level on, a member takes a snapshot as table files.
-pub(crate) const TABLE_FILES_LEVEL: u8 = 4;
-/// From this level on, a member takes part in checks and repairs.
-pub(crate) const CALLS_LEVEL: u8 = 5;
 
 /// The oldest cluster that this version can be part of.
 pub(crate) const MIN_CLUSTER_VERSION: &str = "3.0.0";
@@ -47,22 +45,35 @@ pub(crate) fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
     headers.get(name)?.to_str().ok()
 }
 
-/// Checks that a request comes from a member of this cluster, and that the versions are compatible. The error is
-/// the body of the answer 412.
-pub(crate) fn check(headers: &HeaderMap, local: &Options) -> Result<(), &'static str> {
+/// Checks that a request comes from a member of this cluster, and that the versions are compatible.
+pub(crate) fn check(headers: &HeaderMap, local: &Options) -> Result<(), Mismatch> {
     let theirs = version(text(headers, VERSION).unwrap_or("2.0.0"));
     let their_min = version(text(headers, MIN_VERSION).unwrap_or("2.0.0"));
     if theirs < version(MIN_CLUSTER_VERSION) || their_min > version(&local.server_version) {
-        return Err("incompatible version");
+        return Err(Mismatch::Version);
     }
     if cluster(headers) != Some(local.cluster) {
-        return Err(OTHER_CLUSTER);
+        return Err(Mismatch::Cluster);
     }
     Ok(())
 }
 
-/// Why [`check`] refuses a member of another cluster.
-pub(crate) const OTHER_CLUSTER: &str = "cluster ID mismatch";
+/// Why [`check`] refuses a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Mismatch {
+    Version,
+    Cluster,
+}
+
+impl Mismatch {
+    /// The body of the response 412, as etcd's protocol has it.
+    pub const fn text(self) -> &'static str {
+        match self {
+            Self::Version => "incompatible version",
+            Self::Cluster => "cluster ID mismatch",
+        }
+    }
+}
 
 /// The cluster that the sender of these headers belongs to.
 pub(crate) fn cluster(headers: &HeaderMap) -> Option<ClusterId> {
@@ -81,27 +92,28 @@ fn version(text: &str) -> (u32, u32) {
 }
 
 /// The version of etcd that sent these headers. None if Kontiki did.
-pub(crate) fn etcd_version(headers: &HeaderMap) -> Option<[u32; 3]> {
+fn etcd_version(headers: &HeaderMap) -> Option<[u32; 3]> {
     let text = text(headers, VERSION).filter(|_| !headers.contains_key(KONTIKI))?;
     // A version may go on, as in 3.6.0-rc.1.
     let mut parts = text.split(['.', '-', '+']).map(|part| part.parse().ok());
     Some([parts.next()??, parts.next()??, parts.next()??])
 }
 
-/// The value of [`KONTIKI`] in these headers; 0 if etcd sent them.
-pub(crate) fn level(headers: &HeaderMap) -> u8 {
-    let level = text(headers, KONTIKI).and_then(|level| level.parse().ok()).unwrap_or(0);
-    level.max(u8::from(headers.contains_key(KONTIKI)))
-}
-
-/// Whether a release of Kontiki sent these headers that checks a promotion's user itself, and forwards no token.
-pub(crate) fn forwards_no_token(headers: &HeaderMap) -> bool {
-    text(headers, KONTIKI) == Some("1")
-}
-
-/// Whether a release of Kontiki sent these headers that skips the entries of the v2 API.
-pub(crate) fn lacks_v2_store(headers: &HeaderMap) -> bool {
-    matches!(text(headers, KONTIKI), Some("1" | "2"))
+/// What the sender of these headers can do.
+pub(crate) fn capabilities(headers: &HeaderMap) -> PeerCapabilities {
+    let level: u8 = text(headers, KONTIKI).and_then(|level| level.parse().ok()).unwrap_or(0);
+    PeerCapabilities {
+        runs_kontiki: headers.contains_key(KONTIKI),
+        etcd_version: etcd_version(headers),
+        snapshots: match level {
+            _ if !headers.contains_key(KONTIKI) => SnapshotForm::EtcdDatabase,
+            ..4 => SnapshotForm::Rows,
+            4.. => SnapshotForm::TableFiles,
+        },
+        answers_calls: level >= 5,
+        lacks_v2_store: matches!(level, 1 | 2),
+        forwards_no_token: level == 1,
+    }
 }
 
 /// Builds a request. `kind` is its content type.

@@ -6,7 +6,7 @@ use std::{
     pin::Pin,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU8, AtomicUsize, Ordering},
+        atomic::{AtomicUsize, Ordering},
     },
     task::{Context, Poll},
     time::Duration,
@@ -22,11 +22,12 @@ use tokio::sync::mpsc;
 use super::{
     Limits, Transport,
     frames::{FrameWriter, StreamKind},
+    headers,
     seam::{Count, Environment, Observation},
 };
 use crate::{
     raft::{Body, Entry, Message, Payload},
-    runtime::PeerEvent,
+    runtime::{PeerCapabilities, PeerEvent},
     types::{Instant, NodeId},
 };
 
@@ -85,6 +86,8 @@ struct Urls {
 /// The state of a peer's links.
 struct State {
     urls: Urls,
+    /// What the peer's newest headers say.
+    capabilities: PeerCapabilities,
     /// The queues of the streams that the peer dialled, each with the number of its stream.
     lanes: [Option<(u64, mpsc::Sender<Parcel>)>; 2],
     streams: u64,
@@ -102,7 +105,6 @@ pub(crate) struct Peer<E: Environment> {
     state: Mutex<State>,
     post: mpsc::Sender<Parcel>,
     queued: Arc<AtomicUsize>,
-    level: AtomicU8,
     /// What the environment keeps for it.
     pub(crate) outer: E::PeerState,
 }
@@ -117,6 +119,7 @@ impl<E: Environment> Peer<E> {
         let (post, parcels) = mpsc::channel(transport.local.limits.post_queue_max);
         let state = State {
             urls: Urls { list: urls, picked: 0 },
+            capabilities: PeerCapabilities::default(),
             lanes: [None, None],
             streams: 0,
             incoming: [false; 2],
@@ -129,7 +132,6 @@ impl<E: Environment> Peer<E> {
             state: Mutex::new(state),
             post,
             queued: Arc::default(),
-            level: AtomicU8::new(0),
             outer: transport.env.peer_state(id),
         };
         (Arc::new(peer), parcels)
@@ -189,17 +191,16 @@ impl<E: Environment> Peer<E> {
         }
     }
 
-    /// Records the level of Kontiki in the peer's newest headers.
-    pub(super) fn set_level(&self, level: u8) {
-        self.level.store(level, Ordering::Relaxed);
+    /// Records what the peer's newest headers say.
+    pub(super) fn note_headers(&self, headers: &http::HeaderMap) {
+        let (said, known) = (headers::capabilities(headers), &mut self.lock().capabilities);
+        // Not every response of etcd has its version.
+        let etcd_version = said.etcd_version.or(known.etcd_version).filter(|_| !said.runs_kontiki);
+        *known = PeerCapabilities { etcd_version, ..said };
     }
 
-    pub(crate) fn level(&self) -> u8 {
-        self.level.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn is_kontiki(&self) -> bool {
-        self.level() > 0
+    pub(crate) fn capabilities(&self) -> PeerCapabilities {
+        self.lock().capabilities
     }
 
     /// Queues a message for the stream of its kind, or for a POST if there is no stream. Returns false if the

@@ -12,7 +12,7 @@
 //!   serve.rs ──┐
 //!   link.rs    └─ lane ▷▷▷ frames ▷▷▷ response body ─────────────────────────▶ frames ▷ PeerEvent
 //!   post.rs    ── POST /raft (no stream up) ──────────────────────────────────▶
-//!   snapshot.rs ─ POST /raft/snapshot ────────────────────────────────────────▶ file ▷ PeerEvent
+//!   snapshot/  ── POST /raft/snapshot ────────────────────────────────────────▶ file ▷ PeerEvent
 //! ```
 //!
 //! Invariants: Sending never blocks. A queue is bounded by messages and by bytes; a message that does not fit is
@@ -45,7 +45,7 @@ use std::{
 use bodies::Bodies;
 pub use frames::StreamKind;
 use futures_util::StreamExt as _;
-use http::{HeaderMap, Request, Response, StatusCode};
+use http::{Request, Response, StatusCode};
 use link::Peer;
 use seam::within;
 pub use seam::{Body, Connection, Count, Environment, Observation, Progress};
@@ -54,7 +54,7 @@ use tokio::sync::{Semaphore, mpsc};
 
 use crate::{
     raft::{Body as RaftBody, Message},
-    runtime::PeerEvent,
+    runtime::{PeerCapabilities, PeerEvent},
     types::{ClusterId, Instant, NodeId},
 };
 
@@ -121,12 +121,6 @@ struct Table<E: Environment> {
     /// Senders that are not in the member list, or not yet. They are answered by POST.
     remotes: BTreeMap<NodeId, Arc<Peer<E>>>,
     removed: BTreeSet<NodeId>,
-    /// The versions of the peers that run etcd.
-    etcd_versions: BTreeMap<NodeId, [u32; 3]>,
-    /// The peers that forward promotions without a token. While there is one, such a promotion is accepted.
-    tokenless: BTreeSet<NodeId>,
-    /// The peers that run a release without the v2 store.
-    without_v2: BTreeSet<NodeId>,
 }
 
 /// One member's links to the others.
@@ -148,14 +142,8 @@ impl<E: Environment> Transport<E> {
     /// Creates the links, without peers yet. What arrives goes to `events`. While that queue is full, the links stop
     /// reading, and messages collect at the senders.
     pub fn new(env: E, local: Options, events: mpsc::Sender<PeerEvent>) -> Arc<Self> {
-        let table = RwLock::new(Table {
-            peers: BTreeMap::new(),
-            remotes: BTreeMap::new(),
-            removed: BTreeSet::new(),
-            etcd_versions: BTreeMap::new(),
-            tokenless: BTreeSet::new(),
-            without_v2: BTreeSet::new(),
-        });
+        let table =
+            RwLock::new(Table { peers: BTreeMap::new(), remotes: BTreeMap::new(), removed: BTreeSet::new() });
         let (receives, staged) = (Semaphore::new(SNAPSHOT_RECEIVES_MAX), AtomicU64::new(0));
         Arc::new(Self {
             env,
@@ -227,9 +215,6 @@ impl<E: Environment> Transport<E> {
     pub fn remove_peer(&self, id: NodeId) {
         let mut table = self.write();
         table.removed.insert(id);
-        table.etcd_versions.remove(&id);
-        table.tokenless.remove(&id);
-        table.without_v2.remove(&id);
         let links = [table.peers.remove(&id), table.remotes.remove(&id)];
         drop(table);
         for peer in links.into_iter().flatten() {
@@ -253,29 +238,14 @@ impl<E: Environment> Transport<E> {
         self.peer(id)?.active_since()
     }
 
-    /// Whether a peer's newest headers say that it runs Kontiki.
-    pub fn takes_kontiki_snapshots(&self, id: NodeId) -> bool {
-        self.target(id).is_some_and(|peer| peer.is_kontiki())
-    }
-
-    /// Whether they say that it takes part in checks and repairs.
-    pub fn answers_calls(&self, id: NodeId) -> bool {
-        self.target(id).is_some_and(|peer| peer.level() >= headers::CALLS_LEVEL)
-    }
-
-    /// The version of a peer that ran etcd when it last connected.
-    pub fn etcd_version(&self, id: NodeId) -> Option<[u32; 3]> {
-        self.read().etcd_versions.get(&id).copied()
-    }
-
-    /// Whether a peer ran a release without the v2 store then.
-    pub fn lacks_v2_store(&self, id: NodeId) -> bool {
-        self.read().without_v2.contains(&id)
+    /// What a peer's newest headers say that it can do.
+    pub fn capabilities(&self, id: NodeId) -> PeerCapabilities {
+        self.target(id).map(|peer| peer.capabilities()).unwrap_or_default()
     }
 
     /// Whether some peer forwards promotions without a token.
     pub fn has_tokenless_peer(&self) -> bool {
-        !self.read().tokenless.is_empty()
+        self.read().peers.values().any(|peer| peer.capabilities().forwards_no_token)
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Table<E>> {
@@ -299,23 +269,6 @@ impl<E: Environment> Transport<E> {
     pub(crate) fn target(&self, id: NodeId) -> Option<Arc<Peer<E>>> {
         let table = self.read();
         table.peers.get(&id).or_else(|| table.remotes.get(&id)).cloned()
-    }
-
-    /// Records what a peer runs, by the headers with which a stream opens.
-    fn record_version(&self, id: NodeId, headers: &HeaderMap) {
-        let mut table = self.write();
-        match headers::etcd_version(headers).filter(|_| table.peers.contains_key(&id)) {
-            Some(version) => table.etcd_versions.insert(id, version),
-            None => table.etcd_versions.remove(&id),
-        };
-        match headers::forwards_no_token(headers) && table.peers.contains_key(&id) {
-            true => table.tokenless.insert(id),
-            false => table.tokenless.remove(&id),
-        };
-        match headers::lacks_v2_store(headers) && table.peers.contains_key(&id) {
-            true => table.without_v2.insert(id),
-            false => table.without_v2.remove(&id),
-        };
     }
 
     /// Remembers an unknown sender by the URLs that it shows, so that it can be answered.

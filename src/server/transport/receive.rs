@@ -8,7 +8,7 @@ use http::{HeaderValue, Method, Response, StatusCode};
 use super::{
     Transport,
     frames::{Frame, FrameReader, StreamKind},
-    headers,
+    headers::{self, Mismatch},
     history::OTHER_HISTORY,
     link::Peer,
     seam::{Body, Count, Environment},
@@ -67,7 +67,7 @@ pub(super) async fn run<E: Environment>(transport: Arc<Transport<E>>, peer: Arc<
                     );
                 }
             }
-            End::OtherCluster(theirs) if peer.is_news(env, headers::OTHER_CLUSTER, Duration::ZERO) => {
+            End::OtherCluster(theirs) if peer.is_news(env, Mismatch::Cluster.text(), Duration::ZERO) => {
                 transport.log().dialled_other_cluster(peer.id, &url, theirs);
             }
             End::Incompatible if peer.is_news(env, INCOMPATIBLE, Duration::ZERO) => {
@@ -113,8 +113,7 @@ async fn stream<E: Environment>(
     if response.headers().contains_key(headers::CLUSTER) && cluster != Some(local.cluster) {
         return Err(End::OtherCluster(cluster));
     }
-    peer.set_level(headers::level(response.headers()));
-    transport.record_version(peer.id, response.headers());
+    peer.note_headers(response.headers());
     peer.set_incoming(&transport.env, kind, true);
     transport.log().reading(peer.id, kind);
     let Err(error) = read(transport, peer, kind, response).await;
@@ -129,10 +128,10 @@ const INCOMPATIBLE: &str = "request sent was ignored by remote peer due to serve
 /// Says why a peer of `cluster` did not open the stream for a member of `own`.
 fn refusal(status: StatusCode, body: &str, cluster: Option<ClusterId>, own: ClusterId) -> End {
     let error = || io::Error::other(format!("{status}: {body}"));
-    match (status, body) {
-        (StatusCode::PRECONDITION_FAILED, headers::OTHER_CLUSTER) => End::OtherCluster(cluster),
-        (StatusCode::PRECONDITION_FAILED, "incompatible version") => End::Incompatible,
-        (StatusCode::NOT_FOUND, _) if cluster == Some(own) => End::Unknown(error()),
+    match status {
+        StatusCode::PRECONDITION_FAILED if body == Mismatch::Cluster.text() => End::OtherCluster(cluster),
+        StatusCode::PRECONDITION_FAILED if body == Mismatch::Version.text() => End::Incompatible,
+        StatusCode::NOT_FOUND if cluster == Some(own) => End::Unknown(error()),
         // The peer is starting or stopping, or something else answers there.
         _ => End::Broken(error()),
     }

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::{
     Refused, Transport,
     frames::StreamKind,
-    headers,
+    headers::{self, Mismatch},
     seam::{Body, Count, Environment},
 };
 use crate::{
@@ -44,10 +44,10 @@ impl<E: Environment> Transport<E> {
     /// answered.
     pub(crate) fn admit(self: &Arc<Self>, headers: &HeaderMap) -> Result<(), Refused> {
         if let Err(why) = headers::check(headers, &self.local) {
-            if why == headers::OTHER_CLUSTER {
+            if why == Mismatch::Cluster {
                 self.log().refused_other_cluster(headers::cluster(headers));
             }
-            return Err((StatusCode::PRECONDITION_FAILED, why.to_owned()));
+            return Err((StatusCode::PRECONDITION_FAILED, why.text().to_owned()));
         }
         let Some(from) = headers::text(headers, headers::FROM).and_then(|id| id.parse().ok()) else {
             return Ok(());
@@ -57,7 +57,7 @@ impl<E: Environment> Transport<E> {
             self.add_remote(from, urls);
         }
         if let Some(peer) = self.target(from) {
-            peer.set_level(headers::level(headers));
+            peer.note_headers(headers);
         }
         Ok(())
     }
@@ -81,7 +81,6 @@ impl<E: Environment> Transport<E> {
             self.log().refused_other_member(from, to.and_then(|id| id.parse().ok()));
             return Err((StatusCode::PRECONDITION_FAILED, "to field mismatch".into()));
         }
-        self.record_version(from, headers);
         self.log().writing(from, kind);
         // This member may learn its own origin while the stream is open.
         let (transport, origin) = (Arc::clone(self), headers::origin(headers));

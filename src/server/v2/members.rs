@@ -101,9 +101,7 @@ impl<R: Runtime> Api<R> {
                 *response.status_mut() = StatusCode::NO_CONTENT;
                 Ok(response)
             }
-            Err(Refusal::MemberNotFound) if !member.shared.facts.view().roster.is_removed(id) => {
-                Err(no_such_member(id))
-            }
+            Err(Refusal::MemberNotFound) if !member.view().roster.is_removed(id) => Err(no_such_member(id)),
             Err(Refusal::MemberNotFound) if removes => {
                 Err(Failure::Message(StatusCode::GONE, format!("Member permanently removed: {id}")))
             }

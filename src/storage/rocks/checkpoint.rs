@@ -53,7 +53,7 @@ impl RocksBackend {
             Table::ALL.into_iter().try_for_each(|table| tables.inner.database().read_through(table))?;
             tables.check_openable()
         };
-        check().map_err(|fault| files::without_remedy(&fault))
+        check().map_err(|fault| fault.to_string())
     }
 
     /// Renames `dir` to the next tables' directory, and opens it.
@@ -148,6 +148,6 @@ mod tests {
         let mut largest = files.max_by_key(|file| file.len().expect("no fault")).expect("a table file");
         largest.write_at(100, b"damage").expect("no fault");
         let why = RocksBackend::check_files(&dir, LAST).expect_err("a block is damaged");
-        assert!(why.contains("checksum mismatch") && !why.contains("Stop this member"), "{why}");
+        assert!(why.contains("checksum mismatch"), "{why}");
     }
 }

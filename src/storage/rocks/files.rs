@@ -14,24 +14,13 @@ use rustix::{
 };
 
 use crate::{
-    error::{Fault, REPLACE_OR_SALVAGE},
+    error::Fault,
     storage::{Disk as _, OsDisk},
 };
 
 /// The fault for a database with a missing or damaged file.
 pub(super) fn damaged(path: &Path, why: &str) -> Fault {
-    let dir = path.display();
-    Fault::corrupt(format!(
-        "{dir}: the backend is corrupt ({why}). Stop this member, move the directory {dir} away and \
-         restart: the backend is rebuilt if the WAL still has all entries. If it does not, put the \
-         directory back. {REPLACE_OR_SALVAGE}"
-    ))
-}
-
-/// The text of a fault without the advice of [`damaged`], for a database that is not this member's backend.
-pub(super) fn without_remedy(fault: &Fault) -> String {
-    let text = fault.to_string();
-    text.split_once(". Stop this member").map_or(text.as_str(), |(cause, _)| cause).to_owned()
+    Fault::corrupt(format!("{}: the backend is corrupt ({why})", path.display()))
 }
 
 fn failed(doing: &str, path: &Path) -> impl Fn(io::Error) -> Fault + use<> {
@@ -73,8 +62,7 @@ pub(super) fn check_manifest(dir: &Path) -> Result<(), Fault> {
     }
     Err(Fault::corrupt(format!(
         "{} ends inside a record, due to corruption or a power loss, so the backend has reverted to an \
-         earlier state. Starting the member restores the rest if the WAL still has it; otherwise use \
-         `kontiki utl salvage`",
+         earlier state",
         manifest.display()
     )))
 }

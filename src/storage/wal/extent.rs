@@ -20,7 +20,7 @@ use super::{
     segment,
 };
 use crate::{
-    error::{Fault, REPLACE_OR_SALVAGE},
+    error::Fault,
     storage::{Disk, DiskFile, OpenMode, Paths, read_all},
 };
 
@@ -104,8 +104,7 @@ pub(crate) fn check_end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
         None => end.unreadable(disk)?,
         missing => missing,
     };
-    let corrupt = |what| format!("the WAL is corrupt: {what}. Nothing was changed. {REPLACE_OR_SALVAGE}");
-    what.map_or(Ok(()), |what| Err(Fault::corrupt(corrupt(what))))
+    what.map_or(Ok(()), |what| Err(Fault::corrupt(format!("the WAL is corrupt: {what}"))))
 }
 
 /// What is missing of the log's end, if anything. It is for readers that go on behind a damaged record.

@@ -12,7 +12,7 @@ use super::{
     segment::{self, Name},
 };
 use crate::{
-    error::{Fault, REPLACE_OR_SALVAGE},
+    error::Fault,
     raft::{Entry, HardState, LogId, SnapshotMeta},
     storage::Disk,
     types::{ClusterId, Index, NodeId, Term},
@@ -101,8 +101,7 @@ pub(super) struct Findings {
 /// Says where the damage is and what to do about it.
 fn corrupt(dir: &Path, name: Name, offset: u64, last: Index, what: &str) -> Fault {
     Fault::corrupt(format!(
-        "the WAL is corrupt: {what} in {} at offset {offset}, after index {last}. Nothing was changed. \
-         {REPLACE_OR_SALVAGE}",
+        "the WAL is corrupt: {what} in {} at offset {offset}, after index {last}",
         name.path(dir).display()
     ))
 }
@@ -415,8 +414,7 @@ pub(super) fn conclude<D: Disk>(
     let mut hard_state = found.hard;
     if hard_state.commit > last.index {
         return Err(Fault::corrupt(format!(
-            "the WAL in {} ends at index {}, but {} was committed: entries are missing. Nothing was \
-             changed. {REPLACE_OR_SALVAGE}",
+            "the WAL in {} ends at index {}, but {} was committed: entries are missing",
             dir.display(),
             last.index,
             hard_state.commit

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::frame::{Damage, Reader};
-use crate::error::{Fault, REPLACE_OR_SALVAGE};
+use crate::error::Fault;
 
 /// A byte of the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,7 +65,7 @@ impl Scrub {
         let (checked, chain) = (reader.offset, reader.chain);
         if let Some(damage) = damage {
             return Err(Fault::corrupt(format!(
-                "the WAL is corrupt: {} in {} at offset {}. {REPLACE_OR_SALVAGE}",
+                "the WAL is corrupt: {} in {} at offset {}",
                 damage.text(),
                 piece.path.display(),
                 base + checked

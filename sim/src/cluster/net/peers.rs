@@ -5,7 +5,7 @@ use std::{path::PathBuf, sync::MutexGuard};
 use kontiki::{
     error::Refusal,
     raft::Message,
-    runtime::{Clock, PeerAnswer, PeerEvent, PeerNet, Question},
+    runtime::{Clock, PeerAnswer, PeerCapabilities, PeerEvent, PeerNet, Question, SnapshotForm},
     storage::{Disk, DiskFile, MemDisk, OpenMode},
     types::{Instant, NodeId, Revision},
     wire,
@@ -17,11 +17,7 @@ use crate::{
         lock::lock,
         units::{Address, place_of},
     },
-    cluster::{
-        clock::SimClock,
-        observer::Observer,
-        threads::{self, Work},
-    },
+    cluster::{clock::SimClock, observer::Observer},
     drivers::host::Host,
 };
 
@@ -90,9 +86,16 @@ impl<H: Host> PeerNet for SimPeers<H> {
         known.places.remove(&id);
     }
 
-    fn takes_kontiki_snapshots(&self, _: NodeId) -> bool {
-        // Only who makes a snapshot is told otherwise: in all else the peer is Kontiki.
-        !(threads::is_at(Work::Keep) && self.net.lock().etcd_snapshots)
+    fn capabilities(&self, _: NodeId) -> PeerCapabilities {
+        let mut capabilities = PeerCapabilities::KONTIKI;
+        if self.net.lock().etcd_snapshots {
+            capabilities.snapshots = SnapshotForm::EtcdDatabase;
+        }
+        capabilities
+    }
+
+    fn takes_kontiki_snapshots(&self, id: NodeId) -> bool {
+        self.capabilities(id).snapshots != SnapshotForm::EtcdDatabase
     }
 
     fn send_snapshot(&self, to: NodeId, message: Message, body: PathBuf) {
@@ -137,12 +140,27 @@ impl<H: Host> PeerNet for SimPeers<H> {
         self.links.as_ref().map(Links::foreign_peers).unwrap_or_default()
     }
 
-    fn answers_calls(&self, _: NodeId) -> bool {
-        true
-    }
-
     async fn hash_kv(&self, id: NodeId, at: Revision) -> Option<(u32, Revision)> {
         self.net.hash_kv(self.me, self.address(id)?, at).await
+    }
+
+    async fn ask_with_token(
+        &self,
+        id: NodeId,
+        question: Question,
+        _: Option<&str>,
+    ) -> Option<Result<PeerAnswer, Refusal>> {
+        self.ask(id, question).await
+    }
+
+    /// Only a learner that asks a follower with a certificate needs this.
+    async fn check_promotion(&self, _: NodeId, _: NodeId) -> Option<Result<(), Refusal>> {
+        None
+    }
+
+    /// Only members that run etcd are asked.
+    async fn server_version(&self, _: NodeId) -> Option<String> {
+        None
     }
 
     async fn ask(&self, id: NodeId, question: Question) -> Option<Result<PeerAnswer, Refusal>> {

@@ -2,7 +2,7 @@
 //! be observed.
 //!
 //! A member is a slot at an address. Its disk, tables and clock outlive its processes; each process is one
-//! incarnation of the shipped server, started by `server::start` on the seams of [`super::seams`].
+//! incarnation of the shipped server, started by `Running::start` on the seams of [`super::seams`].
 
 mod aftershocks;
 mod archives;
@@ -23,11 +23,12 @@ use std::{
 
 use bytes::Bytes;
 use kontiki::{
+    internals::{self, StopReason},
     membership::Member,
     raft::Message,
     runtime::Question,
     server::{
-        self, Exit, Handle,
+        Exit, Handle,
         api::{Api, Connection, MemberApi as _},
         settings::MemberOptions,
     },
@@ -510,9 +511,10 @@ impl<H: Host> World<H> {
 
     /// A member's life: it boots, serves, and may end by itself.
     async fn live(self, address: Address, runtime: SimRuntime<H>, options: MemberOptions) {
-        let mut running = match server::start(runtime, options).await {
+        let settings = runtime.settings(options);
+        let mut running = match internals::start(runtime, settings).await {
             Ok(running) => running,
-            Err(fault) => return self.ended(address, format!("it can't start: {fault}")),
+            Err(reason) => return self.ended(address, format!("it can't start: {}", reason.into_fault())),
         };
         let handle = running.handle.clone();
         let id = handle.header().member;
@@ -537,13 +539,13 @@ impl<H: Host> World<H> {
         self.host.spawn(process, Box::pin(async move { watching.watch_leader(address, handle).await }));
         let may_serve = running.may_serve();
         self.host.spawn(process, Box::pin(may_serve));
-        let exit = tokio::select! {
+        let reason = tokio::select! {
             biased;
-            exit = running.exit() => exit,
+            reason = internals::stopped(&mut running) => reason,
             Ok(()) = asked => return self.stop_cleanly(address, running).await,
         };
-        let awaits_repair = exit.awaits_repair();
-        match exit {
+        let awaits_repair = matches!(reason, StopReason::Repair { .. });
+        match Exit::from(reason) {
             Exit::Fault(fault) if awaits_repair => self.restart_for_repair(address, fault.to_string()),
             Exit::Removed => {
                 let wrong = self.record(|history| check::members::removed(history, address, id.0));

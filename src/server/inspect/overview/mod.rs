@@ -53,21 +53,21 @@ impl<R: Runtime> Overview for Inspector<R> {
     async fn get(&self, request: Request<OverviewRequest>) -> Result<Response<OverviewResponse>, Status> {
         self.admit(&request)?;
         let restricted = timeout(TOKEN_CHECK_MAX, self.require_root(&request)).await != Ok(Ok(()));
-        let (shared, request) = (&self.member.shared, request.into_inner());
-        let view = shared.facts.view();
+        let (handle, request) = (&self.member, request.into_inner());
+        let view = handle.view();
         let contacts = view.roster.members().map(async |member| {
-            let contact = match (member.id == shared.me, restricted) {
+            let contact = match (member.id == handle.id(), restricted) {
                 (true, _) => Contact::reported(self.report(request).await, COMPAT_VERSION.to_owned()),
-                (false, true) => Contact::of_link(shared.peers.active_since(member.id).is_some()),
+                (false, true) => Contact::of_link(handle.links().active_since(member.id).is_some()),
                 (false, false) => self.contact(member, request).await,
             };
             (member, contact)
         });
         let contacts = join_all(contacts).await;
-        let leader = *shared.facts.leader.borrow();
+        let leader = handle.known_leader();
         let mut members = members::states(contacts, leader, &view.alarms);
         if restricted {
-            members::restrict(&mut members, shared.me);
+            members::restrict(&mut members, handle.id());
         }
         let mut response = OverviewResponse {
             header: convert::now(&self.member),
@@ -77,7 +77,7 @@ impl<R: Runtime> Overview for Inspector<R> {
             members,
             leader_id: leader.unwrap_or_default().0,
             cluster_version: view.roster.version().unwrap_or_default().to_owned(),
-            unix_seconds: (shared.runtime.clock().unix_millis() / 1000) as i64,
+            unix_seconds: (handle.runtime().clock().unix_millis() / 1000) as i64,
             sample_seconds: history::SAMPLE_SECONDS,
         };
         response.problems = problems::find(&response, &view.alarms);
@@ -89,12 +89,12 @@ impl<R: Runtime> Overview for Inspector<R> {
         request: Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
         self.require_root(&request).await?;
-        let (shared, target) = (&self.member.shared, NodeId(request.get_ref().target_id));
-        if shared.facts.view().roster.member(target).is_none_or(|member| member.learner) {
+        let (handle, target) = (&self.member, NodeId(request.get_ref().target_id));
+        if handle.view().roster.member(target).is_none_or(|member| member.learner) {
             return Err(Refusal::BadLeaderTransferee.into());
         }
         // The leader takes no writes while it tries.
-        if target != shared.me && shared.peers.active_since(target).is_none() {
+        if target != handle.id() && handle.links().active_since(target).is_none() {
             let text = format!("member {target} is not connected; start it, or choose another voter");
             return Err(Status::failed_precondition(text));
         }
@@ -106,31 +106,33 @@ impl<R: Runtime> Overview for Inspector<R> {
 impl<R: Runtime> Inspector<R> {
     /// Asks another member for its report. etcd and earlier releases have none, but answer `/version`.
     async fn contact(&self, member: &Member, request: OverviewRequest) -> Contact {
-        let peers = &self.member.shared.peers;
+        let peers = self.member.links();
         let (report, versions) = tokio::join!(
             self.ask::<MemberReport>(member, QUESTION, &request, ANSWER_MAX),
             timeout(ANSWER_MAX, peer::version_of(&self.peer_tls, &member.peer_urls, ANSWER_MAX)),
         );
         let version = versions.ok().and_then(Result::ok).map(|versions| versions.server);
-        let etcd =
-            peers.etcd_version(member.id).map(|[major, minor, patch]| format!("{major}.{minor}.{patch}"));
+        let etcd = peers
+            .capabilities(member.id)
+            .etcd_version
+            .map(|[major, minor, patch]| format!("{major}.{minor}.{patch}"));
         Contact::of_answers(report, version, etcd, peers.active_since(member.id).is_some())
     }
 
     /// A follower passes the wish on in Raft's own message, which a leader that runs etcd takes, too.
     async fn transfer_leadership(&self, target: NodeId) -> Result<(), Refusal> {
-        let shared = &self.member.shared;
-        let mut leaders = shared.facts.leader.subscribe();
+        let handle = &self.member;
+        let mut leaders = handle.leaders();
         let leader = leaders.borrow().ok_or(Refusal::NoLeader)?;
-        if leader == shared.me {
+        if leader == handle.id() {
             return self.member.move_leader(target).await;
         }
         if leader != target {
             let body = Body::TransferLeader { target };
-            shared.peers.send(vec![Message { from: shared.me, to: leader, term: shared.facts.term(), body }]);
+            handle.links().send(vec![Message { from: handle.id(), to: leader, term: handle.term(), body }]);
         }
         let moved = async { leaders.wait_for(|leader| *leader == Some(target)).await.map(drop) };
-        let limit = Duration::from_millis(shared.settings.request_timeout_ms());
+        let limit = Duration::from_millis(handle.settings().request_timeout_ms());
         timeout(limit, moved).await.map_err(|_| Refusal::LeaderTransferTimeout)?.map_err(|_| Refusal::Stopped)
     }
 }

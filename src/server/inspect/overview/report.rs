@@ -13,8 +13,8 @@ use crate::{
     node::{Answer, Request},
     runtime::{Clock as _, Runtime},
     server::{
-        api::MemberApi as _, inspect::Inspector, member::context::Shared, metrics::Metrics, net::Tls,
-        settings::config::VERSION,
+        api::MemberApi as _, backup::Feed, inspect::Inspector, integrity::CheckedMember, member::Handle,
+        metrics::Metrics, net::Tls, running::Running, settings::config::VERSION,
     },
     wire::kontikipb::{
         BackupState, CertificateState, LogProgress, MemberReport, OverviewRequest, ScrubState,
@@ -31,17 +31,30 @@ const BACKUP_LAGS_MAX: u32 = 12;
 const SCRUB_GRACE_SECONDS: u64 = 2 * 3600;
 
 /// What a member keeps for its reports.
-pub(in crate::server::inspect) struct Reporter {
+pub(in crate::server::inspect) struct Reporter<R: Runtime> {
+    checked: CheckedMember<R>,
+    backup: Option<Arc<Feed>>,
     history: Mutex<History>,
     client_tls: Arc<Tls>,
     /// By the monotonic clock.
     started_millis: u64,
 }
 
-impl Reporter {
-    pub fn new<R: Runtime>(shared: &Shared<R>, metrics: &Metrics, client_tls: Arc<Tls>) -> Self {
-        let first = totals(shared, metrics);
-        Self { started_millis: first.millis, history: Mutex::new(History::new(first)), client_tls }
+impl<R: Runtime> Reporter<R> {
+    pub fn new(running: &Running<R>, metrics: &Metrics, client_tls: Arc<Tls>) -> Self {
+        let (checked, backup) = (running.checked.clone(), running.backup.clone());
+        let first = totals(&checked, backup.as_deref(), metrics);
+        Self {
+            checked,
+            backup,
+            started_millis: first.millis,
+            history: Mutex::new(History::new(first)),
+            client_tls,
+        }
+    }
+
+    fn totals(&self, metrics: &Metrics) -> Totals {
+        totals(&self.checked, self.backup.as_deref(), metrics)
     }
 
     fn history(&self) -> MutexGuard<'_, History> {
@@ -52,11 +65,11 @@ impl Reporter {
 impl<R: Runtime> Inspector<R> {
     /// Samples the metrics at the end of each period, until `stop` completes.
     pub async fn sample_until(self: Arc<Self>, stop: impl Future<Output = ()>) {
-        let (clock, period) = (self.member.shared.runtime.clock(), u64::from(SAMPLE_SECONDS) * 1000);
+        let (clock, period) = (self.member.runtime().clock(), u64::from(SAMPLE_SECONDS) * 1000);
         let sample = async {
             loop {
                 clock.sleep(Duration::from_millis(period - clock.unix_millis() % period)).await;
-                let now = totals(&self.member.shared, &self.metrics);
+                let now = self.reporter.totals(&self.metrics);
                 self.reporter.history().push(now);
             }
         };
@@ -69,8 +82,8 @@ impl<R: Runtime> Inspector<R> {
         // The commit index is read first, so that what is written meanwhile does not count as lag.
         let status = self.member.status();
         let progress = self.progress().await;
-        let (shared, used_bytes) = (&self.member.shared, self.member.db_size());
-        let (now, history) = (totals(shared, &self.metrics), self.reporter.history());
+        let (handle, used_bytes) = (&self.member, self.member.db_size());
+        let (now, history) = (self.reporter.totals(&self.metrics), self.reporter.history());
         let minutes_ago = |minutes: u64| history.before(&now, 60 * minutes);
         MemberReport {
             kontiki_version: VERSION.to_owned(),
@@ -84,7 +97,7 @@ impl<R: Runtime> Inspector<R> {
             quota_bytes: Some(self.member.limits().quota_bytes_max)
                 .filter(|max| *max != u64::MAX)
                 .unwrap_or(0),
-            keys: shared.stats.keys.get(),
+            keys: handle.stats().keys.get(),
             uptime_seconds: now.millis.saturating_sub(self.reporter.started_millis) / 1000,
             certificates: [clients, peers].concat(),
             scrub: Some(self.scrub(used_bytes)),
@@ -98,7 +111,7 @@ impl<R: Runtime> Inspector<R> {
 
     /// Empty unless this member leads.
     async fn progress(&self) -> Vec<LogProgress> {
-        let asked = self.member.shared.ask(|waiter| Request::Progress { waiter });
+        let asked = self.member.ask(|waiter| Request::Progress { waiter });
         let Ok(Ok(Answer::Progress(matched))) = timeout(PROGRESS_MAX, asked).await else { return Vec::new() };
         matched
             .into_iter()
@@ -107,9 +120,9 @@ impl<R: Runtime> Inspector<R> {
     }
 
     fn scrub(&self, used_bytes: u64) -> ScrubState {
-        let shared = &self.member.shared;
+        let handle = &self.member;
         let (checked, options, ledger) =
-            (&shared.stats.checked, &shared.integrity.options, shared.integrity.ledger());
+            (&handle.stats().checked, &handle.settings().integrity, self.reporter.checked.ledger());
         // By default, the pause after a pass is 19 times as long as the pass.
         let pass = used_bytes.checked_div(options.scrub_bytes_per_second).unwrap_or(0);
         let round = pass.saturating_mul(20).saturating_add(options.check_interval.as_secs());
@@ -123,11 +136,12 @@ impl<R: Runtime> Inspector<R> {
     }
 
     fn backup(&self, failures: u64) -> Option<BackupState> {
-        let shared = &self.member.shared;
-        let (feed, lag_max) = (shared.archive.as_ref()?, shared.runtime.archive()?.options.lag_max);
+        let handle = &self.member;
+        let (feed, lag_max) =
+            (self.reporter.backup.as_ref()?, handle.settings().archive.as_ref()?.options.lag_max);
         let known = *feed.known();
         Some(BackupState {
-            age_seconds: feed.age(shared.runtime.clock().now()) / 1000,
+            age_seconds: feed.age(handle.runtime().clock().now()) / 1000,
             due_seconds: lag_max.saturating_mul(BACKUP_LAGS_MAX).as_secs().max(1),
             complete_at: (known.complete_at.0 / 1000) as i64,
             snapshot_at: (known.snapshot_at.0 / 1000) as i64,
@@ -150,14 +164,14 @@ async fn certificates(tls: &Arc<Tls>, prefix: &str) -> Vec<CertificateState> {
 }
 
 /// Reads two families of the metrics, and no others.
-fn totals<R: Runtime>(shared: &Shared<R>, metrics: &Metrics) -> Totals {
-    let clock = shared.runtime.clock();
+fn totals<R: Runtime>(handle: &Handle<R>, backup: Option<&Feed>, metrics: &Metrics) -> Totals {
+    let clock = handle.runtime().clock();
     let mut totals = Totals {
         unix_millis: clock.unix_millis(),
         millis: clock.now().0,
         // Its first leader is no change.
-        leader_changes: shared.stats.leader_changes.get().saturating_sub(1),
-        backup_failures: shared.archive.as_ref().map_or(0, |feed| feed.failures.get()),
+        leader_changes: handle.stats().leader_changes.get().saturating_sub(1),
+        backup_failures: backup.map_or(0, |feed| feed.failures.get()),
         ..Totals::default()
     };
     for (_, fsyncs) in histograms(&metrics.disk.wal_fsync) {

@@ -54,13 +54,8 @@ impl<R: Runtime> Inspector<R> {
                 ..LoadResponse::default()
             }
         });
-        let slow = self
-            .usage
-            .accounts
-            .slow()
-            .iter()
-            .map(|slow| slow_request(self.member.shared.me.0, slow))
-            .collect();
+        let slow =
+            self.usage.accounts.slow().iter().map(|slow| slow_request(self.member.id().0, slow)).collect();
         let slow_seconds = self.member.limits().slow_request.as_secs_f64();
         LoadResponse { seconds, slow, slow_seconds, ..merge(windows) }
     }

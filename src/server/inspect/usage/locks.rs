@@ -124,15 +124,15 @@ fn read<T: Tables>(store: &Store<T>, name: Vec<u8>, queue: Queue) -> Result<Opti
 
 impl<R: Runtime> Inspector<R> {
     pub(super) async fn lock_list(&self, connection: Connection) -> Result<LocksResponse, Refusal> {
-        let shared = &self.member.shared;
-        let found = self.usage.locks.get(shared, &Bytes::new(), ON_REQUEST, connection.clone()).await?;
-        let (store, mut unread) = (shared.state().store().clone(), found.result.by_name.clone().into_iter());
+        let handle = &self.member;
+        let found = self.usage.locks.get(handle, &Bytes::new(), ON_REQUEST, connection.clone()).await?;
+        let (store, mut unread) = (handle.state().store().clone(), found.result.by_name.clone().into_iter());
         let mut locks = Vec::new();
         let step = move || match unread.next() {
             Some((name, queue)) => read(&store, name, queue).map(|lock| locks.extend(lock)).err().map(Err),
             None => Some(Ok(std::mem::take(&mut locks))),
         };
-        let mut locks = self.member.checked(shared.readers.pieces.run(connection.into(), step).await?)?;
+        let mut locks = self.member.checked(handle.readers().pieces.run(connection.into(), step).await?)?;
         let leases = locks.iter().flat_map(|lock| &lock.queue).map(|contender| contender.lease);
         let (holders, absent) = self.holders(leases.collect()).await;
         let (timeline, now) = (self.usage.timeline(), Instant::now());

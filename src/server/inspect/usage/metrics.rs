@@ -9,7 +9,7 @@ use super::{UsageState, survey};
 use crate::{
     mvcc::prefix_ends,
     runtime::Runtime,
-    server::{api::Connection, member::context::Shared, metrics::Metrics},
+    server::{api::Connection, member::Handle, metrics::Metrics},
     wire::kontikipb::PrefixSize,
 };
 
@@ -24,15 +24,15 @@ const EVERY: Duration = Duration::from_secs(5);
 
 /// Registers the metrics, and returns the task that counts for them.
 pub(super) fn feed<R: Runtime>(
-    shared: Weak<Shared<R>>,
+    handle: &Handle<R>,
     state: Weak<UsageState>,
     metrics: &Metrics,
     prefixes: Option<usize>,
 ) -> impl Future<Output = ()> + use<R> {
     let (shown, (counted, newest)) = (metrics.add_prefixes(), watch::channel(Vec::<PrefixSize>::new()));
-    let member = shared.clone();
+    let (scraped, member) = (handle.downgrade(), handle.downgrade());
     metrics.on_scrape(move || {
-        let is_open = member.upgrade().is_some_and(|shared| !shared.state().users().enabled());
+        let is_open = scraped.upgrade().is_some_and(|handle| !handle.state().users().enabled());
         shown.keys.reset();
         shown.bytes.reset();
         for row in newest.borrow().iter().take(prefixes.unwrap_or(if is_open { PREFIXES } else { 0 })) {
@@ -44,14 +44,14 @@ pub(super) fn feed<R: Runtime>(
     });
     async move {
         while prefixes != Some(0) {
-            let (Some(shared), Some(state)) = (shared.upgrade(), state.upgrade()) else { return };
+            let (Some(handle), Some(state)) = (member.upgrade(), state.upgrade()) else { return };
             let all = Bytes::new();
             if let Ok(found) =
-                state.sizes.get(&shared, &all, survey::FOR_METRICS, Connection::default()).await
+                state.sizes.get(&handle, &all, survey::FOR_METRICS, Connection::default()).await
             {
                 counted.send_replace(largest(&found.result));
             }
-            drop((shared, state));
+            drop((handle, state));
             tokio::time::sleep(EVERY).await;
         }
     }

@@ -35,7 +35,7 @@ use crate::{
             accounts::{Accounts, Caller},
             convert,
         },
-        member::{Handle, context::Shared},
+        member::{Handle, WeakHandle},
         metrics::Metrics,
     },
     wire::kontikipb::{self as pb, usage_server::Usage},
@@ -60,12 +60,12 @@ impl UsageState {
         metrics: &Metrics,
         prefixes: Option<usize>,
     ) -> Arc<Self> {
-        let timeline = Mutex::new(Timeline::new(member.shared.state().store().revision(), Instant::now()));
+        let timeline = Mutex::new(Timeline::new(member.state().store().revision(), Instant::now()));
         let state =
             Arc::new(Self { accounts, sizes: Surveys::default(), locks: Surveys::default(), timeline });
-        let (shared, weak) = (Arc::downgrade(&member.shared), Arc::downgrade(&state));
-        member.shared.runtime.spawn(note_revisions(shared.clone(), weak.clone()));
-        member.shared.runtime.spawn(metrics::feed(shared, weak, metrics, prefixes));
+        let weak = Arc::downgrade(&state);
+        member.runtime().spawn(note_revisions(member.downgrade(), weak.clone()));
+        member.runtime().spawn(metrics::feed(member, weak, metrics, prefixes));
         state
     }
 
@@ -74,11 +74,11 @@ impl UsageState {
     }
 }
 
-async fn note_revisions<R: Runtime>(shared: Weak<Shared<R>>, state: Weak<UsageState>) {
+async fn note_revisions<R: Runtime>(member: WeakHandle<R>, state: Weak<UsageState>) {
     loop {
         tokio::time::sleep(TICK).await;
-        let (Some(shared), Some(state)) = (shared.upgrade(), state.upgrade()) else { return };
-        state.timeline().note(shared.state().store().revision(), Instant::now());
+        let (Some(handle), Some(state)) = (member.upgrade(), state.upgrade()) else { return };
+        state.timeline().note(handle.state().store().revision(), Instant::now());
     }
 }
 
@@ -103,12 +103,12 @@ impl<R: Runtime> Inspector<R> {
         scope: Option<pb::Scope>,
         own: impl Future<Output = Result<A, Refusal>>,
     ) -> Result<(Vec<A>, Vec<pb::Absent>), Refusal> {
-        let (shared, only) = (&self.member.shared, scope.unwrap_or_default().member_id);
-        if only != 0 && shared.facts.view().roster.members().all(|member| member.id.0 != only) {
+        let (handle, only) = (&self.member, scope.unwrap_or_default().member_id);
+        if only != 0 && handle.view().roster.members().all(|member| member.id.0 != only) {
             return Err(Refusal::MemberNotFound);
         }
         let (mut parts, absent) = self.gather(question, &(), |other| [0, other.id.0].contains(&only)).await;
-        if [0, shared.me.0].contains(&only) {
+        if [0, handle.id().0].contains(&only) {
             parts.push(own.await?);
         }
         Ok((parts, absent))
@@ -120,7 +120,7 @@ impl<R: Runtime> Usage for Inspector<R> {
     async fn sizes(&self, request: Request<pb::SizesRequest>) -> Result<Response<pb::SizesResponse>, Status> {
         self.require_root(&request).await?;
         let (prefix, connection) = (&request.get_ref().prefix, connection(&request));
-        let found = self.usage.sizes.get(&self.member.shared, prefix, survey::ON_REQUEST, connection).await?;
+        let found = self.usage.sizes.get(&self.member, prefix, survey::ON_REQUEST, connection).await?;
         let (prefixes, age_seconds) = (found.result.clone(), found.age().as_secs_f64());
         Ok(Response::new(pb::SizesResponse { header: convert::now(&self.member), prefixes, age_seconds }))
     }

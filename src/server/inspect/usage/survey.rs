@@ -9,7 +9,7 @@ use crate::{
     error::Refusal,
     mvcc::{KeyFacts, Walk},
     runtime::Runtime,
-    server::{api::Connection, member::context::Shared},
+    server::{api::Connection, member::Handle},
     types::Revision,
 };
 
@@ -59,14 +59,14 @@ impl<S: Survey> Surveys<S> {
     /// The result for the keys with `prefix`: the last one if nothing has changed, or while it is good by `factor`.
     pub async fn get<R: Runtime>(
         &self,
-        shared: &Shared<R>,
+        handle: &Handle<R>,
         prefix: &Bytes,
         factor: u32,
         connection: Connection,
     ) -> Result<Arc<Found<S::Result>>, Refusal> {
         let mut kept = self.0.lock().await;
-        let store = shared.state().store().clone();
-        let state = (store.revision(), *shared.facts.compacted.borrow());
+        let store = handle.state().store().clone();
+        let state = (store.revision(), handle.compacted());
         let last = kept.iter().find(|found| found.prefix == *prefix);
         if let Some(last) = last.filter(|last| last.state == state || last.age() < last.took * factor) {
             return Ok(Arc::clone(last));
@@ -78,7 +78,7 @@ impl<S: Survey> Surveys<S> {
             took += start.elapsed();
             Some((survey.take_if(|_| !more)?, took))
         };
-        let (survey, took) = shared.readers.pieces.run(connection.into(), step).await?;
+        let (survey, took) = handle.readers().pieces.run(connection.into(), step).await?;
         let found =
             Found { result: survey.finish(), prefix: prefix.to_vec(), state, ended: Instant::now(), took };
         kept.retain(|other| other.prefix != found.prefix);

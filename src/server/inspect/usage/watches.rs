@@ -21,16 +21,16 @@ const OVERDUE: Duration = Duration::from_secs(1);
 
 impl<R: Runtime> Inspector<R> {
     pub(super) async fn own_watches(&self) -> Result<WatchesResponse, Refusal> {
-        let (shared, now) = (&self.member.shared, Instant::now());
+        let (handle, now) = (&self.member, Instant::now());
         let overdue = self.usage.timeline().older_than(OVERDUE, now);
         let Lags { revision, watches, count, lagging } =
-            shared.look_at_hub(move |hub| hub.lags(overdue, WATCHES_MAX)).await?;
+            handle.look_at_hub(move |hub| hub.lags(overdue, WATCHES_MAX)).await?;
         let timeline = self.usage.timeline();
         let watches = watches.into_iter().map(|lag| {
             let stream = self.usage.accounts.stream(lag.stream);
             let lag_revisions = revision.next().0 - lag.lacks.0;
             WatchInfo {
-                member_id: shared.me.0,
+                member_id: handle.id().0,
                 stream_id: lag.stream.0,
                 watch_id: lag.id.0,
                 range_end: lag.range.wire_end(),

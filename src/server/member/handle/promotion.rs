@@ -4,13 +4,12 @@
 //! A user by certificate has no token. For such a user the follower only asks the leader whether the learner is ready,
 //! and proposes the change itself, as it does any other change of the members.
 
-use super::Handle;
 use crate::{
     error::Refusal,
     membership::{self, Member},
     node::{Answer, Request},
     runtime::{PeerAnswer, PeerNet, Question, Runtime},
-    server::api::MemberApi as _,
+    server::{api::MemberApi as _, member::context::Handle},
     types::NodeId,
 };
 
@@ -24,7 +23,7 @@ impl<R: Runtime> Handle<R> {
         let by_certificate = token.is_none() && self.auth_revision().is_some();
         if by_certificate
             && let Some(leader) = self.known_leader()
-            && self.shared.peers.etcd_version(leader).is_some()
+            && self.shared.peers.capabilities(leader).etcd_version.is_some()
         {
             tracing::warn!(
                 %leader,
@@ -46,10 +45,6 @@ impl<R: Runtime> Handle<R> {
             }
             Err(refusal) => Err(refusal),
         }
-    }
-
-    fn known_leader(&self) -> Option<NodeId> {
-        *self.shared.facts.leader.borrow()
     }
 
     /// Makes a learner a voter, as the leader.

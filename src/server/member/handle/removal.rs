@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::{super::bootstrap, Handle};
 use crate::{
     error::Refusal,
     membership::{Change, Member},
     runtime::Runtime,
+    server::member::{bootstrap, context::Handle},
 };
 
 /// How long the others may take to list the members. A removed member stops after a second.

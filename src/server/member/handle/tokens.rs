@@ -2,12 +2,11 @@
 
 use sha2::{Digest as _, Sha256};
 
-use super::Handle;
 use crate::{
     auth::{self, Who},
     error::Refusal,
     runtime::{Clock, PeerNet, Runtime},
-    server::api::MemberApi as _,
+    server::{api::MemberApi as _, member::context::Handle},
 };
 
 impl<R: Runtime> Handle<R> {
@@ -53,7 +52,8 @@ impl<R: Runtime> Handle<R> {
     /// its form, which is the only one that earlier versions of etcd and Kontiki 0.1.0 accept.
     pub(super) fn in_form_of_peers(&self, token: String) -> String {
         let view = self.shared.facts.view();
-        let mut versions = view.roster.members().filter_map(|peer| self.shared.peers.etcd_version(peer.id));
+        let mut versions =
+            view.roster.members().filter_map(|peer| self.shared.peers.capabilities(peer.id).etcd_version);
         if versions.any(auth::uses_preceding_index) {
             return auth::with_preceding_index(&token).unwrap_or(token);
         }

@@ -10,15 +10,17 @@ use super::{cluster::Cluster, director::Director, forward::Forwarder};
 use crate::{
     error::Fault,
     server::{
-        discovery,
-        member::Exit,
+        managed,
+        member::StopReason,
         net::Tls,
         ports::{
-            self, Ended,
             http::{Access, Origins},
             listen::{self, ServeOptions},
-            notify,
             proxy_ports::{ProxyPorts, ProxySockets},
+        },
+        process::{
+            notify,
+            serve::{Served, serve_with},
             signals,
         },
         settings::{Config, Extensions, SetLevel, TlsFiles, V2ProxyMode, V2ProxyOptions},
@@ -36,8 +38,8 @@ pub(crate) async fn serve(
     extensions: Extensions,
     set_level: SetLevel,
     managed: bool,
-) -> Ended {
-    let failed = |fault| Ended::Exit(Exit::Fault(fault));
+) -> Served {
+    let failed = |fault: Fault| Err(fault.into());
     let (data, options) = (config.data_dir.display(), extensions.proxy.clone());
     let was_member = Paths::new(&config.data_dir, None).member.exists();
     let (was_proxy, asked) = (directory(&config).exists(), options.mode != V2ProxyMode::Off);
@@ -53,7 +55,7 @@ pub(crate) async fn serve(
         )));
     }
     if managed {
-        return ports::managed::serve(config, extensions, set_level).await;
+        return managed::process::serve(config, extensions, set_level).await;
     }
     if was_member && asked {
         tracing::warn!("data-dir" = %data, "--proxy is ignored: the data directory is a member's");
@@ -62,14 +64,14 @@ pub(crate) async fn serve(
         tracing::info!("data-dir" = %data, "dir-type" = "proxy", "server has been already initialized");
     } else if was_member || !asked {
         let may_fall_back = !was_member && options.may_run(&config);
-        match ports::serve_extended(config.clone(), extensions, set_level).await {
-            Ended::Exit(Exit::Fault(fault)) if may_fall_back && discovery::is_full(&fault) => {
+        match serve_with(config.clone(), extensions, set_level, None).await {
+            Err(StopReason::ClusterFull(fault)) if may_fall_back => {
                 tracing::warn!(error = %fault, "discovery cluster is full, falling back to proxy");
             }
-            ended => return ended,
+            served => return served,
         }
     }
-    run(&config, options).await.map_or_else(failed, Ended::Signal)
+    Ok(run(&config, options).await?)
 }
 
 fn directory(config: &Config) -> PathBuf {

@@ -72,9 +72,10 @@ fn judge_link<H: Host>(links: &Links<H>, id: NodeId) -> Option<String> {
     if active && !site.ledger().reads_both(site.process.0, id) {
         return Some(format!("transport/active: {id} counts as connected without its streams"));
     }
-    if active && !(transport.takes_kontiki_snapshots(id) && transport.answers_calls(id))
-        || transport.etcd_version(id).is_some()
-        || transport.lacks_v2_store(id)
+    let peer = transport.capabilities(id);
+    if active && !(peer.runs_kontiki && peer.answers_calls)
+        || peer.etcd_version.is_some()
+        || peer.lacks_v2_store
         || transport.has_tokenless_peer()
     {
         return Some(format!("transport/version: {id} is taken for etcd or an older release"));

@@ -218,9 +218,9 @@ fn certificates_end_soon_in_proportion_to_their_life() {
     check(valid((-9, 1)), &[(Warning, "certificate_expires", "in 24 hours")]);
     check(valid((-9, -3)), &[(Critical, "certificate_expired", "expired 3 days ago")]);
     check(valid((2, 90)), &[(Critical, "certificate_not_yet_valid", "another 2 days")]);
-    let shared =
+    let handle =
         valid((-9, 1)).certified(2, "--peer-cert-file", (-9, 1)).certified(3, "--cert-file", (-9, 1));
-    check(shared, &[(Warning, "certificate_expires", "(--cert-file and --peer-cert-file of m2 and m3)")]);
+    check(handle, &[(Warning, "certificate_expires", "(--cert-file and --peer-cert-file of m2 and m3)")]);
 }
 
 #[test]

@@ -1,0 +1,101 @@
+//! The store as the archiver uses it: each call has a time limit, and an error says what was tried.
+
+use std::{io, sync::Arc};
+
+use bytes::Bytes;
+
+use super::{feed::Feed, schedule::Schedule};
+use crate::{
+    archive::{ArchiveStore, Call, Listed, PAGE_MAX},
+    error::Fault,
+    runtime::{Clock, Runtime},
+    server::{api::Asker, member::BlockingPool},
+};
+
+/// A store, and a thread for the work on the bytes that go there.
+pub(super) struct Remote<C> {
+    pub feed: Arc<Feed>,
+    pub clock: C,
+    pub schedule: Schedule,
+    worker: BlockingPool,
+}
+
+impl<C: Clock> Remote<C> {
+    pub fn new(runtime: &impl Runtime<Clock = C>, feed: Arc<Feed>, name: &str) -> Self {
+        let schedule = Schedule::new(feed.archive.options.lag_max);
+        Self {
+            feed,
+            clock: runtime.clock(),
+            schedule,
+            worker: BlockingPool::start(runtime, name, 1, usize::MAX),
+        }
+    }
+
+    pub fn store(&self) -> &dyn ArchiveStore {
+        &*self.feed.archive.store
+    }
+
+    /// Waits for a call that moves `bytes`.
+    pub async fn call<T>(&self, verb: &str, name: &str, bytes: u64, call: Call<'_, T>) -> Result<T, Fault> {
+        let patience = self.schedule.patience(bytes);
+        let done = tokio::select! {
+            biased;
+            done = call => done,
+            () = self.clock.sleep(patience) => {
+                Err(io::Error::new(io::ErrorKind::TimedOut, format!("no response within {patience:?}")))
+            }
+        };
+        done.map_err(|error| Fault::io(format!("{verb} {name}"), error))
+    }
+
+    /// Passes the objects below `dir` that come `after` to `take`, until it returns false.
+    pub async fn list(
+        &self,
+        dir: &str,
+        mut after: String,
+        mut take: impl FnMut(Listed) -> bool + Send,
+    ) -> Result<(), Fault> {
+        loop {
+            let page = self.call("list", dir, 0, self.store().list(dir, &after, PAGE_MAX)).await?;
+            let Some(last) = page.last() else { return Ok(()) };
+            after.clone_from(&last.name);
+            let more = page.len() >= PAGE_MAX;
+            if !page.into_iter().all(&mut take) || !more {
+                return Ok(());
+            }
+        }
+    }
+
+    pub async fn list_all(&self, dir: &str) -> Result<Vec<Listed>, Fault> {
+        let mut all = Vec::new();
+        let take = |listed| {
+            all.push(listed);
+            true
+        };
+        self.list(dir, String::new(), take).await?;
+        Ok(all)
+    }
+
+    /// Creates an object. If it exists, an earlier try has made it: equal names stand for equal contents.
+    pub async fn put(&self, name: &str, bytes: Bytes) -> Result<(), Fault> {
+        let length = bytes.len() as u64;
+        match self.call("write", name, length, self.store().put_new(name, bytes)).await {
+            Err(Fault::Io { source, .. }) if source.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+            done => done.map(|()| self.feed.uploaded_bytes.add(length)),
+        }
+    }
+
+    pub async fn delete(&self, name: String) -> Result<(), Fault> {
+        self.call("remove", &name, 0, self.store().delete(&name)).await
+    }
+
+    /// Does work that would hold up other tasks.
+    pub async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Fault> {
+        let mut work = Some(work);
+        let done = self.worker.run(Asker::default(), move || work.take().map(|work| work())).await;
+        done.map_err(|refusal| Fault::Refused(refusal.to_string()))
+    }
+}

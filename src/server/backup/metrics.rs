@@ -1,0 +1,28 @@
+//! Shows the state of the continuous backup in the metrics.
+
+use std::sync::Arc;
+
+use super::archiver::feed::Feed;
+use crate::{
+    runtime::Clock,
+    server::metrics::{Metrics, catch_up, gauge},
+};
+
+impl Feed {
+    pub fn show_in(self: &Arc<Self>, metrics: &Metrics, clock: impl Clock) {
+        let (feed, shown) = (Arc::downgrade(self), metrics.add_backup());
+        metrics.on_scrape(move || {
+            let Some(feed) = feed.upgrade() else { return };
+            let known = *feed.known();
+            shown.age.set(gauge(feed.age(clock.now()) / 1000));
+            shown.last_success.set(gauge(known.complete_at.0 / 1000));
+            shown.last_snapshot.set(gauge(known.snapshot_at.0 / 1000));
+            shown.revision.set(known.revision.0);
+            shown.uploader.set(known.uploads.into());
+            shown.backlog.set(gauge(feed.backlog_bytes() as u64));
+            catch_up(&shown.uploaded, feed.uploaded_bytes.get());
+            catch_up(&shown.failures, feed.failures.get());
+            catch_up(&shown.gaps, feed.gaps.get());
+        });
+    }
+}

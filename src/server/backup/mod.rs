@@ -1,0 +1,20 @@
+//! The backups that a running member keeps by itself.
+//!
+//! | part | what it does |
+//! |---|---|
+//! | `archiver` | writes the continuous backup, whose format is in [`crate::archive`] |
+//! | `store` | keeps that archive in a directory or a bucket |
+//! | `snap_db` | refreshes a backup at `member/snap/db` |
+
+mod archiver;
+#[cfg(not(any(madsim, fuzzing)))]
+mod metrics;
+#[cfg(not(any(madsim, fuzzing)))]
+pub(super) mod snap_db;
+#[cfg(not(any(madsim, fuzzing)))]
+pub(crate) mod store;
+
+pub(super) use archiver::{
+    Archiver,
+    feed::{Feed, Unopened},
+};

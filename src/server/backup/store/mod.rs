@@ -1,0 +1,72 @@
+//! The stores that keep an [archive](crate::archive) in production: a directory, or a bucket of S3, Google Cloud Storage
+//! or Azure.
+
+#[cfg(feature = "object-store")]
+mod bucket;
+#[cfg(feature = "object-store")]
+mod client;
+#[cfg(feature = "object-store")]
+mod directory;
+mod error;
+#[cfg(feature = "object-store")]
+mod executor;
+#[cfg(feature = "object-store")]
+mod redact;
+#[cfg(test)]
+#[cfg(feature = "object-store")]
+mod tests;
+
+use std::{path::PathBuf, sync::Arc};
+
+use crate::{
+    archive::{Archive, ArchiveStore},
+    error::Fault,
+    go,
+    server::settings::{ArchiveUrl, Config, Extensions},
+    storage::Paths,
+};
+pub(crate) use error::StoreError;
+
+/// Opens the archive of `--backup-url`, if that is given.
+pub(crate) fn of_member(config: &Config, extensions: &Extensions) -> Result<Option<Archive>, Fault> {
+    let Some(url) = &extensions.backup_url else { return Ok(None) };
+    let Paths { member, wal, .. } = Paths::new(&config.data_dir, config.wal_dir.as_deref());
+    let store = ArchiveUrl::parse(url).and_then(|url| open(&url, vec![member, wal]));
+    let store = store.map_err(|why| Fault::Refused(format!("--backup-url: {why}")))?;
+    Ok(Some(Archive::new(store, extensions.backup)))
+}
+
+/// Logs the settings of the archive, if there is one.
+pub(crate) fn log_settings(extensions: &Extensions) {
+    let Some(Ok(url)) = extensions.backup_url.as_deref().map(ArchiveUrl::parse) else { return };
+    tracing::info!(
+        %url,
+        max_lag = go::format_duration(extensions.backup.lag_max),
+        snapshot_interval = go::format_duration(extensions.backup.snapshot_interval),
+        retention = go::format_duration(extensions.backup.retention),
+        "continuous backup is enabled"
+    );
+}
+
+/// Opens a store, with the credentials in this process's environment. It sends no request and creates nothing, so it
+/// succeeds while the store is away. A directory leaves room on the disks of the directories in `guarded`.
+#[cfg(feature = "object-store")]
+pub(crate) fn open(url: &ArchiveUrl, guarded: Vec<PathBuf>) -> Result<Arc<dyn ArchiveStore>, String> {
+    let executor =
+        executor::Executor::start().map_err(|error| format!("failed to start a thread: {error}"))?;
+    match url {
+        ArchiveUrl::Directory(root) => Ok(Arc::new(directory::Directory::new(root, guarded, executor))),
+        ArchiveUrl::Bucket { service, bucket, prefix } => {
+            let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
+                Some((name.into_string().ok()?, value.into_string().ok()?))
+            };
+            let client = client::Client::new(*service, bucket, std::env::vars_os().filter_map(text))?;
+            Ok(Arc::new(bucket::Bucket::new(client, prefix, executor)))
+        }
+    }
+}
+
+#[cfg(not(feature = "object-store"))]
+pub(crate) fn open(_: &ArchiveUrl, _: Vec<PathBuf>) -> Result<Arc<dyn ArchiveStore>, String> {
+    Err("this build lacks the Cargo feature \"object-store\"".into())
+}

@@ -1,0 +1,79 @@
+//! How a member learns the identity of its history (`node::HistoryId`) from its peers, and stops if they have another.
+//!
+//! | the member | takes the identity from |
+//! |---|---|
+//! | applies the first command after a bootstrap or restore, or still has a bootstrap's in its WAL | that command |
+//! | began with a snapshot, or has passed that command under etcd or an earlier release | a peer whose state continues its own |
+//! | has the lowest id, and all other members say that they have no identity | a random number |
+//!
+//! So the log has no entry for it, and members that run etcd need not know of it.
+//!
+//! **Only one identity is drawn.** A member responds after a linearizable read, so it knows each change of the members that
+//! the caller knew. And a member takes an identity only if the members are still those that it has asked. So a response
+//! without an identity is not overtaken by one from a member that the caller did not ask.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::{
+    calls::{Call, QUICK, Response},
+    checked::CheckedMember,
+};
+use crate::{
+    error::Fault,
+    node::{HistoryId, Origin, Relation},
+    runtime::{Clock, Entropy, PeerNet, Runtime},
+    types::NodeId,
+};
+
+/// The first pause between two rounds of requests, and the longest.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(15));
+
+/// Asks the peers after each start, until all have responded and the identity is known.
+pub(super) async fn learn<R: Runtime>(handle: CheckedMember<R>) {
+    let mut pause = PAUSE.0;
+    loop {
+        handle.ready().await;
+        match ask_peers(&handle).await {
+            Ok(false) => {}
+            Ok(true) => return,
+            Err(fault) => return handle.stop(fault),
+        }
+        handle.runtime().clock().sleep(pause).await;
+        pause = (2 * pause).min(PAUSE.1);
+    }
+}
+
+/// Returns whether there is nothing more to learn.
+async fn ask_peers<R: Runtime>(handle: &CheckedMember<R>) -> Result<bool, Fault> {
+    let own = handle.past_of(handle.id());
+    let members: Vec<_> = handle.view().roster.members().map(|member| member.id).collect();
+    let ask = async |id: NodeId| {
+        handle.links().active_since(id).filter(|_| handle.links().capabilities(id).answers_calls)?;
+        match handle.call(id, Call::History, QUICK).await {
+            Ok(Response::History(present)) => Some(present),
+            Ok(_) | Err(_) => None,
+        }
+    };
+    let responses = join_all(members.iter().copied().filter(|id| *id != handle.id()).map(ask)).await;
+    for present in responses.iter().flatten() {
+        if let Relation::Other(evidence) = own.relation_to(present) {
+            handle.stop_for_other_history(&evidence);
+            return Ok(true);
+        }
+    }
+    let is_complete = responses.iter().all(Option::is_some);
+    let all = responses.iter().flatten().chain([&own]);
+    let id = match all.filter_map(|past| past.history).max_by_key(|id| id.forks) {
+        Some(id) => id,
+        None if is_complete
+            && members.iter().min() == Some(&handle.id())
+            && handle.catch_up().await.is_ok() =>
+        {
+            HistoryId::new(Origin(handle.runtime().entropy().next_u64()))
+        }
+        None => return Ok(false),
+    };
+    Ok(handle.adopt_history(id, &members)? && is_complete)
+}

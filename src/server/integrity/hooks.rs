@@ -1,0 +1,57 @@
+//! Takes what a member's workers report.
+
+use std::sync::{Arc, atomic::Ordering::Relaxed};
+
+use bytes::Bytes;
+use futures_util::{FutureExt as _, future::BoxFuture};
+
+use super::{checked::CheckedMember, findings::Integrity, repair};
+use crate::{
+    error::{Advice, Fault},
+    node::Condition,
+    runtime::Runtime,
+    server::member::{
+        Handle, StopReason,
+        hooks::{IntegrityHooks, Moment},
+    },
+    types::{Index, NodeId},
+};
+
+impl<R: Runtime> IntegrityHooks<R, Handle<R>> for Integrity<R> {
+    fn check_applied(&self, id: u64, index: Index, moment: Moment<R>) {
+        self.begin(id, index, moment);
+    }
+
+    fn hash_restarted(&self) {
+        self.hash_known.store(true, Relaxed);
+    }
+
+    fn installed(&self, index: Index, hash_known: bool) {
+        self.findings().opened_at = index;
+        self.hash_known.store(hash_known, Relaxed);
+    }
+
+    fn read_failed(&self, fault: &Fault) {
+        self.note_failed_read(fault);
+    }
+
+    fn outvoted(&self, member: NodeId, index: Index) {
+        self.note_outvoted(member, index);
+    }
+
+    fn condition(&self) -> Condition {
+        self.findings().condition()
+    }
+
+    fn can_repair(&self, member: &Handle<R>) -> bool {
+        repair::can_repair(member)
+    }
+
+    fn withdraw(&self, member: &Handle<R>, found: Condition, cause: String, advice: Advice) -> StopReason {
+        repair::withdraw(member, self, found, cause, advice)
+    }
+
+    fn respond(self: Arc<Self>, member: Handle<R>, request: &[u8]) -> BoxFuture<'_, Bytes> {
+        async move { CheckedMember::new(member, self).respond(request).await }.boxed()
+    }
+}

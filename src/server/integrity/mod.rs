@@ -1,0 +1,24 @@
+//! Finds damage to a member's data, and repairs it. `node::Condition` has the states, and `node::Verdict` compares members.
+//!
+//! ```text
+//!   member ── hooks ──▶ findings ◀── scrubber: reads the files, compares with the others (calls)
+//!      ▲                   │
+//!      └── next start ◀── repair: leaves a marker, stops the member, fetches a snapshot
+//! ```
+
+mod calls;
+mod checked;
+mod findings;
+mod history;
+mod hooks;
+mod ledger;
+#[cfg(not(any(madsim, fuzzing)))]
+mod metrics;
+pub(super) mod repair;
+mod scrubber;
+mod tasks;
+
+pub(super) use self::{
+    checked::CheckedMember, findings::Integrity, repair::boot_repaired, scrubber::before_serving,
+    tasks::start_tasks,
+};

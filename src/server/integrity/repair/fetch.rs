@@ -1,0 +1,250 @@
+//! Fetches a snapshot that a majority has from one of the other members.
+
+use std::{collections::BTreeSet, io, path::Path, time::Duration};
+
+use bytes::{BufMut as _, Bytes};
+
+use super::{
+    files::{self, Damage},
+    identify::others_are_a_quorum,
+};
+use crate::{
+    error::{Advice, Fault},
+    membership::{Member, Roster},
+    node::{HistoryId, Past, Relation},
+    raft::Snapshot,
+    runtime::{Clock, Entropy, Runtime},
+    server::{
+        integrity::calls::{Call, Cursor, QUICK, Request, Response},
+        member::{StopReason, fetch_clusters, sorted},
+        settings::MemberOptions,
+    },
+    state,
+    storage::{Disk as _, DiskFile as _, FramesWriter, Paths, snapshot_body, snapshot_file, wal::Identity},
+    types::{Index, NodeId, Term},
+};
+
+/// How long a source may take for rows.
+const ROWS_MAX: Duration = Duration::from_secs(60);
+
+/// How long a source may take to compare its contents. They are read at full speed.
+const OFFER_MAX_MS: u64 = 3_600_000;
+
+/// The first pause between two requests for the offer, and the longest.
+const POLL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+
+/// How often a request that can be repeated is sent before its source is given up.
+const TRIES_MAX: u32 = 3;
+
+/// A snapshot whose body is durable in [`files::arriving`].
+pub(super) struct Fetched {
+    pub identity: Identity,
+    pub source: NodeId,
+    /// The source's term after it had applied the snapshot's last entry.
+    pub term: Term,
+    pub history: Option<HistoryId>,
+    pub snapshot: Snapshot,
+}
+
+/// Why there is no snapshot.
+pub(super) enum Failure {
+    /// No member has committed a check. Another attempt costs little.
+    Later(String),
+    /// All members have read their data for a check, but no snapshot came of it.
+    Wasted(String),
+    /// This member's disk does not take the snapshot.
+    Local(Fault),
+    /// The other voters are not a majority.
+    Hopeless,
+    Never(StopReason),
+}
+
+/// Asks the other members in turn.
+pub(super) async fn snapshot<R: Runtime>(
+    runtime: &R,
+    options: &MemberOptions,
+    paths: &Paths,
+    damage: &mut Damage,
+) -> Result<Fetched, Failure> {
+    let (identity, mut others) = find_members(runtime, options, damage).await?;
+    let first = runtime.entropy().next_u64() as usize % others.len().max(1);
+    others.rotate_left(first);
+    let disk = runtime.disk();
+    disk.create_dir_all(&paths.snap).map_err(|error| local(&paths.snap, error))?;
+    // What an earlier attempt has left may be what fills the disk.
+    let discard = || drop(disk.remove_file(&files::arriving(paths)));
+    discard();
+    snapshot_body::check_room(&disk, &paths.snap).map_err(Failure::Local)?;
+    let (mut refusals, mut is_wasted) = (Vec::new(), false);
+    let commit_max = Duration::from_millis(options.request_timeout_ms()) + QUICK;
+    for member in others {
+        let source = Source { runtime, identity, member: &member };
+        let fetch = async {
+            source.call(Call::BeginRepair, commit_max, 1).await?;
+            is_wasted = true;
+            source.fetch(paths, damage).await
+        };
+        match fetch.await.inspect_err(|_| discard()) {
+            Err(Failure::Later(why)) => refusals.push(format!("{} ({}): {why}", member.name, member.id)),
+            done => return done,
+        }
+    }
+    Err(if is_wasted { Failure::Wasted } else { Failure::Later }(refusals.join("; ")))
+}
+
+/// Asks for the members as they are now. Returns who this member is, and the others that are up.
+async fn find_members<R: Runtime>(
+    runtime: &R,
+    options: &MemberOptions,
+    damage: &mut Damage,
+) -> Result<(Identity, Vec<Member>), Failure> {
+    let flagged =
+        options.cluster.iter().filter(|(name, _)| damage.contacts.is_empty() && **name != options.name);
+    let contacts: BTreeSet<_> =
+        damage.contacts.iter().chain(flagged.map(|(_, urls)| urls)).map(|urls| sorted(urls)).collect();
+    if contacts.is_empty() {
+        return Err(Failure::Hopeless);
+    }
+    let heard = fetch_clusters(runtime, contacts, QUICK).await;
+    let is_me = |member: &&Member| {
+        // One that has just joined is listed without a name.
+        (member.name == options.name || member.name.is_empty())
+            && sorted(&member.peer_urls) == sorted(&options.peer_urls)
+    };
+    let by_flags = heard.values().find_map(|(cluster, members)| {
+        Some(Identity { node: members.iter().find(is_me)?.id, cluster: *cluster })
+    });
+    let silence = || Failure::Later("no member of its cluster responds".into());
+    let unlisted = || later("its id is lost, and no member is listed with its --name and its peer URLs");
+    let identity = damage
+        .identity()
+        .or(by_flags)
+        .ok_or_else(|| if heard.is_empty() { silence() } else { unlisted() })?;
+    damage.set_identity(identity);
+    let lists: Vec<_> = heard.values().filter(|(cluster, _)| *cluster == identity.cluster).collect();
+    let members =
+        || lists.iter().flat_map(|(_, members)| members).filter(|member| member.id != identity.node);
+    let is_hopeless = |list: &[Member]| {
+        list.iter().any(|member| member.id == identity.node)
+            && !others_are_a_quorum(identity.node, list.iter())
+    };
+    if !lists.is_empty() && lists.iter().all(|(_, list)| is_hopeless(list)) {
+        return Err(Failure::Hopeless);
+    }
+    let mut others: Vec<Member> = Vec::new();
+    for member in members() {
+        let urls = sorted(&member.peer_urls);
+        if heard.contains_key(&urls) && others.iter().all(|other| other.id != member.id) {
+            others.push(member.clone());
+        }
+        if !damage.contacts.contains(&urls) {
+            damage.contacts.push(urls);
+        }
+    }
+    if others.is_empty() { Err(silence()) } else { Ok((identity, others)) }
+}
+
+/// A member that is asked for its state.
+struct Source<'a, R> {
+    runtime: &'a R,
+    identity: Identity,
+    member: &'a Member,
+}
+
+fn later(why: impl ToString) -> Failure {
+    Failure::Later(why.to_string())
+}
+
+fn local(path: &Path, error: io::Error) -> Failure {
+    Failure::Local(Fault::io(format!("write {}", path.display()), error))
+}
+
+impl<R: Runtime> Source<'_, R> {
+    /// Fetches the snapshot at the check that the source has just committed.
+    async fn fetch(&self, paths: &Paths, damage: &Damage) -> Result<Fetched, Failure> {
+        let (term, history, snapshot) = self.offer().await?;
+        let (last, roster) = (snapshot.meta.last, Roster::from_snapshot(&snapshot.data).map_err(later)?);
+        let published = roster.member(self.identity.node).is_none_or(Member::has_published);
+        // The check is newer than all that the member has applied.
+        let present = Past { history, applied: last.index.0.saturating_sub(1), published };
+        match damage.past.relation_to(&present) {
+            Relation::Continues => {}
+            Relation::BeforeFork => return Err(later("it has the history from before --force-new-cluster")),
+            Relation::Other(evidence) => {
+                let cause = format!(
+                    "{}. It is not repaired, because the others have another history: {evidence}",
+                    damage.cause
+                );
+                return Err(Failure::Never(StopReason::Failed(Fault::corrupt(format!(
+                    "{} If it can't start, `kontiki utl salvage` saves what is left as a backup",
+                    Advice::KeepHistory.after(&cause)
+                )))));
+            }
+        }
+        if !snapshot.meta.config.contains(self.identity.node) || term < last.term {
+            return Err(later("its snapshot does not have this member"));
+        }
+        self.download(paths, last.index).await?;
+        let history = history.or(damage.past.history);
+        Ok(Fetched { identity: self.identity, source: self.member.id, term, history, snapshot })
+    }
+
+    async fn offer(&self) -> Result<(Term, Option<HistoryId>, Snapshot), Failure> {
+        let (clock, mut pause) = (self.runtime.clock(), POLL.0);
+        let until = clock.now().after(OFFER_MAX_MS);
+        while clock.now() < until {
+            if let (Response::Offer { term, history }, file) =
+                self.call(Call::Offer, QUICK, TRIES_MAX).await?
+            {
+                return Ok((Term(term), history, snapshot_file::decode_snapshot(file).map_err(later)?));
+            }
+            clock.sleep(pause).await;
+            pause = (2 * pause).min(POLL.1);
+        }
+        Err(later("it takes too long to compare its data"))
+    }
+
+    /// Writes the rows as the body of a snapshot. Durable on return.
+    async fn download(&self, paths: &Paths, index: Index) -> Result<(), Failure> {
+        let (disk, path) = (self.runtime.disk(), files::arriving(paths));
+        let mut body = FramesWriter::create(&disk, &path, state::SNAPSHOT_MAGIC).map_err(Failure::Local)?;
+        let (mut cursor, mut found) = (Some(Cursor::default()), None);
+        while let Some(from) = cursor {
+            let answer = self.call(Call::Rows { index: index.0, from }, ROWS_MAX, TRIES_MAX).await?;
+            let (Response::Rows { checksum, next }, rows) = answer else {
+                return Err(later("it sent no rows"));
+            };
+            if crc32c::crc32c(&rows) != checksum {
+                return Err(later("its rows were damaged on the way"));
+            }
+            found = state::index_in(&state::decode_rows(rows.clone()).map_err(later)?).or(found);
+            snapshot_body::check_room(&disk, &paths.snap).map_err(Failure::Local)?;
+            if !rows.is_empty() {
+                body.frame(|out| out.put_slice(&rows)).map_err(Failure::Local)?;
+            }
+            cursor = next;
+        }
+        if found != Some(index) {
+            return Err(later("its rows are of another snapshot"));
+        }
+        let synced = body.end().map_err(Failure::Local)?.0.sync();
+        synced.map_err(|error| local(&path, error))
+    }
+
+    async fn call(&self, call: Call, timeout: Duration, tries: u32) -> Result<(Response, Bytes), Failure> {
+        let Identity { node, cluster } = self.identity;
+        let request = Request { cluster: cluster.0, from: node.0, to: self.member.id.0, call };
+        let mut silence = String::new();
+        for _ in 0..tries {
+            match request.send(self.runtime, &self.member.peer_urls, timeout).await {
+                Ok((Response::Refused(why), _)) => return Err(later(why)),
+                Ok((Response::Removed, _)) => {
+                    return Err(Failure::Never(StopReason::RemovedBeforeRepair(node)));
+                }
+                Ok(answer) => return Ok(answer),
+                Err(why) => silence = why,
+            }
+        }
+        Err(later(silence))
+    }
+}

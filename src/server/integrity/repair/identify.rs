@@ -1,0 +1,71 @@
+//! Finds out who a member is that can't start, and whom it can ask: from whatever of its files can still be read.
+
+use super::files::Damage;
+use crate::{
+    membership::{Member, Roster},
+    node::{Condition, Past},
+    runtime::Runtime,
+    server::{
+        member::{Foreseen, history_file::Known},
+        settings::MemberOptions,
+    },
+    storage::{Disk as _, Paths, snapshot_body, snapshot_file, wal},
+    types::{Index, NodeId},
+};
+
+/// Whether the voters among `members` can commit without `me`.
+pub(super) fn others_are_a_quorum<'m>(me: NodeId, members: impl Iterator<Item = &'m Member>) -> bool {
+    let voters: Vec<NodeId> = members.filter(|member| !member.learner).map(|member| member.id).collect();
+    2 * voters.iter().filter(|id| **id != me).count() > voters.len()
+}
+
+/// Describes the damage of a data directory, and changes nothing. None if the member can't be repaired from others.
+pub(super) fn of_directory<R: Runtime>(
+    runtime: &R,
+    options: &MemberOptions,
+    paths: &Paths,
+    cause: &str,
+) -> Option<Damage> {
+    let disk = runtime.disk();
+    if disk.exists(&paths.founding).unwrap_or(true) {
+        // It has never taken part.
+        return None;
+    }
+    let backend = runtime.read_backend(&paths.backend).ok().flatten();
+    let of_backend = backend
+        .and_then(|tables| Some((snapshot_body::applied_index(&tables).ok()?, Roster::load(&tables).ok()?)));
+    let snapshots = snapshot_file::list_snapshots(&disk, &paths.snap).unwrap_or_default();
+    let of_snapshot = snapshots.into_iter().find_map(|last| {
+        let path = paths.snap.join(snapshot_file::snapshot_name(last));
+        let snapshot = snapshot_file::read_snapshot(&disk, &path).ok()?;
+        Some((last.index, Roster::from_snapshot(&snapshot.data).ok()?))
+    });
+    let (applied, roster) =
+        of_backend.into_iter().chain(of_snapshot).max_by_key(|(at, _)| *at).unwrap_or_default();
+    let log = wal::salvage(&disk, paths).unwrap_or_default();
+    let is_whole = log.entries.range(applied.next()..).zip(applied.0 + 1..).all(|((at, _), due)| at.0 == due)
+        && !log.open_end
+        && log.last_index() > Index(0);
+    let entries: Vec<_> = log.entries.into_values().collect();
+    let members = Foreseen::of(&roster, applied, Index(u64::MAX), &entries, usize::MAX).members;
+    let identity = wal::identity(&disk, &paths.wal);
+    let is_listed = |me: NodeId| members.iter().any(|member| member.id == me);
+    // The list is the cluster's only if no change can be missing. Otherwise the peers say who the members are.
+    if is_whole
+        && identity.is_some_and(|own| is_listed(own.node) && !others_are_a_quorum(own.node, members.iter()))
+    {
+        return None;
+    }
+    // Without its id, the member must not wait for itself at a URL that it once had.
+    let may_be_other =
+        |member: &&Member| identity.is_some() || members.len() > 1 && member.name != options.name;
+    let published = identity.and_then(|own| roster.member(own.node)).is_some_and(Member::has_published);
+    let past = Past { history: Known::read(&disk, paths, applied).id(), applied: applied.0, published };
+    let mut damage =
+        Damage::new(Condition::Unreadable, cause, identity, past, members.iter().filter(may_be_other));
+    damage.contacts.extend(
+        options.cluster.iter().filter(|(name, _)| **name != options.name).map(|(_, urls)| urls.clone()),
+    );
+    damage.contacts.retain(|urls| urls.iter().all(|url| !options.peer_urls.contains(url)));
+    (!damage.contacts.is_empty()).then_some(damage)
+}

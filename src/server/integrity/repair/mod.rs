@@ -1,0 +1,240 @@
+//! Self-repair: a member whose data are damaged, or are not the majority's, replaces them by another member's.
+//! `node::Condition` has the states, and what a member may do in each.
+//!
+//! It repairs itself before it starts, so it serves nobody, and neither votes nor acknowledges meanwhile:
+//!
+//! ```text
+//!   damaged member                         a healthy member
+//!   BeginRepair ─────────────────────────▶ commits a check; compares its contents there with the others'
+//!   Offer ◀─────────────────────────────── the snapshot at the check, if a majority has it; its current term
+//!   Rows … ◀────────────────────────────── into a file
+//!   moves its WAL and backend aside, and writes a WAL that begins with that snapshot, in that term, with a vote for itself
+//! ```
+//!
+//! **Why no promise is broken.** The member may have forgotten terms, votes and acknowledgements; as in protocol-aware
+//! recovery (Alagappan et al., FAST 2018), it never acts on what is left of them. That paper and TigerBeetle keep copies of
+//! the term and vote, and fetch single entries. Here the check does the work of both. It was created after the member had
+//! stopped, so a quorum Q *without* the member has committed it. Let T be the term of the source afterwards.
+//!
+//! - *Acknowledgements.* Every entry that was committed with the member's help lies before the check, and so is in the
+//!   snapshot. A leader of term T appended the check, or was elected with it, after the member's last acknowledgement. So what
+//!   it has counted for the member ends before the snapshot, and no leader needs to know of the repair. Leaders of earlier
+//!   terms are refused from now on.
+//! - *Votes up to T.* The member begins in T with its vote used, so it gives no second one.
+//! - *Votes after T.* A candidate that got one had asked before the check existed, so its log lacks the check. No member of Q
+//!   had passed T when it acknowledged the check, and none votes for such a log afterwards. Each quorum has a member of Q. So
+//!   that election is lost for good, and a second vote in its term can't make two leaders.
+//!
+//! All of this holds within one history, so the snapshot has to continue the member's own past (`node::Past`).
+//!
+//! A crash at any step leaves the marker (`files`), and the next start begins again with a new check.
+
+mod fetch;
+mod files;
+mod identify;
+mod stop;
+
+use std::time::Duration;
+
+pub(crate) use self::files::{is_marked, marker};
+pub(super) use self::stop::{can_repair, withdraw};
+use self::{
+    fetch::{Failure, Fetched},
+    files::Damage,
+};
+use super::ledger::Ledger;
+use crate::{
+    error::Fault,
+    node::RepairEvent,
+    raft::HardState,
+    runtime::{Clock, Entropy, IntegrityOptions, Runtime},
+    server::{
+        member::{
+            Booted, StopReason, boot,
+            history_file::{self, Known},
+            wal_options,
+        },
+        settings::{MemberOptions, Settings},
+    },
+    storage::{
+        Backend as _, Paths, snapshot_body, snapshot_file,
+        wal::{self, Suffix, Wal},
+    },
+    types::Term,
+};
+
+/// The pause between two attempts: the first, and the longest while attempts cost the others nothing.
+const PAUSE_MS: (u64, u64) = (200, 2_000);
+
+/// After an attempt that cost them a check, the pause grows to this share of the repair window: five minutes.
+const PAUSES_PER_WINDOW: u64 = 12;
+
+/// After how long without a snapshot the member's condition gets [`RepairEvent::NoSource`].
+const NO_SOURCE_MS: u64 = 30_000;
+
+/// After how long the wait is first logged, and how often then.
+const LOG_AFTER_MS: (u64, u64) = (5_000, 60_000);
+
+/// What the log says of each kind of failed attempt.
+const WAITS: &str = "the repair waits for a majority of the voters that are up without this member, one of which runs \
+     Kontiki. Start the other members. If they are lost, stop this one and keep its directory: `kontiki utl salvage` saves \
+     what is left as a backup.";
+const NO_SNAPSHOT: &str =
+    "the other members are up, but none has given a snapshot for the repair. See their logs.";
+const TOO_OFTEN: &str = "this member has just been repaired several times, so its disk or memory is probably faulty; it \
+     waits before the next repair. Move it to another machine.";
+const NO_DISK: &str =
+    "the repair cannot write its snapshot to this member's disk. Free up space, or fix the disk.";
+
+/// Boots the member. If it is damaged, it is repaired first, and `repairing` is called before that.
+pub(crate) async fn boot_repaired<R: Runtime>(
+    runtime: &R,
+    settings: &Settings,
+    paths: &Paths,
+    repairing: &(dyn Fn() + Sync),
+) -> Result<Booted<R>, StopReason> {
+    let (disk, repairs) = (runtime.disk(), settings.integrity.repair);
+    let mut known = Damage::read(&disk, paths)?;
+    let was_forced = known.as_ref().is_some_and(|damage| damage.forced);
+    if was_forced && settings.force_new_cluster {
+        tracing::warn!(
+            "--force-new-cluster is ignored: the process that found the damage had it, too. To force a new cluster \
+             again, first delete {}",
+            files::marker(paths).display()
+        );
+    }
+    let forces = settings.force_new_cluster && !was_forced;
+    let options = &MemberOptions { force_new_cluster: forces, ..settings.options.clone() };
+    if let Some(damage) = &mut known {
+        damage.step(if forces { RepairEvent::Forced } else { RepairEvent::Started }, repairs);
+    }
+    loop {
+        let mut damage = match known.take_if(|damage| !damage.condition.takes_part()) {
+            Some(damage) => damage,
+            None => match boot(runtime, options, paths).await {
+                Err(StopReason::Corrupt { cause, advice }) if repairs => {
+                    if checkpoint_past_damage(runtime, paths, &cause)? {
+                        continue;
+                    }
+                    let found = identify::of_directory(runtime, options, paths, &cause);
+                    found.filter(|_| !forces).ok_or(StopReason::Corrupt { cause, advice })?
+                }
+                Ok(booted) if known.is_some() => return Ok(files::unmark(&disk, paths).map(|()| booted)?),
+                booted => return booted,
+            },
+        };
+        if !repairs || forces || !damage.condition.needs_snapshot() {
+            return Err(damage.refusal(paths));
+        }
+        wal::check_unused(&disk, &paths.wal)?;
+        tracing::error!(
+            error = damage.cause,
+            "this member's data is damaged; repairing it from the other members"
+        );
+        repairing();
+        damage.forced = was_forced;
+        repair(runtime, options, settings.integrity.repair_window, paths, &mut damage).await?;
+        known = Some(damage);
+    }
+}
+
+/// Repairs a WAL whose damage lies only in entries that the backend has. Returns whether that was the case.
+fn checkpoint_past_damage<R: Runtime>(runtime: &R, paths: &Paths, cause: &str) -> Result<bool, Fault> {
+    let disk = runtime.disk();
+    let found = runtime.read_backend(&paths.backend).ok().flatten().and_then(|backend| {
+        let snapshot = snapshot_body::describe(&backend.snapshot().ok()?).ok()?;
+        // A snapshot of term 1 is how a start knows a restored member.
+        let last = Some(snapshot.meta.last).filter(|last| last.term > Term(1))?;
+        Some((Suffix::read(&disk, paths, last)?, snapshot))
+    });
+    let Some((suffix, snapshot)) = found else { return Ok(false) };
+    tracing::error!(error = cause, "the WAL is damaged, but only in entries that are applied");
+    history_file::store(&disk, paths, Known::read(&disk, paths, snapshot.meta.last.index).id())?;
+    snapshot_file::write_snapshot(&disk, &paths.snap, &snapshot)?;
+    suffix.write(&disk, &paths.wal, &snapshot.meta)?;
+    let mut ledger = Ledger::read(&disk, paths);
+    ledger.note_checkpoint(runtime.clock().unix_millis() / 1000);
+    ledger.write(&disk, paths).map(|()| true)
+}
+
+/// Tries until the member's condition lets it start.
+async fn repair<R: Runtime>(
+    runtime: &R,
+    options: &MemberOptions,
+    window: Duration,
+    paths: &Paths,
+    damage: &mut Damage,
+) -> Result<(), StopReason> {
+    let (clock, disk) = (runtime.clock(), runtime.disk());
+    let began = clock.now();
+    let long_pause = PAUSE_MS.1.max(window.as_millis() as u64 / PAUSES_PER_WINDOW);
+    let (mut pause, mut log_after) = (PAUSE_MS.0, LOG_AFTER_MS.0);
+    let wait = Ledger::read(&disk, paths).wait(clock.unix_millis() / 1000, window);
+    let allowed = began.after(wait.as_millis() as u64);
+    loop {
+        let (why, retry) = if clock.now() < allowed {
+            let (count, seconds) = (IntegrityOptions::REPAIRS_MAX, allowed.since(clock.now()) / 1_000);
+            (format!("after {count} repairs, the next waits {seconds} s"), Some((TOO_OFTEN, PAUSE_MS.1)))
+        } else {
+            match fetch::snapshot(runtime, options, paths, damage).await {
+                Ok(fetched) => return Ok(replace(runtime, options, paths, damage, &fetched)?),
+                Err(Failure::Later(why)) => (why, Some((WAITS, PAUSE_MS.1))),
+                Err(Failure::Wasted(why)) => (why, Some((NO_SNAPSHOT, long_pause))),
+                Err(Failure::Local(fault)) => (fault.to_string(), Some((NO_DISK, long_pause))),
+                Err(Failure::Hopeless) => ("the other voters are not a majority".into(), None),
+                Err(Failure::Never(reason)) => return Err(reason),
+            }
+        };
+        let waited = clock.now().since(began);
+        if retry.is_none() || waited >= NO_SOURCE_MS {
+            damage.step(RepairEvent::NoSource, true);
+        }
+        if damage.condition.takes_part() {
+            tracing::warn!(why, "no member can repair this one now; starting it if its WAL is sound");
+            let ledger = Ledger::read(&disk, paths);
+            // Without the count, the next attempt only comes sooner.
+            let _ = Ledger { failures: ledger.failures.saturating_add(1), ..ledger }.write(&disk, paths);
+            return Ok(());
+        }
+        let Some((message, pause_max)) = retry else {
+            damage.cause = format!("{}. It cannot be repaired: {why}", damage.cause);
+            return Err(damage.refusal(paths));
+        };
+        if waited >= log_after {
+            log_after = waited + LOG_AFTER_MS.1;
+            tracing::error!(why, seconds = waited / 1_000, "{message}{}", damage.override_hint(paths));
+        }
+        pause = pause.min(pause_max);
+        // Two members under repair must not keep overtaking each other's checks.
+        clock.sleep(Duration::from_millis(pause + runtime.entropy().next_u64() % pause)).await;
+        pause *= 2;
+    }
+}
+
+/// Moves the member's files aside, and puts a WAL in their place that begins with the fetched snapshot.
+fn replace<R: Runtime>(
+    runtime: &R,
+    options: &MemberOptions,
+    paths: &Paths,
+    damage: &mut Damage,
+    fetched: &Fetched,
+) -> Result<(), Fault> {
+    let (disk, Fetched { identity, source, term, history, snapshot }) = (runtime.disk(), fetched);
+    let (index, now) = (snapshot.meta.last.index, runtime.clock().unix_millis() / 1000);
+    let evidence = damage.move_aside(&disk, paths)?;
+    files::keep_notes(&disk, paths, &evidence);
+    history_file::store(&disk, paths, *history)?;
+    files::keep_body(&disk, paths, index)?;
+    snapshot_file::write_snapshot(&disk, &paths.snap, snapshot)?;
+    let mut wal = Wal::create(disk.clone(), &paths.wal, *identity, wal_options(options))?;
+    let hard = HardState { term: *term, vote: Some(identity.node), commit: index };
+    wal.save_snapshot_record(&snapshot.meta, Some(hard))?;
+    Ledger { index: index.0, ..Ledger::read(&disk, paths).with_repair(now) }.write(&disk, paths)?;
+    files::unmark(&disk, paths)?;
+    damage.step(RepairEvent::Replaced, true);
+    tracing::warn!(
+        from = %source, %index, evidence = %evidence.display(),
+        "repaired this member from a snapshot; its damaged files are kept, and can be deleted"
+    );
+    Ok(())
+}

@@ -1,0 +1,52 @@
+//! How a running member stops for what it has found, and what it leaves for its next start.
+
+use super::{files::Damage, identify};
+use crate::{
+    error::{Advice, Fault},
+    node::{Condition, RepairEvent},
+    runtime::{PeerNet, Runtime},
+    server::{
+        integrity::findings::Integrity,
+        member::{Handle, StopReason},
+    },
+    storage::wal::Identity,
+};
+
+/// Whether repairs are on, the others can be a quorum, and one of them may be the source. Right after a start, no peer has
+/// said yet what it runs.
+pub(crate) fn can_repair<R: Runtime>(handle: &Handle<R>) -> bool {
+    let (me, members, links) = (handle.id(), handle.members_known(), handle.links());
+    let may_be_source = |id| links.capabilities(id).answers_calls || links.active_since(id).is_none();
+    handle.settings().integrity.repair
+        && identify::others_are_a_quorum(me, members.iter())
+        && members.iter().any(|member| member.id != me && may_be_source(member.id))
+}
+
+/// Stores the condition that the member has `found` itself in, if the next start needs it. Returns the reason to stop with.
+pub(crate) fn withdraw<R: Runtime>(
+    handle: &Handle<R>,
+    integrity: &Integrity<R>,
+    found: Condition,
+    cause: String,
+    advice: Advice,
+) -> StopReason {
+    let (identity, members) =
+        (Identity { node: handle.id(), cluster: handle.cluster() }, handle.members_known());
+    let (past, can_repair) = (handle.past_of(handle.id()), can_repair(handle));
+    // The lock keeps a lesser finding from overwriting the marker.
+    let mut findings = integrity.findings();
+    let condition = findings.step(RepairEvent::Found(found));
+    let repairs = condition.needs_snapshot() && can_repair;
+    if !repairs && !condition.must_be_stored() {
+        return StopReason::Corrupt { cause, advice };
+    }
+    let mut damage = Damage::new(condition, &cause, Some(identity), past, members.iter());
+    damage.forced = handle.settings().force_new_cluster;
+    match damage.write_or_block(&handle.runtime().disk(), handle.paths()) {
+        Ok(()) if repairs => StopReason::Repair { cause },
+        Ok(()) => damage.refusal(handle.paths()),
+        Err(error) => {
+            StopReason::Failed(Fault::corrupt(format!("{} No repair follows: {error}", advice.after(&cause))))
+        }
+    }
+}

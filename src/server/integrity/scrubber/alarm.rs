@@ -1,0 +1,144 @@
+//! What a member does about a comparison: it stops for a repair, raises CORRUPT, or withdraws its own alarm.
+
+use super::compare::Compared;
+use crate::{
+    auth::Who,
+    error::{Advice, Fault},
+    node::{Condition, Verdict},
+    runtime::{PeerNet, Runtime},
+    server::{
+        api::MemberApi as _,
+        integrity::{
+            calls::{Call, QUICK},
+            checked::CheckedMember,
+            repair::can_repair,
+        },
+    },
+    state::{Alarm, AlarmAction, AlarmKind, Command},
+    types::NodeId,
+};
+
+const NO_MAJORITY: &str = "no majority of the members has the same data, so none is repaired and nothing was changed. Start \
+     the members that are down, which may decide it; otherwise compare the members (endpoint hashkv --cluster), keep the \
+     right one, replace the others, and disarm the alarm";
+
+const REPLACE: &str =
+    "Remove the member from the cluster, add it again with an empty data directory, then disarm the alarm";
+
+/// When a member withdraws the alarm that it raises.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Until {
+    /// When a check finds its contents to be the majority's.
+    Agreed,
+    /// The same, but only after a repair.
+    Repair,
+}
+
+fn corrupt(member: NodeId) -> Alarm {
+    Alarm { member, kind: AlarmKind::Corrupt }
+}
+
+/// Tells the members whose state hash a quorum has outvoted. This member may be one of them. It does not wait for a pass.
+pub(in super::super) async fn act_on_state_hashes<R: Runtime>(handle: CheckedMember<R>) {
+    let integrity = &handle.integrity;
+    loop {
+        integrity.outvoted.notified().await;
+        let outvoted = std::mem::take(&mut integrity.findings().outvoted);
+        for (member, index) in outvoted {
+            if member != handle.id() {
+                // The node reports it again while the difference lasts.
+                let _ = handle.call(member, Call::Outvoted { index: index.0 }, QUICK).await;
+            } else if index >= integrity.findings().opened_at {
+                // Equal contents do not show that this difference is gone.
+                handle.outvoted(&format!("state hash at index {index}"), Until::Repair).await;
+            }
+        }
+    }
+}
+
+impl<R: Runtime> CheckedMember<R> {
+    pub(super) async fn act_on(&self, compared: &Compared) {
+        let Compared { verdict, what, differing, .. } = compared;
+        match verdict {
+            Verdict::Agreed => {
+                self.withdraw_own_alarm().await;
+                self.accuse_those_without_checks(differing, what).await;
+            }
+            Verdict::Outvoted => self.outvoted(what, Until::Agreed).await,
+            Verdict::Split => {
+                let others = differing.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
+                let why = format!("this member's {what} differs from that of {others}; {NO_MAJORITY}");
+                self.raise_own_alarm(&why, Until::Agreed).await;
+            }
+            Verdict::Unknown => {}
+        }
+    }
+
+    /// This member's `what` is not that of a quorum.
+    async fn outvoted(&self, what: &str, until: Until) {
+        if can_repair(self) {
+            return self.stop_as_outvoted(what).await;
+        }
+        let why = format!(
+            "this member's {what} differs from the majority's, and it does not repair itself: that needs --auto-repair, \
+             and another member of this release. {REPLACE}"
+        );
+        self.raise_own_alarm(&why, until).await;
+    }
+
+    pub(super) async fn stop_as_outvoted(&self, what: &str) {
+        let cause =
+            format!("found data inconsistency with peers: this member's {what} differs from the majority's");
+        self.stop_for(Condition::Outvoted, cause, Advice::Replace).await;
+    }
+
+    /// Stops the member with a fault, which leads to a repair if it can have one.
+    pub(super) async fn stop_for(&self, found: Condition, cause: String, advice: Advice) {
+        self.hand_over().await;
+        self.stop_in(found, cause, advice);
+    }
+
+    /// Raises CORRUPT for this member, and logs `why`. Returns whether the alarm is there.
+    pub(super) async fn raise_own_alarm(&self, why: &str, until: Until) -> bool {
+        if self.is_accused() {
+            return true;
+        }
+        tracing::error!("raising a CORRUPT alarm: {why}");
+        if let Err(error) = self.set_owns_alarm(until == Until::Agreed) {
+            tracing::warn!(%error, "failed to note the alarm; it will have to be disarmed by hand");
+        }
+        self.set_alarm(AlarmAction::Activate, self.id()).await
+    }
+
+    /// Withdraws the alarm for this member if it has raised it, or was repaired since the last one. Others' alarms stay.
+    async fn withdraw_own_alarm(&self) {
+        if self.is_accused()
+            && self.condition().is_source()
+            && self.integrity.ledger().owns_alarm
+            && self.set_alarm(AlarmAction::Deactivate, self.id()).await
+        {
+            tracing::info!("this member's data is the majority's; disarmed its CORRUPT alarm");
+            // If this fails, the next alarm is withdrawn after the same check.
+            let _ = self.set_owns_alarm(false);
+        }
+    }
+
+    /// As in etcd, the leader raises the alarm for members that do not judge themselves.
+    async fn accuse_those_without_checks(&self, differing: &[NodeId], what: &str) {
+        for &member in differing.iter().filter(|id| !self.links().capabilities(**id).answers_calls) {
+            let leads = self.leads();
+            if leads && !self.view().alarms.contains(&corrupt(member)) {
+                tracing::error!(%member, "raising a CORRUPT alarm: the member's {what} differs from the majority's. {REPLACE}");
+                self.set_alarm(AlarmAction::Activate, member).await;
+            }
+        }
+    }
+
+    fn set_owns_alarm(&self, owns_alarm: bool) -> Result<(), Fault> {
+        self.update_ledger(|ledger| ledger.owns_alarm = owns_alarm)
+    }
+
+    async fn set_alarm(&self, action: AlarmAction, member: NodeId) -> bool {
+        self.propose(Who::member(), Command::Alarm { action, alarm: corrupt(member) }).await.is_ok()
+    }
+}

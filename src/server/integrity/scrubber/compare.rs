@@ -1,0 +1,136 @@
+//! Proposes checks, and collects the members' digests of one.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+
+use crate::{
+    membership::{Configuration, Member},
+    node::Verdict,
+    runtime::{Clock, PeerNet, Runtime},
+    server::{
+        api::MemberApi as _,
+        integrity::{
+            calls::{Call, QUICK, Response},
+            checked::CheckedMember,
+        },
+        member::hooks::Moment,
+    },
+    state::{self, Check},
+    types::{Index, NodeId},
+};
+
+/// The first pause between two requests to a member that has no digest yet, and the longest.
+const POLL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+
+/// How long a member is waited for that has not applied the check.
+const BEHIND_MS: u64 = 5_000;
+
+/// How long one is waited for that reads its tables: this, and this many times as long as this member would take.
+const PENDING_MS: u64 = 10_000;
+const PENDING_FACTOR: u64 = 10;
+
+/// The result of comparing the members.
+pub(super) struct Compared {
+    pub verdict: Verdict,
+    /// What was compared, for the log.
+    pub what: String,
+    /// The members whose answer is not this member's.
+    pub differing: Vec<NodeId>,
+    /// Whether all voters have answered.
+    pub is_complete: bool,
+    /// See [`Verdict::is_unopposed`].
+    pub is_unopposed: bool,
+}
+
+impl Compared {
+    pub fn of(me: NodeId, config: &Configuration, digests: &BTreeMap<NodeId, u64>, what: String) -> Self {
+        let differing = digests.iter().filter(|(_, digest)| Some(*digest) != digests.get(&me));
+        Self {
+            verdict: Verdict::of(me, config, digests),
+            what,
+            differing: differing.map(|(id, _)| *id).collect(),
+            is_complete: config.voters().iter().all(|id| digests.contains_key(id)),
+            is_unopposed: false,
+        }
+    }
+}
+
+/// Compares the `own` digest of the check at `index` with those of the members there. Returns as soon as a quorum decides,
+/// since the next check may supersede this one while a silent member is waited for. The future waits for the others.
+pub(super) async fn digests<R: Runtime>(
+    handle: &CheckedMember<R>,
+    moment: &Moment<R>,
+    index: Index,
+    own: u64,
+) -> (Compared, impl Future<Output = ()>) {
+    let config = state::position(&*moment.view).map(|at| at.config).unwrap_or_default();
+    let others =
+        config.members().filter(|id| *id != handle.id() && handle.links().capabilities(*id).answers_calls);
+    let mut answers: FuturesUnordered<_> =
+        others.map(|id| async move { Some((id, digest_of(handle, id, index).await?)) }).collect();
+    let (mut digests, mut damaged) = (BTreeMap::from([(handle.id(), own)]), Vec::new());
+    while matches!(Verdict::of(handle.id(), &config, &digests), Verdict::Split | Verdict::Unknown)
+        && let Some(answer) = answers.next().await
+    {
+        match answer {
+            Some((id, Response::Digest(digest))) => _ = digests.insert(id, digest),
+            Some((id, Response::Damaged)) => damaged.push(id),
+            Some(_) | None => {}
+        }
+    }
+    let mut compared = Compared::of(handle.id(), &config, &digests, format!("data at index {index}"));
+    compared.is_unopposed = Verdict::is_unopposed(&config, &digests, &damaged);
+    if compared.verdict == Verdict::Agreed {
+        handle.stats().checked.contents.set(handle.runtime().clock().unix_millis() / 1000);
+    }
+    (compared, async move { while answers.next().await.is_some() {} })
+}
+
+async fn digest_of<R: Runtime>(handle: &CheckedMember<R>, member: NodeId, index: Index) -> Option<Response> {
+    let (clock, mut pause) = (handle.runtime().clock(), POLL.0);
+    let pace = handle.settings().integrity.scrub_bytes_per_second.clamp(1, 32 << 20);
+    let reading_ms = handle.db_size() * 1000 / pace;
+    let began = clock.now();
+    loop {
+        handle.links().active_since(member)?;
+        let patience = match handle.call(member, Call::Digest { index: index.0 }, QUICK).await {
+            Ok(Response::Pending) => PENDING_MS + PENDING_FACTOR * reading_ms,
+            Ok(Response::Behind) | Err(_) => BEHIND_MS,
+            Ok(response) => return Some(response),
+        };
+        if clock.now().since(began) > patience {
+            return None;
+        }
+        clock.sleep(pause).await;
+        pause = (2 * pause).min(POLL.1);
+    }
+}
+
+impl<R: Runtime> CheckedMember<R> {
+    pub(super) fn others(&self) -> Vec<Member> {
+        let view = self.view();
+        view.roster.members().filter(|member| member.id != self.id()).cloned().collect()
+    }
+
+    /// Whether a member is connected that runs etcd or an earlier release.
+    pub(super) fn has_peers_without_checks(&self) -> bool {
+        let peers = self.links();
+        self.others()
+            .iter()
+            .any(|peer| peers.active_since(peer.id).is_some() && !peers.capabilities(peer.id).answers_calls)
+    }
+
+    /// Whether the members compare their contents at checks in the log.
+    pub(super) fn compares_contents(&self) -> bool {
+        !self.has_peers_without_checks()
+            && self.others().iter().any(|peer| self.links().capabilities(peer.id).answers_calls)
+    }
+
+    /// The entry of a check, and its request id.
+    pub(super) fn check_entry(&self, check: Check) -> (u64, Bytes) {
+        let (id, request) = self.announcement();
+        (id, check.append_to(&request))
+    }
+}

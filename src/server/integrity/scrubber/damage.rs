@@ -1,0 +1,158 @@
+//! What a running member does about files that fail their checksums. `node::Remedy` decides.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::sync::oneshot;
+
+use super::alarm::Until;
+use crate::{
+    error::{Advice, Fault},
+    node::{Condition, PeerHealth, Remedy, RepairEvent},
+    runtime::{Clock, PeerNet, Runtime},
+    server::{
+        api::MemberApi as _,
+        integrity::{
+            calls::{Call, QUICK, Response},
+            checked::CheckedMember,
+        },
+    },
+    storage::{Disk as _, snapshot_body::ROOM_MIN},
+    types::{Index, Instant},
+};
+
+const NO_SOURCE: &str = "this member's data is damaged, and the other voters are too few to repair it. Nothing was changed. \
+     Add members, or save a snapshot while it still runs, or take a backup, and restore that";
+
+/// How often a damaged member says why it is not repaired yet.
+const LOG_EVERY_MS: u64 = 60_000;
+
+/// How far a member has come with its damage.
+pub(super) struct Treatment {
+    started: Instant,
+    /// The first index after the damaged segments of the WAL, until a checkpoint there has set them aside.
+    sound_from: Option<Index>,
+    /// Completes when that has happened.
+    set_aside: Option<oneshot::Receiver<()>>,
+    has_raised_alarm: bool,
+    log_at: Instant,
+}
+
+impl Treatment {
+    pub fn new(started: Instant) -> Self {
+        Self { started, sound_from: None, set_aside: None, has_raised_alarm: false, log_at: started }
+    }
+
+    /// Takes the next step, if there is damage.
+    pub async fn advance<R: Runtime>(&mut self, handle: &CheckedMember<R>) {
+        let (condition, cause, is_log_damaged) = {
+            let findings = handle.integrity.findings();
+            (findings.condition(), findings.cause.clone(), findings.is_log_damaged)
+        };
+        // In a segment that is not the last, no start takes the damage for a torn write.
+        if is_log_damaged && self.sound_from.is_none() {
+            self.sound_from = handle.cut_log().await;
+        }
+        match (condition, self.sound_from) {
+            (Condition::Sound | Condition::LogDamaged, Some(index)) => self.checkpoint(handle, index).await,
+            (Condition::Sound, None) => self.has_raised_alarm = false,
+            (Condition::Damaged, _) => self.withdraw(handle, &cause).await,
+            (_, _) => {}
+        }
+    }
+
+    /// Has a checkpoint made at `index` or later, which makes the damaged segments needless.
+    async fn checkpoint<R: Runtime>(&mut self, handle: &CheckedMember<R>, index: Index) {
+        if handle.applied() < index && handle.known_leader().is_some() {
+            // An idle cluster would not get there. If this fails, the next step tries again.
+            handle.announce().await;
+        }
+        if handle.applied() >= index && self.set_aside.is_none() {
+            self.set_aside = Some(handle.set_log_aside(index));
+        }
+        if self.set_aside.take_if(|done| done.try_recv().is_ok()).is_none() {
+            return;
+        }
+        self.sound_from = None;
+        handle.integrity.findings().step(RepairEvent::Checkpointed);
+        let now = handle.runtime().clock().unix_millis() / 1000;
+        if let Err(error) = handle.update_ledger(|ledger| ledger.note_checkpoint(now)) {
+            tracing::warn!(%error, "failed to count the repair of the WAL");
+        }
+    }
+
+    /// Stops for a repair, once the others can do without this member and the repair can succeed.
+    async fn withdraw<R: Runtime>(&mut self, handle: &CheckedMember<R>, cause: &str) {
+        let why = match remedy(handle).await {
+            Remedy::Withdraw => match self.check_ready(handle) {
+                Ok(()) if others_commit(handle).await => {
+                    return handle.stop_for(Condition::Withdrawn, cause.into(), Advice::RebuildBackend).await;
+                }
+                Ok(()) => "too few of the others have stored a new entry in time".into(),
+                Err(fault) => fault.to_string(),
+            },
+            Remedy::Wait(why) => why.into(),
+            Remedy::Alarm => {
+                let why = format!("{NO_SOURCE}. The damage: {cause}");
+                self.has_raised_alarm =
+                    self.has_raised_alarm || handle.raise_own_alarm(&why, Until::Agreed).await;
+                return;
+            }
+        };
+        let now = handle.runtime().clock().now();
+        if now >= self.log_at {
+            self.log_at = now.after(LOG_EVERY_MS);
+            tracing::error!(error = cause, "this member is damaged, and goes on serving for now: {why}");
+        }
+    }
+
+    /// Fails if a repair would have to wait, or would not fit on the disk.
+    fn check_ready<R: Runtime>(&self, handle: &CheckedMember<R>) -> Result<(), Fault> {
+        let (clock, options, ledger) =
+            (handle.runtime().clock(), handle.settings().integrity, handle.integrity.ledger());
+        if !options.repair {
+            return Ok(());
+        }
+        let ran = Duration::from_millis(clock.now().since(self.started));
+        let pause = ledger.pause(options.repair_window).saturating_sub(ran);
+        let wait = ledger.wait(clock.unix_millis() / 1000, options.repair_window).max(pause);
+        let free = handle.runtime().disk().room(&handle.paths().snap);
+        let free = free.map_err(|error| Fault::io("check free disk space", error))?;
+        // The snapshot, and the backend that is made of it.
+        let needed = ROOM_MIN + 2 * handle.db_size();
+        if free < needed {
+            let data = handle.paths().data.display();
+            Err(Fault::Refused(format!(
+                "a repair needs {needed} bytes in {data}, and {free} are free. Free up disk space"
+            )))
+        } else if !wait.is_zero() {
+            Err(Fault::Refused(format!(
+                "repairs have failed or were frequent, so the next waits {} s",
+                wait.as_secs()
+            )))
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Asks the other voters for their health.
+async fn remedy<R: Runtime>(handle: &CheckedMember<R>) -> Remedy {
+    let health = async |id| match handle.links().active_since(id) {
+        None => (id, PeerHealth::Unreachable),
+        Some(_) if !handle.links().capabilities(id).answers_calls => (id, PeerHealth::Connected),
+        Some(_) => match handle.call(id, Call::Health, QUICK).await {
+            Ok(Response::Done) => (id, PeerHealth::Source),
+            Ok(Response::Damaged) => (id, PeerHealth::Damaged),
+            Ok(_) | Err(_) => (id, PeerHealth::Unreachable),
+        },
+    };
+    let voters: Vec<_> = handle.view().roster.voters().map(|member| member.id).collect();
+    let others = join_all(voters.iter().copied().filter(|id| *id != handle.id()).map(health)).await;
+    Remedy::of(handle.id(), voters.len(), &others, handle.settings().integrity.repair)
+}
+
+/// Whether enough voters store a new entry. In an idle cluster, a frozen disk would not show.
+async fn others_commit<R: Runtime>(handle: &CheckedMember<R>) -> bool {
+    handle.announce().await && remedy(handle).await == Remedy::Withdraw
+}

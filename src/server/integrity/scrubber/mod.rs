@@ -1,0 +1,227 @@
+//! The scrubber: rereads the tables and the WAL at a bounded pace, and compares the contents with the other members.
+//!
+//! ```text
+//!   any member ── check entry ──▶ log ──▶ each member: view of the tables ─▶ digest ─▶ asks the others for theirs
+//! ```
+//!
+//! Each member judges itself (`node::Verdict`). One that a quorum outvotes stops for a repair (`repair`). If no data have a
+//! quorum, it raises CORRUPT and changes nothing. `damage` deals with files that fail their checksums.
+//!
+//! A member proposes a check when its own last one is old enough, and soon after it has started. So the members need no
+//! schedule in common. One that is alone, or has peers that run etcd or an earlier release, only reads its own files.
+
+mod alarm;
+mod compare;
+mod damage;
+mod hash_kv;
+mod pass;
+mod serve;
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+pub(crate) use self::hash_kv::before_serving;
+pub(super) use self::{alarm::act_on_state_hashes, hash_kv::after_compactions};
+use self::{damage::Treatment, pass::Pass};
+use super::{checked::CheckedMember, findings::Offer};
+use crate::{
+    membership::Member,
+    node::Verdict,
+    runtime::{Clock, PeerNet, Runtime},
+    server::member::hooks::Moment,
+    state::Check,
+    storage::Backend as _,
+    types::Instant,
+};
+
+/// How often the scrubber looks whether something is due.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// The pause after a check without `--corrupt-check-time`: at least this, and this many times as long as the check took.
+const PAUSE_MIN_MS: u64 = 60_000;
+const PAUSE_FACTOR: u64 = 19;
+
+/// The first pause after a check that could not be compared. It doubles up to the usual one.
+const RETRY_MS: u64 = 2_000;
+
+/// How long after the start a member with data checks them, and how long it waits for a leader for that.
+const FIRST_MS: u64 = 500;
+const LEADER_MS: u64 = 10_000;
+
+/// How long a member under repair may be silent before its offer is dropped.
+const OFFER_IDLE_MS: u64 = 120_000;
+
+struct Scrubber<R: Runtime> {
+    handle: CheckedMember<R>,
+    started: Instant,
+    /// When the last check ended, and how long the pause after it is.
+    ended: Instant,
+    pause_ms: u64,
+    /// When it last proposed a check.
+    proposed: Instant,
+    /// How many checks in a row could not be compared, and how many of those found voters that differ.
+    retries: u32,
+    splits: u32,
+    /// Whether a CORRUPT alarm named this member when it last looked.
+    accused: bool,
+}
+
+/// Runs until the member stops. A member that `is_new` has nothing to check yet.
+pub(super) async fn run<R: Runtime>(handle: CheckedMember<R>, is_new: bool) {
+    let (clock, integrity) = (handle.runtime().clock(), &handle.integrity);
+    let now = clock.now();
+    let mut scrubber = Scrubber {
+        handle: handle.clone(),
+        started: now,
+        ended: now,
+        pause_ms: FIRST_MS,
+        proposed: now,
+        retries: 0,
+        splits: 0,
+        accused: false,
+    };
+    if is_new {
+        scrubber.pause_ms = scrubber.usual_pause(0);
+    }
+    let mut treatment = Treatment::new(now);
+    loop {
+        let left = Duration::from_millis(scrubber.ended.after(scrubber.pause_ms).since(clock.now()));
+        let wait = if left.is_zero() { LOOK_EVERY / 10 } else { left.min(LOOK_EVERY) };
+        tokio::select! { biased; () = integrity.wake.notified() => {}, () = clock.sleep(wait) => {} }
+        if let Some(moment) = scrubber.next_moment().await {
+            let index = moment.check.map_or(*integrity.newest.borrow(), |(index, _)| index);
+            let mut newest = integrity.newest.subscribe();
+            let superseded = async { drop(newest.wait_for(|newest| *newest > index).await) };
+            tokio::select! { biased; () = superseded => {}, () = scrubber.check(moment) => {} }
+        }
+        treatment.advance(&scrubber.handle).await;
+        let now = clock.now();
+        let idle = |_: &_, (_, asked): &mut (Offer<R>, Instant)| now.since(*asked) > OFFER_IDLE_MS;
+        let expired: Vec<_> = integrity.findings().offers.extract_if(.., idle).collect();
+        drop(expired);
+    }
+}
+
+impl<R: Runtime> Scrubber<R> {
+    fn now(&self) -> Instant {
+        self.handle.runtime().clock().now()
+    }
+
+    fn usual_pause(&self, took_ms: u64) -> u64 {
+        match self.handle.settings().integrity.check_interval {
+            Duration::ZERO => PAUSE_MIN_MS.max(PAUSE_FACTOR * took_ms),
+            interval => (interval.as_millis() as u64).max(100),
+        }
+    }
+
+    /// The moment to check now, if any: that of a check in the log, which this may propose, or else the present one.
+    async fn next_moment(&mut self) -> Option<Moment<R>> {
+        let handle = self.handle.clone();
+        let due = || handle.integrity.findings().due.take();
+        let others = self.handle.others();
+        let restarts_hash = !handle.integrity.hash_known.load(Relaxed)
+            && !others.is_empty()
+            && others.iter().all(|member| handle.links().capabilities(member.id).answers_calls);
+        let is_ready = handle.known_leader().is_some()
+            && handle.view().roster.member(handle.id()).is_some_and(Member::has_published);
+        // The checks of others restart no hash, so they must not put off its own for ever.
+        let is_overdue = restarts_hash
+            && is_ready
+            && self.handle.compares_contents()
+            && self.now() >= self.proposed.after(RETRY_MS);
+        if !is_overdue && let Some(moment) = due() {
+            return Some(moment);
+        }
+        let newly_accused = !std::mem::replace(&mut self.accused, handle.is_accused()) && self.accused;
+        let pause = if restarts_hash { self.pause_ms.min(RETRY_MS) } else { self.pause_ms };
+        if !newly_accused && !is_overdue && self.now() < self.ended.after(pause) {
+            return None;
+        }
+        if !is_ready && self.now() < self.started.after(LEADER_MS) {
+            return None;
+        }
+        if is_ready && self.handle.compares_contents() {
+            let (id, entry) = self.handle.check_entry(Check { restarts_hash, urgent: false });
+            // If the proposal fails, the member can still read its own files.
+            let _ = self.handle.submit(id, entry).await;
+            self.proposed = self.now();
+        }
+        due().or_else(|| {
+            let state = handle.state();
+            let view = handle.or_stop(state.tables().snapshot())?;
+            Some(Moment { view: Arc::new(view), state, check: None })
+        })
+    }
+
+    /// Reads the tables at `moment` and the WAL, compares, and acts on the result.
+    async fn check(&mut self, moment: Moment<R>) {
+        let (handle, began) = (self.handle.clone(), self.now());
+        let mut pass = Pass::new(&handle, moment.check.is_some_and(|(_, check)| check.urgent));
+        let digest = pass.read_tables(&moment).await;
+        if let Some((index, _)) = moment.check {
+            handle.integrity.keep_digest(index, digest);
+        }
+        pass.read_files().await;
+        let took = self.now().since(began);
+        let verdict = self.compare(&moment, digest).await;
+        self.pause_ms = self.usual_pause(took);
+        if verdict.is_some_and(|verdict| verdict != Verdict::Agreed) {
+            self.pause_ms = self.pause_ms.min((RETRY_MS << self.retries.min(16)).max(took));
+            self.retries += 1;
+        } else {
+            self.retries = 0;
+        }
+        self.ended = self.now();
+    }
+
+    /// Compares by digests, or by `HashKV` if some members make none. None if there is nothing to compare with.
+    async fn compare(&mut self, moment: &Moment<R>, digest: Option<u64>) -> Option<Verdict> {
+        let handle = self.handle.clone();
+        let index = moment.check.map(|(index, _)| index);
+        let (mut compared, stragglers) = match (index, digest) {
+            (Some(index), Some(digest)) => Some(compare::digests(&handle, moment, index, digest).await),
+            _ => None,
+        }
+        .unzip();
+        let is_unopposed = compared.as_ref().is_some_and(|compared| compared.is_unopposed);
+        let is_open = compared.as_ref().is_none_or(|compared| compared.verdict == Verdict::Unknown);
+        if is_open && handle.has_peers_without_checks() && self.wants_hash_kv() {
+            compared = Some(hash_kv::compare_newest(&handle).await);
+        }
+        let verdict = compared.as_ref().map(|compared| compared.verdict);
+        if let Some(index) = index {
+            // The rows of an offer must be readable.
+            let offered =
+                verdict.map(|of| if of == Verdict::Unknown && is_unopposed { Verdict::Agreed } else { of });
+            handle.settle_offers(index, moment, offered.filter(|_| digest.is_some()));
+        }
+        let Some(compared) = compared else {
+            return (index.is_some() || handle.compares_contents() || handle.known_leader().is_none())
+                .then_some(Verdict::Unknown)
+                .filter(|_| !handle.others().is_empty());
+        };
+        self.splits = if compared.verdict == Verdict::Split { self.splits + 1 } else { 0 };
+        // A member that was silent may be back for the next check, and decide it.
+        if compared.verdict != Verdict::Split || compared.is_complete || self.splits > 2 {
+            handle.act_on(&compared).await;
+        }
+        // This member's next check must not supersede that of a slower one.
+        if let Some(stragglers) = stragglers {
+            stragglers.await;
+        }
+        verdict
+    }
+
+    /// As in etcd, `HashKV` is compared by the leader, and only if a flag asks for it. A member also does it when an alarm
+    /// names it, or a repair waits.
+    fn wants_hash_kv(&self) -> bool {
+        let handle = &self.handle;
+        let leads = handle.leads();
+        let is_wanted = |(offer, _): &(Offer<R>, Instant)| matches!(offer, Offer::Wanted(_));
+        leads && !handle.settings().integrity.check_interval.is_zero()
+            || self.accused
+            || handle.integrity.findings().offers.values().any(is_wanted)
+    }
+}

@@ -1,0 +1,129 @@
+//! One pass over a member's own files, at the scrubber's pace.
+
+use std::time::Duration;
+
+use crate::{
+    error::Fault,
+    mvcc::{self, FINISHED, SCHEDULED},
+    node::RepairEvent,
+    runtime::{Clock, Runtime},
+    server::{api::Asker, integrity::checked::CheckedMember, member::hooks::Moment},
+    state::Digest,
+    storage::{Backend as _, device, wal::Scrub},
+    types::Revision,
+};
+
+/// How much is read at once. The WAL's pieces are read between two of its writes.
+const STEP_BYTES: usize = 256 << 10;
+
+pub(super) struct Pass<'m, R: Runtime> {
+    handle: &'m CheckedMember<R>,
+    /// 0 for no limit.
+    bytes_per_second: u64,
+    /// The first damage that was found in the part that is being read.
+    damage: Option<String>,
+}
+
+impl<'m, R: Runtime> Pass<'m, R> {
+    pub fn new(handle: &'m CheckedMember<R>, urgent: bool) -> Self {
+        let bytes_per_second = if urgent { 0 } else { handle.settings().integrity.scrub_bytes_per_second };
+        Self { handle, bytes_per_second, damage: None }
+    }
+
+    /// Reads all rows. Returns their digest, unless a read has failed or a newer compaction came first.
+    pub async fn read_tables(&mut self, moment: &Moment<R>) -> Option<u64> {
+        let (view, state) = (moment.view.clone(), moment.state.clone());
+        let begin = move || {
+            let [scheduled, finished] =
+                [SCHEDULED, FINISHED].map(|row| mvcc::compaction_revision(&*view, row));
+            let compacted: Revision = scheduled?.max(finished?);
+            let kept = state.store().kept_by(compacted);
+            Ok((kept.is_some(), Digest::new(compacted, kept.unwrap_or_default())))
+        };
+        let (is_comparable, mut digest) = self.blocking(begin).await?;
+        let step = self.handle.settings().tuning.chunk_bytes_max.min(STEP_BYTES);
+        while digest.result().is_none() {
+            let view = moment.view.clone();
+            let read;
+            (read, digest) = self.blocking(move || Ok((digest.advance(&*view, step)?, digest))).await?;
+            self.pace(read).await;
+        }
+        digest.result().filter(|_| is_comparable)
+    }
+
+    /// Checks the files of the backend beyond their rows, and the WAL. That ends the pass.
+    pub async fn read_files(mut self) {
+        let handle = self.handle;
+        let seconds = || handle.runtime().clock().unix_millis() / 1000;
+        if self.read_backend().await.is_some() && self.damage.is_none() {
+            handle.stats().checked.tables.set(seconds());
+        }
+        let backend = self.damage.take();
+        if self.read_log().await.is_some() {
+            handle.stats().checked.log.set(seconds());
+        }
+        let mut findings = handle.integrity.findings();
+        findings.step(RepairEvent::Scrubbed { log: self.damage.is_some(), backend: backend.is_some() });
+        if let Some(cause) = backend.or(self.damage) {
+            tracing::error!(error = cause, "the scrubber has found damage");
+            findings.cause = cause;
+        }
+    }
+
+    async fn read_backend(&mut self) -> Option<()> {
+        let state = self.handle.state();
+        for path in
+            self.blocking(move || state.tables().verify().and_then(|()| state.tables().live_files())).await?
+        {
+            for offset in (0..).step_by(STEP_BYTES) {
+                let (disk, path) = (self.handle.runtime().disk(), path.clone());
+                let read = self.blocking(move || device::compare(&disk, &path, offset, STEP_BYTES)).await?;
+                self.pace(read).await;
+                if read < STEP_BYTES {
+                    break;
+                }
+            }
+        }
+        Some(())
+    }
+
+    async fn read_log(&mut self) -> Option<()> {
+        let mut scrub = Scrub::default();
+        loop {
+            let piece = self.handle.reread_log(scrub.next, STEP_BYTES).await?;
+            let piece = self.noting(piece)?;
+            if self.noting(scrub.take(&piece))? {
+                return Some(());
+            }
+            self.pace(piece.bytes.len()).await;
+        }
+    }
+
+    /// Reads the backend with `work`, on the scrubber's thread.
+    async fn blocking<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
+    ) -> Option<T> {
+        let mut work = Some(work);
+        let done = self.handle.integrity.pool.run(Asker::default(), move || work.take().map(|work| work()));
+        let done = done.await.ok()?;
+        self.noting(done.inspect_err(|fault| self.handle.integrity.note_failed_read(fault)))
+    }
+
+    /// Notes a fault that is damage. Others, such as a lack of file descriptors, say nothing about the data.
+    fn noting<T>(&mut self, result: Result<T, Fault>) -> Option<T> {
+        match result {
+            Ok(value) => return Some(value),
+            Err(Fault::Corrupt(text)) => _ = self.damage.get_or_insert(text),
+            Err(fault) => tracing::warn!(error = %fault, "failed to check the stored data; will try again"),
+        }
+        None
+    }
+
+    async fn pace(&self, bytes: usize) {
+        self.handle.stats().scrubbed_bytes.add(bytes as u64);
+        if let Some(micros) = (bytes as u64 * 1_000_000).checked_div(self.bytes_per_second) {
+            self.handle.runtime().clock().sleep(Duration::from_micros(micros)).await;
+        }
+    }
+}

@@ -1,0 +1,157 @@
+//! Answers the calls of other members: for digests, and for the state with which one of them repairs itself.
+
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+
+use crate::{
+    error::Fault,
+    node::{Condition, Verdict},
+    runtime::{Clock, PeerNet, Runtime},
+    server::{
+        api::Asker,
+        integrity::{
+            calls::{Call, Cursor, Request, Response},
+            checked::CheckedMember,
+            findings::Offer,
+        },
+        member::hooks::{BackendView, Moment},
+    },
+    state::{self, Check, Rows},
+    storage::{snapshot_body, snapshot_file},
+    types::{Index, NodeId},
+};
+
+/// The least that one response with rows holds, however small the frames of snapshots are.
+const ROWS_BYTES_MIN: usize = 16 << 10;
+
+/// Why a member that is no source refuses.
+const DAMAGED: &str = "its data is damaged";
+
+/// A response with its further bytes, or why the call is refused.
+type Answered = Result<(Response, Bytes), String>;
+
+/// The tables that are offered, and their index.
+type Offered<R> = (Index, Arc<BackendView<R>>);
+
+fn bare(response: Response) -> Answered {
+    Ok((response, Bytes::new()))
+}
+
+impl<R: Runtime> CheckedMember<R> {
+    /// Responds to another member's call.
+    pub(in super::super) async fn respond(&self, request: &[u8]) -> Bytes {
+        let answered = match serde_json::from_slice(request) {
+            Ok(request) => self.answer_call(request).await,
+            Err(error) => Err(format!("it does not know this request: {error}")),
+        };
+        let (response, rest) = answered.unwrap_or_else(|why| (Response::Refused(why), Bytes::new()));
+        response.encode(&rest)
+    }
+
+    async fn answer_call(&self, Request { cluster, from, to, call }: Request) -> Answered {
+        let from = NodeId(from);
+        let (view, integrity) = (self.view(), &self.integrity);
+        if cluster != self.cluster().0 || to != self.id().0 {
+            return Err(format!("it is member {} of cluster {}", self.id(), self.cluster()));
+        }
+        if view.roster.is_removed(from) {
+            return bare(Response::Removed);
+        }
+        if view.roster.member(from).is_none() {
+            return Err(format!("it does not know member {from}"));
+        }
+        match call {
+            Call::Digest { index } => bare(integrity.digest(Index(index), self.applied())),
+            // Only what the WAL has synced is applied, so a member with a frozen disk does not respond.
+            Call::Health => {
+                self.catch_up().await.map_err(|refusal| refusal.to_string())?;
+                match self.condition() {
+                    Condition::Damaged => bare(Response::Damaged),
+                    condition if condition.is_source() => bare(Response::Done),
+                    _ => Err(DAMAGED.into()),
+                }
+            }
+            Call::BeginRepair if self.condition().is_source() => self.begin_repair(from).await,
+            Call::BeginRepair => Err(DAMAGED.into()),
+            Call::History => {
+                self.catch_up().await.map_err(|refusal| refusal.to_string())?;
+                let present = self.past_of(from);
+                let is_removed = self.view().roster.is_removed(from);
+                bare(if is_removed { Response::Removed } else { Response::History(present) })
+            }
+            Call::Outvoted { index } if self.known_leader() == Some(from) => {
+                integrity.note_outvoted(self.id(), Index(index));
+                bare(Response::Done)
+            }
+            Call::Outvoted { .. } => Err("it follows another leader".into()),
+            Call::Offer => self.offer(from),
+            Call::Rows { index, from: cursor } => self.rows(from, Index(index), cursor).await,
+        }
+    }
+
+    /// Commits a check that `member` has no part in. `repair` says why that makes its state safe for that member.
+    async fn begin_repair(&self, member: NodeId) -> Answered {
+        let integrity = &self.integrity;
+        if self.links().active_since(member).is_some() {
+            return Err(format!("it is still connected to a process that runs as member {member}"));
+        }
+        let set = |offer| integrity.findings().offers.insert(member, (offer, self.runtime().clock().now()));
+        let (id, entry) = self.check_entry(Check { restarts_hash: false, urgent: true });
+        // The wish comes first, so that it is there however soon the check ends.
+        drop(set(Offer::Proposed(id)));
+        let proposed = self.submit(id, entry).await;
+        proposed.map_err(|refusal| format!("it cannot commit without member {member}: {refusal}"))?;
+        bare(Response::Done)
+    }
+
+    /// Decides the wishes that the check at `index` has come late enough for.
+    pub(super) fn settle_offers(&self, index: Index, moment: &Moment<R>, verdict: Option<Verdict>) {
+        for (offer, _) in self.integrity.findings().offers.values_mut() {
+            if matches!(offer, Offer::Wanted(after) if *after <= index) {
+                *offer = match verdict {
+                    Some(Verdict::Agreed) => Offer::Made(index, moment.view.clone()),
+                    Some(Verdict::Outvoted | Verdict::Split) => {
+                        Offer::Refused("no majority has its data".into())
+                    }
+                    Some(Verdict::Unknown) | None => {
+                        Offer::Refused("no majority has confirmed its data".into())
+                    }
+                };
+            }
+        }
+    }
+
+    /// The state that is offered to `member`. None while there is none yet.
+    fn offered(&self, member: NodeId) -> Result<Option<Offered<R>>, String> {
+        let mut findings = self.integrity.findings();
+        let (offer, asked) = findings.offers.get_mut(&member).ok_or("it has restarted")?;
+        *asked = self.runtime().clock().now();
+        match offer {
+            Offer::Proposed(_) | Offer::Wanted(_) => Ok(None),
+            Offer::Made(index, view) => Ok(Some((*index, view.clone()))),
+            Offer::Refused(why) => Err(why.clone()),
+        }
+    }
+
+    fn offer(&self, member: NodeId) -> Answered {
+        let Some((index, view)) = self.offered(member)? else { return bare(Response::Pending) };
+        let snapshot = snapshot_body::describe(&*view).map_err(|fault| fault.to_string())?;
+        tracing::info!(%member, %index, "sending a snapshot to a member that repairs itself");
+        let (term, history) = (self.term().0, self.past_of(member).history);
+        Ok((Response::Offer { term, history }, snapshot_file::encode_snapshot(&snapshot)))
+    }
+
+    async fn rows(&self, member: NodeId, index: Index, cursor: Cursor) -> Answered {
+        let offered = self.offered(member)?.filter(|(offered, _)| *offered == index);
+        let (_, view) = offered.ok_or("it no longer has that snapshot")?;
+        let bytes_max = (4 * self.settings().tuning.snapshot_frame_bytes_max).max(ROWS_BYTES_MIN);
+        let read = move || -> Result<_, Fault> {
+            let (mut rows, mut out) = (Rows::new(&*view, bytes_max).resumed(cursor.clone()), BytesMut::new());
+            state::encode_rows(&rows.next().transpose()?.unwrap_or_default(), &mut out);
+            Ok((Response::Rows { checksum: crc32c::crc32c(&out), next: rows.rest() }, out.freeze()))
+        };
+        let read = self.integrity.pool.run(Asker::default(), move || Some(read())).await;
+        read.map_err(|refusal| refusal.to_string())?.map_err(|fault| fault.to_string())
+    }
+}

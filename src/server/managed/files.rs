@@ -1,0 +1,223 @@
+//! What managed membership keeps in a data directory.
+//!
+//! | path | what it is |
+//! |---|---|
+//! | `member/kontiki-listed` | the ids of the members that are or were on this member's list, one a line |
+//! | `member/kontiki-removed` | marks the data of a removed member, which the next start moves aside |
+//! | `removed-N/member` | that data, with the WAL even if it was in `--wal-dir` |
+//! | `removed.part` | the same, while it is being moved |
+//! | `force-new-cluster` | made by the operator: a member without a quorum starts over, once, as with `--force-new-cluster` |
+
+use std::{
+    collections::BTreeSet,
+    io,
+    path::{Path, PathBuf},
+};
+
+use crate::{
+    error::Fault,
+    server::{integrity::repair, member::is_only_bootstrapped},
+    storage::{Disk, DiskFile, OpenMode, Paths, placement, read_all, wal},
+    types::NodeId,
+};
+
+const LISTED: &str = "kontiki-listed";
+const REMOVED: &str = "kontiki-removed";
+const MOVING: &str = "removed.part";
+const FORCE: &str = "force-new-cluster";
+
+/// How many removed members' data one directory keeps.
+const KEPT_MAX: u32 = 16;
+
+/// A data directory.
+pub(super) struct Files<D> {
+    pub disk: D,
+    pub paths: Paths,
+}
+
+fn fault<'a>(action: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> Fault + 'a {
+    move |error| Fault::io(format!("{action} {}", path.display()), error)
+}
+
+impl<D: Disk> Files<D> {
+    fn exists(&self, path: &Path) -> Result<bool, Fault> {
+        self.disk.exists(path).map_err(fault("checking for", path))
+    }
+
+    /// Whether there is anything that a member may have promised, or an operator may have put here. Whether it is fit to
+    /// start from is for the server to say.
+    pub fn has_data(&self) -> Result<bool, Fault> {
+        let paths = &self.paths;
+        let has_log = wal::exists(&self.disk, &paths.wal)?;
+        if self.exists(&paths.snap.join("db"))?
+            || self.exists(&paths.restoring)?
+            || repair::is_marked(&self.disk, paths)
+        {
+            return Ok(true);
+        }
+        if !self.is_bootstrapping()? {
+            return Ok(has_log || self.exists(&paths.backend)?);
+        }
+        // A restored member has the marker, too.
+        let is_initial =
+            |log: wal::Recovered| is_only_bootstrapped(&log.hard_state, &log.start, &log.entries);
+        Ok(has_log && !wal::read(&self.disk, &paths.wal, None).is_ok_and(is_initial))
+    }
+
+    /// Whether an initial member still waits to be admitted.
+    pub fn is_bootstrapping(&self) -> Result<bool, Fault> {
+        self.exists(&self.paths.founding)
+    }
+
+    /// Returns None if no managed member has run here.
+    pub fn read_listed(&self) -> Result<Option<BTreeSet<NodeId>>, Fault> {
+        let path = self.paths.member.join(LISTED);
+        if !self.exists(&path)? {
+            return Ok(None);
+        }
+        let bytes = self.disk.open(&path, OpenMode::Read).and_then(|file| read_all(&file));
+        let bytes = bytes.map_err(fault("reading", &path))?;
+        // An id that is lost to damage only delays a removal.
+        Ok(Some(String::from_utf8_lossy(&bytes).lines().filter_map(|line| line.parse().ok()).collect()))
+    }
+
+    pub fn write_listed(&self, listed: &BTreeSet<NodeId>) -> Result<(), Fault> {
+        let path = self.paths.member.join(LISTED);
+        let staged = path.with_extension("new");
+        let text: String = listed.iter().map(|id| format!("{id}\n")).collect();
+        let write = || {
+            let mut file = self.disk.open(&staged, OpenMode::Truncate)?;
+            file.write_at(0, text.as_bytes())?;
+            file.sync()?;
+            self.disk.rename(&staged, &path)?;
+            self.disk.sync_dir(&self.paths.member)
+        };
+        write().map_err(fault("writing", &path))
+    }
+
+    pub fn is_forced(&self) -> Result<bool, Fault> {
+        self.exists(&self.paths.data.join(FORCE))
+    }
+
+    pub fn clear_forced(&self) -> Result<(), Fault> {
+        let path = self.paths.data.join(FORCE);
+        if !self.exists(&path)? {
+            return Ok(());
+        }
+        let removed = self.disk.remove_file(&path).and_then(|()| self.disk.sync_dir(&self.paths.data));
+        removed.map_err(fault("removing", &path))
+    }
+
+    pub fn mark_removed(&self) -> Result<(), Fault> {
+        let path = self.paths.member.join(REMOVED);
+        let write = || {
+            self.disk.open(&path, OpenMode::Truncate)?.sync()?;
+            self.disk.sync_dir(&self.paths.member)
+        };
+        write().map_err(fault("writing", &path))
+    }
+
+    fn kept(&self, number: u32) -> PathBuf {
+        self.paths.data.join(format!("removed-{number}"))
+    }
+
+    pub fn keeps_removed_data(&self) -> Result<bool, Fault> {
+        let has_member = |number| self.exists(&self.kept(number).join("member"));
+        (1..=KEPT_MAX).try_fold(false, |found, number| Ok(found || has_member(number)?))
+    }
+
+    /// Moves the data aside if it is marked as a removed member's, and returns where it is now. The next start completes
+    /// what a crash interrupted.
+    pub fn move_removed_aside(&self) -> Result<Option<PathBuf>, Fault> {
+        let Paths { data, member, wal, .. } = &self.paths;
+        let (mark, moving) = (member.join(REMOVED), data.join(MOVING));
+        if !self.exists(&mark)? && !self.exists(&moving)? {
+            return Ok(None);
+        }
+        wal::check_unused(&self.disk, wal)?;
+        for kept in (1..=KEPT_MAX).map(|number| self.kept(number)) {
+            if self.exists(&kept)? {
+                continue;
+            }
+            let move_aside = || {
+                self.disk.create_dir_all(&moving)?;
+                // An operator may move the data back, so the mark does not go with it.
+                if self.disk.exists(&mark)? {
+                    self.disk.remove_file(&mark)?;
+                    self.disk.sync_dir(member)?;
+                }
+                placement::move_member(&self.disk, &self.paths, &Paths::new(&moving, None))?;
+                if repair::is_marked(&self.disk, &self.paths) {
+                    self.disk.remove_file(&repair::marker(&self.paths))?;
+                    self.disk.sync_dir(member)?;
+                }
+                self.disk.rename(&moving, &kept)?;
+                self.disk.sync_dir(data)
+            };
+            move_aside().map_err(fault("moving the removed member's data to", &kept))?;
+            return Ok(Some(kept));
+        }
+        Err(Fault::Refused(format!(
+            "this member was removed, and {} already holds the data of {KEPT_MAX} removed members. If the \
+             cluster is healthy, delete some of the removed-* directories there",
+            data.display()
+        )))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::MemDisk;
+
+    const SEGMENT: &str = "0000000000000000-0000000000000000.wal";
+
+    fn removed_member(wal_dir: Option<&str>) -> Files<MemDisk> {
+        let files =
+            Files { disk: MemDisk::new(), paths: Paths::new(Path::new("/data"), wal_dir.map(Path::new)) };
+        let Paths { backend, wal, .. } = &files.paths;
+        for file in [
+            backend.join("file"),
+            wal.join(SEGMENT),
+            wal.join("lost+found/file"),
+            repair::marker(&files.paths),
+        ] {
+            files.disk.put(&file, b"").unwrap();
+        }
+        files.mark_removed().unwrap();
+        files
+    }
+
+    #[test]
+    fn a_move_aside_survives_a_power_loss_at_each_step() {
+        for wal_dir in [None, Some("/log/"), Some("/data")] {
+            for (step, survives) in (0..20).flat_map(|step| [(step, 0), (step, 1)]) {
+                let files = removed_member(wal_dir);
+                files.disk.crash_at(files.disk.operations() + step);
+                let _ = files.move_removed_aside();
+                files.disk.crash(|outcomes| survives % outcomes);
+                files.disk.heal();
+                files.move_removed_aside().unwrap();
+                assert!(!files.has_data().unwrap() && files.keeps_removed_data().unwrap(), "step {step}");
+                let kept = Paths::new(&files.kept(1), None);
+                let foreign = files.paths.wal.join("lost+found/file");
+                for file in [kept.wal.join(SEGMENT), kept.backend.join("file"), foreign] {
+                    assert!(files.exists(&file).unwrap(), "step {step}: {}", file.display());
+                }
+                assert!(!files.exists(&kept.member.join(REMOVED)).unwrap(), "step {step}");
+            }
+        }
+    }
+
+    #[test]
+    fn kept_data_is_limited_and_never_replaced() {
+        let files = removed_member(None);
+        for number in 1..=KEPT_MAX {
+            files.disk.create_dir_all(&files.kept(number)).unwrap();
+        }
+        let refused = files.move_removed_aside().unwrap_err().to_string();
+        assert!(refused.contains("16 removed members") && files.has_data().unwrap(), "{refused}");
+        files.disk.remove_dir_all(Path::new("/data/removed-7")).unwrap();
+        assert_eq!(files.move_removed_aside().unwrap(), Some("/data/removed-7".into()));
+    }
+}

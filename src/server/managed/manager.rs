@@ -1,0 +1,539 @@
+//! The loops of managed membership: before a member starts, while it runs, and as it stops.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    future::Future,
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use tokio::sync::watch;
+
+use super::files::Files;
+use crate::{
+    error::Fault,
+    membership::{
+        self, Change, Member,
+        managed::{
+            Decision, Empty, LISTEN_MS, Leave, List, Local, Managed, Newcomer, Probe, Reconciler, Report,
+            Reports, Running, Step, Urls, is_expected,
+        },
+    },
+    node::Request,
+    runtime::{Clock, Entropy, PeerNet, Runtime},
+    server::{
+        api::MemberApi as _,
+        member::{Handle, StopReason},
+        settings::MemberOptions,
+    },
+    storage::Paths,
+    sync::{Mutex, MutexGuard, lock},
+    types::{Instant, NodeId},
+};
+
+/// How long a probe may take. It includes a DNS lookup and a TLS handshake.
+const PROBE_MS: u64 = 6_000;
+/// How long a linearizable read or a proposal may take before the next round.
+const ATTEMPT_MS: u64 = 2_000;
+/// The pause between rounds while a change is expected soon, and otherwise.
+const SHORT_PAUSE_MS: u64 = 200;
+const LONG_PAUSE_MS: u64 = 800;
+/// How long a caller is remembered, and how many are.
+const CALLER_MS: u64 = 12_000;
+const CALLERS_MAX: usize = 32;
+/// How long an initial member waits to be admitted before it decides again.
+const BOOTSTRAP_MS: u64 = 15_000;
+/// How long clients wait at a start for the changes that this member is about to make.
+const SETTLE_MS: u64 = 5_000;
+/// How long a member tries to leave. Kubernetes kills it after 30 s.
+const LEAVE_MS: u64 = 20_000;
+/// How long a wait lasts before it is logged, and until it is logged again.
+const LOG_AFTER_MS: u64 = 3_000;
+const LOG_AGAIN_MS: u64 = 60_000;
+
+/// How a manager reaches other processes.
+pub trait Transport: Send + Sync + 'static {
+    /// Probes the process at `urls`. None if it is unreachable.
+    fn probe(&self, urls: Urls, probe: Probe) -> impl Future<Output = Option<Report>> + Send;
+
+    /// Sends a request to the client API of members without managed membership, which has published these endpoints.
+    fn request(
+        &self,
+        endpoints: Vec<String>,
+        request: ClientRequest,
+    ) -> impl Future<Output = Result<(), String>> + Send;
+}
+
+/// A change of the members through the client API.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ClientRequest {
+    /// `member remove`.
+    Remove(NodeId),
+    /// `member add --learner`.
+    AddLearner(Urls),
+}
+
+/// How the server is to start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Start {
+    /// From its data.
+    Restart {
+        /// As with `--force-new-cluster`.
+        force_new_cluster: bool,
+    },
+    /// As one of these initial members of a new cluster.
+    Bootstrap(List),
+    /// As a new member of a cluster that has these members.
+    Join(List),
+}
+
+/// Manages the membership of one process.
+pub struct Manager<R: Runtime, T> {
+    runtime: R,
+    transport: T,
+    files: Files<R::Disk>,
+    list: List,
+    peer_urls: Urls,
+    settled: watch::Sender<bool>,
+    state: Mutex<State<R>>,
+}
+
+struct State<R: Runtime> {
+    newcomer: Newcomer,
+    reconciler: Reconciler,
+    /// None until `prepare` has decided.
+    start: Option<Start>,
+    handle: Option<Handle<R>>,
+    /// Who called, and when last.
+    callers: BTreeMap<Urls, Instant>,
+    /// Why the process waits, and when that is logged next.
+    waiting: Option<(String, Instant)>,
+    served: bool,
+    leaving: bool,
+}
+
+impl<R: Runtime, T: Transport> Manager<R, T> {
+    /// Manages the member that `options` describe. Its list is their `cluster`; if they say `existing`, it never bootstraps.
+    pub fn new(runtime: R, transport: T, options: &MemberOptions) -> Arc<Self> {
+        let sorted = |urls: &Urls| urls.iter().cloned().collect::<BTreeSet<_>>().into_iter().collect();
+        let list: List = options.cluster.iter().map(|(name, urls)| (name.clone(), sorted(urls))).collect();
+        let id = draw_id(&runtime);
+        let state = Empty { name: options.name.clone(), list: list.clone(), id, ..Empty::default() };
+        let state = State {
+            newcomer: Newcomer { state, token: options.token.clone(), may_bootstrap: !options.existing },
+            reconciler: Reconciler::new(list.clone(), Some(BTreeSet::new())),
+            start: None,
+            handle: None,
+            callers: BTreeMap::new(),
+            waiting: None,
+            served: false,
+            leaving: false,
+        };
+        let paths = Paths::new(&options.data_dir, options.wal_dir.as_deref());
+        Arc::new(Self {
+            files: Files { disk: runtime.disk(), paths },
+            peer_urls: sorted(list.get(&options.name).unwrap_or(&options.peer_urls)),
+            list,
+            runtime,
+            transport,
+            settled: watch::Sender::new(false),
+            state: Mutex::new(state),
+        })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State<R>> {
+        lock(&self.state)
+    }
+
+    fn now(&self) -> Instant {
+        self.runtime.clock().now()
+    }
+
+    async fn sleep(&self, ms: u64) {
+        self.runtime.clock().sleep(Duration::from_millis(ms)).await;
+    }
+
+    async fn within<V>(&self, ms: u64, work: impl Future<Output = V>) -> Option<V> {
+        tokio::select! { biased; done = work => Some(done), () = self.sleep(ms) => None }
+    }
+
+    /// Looks at the data directory, and moves a removed member's data aside. None means that there is no data: then
+    /// answer probes, and call [`Self::wait_for_cluster`].
+    pub fn prepare(&self) -> Result<Option<Start>, Fault> {
+        if let Some(kept) = self.files.move_removed_aside()? {
+            tracing::warn!(
+                path = %kept.display(),
+                "this member was removed from its cluster; its data was moved aside, and can be deleted once the cluster is healthy"
+            );
+        }
+        if !self.files.has_data()? {
+            self.state().newcomer.state.keeps_removed_data = self.files.keeps_removed_data()?;
+            return Ok(None);
+        }
+        let start = Start::Restart { force_new_cluster: self.files.is_forced()? };
+        let mut state = self.state();
+        state.reconciler = Reconciler::new(self.list.clone(), self.files.read_listed()?);
+        state.start = Some(start.clone());
+        Ok(Some(start))
+    }
+
+    /// Waits until this process, which has no data, may bootstrap a cluster or has been added to one.
+    pub async fn wait_for_cluster(&self) -> Start {
+        let began = self.now();
+        let mut reports = Reports::new();
+        loop {
+            let listened = self.now().since(began) >= LISTEN_MS;
+            let targets = self.state().newcomer.targets(&reports);
+            let id = self.state().newcomer.state.id;
+            reports = self.probe_all(targets, id).await;
+            let decision = {
+                let mut state = self.state();
+                // Whoever called during this round is unreachable until it has been probed.
+                for urls in state.callers.keys() {
+                    reports.entry(urls.clone()).or_default();
+                }
+                if Newcomer::needs_new_id(&reports) {
+                    state.newcomer.state.id = draw_id(&self.runtime);
+                }
+                state.newcomer.state.listened = listened;
+                let decision = state.newcomer.decide(&reports);
+                state.newcomer.state.joins = if let Decision::Apply(id) = decision { Some(id) } else { None };
+                decision
+            };
+            let why = match decision {
+                Decision::Bootstrap(list) => break self.decided(Start::Bootstrap(list)),
+                Decision::Join(list) => break self.decided(Start::Join(list)),
+                Decision::Apply(cluster) => format!(
+                    "cluster {cluster} has not added this member yet. If this persists, see the logs of its \
+                     members, and check that they can reach this member and list it in --initial-cluster"
+                ),
+                Decision::RemoveAsClient(id) => self.request(&reports, ClientRequest::Remove(id)).await,
+                Decision::AddAsClient(urls) => self.request(&reports, ClientRequest::AddLearner(urls)).await,
+                Decision::Wait(why) => why,
+            };
+            self.log_wait(Some(format!("this member has no data and is waiting: {why}")));
+            self.sleep(if self.now().since(began) < BOOTSTRAP_MS { SHORT_PAUSE_MS } else { LONG_PAUSE_MS })
+                .await;
+        }
+    }
+
+    fn decided(&self, start: Start) -> Start {
+        match start {
+            Start::Bootstrap(_) => {
+                tracing::info!("no member has existing data; bootstrapping the cluster")
+            }
+            Start::Join(_) | Start::Restart { .. } => {
+                tracing::info!("this member was added; joining the cluster")
+            }
+        }
+        let mut state = self.state();
+        (state.start, state.waiting) = (Some(start.clone()), None);
+        start
+    }
+
+    /// Sends a request to the client API, and returns what this process waits for then.
+    async fn request(&self, reports: &Reports, request: ClientRequest) -> String {
+        let voters = reports.values().flat_map(|report| match report {
+            Some(Report::Running(running)) => running.members.as_slice(),
+            Some(Report::Empty(_)) | None => &[],
+        });
+        let voters = voters.filter(|member| !member.learner && member.peer_urls != self.peer_urls);
+        let endpoints: BTreeSet<String> = voters.flat_map(|member| member.client_urls.clone()).collect();
+        let done = self.transport.request(endpoints.into_iter().collect(), request).await;
+        self.sleep(LONG_PAUSE_MS).await;
+        match done {
+            Ok(()) => "membership change in progress through the client API".into(),
+            Err(error) => format!(
+                "no voter has managed membership enabled, and the client API rejected the change ({error}). \
+                 If this persists, restart one voter with managed membership, or set ETCDCTL_USER for this \
+                 process, or remove the member that it replaces and add it manually"
+            ),
+        }
+    }
+
+    /// Why this process waits, if it does.
+    pub fn waiting_for(&self) -> Option<String> {
+        self.state().waiting.as_ref().map(|(why, _)| why.clone())
+    }
+
+    fn log_wait(&self, why: Option<String>) {
+        let now = self.now();
+        let mut state = self.state();
+        state.waiting = why.map(|why| {
+            let soon = now.after(LOG_AFTER_MS);
+            let due = state
+                .waiting
+                .as_ref()
+                .map_or(soon, |(old, due)| if *old == why { *due } else { soon.min(*due) });
+            if now < due {
+                return (why, due);
+            }
+            tracing::warn!("{why}");
+            (why, now.after(LOG_AGAIN_MS))
+        });
+    }
+
+    /// Notes that a process at `urls` has called, so that the next rounds probe it.
+    pub fn note_caller(&self, mut urls: Urls) {
+        urls.sort();
+        let now = self.now();
+        let mut state = self.state();
+        let has_room = state.callers.len() < CALLERS_MAX || state.callers.contains_key(&urls);
+        if has_room && urls != self.peer_urls && is_expected(&self.list, &urls) {
+            state.callers.insert(urls, now);
+        }
+    }
+
+    /// Answers a probe. None while the server starts.
+    pub fn report(&self, probe: &Probe) -> Option<Report> {
+        let handle = self.state().handle.clone();
+        // Members are probed anyway.
+        if handle.as_ref().is_none_or(|handle| handle.view().roster.member(probe.id).is_none()) {
+            self.note_caller(probe.peer_urls.clone());
+        }
+        let state = self.state();
+        let Some(handle) = handle else {
+            return state.start.is_none().then(|| Report::Empty(state.newcomer.state.clone()));
+        };
+        let members = handle.members_known();
+        // Without pre-vote, a member that is alone counts up its term. A restored member has a revision and no entry.
+        let established = handle.last_index().0 > members.len() as u64
+            || members.is_empty()
+            || members.iter().any(Member::has_published)
+            || handle.settings().pre_vote && handle.term().0 > 1
+            || handle.header().revision.0 > 1
+            || handle.auth_revision().is_some();
+        let managed = Managed {
+            id: handle.id(),
+            list: self.list.clone(),
+            leads: handle.leads(),
+            dropped: state.reconciler.dropped(handle.id(), &members),
+            caller_removed: handle.view().roster.is_removed(probe.id),
+        };
+        Some(Report::Running(Running {
+            cluster: handle.cluster(),
+            members,
+            established,
+            managed: Some(managed),
+        }))
+    }
+
+    /// Probes the targets and the recent callers, all at once.
+    async fn probe_all(&self, mut targets: BTreeSet<Urls>, id: NodeId) -> Reports {
+        let now = self.now();
+        self.state().callers.retain(|_, last| now.since(*last) < CALLER_MS);
+        targets.extend(self.state().callers.keys().cloned());
+        let probes = targets.into_iter().map(|urls| async move {
+            let probe = Probe { peer_urls: self.peer_urls.clone(), id };
+            let report = self.within(PROBE_MS, self.transport.probe(urls.clone(), probe)).await;
+            (urls, report.flatten())
+        });
+        join_all(probes).await.into_iter().collect()
+    }
+
+    /// The server has started; from now on this manages its member. Call it before the server serves its peers.
+    pub fn attach(self: &Arc<Self>, handle: &Handle<R>) -> Result<(), Fault> {
+        self.files.clear_forced()?;
+        if !matches!(self.state().start, Some(Start::Restart { .. })) {
+            self.files.write_listed(&BTreeSet::new())?;
+        }
+        self.state().handle = Some(handle.clone());
+        let (manager, handle) = (Arc::clone(self), handle.clone());
+        self.runtime.spawn(async move {
+            match manager.reconcile(&handle).await {
+                Ok(None) => {}
+                Ok(Some(reason)) => handle.stop(reason),
+                Err(fault) => handle.stop(fault),
+            }
+        });
+        Ok(())
+    }
+
+    fn local(&self, handle: &Handle<R>, confirmed: bool) -> Local {
+        let members = handle.members();
+        let connected =
+            members.iter().map(|member| member.id).filter(|id| handle.links().active_since(*id).is_some());
+        let (connected, learners_max) = (connected.collect(), handle.settings().learners_max);
+        Local { id: handle.id(), cluster: handle.cluster(), members, confirmed, connected, learners_max }
+    }
+
+    /// Runs until the member leaves, or has to exit.
+    async fn reconcile(&self, handle: &Handle<R>) -> Result<Option<StopReason>, Fault> {
+        let began = self.now();
+        let bootstraps = matches!(self.state().start, Some(Start::Bootstrap(_)));
+        while !self.state().leaving {
+            if bootstraps && self.now().since(began) > BOOTSTRAP_MS && self.files.is_bootstrapping()? {
+                tracing::warn!("too few initial members have started; probing peers again");
+                return Ok(Some(StopReason::Stopped));
+            }
+            let local = self.local(handle, false);
+            self.observe(&local)?;
+            let steady = {
+                let state = self.state();
+                state.callers.is_empty() && state.reconciler.is_steady(&local)
+            };
+            let forced = self.files.is_forced()?;
+            if steady && !forced && *self.settled.borrow() {
+                self.log_wait(None);
+                self.sleep(SHORT_PAUSE_MS).await;
+                continue;
+            }
+            let has_leader = handle.leader().borrow().is_some();
+            let confirmed =
+                has_leader && self.within(ATTEMPT_MS, handle.read_barrier()).await == Some(Ok(()));
+            let local = self.local(handle, confirmed);
+            self.observe(&local)?;
+            let targets = self.state().reconciler.targets(&local);
+            let reports = self.probe_all(targets, local.id).await;
+            let step = self.state().reconciler.step(self.now(), &local, &reports);
+            self.log_wait(if let Step::Wait(why) = &step { Some(why.clone()) } else { None });
+            if forced && confirmed {
+                tracing::warn!(
+                    "the cluster has a quorum, so the file force-new-cluster is ignored and deleted"
+                );
+                self.files.clear_forced()?;
+            } else if forced && matches!(step, Step::Wait(_)) {
+                return Ok(Some(StopReason::Stopped));
+            }
+            if step == Step::Retire {
+                return Ok(Some(StopReason::Removed));
+            }
+            if let Some(change) = change_for(handle, step).filter(|_| !self.state().leaving) {
+                if !self.propose(handle, change).await {
+                    self.sleep(SHORT_PAUSE_MS).await;
+                }
+                continue;
+            }
+            if confirmed && !handle.is_learner() {
+                self.settled.send_replace(true);
+            }
+            let hurries = !*self.settled.borrow() && (confirmed || self.now().since(began) < BOOTSTRAP_MS);
+            self.sleep(if hurries { SHORT_PAUSE_MS } else { LONG_PAUSE_MS }).await;
+        }
+        Ok(None)
+    }
+
+    fn observe(&self, local: &Local) -> Result<(), Fault> {
+        let changed = {
+            let reconciler = &mut self.state().reconciler;
+            let before = reconciler.listed().clone();
+            reconciler.observe(local);
+            (*reconciler.listed() != before).then(|| reconciler.listed().clone())
+        };
+        changed.map_or(Ok(()), |listed| self.files.write_listed(&listed))
+    }
+
+    /// Proposes a change, and returns whether the members have changed since. Another member may have been first with the
+    /// same change.
+    async fn propose(&self, handle: &Handle<R>, change: Change) -> bool {
+        let Change::Single { id, .. } = change else { return false };
+        let mut views = handle.views();
+        let proposed = async {
+            tokio::select! {
+                biased;
+                changed = views.changed() => changed.is_ok(),
+                done = handle.ask(|waiter| Request::Change { id, change, waiter }) => done.is_ok(),
+            }
+        };
+        self.within(ATTEMPT_MS, proposed).await == Some(true)
+    }
+
+    /// Call this when the member is ready. It waits a few seconds at most for the member's promotion, and for the removals
+    /// that its list asks for, so that a rolling update goes on only after them.
+    pub async fn settled(&self) {
+        self.state().served = true;
+        let mut settled = self.settled.subscribe();
+        self.within(SETTLE_MS, async { drop(settled.wait_for(|settled| *settled).await) }).await;
+    }
+
+    /// Call this when the process is asked to stop. Removes the member from its cluster if it was scaled away.
+    pub async fn leave(&self) {
+        self.state().leaving = true;
+        let Some(handle) = self.state().handle.clone() else { return };
+        let leave = async {
+            loop {
+                let local = self.local(&handle, false);
+                let targets = self.state().reconciler.targets(&local);
+                let reports = self.probe_all(targets, local.id).await;
+                let leave = self.state().reconciler.leave(&local, &reports);
+                if leave == Leave::Stop {
+                    if !self.state().reconciler.is_dropped(&local, &reports) {
+                        return;
+                    }
+                    // The voters that the quorum lacks may have left the cluster during the probes.
+                    self.within(ATTEMPT_MS, handle.read_barrier()).await;
+                    if handle.members() == local.members {
+                        return;
+                    }
+                }
+                if leave == Leave::RemoveSelf {
+                    handle.hand_over().await;
+                    let step =
+                        Step::Remove(local.id, "it was removed from --initial-cluster, and is stopping");
+                    if let Some(change) = change_for(&handle, step) {
+                        self.propose(&handle, change).await;
+                    }
+                }
+                self.sleep(SHORT_PAUSE_MS).await;
+            }
+        };
+        if self.within(LEAVE_MS, leave).await.is_none() {
+            tracing::warn!(
+                "this member could not confirm that it has left its cluster; check the member list"
+            );
+        }
+    }
+
+    /// Call this when the server has stopped by itself, or could not start. Returns whether the process is to start again
+    /// at once. One that was removed while it served does not: the operator may be about to stop it.
+    pub(crate) fn starts_over(&self, reason: &StopReason) -> Result<bool, Fault> {
+        let is_new = !matches!(self.state().start, Some(Start::Restart { .. }));
+        match reason {
+            StopReason::Removed => self.files.mark_removed().map(|()| !self.state().served),
+            // Only `reconcile` stops a member so.
+            StopReason::Stopped => Ok(true),
+            StopReason::RemovedBeforeRepair(_) => self.files.mark_removed().map(|()| true),
+            // The members have changed since the last probes.
+            StopReason::NotAdmitted(_) => Ok(is_new),
+            StopReason::ClusterFull(_) | StopReason::Failed(Fault::Refused(_)) => Ok(false),
+            _ if self.has_bootstrapped_in_error() => self.files.mark_removed().map(|()| true),
+            StopReason::Corrupt { .. } | StopReason::Repair { .. } | StopReason::Failed(_) => Ok(false),
+        }
+    }
+
+    /// Whether this process has bootstrapped a cluster, and has heard from an older one before any client wrote. Its data
+    /// can go aside then, so that it joins that cluster.
+    fn has_bootstrapped_in_error(&self) -> bool {
+        let state = self.state();
+        let (Some(Start::Bootstrap(_)), Some(handle)) = (&state.start, &state.handle) else { return false };
+        let is_empty = handle.header().revision.0 <= 1 && !handle.has_v2_content();
+        is_empty && handle.condition().must_be_stored()
+    }
+}
+
+fn draw_id(runtime: &impl Runtime) -> NodeId {
+    NodeId(runtime.entropy().next_u64().max(1))
+}
+
+/// Logs a step, and returns the change that it proposes, if any.
+fn change_for<R: Runtime>(handle: &Handle<R>, step: Step) -> Option<Change> {
+    let request = handle.new_request_id();
+    match step {
+        Step::Add(learner) => {
+            tracing::info!(member = %learner.id, peer_urls = learner.peer_urls.join(","), "adding a learner");
+            Some(learner.to_add(request))
+        }
+        Step::Remove(id, reason) => {
+            let view = handle.view();
+            let name = view.roster.member(id).map(|member| member.name.as_str());
+            tracing::info!(member = %id, name, reason, "removing a member");
+            Some(membership::removal(request, id))
+        }
+        Step::Promote => {
+            tracing::info!("this learner has caught up; promoting it");
+            Some(membership::promotion(request, handle.id()))
+        }
+        Step::Idle | Step::Retire | Step::Wait(_) => None,
+    }
+}

@@ -1,0 +1,19 @@
+//! Carries out managed membership: probes the peers, and does what [`crate::membership::managed`] decides. Production and
+//! the simulator run this same code, each with a [`Transport`] of its own.
+//!
+//! ```text
+//!   prepare ─▶ wait_for_cluster ─▶ start ─▶ attach ─▶ settled ─▶ serve ─┬─ signal ─▶ leave ─▶ stop
+//!      ▲       (without data)                                          └─ exit ─▶ finish ─┐
+//!      └────────────────────────────────── as a new process ◀─────────────────────────────┘
+//! ```
+//!
+//! [`Manager::report`] answers probes all the while.
+
+mod files;
+mod manager;
+#[cfg(not(any(madsim, fuzzing)))]
+pub(super) mod process;
+#[cfg(not(any(madsim, fuzzing)))]
+mod wire;
+
+pub use manager::{ClientRequest, Manager, Start, Transport};

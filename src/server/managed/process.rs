@@ -1,0 +1,289 @@
+//! `kontiki managed`: a server with managed membership. This is its part that has sockets: the probes over the peer port,
+//! and the ports of a process that waits without data.
+
+use std::{
+    collections::BTreeMap,
+    env, io,
+    os::unix::process::CommandExt as _,
+    process::{Command, Stdio},
+    sync::{Arc, Mutex, PoisonError, atomic::Ordering::SeqCst},
+    time::Duration,
+};
+
+use axum::{
+    Router,
+    extract::DefaultBodyLimit,
+    response::Response,
+    routing::{any, post},
+};
+use bytes::Bytes;
+use futures_util::{FutureExt as _, future::BoxFuture};
+use hyper::{HeaderMap, StatusCode};
+use rustix::{fs::Mode, process::umask};
+use tokio::{sync::watch, task::JoinSet};
+
+use super::{ClientRequest, Manager, Start, Transport, wire};
+use crate::{
+    error::Fault,
+    membership::managed::{List, Probe, Report, Urls},
+    server::{
+        backup::store,
+        member::Handle,
+        net::{
+            Secure, Tls,
+            answers::{TEXT, answer, go_error},
+        },
+        peer,
+        ports::{
+            files::Connections,
+            limits::peer_options,
+            listen::{self, Port},
+            open::{self, Sockets},
+        },
+        process::{
+            production::Production,
+            restart::Restart,
+            serve::{Served, end_first_process_at_signals, serve_with},
+            server::Hooks,
+        },
+        settings::{Config, Extensions, MemberOptions, SetLevel, config::InitialState},
+    },
+    storage::{OsDisk, SyncOption},
+};
+
+/// The route of probes.
+const PATH: &str = "/kontiki/membership";
+
+/// The largest probe, in bytes.
+const PROBE_BYTES_MAX: usize = 4096;
+
+/// How long one of a peer's URLs may take to respond.
+const PROBE_MAX: Duration = Duration::from_secs(5);
+
+/// For how many URLs the errors of probes are logged.
+const ERRORS_MAX: usize = 64;
+
+/// The header in which members of every kind, etcd's too, send their peer URLs.
+const PEER_URLS: &str = "x-peerurls";
+
+type Managed = Arc<Manager<Production, Http>>;
+
+/// Serves as a plain server does, with managed membership. To start over, it replaces the process with a new one.
+pub(crate) async fn serve(config: Config, extensions: Extensions, set_level: SetLevel) -> Served {
+    // A member that can't start must not be added to its cluster.
+    store::of_member(&config, &extensions)?;
+    let starting = end_first_process_at_signals();
+    // The server restricts the umask itself, after it has made its sockets with the operator's.
+    let restart = Restart::prepare();
+    let operators_umask = umask(Mode::RWXG | Mode::RWXO);
+    let prepared = prepare(config).await;
+    umask(operators_umask);
+    starting.store(false, SeqCst);
+    let (config, manager) = prepared?;
+    match serve_with(config, extensions, set_level, Some(&manager)).await {
+        Err(reason) if manager.starts_over(&reason)? => {
+            tracing::info!("starting over");
+            Err(Fault::io("starting over", restart.exec()).into())
+        }
+        served => served,
+    }
+}
+
+fn own_program() -> io::Result<Command> {
+    let mut program = Command::new(env::current_exe()?);
+    program.arg0("kontiki");
+    Ok(program)
+}
+
+/// Finds out how the server is to start, and sets its flags so.
+async fn prepare(mut config: Config) -> Result<(Config, Managed), Fault> {
+    if config.discovery.is_asked() {
+        return Err(Fault::Refused(
+            "managed membership takes its members from --initial-cluster, not from discovery".into(),
+        ));
+    }
+    let options = MemberOptions {
+        wal_dir: config.wal_dir.clone(),
+        peer_urls: config.advertise_peer.iter().map(ToString::to_string).collect(),
+        cluster: config.initial_members().map_err(|error| Fault::Refused(error.to_string()))?,
+        token: config.initial_cluster_token.clone(),
+        existing: config.initial_state == InitialState::Existing,
+        ..MemberOptions::new(&config.name, config.data_dir.clone())
+    };
+    // The ports come first: if another process has them, it may be using the data directory, too.
+    let sockets = Sockets::bind(&config).await?;
+    let tls = open::Transport::prepare(&config)?;
+    let (election, disk) = (Duration::from_millis(config.election_ms), SyncOption::new(OsDisk, true));
+    let runtime = Production::new(election, false, Arc::clone(&tls.peers), disk);
+    let manager = Manager::new(
+        runtime,
+        Http { tls: Arc::clone(&tls.peers), name: config.name.clone(), errors: Mutex::default() },
+        &options,
+    );
+    let start = match manager.prepare()? {
+        Some(start) => start,
+        None => {
+            if options.cluster.contains_key(&config.name) {
+                config.initial_state = InitialState::Existing;
+                config.initial_roster().map_err(|error| Fault::Refused(error.to_string()))?;
+            }
+            wait_for_cluster(&config, sockets, tls, &manager).await
+        }
+    };
+    config.initial_state = InitialState::Existing;
+    match start {
+        Start::Restart { force_new_cluster } => config.force_new_cluster |= force_new_cluster,
+        Start::Join(list) => (config.initial_cluster, config.force_new_cluster) = (flag_of(&list), false),
+        Start::Bootstrap(list) => {
+            (config.initial_cluster, config.force_new_cluster) = (flag_of(&list), false);
+            config.initial_state = InitialState::New;
+        }
+    }
+    if config.force_new_cluster {
+        tracing::warn!("forcing a new cluster of this member alone; the others join it as new members");
+    }
+    Ok((config, manager))
+}
+
+fn flag_of(list: &List) -> String {
+    let pairs = list.iter().flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")));
+    pairs.collect::<Vec<_>>().join(",")
+}
+
+/// Answers probes on the peer port and health checks on the metrics port, until the server may start.
+async fn wait_for_cluster(
+    config: &Config,
+    sockets: Sockets,
+    tls: open::Transport,
+    manager: &Managed,
+) -> Start {
+    // Clients are refused at once, and try another member.
+    drop((sockets.clients, sockets.clients_http));
+    let (stop, stopped) = watch::channel(());
+    let options = peer_options(Connections::prepare());
+    let mut listeners = JoinSet::new();
+    let mut listen = |port: Port, router: Router| {
+        let mut stopped = stopped.clone();
+        listeners.spawn(listen::serve(port, router, options, async move { drop(stopped.changed().await) }));
+    };
+    let waiting = Arc::clone(manager);
+    let peers = routes(manager).fallback(async move |headers: HeaderMap| {
+        if let Some(urls) = headers.get(PEER_URLS).and_then(|urls| urls.to_str().ok()) {
+            waiting.note_caller(urls.split(',').take(wire::URLS_MAX).map(Into::into).collect());
+        }
+        go_error(StatusCode::SERVICE_UNAVAILABLE, "this member has not started yet")
+    });
+    let secure = Arc::new(Secure::new(tls.peers, "peer", !config.peer_tls.skip_client_san));
+    for bound in sockets.peers {
+        listen(bound.port(&secure, false), peers.clone());
+    }
+    let waiting = Arc::clone(manager);
+    let health = Router::new().route("/livez", any(async || answer(StatusCode::OK, TEXT, "ok\n"))).fallback(
+        async move || {
+            let why = waiting.waiting_for().unwrap_or_else(|| "this member has not started yet".into());
+            go_error(StatusCode::SERVICE_UNAVAILABLE, &why)
+        },
+    );
+    let secure = Arc::new(Secure::new(tls.clients, "client", true));
+    for bound in sockets.metrics {
+        listen(bound.port(&secure, false), health.clone());
+    }
+    let start = manager.wait_for_cluster().await;
+    drop(stop);
+    listeners.join_all().await;
+    start
+}
+
+fn routes(manager: &Managed) -> Router {
+    let manager = Arc::clone(manager);
+    let report = post(async move |body: Bytes| report(&manager, &body));
+    Router::new().route(PATH, report.layer(DefaultBodyLimit::max(PROBE_BYTES_MAX)))
+}
+
+fn report(manager: &Managed, body: &[u8]) -> Response {
+    let Some(probe) = wire::decode_probe(body) else {
+        return go_error(StatusCode::BAD_REQUEST, "error unmarshalling request");
+    };
+    match manager.report(&probe) {
+        Some(report) => answer(StatusCode::OK, "application/json", wire::encode_report(report)),
+        None => go_error(StatusCode::SERVICE_UNAVAILABLE, "this member is starting"),
+    }
+}
+
+impl Hooks for Managed {
+    fn started(&self, handle: &Handle<Production>) -> Result<Router, Fault> {
+        self.attach(handle).map(|()| routes(self))
+    }
+
+    fn before_serving(&self) -> BoxFuture<'_, ()> {
+        self.settled().boxed()
+    }
+
+    fn before_stopping(&self) -> BoxFuture<'_, ()> {
+        self.leave().boxed()
+    }
+}
+
+/// Reaches peers over their peer ports, and the client API as `kontiki ctl` does, with the `ETCDCTL_` variables.
+struct Http {
+    tls: Arc<Tls>,
+    name: String,
+    /// The error that was logged last for each URL.
+    errors: Mutex<BTreeMap<String, String>>,
+}
+
+impl Http {
+    /// Logs each new cause, such as DNS or a certificate, once.
+    fn log_error(&self, url: &str, error: &io::Error) {
+        let mut errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
+        let error = error.to_string();
+        let has_room = errors.len() < ERRORS_MAX || errors.contains_key(url);
+        if has_room && errors.insert(url.into(), error.clone()).as_ref() != Some(&error) {
+            tracing::info!(url, error, "failed to probe a peer");
+        }
+    }
+
+    async fn probe_url(&self, url: &str, body: Bytes) -> Option<Report> {
+        let response = peer::post_to(&self.tls, url, PATH, body, PROBE_MAX).await;
+        match response.inspect_err(|error| self.log_error(url, error)).ok()? {
+            (StatusCode::OK, body) => wire::decode_report(&body),
+            (StatusCode::NOT_FOUND, _) => {
+                let view = peer::cluster_members(&self.tls, &[url.to_owned()], PROBE_MAX).await.ok()?;
+                Some(Report::unmanaged(view.cluster, view.members))
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Transport for Http {
+    async fn probe(&self, urls: Urls, probe: Probe) -> Option<Report> {
+        let body = Bytes::from(wire::encode_probe(probe));
+        for url in urls {
+            if let Some(report) = self.probe_url(&url, body.clone()).await {
+                return Some(report);
+            }
+        }
+        None
+    }
+
+    async fn request(&self, endpoints: Vec<String>, request: ClientRequest) -> Result<(), String> {
+        let mut ctl = own_program().map_err(|error| error.to_string())?;
+        if env::var_os("ETCDCTL_ENDPOINTS").is_none_or(|given| given.is_empty()) {
+            ctl.env("ETCDCTL_ENDPOINTS", endpoints.join(","));
+        }
+        ctl.args(["ctl", "member"]).stdin(Stdio::null());
+        match request {
+            ClientRequest::Remove(id) => ctl.args(["remove", &id.to_string()]),
+            ClientRequest::AddLearner(urls) => {
+                ctl.args(["add", "--learner", &format!("--peer-urls={}", urls.join(",")), "--", &self.name])
+            }
+        };
+        let output = tokio::process::Command::from(ctl).kill_on_drop(true).output().await;
+        let output = output.map_err(|error| error.to_string())?;
+        if output.status.success() {
+            return Ok(());
+        }
+        Err(String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or("no reason given").to_owned())
+    }
+}

@@ -1,0 +1,218 @@
+//! What the rest of the server sees of a member, besides the API of its clients.
+
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use tokio::sync::{oneshot, watch};
+
+use crate::{
+    auth::Who,
+    error::{Advice, Fault, Refusal},
+    node::{Answer, Condition, Request},
+    runtime::Runtime,
+    server::{
+        member::{
+            blocking_pool::Readers,
+            context::{Handle, Shared, View},
+            jobs::{LogJob, MaintenanceJob, Waiter},
+            stats::Stats,
+            stop_reason::StopReason,
+            watch_worker::{HubJob, Look},
+        },
+        settings::Settings,
+    },
+    state::State,
+    storage::{
+        Paths,
+        wal::{Piece, Place},
+    },
+    types::{ClusterId, Index, NodeId, Revision, Term},
+    watch::Hub,
+};
+
+/// A handle that does not keep its member alive.
+pub(crate) struct WeakHandle<R: Runtime>(Weak<Shared<R>>);
+
+impl<R: Runtime> WeakHandle<R> {
+    pub fn upgrade(&self) -> Option<Handle<R>> {
+        self.0.upgrade().map(|shared| Handle { shared })
+    }
+}
+
+/// What the member was started with.
+impl<R: Runtime> Handle<R> {
+    pub(crate) fn downgrade(&self) -> WeakHandle<R> {
+        WeakHandle(Arc::downgrade(&self.shared))
+    }
+
+    pub(crate) fn id(&self) -> NodeId {
+        self.shared.me
+    }
+
+    pub(crate) fn cluster(&self) -> ClusterId {
+        self.shared.cluster
+    }
+
+    pub(crate) fn runtime(&self) -> &R {
+        &self.shared.runtime
+    }
+
+    pub(crate) fn settings(&self) -> &Settings {
+        &self.shared.settings
+    }
+
+    pub(crate) fn paths(&self) -> &Paths {
+        &self.shared.paths
+    }
+
+    pub(crate) fn links(&self) -> &R::PeerNet {
+        &self.shared.peers
+    }
+
+    /// The threads for long reads.
+    pub(crate) fn readers(&self) -> &Readers {
+        &self.shared.readers
+    }
+
+    pub(crate) fn stats(&self) -> &Stats {
+        &self.shared.stats
+    }
+}
+
+/// What the member's workers publish.
+impl<R: Runtime> Handle<R> {
+    /// The current state. A caller that reads more than once for one response keeps this value: a snapshot replaces it.
+    #[track_caller]
+    pub(crate) fn state(&self) -> Arc<State<R::Backend>> {
+        self.shared.state()
+    }
+
+    /// The members and the alarms.
+    pub(crate) fn view(&self) -> Arc<View> {
+        self.shared.facts.view()
+    }
+
+    pub(crate) fn views(&self) -> watch::Receiver<Arc<View>> {
+        self.shared.facts.views()
+    }
+
+    pub(crate) fn known_leader(&self) -> Option<NodeId> {
+        *self.shared.facts.leader.borrow()
+    }
+
+    pub(crate) fn leaders(&self) -> watch::Receiver<Option<NodeId>> {
+        self.shared.facts.leader.subscribe()
+    }
+
+    pub(crate) fn leads(&self) -> bool {
+        self.known_leader() == Some(self.id())
+    }
+
+    pub(crate) fn term(&self) -> Term {
+        self.shared.facts.term()
+    }
+
+    pub(crate) fn last_index(&self) -> Index {
+        self.shared.facts.last_index()
+    }
+
+    pub(crate) fn committed(&self) -> Index {
+        self.shared.facts.committed()
+    }
+
+    pub(crate) fn applied(&self) -> Index {
+        self.shared.facts.applied()
+    }
+
+    /// The revision up to which old versions have been removed from the backend.
+    pub(crate) fn compacted(&self) -> Revision {
+        *self.shared.facts.compacted.borrow()
+    }
+
+    /// Whether a CORRUPT alarm names this member.
+    pub(crate) fn is_accused(&self) -> bool {
+        self.shared.is_accused()
+    }
+
+    pub(crate) fn condition(&self) -> Condition {
+        self.shared.integrity.condition()
+    }
+
+    /// Fails while this member can't get past an entry of the leader.
+    pub(crate) fn check_progress(&self) -> Result<(), String> {
+        self.shared.facts.check_progress()
+    }
+}
+
+/// Requests to the member's workers.
+impl<R: Runtime> Handle<R> {
+    pub(crate) fn new_request_id(&self) -> u64 {
+        self.shared.facts.new_request_id()
+    }
+
+    /// The request that [`Self::announce`] proposes, and its id.
+    pub(crate) fn announcement(&self) -> (u64, Bytes) {
+        self.shared.encode(Who::default(), self.shared.own_attributes())
+    }
+
+    /// Sends a request to the node, and waits for its response.
+    pub(crate) async fn ask(
+        &self,
+        request: impl FnOnce(Waiter) -> Request<Waiter>,
+    ) -> Result<Answer, Refusal> {
+        self.shared.ask(request).await
+    }
+
+    /// Waits until all entries that are committed now are applied. The metrics of clients' reads don't count this.
+    pub(crate) async fn catch_up(&self) -> Result<(), Refusal> {
+        self.ask(|waiter| Request::Read { waiter }).await.map(drop)
+    }
+
+    /// Runs `look` on the hub's worker.
+    pub(crate) async fn look_at_hub<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&Hub) -> T + Send + 'static,
+    ) -> Result<T, Refusal> {
+        let (sender, receiver) = oneshot::channel();
+        let look = Look(Box::new(move |hub| drop(sender.send(look(hub)))));
+        self.shared.hub.send(HubJob::Look(look)).map_err(|_| Refusal::Stopped)?;
+        receiver.await.map_err(|_| Refusal::Stopped)
+    }
+
+    /// Reads at most `bytes_max` durable bytes of the WAL from the device. None if the member stops.
+    pub(crate) async fn reread_log(&self, from: Place, bytes_max: usize) -> Option<Result<Piece, Fault>> {
+        self.ask_log(|reply| LogJob::Reread(from, bytes_max, reply)).await.ok()
+    }
+
+    /// Begins a new segment of the WAL, and returns its first index. None if the member stops.
+    pub(crate) async fn cut_log(&self) -> Option<Index> {
+        self.ask_log(LogJob::Cut).await.ok()
+    }
+
+    /// Starts a checkpoint that sets the segments before `index` aside. The result completes when that has happened.
+    pub(crate) fn set_log_aside(&self, index: Index) -> oneshot::Receiver<()> {
+        let done = self.ask_log(|reply| LogJob::SetAside(index, reply));
+        drop(self.shared.maintenance.send(MaintenanceJob::Checkpoint));
+        done
+    }
+
+    fn ask_log<T>(&self, job: impl FnOnce(oneshot::Sender<T>) -> LogJob) -> oneshot::Receiver<T> {
+        let (reply, response) = oneshot::channel();
+        self.shared.log.upgrade().inspect(|log| drop(log.send(job(reply))));
+        response
+    }
+
+    pub(crate) fn stop(&self, reason: impl Into<StopReason>) {
+        self.shared.exits.report(reason);
+    }
+
+    /// Stops the member, which has `found` itself in that condition. The advice is for the case that no repair follows.
+    pub(crate) fn stop_in(&self, found: Condition, cause: String, advice: Advice) {
+        self.shared.stop_in(found, cause, advice);
+    }
+
+    /// Returns the value that the backend gave, or stops the member for its fault and returns None.
+    pub(crate) fn or_stop<T>(&self, result: Result<T, Fault>) -> Option<T> {
+        self.shared.exits.check(result)
+    }
+}

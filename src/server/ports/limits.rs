@@ -1,0 +1,31 @@
+//! The limits of the listeners for peers and for clients.
+
+use std::time::Duration;
+
+use super::{files::Connections, listen::ServeOptions};
+use crate::server::settings::Config;
+
+pub(crate) fn peer_options(connections: Connections) -> ServeOptions {
+    ServeOptions {
+        write_timeout: Some(Duration::from_secs(5)),
+        grace: Duration::from_millis(100),
+        connections_max: connections.peers_max,
+        ..ServeOptions::default()
+    }
+}
+
+/// etcd's rule if the flag is not given.
+const PING_TIME_MIN: Duration = Duration::from_secs(300);
+
+pub(crate) fn client_options(config: &Config, connections: Connections) -> ServeOptions {
+    let ports = config.listen_client.len() + config.listen_client_http.len() + config.listen_metrics.len();
+    let ping_time_min = config.keepalive.min_time;
+    ServeOptions {
+        concurrent_streams_max: config.concurrent_streams_max,
+        ping_time_min: Some(if ping_time_min.is_zero() { PING_TIME_MIN } else { ping_time_min }),
+        connections_max: connections.clients_max / ports.max(1),
+        keepalive_interval: (!config.keepalive.interval.is_zero()).then_some(config.keepalive.interval),
+        keepalive_timeout: config.keepalive.timeout,
+        ..ServeOptions::default()
+    }
+}

@@ -1,0 +1,107 @@
+//! Runs the server inside another program, on a tokio runtime of its own.
+//!
+//! So the program's tasks can't delay heartbeats, and the end of that runtime ends all of the member's tasks.
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+
+use super::{
+    server::{Host, Phase, Server},
+    startup_log,
+    threads::Threads,
+};
+use crate::{
+    error::Fault,
+    membership::urls::Url,
+    server::{
+        member::{Exit, StopReason},
+        ports::{files::Connections, listen::InProcess, open::resolve_port},
+        settings::{Config, Extensions},
+    },
+};
+
+/// What an embedded server has reached.
+pub(crate) enum Progress {
+    /// Its data directory is open, and it listens for clients at these URLs.
+    Started(Vec<Url>),
+    /// It serves clients.
+    Ready,
+}
+
+/// Serves until `stop` gets a value or is dropped, or the member stops by itself. Blocks the calling thread. On return,
+/// the member's threads have ended, and its ports and files are closed.
+pub(crate) fn run(
+    config: Config,
+    extensions: Extensions,
+    in_process: InProcess,
+    stop: oneshot::Receiver<()>,
+    report: impl Fn(Progress),
+) -> Exit {
+    let runtime =
+        match tokio::runtime::Builder::new_multi_thread().thread_name("kontiki").enable_all().build() {
+            Ok(runtime) => runtime,
+            Err(error) => return Exit::Fault(Fault::io("start the runtime", error)),
+        };
+    let threads = Arc::new(Threads::default());
+    let exit = runtime.block_on(async {
+        tokio::select! {
+            biased;
+            () = threads.panicked() => Exit::Fault(panicked()),
+            exit = serve(config, extensions, in_process, Arc::clone(&threads), stop, report) => exit,
+        }
+    });
+    // The network goes first: after a fault, the member must not answer any more.
+    drop(runtime);
+    threads.join();
+    exit
+}
+
+/// The fault of a member in which a thread or a task has panicked.
+pub(crate) fn panicked() -> Fault {
+    Fault::Refused("the member panicked: this is a bug, please report it".into())
+}
+
+async fn serve(
+    config: Config,
+    extensions: Extensions,
+    in_process: InProcess,
+    threads: Arc<Threads>,
+    mut stop: oneshot::Receiver<()>,
+    report: impl Fn(Progress),
+) -> Exit {
+    // A start may wait for discovery or for peers.
+    let (server, client_urls) = tokio::select! {
+        biased;
+        _ = &mut stop => return Exit::Stopped,
+        started = start(config, extensions, in_process, threads) => match started {
+            Ok(started) => started,
+            Err(reason) => return reason.into(),
+        },
+    };
+    report(Progress::Started(client_urls));
+    let peers = server.handle().peers().clone();
+    let report = |phase| match phase {
+        Phase::Ready => report(Progress::Ready),
+        Phase::Stopping => {}
+    };
+    let ended = server.run(stop, None, report).await;
+    peers.stop();
+    ended.err().map_or(Exit::Stopped, Exit::from)
+}
+
+async fn start(
+    mut config: Config,
+    extensions: Extensions,
+    in_process: InProcess,
+    threads: Arc<Threads>,
+) -> Result<(Server, Vec<Url>), StopReason> {
+    startup_log::settings(&config, &extensions);
+    let mut host = Host { threads, ..Host::open(&config, Connections::within_limit()).await? };
+    host.sockets.in_process = Some(in_process);
+    for url in config.listen_client.iter_mut().chain(&mut config.advertise_client) {
+        *url = resolve_port(url, &host.sockets.clients);
+    }
+    let client_urls = config.listen_client.clone();
+    Ok((Server::start(config, extensions, host, None).await?, client_urls))
+}

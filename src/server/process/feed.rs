@@ -1,0 +1,194 @@
+//! Copies what a member counts into etcd's metrics.
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use prometheus::Histogram;
+
+use super::production::Production;
+use crate::{
+    runtime::Part,
+    server::{
+        api::{Budget, MemberApi as _},
+        member::{Handle, WeakHandle, stats::Observed},
+        metrics::{Metrics, catch_up, gauge},
+    },
+    state::AlarmKind,
+    storage::Backend,
+};
+
+impl Handle<Production> {
+    /// Shows the member's counts in its metrics from now on.
+    pub(crate) fn feed_metrics(&self) {
+        let metrics = self.metrics();
+        self.listen(&metrics);
+        let quota = self.settings().limits.quota_bytes_max;
+        metrics.server.quota_bytes.set(if quota == u64::MAX { 0 } else { gauge(quota) });
+        // Both are weak: the member holds its metrics, and its metrics hold this.
+        let (member, shown) = (self.downgrade(), Arc::downgrade(&metrics));
+        metrics.on_scrape(move || refresh(&member, &shown));
+    }
+
+    /// Shows how the memory budget is used from now on. `requests` is the share of the API.
+    pub(crate) fn feed_memory_metrics(&self, requests: &Arc<Budget>) {
+        let (budget, shown) = (self.settings().memory, self.metrics().add_memory());
+        shown.budget.set(gauge(budget.bytes()));
+        for part in Part::ALL {
+            shown.shares.with_label_values(&[part.name()]).set(gauge(budget.share(part) as u64));
+        }
+        let (member, requests) = (self.downgrade(), Arc::clone(requests));
+        self.metrics().on_scrape(move || {
+            let Some(handle) = member.upgrade() else { return };
+            let state = handle.state();
+            let Some(backend) = handle.or_stop(state.tables().memory()) else { return };
+            let used = |part| match part {
+                Part::Requests => requests.used() as u64,
+                Part::Watches => handle.stats().watch_bytes.get(),
+                Part::Log => handle.stats().log_bytes.get(),
+                Part::Values => state.store().cached_bytes() as u64,
+                Part::BlockCache => backend.block_cache,
+                Part::Memtables => backend.memtables,
+            };
+            let parts = Part::ALL.map(|part| (part.name(), used(part)));
+            for (name, bytes) in parts.into_iter().chain([("table_indexes", backend.table_indexes)]) {
+                shown.used.with_label_values(&[name]).set(gauge(bytes));
+            }
+        });
+    }
+
+    fn listen(&self, metrics: &Metrics) {
+        let stats = self.stats();
+        let seconds = |observed: &Observed, shown: &Histogram| listen(observed, shown, 1e6);
+        seconds(&stats.wal_write_time, &metrics.disk.wal_write);
+        seconds(&stats.wal_fsync_time, &metrics.disk.wal_fsync);
+        seconds(&stats.commit_time, &metrics.disk.backend_commit);
+        seconds(&stats.backend_snapshot_time, &metrics.disk.backend_snapshot);
+        seconds(&stats.defrag_time, &metrics.disk.backend_defrag);
+        seconds(&stats.snap_encode_time, &metrics.disk.snap_marshal);
+        // The file is small, so nearly all of the time goes into its sync.
+        let (save, fsync) = (metrics.disk.snap_save.clone(), metrics.disk.snap_fsync.clone());
+        stats.snap_save_time.listen(move |micros| {
+            save.observe(micros / 1e6);
+            fsync.observe(micros / 1e6);
+        });
+        let applies = metrics.server.apply_seconds.clone();
+        stats.apply_time.listen(move |(command, done, micros, count)| {
+            let shown = applies.with_label_values(&["v3", command, as_label(done)]);
+            (0..count).for_each(|_| shown.observe(micros / 1e6));
+        });
+        let requests = metrics.server.request_seconds.clone();
+        // To look a histogram up by its labels takes longer than to count in it.
+        let frequent = ["Range", "Put", "Txn"].map(|kind| (kind, OnceLock::new()));
+        stats.request_time.listen(move |(kind, success, micros)| {
+            let of_labels = || requests.with_label_values(&[kind, as_label(success)]);
+            match frequent.iter().find(|(known, _)| success && *known == kind) {
+                Some((_, shown)) => shown.get_or_init(of_labels).observe(micros / 1e6),
+                None => of_labels().observe(micros / 1e6),
+            }
+        });
+        seconds(&stats.watch_created_time, &metrics.server.watch_control_seconds);
+        seconds(&stats.watch_sent_time, &metrics.server.watch_stream_seconds);
+        seconds(&stats.watch_event_time, &metrics.server.watch_event_seconds);
+        seconds(&stats.watch_progress_time, &metrics.server.watch_progress_seconds);
+        let ranges = &metrics.server.range_seconds;
+        seconds(&stats.range_time, &ranges.with_label_values(&[as_label(true)]));
+        seconds(&stats.failed_range_time, &ranges.with_label_values(&[as_label(false)]));
+        seconds(&stats.hash_time, &metrics.mvcc.hash_seconds);
+        seconds(&stats.hash_kv_time, &metrics.mvcc.hash_rev_seconds);
+        listen(&stats.index_compaction_time, &metrics.mvcc.index_compaction_pause_ms, 1e3);
+        listen(&stats.compaction_pause_time, &metrics.mvcc.compaction_pause_ms, 1e3);
+        listen(&stats.compaction_total_time, &metrics.mvcc.compaction_total_ms, 1e3);
+        listen(&stats.lease_ttl, &metrics.lease.ttl, 1.0);
+        let failures = metrics.raft.learner_promote_failures.clone();
+        stats.failed_promotions.listen(move |reason| failures.with_label_values(&[reason.as_str()]).inc());
+    }
+}
+
+fn as_label(success: bool) -> &'static str {
+    if success { "true" } else { "false" }
+}
+
+/// Shows observations in a histogram. One unit of the histogram is `unit` observed units.
+fn listen(observed: &Observed, shown: &Histogram, unit: f64) {
+    let shown = shown.clone();
+    observed.listen(move |value| shown.observe(value / unit));
+}
+
+/// Updates the metrics that are read only when somebody asks for them.
+fn refresh(member: &WeakHandle<Production>, metrics: &Weak<Metrics>) {
+    let (Some(handle), Some(metrics)) = (member.upgrade(), metrics.upgrade()) else { return };
+    raft(&handle, &metrics);
+    server(&handle, &metrics);
+    mvcc(&handle, &metrics);
+    let (stats, lease) = (handle.stats(), &metrics.lease);
+    catch_up(&lease.granted, stats.leases_granted.get());
+    catch_up(&lease.renewed, stats.leases_renewed.get());
+    catch_up(&lease.revoked, stats.leases_revoked.get());
+    catch_up(&lease.expired, stats.leases_expired.get());
+}
+
+fn raft(handle: &Handle<Production>, metrics: &Metrics) {
+    let (stats, raft) = (handle.stats(), &metrics.raft);
+    let leader = handle.known_leader();
+    raft.has_leader.set(leader.is_some().into());
+    raft.is_leader.set((leader == Some(handle.id())).into());
+    raft.is_learner.set(handle.is_learner().into());
+    catch_up(&raft.leader_changes, stats.leader_changes.get());
+    catch_up(&raft.heartbeat_failures, stats.heartbeat_failures.get());
+    raft.proposals_committed.set(gauge(handle.committed().0));
+    raft.proposals_applied.set(gauge(handle.applied().0));
+    raft.proposals_pending.set(gauge(stats.proposals_pending.get()));
+    catch_up(&raft.proposals_failed, stats.proposals_failed.get());
+    catch_up(&raft.slow_read_indexes, stats.slow_reads.get());
+    catch_up(&raft.read_indexes_failed, stats.failed_reads.get());
+    catch_up(&raft.learner_promote_successes, stats.promotions.get());
+}
+
+fn server(handle: &Handle<Production>, metrics: &Metrics) {
+    let (stats, server) = (handle.stats(), &metrics.server);
+    let view = handle.view();
+    if let Some(version) = view.roster.version() {
+        metrics.set_cluster_version(version);
+    }
+    server.alarms.reset();
+    for alarm in &view.alarms {
+        let kind = match alarm.kind {
+            AlarmKind::None => "NONE",
+            AlarmKind::NoSpace => "NOSPACE",
+            AlarmKind::Corrupt => "CORRUPT",
+        };
+        server.alarms.with_label_values(&[alarm.member.to_string().as_str(), kind]).set(1);
+    }
+    server.auth_revision.set(gauge(handle.state().users().revision()));
+    catch_up(&server.slow_applies, stats.slow_applies.get());
+    server.snapshot_apply_in_progress.set(gauge(stats.snapshot_applies.get()));
+    metrics.disk.wal_write_bytes.set(gauge(stats.wal_bytes.get()));
+    metrics.disk.defrag_inflight.set(gauge(stats.defrags.get()));
+}
+
+fn mvcc(handle: &Handle<Production>, metrics: &Metrics) {
+    let (stats, mvcc) = (handle.stats(), &metrics.mvcc);
+    catch_up(&mvcc.range, stats.ranges.get());
+    catch_up(&mvcc.range_debugging, stats.ranges.get());
+    catch_up(&mvcc.put, stats.puts.get());
+    catch_up(&mvcc.delete, stats.deletes.get());
+    catch_up(&mvcc.txn, stats.txns.get());
+    mvcc.put_bytes.set(gauge(stats.put_bytes.get()));
+    mvcc.keys.set(gauge(stats.keys.get()));
+    // If the size can't be read, the member stops, and the metric stays as it is.
+    let state = handle.state();
+    let sizes = state.tables().size().and_then(|size| Ok((size, state.tables().size_in_use()?)));
+    if let Some((size, used)) = handle.or_stop(sizes) {
+        mvcc.db_size.set(gauge(size));
+        mvcc.db_size_in_use.set(gauge(used));
+    }
+    mvcc.open_reads.set(gauge(state.store().open_reads() as u64));
+    mvcc.current_revision.set(state.store().revision().0);
+    mvcc.compact_revision.set(state.store().compacted().0);
+    catch_up(&mvcc.compaction_keys, stats.compaction_keys.get());
+    mvcc.compaction_last.set(gauge(stats.compaction_last.get()));
+    catch_up(&mvcc.events, stats.events_sent.get());
+    mvcc.pending_events.set(gauge(stats.events_pending.get()));
+    mvcc.watch_streams.set(gauge(stats.watch_streams.get()));
+    mvcc.watchers.set(gauge(stats.watchers.get()));
+    mvcc.slow_watchers.set(gauge(stats.slow_watchers.get()));
+}

@@ -1,0 +1,23 @@
+//! A member in production: its runtime, its threads, the wiring of its listeners, and the signals of its process.
+
+pub(crate) mod embedded;
+mod feed;
+mod memory_limit;
+mod notify;
+mod options;
+pub(super) mod production;
+mod quota_grace;
+mod repairing;
+pub(crate) mod restart;
+pub(crate) mod serve;
+pub(super) mod server;
+mod services;
+mod startup_log;
+mod storage_watch;
+mod threads;
+mod v2;
+mod v2_deprecation;
+
+pub use notify::notify;
+pub use production::Production;
+pub use serve::{Ended, serve, serve_extended, signals};

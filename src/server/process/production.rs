@@ -1,0 +1,229 @@
+//! The runtime of production: tokio, threads, files, RocksDB, and HTTP between peers.
+//!
+//! Only this module may use clocks, threads and random numbers of the system. All others get them through the runtime.
+#![allow(clippy::disallowed_types, clippy::disallowed_methods)]
+
+use std::{
+    future::Future,
+    panic::AssertUnwindSafe,
+    path::Path,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use tokio::sync::mpsc;
+
+use super::threads::{Stop, Threads};
+use crate::{
+    error::Fault,
+    membership::{Member, resolved::Resolved},
+    runtime::{Clock, Entropy, Local, MemoryBudget, Part, PeerEvent, Runtime},
+    server::{
+        discovery,
+        metrics::Metrics,
+        net::Tls,
+        peer::{self, HttpPeers},
+        settings::config::COMPAT_VERSION,
+    },
+    storage::{OsDisk, Paths, RocksBackend, RocksOptions, SyncOption},
+    types::{ClusterId, Instant, NodeId},
+};
+
+/// The runtime of production.
+#[derive(Clone)]
+pub struct Production {
+    clock: WallClock,
+    election: Duration,
+    extensive_metrics: bool,
+    peer_tls: Arc<Tls>,
+    disk: SyncOption<OsDisk>,
+    memory: MemoryBudget,
+    metrics: Arc<OnceLock<Arc<Metrics>>>,
+    pub(super) threads: Arc<Threads>,
+}
+
+impl Production {
+    /// Makes a runtime whose clock starts now. A connection to a peer must be there within the `election` timeout.
+    /// `peer_tls` is the TLS for it.
+    #[must_use]
+    pub fn new(
+        election: Duration,
+        extensive_metrics: bool,
+        peer_tls: Arc<Tls>,
+        disk: SyncOption<OsDisk>,
+    ) -> Self {
+        let clock = WallClock { start: std::time::Instant::now() };
+        Self {
+            clock,
+            election,
+            extensive_metrics,
+            peer_tls,
+            disk,
+            memory: MemoryBudget::default(),
+            metrics: Arc::default(),
+            threads: Arc::default(),
+        }
+    }
+
+    /// Starts its workers among `threads`.
+    pub(super) fn with_threads(self, threads: Arc<Threads>) -> Self {
+        Self { threads, ..self }
+    }
+
+    pub(super) fn with_memory(self, memory: MemoryBudget) -> Self {
+        Self { memory, ..self }
+    }
+
+    fn rocks_options(&self) -> RocksOptions {
+        // Larger memtables make nothing faster, and take longer to flush.
+        const WRITE_BUFFER_MAX: usize = 64 << 20;
+        RocksOptions {
+            block_cache_max: self.memory.share(Part::BlockCache),
+            write_buffer_max: WRITE_BUFFER_MAX.min(self.memory.share(Part::Memtables) / 3),
+            ..RocksOptions::default()
+        }
+    }
+
+    /// The metrics of the member `id`. Every call returns the same ones.
+    pub fn metrics(&self, id: NodeId) -> Arc<Metrics> {
+        let new = || Arc::new(Metrics::new(id, COMPAT_VERSION, self.extensive_metrics));
+        self.metrics.get_or_init(new).clone()
+    }
+}
+
+impl Runtime for Production {
+    type Clock = WallClock;
+    type Entropy = OsEntropy;
+    type PeerNet = HttpPeers;
+    type Disk = SyncOption<OsDisk>;
+    type Backend = RocksBackend;
+
+    fn clock(&self) -> WallClock {
+        self.clock.clone()
+    }
+
+    fn entropy(&self) -> OsEntropy {
+        OsEntropy
+    }
+
+    fn disk(&self) -> SyncOption<OsDisk> {
+        self.disk
+    }
+
+    fn open_backend(&self, dir: &Path) -> Result<RocksBackend, Fault> {
+        RocksBackend::open(dir, &self.rocks_options())
+    }
+
+    fn read_backend(&self, dir: &Path) -> Result<Option<RocksBackend>, Fault> {
+        let tables = RocksBackend::open_read_only(dir, &self.rocks_options())?;
+        tables.as_ref().map_or(Ok(()), RocksBackend::check_openable)?;
+        Ok(tables)
+    }
+
+    fn open_peers(&self, local: &Local, inbox: mpsc::Sender<PeerEvent>) -> Result<HttpPeers, Fault> {
+        let clock = self.clock.clone();
+        let own = peer::Local {
+            id: local.id,
+            cluster: local.cluster,
+            peer_urls: local.peer_urls.clone(),
+            server_version: COMPAT_VERSION.to_owned(),
+            // This is etcd's rule.
+            dial_timeout: Duration::from_secs(1) + self.election,
+            link_timeout: Duration::from_secs(5),
+            snapshot_dir: local.snap_dir.clone(),
+            tls: Arc::clone(&self.peer_tls),
+            now: Arc::new(move || clock.now()),
+        };
+        let peers = HttpPeers::new(own, inbox, self.metrics(local.id));
+        Ok(peers.with_table_files(Paths::backend_beside(&local.snap_dir), RocksBackend::check_files))
+    }
+
+    async fn fetch_cluster(&self, urls: Vec<String>) -> Option<(ClusterId, Vec<Member>)> {
+        let view = peer::cluster_members(&self.peer_tls, &urls, Duration::from_secs(10)).await.ok()?;
+        Some((view.cluster, view.members))
+    }
+
+    async fn call_member(
+        &self,
+        urls: Vec<String>,
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, String> {
+        peer::call_member(&self.peer_tls, &urls, peer::CALL_PATH, request, timeout).await
+    }
+
+    async fn resolve_hosts(&self, hosts: Vec<String>) -> Resolved {
+        discovery::resolve(hosts).await
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let alarm = self.threads.panic_alarm();
+        // Boxed, a task is compiled once, and not for each kind of runtime.
+        tokio::spawn(AssertUnwindSafe(task).catch_unwind().map(move |ended| alarm.check(ended)).boxed());
+    }
+
+    fn spawn_worker<T: Send + 'static>(
+        &self,
+        name: &str,
+        mut inbox: mpsc::UnboundedReceiver<T>,
+        batch_max: usize,
+        mut work: impl FnMut(Vec<T>) + Send + 'static,
+    ) {
+        // Threads that hash passwords hold no lock, so they may run at the lowest priority.
+        let behind_others = name == "password";
+        let run = move |mut stop: Stop| {
+            if behind_others {
+                // On Linux, this lowers the priority of one thread only. If that fails, the hashing only takes more
+                // from the others.
+                let _ = rustix::process::setpriority_process(None, 10);
+            }
+            while let Some(first) = stop.recv(&mut inbox) {
+                let mut batch = vec![first];
+                while batch.len() < batch_max
+                    && let Ok(next) = inbox.try_recv()
+                {
+                    batch.push(next);
+                }
+                work(batch);
+            }
+        };
+        self.threads.spawn(name, run).expect("failed to start a worker thread");
+    }
+}
+
+/// Time since the start of the process, by the system's monotonic clock.
+#[derive(Clone, Debug)]
+pub struct WallClock {
+    start: std::time::Instant,
+}
+
+impl Clock for WallClock {
+    fn now(&self) -> Instant {
+        Instant(self.start.elapsed().as_millis() as u64)
+    }
+
+    fn micros(&self) -> u64 {
+        self.start.elapsed().as_micros() as u64
+    }
+
+    fn unix_millis(&self) -> u64 {
+        let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+        since.map_or(0, |d| d.as_millis() as u64)
+    }
+
+    async fn sleep(&self, duration: Duration) {
+        tokio::time::sleep(duration).await;
+    }
+}
+
+/// Random numbers of the system.
+#[derive(Clone, Copy, Debug)]
+pub struct OsEntropy;
+
+impl Entropy for OsEntropy {
+    fn next_u64(&self) -> u64 {
+        rand::random()
+    }
+}

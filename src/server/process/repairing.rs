@@ -1,0 +1,62 @@
+//! A server while its member repairs itself: it answers probes on its metrics ports, so that it is not killed meanwhile.
+//! Clients and peers wait in the queues of their listeners, as during any start.
+
+use std::{pin::pin, sync::Arc};
+
+use axum::{Router, routing::any};
+use hyper::StatusCode;
+use tokio::{
+    sync::{Notify, watch},
+    task::JoinSet,
+};
+
+use super::production::Production;
+use crate::server::{
+    member::StopReason,
+    net::{
+        Secure,
+        answers::{TEXT, answer, go_error},
+    },
+    ports::{
+        files::Connections,
+        limits::peer_options,
+        listen,
+        open::{Sockets, Transport},
+    },
+    running::Running,
+    settings::Settings,
+};
+
+/// Starts the member.
+pub(super) async fn start(
+    runtime: Production,
+    settings: Settings,
+    sockets: &Sockets,
+    tls: &Transport,
+    connections: Connections,
+) -> Result<Running<Production>, StopReason> {
+    let repairing = Notify::new();
+    let notify = || repairing.notify_one();
+    let mut starting = pin!(Running::start(runtime, settings, &notify));
+    tokio::select! { biased; started = &mut starting => return started, () = repairing.notified() => {} }
+    let probes = Router::new()
+        .route("/livez", any(async || answer(StatusCode::OK, TEXT, "ok\n")))
+        .fallback(async || go_error(StatusCode::SERVICE_UNAVAILABLE, "this member is repairing itself"));
+    let secure = Arc::new(Secure::new(Arc::clone(&tls.clients), "client", true));
+    let (stop, stopped) = watch::channel(());
+    let mut listeners = JoinSet::new();
+    for bound in sockets.metrics.iter().filter_map(|bound| bound.duplicate()) {
+        let mut stopped = stopped.clone();
+        let until = async move { drop(stopped.changed().await) };
+        listeners.spawn(listen::serve(
+            bound.port(&secure, false),
+            probes.clone(),
+            peer_options(connections),
+            until,
+        ));
+    }
+    let started = starting.await;
+    drop(stop);
+    listeners.join_all().await;
+    started
+}

@@ -1,0 +1,362 @@
+//! A member with its listeners: starts both, and stops them in order. It changes nothing that is shared by the process.
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use axum::Router;
+use futures_util::future::BoxFuture;
+use tokio::{sync::watch, task::JoinSet};
+
+use super::{
+    options::{has_member, memory_budget, settings},
+    production::Production,
+    repairing, startup_log,
+    threads::{Stop, Threads},
+    v2, v2_deprecation,
+};
+use crate::{
+    error::Fault,
+    runtime::Runtime as _,
+    server::{
+        api::{Grpc, Spans},
+        backup::{snap_db::Refresher, store},
+        console, discovery, gateway,
+        inspect::{Inspector, UsageState},
+        member::{Handle, StopReason},
+        net::{Secure, Tls, http2::Respond},
+        peer,
+        ports::{
+            files::Connections,
+            http::{self, Access, Endpoints},
+            limits::{client_options, peer_options},
+            listen::{self, HyperService, Port, ServeOptions},
+            open::{Sockets, Transport},
+            peers::PeerPort,
+        },
+        running::Running,
+        settings::{Config, Extensions, SetLevel, Settings, config::InitialState},
+        takeover::convert,
+    },
+    storage::{Disk, OsDisk, Paths, SyncOption},
+};
+
+/// A server that stops waits this long for in-flight requests.
+const GRACE: Duration = Duration::from_secs(5);
+/// Then it may take this long to flush its backend and save its index, which makes the next start fast.
+const CLOSE_MAX: Duration = Duration::from_secs(30);
+
+/// What managed membership adds to a server.
+pub(crate) trait Hooks: Send + Sync {
+    /// The member has started. Returns the routes to add to the peer port.
+    fn started(&self, handle: &Handle<Production>) -> Result<Router, Fault>;
+    /// Awaited after the member is ready, before it serves clients.
+    fn before_serving(&self) -> BoxFuture<'_, ()>;
+    /// Awaited after a signal, while the member still serves.
+    fn before_stopping(&self) -> BoxFuture<'_, ()>;
+}
+
+/// What a server gets from the program that runs it.
+pub(super) struct Host {
+    pub sockets: Sockets,
+    pub connections: Connections,
+    /// Changes the log level, if the program allows that.
+    pub set_level: Option<SetLevel>,
+    pub threads: Arc<Threads>,
+    /// Traces of requests.
+    pub spans: Option<Arc<Spans>>,
+}
+
+impl Host {
+    /// Opens the ports, unless the options need a feature that this build lacks. This is the first step of a start: if it
+    /// fails, nothing has been written.
+    pub async fn open(config: &Config, connections: Connections) -> Result<Self, Fault> {
+        let spans = start_features(config)?;
+        let sockets = Sockets::bind(config).await?;
+        Ok(Self { sockets, connections, set_level: None, threads: Arc::default(), spans })
+    }
+}
+
+/// What a running server reports to that program.
+#[derive(Clone, Copy)]
+pub(super) enum Phase {
+    /// It serves clients from now on.
+    Ready,
+    /// It has begun to stop.
+    Stopping,
+}
+
+pub(super) struct Server {
+    running: Running<Production>,
+    listeners: JoinSet<()>,
+    stop: watch::Sender<bool>,
+    /// Starts to serve clients, once the member is ready.
+    clients: Option<ServeClients>,
+    /// Traces of requests.
+    spans: Option<Arc<Spans>>,
+}
+
+type ServeClients = Box<dyn FnOnce(&mut Server) + Send>;
+
+impl Server {
+    pub async fn start(
+        mut config: Config,
+        extensions: Extensions,
+        host: Host,
+        hooks: Option<&dyn Hooks>,
+    ) -> Result<Self, StopReason> {
+        let Host { sockets, connections, set_level, threads, spans } = host;
+        let tls = Transport::prepare(&config)?;
+        let (runtime, settings) = prepare(&mut config, &extensions, &tls, threads).await?;
+        let config = &config;
+        let (stop, stopped) = watch::channel(false);
+        let running = repairing::start(runtime, settings, &sockets, &tls, connections).await?;
+        let running = v2_deprecation::enforce(running, extensions.v2.stage(config), stopped.clone()).await?;
+        let listeners = JoinSet::new();
+        let mut server = Self { running, listeners, stop, clients: None, spans: spans.clone() };
+        let handle = server.running.handle.clone();
+        start_upkeep(&server.running, config, &extensions)?;
+        startup_log::addresses(&handle, config, &extensions);
+
+        let grpc = Grpc::with_spans(handle.clone(), spans);
+        let inspector = inspector(&server.running, &grpc, &tls, config, &extensions);
+        server.listeners.spawn(inspector.clone().sample_until(until(stopped.clone())));
+        let grpc = grpc.with_own(inspector.clone());
+        handle.feed_memory_metrics(&grpc.budget());
+        let gateway = || gateway::router(handle.clone(), grpc.clone(), handle.metrics());
+        let gateway = config.enable_grpc_gateway.then(gateway);
+        let endpoints = |metrics_only: bool| {
+            Arc::new(Endpoints {
+                service: Arc::new(handle.clone()),
+                metrics: handle.metrics(),
+                access: Access { cors: config.cors.clone(), hosts: config.host_whitelist.clone() },
+                gateway: gateway.clone().filter(|_| !metrics_only),
+                profiles: config.enable_pprof,
+                set_level: set_level.clone(),
+                metrics_only,
+            })
+        };
+        let v2 = v2::routes(config, &extensions.v2, &handle, &grpc, &stopped);
+        let console = console::router(config, &extensions, &handle, &grpc, handle.metrics());
+        let origins = http::Origins::of(config, extensions.enable_console);
+        let router =
+            if config.listen_client_http.is_empty() { http::client_router } else { http::grpc_router };
+        let all = router(grpc, endpoints(false)).with_v2(v2.clone()).with_console(console.clone(), origins);
+        let peers = PeerPort::new(config, peer_routes(&handle, hooks)?.merge(inspector.peer_routes()), &all);
+        let secure = Arc::new(Secure::new(tls.peers, "peer", !config.peer_tls.skip_client_san));
+        for bound in sockets.peers {
+            server.listen(bound.port(&secure, false), peers.clone(), peer_options(connections), &stopped);
+        }
+
+        let options = client_options(config, connections);
+        let secure = Arc::new(Secure::new(Arc::clone(&tls.clients), "client", true));
+        for bound in sockets.metrics {
+            let metrics = http::http_router::<Grpc<Handle<Production>>>(endpoints(true));
+            server.listen(bound.port(&secure, false), metrics, options, &stopped);
+        }
+        // As in etcd, clients that connect too early wait in the queue of the listener.
+        let http_only = http::http_router::<Grpc<Handle<Production>>>(endpoints(false));
+        let http_only = http_only.with_v2(v2).with_console(console, origins);
+        let secure = Arc::new(Secure::new(tls.clients, "client", false));
+        let names_are_users = config.client_tls.client_cert_auth;
+        server.clients = Some(Box::new(move |server| {
+            for bound in sockets.clients {
+                bound.log_serving(if sockets.clients_http.is_empty() { "grpc+http" } else { "grpc" });
+                server.listen(bound.port(&secure, names_are_users), all.clone(), options, &stopped);
+            }
+            for bound in sockets.clients_http {
+                bound.log_serving("http");
+                server.listen(bound.port(&secure, names_are_users), http_only.clone(), options, &stopped);
+            }
+            if let Some(sockets) = sockets.in_process {
+                server.listeners.spawn(listen::serve_in_process(sockets, all, options, until(stopped)));
+            }
+        }));
+        Ok(server)
+    }
+
+    fn listen(
+        &mut self,
+        port: Port,
+        service: impl HyperService + Respond,
+        options: ServeOptions,
+        stopped: &watch::Receiver<bool>,
+    ) {
+        self.listeners.spawn(listen::serve_grpc(port, service, options, until(stopped.clone())));
+    }
+
+    pub fn handle(&self) -> &Handle<Production> {
+        &self.running.handle
+    }
+
+    /// Serves until `stop` completes, and returns its output; or until the member stops by itself.
+    pub async fn run<T>(
+        mut self,
+        stop: impl Future<Output = T>,
+        hooks: Option<&dyn Hooks>,
+        report: impl Fn(Phase),
+    ) -> Result<T, StopReason> {
+        let handle = self.running.handle.clone();
+        let may_serve = self.running.may_serve();
+        let mut ready = pin!(async {
+            may_serve.await;
+            if let Some(hooks) = hooks {
+                hooks.before_serving().await;
+            }
+        });
+        // One future for all rounds of the loop. With one for each, a signal between two rounds would be lost.
+        let mut stop = pin!(stop);
+        let ended = loop {
+            tokio::select! {
+                biased;
+                reason = self.running.stopped() => break Err(reason),
+                cause = &mut stop => break Ok(cause),
+                () = &mut ready, if self.clients.is_some() => {
+                    startup_log::published(&handle);
+                    if let Some(start) = self.clients.take() {
+                        start(&mut self);
+                    }
+                    tracing::info!("ready to serve client requests");
+                    report(Phase::Ready);
+                }
+            }
+        };
+        // A service manager would not expect the same process to go on after that.
+        if !matches!(ended, Err(StopReason::Repair { .. })) {
+            report(Phase::Stopping);
+        }
+        if ended.as_ref().is_err_and(|reason| !reason.is_orderly()) {
+            // Stop at once: after a fault, nothing that this member says to peers and clients can be trusted.
+            return ended;
+        }
+        if matches!(ended, Err(StopReason::Removed)) {
+            tracing::warn!(
+                error = "the member has been permanently removed from the cluster",
+                "server error"
+            );
+            tracing::warn!("data-dir used by this member must be removed");
+        }
+        tracing::info!("closing etcd server");
+        if ended.is_ok() {
+            if let Some(hooks) = hooks {
+                hooks.before_stopping().await;
+            }
+            self.running.handle.hand_over().await;
+        }
+        self.stop.send_replace(true);
+        let closed = async { while self.listeners.join_next().await.is_some() {} };
+        let _ = tokio::time::timeout(GRACE, closed).await;
+        if let Some(spans) = self.spans.take() {
+            // It blocks. If it panics, some traces are missing.
+            let _ = tokio::task::spawn_blocking(move || spans.stop()).await;
+        }
+        let handle = self.running.handle.clone();
+        self.running.stop().await;
+        if ended.is_ok() {
+            let _ = tokio::time::timeout(CLOSE_MAX, handle.close()).await;
+        }
+        tracing::info!("closed etcd server");
+        ended
+    }
+}
+
+/// Starts the parts that are Cargo features, or refuses the options that ask for one which this build lacks.
+fn start_features(config: &Config) -> Result<Option<Arc<Spans>>, Fault> {
+    if config.enable_pprof && !cfg!(feature = "profiling") {
+        return Err(Fault::Refused(
+            "--enable-pprof: this build lacks the Cargo feature \"profiling\"".into(),
+        ));
+    }
+    let spans = config.tracing.enabled.then(|| Spans::start(&config.tracing)).transpose();
+    spans.map_err(|why| Fault::Refused(format!("--distributed-tracing-address: {why}")))
+}
+
+/// Does what comes before the member's start: finds the initial members, and takes etcd's directory over.
+async fn prepare(
+    config: &mut Config,
+    extensions: &Extensions,
+    tls: &Transport,
+    threads: Arc<Threads>,
+) -> Result<(Production, Settings), StopReason> {
+    let election = Duration::from_millis(config.election_ms);
+    let (disk, memory) = (SyncOption::new(OsDisk, !config.unsafe_no_fsync), memory_budget(extensions));
+    let runtime = Production::new(election, config.extensive_metrics, Arc::clone(&tls.peers), disk)
+        .with_threads(threads)
+        .with_memory(memory);
+    let archive = store::of_member(config, extensions)?;
+    find_initial_members(config, &disk, &tls.peers).await?;
+    let settings = settings(config, extensions, memory, archive)?;
+    convert::if_asked(config, extensions, &tls.peers).await?;
+    Ok((runtime, settings))
+}
+
+fn inspector(
+    running: &Running<Production>,
+    grpc: &Grpc<Handle<Production>>,
+    tls: &Transport,
+    config: &Config,
+    extensions: &Extensions,
+) -> Arc<Inspector<Production>> {
+    // On all ports: a proxy with a certificate passes the metrics of a client port on.
+    let prefixes = extensions.metrics_prefixes.or(config.client_tls.asks_for_certificates().then_some(0));
+    let handle = &running.handle;
+    let usage = UsageState::start(handle, grpc.accounts(), &handle.metrics(), prefixes);
+    Inspector::new(running, handle.metrics(), tls.peers.clone(), tls.clients.clone(), usage)
+}
+
+fn peer_routes(handle: &Handle<Production>, hooks: Option<&dyn Hooks>) -> Result<Router, Fault> {
+    let routes = peer::peer_router(handle.peers(), Arc::new(handle.clone()));
+    Ok(routes.merge(hooks.map_or(Ok(Router::new()), |hooks| hooks.started(handle))?))
+}
+
+/// Starts what looks after the member's files, and feeds its metrics.
+fn start_upkeep(
+    running: &Running<Production>,
+    config: &Config,
+    extensions: &Extensions,
+) -> Result<(), StopReason> {
+    let (handle, metrics) = (&running.handle, running.handle.metrics());
+    handle.watch_storage()?;
+    if let Some(refresher) = Refresher::new(handle, extensions.snap_db_interval, &metrics) {
+        let run = |mut stop: Stop| refresher.run(&mut |pause| stop.sleep(pause));
+        let started = handle.runtime().threads.spawn("snap db", run);
+        started.map_err(|error| Fault::io("start the thread that writes member/snap/db", error))?;
+    }
+    handle.feed_metrics();
+    running.checked.show_in(&metrics);
+    running.backup.iter().for_each(|feed| feed.show_in(&metrics, handle.runtime().clock()));
+    for (name, stage, on) in config.gates.all() {
+        metrics.server.feature_enabled.with_label_values(&[name, stage]).set(on.into());
+    }
+    Ok(())
+}
+
+/// Finds and checks the initial members before anything is written. Once there is a WAL, the flags about them are
+/// ignored.
+async fn find_initial_members(
+    config: &mut Config,
+    disk: &impl Disk,
+    tls: &Arc<Tls>,
+) -> Result<(), StopReason> {
+    let paths = Paths::new(&config.data_dir, config.wal_dir.as_deref());
+    let only_bootstrapped = disk.exists(&paths.founding).unwrap_or(false);
+    if only_bootstrapped || !has_member(config)? {
+        discovery::discover(config, only_bootstrapped).await.map_err(|failure| match failure {
+            discovery::Undiscovered::Full(fault) => StopReason::ClusterFull(fault),
+            discovery::Undiscovered::Failed(fault) => fault.into(),
+        })?;
+        config.initial_roster().map_err(|e| Fault::Refused(e.to_string()))?;
+        if config.initial_state == InitialState::Existing {
+            convert::check_others(config, tls).await?;
+        }
+    } else if config.discovery.is_asked() {
+        tracing::warn!("discovery token is ignored since cluster already initialized; valid logs are found");
+    }
+    tracing::info!(
+        data_dir = %paths.data.display(), wal_dir = %paths.wal.display(), "opening the data directory"
+    );
+    Ok(())
+}
+
+async fn until(mut stopped: watch::Receiver<bool>) {
+    // If the sender is gone, the server has stopped, too.
+    let _ = stopped.wait_for(|stop| *stop).await;
+}

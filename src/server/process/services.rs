@@ -1,0 +1,154 @@
+//! Connects the HTTP endpoints and the peer port with the member.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::timeout;
+
+use bytes::Bytes;
+
+use super::production::Production;
+use crate::{
+    auth::Need,
+    error::Refusal,
+    membership::Member,
+    mvcc::RangeRequest,
+    node::{Answer, Request},
+    server::{
+        api::{self, Charge, Connection, LeaseInfo, MemberApi as _},
+        member::Handle,
+        metrics::Metrics,
+        net::answers::Versions,
+        peer::{HashKv, HttpPeers, PeerService},
+        ports::http::{HttpService, RaftVars},
+        settings::config::COMPAT_VERSION,
+    },
+    state::Alarm,
+    types::{KeyRange, LeaseId, NodeId, Revision},
+};
+
+/// The key that health checks read, as in etcd.
+const HEALTH_KEY: &[u8] = b"health";
+
+impl Handle<Production> {
+    /// The links to the peers.
+    pub fn peers(&self) -> &HttpPeers {
+        self.links()
+    }
+
+    /// The metrics.
+    pub fn metrics(&self) -> Arc<Metrics> {
+        self.runtime().metrics(self.id())
+    }
+
+    fn told_versions(&self) -> Versions {
+        let cluster = self.view().roster.version().map(str::to_owned);
+        Versions { server: COMPAT_VERSION.to_owned(), cluster, storage: None }
+    }
+}
+
+#[tonic::async_trait]
+impl HttpService for Handle<Production> {
+    fn versions(&self) -> Versions {
+        self.told_versions()
+    }
+
+    fn alarms(&self) -> Vec<Alarm> {
+        self.view().alarms.clone()
+    }
+
+    fn has_leader(&self) -> bool {
+        self.known_leader().is_some()
+    }
+
+    fn is_learner(&self) -> bool {
+        api::MemberApi::is_learner(self)
+    }
+
+    async fn is_root(&self, token: &str) -> bool {
+        let permitted = async { self.permits(&self.who(token).await?, &[Need::Root]).await };
+        self.auth_revision().is_none() || permitted.await.is_ok()
+    }
+
+    async fn probe_read(&self, linearizable: bool) -> Result<(), String> {
+        let text = |refusal: Refusal| refusal.to_string();
+        if linearizable {
+            self.check_progress()?;
+            let limit = Duration::from_millis(self.settings().request_timeout_ms());
+            timeout(limit, self.read_barrier()).await.unwrap_or(Err(Refusal::Timeout)).map_err(text)?;
+        }
+        let key = KeyRange::single(HEALTH_KEY.into());
+        self.range(&RangeRequest::of(key), &mut Charge::of_little()).await.map(drop).map_err(text)
+    }
+
+    async fn raft_vars(&self) -> RaftVars {
+        let id = self.id();
+        let Ok(Answer::Status(status)) = self.ask(|waiter| Request::Status { waiter }).await else {
+            // The member stops.
+            return RaftVars { id, ..RaftVars::default() };
+        };
+        let peers = status.peers.into_iter();
+        RaftVars {
+            id,
+            term: status.term,
+            commit: status.commit,
+            applied: status.applied,
+            lead: status.leader.unwrap_or_default(),
+            vote: status.vote.unwrap_or_default(),
+            transferee: status.transferee.unwrap_or_default(),
+            // Roles and states have the names that they have in etcd's raft.
+            state: format!("State{:?}", status.role),
+            progress: peers
+                .map(|(id, peer)| (id, peer.matched, peer.next, format!("State{:?}", peer.state)))
+                .collect(),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl PeerService for Handle<Production> {
+    fn versions(&self) -> Versions {
+        self.told_versions()
+    }
+
+    fn members(&self) -> Vec<Member> {
+        self.members_known()
+    }
+
+    async fn promote(&self, id: NodeId) -> Result<Vec<Member>, Refusal> {
+        self.promote_here(id).await
+    }
+
+    async fn require_root(&self, token: Option<&str>) -> Result<(), Refusal> {
+        if self.auth_revision().is_none() {
+            return Ok(());
+        }
+        let who = self.who(token.ok_or(Refusal::UserEmpty)?).await?;
+        self.permits(&who, &[Need::Root]).await
+    }
+
+    async fn check_promotion(&self, id: NodeId) -> Result<(), Refusal> {
+        self.check_promotion_here(id).await
+    }
+
+    async fn renew_leases(&self, ids: Vec<LeaseId>) -> Result<Vec<Option<i64>>, Refusal> {
+        self.renew_here(ids).await
+    }
+
+    async fn lease_info(&self, id: LeaseId, keys: bool) -> Result<LeaseInfo, Refusal> {
+        self.lease_info_here(id, keys).await?.ok_or(Refusal::LeaseNotFound)
+    }
+
+    async fn hash_kv(&self, revision: Revision) -> Result<HashKv, Refusal> {
+        let hash = api::MemberApi::hash_kv(self, revision, Connection::default()).await?;
+        Ok(HashKv { revision: self.header().revision, hash: hash.hash, compact_revision: hash.compacted })
+    }
+
+    async fn answer_call(&self, request: Bytes) -> Option<Bytes> {
+        Some(self.answer_member(&request).await)
+    }
+
+    async fn downgrade_enabled(&self) -> Result<bool, Refusal> {
+        self.read_barrier().await?;
+        Ok(self.downgrade_target().is_some())
+    }
+}

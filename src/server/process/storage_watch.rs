@@ -1,0 +1,125 @@
+//! Looks after a running member's storage, once a second, in a thread of its own: a call of the file system may hang.
+//!
+//! It stops the member if its files are gone or RocksDB has failed in the background, frees the disk after a compaction,
+//! keeps the [`QuotaGrace`], and tends the transfers of snapshots.
+#![allow(clippy::disallowed_methods, reason = "it works on files of production only")]
+
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use super::{production::Production, quota_grace::QuotaGrace, threads::Stop};
+use crate::{
+    error::Fault,
+    server::member::{Handle, StopReason},
+    storage::{Backend as _, Disk as _, OsDisk, Paths},
+};
+
+const EVERY: Duration = Duration::from_secs(1);
+
+impl Handle<Production> {
+    /// Watches the storage for as long as the member lives. Call it before clients are served.
+    pub(crate) fn watch_storage(&self) -> Result<(), Fault> {
+        let mut watch = StorageWatch::new(self.paths())?;
+        // A fault stops the member as a later one does, so that damage leads to a repair.
+        watch.look(self);
+        let member = self.downgrade();
+        let run = move |mut stop: Stop| {
+            while stop.sleep(EVERY) {
+                let looked = member.upgrade().and_then(|handle| watch.look(&handle));
+                if looked.is_none() {
+                    return;
+                }
+            }
+        };
+        let started = self.runtime().threads.spawn("storage watch", run);
+        started.map_err(|error| Fault::io("start the thread that watches the storage", error))
+    }
+}
+
+struct StorageWatch {
+    /// The member's directories. They stay open, so that no new one gets the same inode.
+    directories: Vec<(PathBuf, File)>,
+    /// The name of the newest WAL segment so far.
+    segment: Option<String>,
+    grace: QuotaGrace,
+    /// Whether the last look found too little room to free the disk.
+    lacks_room: bool,
+}
+
+impl StorageWatch {
+    fn new(paths: &Paths) -> Result<Self, Fault> {
+        let open = |dir: &PathBuf| match File::open(dir) {
+            Ok(file) => Ok((dir.clone(), file)),
+            Err(error) => Err(Fault::io(format!("open {}", dir.display()), error)),
+        };
+        let directories = [&paths.member, &paths.wal, &paths.snap, &paths.backend];
+        let directories = directories.into_iter().map(open).collect::<Result<_, _>>()?;
+        Ok(Self { directories, segment: None, grace: QuotaGrace::default(), lacks_room: false })
+    }
+
+    /// None if it has stopped the member.
+    fn look(&mut self, handle: &Handle<Production>) -> Option<()> {
+        // A repair must not cover up that files are gone.
+        self.check_files(handle.paths()).map_err(|fault| handle.stop(StopReason::Failed(fault))).ok()?;
+        handle.or_stop(self.tend_backend(handle))
+    }
+
+    fn tend_backend(&mut self, handle: &Handle<Production>) -> Result<(), Fault> {
+        handle.links().tend_transfers(handle.applied());
+        let state = handle.state();
+        let (tables, store) = (state.tables(), state.store());
+        tables.check_present()?;
+        tables.check()?;
+        let quota = handle.settings().limits.quota_bytes_max;
+        handle.stats().quota_allowance.set(self.grace.allowance(tables, quota)?);
+        if store.compaction_finished() < store.compacted() {
+            return Ok(());
+        }
+        match tables.reclaim(store.compacted()) {
+            Ok(()) => self.lacks_room = false,
+            Err(Fault::Refused(error)) => {
+                if !std::mem::replace(&mut self.lacks_room, true) {
+                    tracing::warn!(error, "failed to free the disk space of compacted revisions");
+                }
+            }
+            Err(fault) => return Err(fault),
+        }
+        Ok(())
+    }
+
+    /// Writes to a file that is open succeed after it was deleted or its file system was detached, and are lost.
+    fn check_files(&mut self, paths: &Paths) -> Result<(), Fault> {
+        for (path, held) in &self.directories {
+            let same = |now: fs::Metadata| {
+                held.metadata().map(|then| (now.dev(), now.ino()) == (then.dev(), then.ino()))
+            };
+            match fs::metadata(path).and_then(same) {
+                Ok(true) => {}
+                Ok(false) => return Err(gone(path)),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(gone(path)),
+                Err(error) => return Err(Fault::io(format!("stat {}", path.display()), error)),
+            }
+        }
+        // Listing needs a file descriptor, and clients may have taken all. The next look tries again.
+        let Ok(names) = OsDisk.list(&paths.wal) else { return Ok(()) };
+        let newest = names.into_iter().rfind(|name| name.ends_with(".wal"));
+        if newest.is_none() || newest < self.segment {
+            return Err(gone(&paths.wal.join(self.segment.as_deref().unwrap_or("*.wal"))));
+        }
+        self.segment = newest;
+        Ok(())
+    }
+}
+
+fn gone(path: &Path) -> Fault {
+    Fault::corrupt(format!(
+        "{} was deleted, moved or unmounted while this member ran, so its writes would be lost. Put it back and start \
+         the member again, or replace the member",
+        path.display()
+    ))
+}

@@ -1,0 +1,40 @@
+//! Connects the v2 API with the member.
+
+use std::sync::Arc;
+
+use axum::Router;
+use tokio::sync::watch;
+
+use super::production::Production;
+use crate::server::{
+    api::{Grpc, V2Api, V2OverV3},
+    member::Handle,
+    settings::{Config, V2Options},
+    v2,
+};
+
+/// The routes under `/v2/`; None unless the API is enabled.
+pub(super) fn routes(
+    config: &Config,
+    options: &V2Options,
+    handle: &Handle<Production>,
+    grpc: &Grpc<Handle<Production>>,
+    stopping: &watch::Receiver<bool>,
+) -> Option<Router> {
+    if !options.enabled {
+        return None;
+    }
+    let store: Arc<dyn V2Api> = match &options.v2v3_prefix {
+        Some(prefix) => Arc::new(V2OverV3::new(handle.clone(), prefix, grpc.budget())),
+        None => Arc::new(handle.clone()),
+    };
+    let host = v2::Host {
+        store,
+        member: handle.clone(),
+        name: config.name.clone(),
+        budget: grpc.budget(),
+        traffic: handle.peers().measure_traffic(),
+        stopping: stopping.clone(),
+    };
+    Some(v2::router(host, &handle.metrics()))
+}

@@ -1,0 +1,80 @@
+//! A member together with its features: `integrity` and `backup`.
+
+use std::sync::Arc;
+
+use super::{
+    backup::{Archiver, Feed, Unopened},
+    integrity::{self, CheckedMember, Integrity},
+    member::{self, Exit, Handle, Hooks, StopReason, Workers},
+    settings::Settings,
+};
+use crate::{runtime::Runtime, state::Machine, storage::Paths};
+
+/// A member that runs until it is stopped or stops by itself.
+pub struct Running<R: Runtime> {
+    /// The listeners for clients and peers answer through it.
+    pub handle: Handle<R>,
+    pub(super) checked: CheckedMember<R>,
+    /// Set if the member has a continuous backup.
+    pub(super) backup: Option<Arc<Feed>>,
+    workers: Workers<R>,
+    archiver: Option<Archiver>,
+}
+
+impl<R: Runtime> Running<R> {
+    /// Starts a member. If its data is damaged, it calls `repairing` and first repairs itself from the others, for which it
+    /// waits as long as it takes.
+    pub(crate) async fn start(
+        runtime: R,
+        settings: Settings,
+        repairing: &(dyn Fn() + Sync),
+    ) -> Result<Self, StopReason> {
+        let paths = Paths::new(&settings.data_dir, settings.wal_dir.as_deref());
+        let unopened = Unopened::read(&runtime.disk(), &settings, &paths);
+        let booted = integrity::boot_repaired(&runtime, &settings, &paths, repairing).await?;
+        let (is_new, options, mut made) = (booted.is_new(), settings.integrity, None);
+        let hooks = |machine: &Machine<R::Backend>| -> Hooks<R> {
+            let backup = unopened.map(|unopened| unopened.open(machine, &runtime.clock()));
+            let integrity = Integrity::new(&runtime, options, &paths, machine);
+            made = Some((integrity.clone(), backup.clone()));
+            (integrity, backup.map(|feed| feed as _))
+        };
+        let mut workers = member::start_workers(runtime.clone(), settings, paths.clone(), booted, hooks)?;
+        let (integrity, backup) = made.expect("hooks");
+        let handle = workers.handle.clone();
+        let checked = CheckedMember::new(handle.clone(), integrity);
+        workers.tasks.extend(integrity::start_tasks(&checked, is_new));
+        let archiver = backup.clone().map(|feed| Archiver::start(&checked, feed));
+        Ok(Self { handle, checked, backup, workers, archiver })
+    }
+
+    /// Waits until clients may be served: the member is [ready](Handle::ready), and has passed the initial corruption check
+    /// if that is on.
+    pub fn may_serve(&self) -> impl Future<Output = ()> + Send + use<R> {
+        let checked = self.checked.clone();
+        async move {
+            checked.ready().await;
+            integrity::before_serving(&checked).await;
+        }
+    }
+
+    /// Waits until the member stops by itself. A removed leader leads until others know that it is removed, as they need its
+    /// vote until then. After that it keeps running for a moment, to answer its clients. The caller may drop this future and
+    /// call again.
+    pub async fn exit(&mut self) -> Exit {
+        self.stopped().await.into()
+    }
+
+    /// As [`Self::exit`], with the whole reason.
+    pub(crate) async fn stopped(&mut self) -> StopReason {
+        self.workers.stopped().await
+    }
+
+    /// Stops the member: it accepts nothing new, and writes to the log what is on its way there.
+    pub async fn stop(self) {
+        self.workers.stop().await;
+        if let Some(archiver) = self.archiver {
+            archiver.stop().await;
+        }
+    }
+}

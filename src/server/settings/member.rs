@@ -1,0 +1,47 @@
+//! All that a member and its features run with.
+
+use std::{ops::Deref, sync::Arc};
+
+use super::MemberOptions;
+use crate::{
+    archive::Archive,
+    node::NodeOptions,
+    runtime::{IntegrityOptions, MemoryBudget},
+};
+
+/// The settings of a member. A new setting goes here: [`MemberOptions`] is released, and can't gain a field.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The released options, whose fields are read through `Deref`.
+    pub options: MemberOptions,
+    /// How much memory the member may use.
+    pub memory: MemoryBudget,
+    /// How the member checks its data, and whether it repairs itself.
+    pub integrity: IntegrityOptions,
+    /// Where the member keeps its continuous backup, if it has one.
+    pub archive: Option<Archive>,
+    /// Lowers limits of the node that no flag sets, so that simulated runs reach them.
+    pub lower_limits: Arc<dyn Fn(NodeOptions) -> NodeOptions + Send + Sync>,
+}
+
+impl From<MemberOptions> for Settings {
+    /// The defaults of the flags for all else.
+    fn from(options: MemberOptions) -> Self {
+        Self {
+            options,
+            memory: MemoryBudget::default(),
+            integrity: IntegrityOptions::default(),
+            archive: None,
+            lower_limits: Arc::new(|node| node),
+        }
+    }
+}
+
+impl Deref for Settings {
+    type Target = MemberOptions;
+
+    fn deref(&self) -> &MemberOptions {
+        &self.options
+    }
+}

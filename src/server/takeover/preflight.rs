@@ -1,0 +1,299 @@
+//! Checks what a takeover and the start after it will need: directory, disk, flags, certificates, keys and peers.
+//!
+//! No check writes, listens or takes a lock, so [`check`] can run beside etcd. A takeover runs the same checks before it
+//! converts anything.
+#![allow(clippy::disallowed_methods)] // it looks at files of production only
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use rustix::{
+    fs::{Access, access},
+    process::geteuid,
+};
+
+use crate::{
+    go,
+    interchange::{
+        self, Inspection,
+        takeover::{OLD, databases},
+    },
+    server::{
+        backup::store,
+        member::jwt,
+        net::Tls,
+        peer::version_of,
+        ports::open::source,
+        settings::{Config, Extensions, JOURNAL, TlsFiles, V2Deprecation},
+    },
+    state::AlarmKind,
+    storage::{Disk as _, OsDisk, Paths, SnapDb, wal::WalOptions},
+};
+
+/// How long a peer may take to report its version.
+pub(super) const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// What the checks have found.
+#[derive(Debug, Default)]
+pub(crate) struct Report {
+    /// Each of these stops a takeover.
+    pub problems: Vec<String>,
+    pub warnings: Vec<String>,
+    /// None if the directory can't be read, or is Kontiki's already.
+    pub inspection: Option<Inspection>,
+}
+
+/// Runs all checks.
+pub(crate) async fn check(config: &Config, extensions: &Extensions) -> Report {
+    let mut report = Report::default();
+    let peer_tls = report.check_files(config);
+    let paths = Paths::new(&config.data_dir, config.wal_dir.as_deref());
+    report.problems.extend(paths.check_links(&OsDisk).err().map(|fault| fault.to_string()));
+    let database = paths.snap.join("db");
+    match fs::metadata(&database) {
+        _ if paths.backend.exists() => {}
+        _ if matches!(SnapDb::of(&OsDisk, &paths), Ok(SnapDb::Backup)) => {
+            report.problems.push(SnapDb::advice(&paths))
+        }
+        Ok(found) => {
+            let (owner, user) = (found.uid(), geteuid().as_raw());
+            if owner != user {
+                report.warnings.push(format!(
+                    "etcd's files belong to user {owner}, and permissions were checked for user {user}: run the \
+                     check as the user of the service"
+                ));
+            }
+            report.check_directory(&paths);
+        }
+        Err(error) => report.problems.push(format!(
+            "{} is not a data directory of etcd (open {}: {}): give etcd's --data-dir",
+            paths.data.display(),
+            database.display(),
+            go::io_text(&error)
+        )),
+    }
+    report.problems.extend(store::of_member(config, extensions).err().map(|fault| fault.to_string()));
+    report.check_settings(config, extensions);
+    if let Some(tls) = peer_tls {
+        report.check_peers(&tls).await;
+    }
+    report
+}
+
+/// Refuses a peer of etcd 3.4 or older. At an entry that it does not know, it panics, and at each start again; Kontiki
+/// writes such entries, as etcd 3.5 does.
+pub(super) fn check_peer_version(name: &str, version: &str) -> Result<(), String> {
+    if !is_before_3_5(version) {
+        return Ok(());
+    }
+    Err(format!(
+        "member {} runs etcd {}, which would crash at every start on entries that this version writes: upgrade all members \
+         to etcd 3.5 or newer first",
+        name.escape_debug(),
+        version.escape_debug()
+    ))
+}
+
+fn is_before_3_5(version: &str) -> bool {
+    let mut parts = version.split('.').map(|part| part.parse::<u32>().unwrap_or(0));
+    (parts.next(), parts.next()) < (Some(3), Some(5))
+}
+
+impl Report {
+    /// Checks etcd's directory: the permissions, all of its data, and the room for a copy.
+    pub(super) fn check_directory(&mut self, paths: &Paths) {
+        let old = paths.data.join(OLD);
+        if old.symlink_metadata().is_ok() {
+            self.problems.push(format!("{} exists already: move it away first", old.display()));
+        }
+        let mut written = vec![paths.data.clone(), paths.member.clone(), paths.snap.clone()];
+        if paths.wal.exists() {
+            written.push(paths.wal.clone());
+            written.extend(files(&paths.wal, "wal").into_iter().max());
+        }
+        self.problems.extend(written.iter().filter_map(|path| unwritable(path)));
+        match interchange::inspect(&OsDisk, paths) {
+            Ok(mut found) => {
+                self.problems.append(&mut found.problems);
+                self.check_room(paths, found.data_bytes);
+                for alarm in &found.alarms {
+                    let kind = if alarm.kind == AlarmKind::NoSpace { "NOSPACE" } else { "CORRUPT" };
+                    let member = alarm.member;
+                    self.warnings
+                        .push(format!("member {member} has raised the alarm {kind}, which stays raised"));
+                }
+                self.inspection = Some(found);
+            }
+            Err(fault) => self.problems.push(fault.to_string()),
+        }
+    }
+
+    /// Adds up what each file system must take. The data are counted uncompressed.
+    fn check_room(&mut self, paths: &Paths, data_bytes: u64) {
+        let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
+        let mut copied = [files(&paths.wal, "wal"), files(&paths.snap, "snap")].concat();
+        copied
+            .extend(databases(&OsDisk, paths).into_iter().filter(|file| device(file) != device(&paths.data)));
+        let copied: u64 = copied.iter().filter_map(|file| Some(fs::metadata(file).ok()?.len())).sum();
+        // The server will reserve one more segment.
+        let segment = WalOptions::default().segment_bytes;
+        let mut disks = BTreeMap::new();
+        for (dir, bytes) in [(&paths.data, copied), (&paths.member, data_bytes), (&paths.wal, segment)] {
+            disks.entry(device(dir)).or_insert((dir, 0)).1 += bytes;
+        }
+        for (dir, needed) in disks.into_values() {
+            match OsDisk.room(dir) {
+                Ok(free) if free < needed => self.problems.push(format!(
+                    "the disk of {} has {} free, and a takeover needs {} for a copy of the data and the WAL: free disk space",
+                    dir.display(),
+                    go::human_size(free),
+                    go::human_size(needed)
+                )),
+                Ok(_) => {}
+                Err(error) => {
+                    self.warnings.push(format!("the free space of {} is not known: {error}", dir.display()));
+                }
+            }
+        }
+    }
+
+    /// Checks what the flags mean for the content of the v2 store.
+    fn check_v2_content(&mut self, stage: V2Deprecation, served: bool) {
+        let Some(found) = self.inspection.as_ref().filter(|found| found.has_v2_content) else { return };
+        let example = found.v2_keys.first().map(|key| format!(", such as {key:?}")).unwrap_or_default();
+        let has = format!("etcd has data of the v2 API ({} keys{example})", found.v2_keys.len());
+        if stage == V2Deprecation::WriteOnly {
+            self.problems.push(format!("{has}: {}", V2Deprecation::DISALLOWED));
+        } else if stage.drops_data() {
+            self.warnings
+                .push(format!("{has}, which --v2-deprecation={stage} deletes if this is the only member"));
+        } else if !served {
+            self.warnings.push(format!("{has}, which are kept, but served only with --enable-v2"));
+        }
+    }
+
+    /// Checks the flags that the server would act on only after the conversion.
+    pub(super) fn check_settings(&mut self, config: &Config, extensions: &Extensions) {
+        if config.tracing.enabled
+            && let Err(error) = format!("http://{}", config.tracing.address).parse::<hyper::Uri>()
+        {
+            self.problems.push(format!("--distributed-tracing-address: {error}"));
+        }
+        self.check_v2_content(extensions.v2.stage(config), extensions.v2.enabled);
+        let Some(found) = &self.inspection else { return };
+        if found.data_bytes >= config.quota_bytes() {
+            self.problems.push(format!(
+                "the store has {} bytes, and its quota is {}, so the first write would raise the alarm NOSPACE: raise \
+                 --quota-backend-bytes, or compact first",
+                found.data_bytes,
+                config.quota_bytes()
+            ));
+        }
+        if config.force_new_cluster && found.roster.member(found.handed.node).is_some_and(|me| me.learner) {
+            self.problems
+                .push("--force-new-cluster: this member is a learner, so it can't form a cluster".into());
+        }
+    }
+
+    /// Asks the other members for their versions, with this member's certificate.
+    pub(super) async fn check_peers(&mut self, tls: &Arc<Tls>) {
+        let Some(found) = &self.inspection else { return };
+        let peers: Vec<_> = found.roster.members().filter(|member| member.id != found.handed.node).collect();
+        let answers = join_all(peers.iter().map(|peer| version_of(tls, &peer.peer_urls, PEER_TIMEOUT))).await;
+        let none_answers = answers.iter().all(Result::is_err);
+        for (peer, answer) in peers.iter().zip(answers) {
+            let name = if peer.name.is_empty() { peer.id.to_string() } else { peer.name.clone() };
+            let error = match answer {
+                Ok(versions) => {
+                    self.problems.extend(check_peer_version(&name, &versions.server).err());
+                    continue;
+                }
+                Err(error) => error.to_string(),
+            };
+            let is_tls = error.contains("tls: ") || error.contains("x509: ");
+            let unreachable = format!("member {} can't be reached ({error})", name.escape_debug());
+            if none_answers && is_tls {
+                self.problems.push(format!(
+                    "{unreachable}: check --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
+                ));
+            } else if found.roster.version().is_some_and(is_before_3_5) {
+                self.problems.push(format!(
+                    "{unreachable}, and the cluster's version is before 3.5: upgrade all members to etcd 3.5 or newer \
+                     first"
+                ));
+            } else {
+                self.warnings
+                    .push(format!("{unreachable}: the cluster may have no quorum while this one is down"));
+            }
+        }
+    }
+
+    /// Reads the files that a server reads before it takes over. Returns the TLS for peers, if it can be used.
+    fn check_files(&mut self, config: &Config) -> Option<Arc<Tls>> {
+        self.problems.extend(jwt::of_flag(&config.auth_token).err().map(|fault| fault.to_string()));
+        let is_file = |name: &&String| !["default", "stdout", "stderr", JOURNAL].contains(&name.as_str());
+        for name in config.logging.outputs.iter().filter(is_file) {
+            let file = Path::new(name.strip_prefix("file://").unwrap_or(name));
+            let directory = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+            let problem = unwritable(if file.exists() { file } else { directory });
+            self.problems.extend(problem.map(|why| format!("--log-outputs: {why}")));
+        }
+        let listeners = [&config.listen_client, &config.listen_client_http, &config.listen_metrics];
+        if listeners.into_iter().flatten().any(|url| url.scheme().is_tls()) {
+            self.check_tls("clients", &config.client_tls, config);
+        }
+        let peers = self.check_tls("peers", &config.peer_tls, config)?;
+        Some(Arc::new(peers.dialling_from(source(config))))
+    }
+
+    fn check_tls(&mut self, side: &str, files: &TlsFiles, config: &Config) -> Option<Tls> {
+        let load = |files: TlsFiles| {
+            let tls = Tls::new(files, config.tls.clone());
+            tls.load().map(|()| tls).map_err(|error| format!("TLS for {side}: {error}"))
+        };
+        let none = TlsFiles::default;
+        // The server would make a certificate, which no peer asks for.
+        let automatic = files.auto && files.cert.is_empty();
+        let first = match load(if automatic { TlsFiles { trust_any: true, ..none() } } else { files.clone() })
+        {
+            Ok(tls) => return Some(tls),
+            Err(first) => first,
+        };
+        // A load ends at the first file that is wrong. To name all, each is loaded alone.
+        let TlsFiles { cert, key, client_cert, client_key, trusted_ca, crl, .. } = files.clone();
+        let parts = [
+            TlsFiles { cert, key, ..none() },
+            TlsFiles { client_cert, client_key, ..none() },
+            TlsFiles { trusted_ca, ..none() },
+            TlsFiles { crl, ..none() },
+        ];
+        let others: Vec<_> =
+            parts.into_iter().filter_map(|part| load(part).err()).filter(|p| *p != first).collect();
+        self.problems.push(first);
+        self.problems.extend(others);
+        None
+    }
+}
+
+/// The files in a directory that have this extension. None if it can't be read, which other checks report.
+fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
+    let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    paths.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()
+}
+
+fn unwritable(path: &Path) -> Option<String> {
+    let error = access(path, Access::WRITE_OK).err()?;
+    Some(format!(
+        "user {} can't write to {}: {}",
+        geteuid().as_raw(),
+        path.display(),
+        go::io_text(&error.into())
+    ))
+}

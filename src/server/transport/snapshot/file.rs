@@ -1,0 +1,292 @@
+//! Sends and receives a snapshot whose body is one file. It goes from a file to a file, by one POST on a connection of
+//! its own.
+//!
+//! The POST's body is a length, the message, then the whole file. The receiver writes the bytes to a `tmp` file as
+//! they arrive, syncs it, renames it, and syncs the directory. Only then does it report the snapshot and answer
+//! 204. If the body ends early, no file is left behind.
+//!
+//! Members of Kontiki that can't use `table_files` send each other rows (`state::Rows`). A member of etcd sends
+//! and takes a copy of its database. A body's first bytes identify its format. etcd would stop for good on a body of
+//! Kontiki, and the program at a URL can change between two connections. So the sender asks first, on the
+//! connection that it then uses.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use bytes::{Buf, Bytes, BytesMut};
+use futures_util::StreamExt as _;
+use http::{HeaderMap, Method, StatusCode};
+use prost::Message as _;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::{
+    raft::{Body as RaftBody, Message},
+    runtime::PeerEvent,
+    server::transport::{
+        Refused, Transport,
+        frames::put_framed,
+        headers,
+        seam::{Body, Connection as _, Count, Environment, Observation, Progress, within},
+    },
+    state::SNAPSHOT_MAGIC,
+    storage::{Disk, DiskFile, OpenMode, Paths, StagedFile, snapshot_body},
+    types::NodeId,
+    wire::raftpb,
+};
+
+/// The largest message in front of a body. It lists the members; one of etcd also has what the v2 API stored.
+const MESSAGE_BYTES_MAX: usize = 64 << 20;
+/// How many pieces may wait for the disk.
+const CHUNKS_MAX: usize = 8;
+/// How long the receiver may take to answer after the body's end. It syncs the whole file before it answers.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
+
+impl<E: Environment> Transport<E> {
+    /// Sends a snapshot whose body is a file. The result is reported as [`PeerEvent::SnapshotSent`].
+    pub fn send_snapshot(self: &Arc<Self>, to: NodeId, message: Message, body: PathBuf) {
+        let transport = Arc::clone(self);
+        self.env.spawn(
+            async move { transport.report_transfer(to, transport.send_file(to, message, body)).await },
+        );
+    }
+
+    /// Logs, counts and reports the `sending` of a snapshot in any form.
+    pub(crate) async fn report_transfer(&self, to: NodeId, sending: impl Future<Output = io::Result<()>>) {
+        self.env.observe(Observation::Sending(to, Progress::Began));
+        let started = self.env.elapsed();
+        let result = sending.await;
+        let took = self.env.elapsed() - started;
+        let ok = result.is_ok();
+        self.env.observe(Observation::Sending(to, if ok { Progress::Done(took) } else { Progress::Failed }));
+        match result {
+            Ok(()) => tracing::info!(%to, seconds = took.as_secs_f64(), "sent database snapshot"),
+            Err(error) => tracing::warn!(%to, %error, "failed to send database snapshot"),
+        }
+        self.deliver(PeerEvent::SnapshotSent { to, ok }).await;
+    }
+
+    /// Sends a snapshot whose body is a file, and waits until the receiver has confirmed it.
+    pub(crate) async fn send_file(&self, to: NodeId, message: Message, body: PathBuf) -> io::Result<()> {
+        let peer = self.target(to).ok_or_else(|| io::Error::other("unknown peer"))?;
+        let mut head = BytesMut::new();
+        put_framed(&raftpb::Message::from(&message), &mut head);
+        let disk = self.env.disk();
+        let (file, size, kontikis) = self.blocking(async move { open_body(&disk, &body) }).await?;
+        let (pieces, mut queue) = mpsc::channel(CHUNKS_MAX);
+        self.env.spawn_blocking(read_file(file, size, self.local.limits.chunk_bytes, pieces));
+        let body = async_stream::stream! {
+            yield Ok(head.freeze());
+            while let Some(piece) = queue.recv().await {
+                yield piece;
+            }
+        };
+        let url = peer.url();
+        let sending = async {
+            let mut connection = self.connect(&url).await?;
+            peer.note_headers(&self.ask_headers(&mut connection).await?);
+            if kontikis && !peer.capabilities().runs_kontiki {
+                return Err(io::Error::other(
+                    "the peer now runs etcd; the next snapshot will be sent in etcd's format",
+                ));
+            }
+            let (headers, kind) = (self.own_headers(), Some("application/octet-stream"));
+            let request =
+                headers::request(Method::POST, "/raft/snapshot", headers, kind, Body::Chunks(body.boxed()));
+            // This limit is for the whole exchange. If the receiver stops reading, the connection's write timeout ends
+            // it earlier.
+            let limit = ANSWER_TIMEOUT + Duration::from_secs(size >> 20);
+            let response = within(&self.env, limit, connection.send(request)).await??;
+            let status = response.status();
+            let text = self.body_text(response.into_body()).await;
+            if status == StatusCode::NO_CONTENT {
+                return Ok(());
+            }
+            Err(io::Error::other(format!("{status}: {}", text.trim_end())))
+        };
+        let result = sending.await;
+        if result.is_err() {
+            peer.url_failed(&url);
+        } else {
+            self.env.count(&peer.outer, Count::Sent(size));
+        }
+        result
+    }
+
+    /// Asks the other end whether it takes Kontiki's bodies. Both programs answer 404 to a stream without a name, and
+    /// Kontiki's answer has its header.
+    async fn ask_headers(&self, connection: &mut E::Connection) -> io::Result<HeaderMap> {
+        let headers = self.own_headers();
+        let request = headers::request(Method::GET, "/raft/stream/", headers, None, Body::default());
+        let (head, body) = self.request(connection, request).await?.into_parts();
+        // The next request can be sent when this answer has been read.
+        self.body_text(body).await;
+        Ok(head.headers)
+    }
+
+    /// Serves `POST /raft/snapshot`.
+    pub async fn receive_snapshot(
+        self: &Arc<Self>,
+        headers: &HeaderMap,
+        mut body: Body,
+    ) -> Result<(), Refused> {
+        self.admit(headers)?;
+        let failed = |what: String| (StatusCode::BAD_REQUEST, what);
+        let broken = |error: String| failed(decode_text(&error));
+        let _room = self.receives.try_acquire().map_err(|_| {
+            (StatusCode::INTERNAL_SERVER_ERROR, "too many concurrent snapshot transfers".to_owned())
+        })?;
+        let mut buffer = BytesMut::new();
+        let message = loop {
+            if let Some(message) = take_message(&mut buffer).map_err(failed)? {
+                break message;
+            }
+            let more = self.next_piece(&mut body).await.map_err(broken)?;
+            buffer.extend_from_slice(&more.ok_or_else(|| broken("unexpected EOF".into()))?);
+        };
+        let Message { from, to, term, body: RaftBody::Snapshot(snapshot) } = message else {
+            return Err(failed("wrong raft message type".into()));
+        };
+        if to != self.local.id {
+            return Err((StatusCode::PRECONDITION_FAILED, "to field mismatch".into()));
+        }
+        if self.is_removed(from) {
+            return Err((StatusCode::FORBIDDEN, "removed member".into()));
+        }
+        while buffer.len() < SNAPSHOT_MAGIC.len()
+            && let Some(more) = self.next_piece(&mut body).await.map_err(broken)?
+        {
+            buffer.extend_from_slice(&more);
+        }
+        let name = Paths::arriving_name(snapshot.meta.last.index, &buffer);
+        // Anybody can invent senders, and each label of a metric stays for ever.
+        let known = self.target(from).map(|_| from);
+        self.env.observe(Observation::Receiving(known, Progress::Began));
+        let started = self.env.elapsed();
+        let body = self.keep(name, buffer.freeze(), body).await.map_err(|error| {
+            self.env.observe(Observation::Receiving(known, Progress::Failed));
+            tracing::warn!(%from, %error, "failed to receive database snapshot");
+            (StatusCode::INTERNAL_SERVER_ERROR, format!("failed to save KV snapshot ({error})"))
+        })?;
+        self.env.observe(Observation::Receiving(known, Progress::Done(self.env.elapsed() - started)));
+        match self.deliver(PeerEvent::SnapshotReceived { from, term, snapshot, body }).await {
+            true => Ok(()),
+            false => Err((StatusCode::INTERNAL_SERVER_ERROR, "error processing raft message".to_owned())),
+        }
+    }
+
+    /// Returns the next bytes; None at the regular end. It is an error if the body breaks off, or if nothing arrives
+    /// for the link's timeout.
+    pub(super) async fn next_piece(&self, body: &mut Body) -> Result<Option<Bytes>, String> {
+        let piece = within(&self.env, self.local.link_timeout, body.next()).await;
+        let piece = piece.map_err(|_| "timed out reading from the sender".to_owned())?;
+        piece.transpose().map_err(|error| error.to_string())
+    }
+
+    /// Writes the body to a file of the snapshot directory, durably.
+    async fn keep(self: &Arc<Self>, name: String, first: Bytes, mut body: Body) -> Result<PathBuf, String> {
+        let (pieces, queue) = mpsc::channel::<Bytes>(CHUNKS_MAX);
+        let (whole, is_whole) = oneshot::channel::<()>();
+        let writing = self.blocking(Arc::clone(self).write_file(name, queue, is_whole));
+        let reading = async {
+            let mut piece = Some(first);
+            while let Some(bytes) = piece {
+                if pieces.send(bytes).await.is_err() {
+                    break;
+                }
+                piece = self.next_piece(&mut body).await?;
+            }
+            drop(pieces);
+            // The file may get its final name only now that it is complete.
+            let _ = whole.send(());
+            Ok::<_, String>(())
+        };
+        let read = reading.await;
+        let written = writing.await;
+        read?;
+        written.map_err(|error| error.to_string())
+    }
+
+    /// Writes the pieces to a file. Blocks.
+    async fn write_file(
+        self: Arc<Self>,
+        name: String,
+        mut queue: mpsc::Receiver<Bytes>,
+        whole: oneshot::Receiver<()>,
+    ) -> io::Result<PathBuf> {
+        let (disk, dir) = (self.env.disk(), &self.local.snapshot_dir);
+        let number = self.staged.fetch_add(1, Ordering::Relaxed);
+        let mut file = StagedFile::create(disk.clone(), dir, &name, number)?;
+        while let Some(piece) = queue.recv().await {
+            snapshot_body::check_room(&disk, dir).map_err(io::Error::other)?;
+            file.write(&piece)?;
+        }
+        whole.await.map_err(|_| io::ErrorKind::UnexpectedEof)?;
+        let started = self.env.elapsed();
+        file.sync()?;
+        self.env.observe(Observation::Synced(self.env.elapsed() - started));
+        file.keep()
+    }
+
+    /// Starts `work` at once, on a thread that may block. It goes on if the result is dropped.
+    fn blocking<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = io::Result<T>> + Send + 'static,
+    ) -> impl Future<Output = io::Result<T>> {
+        let (done, result) = oneshot::channel();
+        self.env.spawn_blocking(async move { drop(done.send(work.await)) });
+        async { result.await.map_err(io::Error::other)? }
+    }
+}
+
+/// Opens a body. Returns also its size, and whether only members of Kontiki take it. Blocks.
+fn open_body<D: Disk>(disk: &D, path: &Path) -> io::Result<(D::File, u64, bool)> {
+    let file = disk.open(path, OpenMode::Read)?;
+    let mut start = [0; SNAPSHOT_MAGIC.len()];
+    let read = file.read_at(0, &mut start)?;
+    let size = file.len()?;
+    Ok((file, size, start[..read] == SNAPSHOT_MAGIC[..]))
+}
+
+/// Reads a file in pieces, until one fails or nobody takes them. Blocks.
+async fn read_file(
+    file: impl DiskFile,
+    size: u64,
+    chunk_bytes: usize,
+    pieces: mpsc::Sender<io::Result<Bytes>>,
+) {
+    for offset in (0..size).step_by(chunk_bytes) {
+        let mut piece = vec![0; (size - offset).min(chunk_bytes as u64) as usize];
+        let read = file.read_at(offset, &mut piece).and_then(|read| match read == piece.len() {
+            true => Ok(piece.into()),
+            false => Err(io::ErrorKind::UnexpectedEof.into()),
+        });
+        let failed = read.is_err();
+        if pieces.send(read).await.is_err() || failed {
+            return;
+        }
+    }
+}
+
+fn decode_text(error: &str) -> String {
+    format!("failed to decode raft message ({error})")
+}
+
+/// Takes the message at the start of the buffer; None until it is complete. The bytes after it stay.
+pub(super) fn take_message(buffer: &mut BytesMut) -> Result<Option<Message>, String> {
+    let Some(len) = buffer.get(..8).and_then(|len| len.try_into().ok()).map(u64::from_be_bytes) else {
+        return Ok(None);
+    };
+    let len = usize::try_from(len).ok().filter(|len| *len <= MESSAGE_BYTES_MAX);
+    let len = len.ok_or_else(|| decode_text("raft message is too large"))?;
+    if buffer.len() < 8 + len {
+        return Ok(None);
+    }
+    buffer.advance(8);
+    let wire = raftpb::Message::decode(buffer.split_to(len).freeze());
+    let wire = wire.map_err(|error| decode_text(&error.to_string()))?;
+    Message::try_from(wire).map(Some).map_err(|error| decode_text(&error.to_string()))
+}

@@ -1,0 +1,187 @@
+//! The sender's side of a transfer of table files. It holds two pieces in memory: one is sent while the next is read.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::atomic::Ordering::Relaxed,
+    time::Duration,
+};
+
+use bytes::{Bytes, BytesMut};
+use hyper::{Method, StatusCode, header::HeaderValue};
+use tokio::{task::spawn_blocking, time::Instant};
+use xxhash_rust::xxh3::Xxh3;
+
+use super::{
+    BODY_BYTES_MAX, PATH, TableFiles, lock,
+    pace::{self, Pace},
+};
+use crate::{
+    raft::Message,
+    server::transport::{
+        Body, Connection as _, Count, Environment, Transport, frames::put_framed, headers, link::Peer,
+    },
+    storage::{
+        Disk as _, DiskFile as _, OpenMode, OsDisk, OsFile,
+        snapshot_inbox::{self, Checksums},
+    },
+    wire::raftpb,
+};
+
+/// How long a request may take. The offer and the finish get a second more for each MiB: the receiver reads the files.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A file that is only compared is read in pieces of this size.
+const COMPARE_BYTES: usize = 1 << 20;
+
+/// Sends a snapshot whose body is the directory `dir`.
+pub(crate) async fn send<E: Environment>(
+    transport: &Transport<E>,
+    files: &TableFiles,
+    message: &Message,
+    dir: PathBuf,
+) -> io::Result<()> {
+    let peer = transport.target(message.to).ok_or_else(|| io::Error::other("unknown peer"))?;
+    let (url, pace) = (peer.url(), Pace::new());
+    let mut sender =
+        Sender { transport, files, peer: &peer, url, connection: None, pace, spare: Bytes::new() };
+    let sent = sender.send(message, &dir).await;
+    if sent.is_err() {
+        peer.url_failed(&sender.url);
+    }
+    sent
+}
+
+struct Sender<'s, E: Environment> {
+    transport: &'s Transport<E>,
+    files: &'s TableFiles,
+    peer: &'s Peer<E>,
+    url: String,
+    connection: Option<E::Connection>,
+    pace: Pace,
+    /// The piece that was sent last. Its memory is used again.
+    spare: Bytes,
+}
+
+impl<E: Environment> Sender<'_, E> {
+    async fn send(&mut self, message: &Message, dir: &Path) -> io::Result<()> {
+        let listed = dir.to_owned();
+        let sizes = spawn_blocking(move || snapshot_inbox::list(&OsDisk, &listed)).await??;
+        let bytes: u64 = sizes.values().sum();
+        let patience = ANSWER_TIMEOUT + Duration::from_secs(bytes >> 20);
+        let there = self.post("offer", serde_json::to_vec(&sizes)?.into(), patience).await?;
+        let there: Checksums = serde_json::from_slice(&there)?;
+        let (mut checksums, mut reused) = (Checksums::new(), 0);
+        for (name, size) in sizes.iter().filter(|(name, _)| there.contains_key(*name)) {
+            // This may take longer than an idle connection lives.
+            self.connection = None;
+            let checksum = self.checksum(Reader::open(dir.join(name), *size).await?).await?;
+            if there.get(name) == Some(&checksum) {
+                checksums.insert(name.clone(), checksum);
+                reused += size;
+            }
+        }
+        tracing::info!(to = %message.to, files = sizes.len(), bytes, reused, "sending database snapshot as table files");
+        for (name, size) in &sizes {
+            if !checksums.contains_key(name) {
+                let checksum = self.send_file(name, Reader::open(dir.join(name), *size).await?).await?;
+                checksums.insert(name.clone(), checksum);
+            }
+        }
+        let mut finish = BytesMut::new();
+        put_framed(&raftpb::Message::from(message), &mut finish);
+        finish.extend_from_slice(&serde_json::to_vec(&checksums)?);
+        self.post("finish", finish.freeze(), patience).await.map(drop)
+    }
+
+    async fn checksum(&mut self, mut reader: Reader) -> io::Result<u128> {
+        while reader.offset < reader.size {
+            let started = Instant::now();
+            (reader, self.spare) = reader.next(COMPARE_BYTES, std::mem::take(&mut self.spare)).await?;
+            self.pause(started.elapsed()).await;
+        }
+        Ok(reader.hasher.digest128())
+    }
+
+    /// Returns the file's checksum.
+    async fn send_file(&mut self, name: &str, reader: Reader) -> io::Result<u128> {
+        let (mut reader, mut piece) = reader.next(self.pace.piece_bytes(), Bytes::new()).await?;
+        while !piece.is_empty() {
+            let (started, length) = (Instant::now(), piece.len());
+            let path = format!("piece/{name}/{}", reader.offset - length as u64);
+            let reading = reader.next(self.pace.piece_bytes(), std::mem::take(&mut self.spare));
+            let (next, posted) = tokio::join!(reading, self.post(&path, piece.clone(), ANSWER_TIMEOUT));
+            posted?;
+            self.spare = piece;
+            (reader, piece) = next?;
+            self.transport.env.count(&self.peer.outer, Count::Sent(length as u64));
+            self.pace.sent(length, started.elapsed());
+            self.pause(started.elapsed()).await;
+        }
+        Ok(reader.hasher.digest128())
+    }
+
+    async fn pause(&mut self, took: Duration) {
+        let pause = pace::pause(took, self.files.load.load(Relaxed));
+        if !pause.is_zero() {
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Returns the body of a successful response.
+    async fn post(&mut self, path: &str, body: Bytes, timeout: Duration) -> io::Result<Bytes> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => self.transport.connect(&self.url).await?,
+        };
+        let mut headers = self.transport.own_headers();
+        headers.extend(HeaderValue::from_str(&self.peer.id.to_string()).ok().map(|id| (headers::TO, id)));
+        let kind = Some("application/octet-stream");
+        let request =
+            headers::request(Method::POST, &format!("{PATH}{path}"), headers, kind, Body::Whole(body));
+        let response = tokio::time::timeout(timeout, connection.send(request)).await??;
+        let status = response.status();
+        if !status.is_success() {
+            if matches!(status, StatusCode::NOT_FOUND | StatusCode::UNPROCESSABLE_ENTITY) {
+                lock(&self.files.refusing).insert(self.peer.id);
+            }
+            let text = self.transport.body_text(response.into_body()).await;
+            return Err(io::Error::other(format!("{status}: {}", text.trim_end())));
+        }
+        let reading =
+            axum::body::to_bytes(axum::body::Body::from_stream(response.into_body()), BODY_BYTES_MAX);
+        let body = tokio::time::timeout(ANSWER_TIMEOUT, reading).await?.map_err(io::Error::other)?;
+        self.connection = Some(connection);
+        Ok(body)
+    }
+}
+
+/// Reads a file from its start, on threads that may block.
+struct Reader {
+    file: OsFile,
+    size: u64,
+    offset: u64,
+    hasher: Box<Xxh3>,
+}
+
+impl Reader {
+    async fn open(path: PathBuf, size: u64) -> io::Result<Self> {
+        let file = spawn_blocking(move || OsDisk.open(&path, OpenMode::Read)).await??;
+        Ok(Self { file, size, offset: 0, hasher: Box::new(Xxh3::new()) })
+    }
+
+    /// Reads up to `bytes_max` bytes, into the memory of `spare` if nobody else has that. The piece is empty at the end.
+    async fn next(mut self, bytes_max: usize, spare: Bytes) -> io::Result<(Self, Bytes)> {
+        let read = move || {
+            let mut piece = spare.try_into_mut().unwrap_or_default();
+            piece.resize((self.size - self.offset).min(bytes_max as u64) as usize, 0);
+            if self.file.read_at(self.offset, &mut piece)? < piece.len() {
+                return Err(io::Error::other("a file of the snapshot has shrunk"));
+            }
+            self.hasher.update(&piece);
+            self.offset += piece.len() as u64;
+            Ok((self, piece.freeze()))
+        };
+        spawn_blocking(read).await?
+    }
+}
