@@ -16,6 +16,7 @@ export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc) + 2)))
 # What a recipe prints may be read by a script: `$(make build)`.
 .SILENT:
 .PHONY: help run build test test-build test-ignored test-deploy test-upgrade lint check semver reference fmt sim sim-build sim-test-build
+.PHONY: quick quick-check seed
 .PHONY: console test-console storm sim-coverage zoo demo bench fuzz mutants chaos upgrade conformance judges clients
 help: ## List the targets
 	grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -28,6 +29,9 @@ run: ## Build and serve on 127.0.0.1:2379 (data in ./default.etcd)
 build: ## Build the release binary with the cached RocksDB, and print its path
 	$(RELEASE); echo "$$CARGO_TARGET_DIR/release/kontiki"
 
+quick: ## Build the binary of `make run`, which is optimized but quick to rebuild, and print its path
+	$(QUICK); echo "$$CARGO_TARGET_DIR/quick/kontiki"
+
 demo: ## Three members on loopback, until Ctrl-C
 	$(QUICK); exec tools/demo "$$CARGO_TARGET_DIR/quick/kontiki"
 
@@ -35,6 +39,10 @@ test: ## Tests, doctests and examples that need nothing but Rust; the others are
 	$(SETUP); cargo test --locked --workspace; \
 	data="$$(mktemp -d)"; trap 'rm -rf "$$data"' EXIT; "$$CARGO_TARGET_DIR/debug/examples/embed" "$$data"; \
 	$(MAKE) --no-print-directory sim; tools/sim-agree "$$CARGO_TARGET_DIR/debug/sim" "$$CARGO_TARGET_DIR-sim/sim-test/sim"
+
+quick-check: ## For a small change: rustfmt, clippy, the tests without processes, and a few seeds
+	$(SETUP); cargo fmt --all --check; sim/zoo/check.sh --apply; cargo clippy --locked --workspace --lib --bins --examples -- -D warnings; \
+	cargo test --locked --workspace --quiet --lib --test core --test tidy; $(MAKE) --no-print-directory seed SEEDS=0..20
 
 test-ignored: ## The tests that need real etcd, Go, root or another program: tools/install-test-deps gets these
 	$(SETUP); ETCD_BIN="$${ETCD_BIN:-$$(tools/build-etcd)}"; export ETCD_BIN; \
@@ -60,6 +68,9 @@ sim-test-build:
 
 sim-build: ## Build the simulator and print its path
 	$(SETUP); $(SIM) cargo build --locked --profile sim -p sim; echo "$$CARGO_TARGET_DIR-sim/sim/sim"
+
+seed: ## Seeds on a simulator that is quick to rebuild: make seed SEEDS=7..8
+	$(SETUP); $(SIM) cargo run --locked --profile sim-test -p sim -- run --seeds "$(SEEDS)" --keep-going
 
 storm: ## Seeds until Ctrl-C, or through SEEDS=A..B; [JOBS=1]
 	$(SETUP); $(SIM) cargo build --locked --profile sim -p sim; \

@@ -1,6 +1,7 @@
-//! What the simulator needs of the private inside. This is no public API: it changes without notice.
+//! What the simulator and the tests need of the private inside. This is no public API: it changes without notice.
 #![allow(missing_docs, reason = "each function is the private one of its name")]
 
+pub use crate::runtime::task::{behind_others, work_in_batches};
 pub use crate::server::{member::stop_reason::StopReason, settings::member::Settings};
 use crate::{
     error::Fault,

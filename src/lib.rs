@@ -20,7 +20,7 @@
 //! | `object-store` | continuous backup (`--backup-url`), and the commands that read its archive |
 //! | `profiling` | CPU profiles under `/debug/pprof/` (`--enable-pprof`) |
 //!
-//! The feature `internals` is off, and only for this repository's simulator: what it adds is no public API.
+//! The feature `internals` is off, and only for this repository's simulator and tests: what it adds is no public API.
 // These builds leave out the offline commands, which alone use some of the storage.
 #![cfg_attr(any(madsim, fuzzing, not(feature = "cli")), allow(dead_code, unused_imports))]
 
@@ -49,6 +49,7 @@ pub mod sync;
 pub mod table;
 pub mod types;
 pub mod v2;
+mod varint;
 pub mod watch;
 pub mod wire;
 

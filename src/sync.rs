@@ -110,6 +110,11 @@ impl<T> Mutex<T> {
         Self(std_sync::Mutex::new(value))
     }
 
+    /// The value, also after a panic of its last holder.
+    pub fn into_inner(self) -> T {
+        self.0.into_inner().unwrap_or_else(PoisonError::into_inner)
+    }
+
     #[cfg_attr(debug_assertions, track_caller)]
     pub fn lock(&self) -> LockResult<MutexGuard<'_, T>> {
         Section::enter().around(self.0.lock())

@@ -18,7 +18,7 @@
 //! | get the tables of a moment | [`Restore`] |
 //!
 //! Invariants: an object never changes; committed entries are the same on all members, so deltas may overlap; an object
-//! may hold any bytes, and a damaged one is never applied. The member writes the archive (`server/member/archiver`).
+//! may hold any bytes, and a damaged one is never applied. The member writes the archive (`server/backup/archiver`).
 
 mod catalog;
 mod delta;

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::action::{Access, Permission, Role, User};
-use crate::lease::codec::{put_varint, take_varint};
+use crate::varint::{put_varint, take_varint};
 
 /// A field of a protobuf message.
 pub(crate) enum Field<'a> {

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::go;
+use crate::{error::Advice, go};
 
 /// etcdctl's exit codes that these commands use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,12 +36,14 @@ pub struct Failure {
     pub text: Option<String>,
     /// The exit code of a program that was run, which takes the place of `exit`.
     pub program: Option<i32>,
+    /// Whether the cause is corrupt data. The text has no advice then.
+    pub is_corrupt: bool,
 }
 
 impl Failure {
     /// A failure with its sentence.
     pub fn new(exit: Exit, text: impl Into<String>) -> Self {
-        Self { exit, text: Some(text.into()), program: None }
+        Self { exit, text: Some(text.into()), program: None, is_corrupt: false }
     }
 
     /// Wrong arguments: exit code 128.
@@ -51,7 +53,12 @@ impl Failure {
 
     /// A failure whose sentence is already on standard error.
     pub fn silent(exit: Exit) -> Self {
-        Self { exit, text: None, program: None }
+        Self { exit, text: None, program: None, is_corrupt: false }
+    }
+
+    /// Adds `advice` if the cause is corrupt data.
+    pub fn advised(self, advice: Advice) -> Self {
+        Self { text: self.text.map(|text| if self.is_corrupt { advice.after(&text) } else { text }), ..self }
     }
 
     /// A program that was run ended with `code`.

@@ -5,7 +5,7 @@ use std::{
     fmt::{Debug, Result as Written, Write as _},
     io,
     path::Path,
-    sync::{Arc, Mutex},
+    sync::Arc,
 };
 
 use serde_json::{Value, json};
@@ -28,7 +28,10 @@ use super::{
     log_file::LogFile,
     secrets::without_userinfo,
 };
-use crate::server::settings::{JOURNAL, LogRotation, Logging, SetLevel};
+use crate::{
+    server::settings::{JOURNAL, LogRotation, Logging, SetLevel},
+    sync::{Mutex, lock},
+};
 
 /// Starts the log; once a process. Returns what changes its level.
 ///
@@ -115,7 +118,7 @@ struct Line<'a>(&'a Mutex<Outputs>, Level);
 
 impl io::Write for Line<'_> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        self.0.lock().unwrap_or_else(std::sync::PoisonError::into_inner).write_all(line, self.1)?;
+        lock(self.0).write_all(line, self.1)?;
         Ok(line.len())
     }
 

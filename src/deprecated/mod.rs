@@ -94,6 +94,15 @@ pub mod api {
         KvHash = mvcc::Hash;
         Limits = server::settings::Limits;
     }
+
+    /// Runs the work on a request, and has its stages noted in `trace`.
+    #[allow(clippy::disallowed_types, reason = "under madsim, tokio's Instant is std's on a simulated clock")]
+    pub async fn traced<F: Future>(trace: std::sync::Arc<crate::server::api::Trace>, work: F) -> F::Output {
+        use crate::server::api::observe::notes::Notes;
+        let (mut notes, mut work) =
+            (Some(Notes::new(tokio::time::Instant::now(), Some(trace))), std::pin::pin!(work));
+        std::future::poll_fn(|context| Notes::collect(&mut notes, || work.as_mut().poll(context))).await
+    }
 }
 
 pub mod member {

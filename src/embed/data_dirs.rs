@@ -5,13 +5,13 @@
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
 };
 
 use crate::{
     error::Fault,
     server::settings::Config,
     storage::{Disk as _, OsDisk, Paths},
+    sync::{Mutex, lock},
 };
 
 static IN_USE: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
@@ -25,7 +25,7 @@ impl Claim {
         let resolve =
             |dir: &Path| OsDisk.resolve(dir).map_err(|e| Fault::io(format!("resolve {}", dir.display()), e));
         let dirs = BTreeSet::from([resolve(&paths.data)?, resolve(&paths.wal)?]);
-        let mut in_use = IN_USE.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut in_use = lock(&IN_USE);
         if let Some(dir) = in_use.intersection(&dirs).next() {
             return Err(Fault::Refused(format!(
                 "{} is in use by another member in this process: stop that member first, or use another directory",
@@ -39,6 +39,6 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        IN_USE.lock().unwrap_or_else(PoisonError::into_inner).retain(|dir| !self.0.contains(dir));
+        lock(&IN_USE).retain(|dir| !self.0.contains(dir));
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     membership::urls::Url,
     server::{
         Exit,
-        process::embedded::{self, Progress},
+        process::{embedded, server::Phase},
         settings::{Config, Extensions, ExtensionsError, V2ProxyMode, config::ConfigError},
     },
 };
@@ -84,8 +84,9 @@ pub async fn start_with(mut config: Config, extensions: Extensions) -> Result<Me
     let (updates, state) = watch::channel(State::default());
     let run = move || {
         let exit = embedded::run(config, extensions, accepted, stopped, |progress| match progress {
-            Progress::Started(urls) => updates.send_modify(|state| state.client_urls = Some(urls)),
-            Progress::Ready => updates.send_modify(|state| state.ready = true),
+            Phase::Started(urls) => updates.send_modify(|state| state.client_urls = Some(urls)),
+            Phase::Ready => updates.send_modify(|state| state.ready = true),
+            Phase::Stopping => {}
         });
         drop(claim);
         let ended = match exit {

@@ -172,9 +172,14 @@ impl Part {
     }
 }
 
-fn unescape(text: &str, part: Part) -> Result<Vec<u8>, String> {
+/// Decodes the escapes of a path, as `url.PathUnescape` does.
+pub(crate) fn path_unescape(text: &[u8]) -> Result<Vec<u8>, String> {
+    unescape(text, Part::Path)
+}
+
+fn unescape(text: impl AsRef<[u8]>, part: Part) -> Result<Vec<u8>, String> {
     let digit = |byte: &u8| char::from(*byte).to_digit(16);
-    let (mut plain, mut rest) = (Vec::new(), text.as_bytes());
+    let (mut plain, mut rest) = (Vec::new(), text.as_ref());
     while let Some(&byte) = rest.first() {
         if byte == b'%' {
             let (escape, after) = rest.split_at(rest.len().min(3));

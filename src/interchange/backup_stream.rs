@@ -4,10 +4,7 @@
 //! A bbolt file begins with facts that are known only at its end: its length, and where its root is. So the tables are
 //! read twice: first to find these out, then to make the file. Both reads must have the same result.
 
-use std::{
-    io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{io, sync::Arc};
 
 use bytes::Bytes;
 
@@ -15,6 +12,7 @@ use super::{ForEtcd, OWN_META_PREFIX, bbolt::Writer};
 use crate::{
     error::Fault,
     storage::DiskFile,
+    sync::{Mutex, MutexGuard, lock},
     table::{OneMoment, Scan, Table, Tables},
 };
 
@@ -138,7 +136,7 @@ struct Written {
 
 impl Out {
     fn lock(&self) -> MutexGuard<'_, Written> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

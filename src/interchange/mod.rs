@@ -51,8 +51,7 @@ use std::io;
 
 use crate::{error::Fault, storage::DiskFile, table::Tables};
 
-/// In the meta table, keys with this prefix are Kontiki's own. Backups leave them out.
-pub const OWN_META_PREFIX: &[u8] = b"kontiki_";
+pub use crate::state::meta::OWN_META_PREFIX;
 
 /// Writes `view` into `file` as etcd's database; returns its length in bytes.
 pub fn write_database<F: DiskFile>(file: F, view: &impl Tables) -> Result<u64, Fault> {

@@ -3,10 +3,7 @@
 //! Entries are applied only as far as they follow without a gap. So from sound tables comes a state that the store once
 //! had. From tables with unreadable rows it does not: a key may be missing, be older, or be back after its deletion.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 
@@ -17,6 +14,7 @@ use crate::{
     raft::Entry,
     state,
     storage::{Overlay, wal::Remains},
+    sync::{Mutex, MutexGuard, lock},
     table::{RowFn, Scan, Table, Tables},
     types::{Index, Revision, SubRevision},
 };
@@ -91,7 +89,7 @@ struct Readable<T> {
 
 impl<T: Tables> Readable<T> {
     fn holes(&self) -> MutexGuard<'_, Holes> {
-        self.holes.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.holes)
     }
 
     /// A revision after `damaged` at which a scan can begin: the first one, if there is only one damaged stretch.

@@ -1,7 +1,10 @@
 //! etcd's row of a lease. Its key is the lease's id, 8 bytes big endian. Its value is `leasepb.Lease` (id 1, TTL 2,
 //! remaining TTL 3, all varints, zeros left out).
 
-use crate::types::LeaseId;
+use crate::{
+    types::LeaseId,
+    varint::{put_varint, take_varint},
+};
 
 /// The key of a lease's row.
 pub(super) fn key(id: LeaseId) -> [u8; 8] {
@@ -48,32 +51,6 @@ pub(crate) fn decode(mut bytes: &[u8]) -> Option<(LeaseId, i64, i64)> {
         }
     }
     Some((LeaseId(id), ttl, remaining))
-}
-
-pub(crate) fn put_varint(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
-}
-
-pub(crate) fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
-    let mut value = 0u64;
-    for shift in (0..70).step_by(7) {
-        let (first, rest) = bytes.split_first()?;
-        *bytes = rest;
-        let bits = u64::from(first & 0x7f);
-        // The tenth byte has room for only one bit.
-        if shift == 63 && bits > 1 {
-            return None;
-        }
-        value |= bits << shift;
-        if first & 0x80 == 0 {
-            return Some(value);
-        }
-    }
-    None
 }
 
 #[cfg(test)]

@@ -7,6 +7,11 @@ use std::collections::BTreeSet;
 
 use crate::types::{Index, NodeId};
 
+/// The smallest number that is more than half of `voters`.
+pub(crate) const fn majority(voters: usize) -> usize {
+    voters / 2 + 1
+}
+
 /// How a vote stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VoteResult {
@@ -65,7 +70,7 @@ fn majority_vote(voters: &BTreeSet<NodeId>, vote: &impl Fn(NodeId) -> Option<boo
     if voters.is_empty() {
         return VoteResult::Won;
     }
-    let majority = voters.len() / 2 + 1;
+    let majority = majority(voters.len());
     let said = |what| voters.iter().filter(|id| vote(**id) == Some(what)).count();
     if said(true) >= majority {
         VoteResult::Won

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use sha1::{Digest, Sha1};
 
-use super::{Change, ChangeKind, ChangeStep, Member, roster_json as json, urls};
+use super::{Change, ChangeKind, ChangeStep, Member, quorum::majority, roster_json as json, urls};
 use crate::{
     error::{Fault, Refusal},
     table::{Batch, Scan, Table, Tables},
@@ -453,7 +453,7 @@ impl Roster {
             let (voters, started) = self.count_voters(None);
             // One that grows to two is let through, or a restored cluster could never grow.
             let lone = voters == 1 && started == 1;
-            if !lone && started < quorum(voters + 1) {
+            if !lone && started < majority(voters + 1) {
                 return Err(Refusal::NotEnoughStartedMembers);
             }
         }
@@ -470,7 +470,7 @@ impl Roster {
             return Ok(());
         }
         let (voters, started) = self.count_voters(Some(id));
-        if started < quorum(voters) {
+        if started < majority(voters) {
             return Err(Refusal::NotEnoughStartedMembers);
         }
         // One that is down is in no quorum that its removal could break.
@@ -479,7 +479,7 @@ impl Roster {
         }
         let healthy = connectivity.healthy_among(self.voters());
         let others = self.voters().count().saturating_sub(1);
-        if healthy.saturating_sub(1) < quorum(others) {
+        if healthy.saturating_sub(1) < majority(others) {
             return Err(Refusal::Unhealthy);
         }
         Ok(())
@@ -488,7 +488,7 @@ impl Roster {
     /// Whether a learner may be promoted: counted as a started voter, there must be a quorum of such.
     pub fn may_promote(&self) -> Result<(), Refusal> {
         let (voters, started) = self.count_voters(None);
-        if started + 1 < quorum(voters + 1) { Err(Refusal::NotEnoughStartedMembers) } else { Ok(()) }
+        if started + 1 < majority(voters + 1) { Err(Refusal::NotEnoughStartedMembers) } else { Ok(()) }
     }
 
     /// How many voters there are beside `except`, and how many of them have started.
@@ -505,9 +505,10 @@ pub fn has_caught_up(learner: NodeId, leader: NodeId, known: &BTreeMap<NodeId, I
     reached(learner) * 10 >= reached(leader) * 9
 }
 
-/// The smallest number that is more than half of `members`.
-fn quorum(members: usize) -> usize {
-    members / 2 + 1
+/// Whether the voters among `members` can commit without the member `id`.
+pub(crate) fn have_quorum_without<'m>(id: NodeId, members: impl IntoIterator<Item = &'m Member>) -> bool {
+    let voters: Vec<_> = members.into_iter().filter(|member| !member.learner).collect();
+    voters.iter().filter(|member| member.id != id).count() >= majority(voters.len())
 }
 
 /// The change with its effects on raft taken out.

@@ -22,12 +22,13 @@ use super::{
     index::{Head, KeyIndex, Loader, Size},
     rows::{FINISHED, SCHEDULED, compaction_revision, decode, load, scan},
     store::{Store, StoreOptions},
-    values::{Malformed, put_varint, take_varint},
+    values::{Malformed, take_varint},
 };
 use crate::{
     error::Fault,
     table::{Batch, Table, Tables},
     types::{LeaseId, Revision, SubRevision},
+    varint::put_varint,
 };
 
 /// The row of [`Table::Meta`] that names the saved index. It belongs to this member alone and goes into no snapshot.

@@ -6,7 +6,10 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::request::KvBytes;
-use crate::types::{KeyValue, LeaseId, Revision};
+use crate::{
+    types::{KeyValue, LeaseId, Revision},
+    varint::{self, put_varint, varint_len},
+};
 
 const KEY: u64 = 1;
 const CREATED: u64 = 2;
@@ -128,18 +131,6 @@ pub(super) fn tombstone(key: &[u8]) -> Bytes {
     KvRef { key, ..KvRef::default() }.encode().0
 }
 
-fn varint_len(value: u64) -> usize {
-    (64 - (value | 1).leading_zeros() as usize).div_ceil(7)
-}
-
-pub(super) fn put_varint(out: &mut BytesMut, mut value: u64) {
-    while value >= 0x80 {
-        out.put_u8(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.put_u8(value as u8);
-}
-
 fn put_bytes(out: &mut BytesMut, field: u64, value: &[u8]) {
     if !value.is_empty() {
         put_varint(out, field << 3 | LENGTH_DELIMITED);
@@ -156,19 +147,7 @@ fn put_int(out: &mut BytesMut, field: u64, value: i64) {
 }
 
 pub(super) fn take_varint(buf: &mut &[u8]) -> Result<u64, Malformed> {
-    let mut value = 0;
-    for (at, &byte) in buf.iter().enumerate().take(10) {
-        value |= u64::from(byte & 0x7f) << (7 * at);
-        if byte < 0x80 {
-            // The tenth byte holds only the 64th bit.
-            if at == 9 && byte > 1 {
-                return Err(Malformed);
-            }
-            *buf = &buf[at + 1..];
-            return Ok(value);
-        }
-    }
-    Err(Malformed)
+    varint::take_varint(buf).ok_or(Malformed)
 }
 
 pub(super) fn take<'a>(buf: &mut &'a [u8], len: usize) -> Result<&'a [u8], Malformed> {

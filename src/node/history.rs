@@ -8,7 +8,10 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::types::{NodeId, Revision};
+use crate::{
+    membership::majority,
+    types::{NodeId, Revision},
+};
 
 /// Where a history began: the store's revision then, and a hash of its first command. Each has 32 bits, and is 0 while
 /// it is unknown.
@@ -126,7 +129,7 @@ impl Standoff {
         let own = voters.iter().filter(|id| !foreign.contains(id)).count();
         if voters.is_empty() {
             Self::Ignores
-        } else if 2 * own <= voters.len() {
+        } else if own < majority(voters.len()) {
             Self::LacksQuorum
         } else if foreign.len() > own {
             Self::Outnumbered

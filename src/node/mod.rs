@@ -36,6 +36,7 @@ mod forwarded;
 mod history;
 mod leases;
 mod options;
+mod pending_leases;
 mod policy;
 mod repair;
 mod state_hashes;
@@ -51,9 +52,10 @@ pub use self::{
 };
 pub(crate) use self::{
     history::{HistoryId, Origin, Past, Relation, Standoff},
+    pending_leases::PendingLeases,
     policy::CATCH_UP_SHARE,
     repair::{Condition, PeerHealth, Remedy, RepairEvent},
-    verdict::Verdict,
+    verdict::{HashMismatch, Verdict},
 };
 
 pub use crate::deprecated::node::*;

@@ -19,7 +19,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{membership::Member, types::NodeId};
+use crate::{
+    membership::{Member, majority},
+    types::NodeId,
+};
 
 /// What a member knows about its own data, from the best to the worst. The module has the meanings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -138,9 +141,9 @@ impl Remedy {
             PeerHealth::Damaged => repairs && *id > me,
             PeerHealth::Unreachable => false,
         };
-        if 2 * others.len() <= voters {
+        if others.len() < majority(voters) {
             Self::Alarm
-        } else if 2 * others.iter().filter(stays).count() <= voters {
+        } else if others.iter().filter(stays).count() < majority(voters) {
             Self::Wait("the others have no quorum without it. Start the members that are down")
         } else if repairs && others.iter().all(|(_, health)| *health != PeerHealth::Source) {
             Self::Wait(

@@ -4,8 +4,30 @@ use std::collections::BTreeMap;
 
 use crate::{
     membership::{Configuration, VoteResult},
-    types::NodeId,
+    raft::StateHash,
+    types::{Index, NodeId},
 };
+
+/// What the leader does about a member whose state hash differs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HashMismatch {
+    /// It reports to the member that a quorum has outvoted it at this index. The member chooses a repair or an alarm.
+    Outvoted(Index),
+    /// It raises CORRUPT for the member.
+    Alarm,
+    /// Nothing: the member has that alarm.
+    Known,
+}
+
+impl HashMismatch {
+    pub fn of(outvoted_at: Option<Index>, decides_itself: bool, is_accused: bool) -> Self {
+        match outvoted_at {
+            Some(index) if decides_itself => Self::Outvoted(StateHash::unmarked(index)),
+            _ if is_accused => Self::Known,
+            _ => Self::Alarm,
+        }
+    }
+}
 
 /// A member's conclusion about itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +59,12 @@ impl Verdict {
         } else {
             Self::Unknown
         }
+    }
+
+    /// Whether the member acts on this verdict now. A voter that was silent may be back for the next check and decide a
+    /// split, so CORRUPT is raised only if `all_responded`, or at the third of the `splits` in a row.
+    pub fn is_settled(self, all_responded: bool, splits: u32) -> bool {
+        self != Self::Split || all_responded || splits > 2
     }
 
     /// Whether all `digests` are equal, and their members are a quorum with those that are too `damaged` to make a digest.

@@ -29,7 +29,7 @@ use crate::{
 mod capabilities;
 mod integrity;
 mod memory;
-mod task;
+pub(crate) mod task;
 
 pub use capabilities::{PeerCapabilities, SnapshotForm};
 pub use integrity::IntegrityOptions;

@@ -37,3 +37,29 @@ impl Task {
         let _ = self.ended.await;
     }
 }
+
+/// Yields once, so that all other runnable tasks run first: a task that wakes itself goes to the end of the queue.
+pub async fn behind_others() {
+    let mut yielded = false;
+    let turn = |context: &mut std::task::Context<'_>| {
+        if std::mem::replace(&mut yielded, true) {
+            return std::task::Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        std::task::Poll::Pending
+    };
+    std::future::poll_fn(turn).await;
+}
+
+/// A worker as a task: passes what has arrived in `inbox` to `work`, until all senders are gone.
+#[allow(dead_code, reason = "only runtimes without threads need it")]
+pub async fn work_in_batches<T>(
+    mut inbox: tokio::sync::mpsc::UnboundedReceiver<T>,
+    batch_max: usize,
+    mut work: impl FnMut(Vec<T>),
+) {
+    let mut batch = Vec::new();
+    while inbox.recv_many(&mut batch, batch_max).await > 0 {
+        work(std::mem::take(&mut batch));
+    }
+}

@@ -1,7 +1,7 @@
 //! The server: I/O around the pure modules, for clients, peers and disks.
 //!
 //! [`start`] boots a member on any [`Runtime`](crate::runtime::Runtime) and hands out its [`Handle`]. In production,
-//! [`ports`] puts listeners, links to peers and signals around it.
+//! `process` puts listeners, links to peers and signals around it.
 //!
 //! | folder | holds | may import |
 //! |---|---|---|
@@ -15,10 +15,16 @@
 //! | `member` | one running member | `api`, `settings` |
 //! | `transport` | streams, queues and snapshots between members, without sockets | |
 //! | `peer` | the peer port, and `transport` on real sockets | `transport`, `api`, `net`, `metrics` |
+//! | `integrity` | the scrubber, and self-repair | `member`, `metrics` |
+//! | `backup` | the continuous backup with its stores, and `snap/db` | `integrity`, `member`, `metrics` |
+//! | `running` | a member together with `integrity` and `backup` | these three |
 //! | `v2` | the v2 API over HTTP | `api`, `gateway`, `member`, `peer`, `net`, `metrics` |
-//! | `inspect` | Kontiki's own services: usage, problems, a key's history | `api`, `member`, `peer`, `net`, `metrics` |
-//! | `ports` | listeners, HTTP endpoints, signals | all of these |
-//! | `proxy` | the gRPC proxy, the TCP gateway and the v2 proxy | `ports`, `peer`, `discovery`, `net`, `metrics` |
+//! | `inspect` | Kontiki's own services: usage, problems, a key's history | `running`, `api`, `peer`, `net`, `metrics` |
+//! | `ports` | listeners and HTTP routes | `api`, `gateway`, `net`, `metrics` |
+//! | `takeover` | checks and converts a data directory of etcd | `ports`, `backup`, `peer`, `net` |
+//! | `process` | the production runtime, threads, signals, and the wiring of all these | all of these |
+//! | `managed` | managed membership | `process`, `ports`, `peer`, `member` |
+//! | `proxy` | the gRPC proxy, the TCP gateway and the v2 proxy | `managed`, `process`, `ports`, `peer`, `discovery`, `net` |
 //!
 //! These modules make decisions that are local to a member: admission, quota checks, timeouts, how to recover, and what to
 //! propose. What an entry does to the replicated state is decided in the pure modules, so that all members apply it alike.

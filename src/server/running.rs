@@ -2,13 +2,16 @@
 
 use std::sync::Arc;
 
-use super::{
-    backup::{Archiver, Feed, Unopened},
-    integrity::{self, CheckedMember, Integrity},
-    member::{self, Exit, Handle, Hooks, StopReason, Workers},
-    settings::Settings,
+use crate::{
+    runtime::Runtime,
+    server::{
+        backup::{Archiver, Feed, Unopened},
+        integrity::{self, CheckedMember, Integrity},
+        member::{self, Exit, Handle, StopReason, Workers},
+        settings::Settings,
+    },
+    storage::Paths,
 };
-use crate::{runtime::Runtime, state::Machine, storage::Paths};
 
 /// A member that runs until it is stopped or stops by itself.
 pub struct Running<R: Runtime> {
@@ -32,15 +35,11 @@ impl<R: Runtime> Running<R> {
         let paths = Paths::new(&settings.data_dir, settings.wal_dir.as_deref());
         let unopened = Unopened::read(&runtime.disk(), &settings, &paths);
         let booted = integrity::boot_repaired(&runtime, &settings, &paths, repairing).await?;
-        let (is_new, options, mut made) = (booted.is_new(), settings.integrity, None);
-        let hooks = |machine: &Machine<R::Backend>| -> Hooks<R> {
-            let backup = unopened.map(|unopened| unopened.open(machine, &runtime.clock()));
-            let integrity = Integrity::new(&runtime, options, &paths, machine);
-            made = Some((integrity.clone(), backup.clone()));
-            (integrity, backup.map(|feed| feed as _))
-        };
-        let mut workers = member::start_workers(runtime.clone(), settings, paths.clone(), booted, hooks)?;
-        let (integrity, backup) = made.expect("hooks");
+        let backup = unopened.map(|unopened| unopened.open(&booted.machine, &runtime.clock()));
+        let integrity = Integrity::new(&runtime, settings.integrity, &paths, &booted.machine);
+        let (is_new, backup_hooks) = (booted.is_new(), backup.clone().map(|feed| feed as _));
+        let mut workers =
+            member::start_workers(runtime, settings, paths, booted, integrity.clone(), backup_hooks)?;
         let handle = workers.handle.clone();
         let checked = CheckedMember::new(handle.clone(), integrity);
         workers.tasks.extend(integrity::start_tasks(&checked, is_new));

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use super::{Alarm, AlarmAction, AlarmKind};
 use crate::{
     error::Fault,
-    lease::codec::{put_varint, take_varint},
     table::{Batch, Scan, Table, Tables},
     types::NodeId,
+    varint::{put_varint, take_varint},
 };
 
 /// All alarms. In the table, each is a key without a value: etcd's `AlarmMember` (member 1, alarm 2).

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::{
     auth::codec::{Field, take_field},
-    lease::codec::put_varint,
+    varint::put_varint,
 };
 
 /// The number of the field in etcd's `InternalRaftRequest`. Its value has the bits below.

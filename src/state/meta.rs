@@ -13,6 +13,9 @@ use crate::{
     types::{Index, NodeId, Term},
 };
 
+/// In the meta table, keys with this prefix are Kontiki's own. Backups leave them out.
+pub const OWN_META_PREFIX: &[u8] = b"kontiki_";
+
 /// etcd's name of the row with the applied index; 8 bytes, big endian.
 pub(crate) const INDEX_KEY: &[u8] = b"consistent_index";
 const TERM_KEY: &[u8] = b"term";

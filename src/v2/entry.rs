@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::{Method, Request, Timestamp};
 use crate::{
     auth::codec::{Field, put_some, take_field},
-    lease::codec::put_varint,
+    varint::put_varint,
 };
 
 /// The numbers of the fields for [`Base::First`] and [`Base::Seen`].

@@ -14,6 +14,7 @@ use crate::{
     error::Fault,
     mvcc::{Event, KvBytes},
     types::Revision,
+    varint::varint_len,
 };
 
 /// How many frames a stream gets before the next one has its turn.
@@ -246,9 +247,7 @@ const HEADER_BYTES: usize = 64;
 
 /// The size of an event in a response: the event and its key-values, each with a tag and a length.
 fn wire_size(event: &WatchEvent) -> usize {
-    // A varint holds seven bits a byte.
-    let varint = |len: usize| (usize::BITS - (len | 1).leading_zeros()).div_ceil(7) as usize;
-    let framed = |len: usize| 1 + varint(len) + len;
+    let framed = |len: usize| 1 + varint_len(len as u64) + len;
     let prev = event.prev_kv.as_ref().map_or(0, |kv| framed(kv.0.len()));
     framed(if event.deleted { 2 } else { 0 } + framed(event.kv.0.len()) + prev)
 }

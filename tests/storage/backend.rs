@@ -379,7 +379,7 @@ fn rocks_names_a_damaged_file() {
     let error = backend.scan(Table::Rev, b"", None, &mut |_, _| Ok(Scan::Continue)).unwrap_err();
     let Fault::Corrupt(text) = error else { panic!("{error}") };
     assert!(text.contains(path.file_name().unwrap().to_str().unwrap()), "{text}");
-    assert!(text.contains("move the directory"), "{text}");
+    assert!(text.contains("the backend is corrupt"), "{text}");
     assert!(matches!(backend.get(Table::Rev, &[0; 4]).unwrap_err(), Fault::Corrupt(_)));
     drop(backend);
 

@@ -44,6 +44,7 @@ const IMPURE: &[&str] = &[
 const LAYERS: &[&str] = &[
     "types",
     "sync",
+    "varint",
     "error",
     "table",
     "framed",
@@ -72,12 +73,19 @@ const LAYERS: &[&str] = &[
     "server/member",
     "server/transport",
     "server/peer",
+    "server/integrity",
+    "server/backup",
+    "server/running",
     "server/v2",
     "server/inspect",
     "server/ports",
+    "server/takeover",
+    "server/process",
+    "server/managed",
     "server/proxy",
     "embed",
     "cli",
+    "internals",
     "deprecated",
 ];
 
@@ -92,14 +100,19 @@ const MADSIM_FILES: &[&str] = &[
     "sim/src/tools/cli/run.rs",
     "sim/src/tools/zoo/scratch.rs",
     "src/cli/mod.rs",
-    "src/deprecated.rs",
+    "src/deprecated/mod.rs",
     "src/embed/mod.rs",
     "src/lib.rs",
     "src/main.rs",
     "src/server/api/mod.rs",
+    "src/server/api/observe/mod.rs",
+    "src/server/backup/mod.rs",
+    "src/server/integrity/mod.rs",
+    "src/server/managed/mod.rs",
     "src/server/member/mod.rs",
     "src/server/mod.rs",
     "src/server/proxy/mod.rs",
+    "src/server/transport/snapshot/mod.rs",
     "src/storage/mod.rs",
     "src/wire/mod.rs",
 ];
@@ -293,6 +306,66 @@ fn tests_share_code_through_the_support_crate() {
         }
     }
     none("a test includes a file by its path: move the file to tests/support", broken);
+}
+
+#[test]
+fn locks_are_those_that_the_simulator_sees() {
+    let mut broken = Vec::new();
+    // `MemStore::objects` is released with the guard of the standard library.
+    let exempt = ["src/sync.rs", "src/archive/mem_store.rs", "tests.rs"];
+    for source in
+        sources(&["src"]).iter().filter(|source| !exempt.iter().any(|end| source.path.ends_with(end)))
+    {
+        let code = source.text.split("\n#[cfg(test)]\nmod ").next().unwrap_or_default();
+        let of_std = |statement: &str| {
+            let statement = statement.trim_start();
+            ["Mutex", "RwLock"].iter().any(|lock| {
+                statement.contains(&format!("std::sync::{lock}"))
+                    || statement.lines().any(|line| line.starts_with("use std::")) && names(statement, lock)
+            })
+        };
+        if code.split(";\n").any(of_std) {
+            broken.push(source.path.clone());
+        }
+    }
+    none("a lock of the standard library: use `crate::sync`", broken);
+}
+
+/// The lines of the item that begins with a line for which `begins` holds. rustfmt ends it with a brace at the margin.
+fn block(text: &str, begins: impl Fn(&str) -> bool) -> Vec<&str> {
+    text.lines().skip_while(|line| !begins(line)).take_while(|line| *line != "}").collect()
+}
+
+/// The names of the methods among `lines` that are not deprecated.
+fn methods<'t>(lines: &[&'t str]) -> BTreeSet<&'t str> {
+    let current =
+        lines.windows(2).filter(|pair| !pair[0].contains("#[deprecated") && begins_function(pair[1]));
+    current.filter_map(|pair| pair[1].split_once("fn ")?.1.split(['(', '<']).next()).collect()
+}
+
+/// A released trait can gain only default methods, and those do without a feature.
+#[test]
+fn runtimes_implement_every_method() {
+    let (traits, mut broken, mut count) = (sources(&["src/runtime"]), Vec::new(), 0);
+    let traits = &traits.iter().find(|source| source.path.ends_with("mod.rs")).expect("the traits").text;
+    for name in ["Runtime", "PeerNet"] {
+        let all = methods(&block(traits, |line| line.starts_with(&format!("pub trait {name}:"))));
+        assert!(all.len() > 10, "{name} has only {all:?}");
+        for source in product() {
+            let lines = block(&source.text, |line| {
+                line.starts_with("impl") && line.contains(&format!(" {name} for "))
+            });
+            // The gRPC proxy has another trait of that name.
+            if !lines.is_empty() && !source.path.contains("/proxy/") {
+                count += 1;
+                broken.extend(
+                    (&all - &methods(&lines)).iter().map(|method| format!("{}: {method}", source.path)),
+                );
+            }
+        }
+    }
+    assert!(count >= 6, "only {count} implementations were found");
+    none("a default method turns a feature off in silence: implement it", broken);
 }
 
 #[test]

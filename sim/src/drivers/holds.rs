@@ -20,6 +20,7 @@ use std::{
     task::{self, Poll},
 };
 
+pub(crate) use kontiki::internals::behind_others;
 use kontiki::sync::{LockEvent, observe_locks};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -176,11 +177,6 @@ pub(crate) async fn run<H: Host>(
             turn => return turn,
         }
     }
-}
-
-/// Waits once, and is ready again at once.
-pub(crate) async fn behind_others() {
-    wait_once(|context| context.waker().wake_by_ref()).await;
 }
 
 async fn wait_once(before: impl Fn(&task::Context<'_>)) {

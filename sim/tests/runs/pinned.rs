@@ -63,5 +63,5 @@ fn a_pod_that_loses_its_volume_joins_although_it_lists_only_itself() {
 
 #[test]
 fn pods_that_are_scaled_away_together_all_leave() {
-    managed_stays_clean("shrink-from-five-to-one.json", 30, "shrink in two steps");
+    managed_stays_clean("shrink-from-five-to-one.json", 12, "shrink in two steps");
 }

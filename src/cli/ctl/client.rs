@@ -8,11 +8,7 @@
 //! - Requests that keep a lease or a lock are hedged: they also go to the next endpoint if one is slow to respond.
 //! - Each failed try is one JSON line on standard error.
 
-use std::{
-    fmt,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
@@ -30,7 +26,9 @@ use crate::{
         unary::{self, Unary},
     },
     error::Refusal,
+    membership::majority,
     server::net::{Picked, Pool, Reach, is_transport, is_unsent, without_scheme},
+    sync::{Mutex, lock},
     wire::etcdserverpb as pb,
 };
 
@@ -406,7 +404,7 @@ impl Client {
 
     /// Pauses after one try for each member of a quorum.
     async fn pause(&self, attempt: u32) {
-        let quorum = self.pool.reach().endpoints.len() as u32 / 2 + 1;
+        let quorum = majority(self.pool.reach().endpoints.len()) as u32;
         if attempt.is_multiple_of(quorum) {
             tokio::time::sleep(TRY_PAUSE).await;
         }
@@ -464,11 +462,6 @@ impl Client {
 
 fn decoded<A: Message + Default>(answer: Bytes) -> Result<A, CallError> {
     A::decode(answer).map_err(|error| Status::internal(error.to_string()).into())
-}
-
-/// The value is consistent even if a thread panicked while it held the lock.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

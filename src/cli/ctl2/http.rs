@@ -3,9 +3,8 @@
 use std::{collections::BTreeMap, fmt, io, time::Duration};
 
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full};
-use hyper::{Method, Response, body::Incoming, client::conn::http1, header};
-use hyper_util::rt::TokioIo;
+use http_body_util::BodyExt as _;
+use hyper::{Method, Response, body::Incoming, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use tokio::time::timeout;
 
@@ -13,7 +12,7 @@ use crate::{
     cli::words,
     go,
     membership::urls::UrlError,
-    server::net::{DialError, Security, explanation},
+    server::net::{DialError, Security, explanation, send_once},
     v2,
 };
 
@@ -185,13 +184,10 @@ impl Transport {
             request = request.header(header::CONTENT_TYPE, body.content_type);
         }
         let request =
-            request.body(Full::<Bytes>::from(body.map(|body| body.text.clone()).unwrap_or_default()));
+            request.body(axum::body::Body::from(body.map(|body| body.text.clone()).unwrap_or_default()));
         let mut request = request.map_err(|error| Error::Other(format!("{url}: {error}")))?;
         route.prepare(&mut request).map_err(|error| Error::Other(format!("{url}: {error}")))?;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        // It ends when the response has been read or dropped.
-        tokio::spawn(connection);
-        Ok(sender.send_request(request).await?)
+        Ok(send_once(stream, request).await?)
     }
 }
 

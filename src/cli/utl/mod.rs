@@ -29,7 +29,7 @@ use super::{
     tree::{API_VERSION, VERSION, misused, usage},
 };
 use crate::{
-    error::Fault,
+    error::{Advice, Fault},
     go,
     storage::{OsDisk, Paths},
 };
@@ -59,7 +59,15 @@ pub(super) fn run(line: &[String]) -> Outcome {
         return Err(misused(&found, format!("required flag(s) {} not set", missing.join(", "))));
     }
     OsDisk::restrict_umask();
-    match action {
+    // Other commands read backups and archives, or are the advice themselves.
+    let reads_member = match action {
+        Action::Export | Action::Defrag | Action::Backup | Action::Migrate | Action::Log => true,
+        Action::HashKv | Action::Keys | Action::Verify => {
+            flags.args.iter().any(|path| Path::new(path).is_dir())
+        }
+        _ => false,
+    };
+    let outcome = match action {
         Action::SnapshotStatus => snapshot::status(&flags),
         Action::SnapshotRestore => snapshot::restore(&flags),
         Action::SnapshotSave => {
@@ -93,7 +101,8 @@ pub(super) fn run(line: &[String]) -> Outcome {
         Action::Version => emit(format!("etcdutl version: {VERSION}\nAPI version: {API_VERSION}\n").into()),
         Action::Completion => completion::print(PROGRAM.root, &flags),
         Action::Help => help(&flags),
-    }
+    };
+    outcome.map_err(|failure| if reads_member { failure.advised(Advice::Replace) } else { failure })
 }
 
 fn help(flags: &Flags) -> Outcome {
@@ -133,10 +142,11 @@ fn show(printed: Result<Printed, Unsupported>) -> Outcome {
 
 impl From<Fault> for Failure {
     fn from(fault: Fault) -> Self {
+        let is_corrupt = matches!(fault, Fault::Corrupt(_));
         let text = match fault {
             Fault::Io { what, source } => format!("{what}: {}", go::io_text(&source)),
             Fault::Corrupt(text) | Fault::Refused(text) => text,
         };
-        Self::new(Exit::Error, text)
+        Self { is_corrupt, ..Self::new(Exit::Error, text) }
     }
 }

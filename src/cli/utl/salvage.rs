@@ -67,9 +67,9 @@ fn best(paths: &Paths, log: &Remains, scratch: &Path, damage: &mut Vec<String>) 
             tries.extend(tables.map(|tables| Salvaged::of(tables, Vec::new(), log)));
             None
         }
-        Err(fault) => Some(cause(&fault)),
+        Err(fault) => Some(fault.to_string()),
     };
-    damage.extend(cut.iter().map(cause).chain(unopened.clone()));
+    damage.extend(cut.iter().map(Fault::to_string).chain(unopened.clone()));
     let is_whole = |saved: &Salvaged| saved.lost.is_empty() && saved.applied >= log.last_index();
     if cut.is_some() || !tries.iter().flatten().any(is_whole) {
         if has_all_history(paths, log) {
@@ -77,11 +77,12 @@ fn best(paths: &Paths, log: &Remains, scratch: &Path, damage: &mut Vec<String>) 
         }
         if cut.is_some() || unopened.is_some() {
             // A sound MANIFEST that names a file which RocksDB can't open: its rows are gone.
-            let gone = unopened.filter(|why| cut.is_none() && why.contains(".sst"));
-            tries.push(repaired(paths, log, scratch, gone.is_some()));
+            let gone = cut.is_none() && RocksBackend::fails_at_a_table_file(&paths.backend);
+            tries.push(repaired(paths, log, scratch, gone));
         }
     }
-    let found = tries.into_iter().filter_map(|tried| tried.map_err(|fault| damage.push(cause(&fault))).ok());
+    let found =
+        tries.into_iter().filter_map(|tried| tried.map_err(|fault| damage.push(fault.to_string())).ok());
     let found = found.filter(|saved| saved.applied > Index(0) || !saved.lost.is_empty());
     // Of equal ones, the first is taken.
     found.min_by_key(|saved| std::cmp::Reverse((saved.revision, saved.lost.is_empty(), saved.applied)))
@@ -107,17 +108,6 @@ fn has_all_history(paths: &Paths, log: &Remains) -> bool {
     let files = snapshot_file::list_snapshots(&OsDisk, &paths.snap).unwrap_or_default();
     let restored = log.snapshots.iter().chain(&files).any(|snapshot| snapshot.term == Term(1));
     log.entries.contains_key(&Index(1)) && !restored
-}
-
-/// A fault's text without its advice, which is to run this command.
-fn cause(fault: &Fault) -> String {
-    let text = fault.to_string();
-    [". Stop this member", ". Starting the member"].iter().fold(text, |text, advice| {
-        match text.split_once(advice) {
-            Some((cause, _)) => cause.to_owned(),
-            None => text,
-        }
-    })
 }
 
 fn report(output: &Path, saved: &Salvaged, log: &Remains, damage: &[String]) -> String {

@@ -15,7 +15,6 @@ use crate::{
         gnu_flags::Flags,
         report::{self, Cell, Column, Count},
     },
-    error::Fault,
     go,
     interchange::{self, Checksum, NewMember, bbolt::Database},
     membership::{Roster, urls::Url},
@@ -166,10 +165,7 @@ fn open_checked(path: &str, skip_hash: bool) -> Result<Database<OsFile>, Failure
             }
         }
     }
-    let database = Database::open(file, path).map_err(|fault| match fault {
-        Fault::Corrupt(why) if !why.contains(path) => Fault::Corrupt(format!("{path}: {why}")),
-        fault => fault,
-    })?;
+    let database = Database::open_saying(file, path, &format!("{path}: "))?;
     interchange::check_version(&database, path)?;
     Ok(database)
 }

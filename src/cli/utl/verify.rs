@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     cli::{
-        fail::{Exit, Failure, Outcome},
+        fail::{Failure, Outcome},
         gnu_flags::Flags,
         report::{self, Cell, Column, Count},
     },
@@ -49,7 +49,7 @@ pub fn verify(flags: &Flags) -> Outcome {
     show(report::print(format, &COLUMNS, Count::Many, &rows))?;
     match findings.iter().filter(|finding| finding.result.is_err()).count() {
         0 => Ok(()),
-        bad => Err(Failure::new(Exit::Error, format!("{path} is corrupt: {bad} findings"))),
+        bad => Err(Fault::corrupt(format!("{path} is corrupt: {bad} findings")).into()),
     }
 }
 

@@ -10,7 +10,7 @@ mod wake_order;
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -27,10 +27,12 @@ pub use crate::server::settings::MemberOptions;
 use crate::{
     runtime::Entropy as _,
     server::{
-        self, Exit, Handle,
+        Exit, Handle, Running,
         api::{Api, MemberApi as _},
+        member::StopReason,
     },
     storage::{MemBackend, MemDisk},
+    sync::{Mutex, MutexGuard, lock},
     wire::{etcdserverpb as pb, v3electionpb, v3lockpb},
 };
 
@@ -172,7 +174,8 @@ impl Slot {
             let name = options.name.clone();
             let port = PeerPort::bind(SocketAddr::new(ip, PEER_PORT)).await;
             let runtime = Simulated::new(disk, backend, port, order.clone());
-            let started = server::start(runtime, options).await;
+            let started =
+                Running::start(runtime, options.into(), &|| ()).await.map_err(StopReason::into_fault);
             let mut running = started.unwrap_or_else(|fault| panic!("{name} failed to start: {fault}"));
             let handle = running.handle.clone();
             let clients = async {
@@ -207,8 +210,4 @@ async fn serve_clients(address: SocketAddr, api: Api<Handle<Simulated>>, order: 
         .add_service(order.service(v3lockpb::lock_server::LockServer::new(api.clone())))
         .add_service(order.service(v3electionpb::election_server::ElectionServer::new(api)));
     server.serve(address).await.expect("failed to listen for clients");
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -4,10 +4,11 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
+use bytes::Bytes;
 use madsim::{
     net::Endpoint,
     rand::Rng as _,
@@ -20,10 +21,14 @@ use crate::{
     error::Refusal,
     membership::{Member, urls::Url},
     raft::{Body, Message},
-    runtime::{Local, PeerAnswer, PeerEvent, PeerNet, Question, Runtime},
-    server::{Handle, api::MemberApi as _},
+    runtime::{Local, PeerAnswer, PeerCapabilities, PeerEvent, PeerNet, Question, Runtime},
+    server::{
+        Handle,
+        api::{Connection, MemberApi as _},
+    },
     storage::{MemDisk, Paths, StagedFile},
-    types::{ClusterId, Instant, NodeId},
+    sync::{Mutex, MutexGuard, lock},
+    types::{ClusterId, Instant, NodeId, Revision},
 };
 
 /// The tag of all packets. A response has the tag that its request names.
@@ -45,6 +50,8 @@ enum Packet {
 enum Request {
     Cluster,
     Forwarded(Question),
+    Call(Bytes),
+    HashKv(Revision),
     Snapshot(Message, Vec<u8>),
 }
 
@@ -67,15 +74,29 @@ impl PeerPort {
         None
     }
 
+    /// The response to a call about checks or repairs, from the first of `urls` that gives one.
+    pub async fn call_member(&self, urls: Vec<String>, request: Bytes, limit: Duration) -> Option<Bytes> {
+        for peer in urls.iter().filter_map(|url| address(url)) {
+            if let Some(response) = self.call_within(limit, peer, Request::Call(request.clone())).await {
+                return Some(response);
+            }
+        }
+        None
+    }
+
     async fn send(&self, to: SocketAddr, tag: u64, payload: impl Send + Sync + 'static) {
         // As any datagram, it may be lost.
         let _ = self.0.send_to_raw(to, tag, Box::new(payload)).await;
     }
 
     async fn call<T: 'static>(&self, to: SocketAddr, request: Request) -> Option<T> {
+        self.call_within(RESPONSE_TIMEOUT, to, request).await
+    }
+
+    async fn call_within<T: 'static>(&self, limit: Duration, to: SocketAddr, request: Request) -> Option<T> {
         let tag = madsim::rand::thread_rng().gen_range(PACKETS + 1..u64::MAX);
         self.send(to, PACKETS, Packet::Request(tag, request)).await;
-        let (response, _) = timeout(RESPONSE_TIMEOUT, self.0.recv_from_raw(tag)).await.ok()?.ok()?;
+        let (response, _) = timeout(limit, self.0.recv_from_raw(tag)).await.ok()?.ok()?;
         Some(*response.downcast().expect("the response has the wrong type"))
     }
 }
@@ -106,7 +127,7 @@ impl Peers {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.table)
     }
 
     fn address_of(&self, id: NodeId) -> Option<SocketAddr> {
@@ -182,6 +203,13 @@ async fn handle<R: Runtime<PeerNet = Peers>>(member: Handle<R>, packet: Packet, 
         Packet::Request(tag, Request::Forwarded(question)) => {
             port.send(from, tag, member.answer_as_leader(&question).await).await;
         }
+        Packet::Request(tag, Request::Call(call)) => {
+            port.send(from, tag, member.answer_member(&call).await).await
+        }
+        Packet::Request(tag, Request::HashKv(at)) => {
+            let hash = member.hash_kv(at, Connection::default()).await.ok();
+            port.send(from, tag, hash.map(|hash| (hash.hash, hash.compacted))).await;
+        }
         Packet::Request(tag, Request::Snapshot(message, body)) => {
             port.send(from, tag, peers.receive_snapshot(message, &body, tag).await).await;
         }
@@ -212,6 +240,10 @@ impl PeerNet for Peers {
         table.addresses.remove(&id);
     }
 
+    fn capabilities(&self, _: NodeId) -> PeerCapabilities {
+        PeerCapabilities::KONTIKI
+    }
+
     fn takes_kontiki_snapshots(&self, _: NodeId) -> bool {
         true
     }
@@ -234,6 +266,37 @@ impl PeerNet for Peers {
 
     async fn ask(&self, id: NodeId, question: Question) -> Option<Result<PeerAnswer, Refusal>> {
         self.port.call(self.address_of(id)?, Request::Forwarded(question)).await
+    }
+
+    async fn hash_kv(&self, id: NodeId, at: Revision) -> Option<(u32, Revision)> {
+        self.port.call(self.address_of(id)?, Request::HashKv(at)).await?
+    }
+
+    // This peer port checks no user, and no member runs etcd.
+
+    async fn ask_with_token(
+        &self,
+        id: NodeId,
+        question: Question,
+        _: Option<&str>,
+    ) -> Option<Result<PeerAnswer, Refusal>> {
+        self.ask(id, question).await
+    }
+
+    async fn check_promotion(&self, _: NodeId, _: NodeId) -> Option<Result<(), Refusal>> {
+        None
+    }
+
+    async fn server_version(&self, _: NodeId) -> Option<String> {
+        None
+    }
+
+    // No member loses its disk, so all have one history.
+
+    fn set_origin(&self, _: u64) {}
+
+    fn foreign_peers(&self) -> Vec<NodeId> {
+        Vec::new()
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
+use bytes::Bytes;
 use madsim::{rand::RngCore as _, time::TimeHandle};
 use tokio::sync::mpsc;
 
@@ -11,8 +12,8 @@ use super::{
 };
 use crate::{
     error::Fault,
-    membership::Member,
-    runtime::{Clock, Entropy, Local, PeerEvent, Runtime},
+    membership::{Member, resolved::Resolved},
+    runtime::{Clock, Entropy, Local, PeerEvent, Runtime, task::work_in_batches},
     storage::{MemBackend, MemDisk},
     types::{ClusterId, Instant},
 };
@@ -55,12 +56,30 @@ impl Runtime for Simulated {
         Ok(self.backend.clone())
     }
 
+    fn read_backend(&self, dir: &Path) -> Result<Option<MemBackend>, Fault> {
+        self.open_backend(dir).map(Some)
+    }
+
     fn open_peers(&self, local: &Local, inbox: mpsc::Sender<PeerEvent>) -> Result<Peers, Fault> {
         Ok(Peers::open(self.port.clone(), local.clone(), self.disk.clone(), inbox))
     }
 
     async fn fetch_cluster(&self, urls: Vec<String>) -> Option<(ClusterId, Vec<Member>)> {
         self.port.fetch_cluster(urls).await
+    }
+
+    async fn call_member(
+        &self,
+        urls: Vec<String>,
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, String> {
+        self.port.call_member(urls, request, timeout).await.ok_or_else(|| "it did not respond".into())
+    }
+
+    /// The members' URLs have no names.
+    async fn resolve_hosts(&self, _: Vec<String>) -> Resolved {
+        Resolved::new()
     }
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
@@ -70,16 +89,11 @@ impl Runtime for Simulated {
     fn spawn_worker<T: Send + 'static>(
         &self,
         _: &str,
-        mut inbox: mpsc::UnboundedReceiver<T>,
+        inbox: mpsc::UnboundedReceiver<T>,
         batch_max: usize,
-        mut work: impl FnMut(Vec<T>) + Send + 'static,
+        work: impl FnMut(Vec<T>) + Send + 'static,
     ) {
-        self.spawn(async move {
-            let mut batch = Vec::new();
-            while inbox.recv_many(&mut batch, batch_max).await > 0 {
-                work(std::mem::take(&mut batch));
-            }
-        });
+        self.spawn(work_in_batches(inbox, batch_max, work));
     }
 }
 

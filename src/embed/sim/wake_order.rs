@@ -8,7 +8,7 @@ use std::{
     future::poll_fn,
     pin::pin,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     task::{Context, Poll, Wake, Waker},
@@ -20,6 +20,8 @@ use tonic::{
     codegen::{BoxFuture, BoxMessageStream, Service},
     transport::NamedService,
 };
+
+use crate::sync::{Mutex, lock};
 
 /// The wake-ups of one member.
 #[derive(Clone)]
@@ -39,7 +41,7 @@ impl WakeOrder {
         let queue = Arc::clone(&order.0);
         madsim::task::spawn(poll_fn(move |context| {
             queue.dispatcher.register(context.waker());
-            let woken = std::mem::take(&mut *queue.woken.lock().unwrap_or_else(PoisonError::into_inner));
+            let woken = std::mem::take(&mut *lock(&queue.woken));
             woken.into_values().for_each(Waker::wake);
             Poll::<()>::Pending
         }));
@@ -80,7 +82,7 @@ impl Relay {
 impl Wake for Relay {
     fn wake(self: Arc<Self>) {
         if let Some(task) = self.task.take() {
-            self.queue.woken.lock().unwrap_or_else(PoisonError::into_inner).insert(self.number, task);
+            lock(&self.queue.woken).insert(self.number, task);
             self.queue.dispatcher.wake();
         }
     }

@@ -44,7 +44,12 @@ impl<F: DiskFile> Database<F> {
     /// # Errors
     /// [`Fault::Corrupt`] with bbolt's text (`invalid database`) if it is not such a file.
     pub fn open(file: F, name: &str) -> Result<Self, Fault> {
-        let meta = Self::read_meta(&file, name)?;
+        Self::open_saying(file, name, "")
+    }
+
+    /// As [`Self::open`], with `intro` before bbolt's text, which does not name the file.
+    pub(crate) fn open_saying(file: F, name: &str, intro: &str) -> Result<Self, Fault> {
+        let meta = Self::read_meta(&file, name, intro)?;
         let mut database = Self { file, name: name.to_owned(), meta, buckets: BTreeMap::new() };
         database.find_buckets()?;
         Ok(database)
@@ -53,7 +58,7 @@ impl<F: DiskFile> Database<F> {
     /// Moves on to the newest transaction, and returns whether there was a newer one. If so, a running etcd may have
     /// overwritten the pages that were read since the last call.
     pub(crate) fn refresh(&mut self) -> Result<bool, Fault> {
-        let meta = Self::read_meta(&self.file, &self.name)?;
+        let meta = Self::read_meta(&self.file, &self.name, "")?;
         let changed = meta.txid != self.meta.txid;
         if changed {
             self.meta = meta;
@@ -62,7 +67,7 @@ impl<F: DiskFile> Database<F> {
         Ok(changed)
     }
 
-    fn read_meta(file: &F, name: &str) -> Result<Meta, Fault> {
+    fn read_meta(file: &F, name: &str, intro: &str) -> Result<Meta, Fault> {
         let cannot_read = |error| Fault::io(format!("read {name}"), error);
         let read = |offset: u64| {
             let mut bytes = vec![0; PAGE];
@@ -90,7 +95,7 @@ impl<F: DiskFile> Database<F> {
         let meta = match (first, second) {
             (Ok(first), Ok(second)) if second.txid > first.txid => second,
             (Ok(meta), _) | (Err(_), Ok(meta)) => meta,
-            (Err(broken), Err(_)) => return Err(Fault::corrupt(broken)),
+            (Err(broken), Err(_)) => return Err(Fault::corrupt(format!("{intro}{broken}"))),
         };
         let (length, due) = (file.len().map_err(cannot_read)?, meta.pages.saturating_mul(meta.page_bytes));
         if length < due {

@@ -1,5 +1,5 @@
 //! Managed membership: members that are given a list of who should be in the cluster, and make it so. All decisions are
-//! here; `server::member::managed` probes the peers and carries them out.
+//! here; `server::managed` probes the peers and carries them out.
 //!
 //! Each process has a [`List`] of its own, which may be outdated. It probes others on their peer ports, and each either
 //! sends a [`Report`] or is unreachable. No decision takes "unreachable" for "has no data".

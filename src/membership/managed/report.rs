@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
-    membership::Member,
+    membership::{Member, quorum::majority},
     types::{ClusterId, NodeId},
 };
 
@@ -161,7 +161,7 @@ pub(super) fn has_quorum<'a>(
     responds: impl Fn(&Member) -> bool,
 ) -> bool {
     let (up, down): (Vec<_>, Vec<_>) = voters.partition(|member| responds(member));
-    up.len() > down.len()
+    up.len() >= majority(up.len() + down.len())
 }
 
 /// Says why a cluster has no quorum, and what the operator can do.

@@ -21,8 +21,9 @@ use super::{
     tree::{CHILDREN_MAX, GROWTH, Node},
 };
 use crate::{
-    mvcc::values::{Malformed, put_varint, take, take_varint},
+    mvcc::values::{Malformed, take, take_varint},
     types::{LeaseId, Revision},
+    varint::put_varint,
 };
 
 const HEADLESS: u64 = 2;

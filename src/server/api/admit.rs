@@ -5,7 +5,7 @@ use std::future::Future;
 
 use tonic::{codegen::http::HeaderValue, metadata::MetadataMap};
 
-use super::{MemberApi, Stage, stages};
+use super::{MemberApi, Stage, observe::stages};
 use crate::error::Refusal;
 
 /// Whether a learner serves a call.

@@ -13,7 +13,10 @@ use std::{future::Future, sync::Arc};
 
 use tonic::{Request, metadata::MetadataMap};
 
-use super::{Header, MemberApi, Stage, WatchStream, admit, notes, stages};
+use super::{
+    Header, MemberApi, Stage, WatchStream, admit,
+    observe::{notes, stages},
+};
 use crate::{
     auth::{Need, Who},
     error::Refusal,

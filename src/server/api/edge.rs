@@ -10,7 +10,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use hyper::body::{Frame, SizeHint};
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     task::block_in_place,
@@ -19,25 +18,28 @@ use tokio::{
 use tonic::{
     Code, Request, Response, Status,
     body::Body,
-    codegen::{Body as HttpBody, BoxFuture, CompressionEncoding, Service, StdError, http},
+    codegen::{Body as HttpBody, BoxFuture, Service, StdError, http},
 };
 use tonic_health::pb::health_server::HealthServer;
 use tracing::Level;
 
 use super::{
     Api, Connection, MemberApi, PerConnection,
-    accounts::{Account, Accounts, Slow, Tab},
     budget::Charge,
     error,
     health::{self, Serving},
     meter::{Intake, Metered, Taken},
-    request_summary,
-    spans::Spans,
-    tally::Tally,
+    observe::{
+        accounts::{Account, Accounts, Slow, Tab},
+        request_log::{log_stats, split},
+        request_summary,
+        spans::{self, Spans},
+        tap::{Polled, Tap},
+    },
     unary::{self, Answered, Asked},
 };
 use crate::{
-    go,
+    server::net::http2::COMPRESSION,
     wire::{
         etcdserverpb::{
             auth_server::AuthServer,
@@ -98,6 +100,7 @@ impl<M: MemberApi> Grpc<M> {
     }
 
     /// Wraps the services in a router, for callers that need one. Each request counts as a connection of its own.
+    #[deprecated = "serve it with `ports::listen::serve`, which tells connections apart"]
     pub fn into_router(self) -> axum::Router {
         axum::Router::new()
             .fallback(async move |request| self.over(&Connection::default()).call(request).await)
@@ -148,10 +151,11 @@ where
         let message_bytes_max = member.limits().message_bytes_max();
         let taken = Taken::new(budget.open(connection.clone()));
         let started = Instant::now();
-        let tab = Some(self.account.open(request.headers(), started));
-        let traced = self.spans.as_ref().and_then(|spans| spans.begin(&uri, request.headers()));
+        let traced = self.spans.as_ref().and_then(|spans| spans.begin(&uri, request.headers())).map(Box::new);
+        let tab =
+            Some(self.account.open(request.headers(), started, traced.as_ref().map(|traced| traced.trace())));
         // As in etcd, only a client whose request is compressed gets a compressed answer.
-        let zipped = request.headers().contains_key(&ENCODING);
+        let zipped = request.headers().contains_key(&COMPRESSION);
         if !zipped {
             request.headers_mut().remove(&ACCEPTED);
         }
@@ -169,15 +173,11 @@ where
             }
             _ => by_tonic(api, request),
         };
-        let inner = match traced {
-            Some(traced) => Box::pin(traced.run(inner)),
-            None => inner,
-        };
         // Others wait for an event, or go on for as long as the client likes. Kontiki's own services wait for members that
         // hang, and would push the requests that an operator looks for out of the list.
         let one_answer = intake == Intake::InTurn && !service.starts_with(OWN);
         let expected = if one_answer { member.limits().slow_request } else { Duration::MAX };
-        Answer { inner, taken, tab, uri, message_bytes_max, started, expected }
+        Answer { inner, taken, tab, traced, uri, message_bytes_max, started, expected }
     }
 }
 
@@ -215,6 +215,18 @@ where
     })
 }
 
+/// Has a generated service serve a request. Those services have these methods, and no trait for them.
+macro_rules! serve {
+    ($service:ident, $handler:expr, $request:expr, $message_bytes_max:expr) => {
+        $service::from_arc($handler)
+            .max_decoding_message_size($message_bytes_max)
+            .accept_compressed(tonic::codegen::CompressionEncoding::Gzip)
+            .send_compressed(tonic::codegen::CompressionEncoding::Gzip)
+            .call($request)
+    };
+}
+pub(crate) use serve;
+
 /// Has the generated service for the request's path serve it. To make one costs no more than to clone one.
 fn by_tonic<M, B>(api: Arc<Api<M>>, request: http::Request<Metered<B>>) -> Answering
 where
@@ -222,28 +234,18 @@ where
     B: HttpBody<Data = Bytes, Error: Into<StdError> + Send + 'static> + Send + Unpin + 'static,
 {
     let message_bytes_max = api.member.limits().message_bytes_max();
-    // The generated services have these methods, and no trait for them.
-    macro_rules! serve {
-        ($service:ident, $handler:expr) => {
-            $service::from_arc($handler)
-                .max_decoding_message_size(message_bytes_max)
-                .accept_compressed(CompressionEncoding::Gzip)
-                .send_compressed(CompressionEncoding::Gzip)
-                .call(request)
-        };
-    }
     match split(request.uri().path()) {
-        (KV, _) => serve!(KvServer, api),
-        ("etcdserverpb.Watch", _) => serve!(WatchServer, api),
-        ("etcdserverpb.Lease", _) => serve!(LeaseServer, api),
-        ("etcdserverpb.Cluster", _) => serve!(ClusterServer, api),
-        ("etcdserverpb.Maintenance", _) => serve!(MaintenanceServer, api),
-        ("etcdserverpb.Auth", _) => serve!(AuthServer, api),
-        ("v3lockpb.Lock", _) => serve!(LockServer, api),
-        ("v3electionpb.Election", _) => serve!(ElectionServer, api),
+        (KV, _) => serve!(KvServer, api, request, message_bytes_max),
+        ("etcdserverpb.Watch", _) => serve!(WatchServer, api, request, message_bytes_max),
+        ("etcdserverpb.Lease", _) => serve!(LeaseServer, api, request, message_bytes_max),
+        ("etcdserverpb.Cluster", _) => serve!(ClusterServer, api, request, message_bytes_max),
+        ("etcdserverpb.Maintenance", _) => serve!(MaintenanceServer, api, request, message_bytes_max),
+        ("etcdserverpb.Auth", _) => serve!(AuthServer, api, request, message_bytes_max),
+        ("v3lockpb.Lock", _) => serve!(LockServer, api, request, message_bytes_max),
+        ("v3electionpb.Election", _) => serve!(ElectionServer, api, request, message_bytes_max),
         ("grpc.health.v1.Health", "List") => health::list(request, message_bytes_max),
         ("grpc.health.v1.Health", _) => {
-            serve!(HealthServer, Arc::new(Serving { member: api.member.clone() }))
+            serve!(HealthServer, Arc::new(Serving { member: api.member.clone() }), request, message_bytes_max)
         }
         (service, _) => unknown(service),
     }
@@ -254,16 +256,8 @@ fn unknown(service: &str) -> Answering {
     Box::pin(std::future::ready(Ok(status.into_http())))
 }
 
-/// Names the compression of a request's messages.
-static ENCODING: http::HeaderName = http::HeaderName::from_static("grpc-encoding");
-
 /// Names the compressions that a client can read.
 static ACCEPTED: http::HeaderName = http::HeaderName::from_static("grpc-accept-encoding");
-
-/// A path's service and method.
-fn split(path: &str) -> (&str, &str) {
-    path.strip_prefix('/').unwrap_or(path).rsplit_once('/').unwrap_or((path, ""))
-}
 
 /// A handler's answer, or tonic's own error with etcd's text.
 pub struct Answer {
@@ -272,6 +266,7 @@ pub struct Answer {
     taken: Arc<Taken>,
     /// None once the request is in the accounts.
     tab: Option<Tab>,
+    traced: Option<Box<spans::Request>>,
     uri: http::Uri,
     message_bytes_max: usize,
     started: Instant,
@@ -286,10 +281,13 @@ impl Future for Answer {
         let Self { inner, tab, .. } = &mut *self;
         let tab = tab.as_mut().expect("a response is polled after it was ready");
         let Ok(mut response) = ready!(tab.collect(|| inner.as_mut().poll(cx)));
+        if let Some(traced) = self.traced.take() {
+            response = traced.end_with(response);
+        }
         let ended = Instant::now();
         let took = ended - self.started;
         if took > self.expected || tracing::enabled!(Level::DEBUG) {
-            self.log_stats(took, &response);
+            log_stats(self.uri.path(), &self.taken, took, self.expected, &response);
         }
         // A status among the headers means that there is no message: a handler or tonic refused the request.
         let status = Status::from_header_map(response.headers());
@@ -332,38 +330,6 @@ impl Answer {
         }
         tab.answered(ended, code)
     }
-
-    /// Logs a request with etcd's fields: as a warning if it was slow, and else for debugging. A number that is not known
-    /// is -1.
-    fn log_stats(&self, took: Duration, response: &http::Response<Body>) {
-        let code = Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code());
-        let (service, method) = split(self.uri.path());
-        let (first, tally) = (self.taken.first(), response.extensions().get::<Tally>());
-        let is_slow = took > self.expected;
-        #[allow(clippy::disallowed_types, reason = "wall-clock time, for display only")]
-        let start = prost_types::Timestamp::from(std::time::SystemTime::now() - took);
-        // The level of an event has to be a constant.
-        macro_rules! log {
-            ($level:expr) => {
-                tracing::event!(
-                    $level,
-                    "start time" = %start,
-                    "time spent" = go::format_duration(took),
-                    remote = self.taken.remote().map_or_else(|| "unix".to_owned(), |remote| remote.to_string()),
-                    "response type" = self.uri.path(),
-                    "request count" = tally.map_or(-1, |tally| tally.request_count),
-                    "request size" = request_summary::size(first).map_or(-1, i64::from),
-                    "response count" = tally.map_or(-1, |tally| tally.response_count),
-                    "response size" = tally.map_or(-1, |tally| tally.response_bytes),
-                    "request content" = request_summary::content(service, method, first).unwrap_or_default(),
-                    ?code,
-                    "expected-duration" = is_slow.then(|| go::format_duration(self.expected)),
-                    "request stats"
-                )
-            };
-        }
-        if is_slow { log!(Level::WARN) } else { log!(Level::DEBUG) }
-    }
 }
 
 /// Ties the charge of an answer to the answer's bytes. The body itself may be dropped long before they are sent.
@@ -372,15 +338,14 @@ fn hold(mut response: http::Response<Body>) -> http::Response<Body> {
         Some(charge) => {
             let long =
                 charge.bytes() > ENCODED_HERE_MAX && response.extensions().get::<unary::Chunked>().is_none();
-            response.map(|body| Body::new(Held { body, charge, long }))
+            response.map(|body| Held { charge, long }.wrap(body))
         }
         None => response,
     }
 }
 
-/// A body whose bytes hold a charge.
+/// Has the bytes of a body hold a charge.
 struct Held {
-    body: Body,
     charge: Arc<Charge>,
     /// Whether it takes long to encode.
     long: bool,
@@ -390,29 +355,14 @@ struct Held {
 /// to another thread first, unless it is encoded in chunks.
 const ENCODED_HERE_MAX: usize = 1 << 20;
 
-impl HttpBody for Held {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Self { body, charge, long } = &mut *self;
-        let encode = || Pin::new(body).poll_frame(context);
+impl Tap for Held {
+    fn poll_frame(&mut self, poll: impl FnOnce() -> Polled) -> Polled {
+        let Self { charge, long } = self;
         let threads = || Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
         let apart = *long && threads();
-        let frame = ready!(if apart { block_in_place(encode) } else { encode() });
+        let frame = ready!(if apart { block_in_place(poll) } else { poll() });
         let hold = |bytes| Bytes::from_owner(Charged { bytes, _charge: charge.clone() });
         Poll::Ready(frame.map(|frame| frame.map(|frame| frame.map_data(hold))))
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }
 

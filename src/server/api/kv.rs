@@ -9,8 +9,9 @@ use tonic::{Request, Response, Status};
 use super::{
     Api, MemberApi, Timer,
     client::{Client, OnLearner},
-    convert, error, notes, quota,
-    tally::tallied,
+    convert, error,
+    observe::{notes, tally::tallied},
+    quota,
 };
 use crate::{
     auth::Need,

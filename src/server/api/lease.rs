@@ -13,7 +13,9 @@ use super::{
     Api, MemberApi,
     admit::{cut, wants_leader},
     client::{Client, Credentials, OnLearner},
-    convert, error, notes, quota,
+    convert, error,
+    observe::notes,
+    quota,
 };
 use crate::{
     auth::Need,

@@ -23,7 +23,7 @@ use tonic::{
     codegen::{Body as HttpBody, StdError},
 };
 
-use super::{budget::Charge, notes};
+use super::{budget::Charge, observe::notes};
 
 /// The size of what comes before each message: whether it is compressed, and its length.
 pub(super) const PREFIX_BYTES: usize = 5;

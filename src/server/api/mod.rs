@@ -18,8 +18,6 @@
 //!
 //! Left out: listeners (`ports`) and TLS (`net`).
 
-#[cfg(not(madsim))]
-pub(crate) mod accounts;
 mod admit;
 mod asker;
 mod auth;
@@ -41,18 +39,9 @@ mod maintenance;
 mod member;
 #[cfg(not(madsim))]
 mod meter;
-pub(crate) mod notes;
+pub(crate) mod observe;
 pub(crate) mod quota;
-#[cfg(not(madsim))]
-mod request_summary;
-#[cfg(not(madsim))]
-#[cfg_attr(not(feature = "distributed-tracing"), path = "no_spans.rs")]
-mod spans;
-mod stage;
-mod stages;
 mod status;
-mod tally;
-mod timer;
 #[cfg(not(madsim))]
 mod unary;
 mod v2;
@@ -70,10 +59,9 @@ pub use edge::*;
 pub(crate) use log_limit::LogLimit;
 pub use member::*;
 #[cfg(not(madsim))]
-pub use spans::Spans;
-pub use stages::*;
+pub use observe::spans::Spans;
+pub use observe::{stages::*, timer::*};
 pub use status::*;
-pub use timer::*;
 pub use v2::*;
 pub(crate) use v2v3::V2OverV3;
 pub(crate) use wait_queue::key_of;

@@ -15,7 +15,7 @@ use hyper::{
 use prost::{Message, encoding::message};
 use tonic::{Response, Status, body::Body, codegen::http};
 
-use super::{meter::PREFIX_BYTES, notes};
+use super::{meter::PREFIX_BYTES, observe::notes};
 use crate::wire::{RawKeyValue, etcdserverpb as pb, nested::decode_txn};
 
 /// The size of a chunk, besides its last key-value.

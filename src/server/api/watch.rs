@@ -14,7 +14,8 @@ use super::{
     Api, MemberApi, Timer, WatchInput, WatchStream, Work,
     admit::{cut, wants_leader},
     client::{Client, Credentials, OnLearner},
-    convert, error, notes,
+    convert, error,
+    observe::notes,
 };
 use crate::{
     error::Refusal,

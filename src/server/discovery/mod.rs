@@ -90,11 +90,12 @@ pub(crate) async fn discover(config: &mut Config, again: bool) -> Result<(), Und
 
 /// `--initial-cluster` may have a host's name where this member advertises its address, or the other way round. If both lead
 /// to the same place, this member advertises what all members are given. Otherwise [`Config::initial_roster`] fails.
+#[deprecated = "`find_members` does this"]
 pub async fn take_given_urls(config: &mut Config) {
     let _ = match_advertised_urls(config).await;
 }
 
-/// [`take_given_urls`], with an error that says what the names resolved to.
+/// Has this member advertise its URLs as `--initial-cluster` spells them. The error says what the names resolved to.
 pub(crate) async fn match_advertised_urls(config: &mut Config) -> Result<(), ConfigError> {
     let given = config.given_urls()?;
     let resolved = resolve(resolved::names_to_resolve(&config.advertise_peer, &given)).await;

@@ -2,7 +2,7 @@
 //!
 //! A question is a POST to `/kontiki/inspect/<cluster>/<member>/<question>` on the peer port. Both bodies are protobuf messages.
 
-use std::{sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use axum::{
     Router,
@@ -20,7 +20,7 @@ use crate::{
     runtime::Runtime,
     server::{
         net::answers::{answer, go_error, not_found},
-        peer,
+        peer::{self, ClientError},
     },
     wire::kontikipb::Absent,
 };
@@ -30,21 +30,43 @@ pub(super) const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 const QUESTION_BYTES_MAX: usize = 64 << 10;
 
+/// Why a member gave no response, as the end of a sentence.
+pub(super) struct NoResponse {
+    pub why: String,
+    /// Whether the member does not know the request: it runs etcd or an earlier release.
+    pub is_unsupported: bool,
+}
+
+impl From<String> for NoResponse {
+    fn from(why: String) -> Self {
+        Self { why, is_unsupported: false }
+    }
+}
+
+impl From<ClientError> for NoResponse {
+    fn from(error: ClientError) -> Self {
+        let is_unsupported = matches!(&error, ClientError::Unreachable { error, .. } if error.kind() == io::ErrorKind::Unsupported);
+        Self { why: error.to_string(), is_unsupported }
+    }
+}
+
 impl<R: Runtime> Inspector<R> {
-    /// Asks one member. The error says why there is no answer, as the end of a sentence.
+    /// Asks one member.
     pub(super) async fn ask<A: Message + Default>(
         &self,
         member: &Member,
         question: &str,
         body: &impl Message,
         timeout: Duration,
-    ) -> Result<A, String> {
+    ) -> Result<A, NoResponse> {
         let path = format!("/kontiki/inspect/{}/{}/{question}", self.member.cluster().0, member.id.0);
         let call =
             peer::call_member(&self.peer_tls, &member.peer_urls, &path, body.encode_to_vec().into(), timeout);
         // The call gives each URL that long.
-        let answer = tokio::time::timeout(timeout, call).await.map_err(|_| "it did not answer in time")??;
-        A::decode(answer).map_err(|error| format!("its answer is malformed: {error}"))
+        let answer = tokio::time::timeout(timeout, call)
+            .await
+            .map_err(|_| "it did not answer in time".to_owned())??;
+        A::decode(answer).map_err(|error| format!("its answer is malformed: {error}").into())
     }
 
     /// Asks all other members that are `wanted`, at the same time.
@@ -62,7 +84,7 @@ impl<R: Runtime> Inspector<R> {
         for (other, answer) in others.into_iter().zip(answers) {
             match answer {
                 Ok(part) => parts.push(part),
-                Err(reason) => {
+                Err(NoResponse { why: reason, .. }) => {
                     absent.push(Absent { member_id: other.id.0, name: other.name.clone(), reason })
                 }
             }

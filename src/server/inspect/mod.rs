@@ -21,7 +21,7 @@ use prost::Message;
 use tonic::{
     Request,
     body::Body,
-    codegen::{CompressionEncoding, Service as _, http},
+    codegen::{Service as _, http},
 };
 
 use crate::{
@@ -32,6 +32,7 @@ use crate::{
         api::{
             Answering, Connection, MemberApi as _, OwnServices,
             client::{Client, OnLearner},
+            serve,
         },
         member::Handle,
         metrics::Metrics,
@@ -88,19 +89,10 @@ impl<R: Runtime> Inspector<R> {
 impl<R: Runtime> OwnServices for Inspector<R> {
     fn serve(self: Arc<Self>, service: &str, request: http::Request<Body>) -> Option<Answering> {
         let message_bytes_max = self.member.limits().message_bytes_max();
-        macro_rules! serve {
-            ($service:ident) => {
-                $service::from_arc(self)
-                    .max_decoding_message_size(message_bytes_max)
-                    .accept_compressed(CompressionEncoding::Gzip)
-                    .send_compressed(CompressionEncoding::Gzip)
-                    .call(request)
-            };
-        }
         match service {
-            "kontikipb.Browse" => Some(serve!(BrowseServer)),
-            "kontikipb.Overview" => Some(serve!(OverviewServer)),
-            "kontikipb.Usage" => Some(serve!(UsageServer)),
+            "kontikipb.Browse" => Some(serve!(BrowseServer, self, request, message_bytes_max)),
+            "kontikipb.Overview" => Some(serve!(OverviewServer, self, request, message_bytes_max)),
+            "kontikipb.Usage" => Some(serve!(UsageServer, self, request, message_bytes_max)),
             _ => None,
         }
     }

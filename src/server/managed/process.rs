@@ -6,7 +6,7 @@ use std::{
     env, io,
     os::unix::process::CommandExt as _,
     process::{Command, Stdio},
-    sync::{Arc, Mutex, PoisonError, atomic::Ordering::SeqCst},
+    sync::{Arc, atomic::Ordering::SeqCst},
     time::Duration,
 };
 
@@ -49,6 +49,7 @@ use crate::{
         settings::{Config, Extensions, MemberOptions, SetLevel, config::InitialState},
     },
     storage::{OsDisk, SyncOption},
+    sync::{Mutex, lock},
 };
 
 /// The route of probes.
@@ -235,7 +236,7 @@ struct Http {
 impl Http {
     /// Logs each new cause, such as DNS or a certificate, once.
     fn log_error(&self, url: &str, error: &io::Error) {
-        let mut errors = self.errors.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut errors = lock(&self.errors);
         let error = error.to_string();
         let has_room = errors.len() < ERRORS_MAX || errors.contains_key(url);
         if has_room && errors.insert(url.into(), error.clone()).as_ref() != Some(&error) {

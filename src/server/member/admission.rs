@@ -37,7 +37,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    membership::Member,
+    membership::{Member, majority},
     types::{ClusterId, NodeId},
 };
 
@@ -89,7 +89,8 @@ fn missing(me: NodeId, members: &[Member], has_answered: impl Fn(&Urls) -> bool)
     let others: Vec<&Member> = members.iter().filter(|member| member.id != me && !member.learner).collect();
     let answered = others.iter().filter(|member| has_answered(&sorted(&member.peer_urls))).count();
     let voters = others.len() + 1;
-    voters.div_ceil(2).saturating_sub(answered)
+    // One more than a majority leaves out.
+    (voters - majority(voters) + 1).saturating_sub(answered)
 }
 
 impl InitialMember {
@@ -123,7 +124,7 @@ impl InitialMember {
                 self.id
             ));
         }
-        let majority = self.members.iter().filter(|member| !member.learner).count() / 2 + 1;
+        let majority = majority(self.members.iter().filter(|member| !member.learner).count());
         let to_bootstrap = majority.saturating_sub(lists.len() + 1);
         match alive.iter().map(|list| missing(self.id, list, is_ours)).max().unwrap_or(to_bootstrap) {
             0 => Verdict::Admitted,

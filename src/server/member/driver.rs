@@ -14,7 +14,6 @@
 use std::{
     collections::BTreeSet,
     sync::{Arc, Weak},
-    task::{Context, Poll},
     time::Duration,
 };
 
@@ -24,7 +23,6 @@ use super::{
     context::Shared,
     handover::Handover,
     jobs::{ApplyJob, LogJob, MaintenanceJob, Waiter},
-    pending_leases::PendingLeases,
     stop_reason::StopReason,
     watch_worker::HubJob,
 };
@@ -32,12 +30,12 @@ use crate::{
     auth::Who,
     error::{Advice, Fault},
     membership::Member,
-    node::{Condition, Effect, Event, Node, Request},
-    raft::{Body, Message, StateHash, StepError},
-    runtime::{Clock, PeerEvent, PeerNet, Runtime},
+    node::{Condition, Effect, Event, HashMismatch, Node, PendingLeases, Request},
+    raft::{Body, Message, Payload, StepError},
+    runtime::{Clock, PeerEvent, PeerNet, Runtime, task::behind_others},
     state::{Alarm, AlarmAction, AlarmKind, Command},
     types::{Index, Instant, LeaseId, NodeId, Term},
-    wire::nested::TXN_LEVELS_MAX,
+    wire::{self, nested::TXN_LEVELS_MAX},
 };
 
 /// How many events of peers, and how many of clients, one round passes to the node before it carries out the
@@ -97,19 +95,6 @@ impl<R: Runtime> Reports<R> {
             Way::Task => driver.reported.notify_one(),
         }
     }
-}
-
-/// Yields once, so that all other runnable tasks run first: a task that wakes itself goes to the end of the queue.
-async fn behind_others() {
-    let mut yielded = false;
-    let turn = |context: &mut Context<'_>| {
-        if std::mem::replace(&mut yielded, true) {
-            return Poll::Ready(());
-        }
-        context.waker().wake_by_ref();
-        Poll::Pending
-    };
-    std::future::poll_fn(turn).await;
 }
 
 impl<R: Runtime> Driver<R> {
@@ -362,20 +347,20 @@ impl<R: Runtime> Core<R> {
         }
     }
 
-    /// Proposes what leases have left. A member of etcd that leads later would renew a lease only to that, and so end it
-    /// early. So while one takes part, or may do so, checkpoints are only undone.
+    /// What the entries that are not applied yet do to leases. One that does not decode stops the member when it is applied.
+    fn pending_leases(&self) -> PendingLeases {
+        PendingLeases::of(self.node.raft().unapplied().filter_map(|entry| match &entry.payload {
+            Payload::Command(bytes) => wire::command::decode(bytes).ok().map(|request| request.command),
+            Payload::Empty | Payload::Change(_) => None,
+        }))
+    }
+
+    /// Proposes what leases have left.
     fn checkpoint_leases(&mut self, term: Term, mut left: Vec<(LeaseId, i64)>) {
-        let view = self.shared.facts.view();
-        let foreign = |member: &Member| {
-            member.id != self.shared.me && !self.shared.peers.capabilities(member.id).runs_kontiki
-        };
-        if view.roster.members().any(foreign) {
-            left.retain(|(_, seconds)| *seconds == 0);
-        }
-        if left.iter().any(|(_, seconds)| *seconds > 0) {
-            let pending = PendingLeases::of(self.node.raft().unapplied());
-            left.retain(|(id, seconds)| *seconds == 0 || pending.may_checkpoint(*id));
-        }
+        let Shared { me, peers, facts, .. } = &*self.shared;
+        let runs_kontiki = |member: &Member| member.id == *me || peers.capabilities(member.id).runs_kontiki;
+        let all_run_kontiki = facts.view().roster.members().all(runs_kontiki);
+        PendingLeases::retain_checkpoints(&mut left, all_run_kontiki, || self.pending_leases());
         if left.is_empty() {
             return;
         }
@@ -422,7 +407,7 @@ impl<R: Runtime> Core<R> {
         self.shared.stop_in(condition, cause, Advice::Replace);
     }
 
-    /// The state hash of `member` differs. If a quorum outvotes it, the member decides itself between a repair and an alarm.
+    /// The state hash of `member` differs.
     fn alarm(&mut self, term: Term, member: NodeId) {
         let Shared { me, peers, integrity, .. } = &*self.shared;
         // A leader proposes its own alarm at once: it hands over with the next tick, and takes no proposal then.
@@ -431,12 +416,12 @@ impl<R: Runtime> Core<R> {
         } else {
             peers.capabilities(member).answers_calls
         };
-        if let Some(index) = self.node.outvoted_at(member).filter(|_| decides) {
-            return integrity.outvoted(member, StateHash::unmarked(index));
-        }
         let alarm = Alarm { member, kind: AlarmKind::Corrupt };
-        if self.shared.facts.view().alarms.contains(&alarm) {
-            return;
+        let is_accused = self.shared.facts.view().alarms.contains(&alarm);
+        match HashMismatch::of(self.node.outvoted_at(member), decides, is_accused) {
+            HashMismatch::Outvoted(index) => return integrity.outvoted(member, index),
+            HashMismatch::Known => return,
+            HashMismatch::Alarm => {}
         }
         tracing::error!(
             %member,
@@ -454,7 +439,7 @@ impl<R: Runtime> Core<R> {
     }
 
     fn revoke(&mut self, term: Term, mut ids: Vec<LeaseId>) {
-        let pending = PendingLeases::of(self.node.raft().unapplied());
+        let pending = self.pending_leases();
         ids.retain(|id| pending.may_revoke(*id));
         self.shared.stats.leases_expired.add(ids.len() as u64);
         for id in ids {

@@ -32,7 +32,7 @@ use crate::{
     server::{
         api::{
             self, Asker, Connection, Header, LeaseInfo, MembersReply, SnapshotBody, Stage, Status, Timer,
-            WatchStream, Work,
+            WatchStream, Work, observe::notes,
         },
         settings::Limits,
     },
@@ -338,7 +338,7 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
     }
 
     async fn read_barrier(&self) -> Result<(), Refusal> {
-        api::notes::awaits(Stage::Confirm);
+        notes::awaits(Stage::Confirm);
         let answer = self.shared.ask(|waiter| Request::Read { waiter }).await;
         match answer {
             Ok(_) => api::passed(Stage::Confirm),
@@ -400,7 +400,7 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
         }
         let _logged = self.shared.stats.logged.note(id);
         api::passed(Stage::Propose);
-        api::notes::awaits(Stage::Commit);
+        notes::awaits(Stage::Commit);
         let answer = self.submit(id, payload).await;
         if !has_failed(&answer) {
             self.shared.stats.logged.answered(id);

@@ -34,7 +34,6 @@ mod jobs;
 pub(super) mod jwt;
 mod log_worker;
 mod maintenance;
-mod pending_leases;
 mod quorum_watch;
 mod reads;
 mod recovery;
@@ -62,7 +61,7 @@ pub(super) use self::{
     bootstrap::ask as fetch_clusters,
     handle::WeakHandle,
     recovery::{Foreseen, is_only_bootstrapped},
-    start::{Hooks, Workers, start as start_workers},
+    start::{Workers, start as start_workers},
 };
 pub use context::Handle;
 pub use stop_reason::Exit;

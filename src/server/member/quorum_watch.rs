@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use super::context::Shared;
 use crate::{
-    membership::Roster,
+    membership::{Roster, majority},
     runtime::{Clock, PeerNet, Runtime},
     types::{NodeId, Term},
 };
@@ -69,7 +69,7 @@ fn changed(me: NodeId, before: Option<NodeId>, now: Option<NodeId>, term: Term) 
 /// Describes why there is no leader. None if this member does not know the others yet.
 fn leaderless(roster: &Roster, connected: &BTreeSet<NodeId>) -> Option<String> {
     let voters = roster.voters().count();
-    let quorum = voters / 2 + 1;
+    let quorum = majority(voters);
     if voters == 0 {
         return None;
     }

@@ -8,15 +8,14 @@ use futures_util::stream::BoxStream;
 use super::context::Handle;
 use crate::{
     error::{Fault, Refusal},
-    interchange::OWN_META_PREFIX,
     mvcc::{
         self, Op, OpResponse, RangeChunk, RangeCursor, RangeRequest, RangeResponse, Store, TxnRequest,
         TxnResponse,
     },
     runtime::Runtime,
     server::api::{Charge, Connection},
+    state::hash_tables,
     storage::Backend,
-    table::{Scan, Table, Tables},
     types::{RangeEnd, Revision},
 };
 
@@ -217,28 +216,10 @@ impl<R: Runtime> Handle<R> {
     pub(super) async fn hash_all(&self, connection: Connection) -> Result<u32, Refusal> {
         let shared = self.shared.clone();
         let hash = move || {
-            let hash = || hash_tables(shared.state().tables());
+            let hash = || hash_tables(&shared.state().tables().snapshot()?);
             Some(shared.stats.hash_time.time(&shared.runtime.clock(), hash))
         };
         let hashed = self.shared.readers.wholes.run(connection.into(), hash).await?;
         self.shared.exits.check(hashed).ok_or(Refusal::Stopped)
     }
-}
-
-fn hash_tables<B: Backend>(backend: &B) -> Result<u32, Fault> {
-    let view = backend.snapshot()?;
-    let mut hash = 0;
-    for table in Table::ALL {
-        hash = crc32c::crc32c_append(hash, table.name().as_bytes());
-        view.scan(table, b"", None, &mut |key, value| {
-            // A member whose data came from etcd has no state hash for a while, and is no different for that.
-            let own = table == Table::Meta
-                && (matches!(key, b"consistent_index" | b"term") || key.starts_with(OWN_META_PREFIX));
-            if !own {
-                hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, key), value);
-            }
-            Ok(Scan::Continue)
-        })?;
-    }
-    Ok(hash)
 }

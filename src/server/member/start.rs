@@ -103,17 +103,14 @@ const MAINTENANCE_BATCH_MAX: usize = 1;
 const BACKUP_BATCH_MAX: usize = 1;
 const HUB_BATCH_MAX: usize = 4096;
 
-/// The features that a member calls.
-pub(crate) type Hooks<R> =
-    (Arc<dyn IntegrityHooks<R, Handle<R>>>, Option<Arc<dyn BackupHooks<<R as Runtime>::Clock>>>);
-
 /// Starts the workers of a member that has booted.
 pub(crate) fn start<R: Runtime>(
     runtime: R,
     settings: Settings,
     paths: Paths,
     booted: Booted<R>,
-    hooks: impl FnOnce(&Machine<R::Backend>) -> Hooks<R>,
+    integrity: Arc<dyn IntegrityHooks<R, Handle<R>>>,
+    backup: Option<Arc<dyn BackupHooks<R::Clock>>>,
 ) -> Result<Workers<R>, StopReason> {
     let has_log = booted.restored.hard.commit > Index(0);
     let (exits, exited) = Exits::new();
@@ -132,10 +129,6 @@ pub(crate) fn start<R: Runtime>(
     history.id().inspect(|id| peers.set_origin(id.origin.0));
     let view = View { roster: machine.roster().clone(), alarms: machine.alarms().get(AlarmKind::None) };
     apply_worker::point_links(&peers, me, &view.roster, &booted.remotes);
-    let (sessions, readers) =
-        (Sessions::new(&runtime, &settings), Readers::start(&runtime, settings.readers));
-    let facts = Facts::new(me, runtime.entropy().next_u64(), view, restored.applied);
-    let (integrity, backup) = hooks(&machine);
     let shared = Arc::new(Shared {
         me,
         cluster,
@@ -149,9 +142,9 @@ pub(crate) fn start<R: Runtime>(
         hub: hub_tx,
         audience: Arc::default(),
         exits,
-        sessions,
-        readers,
-        facts,
+        sessions: Sessions::new(&runtime, &settings),
+        readers: Readers::start(&runtime, settings.readers),
+        facts: Facts::new(me, runtime.entropy().next_u64(), view, restored.applied),
         stats: Arc::new(Stats::default()),
         v2: Default::default(),
         backup,

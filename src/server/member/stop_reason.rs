@@ -130,3 +130,27 @@ impl Exits {
         result.map_err(|fault| self.report(StopReason::of_backend(fault))).ok()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_is_added_only_for_the_operator() {
+        let reason = || StopReason::of_backend(Fault::corrupt("the backend is corrupt (a checksum)"));
+        assert_eq!(reason().into_cause().to_string(), "the backend is corrupt (a checksum)");
+        let text = reason().into_fault().to_string();
+        assert!(
+            text.starts_with("the backend is corrupt (a checksum). Stop this member, move the directory"),
+            "{text}"
+        );
+        assert!(text.ends_with("`kontiki utl salvage` saves what is left as a backup."), "{text}");
+    }
+
+    #[test]
+    fn released_programs_still_learn_of_a_repair() {
+        let cause = || "damage".to_owned();
+        assert!(Exit::from(StopReason::Repair { cause: cause() }).awaits_repair());
+        assert!(!Exit::from(StopReason::Corrupt { cause: cause(), advice: Advice::Replace }).awaits_repair());
+    }
+}

@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     pin::Pin,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     task::{Context, Poll, ready},
 };
 
@@ -20,6 +20,7 @@ use prometheus::{Histogram, IntCounter, IntCounterVec};
 use tokio::time::Instant;
 
 use super::Builder;
+use crate::sync::{Mutex, lock};
 
 /// gRPC's codes by number.
 const CODES: [&str; 17] = [
@@ -223,7 +224,7 @@ impl GrpcMetrics {
         if version.len() > 8 || !version.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.') {
             return "unknown";
         }
-        let mut seen = self.client_versions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut seen = lock(&self.client_versions);
         if seen.contains(version) || (seen.len() < CLIENT_VERSIONS_MAX && seen.insert(version.to_owned())) {
             version
         } else {

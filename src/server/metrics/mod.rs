@@ -30,8 +30,6 @@ mod snap_db;
 #[cfg(not(fuzzing))]
 mod v2;
 
-use std::sync::{Mutex, PoisonError};
-
 pub use grpc::{Counted, GrpcMetrics};
 use process::Process;
 pub(crate) use process::file_descriptor_limit;
@@ -46,7 +44,10 @@ pub(crate) use snap_db::SnapDbMetrics;
 #[cfg(not(fuzzing))]
 pub(crate) use v2::V2Metrics;
 
-use crate::types::NodeId;
+use crate::{
+    sync::{Mutex, lock},
+    types::NodeId,
+};
 
 /// The media type of a page of metrics.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -385,7 +386,7 @@ impl Metrics {
 
     /// Runs `hook` before each page is rendered. The hook sets gauges, and must not block.
     pub fn on_scrape(&self, hook: impl Fn() + Send + 'static) {
-        self.hooks.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(hook));
+        lock(&self.hooks).push(Box::new(hook));
     }
 
     /// Renders the page, in Prometheus' text format 0.0.4, with the families sorted by name. A family with labels
@@ -393,7 +394,7 @@ impl Metrics {
     pub fn render(&self) -> Vec<u8> {
         self.process.refresh();
         // Held until the page is made: some hooks empty a family before they fill it.
-        let hooks = self.hooks.lock().unwrap_or_else(PoisonError::into_inner);
+        let hooks = lock(&self.hooks);
         hooks.iter().for_each(|hook| hook());
         page(&self.registry)
     }

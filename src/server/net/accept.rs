@@ -1,11 +1,6 @@
 //! Accepts connections over TLS: finds out who they are from, and rejects bad ones.
 
-use std::{
-    collections::BTreeSet,
-    io,
-    net::IpAddr,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::BTreeSet, io, net::IpAddr, sync::Arc};
 
 use tokio::{io::AsyncWriteExt, time::Instant};
 
@@ -16,6 +11,7 @@ use super::{
     stream::{Socket, Stream},
     tls::{HANDSHAKE_MAX, Tls},
 };
+use crate::sync::{Mutex, lock};
 
 /// How a listener speaks TLS.
 #[derive(Debug)]
@@ -51,10 +47,11 @@ impl Secure {
         };
         let source = remote.map(|address| address.ip().to_canonical());
         let remote = remote.map(|address| address.to_string()).unwrap_or_default();
+        let is_silent = error.get_ref().is_some_and(|error| error.is::<Silent>());
         let (error, from) = (error.to_string(), self.from);
         // The client closed the connection at once, or only checked whether the port is open. That needs no
         // warning.
-        if error == SILENT {
+        if is_silent {
             tracing::debug!(remote, "connection closed before the TLS handshake");
         } else if let Some(suppressed) = self.refusals.should_log(source, &error) {
             tracing::warn!(
@@ -87,7 +84,7 @@ impl Secure {
         if let Socket::Tcp(stream) = &socket {
             let mut first = [0];
             if stream.peek(&mut first).await? == 0 {
-                return Err(io::Error::other(SILENT));
+                return Err(io::Error::other(Silent));
             }
             if first[0] != HANDSHAKE && plain_too {
                 return Ok(Stream::Plain(socket));
@@ -100,7 +97,9 @@ impl Secure {
     }
 }
 
-const SILENT: &str = "EOF";
+#[derive(Debug, thiserror::Error)]
+#[error("EOF")]
+struct Silent;
 
 /// Answers a client that speaks plain HTTP, so that its user sees what is wrong.
 async fn refuse_plain(mut socket: Socket) -> io::Error {
@@ -126,7 +125,7 @@ impl Refusals {
     /// line.
     pub(crate) fn should_log(&self, source: Option<IpAddr>, error: &str) -> Option<u64> {
         let second = self.start.elapsed().as_secs();
-        self.window.lock().unwrap_or_else(PoisonError::into_inner).should_log(second, source, error)
+        lock(&self.window).should_log(second, source, error)
     }
 }
 

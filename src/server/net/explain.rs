@@ -6,10 +6,22 @@ use rustls::{
     AlertDescription as Alert, CertificateError, Error as TlsError, InvalidMessage, PeerIncompatible,
 };
 
+/// A failure of TLS, in the words of Go's library.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct TlsFailure(pub String);
+
+impl TlsFailure {
+    /// Whether `error` is such a failure.
+    pub fn is(error: &io::Error) -> bool {
+        error.get_ref().is_some_and(|error| error.is::<Self>())
+    }
+}
+
 /// Gives an error the text of its cause, if the cause is a TLS error.
 pub fn explained(error: io::Error) -> io::Error {
     match explanation(&error) {
-        Some(text) => io::Error::new(error.kind(), text),
+        Some(text) => io::Error::new(error.kind(), TlsFailure(text)),
         None => error,
     }
 }

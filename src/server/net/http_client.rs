@@ -12,7 +12,7 @@ use hyper::{
 use tokio::task::AbortHandle;
 
 use super::{
-    explain::explanation,
+    explain::{TlsFailure, explanation},
     proxy::{Protocol, Proxy},
     stream::Stream,
     timed_io::TimedIo,
@@ -75,6 +75,22 @@ impl Route {
     }
 }
 
+/// Begins HTTP/1.1 on a stream. Also returns the task that drives the connection.
+async fn handshake(
+    stream: Stream,
+    write_timeout: Option<Duration>,
+) -> hyper::Result<(http1::SendRequest<Body>, AbortHandle)> {
+    let io = TimedIo::new(stream, write_timeout);
+    let (sender, connection) = http1::Builder::new().title_case_headers(true).handshake(io).await?;
+    // Errors of the connection are returned by the request that it carries.
+    Ok((sender, tokio::spawn(async { drop(connection.await) }).abort_handle()))
+}
+
+/// Sends the only request of a connection, which ends when the response has been read or dropped.
+pub(crate) async fn send_once(stream: Stream, request: Request<Body>) -> hyper::Result<Response<Incoming>> {
+    handshake(stream, None).await?.0.send_request(request).await
+}
+
 /// A connection for one request at a time. Dropping it closes it, so it must outlive the response's body.
 pub(crate) struct HttpConnection {
     sender: http1::SendRequest<Body>,
@@ -91,11 +107,7 @@ impl Drop for HttpConnection {
 impl HttpConnection {
     /// Opens it. After that, a write fails if it waits for longer than `write_timeout`.
     pub(crate) async fn open(route: Route, write_timeout: Option<Duration>) -> io::Result<Self> {
-        let io = TimedIo::new(route.dial().await?, write_timeout);
-        let (sender, connection) =
-            http1::Builder::new().title_case_headers(true).handshake(io).await.map_err(io::Error::other)?;
-        // Errors of the connection are returned by the request that it carries.
-        let task = tokio::spawn(async { drop(connection.await) }).abort_handle();
+        let (sender, task) = handshake(route.dial().await?, write_timeout).await.map_err(io::Error::other)?;
         Ok(Self { sender, route, task })
     }
 
@@ -110,7 +122,7 @@ impl HttpConnection {
         // With TLS 1.3, the other end may refuse this end's certificate after the handshake. The refusal then arrives
         // instead of the first response.
         answered.map_err(|error| match explanation(&error) {
-            Some(text) => io::Error::other(text),
+            Some(text) => io::Error::other(TlsFailure(text)),
             None => io::Error::other(error),
         })
     }

@@ -40,8 +40,9 @@ pub(crate) use accept::Refusals;
 pub use accept::Secure;
 pub use certificates::{FileError, without_name};
 pub use endpoint::Security;
+pub(crate) use explain::TlsFailure;
 pub use explain::{explained, explanation};
-pub(crate) use http_client::{HttpConnection, Route};
+pub(crate) use http_client::{HttpConnection, Route, send_once};
 #[doc(hidden)]
 pub use inbound::repair_authority;
 pub use pool::{Picked, Pool, Reach, is_transport, is_unsent, without_scheme};

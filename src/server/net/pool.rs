@@ -3,7 +3,7 @@
 use std::{
     error::Error,
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -14,7 +14,10 @@ use tonic::{
 };
 
 use super::{endpoint::Security, stream::DialError};
-use crate::go::{quote, url};
+use crate::{
+    go::{quote, url},
+    sync::{Mutex, MutexGuard, lock},
+};
 
 /// First and longest pause between attempts to connect.
 const CONNECT_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
@@ -122,7 +125,7 @@ impl Pool {
 
     fn lock(&self) -> MutexGuard<'_, State> {
         // The value is consistent even if a thread panicked while it held the lock.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     fn next(&self, skipped: &[usize]) -> Option<Picked> {

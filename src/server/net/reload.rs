@@ -3,13 +3,10 @@
 //! Invariants: At most one thread at a time reads the files, so a disk that hangs holds one thread. Files that can't be
 //! used leave the value as it was, and the log says why.
 
-use std::{
-    io,
-    os::unix::fs::MetadataExt,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{io, os::unix::fs::MetadataExt};
 
 use super::certificates::FileError;
+use crate::sync::{Mutex, lock};
 
 /// Identifies the version of a file: its inode, its size, and the time of the inode's last change. A copy can't
 /// preserve that time, unlike the time of modification.
@@ -27,11 +24,6 @@ impl<T> Default for Reloaded<T> {
     fn default() -> Self {
         Self { loaded: Mutex::default(), reading: Mutex::default() }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // The value is consistent even if a thread panicked while it held the lock.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn stamp(path: &str) -> Stamp {

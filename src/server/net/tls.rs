@@ -32,7 +32,7 @@ use tokio_rustls::{TlsConnector, TlsStream};
 
 use super::{
     certificates::{self, FileError},
-    explain::explained,
+    explain::{TlsFailure, explained},
     pki::Certificate,
     reload::Reloaded,
     stream::{Socket, Stream},
@@ -283,7 +283,7 @@ impl Tls {
         let connecting = with_rejection(TlsConnector::from(Arc::new(config)).connect(name, socket));
         match tokio::time::timeout(HANDSHAKE_MAX, connecting).await? {
             (Ok(connected), _) => Ok(Stream::Tls(Box::new(TlsStream::Client(connected)))),
-            (Err(error), Some(why)) => Err(io::Error::new(error.kind(), why)),
+            (Err(error), Some(why)) => Err(io::Error::new(error.kind(), TlsFailure(why.to_string()))),
             (Err(error), None) => Err(explained(error)),
         }
     }

@@ -14,14 +14,11 @@ use crate::{
 /// The route of Kontiki's own calls.
 pub(crate) const CALL_PATH: &str = "/kontiki/call";
 
-/// The end of the error of a call whose path the member does not know.
-#[cfg(not(fuzzing))]
-pub(crate) const UNKNOWN_CALL: &str = "it runs etcd or an earlier release";
-
 /// How long a peer may take to hash its store.
 const HASH_MAX: Duration = Duration::from_secs(300);
 
-/// Posts a call to `path` of the member at `urls`. Returns its response, or why there is none.
+/// Posts a call to `path` of the member at `urls`. Returns its response, or why there is none: an error of the kind
+/// `Unsupported` if the member does not know the path.
 #[cfg(not(fuzzing))]
 pub(crate) async fn call_member(
     tls: &Arc<Tls>,
@@ -29,18 +26,20 @@ pub(crate) async fn call_member(
     path: &str,
     call: bytes::Bytes,
     timeout: Duration,
-) -> Result<bytes::Bytes, String> {
+) -> Result<bytes::Bytes, ClientError> {
     // Rows are sent whole, and a value may be as large as a record of the WAL.
     let answer_bytes_max = crate::storage::wal::RECORD_MAX as usize + (64 << 20);
     let request = PeerRequest { answer_bytes_max, ..PeerRequest::post(path, call) };
-    let answered = ask_any(tls, urls, request, timeout, |answer| {
+    ask_any(tls, urls, request, timeout, |answer| {
         Ok(match answer.status {
             StatusCode::OK => Ok(answer.body.clone()),
-            StatusCode::NOT_FOUND => Err(io::Error::other(UNKNOWN_CALL)),
+            StatusCode::NOT_FOUND => {
+                Err(io::Error::new(io::ErrorKind::Unsupported, "it runs etcd or an earlier release"))
+            }
             _ => Err(answer.unknown()),
         })
-    });
-    answered.await.map_err(|error| error.to_string())
+    })
+    .await
 }
 
 /// Asks a member, by its peer URLs, for its `HashKV` and the revision that it has compacted to.

@@ -251,6 +251,7 @@ pub async fn version_of(tls: &Arc<Tls>, urls: &[String], timeout: Duration) -> R
 }
 
 /// Asks the leader, by its peer URLs, to promote a learner. Returns the members after the change.
+#[deprecated = "it carries no token; use `PeerNet::ask_with_token`"]
 pub async fn promote_on(
     tls: &Arc<Tls>,
     urls: &[String],
@@ -260,7 +261,7 @@ pub async fn promote_on(
     promote_with_token(tls, urls, id, None, timeout).await
 }
 
-/// [`promote_on`] with the client's token, which the leader checks while authorization is on.
+/// Asks the leader to promote a learner, with the client's token, which the leader checks while authorization is on.
 pub(super) async fn promote_with_token(
     tls: &Arc<Tls>,
     urls: &[String],

@@ -21,10 +21,12 @@ mod traffic;
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 #[cfg(not(fuzzing))]
-pub(crate) use checks::{CALL_PATH, UNKNOWN_CALL, call_member};
+pub(crate) use checks::{CALL_PATH, call_member};
 #[cfg(not(fuzzing))]
 pub(crate) use client::post_to;
-pub use client::{ClientError, ClusterView, Renewer, cluster_members, lease_info_on, promote_on, version_of};
+#[allow(deprecated)]
+pub use client::promote_on;
+pub use client::{ClientError, ClusterView, Renewer, cluster_members, lease_info_on, version_of};
 pub use serve::{HashKv, PeerService, peer_router};
 use sockets::Sockets;
 use tokio::sync::{mpsc, oneshot};

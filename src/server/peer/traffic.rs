@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -12,6 +11,7 @@ use tokio::time::Instant;
 use crate::{
     raft::{Body, Message},
     server::transport::link::weight,
+    sync::{Mutex, MutexGuard, lock},
     types::{Index, NodeId},
 };
 
@@ -124,7 +124,7 @@ struct Follower {
 
 impl Traffic {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     pub(super) fn sent(&self, message: &Message) {

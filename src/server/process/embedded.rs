@@ -21,14 +21,6 @@ use crate::{
     },
 };
 
-/// What an embedded server has reached.
-pub(crate) enum Progress {
-    /// Its data directory is open, and it listens for clients at these URLs.
-    Started(Vec<Url>),
-    /// It serves clients.
-    Ready,
-}
-
 /// Serves until `stop` gets a value or is dropped, or the member stops by itself. Blocks the calling thread. On return,
 /// the member's threads have ended, and its ports and files are closed.
 pub(crate) fn run(
@@ -36,7 +28,7 @@ pub(crate) fn run(
     extensions: Extensions,
     in_process: InProcess,
     stop: oneshot::Receiver<()>,
-    report: impl Fn(Progress),
+    report: impl Fn(Phase),
 ) -> Exit {
     let runtime =
         match tokio::runtime::Builder::new_multi_thread().thread_name("kontiki").enable_all().build() {
@@ -68,7 +60,7 @@ async fn serve(
     in_process: InProcess,
     threads: Arc<Threads>,
     mut stop: oneshot::Receiver<()>,
-    report: impl Fn(Progress),
+    report: impl Fn(Phase),
 ) -> Exit {
     // A start may wait for discovery or for peers.
     let (server, client_urls) = tokio::select! {
@@ -79,12 +71,8 @@ async fn serve(
             Err(reason) => return reason.into(),
         },
     };
-    report(Progress::Started(client_urls));
+    report(Phase::Started(client_urls));
     let peers = server.handle().peers().clone();
-    let report = |phase| match phase {
-        Phase::Ready => report(Progress::Ready),
-        Phase::Stopping => {}
-    };
     let ended = server.run(stop, None, report).await;
     peers.stop();
     ended.err().map_or(Exit::Stopped, Exit::from)

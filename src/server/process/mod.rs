@@ -10,7 +10,7 @@ mod quota_grace;
 mod repairing;
 pub(crate) mod restart;
 pub(crate) mod serve;
-pub(super) mod server;
+pub(crate) mod server;
 mod services;
 mod startup_log;
 mod storage_watch;

@@ -151,7 +151,9 @@ impl Runtime for Production {
         request: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, String> {
-        peer::call_member(&self.peer_tls, &urls, peer::CALL_PATH, request, timeout).await
+        peer::call_member(&self.peer_tls, &urls, peer::CALL_PATH, request, timeout)
+            .await
+            .map_err(|error| error.to_string())
     }
 
     async fn resolve_hosts(&self, hosts: Vec<String>) -> Resolved {

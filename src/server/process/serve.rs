@@ -52,6 +52,7 @@ pub(crate) async fn serve_with(
     let signals = signals();
     starting.store(false, SeqCst);
     let report = |phase| match phase {
+        Phase::Started(_) => {}
         Phase::Ready => notify_ready(),
         Phase::Stopping => notify("STOPPING=1"),
     };

@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     error::Fault,
+    membership::urls::Url,
     runtime::Runtime as _,
     server::{
         api::{Grpc, Spans},
@@ -76,8 +77,9 @@ impl Host {
 }
 
 /// What a running server reports to that program.
-#[derive(Clone, Copy)]
-pub(super) enum Phase {
+pub(crate) enum Phase {
+    /// Its data directory is open, and it listens for clients at these URLs. Only an embedded server reports this.
+    Started(Vec<Url>),
     /// It serves clients from now on.
     Ready,
     /// It has begun to stop.

@@ -4,12 +4,13 @@
 use std::{
     io,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Mutex, PoisonError},
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
 
 use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::sync::{Mutex, lock};
 
 /// The threads of one member.
 #[derive(Default)]
@@ -26,13 +27,13 @@ impl Threads {
         let alarm = self.panic_alarm();
         let run = move || alarm.check(catch_unwind(AssertUnwindSafe(|| work(Stop(Some(stopped))))));
         let thread = thread::Builder::new().name(name.into()).spawn(run)?;
-        self.running.lock().unwrap_or_else(PoisonError::into_inner).push((stop, thread));
+        lock(&self.running).push((stop, thread));
         Ok(())
     }
 
     /// Waits until each thread has done the jobs in its queue and has ended.
     pub fn join(&self) {
-        let running = std::mem::take(&mut *self.running.lock().unwrap_or_else(PoisonError::into_inner));
+        let running = std::mem::take(&mut *lock(&self.running));
         for (stop, thread) in running {
             let _ = stop.send(());
             thread.thread().unpark();

@@ -6,15 +6,18 @@
 //! Invariant: a client's watch remembers what it has heard. So it hears of each revision once, whichever broadcasts it
 //! was part of.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures_util::future::AbortHandle;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
-use crate::wire::{
-    etcdserverpb::{ResponseHeader, WatchResponse},
-    mvccpb::{Event, event::EventType},
+use crate::{
+    sync::{Mutex, lock},
+    wire::{
+        etcdserverpb::{ResponseHeader, WatchResponse},
+        mvccpb::{Event, event::EventType},
+    },
 };
 
 /// A client's stream of watches.
@@ -31,7 +34,7 @@ impl Client {
 
     /// Ends the stream, because the client has fallen too far behind or its watches can't go on.
     fn cut(&self, status: Status) {
-        if let Some(end) = self.end.lock().unwrap_or_else(PoisonError::into_inner).take() {
+        if let Some(end) = lock(&self.end).take() {
             let _ = end.send(status);
         }
     }

@@ -1,6 +1,6 @@
 //! Keys through a proxy. A request passes the cache, then leasing if that is on, and then goes to the cluster.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use futures_util::stream::Empty;
 use tonic::{Request, Response, Status};
@@ -14,6 +14,7 @@ use super::{
     runtime::Metric,
 };
 use crate::{
+    sync::{Mutex, MutexGuard, lock},
     types::KeyRange,
     wire::etcdserverpb::{self as pb, kv_server::Kv},
 };
@@ -29,7 +30,7 @@ pub struct KvProxy {
 impl KvProxy {
     fn cache(&self) -> MutexGuard<'_, Cache> {
         // A cache is whole after each of its methods.
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.cache)
     }
 
     /// Makes a request that writes to `ranges`.

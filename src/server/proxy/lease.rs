@@ -1,17 +1,17 @@
 //! Leases through a proxy: renewals of all clients with the same token go over one stream, and those of the same lease
 //! that come at the same time are one.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use futures_util::{Stream, StreamExt, TryStreamExt, stream::BoxStream};
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{caller::Caller, namespace::Namespace, runtime::Runtime};
-use crate::wire::etcdserverpb::{self as pb, lease_server::Lease};
+use crate::{
+    sync::{Mutex, MutexGuard, lock},
+    wire::etcdserverpb::{self as pb, lease_server::Lease},
+};
 
 type Renewed = Result<pb::LeaseKeepAliveResponse, Status>;
 /// A lease, and who waits for its renewal.
@@ -32,7 +32,7 @@ impl LeaseProxy {
     }
 
     fn lines(&self) -> MutexGuard<'_, BTreeMap<Caller, mpsc::UnboundedSender<Asked>>> {
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.lines)
     }
 
     /// [`Lease::lease_keep_alive`] for any stream of requests.

@@ -5,8 +5,7 @@ use std::{io, sync::Arc, time::Duration};
 use axum::body::Body;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
-use hyper::{Method, Request, Response, StatusCode, Uri, client::conn::http1, header};
-use hyper_util::rt::TokioIo;
+use hyper::{Method, Request, Response, StatusCode, Uri, header};
 use serde_json::json;
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -15,7 +14,10 @@ use super::{caller::Caller, remote::Remote, upstream::Upstream, watch::WatchProx
 use crate::{
     server::{
         metrics::{self, ProxyPage},
-        net::answers::{TEXT, answer, go_error, not_allowed, not_found},
+        net::{
+            answers::{TEXT, answer, go_error, not_allowed, not_found},
+            send_once,
+        },
         ports::profiles,
     },
     wire::etcdserverpb::RangeRequest,
@@ -100,14 +102,10 @@ impl Pages {
 
     async fn fetch(&self, path: &str) -> io::Result<Bytes> {
         let (stream, host) = self.upstream.open_http().await?;
-        let (mut sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        let connection = tokio::spawn(connection);
         let request = Request::get(path).header(header::HOST, host).body(Body::empty());
-        let sent = sender.send_request(request.map_err(io::Error::other)?).await;
+        let sent = send_once(stream, request.map_err(io::Error::other)?).await;
         let (head, body) = sent.map_err(io::Error::other)?.into_parts();
         let body = Limited::new(body, PAGE_BYTES_MAX).collect().await;
-        connection.abort();
         if head.status != StatusCode::OK {
             return Err(io::Error::other(format!("the member responded with {}", head.status)));
         }

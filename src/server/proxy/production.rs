@@ -1,9 +1,6 @@
 //! The gRPC proxy's [`Runtime`] in production: tonic's clients, tokio and Prometheus.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, future::BoxFuture};
 use tokio::sync::mpsc;
@@ -17,6 +14,7 @@ use super::{
 };
 use crate::{
     server::metrics::ProxyMetrics,
+    sync::{Mutex, lock},
     types::Instant,
     wire::etcdserverpb::{
         self as pb, kv_client::KvClient, lease_client::LeaseClient, watch_client::WatchClient,
@@ -158,7 +156,7 @@ impl Cluster for Upstream {
     ) -> Result<Answers<pb::LeaseKeepAliveResponse>, Status> {
         let requests = Mutex::new(Some(requests));
         let opened = self.call(caller, (), |channel, request| {
-            let requests = requests.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let requests = lock(&requests).take();
             async move {
                 let requests = requests.ok_or_else(|| Status::unavailable("the cluster is unreachable"))?;
                 let request = request.map(|()| UnboundedReceiverStream::new(requests));

@@ -1,9 +1,6 @@
 //! The services that the gRPC proxy does not just forward: keys, watches and leases, on any [`Runtime`].
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use tonic::Code;
 
@@ -11,7 +8,7 @@ use super::{
     cache::Cache, caller::Caller, kv::KvProxy, lease::LeaseProxy, leasing::Leasing, namespace::Namespace,
     remote::Remote, runtime::Runtime, watch::WatchProxy,
 };
-use crate::wire::etcdserverpb::RangeRequest;
+use crate::{sync::Mutex, wire::etcdserverpb::RangeRequest};
 
 /// See the module.
 #[derive(Clone)]

@@ -8,7 +8,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
     time::Duration,
@@ -27,6 +27,7 @@ use super::{
 };
 use crate::{
     error::Refusal,
+    sync::{Mutex, MutexGuard, lock},
     watch::{DUPLICATE_ID, EMPTY_RANGE},
     wire::{
         etcdserverpb::{
@@ -121,7 +122,7 @@ impl WatchProxy {
 impl Hub {
     fn topics(&self) -> MutexGuard<'_, BTreeMap<Topic, Broadcasts>> {
         // Each method of `Broadcasts` leaves it whole.
-        self.topics.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.topics)
     }
 
     /// Calls `change` on a topic's broadcasts, and forgets the topic if nobody watches it any more.

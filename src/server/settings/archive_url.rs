@@ -2,6 +2,8 @@
 
 use std::{fmt, path::PathBuf};
 
+use crate::go;
+
 /// A directory, or a prefix in a bucket. It holds no secrets, so it may be logged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ArchiveUrl {
@@ -95,14 +97,7 @@ impl ArchiveUrl {
 }
 
 fn unescape(path: &str) -> Option<String> {
-    let mut parts = path.split('%');
-    let mut bytes = Vec::from(parts.next()?);
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2).filter(|(digits, _)| !digits.starts_with('+'))?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-        bytes.extend(rest.bytes());
-    }
-    String::from_utf8(bytes).ok()
+    String::from_utf8(go::url::path_unescape(path.as_bytes()).ok()?).ok()
 }
 
 impl fmt::Display for ArchiveUrl {

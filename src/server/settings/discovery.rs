@@ -16,6 +16,7 @@ pub struct Discovery {
     /// The HTTP proxy on the way there.
     pub proxy: String,
     /// Refused if set. `--discovery-fallback` is [`V2ProxyOptions::discovery_fallback`](super::V2ProxyOptions).
+    #[deprecated = "set `V2ProxyOptions::discovery_fallback`"]
     pub falls_back: bool,
     /// The cluster that keeps the registry.
     pub registry: Registry,
@@ -70,6 +71,7 @@ impl Default for Discovery {
             password: String::new(),
         };
         let [srv, srv_name, url, proxy] = Default::default();
+        #[allow(deprecated)]
         Self { srv, srv_name, url, proxy, falls_back: false, registry }
     }
 }
@@ -84,7 +86,7 @@ pub enum DiscoveryError {
     Several(&'static str),
     #[error("both --discovery-token and --discovery-endpoints must be set")]
     HalfRegistry,
-    #[error("v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"")]
+    #[error("Discovery::falls_back is not supported: set V2ProxyOptions::discovery_fallback instead")]
     NoProxy,
     #[error("discovery URL should not be set when joining existing initial cluster")]
     Existing,
@@ -103,6 +105,7 @@ impl Discovery {
 
     /// Checks that there is one way at most; `named` says whether `--initial-cluster` is another.
     pub(super) fn check(&self, named: bool) -> Result<(), DiscoveryError> {
+        #[allow(deprecated)]
         if self.falls_back {
             return Err(DiscoveryError::NoProxy);
         }

@@ -28,8 +28,8 @@ use crate::{
     server::{
         backup::store,
         member::jwt,
-        net::Tls,
-        peer::version_of,
+        net::{Tls, TlsFailure},
+        peer::{ClientError, version_of},
         ports::open::source,
         settings::{Config, Extensions, JOURNAL, TlsFiles, V2Deprecation},
     },
@@ -215,9 +215,9 @@ impl Report {
                     self.problems.extend(check_peer_version(&name, &versions.server).err());
                     continue;
                 }
-                Err(error) => error.to_string(),
+                Err(error) => error,
             };
-            let is_tls = error.contains("tls: ") || error.contains("x509: ");
+            let is_tls = matches!(&error, ClientError::Unreachable { error, .. } if TlsFailure::is(error));
             let unreachable = format!("member {} can't be reached ({error})", name.escape_debug());
             if none_answers && is_tls {
                 self.problems.push(format!(

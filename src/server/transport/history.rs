@@ -3,17 +3,18 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering::SeqCst},
-    },
+    sync::atomic::{AtomicU64, Ordering::SeqCst},
     time::Duration,
 };
 
 use http::{HeaderMap, HeaderValue};
 
 use super::{REMOTES_MAX, Transport, headers, seam::Environment};
-use crate::{node::Origin, types::NodeId};
+use crate::{
+    node::Origin,
+    sync::{Mutex, MutexGuard, lock},
+    types::NodeId,
+};
 
 /// Why a request from another history is refused.
 pub(super) const OTHER_HISTORY: &str = "history mismatch";
@@ -42,7 +43,7 @@ impl<E: Environment> Transport<E> {
     }
 
     fn foreign(&self) -> MutexGuard<'_, BTreeMap<NodeId, Duration>> {
-        let mut foreign = self.origins.foreign.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut foreign = lock(&self.origins.foreign);
         foreign.retain(|_, refused| self.env.elapsed() < *refused + REMEMBERED_FOR);
         foreign
     }

@@ -5,7 +5,7 @@ use std::{
     io,
     pin::Pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
     task::{Context, Poll},
@@ -28,6 +28,7 @@ use super::{
 use crate::{
     raft::{Body, Entry, Message, Payload},
     runtime::{PeerCapabilities, PeerEvent},
+    sync::{Mutex, MutexGuard, lock},
     types::{Instant, NodeId},
 };
 
@@ -159,7 +160,7 @@ impl<E: Environment> Peer<E> {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// The URL in use.

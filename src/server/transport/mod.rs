@@ -38,7 +38,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     path::PathBuf,
-    sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, atomic::AtomicU64},
+    sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
 
@@ -55,6 +55,7 @@ use tokio::sync::{Semaphore, mpsc};
 use crate::{
     raft::{Body as RaftBody, Message},
     runtime::{PeerCapabilities, PeerEvent},
+    sync::{RwLock, RwLockReadGuard, RwLockWriteGuard},
     types::{ClusterId, Instant, NodeId},
 };
 
@@ -249,11 +250,11 @@ impl<E: Environment> Transport<E> {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Table<E>> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner)
+        self.table.read()
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Table<E>> {
-        self.table.write().unwrap_or_else(PoisonError::into_inner)
+        self.table.write()
     }
 
     /// Whether a member was removed, and is refused.

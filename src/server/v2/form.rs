@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use percent_encoding::percent_decode;
-
 use crate::go;
 
 /// Go's limit for a form in a body.
@@ -41,34 +39,20 @@ impl Form {
 }
 
 fn unescape_field(encoded: &[u8]) -> Result<String, String> {
-    check_escapes(encoded)?;
-    let spaced: Vec<u8> = encoded.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect();
-    Ok(decode(&spaced))
+    // The error quotes the text as it came.
+    go::url::path_unescape(encoded)?;
+    unescape(&encoded.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect::<Vec<_>>())
 }
 
-/// Decodes a path.
+/// Decodes a path. Each byte that is not UTF-8 becomes U+FFFD, as it does in etcd's responses and snapshots.
 pub(super) fn unescape(encoded: &[u8]) -> Result<String, String> {
-    check_escapes(encoded).map(|()| decode(encoded))
-}
-
-fn check_escapes(encoded: &[u8]) -> Result<(), String> {
-    let starts = (0..encoded.len()).filter(|at| encoded[*at] == b'%');
-    let mut escapes = starts.map(|at| &encoded[at..encoded.len().min(at + 3)]);
-    match escapes.find(|escape| escape.len() < 3 || !escape[1..].iter().all(u8::is_ascii_hexdigit)) {
-        Some(escape) => Err(format!("invalid URL escape {}", go::quote(escape))),
-        None => Ok(()),
-    }
-}
-
-/// Each byte that is not UTF-8 becomes U+FFFD, as it does in etcd's responses and snapshots.
-fn decode(encoded: &[u8]) -> String {
-    let bytes: Vec<u8> = percent_decode(encoded).collect();
+    let bytes = go::url::path_unescape(encoded)?;
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         text.push_str(chunk.valid());
         text.extend(chunk.invalid().iter().map(|_| char::REPLACEMENT_CHARACTER));
     }
-    text
+    Ok(text)
 }
 
 /// Whether a body of this content type is a form. Any other body is ignored, a multipart form included.

@@ -1,15 +1,13 @@
 //! Frees the disk space of deleted rows, in a thread of its own: of all tables for a defragmentation, and of the
 //! revisions after an MVCC compaction.
 
-use std::{
-    sync::{Arc, MutexGuard, PoisonError},
-    thread,
-};
+use std::{sync::Arc, thread};
 
 use super::{Inner, RocksBackend};
 use crate::{
     error::Fault,
     storage::{Backend as _, Disk as _, Done, OsDisk},
+    sync::{MutexGuard, lock},
     table::Table,
     types::{Revision, SubRevision},
 };
@@ -80,7 +78,7 @@ impl RocksBackend {
 impl Inner {
     /// Ignores that a thread panicked with the lock: that stops the process anyway.
     fn waiting_for_defragmentation(&self) -> MutexGuard<'_, Option<Vec<Done>>> {
-        self.defragmenting.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.defragmenting)
     }
 
     /// Defragments until nobody waits any more. What was deleted before somebody asked is given back to them.

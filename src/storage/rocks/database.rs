@@ -110,6 +110,13 @@ impl Database {
         }
     }
 
+    /// Whether the database can't be opened because of a table file.
+    pub fn fails_at_a_table_file(path: &Path, shared: &SharedOptions) -> bool {
+        let opened =
+            Db::open_cf_descriptors_read_only(&db_options(&shared.options), path, shared.families(), false);
+        opened.is_err_and(|error| error.as_ref().contains(".sst"))
+    }
+
     /// Writes a new MANIFEST that lists the readable table files in `path`, and opens the result. RocksDB moves the other
     /// files to `path/lost`.
     pub fn repair(path: &Path, shared: &SharedOptions) -> Result<Self, Fault> {

@@ -19,7 +19,7 @@ use std::{
     fs::File,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     thread,
@@ -37,6 +37,7 @@ use self::{
 use super::{Backend, Done, OsDisk, tables_dir::TablesDir};
 use crate::{
     error::Fault,
+    sync::Mutex,
     table::{Batch, OneMoment, RowFn, Table, Tables},
 };
 
@@ -104,6 +105,12 @@ impl RocksBackend {
             None if dir == path => Ok(None),
             None => Err(files::damaged(&dir, "the SST files are missing")),
         }
+    }
+
+    /// Whether the backend in `path` can't be opened because of a table file.
+    pub(crate) fn fails_at_a_table_file(path: &Path) -> bool {
+        let shared = SharedOptions::new(&RocksOptions::default());
+        current(path).is_ok_and(|place| Database::fails_at_a_table_file(&place.path(), &shared))
     }
 
     /// Reads the table files in `path` without their MANIFEST, through links in the empty directory `scratch`. Nothing in

@@ -5,10 +5,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::atomic::{AtomicU64, Ordering},
 };
 
 use bytes::{Buf as _, Bytes};
@@ -19,6 +16,7 @@ use crate::{
     error::Fault,
     state::{self, meta::INDEX_KEY},
     storage::{EMPTY_BYTES, row_bytes},
+    sync::{Mutex, lock},
     table::{Batch, Scan, Table, Write},
 };
 
@@ -95,11 +93,6 @@ pub(super) struct Usage {
     last_revision: Mutex<Bytes>,
     /// A copy of [`Count::rows`] for the quota, which reads it before each write.
     rows: AtomicU64,
-}
-
-/// Ignores that a thread panicked with the lock: that stops the process anyway.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Usage {

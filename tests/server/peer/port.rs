@@ -7,7 +7,7 @@ use kontiki::{
     error::Refusal,
     raft::{Body, Message},
     runtime::{PeerAnswer, PeerNet, Question},
-    server::peer::{ClientError, Renewer, cluster_members, lease_info_on, promote_on, version_of},
+    server::peer::{ClientError, Renewer, cluster_members, lease_info_on, version_of},
     types::{Index, LeaseId, NodeId, Term},
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -98,6 +98,7 @@ async fn refusals_have_etcds_statuses_and_texts() {
     one.end().await;
 }
 
+#[allow(deprecated, reason = "released programs call it")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_members_tell_each_other_is_read_back() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -131,15 +132,21 @@ async fn what_members_tell_each_other_is_read_back() {
     let versions = version_of(&Arc::default(), &urls, LIMIT).await.expect("it answers");
     assert_eq!((versions.server.as_str(), versions.cluster.as_deref()), ("3.5.1", Some("3.5.0")));
 
-    assert_eq!(promote_on(&Arc::default(), &urls, NodeId(9), LIMIT).await.expect("it is promoted").len(), 2);
+    assert_eq!(
+        kontiki::server::peer::promote_on(&Arc::default(), &urls, NodeId(9), LIMIT)
+            .await
+            .expect("it is promoted")
+            .len(),
+        2
+    );
     for (id, expected) in
         [(4, Refusal::MemberNotLearner), (5, Refusal::LearnerNotReady), (8, Refusal::MemberNotFound)]
     {
-        let refused = promote_on(&Arc::default(), &urls, NodeId(id), LIMIT).await;
+        let refused = kontiki::server::peer::promote_on(&Arc::default(), &urls, NodeId(id), LIMIT).await;
         assert!(matches!(refused, Err(ClientError::Refused(refusal)) if refusal == expected), "{refused:?}");
     }
     assert!(matches!(
-        promote_on(&Arc::default(), &urls, NodeId(6), LIMIT).await,
+        kontiki::server::peer::promote_on(&Arc::default(), &urls, NodeId(6), LIMIT).await,
         Err(ClientError::Unreachable { .. })
     ));
 

@@ -336,6 +336,7 @@ pub async fn serve() -> Served {
     let fake = Fake { inner: Arc::new(inner) };
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address");
+    #[allow(deprecated, reason = "released programs serve it so")]
     let routes = Routes::from(Grpc::new(fake.clone()).into_router());
     let server = tonic::transport::Server::builder().add_routes(routes);
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));

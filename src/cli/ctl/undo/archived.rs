@@ -1,7 +1,5 @@
 //! Reads the past from the archive of a continuous backup, by restoring it into a temporary directory.
 
-use std::sync::{Mutex, PoisonError};
-
 use super::{deletions::Deletions, stored::Stored};
 use crate::{
     archive::{Progress, Restore, Target, Timeline},
@@ -13,6 +11,7 @@ use crate::{
     mvcc::KvRef,
     state::Rows,
     storage::{Backend as _, OsDisk, RocksBackend},
+    sync::{Mutex, lock},
     table::{Batch, Table, Write},
     types::{ClusterId, KeyRange, Revision, SubRevision},
 };
@@ -159,7 +158,7 @@ impl Search<'_> {
         snapshot.find_deletions(self.range, next, &mut deletions)?;
         let deletions = Mutex::new(deletions);
         let write = |tables: &RocksBackend, batch: Batch| {
-            let mut deletions = deletions.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut deletions = lock(&deletions);
             for (revision, key) in batch.writes.iter().filter_map(deleted) {
                 if revision >= next && self.range.contains(key) {
                     deletions.add(revision, key);
@@ -168,7 +167,7 @@ impl Search<'_> {
             tables.write(batch)
         };
         restore.replay(tables, write).await?;
-        Ok(deletions.into_inner().unwrap_or_else(PoisonError::into_inner))
+        Ok(deletions.into_inner())
     }
 }
 

@@ -72,10 +72,7 @@ fn open_snapshot(path: &str) -> Result<Stored, Fault> {
             "{name} does not match its checksum: it is damaged, use another one"
         )));
     }
-    let database = Database::open(file, &name).map_err(|fault| match fault {
-        Fault::Corrupt(why) if !why.contains(&name) => Fault::Corrupt(format!("{name} can't be read: {why}")),
-        fault => fault,
-    })?;
+    let database = Database::open_saying(file, &name, &format!("{name} can't be read: "))?;
     interchange::check_version(&database, &name)?;
     if checksum == Checksum::Missing {
         tell!("Warning: {name} has no checksum, so damage to its values would go unnoticed.");

@@ -2,7 +2,7 @@
 
 use crate::{
     membership::Member,
-    server::peer::UNKNOWN_CALL,
+    server::inspect::gather::NoResponse,
     state::{Alarm, AlarmKind},
     types::NodeId,
     wire::kontikipb::{BackupState, MemberReport, MemberState},
@@ -31,19 +31,20 @@ impl Contact {
 
     /// `version` is from `/version`, and `etcd` from the member's last link if that came from etcd. Without a link, the answer
     /// to `/version` may be that of another cluster's member.
-    pub fn of_answers(
-        report: Result<MemberReport, String>,
+    pub(super) fn of_answers(
+        report: Result<MemberReport, NoResponse>,
         version: Option<String>,
         etcd: Option<String>,
         is_connected: bool,
     ) -> Self {
         let (runs_etcd, answers) = (etcd.is_some(), version.is_some());
         let mut etcd_version = version.or(etcd).unwrap_or_default();
-        let error = match report {
+        let NoResponse { why, is_unsupported } = match report {
             Ok(report) => return Self::reported(report, etcd_version),
-            Err(error) => error.split(" (os error ").next().unwrap_or_default().to_owned(),
+            Err(error) => error,
         };
-        if !runs_etcd && !error.ends_with(UNKNOWN_CALL) {
+        let error = why.split(" (os error ").next().unwrap_or_default().to_owned();
+        if !runs_etcd && !is_unsupported {
             // With only that version it would look like an earlier release.
             etcd_version.clear();
         }
@@ -200,15 +201,17 @@ mod tests {
     #[test]
     fn a_member_without_a_report_needs_a_link_and_an_answer() {
         let reachable = |version: Option<&str>, is_connected| {
-            Contact::of_answers(Err("why".into()), version.map(Into::into), None, is_connected).reachable
+            Contact::of_answers(Err("why".to_owned().into()), version.map(Into::into), None, is_connected)
+                .reachable
         };
         assert!(reachable(Some("3.6.0"), true));
         assert!(!reachable(Some("3.6.0"), false), "it may belong to another cluster");
         assert!(!reachable(None, true), "it hangs");
-        let version = |error: &str| {
-            Contact::of_answers(Err(error.into()), Some("3.5.9".into()), None, true).etcd_version
+        let version = |is_unsupported| {
+            let error = NoResponse { why: "why".into(), is_unsupported };
+            Contact::of_answers(Err(error), Some("3.5.9".into()), None, true).etcd_version
         };
-        assert_eq!([version(UNKNOWN_CALL), version("timed out")], ["3.5.9", ""]);
+        assert_eq!([version(true), version(false)], ["3.5.9", ""]);
     }
 
     #[test]

@@ -1,9 +1,6 @@
 //! What a member says of itself, from its metrics, its samples of them, and its certificates.
 
-use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use prometheus::{core::Collector, proto::Metric};
 use tokio::time::timeout;
@@ -16,6 +13,7 @@ use crate::{
         api::MemberApi as _, backup::Feed, inspect::Inspector, integrity::CheckedMember, member::Handle,
         metrics::Metrics, net::Tls, running::Running, settings::config::VERSION,
     },
+    sync::{Mutex, MutexGuard, lock},
     wire::kontikipb::{
         BackupState, CertificateState, LogProgress, MemberReport, OverviewRequest, ScrubState,
     },
@@ -58,7 +56,7 @@ impl<R: Runtime> Reporter<R> {
     }
 
     fn history(&self) -> MutexGuard<'_, History> {
-        self.history.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.history)
     }
 }
 

@@ -10,7 +10,7 @@ use crate::{
     runtime::Runtime,
     server::api::{
         MemberApi as _,
-        accounts::{Counts, REQUEST_BYTES, SLOW_MAX, Slow},
+        observe::accounts::{Counts, REQUEST_BYTES, SLOW_MAX, Slow},
     },
     wire::kontikipb::{self as pb, CallerLoad, LoadResponse, PrefixLoad, Rates},
 };

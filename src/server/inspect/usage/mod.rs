@@ -16,7 +16,7 @@ mod timeline;
 mod watches;
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -32,12 +32,13 @@ use crate::{
     runtime::Runtime,
     server::{
         api::{
-            accounts::{Accounts, Caller},
             convert,
+            observe::accounts::{Accounts, Caller},
         },
         member::{Handle, WeakHandle},
         metrics::Metrics,
     },
+    sync::{Mutex, MutexGuard, lock},
     wire::kontikipb::{self as pb, usage_server::Usage},
 };
 
@@ -70,7 +71,7 @@ impl UsageState {
     }
 
     fn timeline(&self) -> MutexGuard<'_, Timeline> {
-        self.timeline.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.timeline)
     }
 }
 

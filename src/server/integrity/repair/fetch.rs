@@ -4,13 +4,10 @@ use std::{collections::BTreeSet, io, path::Path, time::Duration};
 
 use bytes::{BufMut as _, Bytes};
 
-use super::{
-    files::{self, Damage},
-    identify::others_are_a_quorum,
-};
+use super::files::{self, Damage};
 use crate::{
     error::{Advice, Fault},
-    membership::{Member, Roster},
+    membership::{Member, Roster, have_quorum_without},
     node::{HistoryId, Past, Relation},
     raft::Snapshot,
     runtime::{Clock, Entropy, Runtime},
@@ -126,7 +123,7 @@ async fn find_members<R: Runtime>(
         || lists.iter().flat_map(|(_, members)| members).filter(|member| member.id != identity.node);
     let is_hopeless = |list: &[Member]| {
         list.iter().any(|member| member.id == identity.node)
-            && !others_are_a_quorum(identity.node, list.iter())
+            && !have_quorum_without(identity.node, list.iter())
     };
     if !lists.is_empty() && lists.iter().all(|(_, list)| is_hopeless(list)) {
         return Err(Failure::Hopeless);

@@ -2,7 +2,7 @@
 
 use super::files::Damage;
 use crate::{
-    membership::{Member, Roster},
+    membership::{Member, Roster, have_quorum_without},
     node::{Condition, Past},
     runtime::Runtime,
     server::{
@@ -12,12 +12,6 @@ use crate::{
     storage::{Disk as _, Paths, snapshot_body, snapshot_file, wal},
     types::{Index, NodeId},
 };
-
-/// Whether the voters among `members` can commit without `me`.
-pub(super) fn others_are_a_quorum<'m>(me: NodeId, members: impl Iterator<Item = &'m Member>) -> bool {
-    let voters: Vec<NodeId> = members.filter(|member| !member.learner).map(|member| member.id).collect();
-    2 * voters.iter().filter(|id| **id != me).count() > voters.len()
-}
 
 /// Describes the damage of a data directory, and changes nothing. None if the member can't be repaired from others.
 pub(super) fn of_directory<R: Runtime>(
@@ -52,7 +46,7 @@ pub(super) fn of_directory<R: Runtime>(
     let is_listed = |me: NodeId| members.iter().any(|member| member.id == me);
     // The list is the cluster's only if no change can be missing. Otherwise the peers say who the members are.
     if is_whole
-        && identity.is_some_and(|own| is_listed(own.node) && !others_are_a_quorum(own.node, members.iter()))
+        && identity.is_some_and(|own| is_listed(own.node) && !have_quorum_without(own.node, members.iter()))
     {
         return None;
     }

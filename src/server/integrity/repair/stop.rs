@@ -1,8 +1,9 @@
 //! How a running member stops for what it has found, and what it leaves for its next start.
 
-use super::{files::Damage, identify};
+use super::files::Damage;
 use crate::{
     error::{Advice, Fault},
+    membership::have_quorum_without,
     node::{Condition, RepairEvent},
     runtime::{PeerNet, Runtime},
     server::{
@@ -18,7 +19,7 @@ pub(crate) fn can_repair<R: Runtime>(handle: &Handle<R>) -> bool {
     let (me, members, links) = (handle.id(), handle.members_known(), handle.links());
     let may_be_source = |id| links.capabilities(id).answers_calls || links.active_since(id).is_none();
     handle.settings().integrity.repair
-        && identify::others_are_a_quorum(me, members.iter())
+        && have_quorum_without(me, members.iter())
         && members.iter().any(|member| member.id != me && may_be_source(member.id))
 }
 

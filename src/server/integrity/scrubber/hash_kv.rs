@@ -97,7 +97,7 @@ pub(in super::super) async fn after_compactions<R: Runtime>(handle: CheckedMembe
         }
         tracing::info!(%revision, result = ?compared.verdict, "finished compaction hash check");
         // A member that has restarted has no such hash. The others' are not reason enough for an alarm then.
-        if compared.verdict != Verdict::Split || compared.is_complete {
+        if compared.verdict.is_settled(compared.is_complete, 0) {
             handle.act_on(&compared).await;
         }
         checked = revision;

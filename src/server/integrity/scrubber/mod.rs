@@ -203,8 +203,7 @@ impl<R: Runtime> Scrubber<R> {
                 .filter(|_| !handle.others().is_empty());
         };
         self.splits = if compared.verdict == Verdict::Split { self.splits + 1 } else { 0 };
-        // A member that was silent may be back for the next check, and decide it.
-        if compared.verdict != Verdict::Split || compared.is_complete || self.splits > 2 {
+        if compared.verdict.is_settled(compared.is_complete, self.splits) {
             handle.act_on(&compared).await;
         }
         // This member's next check must not supersede that of a slower one.

@@ -66,7 +66,7 @@ const QUICK: [&str; 5] = [
 ];
 
 /// Names the compression of a request. Its response is compressed, too, which may take long.
-static COMPRESSION: HeaderName = HeaderName::from_static("grpc-encoding");
+pub(crate) static COMPRESSION: HeaderName = HeaderName::from_static("grpc-encoding");
 
 /// The body of a request, from hyper or from here.
 pub(crate) type Received = Either<Incoming, axum::body::Body>;

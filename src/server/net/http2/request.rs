@@ -8,7 +8,7 @@ use std::{
     collections::VecDeque,
     future::Future,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll, Waker},
 };
 
@@ -17,7 +17,10 @@ use bytes::Bytes;
 use h2::{FlowControl, Reason, RecvStream};
 use hyper::body::Frame;
 
-use crate::server::net::frames::PAYLOAD_BYTES_MAX;
+use crate::{
+    server::net::frames::PAYLOAD_BYTES_MAX,
+    sync::{Mutex, MutexGuard, lock},
+};
 
 /// Returns the body for the handler, and the future that fills it if more is to come.
 pub(super) fn receive(mut stream: RecvStream, context: &mut Context<'_>) -> (Body, Option<Filling>) {
@@ -69,7 +72,7 @@ struct Shared(Arc<Mutex<Inbox>>);
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Inbox> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{
     io,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -14,7 +14,10 @@ use tokio::{
     time::Instant,
 };
 
-use crate::server::net::timed_io::TimedIo;
+use crate::{
+    server::net::timed_io::TimedIo,
+    sync::{Mutex, MutexGuard, lock},
+};
 
 /// After so many bytes the streams take their frames, before h2 reads more.
 pub(super) const ROUND_BYTES_MAX: usize = 64 << 10;
@@ -36,7 +39,7 @@ impl Socket {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     pub fn begin_round(&self) {

@@ -1,11 +1,13 @@
-//! Builds the file that `go tool pprof` reads, with the `pprof` crate's messages and encoder.
+//! Builds the file that `go tool pprof` reads.
 //!
-//! The crate's `Report::pprof` keeps one line for each function, which would spoil `pprof -list`.
+//! The `pprof` crate's `Report::pprof` keeps one line for each function, which would spoil `pprof -list`.
 
 use std::{collections::BTreeMap, io::Write as _, time::Duration};
 
 use flate2::{Compression, write::GzEncoder};
-use pprof::protos::{Function, Label, Line, Location, Message as _, Profile as File, Sample, ValueType};
+use prost::Message as _;
+
+use super::messages::{File, Function, Label, Line, Location, Sample, ValueType};
 
 /// A profile that grows sample by sample.
 pub(super) struct Profile {
@@ -49,8 +51,7 @@ impl Profile {
         label: Option<(&str, &str)>,
     ) {
         let location_id = places.into_iter().map(|place| self.place(place)).collect();
-        let label =
-            label.map(|(key, text)| Label { key: self.text(key), str: self.text(text), ..Label::default() });
+        let label = label.map(|(key, text)| Label { key: self.text(key), str: self.text(text) });
         let sample = Sample { location_id, value: values.to_vec(), label: label.into_iter().collect() };
         self.file.sample.push(sample);
     }
@@ -86,7 +87,7 @@ impl Profile {
             line: *line,
         };
         let line = place.iter().map(line).collect();
-        self.file.location.push(Location { id, line, ..Location::default() });
+        self.file.location.push(Location { id, line });
         self.places.insert(place, id);
         id
     }
@@ -99,7 +100,7 @@ impl Profile {
         let id = self.functions.len() as u64 + 1;
         let (name, filename) = (self.text(name), self.text(file));
         // No `system_name`: pprof would take it for one of C++, and cut what is in `<>`.
-        self.file.function.push(Function { id, name, filename, ..Function::default() });
+        self.file.function.push(Function { id, name, filename });
         self.functions.insert(key, id);
         id
     }

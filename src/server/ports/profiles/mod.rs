@@ -13,6 +13,8 @@
 #[cfg(feature = "profiling")]
 mod format;
 #[cfg(feature = "profiling")]
+mod messages;
+#[cfg(feature = "profiling")]
 mod sampling;
 
 use axum::body::Body;

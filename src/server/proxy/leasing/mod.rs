@@ -16,7 +16,7 @@ mod local;
 mod session;
 mod write;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
@@ -25,6 +25,7 @@ use tonic::{Code, Status};
 use super::{caller::Caller, lease::LeaseProxy, namespace::Namespace, remote::Remote, runtime::Runtime};
 use crate::{
     mvcc::{Compare, CompareResult, CompareTarget, Op, PutRequest, RangeRequest, TxnRequest},
+    sync::{Mutex, MutexGuard, lock},
     types::{KeyRange, KeyValue, LeaseId, Revision},
     wire::{
         etcdserverpb::{self as pb, response_op::Response},
@@ -59,7 +60,7 @@ impl Leasing {
 
     fn held(&self) -> MutexGuard<'_, Held> {
         // It is whole after each of its methods.
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.held)
     }
 
     /// Changes what is held, and then deletes the leasing keys that were given up.

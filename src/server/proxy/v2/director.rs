@@ -1,10 +1,6 @@
 //! The endpoints that requests go to, and the task that keeps their list current.
 
-use std::{
-    convert::Infallible,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use rand::seq::SliceRandom as _;
 
@@ -12,6 +8,7 @@ use super::{cluster::Cluster, endpoint::Endpoint};
 use crate::{
     membership::urls::Url,
     server::{net::Tls, settings::V2ProxyOptions},
+    sync::{Mutex, MutexGuard, lock},
 };
 
 /// The shortest time between two refreshes, and the longest while no endpoint is available.
@@ -68,6 +65,6 @@ impl Director {
 
     fn lock(&self) -> MutexGuard<'_, Vec<Arc<Endpoint>>> {
         // The value is consistent even if a thread panicked while it held the lock.
-        self.endpoints.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.endpoints)
     }
 }

@@ -4,7 +4,7 @@ use std::{
     error::Error,
     io,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -35,6 +35,7 @@ use crate::{
         net::{Route, Tls, explanation, timed_io::TimedIo},
         settings::V2ProxyOptions,
     },
+    sync::{Mutex, MutexGuard, lock},
 };
 
 /// How many idle connections are kept; etcd's value.
@@ -113,7 +114,7 @@ impl Endpoint {
 
     fn failed_at(&self) -> MutexGuard<'_, Option<Instant>> {
         // The value is consistent even if a thread panicked while it held the lock.
-        self.failed_at.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.failed_at)
     }
 }
 

@@ -23,6 +23,7 @@ use futures_util::{
 };
 use kontiki::{
     error::{Fault, Refusal},
+    internals::work_in_batches,
     membership::Member,
     raft::Message,
     runtime::{Clock, Entropy, Local, PeerAnswer, PeerEvent, PeerNet, Question, Runtime},
@@ -184,16 +185,11 @@ impl Runtime for Host {
     fn spawn_worker<T: Send + 'static>(
         &self,
         _: &str,
-        mut inbox: mpsc::UnboundedReceiver<T>,
+        inbox: mpsc::UnboundedReceiver<T>,
         batch_max: usize,
-        mut work: impl FnMut(Vec<T>) + Send + 'static,
+        work: impl FnMut(Vec<T>) + Send + 'static,
     ) {
-        self.spawn(async move {
-            let mut batch = Vec::new();
-            while inbox.recv_many(&mut batch, batch_max).await > 0 {
-                work(std::mem::take(&mut batch));
-            }
-        });
+        self.spawn(work_in_batches(inbox, batch_max, work));
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Findings, Severity, counted, label, listed};
-use crate::{types::NodeId, wire::kontikipb::MemberState};
+use crate::{membership::majority, types::NodeId, wire::kontikipb::MemberState};
 
 /// A member that is so many entries behind lags. etcd refuses proposals at the same distance.
 const LAG_ENTRIES_MAX: u64 = 5000;
@@ -24,7 +24,7 @@ impl Findings<'_> {
     fn voters(&self) -> (u64, u64, u64) {
         let voters = || self.cluster.members.iter().filter(|member| !member.is_learner);
         let all = voters().count() as u64;
-        (all, voters().filter(|member| member.reachable).count() as u64, all / 2 + 1)
+        (all, voters().filter(|member| member.reachable).count() as u64, majority(all as usize) as u64)
     }
 
     /// A leader that responds may reach members that this one does not. This member itself goes on leading for a moment

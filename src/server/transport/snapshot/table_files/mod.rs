@@ -18,7 +18,7 @@ use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
@@ -31,6 +31,7 @@ use crate::{
     raft::{Body, LogId, Message},
     server::{metrics::Metrics, transport::SNAPSHOT_RECEIVES_MAX},
     storage::snapshot_dir,
+    sync::{Mutex, lock},
     types::{Index, Instant, NodeId},
 };
 
@@ -59,11 +60,6 @@ pub(crate) struct TableFiles {
     progress: AtomicU64,
     /// By how much the sum grew in the last second: a measure of how busy clients keep this member.
     load: AtomicU64,
-}
-
-/// Ignores that a thread panicked with the lock: that stops the process anyway.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl TableFiles {

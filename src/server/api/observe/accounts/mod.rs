@@ -23,4 +23,4 @@ pub(crate) use book::{Accounts, SLOW_MAX};
 pub(crate) use caller::Caller;
 pub(crate) use counts::{Counts, REQUEST_BYTES};
 pub(crate) use slow::Slow;
-pub(super) use tab::{Account, Tab};
+pub(in crate::server::api) use tab::{Account, Tab};

@@ -21,15 +21,19 @@ impl Spans {
         match *self {}
     }
 
-    pub(super) fn begin(&self, _: &Uri, _: &HeaderMap) -> Option<Request> {
+    pub(in crate::server::api) fn begin(&self, _: &Uri, _: &HeaderMap) -> Option<Request> {
         match *self {}
     }
 }
 
-pub(super) enum Request {}
+pub(in crate::server::api) enum Request {}
 
 impl Request {
-    pub async fn run<T>(self, _: impl Future<Output = T>) -> T {
+    pub fn trace(&self) -> Arc<super::stage::Trace> {
+        match *self {}
+    }
+
+    pub fn end_with<T>(self, _: T) -> T {
         match self {}
     }
 }

@@ -1,12 +1,12 @@
-//! What the handlers note about the request that they work on, for the accounts. Outside [`Notes::collect`] a note does nothing.
+//! What the handlers note about the request that they work on, for the accounts and its trace. Outside [`Notes::collect`] a note does nothing.
 #![allow(clippy::disallowed_types, reason = "under madsim, tokio's Instant is std's on a simulated clock")]
 
-use std::{cell::RefCell, time::Duration};
+use std::{cell::RefCell, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::stage::Stage;
+use super::stage::{Stage, Trace};
 use crate::{
     mvcc::KvRef,
     types::{KeyRange, LeaseId, RangeEnd},
@@ -50,6 +50,8 @@ pub(crate) struct Notes {
     pub granted: bool,
     /// The stream on which a watch was created.
     pub watches: Option<StreamId>,
+    /// Set for the few requests that are traced.
+    pub trace: Option<Arc<Trace>>,
     /// The microseconds of each stage, at least one if it was passed; and when the last was passed.
     spent: [u32; STAGES.len()],
     passed: Instant,
@@ -61,7 +63,7 @@ thread_local! {
 }
 
 impl Notes {
-    pub fn new(started: Instant) -> Box<Self> {
+    pub fn new(started: Instant, trace: Option<Arc<Trace>>) -> Box<Self> {
         Box::new(Self {
             user: String::new(),
             credentials: None,
@@ -72,6 +74,7 @@ impl Notes {
             leases: Vec::new(),
             granted: false,
             watches: None,
+            trace,
             spent: [0; _],
             passed: started,
             awaited: None,
@@ -112,8 +115,16 @@ fn note(add: impl FnOnce(&mut Notes)) {
     CURRENT.with_borrow_mut(|current| current.as_deref_mut().map(add));
 }
 
-pub(super) fn passed(stage: Stage) {
-    note(|notes| notes.pass(stage, Instant::now()));
+pub(in crate::server::api) fn passed(stage: Stage) {
+    note(|notes| {
+        let now = Instant::now();
+        notes.pass(stage, now);
+        notes.trace.iter().for_each(|trace| trace.passed(stage, now));
+    });
+}
+
+pub(super) fn trace() -> Option<Arc<Trace>> {
+    CURRENT.with_borrow(|current| current.as_ref()?.trace.clone())
 }
 
 /// The request waits for `stage` now, and may end before it has passed it.
@@ -122,7 +133,7 @@ pub(crate) fn awaits(stage: Stage) {
 }
 
 /// The request was committed and applied. `applying` gets the time since it was proposed, and tells how much of that the apply took.
-pub(super) fn applied(applying: impl FnOnce(Duration) -> Duration) {
+pub(in crate::server::api) fn applied(applying: impl FnOnce(Duration) -> Duration) {
     note(|notes| {
         let now = Instant::now();
         let waited = now - notes.passed;
@@ -131,21 +142,21 @@ pub(super) fn applied(applying: impl FnOnce(Duration) -> Duration) {
     });
 }
 
-pub(super) fn credentials(text: &str) {
+pub(in crate::server::api) fn credentials(text: &str) {
     note(|notes| notes.credentials = Some(xxhash_rust::xxh3::xxh3_64(text.as_bytes())));
 }
 
-pub(super) fn user(name: &str) {
+pub(in crate::server::api) fn user(name: &str) {
     note(|notes| name.clone_into(&mut notes.user));
 }
 
 /// The request puts this key.
-pub(super) fn put(key: &Bytes) {
+pub(in crate::server::api) fn put(key: &Bytes) {
     note(|notes| notes.subject = Some(Subject { start: key.clone(), is_key: true, writes: true }));
 }
 
 /// The request is for these keys. Only the first note counts.
-pub(super) fn keys(range: &KeyRange, writes: bool) {
+pub(in crate::server::api) fn keys(range: &KeyRange, writes: bool) {
     note(|notes| {
         notes.subject.get_or_insert_with(|| {
             let start = &range.start;
@@ -168,7 +179,7 @@ fn shared_by_range(start: &[u8], end: &[u8]) -> usize {
 }
 
 /// A frame of a watch stream is sent. Frames that leave together count for the key of their first event.
-pub(super) fn frame(stream: StreamId, frame: &Frame) {
+pub(in crate::server::api) fn frame(stream: StreamId, frame: &Frame) {
     note(|notes| {
         if frame.created {
             (notes.requests, notes.watches) = (notes.requests + 1, Some(stream));
@@ -182,21 +193,21 @@ pub(super) fn frame(stream: StreamId, frame: &Frame) {
     });
 }
 
-pub(super) fn received(bytes: usize) {
+pub(in crate::server::api) fn received(bytes: usize) {
     note(|notes| notes.received += bytes as u64);
 }
 
 /// The response has this many bytes, so its body need not be counted.
-pub(super) fn sent(bytes: usize) {
+pub(in crate::server::api) fn sent(bytes: usize) {
     note(|notes| notes.sent += bytes as u64);
 }
 
-pub(super) fn granted(lease: LeaseId) {
+pub(in crate::server::api) fn granted(lease: LeaseId) {
     note(|notes| (notes.leases, notes.granted) = (vec![lease], true));
 }
 
 /// A renewal is answered on a stream.
-pub(super) fn renewed(lease: LeaseId, exists: bool) {
+pub(in crate::server::api) fn renewed(lease: LeaseId, exists: bool) {
     note(|notes| {
         notes.requests += 1;
         notes.leases.extend(exists.then_some(lease));
@@ -208,7 +219,7 @@ mod tests {
     use super::*;
 
     fn collected(work: impl FnOnce()) -> Box<Notes> {
-        let mut notes = Some(Notes::new(Instant::now()));
+        let mut notes = Some(Notes::new(Instant::now(), None));
         Notes::collect(&mut notes, work);
         notes.expect("they are back")
     }
@@ -234,7 +245,7 @@ mod tests {
         let started = Instant::now();
         let at = |millis| started + Duration::from_millis(millis);
         let told = |passed: &[(Stage, u64)], awaited| {
-            let mut notes = Notes::new(started);
+            let mut notes = Notes::new(started, None);
             passed.iter().for_each(|(stage, when)| notes.pass(*stage, at(*when)));
             notes.awaited = awaited;
             let stages = notes.stages(at(10)).into_iter();

@@ -1,6 +1,6 @@
 //! Measures how long clients' requests take, and how long it takes to send what watches find.
 
-use super::{MemberApi, Work};
+use crate::server::api::{MemberApi, Work};
 
 /// Measures work until this value is dropped. So a request whose client gives up counts, too.
 pub struct Timer<'m, M: MemberApi> {

@@ -1,4 +1,9 @@
 //! The names of the [stages](super::stages) of a request.
+#![allow(clippy::disallowed_types, reason = "under madsim, tokio's Instant is std's on a simulated clock")]
+
+use tokio::time::Instant;
+
+use crate::sync::{Mutex, lock};
 
 /// What a request has just been through.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,5 +39,21 @@ impl Stage {
             Self::Read => "read",
             Self::Answer => "answer",
         }
+    }
+}
+
+/// When a request has passed which stage.
+#[derive(Debug, Default)]
+pub struct Trace(Mutex<Vec<(Stage, Instant)>>);
+
+impl Trace {
+    /// Notes that the request passed a stage.
+    pub fn passed(&self, stage: Stage, when: Instant) {
+        lock(&self.0).push((stage, when));
+    }
+
+    /// The stages that it has passed since it was last asked.
+    pub fn take(&self) -> Vec<(Stage, Instant)> {
+        std::mem::take(&mut lock(&self.0))
     }
 }

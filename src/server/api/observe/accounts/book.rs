@@ -16,7 +16,7 @@ use super::{
     window::{Load, Window},
 };
 use crate::{
-    server::api::notes::Subject,
+    server::api::observe::notes::Subject,
     sync::{Mutex, lock},
     types::LeaseId,
     watch::StreamId,

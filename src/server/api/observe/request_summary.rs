@@ -5,18 +5,17 @@ use std::fmt::Write as _;
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, Value};
 
-use super::meter::PREFIX_BYTES;
-use crate::{go, wire::DESCRIPTORS};
+use crate::{go, server::api::meter::PREFIX_BYTES, wire::DESCRIPTORS};
 
 /// The size of a request's message, by the first bytes of its body.
-pub(super) fn size(body: &[u8]) -> Option<u32> {
+pub(in crate::server::api) fn size(body: &[u8]) -> Option<u32> {
     let length = body.get(1..PREFIX_BYTES)?;
     length.try_into().ok().map(u32::from_be_bytes)
 }
 
 /// The content of a request for keys, by the first bytes of its body. What is not among them is left out, and so is the
 /// content of all other requests, which may hold a password.
-pub(super) fn content(service: &str, method: &str, body: &[u8]) -> Option<String> {
+pub(in crate::server::api) fn content(service: &str, method: &str, body: &[u8]) -> Option<String> {
     let (0, message) = (*body.first()?, body.get(PREFIX_BYTES..)?) else { return None };
     let service = DESCRIPTORS.get_service_by_name(service).filter(|service| service.name() == "KV")?;
     let method = service.methods().find(|known| known.name() == method)?;

@@ -2,19 +2,13 @@
 
 use std::{
     net::SocketAddr,
-    pin::Pin,
     sync::{Arc, OnceLock},
-    task::{Context, Poll, ready},
+    task::{Poll, ready},
 };
 
-use bytes::Bytes;
-use hyper::{
-    HeaderMap,
-    body::{Body as HttpBody, Frame, SizeHint},
-    header::USER_AGENT,
-};
+use hyper::{HeaderMap, header::USER_AGENT};
 use tokio::time::Instant;
-use tonic::{Code, Status, body::Body};
+use tonic::{Code, body::Body};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{
@@ -24,7 +18,11 @@ use super::{
     slow::Slow,
 };
 use crate::{
-    server::api::notes::Notes,
+    server::api::observe::{
+        notes::Notes,
+        stage::Trace,
+        tap::{Polled, Tap},
+    },
     sync::{Mutex, lock},
     watch::StreamId,
 };
@@ -50,10 +48,10 @@ impl Account {
     }
 
     /// Opens the tab of a request.
-    pub fn open(self: &Arc<Self>, headers: &HeaderMap, now: Instant) -> Tab {
+    pub fn open(self: &Arc<Self>, headers: &HeaderMap, now: Instant, trace: Option<Arc<Trace>>) -> Tab {
         let agent = || headers.get(USER_AGENT).map(|agent| cut(&String::from_utf8_lossy(agent.as_bytes())));
         self.agent.get_or_init(|| agent().unwrap_or_default());
-        Tab { account: Arc::clone(self), notes: Some(Notes::new(now)) }
+        Tab { account: Arc::clone(self), notes: Some(Notes::new(now, trace)) }
     }
 
     /// Runs `with` on the caller of a request. One that ends before its user is looked up, at the quota or without a quorum, is
@@ -98,7 +96,9 @@ impl Tab {
 
     /// Counts the request. Returns the tab if the bytes of its response are still to be [counted](Tab::count).
     pub fn answered(mut self, now: Instant, code: Code) -> Option<Self> {
-        let notes = self.notes.as_ref()?;
+        let notes = self.notes.as_mut()?;
+        // The later requests of a stream are no stages of this one.
+        notes.trace = None;
         let mut counts = Counts { errors: (code != Code::Ok).into(), ..Counts::default() };
         match &notes.subject {
             Some(subject) if subject.writes => counts.writes = 1,
@@ -129,12 +129,11 @@ impl Tab {
     /// Counts the bytes of a response as they are sent, and the further requests of a stream.
     pub fn count(self, body: Body) -> Body {
         let has_subject = self.notes.as_ref().is_some_and(|notes| notes.subject.is_some());
-        Body::new(Accounted { body, tab: self, has_subject, opened: Instant::now(), stream: None })
+        Accounted { tab: self, has_subject, opened: Instant::now(), stream: None }.wrap(body)
     }
 }
 
 struct Accounted {
-    body: Body,
     tab: Tab,
     /// Whether all of the response is for the keys of the request. Else each frame may name its own.
     has_subject: bool,
@@ -143,16 +142,10 @@ struct Accounted {
     stream: Option<StreamId>,
 }
 
-impl HttpBody for Accounted {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Self { body, tab, has_subject, opened, stream } = &mut *self;
-        let frame = ready!(tab.collect(|| Pin::new(body).poll_frame(context)));
+impl Tap for Accounted {
+    fn poll_frame(&mut self, poll: impl FnOnce() -> Polled) -> Polled {
+        let Self { tab, has_subject, opened, stream } = self;
+        let frame = ready!(tab.collect(poll));
         let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
         if let (Some(data), Some(notes)) = (data, &mut tab.notes) {
             notes.sent += data.len() as u64;
@@ -166,14 +159,6 @@ impl HttpBody for Accounted {
             }
         }
         Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }
 

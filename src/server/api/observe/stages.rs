@@ -1,5 +1,5 @@
 //! The stages of a request: what it waited for, and how long. Whoever works on a request says here which stage it has
-//! passed. That goes into its [notes](super::notes), and into its trace if it has one.
+//! passed. That goes into its [notes](super::notes), which have its trace if there is one.
 //!
 //! ```text
 //!   write:  receive ─ authorize ─ propose ─ commit ─ apply ─ answer
@@ -9,9 +9,8 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    future::Future,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
@@ -20,38 +19,12 @@ use std::{
 use tokio::time::Instant;
 
 use super::notes;
-pub use super::stage::Stage;
-
-/// When a request has passed which stage.
-#[derive(Debug, Default)]
-pub struct Trace(Mutex<Vec<(Stage, Instant)>>);
-
-impl Trace {
-    /// Notes that the request passed a stage.
-    pub fn passed(&self, stage: Stage, when: Instant) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push((stage, when));
-    }
-
-    /// The stages that it has passed since it was last asked.
-    pub fn take(&self) -> Vec<(Stage, Instant)> {
-        std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
-    }
-}
-
-tokio::task_local! {
-    static CURRENT: Arc<Trace>;
-}
-
-/// Runs the work on a request, which is traced.
-pub fn traced<F: Future>(trace: Arc<Trace>, work: F) -> impl Future<Output = F::Output> {
-    CURRENT.scope(trace, work)
-}
+pub use super::stage::{Stage, Trace};
+use crate::sync::{Mutex, lock};
 
 /// Notes that the request that this task works on has passed a stage.
 pub fn passed(stage: Stage) {
     notes::passed(stage);
-    // Most requests are not traced.
-    let _ = CURRENT.try_with(|trace| trace.passed(stage, Instant::now()));
 }
 
 /// The traced requests that are in the log, by their ids, for the worker that applies them.
@@ -73,7 +46,7 @@ impl Logged {
         if took >= LONG_RUN {
             let mut ids: Vec<u64> = ids.collect();
             ids.sort_unstable();
-            let mut runs = self.long_runs.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut runs = lock(&self.long_runs);
             runs.truncate(LONG_RUNS_MAX - 1);
             runs.push_front((took, ids));
         }
@@ -82,7 +55,7 @@ impl Logged {
     /// Notes that the request that this task works on, `id`, was applied.
     pub(crate) fn answered(&self, id: u64) {
         let applying = || {
-            let runs = self.long_runs.lock().unwrap_or_else(PoisonError::into_inner);
+            let runs = lock(&self.long_runs);
             runs.iter().find(|(_, ids)| ids.binary_search(&id).is_ok()).map(|(took, _)| *took)
         };
         notes::applied(|waited| (waited >= LONG_RUN).then(applying).flatten().unwrap_or_default());
@@ -90,8 +63,8 @@ impl Logged {
 
     /// Notes the id of the request that this task works on, if it is traced, until the result is dropped.
     pub fn note(&self, id: u64) -> Option<Noted<'_>> {
-        CURRENT.try_with(Arc::clone).ok().map(|trace| {
-            self.by_id.lock().unwrap_or_else(PoisonError::into_inner).insert(id, trace);
+        notes::trace().map(|trace| {
+            lock(&self.by_id).insert(id, trace);
             self.count.fetch_add(1, Relaxed);
             Noted { logged: self, id }
         })
@@ -104,7 +77,7 @@ impl Logged {
 
     /// Notes that requests were committed before `begun`, and are applied now.
     pub fn applied(&self, begun: Instant, ids: impl Iterator<Item = u64>) {
-        let by_id = self.by_id.lock().unwrap_or_else(PoisonError::into_inner);
+        let by_id = lock(&self.by_id);
         let now = Instant::now();
         for trace in ids.filter_map(|id| by_id.get(&id)) {
             trace.passed(Stage::Commit, begun);
@@ -122,7 +95,7 @@ pub struct Noted<'l> {
 
 impl Drop for Noted<'_> {
     fn drop(&mut self) {
-        self.logged.by_id.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.id);
+        lock(&self.logged.by_id).remove(&self.id);
         self.logged.count.fetch_sub(1, Relaxed);
     }
 }

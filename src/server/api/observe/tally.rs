@@ -6,7 +6,7 @@ use crate::wire::etcdserverpb as pb;
 
 /// Among the extensions of a response, at the log level `debug` only.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Tally {
+pub(in crate::server::api) struct Tally {
     /// The puts that were requested, or the operations in the branch of a transaction that ran.
     pub request_count: i64,
     /// The keys that were found or deleted.
@@ -15,7 +15,7 @@ pub(super) struct Tally {
 }
 
 /// A response that etcd counts something of.
-pub(super) trait Counted: prost::Message {
+pub(in crate::server::api) trait Counted: prost::Message {
     /// [`Tally::request_count`] and [`Tally::response_count`].
     fn counts(&self) -> (i64, i64);
 }
@@ -45,7 +45,7 @@ impl Counted for pb::TxnResponse {
 }
 
 /// Adds its [`Tally`] to a response, if that would be logged.
-pub(super) fn tallied<T: Counted>(mut response: Response<T>) -> Response<T> {
+pub(in crate::server::api) fn tallied<T: Counted>(mut response: Response<T>) -> Response<T> {
     if tracing::enabled!(tracing::Level::DEBUG) {
         let (request_count, response_count) = response.get_ref().counts();
         let response_bytes = response.get_ref().encoded_len() as i64;

@@ -1,24 +1,18 @@
 //! Exports traces to an OpenTelemetry collector: a span for each request, and in it one for each of its
-//! [stages](super::Stage).
+//! [stages](super::stage::Stage).
 #![allow(clippy::disallowed_types)] // spans carry the wall clock's time
 
 use std::{
-    future::Future,
-    pin::Pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    task::{Context, Poll, ready},
+    task::{Poll, ready},
     time::SystemTime,
 };
 
-use bytes::Bytes;
 use futures_util::TryFutureExt as _;
-use hyper::{
-    HeaderMap, Uri,
-    body::{Frame, SizeHint},
-};
+use hyper::{HeaderMap, Uri};
 use hyper_util::rt::TokioIo;
 use opentelemetry::{
     Context as Parent, KeyValue,
@@ -35,9 +29,12 @@ use opentelemetry_sdk::{
     trace::{Sampler, SdkTracer, SdkTracerProvider, SpanData},
 };
 use tokio::time::Instant;
-use tonic::{Code, Status, body::Body, codegen::Body as HttpBody, transport::Endpoint};
+use tonic::{Code, Status, body::Body, transport::Endpoint};
 
-use super::stages::{Stage, Trace};
+use super::{
+    stages::{Stage, Trace},
+    tap::{Polled, Tap},
+};
 use crate::server::{net::Security, settings::Tracing};
 
 /// Makes spans of requests, and sends them to the collector from a thread of its own.
@@ -80,7 +77,7 @@ impl Spans {
     }
 
     /// Begins the span of a request, if it is to be traced: because its client traces it, or by chance.
-    pub(super) fn begin(self: &Arc<Self>, uri: &Uri, headers: &HeaderMap) -> Option<Request> {
+    pub(in crate::server::api) fn begin(self: &Arc<Self>, uri: &Uri, headers: &HeaderMap) -> Option<Request> {
         let name = uri.path().trim_start_matches('/');
         let (service, method) = name.rsplit_once('/').unwrap_or_default();
         let parent = self.parents.extract_with_context(&Parent::new(), &Headers(headers));
@@ -122,7 +119,7 @@ impl Extractor for Headers<'_> {
 }
 
 /// A request that is traced. Its spans are sent when this is dropped.
-pub(super) struct Request {
+pub(in crate::server::api) struct Request {
     spans: Arc<Spans>,
     span: Parent,
     stages: Arc<Trace>,
@@ -132,17 +129,22 @@ pub(super) struct Request {
 }
 
 impl Request {
-    /// Runs the request's handler, which tells the stages.
-    pub async fn run<E>(
-        self,
-        handler: impl Future<Output = Result<hyper::Response<Body>, E>>,
-    ) -> Result<hyper::Response<Body>, E> {
-        let response = super::stages::traced(Arc::clone(&self.stages), handler).await?;
-        let (head, body) = response.into_parts();
-        let mut body = Answered { body, request: self };
+    /// Where the request's stages are noted.
+    pub fn trace(&self) -> Arc<Trace> {
+        Arc::clone(&self.stages)
+    }
+
+    /// Has the request end with the body of its response.
+    pub fn end_with(mut self, response: hyper::Response<Body>) -> hyper::Response<Body> {
         // Without a message, the status is among the headers.
-        body.note(&head.headers);
-        Ok(hyper::Response::from_parts(head, Body::new(body)))
+        self.note(response.headers());
+        response.map(|body| self.wrap(body))
+    }
+
+    fn note(&mut self, headers: &HeaderMap) {
+        if let Some(status) = Status::from_header_map(headers) {
+            self.code = status.code();
+        }
     }
 }
 
@@ -165,43 +167,15 @@ impl Drop for Request {
     }
 }
 
-/// An answer on its way. The request has been answered when this is dropped.
-struct Answered {
-    body: Body,
-    request: Request,
-}
-
-impl Answered {
-    fn note(&mut self, headers: &HeaderMap) {
-        if let Some(status) = Status::from_header_map(headers) {
-            self.request.code = status.code();
-        }
-    }
-}
-
-impl HttpBody for Answered {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
+impl Tap for Request {
+    fn poll_frame(&mut self, poll: impl FnOnce() -> Polled) -> Polled {
+        let frame = ready!(poll());
         if let Some(Ok(frame)) = &frame
             && let Some(trailers) = frame.trailers_ref()
         {
             self.note(trailers);
         }
         Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }
 

@@ -7,16 +7,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::{
-    raft::{Entry, Payload},
-    state::Command,
-    types::LeaseId,
-    wire::command,
-};
+use crate::{state::Command, types::LeaseId};
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct PendingLeases {
+pub(crate) struct PendingLeases {
     /// The ids that are revoked, and then granted again.
     replaced: BTreeSet<LeaseId>,
     /// The leases whose checkpoints are cleared.
@@ -24,22 +19,15 @@ pub(super) struct PendingLeases {
 }
 
 impl PendingLeases {
-    pub fn of<'a>(entries: impl Iterator<Item = &'a Entry>) -> Self {
+    pub fn of(commands: impl Iterator<Item = Command>) -> Self {
         let (mut pending, mut revoked) = (Self::default(), BTreeSet::new());
-        for entry in entries {
-            let Payload::Command(bytes) = &entry.payload else { continue };
-            // An entry that does not decode stops the member when it is applied.
-            match command::decode(bytes).map(|request| request.command) {
-                Ok(Command::LeaseRevoke { id }) => _ = revoked.insert(id),
-                Ok(Command::LeaseGrant { id, .. }) if revoked.contains(&id) => {
-                    _ = pending.replaced.insert(id)
-                }
-                Ok(Command::LeaseCheckpoint(left)) => {
-                    pending
-                        .cleared
-                        .extend(left.iter().filter(|(_, seconds)| *seconds == 0).map(|(id, _)| *id));
-                }
-                Ok(_) | Err(_) => {}
+        for command in commands {
+            if let Command::LeaseRevoke { id } = command {
+                revoked.insert(id);
+            } else if let Command::LeaseGrant { id, .. } = command {
+                pending.replaced.extend(revoked.get(&id));
+            } else if let Command::LeaseCheckpoint(left) = command {
+                pending.cleared.extend(left.iter().filter(|(_, seconds)| *seconds == 0).map(|(id, _)| *id));
             }
         }
         pending
@@ -50,9 +38,22 @@ impl PendingLeases {
         !self.replaced.contains(&id)
     }
 
+    /// Keeps those of the seconds `left` that may be proposed as checkpoints. A member of etcd that leads later would renew a
+    /// lease only to its checkpoint, and so end it early. So unless `all_run_kontiki`, checkpoints are only cleared.
+    pub fn retain_checkpoints(
+        left: &mut Vec<(LeaseId, i64)>,
+        all_run_kontiki: bool,
+        pending: impl FnOnce() -> Self,
+    ) {
+        let pending = (all_run_kontiki && left.iter().any(|(_, seconds)| *seconds > 0)).then(pending);
+        left.retain(|(id, seconds)| {
+            *seconds == 0 || pending.as_ref().is_some_and(|pending| pending.may_checkpoint(*id))
+        });
+    }
+
     /// Whether a lease's remaining time may be proposed now. Not behind an entry that clears its checkpoint: once that
     /// is applied, renewals are answered without the log, and the new checkpoint would take them back.
-    pub fn may_checkpoint(&self, id: LeaseId) -> bool {
+    fn may_checkpoint(&self, id: LeaseId) -> bool {
         self.may_revoke(id) && !self.cleared.contains(&id)
     }
 }
@@ -60,22 +61,12 @@ impl PendingLeases {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{
-        state::Request,
-        types::{Index, Term},
-    };
 
     const ID: LeaseId = LeaseId(7);
 
     /// Whether the lease may be revoked, and checkpointed, behind these commands.
     fn behind(commands: &[&Command]) -> (bool, bool) {
-        let entry = |command: &&Command| {
-            let request =
-                Request { id: 1, user: String::new(), auth_revision: 0, command: (*command).clone() };
-            Entry { term: Term(1), index: Index(1), payload: Payload::Command(command::encode(&request)) }
-        };
-        let entries: Vec<Entry> = commands.iter().map(entry).collect();
-        let pending = PendingLeases::of(entries.iter());
+        let pending = PendingLeases::of(commands.iter().copied().cloned());
         assert!(pending.may_checkpoint(LeaseId(8)));
         (pending.may_revoke(ID), pending.may_checkpoint(ID))
     }
@@ -86,6 +77,15 @@ mod tests {
         assert_eq!(behind(&[&revoke, &grant]), (false, false));
         // Who keeps asking for an id that is taken does not keep its lease alive.
         assert_eq!(behind(&[&grant, &revoke]), (true, true));
+    }
+
+    #[test]
+    fn beside_etcd_checkpoints_are_only_cleared() {
+        for (all_run_kontiki, kept) in [(true, 2), (false, 1)] {
+            let mut left = vec![(ID, 0), (LeaseId(8), 5)];
+            PendingLeases::retain_checkpoints(&mut left, all_run_kontiki, PendingLeases::default);
+            assert_eq!((left.len(), left[0]), (kept, (ID, 0)));
+        }
     }
 
     #[test]

@@ -1,0 +1,31 @@
+//! Protobuf's variable-length integers, for the pure modules, which don't depend on prost.
+
+use bytes::BufMut;
+
+/// How many bytes `value` takes.
+pub const fn varint_len(value: u64) -> usize {
+    (64 - (value | 1).leading_zeros() as usize).div_ceil(7)
+}
+
+pub fn put_varint(out: &mut impl BufMut, mut value: u64) {
+    while value >= 0x80 {
+        out.put_u8(value as u8 | 0x80);
+        value >>= 7;
+    }
+    out.put_u8(value as u8);
+}
+
+/// None if `buf` ends inside the number, or the number has more than 64 bits.
+#[inline]
+pub fn take_varint(buf: &mut &[u8]) -> Option<u64> {
+    let mut value = 0;
+    for (at, &byte) in buf.iter().enumerate().take(10) {
+        value |= u64::from(byte & 0x7f) << (7 * at);
+        if byte < 0x80 {
+            *buf = &buf[at + 1..];
+            // The tenth byte holds only the 64th bit.
+            return (at < 9 || byte <= 1).then_some(value);
+        }
+    }
+    None
+}
