@@ -1,4 +1,4 @@
-//! A task that can be ended and waited for, on any runtime.
+//! Tasks, on any runtime.
 
 use std::future::Future;
 

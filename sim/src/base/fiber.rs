@@ -36,6 +36,8 @@ pub(crate) struct Context {
     pub trail: [u64; 2],
     /// How many locks it holds.
     pub locks: u32,
+    /// Whether the outermost of those locks is no point.
+    pub is_passing: bool,
     /// It was held a moment ago, and has to catch up before it is held again.
     pub spared: bool,
 }

@@ -37,6 +37,9 @@ const SPAN_MIN: Micros = 500;
 /// So many passes count as made before the first, so that not all holds are at the start of a run.
 const HEAD_START: u64 = 4;
 
+/// The oracles of the transport and of the proxy take all that a task does between two awaits for one step.
+const HELD_AT_AWAITS_ONLY: [&str; 2] = ["src/server/transport/", "src/server/proxy/"];
+
 /// A hold, as it is told to whoever traces them.
 pub(crate) struct Hold {
     pub task: &'static str,
@@ -133,7 +136,9 @@ fn note_place(place: Option<&'static Location<'static>>) {
 fn observe(event: LockEvent) {
     let Some(mut context) = CONTEXT.get().filter(|_| !std::thread::panicking()) else { return };
     if let LockEvent::Locking(place) = event {
-        if context.locks == 0 {
+        if context.locks == 0 && HELD_AT_AWAITS_ONLY.iter().any(|folder| place.file().starts_with(folder)) {
+            CONTEXT.set(Some(Context { is_passing: true, ..context }));
+        } else if context.locks == 0 {
             let site = u64::from(place.line()) << 32 | u64::from(place.column()) << 16;
             context.trail = [site | place.file().len() as u64, context.trail[0]];
             CONTEXT.set(Some(context));
@@ -143,8 +148,9 @@ fn observe(event: LockEvent) {
         CONTEXT.set(CONTEXT.get().map(|context| Context { locks: context.locks + 1, ..context }));
     } else {
         context.locks = context.locks.saturating_sub(1);
+        let is_point = context.locks == 0 && !std::mem::take(&mut context.is_passing);
         CONTEXT.set(Some(context));
-        if context.locks == 0 {
+        if is_point {
             pass(&context, 1);
         }
     }
