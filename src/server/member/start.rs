@@ -113,7 +113,7 @@ pub(crate) fn start<R: Runtime>(
     backup: Option<Arc<dyn BackupHooks<R::Clock>>>,
 ) -> Result<Workers<R>, StopReason> {
     let has_log = booted.restored.hard.commit > Index(0);
-    let (exits, exited) = Exits::new();
+    let (exits_tx, exits) = Exits::new();
     let (driver_tx, driver_rx) = mpsc::unbounded_channel();
     let (peer_tx, peer_rx) = mpsc::channel(PEER_EVENTS_MAX);
     let (log_tx, log_rx) = mpsc::unbounded_channel();
@@ -141,7 +141,7 @@ pub(crate) fn start<R: Runtime>(
         backups: backups_tx,
         hub: hub_tx,
         audience: Arc::default(),
-        exits,
+        exits: exits_tx,
         sessions: Sessions::new(&runtime, &settings),
         readers: Readers::start(&runtime, settings.readers),
         facts: Facts::new(me, runtime.entropy().next_u64(), view, restored.applied),
@@ -172,19 +172,9 @@ pub(crate) fn start<R: Runtime>(
     runtime.spawn_worker("watch", hub_rx, HUB_BATCH_MAX, move |jobs: Vec<HubJob>| hub.work(jobs));
 
     let (stop, stopped) = oneshot::channel();
-    let driver = Task::start(
-        &runtime,
-        drive(driver, shared.clone(), initial_member, has_log, (driver_rx, peer_rx), stopped),
-    );
-    let handle = Handle { shared };
-    Ok(Workers {
-        tasks: start_background_tasks(&handle),
-        handle,
-        exits: exited,
-        leaving: false,
-        stop,
-        driver,
-    })
+    let driven = drive(driver, shared.clone(), initial_member, has_log, (driver_rx, peer_rx), stopped);
+    let (driver, handle) = (Task::start(&runtime, driven), Handle { shared });
+    Ok(Workers { tasks: start_background_tasks(&handle), handle, exits, leaving: false, stop, driver })
 }
 
 fn open_node<R: Runtime>(

@@ -126,8 +126,7 @@ impl<R: Runtime> CheckedMember<R> {
     /// As in etcd, the leader raises the alarm for members that do not judge themselves.
     async fn accuse_those_without_checks(&self, differing: &[NodeId], what: &str) {
         for &member in differing.iter().filter(|id| !self.links().capabilities(**id).answers_calls) {
-            let leads = self.leads();
-            if leads && !self.view().alarms.contains(&corrupt(member)) {
+            if self.leads() && !self.view().alarms.contains(&corrupt(member)) {
                 tracing::error!(%member, "raising a CORRUPT alarm: the member's {what} differs from the majority's. {REPLACE}");
                 self.set_alarm(AlarmAction::Activate, member).await;
             }

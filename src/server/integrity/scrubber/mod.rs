@@ -217,9 +217,8 @@ impl<R: Runtime> Scrubber<R> {
     /// names it, or a repair waits.
     fn wants_hash_kv(&self) -> bool {
         let handle = &self.handle;
-        let leads = handle.leads();
         let is_wanted = |(offer, _): &(Offer<R>, Instant)| matches!(offer, Offer::Wanted(_));
-        leads && !handle.settings().integrity.check_interval.is_zero()
+        handle.leads() && !handle.settings().integrity.check_interval.is_zero()
             || self.accused
             || handle.integrity.findings().offers.values().any(is_wanted)
     }
