@@ -3,8 +3,10 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 # In two steps, so that a failure of tools/setup ends the recipe.
 SETUP = setup="$$(tools/setup)"; eval "$$setup"
-RELEASE = $(SETUP); cargo build --locked --release --bin kontiki
-QUICK = $(SETUP); cargo build --locked --profile quick --bin kontiki
+# Both optimized binaries link the same dependencies, which have machine code for QUICK and bitcode for RELEASE's LTO.
+OPTIMIZED = $(SETUP); RUSTFLAGS="$${RUSTFLAGS:-} -Cembed-bitcode=yes" cargo rustc --locked --profile quick --bin kontiki
+QUICK = $(OPTIMIZED)
+RELEASE = $(OPTIMIZED) --config tools/release.toml -- -Clto=thin; install -D "$$CARGO_TARGET_DIR"/{quick,release}/kontiki
 DATA ?= default.etcd
 SEEDS ?= 0..
 NODE_MODULES = console/node_modules/.package-lock.json
