@@ -6,27 +6,19 @@
 
 mod accept;
 pub mod answers;
-mod authority;
 mod certificates;
 mod endpoint;
 mod explain;
-mod frames;
 mod greeting;
-mod header_block;
 pub(crate) mod host;
-mod hpack;
 pub(crate) mod http2;
 mod http_client;
-mod inbound;
 pub(crate) mod origin;
-mod output;
-mod pings;
 #[doc(hidden)]
 pub mod pki;
 mod pool;
 mod proxy;
 mod reload;
-mod repaired;
 pub(crate) mod resolver;
 mod self_signed;
 mod source;
@@ -44,7 +36,7 @@ pub(crate) use explain::TlsFailure;
 pub use explain::{explained, explanation};
 pub(crate) use http_client::{HttpConnection, Route, send_once};
 #[doc(hidden)]
-pub use inbound::repair_authority;
+pub use http2::filter::inbound::repair_authority;
 pub use pool::{Picked, Pool, Reach, is_transport, is_unsent, without_scheme};
 pub(crate) use proxy::{Malformed, Proxy};
 pub use self_signed::self_signed;

@@ -12,7 +12,10 @@ use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::rt::TokioIo;
 use tokio::time::{Instant, Sleep};
 
-use super::{Stream, pings::CALM_DOWN, repaired::Repaired};
+use super::{
+    Stream,
+    http2::filter::{pings::CALM_DOWN, repaired::Repaired},
+};
 
 /// Collects small writes into large ones. A write fails if the other end accepts nothing for too long.
 ///

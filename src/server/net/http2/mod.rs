@@ -8,6 +8,7 @@
 //! threads, and have their responses written one by one. Here the quick streams run in the connection's task, and all
 //! responses that are ready leave in one system call. Only streams that may compute for long get a task.
 
+pub(super) mod filter;
 mod request;
 mod response;
 mod socket;

@@ -17,10 +17,8 @@ use bytes::Bytes;
 use h2::{FlowControl, Reason, RecvStream};
 use hyper::body::Frame;
 
-use crate::{
-    server::net::frames::PAYLOAD_BYTES_MAX,
-    sync::{Mutex, MutexGuard, lock},
-};
+use super::filter::frames::PAYLOAD_BYTES_MAX;
+use crate::sync::{Mutex, MutexGuard, lock};
 
 /// Returns the body for the handler, and the future that fills it if more is to come.
 pub(super) fn receive(mut stream: RecvStream, context: &mut Context<'_>) -> (Body, Option<Filling>) {

@@ -10,15 +10,13 @@ use tokio::{
     sync::mpsc,
 };
 
-use super::{
-    super::{
-        frames::{
-            CONTINUATION, END_HEADERS, END_STREAM, HEADERS, PADDED, PING, PRIORITY,
-            tests::{client, frame},
-        },
-        hpack::{FIRST_DYNAMIC, Known, put_integer},
+use super::*;
+use crate::server::net::http2::filter::{
+    frames::{
+        CONTINUATION, END_HEADERS, END_STREAM, HEADERS, PADDED, PING, PRIORITY,
+        tests::{client, frame},
     },
-    *,
+    hpack::{FIRST_DYNAMIC, Known, put_integer},
 };
 
 /// A text, and its Huffman code if it is sent so.

@@ -19,10 +19,11 @@ const STRIKES_MAX: u32 = 2;
 const IDLE_TIME_MIN: Duration = Duration::from_secs(2 * 3600);
 
 /// A GOAWAY frame with ENHANCE_YOUR_CALM and Go's text. It names no stream as the last one.
-pub(super) const CALM_DOWN: &[u8] = b"\0\0\x16\x07\0\0\0\0\0\x7f\xff\xff\xff\0\0\0\x0btoo_many_pings";
+pub(in crate::server::net) const CALM_DOWN: &[u8] =
+    b"\0\0\x16\x07\0\0\0\0\0\x7f\xff\xff\xff\0\0\0\x0btoo_many_pings";
 
 /// Counts a client's pings.
-pub(super) struct Pings {
+pub(in crate::server::net) struct Pings {
     time_min: Duration,
     /// The streams that are open.
     open: BTreeSet<u32>,

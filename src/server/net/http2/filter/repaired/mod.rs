@@ -18,7 +18,7 @@ use super::{
 };
 
 /// A connection whose frames are looked at as they pass.
-pub(super) struct Repaired<T> {
+pub(in crate::server::net) struct Repaired<T> {
     io: T,
     inbound: Inbound,
     /// What h2 gets before the next read.

@@ -1,32 +1,32 @@
 //! HTTP/2's frames (RFC 9113, section 4).
 
 /// How a client begins every HTTP/2 connection. Its frames follow.
-pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+pub(in crate::server::net) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-pub(super) const HEADER_BYTES: usize = 9;
+pub(in crate::server::net) const HEADER_BYTES: usize = 9;
 
 /// The longest payload that a server accepts unless it announces another limit, which ours does not.
-pub(super) const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
+pub(in crate::server::net) const PAYLOAD_BYTES_MAX: usize = 16 * 1024;
 
-pub(super) const DATA: u8 = 0;
-pub(super) const HEADERS: u8 = 1;
-pub(super) const RST_STREAM: u8 = 3;
-pub(super) const PING: u8 = 6;
-pub(super) const CONTINUATION: u8 = 9;
+pub(in crate::server::net) const DATA: u8 = 0;
+pub(in crate::server::net) const HEADERS: u8 = 1;
+pub(in crate::server::net) const RST_STREAM: u8 = 3;
+pub(in crate::server::net) const PING: u8 = 6;
+pub(in crate::server::net) const CONTINUATION: u8 = 9;
 
-pub(super) const END_STREAM: u8 = 0x1;
-pub(super) const ACK: u8 = 0x1;
-pub(super) const END_HEADERS: u8 = 0x4;
-pub(super) const PADDED: u8 = 0x8;
-pub(super) const PRIORITY: u8 = 0x20;
+pub(in crate::server::net) const END_STREAM: u8 = 0x1;
+pub(in crate::server::net) const ACK: u8 = 0x1;
+pub(in crate::server::net) const END_HEADERS: u8 = 0x4;
+pub(in crate::server::net) const PADDED: u8 = 0x8;
+pub(in crate::server::net) const PRIORITY: u8 = 0x20;
 
 /// The client has broken HTTP/2's rules, or one of our limits.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct ProtocolError;
+pub(in crate::server::net) struct ProtocolError;
 
 /// The header of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Frame {
+pub(in crate::server::net) struct Frame {
     pub kind: u8,
     pub flags: u8,
     pub stream: u32,
@@ -71,7 +71,7 @@ impl Frame {
 
 /// Finds the frames in bytes that come in pieces. These may end anywhere, also within a frame's header.
 #[derive(Debug, Default)]
-pub(super) struct Frames {
+pub(in crate::server::net) struct Frames {
     /// The next frame's header, of which `seen` bytes have arrived.
     header: [u8; HEADER_BYTES],
     seen: usize,
@@ -99,7 +99,7 @@ impl Frames {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(in crate::server::net) mod tests {
     use super::*;
 
     /// The bytes of a frame.
