@@ -170,13 +170,17 @@ fn follow_with(name: &str, server: Option<&Path>, client: Option<&Path>) {
 fn a_build_prints_where_the_binary_is_and_nothing_else() {
     let dir = tempfile::tempdir().expect("a directory");
     symlink("/bin/true", dir.path().join("cargo")).expect("a link");
+    fs::create_dir(dir.path().join("quick")).expect("a directory");
+    fs::write(dir.path().join("quick/kontiki"), "what cargo built").expect("a file");
     let path = format!("{}:{}", dir.path().display(), std::env::var("PATH").expect("there is one"));
     let mut make = Command::new("make");
     make.args(["build", "SETUP=:"]).current_dir(env!("CARGO_MANIFEST_DIR")).env("PATH", path);
     // The test itself may have been started by `make`.
-    make.env("CARGO_TARGET_DIR", "/there").env_remove("MAKEFLAGS").env_remove("MAKELEVEL");
+    make.env("CARGO_TARGET_DIR", dir.path()).env_remove("MAKEFLAGS").env_remove("MAKELEVEL");
     let output = make.output().expect("it is there");
-    assert_eq!(String::from_utf8_lossy(&output.stdout), "/there/release/kontiki\n");
+    let binary = dir.path().join("release/kontiki");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), format!("{}\n", binary.display()));
+    assert_eq!(fs::read_to_string(binary).expect("the binary"), "what cargo built");
 }
 
 /// The file of the guide that a test is named after.
