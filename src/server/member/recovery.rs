@@ -3,7 +3,7 @@
 
 use crate::{
     error::Fault,
-    membership::{Change, Member, Roster, removal},
+    membership::{Change, Member, Roster, promotion, removal},
     raft::{Entry, HardState, LogId, Payload, SnapshotMeta},
     state::Command,
     table::Batch,
@@ -131,6 +131,8 @@ impl Foreseen {
 /// etcd drops all entries after the commit index on disk. That index may be a tick older than what clients were
 /// told, so Kontiki keeps those entries, and removes the members that they add, too. It drops entries only from an
 /// uncommitted removal of this member on.
+///
+/// A learner is promoted before the removals, so that each configuration in the log has a voter.
 pub(super) fn force_alone(
     entries: &mut Vec<Entry>,
     hard: &mut HardState,
@@ -150,13 +152,15 @@ pub(super) fn force_alone(
         }
         roster = next;
     }
-    if roster.voters().all(|voter| voter.id != me) {
+    let Some(own) = roster.member(me) else {
         return Err(Fault::Refused(format!(
-            "--force-new-cluster: this member ({me}) is not a voting member, so it cannot form a new cluster"
+            "--force-new-cluster: this member ({me}) is not a voting member or a learner: it was removed, or never \
+             caught up. Use another member, or restore a backup"
         )));
-    }
-    let others = roster.members().filter(|member| member.id != me);
-    let mut payloads: Vec<Payload> = others.map(|other| Payload::Change(removal(0, other.id))).collect();
+    };
+    let removals = roster.members().filter(|member| member.id != me).map(|other| removal(0, other.id));
+    let changes = own.learner.then(|| promotion(0, me)).into_iter().chain(removals);
+    let mut payloads: Vec<Payload> = changes.map(Payload::Change).collect();
     if payloads.is_empty() && kept < entries.len() {
         // The WAL drops entries only where another one takes their place.
         payloads.push(Payload::Empty);
@@ -192,8 +196,8 @@ mod tests {
     /// alone ME voters=N,N [learners=N,N] [applied=N] commit=N [ENTRY]...   --force-new-cluster
     /// members commit=N [ENTRY]...                                     the member list that peers get; `N*` has started
     /// ```
-    /// An ENTRY is `TERM.INDEX:WHAT`; what is `put`, `+N`, `-N`, `~N` or `*N`: a voter added, a member removed, a learner
-    /// added, a member that says that it has started.
+    /// An ENTRY is `TERM.INDEX:WHAT`; what is `put`, `+N`, `-N`, `~N`, `^N` or `*N`: a voter added, a member removed, a
+    /// learner added, a learner promoted, a member that says that it has started.
     struct Runner;
 
     fn ids(text: &str) -> Result<Vec<u64>, std::num::ParseIntError> {
@@ -211,6 +215,7 @@ mod tests {
         let payload = match what.as_bytes()[0] {
             b'+' => Payload::Change(addition(node()?, false)),
             b'~' => Payload::Change(addition(node()?, true)),
+            b'^' => Payload::Change(promotion(0, node()?)),
             b'-' => Payload::Change(removal(0, node()?)),
             b'*' => {
                 let (id, client_urls) = (node()?, vec!["http://client".into()]);
@@ -231,8 +236,9 @@ mod tests {
         let what = match &entry.payload {
             Payload::Empty => "nothing".into(),
             Payload::Command(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-            Payload::Change(Change::Single { step, .. }) => {
+            Payload::Change(change @ Change::Single { step, .. }) => {
                 let sign = match step.kind {
+                    ChangeKind::AddVoter if *change == promotion(0, step.node) => '^',
                     ChangeKind::AddVoter => '+',
                     ChangeKind::AddLearner => '~',
                     ChangeKind::Remove => '-',

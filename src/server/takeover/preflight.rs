@@ -196,10 +196,6 @@ impl Report {
                 config.quota_bytes()
             ));
         }
-        if config.force_new_cluster && found.roster.member(found.handed.node).is_some_and(|me| me.learner) {
-            self.problems
-                .push("--force-new-cluster: this member is a learner, so it can't form a cluster".into());
-        }
     }
 
     /// Asks the other members for their versions, with this member's certificate.
