@@ -10,6 +10,12 @@ members: 0
 # Lets an upgrade scale down to half or fewer at once, which loses the quorum unless the members were removed before.
 forceScaleDown: false
 
+# Pods without data never bootstrap an empty cluster: they join one, or wait for kontiki-restore. It is safe to leave set.
+existing: false
+
+# For a second release with production's values: its pods wait for kontiki-restore, and write no continuous backup.
+drill: false
+
 # Size and class of each member's volume; the cluster's default class if empty.
 storage: 8Gi
 storageClass: ""

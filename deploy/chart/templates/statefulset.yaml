@@ -20,6 +20,9 @@
 {{- if and (not $url) (or $backup.secret $backup.maxLag $backup.snapshotInterval $backup.retention) }}
 {{- fail "backup has settings, but is off: set backup.url or backup.claim" }}
 {{- end }}
+{{- if and .Values.drill (contains "-backup-url" (join " " .Values.flags)) }}
+{{- fail "a drill must not write to an archive: remove --backup-url from flags" }}
+{{- end }}
 {{- /* The pods that stop must leave a quorum, unless they know that they are to leave the cluster. */}}
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $release }}
 {{- $before := int (dig "metadata" "annotations" "kontiki/members" .spec.replicas .) }}
@@ -75,6 +78,9 @@ spec:
           command: [kontiki-member]
           args:
             - --initial-cluster-token={{ .Release.Namespace }}-{{ $release }}
+            {{- if or .Values.existing .Values.drill }}
+            - --initial-cluster-state=existing
+            {{- end }}
             - --listen-peer-urls={{ $peer }}://0.0.0.0:2380
             - --initial-advertise-peer-urls={{ $peer }}://$(NAME).{{ $domain }}:2380
             - --listen-client-urls={{ $client }}://0.0.0.0:2379
@@ -93,7 +99,7 @@ spec:
             - --peer-key-file=/tls/peer/tls.key
             {{- end }}
             {{- range $flag, $value := dict "backup-url" $url "backup-max-lag" $backup.maxLag "backup-snapshot-interval" $backup.snapshotInterval "backup-retention" $backup.retention "snap-db-interval" $backup.snapDbInterval }}
-            {{- if not (has (toString $value) (list "" "<nil>")) }}
+            {{- if not (or $.Values.drill (has (toString $value) (list "" "<nil>"))) }}
             - {{ printf "--%s=%v" $flag $value | replace "$" "$$" | quote }}
             {{- end }}
             {{- end }}
@@ -141,7 +147,7 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             {{- if $backup.claim }}
-            - {name: backup, mountPath: /backup}
+            - {name: backup, mountPath: /backup{{ if .Values.drill }}, readOnly: true{{ end }}}
             {{- end }}
             {{- if .Values.tls.client }}
             - {name: client-tls, mountPath: /tls/client, readOnly: true}

@@ -4,6 +4,12 @@ use std::{env, process::Command};
 
 use serde::Deserialize as _;
 use serde_yaml_ng::{Deserializer, Value};
+use support::{
+    process::{Signal, utl},
+    wait::until,
+};
+
+use super::set::Set;
 
 /// The StatefulSet with some values set, or Helm's error.
 fn render(values: &str) -> Result<Value, String> {
@@ -80,4 +86,56 @@ fn continuous_backup_gets_its_flags_credentials_and_volume() {
     {
         assert!(render(values).unwrap_err().contains("backup.claim"), "{values}");
     }
+}
+
+#[test]
+#[ignore = "needs helm (HELM, or on the PATH)"]
+fn a_drill_can_read_the_archive_and_does_not_write_it() {
+    let values = "drill=true,backup.claim=shared,backup.secret=keys,backup.retention=1h";
+    assert_eq!(restore_flags(values, "/backup"), ["--initial-cluster-state=existing"]);
+    let container = &render(values).unwrap()["template"]["spec"]["containers"][0];
+    assert_eq!(container["envFrom"][0]["secretRef"]["name"], "keys");
+    assert_eq!(container["volumeMounts"][1]["readOnly"], true);
+    assert!(render("drill=true,flags={--backup-url=s3://b}").unwrap_err().contains("a drill must not"));
+}
+
+/// The rendered flags that a restore depends on, with `archive` in place of the claim.
+fn restore_flags(values: &str, archive: &str) -> Vec<String> {
+    let set = render(values).unwrap();
+    let args = set["template"]["spec"]["containers"][0]["args"].as_sequence().unwrap();
+    let matters = |arg: &&str| arg.starts_with("--backup") || arg.starts_with("--initial-cluster-state");
+    args.iter().filter_map(Value::as_str).filter(matters).map(|arg| arg.replace("/backup", archive)).collect()
+}
+
+#[tokio::test]
+#[ignore = "needs helm (HELM, or on the PATH)"]
+async fn the_pods_are_restored_from_the_archive_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let archive = dir.path().to_str().unwrap();
+    let mut set = Set::new(3);
+    set.more_flags = restore_flags("backup.claim=shared", archive);
+    set.start(1, 1);
+    set.until(1, "put key value", |_| true).await;
+    until("the archive begins", async || !utl(["archive", "list", archive]).run().await.out.is_empty()).await;
+    set.until(1, "put key mistake", |_| true).await;
+    set.stop(&[1], Signal::TERM).await;
+    set.lose_volume(1).await;
+
+    set.more_flags = restore_flags("backup.claim=shared,existing=true", archive);
+    (1..=3).for_each(|pod| set.start(pod, 3));
+    set.until_logged(1, "no member has data").await;
+    let [first, second] = [1, 2]
+        .map(|pod| set.restore(pod).arg(archive).line("--revision=2 --bump-revision=1000 --mark-compacted"));
+    assert!(second.run().await.result().unwrap_err().contains("in m1 only"));
+    first.succeed().await;
+    set.stop(&[1], Signal::TERM).await;
+    set.start(1, 3);
+    set.converge(3).await;
+    set.until(1, "put later kept", |_| true).await;
+    assert!(first.run().await.result().unwrap_err().contains("not empty"));
+
+    // The value is still set.
+    set.lose_volume(1).await;
+    set.start(1, 3);
+    assert_eq!(set.until(1, "get later", |_| true).await, "later kept");
 }

@@ -11,7 +11,7 @@ use support::{
     cluster::Cluster,
     http,
     ports::free_url,
-    process::{Signal, ctl, kontiki},
+    process::{Program, Signal, ctl, kontiki},
     server::{Member, initial_cluster},
     wait::eventually,
 };
@@ -25,6 +25,8 @@ pub struct Set {
     pub separate_logs: bool,
     /// `--user` of the test's client.
     pub user: Option<&'static str>,
+    /// Further flags of each pod.
+    pub more_flags: Vec<String>,
 }
 
 impl Set {
@@ -46,7 +48,7 @@ impl Set {
             member.name(format!("m{}", at + 1)).client_scheme(scheme).peer_scheme(scheme)
         });
         let metrics_urls = (0..pods).map(|_| free_url("http")).collect();
-        Self { cluster, metrics_urls, authority, separate_logs: false, user: None }
+        Self { cluster, metrics_urls, authority, separate_logs: false, user: None, more_flags: Vec::new() }
     }
 
     fn member(&self, pod: usize) -> &Member {
@@ -61,6 +63,7 @@ impl Set {
     fn flags(&self, pod: usize) -> Vec<String> {
         let metrics = format!("--listen-metrics-urls={}", self.metrics_urls[pod - 1]);
         let mut flags = vec![metrics, "--bcrypt-cost=4".into()];
+        flags.extend_from_slice(&self.more_flags);
         if self.separate_logs {
             flags.push(format!("--wal-dir={}", self.data(pod).with_extension("wal-dir").display()));
         }
@@ -91,6 +94,16 @@ impl Set {
             .env("CLIENTS", clients.join(","))
             .flags(self.flags(pod));
         self.cluster.spawn_with(pod - 1, |_| member);
+    }
+
+    /// `kontiki-restore`, as `kubectl exec` runs it in a pod.
+    pub fn restore(&self, pod: usize) -> Program {
+        let own = self.member(pod);
+        Program::new(concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/restore"))
+            .env("PATH", format!("{}:/bin", own.dir().display()))
+            .env("NAME", &own.name)
+            .env("DATA", &own.data_dir)
+            .env("CLUSTER", initial_cluster(&self.cluster.members))
     }
 
     /// Starts an initial member without managed membership.

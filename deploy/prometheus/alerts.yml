@@ -1,0 +1,96 @@
+# Alerts for Kontiki's backups, scrubber and repairs: add this file to Prometheus's rule_files.
+#
+# A cluster is the targets whose labels are equal but for `instance` and `pod`. So give each cluster its own `job`, or any
+# other label. If your members differ in more labels, such as `node`, add those to each `without`.
+groups:
+  - name: kontiki-backup
+    rules:
+      # Each member's age is an upper bound, and rises while the member is cut off. So the least one is the cluster's.
+      - alert: KontikiBackupBehind
+        expr: min without (instance, pod) (kontiki_backup_age_seconds) > 60
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Recent writes can't be restored from the archive. The members' logs have the cause.
+
+      - alert: KontikiBackupMetricsMissing
+        expr: |
+          count without (instance, pod) (last_over_time(kontiki_backup_age_seconds[1d]))
+            unless count without (instance, pod) (kontiki_backup_age_seconds)
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: No member reports on the backup any more. All are down, are not scraped, or have lost --backup-url.
+
+      # Every member has kontiki_check_damaged. Remove this rule if you back up in another way.
+      - alert: KontikiBackupOff
+        expr: kontiki_check_damaged unless kontiki_backup_age_seconds
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: The member runs without --backup-url.
+
+      # increase() misses a gap that is counted before a process's first scrape.
+      - alert: KontikiBackupGap
+        expr: |
+          count without (instance, pod) (
+            increase(kontiki_backup_gaps_total[1h]) > 0
+              or (kontiki_backup_gaps_total > 0 and time() - process_start_time_seconds < 3600)
+              or (kontiki_backup_gaps_total > 0 unless last_over_time(kontiki_backup_gaps_total[1d] offset 1h))
+          )
+        labels: {severity: critical}
+        annotations:
+          summary: The archive has lost a part of the history. `kontiki utl archive verify` shows what can be restored.
+
+      - alert: KontikiBackupFailing
+        expr: sum without (instance, pod) (increase(kontiki_backup_failures_total[15m])) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Requests to the backup's store keep failing. The members' logs have the cause.
+
+      - alert: KontikiSnapDbFailing
+        expr: increase(kontiki_snap_db_failures_total[15m]) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: The member can't refresh member/snap/db. Its log has the cause.
+
+  - name: kontiki-integrity
+    rules:
+      # The timestamps are 0 after a start, so `for` is the time that the first pass may take.
+      - alert: KontikiScrubStalled
+        expr: time() - min without (check) (kontiki_check_last_success_timestamp_seconds{check=~"tables|log"}) > 7200
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: The scrubber does not finish reading the member's files. See its log, and --scrub-bytes-per-second.
+
+      - alert: KontikiDataNotCompared
+        expr: |
+          time() - max without (check) (kontiki_check_last_success_timestamp_seconds{check=~"contents|hash_kv"}) > 7200
+            and ignoring (Local, Remote) etcd_network_active_peers > 0
+        for: 2h
+        labels: {severity: warning}
+        annotations:
+          summary: No majority confirms the member's data. Too few members respond, or some run etcd.
+
+      - alert: KontikiMemberDamaged
+        expr: kontiki_check_damaged > 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: The member serves with damage that it can't repair yet. Its log says why.
+
+      - alert: KontikiMemberRepaired
+        expr: time() - (kontiki_repair_last_timestamp_seconds > 0) < 86400
+        labels: {severity: warning}
+        annotations:
+          summary: The member has repaired itself within the last day. Check its disk and memory.
+
+      - alert: KontikiCorruptAlarm
+        expr: max without (instance, pod) (etcd_debugging_server_alarms{alarm_type="CORRUPT"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Writes are refused. Once no member has the damaged data, run `kontiki ctl alarm disarm`.
