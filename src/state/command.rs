@@ -24,6 +24,32 @@ pub enum AlarmKind {
     Corrupt,
 }
 
+impl AlarmKind {
+    /// etcd's name of the alarm.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::None => "NONE",
+            Self::NoSpace => "NOSPACE",
+            Self::Corrupt => "CORRUPT",
+        }
+    }
+
+    /// What the alarm blocks, and how an operator clears it.
+    pub(crate) const fn advice(self) -> &'static str {
+        match self {
+            Self::None => "To clear the alarm, run `kontiki ctl alarm disarm`",
+            Self::NoSpace => {
+                "Puts are refused, also in a new cluster that is made from this data. Free space or raise \
+                 --quota-backend-bytes, then run `kontiki ctl alarm disarm`"
+            }
+            Self::Corrupt => {
+                "Writes are refused, also when that member is gone, and in a new cluster that is made from this \
+                 data. Make sure that no member has the damaged data, then run `kontiki ctl alarm disarm`"
+            }
+        }
+    }
+}
+
 /// One member's alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Alarm {

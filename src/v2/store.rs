@@ -83,6 +83,11 @@ impl Store {
         self.tree.below(KEYS).filter(|(_, node)| !node.is_dir()).map(|(path, _)| &path[KEYS.len()..])
     }
 
+    /// Whether clients have stored a key or a directory.
+    pub(crate) fn has_keys(&self) -> bool {
+        self.tree.children(KEYS).next().is_some()
+    }
+
     /// The paths directly below [`KEYS`] and [`AUTH`]. All keys, users and roles are at or below them.
     pub fn content(&self) -> impl Iterator<Item = &str> {
         self.tree.children(KEYS).chain(self.tree.children(AUTH)).map(|(path, _)| path.as_str())

@@ -5,6 +5,7 @@
 mod access;
 mod api;
 mod bad_input;
+mod disaster;
 mod discovery;
 mod embed;
 mod flags;

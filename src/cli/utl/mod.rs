@@ -3,6 +3,7 @@
 //!
 //! During a restore, the same log lines as etcdutl's go to standard error. The usage texts are our own.
 
+mod alarms;
 mod archive;
 mod directory;
 mod events;

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, path::Path};
 use rustix::fs::{CWD, FlockOperation, RenameFlags, fcntl_lock, renameat_with};
 
 use super::{
+    alarms::warn_of_alarms,
     directory::{Staging, failed},
     events::{self, Field},
     member_paths,
@@ -132,6 +133,7 @@ pub fn backup(flags: &Flags) -> Outcome {
     let copy = || {
         let source = Stopped::open_unlocked(&paths)?.acknowledged()?;
         if flags.on("with-v3") {
+            warn_of_alarms(&source)?;
             return interchange::make_member(&OsDisk, &member, &source, open_tables);
         }
         let v2_only = MemBackend::new();

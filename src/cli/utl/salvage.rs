@@ -3,6 +3,7 @@
 use std::{fmt::Write as _, path::Path};
 
 use super::{
+    alarms::warn_of_alarms,
     directory::{Staging, failed},
     log, member_paths,
 };
@@ -15,6 +16,7 @@ use crate::{
         wal::{self, Remains},
     },
     types::{Index, Term},
+    v2,
 };
 
 /// How many damaged places and lost entries are listed. The others are only counted.
@@ -53,6 +55,9 @@ pub fn salvage(flags: &Flags) -> Outcome {
         &part.to_string_lossy(),
     )?;
     OsDisk.rename(&part, &place).and_then(|()| OsDisk.sync_parent(&place)).map_err(fault)?;
+    if let Err(fault) = warn_of_alarms(&saved.tables) {
+        tell!("Warning: failed to read the alarms: {fault}.");
+    }
     emit(report(output, &saved, &log, &damage).into())
 }
 
@@ -125,8 +130,17 @@ fn report(output: &Path, saved: &Salvaged, log: &Remains, damage: &[String]) -> 
     if log.open_end {
         let _ = writeln!(out, "Lost: WAL entries after {last}, if there were any.");
     }
-    out + if saved.lost.is_empty() && last == *applied && !log.open_end {
-        "Nothing is lost. Restore the backup with `kontiki utl snapshot restore`.\n"
+    // A v2 store that can't be read may have keys.
+    let has_v2_keys = v2::Store::load(&saved.tables, true).map_or(true, |store| store.has_keys());
+    if has_v2_keys {
+        out += "Lost: the keys of the v2 API, which a snapshot file leaves out.\n";
+    }
+    let is_current = saved.lost.is_empty() && last == *applied && !log.open_end;
+    if is_current && !has_v2_keys {
+        out += "Nothing is lost. ";
+    }
+    out + if is_current {
+        "Restore the backup with `kontiki utl snapshot restore`.\n"
     } else {
         "Restore the backup with `kontiki utl snapshot restore --bump-revision 1000000000 \
          --mark-compacted`, so that clients notice that the data was rolled back.\n"

@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use super::{
+    alarms::warn_of_alarms,
     events::{self, Field},
     format, show,
     source::{Source, open},
@@ -93,6 +94,7 @@ pub fn restore(flags: &Flags) -> Outcome {
     tell("restoring snapshot");
     let database = open_checked(path, flags.on("skip-hash-check"))?;
     events::info("utl/snapshot.rs", "Trimming membership information from the backend...", &[]);
+    warn_of_alarms(&database)?;
     interchange::make_member(&OsDisk, &member, &database, |dir| {
         RocksBackend::open(dir, &Default::default())
     })?;

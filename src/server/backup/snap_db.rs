@@ -43,6 +43,7 @@ pub(crate) struct Refresher<R: Runtime> {
     metrics: SnapDbMetrics,
     /// Whether a backup that the start found has been compared with its hash.
     is_checked: bool,
+    has_warned_of_v2: bool,
 }
 
 /// Waits for a duration, and returns false if the thread is to end.
@@ -68,7 +69,15 @@ impl<R: Runtime> Refresher<R> {
             tracing::warn!(path, "this backup is no longer refreshed: set --snap-db-interval, or delete it");
         }
         let member = handle.downgrade();
-        (!interval.is_zero()).then_some(Self { member, paths, clock, interval, metrics, is_checked: false })
+        (!interval.is_zero()).then_some(Self {
+            member,
+            paths,
+            clock,
+            interval,
+            metrics,
+            is_checked: false,
+            has_warned_of_v2: false,
+        })
     }
 
     /// Refreshes the backup for as long as the member lives. It blocks the thread.
@@ -104,6 +113,7 @@ impl<R: Runtime> Refresher<R> {
         if handle.is_accused() {
             return Err(Fault::Refused("the alarm CORRUPT is raised for this member".into()));
         }
+        self.has_warned_of_v2 = self.has_warned_of_v2 || handle.warn_of_v2_keys("member/snap/db");
         let view = handle.state().tables().snapshot()?;
         drop(handle);
         let index = snapshot_body::applied_index(&view)?;

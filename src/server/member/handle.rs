@@ -560,6 +560,7 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
         let (reply, begun) = oneshot::channel();
         self.shared.backups.send(BackupJob::Begin(reply)).map_err(|_| Refusal::Stopped)?;
         let backup = begun.await.map_err(|_| Refusal::Stopped)??;
+        self.warn_of_v2_keys("the snapshot");
         let (sender, pieces) = mpsc::channel(BACKUP_PIECES_MAX);
         let bytes = backup.bytes();
         self.shared.runtime.spawn(backups::hand_out(self.shared.clone(), backup, sender));

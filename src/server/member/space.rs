@@ -6,7 +6,7 @@ use super::{context::Shared, stats::During};
 use crate::{
     error::{Fault, Refusal},
     runtime::{Clock as _, Runtime},
-    state::{Alarm, AlarmKind},
+    state::Alarm,
     storage::Backend as _,
 };
 
@@ -31,15 +31,10 @@ pub(super) async fn defragment<R: Runtime>(shared: &Shared<R>) -> Result<(), Ref
 
 /// Logs the alarms that have come and gone, with etcd's messages.
 pub(super) fn log_alarms(before: &[Alarm], now: &[Alarm]) {
-    let name = |alarm: &Alarm| match alarm.kind {
-        AlarmKind::None => "NONE",
-        AlarmKind::NoSpace => "NOSPACE",
-        AlarmKind::Corrupt => "CORRUPT",
-    };
     for alarm in now.iter().filter(|alarm| !before.contains(alarm)) {
-        tracing::warn!(alarm = name(alarm), from = %alarm.member, "alarm raised");
+        tracing::warn!(alarm = alarm.kind.name(), from = %alarm.member, advice = alarm.kind.advice(), "alarm raised");
     }
     for alarm in before.iter().filter(|alarm| !now.contains(alarm)) {
-        tracing::warn!(alarm = name(alarm), from = %alarm.member, "alarm disarmed");
+        tracing::warn!(alarm = alarm.kind.name(), from = %alarm.member, "alarm disarmed");
     }
 }

@@ -30,6 +30,22 @@ impl<R: Runtime> Handle<R> {
         self.shared.state().v2().read().content().next().is_some()
     }
 
+    /// Whether clients have stored a key or a directory in the v2 store.
+    pub(crate) fn has_v2_keys(&self) -> bool {
+        self.shared.state().v2().read().has_keys()
+    }
+
+    /// Warns that `backup` lacks the v2 keys, if there are any. Returns whether it has warned.
+    pub(crate) fn warn_of_v2_keys(&self, backup: &str) -> bool {
+        let has_keys = self.has_v2_keys();
+        if has_keys {
+            tracing::warn!(
+                "{backup} leaves out the keys of the v2 API: back them up with `kontiki utl backup`"
+            );
+        }
+        has_keys
+    }
+
     /// Deletes all keys, users and roles through the log.
     pub(crate) async fn drop_v2_content(&self) -> Result<(), V2Error> {
         let paths: Vec<String> = self.shared.state().v2().read().content().map(Into::into).collect();
