@@ -45,9 +45,13 @@ mod prompt;
 pub mod proxy;
 #[cfg(not(fuzzing))]
 mod report;
+#[cfg(not(fuzzing))]
+mod scratch;
 mod secrets;
 pub mod server;
 mod server_flags;
+#[cfg(not(fuzzing))]
+mod time;
 #[cfg(not(fuzzing))]
 mod tree;
 #[cfg(not(fuzzing))]

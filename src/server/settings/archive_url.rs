@@ -1,6 +1,6 @@
 //! Where an archive is: the value of `--backup-url`, and the argument of the commands that read archives.
 
-use std::{fmt, path::PathBuf};
+use std::{fmt, net::Ipv4Addr, path::PathBuf};
 
 use crate::go;
 
@@ -46,10 +46,12 @@ impl ArchiveUrl {
             |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || c == '+');
         let Some((scheme, rest)) = text.split_once(":/").filter(|(scheme, _)| is_scheme(scheme.trim()))
         else {
-            return if text.is_empty() {
-                Err(format!("it is empty: {FORMS}"))
-            } else {
-                Ok(Self::Directory(text.into()))
+            return match mistake(text) {
+                _ if text.is_empty() => Err(format!("it is empty: {FORMS}")),
+                Some(mistake) => {
+                    Err(format!("{mistake}: {FORMS}. If a directory has this name, give its file:/// URL"))
+                }
+                None => Ok(Self::Directory(text.into())),
             };
         };
         let scheme = scheme.to_ascii_lowercase();
@@ -96,6 +98,35 @@ impl ArchiveUrl {
     }
 }
 
+/// Why `path` was hardly meant as a local directory. A backup there would look healthy, and be lost with the machine.
+fn mistake(path: &str) -> Option<&'static str> {
+    const QUOTES: [char; 7] = ['"', '\'', '`', '“', '”', '‘', '’'];
+    const SCHEMES: [&str; 9] = ["s3", "gs", "gcs", "az", "azure", "file", "http", "https", "nfs"];
+    let first = path.split('/').next()?.to_ascii_lowercase();
+    let is_host = first.parse::<Ipv4Addr>().is_ok() || first.ends_with(".com") || first.ends_with(".net");
+    let lacks_colon = path[first.len()..].starts_with("//")
+        || (SCHEMES.contains(&first.split(' ').next()?) && path.contains(['/', ' ']));
+    let has_variable = path
+        .split('$')
+        .skip(1)
+        .any(|rest| rest.starts_with(|c: char| c.is_alphabetic() || "_{(".contains(c)));
+    if path.trim() != path || path.contains(char::is_control) {
+        Some("it has a space at an end, or a control character")
+    } else if path.starts_with("./") || path.starts_with("../") {
+        None
+    } else if path.starts_with(QUOTES) || path.ends_with(QUOTES) {
+        Some("it has quotes, which no shell has removed")
+    } else if path.starts_with('~') || has_variable || path.contains("{{") {
+        Some("it has a ~ or a variable that was not expanded")
+    } else if is_host || lacks_colon || first.contains([':', ';', '\\']) || path.contains("://") {
+        Some("it looks like a mistyped URL, or like a network share, which must be mounted")
+    } else if path.starts_with('-') || !first.chars().all(|c| c.is_alphanumeric() || " +,-._@".contains(c)) {
+        Some("it is neither a URL nor a plain path")
+    } else {
+        None
+    }
+}
+
 fn unescape(path: &str) -> Option<String> {
     String::from_utf8(go::url::path_unescape(path.as_bytes()).ok()?).ok()
 }
@@ -119,6 +150,10 @@ mod tests {
             ("/mnt/back up?@%", "/mnt/back up?@%"),
             ("backups/a:/b", "backups/a:/b"),
             ("file:///mnt/back%20up@1", "/mnt/back up@1"),
+            ("my backups/etcd", "my backups/etcd"),
+            ("./s3:bucket", "./s3:bucket"),
+            ("/mnt/c$/etcd", "/mnt/c$/etcd"),
+            ("file:///mnt/$A", "/mnt/$A"),
             ("file://localhost/mnt", "/mnt"),
             ("S3://bucket", "s3://bucket/"),
             ("gs://a.b_c/d/e%2Bf/", "gs://a.b_c/d/e+f"),
@@ -137,6 +172,22 @@ mod tests {
             ("s3://key:hidden@bucket/x", "AWS_ACCESS_KEY_ID"),
             ("s3://key:hidden/more@bucket/x", "AWS_ACCESS_KEY_ID"),
             ("az://container/x?sig=hidden", "environment variables"),
+            ("'s3://me:hidden@b'", "quotes"),
+            ("/mnt/etcd\r", "control character"),
+            (" /mnt", "space"),
+            ("~/etcd", "not expanded"),
+            ("$URL", "not expanded"),
+            ("/mnt/$(NAME)", "not expanded"),
+            ("gs:b", "mistyped URL"),
+            ("s3//b", "mistyped URL"),
+            ("s3/b", "mistyped URL"),
+            ("s3;//b", "mistyped URL"),
+            ("my-s3://b", "mistyped URL"),
+            ("me@nas.lan:/export", "mistyped URL"),
+            ("//nas/share", "mistyped URL"),
+            ("b.s3.amazonaws.com/x", "mistyped URL"),
+            ("<no value>", "plain path"),
+            ("--name", "plain path"),
             ("s3://", "name of a bucket"),
             ("s3://minio:9000/bucket", "AWS_ENDPOINT_URL"),
             ("https://minio/bucket", "AWS_ENDPOINT_URL"),

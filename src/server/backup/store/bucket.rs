@@ -11,20 +11,20 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use futures_util::TryStreamExt as _;
-use object_store::{GetOptions, MultipartUpload, ObjectStoreExt as _, PutMode, PutPayload, path::Path};
+use object_store::{
+    GetOptions, MultipartUpload, ObjectStore, ObjectStoreExt as _, PutMode, PutPayload, path::Path,
+};
 
 use super::{
     client::Client,
     error::StoreError,
     executor::{Executor, in_time},
+    foreign,
 };
-use crate::archive::{ArchiveStore, Call, Listed, Upload};
+use crate::archive::{ArchiveStore, Call, Listed, PAGE_MAX, Upload};
 
 /// The size of each part of an upload but the last; some stores insist that they are equal. S3 takes 10,000 parts.
 const PART_BYTES: usize = 16 << 20;
-
-/// How often a read is begun that stalls.
-const READ_TRIES: usize = 3;
 
 pub(super) struct Bucket {
     requests: Arc<Requests>,
@@ -35,7 +35,13 @@ impl Bucket {
     pub fn new(client: Client, prefix: &str, executor: Arc<Executor>) -> Self {
         let prefix = if prefix.is_empty() { String::new() } else { format!("{prefix}/") };
         Self {
-            requests: Arc::new(Requests { client, prefix, has_conditions: AtomicBool::new(true) }),
+            requests: Arc::new(Requests {
+                client,
+                prefix,
+                has_conditions: AtomicBool::new(true),
+                checksum_in_puts: AtomicBool::new(true),
+                checksum_in_parts: AtomicBool::new(true),
+            }),
             executor,
         }
     }
@@ -96,6 +102,9 @@ struct Requests {
     prefix: String,
     /// False once the store has turned out not to know `If-None-Match`.
     has_conditions: AtomicBool,
+    /// Whether writes have the default checksum header. Some servers take it only outside of multipart uploads.
+    checksum_in_puts: AtomicBool,
+    checksum_in_parts: AtomicBool,
 }
 
 impl Requests {
@@ -113,55 +122,83 @@ impl Requests {
     }
 
     async fn list(&self, dir: &Path, after: &str, limit: usize) -> io::Result<Vec<Listed>> {
-        let mut objects = match after {
-            "" => self.client.store.list(Some(dir)),
-            after => self.client.store.list_with_offset(Some(dir), &self.path(after)?),
+        let list_after = |name: &str| match name {
+            "" => Ok(self.client.store.list(Some(dir))),
+            name => self.path(name).map(|path| self.client.store.list_with_offset(Some(dir), &path)),
         };
-        let mut found = Vec::new();
+        let (mut objects, mut after) = (list_after(after)?, after.to_owned());
+        let (mut found, mut foreign_in_a_row) = (Vec::new(), 0);
         while found.len() < limit
             && let Some(object) = self.send(0, objects.try_next()).await?
         {
-            let name = object.location.as_ref().strip_prefix(&self.prefix).filter(|name| *name > after);
-            found.extend(name.map(|name| Listed { name: name.to_owned(), bytes: object.size }));
+            let name = object.location.as_ref().strip_prefix(&self.prefix);
+            let Some(name) = name.filter(|name| **name > *after) else { continue };
+            foreign_in_a_row += 1;
+            if foreign::is_in_archive(name) {
+                found.push(Listed { name: name.to_owned(), bytes: object.size });
+                foreign_in_a_row = 0;
+            } else if foreign_in_a_row >= PAGE_MAX
+                && let Some(later) = foreign::skip_from(name)
+            {
+                (objects, after, foreign_in_a_row) = (list_after(&later)?, later, 0);
+            }
         }
         Ok(found)
     }
 
     async fn get(&self, path: &Path, range: Option<Range<u64>>) -> io::Result<Bytes> {
-        let read = || async {
-            let options = GetOptions { range: range.clone().map(Into::into), ..GetOptions::default() };
-            let mut pieces = self.send(0, self.client.store.get_opts(path, options)).await?.into_stream();
-            let mut bytes = BytesMut::new();
-            while let Some(piece) = self.send(0, pieces.try_next()).await? {
-                bytes.extend_from_slice(&piece);
-            }
-            io::Result::Ok(bytes.freeze())
-        };
-        for _ in 1..READ_TRIES {
-            match read().await {
-                Err(error) if error.kind() == ErrorKind::TimedOut => {}
-                read => return read,
-            }
+        let options = GetOptions { range: range.map(Into::into), ..GetOptions::default() };
+        let mut pieces = self.send(0, self.client.store.get_opts(path, options)).await?.into_stream();
+        let mut bytes = BytesMut::new();
+        while let Some(piece) = self.send(0, pieces.try_next()).await? {
+            bytes.extend_from_slice(&piece);
         }
-        read().await
+        Ok(bytes.freeze())
+    }
+
+    fn writer(&self, with_checksum: bool) -> &Arc<dyn ObjectStore> {
+        self.client.without_checksum.as_ref().filter(|_| !with_checksum).unwrap_or(&self.client.store)
+    }
+
+    /// Whether a write may have failed for having the checksum header, or for lacking it. Servers have no common code.
+    fn may_be_checksum(&self, error: &io::Error) -> bool {
+        self.client.without_checksum.is_some()
+            && matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::Unsupported)
+    }
+
+    /// Writes with or without the checksum header, whichever worked last, and tries the other if that is rejected.
+    async fn put(&self, path: &Path, payload: &PutPayload, mode: PutMode) -> io::Result<()> {
+        let put = |with_checksum| {
+            let request = self.writer(with_checksum).put_opts(path, payload.clone(), mode.clone().into());
+            self.send(payload.content_length(), request)
+        };
+        let with_checksum = self.checksum_in_puts.load(Relaxed);
+        let rejection = match put(with_checksum).await {
+            Err(error) if self.may_be_checksum(&error) => error,
+            done => return done.map(drop),
+        };
+        let retried = put(!with_checksum).await;
+        retried.map_err(|error| if error.kind() == ErrorKind::InvalidInput { rejection } else { error })?;
+        self.checksum_in_puts.store(!with_checksum, Relaxed);
+        self.checksum_in_parts.store(!with_checksum, Relaxed);
+        Ok(())
     }
 
     /// Objects of the same name have the same contents. So nothing is lost if a store ignores the condition, or if two
     /// members get past the check at once.
     async fn put_new(&self, path: &Path, payload: PutPayload) -> io::Result<()> {
-        let (store, bytes) = (&self.client.store, payload.content_length());
         if self.has_conditions.load(Relaxed) {
-            match self.send(bytes, store.put_opts(path, payload.clone(), PutMode::Create.into())).await {
+            match self.put(path, &payload, PutMode::Create).await {
                 Err(error) if error.kind() == ErrorKind::Unsupported => {
                     self.has_conditions.store(false, Relaxed)
                 }
-                put => return put.map(drop),
+                put => return put,
             }
         }
-        match self.send(0, store.head(path)).await {
+        match self.send(0, self.client.store.head(path)).await {
             Ok(_) => Err(StoreError::io(ErrorKind::AlreadyExists, format!("{path} exists already"))),
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                self.send(bytes, store.put(path, payload)).await.map(drop)
+                self.put(path, &payload, PutMode::Overwrite).await
             }
             Err(error) => Err(error),
         }
@@ -186,12 +223,14 @@ impl PartsUpload {
         let (part, bytes): (PutPayload, _) = (self.pieces.drain(..).collect(), self.bytes);
         let (requests, path, begun) = (Arc::clone(&self.requests), self.path.clone(), self.begun.take());
         let executor = Arc::clone(&self.executor);
+        let (is_multipart, with_checksum) =
+            (begun.is_some() || !last, requests.checksum_in_parts.load(Relaxed));
         let send = async move {
             let mut begun = match begun {
                 Some(begun) => begun,
                 None if last => return requests.put_new(&path, part).await.map(|()| None),
                 None => {
-                    let parts = requests.send(0, requests.client.store.put_multipart(&path)).await?;
+                    let parts = requests.send(0, requests.writer(with_checksum).put_multipart(&path)).await?;
                     Begun { parts: Some(parts), executor }
                 }
             };
@@ -206,7 +245,12 @@ impl PartsUpload {
             }
             Ok(Some(begun))
         };
-        self.begun = self.executor.run(Box::pin(send)).await?;
+        self.begun = self.executor.run(Box::pin(send)).await.inspect_err(|error| {
+            // The earlier parts are gone, so it is the member's next upload that tries the other way.
+            if is_multipart && self.requests.may_be_checksum(error) {
+                self.requests.checksum_in_parts.store(!with_checksum, Relaxed);
+            }
+        })?;
         self.bytes = 0;
         Ok(())
     }

@@ -3,21 +3,37 @@
 //! The `object_store` crate panics at its first request if a value is not fit for a URL or a header, so they are checked
 //! here.
 
-use std::{io, path::Path, str::FromStr, sync::Arc, time::Duration};
-
-use object_store::{
-    BackoffConfig, Certificate, ClientOptions, ObjectStore, RetryConfig, aws::AmazonS3Builder,
-    azure::MicrosoftAzureBuilder, gcp::GoogleCloudStorageBuilder, signer::Url,
+use std::{
+    error::Error,
+    io::{self, ErrorKind},
+    path::Path,
+    str::FromStr,
+    sync::Arc,
+    time::Duration,
 };
 
-use super::{error::StoreError, redact::Redactor};
+use object_store::{
+    BackoffConfig, Certificate, ClientOptions, ObjectStore, RetryConfig,
+    aws::AmazonS3Builder,
+    azure::MicrosoftAzureBuilder,
+    client::{HttpError, HttpErrorKind},
+    gcp::GoogleCloudStorageBuilder,
+    signer::Url,
+};
+
+use super::{
+    credentials::{self, Environment},
+    error::StoreError,
+    foreign::Connector,
+    redact::Redactor,
+};
 use crate::{
     go,
     server::settings::{Service, config::VERSION},
     storage::{Disk as _, OpenMode, OsDisk, read_all},
 };
 
-/// The member tries again by itself, so these only bridge a hiccup.
+/// Members and commands try again by themselves, so these only bridge a hiccup.
 const RETRIES_MAX: usize = 3;
 const RETRY_TIME_MAX: Duration = Duration::from_secs(10);
 
@@ -43,52 +59,84 @@ const ALIASES: [(&str, &str); 2] = [
     ("AZURE_STORAGE_KEY", "AZURE_STORAGE_ACCOUNT_KEY"),
 ];
 
+/// Chooses the checksum header of writes to S3, which Object Lock requires.
+const CHECKSUM: &str = "AWS_CHECKSUM_ALGORITHM";
+
 /// A bucket's client.
 pub(super) struct Client {
     pub store: Arc<dyn ObjectStore>,
+    /// For an S3 server that rejects the default checksum header. None if the operator has set [`CHECKSUM`].
+    pub without_checksum: Option<Arc<dyn ObjectStore>>,
     redactor: Redactor,
+    /// Appended to errors: the credentials that are set and not used.
+    note: String,
 }
 
 impl Client {
-    pub fn new(
-        service: Service,
-        bucket: &str,
-        environment: impl Iterator<Item = (String, String)>,
-    ) -> Result<Self, String> {
+    pub fn new(service: Service, bucket: &str, environment: &Environment) -> Result<Self, String> {
         if service == Service::S3 && bucket.ends_with("--x-s3") {
             return Err(
                 "the directory buckets of S3 Express list objects in no order: use a general purpose bucket"
                     .into(),
             );
         }
-        let variables = variables(service, environment)?;
-        let redactor = Redactor::new(&variables);
-        match build(service, bucket, options(&variables)?, &variables) {
-            Ok(store) => Ok(Self { store, redactor }),
-            Err(error) => {
-                Err(format!("{}; check the variables {}*", redactor.describe(&error), prefix(service)))
-            }
+        let mut variables = variables(service, environment)?;
+        let (redactor, options) = (Redactor::new(&variables), options(&variables)?);
+        let note =
+            credentials::unused(service, environment).map(|note| format!("; {note}")).unwrap_or_default();
+        let build = |variables: &[_]| {
+            build(service, bucket, options.clone(), variables).map_err(|error| {
+                format!("{}; check the variables {}*{note}", redactor.describe(&error), prefix(service))
+            })
+        };
+        let mut without_checksum = None;
+        if service == Service::S3 && variables.iter().all(|(name, _)| name != CHECKSUM) {
+            without_checksum = Some(build(&variables)?);
+            // The signature needs this digest anyway.
+            variables.push((CHECKSUM.into(), "sha256".into()));
         }
+        variables.retain(|(name, value)| name != CHECKSUM || !value.eq_ignore_ascii_case("none"));
+        Ok(Self { store: build(&variables)?, without_checksum, redactor, note })
     }
 
     /// An error of the crate, as one that may be logged.
     pub fn error(&self, error: &object_store::Error) -> io::Error {
-        let text = self.redactor.describe(error);
-        let kind = match error {
-            // A missing bucket is a 404, too, and says nothing about the object.
-            _ if ["NoSuchBucket", "ContainerNotFound"].iter().any(|code| text.contains(code)) => {
-                io::ErrorKind::Other
-            }
-            object_store::Error::NotFound { .. } => io::ErrorKind::NotFound,
-            // S3 responds with 409 to a write that collides with another one, which may still fail.
-            object_store::Error::AlreadyExists { .. } if !text.contains("ConditionalRequestConflict") => {
-                io::ErrorKind::AlreadyExists
-            }
-            object_store::Error::NotImplemented { .. } => io::ErrorKind::Unsupported,
-            _ if text.contains("501 Not Implemented") => io::ErrorKind::Unsupported,
-            _ => io::ErrorKind::Other,
-        };
-        StoreError::io(kind, text)
+        let mut text = self.redactor.describe(error);
+        let kind = kind(error, &text);
+        if text.contains("x-amz-checksum") {
+            text += &format!("; {CHECKSUM} chooses that header: sha256, crc64nvme or none");
+        }
+        StoreError::io(kind, text + &self.note)
+    }
+}
+
+/// Classifies an error, whose HTTP status the crate has only in its `text`.
+///
+/// Three kinds may pass: `ResourceBusy` for throttling, `NotConnected`, and `ConnectionAborted` for a broken response or
+/// an internal error of the server.
+fn kind(error: &object_store::Error, text: &str) -> ErrorKind {
+    let has = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
+    let status = text.split_once("status code: ").and_then(|(_, rest)| rest.get(..3)?.parse::<u16>().ok());
+    let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
+    match (error, status) {
+        // A missing bucket is a 404, too, and says nothing about the object.
+        _ if has(&["NoSuchBucket", "ContainerNotFound"]) => ErrorKind::Other,
+        (object_store::Error::NotFound { .. }, _) => ErrorKind::NotFound,
+        // S3 responds with 409 to a write that collides with another one, which may still fail.
+        (object_store::Error::AlreadyExists { .. }, _) if !has(&["ConditionalRequestConflict"]) => {
+            ErrorKind::AlreadyExists
+        }
+        (object_store::Error::NotImplemented { .. }, _) | (_, Some(501)) => ErrorKind::Unsupported,
+        (_, Some(408 | 429 | 503)) => ErrorKind::ResourceBusy,
+        (_, Some(400)) if has(&["RequestTimeout", "Throttling"]) => ErrorKind::ResourceBusy,
+        (_, Some(400)) => ErrorKind::InvalidInput,
+        (_, Some(500..)) => ErrorKind::ConnectionAborted,
+        _ if has(&["invalid list response"]) => ErrorKind::ConnectionAborted,
+        _ => match causes.find_map(|cause| cause.downcast_ref()).map(HttpError::kind) {
+            Some(HttpErrorKind::Connect | HttpErrorKind::Timeout) => ErrorKind::NotConnected,
+            Some(_) => ErrorKind::ConnectionAborted,
+            None => ErrorKind::Other,
+        },
     }
 }
 
@@ -101,10 +149,7 @@ fn prefix(service: Service) -> &'static str {
 }
 
 /// The service's variables, checked and sorted. Templates leave empty ones, and files leave a line break at the end.
-fn variables(
-    service: Service,
-    environment: impl Iterator<Item = (String, String)>,
-) -> Result<Vec<(String, String)>, String> {
+fn variables(service: Service, environment: &Environment) -> Result<Vec<(String, String)>, String> {
     let mut variables = Vec::new();
     for (name, value) in environment {
         let name = match name.as_str() {
@@ -149,6 +194,8 @@ fn check(name: &str, value: &str) -> Result<(), &'static str> {
     } else if LABELS.contains(&name) && !value.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
     {
         Err("must have only letters, digits, '-' and '_'")
+    } else if name == CHECKSUM && !["sha256", "crc64nvme", "none"].contains(&&*value.to_ascii_lowercase()) {
+        Err("must be sha256, crc64nvme or none")
     } else if value.contains(char::is_control) && !DOCUMENTS.iter().any(|end| name.ends_with(end)) {
         Err("has a line break or another control character")
     } else {
@@ -192,7 +239,7 @@ fn build(
     macro_rules! configured {
         ($builder:expr) => {
             variables.iter().fold(
-                $builder.with_client_options(options).with_retry(retry),
+                $builder.with_client_options(options).with_retry(retry).with_http_connector(Connector),
                 |builder, (name, value)| match key(name) {
                     Some(key) => builder.with_config(key, value),
                     None => builder,

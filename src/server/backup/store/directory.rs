@@ -15,9 +15,9 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{error::StoreError, executor::Executor};
+use super::{error::StoreError, executor::Executor, foreign, mount::Mount};
 use crate::{
-    archive::{ArchiveStore, Call, Listed, Upload},
+    archive::{ArchiveStore, Call, Listed, Object, Upload},
     go,
     storage::{Disk as _, DiskFile as _, OpenMode, OsDisk, StagedFile, read_all},
 };
@@ -36,6 +36,7 @@ const DEPTH_MAX: usize = 3;
 
 pub(super) struct Directory {
     root: PathBuf,
+    mount: Arc<Mount>,
     /// The member's own directories.
     guarded: Arc<[PathBuf]>,
     executor: Arc<Executor>,
@@ -43,7 +44,7 @@ pub(super) struct Directory {
 
 impl Directory {
     pub fn new(root: &Path, guarded: Vec<PathBuf>, executor: Arc<Executor>) -> Self {
-        Self { root: root.to_owned(), guarded: guarded.into(), executor }
+        Self { root: root.to_owned(), mount: Arc::new(Mount::unknown()), guarded: guarded.into(), executor }
     }
 
     /// Runs `work` with the path of `name`.
@@ -53,8 +54,12 @@ impl Directory {
         bytes: usize,
         work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
     ) -> Call<'static, T> {
-        let path = self.root.join(name);
-        self.executor.run_blocking(bytes, move || work(&path).map_err(|error| naming(&path, &error)))
+        let (path, root, mount) = (self.root.join(name), self.root.clone(), Arc::clone(&self.mount));
+        self.executor.run_blocking(bytes, move || {
+            let done = mount.check(&root).and_then(|()| work(&path));
+            // The mount may have been lost meanwhile.
+            mount.check(&root).and(done).map_err(|error| naming(&path, &error))
+        })
     }
 }
 
@@ -123,16 +128,23 @@ fn absent_is_none<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Whether a [`StagedFile`] has this name.
-fn is_unfinished(name: &str) -> bool {
-    name.strip_prefix("tmp")
-        .and_then(|rest| rest.split_once('.'))
-        .is_some_and(|(by, _)| by.parse::<u64>().is_ok())
+/// The name that a [`StagedFile`] called `name` was to get; None for other files.
+fn final_name(name: &str) -> Option<&str> {
+    let (writer, rest) = name.strip_prefix("tmp")?.split_once('.')?;
+    writer.parse::<u64>().is_ok().then_some(rest)
+}
+
+/// Whether `path` ends with the name of an archive's object.
+fn is_object(path: &Path) -> bool {
+    path.ancestors()
+        .filter_map(|root| path.strip_prefix(root).ok()?.to_str())
+        .any(|name| Object::parse(name, 0).is_some())
 }
 
 /// Removes what crashes have left in `dir`. What can't be removed now is tried again with the next call.
 fn remove_stale(dir: &Path) {
-    for name in OsDisk.list(dir).iter().flatten().filter(|name| is_unfinished(name)) {
+    let is_unfinished = |name: &&String| final_name(name).is_some_and(|name| is_object(&dir.join(name)));
+    for name in OsDisk.list(dir).iter().flatten().filter(is_unfinished) {
         let path = dir.join(name);
         let age = fs::metadata(&path).and_then(|found| found.modified()).map(|time| time.elapsed());
         if matches!(age, Ok(Ok(age)) if age > STALE_AFTER) {
@@ -156,7 +168,10 @@ impl Listing {
             let entry = entry?;
             let Ok(name) = entry.file_name().into_string() else { continue };
             // File servers have such directories as `.snapshot`.
-            if name.starts_with('.') || name == "lost+found" || is_unfinished(&name) {
+            if name.starts_with('.')
+                || final_name(&name).is_some()
+                || !foreign::is_in_archive(&format!("{prefix}{name}/"))
+            {
                 continue;
             }
             let Some(kind) = absent_is_none(entry.file_type())? else { continue };
@@ -170,10 +185,14 @@ impl Listing {
             } else if name.ends_with('/') {
                 let has_later = name > self.after || self.after.starts_with(&name);
                 if has_later && name.matches('/').count() <= DEPTH_MAX {
-                    self.visit(&path, &name)?;
+                    match self.visit(&path, &name) {
+                        Err(error) if foreign::is_written(&name) => return Err(error),
+                        Ok(()) | Err(_) => {}
+                    }
                 }
             } else if name > self.after
-                && let Some(found) = absent_is_none(fs::metadata(&path))?
+                // A broken link fails its own read, and not the listing.
+                && let Some(found) = absent_is_none(path.metadata().or_else(|_| path.symlink_metadata()))?
             {
                 self.found.push(Listed { name, bytes: found.len() });
             }

@@ -6,12 +6,20 @@ mod bucket;
 #[cfg(feature = "object-store")]
 mod client;
 #[cfg(feature = "object-store")]
+mod credentials;
+#[cfg(feature = "object-store")]
 mod directory;
 mod error;
 #[cfg(feature = "object-store")]
 mod executor;
 #[cfg(feature = "object-store")]
+mod foreign;
+#[cfg(feature = "object-store")]
+mod mount;
+#[cfg(feature = "object-store")]
 mod redact;
+#[cfg(all(feature = "object-store", feature = "cli"))]
+mod retry;
 #[cfg(test)]
 #[cfg(feature = "object-store")]
 mod tests;
@@ -36,6 +44,16 @@ pub(crate) fn of_member(config: &Config, extensions: &Extensions) -> Result<Opti
     Ok(Some(Archive::new(store, extensions.backup)))
 }
 
+/// Opens a store for a command, whose reads outlast an outage. `warn` gets the messages for the operator.
+#[cfg(feature = "cli")]
+pub(crate) fn of_command(url: &ArchiveUrl, warn: fn(&str)) -> Result<Arc<dyn ArchiveStore>, String> {
+    let store = open(url, Vec::new())?;
+    #[cfg(feature = "object-store")]
+    let store = Arc::new(retry::Retrying::new(store, warn));
+    unused_credentials(url).as_deref().into_iter().for_each(warn);
+    Ok(store)
+}
+
 /// Logs the settings of the archive, if there is one.
 pub(crate) fn log_settings(extensions: &Extensions) {
     let Some(Ok(url)) = extensions.backup_url.as_deref().map(ArchiveUrl::parse) else { return };
@@ -46,6 +64,24 @@ pub(crate) fn log_settings(extensions: &Extensions) {
         retention = go::format_duration(extensions.backup.retention),
         "continuous backup is enabled"
     );
+    if let Some(reason) = unused_credentials(&url) {
+        tracing::warn!(reason, "continuous backup does not use some credentials");
+    }
+}
+
+fn unused_credentials(url: &ArchiveUrl) -> Option<String> {
+    match url {
+        #[cfg(feature = "object-store")]
+        ArchiveUrl::Bucket { service, .. } => credentials::unused(*service, &environment()),
+        _ => None,
+    }
+}
+
+#[cfg(feature = "object-store")]
+fn environment() -> credentials::Environment {
+    std::env::vars_os()
+        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+        .collect()
 }
 
 /// Opens a store, with the credentials in this process's environment. It sends no request and creates nothing, so it
@@ -57,10 +93,7 @@ pub(crate) fn open(url: &ArchiveUrl, guarded: Vec<PathBuf>) -> Result<Arc<dyn Ar
     match url {
         ArchiveUrl::Directory(root) => Ok(Arc::new(directory::Directory::new(root, guarded, executor))),
         ArchiveUrl::Bucket { service, bucket, prefix } => {
-            let text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
-                Some((name.into_string().ok()?, value.into_string().ok()?))
-            };
-            let client = client::Client::new(*service, bucket, std::env::vars_os().filter_map(text))?;
+            let client = client::Client::new(*service, bucket, &environment())?;
             Ok(Arc::new(bucket::Bucket::new(client, prefix, executor)))
         }
     }

@@ -15,7 +15,8 @@ use crate::utl::server::noise;
 #[tokio::test]
 async fn a_store_that_is_not_there_is_reported_and_an_invalid_variable_is_refused() {
     let (url, endpoint) = ("s3://bucket/prefix", free_url("http"));
-    let variables = s3::variables(&endpoint);
+    let mut variables = s3::variables(&endpoint);
+    variables.push(("AWS_PROFILE", "backup".into()));
     let member = Member::new().line("--log-level=debug").env("ETCD_BACKUP_URL", url);
     let member = variables.iter().fold(member, |member, (name, value)| member.env(name, value));
 
@@ -25,12 +26,14 @@ async fn a_store_that_is_not_there_is_reported_and_an_invalid_variable_is_refuse
 
     let server = member.start().await;
     put(&server, "key", "value").await;
-    server.logged_all(&["warn", &endpoint, "Connection refused"]).await;
+    server.logged_all(&["warn", &endpoint, "Connection refused", "AWS_PROFILE"]).await;
+    server.logged_all(&["warn", "does not use some credentials", "AWS_PROFILE"]).await;
     let list = variables
         .iter()
         .fold(process::utl(["archive", "list", url]), |list, (name, value)| list.env(name, value));
     let listed = list.run().await;
     assert!(listed.code == Some(2) && listed.err.contains("Connection refused"), "{listed:?}");
+    assert!(listed.err.contains("Warning: AWS_PROFILE") && !listed.err.contains("waiting"), "{listed:?}");
     let said = server.log() + &listed.err;
     assert!(!said.contains(SECRET_KEY) && !said.contains(ACCESS_KEY), "{said}");
 }

@@ -1,0 +1,162 @@
+//! Directories for the files of a restore, which are a copy of all keys.
+//!
+//! Each has a lock file, which is created first and removed last. The kernel releases the lock of a process that is
+//! killed, so the next run can tell what is abandoned.
+#![allow(clippy::disallowed_methods, reason = "it works on files of production only")]
+
+use std::{
+    fs::{self, File, TryLockError},
+    io::{self, ErrorKind},
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _},
+    path::{Path, PathBuf},
+};
+
+use super::fail::{Exit, Failure};
+use crate::{
+    go,
+    storage::{Disk as _, OsDisk},
+};
+
+const PREFIX: &str = "kontiki-archive-";
+const SUFFIX: &str = ".archive.part";
+const LOCK: &str = "kontiki-scratch.lock";
+
+/// A private directory for the files of a restore, and its lock. The directory is removed when this is dropped.
+pub struct Scratch(PathBuf, Option<File>);
+
+impl Scratch {
+    /// Creates a scratch directory with a unique name in `dir`, and removes the abandoned ones there.
+    pub fn within(dir: &Path) -> Result<Self, Failure> {
+        remove_abandoned(dir);
+        let create = || Self::create(&dir.join(format!("{PREFIX}{:016x}", rand::random::<u64>())));
+        // Another run may take a directory for abandoned just before it is locked.
+        create().or_else(|_| create())
+    }
+
+    /// Creates a scratch directory beside `target`, and removes the abandoned ones there and in `TMPDIR`.
+    pub fn beside(target: &Path) -> Result<Self, Failure> {
+        let mut path = OsDisk.resolve(target).map_err(|error| cannot_create(target, &error))?;
+        path.as_mut_os_string().push(SUFFIX);
+        path.parent().into_iter().for_each(remove_abandoned);
+        remove_abandoned(&std::env::temp_dir());
+        // If it stays, it can't be created.
+        let _ = remove_without_lock(&path);
+        Self::create(&path)
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+
+    fn create(path: &Path) -> Result<Self, Failure> {
+        let create = || {
+            fs::DirBuilder::new().mode(0o700).create(path)?;
+            let lock = File::create_new(path.join(LOCK))?;
+            // On a file system without locks, no other run gets the lock either.
+            if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) || lock.metadata()?.nlink() == 0 {
+                return Err(ErrorKind::AlreadyExists.into());
+            }
+            Ok(Self(path.to_owned(), Some(lock)))
+        };
+        create().map_err(|error| cannot_create(path, &error))
+    }
+
+    /// Takes over the scratch directory at `path`, if its process has ended.
+    fn abandoned(path: PathBuf) -> Option<Self> {
+        let lock = File::options().read(true).write(true).open(path.join(LOCK)).ok()?;
+        lock.try_lock().ok()?;
+        (lock.metadata().ok()?.nlink() > 0).then(|| Self(path, Some(lock)))
+    }
+
+    fn remove(&mut self) -> io::Result<()> {
+        for name in OsDisk.list(&self.0)?.iter().filter(|name| *name != LOCK) {
+            remove_all(&self.0.join(name))?;
+        }
+        fs::remove_file(self.0.join(LOCK))?;
+        // NFS keeps a file that is open.
+        drop(self.1.take());
+        fs::remove_dir(&self.0)
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        if let Err(error) = self.remove() {
+            tell!("Warning: failed to remove {}: {}.", self.0.display(), go::io_text(&error));
+        }
+    }
+}
+
+fn remove_abandoned(dir: &Path) {
+    for name in OsDisk.list(&dir.join(".")).iter().flatten() {
+        let is_unique = name.strip_prefix(PREFIX).is_some_and(|id| u64::from_str_radix(id, 16).is_ok());
+        if (is_unique || name.ends_with(SUFFIX)) && is_own_directory(&dir.join(name)) {
+            drop(Scratch::abandoned(dir.join(name)));
+        }
+    }
+}
+
+/// Removes a scratch directory of a version that took no lock, unless it has anything else than a restore's files.
+fn remove_without_lock(dir: &Path) -> io::Result<()> {
+    let names = OsDisk.list(dir)?;
+    if is_own_directory(dir)
+        && names.iter().all(|name| ["tables", "fetched", "snapshot.db"].contains(&&**name))
+    {
+        names.iter().try_for_each(|name| remove_all(&dir.join(name)))?;
+        fs::remove_dir(dir)?;
+    }
+    Ok(())
+}
+
+/// False for a link, and for a directory of another user.
+fn is_own_directory(path: &Path) -> bool {
+    path.symlink_metadata()
+        .is_ok_and(|found| found.is_dir() && found.uid() == rustix::process::geteuid().as_raw())
+}
+
+fn remove_all(path: &Path) -> io::Result<()> {
+    if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
+}
+
+fn cannot_create(path: &Path, error: &io::Error) -> Failure {
+    let cause = match error.kind() {
+        ErrorKind::AlreadyExists => "it exists; unless another restore is using it, remove it".into(),
+        _ => go::io_text(error),
+    };
+    Failure::new(Exit::Io, format!("create {}: {cause}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Leaves the directory as a killed process does.
+    fn abandon(mut scratch: Scratch) -> PathBuf {
+        let path = scratch.0.clone();
+        fs::create_dir_all(path.join("tables/data")).unwrap();
+        scratch.1.take().unwrap().unlock().unwrap();
+        std::mem::forget(scratch);
+        path
+    }
+
+    #[test]
+    fn the_next_run_removes_only_abandoned_scratch_directories() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name| dir.path().join(name);
+        let (within, beside) = (|| Scratch::within(dir.path()).unwrap(), |name| Scratch::beside(&at(name)));
+        fs::rename(abandon(within()), at("saved")).unwrap();
+        std::os::unix::fs::symlink("saved", at("kontiki-archive-1")).unwrap();
+        let foreign = ["saved/tables", "kontiki-archive-2/notes", "foreign.archive.part/notes"].map(at);
+        foreign.iter().for_each(|path| fs::create_dir_all(path).unwrap());
+        fs::create_dir_all(at("old.archive.part/tables")).unwrap();
+        let running = [within(), beside("running").unwrap()];
+        let killed = [within(), beside("killed").unwrap()].map(abandon);
+
+        let finished = within().path().to_owned();
+        assert!(!finished.exists() && !killed.iter().any(|path| path.exists()));
+        abandon(beside("killed").unwrap());
+        let created = ["killed", "old", "running", "foreign"].map(|name| beside(name).is_ok());
+        assert_eq!(created, [true, true, false, false]);
+        assert!(foreign.iter().all(|path| path.exists()) && running.iter().all(|own| own.path().exists()));
+    }
+}

@@ -1,0 +1,148 @@
+//! Names the credentials that the providers' own tools would use, and the `object_store` crate does not.
+//!
+//! They are no reason to refuse a start: other credentials, such as the machine's identity, may work.
+
+use std::{collections::BTreeMap, path::Path};
+
+use object_store::azure::AzureConfigKey;
+
+use crate::{
+    server::settings::Service,
+    storage::{Disk as _, OpenMode, OsDisk, read_all},
+};
+
+/// A process's variables by name.
+pub(super) type Environment = BTreeMap<String, String>;
+
+struct Provider {
+    /// Variables that are never read.
+    unsupported: &'static [&'static str],
+    /// Sources of credentials in the crate's order, each a variable and those that it needs. The first complete one counts.
+    sources: &'static [&'static [&'static str]],
+    advice: &'static str,
+}
+
+const S3: Provider = Provider {
+    unsupported: &[
+        "AWS_PROFILE",
+        "AWS_DEFAULT_PROFILE",
+        "AWS_SHARED_CREDENTIALS_FILE",
+        "AWS_CONFIG_FILE",
+        "AWS_CREDENTIAL_FILE",
+        "AWS_ACCESS_KEY",
+        "AWS_SECRET_KEY",
+        "AWS_SECURITY_TOKEN",
+        "AWS_ACCESS_KEY_ID_FILE",
+        "AWS_SECRET_ACCESS_KEY_FILE",
+        "AWS_CONTAINER_AUTHORIZATION_TOKEN",
+    ],
+    sources: &[
+        &["AWS_SESSION_TOKEN", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
+        &["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"],
+        &["AWS_SECRET_ACCESS_KEY", "AWS_ACCESS_KEY_ID"],
+        &["AWS_ROLE_ARN", "AWS_WEB_IDENTITY_TOKEN_FILE"],
+        &["AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"],
+        &["AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"],
+        &["AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"],
+    ],
+    advice: "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, as `aws configure export-credentials --format env` prints them",
+};
+
+const GOOGLE: Provider = Provider {
+    unsupported: &[
+        "GOOGLE_CREDENTIALS",
+        "GOOGLE_APPLICATION_CREDENTIALS_JSON",
+        "GOOGLE_CLOUD_KEYFILE_JSON",
+        "GOOGLE_OAUTH_ACCESS_TOKEN",
+        "GOOGLE_IMPERSONATE_SERVICE_ACCOUNT",
+        "CLOUDSDK_AUTH_IMPERSONATE_SERVICE_ACCOUNT",
+        "CLOUDSDK_AUTH_ACCESS_TOKEN",
+        "CLOUDSDK_AUTH_ACCESS_TOKEN_FILE",
+        "CLOUDSDK_AUTH_CREDENTIAL_FILE_OVERRIDE",
+        "CLOUDSDK_CONFIG",
+    ],
+    sources: &[
+        &["GOOGLE_BEARER_TOKEN"],
+        &["GOOGLE_SERVICE_ACCOUNT"],
+        &["GOOGLE_SERVICE_ACCOUNT_PATH"],
+        &["GOOGLE_SERVICE_ACCOUNT_KEY"],
+        &[GOOGLE_FILE],
+    ],
+    advice: "set GOOGLE_APPLICATION_CREDENTIALS to the key file of a service account",
+};
+
+const GOOGLE_FILE: &str = "GOOGLE_APPLICATION_CREDENTIALS";
+
+const AZURE: Provider = Provider {
+    unsupported: &[
+        "AZURE_STORAGE_CONNECTION_STRING",
+        "AZURE_CLIENT_CERTIFICATE_PATH",
+        "AZURE_USERNAME",
+        "AZURE_PASSWORD",
+    ],
+    sources: &[
+        &["AZURE_STORAGE_TOKEN"],
+        &["AZURE_STORAGE_KEY"],
+        &["AZURE_STORAGE_ACCOUNT_KEY"],
+        &["AZURE_FEDERATED_TOKEN_FILE", "AZURE_CLIENT_ID", "AZURE_TENANT_ID"],
+        &["AZURE_CLIENT_SECRET", "AZURE_CLIENT_ID", "AZURE_TENANT_ID"],
+        &["AZURE_STORAGE_SAS_TOKEN"],
+    ],
+    advice: "set AZURE_STORAGE_ACCOUNT with AZURE_STORAGE_KEY or AZURE_STORAGE_SAS_TOKEN",
+};
+
+/// A message on the credentials in `environment` that have no effect, if there are any. It quotes no secret.
+pub(super) fn unused(service: Service, environment: &Environment) -> Option<String> {
+    let value = |name: &str| {
+        let values = environment.iter().filter(|(other, _)| is_same_setting(name, other));
+        values.map(|(_, value)| value.trim()).find(|value| !value.is_empty())
+    };
+    let is_set = |name: &&str| value(name).is_some();
+    let provider = match service {
+        Service::S3 => S3,
+        Service::Google => GOOGLE,
+        // The operator has chosen the source.
+        Service::Azure if is_set(&"AZURE_CREDENTIAL_TYPE") => Provider { sources: &[], ..AZURE },
+        Service::Azure => AZURE,
+    };
+    let used = provider.sources.iter().copied().find(|source| source.iter().all(is_set)).unwrap_or_default();
+    let mut unsupported: Vec<_> =
+        provider.unsupported.iter().copied().filter(is_set).map(String::from).collect();
+    if service == Service::S3 && used.is_empty() {
+        let of_metadata = ["AWS_EC2_METADATA_DISABLED", "AWS_EC2_METADATA_SERVICE_ENDPOINT"];
+        unsupported.extend(of_metadata.into_iter().filter(is_set).map(String::from));
+        let files = ["credentials", "config"].map(|name| Some(format!("{}/.aws/{name}", value("HOME")?)));
+        unsupported.extend(files.into_iter().flatten().filter(|path| Path::new(path).exists()));
+    } else if service == Service::Google && matches!(used, [] | [GOOGLE_FILE]) {
+        let default =
+            value("HOME").map(|home| format!("{home}/.config/gcloud/application_default_credentials.json"));
+        unsupported.extend(value(GOOGLE_FILE).or(default.as_deref()).and_then(unsupported_google_type));
+    }
+    let mut notes: Vec<_> = unsupported.iter().map(|what| format!("{what} is not supported")).collect();
+    for source in provider.sources.iter().filter(|source| is_set(&source[0]) && !used.contains(&source[0])) {
+        notes.push(match source.iter().find(|name| !is_set(name)) {
+            Some(missing) => format!("{} is not used without {missing}", source[0]),
+            None => format!("{} is not used beside {}", source[0], used[0]),
+        });
+    }
+    let outcome = match used {
+        [] => format!("unless the machine's identity is meant, {}", provider.advice),
+        used => format!("the credentials are taken from {}", used.join(", ")),
+    };
+    (!notes.is_empty()).then(|| format!("{}; {outcome}", notes.join("; ")))
+}
+
+/// Most of Azure's settings have several names.
+fn is_same_setting(name: &str, other: &str) -> bool {
+    let key = |name: &str| name.to_ascii_lowercase().parse::<AzureConfigKey>().ok();
+    name == other || (other.starts_with("AZURE_") && key(name).is_some() && key(name) == key(other))
+}
+
+/// Describes the credentials file at `path` if the crate can't use its type, such as `external_account`.
+fn unsupported_google_type(path: &str) -> Option<String> {
+    let json = read_all(&OsDisk.open(Path::new(path), OpenMode::Read).ok()?).ok()?;
+    match serde_json::from_slice::<serde_json::Value>(&json).ok()?["type"].as_str()? {
+        "service_account" | "authorized_user" => None,
+        other => Some(format!("the type {other:?} of {path}")),
+    }
+}

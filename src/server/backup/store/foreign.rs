@@ -1,0 +1,99 @@
+//! Keeps the objects of other programs out of listings.
+//!
+//! The `object_store` crate fails a whole listing for one key such as `a//b`, and takes the folder marker `a/` for the
+//! object `a`. It has no option for that, so such keys are replaced before it parses the response.
+
+use futures_util::future::BoxFuture;
+use object_store::{
+    ClientOptions,
+    client::{
+        HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
+        ReqwestConnector,
+    },
+    path::Path,
+};
+
+use crate::archive::{TIMELINES, TimelineId};
+
+/// Whether `name` is below a directory of the archive.
+pub(super) fn is_in_archive(name: &str) -> bool {
+    let Some((top, _)) = name.split_once('/') else { return false };
+    let is_month = |id: TimelineId| id.number >= 1970 && id.cluster.0 <= 0x12;
+    top == TIMELINES || top.parse().is_ok_and(|id: TimelineId| id.to_string() == top && !is_month(id))
+}
+
+/// Whether members write to `dir`, which is in the archive and ends with a slash.
+pub(super) fn is_written(dir: &str) -> bool {
+    match dir.split_terminator('/').collect::<Vec<_>>()[..] {
+        [_] | [_, "about" | "deltas" | "snapshots"] => true,
+        [_, "deltas", group] => group.parse::<u64>().is_ok(),
+        _ => false,
+    }
+}
+
+/// A later name than the foreign `name`, with nothing of the archive between them.
+pub(super) fn skip_from(name: &str) -> Option<String> {
+    // The archive's names begin with a digit or with `timelines/`.
+    let later = match name.bytes().next()? {
+        b':'..=b's' => "t".into(),
+        b'u'.. => "~".into(),
+        _ => format!("{}/~", name.split_once('/')?.0),
+    };
+    (*later > *name).then_some(later)
+}
+
+/// Makes HTTP clients that replace the odd keys in listings.
+#[derive(Debug)]
+pub(super) struct Connector;
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(KeyFilter(ReqwestConnector::default().connect(options)?)))
+    }
+}
+
+#[derive(Debug)]
+struct KeyFilter(HttpClient);
+
+impl HttpService for KeyFilter {
+    fn call<'a: 'b, 'b>(&'a self, request: HttpRequest) -> BoxFuture<'b, Result<HttpResponse, HttpError>> {
+        let (mut element, mut depth) = (None, 0);
+        for (name, value) in form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes()) {
+            match (&*name, &*value) {
+                ("list-type", _) => element = Some("Key"),
+                ("comp", "list") => element = Some("Name"),
+                ("prefix", prefix) => depth = prefix.matches('/').count(),
+                _ => {}
+            }
+        }
+        Box::pin(async move {
+            let response = self.0.execute(request).await?;
+            let Some(element) = element.filter(|_| response.status().is_success()) else {
+                return Ok(response);
+            };
+            let (head, body) = response.into_parts();
+            let xml = replace_odd_keys(&String::from_utf8_lossy(&body.bytes().await?), element, depth);
+            // The crate would take either for the end of the listing.
+            if xml.contains("<Error>")
+                || (xml.contains("<IsTruncated>true") && !xml.contains("<NextContinuationToken>"))
+            {
+                return Err(HttpError::new_boxed(HttpErrorKind::Decode, "the listing is incomplete".into()));
+            }
+            Ok(HttpResponse::from_parts(head, xml.into()))
+        })
+    }
+}
+
+/// Replaces each odd key by `-`; a page without keys would look like a stall. The first `depth` segments of a key are
+/// the listing's prefix, which may have XML escapes.
+fn replace_odd_keys(xml: &str, element: &str, depth: usize) -> String {
+    let (open, close) = (format!("<{element}"), format!("</{element}>"));
+    let replace = |piece: &str| {
+        let (before, rest) = piece.strip_suffix(&close)?.rsplit_once(&open)?;
+        let name = rest.split_once('>')?.1.splitn(depth + 1, '/').last()?;
+        let is_plain =
+            !name.contains('&') && Path::parse(name.trim()).is_ok_and(|path| path.as_ref() == name);
+        (!is_plain || name.is_empty()).then(|| format!("{before}{open}>-{close}"))
+    };
+    xml.split_inclusive(&close).map(|piece| replace(piece).unwrap_or_else(|| piece.to_owned())).collect()
+}
