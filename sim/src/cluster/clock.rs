@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use kontiki::{runtime::Clock, types::Instant};
+use kontiki::{archive::UnixMillis, runtime::Clock, types::Instant};
 
 use crate::{
     base::{lock::lock, units::Micros},
@@ -15,6 +15,11 @@ use crate::{
 
 /// The wall clock's time when a run begins, in milliseconds since 1970.
 pub(crate) const BEGAN_UNIX_MS: i64 = 1_700_000_000_000;
+
+/// What a right wall clock shows at a time of the world.
+pub(crate) fn true_time(at: Micros) -> UnixMillis {
+    UnixMillis(BEGAN_UNIX_MS as u64 + at / 1000)
+}
 
 /// A rate of one second a second.
 pub const TRUE_RATE: u64 = 1_000_000;

@@ -13,6 +13,7 @@ use kontiki::{
 };
 use xxhash_rust::xxh3::Xxh3;
 
+use super::observer::applied_index;
 use crate::base::units::Micros;
 
 const COMPACTED: &[u8] = b"scheduledCompactRev";
@@ -58,9 +59,53 @@ pub(crate) struct Truth {
     rest: BTreeMap<u64, Rest>,
     /// When the first member came to each of some indices, ascending.
     reached: Vec<(u64, Micros)>,
+    /// When the first member applied each revision that this cluster has made.
+    written: BTreeMap<Revision, Micros>,
+}
+
+/// The first key after the rows of `revision`.
+fn key_after(revision: Revision) -> Bytes {
+    SubRevision { main: revision.next(), sub: 0 }.to_key(false).into()
+}
+
+fn revision_of(key: &[u8]) -> Revision {
+    Revision(i64::from_be_bytes(*key.first_chunk().expect("a row's key begins with its revision")))
 }
 
 impl Truth {
+    /// The truth of a cluster that begins `now` with `tables`, and has this history up to the revision `shared`.
+    pub fn branch(&self, shared: Revision, tables: &MemBackend, now: Micros) -> Self {
+        let mut rows = self.rows.clone();
+        rows.retain(|key, _| revision_of(key) <= shared);
+        // A bump has a row of its own.
+        let scanned = tables.scan(Table::Rev, &key_after(shared), None, &mut |key, value| {
+            rows.insert(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+            Ok(Scan::Continue)
+        });
+        scanned.expect("tables in memory can be read");
+        Self { rows, reached: vec![(applied_index(tables), now)], ..Self::default() }
+    }
+
+    /// Whether both histories have the same writes up to `revision`.
+    pub fn shares(&self, other: &Self, revision: Revision) -> bool {
+        self.rows.range(..key_after(revision)).eq(other.rows.range(..key_after(revision)))
+    }
+
+    /// The highest revision that any member has applied.
+    pub fn revision(&self) -> Revision {
+        self.rows.keys().next_back().map_or(Revision(1), |key| revision_of(key))
+    }
+
+    /// When the cluster first went beyond `revision`.
+    pub fn written_after(&self, revision: Revision) -> Option<Micros> {
+        self.written.range(revision.next()..).next().map(|(_, at)| *at)
+    }
+
+    /// By when an entry after `index` had changed `rest`.
+    pub fn changed_after(&self, index: u64, rest: &Rest) -> Option<Micros> {
+        self.applied_at(*self.rest.range(index + 1..).find(|(_, later)| *later != rest)?.0)
+    }
+
     /// `tables` have taken `batch`, which brings them to `index`. The first member that gets there counts.
     pub fn take(&mut self, tables: &MemBackend, batch: &Batch, index: u64, now: Micros) {
         self.rest.entry(index).or_insert_with(|| Rest::of(tables).expect("a member's leases can be read"));
@@ -69,6 +114,7 @@ impl Truth {
             for write in &batch.writes {
                 if let Write::Put(Table::Rev, key, value) = write {
                     self.rows.entry(key.clone()).or_insert_with(|| value.clone());
+                    self.written.entry(revision_of(key)).or_insert(now);
                 }
             }
         }
@@ -91,7 +137,7 @@ impl Truth {
     /// The `HashKV` of a store at `revision` that is compacted as in `rest`.
     pub fn hash_kv(&self, revision: Revision, rest: &Rest) -> Result<u32, String> {
         let (tables, mut batch) = (MemBackend::new(), Batch::default());
-        let end = Bytes::from(SubRevision { main: revision.next(), sub: 0 }.to_key(false));
+        let end = key_after(revision);
         self.rows.range(..end).for_each(|(key, value)| batch.put(Table::Rev, key.clone(), value.clone()));
         rest.compacted.iter().for_each(|row| batch.put(Table::Meta, COMPACTED, row.clone()));
         tables.write(batch).map_err(|fault| fault.to_string())?;

@@ -151,5 +151,5 @@ fn restore<H: Host>(new: &World<H>, address: Address, file: &[u8]) -> Result<(),
     };
     let database = Database::open(write().map_err(|error| Fault::io("write the backup", error))?, path)?;
     check_version(&database, path)?;
-    new.restore_member(address, address..=address, &database)
+    new.restore_member(address, address..=address, &database, 0)
 }

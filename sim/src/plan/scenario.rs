@@ -42,6 +42,8 @@ pub enum Extra {
     SlowDisks,
     /// Clients abandon calls, and repeat them on other members.
     Retries,
+    /// The life of an archive, with several clusters, takes the place of the plan's faults and clients.
+    ArchiveLife,
 }
 
 /// In how many of a million seeds each extra is drawn.

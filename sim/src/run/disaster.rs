@@ -230,7 +230,7 @@ impl<H: Host> Disaster<'_, H> {
                 Fault::DiskIsLost | Fault::Forced | Fault::Restored => {
                     world.lose_disk(member);
                     if let Some(backup) = self.backup.as_ref().filter(|_| fault == Fault::Restored) {
-                        let restored = world.restore_member(member, 1..=world.knobs.members, backup);
+                        let restored = world.restore_member(member, 1..=world.knobs.members, backup, 0);
                         restored.map_err(|fault| format!("disaster/restore: {fault}"))?;
                     }
                     self.held.remove(&member);

@@ -2,7 +2,7 @@
 //! with aftershocks, so the run itself goes on undisturbed.
 //!
 //! The rule `force-new-cluster` demands:
-//! - a member without a vote refuses, and any other one serves alone;
+//! - a member that its own log does not list refuses, and any voter or learner serves alone;
 //! - its log keeps every entry up to a removal of itself, and its state is what the member had applied, plus the rest of that log;
 //! - with the flag left on it keeps what it has acknowledged since, and drops a member that was being added;
 //! - without the flag it grows into a cluster again.
@@ -175,7 +175,7 @@ impl<H: Host> Forced<'_, H> {
         // Without checkpoints its log stays whole, for the comparison.
         new.set_flags(COPY, Flags { snapshot_entries: 1 << 40, ..new.knobs.flags() });
         new.set_forced(COPY, true);
-        if expected.roster.voters().all(|voter| voter.id != me) {
+        if expected.roster.member(me).is_none() {
             return self.is_refused(&log).await;
         }
         self.start().await;
@@ -219,12 +219,12 @@ impl<H: Host> Forced<'_, H> {
         self.new.excuse_from_starting(COPY);
         self.new.start(COPY);
         while self.new.runs(COPY) {
-            demand(self.new.handle(COPY).is_none(), || "it has no vote, and starts".into())?;
+            demand(self.new.handle(COPY).is_none(), || "it is no member, and starts".into())?;
             self.new.host.sleep(LOOK_EVERY).await;
         }
-        (self.count)("force-new-cluster: refused without a vote");
+        (self.count)("force-new-cluster: refused as no member");
         let words = self.new.last_words(COPY).unwrap_or_default();
-        demand(words.contains("is not a voting member"), || format!("it has no vote, and says: {words}"))?;
+        demand(words.contains("is not a voting member"), || format!("it is no member, and says: {words}"))?;
         demand(self.log()?.entries == before.entries, || "it refuses, and has changed its log".into())
     }
 

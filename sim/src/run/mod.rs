@@ -134,6 +134,9 @@ fn on_event_loop(Scenario { plan, extras }: &Scenario, keep_trace: bool, keep_hi
     let (running, main_plan) = (world.clone(), plan.clone());
     let run = || {
         let main = async move {
+            if running.has(Extra::ArchiveLife) {
+                return archive::life::run(&running, &main_plan).await;
+            }
             tokio::select! {
                 biased;
                 () = drive(&running, &main_plan) => {}
@@ -201,6 +204,9 @@ pub fn whole_scenario(scenario: &Scenario, keep_trace: bool) -> Verdict {
 
 /// The run itself, on any host.
 pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
+    if world.has(Extra::ArchiveLife) {
+        return world.fail("oracle/blind: an archive's clusters share addresses; use --driver storm".into());
+    }
     if world.has(Extra::Disaster) {
         return disaster::run(world, plan).await;
     }

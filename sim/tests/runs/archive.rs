@@ -4,20 +4,31 @@
 use std::collections::BTreeMap;
 
 use sim::{
-    plan::{Fault, Timed, Who, swarm::Swarm},
+    plan::{Fault, Scenario, Timed, Who, swarm::Swarm},
     run,
 };
 
 /// What happened in some seeds that have an archive, with `fault` every three seconds. The WAL keeps all its segments,
 /// but checkpoints cover most of them.
 fn total(members: u32, seeds: &[u64], fault: &Fault) -> BTreeMap<String, u64> {
-    let mut all: BTreeMap<String, u64> = BTreeMap::new();
-    for &seed in seeds {
+    run_all(seeds.iter().map(|&seed| {
         let mut plan = Swarm { members, fair_weather: true, steps_max: 150, ..Swarm::default() }.plan(seed);
         plan.calm_from = 20_000_000;
         (plan.knobs.snapshot_entries, plan.knobs.wals_max) = (10, 0);
         plan.faults = (1..6).map(|n| Timed { at: n * 3_000_000, what: fault.clone() }).collect();
-        let verdict = run::storm(&plan, false);
+        Scenario::drawn(plan)
+    }))
+}
+
+fn lives(seeds: impl IntoIterator<Item = u64>) -> BTreeMap<String, u64> {
+    run_all(seeds.into_iter().map(|seed| Swarm::default().archive_life(seed)))
+}
+
+/// Demands that all runs are clean, and sums up their events.
+fn run_all(scenarios: impl IntoIterator<Item = Scenario>) -> BTreeMap<String, u64> {
+    let mut all: BTreeMap<String, u64> = BTreeMap::new();
+    for scenario in scenarios {
+        let (seed, verdict) = (scenario.plan.seed, run::storm_scenario(&scenario, false));
         // The simulator's hook for panics keeps their texts.
         println!("seed {seed}: {:?} {:?}", verdict.violations, verdict.counts);
         assert!(verdict.is_clean(), "seed {seed}");
@@ -29,7 +40,8 @@ fn total(members: u32, seeds: &[u64], fault: &Fault) -> BTreeMap<String, u64> {
 #[track_caller]
 fn assert_reached(all: &BTreeMap<String, u64>, wanted: &[&str]) {
     for what in wanted {
-        assert!(all.contains_key(&format!("archive: {what}")), "never {what}: {all:?}");
+        let is_counted = |area| all.contains_key(&format!("{area}: {what}"));
+        assert!(is_counted("archive") || is_counted("life"), "never {what}: {all:?}");
     }
 }
 
@@ -48,4 +60,40 @@ fn a_lone_member_goes_on_from_its_wal() {
     let all = total(1, &[4, 13, 22, 31, 40, 49], &Fault::CrashAll { power: true, down: 200_000 });
     assert_reached(&all, &["caught up", "restore judged"]);
     assert!(!all.contains_key("archive: gap excused, the log was gone"), "{all:?}");
+}
+
+#[test]
+fn lives_reach_each_episode_and_each_verdict() {
+    let all = lives(0..24);
+    for wanted in [
+        &["disaster", "revision bumped", "twins bootstrapped", "twins restored"][..],
+        &["cluster restored to the end", "cluster restored to a revision", "cluster restored to a time"],
+        &["drill beside a busy cluster", "drill beside an idle cluster", "drill beside a stopped cluster"],
+        &["old data directories put back", "new cluster forced"],
+        &["outage", "restart", "power loss", "member cut off", "burst"],
+        &["clock set forward", "clock set back", "full store freed by retention"],
+        &["archive vanished", "object damaged", "object deleted", "harm reported"],
+        &["timeline chosen by the command", "choice left to the operator", "restored from an ancestor"],
+        &["time judged", "parent judged", "age of a lagging backup judged"],
+    ] {
+        assert_reached(&all, wanted);
+    }
+}
+
+#[test]
+fn a_snapshot_that_is_dated_too_early_does_not_shorten_the_retention() {
+    assert_reached(&lives([75, 379]), &["clock set back", "object expired"]);
+}
+
+#[test]
+fn a_wrong_clock_does_not_move_a_time_across_a_branch() {
+    assert_reached(
+        &lives([27, 438, 178, 393]),
+        &["clock set forward", "clock set back", "restored from an ancestor"],
+    );
+}
+
+#[test]
+fn a_follower_that_only_hears_leaves_the_uploads_to_the_leader() {
+    assert_reached(&run_all([Scenario::drawn(Swarm::default().plan(169))]), &["time judged"]);
 }

@@ -2,16 +2,17 @@
 
 use std::{path::Path, sync::Arc};
 
-use kontiki::storage::Disk as _;
+use kontiki::{archive::ArchiveOptions, internals::Backup, storage::Disk as _};
 
 use super::{DATA, Slot, World};
 use crate::{
-    base::units::Address,
+    base::units::{Address, Micros},
     cluster::{
         backend::{Archiving, SimBackend},
         bucket::Bucket,
     },
     drivers::host::Host,
+    plan::Knobs,
 };
 
 impl<H: Host> World<H> {
@@ -24,6 +25,40 @@ impl<H: Host> World<H> {
         self.lock().bucket.clone()
     }
 
+    /// Another cluster on the same host, with this world's trace. Its members' promises are not judged.
+    pub(crate) fn sibling(&self, knobs: Knobs, seed: u64) -> Self {
+        let world = Self::new(self.host.clone(), knobs, seed, false);
+        world.observer.look_away();
+        Self { probe: self.probe.clone(), ..world }
+    }
+
+    /// Takes the failures other than broken promises.
+    pub(crate) fn take_failures(&self) -> Vec<String> {
+        std::mem::take(&mut self.lock().failures)
+    }
+
+    /// What a serving member reports about its backup, and when that member started.
+    pub(crate) fn backup_status(&self, address: Address) -> Option<(Backup, Micros)> {
+        self.slot(address, |slot| slot.backup.clone().filter(|_| slot.up.is_some())).flatten()
+    }
+
+    /// A member has removed a file. If its WAL still has all the segments that its bounds allow, older ones are excused.
+    pub(super) fn note_purge(&self, address: Address) {
+        let is_tight =
+            |bucket: &Bucket<H>| bucket.options.wal_bytes_max < ArchiveOptions::default().wal_bytes_max;
+        let Some(bucket) = self.bucket().filter(is_tight) else { return };
+        let Some((disk, options)) = self.disk(address).zip(self.started_with(address)) else { return };
+        // A segment's name ends in the first index that it can hold.
+        let first =
+            |name: &String| u64::from_str_radix(name.strip_suffix(".wal")?.split_once('-')?.1, 16).ok();
+        let names = disk.fork().list(&Path::new(DATA).join("member/wal")).unwrap_or_default();
+        let firsts: Vec<u64> = names.iter().filter_map(first).collect();
+        let allowed = options.wals_max + (bucket.options.wal_bytes_max / options.segment_bytes) as usize;
+        if options.wals_max > 0 && firsts.len() >= allowed {
+            bucket.excuse_log(address, Some(firsts[0]));
+        }
+    }
+
     /// Gives the tables of a member that starts now their part in the backup.
     pub(super) fn archiving(
         bucket: Option<Bucket<H>>,
@@ -32,21 +67,14 @@ impl<H: Host> World<H> {
         backend: SimBackend,
     ) -> SimBackend {
         let Some(bucket) = bucket else { return backend };
-        let lose = move |bucket: &Bucket<H>, index: Option<u64>| {
-            let mut notes = bucket.notes();
-            let index = index.unwrap_or(notes.truth.applied());
-            notes.lost.entry(address).and_modify(|lost| *lost = index.max(*lost)).or_insert(index);
-        };
-        // A segment's name ends in the first index that it can hold.
-        let segments = slot.disk.fork().list(&Path::new(DATA).join("member/wal")).unwrap_or_default();
-        let first =
-            |name: &String| u64::from_str_radix(name.strip_suffix(".wal")?.split_once('-')?.1, 16).ok();
-        lose(&bucket, segments.iter().find_map(first).or(Some(0)).filter(|_| !slot.excused));
+        if slot.excused {
+            bucket.excuse_log(address, None);
+        }
         let (archive, replaced) = (bucket.archive(address), bucket.clone());
         backend.archiving(Archiving {
             archive,
             took: Arc::new(move |tables, batch, index| bucket.took(tables, batch, index)),
-            replaced: Arc::new(move || lose(&replaced, None)),
+            replaced: Arc::new(move || replaced.excuse_log(address, None)),
         })
     }
 }

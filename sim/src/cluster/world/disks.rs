@@ -79,6 +79,7 @@ impl<H: Host> World<H> {
         address: Address,
         members: RangeInclusive<Address>,
         backup: &impl Tables,
+        bump: u64,
     ) -> Result<(), Fault> {
         let cluster: BTreeMap<_, _> = members.map(|n| (name(n), vec![peer_url(n)])).collect();
         let token = MemberOptions::new("", DATA.into()).token;
@@ -86,7 +87,7 @@ impl<H: Host> World<H> {
             Roster::initial(&cluster, &token).map_err(|error| Fault::Refused(error.to_string()))?;
         let me = founders.members().find(|member| member.name == name(address)).map(|member| member.id);
         let (disk, tables, me) = (MemDisk::new(), MemBackend::new(), me.unwrap_or_default());
-        let member = NewMember { data: DATA.into(), wal: None, founders, me, bump: 0 };
+        let member = NewMember { data: DATA.into(), wal: None, founders, me, bump };
         make_member(&disk, &member, backup, |_| Ok(tables.clone()))?;
         self.add_slot(address, cluster, false);
         self.slot(address, |slot| (slot.disk, slot.tables) = (disk, tables));

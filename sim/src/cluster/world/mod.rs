@@ -131,6 +131,8 @@ struct Slot<H: Host> {
     incarnation: u32,
     process: Option<Process>,
     up: Option<SimHandle<H>>,
+    /// The backup of its last process, and when that began to serve.
+    backup: Option<(internals::Backup, Micros)>,
     /// A fault of its disk was injected: it may stop by itself, and refuse to start.
     excused: bool,
     /// It may start without what it had promised.
@@ -283,6 +285,7 @@ impl<H: Host> World<H> {
             incarnation: 0,
             process: None,
             up: None,
+            backup: None,
             stop: None,
             excused: false,
             forgets: false,
@@ -527,6 +530,7 @@ impl<H: Host> World<H> {
             slot.id = Some(id);
             slot.up = Some(handle.clone());
             slot.stop = Some(stop);
+            slot.backup = internals::Backup::of(&running).map(|backup| (backup, self.host.now()));
         });
         let at = self.time();
         self.record(|history| history.ups.push(history::Up { at, member: address, node: id.0 }));

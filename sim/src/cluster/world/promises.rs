@@ -60,6 +60,9 @@ impl<H: Host> World<H> {
         let world = self.clone();
         disk.observe(move |event| {
             world.observer.disk_changed(node, event);
+            if matches!(event, DiskEvent::Removed) {
+                atomically(|| world.note_purge(address));
+            }
             if !matches!(event, DiskEvent::Synced(_) | DiskEvent::DirSynced(_)) {
                 atomically(|| world.try_power_loss(address, node));
             }

@@ -12,7 +12,7 @@ mod upkeep;
 use kontiki::server::settings::Tuning;
 
 pub(crate) use self::mutate::mutate;
-use super::{Extra, Knobs, Plan, Scenario, link::Link, workload::clients};
+use super::{Extra, Knobs, Plan, Scenario, USUAL_DISK, link::Link, workload::clients};
 use crate::base::{rng::Rng, units::Micros};
 
 const MS: Micros = 1_000;
@@ -63,6 +63,27 @@ impl Swarm {
             knobs.certified = certificates.between(1, clients.len() as u64) as u32;
         }
         Plan { seed, knobs, faults, clients, calm_from }
+    }
+
+    /// The life of an archive. Its clusters have fast disks and links, and WALs that are purged soon.
+    pub fn archive_life(&self, seed: u64) -> Scenario {
+        let rng = Rng::of(seed, "life's knobs");
+        let members = if self.members > 0 { self.members } else { *rng.pick(&[1, 3, 3]) };
+        let knobs = Knobs {
+            tick_ms: 200,
+            election_ticks: 5,
+            snapshot_entries: rng.log_between(10, 200),
+            segment_bytes: rng.log_between(4 << 10, 64 << 10),
+            compaction_batch: 1_000,
+            auth: false,
+            link: Link::default(),
+            sync: USUAL_DISK,
+            keeper: USUAL_DISK,
+            drift_ppm: 0,
+            ..knobs(&rng, members)
+        };
+        let plan = Plan { seed, knobs, faults: Vec::new(), clients: Vec::new(), calm_from: 0 };
+        Scenario::new(plan, [Extra::ArchiveLife])
     }
 
     /// The tiny world of a seed: a short run in which all clients are at the same few things.

@@ -18,7 +18,7 @@ pub enum Driver {
 /// Which worlds seeds stand for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Worlds {
-    /// A large one for every eighth seed, a disaster for every 32nd, and tiny ones for the others.
+    /// A large one for every eighth seed, a disaster for every 32nd, a life for every 64th, and tiny ones for the others.
     Mixed,
     /// Long runs with many keys and features.
     Large,
@@ -26,6 +26,8 @@ enum Worlds {
     Tiny,
     /// Faults that hit any number of members: the cluster may stop, but destroys no copy.
     Disasters,
+    /// Lives of a backup's archive, with several clusters.
+    Lives,
 }
 
 /// Of mixed worlds, one in so many is large.
@@ -33,6 +35,9 @@ const LARGE_EACH: u64 = 8;
 
 /// Of mixed worlds, one in so many is a disaster.
 const DISASTER_EACH: u64 = 32;
+
+/// Of mixed worlds, one in so many is the life of an archive.
+const LIFE_EACH: u64 = 64;
 
 /// What kind of runs.
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
@@ -83,6 +88,10 @@ impl SwarmArguments {
             let plan = Plan { faults: Vec::new(), clients: Vec::new(), ..self.swarm().tiny(seed).plan };
             return Scenario::new(plan, [Extra::Disaster]);
         }
+        let is_life = is_drawn && self.driver == Driver::Storm && seed % LIFE_EACH == LIFE_EACH - 3;
+        if self.worlds == Worlds::Lives || is_life {
+            return self.swarm().archive_life(seed);
+        }
         let large = match self.worlds {
             Worlds::Mixed => seed.is_multiple_of(LARGE_EACH),
             worlds => worlds == Worlds::Large,
@@ -117,6 +126,7 @@ impl SwarmArguments {
             Worlds::Large => " --worlds large",
             Worlds::Tiny => " --worlds tiny",
             Worlds::Disasters => " --worlds disasters",
+            Worlds::Lives => " --worlds lives",
         });
         for (name, value, usual) in [
             ("stormy", self.stormy, usual.stormy),

@@ -2,8 +2,9 @@
 //!
 //! A call takes effect some time after it was made, also if its member has given up or died by then.
 
+mod notes;
+
 use std::{
-    collections::{BTreeMap, BTreeSet},
     io,
     ops::Range,
     sync::{Arc, Mutex, MutexGuard},
@@ -12,12 +13,13 @@ use std::{
 
 use bytes::Bytes;
 use kontiki::{
-    archive::{Archive, ArchiveOptions, ArchiveStore, Call, Listed, MemStore, Upload},
+    archive::{Archive, ArchiveOptions, ArchiveStore, Call, Listed, MemStore, TimelineId, Upload},
     storage::MemBackend,
     table::Batch,
 };
 use tokio::sync::oneshot;
 
+pub(crate) use self::notes::{Notes, Record, WrongClock};
 use super::{
     probe::{Event, Probe},
     truth::Truth,
@@ -36,7 +38,7 @@ pub(crate) const USUAL: (Micros, Micros) = (200, 10_000);
 
 /// What is wrong with the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Trouble {
+pub(crate) enum Trouble {
     Slow,
     /// Calls fail at once.
     Away,
@@ -65,26 +67,14 @@ struct Outage {
     member: Option<Address>,
 }
 
-/// What the oracles ask about.
 #[derive(Default)]
-pub(crate) struct Notes {
-    pub truth: Truth,
-    /// The objects that were stored damaged.
-    pub damaged: BTreeSet<String>,
-    garbled: BTreeSet<String>,
-    /// How often something was removed.
-    pub removals: u64,
-    /// Up to which index each member may lack entries in its log.
-    pub lost: BTreeMap<Address, u64>,
-    /// Who wrote each delta, and whether it had seen any of its timeline before.
-    pub writers: BTreeMap<String, (Address, bool)>,
-    seen: BTreeSet<(Address, String)>,
-    /// The timelines that members of a restored cluster must leave alone.
-    pub sealed: BTreeSet<String>,
-    pub violations: Vec<String>,
+struct Faults {
+    outages: Vec<Outage>,
+    /// How many bytes all objects may have together.
+    capacity: Option<usize>,
 }
 
-/// The store of a run. Clones are the same one.
+/// The store of a run, as one cluster uses it. Clones share the objects.
 #[derive(Clone)]
 pub(crate) struct Bucket<H> {
     host: H,
@@ -95,13 +85,20 @@ pub(crate) struct Bucket<H> {
     pub options: ArchiveOptions,
     /// Every third member has no archive, if this is one of them.
     without: Option<Address>,
-    outages: Arc<Vec<Outage>>,
+    faults: Arc<Mutex<Faults>>,
     notes: Arc<Mutex<Notes>>,
-    /// Whether its users are a restored cluster.
-    restored: bool,
+    /// The number of the cluster.
+    pub cluster: usize,
 }
 
 impl<H: Host> Bucket<H> {
+    /// An empty store without faults.
+    pub fn new(host: H, probe: Probe, rng: Rng, options: ArchiveOptions) -> Self {
+        let notes = Arc::new(Mutex::new(Notes { clusters: vec![Record::default()], ..Notes::default() }));
+        let (objects, faults) = Default::default();
+        Self { host, probe, rng, objects, options, without: None, faults, notes, cluster: 0 }
+    }
+
     /// A store for `members`, with outages that end by `calm_from`.
     pub fn draw(host: H, probe: Probe, seed: u64, members: u32, calm_from: Micros) -> Self {
         let rng = Rng::of(seed, "archive");
@@ -117,14 +114,63 @@ impl<H: Host> Bucket<H> {
             let member = rng.chance(300_000).then(|| rng.between(1, members.into()) as Address);
             Outage { trouble: *rng.pick(&TROUBLES), during, member }
         };
-        let outages = Arc::new((0..*rng.pick(&[0, 1, 3, 6])).map(outage).collect());
-        let (objects, notes) = (MemStore::default(), Arc::default());
-        Self { host, probe, rng, objects, options, without, outages, notes, restored: false }
+        let outages = (0..*rng.pick(&[0, 1, 3, 6])).map(outage).collect();
+        if rng.chance(300_000) {
+            options.wal_bytes_max = rng.log_between(1 << 10, 64 << 10);
+        }
+        let faults = Arc::new(Mutex::new(Faults { outages, capacity: None }));
+        Self { without, faults, ..Self::new(host, probe, rng, options) }
     }
 
-    /// The same store for a cluster that was restored from it.
-    pub fn for_restored(&self) -> Self {
-        Self { without: None, restored: true, ..self.clone() }
+    /// The same store for another cluster, whose history so far is `truth`.
+    pub fn for_cluster(&self, truth: Truth) -> Self {
+        let clusters = &mut self.notes().clusters;
+        clusters.push(Record { truth, ..Record::default() });
+        Self { without: None, cluster: clusters.len() - 1, ..self.clone() }
+    }
+
+    /// Reads or changes what is known of this cluster.
+    pub fn record<T>(&self, act: impl FnOnce(&mut Record) -> T) -> T {
+        act(&mut self.notes().clusters[self.cluster])
+    }
+
+    /// `member` has a reason to lack the entries up to `index`; with None, all that are applied so far.
+    pub fn excuse_log(&self, member: Address, index: Option<u64>) {
+        self.record(|record| {
+            let lost = record.lost.entry(member).or_default();
+            *lost = index.unwrap_or(record.truth.applied()).max(*lost);
+        });
+    }
+
+    /// All members of all clusters have `trouble` from now on, `until` then.
+    pub fn begin_outage(&self, trouble: Trouble, until: Micros) {
+        lock(&self.faults).outages.push(Outage { trouble, during: self.host.now()..until, member: None });
+    }
+
+    pub fn set_capacity(&self, bytes: Option<usize>) {
+        lock(&self.faults).capacity = bytes;
+    }
+
+    pub fn used_bytes(&self) -> usize {
+        self.objects.objects().values().map(Bytes::len).sum()
+    }
+
+    /// Deletes or damages a stored delta or snapshot.
+    pub fn harm(&self, name: &str, deletes: bool) {
+        let (mut notes, mut objects) = (self.notes(), self.objects.objects());
+        notes.harmed.extend(timeline_of(name));
+        if let Some(bytes) = objects.remove(name).filter(|_| !deletes) {
+            objects.insert(name.to_owned(), self.damage(&bytes));
+            notes.damaged.insert(name.to_owned());
+        }
+    }
+
+    /// Deletes all objects.
+    pub fn vanish(&self) {
+        let notes = &mut *self.notes();
+        notes.harmed.extend(std::mem::take(&mut notes.owners).into_keys());
+        notes.damaged.clear();
+        self.objects.objects().clear();
     }
 
     pub fn notes(&self) -> MutexGuard<'_, Notes> {
@@ -143,9 +189,7 @@ impl<H: Host> Bucket<H> {
 
     /// A member's tables have taken a batch that brings them to `index`.
     pub fn took(&self, tables: &MemBackend, batch: &Batch, index: u64) {
-        if !self.restored {
-            self.notes().truth.take(tables, batch, index, self.host.now());
-        }
+        self.record(|record| record.truth.take(tables, batch, index, self.host.now()));
     }
 
     /// A wrong byte, or a missing end.
@@ -167,8 +211,9 @@ struct Access<H> {
     member: Address,
 }
 
-fn timeline_of(name: &str) -> &str {
-    name.strip_prefix("timelines/").unwrap_or_else(|| name.split('/').next().unwrap_or_default())
+/// The timeline in whose directory `name` is.
+fn timeline_of(name: &str) -> Option<TimelineId> {
+    name.split('/').next()?.parse().ok()
 }
 
 fn at_once<T>(call: Call<'_, T>) -> io::Result<T> {
@@ -180,8 +225,10 @@ impl<H: Host> Access<H> {
     fn has(&self, trouble: Trouble) -> Option<Micros> {
         let now = self.bucket.host.now();
         let hits = |outage: &&Outage| outage.member.is_none_or(|member| member == self.member);
-        let mut outages = self.bucket.outages.iter().filter(hits);
-        outages
+        lock(&self.bucket.faults)
+            .outages
+            .iter()
+            .filter(hits)
             .find(|outage| outage.trouble == trouble && outage.during.contains(&now))
             .map(|outage| outage.during.end)
     }
@@ -228,20 +275,26 @@ impl<H: Host> Access<H> {
 
     /// Notes that an object is about to be added or removed.
     fn change(&self, verb: &'static str, name: &str) {
-        let (bucket, member) = (&self.bucket, self.member);
+        let (bucket, member, cluster) = (&self.bucket, self.member, self.bucket.cluster);
         bucket.probe.fold(name.as_bytes());
-        bucket.probe.event(|| Event::Fault { member, text: format!("archive: {verb} {name}") });
+        bucket
+            .probe
+            .event(|| Event::Fault { member, text: format!("archive: cluster {cluster} {verb} {name}") });
+        let Some(timeline) = timeline_of(name).filter(|_| !name.contains("/about/claim_")) else { return };
         let mut notes = bucket.notes();
-        if bucket.restored && notes.sealed.contains(timeline_of(name)) {
+        let owner = *notes.owners.entry(timeline).or_insert(cluster);
+        if owner != cluster {
             notes
                 .violations
-                .push(format!("archive/sealed: member {member} of a restored cluster {verb} {name}"));
+                .push(format!("archive/sealed: cluster {cluster} {verb} {name}, of cluster {owner}"));
         }
     }
 
     fn add(&self, name: String, mut bytes: Bytes) -> io::Result<()> {
         let bucket = &self.bucket;
-        if self.has(Trouble::Full).is_some() {
+        let capacity = lock(&bucket.faults).capacity;
+        let overflows = capacity.is_some_and(|capacity| bucket.used_bytes() + bytes.len() > capacity);
+        if overflows || self.has(Trouble::Full).is_some() {
             bucket.probe.count("archive: store full");
             return Err(io::ErrorKind::StorageFull.into());
         }
@@ -257,7 +310,7 @@ impl<H: Host> Access<H> {
             notes.damaged.insert(name.clone());
         }
         if name.ends_with(".delta") {
-            let informed = !notes.seen.insert((self.member, timeline_of(&name).to_owned()));
+            let informed = !notes.clusters[bucket.cluster].seen.insert((self.member, timeline_of(&name)));
             notes.writers.insert(name.clone(), (self.member, informed));
         }
         bucket.objects.objects().insert(name, bytes);
@@ -279,7 +332,7 @@ impl<H: Host> ArchiveStore for Access<H> {
         self.call(move |this| {
             let listed = at_once(this.bucket.objects.list(&dir, &after, limit))?;
             if listed.iter().any(|listed| listed.name.ends_with(".delta")) {
-                this.bucket.notes().seen.insert((this.member, timeline_of(&dir).to_owned()));
+                this.bucket.record(|record| record.seen.insert((this.member, timeline_of(&dir))));
             }
             Ok(listed)
         })
@@ -317,7 +370,9 @@ impl<H: Host> ArchiveStore for Access<H> {
                 let mut notes = this.bucket.notes();
                 notes.removals += 1;
                 let damaged = notes.damaged.remove(&name);
-                this.bucket.probe.count(if damaged {
+                this.bucket.probe.count(if name.contains("/about/") {
+                    "archive: heartbeat replaced"
+                } else if damaged {
                     "archive: damage removed"
                 } else {
                     "archive: object expired"

@@ -1,0 +1,157 @@
+//! Judges an archive by the names of its objects: what retention removes, and where entries are missing.
+
+use kontiki::archive::{Catalog, Chain, DeltaName, Listed, SnapshotName, Timeline};
+
+use super::times::note_clocks;
+use crate::{
+    base::units::Micros,
+    cluster::{
+        bucket::{Bucket, WrongClock},
+        world::World,
+    },
+    drivers::host::Host,
+};
+
+/// How often removals are judged.
+const REMOVALS_EVERY: Micros = 500_000;
+
+/// The catalog that the commands see.
+pub(super) fn catalog<H: Host>(bucket: &Bucket<H>) -> Catalog {
+    Catalog::of(&list(bucket))
+}
+
+fn list<H: Host>(bucket: &Bucket<H>) -> Vec<Listed> {
+    let objects = bucket.objects.objects();
+    objects.iter().map(|(name, bytes)| Listed { name: name.clone(), bytes: bytes.len() as u64 }).collect()
+}
+
+/// The objects that are not damaged.
+fn list_intact<H: Host>(bucket: &Bucket<H>) -> Vec<Listed> {
+    let (mut listing, notes) = (list(bucket), bucket.notes());
+    listing.retain(|listed| !notes.damaged.contains(&listed.name));
+    listing
+}
+
+/// The timelines of the bucket's cluster, without their damaged objects.
+pub(super) fn intact<H: Host>(bucket: &Bucket<H>) -> Vec<Timeline> {
+    let (mut listing, notes) = (list_intact(bucket), bucket.notes());
+    let own = notes.owners.iter().filter(|(_, owner)| **owner == bucket.cluster);
+    let own: Vec<String> = own.map(|(id, _)| id.to_string()).collect();
+    listing.retain(|listed| own.iter().any(|id| listed.name.starts_with(id)));
+    Catalog::of(&listing).timelines
+}
+
+/// What can really be restored from `timeline`.
+pub(super) fn intact_chains<H: Host>(bucket: &Bucket<H>, timeline: &Timeline) -> Vec<Chain> {
+    timeline.without(bucket.notes().damaged.iter().map(String::as_str)).chains()
+}
+
+/// Compares what can be restored with what could be a moment ago.
+pub(super) async fn watch_removals<H: Host>(world: World<H>, bucket: Bucket<H>) {
+    let (mut listing, mut removals, mut harms) = (Vec::new(), 0, 0);
+    loop {
+        world.host.sleep(REMOVALS_EVERY).await;
+        std::mem::take(&mut bucket.notes().violations).into_iter().for_each(|wrong| world.fail(wrong));
+        let earlier = std::mem::replace(&mut listing, list_intact(&bucket));
+        let before = (removals, harms);
+        removals = bucket.notes().removals;
+        harms = bucket.notes().harmed.len();
+        if removals == before.0 || harms != before.1 {
+            continue;
+        }
+        note_clocks(&world);
+        let timelines = Catalog::of(&listing).timelines;
+        for earlier in Catalog::of(&earlier).timelines {
+            let now = timelines.iter().find(|timeline| timeline.id == earlier.id);
+            let needed_from = now.and_then(|now| last_expired(&bucket, now, world.host.now()));
+            world.fail_if(lost_by_removal(&earlier, now, needed_from));
+            // Retention may remove a gap before the run ends.
+            world.fail_if(judge_gaps(&bucket, &earlier, false).into_iter().find_map(Result::err));
+        }
+    }
+}
+
+/// The newest snapshot whose state is older than the retention by true time. A wall clock's error counts only if it has
+/// lasted for half the retention.
+fn last_expired<H: Host>(bucket: &Bucket<H>, timeline: &Timeline, now: Micros) -> Option<SnapshotName> {
+    let (notes, retention) = (bucket.notes(), bucket.options.retention.as_micros() as Micros);
+    let record = notes.owner(timeline.id);
+    let has_lasted = |clock: &&WrongClock| clock.during.end - clock.during.start >= retention / 2;
+    let lasting = record.wrong_clocks.iter().filter(has_lasted);
+    let error_ms: u64 = lasting.map(|clock| clock.behind_ms + clock.ahead_ms).sum();
+    let is_old = |at| retention > 0 && at + retention <= now + error_ms * 1000;
+    timeline
+        .snapshots
+        .iter()
+        .copied()
+        .rfind(|name| record.truth.applied_at(name.at.index.0).is_some_and(is_old))
+}
+
+fn lost_by_removal(
+    earlier: &Timeline,
+    now: Option<&Timeline>,
+    expired: Option<SnapshotName>,
+) -> Option<String> {
+    let needed_from = expired.map(|name| name.at.index).unwrap_or_default();
+    let chains = now.map(Timeline::chains).unwrap_or_default();
+    let is_kept = |old: &Chain| {
+        let from = old.from.index.max(needed_from);
+        from > old.to.index
+            || chains.iter().any(|chain| chain.from.index <= from && chain.to.index >= old.to.index)
+    };
+    let Chain { from, to, .. } = earlier.chains().into_iter().find(|old| !is_kept(old))?;
+    Some(format!(
+        "archive/retention: the entries {} to {} could be restored, and are now {chains:?}",
+        from.index, to.index
+    ))
+}
+
+/// Each gap and each further timeline of the bucket's cluster has a cause.
+pub(super) fn judge_continuity<H: Host>(world: &World<H>, bucket: &Bucket<H>) {
+    for (nth, timeline) in intact(bucket).iter().enumerate() {
+        for finding in judge_gaps(bucket, timeline, nth > 0) {
+            finding.map_or_else(|wrong| world.fail(wrong), |excuse| world.probe.count(excuse));
+        }
+    }
+}
+
+/// Entries may be missing between deltas only if the member that went on after them no longer had them. Returns
+/// an excuse or a violation for each gap.
+fn judge_gaps<H: Host>(
+    bucket: &Bucket<H>,
+    timeline: &Timeline,
+    follows_another: bool,
+) -> Vec<Result<&'static str, String>> {
+    let notes = bucket.notes();
+    let writer = |name: String| {
+        let (member, informed) = notes.writers[&name];
+        (member, informed, notes.owner(timeline.id).lost.get(&member).copied().unwrap_or(0))
+    };
+    let mut findings = Vec::new();
+    if let Some(first) = timeline.deltas.first().filter(|_| follows_another) {
+        let (member, _, lost) = writer(first.to_string());
+        let text = format!("archive/timeline: member {member} has its whole log, and began {}", timeline.id);
+        findings.push(if lost > 0 { Ok("archive: new timeline excused") } else { Err(text) });
+    }
+    for gap in timeline.chains().iter().filter_map(|chain| chain.gap) {
+        let begins = |name: &&DeltaName| name.entries() == 0 && name.end.index == gap.last;
+        let writers: Vec<_> =
+            timeline.deltas.iter().filter(begins).map(|name| writer(name.to_string())).collect();
+        // Two that both lack entries each begin where they are.
+        let rival =
+            timeline.deltas.iter().any(|name| name.entries() == 0 && name.end.index == gap.first.prev());
+        findings.push(if writers.iter().any(|(_, informed, lost)| !informed || rival && *lost > 0) {
+            Ok("archive: gap excused, two began at once")
+        } else if writers.iter().any(|(.., lost)| *lost >= gap.first.prev().0) {
+            Ok("archive: gap excused, the log was gone")
+        } else if notes.harmed.contains(&timeline.id) {
+            Ok("archive: gap excused, objects were destroyed")
+        } else {
+            Err(format!(
+                "archive/gap: the entries {} to {} of {} are missing",
+                gap.first, gap.last, timeline.id
+            ))
+        });
+    }
+    findings
+}

@@ -1,0 +1,139 @@
+//! The episodes in which another cluster branches from production's history.
+
+use kontiki::archive::Target;
+
+use super::{Judged, Life, site::Site};
+use crate::{
+    base::units::Address,
+    cluster::{observer::applied_index, truth, world::End},
+    run::archive::{
+        chains::{catalog, intact},
+        restores::Restoration,
+    },
+};
+
+impl Life {
+    /// Production is lost with its disks, and is restored.
+    pub(super) async fn disaster(&mut self) -> Judged {
+        self.note("life: disaster");
+        if self.rng.chance(300_000) {
+            self.stop_without_loss().await?;
+        }
+        self.production.world.end();
+        self.pause(0, 3).await;
+        self.production = self.restore_production()?;
+        Ok(())
+    }
+
+    /// A cluster is restored while production still exists.
+    pub(super) async fn drill(&mut self) -> Judged {
+        let kind = self.rng.below(3) as usize;
+        self.note(
+            [
+                "life: drill beside a busy cluster",
+                "life: drill beside an idle cluster",
+                "life: drill beside a stopped cluster",
+            ][kind],
+        );
+        self.production.set_busy(kind == 0);
+        if kind == 2 {
+            self.stop_without_loss().await?;
+        }
+        self.pause(0, 3).await;
+        self.restore_production()?.catch_up().await?;
+        self.pause(0, 5).await;
+        self.audit()?;
+        self.production.start_members();
+        Ok(())
+    }
+
+    /// After a clean stop the archive has all earlier writes.
+    pub(super) async fn stop_without_loss(&self) -> Judged {
+        let revision = self.production.revision();
+        self.production.stop_members().await;
+        let archived = self.production.archived();
+        if archived < revision && self.production.bucket.record(|record| record.lost.is_empty()) {
+            return Err(format!(
+                "archive/lag: after a clean stop at revision {revision} the archive ends at {archived}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Copies of all data directories are put back, after production has gone on.
+    pub(super) async fn put_back(&mut self) -> Judged {
+        self.note("life: old data directories put back");
+        let copy = self.copy(&self.production.world.addresses())?;
+        self.pause(0, 5).await;
+        self.production.catch_up().await?;
+        self.production.world.end();
+        self.pause(0, 2).await;
+        self.start(&copy);
+        self.production = copy;
+        Ok(())
+    }
+
+    /// One member starts with `--force-new-cluster`. The others may go on without it.
+    pub(super) async fn force_new_cluster(&mut self) -> Judged {
+        self.note("life: new cluster forced");
+        let member = *self.rng.pick(&self.production.world.addresses());
+        let copy = self.copy(&[member])?;
+        if self.rng.chance(500_000) {
+            self.production.world.end();
+        }
+        self.pause(0, 3).await;
+        copy.world.set_forced(member, true);
+        self.start(&copy);
+        copy.world.set_forced(member, false);
+        self.production = copy;
+        Ok(())
+    }
+
+    /// A cluster with copies of the disks that production's `members` have now.
+    fn copy(&self, members: &[Address]) -> Judged<Site> {
+        let (old, new) = (&self.production, self.empty_world());
+        members.iter().for_each(|member| old.world.copy_member(*member, End::Kill, &new, *member));
+        let tables = members.iter().filter_map(|member| new.copy_of_tables(*member));
+        let tables = tables.max_by_key(applied_index).unwrap_or_default();
+        let (shared, _) = truth::hash_kv(&tables)?;
+        let truth = old.bucket.record(|record| record.truth.branch(shared, &tables, self.now()));
+        Ok(Site::new(new, self.bucket.for_cluster(truth)))
+    }
+
+    /// Starts a cluster at a drawn point of production's history, and sometimes its twin.
+    fn restore_production(&mut self) -> Judged<Site> {
+        const TRIES: usize = 100;
+        let (catalog, own) = (catalog(&self.bucket), intact(&self.production.bucket));
+        let own: Vec<_> =
+            catalog.timelines.iter().filter(|one| own.iter().any(|own| own.id == one.id)).collect();
+        for timeline in own.into_iter().rev().cycle().take(TRIES) {
+            let wish = self.draw_wish(&catalog, timeline);
+            let Some(restored) = self.restore(&catalog, &wish)? else { continue };
+            self.note(match wish.target {
+                Target::Revision(_) => "life: cluster restored to a revision",
+                Target::Time(_) => "life: cluster restored to a time",
+                _ => "life: cluster restored to the end",
+            });
+            let mut bump = 0;
+            if self.rng.chance(500_000) {
+                self.note("life: revision bumped");
+                bump = catalog.safe_bump(restored.report.at.revision);
+            }
+            if self.rng.chance(250_000) {
+                self.note("life: twins restored");
+                self.start_restored(&restored, bump)?;
+            }
+            return self.start_restored(&restored, bump);
+        }
+        Err(format!("archive/restore: nothing of cluster {} can be restored", self.production.bucket.cluster))
+    }
+
+    fn start_restored(&mut self, restored: &Restoration, bump: u64) -> Judged<Site> {
+        let new = self.empty_world();
+        let bucket = restored.install(&new, &self.bucket, self.world.knobs.members, bump)?;
+        let site = Site::new(new, bucket);
+        site.state().source = Some((restored.timeline.id, restored.report.at, bump));
+        self.start(&site);
+        Ok(site)
+    }
+}

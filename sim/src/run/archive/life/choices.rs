@@ -1,0 +1,162 @@
+//! Restores as the commands do, and judges their choice of the timeline and the point.
+
+use kontiki::{
+    archive::{Catalog, Target, Timeline},
+    types::Revision,
+};
+
+use super::{Judged, Life, SECOND, site::Site};
+use crate::{
+    base::units::Micros,
+    cluster::clock::true_time,
+    run::archive::{
+        chains::{catalog, intact_chains},
+        restores::{Restoration, is_owed},
+    },
+};
+
+/// How many restores an audit tries.
+const WISHES: usize = 6;
+
+/// What an operator wants back: a point in the history of the `named` timeline.
+pub(super) struct Wish<'a> {
+    named: &'a Timeline,
+    /// The timeline whose cluster has been at that point: `named`, or an ancestor.
+    home: &'a Timeline,
+    pub target: Target,
+}
+
+impl Life {
+    /// Judges the parents, the bump, and some restores.
+    pub(super) fn audit(&self) -> Judged {
+        let catalog = catalog(&self.bucket);
+        for timeline in &catalog.timelines {
+            self.judge_parent(&catalog, timeline)?;
+            let restored = self.rng.pick(&catalog.timelines).end().revision;
+            let (bump, seen) = (catalog.safe_bump(restored), self.owner(timeline).revision());
+            if restored.0 + bump as i64 <= seen.0 {
+                return Err(format!(
+                    "archive/bump: {bump} is added to {restored}, and clients have seen {seen}"
+                ));
+            }
+        }
+        for timeline in catalog.timelines.iter().rev().cycle().take(WISHES) {
+            self.restore(&catalog, &self.draw_wish(&catalog, timeline))?;
+        }
+        Ok(())
+    }
+
+    fn owner(&self, timeline: &Timeline) -> &Site {
+        let cluster = self.bucket.notes().owners[&timeline.id];
+        self.sites
+            .iter()
+            .find(|site| site.bucket.cluster == cluster)
+            .expect("a cluster that writes was started")
+    }
+
+    fn share_history(&self, one: &Timeline, other: &Timeline, until: Revision) -> bool {
+        let notes = self.bucket.notes();
+        notes.owner(one.id).truth.shares(&notes.owner(other.id).truth, until)
+    }
+
+    fn judge_parent(&self, catalog: &Catalog, timeline: &Timeline) -> Judged {
+        let (site, id) = (self.owner(timeline), timeline.id);
+        let recorded = timeline.parent().map(|parent| (parent.timeline, parent.at, parent.bump));
+        let first =
+            catalog.timelines.iter().find(|one| self.owner(one).bucket.cluster == site.bucket.cluster);
+        let source = site.state().source.filter(|_| first.is_some_and(|first| first.id == id));
+        if source.is_some() && source != recorded {
+            return Err(format!("archive/parent: {id} is restored from {source:?}, and names {recorded:?}"));
+        }
+        let Some((parent, at, _)) = recorded else { return Ok(()) };
+        self.world.probe.count("life: parent judged");
+        let mut parents = catalog.timelines.iter().filter(|one| one.id == parent);
+        if parents.any(|parent| !self.share_history(timeline, parent, at.revision)) {
+            return Err(format!("archive/parent: {id} has left {parent} before {at}"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn draw_wish<'a>(&self, catalog: &'a Catalog, named: &'a Timeline) -> Wish<'a> {
+        let (rng, mut home) = (&self.rng, named);
+        let (mut last_revision, mut last_time) = (named.end().revision, self.now() + SECOND);
+        while let Some(parent) = home.parent().filter(|_| rng.chance(400_000))
+            && let Some(ancestor) = catalog.timelines.iter().find(|one| one.id == parent.timeline)
+            && intact_chains(&self.bucket, ancestor)
+                .iter()
+                .any(|chain| (chain.from.index..=chain.to.index).contains(&parent.at.index))
+        {
+            let branched =
+                self.owner(ancestor).bucket.record(|record| record.truth.applied_at(parent.at.index.0));
+            (home, last_revision) = (ancestor, parent.at.revision.min(last_revision));
+            last_time = branched.unwrap_or_default().saturating_sub(1_000).min(last_time);
+        }
+        let first_revision =
+            home.snapshots.first().map_or(last_revision, |first| first.at.revision).min(last_revision);
+        let started = self.owner(home).state().started;
+        let target = match rng.below(6) {
+            0 => return Wish { named, home: named, target: Target::End },
+            1..=3 if started < last_time => {
+                let recent: Micros = last_time.saturating_sub(20 * SECOND).max(started);
+                Target::Time(true_time(rng.between(*rng.pick(&[started, recent]), last_time)))
+            }
+            4 => Target::Revision(*rng.pick(&[first_revision, last_revision])),
+            _ => Target::Revision(Revision(
+                rng.between(first_revision.0 as u64, last_revision.0 as u64) as i64
+            )),
+        };
+        Wish { named, home, target }
+    }
+
+    /// Restores without `--timeline`, and then with it. Returns the second result; None for a justified refusal.
+    pub(super) fn restore(&self, catalog: &Catalog, wish: &Wish<'_>) -> Judged<Option<Restoration>> {
+        let (traced, target) = catalog.trace(wish.named, wish.target);
+        match catalog.candidates(wish.target)[..] {
+            [only] => {
+                self.world.probe.count("life: timeline chosen by the command");
+                if (only.id, wish.target) != (traced.id, target)
+                    && let Ok(restored) = Restoration::of(&self.bucket, only, wish.target)
+                {
+                    self.judge(wish, &restored).map_err(|wrong| format!("{wrong}, without --timeline"))?;
+                }
+            }
+            [] => return Err(format!("archive/choice: no timeline is offered for {}", wish.target)),
+            _ => self.world.probe.count("life: choice left to the operator"),
+        }
+        let calm_since = self.owner(wish.home).state().calm_since.unwrap_or(Micros::MAX);
+        match Restoration::of(&self.bucket, traced, target) {
+            Ok(restored) => self.judge(wish, &restored).map(|()| Some(restored)),
+            Err(refusal) if is_owed(&self.bucket, wish.home, wish.target, calm_since) => Err(format!(
+                "archive/restore: {} has {} in {}: {refusal}",
+                wish.named.id, wish.target, wish.home.id
+            )),
+            Err(_) => {
+                self.world.probe.count("life: restore refused");
+                Ok(None)
+            }
+        }
+    }
+
+    fn judge(&self, &Wish { named, home, target }: &Wish<'_>, restored: &Restoration) -> Judged {
+        let (chosen, at) = (&restored.timeline, restored.report.at);
+        let judged = restored.judge(&self.world, &self.bucket);
+        judged.map_err(|wrong| format!("archive/restore: {} to {target}: {wrong}", chosen.id))?;
+        let has_wrong_clocks =
+            |timeline: &Timeline| !self.bucket.notes().owner(timeline.id).wrong_clocks.is_empty();
+        let is_the_point = match target {
+            Target::Revision(revision) => at.revision == revision,
+            Target::Time(_) if has_wrong_clocks(chosen) => true,
+            _ => self.owner(chosen).bucket.cluster == self.owner(home).bucket.cluster,
+        };
+        if !is_the_point || !self.share_history(named, chosen, at.revision) {
+            return Err(format!(
+                "archive/choice: {target} of {} is taken to be {at} of {}",
+                named.id, chosen.id
+            ));
+        }
+        if chosen.id != named.id {
+            self.world.probe.count("life: restored from an ancestor");
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,185 @@
+//! The episodes in which production's store, machines or clocks fail.
+
+use kontiki::archive::Timeline;
+
+use super::{Judged, Life, SECOND, health, site::Site};
+use crate::{
+    base::units::{Address, Micros},
+    cluster::{
+        bucket::{Trouble, WrongClock},
+        world::End,
+    },
+    run::archive::chains::intact,
+};
+
+const WEEK_MS: u64 = 7 * 86_400_000;
+
+impl Life {
+    /// While the store fails, members restart, are cut off, or take a burst.
+    pub(super) async fn outage(&self) -> Judged {
+        self.note("life: outage");
+        let (world, until) = (&self.production.world, self.now() + self.rng.between(4 * SECOND, 20 * SECOND));
+        let troubles =
+            [Trouble::Away, Trouble::Away, Trouble::Silent, Trouble::Full, Trouble::Flaky, Trouble::Slow];
+        self.bucket.begin_outage(*self.rng.pick(&troubles), until);
+        self.production.set_busy(true);
+        self.production.state().calm_since = None;
+        while self.now() < until {
+            self.pause(1, 6).await;
+            match self.rng.below(4) {
+                0 => self.overflow_backlog().await,
+                1 => {
+                    self.note("life: member cut off");
+                    let member = *self.rng.pick(&world.addresses());
+                    for (from, to) in
+                        world.addresses().into_iter().flat_map(|other| [(member, other), (other, member)])
+                    {
+                        world.net.set_link(from, to, |link| link.cut = true);
+                    }
+                }
+                _ => self.restart().await,
+            }
+        }
+        world.net.heal(world.knobs.link);
+        self.audit()
+    }
+
+    /// One member of production, or all.
+    fn some_members(&self) -> Vec<Address> {
+        let all = self.production.world.addresses();
+        if self.rng.chance(600_000) { all } else { vec![*self.rng.pick(&all)] }
+    }
+
+    async fn restart(&self) {
+        let (site, end) = (&self.production, *self.rng.pick(&[None, Some(End::Kill), Some(End::Power)]));
+        self.note(if end == Some(End::Power) { "life: power loss" } else { "life: restart" });
+        site.state().calm_since = None;
+        match end {
+            Some(end) => self.some_members().into_iter().for_each(|member| site.world.crash(member, end)),
+            None => site.stop_members().await,
+        }
+        self.pause(0, 4).await;
+        site.start_members();
+    }
+
+    /// A burst, and sometimes a clean stop right after it.
+    pub(super) async fn burst(&self) -> Judged {
+        self.overflow_backlog().await;
+        if self.rng.chance(500_000) {
+            self.stop_without_loss().await?;
+            self.production.start_members();
+        }
+        Ok(())
+    }
+
+    async fn overflow_backlog(&self) {
+        self.note("life: burst");
+        let bytes = self.bucket.options.backlog_bytes_max.unwrap_or_default() / 8;
+        for _ in 0..self.rng.between(3, 6) {
+            futures_util::future::join_all([(); 8].map(|()| self.production.put(bytes))).await;
+        }
+        self.production.compact().await;
+    }
+
+    /// Wall clocks are wrong by seconds to weeks, and are set right again.
+    pub(super) async fn clock_step(&self) -> Judged {
+        let (site, members, began) = (&self.production, self.some_members(), self.now());
+        let error_ms = self.rng.log_between(1_000, *self.rng.pick(&[60_000, 4 * WEEK_MS, 4 * WEEK_MS]));
+        let (behind_ms, ahead_ms) = *self.rng.pick(&[(error_ms, 0), (0, error_ms)]);
+        let by_ms = ahead_ms as i64 - behind_ms as i64;
+        let step = |by_ms| {
+            self.trace(format!("life: the clocks of {members:?} step by {by_ms} ms"));
+            members
+                .iter()
+                .filter_map(|member| site.world.clock(*member))
+                .for_each(|clock| clock.jump_wall(by_ms));
+        };
+        self.note(if by_ms > 0 { "life: clock set forward" } else { "life: clock set back" });
+        let until: Micros = began + self.rng.log_between(SECOND, 16 * SECOND);
+        site.bucket.record(|record| {
+            record.wrong_clocks.push(WrongClock { behind_ms, ahead_ms, during: began..until })
+        });
+        step(by_ms);
+        let set_right = async {
+            self.world.until(until).await;
+            step(-by_ms);
+        };
+        let restart = async {
+            if self.rng.chance(250_000) {
+                self.restart().await;
+            }
+        };
+        futures_util::future::join(set_right, restart).await;
+        self.audit()
+    }
+
+    /// The store has no free space until retention makes some.
+    pub(super) async fn full_store(&self) -> Judged {
+        let site = &self.production;
+        if !(1..60).contains(&self.bucket.options.retention.as_secs()) {
+            return self.outage().await;
+        }
+        self.others().for_each(|other| other.world.end());
+        site.set_busy(false);
+        for _ in 0..5 {
+            self.overflow_backlog().await;
+            site.catch_up().await?;
+            self.pause(1, 2).await;
+            if intact(&site.bucket).last().is_some_and(has_enough_to_expire) {
+                self.bucket.set_capacity(Some(self.bucket.used_bytes()));
+                self.trace("life: the store is full".into());
+                site.put(16).await;
+                if self.rng.chance(300_000) {
+                    self.restart().await;
+                }
+                site.catch_up().await?;
+                self.note("life: full store freed by retention");
+                self.bucket.set_capacity(None);
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// All objects are gone, as with a lost mount.
+    pub(super) async fn vanish(&self) -> Judged {
+        self.note("life: archive vanished");
+        self.sites.iter().for_each(|site| site.state().source = None);
+        self.harm(self.running().collect(), || self.bucket.vanish()).await
+    }
+
+    /// A delta or a snapshot is damaged or deleted, mostly a recent one.
+    pub(super) async fn harm_an_object(&self) -> Judged {
+        let Some(timeline) = intact(&self.production.bucket).pop() else { return Ok(()) };
+        let names: Vec<String> = match self.rng.chance(400_000) {
+            true => timeline.snapshots.iter().map(ToString::to_string).collect(),
+            false => timeline.deltas.iter().map(ToString::to_string).collect(),
+        };
+        let back = self.rng.log_between(1, names.len() as u64) as usize;
+        let Some(name) = names.iter().nth_back(back - 1) else { return Ok(()) };
+        let deletes = self.rng.chance(500_000);
+        self.note(if deletes { "life: object deleted" } else { "life: object damaged" });
+        self.trace(format!("life: the object is {name}"));
+        self.harm(vec![&self.production], || self.bucket.harm(name, deletes)).await
+    }
+
+    async fn harm(&self, sites: Vec<&Site>, destroy: impl FnOnce()) -> Judged {
+        let mut noticed = Vec::new();
+        for site in sites {
+            site.state().is_harmed = true;
+            site.state().calm_since = None;
+            noticed.push(health::notices_harm(site, site.archived(), health::gaps(site)));
+        }
+        destroy();
+        self.audit()?;
+        futures_util::future::try_join_all(noticed).await.map(drop)
+    }
+}
+
+/// Whether the objects before the newest snapshot take more space than two further snapshots would.
+fn has_enough_to_expire(timeline: &Timeline) -> bool {
+    let [older @ .., newest] = &timeline.snapshots[..] else { return false };
+    let deltas =
+        timeline.deltas.iter().filter(|name| name.end.index < newest.at.index).map(|name| name.bytes);
+    older.iter().map(|name| name.bytes).chain(deltas).sum::<u64>() > 2 * newest.bytes
+}

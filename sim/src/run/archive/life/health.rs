@@ -1,0 +1,104 @@
+//! Compares what members report about their backup with what can really be restored.
+
+use kontiki::{archive::TimelineId, internals::Backup, runtime::Clock as _, types::Revision};
+
+use super::{Judged, SECOND, site::Site};
+use crate::{
+    base::units::{Address, Micros},
+    drivers::host::Host as _,
+    run::archive::chains::catalog,
+};
+
+/// A member may take so long to learn of a write, or to notice that it is cut off.
+const AGE_SLACK: Micros = 5 * SECOND / 2;
+
+/// What one member's metrics show.
+struct Report {
+    member: Address,
+    backup: Backup,
+    started: Micros,
+    age: Micros,
+}
+
+fn reports(site: &Site) -> impl Iterator<Item = Report> {
+    site.world.addresses().into_iter().filter_map(|member| {
+        let (backup, started) = site.world.backup_status(member)?;
+        let age = backup.age(site.world.clock(member)?.now()) * 1000;
+        Some(Report { member, backup, started, age })
+    })
+}
+
+/// How many gaps the members have counted.
+pub(super) fn gaps(site: &Site) -> u64 {
+    reports(site).map(|report| report.backup.gaps()).sum()
+}
+
+/// The timelines that `undo` would read through the members.
+fn undo_timelines(site: &Site) -> Vec<TimelineId> {
+    let catalog = catalog(&site.bucket);
+    reports(site).filter_map(|report| Some(report.backup.owned(&catalog)?.id)).collect()
+}
+
+/// Judges the members' reports each second, for as long as the cluster exists.
+pub(super) async fn monitor(site: Site) {
+    while site.exists() {
+        if let Err(wrong) = judge_ages(&site).and_then(|()| judge_undo(&site)) {
+            return site.world.fail(wrong);
+        }
+        site.world.host.sleep(SECOND).await;
+    }
+}
+
+/// Each member's age covers the oldest write that can't be restored, or else the member's whole uptime.
+fn judge_ages(site: &Site) -> Judged {
+    let (archived, now) = (site.archived(), site.world.host.now());
+    let missing = site.bucket.record(|record| record.truth.written_after(archived));
+    let Some(since) = missing.filter(|since| since + AGE_SLACK < now && !site.state().is_harmed) else {
+        return Ok(());
+    };
+    site.world.probe.count("life: age of a lagging backup judged");
+    match reports(site).find(|report| since.max(report.started) + report.age + AGE_SLACK < now) {
+        Some(Report { member, age, .. }) => Err(format!(
+            "archive/health: member {member} of cluster {} reports an age of {} ms, and a write is missing for {} ms",
+            site.bucket.cluster,
+            age / 1000,
+            (now - since) / 1000
+        )),
+        None => Ok(()),
+    }
+}
+
+fn judge_undo(site: &Site) -> Judged {
+    let cluster = site.bucket.cluster;
+    match undo_timelines(site).iter().find(|id| site.bucket.notes().owners[*id] != cluster) {
+        Some(id) => Err(format!("archive/undo: cluster {cluster} takes timeline {id} for its own")),
+        None => Ok(()),
+    }
+}
+
+/// A backup that has recovered looks healthy, and `undo` finds its timeline.
+pub(super) async fn is_reported(site: &Site) -> Judged {
+    let looks_healthy = || reports(site).all(|report| report.age <= AGE_SLACK);
+    site.wait_for("archive/health: a sound backup looks broken", looks_healthy).await?;
+    site.wait_for("archive/undo: no member finds its timeline", || !undo_timelines(site).is_empty()).await
+}
+
+/// Objects were destroyed when the archive had `revision` and the members had counted `gaps_before`. That must show, unless
+/// the backup has recovered first; and it must recover, even if nobody writes.
+pub(super) async fn notices_harm(site: &Site, revision: Revision, gaps_before: u64) -> Judged {
+    let shows = || gaps(site) > gaps_before || reports(site).all(|report| report.age > AGE_SLACK);
+    let is_whole = || site.archived() >= revision;
+    if !is_whole() {
+        site.wait_for("archive/health: a broken backup looks healthy", || shows() || is_whole()).await?;
+        site.world.probe.count(if shows() {
+            "life: harm reported"
+        } else {
+            "life: harm repaired unreported"
+        });
+        site.wait_for("archive/lag: a broken backup stays so", is_whole).await?;
+    }
+    // An upload may have been in flight, which follows what was destroyed.
+    site.catch_up().await?;
+    site.state().is_harmed = false;
+    Ok(())
+}

@@ -1,0 +1,161 @@
+//! The life of one archive: clusters with the same names come and go, and back up to the same store.
+//!
+//! One cluster is *production*. The seed draws episodes, which are [`branches`] of its history and [`faults`]. After each
+//! episode the backup must recover by itself, and [`choices`] restores as an operator would. Beside the rules of
+//! [`super`]:
+//!
+//! | rule | demands |
+//! |---|---|
+//! | `archive/choice` | a restore gives the history that was meant; without a timeline it may refuse if there are several |
+//! | `archive/parent` | a timeline shares its parent's history up to the branch, and a restored one names its source |
+//! | `archive/bump` | the safe bump leads beyond the revisions of all clusters in the archive |
+//! | `archive/undo` | `undo` reads the cluster's own timeline |
+//! | `archive/health` | no member reports a broken backup as healthy |
+//!
+//! The clusters share their addresses, which only the simulator's own event loop allows.
+
+mod branches;
+mod choices;
+mod faults;
+mod health;
+mod site;
+
+use std::time::Duration;
+
+use kontiki::archive::ArchiveOptions;
+
+use self::site::Site;
+use super::chains::{judge_continuity, watch_removals};
+use crate::{
+    base::{rng::Rng, units::Micros},
+    cluster::{bucket::Bucket, probe::Event, truth::Truth, world::World},
+    drivers::{
+        host::{Host as _, Process},
+        storm::Executor,
+    },
+    plan::{Knobs, Plan},
+};
+
+const SECOND: Micros = 1_000_000;
+
+/// The error is a violation, which ends the life.
+type Judged<T = ()> = Result<T, String>;
+
+struct Life {
+    /// The run's world, whose own members never start.
+    world: World<Executor>,
+    bucket: Bucket<Executor>,
+    rng: Rng,
+    /// All clusters that were started, the oldest first.
+    sites: Vec<Site>,
+    production: Site,
+}
+
+/// Runs the life of the plan's seed.
+pub(in crate::run) async fn run(world: &World<Executor>, plan: &Plan) {
+    let rng = Rng::of(plan.seed, "life");
+    let bucket =
+        Bucket::new(world.host.clone(), world.probe.clone(), Rng::of(plan.seed, "store"), options(&rng));
+    world.host.spawn(Process::WORLD, Box::pin(watch_removals(world.clone(), bucket.clone())));
+    let production = Site::new(world.sibling(plan.knobs.clone(), rng.bits()), bucket.clone());
+    let mut life = Life { world: world.clone(), bucket, rng, sites: Vec::new(), production };
+    let judged = life.live().await;
+    for site in &life.sites {
+        site.world.take_failures().into_iter().for_each(|failure| world.fail(failure));
+        site.world.end();
+    }
+    let violations = std::mem::take(&mut life.bucket.notes().violations);
+    violations.into_iter().chain(judged.err()).for_each(|wrong| world.fail(wrong));
+}
+
+fn options(rng: &Rng) -> ArchiveOptions {
+    let mut options = ArchiveOptions::default();
+    options.lag_max = Duration::from_millis(*rng.pick(&[500, 1_000]));
+    options.snapshot_interval = Duration::from_secs(*rng.pick(&[3, 5, 10, 3_600]));
+    options.retention = Duration::from_secs(*rng.pick(&[0, 12, 20, 30, 86_400]));
+    options.backlog_bytes_max = Some(rng.log_between(8 << 10, 32 << 10) as usize);
+    if rng.chance(250_000) {
+        options.wal_bytes_max = rng.log_between(4 << 10, 64 << 10);
+    }
+    options
+}
+
+impl Life {
+    async fn live(&mut self) -> Judged {
+        self.start(&self.production.clone());
+        if self.rng.chance(250_000) {
+            self.note("life: twins bootstrapped");
+            let twin = self.world.sibling((*self.world.knobs).clone(), self.rng.bits());
+            self.start(&Site::new(twin, self.bucket.for_cluster(Truth::default())));
+        }
+        self.settle().await?;
+        for _ in 0..self.rng.between(3, 7) {
+            match self.rng.below(14) {
+                0 | 1 => self.disaster().await?,
+                2 | 3 => self.drill().await?,
+                4 => self.put_back().await?,
+                5 => self.force_new_cluster().await?,
+                6 | 7 => self.outage().await?,
+                8 => self.burst().await?,
+                9 | 10 => self.clock_step().await?,
+                11 => self.full_store().await?,
+                12 => self.vanish().await?,
+                _ => self.harm_an_object().await?,
+            }
+            self.settle().await?;
+        }
+        Ok(())
+    }
+
+    /// Lets all backups recover, and judges the archive. Most clusters other than production end then.
+    async fn settle(&self) -> Judged {
+        for site in self.running() {
+            site.catch_up().await?;
+            health::is_reported(site).await?;
+            site.set_busy(self.rng.chance(700_000));
+            site.state().calm_since.get_or_insert(self.now());
+        }
+        self.pause(1, 6).await;
+        self.running().for_each(|site| judge_continuity(&self.world, &site.bucket));
+        self.audit()?;
+        self.others().filter(|_| self.rng.chance(700_000)).for_each(|site| site.world.end());
+        Ok(())
+    }
+
+    fn start(&mut self, site: &Site) {
+        site.start();
+        self.sites.push(site.clone());
+    }
+
+    fn running(&self) -> impl Iterator<Item = &Site> {
+        self.sites.iter().filter(|site| site.exists())
+    }
+
+    /// The clusters that run beside production.
+    fn others(&self) -> impl Iterator<Item = &Site> {
+        self.running().filter(|site| site.bucket.cluster != self.production.bucket.cluster)
+    }
+
+    fn empty_world(&self) -> World<Executor> {
+        self.world.sibling(Knobs { members: 0, ..(*self.world.knobs).clone() }, self.rng.bits())
+    }
+
+    fn now(&self) -> Micros {
+        self.world.host.now()
+    }
+
+    /// Waits for a drawn time between so many seconds.
+    async fn pause(&self, least: u64, most: u64) {
+        self.world.host.sleep(self.rng.between(least * SECOND, most * SECOND)).await;
+    }
+
+    /// Counts an event, and shows it in the trace.
+    fn note(&self, what: &'static str) {
+        self.world.probe.count(what);
+        self.trace(what.into());
+    }
+
+    fn trace(&self, text: String) {
+        self.world.probe.event(|| Event::Fault { member: 0, text });
+    }
+}

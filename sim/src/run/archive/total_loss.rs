@@ -1,0 +1,103 @@
+//! The loss of all disks at the end of an ordinary run, whose archive has leases, users and alarms.
+
+use kontiki::{
+    archive::{Target, Timeline},
+    server::api::MemberApi as _,
+    types::Revision,
+    wire::etcdserverpb as pb,
+};
+
+use super::{LOOK_EVERY, chains::intact, restores::Restoration};
+use crate::{
+    base::{rng::Rng, units::Micros},
+    clients::client::Client,
+    cluster::{
+        bucket::Bucket,
+        world::{End, World},
+    },
+    drivers::host::Host,
+    history::{Op, Reply},
+    plan::Plan,
+    run::liveness::PATIENCE,
+};
+
+/// How long a restored cluster may take to serve, and to have an archive of its own.
+const SERVES_WITHIN: Micros = 90_000_000;
+
+/// The last thing that happens: all members and their disks are gone. A cluster with the same members and the same id is
+/// restored to some revision, serves it, and backs up to the same store.
+pub(in crate::run) async fn lose_all_disks<H: Host>(world: &World<H>, plan: &Plan) {
+    let Some(bucket) = world.bucket() else { return };
+    let Some(timeline) = intact(&bucket).pop() else { return };
+    let Some(chain) = timeline.chains().pop() else { return };
+    for member in world.addresses() {
+        world.give_up(member);
+        world.crash(member, End::Power);
+    }
+    let rng = Rng::of(plan.seed, "disaster");
+    let revision = Revision(rng.between(chain.from.revision.0 as u64, chain.to.revision.0 as u64) as i64);
+    if rng.chance(200_000) {
+        // As in a copy that was made by a tool that skips empty objects.
+        bucket.objects.objects().retain(|_, bytes| !bytes.is_empty());
+    }
+    let new = world.beside();
+    let target = Target::Revision(revision);
+    let restored = Restoration::of(&bucket, &timeline, target).and_then(|restored| {
+        Ok((restored.judge(world, &bucket)?, restored.install(&new, &bucket, plan.knobs.members, 0)?))
+    });
+    match restored {
+        Ok((hash, bucket)) => {
+            new.addresses().into_iter().for_each(|member| new.start(member));
+            let serving = serve_and_back_up(&new, &bucket, (revision, hash), timeline.id.number);
+            tokio::select! {
+                biased;
+                wrong = serving => world.fail_if(wrong),
+                () = world.host.sleep(SERVES_WITHIN) => {
+                    world.fail("archive/sealed: a restored cluster does not serve, or does not back up".into());
+                }
+            }
+        }
+        Err(failure) => world.fail(format!("archive/restore: to {target}: {failure}")),
+    }
+    world.probe.count("archive: all disks lost");
+    let violations = std::mem::take(&mut bucket.notes().violations);
+    new.failures().into_iter().chain(violations).for_each(|failure| world.fail(failure));
+    new.end();
+}
+
+/// Ends when the new cluster has shown the `expected` hash, and has a timeline with a higher number than `old`.
+async fn serve_and_back_up<H: Host>(
+    new: &World<H>,
+    bucket: &Bucket<H>,
+    (revision, expected): (Revision, u32),
+    old: u32,
+) -> Option<String> {
+    let client = Client::new(new.clone(), Op::OPERATOR, PATIENCE).as_root();
+    let hash = loop {
+        new.host.sleep(LOOK_EVERY).await;
+        if let Some(Reply::HashKv(reply)) =
+            client.call(1, pb::HashKvRequest { revision: revision.0 }).await.reply()
+        {
+            break reply.hash;
+        }
+    };
+    if hash != expected {
+        return Some(format!(
+            "archive/restore: a cluster has the HashKV {hash} at {revision}, and it was {expected}"
+        ));
+    }
+    // A deletion is taken even if the old cluster was full.
+    let delete =
+        pb::DeleteRangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
+    while client.call(1, delete.clone()).await.reply().is_none() {
+        new.host.sleep(LOOK_EVERY).await;
+    }
+    let written = new.handle(1)?.header().revision;
+    let has_it = |timeline: &Timeline| {
+        timeline.id.number > old && timeline.chains().last().is_some_and(|chain| chain.to.revision >= written)
+    };
+    while !intact(bucket).iter().any(has_it) {
+        new.host.sleep(LOOK_EVERY).await;
+    }
+    None
+}
