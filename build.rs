@@ -12,7 +12,7 @@ use std::{
 use prost::Message;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    const FILES: [&str; 11] = [
+    const FILES: [&str; 12] = [
         "kv.proto",
         "auth.proto",
         "rpc.proto",
@@ -21,6 +21,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "raft.proto",
         "storage.proto",
         "internal.proto",
+        "archive.proto",
         "browse.proto",
         "overview.proto",
         "usage.proto",

@@ -4,12 +4,14 @@
 pub use crate::runtime::task::{behind_others, work_in_batches};
 pub use crate::server::{member::stop_reason::StopReason, settings::member::Settings};
 use crate::{
+    archive::{Catalog, Point, Timeline, UnixMillis},
     error::Fault,
     runtime::Runtime,
     server::{
         Running,
         managed::{Manager, Transport},
     },
+    storage::{Disk, Paths},
 };
 
 pub async fn start<R: Runtime>(runtime: R, settings: Settings) -> Result<Running<R>, StopReason> {
@@ -25,4 +27,39 @@ pub fn starts_over<R: Runtime, T: Transport>(
     reason: &StopReason,
 ) -> Result<bool, Fault> {
     manager.starts_over(reason)
+}
+
+/// What `archive restore` adds to the directory of a member that it has restored from `timeline`.
+pub fn write_parent(
+    disk: &impl Disk,
+    paths: &Paths,
+    timeline: &Timeline,
+    (at, bump): (Point, u64),
+    now: UnixMillis,
+) -> std::io::Result<()> {
+    timeline.branch(at, bump, now).write(disk, paths)
+}
+
+/// A member's view of its continuous backup.
+#[derive(Clone)]
+pub struct Backup(std::sync::Arc<crate::server::backup::Feed>);
+
+impl Backup {
+    pub fn of<R: Runtime>(running: &Running<R>) -> Option<Self> {
+        running.backup.clone().map(Self)
+    }
+
+    /// `kontiki_backup_age_seconds`, in milliseconds.
+    pub fn age(&self, now: crate::types::Instant) -> u64 {
+        self.0.age(now)
+    }
+
+    pub fn gaps(&self) -> u64 {
+        self.0.gaps.get()
+    }
+
+    /// The timeline that `undo --archive` reads.
+    pub fn owned<'a>(&self, catalog: &'a Catalog) -> Option<&'a Timeline> {
+        catalog.owned(self.0.known().owned?)
+    }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{
+    about::{About, Fact, Parent},
     names::{DeltaName, Object, SnapshotName, TimelineId},
     point::{Link, Point},
     store::{ArchiveStore, Listed, PAGE_MAX},
@@ -13,7 +14,7 @@ use crate::{error::Fault, types::Index};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Catalog {
-    /// Those that have a snapshot or a delta, the oldest first.
+    /// Those that have a snapshot, a delta or a heartbeat, the oldest first.
     pub timelines: Vec<Timeline>,
     /// How many objects have names that no member would write. They are ignored.
     pub unknown: usize,
@@ -29,6 +30,7 @@ pub struct Timeline {
     pub snapshots: Vec<SnapshotName>,
     /// Its deltas, by their last index.
     pub deltas: Vec<DeltaName>,
+    pub(crate) about: About,
 }
 
 /// A span in which each moment can be restored.
@@ -43,7 +45,7 @@ pub struct Chain {
     pub gap: Option<Gap>,
 }
 
-/// Entries that the archive lacks, though it has later ones.
+/// Entries that the archive lacks, though it has later ones or a later heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Gap {
@@ -71,7 +73,7 @@ impl Catalog {
     /// The catalog of a listing in any order.
     pub fn of(listing: &[Listed]) -> Self {
         let (mut timelines, mut unknown) = (BTreeMap::new(), 0);
-        let new = |id: &TimelineId| Timeline { id: *id, snapshots: Vec::new(), deltas: Vec::new() };
+        let new = |id: &TimelineId| Timeline::new(*id);
         for listed in listing {
             match Object::parse(&listed.name, listed.bytes) {
                 Some(Object::Delta(name)) => {
@@ -81,9 +83,13 @@ impl Catalog {
                     timelines.entry(name.timeline).or_insert_with_key(new).snapshots.push(name);
                 }
                 Some(Object::Timeline(_) | Object::Verified(_)) => {}
-                None => unknown += 1,
+                None => match Fact::of_name(&listed.name) {
+                    Some((id, fact)) => timelines.entry(id).or_insert_with_key(new).about.add(fact),
+                    None => unknown += 1,
+                },
             }
         }
+        timelines.retain(|_, timeline| timeline.points().next().is_some());
         for timeline in timelines.values_mut() {
             timeline.snapshots.sort_by_key(|name| (name.at.index, name.at.time));
             timeline.deltas.sort_by_key(|name| (name.end.index, name.number));
@@ -91,13 +97,51 @@ impl Catalog {
         Self { timelines: timelines.into_values().collect(), unknown }
     }
 
-    /// The newest timeline that has a snapshot.
+    /// The newest timeline that has a snapshot. It may be that of a drill: see [`Catalog::candidates`].
     pub fn newest(&self) -> Option<&Timeline> {
         self.timelines.iter().rfind(|timeline| !timeline.snapshots.is_empty())
     }
 }
 
 impl Timeline {
+    pub(crate) fn new(id: TimelineId) -> Self {
+        Self { id, snapshots: Vec::new(), deltas: Vec::new(), about: About::default() }
+    }
+
+    /// Where it branched. None for a cluster that was bootstrapped, restored from a file, or begun by release 3.
+    pub fn parent(&self) -> Option<Parent> {
+        self.about.parent
+    }
+
+    /// The last that is known of its cluster, whether or not that can be restored. While the cluster is idle, the time goes on.
+    pub fn end(&self) -> Point {
+        let last = self.points().max_by_key(|point| (point.index, point.time)).unwrap_or_default();
+        self.about
+            .heartbeats
+            .last()
+            .copied()
+            .filter(|heartbeat| heartbeat.index == last.index)
+            .unwrap_or(last)
+    }
+
+    pub(super) fn points(&self) -> impl Iterator<Item = Point> {
+        let snapshots = self.snapshots.iter().map(|name| name.at);
+        snapshots.chain(self.deltas.iter().map(|name| name.end)).chain(self.about.heartbeats.iter().copied())
+    }
+
+    /// The entries that the names of its objects identify.
+    pub(super) fn links(&self) -> impl Iterator<Item = Link> {
+        let deltas = self.deltas.iter().flat_map(|name| [name.after, name.link()]);
+        deltas.chain(self.snapshots.iter().map(SnapshotName::link))
+    }
+
+    /// An index for which the names have two different entries: two clusters have written to this timeline.
+    pub(crate) fn conflict(&self) -> Option<Index> {
+        let mut digests = BTreeMap::new();
+        let differs = |link: &Link| *digests.entry(link.index).or_insert(link.digest) != link.digest;
+        self.links().find(differs).map(|link| link.index)
+    }
+
     /// What can be restored, the oldest span first.
     pub fn chains(&self) -> Vec<Chain> {
         let mut chains: Vec<Chain> = Vec::new();
@@ -127,6 +171,13 @@ impl Timeline {
         rest
     }
 
+    /// The same without the snapshots after `index`, so that a restore replays all entries from there on.
+    pub(crate) fn starting_by(&self, index: Index) -> Self {
+        let mut rest = self.clone();
+        rest.snapshots.retain(|name| name.at.index <= index);
+        rest
+    }
+
     /// The bytes of all its objects.
     pub fn bytes(&self) -> u64 {
         self.snapshots.iter().map(|name| name.bytes).chain(self.deltas.iter().map(|name| name.bytes)).sum()
@@ -134,7 +185,7 @@ impl Timeline {
 
     /// The deltas that lead furthest from an entry. The first may begin before it; each other one follows its predecessor
     /// exactly, so two histories are never spliced.
-    pub(super) fn path(&self, from: Link) -> Vec<DeltaName> {
+    pub(crate) fn path(&self, from: Link) -> Vec<DeltaName> {
         let later = &self.deltas[self.deltas.partition_point(|name| name.end.index <= from.index)..];
         let mut reached: BTreeMap<Link, DeltaName> = BTreeMap::new();
         for name in later {
@@ -153,7 +204,8 @@ impl Timeline {
     pub(super) fn gap_after(&self, end: Index) -> Option<Gap> {
         let deltas = self.deltas.iter().filter(|name| name.end.index > end).map(|name| name.after.index);
         let snapshots = self.snapshots.iter().map(|name| name.at.index).filter(|index| *index > end);
-        let last = deltas.chain(snapshots).min()?;
+        let heartbeat = self.about.heartbeats.last().map(|at| at.index).filter(|index| *index > end);
+        let last = deltas.chain(snapshots).min().or(heartbeat)?;
         Some(Gap { first: end.next(), last: last.max(end.next()) })
     }
 }

@@ -14,25 +14,34 @@
 //! |---|---|
 //! | reach the objects | [`ArchiveStore`] |
 //! | learn what can be restored, from the names alone | [`Catalog::read`], [`Timeline::chains`] |
+//! | find the timeline that is meant | [`Catalog::candidates`], [`Catalog::trace`] |
 //! | read all objects and check them | [`verify`] |
 //! | get the tables of a moment | [`Restore`] |
 //!
 //! Invariants: an object never changes; committed entries are the same on all members, so deltas may overlap; an object
 //! may hold any bytes, and a damaged one is never applied. The member writes the archive (`server/backup/archiver`).
 
+mod about;
 mod catalog;
+mod choice;
+mod dating;
 mod delta;
 mod mem_store;
 mod names;
 mod options;
 mod point;
+mod replay;
 mod restore;
 mod store;
 #[cfg(test)]
 mod tests;
 mod verify;
 
+pub use about::Parent;
+pub(crate) use about::{About, Fact};
 pub use catalog::{Catalog, Chain, Gap, Timeline};
+pub(crate) use choice::Ownership;
+pub(crate) use dating::SKEW_MS;
 pub use delta::Delta;
 pub(crate) use delta::{Run, encode};
 pub use mem_store::MemStore;
@@ -40,9 +49,10 @@ pub use names::{DeltaName, SnapshotName, TimelineId};
 pub(crate) use names::{Object, TIMELINES};
 pub use options::{Archive, ArchiveOptions};
 pub(crate) use point::Link;
-pub use point::{Point, UnixMillis};
-pub use restore::{Progress, Restore, Restored, Target};
+pub use point::{Point, Target, UnixMillis};
+pub(crate) use replay::{Observer, Step};
+pub use restore::{Caveat, Progress, Restore, Restored};
 pub(crate) use store::PAGE_MAX;
 pub use store::{ArchiveStore, Call, Listed, Upload};
 pub use verify::{Damage, verify};
-pub(crate) use verify::{PIECE_BYTES, SnapshotCheck};
+pub(crate) use verify::{PIECE_BYTES, SnapshotCheck, verify_with};

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   timelines/TIMELINE                                               empty; lists the timelines
+//!   TIMELINE/about/FACT                                              see `about`
 //!   TIMELINE/deltas/GROUP/NUMBER_LINK_LINK_rREVISION_TIME_MEMBER.delta   the entries after one link, up to the other
 //!   TIMELINE/snapshots/NUMBER_LINK_rREVISION_TIME_MEMBER.db          NUMBER is that of the delta that ends there
 //!   TIMELINE/snapshots/….db.verified                                 empty; the snapshot was read back
@@ -54,6 +55,10 @@ impl FromStr for TimelineId {
 impl TimelineId {
     pub(crate) fn marker(self) -> String {
         format!("{TIMELINES}/{self}")
+    }
+
+    pub(crate) fn about_dir(self) -> String {
+        format!("{self}/about")
     }
 
     pub(crate) fn snapshots_dir(self) -> String {
@@ -185,11 +190,11 @@ impl Object {
     }
 }
 
-fn number(text: &str) -> Option<u64> {
+pub(super) fn number(text: &str) -> Option<u64> {
     text.parse().ok().filter(|number| *number <= NUMBER_MAX)
 }
 
-fn link(text: &str) -> Option<Link> {
+pub(super) fn link(text: &str) -> Option<Link> {
     let (index, digest) = text.split_once('-')?;
     Some(Link { index: Index(number(index)?), digest: u64::from_str_radix(digest, 16).ok()? })
 }

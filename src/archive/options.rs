@@ -16,8 +16,11 @@ pub struct ArchiveOptions {
     pub snapshot_interval: Duration,
     /// How far back each moment stays restorable. Zero keeps everything.
     pub retention: Duration,
-    /// Bytes of entries that may wait in memory for their upload. None for a sixteenth of the memory budget.
+    /// Bytes of entries that may wait in memory for their upload; older ones are read from the WAL. None for a
+    /// sixteenth of the memory budget.
     pub backlog_bytes_max: Option<usize>,
+    /// Bytes of WAL segments that are kept beyond `--max-wals` while their entries wait for their upload.
+    pub wal_bytes_max: u64,
 }
 
 impl Default for ArchiveOptions {
@@ -27,6 +30,7 @@ impl Default for ArchiveOptions {
             snapshot_interval: Duration::from_secs(6 * 3600),
             retention: Duration::from_secs(7 * 24 * 3600),
             backlog_bytes_max: None,
+            wal_bytes_max: 2 << 30,
         }
     }
 }

@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     raft::{Entry, Payload},
-    types::{Index, Revision},
+    types::{Index, Revision, Term},
     wire::command,
 };
 
@@ -67,6 +67,52 @@ impl fmt::Display for Point {
     }
 }
 
+/// The moment to restore.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Target {
+    /// The end of the timeline.
+    End,
+    /// The last moment at which the store had this revision: just before the write that made the next one.
+    Revision(Revision),
+    /// All that was committed by this time, on the clock of the uploading member.
+    Time(UnixMillis),
+    /// The moment after this entry.
+    Index(Index),
+}
+
+impl Target {
+    pub(super) fn includes(self, point: Point) -> bool {
+        match self {
+            Self::End => true,
+            Self::Revision(revision) => point.revision <= revision,
+            Self::Time(time) => point.time <= time,
+            Self::Index(index) => point.index <= index,
+        }
+    }
+
+    /// Whether `point` will do if what follows it is lost.
+    pub(super) fn is_met_at(self, point: Point) -> bool {
+        match self {
+            Self::End => false,
+            Self::Revision(revision) => point.revision >= revision,
+            Self::Time(time) => point.time >= time,
+            Self::Index(index) => point.index >= index,
+        }
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::End => f.write_str("the end"),
+            Self::Revision(revision) => write!(f, "revision {revision}"),
+            Self::Time(time) => time.fmt(f),
+            Self::Index(index) => write!(f, "entry {index}"),
+        }
+    }
+}
+
 /// Identifies an entry, and with it the whole log before it, among the histories of all clusters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Link {
@@ -79,7 +125,10 @@ impl Link {
     pub fn of(entry: &Entry) -> Option<Self> {
         let Payload::Command(bytes) = &entry.payload else { return None };
         let id = command::decode(bytes).map_or(0, |request| request.id);
-        let digest = xxh3_64([entry.index.0, entry.term.0, id].map(u64::to_le_bytes).as_flattened());
-        Some(Self { index: entry.index, digest })
+        Some(Self::new(entry.index, entry.term, id))
+    }
+
+    pub(super) fn new(index: Index, term: Term, request_id: u64) -> Self {
+        Self { index, digest: xxh3_64([index.0, term.0, request_id].map(u64::to_le_bytes).as_flattened()) }
     }
 }

@@ -4,65 +4,64 @@ use std::{fmt, path::Path};
 
 use super::{
     catalog::Timeline,
-    delta::Delta,
+    dating::{self, Dates, Placement, SKEW_MS},
     names::{DeltaName, Object, SnapshotName},
-    point::{Link, Point, UnixMillis},
+    point::{Link, Point, Target, UnixMillis},
+    replay::{Observer, Replay},
     store::ArchiveStore,
-    verify::{Checked, Damage, ReadAhead, read_snapshot},
+    verify::{Checked, Damage, ReadAhead, SnapshotReader, read_delta},
 };
 use crate::{
     error::Fault,
-    interchange::{self, OWN_META_PREFIX, bbolt::Database},
-    raft::Entry,
-    state::{Machine, MachineOptions, Rows},
-    storage::{Backend, Disk, DiskFile as _, OpenMode},
-    table::{Batch, Table, Tables, Write},
-    types::Revision,
-    wire::command,
+    interchange::bbolt::Database,
+    state::Rows,
+    storage::{Backend, Disk},
+    table::{Batch, Tables},
+    types::Index,
 };
 
-/// About how many entries, rows' bytes or compacted revisions make one batch.
-const BATCH_ENTRIES: usize = 1_000;
+/// About how many bytes of rows make one batch.
 const BATCH_BYTES: usize = 1 << 20;
-const BATCH_REVISIONS: usize = 10_000;
 
-/// The moment to restore.
+/// A way in which a restore may differ from what was meant. It is shown as a sentence without its full stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Target {
-    /// The end of the timeline.
-    End,
-    /// The last moment at which the store had this revision: just before the write that made the next one.
-    Revision(Revision),
-    /// All that the uploading member had applied by this time, on its own clock.
-    Time(UnixMillis),
+pub enum Caveat {
+    /// The time is after the timeline's last moment. Its cluster was last seen at the time given here.
+    AfterEnd(Point, UnixMillis),
+    /// The time lies between two moments that are close to each other. The first one is restored.
+    Between(Point, Point),
+    /// A clock was set back between these moments.
+    SetBack(Point, Point),
+    /// Two clusters have written to the timeline, and differ in this entry.
+    TwoHistories(Index),
+    /// The cluster had keys of the v2 API.
+    V2Keys,
 }
 
-impl Target {
-    fn includes(self, point: Point) -> bool {
-        match self {
-            Self::End => true,
-            Self::Revision(revision) => point.revision <= revision,
-            Self::Time(time) => point.time <= time,
-        }
-    }
-
-    /// Whether `point` will do if what follows it is lost.
-    fn is_met_at(self, point: Point) -> bool {
-        match self {
-            Self::End => false,
-            Self::Revision(revision) => point.revision >= revision,
-            Self::Time(time) => point.time >= time,
-        }
-    }
-}
-
-impl fmt::Display for Target {
+impl fmt::Display for Caveat {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::End => f.write_str("the end"),
-            Self::Revision(revision) => write!(f, "revision {revision}"),
-            Self::Time(time) => time.fmt(f),
+            Self::AfterEnd(end, seen) => write!(
+                f,
+                "that time is after the end of the archive, which is {end}. Its cluster was last seen at {seen}; \
+                 any later writes are missing"
+            ),
+            Self::Between(before, until) => write!(
+                f,
+                "that time lies between revision {} and revision {}; the earlier one is taken",
+                before.revision, until.revision
+            ),
+            Self::SetBack(before, after) => write!(
+                f,
+                "the archive's times go back from {before} to {after}, so those on one side are wrong"
+            ),
+            Self::TwoHistories(index) => write!(
+                f,
+                "two clusters have written to this timeline, and differ in entry {index}; a restore has the data \
+                 of either one"
+            ),
+            Self::V2Keys => f.write_str("the cluster had keys of the v2 API, which an archive leaves out"),
         }
     }
 }
@@ -87,6 +86,8 @@ pub struct Restored {
     pub snapshot: SnapshotName,
     /// The damaged objects that it could do without.
     pub damaged: Vec<Damage>,
+    /// What the operator should be warned of.
+    pub caveats: Vec<Caveat>,
 }
 
 /// A restore: [`Restore::fetch`] and then [`Restore::replay`], or [`Restore::into_backend`] for both.
@@ -99,6 +100,8 @@ pub struct Restore<'a> {
     damaged: Vec<Damage>,
     report: &'a (dyn Fn(Progress) + Sync),
     progress: Progress,
+    caveats: Vec<Caveat>,
+    observer: Option<Observer<'a>>,
 }
 
 impl<'a> Restore<'a> {
@@ -112,7 +115,15 @@ impl<'a> Restore<'a> {
         target: Target,
         report: &'a (dyn Fn(Progress) + Sync),
     ) -> Result<Self, Fault> {
-        let (snapshot, progress) = plan(timeline, target, &[])?;
+        let planned = match target {
+            Target::Time(time) => {
+                let placed = Dates::of(&dating::paths(timeline)).place(time);
+                Target::Index(last_before(timeline, time, placed, &[])?.index)
+            }
+            Target::End | Target::Revision(_) | Target::Index(_) => target,
+        };
+        let (snapshot, progress) = plan(timeline, planned, &[])?;
+        let v2_keys = timeline.about.has_v2_keys.then_some(Caveat::V2Keys);
         Ok(Self {
             store,
             timeline: timeline.clone(),
@@ -121,36 +132,80 @@ impl<'a> Restore<'a> {
             damaged: Vec::new(),
             report,
             progress,
+            caveats: timeline.conflict().map(Caveat::TwoHistories).into_iter().chain(v2_keys).collect(),
+            observer: None,
         })
     }
 
-    /// Writes the snapshot to `path`, and opens it. If it is damaged, an older one is taken. The caller removes the file.
-    pub async fn fetch<D: Disk>(&mut self, disk: &D, path: &Path) -> Result<Database<D::File>, Fault> {
-        loop {
-            match self.fetch_once(disk, path).await? {
-                Ok(database) => return Ok(database),
+    /// Has the replay apply the entries one by one, and show them to `observer`.
+    pub(crate) fn observed_by(self, observer: Option<Observer<'a>>) -> Self {
+        Self { observer, ..self }
+    }
+
+    pub(crate) fn caveats(&self) -> &[Caveat] {
+        &self.caveats
+    }
+
+    /// Reads the deltas around a time, and makes the moment that it stands for the target.
+    pub(crate) async fn locate(&mut self, time: UnixMillis) -> Result<Point, Fault> {
+        let placed = loop {
+            match self.place(time).await? {
+                Ok(placed) => break placed,
                 Err(damage) => self.exclude(damage),
             }
-            (self.snapshot, self.progress) = plan(&self.timeline, self.target, &self.damaged)?;
+        };
+        let before = last_before(&self.timeline, time, placed, &self.damaged)?;
+        match placed.doubt {
+            Some((until, ..=SKEW_MS)) => self.caveats.push(Caveat::Between(before, until)),
+            Some((until, _)) => return Err(uncertain(&self.timeline, time, before, until)),
+            None if placed.ends_chain && before.time < time => {
+                self.caveats.push(Caveat::AfterEnd(before, self.timeline.end().time));
+            }
+            None => {}
+        }
+        self.caveats.extend(placed.set_back.map(|(before, after)| Caveat::SetBack(before, after)));
+        self.target = Target::Index(before.index);
+        (self.snapshot, self.progress) = plan(&self.timeline, self.target, &self.damaged)?;
+        Ok(before)
+    }
+
+    async fn place(&self, time: UnixMillis) -> Checked<Placement> {
+        let paths = dating::paths(&self.timeline);
+        let mut dates = Dates::of(&paths);
+        loop {
+            let placed = dates.place(time);
+            let Some(name) = placed.unread else { return Ok(Ok(placed)) };
+            match read_delta(self.store, name).await? {
+                Ok(delta) => dates.refine(&name, &delta),
+                Err(damage) => return Ok(Err(damage)),
+            }
         }
     }
 
-    async fn fetch_once<D: Disk>(&mut self, disk: &D, path: &Path) -> Checked<Database<D::File>> {
-        let cannot_write = |error| Fault::io(format!("write {}", path.display()), error);
-        let mut file = disk.open(path, OpenMode::Truncate).map_err(cannot_write)?;
-        let (store, snapshot) = (self.store, self.snapshot);
-        let mut take = |piece: &[u8]| {
-            file.write_at(self.progress.done, piece).map_err(cannot_write)?;
-            self.advance(piece.len() as u64);
-            Ok(())
-        };
-        if let Err(damage) = read_snapshot(store, &snapshot, &mut take).await? {
-            return Ok(Err(damage));
+    /// Writes the snapshot to `path`, and opens it. If it is damaged or can't be read, an older one is taken. The caller
+    /// removes the file.
+    ///
+    /// # Errors
+    /// Also if the target is a time that can't be mapped with certainty. The text says between which revisions it lies.
+    pub async fn fetch<D: Disk>(&mut self, disk: &D, path: &Path) -> Result<Database<D::File>, Fault> {
+        if let Target::Time(time) = self.target {
+            self.locate(time).await?;
         }
-        let name = snapshot.to_string();
-        let database = Database::open(file, &name)?;
-        interchange::check_version(&database, &name)?;
-        Ok(Ok(database))
+        let mut reader = SnapshotReader::new(self.store);
+        loop {
+            let snapshot = self.snapshot;
+            let fetched = match reader.check_history(&self.timeline, &snapshot).await? {
+                Ok(()) => reader.fetch(&snapshot, disk, path, &mut |bytes| self.advance(bytes)).await?,
+                Err(damage) => Err(damage),
+            };
+            match fetched {
+                Ok(database) => return Ok(database),
+                Err(damage) => self.exclude(damage),
+            }
+            let planned = plan(&self.timeline, self.target, &self.damaged);
+            (self.snapshot, self.progress) =
+                planned.map_err(|fault| reader.denied.take().unwrap_or(fault))?;
+        }
     }
 
     /// Applies the entries up to the target. `tables` have the rows of the fetched snapshot, and `write` writes to them.
@@ -162,16 +217,13 @@ impl<'a> Restore<'a> {
         tables: T,
         write: impl Fn(&T, Batch) -> Result<(), Fault> + Send + Sync,
     ) -> Result<Restored, Fault> {
-        let machine = Machine::open(tables, MachineOptions::default())?;
-        let mut replay = Replay { machine, write, at: self.snapshot.at, target: self.target };
-        replay.check(self.snapshot.at, &self.snapshot)?;
-        replay.compact()?;
+        let mut replay = Replay::new(tables, write, &self.snapshot, self.target, self.observer)?;
         let mut from = self.snapshot.link();
         while let Err(damage) = self.follow(&mut from, &mut replay).await? {
             self.exclude(damage);
         }
         (self.report)(Progress { done: self.progress.total, ..self.progress });
-        Ok(Restored { at: replay.at, snapshot: self.snapshot, damaged: self.damaged })
+        Ok(Restored { at: replay.at, snapshot: self.snapshot, damaged: self.damaged, caveats: self.caveats })
     }
 
     /// Fills an empty backend. The snapshot is fetched to `path`, which is removed afterwards.
@@ -195,12 +247,13 @@ impl<'a> Restore<'a> {
     async fn follow<T: Tables, W: Fn(&T, Batch) -> Result<(), Fault>>(
         &mut self,
         from: &mut Link,
-        replay: &mut Replay<T, W>,
+        replay: &mut Replay<'_, T, W>,
     ) -> Checked<()> {
-        let path = needed(self.timeline.path(*from), self.target);
+        let path = needed(&self.timeline, *from, self.target);
         let mut deltas = ReadAhead::deltas(self.store, &path);
         for name in &path {
             let delta = match deltas.delta(name).await? {
+                Ok(delta) if delta.contradicts(*from) => return Ok(Err(Damage::foreign(name))),
                 Ok(delta) => delta,
                 Err(damage) => return Ok(Err(damage)),
             };
@@ -224,28 +277,66 @@ impl<'a> Restore<'a> {
     }
 }
 
-/// The deltas of a path up to the first one that ends after the target.
-fn needed(mut path: Vec<DeltaName>, target: Target) -> Vec<DeltaName> {
+/// The deltas after `from`, up to the first one that ends after the target.
+fn needed(timeline: &Timeline, from: Link, target: Target) -> Vec<DeltaName> {
+    let mut path = timeline.path(from);
     if let Some(last) = path.iter().position(|name| !target.includes(name.end)) {
-        path.truncate(last + 1);
+        let is_needless = target == Target::Index(path[last].after.index);
+        path.truncate(last + usize::from(!is_needless));
     }
     path
 }
 
-/// Chooses the snapshot. An older one leads no further than the newest one before the target.
+/// Chooses the newest snapshot that leads to the target.
 fn plan(timeline: &Timeline, target: Target, damaged: &[Damage]) -> Result<(SnapshotName, Progress), Fault> {
-    let Some(snapshot) = timeline.snapshots.iter().rfind(|snapshot| target.includes(snapshot.at)) else {
-        let instead = match timeline.snapshots.first() {
-            Some(first) => format!("the first moment that can be restored is {}", first.at),
-            None => "it has no usable snapshot, so nothing can be restored from it".to_owned(),
-        };
-        return Err(refusal(timeline, target, damaged, &instead));
+    let mut plans =
+        timeline.snapshots.iter().rev().filter(|snapshot| target.includes(snapshot.at)).map(|snapshot| {
+            let path = needed(timeline, snapshot.link(), target);
+            check_end(timeline, target, path.last().map_or(snapshot.at, |last| last.end), damaged)?;
+            let total = snapshot.bytes + path.iter().map(|name| name.bytes).sum::<u64>();
+            Ok((*snapshot, Progress { done: 0, total }))
+        });
+    let newest = plans.next().ok_or_else(|| too_early(timeline, target, damaged))?;
+    newest.or_else(|fault| plans.find_map(Result::ok).ok_or(fault))
+}
+
+/// The last moment that is certainly not after a time, unless entries are missing there.
+fn last_before(
+    timeline: &Timeline,
+    time: UnixMillis,
+    placed: Placement,
+    damaged: &[Damage],
+) -> Result<Point, Fault> {
+    let target = Target::Time(time);
+    match (placed.before, placed.doubt.zip(timeline.snapshots.first())) {
+        (Some(before), _) if placed.ends_chain => {
+            check_end(timeline, target, before, damaged).map(|()| before)
+        }
+        (Some(before), _) => Ok(before),
+        (None, Some(((until, _), first))) => Err(uncertain(timeline, time, first.at, until)),
+        (None, None) => Err(too_early(timeline, target, damaged)),
+    }
+}
+
+fn uncertain(timeline: &Timeline, time: UnixMillis, before: Point, until: Point) -> Fault {
+    let text = format!(
+        "that time lies between revision {} and revision {} (entries {} to {}). The changes between them have no \
+         reliable time, because a clock was set or a member applied them late. Choose a revision instead; `utl log` \
+         lists the changes in an archive",
+        before.revision, until.revision, before.index, until.index
+    );
+    refusal(timeline, Target::Time(time), &[], &text)
+}
+
+fn too_early(timeline: &Timeline, target: Target, damaged: &[Damage]) -> Fault {
+    let mut instead = match timeline.snapshots.first() {
+        Some(first) => format!("the first moment that can be restored is {}", first.at),
+        None => "it has no usable snapshot, so nothing can be restored from it".to_owned(),
     };
-    let path = needed(timeline.path(snapshot.link()), target);
-    let end = path.last().map_or(snapshot.at, |last| last.end);
-    check_end(timeline, target, end, damaged)?;
-    let total = snapshot.bytes + path.iter().map(|name| name.bytes).sum::<u64>();
-    Ok((*snapshot, Progress { done: 0, total }))
+    if let Some(parent) = timeline.parent() {
+        instead += &format!(". It branched from timeline {} at {}", parent.timeline, parent.at);
+    }
+    refusal(timeline, target, damaged, &instead)
 }
 
 /// Checks that a path that ends at `end` has the target.
@@ -253,7 +344,8 @@ fn check_end(timeline: &Timeline, target: Target, end: Point, damaged: &[Damage]
     let gap = timeline.gap_after(end.index);
     let lost = |damage: &Damage| ends_after(damage, end);
     // A cluster writes nothing while it is idle, so the end of the timeline holds for any later time.
-    let complete = gap.is_none() && !damaged.iter().any(lost) && !matches!(target, Target::Revision(_));
+    let complete =
+        gap.is_none() && !damaged.iter().any(lost) && matches!(target, Target::End | Target::Time(_));
     if complete || target.is_met_at(end) {
         return Ok(());
     }
@@ -282,80 +374,4 @@ fn refusal(timeline: &Timeline, target: Target, damaged: &[Damage], instead: &st
     let causes: String = damaged.iter().map(|damage| format!("{damage}; ")).collect();
     let text = format!("cannot restore timeline {} to {target}: {causes}{instead}", timeline.id);
     if damaged.is_empty() { Fault::Refused(text) } else { Fault::Corrupt(text) }
-}
-
-/// The state machine on its way to the target.
-struct Replay<T: Tables, W> {
-    machine: Machine<T>,
-    write: W,
-    /// What the tables hold.
-    at: Point,
-    target: Target,
-}
-
-impl<T: Tables, W: Fn(&T, Batch) -> Result<(), Fault>> Replay<T, W> {
-    /// Applies what the target includes of a delta. Returns whether that is all of it.
-    fn apply(&mut self, name: &DeltaName, delta: &Delta) -> Result<bool, Fault> {
-        let marks = &delta.marks[delta.marks.partition_point(|mark| mark.index <= self.at.index)..];
-        let included = marks.iter().take_while(|mark| self.target.includes(**mark)).count();
-        let entries = |after: Point, until: Point| {
-            let offset = |point: Point| (point.index.0 - name.after.index.0) as usize;
-            &delta.entries[offset(after)..offset(until)]
-        };
-        if let Some(last) = marks[..included].last() {
-            for run in entries(self.at, *last).chunks(BATCH_ENTRIES) {
-                self.step(run, Revision(i64::MAX))?;
-            }
-            self.check(*last, name)?;
-            self.at = *last;
-        }
-        let Some(next) = marks.get(included) else { return Ok(true) };
-        if let Target::Revision(revision) = self.target {
-            for entry in entries(self.at, *next) {
-                if !self.step(std::slice::from_ref(entry), revision)? {
-                    break;
-                }
-                self.at = Point { index: entry.index, revision: self.machine.store().revision(), ..*next };
-            }
-            self.check(Point { revision, ..self.at }, name)?;
-        }
-        Ok(false)
-    }
-
-    /// Applies entries, unless they go beyond a revision. Then it returns false, and the machine can't go on.
-    fn step(&mut self, entries: &[Entry], revision_max: Revision) -> Result<bool, Fault> {
-        let (mut batch, applied) = self.machine.apply(entries, &command::decode)?;
-        if applied.revision > revision_max {
-            return Ok(false);
-        }
-        // Like a snapshot file, the result has no rows of Kontiki's own.
-        batch.writes.retain(
-            |write| !matches!(write, Write::Put(Table::Meta, key, _) if key.starts_with(OWN_META_PREFIX)),
-        );
-        (self.write)(self.machine.tables(), batch)?;
-        self.machine.publish();
-        self.compact().map(|()| true)
-    }
-
-    /// Removes what was compacted, so that the tables are no larger than the cluster's were.
-    fn compact(&self) -> Result<(), Fault> {
-        while let Some(batch) = self.machine.store().compact_step(BATCH_REVISIONS)? {
-            (self.write)(self.machine.tables(), batch)?;
-        }
-        Ok(())
-    }
-
-    /// Checks that the tables have come where the cluster was.
-    fn check(&self, expected: Point, object: &impl fmt::Display) -> Result<(), Fault> {
-        let (applied, revision) = (self.machine.applied(), self.machine.store().revision());
-        if applied >= expected.index && revision == expected.revision {
-            return Ok(());
-        }
-        Err(Fault::corrupt(format!(
-            "{object} says that entry {} has revision {}, but the restore is at entry {applied} and revision \
-             {revision}: the objects of this timeline are not from one cluster, or were renamed. Restore an \
-             earlier moment",
-            expected.index, expected.revision
-        )))
-    }
 }

@@ -82,6 +82,7 @@ impl Cluster {
         let runs = self.log[after..last].iter().map(|(entry, point)| Run {
             entries: std::slice::from_ref(entry),
             revision: point.revision,
+            earliest: point.time,
             time: point.time,
         });
         self.store.objects().insert(name.to_string(), encode(&name, &runs.collect::<Vec<_>>()));
@@ -158,7 +159,8 @@ fn a_revision_includes_what_came_before_the_next_one() {
     cluster.put_until(4);
     // One run, as after a restart.
     let (name, entries) = (cluster.delta_name(2, 4), [cluster.log[2].0.clone(), cluster.log[3].0.clone()]);
-    let run = Run { entries: &entries, revision: name.end.revision, time: name.end.time };
+    let run =
+        Run { entries: &entries, revision: name.end.revision, earliest: UnixMillis(0), time: name.end.time };
     cluster.store.objects().insert(name.to_string(), encode(&name, &[run]));
     let (restored, backend) = cluster.restore(Target::Revision(Revision(2))).unwrap();
     assert_eq!((restored.at.index, restored.at.revision), (Index(3), Revision(2)));
@@ -223,6 +225,40 @@ fn a_delta_of_another_history_does_not_continue_a_chain() {
     assert_eq!(Delta::decode(&other, &bytes), Err(framed::Broken("it was written under another name")));
     cluster.store.objects().insert(other.to_string(), bytes);
     assert_eq!(cluster.timeline().chains()[0].to.revision, Revision(11));
+}
+
+#[test]
+fn a_snapshot_of_another_history_or_moment_is_not_used() {
+    let (cluster, snapshots, _) = two_snapshots();
+    let mut twin = Cluster::with_puts(9);
+    twin.log[8].0.term = Term(3);
+    let foreign = twin.snapshot();
+    cluster.store.objects().append(&mut twin.store.objects());
+    let older = cluster.store.objects()[&snapshots[0]].clone();
+    cluster.store.objects().insert(snapshots[1].clone(), older);
+    let (mut restored, _) = cluster.restore(Target::End).unwrap();
+    assert_eq!(
+        (restored.snapshot.to_string(), &restored.damaged[0].object),
+        (snapshots[0].clone(), &foreign)
+    );
+    let (timeline, disk) = (cluster.timeline(), MemDisk::new());
+    let verified = verify_with(&cluster.store, &timeline, Some((&disk, Path::new("/db"))), &|_| {});
+    restored.damaged.reverse();
+    assert_eq!(verified.now_or_never().unwrap().unwrap(), restored.damaged);
+}
+
+#[test]
+fn a_heartbeat_shows_that_the_newest_deltas_are_gone() {
+    let (cluster, _, deltas) = two_snapshots();
+    let (end, seen) = (cluster.place(14).1, UnixMillis(60_000));
+    cluster
+        .store
+        .objects()
+        .insert(Fact::Heartbeat(Point { time: seen, ..end }).name_in(TIMELINE), Bytes::new());
+    let (restored, _) = cluster.restore(Target::Time(UnixMillis(99_000))).unwrap();
+    assert_eq!(restored.caveats, [Caveat::AfterEnd(end, seen)]);
+    cluster.store.objects().remove(&deltas[3]);
+    assert!(cluster.reach(Target::End).contains("entries 12 to 14 is missing"));
 }
 
 #[test]

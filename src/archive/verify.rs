@@ -1,6 +1,6 @@
-//! Reads objects, and checks them against their checksums.
+//! Reads objects, and checks them. A restore and a verification make the same checks.
 
-use std::{fmt, io};
+use std::{fmt, io, path::Path};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesOrdered};
@@ -11,7 +11,13 @@ use super::{
     names::{DeltaName, SnapshotName},
     store::{ArchiveStore, Call},
 };
-use crate::{error::Fault, interchange::has_checksum, storage::Sha256};
+use crate::{
+    error::Fault,
+    interchange::{self, bbolt::Database, has_checksum},
+    mvcc::{self, FINISHED, SCHEDULED},
+    storage::{Disk, DiskFile, MemDisk, OpenMode, Sha256, snapshot_body},
+    types::Revision,
+};
 
 /// How much of a snapshot is read at a time.
 pub(crate) const PIECE_BYTES: u64 = 8 << 20;
@@ -35,6 +41,10 @@ pub struct Damage {
 impl Damage {
     pub(super) fn new(object: &impl ToString, why: impl ToString) -> Self {
         Self { object: object.to_string(), why: why.to_string() }
+    }
+
+    pub(super) fn foreign(object: &impl ToString) -> Self {
+        Self::new(object, "another cluster has written it")
     }
 }
 
@@ -120,30 +130,109 @@ impl<'a> ReadAhead<'a> {
     }
 }
 
-/// Passes a snapshot's pieces to `take`, and checks them.
-pub(super) async fn read_snapshot(
-    store: &dyn ArchiveStore,
-    snapshot: &SnapshotName,
-    take: &mut (dyn FnMut(&[u8]) -> Result<(), Fault> + Send),
-) -> Checked<()> {
-    let (text, bytes) = (snapshot.to_string(), snapshot.bytes);
-    let name = text.as_str();
-    let read = move |piece: u64| {
-        let start = piece * PIECE_BYTES;
-        (PIECE_BYTES, store.get_range(name, start..bytes.min(start + PIECE_BYTES)))
-    };
-    let mut pieces = ReadAhead::new((0..bytes.div_ceil(PIECE_BYTES)).map(read));
-    let mut check = SnapshotCheck::new(bytes);
-    loop {
-        match pieces.next(text.clone()).await? {
-            Ok(Some(piece)) => {
-                check.push(&piece);
-                take(&piece)?;
-            }
-            Ok(None) => return Ok(check.finish().map_err(|why| Damage::new(snapshot, why))),
-            Err(damage) => return Ok(Err(damage)),
+pub(super) async fn read_delta(store: &dyn ArchiveStore, name: DeltaName) -> Checked<Delta> {
+    ReadAhead::deltas(store, &[name]).delta(&name).await
+}
+
+/// Reads snapshots. One that a working store does not return counts as damaged, so that another can stand in.
+pub(super) struct SnapshotReader<'a> {
+    store: &'a dyn ArchiveStore,
+    /// The store's error for the first such snapshot.
+    pub denied: Option<Fault>,
+}
+
+impl<'a> SnapshotReader<'a> {
+    pub fn new(store: &'a dyn ArchiveStore) -> Self {
+        Self { store, denied: None }
+    }
+
+    /// If the delta after a snapshot begins before it, only its contents show that the two are of one history.
+    pub async fn check_history(&self, timeline: &Timeline, snapshot: &SnapshotName) -> Checked<()> {
+        let link = snapshot.link();
+        if let Some(next) = timeline.path(link).first().filter(|next| next.after != link)
+            && read_delta(self.store, *next).await?.is_ok_and(|delta| delta.contradicts(link))
+        {
+            return Ok(Err(Damage::foreign(snapshot)));
+        }
+        Ok(Ok(()))
+    }
+
+    /// Writes a snapshot to `path`, and opens it. `count` gets the length of each piece.
+    pub async fn fetch<D: Disk>(
+        &mut self,
+        snapshot: &SnapshotName,
+        disk: &D,
+        path: &Path,
+        count: &mut (dyn FnMut(u64) + Send),
+    ) -> Checked<Database<D::File>> {
+        let cannot_write = |error| Fault::io(format!("write {}", path.display()), error);
+        let (mut file, mut offset) = (disk.open(path, OpenMode::Truncate).map_err(cannot_write)?, 0);
+        let mut take = |piece: &[u8]| {
+            file.write_at(offset, piece).map_err(cannot_write)?;
+            offset += piece.len() as u64;
+            count(piece.len() as u64);
+            Ok(())
+        };
+        if let Err(damage) = self.read(snapshot, &mut take).await? {
+            return Ok(Err(damage));
+        }
+        match open(file, snapshot) {
+            Err(Fault::Corrupt(why) | Fault::Refused(why)) => Ok(Err(Damage::new(snapshot, why))),
+            opened => opened.map(Ok),
         }
     }
+
+    /// Passes a snapshot's pieces to `take`, and checks its SHA-256.
+    async fn read(
+        &mut self,
+        snapshot: &SnapshotName,
+        take: &mut (dyn FnMut(&[u8]) -> Result<(), Fault> + Send),
+    ) -> Checked<()> {
+        let (store, text, bytes) = (self.store, snapshot.to_string(), snapshot.bytes);
+        let name = text.as_str();
+        let read = move |piece: u64| {
+            let start = piece * PIECE_BYTES;
+            (PIECE_BYTES, store.get_range(name, start..bytes.min(start + PIECE_BYTES)))
+        };
+        let mut pieces = ReadAhead::new((0..bytes.div_ceil(PIECE_BYTES)).map(read));
+        let mut check = SnapshotCheck::new(bytes);
+        let fault = loop {
+            match pieces.next(text.clone()).await {
+                Ok(Ok(Some(piece))) => {
+                    check.push(&piece);
+                    take(&piece)?;
+                }
+                Ok(Ok(None)) => return Ok(check.finish().map_err(|why| Damage::new(snapshot, why))),
+                Ok(Err(damage)) => return Ok(Err(damage)),
+                Err(fault) => break fault,
+            }
+        };
+        drop(pieces);
+        match (&fault, store.list(&snapshot.timeline.snapshots_dir(), "", 1).await) {
+            (Fault::Io { source, .. }, Ok(_)) => {
+                let damage = Damage::new(snapshot, format!("it can't be read: {source}"));
+                self.denied.get_or_insert(fault);
+                Ok(Err(damage))
+            }
+            _ => Err(fault),
+        }
+    }
+}
+
+/// Opens a snapshot's file, reads all its rows, and compares them with its name.
+fn open<F: DiskFile>(file: F, name: &SnapshotName) -> Result<Database<F>, Fault> {
+    let database = Database::open(file, "the snapshot")?;
+    interchange::check_version(&database, "the snapshot")?;
+    let compacted = |key| mvcc::compaction_revision(&database, key);
+    let newest = interchange::summarize(&database)?.revision.max(Revision(1));
+    let revision = newest.max(compacted(SCHEDULED)?).max(compacted(FINISHED)?);
+    let index = snapshot_body::applied_index(&database)?;
+    if revision != name.at.revision || index < name.at.index {
+        return Err(Fault::corrupt(format!(
+            "it is at entry {index} and revision {revision}, unlike its name"
+        )));
+    }
+    Ok(database)
 }
 
 /// Reads all objects of a timeline, and returns the damaged ones. [`Timeline::without`] then tells what is left.
@@ -156,17 +245,35 @@ pub async fn verify(
     timeline: &Timeline,
     progress: &(dyn Fn(u64) + Sync),
 ) -> Result<Vec<Damage>, Fault> {
+    verify_with(store, timeline, None::<(&MemDisk, _)>, progress).await
+}
+
+/// As [`verify`]. With a `scratch` file, it also opens each snapshot as a restore would.
+pub(crate) async fn verify_with(
+    store: &dyn ArchiveStore,
+    timeline: &Timeline,
+    scratch: Option<(&impl Disk, &Path)>,
+    progress: &(dyn Fn(u64) + Sync),
+) -> Result<Vec<Damage>, Fault> {
     let (mut damaged, mut done) = (Vec::new(), 0);
     let mut count = |bytes: u64| {
         done += bytes;
         progress(done);
     };
+    let mut reader = SnapshotReader::new(store);
     for name in &timeline.snapshots {
         let mut take = |piece: &[u8]| {
             count(piece.len() as u64);
             Ok(())
         };
-        damaged.extend(read_snapshot(store, name, &mut take).await?.err());
+        let read = match scratch {
+            Some((disk, path)) => reader.fetch(name, disk, path, &mut count).await?.map(drop),
+            None => reader.read(name, &mut take).await?,
+        };
+        damaged.extend(read.and(reader.check_history(timeline, name).await?).err());
+    }
+    if let Some(fault) = reader.denied.filter(|_| damaged.len() == timeline.snapshots.len()) {
+        return Err(fault);
     }
     let mut deltas = ReadAhead::deltas(store, &timeline.deltas);
     for name in &timeline.deltas {

@@ -73,6 +73,10 @@ unary! {
         RoleGrantPermission pb::AuthRoleGrantPermissionRequest => pb::AuthRoleGrantPermissionResponse,
         RoleRevokePermission pb::AuthRoleRevokePermissionRequest => pb::AuthRoleRevokePermissionResponse,
     }
+    "kontikipb.Archive" {
+        Timeline own::ArchiveTimelineRequest => own::ArchiveTimelineResponse,
+        Snapshot own::ArchiveSnapshotRequest => own::ArchiveSnapshotResponse,
+    }
     "kontikipb.Browse" {
         WhoAmI own::WhoAmIRequest => own::WhoAmIResponse,
     }

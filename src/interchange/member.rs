@@ -71,7 +71,21 @@ pub fn make_member<D: Disk, B: Backend>(
     source: &impl Tables,
     open: impl FnOnce(&Path) -> Result<B, Fault>,
 ) -> Result<(), Fault> {
-    member.target(disk)?.fill(|staged| build(disk, member, staged, source, open))
+    make_member_with(disk, member, source, open, |_| Ok(()))
+}
+
+/// As [`make_member`]. `add` writes more files into the directory, before that is put in place.
+pub(crate) fn make_member_with<D: Disk, B: Backend>(
+    disk: &D,
+    member: &NewMember,
+    source: &impl Tables,
+    open: impl FnOnce(&Path) -> Result<B, Fault>,
+    add: impl FnOnce(&Paths) -> std::io::Result<()>,
+) -> Result<(), Fault> {
+    member.target(disk)?.fill(|staged| {
+        build(disk, member, staged, source, open)?;
+        add(staged).map_err(|error| Fault::io(format!("write to {}", staged.member.display()), error))
+    })
 }
 
 /// Writes the member's backend, WAL and snapshot file; durable on return.

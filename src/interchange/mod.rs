@@ -42,6 +42,7 @@ pub(crate) use for_etcd::ForEtcd;
 #[allow(deprecated)]
 pub use handover::{Handed, caught_up, hand_over, take_over};
 pub use inspect::{Inspection, inspect};
+pub(crate) use member::make_member_with;
 pub use member::{NewMember, make_member};
 pub use restore_rows::Reborn;
 #[doc(hidden)]

@@ -56,6 +56,18 @@ impl HistoryId {
         Self::new(Origin(Origin::at(revision).0 | u64::from((xxh3_64(command) as u32).max(1))))
     }
 
+    /// The reverse of `Display`.
+    pub fn parse(text: &str) -> Option<Self> {
+        let hex = |text| u64::from_str_radix(text, 16).ok();
+        match text.split('-').collect::<Vec<_>>()[..] {
+            [origin] => Some(Self::new(Origin(hex(origin)?))),
+            [origin, forks, branch] => {
+                Some(Self { origin: Origin(hex(origin)?), forks: forks.parse().ok()?, branch: hex(branch)? })
+            }
+            _ => None,
+        }
+    }
+
     /// The history that `--force-new-cluster` begins.
     pub const fn forked(self, random: u64) -> Self {
         Self { forks: self.forks.saturating_add(1), branch: random, ..self }

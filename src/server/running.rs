@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::{
     runtime::Runtime,
     server::{
-        backup::{Archiver, Feed, Unopened},
+        backup::{Archiver, Feed},
         integrity::{self, CheckedMember, Integrity},
         member::{self, Exit, Handle, StopReason, Workers},
         settings::Settings,
@@ -19,7 +19,7 @@ pub struct Running<R: Runtime> {
     pub handle: Handle<R>,
     pub(super) checked: CheckedMember<R>,
     /// Set if the member has a continuous backup.
-    pub(super) backup: Option<Arc<Feed>>,
+    pub(crate) backup: Option<Arc<Feed>>,
     workers: Workers<R>,
     archiver: Option<Archiver>,
 }
@@ -33,9 +33,8 @@ impl<R: Runtime> Running<R> {
         repairing: &(dyn Fn() + Sync),
     ) -> Result<Self, StopReason> {
         let paths = Paths::new(&settings.data_dir, settings.wal_dir.as_deref());
-        let unopened = Unopened::read(&runtime.disk(), &settings, &paths);
         let booted = integrity::boot_repaired(&runtime, &settings, &paths, repairing).await?;
-        let backup = unopened.map(|unopened| unopened.open(&booted.machine, &runtime.clock()));
+        let backup = Feed::open(&runtime, &settings, &paths, &booted.machine);
         let integrity = Integrity::new(&runtime, settings.integrity, &paths, &booted.machine);
         let (is_new, backup_hooks) = (booted.is_new(), backup.clone().map(|feed| feed as _));
         let mut workers =
@@ -71,6 +70,7 @@ impl<R: Runtime> Running<R> {
 
     /// Stops the member: it accepts nothing new, and writes to the log what is on its way there.
     pub async fn stop(self) {
+        let _log = self.archiver.as_ref().map(|_| self.handle.hold_log());
         self.workers.stop().await;
         if let Some(archiver) = self.archiver {
             archiver.stop().await;

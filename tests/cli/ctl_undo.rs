@@ -257,7 +257,8 @@ async fn the_archive_has_what_was_compacted() {
     // This one has a revision 2 of its own.
     let other = Server::start().await;
     succeed(&other, "put z 1").await;
-    let foreign = undo(&other, "--rev 2 --yes").await;
+    assert_fails(&undo(&other, "--rev 2 --yes").await, 1, "--timeline 0001-");
+    let foreign = undo(&other, "--rev 2 --yes --timeline 1").await;
     assert!(
         foreign.err.contains("from another cluster") && foreign.out.contains("restored 1 key"),
         "{foreign:?}"
@@ -278,6 +279,7 @@ async fn bad_lines_are_refused_before_anything_is_sent() {
         ("a --rev 2 --lost-lease keep", "expected skip, detach"),
         ("a --snapshot=", "must not be empty"),
         ("a --snapshot=a --archive=b", "exclude each other"),
+        ("a --time=2026-03-01T14:30:00Z", "--time needs --archive"),
         ("a --timeline=1", "needs --archive"),
     ] {
         assert_fails(&ctl.clone().line(line).run().await, 128, text);

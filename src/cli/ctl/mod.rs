@@ -14,6 +14,7 @@
 //! Kept different on purpose: `alarm disarm -w fields` and comparing
 //! leases do not crash, and single quotes in `txn` keep the whole word.
 
+mod archive;
 mod ask;
 mod auth;
 mod check;
@@ -111,6 +112,7 @@ fn act(action: Action, context: Context) -> Pin<Box<dyn Future<Output = Outcome>
         Action::Put => Box::pin(kv::put(context)),
         Action::Del => Box::pin(kv::del(context)),
         Action::Undo => Box::pin(undo::undo(context)),
+        Action::ArchiveSnapshot => Box::pin(archive::snapshot(context)),
         Action::Top => Box::pin(top::top(context)),
         Action::Txn => Box::pin(txn::txn(context)),
         Action::Compaction => Box::pin(kv::compaction(context)),

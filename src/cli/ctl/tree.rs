@@ -22,6 +22,7 @@ pub enum Action {
     Put,
     Del,
     Undo,
+    ArchiveSnapshot,
     Top,
     Txn,
     Compaction,
@@ -317,6 +318,18 @@ const COMMANDS: &[Command] = &[
     },
     leaf("del", "[options] <key> [range_end]", "Deletes a key or a range of keys", DEL, Action::Del),
     undo::UNDO,
+    group(
+        "archive",
+        "Manages the continuous backup (--backup-url)",
+        &[],
+        &[leaf(
+            "snapshot",
+            "",
+            "Adds a full snapshot to the archive, and waits for it",
+            &[],
+            Action::ArchiveSnapshot,
+        )],
+    ),
     leaf(
         "txn",
         "[options]",

@@ -16,6 +16,12 @@ pub(super) static BACKUP: &[F] = &[
     )
     .by_default("5s"),
     flag(
+        "backup-max-wal-bytes",
+        Value::Uint(|s, v| s.extensions.backup.wal_bytes_max = v),
+        "how much of the WAL is kept beyond --max-wals for changes that --backup-url lacks",
+    )
+    .by_default("2147483648"),
+    flag(
         "backup-snapshot-interval",
         Value::Duration(|s, v| s.extensions.backup.snapshot_interval = v),
         "interval of full snapshots at --backup-url; one is taken sooner if the changes since the last one outgrow it",

@@ -1,156 +1,23 @@
-//! `log`: prints a stopped member's log, entry by entry, as text or JSON.
+//! `log`: prints the log of a stopped member or of an archive, entry by entry, as text or JSON.
 
-use std::{fmt::Write as _, path::Path};
+mod archived;
+mod lines;
 
-use bytes::Bytes;
+use std::path::Path;
 
+use self::lines::{Filter, Outcomes, describe, line};
+pub(super) use self::{archived::is_archive, lines::summary};
 use super::{format, member_paths, revisions};
 use crate::{
     cli::{
         emit,
-        fail::{Exit, Failure, Outcome},
+        fail::{Exit, Failure, Outcome, block_on},
         gnu_flags::Flags,
-        output::{Format, json::string},
+        output::Format,
     },
-    go,
-    membership::Change,
-    mvcc::Op,
-    raft::{Entry, LogId, Payload},
-    state::Command,
+    raft::LogId,
     storage::{OsDisk, Paths, wal},
-    types::{Index, KeyRange, RangeEnd, Revision},
-    wire::command,
 };
-
-/// What entries may be.
-const KINDS: [&str; 17] = [
-    "leader",
-    "member",
-    "range",
-    "put",
-    "delete",
-    "txn",
-    "compact",
-    "lease-grant",
-    "lease-revoke",
-    "lease-checkpoint",
-    "alarm",
-    "version",
-    "attributes",
-    "downgrade",
-    "auth",
-    "nothing",
-    "unknown",
-];
-
-/// The description of an entry.
-struct Description {
-    kind: &'static str,
-    /// What the entry does, without values.
-    detail: String,
-    /// The keys that it may change.
-    keys: Vec<KeyRange>,
-    user: String,
-}
-
-fn range_text(range: &KeyRange) -> String {
-    let key = go::quote(&range.start);
-    match &range.end {
-        RangeEnd::Single => key,
-        RangeEnd::Before(end) => format!("{key} to {}", go::quote(end)),
-        RangeEnd::Unbounded => format!("{key} to the end"),
-    }
-}
-
-fn describe_op(op: &Op, keys: &mut Vec<KeyRange>) -> String {
-    match op {
-        Op::Range(request) => format!("range {}", range_text(&request.range)),
-        Op::Put(request) => {
-            keys.push(KeyRange::single(request.key.clone()));
-            let lease = match request.lease.0 {
-                0 => String::new(),
-                id => format!(", lease {id:x}"),
-            };
-            format!("put {} ({} bytes{lease})", go::quote(&request.key), request.value.len())
-        }
-        Op::Delete(request) => {
-            keys.push(request.range.clone());
-            format!("delete {}", range_text(&request.range))
-        }
-        Op::Txn(request) => {
-            let mut list =
-                |ops: &[Op]| ops.iter().map(|op| describe_op(op, keys)).collect::<Vec<_>>().join("; ");
-            let (success, failure) = (list(&request.success), list(&request.failure));
-            format!("if {} hold {{{success}}} else {{{failure}}}", request.compare.len())
-        }
-        Op::Missing => "nothing".into(),
-    }
-}
-
-fn describe_command(command: &Command, keys: &mut Vec<KeyRange>) -> (&'static str, String) {
-    let op = |kind, op: Op, keys: &mut Vec<KeyRange>| {
-        let text = describe_op(&op, keys);
-        // Do not repeat the kind in the detail.
-        (kind, text.strip_prefix(kind).map_or(text.clone(), |rest| rest.trim_start().to_owned()))
-    };
-    match command {
-        Command::Range(request) => op("range", Op::Range(request.clone()), keys),
-        Command::Put(request) => op("put", Op::Put(request.clone()), keys),
-        Command::Delete(request) => op("delete", Op::Delete(request.clone()), keys),
-        Command::Txn(request) => op("txn", Op::Txn(request.clone()), keys),
-        Command::Compact { revision } => ("compact", format!("revision {revision}")),
-        Command::LeaseGrant { id, ttl } => ("lease-grant", format!("{:x} for {ttl}s", id.0)),
-        Command::LeaseRevoke { id } => ("lease-revoke", format!("{:x}", id.0)),
-        Command::LeaseCheckpoint(leases) => ("lease-checkpoint", format!("{} leases", leases.len())),
-        Command::Alarm { action, alarm } => {
-            ("alarm", format!("{action:?} {:?} of {}", alarm.kind, alarm.member))
-        }
-        Command::SetClusterVersion(version) => ("version", version.clone()),
-        Command::SetMemberAttributes { id, name, client_urls } => {
-            ("attributes", format!("{id} is {name} at {}", client_urls.join(",")))
-        }
-        Command::SetDowngrade { enabled, version } => ("downgrade", format!("{enabled} {version}")),
-        // The text of an action does not contain passwords.
-        Command::Auth(action) => ("auth", format!("{action:?}")),
-        Command::Nothing => ("nothing", String::new()),
-    }
-}
-
-fn describe(entry: &Entry) -> Description {
-    let mut described =
-        Description { kind: "leader", detail: String::new(), keys: Vec::new(), user: String::new() };
-    match &entry.payload {
-        Payload::Empty => {}
-        Payload::Change(change) => {
-            described.kind = "member";
-            described.detail = match change {
-                Change::Single { step, context, .. } => {
-                    format!("{:?} {} {}", step.kind, step.node, String::from_utf8_lossy(context))
-                }
-                Change::Joint { steps, .. } => format!("{} changes (joint consensus)", steps.len()),
-            };
-        }
-        Payload::Command(bytes) => match command::decode(bytes) {
-            Ok(request) => {
-                (described.kind, described.detail) = describe_command(&request.command, &mut described.keys);
-                described.user = request.user;
-            }
-            Err(fault) => (described.kind, described.detail) = ("unknown", fault.to_string()),
-        },
-    }
-    described
-}
-
-/// Whether a range has a key that begins with `prefix`.
-fn touches(range: &KeyRange, prefix: &[u8]) -> bool {
-    let from = range.start.as_ref();
-    let inside = from.starts_with(prefix);
-    match &range.end {
-        RangeEnd::Single => inside,
-        RangeEnd::Before(end) => inside || (from < prefix && prefix < end.as_ref()),
-        RangeEnd::Unbounded => inside || from < prefix,
-    }
-}
 
 /// Reads all that the log still holds, from the oldest snapshot record that its segments reach back to.
 fn read(dir: &Path) -> Result<wal::Recovered, Failure> {
@@ -192,118 +59,26 @@ pub fn log(flags: &Flags) -> Outcome {
     if !matches!(format, Format::Simple | Format::Json) {
         return Err(Failure::new(Exit::BadFeature, "log supports only the output formats simple and json"));
     }
+    let filter = Filter::of(flags)?;
+    if is_archive(&flags.args[0]) {
+        return block_on(archived::log(flags, format, &filter));
+    } else if let Some(name) = ["since", "timeline", "temp-dir"].into_iter().find(|name| flags.given(name)) {
+        return Err(Failure::args(format!("--{name} is for an archive, and {} is none", flags.args[0])));
+    }
     let paths = find_wal(flags)?;
     let backend = revisions::Backend::open(&paths);
     let log = read(&paths.wal)?;
     wal::check_end(&OsDisk, &paths)?;
-    let number = |name| {
-        u64::try_from(flags.int(name))
-            .map_err(|_| Failure::args(format!("--{name} must be a non-negative Raft index")))
-    };
-    let (from, to) = (Index(number("from")?), Index(number("to")?));
-    if let Some(unknown) = flags.list("type").iter().find(|kind| !KINDS.contains(&kind.as_str())) {
-        return Err(Failure::args(format!(
-            "--type {unknown} is invalid; expected one of {}",
-            KINDS.join(", ")
-        )));
-    }
-    let (kinds, prefix) = (flags.list("type"), Bytes::from(flags.text("prefix").to_owned()));
     let revisions = revisions::of_log(&log, backend).unwrap_or_else(|fault| {
         tell!("Warning: the entries' revisions are not known: {fault}");
         Vec::new()
     });
     for (at, entry) in log.entries.iter().enumerate() {
-        if entry.index < from || (to.0 > 0 && entry.index > to) {
-            continue;
+        let (described, revision) = (describe(entry), revisions.get(at).copied().flatten());
+        if filter.takes(entry, &described) {
+            let known = Outcomes { committed: entry.index <= log.hard_state.commit, revision, times: None };
+            emit(line(format, entry, &described, known).into())?;
         }
-        let described = describe(entry);
-        let of_kind = kinds.is_empty() || kinds.iter().any(|kind| kind == described.kind);
-        if !of_kind || !(prefix.is_empty() || described.keys.iter().any(|range| touches(range, &prefix))) {
-            continue;
-        }
-        let (committed, revision) =
-            (entry.index <= log.hard_state.commit, revisions.get(at).copied().flatten());
-        emit(line(format, entry, &described, committed, revision).into())?;
     }
     Ok(())
-}
-
-/// An entry as the simple format has it, without the end of the line.
-pub(super) fn summary(entry: &Entry) -> String {
-    line(Format::Simple, entry, &describe(entry), false, None).trim_end().to_owned()
-}
-
-/// `revision` is the store's revision after the entry, if it is known.
-fn line(
-    format: Format,
-    entry: &Entry,
-    described: &Description,
-    committed: bool,
-    revision: Option<Revision>,
-) -> String {
-    let Entry { index, term, .. } = entry;
-    let Description { kind, detail, user, .. } = described;
-    let revision = revision.map(|revision| revision.to_string());
-    if format == Format::Json {
-        let revision = revision.as_deref().unwrap_or("null");
-        let (detail, user) = (string(detail), string(user));
-        return format!(
-            "{{\"index\":{index},\"term\":{term},\"committed\":{committed},\"type\":\"{kind}\",\"user\":{user},\"detail\":{detail},\"revision\":{revision}}}\n"
-        );
-    }
-    let mut line = format!("{index} {term} {kind}");
-    for (text, before) in [(detail, " "), (user, " by "), (&revision.unwrap_or_default(), " => revision ")] {
-        if !text.is_empty() {
-            let _ = write!(line, "{before}{text}");
-        }
-    }
-    line + "\n"
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{
-        mvcc::{DeleteRequest, PutRequest, TxnRequest},
-        types::LeaseId,
-    };
-
-    #[test]
-    fn commands_are_told_without_values() {
-        let put =
-            PutRequest { key: "a".into(), value: "secret".into(), lease: LeaseId(16), ..Default::default() };
-        let range = KeyRange::from_wire("b".into(), "c".into());
-        let delete = DeleteRequest { range, prev_kv: false };
-        let txn = TxnRequest {
-            compare: Vec::new(),
-            success: vec![Op::Put(put.clone())],
-            failure: vec![Op::Delete(delete.clone())],
-        };
-        for (command, kind, detail) in [
-            (Command::Put(put), "put", "\"a\" (6 bytes, lease 10)"),
-            (Command::Delete(delete), "delete", "\"b\" to \"c\""),
-            (
-                Command::Txn(txn),
-                "txn",
-                "if 0 hold {put \"a\" (6 bytes, lease 10)} else {delete \"b\" to \"c\"}",
-            ),
-        ] {
-            assert_eq!(describe_command(&command, &mut Vec::new()), (kind, detail.to_owned()));
-        }
-    }
-
-    #[test]
-    fn ranges_touch_what_they_have_keys_of() {
-        let range = |from: &str, to: &str| KeyRange::from_wire(from.to_owned().into(), to.to_owned().into());
-        for (from, to, expect) in [
-            ("b/1", "", true),
-            ("a", "", false),
-            ("a", "c", true),
-            ("a", "b", false),
-            ("a", "\0", true),
-            ("c", "\0", false),
-        ] {
-            assert_eq!(touches(&range(from, to), b"b/"), expect, "{from} {to:?}");
-        }
-    }
 }

@@ -62,7 +62,8 @@ pub(super) fn run(line: &[String]) -> Outcome {
     OsDisk::restrict_umask();
     // Other commands read backups and archives, or are the advice themselves.
     let reads_member = match action {
-        Action::Export | Action::Defrag | Action::Backup | Action::Migrate | Action::Log => true,
+        Action::Export | Action::Defrag | Action::Backup | Action::Migrate => true,
+        Action::Log => !flags.args.iter().any(|argument| log::is_archive(argument)),
         Action::HashKv | Action::Keys | Action::Verify => {
             flags.args.iter().any(|path| Path::new(path).is_dir())
         }

@@ -117,6 +117,9 @@ const SNAPSHOT: &[Command] = &[
 
 const TIMELINE: Flag = Flag::new("timeline", Kind::Text, "", "Only this timeline, by name or number");
 
+const TEMP_DIR: Flag =
+    Flag::new("temp-dir", Kind::Text, "", "Directory for a copy of the store, if not TMPDIR");
+
 const ARCHIVE: &[Command] = &[
     leaf(
         "list",
@@ -133,6 +136,15 @@ const ARCHIVE: &[Command] = &[
             "<backup URL>",
             "Restores a moment into the --data-dir of a new cluster's member, or into the snapshot file --output",
             &[
+                Flag::switch(
+                    "auto-bump",
+                    "Bump the revision far above all that the archive has seen, and mark the earlier ones as compacted",
+                ),
+                Flag::switch(
+                    "dry-run",
+                    "Replay in a temporary directory, show the moment, and create nothing",
+                ),
+                Flag::new("index", Kind::Int, "0", "Restore the moment after this Raft entry"),
                 Flag::new("output", Kind::Text, "", "Snapshot file to create, in place of a data directory"),
                 Flag::new(
                     "revision",
@@ -151,7 +163,7 @@ const ARCHIVE: &[Command] = &[
                     "timeline",
                     Kind::Text,
                     "",
-                    "Timeline, by name or number; by default the newest, at --time if that is given",
+                    "Timeline, by name or number; required if more than one could be meant",
                 ),
             ],
             Action::ArchiveRestore,
@@ -161,7 +173,20 @@ const ARCHIVE: &[Command] = &[
         "verify",
         "<backup URL>",
         "Reads all objects, and reports those that are damaged or missing",
-        &[TIMELINE],
+        &[
+            Flag::new(
+                "max-age",
+                Kind::Duration,
+                "0s",
+                "Fail if the cluster was last seen longer ago than this",
+            ),
+            Flag::switch(
+                "replay",
+                "Also apply all entries, and compare the result with that of the newest snapshot",
+            ),
+            TEMP_DIR,
+            TIMELINE,
+        ],
         Action::ArchiveVerify,
     ),
 ];
@@ -238,11 +263,14 @@ const COMMANDS: &[Command] = &[
     ),
     leaf(
         "log",
-        "<data directory>",
-        "Prints the Raft entries in a member's WAL, with the revision after each",
+        "<data directory or backup URL>",
+        "Prints the Raft entries in a member's WAL or an archive, with the revision after each",
         &[
             Flag::new("from", Kind::Int, "0", "First index to print"),
             Flag::new("prefix", Kind::Text, "", "Only entries that may change keys with this prefix"),
+            Flag::new("since", Kind::Text, "", "For an archive: only entries from this time on"),
+            TEMP_DIR,
+            TIMELINE,
             Flag::new("to", Kind::Int, "0", "Last index to print; 0 for no limit"),
             Flag::new("type", Kind::List, "", "Only entries of these types, such as put or member"),
             WAL_DIR,

@@ -16,7 +16,7 @@ impl Feed {
             let known = *feed.known();
             shown.age.set(gauge(feed.age(clock.now()) / 1000));
             shown.last_success.set(gauge(known.complete_at.0 / 1000));
-            shown.last_snapshot.set(gauge(known.snapshot_at.0 / 1000));
+            shown.last_snapshot.set(gauge(known.snapshot_at().0 / 1000));
             shown.revision.set(known.revision.0);
             shown.uploader.set(known.uploads.into());
             shown.backlog.set(gauge(feed.backlog_bytes() as u64));

@@ -14,7 +14,4 @@ pub(super) mod snap_db;
 #[cfg(not(any(madsim, fuzzing)))]
 pub(crate) mod store;
 
-pub(super) use archiver::{
-    Archiver,
-    feed::{Feed, Unopened},
-};
+pub(crate) use archiver::{Archiver, feed::Feed};

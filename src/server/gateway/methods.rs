@@ -9,7 +9,7 @@ use super::json::Json;
 use crate::wire::DESCRIPTORS;
 
 /// The paths below `/v3/`.
-const PATHS: [(&str, &str); 60] = [
+const PATHS: [(&str, &str); 62] = [
     ("kv/range", "/etcdserverpb.KV/Range"),
     ("kv/put", "/etcdserverpb.KV/Put"),
     ("kv/deleterange", "/etcdserverpb.KV/DeleteRange"),
@@ -61,6 +61,8 @@ const PATHS: [(&str, &str); 60] = [
     ("election/leader", "/v3electionpb.Election/Leader"),
     ("election/observe", "/v3electionpb.Election/Observe"),
     ("election/resign", "/v3electionpb.Election/Resign"),
+    ("kontiki/archive/timeline", "/kontikipb.Archive/Timeline"),
+    ("kontiki/archive/snapshot", "/kontikipb.Archive/Snapshot"),
     ("kontiki/browse/whoami", "/kontikipb.Browse/WhoAmI"),
     ("kontiki/browse/history", "/kontikipb.Browse/KeyHistory"),
     ("kontiki/overview/get", "/kontikipb.Overview/Get"),

@@ -10,6 +10,7 @@
 //! - a member that does not answer delays a response by a second at most, and the response names it;
 //! - every response has a limit, whatever the number of keys, leases, watches and clients.
 
+mod archive;
 mod browse;
 mod gather;
 mod overview;
@@ -34,13 +35,15 @@ use crate::{
             client::{Client, OnLearner},
             serve,
         },
+        backup::Feed,
         member::Handle,
         metrics::Metrics,
         net::Tls,
         running::Running,
     },
     wire::kontikipb::{
-        browse_server::BrowseServer, overview_server::OverviewServer, usage_server::UsageServer,
+        archive_server::ArchiveServer, browse_server::BrowseServer, overview_server::OverviewServer,
+        usage_server::UsageServer,
     },
 };
 
@@ -49,6 +52,7 @@ pub(crate) use usage::UsageState;
 /// The services of one member.
 pub(crate) struct Inspector<R: Runtime> {
     member: Handle<R>,
+    backup: Option<Arc<Feed>>,
     metrics: Arc<Metrics>,
     peer_tls: Arc<Tls>,
     reporter: overview::Reporter<R>,
@@ -64,7 +68,14 @@ impl<R: Runtime> Inspector<R> {
         usage: Arc<UsageState>,
     ) -> Arc<Self> {
         let reporter = overview::Reporter::new(running, &metrics, client_tls);
-        Arc::new(Self { member: running.handle.clone(), metrics, peer_tls, reporter, usage })
+        Arc::new(Self {
+            member: running.handle.clone(),
+            backup: running.backup.clone(),
+            metrics,
+            peer_tls,
+            reporter,
+            usage,
+        })
     }
 
     /// The client that sent a request. Learners serve it, too.
@@ -90,6 +101,7 @@ impl<R: Runtime> OwnServices for Inspector<R> {
     fn serve(self: Arc<Self>, service: &str, request: http::Request<Body>) -> Option<Answering> {
         let message_bytes_max = self.member.limits().message_bytes_max();
         match service {
+            "kontikipb.Archive" => Some(serve!(ArchiveServer, self, request, message_bytes_max)),
             "kontikipb.Browse" => Some(serve!(BrowseServer, self, request, message_bytes_max)),
             "kontikipb.Overview" => Some(serve!(OverviewServer, self, request, message_bytes_max)),
             "kontikipb.Usage" => Some(serve!(UsageServer, self, request, message_bytes_max)),

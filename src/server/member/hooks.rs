@@ -64,4 +64,7 @@ pub(crate) trait BackupHooks<C>: Send + Sync {
 
     /// A snapshot has replaced the entries up to `index`.
     fn installed(&self, index: Index, clock: &C);
+
+    /// The first entry that the backup may still need, and how many bytes of the WAL may be kept for it.
+    fn needs_log(&self) -> (Index, u64);
 }

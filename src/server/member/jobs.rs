@@ -31,6 +31,8 @@ pub(crate) enum LogJob {
     Checkpoint(Snapshot),
     /// Read at most so many durable bytes from this place on, for the scrubber.
     Reread(Place, usize, oneshot::Sender<Result<Piece, Fault>>),
+    /// The same for the backup, which looks for the entries from this index on.
+    ReadFor(Index, Place, usize, oneshot::Sender<Result<Piece, Fault>>),
     /// Begin a new segment, and reply with its first index.
     Cut(oneshot::Sender<Index>),
     /// At the next checkpoint that reaches this index, set the earlier segments aside, and reply.

@@ -6,6 +6,7 @@ use tokio::sync::oneshot;
 
 use super::{
     driver::{Reports, Way},
+    hooks::BackupHooks,
     jobs::LogJob,
     stats::Stats,
     stop_reason::Exits,
@@ -31,6 +32,7 @@ pub(crate) struct LogWorker<R: Runtime> {
     pub exits: Exits,
     pub clock: R::Clock,
     pub stats: Arc<Stats>,
+    pub backup: Option<Arc<dyn BackupHooks<R::Clock>>>,
     /// A [`LogJob::SetAside`] that waits for its checkpoint.
     pub set_aside: Option<(Index, oneshot::Sender<()>)>,
     /// Set after a fault. The worker then writes nothing more, because it no longer knows what is durable.
@@ -84,6 +86,9 @@ impl<R: Runtime> LogWorker<R> {
                 }
                 LogJob::Checkpoint(snapshot) => checkpoint = Some(snapshot),
                 LogJob::Reread(from, bytes_max, reply) => rereads.push((from, bytes_max, reply)),
+                LogJob::ReadFor(first, from, bytes_max, reply) => {
+                    _ = reply.send(self.wal.read_for(first, from, bytes_max));
+                }
                 LogJob::Cut(reply) => _ = reply.send(self.wal.begin_segment()?),
                 LogJob::SetAside(index, reply) => self.set_aside = Some((index, reply)),
             }
@@ -125,7 +130,8 @@ impl<R: Runtime> LogWorker<R> {
             let _ = reply.send(());
         }
         self.wal.release_to(index);
-        self.wal.purge()?;
+        let (first, bytes_max) = self.backup.as_ref().map(|backup| backup.needs_log()).unwrap_or_default();
+        self.wal.purge_keeping(first, bytes_max)?;
         self.files.purge()?;
         tracing::info!(snapshot_index = index.0, "saved snapshot");
         let report = Report { flushed: Some(index), ..Report::default() };

@@ -231,6 +231,7 @@ fn log_worker<R: Runtime>(
         exits: shared.exits.clone(),
         clock: shared.runtime.clock(),
         stats: shared.stats.clone(),
+        backup: shared.backup.clone(),
         set_aside: None,
         failed: false,
     }

@@ -9,7 +9,8 @@ families! {
     BackupMetrics {
         age: IntGauge = gauge(
             "kontiki_backup_age_seconds",
-            "For how long a change has been missing from the backup, as far as this member knows; 0 if none is.");
+            "For how long a write may have been missing from what can be restored; 0 if none is. It also rises while this \
+             member can't reach the quorum or the store.");
         last_success: IntGauge = gauge(
             "kontiki_backup_last_success_timestamp_seconds",
             "The time up to which the backup is known to be complete; 0 until this member has seen it.");
@@ -22,7 +23,8 @@ families! {
         failures: IntCounter =
             counter("kontiki_backup_failures_total", "Uploads, listings and removals that failed, and damaged objects.");
         gaps: IntCounter = counter(
-            "kontiki_backup_gaps_total", "How often entries were gone before they were uploaded.");
+            "kontiki_backup_gaps_total",
+            "How often history was lost: entries were gone before their upload, or objects vanished or were damaged.");
     }
 }
 

@@ -1,6 +1,10 @@
 //! Where an archive is: the value of `--backup-url`, and the argument of the commands that read archives.
 
-use std::{fmt, net::Ipv4Addr, path::PathBuf};
+use std::{
+    fmt,
+    net::Ipv4Addr,
+    path::{Path, PathBuf},
+};
 
 use crate::go;
 
@@ -104,7 +108,10 @@ fn mistake(path: &str) -> Option<&'static str> {
     const SCHEMES: [&str; 9] = ["s3", "gs", "gcs", "az", "azure", "file", "http", "https", "nfs"];
     let first = path.split('/').next()?.to_ascii_lowercase();
     let is_host = first.parse::<Ipv4Addr>().is_ok() || first.ends_with(".com") || first.ends_with(".net");
-    let lacks_colon = path[first.len()..].starts_with("//")
+    // A script may double the slash before a directory that exists.
+    let is_local =
+        Path::new(path).ancestors().any(|dir| dir.parent() == Some(Path::new("/")) && dir.is_dir());
+    let lacks_colon = (path[first.len()..].starts_with("//") && !is_local)
         || (SCHEMES.contains(&first.split(' ').next()?) && path.contains(['/', ' ']));
     let has_variable = path
         .split('$')
@@ -151,6 +158,7 @@ mod tests {
             ("backups/a:/b", "backups/a:/b"),
             ("file:///mnt/back%20up@1", "/mnt/back up@1"),
             ("my backups/etcd", "my backups/etcd"),
+            ("//tmp/etcd", "//tmp/etcd"),
             ("./s3:bucket", "./s3:bucket"),
             ("/mnt/c$/etcd", "/mnt/c$/etcd"),
             ("file:///mnt/$A", "/mnt/$A"),

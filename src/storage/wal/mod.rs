@@ -41,7 +41,7 @@ mod beginning;
 mod content;
 mod extent;
 mod frame;
-mod recent;
+mod lookup;
 mod recover;
 mod salvage;
 mod scrub;
@@ -60,7 +60,7 @@ pub use crate::deprecated::wal::*;
 
 pub(crate) use beginning::{FirstCommand, first_command};
 pub(crate) use extent::{EndMark, check_end, forget_end};
-pub(crate) use recent::recent;
+pub(crate) use lookup::{Lookup, Wanted};
 pub(crate) use salvage::{Remains, identity, salvage};
 pub(crate) use scrub::{Piece, Place, Scrub};
 pub(super) use segment::hex;

@@ -21,6 +21,9 @@ use crate::{
     wire::{raft::encode_entry, raftpb, walpb},
 };
 
+/// With less free space than this, no segments are kept for the backup.
+const KEEPING_ROOM_MIN: u64 = 1 << 30;
+
 /// A log that is open for writing. It holds the lock of every segment that is not released.
 #[derive(Debug)]
 pub struct Wal<D: Disk> {
@@ -364,6 +367,11 @@ impl<D: Disk> Wal<D> {
 
     /// Removes released segments, the oldest first, down to `wals_max`; returns how many.
     pub fn purge(&mut self) -> Result<usize, Fault> {
+        self.purge_keeping(Index(0), 0)
+    }
+
+    /// As [`Self::purge`], but keeps up to `bytes_max` more for the entries from `first` on, while the disk has room.
+    pub(crate) fn purge_keeping(&mut self, first: Index, bytes_max: u64) -> Result<usize, Fault> {
         self.usable()?;
         if self.options.wals_max == 0 {
             return Ok(0);
@@ -371,6 +379,10 @@ impl<D: Disk> Wal<D> {
         let names = segment::list(&self.disk, &self.dir)?;
         let first_held = self.held.first().map_or(self.name.seq, |(name, _)| name.seq);
         let surplus = names.len().saturating_sub(self.options.wals_max);
+        let needless = names.iter().rposition(|name| name.index <= first).unwrap_or(0);
+        let has_room = bytes_max > 0 && self.disk.room(&self.dir).is_ok_and(|room| room >= KEEPING_ROOM_MIN);
+        let extra = if has_room { bytes_max / self.options.segment_bytes.max(1) } else { 0 };
+        let surplus = surplus.min(needless).max(surplus.saturating_sub(extra as usize));
         let mut removed = 0;
         for name in names.iter().take(surplus).take_while(|name| name.seq < first_held) {
             let path = name.path(&self.dir);
@@ -415,6 +427,37 @@ impl<D: Disk> Wal<D> {
         let needed = segments.iter().rposition(|(name, _)| name.index <= self.snapshot).unwrap_or(0);
         let found = segments[needed..].iter().find(|(name, _)| name.seq >= from.seq);
         let (name, file) = found.copied().unwrap_or((self.name, &self.tail));
+        self.piece(name, file, from, bytes_max, DiskFile::read_device_at)
+    }
+
+    /// Reads durable bytes for a [`Lookup`](super::Lookup) of the entries from `first` on: at `from`, unless they begin in
+    /// a later segment.
+    pub(crate) fn read_for(&self, first: Index, from: Place, bytes_max: usize) -> Result<Piece, Fault> {
+        let names = segment::list(&self.disk, &self.dir)?;
+        let names = segment::newest_run(&names);
+        let start = names.iter().rposition(|name| name.index <= first);
+        let name = start.and_then(|start| names[start..].iter().find(|name| name.seq >= from.seq));
+        let name =
+            *name.ok_or_else(|| Fault::corrupt(format!("the segment with entry {first} was purged")))?;
+        let mut open = self.held.iter().map(|(name, file)| (*name, file)).chain([(self.name, &self.tail)]);
+        let file = match open.find(|(held, _)| *held == name) {
+            Some((_, file)) => file,
+            None => &self
+                .disk
+                .open(&name.path(&self.dir), OpenMode::Read)
+                .map_err(|error| Fault::io(format!("opening {}", name.text()), error))?,
+        };
+        self.piece(name, file, from, bytes_max, DiskFile::read_at)
+    }
+
+    fn piece(
+        &self,
+        name: Name,
+        file: &D::File,
+        from: Place,
+        bytes_max: usize,
+        read: fn(&D::File, u64, &mut [u8]) -> std::io::Result<usize>,
+    ) -> Result<Piece, Fault> {
         let (path, is_tail) = (name.path(&self.dir), name == self.name);
         let fault = |error| Fault::reading(format!("reading {}", path.display()), error);
         let at = if name.seq == from.seq { from } else { Place { seq: name.seq, offset: 0 } };
@@ -422,7 +465,7 @@ impl<D: Disk> Wal<D> {
         let left = end.saturating_sub(at.offset);
         let mut bytes = vec![0; left.min(bytes_max as u64) as usize];
         // What a file that was cut short lacks stays zeros, which are damage.
-        file.read_device_at(at.offset, &mut bytes).map_err(fault)?;
+        read(file, at.offset, &mut bytes).map_err(fault)?;
         let log_end = Place { seq: self.name.seq, offset: self.durable };
         Ok(Piece { path, at, ends_segment: bytes.len() as u64 == left, log_end, bytes })
     }

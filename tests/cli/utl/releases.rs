@@ -158,6 +158,20 @@ fn the_v2_data_and_the_saved_index_of_format_3_are_read() {
     assert!(!server.log().contains("failed to load the saved key index"), "{}", server.log());
 }
 
+#[test]
+fn a_member_of_format_3_goes_on_in_its_archive() {
+    let dir = unpack(&archives().join("format-3-v2.tar.gz"));
+    let continuous = dir.path().join("archive");
+    let flags = ["--enable-v2", "--backup-max-lag=250ms", "--backup-url", text(&continuous)];
+    let server = Server::start(&kontiki(), &dir.path().join("data"), &flags);
+    ctl(&server, &format!("{ROOT} put a 4"));
+    await_backup(&continuous, 10);
+    server.stop();
+    let done = process::utl(["archive", "verify", text(&continuous)]).run_blocking();
+    assert!(done.out.lines().count() == 1 && done.out.contains("from revision 6 "), "{done:?}");
+    assert!(done.err.contains("keys of the v2 API"), "{done:?}");
+}
+
 fn unpack(archive: &Path) -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("a directory");
     succeed("tar", ["-xzf", text(archive), "--no-same-owner", "-C", text(dir.path())]);

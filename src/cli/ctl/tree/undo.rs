@@ -7,6 +7,7 @@ pub const UNDO_FLAGS: &[Flag] = &[
     Flag::switch("prefix", "match keys with the given prefix"),
     Flag::switch("from-key", "match keys greater than or equal to the given key, in byte order"),
     Flag::new("rev", Kind::Int, "0", "revision to go back to, which is the one before the mistake"),
+    Flag::new("time", Kind::Text, "", "time to go back to, such as 2026-03-01T14:30:00Z; needs --archive"),
     Flag::new("snapshot", Kind::Text, "", "snapshot file to read that revision from"),
     Flag::new("archive", Kind::Text, "", "archive to read that revision from: the cluster's --backup-url"),
     Flag::new(
@@ -37,7 +38,7 @@ pub const UNDO_FLAGS: &[Flag] = &[
 
 pub(super) const UNDO: Command = Command {
     more: "Without --rev, lists the latest deletions in the range, with the revision that undoes each.\n\
-           With --rev, shows how the keys differ from that revision, and asks before it restores the deleted ones.\n\
+           With --rev or --time, shows how the keys differ from that revision, and asks before it restores the deleted ones.\n\
            Keys that were written since stay as they are, unless --overwrite or --delete-new is given.\n\
            A key that changes after the plan was made is never overwritten.\n\
            An interrupted undo continues when it is run again.",

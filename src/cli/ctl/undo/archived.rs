@@ -1,19 +1,25 @@
 //! Reads the past from the archive of a continuous backup, by restoring it into a temporary directory.
 
-use super::{deletions::Deletions, stored::Stored};
+use tonic::Code;
+
+use super::{cluster::Cluster, deletions::Deletions, stored::Stored};
 use crate::{
-    archive::{Progress, Restore, Target, Timeline},
+    archive::{Caveat, Link, Ownership, Progress, Restore, Target, Timeline, UnixMillis},
     cli::{
-        archive::{Opened, Scratch, failure, progress_bar},
+        archive::{Opened, choose_among, failure, progress_bar},
+        ctl::client::CallError,
         fail::{Exit, Failure},
+        scratch::Scratch,
     },
     error::Fault,
     mvcc::KvRef,
+    node::HistoryId,
     state::Rows,
     storage::{Backend as _, OsDisk, RocksBackend},
     sync::{Mutex, lock},
     table::{Batch, Table, Write},
-    types::{ClusterId, KeyRange, Revision, SubRevision},
+    types::{Index, KeyRange, Revision, SubRevision},
+    wire::kontikipb::ArchiveTimelineRequest,
 };
 
 const COPY_BYTES: usize = 1 << 20;
@@ -24,50 +30,93 @@ pub struct Archived {
     timeline: Timeline,
     /// What messages call it.
     pub name: String,
-    /// Whether it was chosen as the one that the cluster writes.
+    /// Whether the cluster writes it.
     pub is_own: bool,
 }
 
+/// Asks a member which timeline it writes. The error is a part of a sentence.
+async fn ownership(cluster: &Cluster) -> Result<Ownership, String> {
+    let response = cluster.call(ArchiveTimelineRequest {}).await.map_err(|error| match error {
+        CallError::Status(status) if status.code() != Code::Unimplemented => status.message().to_owned(),
+        CallError::Status(_) => "the endpoint is etcd, a proxy or an older release of Kontiki".into(),
+        CallError::Deadline => "the member has not responded in time".into(),
+    })?;
+    let link = Link { index: Index(response.index), digest: response.digest };
+    Ok(Ownership { timeline: response.timeline.parse()?, history: HistoryId::parse(&response.history), link })
+}
+
 impl Archived {
-    /// Without the name of a timeline, takes the cluster's newest, or else the archive's.
-    pub async fn open(url: &str, timeline: &str, cluster: ClusterId) -> Result<Self, Failure> {
+    /// Without the name of a timeline, takes the one that the cluster writes, or refuses.
+    pub async fn open(url: &str, timeline: &str, cluster: &Cluster) -> Result<Self, Failure> {
+        // Asked first, so that the listing has what the member has seen.
+        let owner = ownership(cluster).await;
         let archive = Opened::open(url).await?;
-        let all = &archive.catalog.timelines;
-        let own = all.iter().rfind(|one| timeline.is_empty() && one.id.cluster == cluster);
-        let chosen = match own {
-            Some(own) => own,
-            None if timeline.is_empty() => archive.usual(Target::End),
-            None => archive.named(timeline)?,
+        let (catalog, name) = (&archive.catalog, format!("the archive {}", archive.url));
+        let own = owner
+            .and_then(|owner| catalog.owned(owner).ok_or_else(|| "it backs up to another archive".into()));
+        let chosen = match (&own, timeline) {
+            (Ok(own), "") => own,
+            (Err(why), "") => {
+                let why = format!(
+                    "no timeline of {name} is known to be this cluster's ({why}), so each may be from another cluster"
+                );
+                return Err(choose_among(&why, &catalog.timelines));
+            }
+            _ => archive.named(timeline)?,
         };
-        if timeline.is_empty() && all.len() > 1 {
-            tell!("Using timeline {}; {}. --timeline chooses another.", chosen.id, archive.names());
-        }
-        let name = format!("the archive {}", archive.url);
-        if chosen.id.cluster != cluster {
+        let is_own = own.is_ok_and(|own| own.id == chosen.id);
+        if !is_own {
             tell!(
-                "Warning: timeline {} of {name} is from another cluster, or from before a restore: this is cluster \
-                 {cluster}.",
+                "Warning: timeline {} of {name} may be from another cluster, or from before a restore: this cluster may \
+                 never have had its values.",
                 chosen.id
             );
         }
-        Ok(Self { timeline: chosen.clone(), is_own: own.is_some(), name, archive })
+        Ok(Self { timeline: chosen.clone(), is_own, name, archive })
+    }
+
+    /// The revision that the store had at a time. `now` is the cluster's revision.
+    pub async fn revision_at(&self, time: UnixMillis, now: Revision) -> Result<Revision, Failure> {
+        let (timeline, target) = self.archive.catalog.trace(&self.timeline, Target::Time(time));
+        let mut restore = Restore::new(&*self.archive.store, timeline, target, &|_| {}).map_err(failure)?;
+        let at = restore.locate(time).await.map_err(failure)?;
+        for caveat in restore.caveats().iter().filter(|caveat| **caveat != Caveat::V2Keys) {
+            if matches!(caveat, Caveat::AfterEnd(_, seen) if *seen < time) && self.is_own && at.revision < now
+            {
+                let text = format!(
+                    "{time} lies between revision {} and revision {now}, which {} does not have yet: try again in a \
+                     few seconds, or use --rev",
+                    at.revision, self.name
+                );
+                return Err(Failure::new(Exit::Error, text));
+            }
+            tell!("Warning: {caveat}.");
+        }
+        Ok(at.revision)
     }
 
     /// Restores tables that have the revision. They last as long as the directory. The inner error says why the
-    /// timeline has no such moment.
+    /// history has no such moment.
     pub async fn restore(&self, revision: Revision) -> Result<Result<(Stored, Scratch), String>, Failure> {
-        let planned = Restore::new(&*self.archive.store, &self.timeline, Target::Revision(revision), &|_| {});
+        let (source, target) = self.archive.catalog.trace(&self.timeline, Target::Revision(revision));
+        if let Some(index) = source.conflict() {
+            return Ok(Err(format!(
+                "two clusters have written to timeline {}, and differ in entry {index}",
+                source.id
+            )));
+        }
+        let planned = Restore::new(&*self.archive.store, source, target, &|_| {});
         let lacking = planned.err().map(|fault| fault.to_string());
         // Before the first snapshot and in a gap, the history in the next snapshot may reach back far enough.
         let next =
             self.timeline.snapshots.iter().map(|snapshot| snapshot.at.revision).find(|at| *at > revision);
-        let target = match (&lacking, next) {
-            (None, _) => revision,
-            (Some(_), Some(next)) => next,
+        let (source, target) = match (&lacking, next) {
+            (None, _) => (source, target),
+            (Some(_), Some(next)) => (&self.timeline, Target::Revision(next)),
             (Some(why), None) => return Ok(Err(why.clone())),
         };
         let scratch = scratch()?;
-        let (tables, _) = self.archive.restore(&self.timeline, Target::Revision(target), &scratch).await?;
+        let (tables, _) = self.archive.restore(source, target, &scratch, None).await?;
         let stored = Stored::new(tables, self.name.clone())?;
         Ok(match lacking {
             Some(why) if !stored.revisions.contains(&revision) => Err(why),

@@ -20,7 +20,7 @@ use crate::{
         unary::Unary,
     },
     error::Refusal,
-    types::{ClusterId, KeyRange, KeyValue, LeaseId, Revision},
+    types::{KeyRange, KeyValue, LeaseId, Revision},
     wire::{RawKeyValue, etcdserverpb as pb},
 };
 
@@ -40,7 +40,6 @@ pub struct Cluster {
     /// It logs no failed tries: many refusals are expected here, and handled.
     pub client: Client,
     pub timeout: Duration,
-    pub id: ClusterId,
     /// Its revision when the command began.
     pub revision: Revision,
 }
@@ -53,7 +52,6 @@ impl Cluster {
         Ok(Self {
             client: session.client.clone().logged_as(Logger::Silent),
             timeout: session.settings.command_timeout,
-            id: ClusterId(header.cluster_id),
             revision: Revision(header.revision),
         })
     }

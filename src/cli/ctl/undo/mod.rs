@@ -44,7 +44,7 @@ use crate::{
         fail::{Exit, Failure, Outcome},
         gnu_flags::Flags,
         output::{Format, Unsupported},
-        prompt, words,
+        prompt, time, words,
     },
     go,
     types::{KeyRange, LeaseId, RangeEnd, Revision},
@@ -54,6 +54,7 @@ pub async fn undo(mut context: Context) -> Outcome {
     let flags = &context.flags;
     let (range, policy) = (range(flags)?, policy(flags)?);
     check_mode(flags)?;
+    let time = flags.given("time").then(|| time::parse("time", flags.text("time"))).transpose()?;
     let line = CommandLine::new(&std::env::args_os().next().map(words::text).unwrap_or_default(), flags);
     let (mut settings, printer) = globals::settle(&mut context.flags, &[]).await?;
     let flags = &context.flags;
@@ -73,11 +74,15 @@ pub async fn undo(mut context: Context) -> Outcome {
     let session = Session::connect(settings, printer).await?;
     let (cluster, subject) = (Cluster::reach(&session, &range).await?, subject(flags, &range, &report));
     let run = async {
+        let mut revision = flags.given("rev").then(|| Revision(flags.int("rev")));
         let backup = Backup::open(flags, &cluster).await?;
-        if flags.given("rev") {
+        if let (Some(time), Some(Backup::Archive(archived))) = (time, &backup) {
+            revision = Some(archived.revision_at(time, cluster.revision).await?);
+        }
+        if let Some(revision) = revision {
             let undo =
                 Undo { cluster: &cluster, flags, range: &range, subject: &subject, policy, report: &report };
-            return undo.go_back(Revision(flags.int("rev")), backup, &session.settings.endpoints).await;
+            return undo.go_back(revision, backup, &session.settings.endpoints).await;
         }
         let since = flags.given("since").then(|| Revision(flags.int("since")));
         let listing = Listing { range: &range, subject: &subject, since, report: &report, line };
@@ -136,10 +141,13 @@ fn check_mode(flags: &Flags) -> Outcome {
     {
         return Err(Failure::args(format!("--{name} must not be empty")));
     }
+    let has_target = given("rev") || given("time");
     let mistakes = [
         (flags.on("yes") && flags.on("dry-run"), "--yes and --dry-run exclude each other"),
-        (flags.on("yes") && !given("rev"), "--yes needs --rev: leave out both to list the deletions"),
-        (given("since") && given("rev"), "--since is for listing deletions, without --rev"),
+        (flags.on("yes") && !has_target, "--yes needs --rev or --time: leave it out to list the deletions"),
+        (given("since") && has_target, "--since is for listing deletions, without --rev or --time"),
+        (given("rev") && given("time"), "--rev and --time exclude each other"),
+        (given("time") && !given("archive"), "--time needs --archive: only the continuous backup has times"),
         (given("snapshot") && given("archive"), "--snapshot and --archive exclude each other"),
         (given("timeline") && !given("archive"), "--timeline needs --archive"),
     ];

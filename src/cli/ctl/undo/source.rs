@@ -8,9 +8,9 @@ use super::{
 };
 use crate::{
     cli::{
-        archive::Scratch,
         fail::{Exit, Failure},
         gnu_flags::Flags,
+        scratch::Scratch,
         words,
     },
     error::{Fault, Refusal},
@@ -28,15 +28,15 @@ pub const USE_A_BACKUP: &str =
 /// A backup that the operator has named.
 pub enum Backup {
     Snapshot(Stored),
-    Archive(Archived),
+    Archive(Box<Archived>),
 }
 
 impl Backup {
     /// Opens it, and warns if it seems to be another cluster's.
     pub async fn open(flags: &Flags, cluster: &Cluster) -> Result<Option<Self>, Failure> {
         if flags.given("archive") {
-            let archived = Archived::open(flags.text("archive"), flags.text("timeline"), cluster.id).await?;
-            return Ok(Some(Self::Archive(archived)));
+            let archived = Archived::open(flags.text("archive"), flags.text("timeline"), cluster).await?;
+            return Ok(Some(Self::Archive(Box::new(archived))));
         }
         if !flags.given("snapshot") {
             return Ok(None);

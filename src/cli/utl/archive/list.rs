@@ -29,7 +29,7 @@ pub fn list(flags: &Flags) -> Outcome {
     })
 }
 
-const SPANS: [Column; 7] = [
+const SPANS: [Column; 11] = [
     Column("TIMELINE", "Timeline", "timeline"),
     Column("FROM REVISION", "FromRevision", "fromRevision"),
     Column("FROM TIME", "FromTime", "fromTime"),
@@ -37,10 +37,14 @@ const SPANS: [Column; 7] = [
     Column("TO TIME", "ToTime", "toTime"),
     Column("SNAPSHOTS", "Snapshots", "snapshots"),
     Column("SIZE", "Size", "size"),
+    Column("HISTORY", "History", "history"),
+    Column("PARENT", "Parent", "parent"),
+    Column("BRANCH REVISION", "BranchRevision", "branchRevision"),
+    Column("LAST SEEN", "LastSeen", "lastSeen"),
 ];
 
 /// A row for each span in which every moment can be restored.
-fn spans(timeline: &Timeline) -> Vec<[Cell; 7]> {
+fn spans(timeline: &Timeline) -> Vec<[Cell; 11]> {
     let mut rows = Vec::new();
     for chain in timeline.chains() {
         let span = chain.from.index..=chain.to.index;
@@ -55,6 +59,10 @@ fn spans(timeline: &Timeline) -> Vec<[Cell; 7]> {
             Cell::of(chain.to.time),
             Cell::number(snapshots.count() as u64),
             Cell::size(bytes),
+            Cell::of(timeline.about.history.map(|id| id.to_string()).unwrap_or_default()),
+            Cell::of(timeline.parent().map(|parent| parent.timeline.to_string()).unwrap_or_default()),
+            Cell::number(timeline.parent().map_or(0, |parent| parent.at.revision.0)),
+            Cell::of(timeline.end().time),
         ]);
         if let Some(gap) = chain.gap {
             tell!(

@@ -2,22 +2,22 @@
 
 use std::path::{Path, PathBuf};
 
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
-
 use crate::{
-    archive::{Point, Target, TimelineId, UnixMillis},
+    archive::{Catalog, Point, Restored, Target, TimelineId},
     cli::{
-        archive::{Opened, Scratch, failure},
+        archive::{Opened, failure, now, temp_dir},
         fail::{Exit, Failure, Outcome, block_on},
         gnu_flags::Flags,
         output::Format,
         report::{self, Cell, Column, Count},
-        utl::{RESTORE, format, show, snapshot::new_member},
+        scratch::Scratch,
+        time,
+        utl::{RESTORE, alarms::warn_of_alarms, format, show, snapshot::new_member},
     },
     error::Fault,
     interchange::{self, NewMember},
-    storage::{Disk as _, OsDisk, RocksBackend},
-    types::Revision,
+    storage::{Disk as _, OpenMode, OsDisk, RocksBackend},
+    types::{Index, Revision},
 };
 
 const COLUMNS: [Column; 4] = [
@@ -27,10 +27,15 @@ const COLUMNS: [Column; 4] = [
     Column("INDEX", "Index", "index"),
 ];
 
+/// An archive that has ended longer ago than this may have been broken before its cluster was lost.
+const STALE_AFTER_MS: u64 = 300_000;
+
 /// What a restore makes.
 enum Product {
     Member(NewMember),
     File(PathBuf),
+    /// A dry run needs no target.
+    Nothing,
 }
 
 /// Runs the command, and prints the moment that it has restored.
@@ -43,71 +48,123 @@ pub fn restore(flags: &Flags) -> Outcome {
     let product = product(flags)?;
     block_on(async {
         let archive = Opened::open(&flags.args[0]).await?;
-        let named = flags.text("timeline");
-        let timeline = if named.is_empty() { archive.usual(target) } else { archive.named(named)? };
-        if named.is_empty() && archive.catalog.timelines.len() > 1 {
-            tell!("Using timeline {}; {}. --timeline chooses another.", timeline.id, archive.names());
-        }
+        let (timeline, target) = archive.meant(flags.text("timeline"), target)?;
         let scratch = scratch(flags, &product)?;
-        let at = match &product {
-            Product::Member(member) => {
-                let (tables, restored) = archive.restore(timeline, target, &scratch).await?;
+        let (tables, Restored { at, caveats, .. }) =
+            archive.restore(timeline, target, &scratch, None).await?;
+        if flags.given("revision") && at.revision.0 != flags.int("revision") {
+            let text = format!(
+                "entry {} of timeline {} has revision {}, unlike --revision",
+                at.index, timeline.id, at.revision
+            );
+            return Err(Failure::new(Exit::Error, text));
+        }
+        caveats.iter().for_each(|caveat| tell!("Warning: {caveat}."));
+        let seen = timeline.end().time;
+        if target == Target::End && now().0 > seen.0 + STALE_AFTER_MS {
+            tell!("Warning: the archive has last seen this cluster at {seen}; any later writes are missing.");
+        }
+        warn_of_alarms(&tables).map_err(failure)?;
+        let bump = bump(flags, &archive.catalog, at.revision, &product);
+        let again = same_moment(timeline.id, at, bump);
+        match product {
+            Product::Member(member) if !flags.on("dry-run") => {
+                let (member, parent) = (NewMember { bump, ..member }, timeline.branch(at, bump, now()));
                 let open = |dir: &Path| RocksBackend::open(dir, &Default::default());
-                interchange::make_member(&OsDisk, member, &tables, open).map_err(failure)?;
+                interchange::make_member_with(&OsDisk, &member, &tables, open, |paths| {
+                    parent.write(&OsDisk, paths)
+                })
+                .map_err(failure)?;
                 if member.founders.members().count() > 1 {
-                    tell!(
-                        "All members must hold the same. Restore the others with {}",
-                        same_moment(timeline.id, target, restored.at)
-                    );
+                    tell!("All members must hold the same. Restore the others with {again}");
                 }
-                restored.at
             }
-            Product::File(output) => {
-                let (path, restored) = archive.save(timeline, target, &scratch).await?;
-                let kept = OsDisk.rename(&path, output).and_then(|()| OsDisk.sync_parent(output));
-                kept.map_err(|error| failure(Fault::io(format!("write {}", output.display()), error)))?;
-                restored.at
+            Product::File(output) if !flags.on("dry-run") => {
+                save(&tables, &scratch, &output).map_err(failure)?
             }
-        };
+            Product::Member(_) | Product::File(_) | Product::Nothing => {
+                tell!("Dry run: nothing was created. Restore this moment with {again}");
+            }
+        }
         let row =
             [Cell::of(timeline.id), Cell::number(at.revision.0), Cell::of(at.time), Cell::number(at.index.0)];
         show(report::print(format, &COLUMNS, Count::One, &[row]))
     })
 }
 
-/// The flags that lead to `at` again. Leases and users change without a revision, so a time is not replaced by one.
-fn same_moment(timeline: TimelineId, target: Target, at: Point) -> String {
-    match target {
-        Target::Time(time) => format!("--timeline {timeline} --time {time}"),
-        _ => format!("--timeline {timeline} --revision {}", at.revision),
+/// Writes the tables as `snapshot save` would have.
+fn save(tables: &RocksBackend, scratch: &Scratch, output: &Path) -> Result<(), Fault> {
+    let (path, name) = (scratch.path().join("snapshot.db"), output.display().to_string());
+    let cannot_write = |error| Fault::io(format!("write {name}"), error);
+    interchange::write_database(OsDisk.open(&path, OpenMode::Truncate).map_err(cannot_write)?, tables)?;
+    interchange::append_checksum(OsDisk.open(&path, OpenMode::Write).map_err(cannot_write)?, &name)?;
+    OsDisk.rename(&path, output).and_then(|()| OsDisk.sync_parent(output)).map_err(cannot_write)
+}
+
+/// What to add to the `restored` revision. Warns if clients may have seen a later one than the result.
+fn bump(flags: &Flags, catalog: &Catalog, restored: Revision, product: &Product) -> u64 {
+    let (safe, seen) = (catalog.safe_bump(restored), catalog.highest_revision());
+    let bump = if flags.on("auto-bump") { safe } else { flags.int("bump-revision").max(0).unsigned_abs() };
+    let begins = restored.0.saturating_add_unsigned(bump);
+    if begins < seen.0 {
+        let advice = match product {
+            Product::File(_) => format!("give `snapshot restore` --bump-revision {safe} --mark-compacted"),
+            Product::Member(_) | Product::Nothing => "restore with --auto-bump".into(),
+        };
+        tell!(
+            "Warning: the new cluster begins at revision {begins}, but the archive has seen revision {seen}. Clients \
+             that remember a later revision would miss changes; to avoid that, {advice}."
+        );
     }
+    bump
+}
+
+/// The flags that lead to the same data again. Leases and users change without a revision, so it takes the index.
+fn same_moment(timeline: TimelineId, at: Point, bump: u64) -> String {
+    let bump = if bump > 0 { format!(" --bump-revision {bump} --mark-compacted") } else { String::new() };
+    format!("--timeline {timeline} --revision {} --index {}{bump}", at.revision, at.index)
 }
 
 fn target(flags: &Flags) -> Result<Target, Failure> {
-    match (flags.given("revision"), flags.given("time")) {
-        (true, true) => Err(Failure::args("--revision and --time are mutually exclusive")),
-        (true, false) if flags.int("revision") < 1 => Err(Failure::args(
-            "--revision must be at least 1; leave it out to restore the end of the archive",
-        )),
-        (true, false) => Ok(Target::Revision(Revision(flags.int("revision")))),
-        (false, true) => {
-            let text = flags.text("time");
-            let time = OffsetDateTime::parse(text, &Rfc3339).ok();
-            let millis = time.and_then(|time| u64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok());
-            millis.map(|millis| Target::Time(UnixMillis(millis))).ok_or_else(|| {
-                Failure::args(format!(
-                    "--time {text:?} is not a time with its zone, such as 2026-03-01T14:30:00Z or 2026-03-01T15:30:00+01:00"
-                ))
-            })
+    for name in ["revision", "index"].into_iter().filter(|name| flags.given(name)) {
+        if flags.given("time") {
+            return Err(Failure::args(format!("--{name} and --time are mutually exclusive")));
+        } else if flags.int(name) < 1 {
+            let text = format!("--{name} must be at least 1; leave it out to restore the end of the archive");
+            return Err(Failure::args(text));
         }
-        (false, false) => Ok(Target::End),
     }
+    Ok(if flags.given("index") {
+        Target::Index(Index(flags.int("index").unsigned_abs()))
+    } else if flags.given("revision") {
+        Target::Revision(Revision(flags.int("revision")))
+    } else if flags.given("time") {
+        Target::Time(time::parse("time", flags.text("time"))?)
+    } else {
+        Target::End
+    })
 }
 
 fn product(flags: &Flags) -> Result<Product, Failure> {
     let output = flags.text("output");
-    if output.is_empty() == flags.text("data-dir").is_empty() {
-        return Err(Failure::args("give either --data-dir for a member, or --output for a snapshot file"));
+    if flags.on("auto-bump") && (flags.given("bump-revision") || flags.given("mark-compacted")) {
+        return Err(Failure::args(
+            "--auto-bump stands for --bump-revision and --mark-compacted; leave those out",
+        ));
+    }
+    match (output, flags.text("data-dir")) {
+        ("", "") if flags.on("dry-run") => return Ok(Product::Nothing),
+        (output, data) if output.is_empty() == data.is_empty() => {
+            return Err(Failure::args(
+                "give either --data-dir for a member, or --output for a snapshot file",
+            ));
+        }
+        (_, "") if flags.on("auto-bump") => {
+            return Err(Failure::args(
+                "--auto-bump has no meaning for --output; with --dry-run instead, it prints the flags for `snapshot restore`",
+            ));
+        }
+        _ => {}
     }
     if flags.on("skip-hash-check") {
         tell!("Warning: --skip-hash-check has no effect: all objects of an archive are checked.");
@@ -144,6 +201,6 @@ fn scratch(flags: &Flags, product: &Product) -> Result<Scratch, Failure> {
         (Product::Member(member), "") => {
             Scratch::beside(&member.data).or_else(|_| Scratch::within(&std::env::temp_dir()))
         }
-        (Product::Member(_), dir) => Scratch::within(Path::new(dir)),
+        (Product::Member(_) | Product::Nothing, _) => Scratch::within(&temp_dir(flags)),
     }
 }

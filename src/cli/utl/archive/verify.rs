@@ -1,16 +1,21 @@
 //! `archive verify`: reads all objects, and says which are damaged or missing, and what can be restored.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use crate::{
-    archive::{self, Catalog, Damage, Timeline},
+    archive::{self, Catalog, Caveat, Chain, Damage, SKEW_MS, Target, Timeline},
     cli::{
-        archive::{Opened, failure, progress_bar},
+        archive::{Opened, failure, now, progress_bar, temp_dir},
         fail::{Exit, Failure, Outcome, block_on},
         gnu_flags::Flags,
         report::{self, Cell, Column, Count},
+        scratch::Scratch,
         utl::{format, show},
     },
+    go,
+    mvcc::{self, StoreOptions},
+    storage::OsDisk,
+    types::Revision,
 };
 
 const COLUMNS: [Column; 3] = [
@@ -19,36 +24,46 @@ const COLUMNS: [Column; 3] = [
     Column("DETAIL", "Detail", "detail"),
 ];
 
+enum Finding {
+    Good(String),
+    Bad(String),
+}
+
 /// Runs the command. It fails if anything is damaged or missing.
 pub fn verify(flags: &Flags) -> Outcome {
-    let format = format(flags)?;
+    let (format, temp_dir) = (format(flags)?, temp_dir(flags));
     block_on(async {
         let archive = Opened::open(&flags.args[0]).await?;
         let timelines = archive.chosen(flags.text("timeline"))?;
-        let bar = progress_bar();
-        bar.set_length(timelines.iter().map(Timeline::bytes).sum());
-        let (mut rows, mut bad, mut before) = (Vec::new(), 0, 0);
+        // The objects take time to read, in which the listing ages.
+        let mut age = None;
+        if flags.given("max-age") {
+            let (timeline, _) = archive.meant(flags.text("timeline"), Target::End)?;
+            age = Some(check_age(timeline, flags.duration("max-age")));
+        } else if timelines.len() > 1 {
+            tell!("A restore of the archive's end needs --timeline, as {}.", archive.names());
+        }
+        let (mut rows, mut bad) = (Vec::new(), 0);
         for timeline in timelines {
-            let report = |bytes| bar.set_position(before + bytes);
-            let mut damaged = archive::verify(&*archive.store, timeline, &report).await.map_err(failure)?;
-            before += timeline.bytes();
-            let sound = timeline.without(damaged.iter().map(|damage| damage.object.as_str()));
-            if !damaged.is_empty() {
-                // A running cluster may have removed what is older than its retention. A hole shows as a gap.
-                let now = Catalog::read(&*archive.store).await.map_err(failure)?;
-                let Some(now) = now.timelines.iter().find(|now| now.id == timeline.id) else { continue };
-                let deltas = now.deltas.iter().map(ToString::to_string);
-                let names: BTreeSet<_> =
-                    deltas.chain(now.snapshots.iter().map(ToString::to_string)).collect();
-                damaged.retain(|damage| names.contains(&damage.object));
+            let (sound, damaged) = read(&archive, timeline, &temp_dir, flags.given("temp-dir")).await?;
+            let mut findings = findings(&sound, &damaged);
+            for chain in sound.chains().into_iter().filter(|_| flags.on("replay")) {
+                findings.push(match replay(&archive, &sound, chain, &temp_dir).await {
+                    Err(Failure { exit: Exit::Error, text: Some(why), .. }) => Finding::Bad(why),
+                    replayed => replayed?,
+                });
             }
-            for finding in findings(&sound, &damaged) {
-                bad += usize::from(finding.is_err());
-                let (state, detail) = finding.map_or_else(|why| ("BAD", why), |detail| ("good", detail));
-                rows.push([Cell::of(timeline.id), Cell::of(state), Cell::of(detail)]);
+            for finding in findings.into_iter().chain(age.take()) {
+                bad += usize::from(matches!(finding, Finding::Bad(_)));
+                rows.push(match finding {
+                    Finding::Good(detail) => [Cell::of(timeline.id), Cell::of("good"), Cell::of(detail)],
+                    Finding::Bad(why) => [Cell::of(timeline.id), Cell::of("BAD"), Cell::of(why)],
+                });
+            }
+            if timeline.about.has_v2_keys {
+                tell!("Warning: timeline {}: {}.", timeline.id, Caveat::V2Keys);
             }
         }
-        bar.finish_and_clear();
         show(report::print(format, &COLUMNS, Count::Many, &rows))?;
         match bad {
             0 => Ok(()),
@@ -60,20 +75,101 @@ pub fn verify(flags: &Flags) -> Outcome {
     })
 }
 
+/// Returns the sound objects and the damaged ones. Unless it `needs_files`, it does without a directory that it can't use.
+async fn read(
+    archive: &Opened,
+    timeline: &Timeline,
+    temp_dir: &Path,
+    needs_files: bool,
+) -> Result<(Timeline, Vec<Damage>), Failure> {
+    let (bar, store) = (progress_bar(), &*archive.store);
+    bar.set_length(timeline.bytes());
+    let report = |bytes| bar.set_position(bytes);
+    let with_files = async {
+        let scratch = Scratch::within(temp_dir)?;
+        archive::verify_with(store, timeline, Some((&OsDisk, &scratch.path().join("fetched"))), &report)
+            .await
+            .map_err(failure)
+    };
+    let mut damaged = match with_files.await {
+        Err(Failure { exit: Exit::Io, text: Some(why), .. }) if !needs_files => {
+            tell!(
+                "Warning: only the checksums of the snapshots are checked: {why}. Give --temp-dir to open them, too."
+            );
+            archive::verify(store, timeline, &report).await.map_err(failure)?
+        }
+        read => read?,
+    };
+    let sound = timeline.without(damaged.iter().map(|damage| damage.object.as_str()));
+    if !damaged.is_empty() {
+        // A running cluster may have removed what is older than its retention. A hole shows as a gap.
+        let now = Catalog::read(store).await.map_err(failure)?.timelines;
+        let deltas = now.iter().flat_map(|now| &now.deltas).map(ToString::to_string);
+        let names: BTreeSet<_> =
+            deltas.chain(now.iter().flat_map(|now| &now.snapshots).map(ToString::to_string)).collect();
+        damaged.retain(|damage| names.contains(&damage.object));
+    }
+    Ok((sound, damaged))
+}
+
 /// What is wrong with a timeline, and what its `sound` objects can restore.
-fn findings(sound: &Timeline, damaged: &[Damage]) -> Vec<Result<String, String>> {
-    let mut findings: Vec<_> = damaged.iter().map(|damage| Err(damage.to_string())).collect();
+fn findings(sound: &Timeline, damaged: &[Damage]) -> Vec<Finding> {
+    let mut findings: Vec<_> = damaged.iter().map(|damage| Finding::Bad(damage.to_string())).collect();
+    findings.extend(sound.conflict().map(|index| Finding::Bad(Caveat::TwoHistories(index).to_string())));
     if sound.snapshots.is_empty() {
-        findings.push(Err("there is no sound snapshot, so nothing can be restored".into()));
+        findings.push(Finding::Bad("there is no sound snapshot, so nothing can be restored".into()));
     }
     for chain in sound.chains() {
-        findings.push(Ok(format!("each moment from {} to {} can be restored", chain.from, chain.to)));
+        findings
+            .push(Finding::Good(format!("each moment from {} to {} can be restored", chain.from, chain.to)));
         findings.extend(chain.gap.map(|gap| {
-            Err(format!(
+            Finding::Bad(format!(
                 "no sound delta has the entries {} to {}; the last moment before them that can be restored is {}",
                 gap.first, gap.last, chain.to
             ))
         }));
     }
     findings
+}
+
+/// Restores the end of a chain from its oldest snapshot and from its newest, and compares the two.
+async fn replay(
+    archive: &Opened,
+    timeline: &Timeline,
+    chain: Chain,
+    temp_dir: &Path,
+) -> Result<Finding, Failure> {
+    let hash = async |timeline: &Timeline| {
+        let scratch = Scratch::within(temp_dir)?;
+        let (tables, restored) =
+            archive.restore(timeline, Target::Index(chain.to.index), &scratch, None).await?;
+        let store = mvcc::Store::open(tables, StoreOptions::default()).map_err(failure)?;
+        let hash =
+            store.hash_kv(Revision(0)).map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
+        Ok::<_, Failure>((hash.hash, restored.snapshot))
+    };
+    let (by_newest, newest) = hash(timeline).await?;
+    if newest.at != chain.from {
+        let (by_oldest, oldest) = hash(&timeline.starting_by(chain.from.index)).await?;
+        if by_oldest != by_newest {
+            return Ok(Finding::Bad(format!(
+                "{oldest} and {newest} lead to different keys or values at {}",
+                chain.to
+            )));
+        }
+    }
+    Ok(Finding::Good(format!("replayed up to {}, whose HashKV is {by_newest}", chain.to)))
+}
+
+fn check_age(timeline: &Timeline, age_max: Duration) -> Finding {
+    let (seen, now) = (timeline.end().time, now());
+    let age = Duration::from_millis(now.0.saturating_sub(seen.0));
+    let text = format!("its cluster was last seen at {seen}");
+    if seen.0 > now.0 + SKEW_MS && Duration::from_millis(seen.0 - now.0) > age_max {
+        Finding::Bad(format!("{text}, which is in the future: a clock is wrong"))
+    } else if age > age_max {
+        Finding::Bad(format!("{text}, {} ago, which exceeds --max-age", go::format_duration(age)))
+    } else {
+        Finding::Good(format!("{text}, {} ago", go::format_duration(age)))
+    }
 }

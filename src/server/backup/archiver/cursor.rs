@@ -1,17 +1,17 @@
-//! What a member knows of one timeline from its listings, and which of its snapshots are due or expired. Pure.
+//! What a member knows of one timeline from its listings, and whether a snapshot is due. Pure.
 //!
 //! It keeps the snapshots' names and the newest delta's, however long the timeline is.
 
 use std::time::Duration;
 
 use crate::{
-    archive::{DeltaName, Listed, Object, SnapshotName, TimelineId, UnixMillis},
+    archive::{About, DeltaName, Fact, Listed, Object, SnapshotName, TimelineId, UnixMillis},
     types::{Index, NodeId},
 };
 
 /// Members that upload at once use the same numbers. So a delta with entries after a snapshot may have a number that is a
 /// little lower than the snapshot's.
-const NUMBER_SLACK: u64 = 4;
+pub(super) const NUMBER_SLACK: u64 = 4;
 
 /// Why a full snapshot is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,13 +24,10 @@ pub(super) enum Reason {
     Outgrown,
     /// This member wrote the last one before it was repaired, so it may have the damage.
     Suspect,
-}
-
-/// What retention removes: the snapshots `older` than `kept`, and then the deltas before it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Expiry {
-    pub kept: SnapshotName,
-    pub older: Vec<SnapshotName>,
+    /// A recheck has found that the last one does not lead to the newest delta.
+    Damaged,
+    /// An operator has asked for one.
+    Requested,
 }
 
 /// See the module.
@@ -38,7 +35,10 @@ pub(super) struct Expiry {
 pub(super) struct Cursor {
     pub id: TimelineId,
     /// By index, each with whether it was read back.
-    snapshots: Vec<(SnapshotName, bool)>,
+    pub snapshots: Vec<(SnapshotName, bool)>,
+    pub about: About,
+    /// A base whose chain has failed a recheck.
+    pub damaged: Option<SnapshotName>,
     /// The delta that reaches furthest.
     pub tail: Option<DeltaName>,
     /// A delta that this member has read back.
@@ -55,6 +55,8 @@ impl Cursor {
         Self {
             id,
             snapshots: Vec::new(),
+            about: About::default(),
+            damaged: None,
             tail: None,
             checked: None,
             number: None,
@@ -68,8 +70,23 @@ impl Cursor {
         self.snapshots.iter().rfind(|(_, verified)| *verified).map(|(name, _)| *name)
     }
 
-    pub fn has_snapshots(&self) -> bool {
-        !self.snapshots.is_empty()
+    pub fn is_empty(&self) -> bool {
+        self.snapshots.is_empty() && self.tail.is_none()
+    }
+
+    /// About how many deltas follow the base, and the bytes of all these objects.
+    pub fn chain_size(&self) -> (u64, u64) {
+        self.base()
+            .map_or((0, 0), |base| (self.next_number() - base.number, base.bytes + self.bytes_since_base))
+    }
+
+    /// Takes a whole listing of the facts.
+    pub fn take_about(&mut self, listing: &[Listed]) {
+        self.about = About::default();
+        listing
+            .iter()
+            .filter_map(|listed| Fact::of_name(&listed.name))
+            .for_each(|(_, fact)| self.about.add(fact));
     }
 
     /// Takes a whole listing of the snapshots.
@@ -122,7 +139,9 @@ impl Cursor {
 
     /// Whether a snapshot and the deltas after it lead to the tail.
     pub fn is_restorable(&self) -> bool {
-        self.reach.is_some() && self.reach >= self.tail.map(|tail| tail.end.index)
+        self.reach.is_some()
+            && self.damaged != self.base()
+            && self.reach >= self.tail.map(|tail| tail.end.index)
     }
 
     /// A snapshot whose writer has not read it back, and that would be the base.
@@ -132,6 +151,9 @@ impl Cursor {
 
     /// Deltas of less than `bytes_min` have not outgrown a snapshot, however small it is.
     pub fn snapshot_due(&self, now: UnixMillis, interval: Duration, bytes_min: u64) -> Option<Reason> {
+        if self.damaged.is_some() && self.damaged == self.base() {
+            return Some(Reason::Damaged);
+        }
         let Some(base) = self.base().filter(|_| self.is_restorable()) else { return Some(Reason::Missing) };
         let changed = self.tail.is_some_and(|tail| tail.end.index > base.at.index);
         if changed && u128::from(now.0.abs_diff(base.at.time.0)) >= interval.as_millis() {
@@ -143,19 +165,6 @@ impl Cursor {
     /// The base, if `me` wrote it before its repair at the index `repaired`.
     pub fn suspect(&self, me: NodeId, repaired: Index) -> Option<SnapshotName> {
         self.base().filter(|base| base.writer == me && base.at.index < repaired)
-    }
-
-    /// Keeps the newest snapshot from before the retention: the oldest moment within it is restored from that one.
-    pub fn expiry(&self, now: UnixMillis, retention: Duration) -> Option<Expiry> {
-        let span = u64::try_from(retention.as_millis()).ok().filter(|span| *span > 0)?;
-        // A clock that was behind does not make the snapshots before its own expire, and one that was far ahead does not
-        // keep them for ever.
-        let within = |name: &SnapshotName| name.at.time.0.abs_diff(now.0) < span;
-        let expired = self.snapshots.iter().take_while(|(name, _)| !within(name)).count();
-        let kept =
-            self.snapshots[..expired].iter().rposition(|(name, verified)| *verified && name.at.time < now)?;
-        let older = self.snapshots[..kept].iter().map(|(name, _)| *name).collect();
-        Some(Expiry { kept: self.snapshots[kept].0, older })
     }
 }
 
@@ -209,25 +218,5 @@ mod tests {
         assert_eq!(due(&cursor, 0), Some(Reason::Outgrown));
         cursor.take_delta(delta(10, 12));
         assert_eq!(due(&cursor, 0), Some(Reason::Missing));
-    }
-
-    #[test]
-    fn retention_keeps_the_snapshot_that_its_oldest_moment_needs() {
-        let expiry = |snapshots: &[_], retention: u32| {
-            let expiry = cursor(snapshots).expiry(UnixMillis(100_000), retention * SECOND)?;
-            Some((expiry.kept.at.index.0, expiry.older.len()))
-        };
-        let usual = [(1, 10, true), (2, 40, true), (3, 70, true)];
-        assert_eq!(
-            [0, 95, 90, 50, 1].map(|retention| expiry(&usual, retention)),
-            [None, None, Some((1, 0)), Some((2, 1)), Some((3, 2))]
-        );
-        assert_eq!(expiry(&[(1, 10, true), (2, 40, false)], 50), Some((1, 0)), "not read back");
-        assert_eq!(expiry(&[(1, 60, true), (2, 0, true)], 50), None, "a clock was behind");
-        assert_eq!(
-            expiry(&[(1, 9000, true), (2, 40, true), (3, 9000, true)], 50),
-            Some((2, 1)),
-            "a clock was ahead"
-        );
     }
 }

@@ -4,93 +4,79 @@ use std::sync::Arc;
 
 use tokio::sync::Notify;
 
-use super::backlog::{Backlog, Stamp};
+use super::{
+    backlog::{Backlog, Stamp},
+    marks_file,
+    timing::{Reading, Timing},
+};
 use crate::{
-    archive::{Archive, UnixMillis},
+    archive::{Archive, Ownership, SnapshotName, UnixMillis},
+    error::Fault,
     lease::LeaseChange,
-    raft::Entry,
-    runtime::Clock,
+    raft::{Entry, LogId},
+    runtime::{Clock, Runtime},
     server::{
         member::{hooks::BackupHooks, stats::Count},
         settings::Settings,
     },
     state::{Applied, Machine},
-    storage::{Disk, Paths, wal},
+    storage::Paths,
     sync::{Mutex, MutexGuard, lock},
-    table::Tables,
     types::{Index, Instant, Revision},
 };
 
 /// The share of the memory budget that the backlog may take on top of it.
 const BACKLOG_SHARE: u64 = 16;
 
+/// The marks are saved when so many bytes of entries wait without saved ones.
+pub(super) const UNSAVED_BYTES_MAX: usize = 32 << 20;
+
 /// See the module.
 pub(crate) struct Feed {
     pub(super) archive: Archive,
     backlog: Mutex<Backlog>,
+    timing: Mutex<Timing>,
     /// Wakes the archiver when an upload becomes due sooner.
     pub(super) wake: Notify,
+    /// Has the marks saved.
+    pub(super) save: Notify,
     known: Mutex<Known>,
+    /// Calls of the store that have succeeded.
+    pub(super) calls: Count,
     pub uploaded_bytes: Count,
     pub failures: Count,
+    last_failure: Mutex<String>,
     pub gaps: Count,
 }
 
 /// What the archiver has learned of the archive.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Known {
-    /// Since when changes are missing that no delta can bring: the chain lacks its snapshot.
+    /// Since when this member has not seen a chain that leads to the newest delta.
     pub unrestorable_since: Option<Instant>,
+    /// For how many milliseconds changes had been missing at the member's start; 0 once the archive has them.
+    pub age_at_start: u64,
+    /// Changes that this member had applied by the second instant may date from the first, when it was cut off.
+    late: (Instant, Instant),
     /// All changes up to this time can be restored.
     pub complete_at: UnixMillis,
-    pub snapshot_at: UnixMillis,
+    /// The newest snapshot that was read back.
+    pub snapshot: Option<SnapshotName>,
     pub revision: Revision,
     pub uploads: bool,
+    pub owned: Option<Ownership>,
+    /// An operator has asked for a snapshot that has this entry.
+    pub wanted: Index,
 }
 
-/// What a start reads for the archiver before it locks the WAL.
-pub(crate) struct Unopened {
-    archive: Archive,
-    bytes_max: usize,
-    entries: Vec<Entry>,
-}
-
-impl Unopened {
-    /// None if the member has no archive.
-    pub fn read(disk: &impl Disk, settings: &Settings, paths: &Paths) -> Option<Self> {
-        let archive = settings.archive.clone()?;
-        let share = usize::try_from(settings.memory.bytes() / BACKLOG_SHARE).unwrap_or(usize::MAX);
-        let bytes_max = archive.options.backlog_bytes_max.unwrap_or(share);
-        // The start itself reports a WAL that can't be read.
-        let entries = wal::recent(disk, &paths.wal, bytes_max / 2).unwrap_or_default();
-        Some(Self { archive, bytes_max, entries })
-    }
-
-    /// The feed of a member that goes on with `machine`.
-    pub fn open<T: Tables>(self, machine: &Machine<T>, clock: &impl Clock) -> Arc<Feed> {
-        let Self { archive, bytes_max, mut entries } = self;
-        entries.retain(|entry| entry.index <= machine.applied());
-        if entries.last().is_some_and(|last| (last.index, last.term) != (machine.applied(), machine.term())) {
-            entries.clear();
-        }
-        let floor = entries.first().map_or(machine.applied(), |first| first.index.prev());
-        let mut backlog = Backlog::new(floor, clock.now(), bytes_max);
-        // When they were applied is not known. A later time keeps them out of restores to times before theirs.
-        backlog.push(&entries, stamp(machine.store().revision(), true, clock));
-        Arc::new(Feed {
-            archive,
-            backlog: Mutex::new(backlog),
-            wake: Notify::new(),
-            known: Mutex::new(Known { unrestorable_since: Some(clock.now()), ..Known::default() }),
-            uploaded_bytes: Count::default(),
-            failures: Count::default(),
-            gaps: Count::default(),
-        })
+impl Known {
+    pub fn snapshot_at(&self) -> UnixMillis {
+        self.snapshot.map_or(UnixMillis(0), |snapshot| snapshot.at.time)
     }
 }
 
-fn stamp(revision: Revision, changed: bool, clock: &impl Clock) -> Stamp {
-    Stamp { revision, time: UnixMillis(clock.unix_millis()), now: clock.now(), changed }
+pub(super) fn read_clocks(clock: &impl Clock) -> Reading {
+    Reading { now: clock.now(), time: UnixMillis(clock.unix_millis()) }
 }
 
 impl<C: Clock> BackupHooks<C> for Feed {
@@ -101,34 +87,118 @@ impl<C: Clock> BackupHooks<C> for Feed {
             || applied.members_changed
             || applied.alarms_changed
             || applied.auth_changed;
-        let stamp = stamp(applied.revision, changed, clock);
         let after = |index: Index| entries.partition_point(|entry| entry.index <= index);
+        let entries = &entries[after(self.backlog().applied())..after(applied.index)];
+        let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
+        let mut timing = self.timing();
+        let reading = read_clocks(clock);
+        let earliest = timing.earliest(reading, [first.term, last.term]);
+        let (cut_off, since) = (timing.cut_off_since(reading.now), reading.now);
+        drop(timing);
+        // This adds to the age, but brings no upload forward: the leader has better times for these entries.
+        if let Some(cut_off) = cut_off {
+            let oldest = self.pending_since().map_or(cut_off, |pending| pending.min(cut_off));
+            self.known().late = (oldest, since);
+        }
         let mut backlog = self.backlog();
-        let (before, first) = (backlog.pending(), after(backlog.applied()));
-        backlog.push(&entries[first..after(applied.index)], stamp);
+        let before = backlog.pending();
+        backlog.push(
+            entries,
+            Stamp { revision: applied.revision, earliest, time: reading.time, since, changed },
+        );
         if backlog.pending() != before {
             self.wake.notify_one();
+        }
+        if backlog.unsaved_bytes() >= UNSAVED_BYTES_MAX {
+            self.save.notify_one();
         }
     }
 
     fn installed(&self, index: Index, clock: &C) {
-        let mut backlog = self.backlog();
-        let since = backlog.pending().map_or(clock.now(), |pending| pending.since);
-        *backlog = Backlog::new(index, since, backlog.bytes_max());
+        let since = self.timing().cut_off_since(clock.now()).unwrap_or(clock.now());
+        self.backlog().install(index, since);
         self.wake.notify_one();
+    }
+
+    fn needs_log(&self) -> (Index, u64) {
+        (self.backlog().needed(), self.archive.options.wal_bytes_max)
     }
 }
 
 impl Feed {
-    /// Milliseconds for which a change has been missing from what can be restored.
+    /// The feed of a member that goes on with `machine`. None if the member has no archive.
+    pub fn open<R: Runtime>(
+        runtime: &R,
+        settings: &Settings,
+        paths: &Paths,
+        machine: &Machine<R::Backend>,
+    ) -> Option<Arc<Self>> {
+        let archive = settings.archive.clone()?;
+        let share = usize::try_from(settings.memory.bytes() / BACKLOG_SHARE).unwrap_or(usize::MAX);
+        let bytes_max = archive.options.backlog_bytes_max.unwrap_or(share);
+        let start @ Reading { now, time } = read_clocks(&runtime.clock());
+        let saved = marks_file::read(&runtime.disk(), paths, now).unwrap_or_default();
+        let oldest = saved.iter().skip(1).find(|mark| mark.stamp.changed);
+        let age_at_start = oldest.map_or(0, |mark| time.0.saturating_sub(mark.stamp.time.0));
+        let stamp = Stamp {
+            revision: machine.store().revision(),
+            earliest: UnixMillis(0),
+            time,
+            since: now,
+            changed: true,
+        };
+        let last = LogId { term: machine.term(), index: machine.applied() };
+        Some(Arc::new(Self {
+            archive,
+            backlog: Mutex::new(Backlog::new(last, stamp, saved, bytes_max)),
+            timing: Mutex::new(Timing::new(start)),
+            wake: Notify::new(),
+            save: Notify::new(),
+            known: Mutex::new(Known { unrestorable_since: Some(now), age_at_start, ..Known::default() }),
+            calls: Count::default(),
+            uploaded_bytes: Count::default(),
+            failures: Count::default(),
+            last_failure: Mutex::new(String::new()),
+            gaps: Count::default(),
+        }))
+    }
+
+    /// When the oldest change that waits for its upload may have been committed.
+    fn pending_since(&self) -> Option<Instant> {
+        let applied = self.backlog().pending()?.since;
+        let (from, until) = self.known().late;
+        Some(if applied <= until { applied.min(from) } else { applied })
+    }
+
+    /// For how many milliseconds a change may have been missing from what can be restored. A member that does not reach
+    /// the quorum or the store can't rule that out.
     pub fn age(&self, now: Instant) -> u64 {
-        let pending = self.backlog().pending().map(|pending| pending.since);
-        let unrestorable = self.known().unrestorable_since;
-        pending.into_iter().chain(unrestorable).min().map_or(0, |since| now.since(since))
+        let pending = self.pending_since();
+        let cut_off = self.timing().cut_off_since(now);
+        let known = *self.known();
+        let since = [pending, cut_off, known.unrestorable_since].into_iter().flatten().min();
+        since.map_or(0, |since| now.since(since) + known.age_at_start)
+    }
+
+    /// Has the archiver take a full snapshot with all requests that are applied now. Returns the last one's index.
+    pub fn request_snapshot(&self) -> Index {
+        let index = self.backlog().head().unwrap_or_default().0.index;
+        self.known().wanted = index;
+        self.wake.notify_one();
+        index
+    }
+
+    pub(super) fn failed(&self, fault: &Fault) {
+        *lock(&self.last_failure) = fault.to_string();
+        self.failures.add(1);
+    }
+
+    pub fn last_failure(&self) -> String {
+        lock(&self.last_failure).clone()
     }
 
     pub fn backlog_bytes(&self) -> usize {
-        self.backlog().bytes()
+        self.backlog().cached_bytes()
     }
 
     pub fn known(&self) -> MutexGuard<'_, Known> {
@@ -137,5 +207,9 @@ impl Feed {
 
     pub(super) fn backlog(&self) -> MutexGuard<'_, Backlog> {
         lock(&self.backlog)
+    }
+
+    pub(super) fn timing(&self) -> MutexGuard<'_, Timing> {
+        lock(&self.timing)
     }
 }

@@ -1,18 +1,19 @@
-//! The archiver's long work, beside which deltas go on: full snapshots, and retention.
+//! The archiver's long work, beside which deltas go on: full snapshots, retention, and rechecks.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 
-use super::{cursor::Expiry, remote::Remote};
+use super::{cursor::NUMBER_SLACK, remote::Remote, retention::Expiry};
 use crate::{
-    archive::{Listed, Object, PAGE_MAX, PIECE_BYTES, SnapshotCheck, SnapshotName, Upload},
+    archive::{Listed, Object, PAGE_MAX, PIECE_BYTES, SnapshotCheck, SnapshotName, Timeline, Upload},
     error::Fault,
     interchange::{Plan, Sweep},
     runtime::Clock,
     storage::Sha256,
     table::OneMoment,
+    types::Index,
 };
 
 /// How many objects are removed at once.
@@ -28,6 +29,20 @@ pub(super) enum Job<V> {
     /// Read back a snapshot whose writer did not.
     Verify(SnapshotName),
     Expire(Expiry),
+    /// Check that deltas lead from a snapshot to an index: by their names, or by reading all these objects.
+    Recheck {
+        base: SnapshotName,
+        until: Index,
+        reads: bool,
+    },
+}
+
+/// How a job has ended.
+pub(super) enum Done {
+    Snapshot(Result<(), Fault>),
+    Expiry(Result<(), Fault>),
+    /// [`Fault::Corrupt`] if the chain is broken.
+    Recheck(SnapshotName, Result<(), Fault>),
 }
 
 /// Does the jobs.
@@ -38,15 +53,52 @@ pub(super) struct Jobs<C> {
 }
 
 impl<C: Clock> Jobs<C> {
-    pub async fn run<V: OneMoment + 'static>(&self, job: Job<V>) -> Result<(), Fault> {
+    pub async fn run<V: OneMoment + 'static>(&self, job: Job<V>) -> Done {
         match job {
-            Job::Snapshot(name, view) => {
-                let bytes = self.upload(name, view).await?;
-                self.verify(SnapshotName { bytes, ..name }).await
+            Job::Snapshot(name, view) => Done::Snapshot(match self.upload(name, view).await {
+                Ok(bytes) => self.verify(SnapshotName { bytes, ..name }).await,
+                Err(fault) => Err(fault),
+            }),
+            Job::Verify(name) => Done::Snapshot(self.verify(name).await),
+            Job::Expire(expiry) => Done::Expiry(self.expire(expiry).await),
+            Job::Recheck { base, until, reads } => {
+                Done::Recheck(base, self.recheck(base, until, reads).await)
             }
-            Job::Verify(name) => self.verify(name).await,
-            Job::Expire(expiry) => self.expire(expiry).await,
         }
+    }
+
+    /// It removes nothing: a damaged object may be the only copy of something.
+    async fn recheck(&self, base: SnapshotName, until: Index, reads: bool) -> Result<(), Fault> {
+        if reads && self.read(base).await?.is_err() {
+            self.read(base).await?.map_err(|why| Fault::corrupt(format!("{base} is damaged ({why})")))?;
+        }
+        let mut chain = Timeline::new(base.timeline);
+        let take = |listed: Listed| {
+            if let Some(Object::Delta(name)) = Object::parse(&listed.name, listed.bytes) {
+                chain.deltas.extend((name.end.index <= until).then_some(name));
+            }
+            true
+        };
+        let first = base.timeline.deltas_from(base.number.saturating_sub(NUMBER_SLACK));
+        self.remote.list(&base.timeline.deltas_dir(), first, take).await?;
+        chain.deltas.sort_by_key(|name| (name.end.index, name.number));
+        let (mut reached, mut path) = (base.link(), chain.path(base.link()).into_iter());
+        while let Some(name) = path.next() {
+            if !reads || self.remote.read_delta(name).await?.is_ok_and(|delta| !delta.contradicts(reached)) {
+                reached = name.link();
+            } else {
+                tracing::warn!(delta = %name, "an object of the backup is damaged");
+                chain.deltas.retain(|other| *other != name);
+                path = chain.path(reached).into_iter();
+            }
+        }
+        if reached.index < until {
+            return Err(Fault::corrupt(format!(
+                "no sound delta of {} follows entry {}",
+                base.timeline, reached.index
+            )));
+        }
+        Ok(())
     }
 
     /// Returns the object's length.

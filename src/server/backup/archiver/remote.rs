@@ -6,8 +6,9 @@ use bytes::Bytes;
 
 use super::{feed::Feed, schedule::Schedule};
 use crate::{
-    archive::{ArchiveStore, Call, Listed, PAGE_MAX},
+    archive::{ArchiveStore, Call, Delta, DeltaName, Listed, PAGE_MAX},
     error::Fault,
+    framed::Broken,
     runtime::{Clock, Runtime},
     server::{api::Asker, member::BlockingPool},
 };
@@ -45,6 +46,7 @@ impl<C: Clock> Remote<C> {
                 Err(io::Error::new(io::ErrorKind::TimedOut, format!("no response within {patience:?}")))
             }
         };
+        self.feed.calls.add(done.is_ok().into());
         done.map_err(|error| Fault::io(format!("{verb} {name}"), error))
     }
 
@@ -82,6 +84,19 @@ impl<C: Clock> Remote<C> {
         match self.call("write", name, length, self.store().put_new(name, bytes)).await {
             Err(Fault::Io { source, .. }) if source.kind() == io::ErrorKind::AlreadyExists => Ok(()),
             done => done.map(|()| self.feed.uploaded_bytes.add(length)),
+        }
+    }
+
+    /// Reads a delta. If it is damaged, a second read tells that from damage on the way.
+    pub async fn read_delta(&self, delta: DeltaName) -> Result<Result<Delta, Broken>, Fault> {
+        let read = || async move {
+            let name = delta.to_string();
+            let bytes = self.call("read", &name, delta.bytes, self.store().get(&name)).await?;
+            self.blocking(move || Delta::decode(&delta, &bytes)).await
+        };
+        match read().await? {
+            Ok(delta) => Ok(Ok(delta)),
+            Err(_) => read().await,
         }
     }
 

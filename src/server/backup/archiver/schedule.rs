@@ -9,7 +9,7 @@
 use std::time::Duration;
 
 use super::backlog::Pending;
-use crate::types::Instant;
+use crate::{archive::PAGE_MAX, types::Instant};
 
 /// The timelines and snapshots are listed once in so many lags, also when nothing changes.
 const SURVEY_LAGS: u64 = 12;
@@ -19,6 +19,11 @@ const OTHERS_JOB_LAGS: u64 = 720;
 
 /// After failures, a snapshot is tried again once in so many lags at least.
 const JOB_RETRY_LAGS: u64 = 120;
+
+/// For each so many deltas or bytes of the newest chain, a survey passes between two reads of it; but no more than so many.
+const REREAD_DELTAS: u64 = 20;
+const REREAD_BYTES: u64 = 1 << 20;
+const REREAD_SURVEYS_MAX: u64 = 360;
 
 /// A member's part in the uploads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +81,7 @@ impl Schedule {
         since.after(turns + if role.uploads() { 0 } else { self.delay(role) })
     }
 
-    /// When to take up a snapshot or retention that has been due `since`. Another member that wrote the newest delta and
+    /// When to take up a snapshot that has been due `since`. Another member that wrote the newest delta and
     /// `is_there` may be at it.
     pub fn job_at(self, role: Role, since: Instant, is_there: bool) -> Instant {
         match role {
@@ -88,6 +93,22 @@ impl Schedule {
 
     pub fn survey_after(self, last: Instant) -> Instant {
         last.after(SURVEY_LAGS * self.lag)
+    }
+
+    /// When a timeline that was `last` written to gets a heartbeat: at the next survey, unless that is soon.
+    pub fn heartbeat_after(self, last: Instant) -> Instant {
+        last.after(SURVEY_LAGS * self.lag / 2)
+    }
+
+    /// When to list a chain of so many deltas again: a page for each survey.
+    pub fn relist_after(self, last: Instant, deltas: u64) -> Instant {
+        self.heartbeat_after(last).after(deltas / PAGE_MAX as u64 * SURVEY_LAGS * self.lag)
+    }
+
+    /// When to read it again.
+    pub fn reread_after(self, last: Instant, deltas: u64, bytes: u64) -> Instant {
+        let surveys = (deltas / REREAD_DELTAS + bytes / REREAD_BYTES).min(REREAD_SURVEYS_MAX);
+        last.after(surveys * SURVEY_LAGS * self.lag)
     }
 
     /// When to look again after so many rounds in a row came to nothing.

@@ -1,43 +1,42 @@
 //! The archiver's task. Each round looks at the archive, uploads the deltas that are due, and starts the long work that is.
 
+mod upkeep;
+mod upload;
+
 use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    cursor::{Cursor, Reason},
+    cursor::Cursor,
     feed::Feed,
-    jobs::{Job, Jobs},
+    jobs::{Done, Job, Jobs},
     remote::Remote,
+    retention::Retention,
     schedule::{Role, Schedule},
     timelines::{Found, Timelines},
 };
 use crate::{
-    archive::{self, DeltaName, Link, Point, SnapshotName, UnixMillis},
+    archive::{DeltaName, Ownership, SnapshotName, UnixMillis},
     error::Fault,
-    runtime::{Clock, PeerNet as _, Runtime},
+    runtime::{Clock, Runtime},
     server::{
         integrity::CheckedMember,
         member::{Handle, hooks::BackendView},
     },
-    storage::{Backend, snapshot_body},
-    types::{Index, Instant, NodeId},
+    types::{Index, Instant, NodeId, Revision},
 };
 
 /// A trouble that lasts is logged this often.
 const WARN_EVERY_MS: u64 = 60_000;
 
-/// Deltas have not outgrown a snapshot until they are so many times the backlog's limit.
-const OUTGROWN_BACKLOGS: u64 = 4;
-
 /// Runs until `finish` fires, and then uploads once more.
 pub(super) async fn run<R: Runtime>(
     handle: CheckedMember<R>,
-    feed: Arc<Feed>,
+    remote: Arc<Remote<R::Clock>>,
     finish: oneshot::Receiver<()>,
 ) {
-    let remote = Arc::new(Remote::new(handle.runtime(), feed.clone(), "archiver"));
+    let feed = remote.feed.clone();
     let jobs = Jobs {
         remote: Remote::new(handle.runtime(), feed.clone(), "archiver-jobs"),
         piece_bytes_max: handle.settings().tuning.backup_piece_bytes_max,
@@ -51,6 +50,7 @@ pub(super) async fn run<R: Runtime>(
     let uploader = Uploader {
         schedule: remote.schedule,
         timelines: Timelines::new(Handle::clone(&handle), remote.clone()),
+        retention: Retention::new(feed.archive.options),
         repaired: Index(handle.ledger().index),
         handle: Handle::clone(&handle),
         feed,
@@ -65,8 +65,21 @@ pub(super) async fn run<R: Runtime>(
     }
 }
 
-fn overtaken() -> Fault {
-    Fault::Refused("entries left the backlog before the store could take them".into())
+/// What this member has last seen of the newest chain.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Chain {
+    #[default]
+    Unseen,
+    Whole,
+    /// The gap was reported.
+    Broken,
+}
+
+/// Jobs of one kind that have failed in a row, and when the next may begin.
+#[derive(Default)]
+struct Backoff {
+    failures: u32,
+    not_before: Instant,
 }
 
 #[derive(Default)]
@@ -87,8 +100,17 @@ struct State {
     announced: Option<Instant>,
     job_runs: bool,
     job_due_since: Option<Instant>,
-    job_failures: u32,
-    job_not_before: Instant,
+    snapshots: Backoff,
+    expiry: Backoff,
+    chain: Chain,
+    /// When this member last wrote a delta or a heartbeat.
+    written: Instant,
+    /// The last request for a snapshot that was noticed.
+    wanted: Index,
+    /// When a recheck last listed the newest chain, and when one read it.
+    rechecked: Option<(Instant, Instant)>,
+    /// Rechecks in a row in which the store has failed.
+    unreadable: u32,
     /// The snapshot before which retention has removed everything.
     expired: Option<SnapshotName>,
 }
@@ -99,6 +121,7 @@ struct Uploader<R: Runtime> {
     remote: Arc<Remote<R::Clock>>,
     schedule: Schedule,
     timelines: Timelines<R>,
+    retention: Retention,
     /// The index of this member's last repair.
     repaired: Index,
     start_job: mpsc::UnboundedSender<Job<BackendView<R>>>,
@@ -106,20 +129,20 @@ struct Uploader<R: Runtime> {
 }
 
 impl<R: Runtime> Uploader<R> {
-    async fn run(
-        mut self,
-        mut ended: mpsc::UnboundedReceiver<Result<(), Fault>>,
-        mut finish: oneshot::Receiver<()>,
-    ) {
+    async fn run(mut self, mut ended: mpsc::UnboundedReceiver<Done>, mut finish: oneshot::Receiver<()>) {
         let (feed, clock) = (self.feed.clone(), self.remote.clock.clone());
         let mut leader = self.handle.leaders();
         loop {
             feed.known().uploads = self.role().uploads();
+            let wanted = feed.known().wanted;
+            if std::mem::replace(&mut self.state.wanted, wanted) != wanted {
+                (self.state.survey_at, self.state.snapshots) = (clock.now(), Backoff::default());
+            }
             let wait = Duration::from_millis(self.next_round().since(clock.now()));
             tokio::select! {
                 biased;
                 _ = &mut finish => break,
-                Some(result) = ended.recv() => self.job_ended(result),
+                Some(done) = ended.recv() => self.job_ended(done),
                 Ok(()) = leader.changed() => {
                     self.state.stands_in = false;
                     // A new leader takes over what the last one left undone.
@@ -134,7 +157,7 @@ impl<R: Runtime> Uploader<R> {
                 () = feed.wake.notified() => {}
             }
         }
-        if let Err(error) = self.last_round().await {
+        if let Err(error) = self.last_round(ended).await {
             tracing::warn!(%error, "failed to back up the last changes before stopping");
         }
     }
@@ -173,29 +196,55 @@ impl<R: Runtime> Uploader<R> {
 
     /// Returns whether the member has a timeline to go on with.
     async fn round(&mut self) -> Result<bool, Fault> {
-        let survey = self.now() >= self.state.survey_at;
-        let found = self.timelines.look(survey).await?;
+        let (began, survey) = (self.now(), self.now() >= self.state.survey_at);
+        let found = self.timelines.look(survey).await;
+        if !matches!(found, Ok(Found::Own(_))) {
+            self.feed.known().unrestorable_since.get_or_insert(began);
+        }
         if survey {
             self.state.survey_at = self.schedule.survey_after(self.now());
         }
-        let mut cursor = match found {
-            Found::Own(cursor) => cursor,
-            Found::Undecided => return Ok(false),
-            Found::Nothing { next, in_doubt } => return self.begin(next, in_doubt, survey).await,
-        };
+        match found? {
+            Found::Own(cursor) => self.go_on(cursor, survey).await.map(|()| true),
+            Found::Undecided => {
+                self.state.survey_at = self.now();
+                Ok(false)
+            }
+            Found::Nothing { next, in_doubt } => {
+                let was_own = self.timelines.own() == Some(next.id);
+                self.feed.known().owned.take_if(|_| !was_own);
+                if was_own && next.is_empty() {
+                    self.feed.known().revision = Revision(0);
+                    self.report_gap("this member's timeline is not in the store: it was removed, a mount is missing, or --backup-url has changed");
+                }
+                self.start_expiry(&next, survey);
+                self.begin(next, in_doubt, survey).await
+            }
+        }
+    }
+
+    async fn go_on(&mut self, mut cursor: Cursor, survey: bool) -> Result<(), Fault> {
         self.state.announced = None;
+        if !survey && !cursor.is_restorable() && self.state.chain == Chain::Whole {
+            // A newer snapshot may have made the missing objects needless.
+            self.state.survey_at = self.now();
+            return Ok(());
+        }
         self.note(&cursor);
+        self.start_expiry(&cursor, survey);
         // A tail that nothing follows may be one whose writer crashed before it could read it back.
         let rests = std::mem::replace(&mut self.state.tail, cursor.tail) == cursor.tail;
         self.state.stands_in &= cursor.tail.is_some_and(|tail| tail.writer == self.handle.id());
-        if self.state.failing {
+        // A member that works through a burst needs no second one beside it.
+        let is_catching_up = !rests && self.feed.backlog().pending().is_some_and(|pending| pending.large);
+        if self.state.failing || is_catching_up {
             self.state.recovered = self.now();
         }
         let due = self.is_upload_due();
         if due && !survey && !self.role().uploads() {
             // The others may have gone on in a newer timeline.
             self.state.survey_at = self.now();
-            return Ok(true);
+            return Ok(());
         }
         if rests || due || self.role().uploads() {
             self.timelines.check_tail(&mut cursor).await?;
@@ -205,18 +254,32 @@ impl<R: Runtime> Uploader<R> {
             self.upload_all(&mut cursor).await?;
         }
         self.start_job(&mut cursor, survey).await?;
-        Ok(true)
+        if self.role().uploads() {
+            self.record(&mut cursor).await?;
+            self.heartbeat(&mut cursor).await?;
+        }
+        Ok(())
     }
 
-    async fn last_round(&mut self) -> Result<(), Fault> {
-        if self.feed.backlog().pending().is_some()
-            && let Found::Own(mut cursor) = self.timelines.look(self.now() >= self.state.survey_at).await?
-        {
+    /// Uploads what is missing, and waits for a snapshot without which that can't be restored.
+    async fn last_round(&mut self, mut ended: mpsc::UnboundedReceiver<Done>) -> Result<(), Fault> {
+        loop {
+            let mut cursor = match self.timelines.look(true).await? {
+                Found::Own(cursor) => cursor,
+                Found::Undecided => return Ok(()),
+                Found::Nothing { .. } => break,
+            };
             self.note(&cursor);
             if self.feed.backlog().pending().is_some() {
                 self.upload_all(&mut cursor).await?;
             }
+            self.record(&mut cursor).await?;
+            if cursor.is_restorable() || !self.state.job_runs {
+                return Ok(());
+            }
+            ended.recv().await.into_iter().for_each(|done| self.job_ended(done));
         }
+        self.feed.known().unrestorable_since.get_or_insert(self.now());
         Ok(())
     }
 
@@ -232,7 +295,7 @@ impl<R: Runtime> Uploader<R> {
         let age = Duration::from_millis(self.feed.age(now));
         match result {
             Err(error) => {
-                self.feed.failures.add(1);
+                self.feed.failed(&error);
                 // Nobody could have gone on meanwhile.
                 self.state.announced = self.state.announced.map(|_| now);
                 self.state.survey_at = now;
@@ -260,205 +323,43 @@ impl<R: Runtime> Uploader<R> {
     }
 
     /// Tells the backlog and the metrics how far this member's own timeline is.
-    fn note(&self, cursor: &Cursor) {
+    fn note(&mut self, cursor: &Cursor) {
         let Some(tail) = cursor.tail else { return };
-        let (now, time) = (self.now(), self.time());
+        let (now, history) = (self.now(), self.timelines.history());
         let mut backlog = self.feed.backlog();
         let before = backlog.pending().map_or(now, |pending| pending.since);
         backlog.archived(tail.end.index);
-        let released = backlog.release(if cursor.checked == Some(tail) { tail.link() } else { tail.after });
-        let missing = backlog.pending().map_or(0, |pending| now.since(pending.since));
+        let has_advanced = backlog.pending().is_none_or(|pending| pending.since > before);
+        let released =
+            backlog.release(if cursor.checked == Some(tail) { tail.end.index } else { tail.after.index });
         drop(backlog);
         drop(released);
         let mut known = self.feed.known();
-        known.snapshot_at = cursor.base().map_or(UnixMillis(0), |base| base.at.time);
-        if cursor.is_restorable() {
-            known.unrestorable_since = None;
-            (known.complete_at, known.revision) =
-                (UnixMillis(time.0.saturating_sub(missing)), tail.end.revision);
-        } else {
+        known.snapshot = cursor.base();
+        known.owned = Some(Ownership { timeline: cursor.id, history, link: tail.link() });
+        if !cursor.is_restorable() {
             known.unrestorable_since.get_or_insert(before);
-        }
-    }
-
-    async fn upload_all(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
-        let head = self.feed.backlog().head();
-        self.upload_until(cursor, head.map_or(Index(0), |(head, _)| head.index)).await
-    }
-
-    /// Uploads the entries after the tail, up to the end of a run.
-    async fn upload_until(&mut self, cursor: &mut Cursor, until: Index) -> Result<(), Fault> {
-        self.timelines.check_tail(cursor).await?;
-        while let Some(tail) = cursor.tail.filter(|tail| tail.end.index < until) {
-            let runs = self.feed.backlog().delta(tail.end.index, until).unwrap_or_default();
-            let (link, end) = runs.last().map(|run| run.end()).ok_or_else(overtaken)?;
-            let name = self.name(cursor, tail.link(), link, end);
-            let encode = move || {
-                let runs: Vec<_> = runs.iter().map(|run| run.run_after(tail.end.index)).collect();
-                archive::encode(&name, &runs)
-            };
-            let bytes = self.remote.blocking(encode).await?;
-            self.put(cursor, name, bytes).await?;
-        }
-        Ok(())
-    }
-
-    fn name(&self, cursor: &Cursor, after: Link, last: Link, end: Point) -> DeltaName {
-        let (timeline, writer) = (cursor.id, self.handle.id());
-        DeltaName {
-            timeline,
-            number: cursor.next_number(),
-            after,
-            end,
-            digest: last.digest,
-            writer,
-            bytes: 0,
-        }
-    }
-
-    /// Writes a delta, and reads it back.
-    async fn put(&mut self, cursor: &mut Cursor, name: DeltaName, bytes: Bytes) -> Result<(), Fault> {
-        let (name, text) = (DeltaName { bytes: bytes.len() as u64, ..name }, name.to_string());
-        self.remote.put(&text, bytes.clone()).await?;
-        cursor.take_delta(name);
-        let stored = self.remote.call("read", &text, name.bytes, self.remote.store().get(&text)).await?;
-        if stored == bytes {
-            cursor.checked = Some(name);
-        }
-        self.timelines.check_tail(cursor).await?;
-        self.timelines.keep(cursor);
-        self.note(cursor);
-        self.state.tail = cursor.tail;
-        if !self.role().uploads() {
-            tracing::info!("the leader does not upload the backup; this member stands in for it");
-            self.state.stands_in = true;
-        }
-        Ok(())
-    }
-
-    /// Begins a chain when its time has come. First the member proposes its own attributes, as at a start. That shows that
-    /// it is up to date, and gives all members an entry to know the chain by. A member that can go on with the last chain
-    /// uploads that entry, and then none is begun.
-    async fn begin(&mut self, mut cursor: Cursor, in_doubt: bool, surveyed: bool) -> Result<bool, Fault> {
-        let handle = self.handle.clone();
-        self.state.survey_at = self.now();
-        if self.state.announced.is_none() || self.feed.backlog().head().is_none() {
-            self.state.announced = self.handle.announce().await.then(|| self.now());
-            return Ok(self.state.announced.is_some());
-        }
-        let others = if in_doubt { handle.view().roster.members().count().saturating_sub(1) } else { 0 };
-        let (role, last) = (self.role(), cursor.tail);
-        let at =
-            self.state.announced.map(|at| self.schedule.begin_at(role, at, others as u64, last.is_some()));
-        if !surveyed || at > Some(self.now()) {
-            return Ok(false);
-        }
-        self.remote.put(&cursor.id.marker(), Bytes::new()).await?;
-        self.timelines.adopt(&cursor).await;
-        self.snapshot(&mut cursor, true).await?;
-        if let Some(last) = last {
-            self.feed.gaps.add(1);
-            tracing::warn!(
-                restorable_until = last.end.to_string(),
-                "entries were gone before they could be backed up; the backup has a gap, and goes on with a full snapshot"
-            );
-        }
-        Ok(true)
-    }
-
-    /// Starts a full snapshot. A delta ends where it is, so that the others know the place and who is at work.
-    async fn snapshot(&mut self, cursor: &mut Cursor, begins_chain: bool) -> Result<(), Fault> {
-        let view = self.handle.state().tables().snapshot()?;
-        // The applier writes entries to the backend before it puts them into the backlog.
-        self.handle.look(|_| ()).await.map_err(|refusal| Fault::Refused(refusal.to_string()))?;
-        let head = self.feed.backlog().head_at(snapshot_body::applied_index(&view)?);
-        let (link, revision) = head.ok_or_else(overtaken)?;
-        let at = Point { index: link.index, revision, time: self.time() };
-        if !begins_chain {
-            self.upload_until(cursor, link.index).await?;
-        }
-        let writer = self.handle.id();
-        if cursor.tail.is_none_or(|tail| (tail.link(), tail.writer) != (link, writer)) {
-            let name = self.name(cursor, link, link, at);
-            self.put(cursor, name, archive::encode(&name, &[])).await?;
-        }
-        // If a job runs, the snapshot is found missing when it has ended.
-        if !self.state.job_runs {
-            let number = cursor.tail.map_or(0, |tail| tail.number);
-            let name =
-                SnapshotName { timeline: cursor.id, number, at, digest: link.digest, writer, bytes: 0 };
-            self.send(Job::Snapshot(name, view));
-        }
-        Ok(())
-    }
-
-    fn send(&mut self, job: Job<BackendView<R>>) {
-        self.state.job_runs = self.start_job.send(job).is_ok();
-    }
-
-    /// Starts the long work that is due. Retention comes first, as it makes room.
-    async fn start_job(&mut self, cursor: &mut Cursor, surveyed: bool) -> Result<(), Fault> {
-        let (options, now, time) = (self.feed.archive.options, self.now(), self.time());
-        let bytes_min = OUTGROWN_BACKLOGS.saturating_mul(self.feed.backlog().bytes_max() as u64);
-        let suspect = cursor.suspect(self.handle.id(), self.repaired);
-        let due = cursor.snapshot_due(time, options.snapshot_interval, bytes_min);
-        let reason = due.or(suspect.map(|_| Reason::Suspect));
-        let expiry = cursor.expiry(time, options.retention);
-        let expiry = expiry.filter(|expiry| self.role().uploads() && Some(expiry.kept) != self.state.expired);
-        // A member whose data differ from the others' must not put them in the place of good snapshots.
-        let is_accused = self.handle.is_accused();
-        if self.state.job_runs || is_accused || reason.is_none() && expiry.is_none() {
-            self.state.job_due_since = None;
-            return Ok(());
-        }
-        let since = *self.state.job_due_since.get_or_insert(now);
-        let handle = &self.handle;
-        let is_there = |tail: DeltaName| {
-            tail.writer != handle.id() && handle.links().active_since(tail.writer).is_some()
-        };
-        // No other member knows of a suspect snapshot.
-        let is_left_to_other = reason != Some(Reason::Suspect) && cursor.tail.is_some_and(is_there);
-        let at = self.schedule.job_at(self.role(), since, is_left_to_other);
-        let at = at.max(self.state.job_not_before);
-        if at > now || !surveyed {
-            // While nothing can be restored, the metrics should show soon when that ends.
-            let soon = (reason == Some(Reason::Missing)).then(|| now.after(self.schedule.lag()));
-            self.state.survey_at = soon.into_iter().fold(self.state.survey_at.min(at), Instant::min);
-            return Ok(());
-        }
-        // A removal that keeps failing must not keep the snapshots from their turn.
-        if let Some(expiry) = expiry.filter(|_| reason.is_none() || self.state.job_failures.is_multiple_of(2))
-        {
-            self.state.expired = Some(expiry.kept);
-            self.send(Job::Expire(expiry));
-        } else if let Some(name) = cursor.unverified() {
-            self.send(Job::Verify(name));
-        } else {
-            self.snapshot(cursor, false).await?;
-            tracing::info!(timeline = %cursor.id, ?reason, "taking a full snapshot for the backup");
-            if let Some(suspect) = suspect {
-                tracing::warn!(
-                    snapshot = %suspect,
-                    "this member wrote a full snapshot before its repair, which may have the damage. If the backup has \
-                     an older one, delete this object: its moments are then restored from that one"
-                );
+            drop(known);
+            if self.state.chain == Chain::Whole {
+                self.report_gap("objects of its newest chain are missing or damaged");
             }
+            return;
         }
-        Ok(())
+        (known.unrestorable_since, known.revision) = (None, tail.end.revision);
+        if has_advanced {
+            known.age_at_start = 0;
+        }
+        drop(known);
+        self.state.chain = Chain::Whole;
+        let complete_at = UnixMillis(self.time().0.saturating_sub(self.feed.age(now)));
+        self.feed.known().complete_at = complete_at;
     }
 
-    fn job_ended(&mut self, result: Result<(), Fault>) {
-        let now = self.now();
-        (self.state.job_runs, self.state.survey_at) = (false, now);
-        let Err(error) = result else {
-            self.state.job_failures = 0;
-            return;
-        };
-        self.feed.failures.add(1);
-        self.state.expired = None;
-        self.state.job_not_before = self.schedule.job_retry_after(now, self.state.job_failures);
-        self.state.job_failures = self.state.job_failures.saturating_add(1);
-        let age = Duration::from_millis(self.feed.age(now));
-        tracing::warn!(%error, backup_age = ?age, "failed to back up a full snapshot, or to remove an old one; retrying");
+    /// Counts and logs a loss of history, once until the chain is whole again.
+    fn report_gap(&mut self, cause: &str) {
+        if std::mem::replace(&mut self.state.chain, Chain::Broken) != Chain::Broken {
+            self.feed.gaps.add(1);
+            tracing::warn!(cause, "the backup has a gap, and goes on with a full snapshot");
+        }
     }
 }

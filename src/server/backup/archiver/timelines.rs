@@ -2,10 +2,13 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use super::{backlog::Whose, cursor::Cursor, memo, remote::Remote};
+use bytes::Bytes;
+
+use super::{backlog::Whose, cursor::Cursor, log::Log, memo, remote::Remote};
 use crate::{
-    archive::{Delta, DeltaName, Listed, Object, TIMELINES, TimelineId},
+    archive::{Fact, Link, Listed, Object, Parent, SnapshotName, TIMELINES, TimelineId},
     error::Fault,
+    node::HistoryId,
     runtime::Runtime,
     server::member::Handle,
 };
@@ -31,11 +34,14 @@ pub(super) enum Found {
 pub(super) struct Timelines<R: Runtime> {
     handle: Handle<R>,
     remote: Arc<Remote<R::Clock>>,
+    pub log: Log<R>,
     /// The newest first.
     candidates: Vec<Cursor>,
     /// The one that was this member's own when it last knew.
     own: Option<TimelineId>,
     foreign: BTreeSet<TimelineId>,
+    /// Empty ones that another cluster has claimed.
+    contested: BTreeSet<TimelineId>,
     /// Those that have objects, and were not among the listed ones.
     unlisted: BTreeSet<TimelineId>,
     /// The highest number of any cluster's timeline.
@@ -47,6 +53,8 @@ impl<R: Runtime> Timelines<R> {
         let own =
             memo::read(&handle.runtime().disk(), handle.paths()).filter(|id| id.cluster == handle.cluster());
         Self {
+            log: Log::new(handle.clone(), remote.clone()),
+            contested: BTreeSet::new(),
             handle,
             remote,
             candidates: Vec::new(),
@@ -55,6 +63,15 @@ impl<R: Runtime> Timelines<R> {
             unlisted: BTreeSet::new(),
             number: 0,
         }
+    }
+
+    pub fn own(&self) -> Option<TimelineId> {
+        self.own
+    }
+
+    /// The identity of this member's history, once it has learned it.
+    pub fn history(&self) -> Option<HistoryId> {
+        self.handle.past_of(self.handle.id()).history
     }
 
     /// Lists the newest deltas; in a `survey` also the timelines and their snapshots.
@@ -68,12 +85,14 @@ impl<R: Runtime> Timelines<R> {
             self.keep(&cursor);
             let was_own = self.own == Some(cursor.id);
             let Some(tail) = cursor.tail else {
-                let is_newest = cursor.id.number == self.number && !cursor.has_snapshots();
-                resumable = resumable.or((was_own || is_newest).then_some(cursor));
+                let is_newest = cursor.id.number == self.number && cursor.is_empty();
+                let is_taken = self.contested.contains(&cursor.id)
+                    || cursor.about.history.zip(self.history()).is_some_and(|(its, own)| its != own);
+                resumable = resumable.or(((was_own || is_newest) && !is_taken).then_some(cursor));
                 continue;
             };
             let revision = self.handle.state().store().revision();
-            match self.judge(tail).await {
+            match self.judge(&cursor, tail.link()).await? {
                 Whose::Own => {
                     self.adopt(&cursor).await;
                     return Ok(Found::Own(cursor));
@@ -89,7 +108,11 @@ impl<R: Runtime> Timelines<R> {
                     resumable = resumable.or((was_own && tail.end.revision <= revision).then_some(cursor));
                 }
                 Whose::Foreign => {
-                    tracing::info!(timeline = %cursor.id, "the backup has a timeline of another history; leaving it as it is");
+                    if was_own {
+                        tracing::warn!(timeline = %cursor.id, "this cluster's history has left that of its timeline; the backup goes on in a new one");
+                    } else {
+                        tracing::info!(timeline = %cursor.id, "the backup has a timeline of another history; leaving it as it is");
+                    }
                     self.foreign.insert(cursor.id);
                     self.candidates.retain(|other| other.id != cursor.id);
                 }
@@ -102,7 +125,7 @@ impl<R: Runtime> Timelines<R> {
         // A copy of an archive may lack the empty objects that list the timelines.
         let mut next = Cursor::new(id);
         self.list(&mut next, true).await?;
-        if next.tail.is_none() && !next.has_snapshots() {
+        if next.is_empty() && !self.contested.contains(&id) {
             return Ok(Found::Nothing { next, in_doubt });
         }
         self.number = id.number;
@@ -116,6 +139,77 @@ impl<R: Runtime> Timelines<R> {
         self.candidates.retain(|other| other.id != cursor.id);
         self.candidates.push(cursor.clone());
         self.candidates.sort_by_key(|cursor| std::cmp::Reverse(cursor.id));
+    }
+
+    /// The chain of this snapshot has failed a recheck.
+    pub fn distrust(&mut self, base: SnapshotName) {
+        self.candidates.iter_mut().for_each(|cursor| cursor.damaged = Some(base));
+    }
+
+    /// Writes a fact. Its object is not empty, because some tools don't copy empty ones.
+    pub async fn record(&mut self, cursor: &mut Cursor, fact: Fact) -> Result<(), Fault> {
+        self.remote.put(&fact.name_in(cursor.id), format!("{fact}\n").into()).await?;
+        cursor.about.add(fact);
+        self.keep(cursor);
+        Ok(())
+    }
+
+    /// Prepares a timeline for a new chain. Returns false if another cluster may begin it.
+    ///
+    /// Not every store can create an object only if it is absent. So each cluster writes a claim with an entry of its own,
+    /// `head`, and then lists the claims: of two clusters, at least one sees the other's.
+    pub async fn claim(&mut self, cursor: &mut Cursor, head: Link) -> Result<bool, Fault> {
+        self.remote.put(&cursor.id.marker(), Bytes::new()).await?;
+        let was_own = self.own == Some(cursor.id);
+        if !cursor.is_empty() || was_own && cursor.about.history.is_some() {
+            return Ok(true);
+        }
+        if cursor.about.claims.is_empty() {
+            self.record(cursor, Fact::Claim(head)).await?;
+            cursor.take_about(&self.remote.list_all(&cursor.id.about_dir()).await?);
+        }
+        for claim in cursor.about.claims.clone() {
+            match self.log.whose(claim).await? {
+                Whose::Own => {}
+                Whose::Ahead => return Ok(false),
+                Whose::Foreign | Whose::Unknown => {
+                    self.contested.insert(cursor.id);
+                    return Ok(false);
+                }
+            }
+        }
+        let parent = match self.own {
+            _ if was_own || cursor.about.parent.is_some() => None,
+            Some(left) => self.branch_point(left).await?,
+            None => Parent::read(&self.handle.runtime().disk(), self.handle.paths()),
+        };
+        if let Some(parent) = parent {
+            self.record(cursor, Fact::Parent(parent)).await?;
+        }
+        Ok(true)
+    }
+
+    /// The end of the last delta in `timeline` that this member's log has, too.
+    async fn branch_point(&mut self, timeline: TimelineId) -> Result<Option<Parent>, Fault> {
+        let (mut cursor, mut ends, applied) = (Cursor::new(timeline), Vec::new(), self.handle.applied());
+        cursor.take_about(&self.remote.list_all(&timeline.about_dir()).await?);
+        let take = |listed: Listed| {
+            if let Some(Object::Delta(name)) = Object::parse(&listed.name, 0) {
+                ends.extend((name.end.index <= applied).then_some((name.link(), name.end)));
+            }
+            true
+        };
+        self.remote.list(&timeline.deltas_dir(), String::new(), take).await?;
+        ends.sort_by_key(|(link, _)| *link);
+        let (mut rest, mut shared) = (&ends[..], None);
+        while let (before, [(link, at), after @ ..]) = rest.split_at(rest.len() / 2) {
+            (rest, shared) = match self.log.whose(*link).await? {
+                Whose::Own => (after, Some(*at)),
+                Whose::Unknown => (after, shared),
+                Whose::Foreign | Whose::Ahead => (before, shared),
+            };
+        }
+        Ok(shared.map(|at| Parent { timeline, at, bump: 0, since: at.time, history: cursor.about.history }))
     }
 
     /// Makes a timeline this member's own.
@@ -155,6 +249,7 @@ impl<R: Runtime> Timelines<R> {
     async fn list(&self, cursor: &mut Cursor, mut snapshots: bool) -> Result<(), Fault> {
         loop {
             if snapshots {
+                cursor.take_about(&self.remote.list_all(&cursor.id.about_dir()).await?);
                 cursor.take_snapshots(&self.remote.list_all(&cursor.id.snapshots_dir()).await?);
             }
             let (dir, after, mut expected) = (cursor.id.deltas_dir(), cursor.list_after(), cursor.tail);
@@ -174,35 +269,28 @@ impl<R: Runtime> Timelines<R> {
         }
     }
 
-    /// A delta that was listed before a linearizable read, and is ahead after it, is not from this cluster.
-    async fn judge(&self, tail: DeltaName) -> Whose {
-        let whose = || self.remote.feed.backlog().whose(tail.link());
-        match whose() {
-            Whose::Ahead if self.handle.catch_up().await.is_ok() => {
-                Some(whose()).filter(|whose| *whose != Whose::Ahead).unwrap_or(Whose::Foreign)
-            }
-            whose => whose,
+    /// The log decides, and the identities where it can't. But a forced cluster always leaves the timeline, because the
+    /// members that it has removed may go on with it.
+    async fn judge(&mut self, cursor: &Cursor, tail: Link) -> Result<Whose, Fault> {
+        let Some((its, own)) = cursor.about.history.zip(self.history()) else {
+            return self.log.whose(tail).await;
+        };
+        if its.origin == own.origin && its != own && its.forks <= own.forks {
+            return Ok(Whose::Foreign);
         }
+        let whose = self.log.whose(tail).await?;
+        Ok(if whose == Whose::Unknown && its.origin != own.origin { Whose::Foreign } else { whose })
     }
 
-    /// Reads the tail, and removes it if it is damaged. A second read tells that from damage on the way.
+    /// Reads the tail, and removes it if it is damaged.
     pub async fn check_tail(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
         let Some(tail) = cursor.tail.filter(|tail| Some(*tail) != cursor.checked) else { return Ok(()) };
-        if self.read(tail).await?.is_some()
-            && let Some(why) = self.read(tail).await?
-        {
+        if let Err(why) = self.remote.read_delta(tail).await? {
             self.remote.delete(tail.to_string()).await?;
             return Err(Fault::corrupt(format!("{tail} was damaged in the store ({why}), and is removed")));
         }
         cursor.checked = Some(tail);
         self.keep(cursor);
         Ok(())
-    }
-
-    /// What is wrong with a delta.
-    async fn read(&self, delta: DeltaName) -> Result<Option<&'static str>, Fault> {
-        let (remote, name) = (&self.remote, delta.to_string());
-        let bytes = remote.call("read", &name, delta.bytes, remote.store().get(&name)).await?;
-        remote.blocking(move || Delta::decode(&delta, &bytes).err().map(|broken| broken.0)).await
     }
 }

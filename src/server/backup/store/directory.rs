@@ -17,7 +17,7 @@ use bytes::Bytes;
 
 use super::{error::StoreError, executor::Executor, foreign, mount::Mount};
 use crate::{
-    archive::{ArchiveStore, Call, Listed, Object, Upload},
+    archive::{ArchiveStore, Call, Fact, Listed, Object, Upload},
     go,
     storage::{Disk as _, DiskFile as _, OpenMode, OsDisk, StagedFile, read_all},
 };
@@ -37,14 +37,19 @@ const DEPTH_MAX: usize = 3;
 pub(super) struct Directory {
     root: PathBuf,
     mount: Arc<Mount>,
-    /// The member's own directories.
+    /// The member's own directories, `member` first.
     guarded: Arc<[PathBuf]>,
     executor: Arc<Executor>,
 }
 
 impl Directory {
     pub fn new(root: &Path, guarded: Vec<PathBuf>, executor: Arc<Executor>) -> Self {
-        Self { root: root.to_owned(), mount: Arc::new(Mount::unknown()), guarded: guarded.into(), executor }
+        Self {
+            root: root.to_owned(),
+            mount: Arc::new(Mount::of(root, guarded.first().cloned())),
+            guarded: guarded.into(),
+            executor,
+        }
     }
 
     /// Runs `work` with the path of `name`.
@@ -138,7 +143,7 @@ fn final_name(name: &str) -> Option<&str> {
 fn is_object(path: &Path) -> bool {
     path.ancestors()
         .filter_map(|root| path.strip_prefix(root).ok()?.to_str())
-        .any(|name| Object::parse(name, 0).is_some())
+        .any(|name| Object::parse(name, 0).is_some() || Fact::of_name(name).is_some())
 }
 
 /// Removes what crashes have left in `dir`. What can't be removed now is tried again with the next call.

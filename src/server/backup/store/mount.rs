@@ -8,26 +8,47 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::sync::{Mutex, lock};
+use crate::{
+    storage::{Disk as _, OpenMode, OsDisk, StagedFile, read_all},
+    sync::{Mutex, lock},
+};
 
-/// The mount point that a directory had at the last check.
-pub(super) struct Mount(Mutex<PathBuf>);
+/// A member's file with two lines, the archive's directory and its mount point: a mount is most often lost in a reboot.
+const NOTE: &str = "kontiki-archive-mount";
+
+pub(super) struct Mount {
+    /// The mount point that the directory had at the last check.
+    point: Mutex<PathBuf>,
+    /// Where the [`NOTE`] is kept; None for a command.
+    member: Option<PathBuf>,
+}
 
 impl Mount {
-    pub fn unknown() -> Self {
-        Self(Mutex::new(PathBuf::new()))
+    pub fn of(dir: &Path, member: Option<PathBuf>) -> Self {
+        let noted = |member: &PathBuf| {
+            let bytes = read_all(&OsDisk.open(&member.join(NOTE), OpenMode::Read).ok()?).ok()?;
+            let (of, point) = str::from_utf8(&bytes).ok()?.strip_suffix('\n')?.split_once('\n')?;
+            (Path::new(of) == dir).then(|| point.into())
+        };
+        Self { point: Mutex::new(member.as_ref().and_then(noted).unwrap_or_else(|| "/".into())), member }
     }
 
     /// Fails if `dir` is no longer below its mount point. A mount that appears further down takes that one's place.
     pub fn check(&self, dir: &Path) -> io::Result<()> {
         // The call that follows reports why the directory can't be reached.
         let Ok(current) = mount_point(dir) else { return Ok(()) };
-        let mut known = lock(&self.0);
+        let mut known = lock(&self.point);
         if !current.starts_with(&*known) {
             return Err(io::Error::other(format!(
-                "the archive's file system is no longer mounted at {}: mount it again, or restart if the archive has moved",
+                "the archive's file system is no longer mounted at {}: mount it again. If the archive has moved, \
+                 remove member/{NOTE} from the data directory, and restart",
                 known.display()
             )));
+        }
+        if *known != current
+            && let (Some(member), Some(dir), Some(point)) = (&self.member, dir.to_str(), current.to_str())
+        {
+            StagedFile::replace(&OsDisk, member, NOTE, format!("{dir}\n{point}\n").as_bytes())?;
         }
         *known = current;
         Ok(())

@@ -393,13 +393,14 @@ async fn foreign_directories_are_not_entered() {
 async fn a_lost_mount_fails_until_it_is_back() {
     let (dir, remote) = (tempfile::tempdir_in("/tmp").unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
     let point = dir.path().join("mount");
-    let store = Directory::new(&point.join("etcd"), Vec::new(), Executor::start().unwrap());
+    let start = || Directory::new(&point.join("etcd"), vec![dir.path().into()], Executor::start().unwrap());
+    let store = start();
     let put = || store.put_new("timelines/0001-a", Bytes::new());
     symlink(&remote, &point).unwrap();
     put().await.unwrap();
 
     fs::remove_file(&point).and_then(|()| fs::create_dir(&point)).unwrap();
-    for error in [put().await.unwrap_err(), store.list("", "", 1).await.unwrap_err()] {
+    for error in [put().await.unwrap_err(), start().list("", "", 1).await.unwrap_err()] {
         assert!(error.to_string().contains("no longer mounted"), "{error}");
     }
     fs::remove_dir(&point).expect("something was written below the mount point");

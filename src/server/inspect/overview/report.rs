@@ -142,7 +142,7 @@ impl<R: Runtime> Inspector<R> {
             age_seconds: feed.age(handle.runtime().clock().now()) / 1000,
             due_seconds: lag_max.saturating_mul(BACKUP_LAGS_MAX).as_secs().max(1),
             complete_at: (known.complete_at.0 / 1000) as i64,
-            snapshot_at: (known.snapshot_at.0 / 1000) as i64,
+            snapshot_at: (known.snapshot_at().0 / 1000) as i64,
             revision: known.revision.0,
             failures,
         })

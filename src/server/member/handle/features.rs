@@ -184,6 +184,21 @@ impl<R: Runtime> Handle<R> {
         self.ask_log(|reply| LogJob::Reread(from, bytes_max, reply)).await.ok()
     }
 
+    /// Reads a piece of the WAL for a lookup of the entries from `first` on. None if the member has stopped.
+    pub(crate) async fn read_log(
+        &self,
+        first: Index,
+        from: Place,
+        bytes_max: usize,
+    ) -> Option<Result<Piece, Fault>> {
+        self.ask_log(|reply| LogJob::ReadFor(first, from, bytes_max, reply)).await.ok()
+    }
+
+    /// Keeps the WAL locked and readable beyond the member's stop, until the result is dropped.
+    pub(crate) fn hold_log(&self) -> impl Send + use<R> {
+        self.shared.log.upgrade()
+    }
+
     /// Begins a new segment of the WAL, and returns its first index. None if the member stops.
     pub(crate) async fn cut_log(&self) -> Option<Index> {
         self.ask_log(LogJob::Cut).await.ok()

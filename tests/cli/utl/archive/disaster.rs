@@ -113,7 +113,7 @@ async fn a_cluster_without_disks_is_restored_to_a_revision(store: Store) {
     assert_eq!(put(&cluster[0], "another", "future").await, chosen + 1);
 
     store.has(2, chosen + 1).await;
-    assert_eq!(store.hash("").await, hash(&cluster[0], chosen + 1).await);
+    assert_eq!(store.hash("--timeline 2").await, hash(&cluster[0], chosen + 1).await);
     assert_eq!(store.objects(1).await, history);
     assert_eq!(store.hash("--timeline 1").await, at_last);
     store.utl("verify").succeed().await;

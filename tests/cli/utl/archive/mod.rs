@@ -2,6 +2,8 @@
 
 mod commands;
 mod disaster;
+mod health;
+mod histories;
 mod s3;
 mod store;
 

@@ -1,5 +1,7 @@
 //! The effects of the flags for the continuous backup and for `member/snap/db`.
 
+use std::fs;
+
 use serde_json::Value;
 use support::{
     http::metric,
@@ -47,6 +49,33 @@ async fn new_snapshots_replace_those_beyond_the_retention() {
         if spans[0]["fromRevision"].as_i64() > Some(1) { Ok(()) } else { Err(listed) }
     })
     .await;
+}
+
+#[tokio::test]
+async fn the_wal_is_kept_while_the_store_is_away() {
+    let gaps = async |limit: &str| {
+        let flags = "--backup-max-lag=100ms --max-wals=1 --snapshot-count=5 --memory-budget-bytes=268435456";
+        let server = start_archiving(&format!("{flags} {limit}")).await;
+        let [archive, away] = ["archive", "away"].map(|name| server.member.dir().join(name));
+        server.stop().await;
+        fs::rename(&archive, &away).and_then(|()| fs::write(&archive, "")).unwrap();
+        let server = server.member.start().await;
+        for _ in 0..47 {
+            server.ctl().line("put large").stdin(vec![b'x'; 1_400_000]).succeed().await;
+        }
+        let checkpoints = || server.log().matches("saved snapshot").count();
+        let before = checkpoints();
+        until("checkpoints", async || write_revisions(&server, 5).await > 0 && checkpoints() > before + 2)
+            .await;
+        let revision = write_revisions(&server, 1).await;
+        server.stop().await;
+        fs::remove_file(&archive).and_then(|()| fs::rename(&away, &archive)).unwrap();
+        let server = server.member.start().await;
+        let count = async || metric(server.url(), "kontiki_backup_gaps_total").await;
+        until("it goes on", async || archived(&server).await == revision || count().await > Some(0.0)).await;
+        count().await
+    };
+    assert_eq!(tokio::join!(gaps(""), gaps("--backup-max-wal-bytes=0")), (Some(0.0), Some(1.0)));
 }
 
 #[tokio::test]

@@ -97,6 +97,7 @@ fn each_extension_has_an_effect_test() {
             "backup.snapshot_interval backup.retention",
             "flags::effects::backup::new_snapshots_replace_those_beyond_the_retention",
         ),
+        ("backup.wal_bytes_max", "flags::effects::backup::the_wal_is_kept_while_the_store_is_away"),
         ("snap_db_interval", "flags::effects::backup::snap_db_follows_the_member"),
         (
             "integrity.check_interval integrity.scrub_bytes_per_second",

@@ -66,7 +66,12 @@ impl Findings<'_> {
     pub(super) fn backup(&mut self) {
         const FAILING: &str = "The members' logs have the error. Check that --backup-url is reachable and has room, and \
             that its credentials are valid.";
-        let Some(backup) = &self.cluster.backup else { return };
+        // Without a leader the age rises, though nothing is written.
+        let Some(backup) =
+            self.cluster.backup.filter(|backup| self.cluster.leader_id != 0 || backup.failures > 0)
+        else {
+            return;
+        };
         let (age, failures) = (span(backup.age_seconds), counted(backup.failures, "time"));
         let severity = if backup.age_seconds >= HOUR { Severity::Critical } else { Severity::Warning };
         match (backup.age_seconds > backup.due_seconds, backup.failures > 0) {

@@ -1,0 +1,49 @@
+//! `archive snapshot`: has a member add a full snapshot to the continuous backup.
+
+use tonic::Code;
+
+use super::{Context, client::Retry};
+use crate::{
+    cli::{
+        emit,
+        fail::{Exit, Failure, Outcome},
+        report::{self, Cell, Column, Count},
+    },
+    wire::kontikipb::ArchiveSnapshotRequest,
+};
+
+const COLUMNS: [Column; 4] = [
+    Column("TIMELINE", "Timeline", "timeline"),
+    Column("REVISION", "Revision", "revision"),
+    Column("SIZE", "Size", "size"),
+    Column("NAME", "Name", "name"),
+];
+
+/// Like `snapshot save`, it waits for the snapshot without a limit unless `--command-timeout` is given.
+pub async fn snapshot(context: Context) -> Outcome {
+    if !context.flags.args.is_empty() {
+        return Err(Failure::args(
+            "archive snapshot takes no arguments: the member writes to its --backup-url",
+        ));
+    }
+    let limited = context.flags.given("command-timeout");
+    let session = context.connect().await?;
+    // An endpoint that can't be reached fails within the timeout.
+    session.member_list(false).await?;
+    let timeout = limited.then_some(session.settings.command_timeout);
+    let taken = match session.client.call(timeout, Retry::Once, ArchiveSnapshotRequest {}).await {
+        Err(error) if error.code() == Code::Unimplemented => {
+            let text = "this endpoint is etcd, a proxy or an older release of Kontiki; use another member";
+            return Err(Failure::new(Exit::BadFeature, text));
+        }
+        taken => taken?,
+    };
+    let row = [
+        Cell::of(taken.timeline),
+        Cell::number(taken.revision),
+        Cell::size(taken.size_bytes),
+        Cell::of(taken.name),
+    ];
+    let printed = report::print(session.printer.format(), &COLUMNS, Count::One, &[row]);
+    emit(printed.map_err(|unsupported| Failure::new(Exit::BadFeature, unsupported.0))?)
+}

@@ -1,0 +1,93 @@
+//! The member's committed entries as the archiver reads them: from the backlog's cache, or else from the WAL.
+
+use std::sync::Arc;
+
+use super::{
+    backlog::{Mark, Whose},
+    feed::UNSAVED_BYTES_MAX,
+    remote::Remote,
+};
+use crate::{
+    archive::Link,
+    error::{Fault, Refusal},
+    raft::Entry,
+    runtime::Runtime,
+    server::member::Handle,
+    storage::wal::{Lookup, Wanted},
+    types::Index,
+};
+
+/// How much of the WAL is read at a time. Appends wait meanwhile.
+const PIECE_BYTES: usize = 256 << 10;
+
+/// Entries whose marks a crash has lost must go into one delta, because only the revision at their end is known.
+const UNMARKED_BYTES_MAX: usize = 4 * UNSAVED_BYTES_MAX;
+
+/// See the module.
+pub(super) struct Log<R: Runtime> {
+    handle: Handle<R>,
+    remote: Arc<Remote<R::Clock>>,
+    lookup: Lookup,
+}
+
+impl<R: Runtime> Log<R> {
+    pub fn new(handle: Handle<R>, remote: Arc<Remote<R::Clock>>) -> Self {
+        Self { handle, remote, lookup: Lookup::default() }
+    }
+
+    /// The entries of `runs` from `first` on.
+    ///
+    /// # Errors
+    /// [`Fault::Corrupt`] if they are gone.
+    pub async fn read(&mut self, first: Index, runs: &[Mark]) -> Result<Vec<Entry>, Fault> {
+        let Some(&Mark { last, link, .. }) = runs.last() else { return Ok(Vec::new()) };
+        if let Some(entries) = self.remote.feed.backlog().cached(first, last.index) {
+            return Ok(entries);
+        }
+        let bytes_max = UNMARKED_BYTES_MAX + runs.iter().map(|run| run.bytes).sum::<usize>();
+        let mut lookup = std::mem::take(&mut self.lookup).then(Wanted { first, last, bytes_max });
+        let entries = loop {
+            let piece = self.handle.read_log(first, lookup.next, PIECE_BYTES).await;
+            let piece = piece.ok_or_else(|| Fault::Refused(Refusal::Stopped.to_string()))??;
+            match self.remote.blocking(move || (lookup.take(&piece), lookup)).await? {
+                (Ok(None), rest) => lookup = rest,
+                (Ok(Some(entries)), rest) => {
+                    self.lookup = rest;
+                    break entries;
+                }
+                (Err(fault), _) => return Err(fault),
+            }
+        };
+        if link.is_some() && entries.last().and_then(Link::of) != link {
+            return Err(Fault::corrupt(format!("entry {} is not the one that was applied", last.index)));
+        }
+        Ok(entries)
+    }
+
+    /// An entry that was listed before a linearizable read, and is ahead after it, is not from this cluster.
+    pub async fn whose(&mut self, link: Link) -> Result<Whose, Fault> {
+        let feed = self.remote.feed.clone();
+        let is_ahead = link.index > feed.backlog().applied();
+        if is_ahead && self.handle.catch_up().await.is_err() {
+            return Ok(Whose::Ahead);
+        }
+        let run = match feed.backlog().whose(link) {
+            Ok(Whose::Ahead) => return Ok(Whose::Foreign),
+            Ok(whose) => return Ok(whose),
+            Err(run) => run,
+        };
+        match self.read(link.index, &[run]).await {
+            Ok(entries) if entries.first().and_then(Link::of) == Some(link) => {
+                feed.backlog().found(link);
+                Ok(Whose::Own)
+            }
+            Ok(_) => Ok(Whose::Foreign),
+            Err(Fault::Corrupt(why)) => {
+                tracing::info!(index = %link.index, why, "the WAL does not reach back to an entry of the backup");
+                feed.backlog().lose(link.index);
+                Ok(Whose::Unknown)
+            }
+            Err(fault) => Err(fault),
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! `member/kontiki-backlog`: the marks of the entries that wait for their upload, so that a restart keeps their revisions and
+//! times. It is written only while the backup is behind.
+//!
+//! ```text
+//!   file   frames (`framed`) of marks
+//!   mark   index | term | link's digest, or 0 | revision | earliest | time | bytes | changed      each u64 LE
+//! ```
+
+use std::io;
+
+use bytes::{Buf as _, BufMut as _};
+
+use super::backlog::{Mark, Stamp};
+use crate::{
+    archive::{Link, UnixMillis},
+    framed::{self, Frames},
+    raft::LogId,
+    storage::{Disk, OpenMode, Paths, StagedFile, read_all},
+    types::{Index, Instant, Revision, Term},
+};
+
+const NAME: &str = "kontiki-backlog";
+const MAGIC: &[u8; framed::MAGIC_BYTES] = b"konmark1";
+const FIELDS: usize = 8;
+
+/// None if the file is missing or damaged. The marks wait for their upload `since` then.
+pub(super) fn read(disk: &impl Disk, paths: &Paths, since: Instant) -> Option<Vec<Mark>> {
+    let mut frames = Frames::new(MAGIC);
+    frames.push(&read_all(&disk.open(&paths.member.join(NAME), OpenMode::Read).ok()?).ok()?);
+    let decode = |mut fields: &[u8]| {
+        let [index, term, digest, revision, earliest, time, bytes, changed] =
+            [(); FIELDS].map(|()| fields.get_u64_le());
+        let (index, earliest, time) = (Index(index), UnixMillis(earliest), UnixMillis(time));
+        Mark {
+            last: LogId { term: Term(term), index },
+            link: (digest != 0).then_some(Link { index, digest }),
+            stamp: Stamp {
+                revision: Revision(revision as i64),
+                earliest,
+                time,
+                since,
+                changed: changed != 0,
+            },
+            bytes: bytes as usize,
+        }
+    };
+    Some(frames.next_frame().ok()??.chunks_exact(8 * FIELDS).map(decode).collect())
+}
+
+/// Without marks, it removes the file.
+pub(super) fn write(disk: &impl Disk, paths: &Paths, marks: &[Mark]) -> io::Result<()> {
+    if marks.is_empty() {
+        let path = paths.member.join(NAME);
+        return if disk.exists(&path)? { disk.remove_file(&path) } else { Ok(()) };
+    }
+    let (magic, mut checksum) = framed::start(MAGIC);
+    let frame = framed::frame(&mut checksum, |out| {
+        for Mark { last, link, stamp, bytes } in marks {
+            let (digest, revision) = (link.map_or(0, |link| link.digest), stamp.revision.0 as u64);
+            let fields: [u64; FIELDS] = [
+                last.index.0,
+                last.term.0,
+                digest,
+                revision,
+                stamp.earliest.0,
+                stamp.time.0,
+                *bytes as u64,
+                stamp.changed.into(),
+            ];
+            fields.into_iter().for_each(|field| out.put_u64_le(field));
+        }
+    });
+    StagedFile::replace(disk, &paths.member, NAME, &[magic, frame, framed::end(checksum)].concat())
+}

@@ -1,0 +1,152 @@
+//! When the archiver's long work is due: full snapshots, retention, and rechecks of the newest chain.
+
+use std::time::Duration;
+
+use super::Uploader;
+use crate::{
+    archive::{DeltaName, SnapshotName},
+    error::Fault,
+    runtime::{PeerNet as _, Runtime},
+    server::{
+        backup::archiver::{
+            cursor::{Cursor, Reason},
+            feed::read_clocks,
+            jobs::{Done, Job},
+        },
+        member::hooks::BackendView,
+    },
+};
+
+/// Deltas have not outgrown a snapshot until they are so many times the backlog's limit.
+const OUTGROWN_BACKLOGS: u64 = 4;
+
+/// A chain that can't be read in so many rechecks in a row, though it is listed, counts as damaged.
+const UNREADABLE_RECHECKS: u32 = 3;
+
+impl<R: Runtime> Uploader<R> {
+    pub(super) fn send(&mut self, job: Job<BackendView<R>>) {
+        self.state.job_runs = self.start_job.send(job).is_ok();
+    }
+
+    /// Starts retention if it is due. It comes before any upload, as it makes room.
+    pub(super) fn start_expiry(&mut self, cursor: &Cursor, surveyed: bool) {
+        let reading = read_clocks(&self.remote.clock);
+        let Some(expiry) = self.retention.expiry(&cursor.snapshots, reading) else { return };
+        let state = &self.state;
+        // While the store is full, no follower can become the stand-in.
+        let is_in_charge = (self.role().uploads() || state.failing) && !self.handle.is_accused();
+        if !is_in_charge
+            || state.job_runs
+            || state.expired == Some(expiry.kept)
+            || reading.now < state.expiry.not_before
+        {
+            return;
+        }
+        if surveyed {
+            self.state.expired = Some(expiry.kept);
+            self.send(Job::Expire(expiry));
+        } else {
+            self.state.survey_at = reading.now;
+        }
+    }
+
+    /// Starts a full snapshot or a recheck, if one is due.
+    pub(super) async fn start_job(&mut self, cursor: &mut Cursor, surveyed: bool) -> Result<(), Fault> {
+        let (options, now) = (self.feed.archive.options, self.now());
+        let bytes_min = OUTGROWN_BACKLOGS.saturating_mul(self.feed.backlog().bytes_max() as u64);
+        let suspect = cursor.suspect(self.handle.id(), self.repaired);
+        let is_wanted = cursor.base().is_some_and(|base| base.at.index < self.state.wanted);
+        let due = cursor.snapshot_due(self.time(), options.snapshot_interval, bytes_min);
+        let reason = is_wanted.then_some(Reason::Requested).or(due).or(suspect.map(|_| Reason::Suspect));
+        // A member whose data differ from the others' must not put them in the place of good snapshots.
+        let Some(reason) = reason.filter(|_| !self.state.job_runs && !self.handle.is_accused()) else {
+            self.state.job_due_since = None;
+            self.start_recheck(cursor, surveyed);
+            return Ok(());
+        };
+        let since = *self.state.job_due_since.get_or_insert(now);
+        let handle = &self.handle;
+        let is_there = |tail: DeltaName| {
+            tail.writer != handle.id() && handle.links().active_since(tail.writer).is_some()
+        };
+        let at = match reason {
+            Reason::Requested => since,
+            // No other member need know of these.
+            Reason::Suspect | Reason::Damaged => self.schedule.job_at(self.role(), since, false),
+            Reason::Missing | Reason::Old | Reason::Outgrown => {
+                self.schedule.job_at(self.role(), since, cursor.tail.is_some_and(is_there))
+            }
+        };
+        let at = at.max(self.state.snapshots.not_before);
+        if at > now || !surveyed {
+            // While nothing can be restored, the metrics should show soon when that ends.
+            let soon = (!cursor.is_restorable()).then(|| now.after(self.schedule.lag()));
+            self.state.survey_at = soon.into_iter().fold(self.state.survey_at.min(at), Ord::min);
+            self.start_recheck(cursor, surveyed);
+        } else if let Some(name) = cursor.unverified() {
+            self.send(Job::Verify(name));
+        } else {
+            self.snapshot(cursor, false).await?;
+            tracing::info!(timeline = %cursor.id, ?reason, "taking a full snapshot for the backup");
+            if let Some(suspect) = suspect {
+                tracing::warn!(
+                    snapshot = %suspect,
+                    "this member wrote a full snapshot before its repair, which may have the damage. If the backup has \
+                     an older one, delete this object: its moments are then restored from that one"
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Each member rechecks for itself, so that the age that it reports rests on what it has seen.
+    fn start_recheck(&mut self, cursor: &Cursor, surveyed: bool) {
+        let (Some(base), Some(tail)) = (cursor.base(), cursor.tail) else { return };
+        let (now, (deltas, bytes)) = (self.now(), cursor.chain_size());
+        let (listed, read) = *self.state.rechecked.get_or_insert((now, now));
+        let reads = now >= self.schedule.reread_after(read, deltas, bytes) || self.state.unreadable > 0;
+        let is_due = now >= self.schedule.relist_after(listed, deltas);
+        if is_due && surveyed && cursor.is_restorable() && !self.state.job_runs {
+            self.state.rechecked = Some((now, if reads { now } else { read }));
+            // The tail may be damaged until its writer has read it back.
+            let until = if cursor.checked == Some(tail) { tail.end.index } else { tail.after.index };
+            self.send(Job::Recheck { base, until, reads });
+        }
+    }
+
+    pub(super) fn job_ended(&mut self, done: Done) {
+        let now = self.now();
+        (self.state.job_runs, self.state.survey_at) = (false, now);
+        let (result, backoff, message) = match done {
+            Done::Snapshot(result) => {
+                (result, &mut self.state.snapshots, "failed to back up a full snapshot; retrying")
+            }
+            Done::Expiry(result) => {
+                self.state.expired.take_if(|_| result.is_err());
+                (
+                    result,
+                    &mut self.state.expiry,
+                    "failed to remove what is older than the backup's retention; retrying",
+                )
+            }
+            Done::Recheck(base, result) => return self.rechecked(base, result),
+        };
+        let Err(error) = result else { return backoff.failures = 0 };
+        backoff.not_before = self.schedule.job_retry_after(now, backoff.failures);
+        backoff.failures = backoff.failures.saturating_add(1);
+        self.feed.failed(&error);
+        tracing::warn!(%error, backup_age = ?Duration::from_millis(self.feed.age(now)), "{message}");
+    }
+
+    fn rechecked(&mut self, base: SnapshotName, result: Result<(), Fault>) {
+        let before = std::mem::take(&mut self.state.unreadable);
+        let Err(error) = result else { return };
+        self.feed.failed(&error);
+        tracing::warn!(%error, "the recheck of the backup has failed");
+        if matches!(error, Fault::Corrupt(_)) || before + 1 >= UNREADABLE_RECHECKS {
+            self.timelines.distrust(base);
+        } else {
+            self.state.unreadable = before + 1;
+        }
+    }
+}

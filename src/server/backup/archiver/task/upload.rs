@@ -1,0 +1,207 @@
+//! What the archiver's rounds write: deltas, the beginnings of chains and snapshots, and the facts about the timeline.
+
+use bytes::Bytes;
+
+use super::Uploader;
+use crate::{
+    archive::{self, DeltaName, Fact, Link, Point, Run, SnapshotName},
+    error::Fault,
+    raft::Entry,
+    runtime::{Entropy as _, Runtime},
+    server::backup::archiver::{
+        backlog::{Mark, Stamp},
+        cursor::Cursor,
+        jobs::Job,
+    },
+    storage::Backend as _,
+    types::Index,
+};
+
+fn encode(name: &DeltaName, mut entries: &[Entry], marks: &[Mark]) -> Bytes {
+    let run = |mark: &Mark| {
+        let count = entries.partition_point(|entry| entry.index <= mark.last.index.min(name.end.index));
+        let Stamp { revision, earliest, time, .. } = mark.stamp;
+        Some(Run {
+            entries: entries.split_off(..count).filter(|run| !run.is_empty())?,
+            revision,
+            earliest,
+            time,
+        })
+    };
+    archive::encode(name, &marks.iter().filter_map(run).collect::<Vec<_>>())
+}
+
+impl<R: Runtime> Uploader<R> {
+    pub(super) async fn upload_all(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
+        let applied = self.feed.backlog().applied();
+        self.upload_until(cursor, applied).await
+    }
+
+    /// Uploads the runs after the tail that end by `until`.
+    async fn upload_until(&mut self, cursor: &mut Cursor, until: Index) -> Result<(), Fault> {
+        self.timelines.check_tail(cursor).await?;
+        let gone = |why| {
+            Fault::Refused(format!("entries were gone from the WAL before the store could take them: {why}"))
+        };
+        while let Some(after) = cursor.tail.map(|tail| tail.link()) {
+            let marks = self.feed.backlog().delta(after.index, until);
+            let marks = marks.ok_or_else(|| gone("a snapshot has replaced them".into()))?;
+            let entries = match self.timelines.log.read(after.index.next(), &marks).await {
+                Err(Fault::Corrupt(why)) => {
+                    self.feed.backlog().lose(after.index);
+                    return Err(gone(why));
+                }
+                read => read?,
+            };
+            // A delta ends with a request. Other entries don't change the revision.
+            let last = entries.iter().rev().find_map(Link::of);
+            let run = last.and_then(|last| marks.iter().find(|mark| mark.last.index >= last.index));
+            let Some((last, run)) = last.zip(run) else {
+                self.feed
+                    .backlog()
+                    .dismiss(after.index, marks.last().map_or(after.index, |mark| mark.last.index));
+                break;
+            };
+            let name = self.name(cursor, after, last, Point { index: last.index, ..run.point() });
+            let bytes = self.remote.blocking(move || encode(&name, &entries, &marks)).await?;
+            self.put(cursor, name, bytes).await?;
+        }
+        self.note(cursor);
+        Ok(())
+    }
+
+    fn name(&self, cursor: &Cursor, after: Link, last: Link, end: Point) -> DeltaName {
+        let (timeline, writer) = (cursor.id, self.handle.id());
+        DeltaName {
+            timeline,
+            number: cursor.next_number(),
+            after,
+            end,
+            digest: last.digest,
+            writer,
+            bytes: 0,
+        }
+    }
+
+    /// Writes a delta, and reads it back.
+    async fn put(&mut self, cursor: &mut Cursor, name: DeltaName, bytes: Bytes) -> Result<(), Fault> {
+        let (name, text) = (DeltaName { bytes: bytes.len() as u64, ..name }, name.to_string());
+        self.remote.put(&text, bytes.clone()).await?;
+        cursor.take_delta(name);
+        let stored = self.remote.call("read", &text, name.bytes, self.remote.store().get(&text)).await?;
+        if stored == bytes {
+            cursor.checked = Some(name);
+        }
+        self.timelines.check_tail(cursor).await?;
+        self.timelines.keep(cursor);
+        self.note(cursor);
+        (self.state.tail, self.state.written) = (cursor.tail, self.now());
+        if !self.role().uploads() {
+            tracing::info!("the leader does not upload the backup; this member stands in for it");
+            self.state.stands_in = true;
+        }
+        Ok(())
+    }
+
+    /// Begins a chain when its time has come. First the member proposes its own attributes, as at a start. That shows that
+    /// it is up to date, and gives all members an entry to know the chain by. A member that can go on with the last chain
+    /// uploads that entry, and then none is begun.
+    pub(super) async fn begin(
+        &mut self,
+        mut cursor: Cursor,
+        in_doubt: bool,
+        surveyed: bool,
+    ) -> Result<bool, Fault> {
+        self.state.survey_at = self.now();
+        let head = self.feed.backlog().head();
+        let Some((announced, (head, _))) = self.state.announced.zip(head) else {
+            self.state.announced = self.handle.announce().await.then(|| self.now());
+            return Ok(self.state.announced.is_some());
+        };
+        let others = if in_doubt { self.handle.view().roster.members().count().saturating_sub(1) } else { 0 };
+        let last = cursor.tail;
+        if !surveyed
+            || self.schedule.begin_at(self.role(), announced, others as u64, last.is_some()) > self.now()
+        {
+            return Ok(false);
+        }
+        if !self.timelines.claim(&mut cursor, head).await? {
+            // The other cluster may have given way, too.
+            let pause = self.handle.runtime().entropy().next_u64() % self.schedule.lag();
+            self.state.announced = Some(self.now().after(pause));
+            return Ok(false);
+        }
+        if let Some(last) = last {
+            self.report_gap(&format!("entries after {} were gone before they could be backed up", last.end));
+        }
+        self.record(&mut cursor).await?;
+        self.snapshot(&mut cursor, true).await?;
+        self.timelines.adopt(&cursor).await;
+        Ok(true)
+    }
+
+    /// Starts a full snapshot. A delta ends where it is, so that the others know the place and who is at work.
+    pub(super) async fn snapshot(&mut self, cursor: &mut Cursor, begins_chain: bool) -> Result<(), Fault> {
+        // A later entry puts the snapshot after one that it replaces, whatever the clock says.
+        let head = self.feed.backlog().head().map(|(link, _)| link.index);
+        if head <= cursor.base().map(|base| base.at.index) && !self.handle.announce().await {
+            return Err(Fault::Refused("a full snapshot needs a quorum".into()));
+        }
+        let feed = self.feed.clone();
+        let taken =
+            self.handle.look(move |machine| (machine.tables().snapshot(), feed.backlog().pin_head())).await;
+        let (view, head) = taken.map_err(|refusal| Fault::Refused(refusal.to_string()))?;
+        let (link, revision) =
+            head.ok_or_else(|| Fault::Refused("the member has just installed a snapshot".into()))?;
+        let (view, at) = (view?, Point { index: link.index, revision, time: self.time() });
+        if !begins_chain {
+            self.upload_until(cursor, link.index).await?;
+        }
+        let writer = self.handle.id();
+        if cursor.tail.is_none_or(|tail| (tail.link(), tail.writer) != (link, writer)) {
+            let name = self.name(cursor, link, link, at);
+            self.put(cursor, name, archive::encode(&name, &[])).await?;
+        }
+        // If a job runs, the snapshot is found missing when it has ended.
+        if !self.state.job_runs {
+            let number = cursor.tail.map_or(0, |tail| tail.number);
+            let name =
+                SnapshotName { timeline: cursor.id, number, at, digest: link.digest, writer, bytes: 0 };
+            self.send(Job::Snapshot(name, view));
+        }
+        Ok(())
+    }
+
+    /// Writes the facts that the timeline lacks.
+    pub(super) async fn record(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
+        if let Some(history) = self.timelines.history().filter(|_| cursor.about.history.is_none()) {
+            self.timelines.record(cursor, Fact::History(history)).await?;
+        }
+        if !cursor.about.has_v2_keys && self.handle.has_v2_keys() {
+            self.timelines.record(cursor, Fact::V2Keys).await?;
+            self.handle.warn_of_v2_keys("the continuous backup");
+        }
+        Ok(())
+    }
+
+    /// Records that an idle cluster is alive, and has nothing beyond the tail. Two such objects are kept.
+    pub(super) async fn heartbeat(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
+        let (now, time) = (self.now(), self.time());
+        let Some(tail) = cursor.tail.filter(|tail| cursor.checked == Some(*tail)) else { return Ok(()) };
+        if now < self.schedule.heartbeat_after(self.state.written) || self.feed.age(now) > 0 {
+            return Ok(());
+        }
+        self.state.written = now;
+        // One that a wrong clock has dated in the future goes first.
+        cursor.about.heartbeats.sort_by_key(|heartbeat| heartbeat.time <= time);
+        while let [oldest, _, ..] = cursor.about.heartbeats[..] {
+            if let Err(error) = self.remote.delete(Fact::Heartbeat(oldest).name_in(cursor.id)).await {
+                // Without retention, a member need not be allowed to remove objects.
+                tracing::debug!(%error, "failed to replace the backup's heartbeat");
+                return Ok(());
+            }
+            cursor.about.heartbeats.remove(0);
+        }
+        self.timelines.record(cursor, Fact::Heartbeat(Point { time, ..tail.end })).await
+    }
+}

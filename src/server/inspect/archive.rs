@@ -1,0 +1,85 @@
+//! The service `Archive`: which timeline the cluster writes, and a full snapshot on request.
+
+use std::time::Duration;
+
+use tonic::{Request, Response, Status};
+
+use super::Inspector;
+use crate::{
+    archive::Ownership,
+    runtime::{Clock as _, Runtime},
+    server::backup::Feed,
+    wire::kontikipb::{
+        ArchiveSnapshotRequest, ArchiveSnapshotResponse, ArchiveTimelineRequest, ArchiveTimelineResponse,
+        archive_server::Archive,
+    },
+};
+
+const POLL_EVERY: Duration = Duration::from_millis(100);
+
+/// How long a member that has just started is given to find its timeline.
+const TIMELINE_POLLS: u32 = 30;
+
+impl<R: Runtime> Inspector<R> {
+    fn feed(&self) -> Result<&Feed, Status> {
+        self.backup.as_deref().ok_or_else(|| Status::failed_precondition("this member has no --backup-url"))
+    }
+}
+
+#[tonic::async_trait]
+impl<R: Runtime> Archive for Inspector<R> {
+    async fn timeline(
+        &self,
+        request: Request<ArchiveTimelineRequest>,
+    ) -> Result<Response<ArchiveTimelineResponse>, Status> {
+        self.admit(&request)?.need(&[]).await?;
+        for _ in 0..TIMELINE_POLLS {
+            let owned = self.feed()?.known().owned;
+            if let Some(Ownership { timeline, history, link }) = owned {
+                return Ok(Response::new(ArchiveTimelineResponse {
+                    timeline: timeline.to_string(),
+                    history: history.map(|id| id.to_string()).unwrap_or_default(),
+                    index: link.index.0,
+                    digest: link.digest,
+                }));
+            }
+            self.member.runtime().clock().sleep(POLL_EVERY).await;
+        }
+        Err(Status::failed_precondition("this member has not found its timeline since its start"))
+    }
+
+    async fn snapshot(
+        &self,
+        request: Request<ArchiveSnapshotRequest>,
+    ) -> Result<Response<ArchiveSnapshotResponse>, Status> {
+        self.require_root(&request).await?;
+        let feed = self.feed()?;
+        // With this entry applied, the snapshot has all acknowledged writes, and no earlier one can pass for it.
+        if !self.member.announce().await {
+            return Err(Status::unavailable(
+                "a full snapshot needs a quorum; `snapshot save` works without one",
+            ));
+        }
+        let (failures, index) = (feed.failures.get(), feed.request_snapshot());
+        loop {
+            let taken = feed.known().snapshot.filter(|snapshot| snapshot.at.index >= index);
+            if let Some(name) = taken {
+                return Ok(Response::new(ArchiveSnapshotResponse {
+                    timeline: name.timeline.to_string(),
+                    revision: name.at.revision.0,
+                    name: name.to_string(),
+                    size_bytes: name.bytes,
+                }));
+            } else if self.member.is_accused() {
+                return Err(Status::failed_precondition(
+                    "a CORRUPT alarm names this member; use another endpoint",
+                ));
+            } else if feed.failures.get() > failures {
+                let text =
+                    format!("the backup has failed, and the member keeps trying: {}", feed.last_failure());
+                return Err(Status::failed_precondition(text));
+            }
+            self.member.runtime().clock().sleep(POLL_EVERY).await;
+        }
+    }
+}

@@ -1,0 +1,187 @@
+//! Finds committed entries in a log that is open, also before its last snapshot, for the continuous backup.
+//!
+//! A later record may replace an entry. But when the log has a known committed entry, those before it are committed, too.
+//! So a lookup reads on until it meets the index and term of its last entry.
+
+use super::{
+    content::Content,
+    frame::{Damage, Reader},
+    scrub::{Piece, Place},
+};
+use crate::{
+    error::Fault,
+    raft::{Entry, LogId},
+    types::Index,
+};
+
+/// The entries to look for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Wanted {
+    pub first: Index,
+    /// It must be committed, and durable in this log.
+    pub last: LogId,
+    /// The lookup fails if the entries are larger.
+    pub bytes_max: usize,
+}
+
+/// Reads the log piece by piece. Lookups in ascending order read each record once.
+#[derive(Debug, Default)]
+pub(crate) struct Lookup {
+    wanted: Wanted,
+    /// What is to be read next.
+    pub next: Place,
+    /// The bytes before that which are not decoded yet.
+    partial: Vec<u8>,
+    chain: Option<u32>,
+    found: Vec<Entry>,
+    bytes: usize,
+}
+
+impl Lookup {
+    /// The next lookup, after this one has succeeded.
+    pub fn then(self, wanted: Wanted) -> Self {
+        Self {
+            wanted,
+            bytes: 0,
+            ..if wanted.first > self.wanted.last.index { self } else { Self::default() }
+        }
+    }
+
+    /// Takes what [`Wal::read_for`](super::Wal::read_for) has returned. None if more is needed.
+    ///
+    /// # Errors
+    /// If the log does not have the entries.
+    pub fn take(&mut self, piece: &Piece) -> Result<Option<Vec<Entry>>, Fault> {
+        if piece.at != self.next {
+            *self = Self { wanted: self.wanted, ..Self::default() };
+        }
+        let mut bytes = std::mem::take(&mut self.partial);
+        let base = piece.at.offset as usize - bytes.len();
+        bytes.extend_from_slice(&piece.bytes);
+        let mut reader = Reader::new(&bytes, piece.at.seq, self.chain).starting_at(base);
+        let lacks = |why: &str| Fault::corrupt(format!("{}: {why}", piece.path.display()));
+        let ends_segment = loop {
+            let record = match reader.next() {
+                Ok(Some((_, record))) => record,
+                // If zeros hide records, the next segment's checksum shows it.
+                Ok(None) => break piece.ends_segment || reader.offset < bytes.len(),
+                Err(Damage::Cut) if !piece.ends_segment => break false,
+                Err(damage) => return Err(lacks(damage.text())),
+            };
+            if self.add(Content::of(record).ok_or_else(|| lacks("invalid record"))?).map_err(lacks)? {
+                self.chain = reader.chain;
+                self.next = Place { offset: (base + reader.offset) as u64, ..piece.at };
+                return Ok(Some(std::mem::take(&mut self.found)));
+            }
+        };
+        self.chain = reader.chain;
+        if !ends_segment {
+            self.next = Place { offset: (base + bytes.len()) as u64, ..piece.at };
+            bytes.drain(..reader.offset);
+            self.partial = bytes;
+        } else if piece.at.seq < piece.log_end.seq {
+            self.next = Place { seq: piece.at.seq + 1, offset: 0 };
+        } else {
+            return Err(lacks("the log ends before the entries"));
+        }
+        Ok(None)
+    }
+
+    /// Returns whether the entries are complete.
+    fn add(&mut self, content: Content) -> Result<bool, &'static str> {
+        let Wanted { first, last, bytes_max } = self.wanted;
+        let offset = |index: Index| index.0.checked_sub(first.0).map(|offset| offset as usize);
+        match content {
+            Content::Entry(entry) if entry.index <= last.index => {
+                let (at, is_last) =
+                    (offset(entry.index), (entry.index, entry.term) == (last.index, last.term));
+                let kept = at.unwrap_or(0).min(self.found.len());
+                self.bytes -= self.found.drain(kept..).map(|entry| entry.size()).sum::<usize>();
+                if at > Some(kept) {
+                    return Err("the log has a gap");
+                } else if at.is_some() {
+                    self.bytes += entry.size();
+                    self.found.push(entry);
+                }
+                if self.bytes > bytes_max {
+                    Err("too many entries have no recorded revision")
+                } else {
+                    Ok(is_last)
+                }
+            }
+            Content::Snapshot(at) => {
+                let lacks = |offset| self.found.get(offset).is_none_or(|entry: &Entry| entry.term != at.term);
+                if offset(at.index).is_some_and(lacks) {
+                    Err("a snapshot has replaced the entries")
+                } else {
+                    Ok(false)
+                }
+            }
+            Content::Entry(_) | Content::State(_) | Content::Head => Ok(false),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::{
+        raft::{HardState, Payload, SnapshotMeta},
+        storage::{
+            MemDisk,
+            wal::{Identity, Wal, WalOptions},
+        },
+        types::{ClusterId, NodeId, Term},
+    };
+
+    #[test]
+    fn it_has_what_a_checkpoint_covers_and_nothing_that_was_replaced() {
+        let (disk, dir) = (MemDisk::new(), Path::new("/wal"));
+        let identity = Identity { node: NodeId(1), cluster: ClusterId(1) };
+        let options = WalOptions { segment_bytes: 256, wals_max: 1, ..WalOptions::default() };
+        let mut wal = Wal::create(disk.clone(), dir, identity, options).unwrap();
+        let hard = |term, commit| Some(HardState { term: Term(term), vote: None, commit: Index(commit) });
+        let append = |wal: &mut Wal<MemDisk>, term, indexes: std::ops::RangeInclusive<u64>, commit| {
+            for index in indexes {
+                let entry = Entry { term: Term(term), index: Index(index), payload: Payload::Empty };
+                wal.append(&[entry], hard(term, commit), true).unwrap();
+            }
+        };
+        let at = |term, index| SnapshotMeta {
+            last: LogId { term: Term(term), index: Index(index) },
+            ..SnapshotMeta::default()
+        };
+        let mut reused = Lookup::default();
+        let mut read = |wal: &Wal<MemDisk>, first, (term, index), piece_bytes| {
+            let wanted = Wanted { first: Index(first), last: at(term, index).last, bytes_max: 1 << 20 };
+            let mut lookup = std::mem::take(&mut reused).then(wanted);
+            loop {
+                let piece = wal.read_for(wanted.first, lookup.next, piece_bytes).ok()?;
+                if let Some(entries) = lookup.take(&piece).ok()? {
+                    reused = lookup;
+                    return Some(entries.iter().map(|entry| entry.term.0).collect::<Vec<_>>());
+                }
+            }
+        };
+        append(&mut wal, 1, 1..=2, 0);
+        append(&mut wal, 1, 3..=4, 2);
+        wal.save_snapshot_record(&at(1, 2), None).unwrap();
+        append(&mut wal, 2, 4..=6, 2);
+        for piece_bytes in [7, 100, 1 << 20] {
+            assert_eq!(read(&wal, 1, (1, 2), piece_bytes), Some(vec![1, 1]));
+            assert_eq!(read(&wal, 3, (2, 5), piece_bytes), Some(vec![1, 2, 2]));
+            assert_eq!(read(&wal, 4, (2, 4), piece_bytes), Some(vec![2]));
+        }
+        wal.save_snapshot_record(&at(3, 6), hard(3, 6)).unwrap();
+        append(&mut wal, 3, 7..=7, 6);
+        assert_eq!(read(&wal, 6, (3, 7), 100), None);
+        assert_eq!(read(&wal, 7, (3, 7), 100), Some(vec![3]));
+        wal.release_to(Index(6));
+        for (bytes_max, expected) in [(1 << 20, Some(vec![1, 1])), (0, None)] {
+            wal.purge_keeping(Index(1), bytes_max).unwrap();
+            assert_eq!(read(&wal, 1, (1, 2), 100), expected);
+        }
+    }
+}

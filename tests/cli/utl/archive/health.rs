@@ -1,0 +1,89 @@
+//! A backup that falls behind catches up from the WAL, and one that is broken looks broken.
+
+use std::{
+    fs,
+    time::{SystemTime, UNIX_EPOCH},
+};
+
+use support::{cluster::Cluster, http::metric, server::Member, wait::until};
+
+use super::store::{Store, hash, put};
+
+const GAPS: &str = "kontiki_backup_gaps_total";
+
+fn now() -> String {
+    format!("@{:.3}", SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs_f64())
+}
+
+#[tokio::test]
+async fn a_burst_and_a_restart_during_an_outage_lose_no_revision_and_no_time() {
+    let store = Store::directory();
+    let server = store.member(Member::new()).flag("--memory-budget-bytes=67108864").start().await;
+    store.has(1, 1).await;
+    store.go_away();
+    for fill in 0..8 {
+        put(&server, "key", vec![fill; 1_000_000]).await;
+    }
+    let (time, expected) = (now(), hash(&server, 9).await);
+    put(&server, "key", "later").await;
+    server.stop().await;
+    server.logged("stopping while the backup lacks changes").await;
+    let server = server.member.start().await;
+    store.come_back();
+    server.stop().await;
+    assert_eq!(store.has(1, 10).await.len(), 1, "there is a gap:\n{}", server.log());
+    assert_eq!(store.hash(&format!("--time {time}")).await, expected);
+}
+
+#[tokio::test]
+async fn a_time_that_a_crash_has_lost_is_refused() {
+    let store = Store::directory();
+    let server = store.member(Member::new()).flag("--backup-max-lag=1h").start().await;
+    store.has(1, 1).await;
+    put(&server, "key", "before").await;
+    let time = now();
+    put(&server, "key", "after").await;
+    server.kill();
+    server.member.start().await.stop().await;
+    let done = store.utl(&format!("restore --dry-run --time {time}")).run().await;
+    assert!(done.code == Some(1) && done.err.contains("between revision 1 and revision 3"), "{done:?}");
+}
+
+#[tokio::test]
+async fn damage_and_a_vanished_archive_are_counted_and_get_a_new_snapshot() {
+    let store = Store::directory();
+    let server = store.member(Member::new()).flag("--backup-max-lag=100ms").start().await;
+    store.has(1, 1).await;
+    for (gaps, kind) in [(1.0, "delta"), (2.0, "snapshot"), (3.0, "all")] {
+        store.has(1, put(&server, "key", kind).await).await;
+        let objects = store.objects(1).await;
+        let last = put(&server, "key", "last").await;
+        until("it is backed up", async || {
+            metric(server.url(), "kontiki_backup_revision").await == Some(last as f64)
+        })
+        .await;
+        match objects.iter().rfind(|object| object["kind"] == kind) {
+            Some(object) => store.replace(object["name"].as_str().expect("a name"), Some(b"damaged")).await,
+            None => fs::rename(store.path("disk/some"), store.path("elsewhere")).expect("it is there"),
+        }
+        until(kind, async || metric(server.url(), GAPS).await == Some(gaps)).await;
+        until("a new snapshot", async || {
+            let done = store.utl("restore --dry-run").run().await;
+            done.out.contains(&format!(", {last}, ")) && !done.err.contains("damaged")
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_member_that_is_cut_off_does_not_report_a_current_backup() {
+    let store = Store::directory();
+    let cluster = Cluster::new(2, |_, member| store.member(member)).start().await;
+    let gauge = async |name: &str| metric(cluster[0].url(), &format!("kontiki_backup_{name}")).await;
+    until("it is current", async || {
+        gauge("revision").await == Some(1.0) && gauge("age_seconds").await == Some(0.0)
+    })
+    .await;
+    cluster[1].kill();
+    until("the age rises", async || gauge("age_seconds").await > Some(1.0)).await;
+}

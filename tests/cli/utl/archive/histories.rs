@@ -1,0 +1,91 @@
+//! Several clusters in one archive: which history a restore, an undo and the log take.
+
+use support::{
+    process::utl,
+    server::{Member, Server},
+};
+
+use super::store::{Store, hash, put};
+use crate::utl::{etcd::RESTORED, server::text};
+
+/// Restores a member that backs up to the same store. Returns it with the restore's standard error.
+async fn restore(store: &Store, name: &str, flags: &str) -> (Server, String) {
+    let done = store.utl(&format!("restore {flags} --data-dir {}", text(&store.path(name)))).run().await;
+    assert_eq!(done.code, Some(0), "{done:?}");
+    (store.member(Member::new().data_dir(store.path(name)).flags(RESTORED)).start().await, done.err)
+}
+
+#[tokio::test]
+async fn a_drill_is_never_taken_for_production() {
+    let store = Store::directory();
+    let live = store.member(Member::new()).start().await;
+    store.has(1, 1).await;
+    put(&live, "key", "shared").await;
+    let first = store.has(1, put(&live, "key", "live").await).await.remove(0);
+    let (drill, warned) = restore(&store, "drill", "--revision 2").await;
+    assert!(warned.contains("has seen revision 3"), "{warned}");
+    let second = store.has(2, put(&drill, "key", "drill").await).await.remove(0);
+    assert_eq!((&second["parent"], &second["branchRevision"]), (&first["timeline"], &2.into()));
+    assert_ne!(second["history"], first["history"]);
+
+    for line in ["restore --dry-run", "restore --dry-run --revision 3", "verify --max-age 1h"] {
+        let done = store.utl(line).run().await;
+        let lists_both = ["--timeline 0001-", "--timeline 0002-"].iter().all(|flag| done.err.contains(flag));
+        assert!(done.code == Some(1) && lists_both, "{line}: {done:?}");
+    }
+    assert_eq!(store.hash("--revision 2").await, hash(&live, 2).await);
+    assert_eq!(
+        store.json("restore --dry-run --timeline 2 --revision 1").await["timeline"],
+        first["timeline"]
+    );
+
+    for (timeline, server, expected) in [(1, &live, "key\nlive\n"), (2, &drill, "key\ndrill\n")] {
+        server.ctl().line("del key").succeed().await;
+        server.ctl().line("compact 4").succeed().await;
+        store.has(timeline, 4).await;
+        server.ctl().line("undo key --rev 3 --yes --archive").arg(&store.url).succeed().await;
+        assert_eq!(server.ctl().line("get key").succeed().await, expected);
+    }
+    for (timeline, expected) in [(3, 1_000_000_001), (4, 2_000_000_001)] {
+        let (bumped, warned) = restore(&store, &timeline.to_string(), "--revision 2 --auto-bump").await;
+        assert_eq!((put(&bumped, "key", "new").await, warned.as_str()), (expected, ""));
+        store.has(timeline, expected).await;
+    }
+}
+
+#[tokio::test]
+async fn a_forced_cluster_branches() {
+    let store = Store::directory();
+    let server = store.member(Member::new()).start().await;
+    let first = store.has(1, put(&server, "key", "before").await).await.remove(0);
+    server.stop().await;
+    let forced = server.member.clone().flag("--force-new-cluster").start().await;
+    let second = store.has(2, put(&forced, "key", "after").await).await.remove(0);
+    assert_eq!((&second["parent"], &second["branchRevision"]), (&first["timeline"], &2.into()));
+    assert_eq!(store.has(1, 2).await[0]["toRevision"], 2);
+}
+
+#[tokio::test]
+async fn the_log_says_who_changed_a_key_and_when_and_undo_takes_that_time() {
+    let store = Store::directory();
+    let server = store.member(Member::new()).flag("--bcrypt-cost=4").start().await;
+    store.has(1, 1).await;
+    let root = server.ctl().line("--user root:secret");
+    for line in ["user add root:secret", "auth enable"] {
+        server.ctl().line(line).succeed().await;
+    }
+    for line in ["put app/a 1", "put other 1", "del app/none", "del app/a", "compact 4"] {
+        root.clone().line(line).succeed().await;
+    }
+    assert!(server.ctl().line("archive snapshot").run().await.result().is_err());
+    assert!(root.clone().line("archive snapshot").succeed().await.contains(", 4, "));
+    let log = utl(["log", &store.url, "--prefix", "app/"]).succeed().await;
+    let [written, deleted] = log.lines().collect::<Vec<_>>()[..] else { panic!("{log}") };
+    assert!(deleted.contains("delete \"app/a\" by root => revision 4 at 20"), "{log}");
+    let time = written.split_whitespace().find(|word| word.ends_with('Z')).expect("a time");
+    root.clone().line(&format!("undo app/a --yes --time {time} --archive {}", store.url)).succeed().await;
+    assert_eq!(root.line("get app/a").succeed().await, "app/a\n1\n");
+    assert!(store.utl("verify --replay --max-age 1h").succeed().await.contains("replayed up to"));
+    server.kill();
+    assert!(store.utl("verify --max-age 1ms").run().await.out.contains("exceeds --max-age"));
+}
