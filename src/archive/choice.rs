@@ -103,7 +103,9 @@ impl Timeline {
         let placed = Dates::of(&dating::paths(self)).place(time);
         time < point.time
             && placed.before.is_none_or(|before| before.index < point.index)
-            && placed.unread.is_none_or(|delta| delta.end.index < point.index || delta.end.time >= point.time)
+            && placed
+                .unread
+                .is_none_or(|delta| delta.end.index <= point.index || delta.end.time >= point.time)
     }
 
     fn first_time(&self) -> UnixMillis {
