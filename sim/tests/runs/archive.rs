@@ -88,7 +88,7 @@ fn a_snapshot_that_is_dated_too_early_does_not_shorten_the_retention() {
 #[test]
 fn a_wrong_clock_does_not_move_a_time_across_a_branch() {
     assert_reached(
-        &lives([27, 438, 178, 393]),
+        &lives([27, 438, 178, 393, 546]),
         &["clock set forward", "clock set back", "restored from an ancestor"],
     );
 }
@@ -96,4 +96,9 @@ fn a_wrong_clock_does_not_move_a_time_across_a_branch() {
 #[test]
 fn a_follower_that_only_hears_leaves_the_uploads_to_the_leader() {
     assert_reached(&run_all([Scenario::drawn(Swarm::default().plan(169))]), &["time judged"]);
+}
+
+#[test]
+fn a_timeline_that_outlives_its_archive_is_listed_again() {
+    assert_reached(&lives([544]), &["archive vanished"]);
 }

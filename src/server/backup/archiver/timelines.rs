@@ -44,6 +44,8 @@ pub(super) struct Timelines<R: Runtime> {
     contested: BTreeSet<TimelineId>,
     /// Those that have objects, and were not among the listed ones.
     unlisted: BTreeSet<TimelineId>,
+    /// Those that `timelines/` lists.
+    marked: BTreeSet<TimelineId>,
     /// The highest number of any cluster's timeline.
     number: u32,
 }
@@ -61,6 +63,7 @@ impl<R: Runtime> Timelines<R> {
             own,
             foreign: BTreeSet::new(),
             unlisted: BTreeSet::new(),
+            marked: BTreeSet::new(),
             number: 0,
         }
     }
@@ -146,6 +149,15 @@ impl<R: Runtime> Timelines<R> {
         self.candidates.iter_mut().for_each(|cursor| cursor.damaged = Some(base));
     }
 
+    /// Has `timelines/` list a timeline, so that later ones get higher numbers.
+    pub async fn mark(&mut self, id: TimelineId) -> Result<(), Fault> {
+        if !self.marked.contains(&id) {
+            self.remote.put(&id.marker(), Bytes::new()).await?;
+            self.marked.insert(id);
+        }
+        Ok(())
+    }
+
     /// Writes a fact. Its object is not empty, because some tools don't copy empty ones.
     pub async fn record(&mut self, cursor: &mut Cursor, fact: Fact) -> Result<(), Fault> {
         self.remote.put(&fact.name_in(cursor.id), format!("{fact}\n").into()).await?;
@@ -159,7 +171,7 @@ impl<R: Runtime> Timelines<R> {
     /// Not every store can create an object only if it is absent. So each cluster writes a claim with an entry of its own,
     /// `head`, and then lists the claims: of two clusters, at least one sees the other's.
     pub async fn claim(&mut self, cursor: &mut Cursor, head: Link) -> Result<bool, Fault> {
-        self.remote.put(&cursor.id.marker(), Bytes::new()).await?;
+        self.mark(cursor.id).await?;
         let was_own = self.own == Some(cursor.id);
         if !cursor.is_empty() || was_own && cursor.about.history.is_some() {
             return Ok(true);
@@ -233,8 +245,9 @@ impl<R: Runtime> Timelines<R> {
             Object::Delta(_) | Object::Snapshot(_) | Object::Verified(_) => None,
         };
         let listing = self.remote.list_all(TIMELINES).await?;
+        self.marked = listing.into_iter().filter_map(marked).collect();
         let ids: BTreeSet<TimelineId> =
-            listing.into_iter().filter_map(marked).chain(self.own).chain(self.unlisted.clone()).collect();
+            self.marked.iter().copied().chain(self.own).chain(self.unlisted.clone()).collect();
         self.number = ids.last().map_or(0, |id| id.number);
         let may_be_own = |id: &TimelineId| {
             id.cluster == self.handle.cluster() && Some(*id) >= self.own && !self.foreign.contains(id)

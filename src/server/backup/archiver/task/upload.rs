@@ -174,6 +174,7 @@ impl<R: Runtime> Uploader<R> {
 
     /// Writes the facts that the timeline lacks.
     pub(super) async fn record(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
+        self.timelines.mark(cursor.id).await?;
         if let Some(history) = self.timelines.history().filter(|_| cursor.about.history.is_none()) {
             self.timelines.record(cursor, Fact::History(history)).await?;
         }
