@@ -8,16 +8,21 @@ use super::{
     point::{Link, Point},
     store::{ArchiveStore, Listed, PAGE_MAX},
 };
-use crate::{error::Fault, types::Index};
+use crate::{
+    error::Fault,
+    types::{Index, Revision},
+};
 
 /// The timelines of an archive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Catalog {
-    /// Those that have a snapshot, a delta or a heartbeat, the oldest first.
+    /// Those that have a snapshot or a delta, the oldest first.
     pub timelines: Vec<Timeline>,
     /// How many objects have names that no member would write. They are ignored.
     pub unknown: usize,
+    /// Timelines that a cluster has begun, and whose data were never written or are gone.
+    pub(crate) empty: Vec<Timeline>,
 }
 
 /// The history of one cluster.
@@ -82,19 +87,43 @@ impl Catalog {
                 Some(Object::Snapshot(name)) => {
                     timelines.entry(name.timeline).or_insert_with_key(new).snapshots.push(name);
                 }
-                Some(Object::Timeline(_) | Object::Verified(_)) => {}
+                Some(Object::Timeline(id)) => _ = timelines.entry(id).or_insert_with_key(new),
+                Some(Object::Verified(_)) => {}
                 None => match Fact::of_name(&listed.name) {
                     Some((id, fact)) => timelines.entry(id).or_insert_with_key(new).about.add(fact),
                     None => unknown += 1,
                 },
             }
         }
-        timelines.retain(|_, timeline| timeline.points().next().is_some());
+        // A branch shows how far its parent has reached, as a heartbeat does.
+        let parents: Vec<_> = timelines
+            .values()
+            .filter_map(|child| child.parent().filter(|parent| parent.timeline < child.id))
+            .collect();
+        for Parent { timeline, at, history, .. } in parents {
+            if let Some(parent) = timelines.get_mut(&timeline)
+                && parent.about.history == history
+                && parent.end().index < at.index
+            {
+                parent.about.add(Fact::Heartbeat(at));
+            }
+        }
         for timeline in timelines.values_mut() {
             timeline.snapshots.sort_by_key(|name| (name.at.index, name.at.time));
             timeline.deltas.sort_by_key(|name| (name.end.index, name.number));
         }
-        Self { timelines: timelines.into_values().collect(), unknown }
+        let (timelines, mut empty): (_, Vec<_>) =
+            timelines.into_values().partition(|timeline| timeline.links().next().is_some());
+        // Claims alone are left where two clusters have given way to each other.
+        empty.retain(|Timeline { about, .. }| {
+            about.claims.is_empty() || about.history.is_some() || about.parent.is_some()
+        });
+        Self { timelines, unknown, empty }
+    }
+
+    /// The timelines with the empty ones.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Timeline> + Clone {
+        self.timelines.iter().chain(&self.empty)
     }
 
     /// The newest timeline that has a snapshot. It may be that of a drill: see [`Catalog::candidates`].
@@ -115,7 +144,13 @@ impl Timeline {
 
     /// The last that is known of its cluster, whether or not that can be restored. While the cluster is idle, the time goes on.
     pub fn end(&self) -> Point {
-        let last = self.points().max_by_key(|point| (point.index, point.time)).unwrap_or_default();
+        let beginning = |Parent { at, bump, since, .. }| Point {
+            index: Index(0),
+            revision: Revision(at.revision.0.saturating_add_unsigned(bump)),
+            time: since,
+        };
+        let last = self.points().max_by_key(|point| (point.index, point.time));
+        let last = last.or(self.parent().map(beginning)).unwrap_or_default();
         self.about
             .heartbeats
             .last()
@@ -136,7 +171,7 @@ impl Timeline {
     }
 
     /// An index for which the names have two different entries: two clusters have written to this timeline.
-    pub(crate) fn conflict(&self) -> Option<Index> {
+    pub(super) fn conflict(&self) -> Option<Index> {
         let mut digests = BTreeMap::new();
         let differs = |link: &Link| *digests.entry(link.index).or_insert(link.digest) != link.digest;
         self.links().find(differs).map(|link| link.index)

@@ -10,7 +10,10 @@ use super::{
     names::TimelineId,
     point::{Link, Point, Target, UnixMillis},
 };
-use crate::{node::HistoryId, types::Revision};
+use crate::{
+    node::HistoryId,
+    types::{Index, Revision},
+};
 
 /// A cluster is not expected to have gone on for more revisions than this beyond the end of its timeline.
 const REVISIONS_UNSEEN_MAX: i64 = 500_000_000;
@@ -43,7 +46,7 @@ impl Catalog {
             }
             Target::End | Target::Time(_) | Target::Index(_) => true,
         };
-        let begun = self.timelines.iter().filter(had_begun);
+        let begun = self.all().filter(had_begun);
         let near: Vec<_> = begun.clone().filter(may_reach).collect();
         if near.is_empty() { begun.collect() } else { near }
     }
@@ -71,6 +74,14 @@ impl Catalog {
         Some((self.timelines.iter().find(is_meant)?, parent))
     }
 
+    /// Whether one of two copies of a cluster has left `timeline` before the entry `fork`. The rest is then the other's.
+    pub(crate) fn has_branch(&self, timeline: &Timeline, fork: Index) -> bool {
+        let copies = self.all().filter(|child| child.about.history == timeline.about.history);
+        copies
+            .filter_map(Timeline::parent)
+            .any(|parent| parent.timeline == timeline.id && parent.at.index.next() == fork)
+    }
+
     /// The timeline of a running cluster. Its name alone proves nothing: another archive may have the same.
     pub(crate) fn owned(&self, owner: Ownership) -> Option<&Timeline> {
         let timeline = self.timelines.iter().find(|timeline| timeline.id == owner.timeline)?;
@@ -82,7 +93,7 @@ impl Catalog {
 
     /// The highest revision of all timelines.
     pub fn highest_revision(&self) -> Revision {
-        self.timelines.iter().map(|timeline| timeline.end().revision).max().unwrap_or_default()
+        self.all().map(|timeline| timeline.end().revision).max().unwrap_or_default()
     }
 
     /// What to add to the revision `restored`, so that no client has seen the result or a later revision.
@@ -109,6 +120,6 @@ impl Timeline {
     }
 
     fn first_time(&self) -> UnixMillis {
-        self.points().map(|point| point.time).min().unwrap_or_default()
+        self.points().map(|point| point.time).min().unwrap_or(UnixMillis::MAX)
     }
 }

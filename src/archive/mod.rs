@@ -38,7 +38,7 @@ mod tests;
 mod verify;
 
 pub use about::Parent;
-pub(crate) use about::{About, Fact};
+pub(crate) use about::{About, ClockError, Fact};
 pub use catalog::{Catalog, Chain, Gap, Timeline};
 pub(crate) use choice::Ownership;
 pub(crate) use dating::SKEW_MS;
@@ -55,4 +55,4 @@ pub use restore::{Caveat, Progress, Restore, Restored};
 pub(crate) use store::PAGE_MAX;
 pub use store::{ArchiveStore, Call, Listed, Upload};
 pub use verify::{Damage, verify};
-pub(crate) use verify::{PIECE_BYTES, SnapshotCheck, verify_with};
+pub(crate) use verify::{PIECE_BYTES, SnapshotCheck, find_fork, verify_with};

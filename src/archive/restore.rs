@@ -9,7 +9,7 @@ use super::{
     point::{Link, Point, Target, UnixMillis},
     replay::{Observer, Replay},
     store::ArchiveStore,
-    verify::{Checked, Damage, ReadAhead, SnapshotReader, read_delta},
+    verify::{Checked, Damage, ReadAhead, SnapshotReader, find_fork, read_delta},
 };
 use crate::{
     error::Fault,
@@ -33,7 +33,10 @@ pub enum Caveat {
     Between(Point, Point),
     /// A clock was set back between these moments.
     SetBack(Point, Point),
-    /// Two clusters have written to the timeline, and differ in this entry.
+    /// The time is at the first moment, which is restored. By another member's clock, or by a clock that was set
+    /// since, it is at the second.
+    OtherClock(Point, Point),
+    /// Two clusters have written to the timeline, from this entry on.
     TwoHistories(Index),
     /// The cluster had keys of the v2 API.
     V2Keys,
@@ -56,9 +59,15 @@ impl fmt::Display for Caveat {
                 f,
                 "the archive's times go back from {before} to {after}, so those on one side are wrong"
             ),
+            Self::OtherClock(taken, other) => write!(
+                f,
+                "that time lies between revision {}, which is taken, and revision {}: a clock was set after it had \
+                 dated these writes, or the members' clocks differed",
+                taken.revision, other.revision
+            ),
             Self::TwoHistories(index) => write!(
                 f,
-                "two clusters have written to this timeline, and differ in entry {index}; a restore has the data \
+                "two clusters have written to this timeline, from entry {index} on; a restore has the data \
                  of either one"
             ),
             Self::V2Keys => f.write_str("the cluster had keys of the v2 API, which an archive leaves out"),
@@ -132,7 +141,7 @@ impl<'a> Restore<'a> {
             damaged: Vec::new(),
             report,
             progress,
-            caveats: timeline.conflict().map(Caveat::TwoHistories).into_iter().chain(v2_keys).collect(),
+            caveats: v2_keys.into_iter().collect(),
             observer: None,
         })
     }
@@ -148,16 +157,22 @@ impl<'a> Restore<'a> {
 
     /// Reads the deltas around a time, and makes the moment that it stands for the target.
     pub(crate) async fn locate(&mut self, time: UnixMillis) -> Result<Point, Fault> {
-        let placed = loop {
-            match self.place(time).await? {
-                Ok(placed) => break placed,
-                Err(damage) => self.exclude(damage),
-            }
-        };
+        let placed = self.place_among_sound(time).await?;
         let before = last_before(&self.timeline, time, placed, &self.damaged)?;
+        let (behind_ms, mut other) = (self.timeline.about.behind_ms(before.revision), before);
+        if behind_ms.unsigned_abs() > SKEW_MS {
+            let placed = self.place_among_sound(UnixMillis(time.0.saturating_sub_signed(behind_ms))).await?;
+            other = placed.before.or(self.timeline.snapshots.first().map(|first| first.at)).unwrap_or(before);
+            self.caveats
+                .extend((other.revision != before.revision).then_some(Caveat::OtherClock(before, other)));
+        }
         match placed.doubt {
             Some((until, ..=SKEW_MS)) => self.caveats.push(Caveat::Between(before, until)),
-            Some((until, _)) => return Err(uncertain(&self.timeline, time, before, until)),
+            Some((until, _)) => {
+                let mut ends = [before, until, other];
+                ends.sort_by_key(|point| point.index);
+                return Err(uncertain(&self.timeline, time, ends[0], ends[2]));
+            }
             None if placed.ends_chain && before.time < time => {
                 self.caveats.push(Caveat::AfterEnd(before, self.timeline.end().time));
             }
@@ -167,6 +182,15 @@ impl<'a> Restore<'a> {
         self.target = Target::Index(before.index);
         (self.snapshot, self.progress) = plan(&self.timeline, self.target, &self.damaged)?;
         Ok(before)
+    }
+
+    async fn place_among_sound(&mut self, time: UnixMillis) -> Result<Placement, Fault> {
+        loop {
+            match self.place(time).await? {
+                Ok(placed) => return Ok(placed),
+                Err(damage) => self.exclude(damage),
+            }
+        }
     }
 
     async fn place(&self, time: UnixMillis) -> Checked<Placement> {
@@ -222,6 +246,8 @@ impl<'a> Restore<'a> {
         while let Err(damage) = self.follow(&mut from, &mut replay).await? {
             self.exclude(damage);
         }
+        self.caveats
+            .extend(find_fork(self.store, &self.timeline, replay.at.index).await.map(Caveat::TwoHistories));
         (self.report)(Progress { done: self.progress.total, ..self.progress });
         Ok(Restored { at: replay.at, snapshot: self.snapshot, damaged: self.damaged, caveats: self.caveats })
     }

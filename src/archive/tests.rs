@@ -262,6 +262,51 @@ fn a_heartbeat_shows_that_the_newest_deltas_are_gone() {
 }
 
 #[test]
+fn a_delta_of_a_copy_is_told_from_a_second_upload() {
+    let (cluster, ..) = two_snapshots();
+    let caveats = |revision| cluster.restore(Target::Revision(Revision(revision))).unwrap().0.caveats;
+    cluster.delta(8, 10);
+    let mut copy = Cluster::with_puts(13);
+    copy.log[12].0.term = Term(3);
+    copy.delta(11, 13);
+    cluster.store.objects().append(&mut copy.store.objects());
+    assert_eq!([11, 12].map(caveats), [vec![], vec![Caveat::TwoHistories(Index(12))]]);
+}
+
+#[test]
+fn a_timeline_without_data_may_be_meant() {
+    let (cluster, ..) = two_snapshots();
+    let parent = cluster.timeline().branch(cluster.place(5).1, 999_999_995, UnixMillis(20_000));
+    let [restored, emptied, contested] = [2, 3, 4].map(|number| TimelineId { number, ..TIMELINE });
+    let names = [
+        Fact::Parent(parent).name_in(restored),
+        emptied.marker(),
+        Fact::Claim(Link::default()).name_in(contested),
+    ];
+    cluster.store.objects().extend(names.map(|name| (name, Bytes::new())));
+    let catalog = Catalog::read(&cluster.store).now_or_never().unwrap().unwrap();
+    assert!(catalog.candidates(Target::End).iter().map(|timeline| timeline.id.number).eq(1..=3));
+    assert_eq!(catalog.safe_bump(Revision(5)), 1_999_999_995);
+    cluster.store.objects().retain(|name, _| !name.ends_with(".delta") && !name.contains("_r8_"));
+    assert!(cluster.reach(Target::End).contains("entries 3 to 5 is missing"), "the branch shows them");
+}
+
+#[test]
+fn a_time_comes_with_its_place_by_another_clock() {
+    let (cluster, ..) = two_snapshots();
+    let caveats = |until, behind_ms| {
+        let error = ClockError { witness: NodeId(2), from: Revision(2), until: Revision(until), behind_ms };
+        cluster.store.objects().insert(Fact::Clock(error).name_in(TIMELINE), Bytes::new());
+        cluster.restore(Target::Time(UnixMillis(9_500))).unwrap().0.caveats
+    };
+    let other = |index| [Caveat::OtherClock(cluster.place(9).1, cluster.place(index).1)];
+    assert_eq!(caveats(i64::MAX, -3_000), other(12));
+    assert_eq!(caveats(8, -3_000), [], "it has ended before");
+    assert_eq!(caveats(10, 5_000), other(4));
+    assert_eq!(caveats(11, -5_001), [], "the clock has returned");
+}
+
+#[test]
 fn a_chain_may_be_longer_than_a_page_of_the_listing() {
     let mut cluster = Cluster::with_puts(2);
     cluster.snapshot();
@@ -289,7 +334,7 @@ fn names_say_what_they_hold() {
     let strangers =
         ["notes.txt", "timelines/1-c1", &text.replace("/0000000/", "/0000001/"), &format!("{text}#1")];
     let listing = strangers.map(|name| Listed { name: name.to_owned(), bytes: 1 });
-    assert_eq!(Catalog::of(&listing), Catalog { timelines: Vec::new(), unknown: 4 });
+    assert_eq!(Catalog::of(&listing), Catalog { unknown: 4, ..Catalog::default() });
 }
 
 proptest! {

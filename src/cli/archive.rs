@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     archive::{
-        ArchiveStore, Catalog, Observer, Progress, Restore, Restored, Target, Timeline, TimelineId,
+        ArchiveStore, Catalog, Caveat, Observer, Progress, Restore, Restored, Target, Timeline, TimelineId,
         UnixMillis,
     },
     error::Fault,
@@ -48,7 +48,7 @@ impl Opened {
     /// The timeline with this name or number.
     pub fn named(&self, name: &str) -> Result<&Timeline, Failure> {
         let is_meant = |id: TimelineId| name.parse() == Ok(id) || name.parse() == Ok(id.number);
-        let found: Vec<_> = self.catalog.timelines.iter().filter(|timeline| is_meant(timeline.id)).collect();
+        let found: Vec<_> = self.catalog.all().filter(|timeline| is_meant(timeline.id)).collect();
         match found[..] {
             [timeline] => Ok(timeline),
             _ => Err(Failure::args(format!(
@@ -59,8 +59,8 @@ impl Opened {
     }
 
     /// The same as a list; all timelines if `name` is empty.
-    pub fn chosen(&self, name: &str) -> Result<&[Timeline], Failure> {
-        if name.is_empty() { Ok(&self.catalog.timelines) } else { self.named(name).map(std::slice::from_ref) }
+    pub fn chosen(&self, name: &str) -> Result<Vec<&Timeline>, Failure> {
+        if name.is_empty() { Ok(self.catalog.all().collect()) } else { self.named(name).map(|one| vec![one]) }
     }
 
     /// Where `target` is, in the history with this name. Without a name, there must be only one that can be meant.
@@ -77,9 +77,15 @@ impl Opened {
         }
     }
 
+    /// The caveat of a restore whose data may be those of either of two clusters.
+    pub fn mixture(&self, timeline: &Timeline, caveats: &[Caveat]) -> Option<Caveat> {
+        let is_open = |caveat: &Caveat| matches!(caveat, Caveat::TwoHistories(fork) if !self.catalog.has_branch(timeline, *fork));
+        caveats.iter().copied().find(is_open)
+    }
+
     /// The names of the timelines, as a part of a message.
     pub fn names(&self) -> String {
-        let names: Vec<_> = self.catalog.timelines.iter().map(|timeline| timeline.id.to_string()).collect();
+        let names: Vec<_> = self.catalog.all().map(|timeline| timeline.id.to_string()).collect();
         format!("the archive has {}", names.join(", "))
     }
 
@@ -122,7 +128,9 @@ pub fn choose_among<'a>(why: &str, timelines: impl IntoIterator<Item = &'a Timel
         let origin = match (timeline.parent(), timeline.snapshots.first()) {
             (Some(parent), _) => format!("branched from {} at {}", parent.timeline, parent.at),
             (None, Some(first)) => format!("from {}", first.at),
-            (None, None) => "has no snapshot".into(),
+            (None, None) => {
+                return format!("\n  --timeline {}   has no snapshot, so it can't be restored", timeline.id);
+            }
         };
         format!("\n  --timeline {}   {origin}; last seen with {}", timeline.id, timeline.end())
     };

@@ -99,12 +99,6 @@ impl Archived {
     /// history has no such moment.
     pub async fn restore(&self, revision: Revision) -> Result<Result<(Stored, Scratch), String>, Failure> {
         let (source, target) = self.archive.catalog.trace(&self.timeline, Target::Revision(revision));
-        if let Some(index) = source.conflict() {
-            return Ok(Err(format!(
-                "two clusters have written to timeline {}, and differ in entry {index}",
-                source.id
-            )));
-        }
         let planned = Restore::new(&*self.archive.store, source, target, &|_| {});
         let lacking = planned.err().map(|fault| fault.to_string());
         // Before the first snapshot and in a gap, the history in the next snapshot may reach back far enough.
@@ -116,7 +110,10 @@ impl Archived {
             (Some(why), None) => return Ok(Err(why.clone())),
         };
         let scratch = scratch()?;
-        let (tables, _) = self.archive.restore(source, target, &scratch, None).await?;
+        let (tables, restored) = self.archive.restore(source, target, &scratch, None).await?;
+        if let Some(mixture) = self.archive.mixture(source, &restored.caveats) {
+            return Ok(Err(mixture.to_string()));
+        }
         let stored = Stored::new(tables, self.name.clone())?;
         Ok(match lacking {
             Some(why) if !stored.revisions.contains(&revision) => Err(why),

@@ -18,13 +18,13 @@ pub fn list(flags: &Flags) -> Outcome {
         let archive = Opened::open(&flags.args[0]).await?;
         let timelines = archive.chosen(flags.text("timeline"))?;
         if flags.on("objects") {
-            let rows: Vec<_> = timelines.iter().flat_map(objects).collect();
+            let rows: Vec<_> = timelines.into_iter().flat_map(objects).collect();
             return show(report::print(format, &OBJECTS, Count::Many, &rows));
         }
         for timeline in timelines.iter().filter(|timeline| timeline.snapshots.is_empty()) {
             tell!("Warning: timeline {} has no snapshot, so nothing can be restored from it.", timeline.id);
         }
-        let rows: Vec<_> = timelines.iter().flat_map(spans).collect();
+        let rows: Vec<_> = timelines.into_iter().flat_map(spans).collect();
         show(report::print(format, &SPANS, Count::Many, &rows))
     })
 }

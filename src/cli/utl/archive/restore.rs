@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::{
-    archive::{Catalog, Point, Restored, Target, TimelineId},
+    archive::{Catalog, Point, Restored, SKEW_MS, Target, TimelineId},
     cli::{
         archive::{Opened, failure, now, temp_dir},
         fail::{Exit, Failure, Outcome, block_on},
@@ -59,10 +59,21 @@ pub fn restore(flags: &Flags) -> Outcome {
             );
             return Err(Failure::new(Exit::Error, text));
         }
+        if let Some(mixture) = archive.mixture(timeline, &caveats).filter(|_| !flags.given("index")) {
+            let again = same_moment(timeline.id, at, 0);
+            let text = format!(
+                "{mixture}. Restore an earlier moment, or check this one with `utl log` and give {again}"
+            );
+            return Err(Failure::new(Exit::Error, text));
+        }
         caveats.iter().for_each(|caveat| tell!("Warning: {caveat}."));
         let seen = timeline.end().time;
         if target == Target::End && now().0 > seen.0 + STALE_AFTER_MS {
             tell!("Warning: the archive has last seen this cluster at {seen}; any later writes are missing.");
+        } else if flags.given("time") && seen.0 > now().0 + SKEW_MS {
+            tell!(
+                "Warning: the archive ends in the future, at {seen}: its times or this machine's clock are wrong."
+            );
         }
         warn_of_alarms(&tables).map_err(failure)?;
         let bump = bump(flags, &archive.catalog, at.revision, &product);
@@ -105,6 +116,19 @@ fn save(tables: &RocksBackend, scratch: &Scratch, output: &Path) -> Result<(), F
 fn bump(flags: &Flags, catalog: &Catalog, restored: Revision, product: &Product) -> u64 {
     let (safe, seen) = (catalog.safe_bump(restored), catalog.highest_revision());
     let bump = if flags.on("auto-bump") { safe } else { flags.int("bump-revision").max(0).unsigned_abs() };
+    if let Product::Member(NewMember { founders, .. }) = product
+        && flags.on("auto-bump")
+        && founders.members().count() > 1
+        && let Some(twin) = catalog.all().filter(|one| one.id.cluster == founders.initial_cluster_id()).last()
+        && let Some(parent) = twin.parent().filter(|parent| parent.at.revision == restored)
+    {
+        tell!(
+            "Warning: these members were restored to this revision before, and have begun timeline {}. To join them, \
+             this one needs their --bump-revision {} instead of --auto-bump.",
+            twin.id,
+            parent.bump
+        );
+    }
     let begins = restored.0.saturating_add_unsigned(bump);
     if begins < seen.0 {
         let advice = match product {

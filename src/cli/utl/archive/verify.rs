@@ -47,6 +47,12 @@ pub fn verify(flags: &Flags) -> Outcome {
         for timeline in timelines {
             let (sound, damaged) = read(&archive, timeline, &temp_dir, flags.given("temp-dir")).await?;
             let mut findings = findings(&sound, &damaged);
+            let fork = archive::find_fork(&*archive.store, &sound, sound.end().index)
+                .await
+                .map(Caveat::TwoHistories);
+            findings.extend(
+                archive.mixture(timeline, fork.as_slice()).map(|caveat| Finding::Bad(caveat.to_string())),
+            );
             for chain in sound.chains().into_iter().filter(|_| flags.on("replay")) {
                 findings.push(match replay(&archive, &sound, chain, &temp_dir).await {
                     Err(Failure { exit: Exit::Error, text: Some(why), .. }) => Finding::Bad(why),
@@ -115,7 +121,6 @@ async fn read(
 /// What is wrong with a timeline, and what its `sound` objects can restore.
 fn findings(sound: &Timeline, damaged: &[Damage]) -> Vec<Finding> {
     let mut findings: Vec<_> = damaged.iter().map(|damage| Finding::Bad(damage.to_string())).collect();
-    findings.extend(sound.conflict().map(|index| Finding::Bad(Caveat::TwoHistories(index).to_string())));
     if sound.snapshots.is_empty() {
         findings.push(Finding::Bad("there is no sound snapshot, so nothing can be restored".into()));
     }

@@ -50,6 +50,9 @@ pub async fn log(flags: &Flags, format: Format, filter: &Filter) -> Outcome {
             format!("timeline {} has no snapshot to begin with", timeline.id),
         ));
     }
+    if let Some(parent) = timeline.parent() {
+        tell!("The changes up to {} are in --timeline {}.", parent.at, parent.timeline);
+    }
     let unprinted = Mutex::new(None);
     let print = |Step { entry, at, earliest, writes }: Step<'_>| {
         if entry.payload == Payload::Empty || at.time < since {

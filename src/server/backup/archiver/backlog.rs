@@ -267,6 +267,11 @@ impl Backlog {
         }
     }
 
+    /// The stamp of the run with this entry.
+    pub fn stamp_of(&self, index: Index) -> Option<Stamp> {
+        self.marks.get(self.marks.partition_point(|mark| mark.last.index < index)).map(|mark| mark.stamp)
+    }
+
     /// The WAL has this entry.
     pub fn found(&mut self, link: Link) {
         self.looked_up = Some(link);

@@ -94,6 +94,7 @@ impl<C: Clock> BackupHooks<C> for Feed {
         let reading = read_clocks(clock);
         let earliest = timing.earliest(reading, [first.term, last.term]);
         let (cut_off, since) = (timing.cut_off_since(reading.now), reading.now);
+        timing.revisions.1 = applied.revision;
         drop(timing);
         // This adds to the age, but brings no upload forward: the leader has better times for these entries.
         if let Some(cut_off) = cut_off {
@@ -151,7 +152,7 @@ impl Feed {
         Some(Arc::new(Self {
             archive,
             backlog: Mutex::new(Backlog::new(last, stamp, saved, bytes_max)),
-            timing: Mutex::new(Timing::new(start)),
+            timing: Mutex::new(Timing::new(start, stamp.revision)),
             wake: Notify::new(),
             save: Notify::new(),
             known: Mutex::new(Known { unrestorable_since: Some(now), age_at_start, ..Known::default() }),

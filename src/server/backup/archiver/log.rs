@@ -68,7 +68,11 @@ impl<R: Runtime> Log<R> {
     pub async fn whose(&mut self, link: Link) -> Result<Whose, Fault> {
         let feed = self.remote.feed.clone();
         let is_ahead = link.index > feed.backlog().applied();
-        if is_ahead && self.handle.catch_up().await.is_err() {
+        // The only member needs no read, which it can't make while it stops.
+        let is_alone = self.handle.view().roster.members().map(|member| member.id).eq([self.handle.id()]);
+        let has_all =
+            is_alone && feed.timing().has_led() && self.handle.last_index() <= feed.backlog().applied();
+        if is_ahead && !has_all && self.handle.catch_up().await.is_err() {
             return Ok(Whose::Ahead);
         }
         let run = match feed.backlog().whose(link) {

@@ -1,5 +1,6 @@
 //! The archiver's task. Each round looks at the archive, uploads the deltas that are due, and starts the long work that is.
 
+mod clocks;
 mod upkeep;
 mod upload;
 
@@ -17,7 +18,7 @@ use super::{
     timelines::{Found, Timelines},
 };
 use crate::{
-    archive::{DeltaName, Ownership, SnapshotName, UnixMillis},
+    archive::{ClockError, DeltaName, Ownership, SnapshotName, UnixMillis},
     error::Fault,
     runtime::{Clock, Runtime},
     server::{
@@ -103,10 +104,14 @@ struct State {
     snapshots: Backoff,
     expiry: Backoff,
     chain: Chain,
+    /// The last comparison of the archive's times with this member's, until it is recorded.
+    skew: Option<ClockError>,
     /// When this member last wrote a delta or a heartbeat.
     written: Instant,
     /// The last request for a snapshot that was noticed.
     wanted: Index,
+    /// Where this member last began a snapshot.
+    snapshot_taken: Index,
     /// When a recheck last listed the newest chain, and when one read it.
     rechecked: Option<(Instant, Instant)>,
     /// Rechecks in a row in which the store has failed.
@@ -258,7 +263,7 @@ impl<R: Runtime> Uploader<R> {
             self.record(&mut cursor).await?;
             self.heartbeat(&mut cursor).await?;
         }
-        Ok(())
+        self.record_clocks(&mut cursor).await
     }
 
     /// Uploads what is missing, and waits for a snapshot without which that can't be restored.
@@ -274,6 +279,7 @@ impl<R: Runtime> Uploader<R> {
                 self.upload_all(&mut cursor).await?;
             }
             self.record(&mut cursor).await?;
+            self.record_clocks(&mut cursor).await?;
             if cursor.is_restorable() || !self.state.job_runs {
                 return Ok(());
             }
@@ -325,6 +331,7 @@ impl<R: Runtime> Uploader<R> {
     /// Tells the backlog and the metrics how far this member's own timeline is.
     fn note(&mut self, cursor: &Cursor) {
         let Some(tail) = cursor.tail else { return };
+        self.compare_clocks(tail);
         let (now, history) = (self.now(), self.timelines.history());
         let mut backlog = self.feed.backlog();
         let before = backlog.pending().map_or(now, |pending| pending.since);
@@ -335,6 +342,9 @@ impl<R: Runtime> Uploader<R> {
         drop(backlog);
         drop(released);
         let mut known = self.feed.known();
+        if self.state.chain == Chain::Whole && known.owned.is_none_or(|owned| owned.timeline != cursor.id) {
+            self.state.chain = Chain::Unseen;
+        }
         known.snapshot = cursor.base();
         known.owned = Some(Ownership { timeline: cursor.id, history, link: tail.link() });
         if !cursor.is_restorable() {

@@ -16,6 +16,9 @@ use crate::{
 /// How many timelines with this cluster's id are looked at, the newest first.
 const CANDIDATES_MAX: usize = 4;
 
+/// A tail that is listed, and can't be read so many times in a row, is passed over.
+const TAIL_READS_MAX: u32 = 12;
+
 /// What a look at the archive has found.
 pub(super) enum Found {
     /// The timeline that this member can go on with.
@@ -48,6 +51,8 @@ pub(super) struct Timelines<R: Runtime> {
     marked: BTreeSet<TimelineId>,
     /// The highest number of any cluster's timeline.
     number: u32,
+    /// Reads of the tail that have failed in a row.
+    failed_reads: u32,
 }
 
 impl<R: Runtime> Timelines<R> {
@@ -65,6 +70,7 @@ impl<R: Runtime> Timelines<R> {
             unlisted: BTreeSet::new(),
             marked: BTreeSet::new(),
             number: 0,
+            failed_reads: 0,
         }
     }
 
@@ -207,14 +213,22 @@ impl<R: Runtime> Timelines<R> {
         cursor.take_about(&self.remote.list_all(&timeline.about_dir()).await?);
         let take = |listed: Listed| {
             if let Some(Object::Delta(name)) = Object::parse(&listed.name, 0) {
-                ends.extend((name.end.index <= applied).then_some((name.link(), name.end)));
+                ends.push((name.link(), name.end, name.after));
             }
             true
         };
         self.remote.list(&timeline.deltas_dir(), String::new(), take).await?;
-        ends.sort_by_key(|(link, _)| *link);
+        // Only the deltas that lead to the timeline's end count: a copy of this cluster may have overtaken this one's.
+        ends.sort_by_key(|(link, _, after)| std::cmp::Reverse((*link, *after)));
+        let mut next: Option<Link> = None;
+        ends.retain(|(link, _, after)| {
+            let leads_on = next.is_none_or(|next| *link == next || link.index < next.index);
+            next = if leads_on { Some(*after) } else { next };
+            leads_on && link.index <= applied
+        });
+        ends.reverse();
         let (mut rest, mut shared) = (&ends[..], None);
-        while let (before, [(link, at), after @ ..]) = rest.split_at(rest.len() / 2) {
+        while let (before, [(link, at, _), after @ ..]) = rest.split_at(rest.len() / 2) {
             (rest, shared) = match self.log.whose(*link).await? {
                 Whose::Own => (after, Some(*at)),
                 Whose::Unknown => (after, shared),
@@ -298,9 +312,20 @@ impl<R: Runtime> Timelines<R> {
     /// Reads the tail, and removes it if it is damaged.
     pub async fn check_tail(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
         let Some(tail) = cursor.tail.filter(|tail| Some(*tail) != cursor.checked) else { return Ok(()) };
-        if let Err(why) = self.remote.read_delta(tail).await? {
-            self.remote.delete(tail.to_string()).await?;
-            return Err(Fault::corrupt(format!("{tail} was damaged in the store ({why}), and is removed")));
+        let failed_reads = std::mem::take(&mut self.failed_reads) + 1;
+        match self.remote.read_delta(tail).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(why)) => {
+                self.remote.delete(tail.to_string()).await?;
+                return Err(Fault::corrupt(format!(
+                    "{tail} was damaged in the store ({why}), and is removed"
+                )));
+            }
+            Err(fault) if failed_reads < TAIL_READS_MAX => {
+                self.failed_reads = failed_reads;
+                return Err(fault);
+            }
+            Err(_) => cursor.damaged = cursor.base(),
         }
         cursor.checked = Some(tail);
         self.keep(cursor);

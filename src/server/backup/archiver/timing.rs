@@ -3,9 +3,11 @@
 //! A member applies entries late after a restart, a partition or a pause. So it makes a linearizable read each second: what it
 //! applies after the read was committed after the read began.
 
+use std::collections::VecDeque;
+
 use crate::{
     archive::{SKEW_MS, UnixMillis},
-    types::{Instant, Term},
+    types::{Instant, Revision, Term},
 };
 
 /// The time between two reads.
@@ -13,6 +15,9 @@ pub(super) const CONFIRM_EVERY_MS: u64 = SKEW_MS / 2;
 
 /// For so long after the wall clock was set forward, its earlier reading may still be the right one.
 const STEP_DOUBTED_MS: u64 = 600_000;
+
+/// How many steps of the wall clock may wait to be recorded.
+const STEPS_MAX: usize = 64;
 
 /// Both clocks of a member, read together.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,14 +36,20 @@ pub(super) struct Timing {
     last: Reading,
     /// By how many milliseconds the wall clock was recently set forward, and when last.
     stepped: (i64, Instant),
+    /// The store's revision at the start, and now.
+    pub revisions: (Revision, Revision),
+    /// The steps that the archive does not know yet: those revisions then, and the milliseconds.
+    pub steps: VecDeque<(Revision, Revision, i64)>,
 }
 
 impl Timing {
-    pub fn new(start: Reading) -> Self {
+    pub fn new(start: Reading, revision: Revision) -> Self {
         Self {
             confirmed: Reading { time: UnixMillis(0), ..start },
             led: None,
             last: start,
+            revisions: (revision, revision),
+            steps: VecDeque::new(),
             stepped: (0, start.now),
         }
     }
@@ -46,6 +57,11 @@ impl Timing {
     /// A linearizable read has succeeded. `began` is from [`Self::cautious`].
     pub fn confirm(&mut self, began: Reading, led: Option<Term>) {
         (self.confirmed, self.led) = (began, led);
+    }
+
+    /// Whether this member was the leader at the last read.
+    pub fn has_led(&self) -> bool {
+        self.led.is_some()
     }
 
     /// Since when the cluster may have had writes that this member does not know of. None while it keeps up.
@@ -57,6 +73,9 @@ impl Timing {
     pub fn cautious(&mut self, reading: Reading) -> Reading {
         let last = std::mem::replace(&mut self.last, reading);
         let step = reading.time.0 as i64 - (last.time.0 + reading.now.since(last.now)) as i64;
+        if step.unsigned_abs() > SKEW_MS && self.steps.len() < STEPS_MAX {
+            self.steps.push_back((self.revisions.0, self.revisions.1, step));
+        }
         if step.unsigned_abs() > CONFIRM_EVERY_MS {
             self.stepped = (self.stepped.0 + step, reading.now);
         } else if reading.now.since(self.stepped.1) > STEP_DOUBTED_MS {
@@ -82,7 +101,7 @@ mod tests {
     #[test]
     fn only_a_leader_that_keeps_up_dates_its_entries_exactly() {
         let at = |now, ahead: u64| Reading { now: Instant(now), time: UnixMillis(50_000 + now + ahead) };
-        let mut timing = Timing::new(at(0, 0));
+        let mut timing = Timing::new(at(0, 0), Revision(1));
         assert_eq!(timing.earliest(at(5, 0), [Term(2); 2]).0, 0);
         timing.confirm(at(10, 0), Some(Term(3)));
         for (reading, term, earliest) in [
@@ -94,6 +113,7 @@ mod tests {
         ] {
             assert_eq!(timing.earliest(reading, [Term(term); 2]).0, earliest, "{reading:?}");
         }
+        assert!(timing.steps.iter().map(|step| step.2).eq([900_000, -900_000]));
         assert_eq!(timing.cut_off_since(Instant(9_000)), Some(Instant(10)));
     }
 }

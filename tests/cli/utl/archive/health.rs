@@ -87,3 +87,29 @@ async fn a_member_that_is_cut_off_does_not_report_a_current_backup() {
     cluster[1].kill();
     until("the age rises", async || gauge("age_seconds").await > Some(1.0)).await;
 }
+
+#[tokio::test]
+async fn a_last_delta_that_cannot_be_read_does_not_stop_the_backup() {
+    let store = Store::directory();
+    let server = store.member(Member::new()).flag("--backup-max-lag=100ms").start().await;
+    store.has(1, 1).await;
+    put(&server, "key", "before").await;
+    server.stop().await;
+    let tail = store.objects(1).await.pop().expect("a delta");
+    let path = store.path("disk/some/prefix").join(tail["name"].as_str().expect("a name"));
+    fs::remove_file(&path).and_then(|()| std::os::unix::fs::symlink(&path, &path)).expect("a loop");
+    let server = server.member.start().await;
+    put(&server, "key", "after").await;
+    until("a new snapshot", async || store.utl("restore --dry-run").run().await.out.contains(", 3, ")).await;
+}
+
+#[tokio::test]
+async fn a_start_rereads_the_chain() {
+    let store = Store::directory();
+    let server = store.member(Member::new()).flag("--backup-max-lag=1h").start().await;
+    server.logged("backed up a full snapshot").await;
+    server.stop().await;
+    let snapshot = store.objects(1).await.into_iter().find(|object| object["kind"] == "snapshot");
+    store.replace(snapshot.expect("a snapshot")["name"].as_str().expect("a name"), Some(b"damaged")).await;
+    server.member.start().await.logged("the backup has a gap").await;
+}

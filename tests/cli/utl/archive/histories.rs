@@ -1,7 +1,7 @@
 //! Several clusters in one archive: which history a restore, an undo and the log take.
 
 use support::{
-    process::utl,
+    process::{Program, utl},
     server::{Member, Server},
 };
 
@@ -51,6 +51,23 @@ async fn a_drill_is_never_taken_for_production() {
         assert_eq!((put(&bumped, "key", "new").await, warned.as_str()), (expected, ""));
         store.has(timeline, expected).await;
     }
+}
+
+#[tokio::test]
+async fn a_member_whose_copy_has_taken_its_timeline_warns_at_its_stop() {
+    let store = Store::directory();
+    let lazy = || store.member(Member::new()).flag("--backup-max-lag=1h");
+    let first = lazy().start().await;
+    store.has(1, 1).await;
+    first.stop().await;
+    Program::new("cp").arg("-a").arg(&first.member.data_dir).arg(store.path("copy")).succeed().await;
+    let (original, copy) = (first.member.start().await, lazy().data_dir(store.path("copy")).start().await);
+    for server in [&original, &copy, &copy, &copy, &copy] {
+        put(server, "key", "value").await;
+    }
+    copy.stop().await;
+    original.stop().await;
+    original.logged("stopping while the backup lacks changes").await;
 }
 
 #[tokio::test]

@@ -23,8 +23,14 @@ const OUTGROWN_BACKLOGS: u64 = 4;
 /// A chain that can't be read in so many rechecks in a row, though it is listed, counts as damaged.
 const UNREADABLE_RECHECKS: u32 = 3;
 
+/// After so many failures to read back a snapshot that this process has not written, it takes another.
+const VERIFICATIONS_MAX: u32 = 6;
+
 impl<R: Runtime> Uploader<R> {
     pub(super) fn send(&mut self, job: Job<BackendView<R>>) {
+        if let Job::Snapshot(name, _) = &job {
+            self.state.snapshot_taken = name.at.index;
+        }
         self.state.job_runs = self.start_job.send(job).is_ok();
     }
 
@@ -78,12 +84,17 @@ impl<R: Runtime> Uploader<R> {
             }
         };
         let at = at.max(self.state.snapshots.not_before);
+        let may_do = |name: &SnapshotName| {
+            let is_hopeless = self.state.snapshots.failures >= VERIFICATIONS_MAX
+                && name.at.index != self.state.snapshot_taken;
+            name.at.index >= self.state.wanted && !is_hopeless
+        };
         if at > now || !surveyed {
             // While nothing can be restored, the metrics should show soon when that ends.
             let soon = (!cursor.is_restorable()).then(|| now.after(self.schedule.lag()));
             self.state.survey_at = soon.into_iter().fold(self.state.survey_at.min(at), Ord::min);
             self.start_recheck(cursor, surveyed);
-        } else if let Some(name) = cursor.unverified() {
+        } else if let Some(name) = cursor.unverified().filter(may_do) {
             self.send(Job::Verify(name));
         } else {
             self.snapshot(cursor, false).await?;
@@ -103,14 +114,17 @@ impl<R: Runtime> Uploader<R> {
     fn start_recheck(&mut self, cursor: &Cursor, surveyed: bool) {
         let (Some(base), Some(tail)) = (cursor.base(), cursor.tail) else { return };
         let (now, (deltas, bytes)) = (self.now(), cursor.chain_size());
-        let (listed, read) = *self.state.rechecked.get_or_insert((now, now));
-        let reads = now >= self.schedule.reread_after(read, deltas, bytes) || self.state.unreadable > 0;
-        let is_due = now >= self.schedule.relist_after(listed, deltas);
+        // A start does not know what the last process has found, so it reads all at once.
+        let (listed, read) = self.state.rechecked.unzip();
+        let recent = read.filter(|read| {
+            now < self.schedule.reread_after(*read, deltas, bytes) && self.state.unreadable == 0
+        });
+        let is_due = listed.is_none_or(|listed| now >= self.schedule.relist_after(listed, deltas));
         if is_due && surveyed && cursor.is_restorable() && !self.state.job_runs {
-            self.state.rechecked = Some((now, if reads { now } else { read }));
+            self.state.rechecked = Some((now, recent.unwrap_or(now)));
             // The tail may be damaged until its writer has read it back.
             let until = if cursor.checked == Some(tail) { tail.end.index } else { tail.after.index };
-            self.send(Job::Recheck { base, until, reads });
+            self.send(Job::Recheck { base, until, reads: recent.is_none() });
         }
     }
 

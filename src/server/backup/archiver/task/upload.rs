@@ -133,6 +133,8 @@ impl<R: Runtime> Uploader<R> {
         }
         if let Some(last) = last {
             self.report_gap(&format!("entries after {} were gone before they could be backed up", last.end));
+        } else if self.timelines.own().is_some_and(|own| own != cursor.id) && cursor.about.parent.is_none() {
+            self.report_gap("this member's timeline is gone, or has another cluster's history");
         }
         self.record(&mut cursor).await?;
         self.snapshot(&mut cursor, true).await?;
