@@ -138,6 +138,21 @@ pub fn choose_among<'a>(why: &str, timelines: impl IntoIterator<Item = &'a Timel
     Failure::new(Exit::Error, format!("{why}. Choose one:{lines}"))
 }
 
+/// Refuses a time that two clocks put at different revisions.
+pub fn check_clocks(caveats: &[Caveat]) -> Result<(), Failure> {
+    for caveat in caveats {
+        if let Caveat::OtherClock(one, other) = caveat {
+            let text = format!(
+                "that time lies between revision {}, by the archive's times, and revision {}, by another member's clock \
+                 or one that was set since. Choose a revision instead; `utl log` lists the changes in an archive",
+                one.revision, other.revision
+            );
+            return Err(Failure::new(Exit::Error, text));
+        }
+    }
+    Ok(())
+}
+
 /// The exit code tells a store that fails from a local file that does, and both from an archive that lacks something.
 pub fn failure(fault: Fault) -> Failure {
     let exit = match &fault {

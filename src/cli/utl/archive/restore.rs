@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use crate::{
     archive::{Catalog, Point, Restored, SKEW_MS, Target, TimelineId},
     cli::{
-        archive::{Opened, failure, now, temp_dir},
+        archive::{Opened, check_clocks, failure, now, temp_dir},
         fail::{Exit, Failure, Outcome, block_on},
         gnu_flags::Flags,
         output::Format,
@@ -66,6 +66,7 @@ pub fn restore(flags: &Flags) -> Outcome {
             );
             return Err(Failure::new(Exit::Error, text));
         }
+        check_clocks(&caveats)?;
         caveats.iter().for_each(|caveat| tell!("Warning: {caveat}."));
         let seen = timeline.end().time;
         if target == Target::End && now().0 > seen.0 + STALE_AFTER_MS {
@@ -124,7 +125,7 @@ fn bump(flags: &Flags, catalog: &Catalog, restored: Revision, product: &Product)
     {
         tell!(
             "Warning: these members were restored to this revision before, and have begun timeline {}. To join them, \
-             this one needs their --bump-revision {} instead of --auto-bump.",
+             this one needs their --bump-revision {} --mark-compacted instead of --auto-bump.",
             twin.id,
             parent.bump
         );

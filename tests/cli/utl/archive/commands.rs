@@ -33,6 +33,11 @@ async fn a_time_is_restored_with_the_flags_of_a_snapshot_restore() {
     let server = Member::new().data_dir(&data).flags(RESTORED).flag("--wal-dir").flag(wal).start().await;
     assert_eq!(server.ctl().line("get key").succeed().await, "key\nearly\n");
     assert_eq!(put(&server, "key", "again").await, 1003);
+
+    let timeline = spans[0]["timeline"].as_str().expect("a name");
+    store.replace(&format!("{timeline}/about/clock_7_1_3_-3600000"), Some(b"")).await;
+    let done = store.utl(&format!("restore --dry-run --time {time}")).run().await;
+    assert!(done.code == Some(1) && done.err.contains("revision 3, by another member's clock"), "{done:?}");
 }
 
 #[tokio::test]
