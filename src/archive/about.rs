@@ -3,16 +3,18 @@
 //! Each fact is the name of an object in `TIMELINE/about/`, so a listing has them all. That directory is listed before the
 //! deltas, so a heartbeat in a listing is never ahead of them.
 
-use std::{collections::BTreeMap, fmt, io};
+use std::{fmt, io};
 
 use super::{
+    clocks::{ClockSkew, ClockStep, Clocks},
     names::{TimelineId, link, number},
     point::{Link, Point, UnixMillis},
+    store::Listed,
 };
 use crate::{
     node::HistoryId,
     storage::{Disk, OpenMode, Paths, StagedFile, read_all},
-    types::{Index, NodeId, Revision},
+    types::{Index, Revision},
 };
 
 /// The file in which a restore passes the [`Parent`] to its member.
@@ -48,22 +50,6 @@ impl Parent {
     }
 }
 
-/// A member's evidence that some revisions have wrong times: its clock was set after it had dated them, or differs from
-/// the clock that has. Which of the two readings is right is not known.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ClockError {
-    pub witness: NodeId,
-    pub from: Revision,
-    pub until: Revision,
-    /// What the witness would add to their times.
-    pub behind_ms: i64,
-}
-
-impl ClockError {
-    /// `until` of an error that lasts. A second fact ends it.
-    pub const OPEN: Revision = Revision(i64::MAX);
-}
-
 /// One object in `about/`. It is shown as its file name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fact {
@@ -71,7 +57,8 @@ pub(crate) enum Fact {
     Claim(Link),
     History(HistoryId),
     Parent(Parent),
-    Clock(ClockError),
+    Step(ClockStep),
+    Skew(ClockSkew),
     /// At this time, the cluster had a quorum and no change after this entry.
     Heartbeat(Point),
     /// The cluster had keys of the v2 API, which the archive lacks.
@@ -91,7 +78,8 @@ impl Fact {
         (fact.name_in(timeline) == name).then_some((timeline, fact))
     }
 
-    fn parse(file: &str) -> Option<Self> {
+    /// The reverse of `Display`.
+    pub fn parse(file: &str) -> Option<Self> {
         let point = |index: &str, revision: &str, time: &str| {
             let revision = Revision(revision.strip_prefix('r')?.parse().ok()?);
             Some(Point { index: Index(number(index)?), revision, time: UnixMillis::from_compact(time)? })
@@ -107,11 +95,17 @@ impl Fact {
                 since: UnixMillis::from_compact(since)?,
             }),
             ["heartbeat", index, revision, time] => Self::Heartbeat(point(index, revision, time)?),
-            ["clock", witness, from, until, behind_ms] => Self::Clock(ClockError {
-                witness: witness.parse().ok()?,
-                from: Revision(from.parse().ok()?),
-                until: Revision(until.parse().ok()?),
-                behind_ms: behind_ms.parse().ok()?,
+            ["clock-step", member, after, nth, time, millis] => Self::Step(ClockStep {
+                member: member.parse().ok()?,
+                after: Index(number(after)?),
+                number: number(nth)?,
+                time: UnixMillis::from_compact(time)?,
+                millis: millis.parse().ok()?,
+            }),
+            ["clock-skew", member, from, millis] => Self::Skew(ClockSkew {
+                member: member.parse().ok()?,
+                from: Index(number(from)?),
+                millis: millis.parse().ok()?,
             }),
             ["v2-keys"] => Self::V2Keys,
             _ => return None,
@@ -130,8 +124,11 @@ impl fmt::Display for Fact {
                 write!(f, "parent_{timeline}_{history}_{}_{bump}_{}", point(at), since.compact())
             }
             Self::Heartbeat(at) => write!(f, "heartbeat_{}", point(at)),
-            Self::Clock(ClockError { witness, from, until, behind_ms }) => {
-                write!(f, "clock_{witness}_{from}_{until}_{behind_ms}")
+            Self::Step(ClockStep { member, after, number, time, millis }) => {
+                write!(f, "clock-step_{member}_{after}_{number}_{}_{millis}", time.compact())
+            }
+            Self::Skew(ClockSkew { member, from, millis }) => {
+                write!(f, "clock-skew_{member}_{from}_{millis}")
             }
             Self::V2Keys => f.write_str("v2-keys"),
         }
@@ -147,29 +144,15 @@ pub(crate) struct About {
     /// The newest last.
     pub heartbeats: Vec<Point>,
     pub has_v2_keys: bool,
-    clock_errors: Vec<ClockError>,
+    pub clocks: Clocks,
 }
 
 impl About {
-    /// Without the open ones that have ended.
-    pub fn clock_errors(&self) -> impl Iterator<Item = ClockError> {
-        let ends = |open: &ClockError, other: &ClockError| {
-            other != open && ClockError { until: ClockError::OPEN, ..*other } == *open
-        };
-        self.clock_errors
-            .iter()
-            .copied()
-            .filter(move |error| !self.clock_errors.iter().any(|other| ends(error, other)))
-    }
-
-    /// The most that a witness would add to the times at a revision. Steps forth and back cancel each other.
-    pub fn behind_ms(&self, revision: Revision) -> i64 {
-        let mut sums = BTreeMap::<NodeId, i64>::new();
-        for error in self.clock_errors().filter(|error| (error.from..=error.until).contains(&revision)) {
-            let sum = sums.entry(error.witness).or_default();
-            *sum = sum.saturating_add(error.behind_ms);
-        }
-        sums.into_values().max_by_key(|sum| sum.unsigned_abs()).unwrap_or(0)
+    /// The facts in a listing of one timeline.
+    pub fn of(listing: &[Listed]) -> Self {
+        let mut about = Self::default();
+        listing.iter().filter_map(|listed| Fact::of_name(&listed.name)).for_each(|(_, fact)| about.add(fact));
+        about
     }
 
     pub fn add(&mut self, fact: Fact) {
@@ -184,7 +167,8 @@ impl About {
                 self.heartbeats.push(at);
                 self.heartbeats.sort_by_key(|at| (at.index, at.time));
             }
-            Fact::Clock(error) => self.clock_errors.push(error),
+            Fact::Step(step) => self.clocks.add_step(step),
+            Fact::Skew(skew) => self.clocks.add_skew(skew),
             Fact::V2Keys => self.has_v2_keys = true,
         }
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{
     about::{About, Fact, Parent},
     names::{DeltaName, Object, SnapshotName, TimelineId},
-    point::{Link, Point},
+    point::{Link, Point, UnixMillis},
     store::{ArchiveStore, Listed, PAGE_MAX},
 };
 use crate::{
@@ -96,16 +96,14 @@ impl Catalog {
             }
         }
         // A branch shows how far its parent has reached, as a heartbeat does.
-        let parents: Vec<_> = timelines
-            .values()
-            .filter_map(|child| child.parent().filter(|parent| parent.timeline < child.id))
-            .collect();
-        for Parent { timeline, at, history, .. } in parents {
-            if let Some(parent) = timelines.get_mut(&timeline)
-                && parent.about.history == history
-                && parent.end().index < at.index
+        let branches: Vec<_> =
+            timelines.values().filter_map(|child| Some((child.id, child.parent()?))).collect();
+        for (child, branch) in branches {
+            if let Some(parent) = timelines.get_mut(&branch.timeline)
+                && parent.is_parent(child, branch)
+                && parent.end().index < branch.at.index
             {
-                parent.about.add(Fact::Heartbeat(at));
+                parent.about.add(Fact::Heartbeat(branch.at));
             }
         }
         for timeline in timelines.values_mut() {
@@ -119,6 +117,14 @@ impl Catalog {
             about.claims.is_empty() || about.history.is_some() || about.parent.is_some()
         });
         Self { timelines, unknown, empty }
+    }
+
+    /// Adds the reader's clock as a witness: nothing in the archive can be later than `now`.
+    pub(crate) fn listed_at(mut self, now: UnixMillis) -> Self {
+        for timeline in self.timelines.iter_mut().chain(&mut self.empty) {
+            timeline.about.clocks.listed_at = Some(now);
+        }
+        self
     }
 
     /// The timelines with the empty ones.
@@ -140,6 +146,11 @@ impl Timeline {
     /// Where it branched. None for a cluster that was bootstrapped, restored from a file, or begun by release 3.
     pub fn parent(&self) -> Option<Parent> {
         self.about.parent
+    }
+
+    /// Whether `branch`, which `child` has recorded, means this timeline and not a namesake in another archive.
+    pub(super) fn is_parent(&self, child: TimelineId, branch: Parent) -> bool {
+        (self.id, self.about.history) == (branch.timeline, branch.history) && self.id.number < child.number
     }
 
     /// The last that is known of its cluster, whether or not that can be restored. While the cluster is idle, the time goes on.
@@ -179,14 +190,24 @@ impl Timeline {
 
     /// What can be restored, the oldest span first.
     pub fn chains(&self) -> Vec<Chain> {
-        let mut chains: Vec<Chain> = Vec::new();
+        let chain = |(snapshot, path): (SnapshotName, Vec<DeltaName>)| {
+            let to = path.last().map_or(snapshot.at, |last| last.end);
+            Chain { from: snapshot.at, to, gap: self.gap_after(to.index) }
+        };
+        self.paths().into_iter().map(chain).collect()
+    }
+
+    /// Each chain's oldest snapshot, and its deltas.
+    pub(super) fn paths(&self) -> Vec<(SnapshotName, Vec<DeltaName>)> {
+        let (mut paths, mut reached) = (Vec::new(), None);
         for snapshot in &self.snapshots {
-            if chains.last().is_none_or(|chain| chain.to.index < snapshot.at.index) {
-                let to = self.path(snapshot.link()).last().map_or(snapshot.at, |last| last.end);
-                chains.push(Chain { from: snapshot.at, to, gap: self.gap_after(to.index) });
+            if reached < Some(snapshot.at.index) {
+                let path = self.path(snapshot.link());
+                reached = Some(path.last().map_or(snapshot.at, |last| last.end).index);
+                paths.push((*snapshot, path));
             }
         }
-        chains
+        paths
     }
 
     /// The same without some objects, such as those that are damaged.

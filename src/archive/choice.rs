@@ -6,13 +6,14 @@
 use super::{
     about::Parent,
     catalog::{Catalog, Timeline},
-    dating::{self, Dates},
+    clocks::SKEW_MS,
+    dating::Dates,
     names::TimelineId,
     point::{Link, Point, Target, UnixMillis},
 };
 use crate::{
     node::HistoryId,
-    types::{Index, Revision},
+    types::Revision,
 };
 
 /// A cluster is not expected to have gone on for more revisions than this beyond the end of its timeline.
@@ -37,7 +38,7 @@ impl Catalog {
             (Some((_, parent)), Target::Revision(revision)) => {
                 revision.0 >= parent.at.revision.0.saturating_add_unsigned(parent.bump.max(1))
             }
-            (Some((_, parent)), Target::Time(time)) => time >= parent.since.min(timeline.first_time()),
+            (Some((_, parent)), Target::Time(time)) => timeline.may_exist(time, parent),
             (None, _) | (_, Target::End | Target::Index(_)) => true,
         };
         let may_reach = |timeline: &&Timeline| match target {
@@ -68,18 +69,15 @@ impl Catalog {
         (timeline, target)
     }
 
-    fn parent_of(&self, child: &Timeline) -> Option<(&Timeline, Parent)> {
-        let parent = child.parent().filter(|parent| parent.timeline.number < child.id.number)?;
-        let is_meant = |one: &&Timeline| (one.id, one.about.history) == (parent.timeline, parent.history);
-        Some((self.timelines.iter().find(is_meant)?, parent))
+    /// Where else `target` is if `timeline` is damaged: the revision of a branch is in the parent, too.
+    pub fn fallback(&self, timeline: &Timeline, target: Target) -> Option<(&Timeline, Target)> {
+        let (ancestor, Parent { at, .. }) = self.parent_of(timeline)?;
+        (target == Target::Revision(at.revision)).then_some((ancestor, Target::Index(at.index)))
     }
 
-    /// Whether one of two copies of a cluster has left `timeline` before the entry `fork`. The rest is then the other's.
-    pub(crate) fn has_branch(&self, timeline: &Timeline, fork: Index) -> bool {
-        let copies = self.all().filter(|child| child.about.history == timeline.about.history);
-        copies
-            .filter_map(Timeline::parent)
-            .any(|parent| parent.timeline == timeline.id && parent.at.index.next() == fork)
+    fn parent_of(&self, child: &Timeline) -> Option<(&Timeline, Parent)> {
+        let branch = child.parent()?;
+        Some((self.timelines.iter().find(|one| one.is_parent(child.id, branch))?, branch))
     }
 
     /// The timeline of a running cluster. Its name alone proves nothing: another archive may have the same.
@@ -99,7 +97,10 @@ impl Catalog {
     /// What to add to the revision `restored`, so that no client has seen the result or a later revision.
     pub fn safe_bump(&self, restored: Revision) -> u64 {
         let seen = self.highest_revision().max(restored).0.saturating_add(REVISIONS_UNSEEN_MAX);
-        seen.unsigned_abs().next_multiple_of(BUMP_STEP).saturating_sub(restored.0.unsigned_abs())
+        // A timeline of which only the name is left may have begun with such a bump.
+        let unknown = self.empty.iter().filter(|timeline| timeline.end() == Point::default()).count() as u64;
+        (seen.unsigned_abs().next_multiple_of(BUMP_STEP) + unknown * BUMP_STEP)
+            .saturating_sub(restored.0.unsigned_abs())
     }
 }
 
@@ -111,7 +112,7 @@ impl Timeline {
 
     /// Whether `time` lies before `point`. The order of the log must agree, as a wrong clock may have dated `point`.
     fn has_before(&self, time: UnixMillis, point: Point) -> bool {
-        let placed = Dates::of(&dating::paths(self)).place(time);
+        let placed = Dates::of(self).place(time);
         time < point.time
             && placed.before.is_none_or(|before| before.index < point.index)
             && placed
@@ -119,7 +120,15 @@ impl Timeline {
                 .is_none_or(|delta| delta.end.index <= point.index || delta.end.time >= point.time)
     }
 
-    fn first_time(&self) -> UnixMillis {
-        self.points().map(|point| point.time).min().unwrap_or(UnixMillis::MAX)
+    /// Where it left a timeline in which a copy of the same data directories has gone on.
+    pub(crate) fn left_a_copy(&self) -> Option<Parent> {
+        self.parent().filter(|parent| parent.history.is_some() && parent.history == self.about.history)
+    }
+
+    /// Whether the cluster may have existed at `time`. If its clock is in doubt, only the branch bounds its beginning.
+    fn may_exist(&self, time: UnixMillis, branch: Parent) -> bool {
+        let first = self.points().map(|point| point.time).fold(branch.since, UnixMillis::min);
+        let is_in_future = self.about.clocks.listed_at.is_some_and(|now| self.end().time.0 > now.0 + SKEW_MS);
+        time >= first || time >= branch.at.time && (is_in_future || Dates::of(self).may_begin_earlier())
     }
 }

@@ -168,7 +168,7 @@ impl Delta {
     }
 
     fn take_run(&mut self, name: &DeltaName, frame: &mut Bytes) -> Option<()> {
-        let time = UnixMillis(decode_varint(frame).ok()?);
+        let time = UnixMillis(decode_varint(frame).ok()?).min(UnixMillis::MAX);
         let revision = Revision(i64::try_from(decode_varint(frame).ok()?).ok()?);
         let count = decode_varint(frame).ok().filter(|count| *count > 0)?;
         let mut index = self.entries.last().map_or(name.after.index, |last| last.index);
@@ -212,11 +212,12 @@ impl Delta {
         })
     }
 
-    /// Whether it has another request in the place of `link`, and so is of another history.
+    /// Whether it has another entry in the place of `link`, and so is of another history.
     pub(crate) fn contradicts(&self, link: Link) -> bool {
         let entry = self.entries.binary_search_by_key(&link.index, |entry| entry.index).ok();
         let emptied = self.emptied.binary_search_by_key(&link.index, |own| own.index).ok();
         let own = entry.and_then(|at| Link::of(&self.entries[at])).or(emptied.map(|at| self.emptied[at]));
-        own.is_some_and(|own| own != link)
+        // In a delta of release 3, an empty entry may have been a request.
+        own.map_or(entry.is_some() && !self.emptied.is_empty(), |own| own != link)
     }
 }

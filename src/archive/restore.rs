@@ -4,12 +4,14 @@ use std::{fmt, path::Path};
 
 use super::{
     catalog::Timeline,
-    dating::{self, Dates, Placement, SKEW_MS},
+    clocks::SKEW_MS,
+    dating::{Dates, Placement},
+    fork::find_fork,
     names::{DeltaName, Object, SnapshotName},
     point::{Link, Point, Target, UnixMillis},
     replay::{Observer, Replay},
     store::ArchiveStore,
-    verify::{Checked, Damage, ReadAhead, SnapshotReader, find_fork, read_delta},
+    verify::{Checked, Damage, ReadAhead, SnapshotReader, read_delta},
 };
 use crate::{
     error::Fault,
@@ -23,6 +25,8 @@ use crate::{
 /// About how many bytes of rows make one batch.
 const BATCH_BYTES: usize = 1 << 20;
 
+const CHOOSE_A_REVISION: &str = "Choose a revision instead; `utl log` lists the changes in an archive";
+
 /// A way in which a restore may differ from what was meant. It is shown as a sentence without its full stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -33,9 +37,6 @@ pub enum Caveat {
     Between(Point, Point),
     /// A clock was set back between these moments.
     SetBack(Point, Point),
-    /// The time is at the first moment, which is restored. By another member's clock, or by a clock that was set
-    /// since, it is at the second.
-    OtherClock(Point, Point),
     /// Two clusters have written to the timeline, from this entry on.
     TwoHistories(Index),
     /// The cluster had keys of the v2 API.
@@ -58,12 +59,6 @@ impl fmt::Display for Caveat {
             Self::SetBack(before, after) => write!(
                 f,
                 "the archive's times go back from {before} to {after}, so those on one side are wrong"
-            ),
-            Self::OtherClock(taken, other) => write!(
-                f,
-                "that time lies between revision {}, which is taken, and revision {}: a clock was set after it had \
-                 dated these writes, or the members' clocks differed",
-                taken.revision, other.revision
             ),
             Self::TwoHistories(index) => write!(
                 f,
@@ -126,7 +121,10 @@ impl<'a> Restore<'a> {
     ) -> Result<Self, Fault> {
         let planned = match target {
             Target::Time(time) => {
-                let placed = Dates::of(&dating::paths(timeline)).place(time);
+                let mut placed = Dates::of(timeline).place(time);
+                // Whether a doubt remains, and between which revisions, shows when the deltas are read.
+                placed.before =
+                    placed.before.or(placed.doubt.and(timeline.snapshots.first()).map(|first| first.at));
                 Target::Index(last_before(timeline, time, placed, &[])?.index)
             }
             Target::End | Target::Revision(_) | Target::Index(_) => target,
@@ -159,20 +157,17 @@ impl<'a> Restore<'a> {
     pub(crate) async fn locate(&mut self, time: UnixMillis) -> Result<Point, Fault> {
         let placed = self.place_among_sound(time).await?;
         let before = last_before(&self.timeline, time, placed, &self.damaged)?;
-        let (behind_ms, mut other) = (self.timeline.about.behind_ms(before.revision), before);
-        if behind_ms.unsigned_abs() > SKEW_MS {
-            let placed = self.place_among_sound(UnixMillis(time.0.saturating_sub_signed(behind_ms))).await?;
-            other = placed.before.or(self.timeline.snapshots.first().map(|first| first.at)).unwrap_or(before);
-            self.caveats
-                .extend((other.revision != before.revision).then_some(Caveat::OtherClock(before, other)));
+        if self.timeline.about.clocks.is_full() {
+            let text = format!(
+                "its clocks were set or have differed more often than it can record. If its times are right, that is \
+                 revision {}. {CHOOSE_A_REVISION}",
+                placed.dated.unwrap_or(before).revision
+            );
+            return Err(refusal(&self.timeline, self.target, &[], &text));
         }
         match placed.doubt {
             Some((until, ..=SKEW_MS)) => self.caveats.push(Caveat::Between(before, until)),
-            Some((until, _)) => {
-                let mut ends = [before, until, other];
-                ends.sort_by_key(|point| point.index);
-                return Err(uncertain(&self.timeline, time, ends[0], ends[2]));
-            }
+            Some((until, _)) => return Err(uncertain(&self.timeline, time, (before, until), placed.dated)),
             None if placed.ends_chain && before.time < time => {
                 self.caveats.push(Caveat::AfterEnd(before, self.timeline.end().time));
             }
@@ -194,13 +189,12 @@ impl<'a> Restore<'a> {
     }
 
     async fn place(&self, time: UnixMillis) -> Checked<Placement> {
-        let paths = dating::paths(&self.timeline);
-        let mut dates = Dates::of(&paths);
+        let mut dates = Dates::of(&self.timeline);
         loop {
             let placed = dates.place(time);
             let Some(name) = placed.unread else { return Ok(Ok(placed)) };
             match read_delta(self.store, name).await? {
-                Ok(delta) => dates.refine(&name, &delta),
+                Ok(delta) => dates.refine(name, &delta),
                 Err(damage) => return Ok(Err(damage)),
             }
         }
@@ -339,17 +333,26 @@ fn last_before(
             check_end(timeline, target, before, damaged).map(|()| before)
         }
         (Some(before), _) => Ok(before),
-        (None, Some(((until, _), first))) => Err(uncertain(timeline, time, first.at, until)),
+        (None, Some(((until, _), first))) => Err(uncertain(timeline, time, (first.at, until), placed.dated)),
         (None, None) => Err(too_early(timeline, target, damaged)),
     }
 }
 
-fn uncertain(timeline: &Timeline, time: UnixMillis, before: Point, until: Point) -> Fault {
+fn uncertain(
+    timeline: &Timeline,
+    time: UnixMillis,
+    (before, until): (Point, Point),
+    dated: Option<Point>,
+) -> Fault {
+    let dated = dated.map(|at| format!("; the last one that is dated by then has revision {}", at.revision));
     let text = format!(
         "that time lies between revision {} and revision {} (entries {} to {}). The changes between them have no \
-         reliable time, because a clock was set or a member applied them late. Choose a revision instead; `utl log` \
-         lists the changes in an archive",
-        before.revision, until.revision, before.index, until.index
+         reliable time, because a clock was set, clocks differ, or a member applied them late{}. {CHOOSE_A_REVISION}",
+        before.revision,
+        until.revision,
+        before.index,
+        until.index,
+        dated.unwrap_or_default()
     );
     refusal(timeline, Target::Time(time), &[], &text)
 }

@@ -286,24 +286,56 @@ fn a_timeline_without_data_may_be_meant() {
     cluster.store.objects().extend(names.map(|name| (name, Bytes::new())));
     let catalog = Catalog::read(&cluster.store).now_or_never().unwrap().unwrap();
     assert!(catalog.candidates(Target::End).iter().map(|timeline| timeline.id.number).eq(1..=3));
-    assert_eq!(catalog.safe_bump(Revision(5)), 1_999_999_995);
+    assert_eq!(catalog.safe_bump(Revision(5)), 2_999_999_995, "the third may have been bumped, too");
     cluster.store.objects().retain(|name, _| !name.ends_with(".delta") && !name.contains("_r8_"));
     assert!(cluster.reach(Target::End).contains("entries 3 to 5 is missing"), "the branch shows them");
 }
 
 #[test]
-fn a_time_comes_with_its_place_by_another_clock() {
+fn a_time_that_two_clocks_put_at_different_revisions_is_refused() {
     let (cluster, ..) = two_snapshots();
-    let caveats = |until, behind_ms| {
-        let error = ClockError { witness: NodeId(2), from: Revision(2), until: Revision(until), behind_ms };
-        cluster.store.objects().insert(Fact::Clock(error).name_in(TIMELINE), Bytes::new());
-        cluster.restore(Target::Time(UnixMillis(9_500))).unwrap().0.caveats
+    let record = |fact: Fact| cluster.store.objects().insert(fact.name_in(TIMELINE), Bytes::new());
+    let reach = || cluster.reach(Target::Time(UnixMillis(9_500)));
+    let skew = |from, millis| Fact::Skew(ClockSkew { member: NodeId(2), from: Index(from), millis });
+    record(skew(3, -3_000));
+    assert!(reach().contains("between revision 9 and revision 12 "), "{}", reach());
+    record(skew(9, 0));
+    assert_eq!(reach(), "9");
+    let time = UnixMillis(40_000);
+    record(Fact::Step(ClockStep { member: NodeId(1), after: Index(14), number: 0, time, millis: 20_000 }));
+    assert!(reach().contains("between revision 2 and revision 9 ") && reach().contains("has revision 9."));
+}
+
+#[test]
+fn no_time_is_certain_once_the_records_of_clocks_are_full() {
+    let (cluster, ..) = two_snapshots();
+    for from in (20..).take(CLOCK_RECORDS_MAX).map(Index) {
+        let skew = Fact::Skew(ClockSkew { member: NodeId(2), from, millis: 0 });
+        cluster.store.objects().insert(skew.name_in(TIMELINE), Bytes::new());
+    }
+    assert!(cluster.reach(Target::Time(UnixMillis(9_500))).contains("right, that is revision 9."));
+}
+
+#[test]
+fn a_child_whose_clock_was_ahead_may_have_existed_since_its_branch() {
+    let (cluster, ..) = two_snapshots();
+    let (parent, child) = (cluster.timeline(), TimelineId { number: 2, ..TIMELINE });
+    let (at, time) = (cluster.place(5).1, UnixMillis(60_000));
+    let add = |name: String| {
+        cluster.store.objects().insert(name, Bytes::new());
+        Catalog::read(&cluster.store).now_or_never().unwrap().unwrap()
     };
-    let other = |index| [Caveat::OtherClock(cluster.place(9).1, cluster.place(index).1)];
-    assert_eq!(caveats(i64::MAX, -3_000), other(12));
-    assert_eq!(caveats(8, -3_000), [], "it has ended before");
-    assert_eq!(caveats(10, 5_000), other(4));
-    assert_eq!(caveats(11, -5_001), [], "the clock has returned");
+    let count = |catalog: Catalog| {
+        [4_500, 9_500].map(|time| catalog.candidates(Target::Time(UnixMillis(time))).len())
+    };
+    add(Fact::Parent(parent.branch(at, 0, time)).name_in(child));
+    let catalog =
+        add(SnapshotName { timeline: child, at: Point { time, ..at }, ..parent.snapshots[0] }.to_string());
+    let fallback = catalog.fallback(&catalog.timelines[1], Target::Revision(at.revision));
+    assert_eq!(fallback, Some((&parent, Target::Index(at.index))));
+    assert_eq!((count(catalog.clone()), count(catalog.listed_at(UnixMillis(20_000)))), ([1, 1], [1, 2]));
+    let step = ClockStep { member: NodeId(1), after: Index(9), number: 0, time, millis: -52_000 };
+    assert_eq!(count(add(Fact::Step(step).name_in(child))), [1, 2]);
 }
 
 #[test]

@@ -7,7 +7,6 @@ use futures_util::{StreamExt as _, stream::FuturesOrdered};
 
 use super::{
     catalog::Timeline,
-    dating,
     delta::Delta,
     names::{DeltaName, SnapshotName},
     store::{ArchiveStore, Call},
@@ -17,7 +16,7 @@ use crate::{
     interchange::{self, bbolt::Database, has_checksum},
     mvcc::{self, FINISHED, SCHEDULED},
     storage::{Disk, DiskFile, MemDisk, OpenMode, Sha256, snapshot_body},
-    types::{Index, Revision},
+    types::Revision,
 };
 
 /// How much of a snapshot is read at a time.
@@ -133,28 +132,6 @@ impl<'a> ReadAhead<'a> {
 
 pub(super) async fn read_delta(store: &dyn ArchiveStore, name: DeltaName) -> Checked<Delta> {
     ReadAhead::deltas(store, &[name]).delta(&name).await
-}
-
-/// The first entry, up to `until`, from which two clusters may have written the timeline, as copies of one data directory do.
-/// Each delta that no chain uses is compared with the delta that the chain has in its place, if that can be read.
-pub(crate) async fn find_fork(store: &dyn ArchiveStore, timeline: &Timeline, until: Index) -> Option<Index> {
-    let used: Vec<DeltaName> = dating::paths(timeline).into_iter().flat_map(|(_, path)| path).collect();
-    let rival = |name: &DeltaName| {
-        let rival = used.get(used.partition_point(|used| used.end.index < name.end.index))?;
-        let first = name.after.index.next().min(name.end.index);
-        (rival.link() != name.link() && rival.after.index < name.end.index && first <= until)
-            .then_some((*rival, (first, name.link())))
-    };
-    let (rivals, unused): (Vec<_>, Vec<_>) = timeline.deltas.iter().filter_map(rival).unzip();
-    let (mut deltas, mut forks) = (ReadAhead::deltas(store, &rivals), Vec::from_iter(timeline.conflict()));
-    for (name, (first, end)) in rivals.iter().zip(unused) {
-        if let Ok(Ok(delta)) = deltas.delta(name).await
-            && delta.contradicts(end)
-        {
-            forks.push(first);
-        }
-    }
-    forks.into_iter().min().filter(|fork| *fork <= until)
 }
 
 /// Reads snapshots. One that a working store does not return counts as damaged, so that another can stand in.

@@ -37,7 +37,7 @@ impl Opened {
         let refused = |why| Failure::args(format!("cannot open the archive: {why}"));
         let url = ArchiveUrl::parse(url).map_err(refused)?;
         let store = store::of_command(&url, |text| tell!("Warning: {text}.")).map_err(refused)?;
-        let catalog = Catalog::read(&*store).await.map_err(failure)?;
+        let catalog = Catalog::read(&*store).await.map_err(failure)?.listed_at(now());
         if catalog.timelines.is_empty() {
             let text = format!("there is no archive at {url}: give the --backup-url of the cluster");
             return Err(Failure::new(Exit::Error, text));
@@ -75,12 +75,6 @@ impl Opened {
                 several.iter().copied(),
             )),
         }
-    }
-
-    /// The caveat of a restore whose data may be those of either of two clusters.
-    pub fn mixture(&self, timeline: &Timeline, caveats: &[Caveat]) -> Option<Caveat> {
-        let is_open = |caveat: &Caveat| matches!(caveat, Caveat::TwoHistories(fork) if !self.catalog.has_branch(timeline, *fork));
-        caveats.iter().copied().find(is_open)
     }
 
     /// The names of the timelines, as a part of a message.
@@ -132,25 +126,22 @@ pub fn choose_among<'a>(why: &str, timelines: impl IntoIterator<Item = &'a Timel
                 return format!("\n  --timeline {}   has no snapshot, so it can't be restored", timeline.id);
             }
         };
-        format!("\n  --timeline {}   {origin}; last seen with {}", timeline.id, timeline.end())
+        let remarks = [
+            timeline.snapshots.is_empty().then_some("; has no snapshot"),
+            timeline
+                .left_a_copy()
+                .map(|_| "; the two are copies of one cluster, and either may be the original"),
+        ];
+        let remarks: String = remarks.into_iter().flatten().collect();
+        format!("\n  --timeline {}   {origin}; last seen with {}{remarks}", timeline.id, timeline.end())
     };
     let lines: String = timelines.into_iter().map(line).collect();
     Failure::new(Exit::Error, format!("{why}. Choose one:{lines}"))
 }
 
-/// Refuses a time that two clocks put at different revisions.
-pub fn check_clocks(caveats: &[Caveat]) -> Result<(), Failure> {
-    for caveat in caveats {
-        if let Caveat::OtherClock(one, other) = caveat {
-            let text = format!(
-                "that time lies between revision {}, by the archive's times, and revision {}, by another member's clock \
-                 or one that was set since. Choose a revision instead; `utl log` lists the changes in an archive",
-                one.revision, other.revision
-            );
-            return Err(Failure::new(Exit::Error, text));
-        }
-    }
-    Ok(())
+/// The caveat of a restore whose data may be those of either of two clusters.
+pub fn mixture(caveats: &[Caveat]) -> Option<&Caveat> {
+    caveats.iter().find(|caveat| matches!(caveat, Caveat::TwoHistories(_)))
 }
 
 /// The exit code tells a store that fails from a local file that does, and both from an archive that lacks something.

@@ -34,7 +34,7 @@ impl<R: Runtime> Running<R> {
     ) -> Result<Self, StopReason> {
         let paths = Paths::new(&settings.data_dir, settings.wal_dir.as_deref());
         let booted = integrity::boot_repaired(&runtime, &settings, &paths, repairing).await?;
-        let backup = Feed::open(&runtime, &settings, &paths, &booted.machine);
+        let backup = Feed::open(&runtime, &settings, &paths, booted.me, &booted.machine);
         let integrity = Integrity::new(&runtime, settings.integrity, &paths, &booted.machine);
         let (is_new, backup_hooks) = (booted.is_new(), backup.clone().map(|feed| feed as _));
         let mut workers =

@@ -6,7 +6,7 @@ use super::{cluster::Cluster, deletions::Deletions, stored::Stored};
 use crate::{
     archive::{Caveat, Link, Ownership, Progress, Restore, Target, Timeline, UnixMillis},
     cli::{
-        archive::{Opened, check_clocks, choose_among, failure, progress_bar},
+        archive::{Opened, choose_among, failure, mixture, progress_bar},
         ctl::client::CallError,
         fail::{Exit, Failure},
         scratch::Scratch,
@@ -80,7 +80,6 @@ impl Archived {
         let (timeline, target) = self.archive.catalog.trace(&self.timeline, Target::Time(time));
         let mut restore = Restore::new(&*self.archive.store, timeline, target, &|_| {}).map_err(failure)?;
         let at = restore.locate(time).await.map_err(failure)?;
-        check_clocks(restore.caveats())?;
         for caveat in restore.caveats().iter().filter(|caveat| **caveat != Caveat::V2Keys) {
             if matches!(caveat, Caveat::AfterEnd(_, seen) if *seen < time) && self.is_own && at.revision < now
             {
@@ -112,7 +111,7 @@ impl Archived {
         };
         let scratch = scratch()?;
         let (tables, restored) = self.archive.restore(source, target, &scratch, None).await?;
-        if let Some(mixture) = self.archive.mixture(source, &restored.caveats) {
+        if let Some(mixture) = mixture(&restored.caveats) {
             return Ok(Err(mixture.to_string()));
         }
         let stored = Stored::new(tables, self.name.clone())?;

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use crate::{
-    archive::{Catalog, Point, Restored, SKEW_MS, Target, TimelineId},
+    archive::{Catalog, Point, Restored, SKEW_MS, Target, Timeline, TimelineId},
     cli::{
-        archive::{Opened, check_clocks, failure, now, temp_dir},
+        archive::{Opened, failure, mixture, now, temp_dir},
         fail::{Exit, Failure, Outcome, block_on},
         gnu_flags::Flags,
         output::Format,
@@ -48,10 +48,8 @@ pub fn restore(flags: &Flags) -> Outcome {
     let product = product(flags)?;
     block_on(async {
         let archive = Opened::open(&flags.args[0]).await?;
-        let (timeline, target) = archive.meant(flags.text("timeline"), target)?;
-        let scratch = scratch(flags, &product)?;
-        let (tables, Restored { at, caveats, .. }) =
-            archive.restore(timeline, target, &scratch, None).await?;
+        let (timeline, scratch, (tables, Restored { at, caveats, .. })) =
+            restore_meant(flags, &archive, target, &product).await?;
         if flags.given("revision") && at.revision.0 != flags.int("revision") {
             let text = format!(
                 "entry {} of timeline {} has revision {}, unlike --revision",
@@ -59,23 +57,15 @@ pub fn restore(flags: &Flags) -> Outcome {
             );
             return Err(Failure::new(Exit::Error, text));
         }
-        if let Some(mixture) = archive.mixture(timeline, &caveats).filter(|_| !flags.given("index")) {
+        if let Some(mixture) = mixture(&caveats).filter(|_| !flags.given("index")) {
             let again = same_moment(timeline.id, at, 0);
             let text = format!(
                 "{mixture}. Restore an earlier moment, or check this one with `utl log` and give {again}"
             );
             return Err(Failure::new(Exit::Error, text));
         }
-        check_clocks(&caveats)?;
         caveats.iter().for_each(|caveat| tell!("Warning: {caveat}."));
-        let seen = timeline.end().time;
-        if target == Target::End && now().0 > seen.0 + STALE_AFTER_MS {
-            tell!("Warning: the archive has last seen this cluster at {seen}; any later writes are missing.");
-        } else if flags.given("time") && seen.0 > now().0 + SKEW_MS {
-            tell!(
-                "Warning: the archive ends in the future, at {seen}: its times or this machine's clock are wrong."
-            );
-        }
+        warn_of_doubts(&archive.catalog, timeline, target, at);
         warn_of_alarms(&tables).map_err(failure)?;
         let bump = bump(flags, &archive.catalog, at.revision, &product);
         let again = same_moment(timeline.id, at, bump);
@@ -102,6 +92,50 @@ pub fn restore(flags: &Flags) -> Outcome {
             [Cell::of(timeline.id), Cell::number(at.revision.0), Cell::of(at.time), Cell::number(at.index.0)];
         show(report::print(format, &COLUMNS, Count::One, &[row]))
     })
+}
+
+/// Restores `target` from the timeline that is meant, into a scratch directory.
+async fn restore_meant<'a>(
+    flags: &Flags,
+    archive: &'a Opened,
+    target: Target,
+    product: &Product,
+) -> Result<(&'a Timeline, Scratch, (RocksBackend, Restored)), Failure> {
+    let (mut timeline, mut target) = archive.meant(flags.text("timeline"), target)?;
+    loop {
+        let scratch = scratch(flags, product)?;
+        match (
+            archive.restore(timeline, target, &scratch, None).await,
+            archive.catalog.fallback(timeline, target),
+        ) {
+            (Err(Failure { exit: Exit::Error, text: Some(why), .. }), Some(fallback)) => {
+                tell!("Warning: {why}. Taking that revision from the parent.");
+                (timeline, target) = fallback;
+            }
+            (restored, _) => return Ok((timeline, scratch, restored?)),
+        }
+    }
+}
+
+/// Warns of what the rest of the archive and this machine's clock say against the restored moment.
+fn warn_of_doubts(catalog: &Catalog, timeline: &Timeline, target: Target, at: Point) {
+    let seen = timeline.end().time;
+    if target == Target::End && now().0 > seen.0 + STALE_AFTER_MS {
+        tell!("Warning: the archive has last seen this cluster at {seen}; any later writes are missing.");
+    } else if matches!(target, Target::Time(_)) && seen.0 > now().0 + SKEW_MS {
+        tell!(
+            "Warning: the archive ends in the future, at {seen}: its times or this machine's clock are wrong."
+        );
+    }
+    for (other, branch) in catalog.all().filter_map(|other| Some((other.id, other.left_a_copy()?))) {
+        if branch.timeline == timeline.id && branch.at.index < at.index {
+            tell!(
+                "Warning: two copies of this cluster have gone on after {}. The other one is in timeline {other}, and \
+                 may be the original.",
+                branch.at
+            );
+        }
+    }
 }
 
 /// Writes the tables as `snapshot save` would have.

@@ -47,12 +47,8 @@ pub fn verify(flags: &Flags) -> Outcome {
         for timeline in timelines {
             let (sound, damaged) = read(&archive, timeline, &temp_dir, flags.given("temp-dir")).await?;
             let mut findings = findings(&sound, &damaged);
-            let fork = archive::find_fork(&*archive.store, &sound, sound.end().index)
-                .await
-                .map(Caveat::TwoHistories);
-            findings.extend(
-                archive.mixture(timeline, fork.as_slice()).map(|caveat| Finding::Bad(caveat.to_string())),
-            );
+            let fork = archive::find_fork(&*archive.store, &sound, sound.end().index).await;
+            findings.extend(fork.map(|fork| Finding::Bad(Caveat::TwoHistories(fork).to_string())));
             for chain in sound.chains().into_iter().filter(|_| flags.on("replay")) {
                 findings.push(match replay(&archive, &sound, chain, &temp_dir).await {
                     Err(Failure { exit: Exit::Error, text: Some(why), .. }) => Finding::Bad(why),

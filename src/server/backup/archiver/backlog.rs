@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use crate::{
-    archive::{Link, Point, UnixMillis},
+    archive::{Link, Point, SKEW_MS, UnixMillis},
     raft::{Entry, LogId},
     types::{Index, Instant, Revision},
 };
@@ -32,6 +32,19 @@ pub(super) struct Stamp {
     pub since: Instant,
     /// Whether they changed anything that is worth an upload.
     pub changed: bool,
+}
+
+impl Stamp {
+    /// By how many milliseconds this member's clock is ahead of another that has dated the same entries; 0 if the two
+    /// agree. None if the stamp is too vague, or the difference so near the limit that the result would flap.
+    pub fn ahead_of(self, other: UnixMillis) -> Option<i64> {
+        let distance = self.earliest.0.saturating_sub(other.0).max(other.0.saturating_sub(self.time.0));
+        match distance {
+            _ if self.time.0 > self.earliest.0 + SKEW_MS => None,
+            ..=SKEW_MS => (distance <= SKEW_MS / 2).then_some(0),
+            _ => Some(self.time.0 as i64 - other.0 as i64),
+        }
+    }
 }
 
 /// The end of a run of entries.
@@ -256,20 +269,19 @@ impl Backlog {
         if link.index > self.applied {
             return Ok(Whose::Ahead);
         }
-        let run = self.marks.get(self.marks.partition_point(|mark| mark.last.index < link.index));
-        let Some(run) = run else { return Ok(Whose::Foreign) };
+        let Some(run) = self.run_of(link.index) else { return Ok(Whose::Foreign) };
         let known = run.link.into_iter().chain(self.looked_up).find(|own| own.index == link.index).map(Some);
         match known.or_else(|| self.cached(link.index, link.index).map(|entries| Link::of(&entries[0]))) {
             Some(own) if own != Some(link) => Ok(Whose::Foreign),
             _ if link.index < self.lost => Ok(Whose::Unknown),
             Some(_) => Ok(Whose::Own),
-            None => Err(*run),
+            None => Err(run),
         }
     }
 
-    /// The stamp of the run with this entry.
-    pub fn stamp_of(&self, index: Index) -> Option<Stamp> {
-        self.marks.get(self.marks.partition_point(|mark| mark.last.index < index)).map(|mark| mark.stamp)
+    /// The mark of the run with this entry.
+    pub fn run_of(&self, index: Index) -> Option<Mark> {
+        self.marks.get(self.marks.partition_point(|mark| mark.last.index < index)).copied()
     }
 
     /// The WAL has this entry.

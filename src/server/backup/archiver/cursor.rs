@@ -1,17 +1,20 @@
 //! What a member knows of one timeline from its listings, and whether a snapshot is due. Pure.
 //!
-//! It keeps the snapshots' names and the newest delta's, however long the timeline is.
+//! It keeps the snapshots' names and the newest deltas', however long the timeline is.
 
 use std::time::Duration;
 
 use crate::{
-    archive::{About, DeltaName, Fact, Listed, Object, SnapshotName, TimelineId, UnixMillis},
+    archive::{About, DeltaName, Listed, Object, SnapshotName, TimelineId, UnixMillis},
     types::{Index, NodeId},
 };
 
 /// Members that upload at once use the same numbers. So a delta with entries after a snapshot may have a number that is a
 /// little lower than the snapshot's.
 pub(super) const NUMBER_SLACK: u64 = 4;
+
+/// How many names of deltas are kept.
+const RECENT_MAX: usize = 64;
 
 /// Why a full snapshot is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +46,10 @@ pub(super) struct Cursor {
     pub tail: Option<DeltaName>,
     /// A delta that this member has read back.
     pub checked: Option<DeltaName>,
+    /// The last deltas that were listed or written.
+    pub recent: Vec<DeltaName>,
+    /// The number at which the last listing ended.
+    listed: u64,
     /// The highest number of a delta.
     number: Option<u64>,
     /// How far the deltas lead from the base.
@@ -59,6 +66,8 @@ impl Cursor {
             damaged: None,
             tail: None,
             checked: None,
+            recent: Vec::new(),
+            listed: 0,
             number: None,
             reach: None,
             bytes_since_base: 0,
@@ -80,13 +89,12 @@ impl Cursor {
             .map_or((0, 0), |base| (self.next_number() - base.number, base.bytes + self.bytes_since_base))
     }
 
-    /// Takes a whole listing of the facts.
-    pub fn take_about(&mut self, listing: &[Listed]) {
-        self.about = About::default();
-        listing
-            .iter()
-            .filter_map(|listed| Fact::of_name(&listed.name))
-            .for_each(|(_, fact)| self.about.add(fact));
+    /// How far the deltas can be relied on. The tail may be damaged until it is read back.
+    pub fn settled(&self) -> Index {
+        self.tail.map_or(
+            Index(0),
+            |tail| if self.checked == self.tail { tail.end.index } else { tail.after.index },
+        )
     }
 
     /// Takes a whole listing of the snapshots.
@@ -112,14 +120,25 @@ impl Cursor {
         (self.number, self.reach) = (None, self.base().map(|base| base.at.index));
     }
 
-    /// Where the next listing of deltas begins. It has the tail again, unless that was removed.
-    pub fn list_after(&self) -> String {
-        let base = self.base().map_or(0, |base| base.number.saturating_sub(NUMBER_SLACK));
-        self.id.deltas_from(self.tail.map_or(base, |tail| tail.number))
+    /// Begins a listing of deltas, and returns where. It has the tail again, unless that was removed, and what others have
+    /// written beside this member's own uploads.
+    pub fn begin_listing(&mut self) -> String {
+        self.recent.clear();
+        let base = self.base().map_or(0, |base| base.number);
+        let first = self.tail.map_or(base, |tail| tail.number.min(self.listed));
+        self.id.deltas_from(first.saturating_sub(NUMBER_SLACK))
+    }
+
+    /// Takes the next delta of a listing.
+    pub fn take_listed(&mut self, name: DeltaName) {
+        self.listed = name.number;
+        self.take_delta(name);
     }
 
     /// Takes a delta that was listed or written.
     pub fn take_delta(&mut self, name: DeltaName) {
+        self.recent.drain(..self.recent.len().saturating_sub(RECENT_MAX - 1));
+        self.recent.push(name);
         if Some(name.number) > self.number {
             self.number = Some(name.number);
             self.bytes_since_base += if self.reach < Some(name.end.index) { name.bytes } else { 0 };

@@ -6,7 +6,7 @@ use tokio::sync::Notify;
 
 use super::{
     backlog::{Backlog, Stamp},
-    marks_file,
+    marks_file, steps_file,
     timing::{Reading, Timing},
 };
 use crate::{
@@ -22,7 +22,7 @@ use crate::{
     state::{Applied, Machine},
     storage::Paths,
     sync::{Mutex, MutexGuard, lock},
-    types::{Index, Instant, Revision},
+    types::{Index, Instant, NodeId, Revision},
 };
 
 /// The share of the memory budget that the backlog may take on top of it.
@@ -38,7 +38,7 @@ pub(crate) struct Feed {
     timing: Mutex<Timing>,
     /// Wakes the archiver when an upload becomes due sooner.
     pub(super) wake: Notify,
-    /// Has the marks saved.
+    /// Has the marks and the steps of the clock saved.
     pub(super) save: Notify,
     known: Mutex<Known>,
     /// Calls of the store that have succeeded.
@@ -91,10 +91,10 @@ impl<C: Clock> BackupHooks<C> for Feed {
         let entries = &entries[after(self.backlog().applied())..after(applied.index)];
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
         let mut timing = self.timing();
-        let reading = read_clocks(clock);
+        let reading = self.observe(&mut timing, clock);
         let earliest = timing.earliest(reading, [first.term, last.term]);
         let (cut_off, since) = (timing.cut_off_since(reading.now), reading.now);
-        timing.revisions.1 = applied.revision;
+        timing.applied = last.index;
         drop(timing);
         // This adds to the age, but brings no upload forward: the leader has better times for these entries.
         if let Some(cut_off) = cut_off {
@@ -117,6 +117,7 @@ impl<C: Clock> BackupHooks<C> for Feed {
 
     fn installed(&self, index: Index, clock: &C) {
         let since = self.timing().cut_off_since(clock.now()).unwrap_or(clock.now());
+        self.timing().applied = index;
         self.backlog().install(index, since);
         self.wake.notify_one();
     }
@@ -132,6 +133,7 @@ impl Feed {
         runtime: &R,
         settings: &Settings,
         paths: &Paths,
+        member: NodeId,
         machine: &Machine<R::Backend>,
     ) -> Option<Arc<Self>> {
         let archive = settings.archive.clone()?;
@@ -139,6 +141,7 @@ impl Feed {
         let bytes_max = archive.options.backlog_bytes_max.unwrap_or(share);
         let start @ Reading { now, time } = read_clocks(&runtime.clock());
         let saved = marks_file::read(&runtime.disk(), paths, now).unwrap_or_default();
+        let steps = steps_file::read(&runtime.disk(), paths);
         let oldest = saved.iter().skip(1).find(|mark| mark.stamp.changed);
         let age_at_start = oldest.map_or(0, |mark| time.0.saturating_sub(mark.stamp.time.0));
         let stamp = Stamp {
@@ -152,7 +155,7 @@ impl Feed {
         Some(Arc::new(Self {
             archive,
             backlog: Mutex::new(Backlog::new(last, stamp, saved, bytes_max)),
-            timing: Mutex::new(Timing::new(start, stamp.revision)),
+            timing: Mutex::new(Timing::new(member, start, last.index, steps)),
             wake: Notify::new(),
             save: Notify::new(),
             known: Mutex::new(Known { unrestorable_since: Some(now), age_at_start, ..Known::default() }),
@@ -162,6 +165,16 @@ impl Feed {
             last_failure: Mutex::new(String::new()),
             gaps: Count::default(),
         }))
+    }
+
+    /// Reads the clocks. If the wall clock was set, that is saved and uploaded at once.
+    pub(super) fn observe(&self, timing: &mut Timing, clock: &impl Clock) -> Reading {
+        let reading = read_clocks(clock);
+        if timing.observe(reading) {
+            self.save.notify_one();
+            self.wake.notify_one();
+        }
+        reading
     }
 
     /// When the oldest change that waits for its upload may have been committed.

@@ -7,7 +7,9 @@ use futures_util::future::try_join_all;
 
 use super::{cursor::NUMBER_SLACK, remote::Remote, retention::Expiry};
 use crate::{
-    archive::{Listed, Object, PAGE_MAX, PIECE_BYTES, SnapshotCheck, SnapshotName, Timeline, Upload},
+    archive::{
+        Fact, Listed, Object, Overlap, PAGE_MAX, PIECE_BYTES, SnapshotCheck, SnapshotName, Timeline, Upload,
+    },
     error::Fault,
     interchange::{Plan, Sweep},
     runtime::Clock,
@@ -42,7 +44,13 @@ pub(super) enum Done {
     Snapshot(Result<(), Fault>),
     Expiry(Result<(), Fault>),
     /// [`Fault::Corrupt`] if the chain is broken.
-    Recheck(SnapshotName, Result<(), Fault>),
+    Recheck(SnapshotName, Result<Histories, Fault>),
+}
+
+/// How many clusters have written the deltas that a recheck has seen.
+pub(super) enum Histories {
+    One,
+    Two,
 }
 
 /// Does the jobs.
@@ -68,20 +76,19 @@ impl<C: Clock> Jobs<C> {
     }
 
     /// It removes nothing: a damaged object may be the only copy of something.
-    async fn recheck(&self, base: SnapshotName, until: Index, reads: bool) -> Result<(), Fault> {
-        if reads && self.read(base).await?.is_err() {
-            self.read(base).await?.map_err(|why| Fault::corrupt(format!("{base} is damaged ({why})")))?;
-        }
+    async fn recheck(&self, base: SnapshotName, until: Index, reads: bool) -> Result<Histories, Fault> {
         let mut chain = Timeline::new(base.timeline);
-        let take = |listed: Listed| {
-            if let Some(Object::Delta(name)) = Object::parse(&listed.name, listed.bytes) {
-                chain.deltas.extend((name.end.index <= until).then_some(name));
+        chain.deltas =
+            self.remote.list_deltas(base.timeline, base.number.saturating_sub(NUMBER_SLACK)).await?;
+        if reads {
+            if self.remote.find_fork(Overlap::among(&chain.deltas, None), &mut Vec::new()).await.is_some() {
+                return Ok(Histories::Two);
             }
-            true
-        };
-        let first = base.timeline.deltas_from(base.number.saturating_sub(NUMBER_SLACK));
-        self.remote.list(&base.timeline.deltas_dir(), first, take).await?;
-        chain.deltas.sort_by_key(|name| (name.end.index, name.number));
+            self.read_again_if_damaged(base)
+                .await?
+                .map_err(|why| Fault::corrupt(format!("{base} is damaged ({why})")))?;
+        }
+        chain.deltas.retain(|name| name.end.index <= until);
         let (mut reached, mut path) = (base.link(), chain.path(base.link()).into_iter());
         while let Some(name) = path.next() {
             if !reads || self.remote.read_delta(name).await?.is_ok_and(|delta| !delta.contradicts(reached)) {
@@ -98,7 +105,7 @@ impl<C: Clock> Jobs<C> {
                 base.timeline, reached.index
             )));
         }
-        Ok(())
+        Ok(Histories::One)
     }
 
     /// Returns the object's length.
@@ -148,14 +155,16 @@ impl<C: Clock> Jobs<C> {
         Ok(())
     }
 
-    /// Reads a snapshot, and removes it if it is damaged. A second read tells that from damage on the way.
+    /// Reads a snapshot, and removes it if it is damaged.
     async fn check(&self, name: SnapshotName) -> Result<(), Fault> {
-        if self.read(name).await?.is_ok() {
-            return Ok(());
-        }
-        let Err(why) = self.read(name).await? else { return Ok(()) };
+        let Err(why) = self.read_again_if_damaged(name).await? else { return Ok(()) };
         self.remove(name).await?;
         Err(Fault::corrupt(format!("{name} was damaged in the store ({why}), and is removed")))
+    }
+
+    /// A second read tells damage in the store from damage on the way.
+    async fn read_again_if_damaged(&self, name: SnapshotName) -> Result<Result<(), &'static str>, Fault> {
+        if self.read(name).await?.is_ok() { Ok(Ok(())) } else { self.read(name).await }
     }
 
     async fn read(&self, snapshot: SnapshotName) -> Result<Result<(), &'static str>, Fault> {
@@ -207,6 +216,10 @@ impl<C: Clock> Jobs<C> {
             deltas += expired.len();
             let Some(last) = expired.pop() else { break };
             after = last;
+        }
+        let (steps, skews) = self.remote.about(kept.timeline).await?.clocks.expired(kept.at);
+        for fact in skews.into_iter().map(Fact::Skew).chain(steps.into_iter().map(Fact::Step)) {
+            self.remote.delete(fact.name_in(kept.timeline)).await?;
         }
         if deltas + older.len() > 0 {
             let (snapshots, restorable_from) = (older.len(), kept.at.to_string());

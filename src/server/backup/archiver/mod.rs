@@ -17,7 +17,8 @@
 //! - A delta is read back before another one follows it, and a snapshot before an older one is removed.
 //! - A member writes to a timeline, and removes from it, only if the timeline's last entry is in its own log. If it has
 //!   lost that part of the log, it first gives the others time to go on. Then it goes back to the timeline that its data
-//!   directory names, or begins a new one.
+//!   directory names, or begins a new one. It leaves a timeline to which another cluster has written.
+//! - A step of a clock is in the archive before any delta that this clock has dated since.
 //!
 //! `backlog`, `cursor`, `retention`, `schedule` and `timing` are pure.
 
@@ -32,13 +33,14 @@ mod memo;
 mod remote;
 mod retention;
 mod schedule;
+mod steps_file;
 mod task;
 mod timelines;
 mod timing;
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::join;
+use futures_util::future::join3;
 use tokio::sync::oneshot;
 
 use self::{feed::Feed, remote::Remote};
@@ -79,13 +81,19 @@ async fn run<R: Runtime>(
     let (feed, (finish, finishing)) = (&remote.feed, oneshot::channel());
     let mut is_orderly = false;
     let overdue = async {
+        let beside = join3(
+            local::confirm(&handle, feed),
+            local::watch_clock(feed, &remote.clock),
+            local::keep_marks(&handle, &remote),
+        );
         // A member that is dropped without a stop ends its archiver, too. Its directory may be about to move.
         is_orderly = tokio::select! {
             biased;
             stop = stopped => stop.is_ok(),
-            _ = join(local::confirm(&handle, feed), local::keep_marks(&handle, &remote)) => false,
+            _ = beside => false,
         };
         if is_orderly {
+            feed.observe(&mut feed.timing(), &remote.clock);
             local::save_marks(&handle, &remote).await;
         }
         let _ = finish.send(());

@@ -6,11 +6,12 @@ use bytes::Bytes;
 
 use super::{feed::Feed, schedule::Schedule};
 use crate::{
-    archive::{ArchiveStore, Call, Delta, DeltaName, Listed, PAGE_MAX},
+    archive::{About, ArchiveStore, Call, Delta, DeltaName, Listed, Object, Overlap, PAGE_MAX, TimelineId},
     error::Fault,
     framed::Broken,
     runtime::{Clock, Runtime},
     server::{api::Asker, member::BlockingPool},
+    types::Index,
 };
 
 /// A store, and a thread for the work on the bytes that go there.
@@ -98,6 +99,41 @@ impl<C: Clock> Remote<C> {
             Ok(delta) => Ok(Ok(delta)),
             Err(_) => read().await,
         }
+    }
+
+    /// The first entry from which `overlaps` show two histories. A delta that can't be read is no evidence.
+    /// The overlaps in `cleared` are skipped; afterwards it has those that are of one history.
+    pub async fn find_fork(&self, overlaps: Vec<Overlap>, cleared: &mut Vec<Overlap>) -> Option<Index> {
+        cleared.retain(|overlap| overlaps.contains(overlap));
+        for overlap in overlaps {
+            if !cleared.contains(&overlap)
+                && let Ok(Ok(contents)) = self.read_delta(overlap.delta).await
+            {
+                match overlap.fork(&contents) {
+                    None => cleared.push(overlap),
+                    fork => return fork,
+                }
+            }
+        }
+        None
+    }
+
+    /// The deltas of a timeline from the number `first` on, by their last index.
+    pub async fn list_deltas(&self, timeline: TimelineId, first: u64) -> Result<Vec<DeltaName>, Fault> {
+        let mut deltas = Vec::new();
+        let take = |listed: Listed| {
+            if let Some(Object::Delta(name)) = Object::parse(&listed.name, listed.bytes) {
+                deltas.push(name);
+            }
+            true
+        };
+        self.list(&timeline.deltas_dir(), timeline.deltas_from(first), take).await?;
+        deltas.sort_by_key(|name| (name.end.index, name.number));
+        Ok(deltas)
+    }
+
+    pub async fn about(&self, timeline: TimelineId) -> Result<About, Fault> {
+        Ok(About::of(&self.list_all(&timeline.about_dir()).await?))
     }
 
     pub async fn delete(&self, name: String) -> Result<(), Fault> {

@@ -65,9 +65,12 @@ impl Retention {
     /// Keeps the newest snapshot from before the retention: the oldest moment within it is restored from that one.
     /// `snapshots` are in the order of the log, each with whether it was read back.
     pub fn expiry(&mut self, snapshots: &[(SnapshotName, bool)], reading: Reading) -> Option<Expiry> {
+        let time = self.agreed_time(reading);
+        // A look that has found no timeline says nothing about the known snapshots.
+        snapshots.first()?;
         let since = |index| (index, self.known_since.get(&index).copied().unwrap_or(reading.now));
         self.known_since = snapshots.iter().map(|(name, _)| since(name.at.index)).collect();
-        let time = self.agreed_time(reading).filter(|_| self.span > 0)?;
+        let time = time.filter(|_| self.span > 0)?;
         let (mut age, mut next) = (0, time);
         let proven = snapshots.iter().rposition(|(name, _)| {
             age += std::mem::replace(&mut next, name.at.time.0)
@@ -102,13 +105,22 @@ mod tests {
 
     /// With the default options: the hour of the oldest snapshot that stays, after readings of (minutes since the start, hour).
     fn kept(hours: impl IntoIterator<Item = u64>, readings: &[(u64, u64)]) -> Option<u64> {
+        kept_for(ArchiveOptions::default().retention, hours, readings)
+    }
+
+    fn kept_for(
+        retention: Duration,
+        hours: impl IntoIterator<Item = u64>,
+        readings: &[(u64, u64)],
+    ) -> Option<u64> {
         let timeline = TimelineId { number: 1, cluster: ClusterId(1) };
         let snapshot = |(number, hour): (u64, u64)| {
             let at = Point { index: Index(number), time: UnixMillis(hour * HOUR), ..Point::default() };
             (SnapshotName { timeline, number, at, digest: 0, writer: NodeId(1), bytes: 0 }, hour != 7)
         };
         let snapshots: Vec<_> = (1..).zip(hours).map(snapshot).collect();
-        let (mut retention, mut expiry) = (Retention::new(ArchiveOptions::default()), None);
+        let (mut retention, mut expiry) =
+            (Retention::new(ArchiveOptions { retention, ..ArchiveOptions::default() }), None);
         for (minute, hour) in readings {
             let reading = Reading { now: Instant(minute * 60_000), time: UnixMillis(hour * HOUR) };
             expiry = retention.expiry(&snapshots, reading);
@@ -132,5 +144,11 @@ mod tests {
         assert_eq!(kept([1, 90], &week), Some(90));
         assert_eq!(kept([1, 7], &week), Some(1), "not read back");
         assert_eq!(kept([9000, 40, 9000], &week), Some(40), "a clock was ahead");
+        assert_eq!(kept([1, 200, 2], &week), Some(1), "a clock was behind");
+    }
+
+    #[test]
+    fn a_retention_of_0_keeps_all() {
+        assert_eq!(kept_for(Duration::ZERO, [1, 90], &[(0, 100), (168 * 60, 268)]), None);
     }
 }

@@ -4,7 +4,7 @@ mod clocks;
 mod upkeep;
 mod upload;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use tokio::sync::{mpsc, oneshot};
 
@@ -18,7 +18,7 @@ use super::{
     timelines::{Found, Timelines},
 };
 use crate::{
-    archive::{ClockError, DeltaName, Ownership, SnapshotName, UnixMillis},
+    archive::{ClockSkew, DeltaName, Ownership, SnapshotName, UnixMillis},
     error::Fault,
     runtime::{Clock, Runtime},
     server::{
@@ -30,6 +30,14 @@ use crate::{
 
 /// A trouble that lasts is logged this often.
 const WARN_EVERY_MS: u64 = 60_000;
+
+fn may_warn(next: &mut Instant, now: Instant) -> bool {
+    let may = now >= *next;
+    if may {
+        *next = now.after(WARN_EVERY_MS);
+    }
+    may
+}
 
 /// Runs until `finish` fires, and then uploads once more.
 pub(super) async fn run<R: Runtime>(
@@ -96,7 +104,9 @@ struct State {
     /// Whether the last round failed, and when one last succeeded after that.
     failing: bool,
     recovered: Instant,
-    warn_at: Instant,
+    /// When a failure may be logged again, and when a lag.
+    failure_warn_at: Instant,
+    lag_warn_at: Instant,
     /// When this member proposed an entry because it had no timeline to go on with.
     announced: Option<Instant>,
     job_runs: bool,
@@ -104,8 +114,9 @@ struct State {
     snapshots: Backoff,
     expiry: Backoff,
     chain: Chain,
-    /// The last comparison of the archive's times with this member's, until it is recorded.
-    skew: Option<ClockError>,
+    /// How far the archive's times were compared with this member's, and the results that are not recorded yet.
+    compared: Index,
+    skews: VecDeque<ClockSkew>,
     /// When this member last wrote a delta or a heartbeat.
     written: Instant,
     /// The last request for a snapshot that was noticed.
@@ -196,7 +207,12 @@ impl<R: Runtime> Uploader<R> {
     }
 
     fn next_round(&self) -> Instant {
-        self.upload_at().into_iter().fold(self.state.survey_at, Instant::min).max(self.state.not_before)
+        let step = self.feed.timing().steps.front().map(|_| self.now());
+        self.upload_at()
+            .into_iter()
+            .chain(step)
+            .fold(self.state.survey_at, Instant::min)
+            .max(self.state.not_before)
     }
 
     /// Returns whether the member has a timeline to go on with.
@@ -251,6 +267,7 @@ impl<R: Runtime> Uploader<R> {
             self.state.survey_at = self.now();
             return Ok(());
         }
+        self.record_clocks(&mut cursor).await?;
         if rests || due || self.role().uploads() {
             self.timelines.check_tail(&mut cursor).await?;
             self.note(&cursor);
@@ -261,18 +278,19 @@ impl<R: Runtime> Uploader<R> {
         self.start_job(&mut cursor, survey).await?;
         if self.role().uploads() {
             self.record(&mut cursor).await?;
+            self.end_orphaned_skew(&mut cursor).await?;
             self.heartbeat(&mut cursor).await?;
         }
-        self.record_clocks(&mut cursor).await
+        Ok(())
     }
 
     /// Uploads what is missing, and waits for a snapshot without which that can't be restored.
     async fn last_round(&mut self, mut ended: mpsc::UnboundedReceiver<Done>) -> Result<(), Fault> {
-        loop {
+        let (mut next, in_doubt) = loop {
             let mut cursor = match self.timelines.look(true).await? {
                 Found::Own(cursor) => cursor,
                 Found::Undecided => return Ok(()),
-                Found::Nothing { .. } => break,
+                Found::Nothing { next, in_doubt } => break (next, in_doubt),
             };
             self.note(&cursor);
             if self.feed.backlog().pending().is_some() {
@@ -284,8 +302,15 @@ impl<R: Runtime> Uploader<R> {
                 return Ok(());
             }
             ended.recv().await.into_iter().for_each(|done| self.job_ended(done));
-        }
+        };
         self.feed.known().unrestorable_since.get_or_insert(self.now());
+        // It is too late for a snapshot. But an empty timeline keeps a restore from taking an older one for this cluster's.
+        let head = self.feed.backlog().head().filter(|_| !in_doubt && next.id.number > 1);
+        if let Some((head, _)) = head
+            && self.timelines.claim(&mut next, head).await?
+        {
+            self.record(&mut next).await?;
+        }
         Ok(())
     }
 
@@ -305,13 +330,16 @@ impl<R: Runtime> Uploader<R> {
                 // Nobody could have gone on meanwhile.
                 self.state.announced = self.state.announced.map(|_| now);
                 self.state.survey_at = now;
-                if self.may_warn() {
+                if may_warn(&mut self.state.failure_warn_at, now) {
                     tracing::warn!(%error, backup_age = ?age, "continuous backup failed; retrying");
                 }
             }
             Ok(_) if failed => tracing::info!(backup_age = ?age, "the backup's store works again"),
             Ok(_) => {
-                if self.role().uploads() && age > 2 * self.feed.archive.options.lag_max && self.may_warn() {
+                if self.role().uploads()
+                    && age > 2 * self.feed.archive.options.lag_max
+                    && may_warn(&mut self.state.lag_warn_at, now)
+                {
                     let snapshot_missing = self.feed.known().unrestorable_since.is_some();
                     tracing::warn!(backup_age = ?age, snapshot_missing, "continuous backup is behind");
                 }
@@ -319,26 +347,16 @@ impl<R: Runtime> Uploader<R> {
         }
     }
 
-    fn may_warn(&mut self) -> bool {
-        let now = self.now();
-        let may = now >= self.state.warn_at;
-        if may {
-            self.state.warn_at = now.after(WARN_EVERY_MS);
-        }
-        may
-    }
-
     /// Tells the backlog and the metrics how far this member's own timeline is.
     fn note(&mut self, cursor: &Cursor) {
         let Some(tail) = cursor.tail else { return };
-        self.compare_clocks(tail);
+        self.compare_clocks(cursor);
         let (now, history) = (self.now(), self.timelines.history());
         let mut backlog = self.feed.backlog();
         let before = backlog.pending().map_or(now, |pending| pending.since);
         backlog.archived(tail.end.index);
         let has_advanced = backlog.pending().is_none_or(|pending| pending.since > before);
-        let released =
-            backlog.release(if cursor.checked == Some(tail) { tail.end.index } else { tail.after.index });
+        let released = backlog.release(cursor.settled());
         drop(backlog);
         drop(released);
         let mut known = self.feed.known();

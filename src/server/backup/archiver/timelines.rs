@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{backlog::Whose, cursor::Cursor, log::Log, memo, remote::Remote};
 use crate::{
-    archive::{Fact, Link, Listed, Object, Parent, SnapshotName, TIMELINES, TimelineId},
+    archive::{Fact, Link, Listed, Object, Overlap, Parent, SnapshotName, TIMELINES, TimelineId},
     error::Fault,
     node::HistoryId,
     runtime::Runtime,
@@ -51,6 +51,8 @@ pub(super) struct Timelines<R: Runtime> {
     marked: BTreeSet<TimelineId>,
     /// The highest number of any cluster's timeline.
     number: u32,
+    /// Overlaps of recent deltas that are of one history.
+    cleared: Vec<Overlap>,
     /// Reads of the tail that have failed in a row.
     failed_reads: u32,
 }
@@ -70,6 +72,7 @@ impl<R: Runtime> Timelines<R> {
             unlisted: BTreeSet::new(),
             marked: BTreeSet::new(),
             number: 0,
+            cleared: Vec::new(),
             failed_reads: 0,
         }
     }
@@ -116,15 +119,7 @@ impl<R: Runtime> Timelines<R> {
                     in_doubt = true;
                     resumable = resumable.or((was_own && tail.end.revision <= revision).then_some(cursor));
                 }
-                Whose::Foreign => {
-                    if was_own {
-                        tracing::warn!(timeline = %cursor.id, "this cluster's history has left that of its timeline; the backup goes on in a new one");
-                    } else {
-                        tracing::info!(timeline = %cursor.id, "the backup has a timeline of another history; leaving it as it is");
-                    }
-                    self.foreign.insert(cursor.id);
-                    self.candidates.retain(|other| other.id != cursor.id);
-                }
+                Whose::Foreign => self.leave(cursor.id),
             }
         }
         let id = TimelineId { number: self.number.saturating_add(1), cluster: self.handle.cluster() };
@@ -141,6 +136,17 @@ impl<R: Runtime> Timelines<R> {
         self.unlisted.insert(id);
         self.keep(&next);
         Ok(Found::Undecided)
+    }
+
+    /// Another cluster has written to this timeline.
+    pub fn leave(&mut self, timeline: TimelineId) {
+        if self.own == Some(timeline) {
+            tracing::warn!(%timeline, "this cluster's history has left that of its timeline; the backup goes on in a new one");
+        } else {
+            tracing::info!(%timeline, "the backup has a timeline of another history; leaving it as it is");
+        }
+        self.foreign.insert(timeline);
+        self.candidates.retain(|other| other.id != timeline);
     }
 
     /// Remembers what is known of a timeline.
@@ -184,7 +190,7 @@ impl<R: Runtime> Timelines<R> {
         }
         if cursor.about.claims.is_empty() {
             self.record(cursor, Fact::Claim(head)).await?;
-            cursor.take_about(&self.remote.list_all(&cursor.id.about_dir()).await?);
+            cursor.about = self.remote.about(cursor.id).await?;
         }
         for claim in cursor.about.claims.clone() {
             match self.log.whose(claim).await? {
@@ -207,35 +213,23 @@ impl<R: Runtime> Timelines<R> {
         Ok(true)
     }
 
-    /// The end of the last delta in `timeline` that this member's log has, too.
+    /// The end of the last delta in `timeline` that this member's log has, too, and all other clusters that wrote there.
     async fn branch_point(&mut self, timeline: TimelineId) -> Result<Option<Parent>, Fault> {
-        let (mut cursor, mut ends, applied) = (Cursor::new(timeline), Vec::new(), self.handle.applied());
-        cursor.take_about(&self.remote.list_all(&timeline.about_dir()).await?);
-        let take = |listed: Listed| {
-            if let Some(Object::Delta(name)) = Object::parse(&listed.name, 0) {
-                ends.push((name.link(), name.end, name.after));
-            }
-            true
-        };
-        self.remote.list(&timeline.deltas_dir(), String::new(), take).await?;
-        // Only the deltas that lead to the timeline's end count: a copy of this cluster may have overtaken this one's.
-        ends.sort_by_key(|(link, _, after)| std::cmp::Reverse((*link, *after)));
-        let mut next: Option<Link> = None;
-        ends.retain(|(link, _, after)| {
-            let leads_on = next.is_none_or(|next| *link == next || link.index < next.index);
-            next = if leads_on { Some(*after) } else { next };
-            leads_on && link.index <= applied
+        let history = self.remote.about(timeline).await?.history;
+        let mut deltas = self.remote.list_deltas(timeline, 0).await?;
+        let fork = self.remote.find_fork(Overlap::among(&deltas, None), &mut Vec::new()).await;
+        deltas.retain(|name| {
+            name.end.index <= self.handle.applied() && fork.is_none_or(|fork| name.end.index < fork)
         });
-        ends.reverse();
-        let (mut rest, mut shared) = (&ends[..], None);
-        while let (before, [(link, at, _), after @ ..]) = rest.split_at(rest.len() / 2) {
-            (rest, shared) = match self.log.whose(*link).await? {
-                Whose::Own => (after, Some(*at)),
+        let (mut rest, mut shared) = (&deltas[..], None);
+        while let (before, [name, after @ ..]) = rest.split_at(rest.len() / 2) {
+            (rest, shared) = match self.log.whose(name.link()).await? {
+                Whose::Own => (after, Some(name.end)),
                 Whose::Unknown => (after, shared),
                 Whose::Foreign | Whose::Ahead => (before, shared),
             };
         }
-        Ok(shared.map(|at| Parent { timeline, at, bump: 0, since: at.time, history: cursor.about.history }))
+        Ok(shared.map(|at| Parent { timeline, at, bump: 0, since: at.time, history }))
     }
 
     /// Makes a timeline this member's own.
@@ -276,14 +270,14 @@ impl<R: Runtime> Timelines<R> {
     async fn list(&self, cursor: &mut Cursor, mut snapshots: bool) -> Result<(), Fault> {
         loop {
             if snapshots {
-                cursor.take_about(&self.remote.list_all(&cursor.id.about_dir()).await?);
+                cursor.about = self.remote.about(cursor.id).await?;
                 cursor.take_snapshots(&self.remote.list_all(&cursor.id.snapshots_dir()).await?);
             }
-            let (dir, after, mut expected) = (cursor.id.deltas_dir(), cursor.list_after(), cursor.tail);
+            let (dir, after, mut expected) = (cursor.id.deltas_dir(), cursor.begin_listing(), cursor.tail);
             let take = |listed: Listed| {
                 if let Some(Object::Delta(name)) = Object::parse(&listed.name, listed.bytes) {
                     expected.take_if(|tail| *tail == name);
-                    cursor.take_delta(name);
+                    cursor.take_listed(name);
                 }
                 true
             };
@@ -297,16 +291,25 @@ impl<R: Runtime> Timelines<R> {
     }
 
     /// The log decides, and the identities where it can't. But a forced cluster always leaves the timeline, because the
-    /// members that it has removed may go on with it.
+    /// members that it has removed may go on with it. And a timeline with two histories is nobody's.
     async fn judge(&mut self, cursor: &Cursor, tail: Link) -> Result<Whose, Fault> {
-        let Some((its, own)) = cursor.about.history.zip(self.history()) else {
-            return self.log.whose(tail).await;
-        };
-        if its.origin == own.origin && its != own && its.forks <= own.forks {
+        let identities = cursor.about.history.zip(self.history());
+        if identities
+            .is_some_and(|(its, own)| its.origin == own.origin && its != own && its.forks <= own.forks)
+        {
             return Ok(Whose::Foreign);
         }
         let whose = self.log.whose(tail).await?;
-        Ok(if whose == Whose::Unknown && its.origin != own.origin { Whose::Foreign } else { whose })
+        let is_foreign = match whose {
+            Whose::Foreign => true,
+            Whose::Unknown => identities.is_some_and(|(its, own)| its.origin != own.origin),
+            Whose::Own | Whose::Ahead => {
+                // A member that can't catch up, as at its stop, can still look for its last entry in the deltas.
+                let head = self.remote.feed.backlog().head().map(|(link, _)| link);
+                self.remote.find_fork(Overlap::among(&cursor.recent, head), &mut self.cleared).await.is_some()
+            }
+        };
+        Ok(if is_foreign { Whose::Foreign } else { whose })
     }
 
     /// Reads the tail, and removes it if it is damaged.

@@ -35,9 +35,9 @@ async fn a_time_is_restored_with_the_flags_of_a_snapshot_restore() {
     assert_eq!(put(&server, "key", "again").await, 1003);
 
     let timeline = spans[0]["timeline"].as_str().expect("a name");
-    store.replace(&format!("{timeline}/about/clock_7_1_3_-3600000"), Some(b"")).await;
+    store.replace(&format!("{timeline}/about/clock-skew_7_1_-3600000"), Some(b"")).await;
     let done = store.utl(&format!("restore --dry-run --time {time}")).run().await;
-    assert!(done.code == Some(1) && done.err.contains("revision 3, by another member's clock"), "{done:?}");
+    assert!(done.code == Some(1) && done.err.contains("between revision 2 and revision 3"), "{done:?}");
 }
 
 #[tokio::test]

@@ -54,7 +54,7 @@ async fn a_drill_is_never_taken_for_production() {
 }
 
 #[tokio::test]
-async fn a_member_whose_copy_has_taken_its_timeline_warns_at_its_stop() {
+async fn a_member_whose_copy_has_taken_its_timeline_branches_at_its_stop() {
     let store = Store::directory();
     let lazy = || store.member(Member::new()).flag("--backup-max-lag=1h");
     let first = lazy().start().await;
@@ -68,6 +68,13 @@ async fn a_member_whose_copy_has_taken_its_timeline_warns_at_its_stop() {
     copy.stop().await;
     original.stop().await;
     original.logged("stopping while the backup lacks changes").await;
+    let done = store.utl("restore --dry-run").run().await;
+    assert!(done.code == Some(1) && done.err.contains("either may be the original"), "{done:?}");
+    let done = store.utl("restore --dry-run --timeline 1").run().await;
+    assert!(done.code == Some(0) && done.err.contains("The other one is in timeline 0002-"), "{done:?}");
+    let original = store.member(original.member.clone()).start().await;
+    store.has(2, 2).await;
+    assert_eq!(store.hash("--timeline 2").await, hash(&original, 2).await);
 }
 
 #[tokio::test]
@@ -77,9 +84,18 @@ async fn a_forced_cluster_branches() {
     let first = store.has(1, put(&server, "key", "before").await).await.remove(0);
     server.stop().await;
     let forced = server.member.clone().flag("--force-new-cluster").start().await;
+    store.has(2, 2).await;
     let second = store.has(2, put(&forced, "key", "after").await).await.remove(0);
     assert_eq!((&second["parent"], &second["branchRevision"]), (&first["timeline"], &2.into()));
     assert_eq!(store.has(1, 2).await[0]["toRevision"], 2);
+    forced.stop().await;
+    for object in store.objects(2).await.iter().filter(|object| object["kind"] == "snapshot") {
+        store.replace(object["name"].as_str().expect("a name"), Some(b"damaged")).await;
+    }
+    assert_eq!(
+        store.json("restore --dry-run --timeline 2 --revision 2").await["timeline"],
+        first["timeline"]
+    );
 }
 
 #[tokio::test]

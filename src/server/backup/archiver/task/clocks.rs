@@ -1,76 +1,84 @@
-//! Records in the archive when the clock that has dated its entries may have been wrong.
+//! Records in the archive when this member's clock was set, or differs from the clock that has dated the entries.
 
 use super::Uploader;
 use crate::{
-    archive::{ClockError, DeltaName, Fact, SKEW_MS},
+    archive::{CLOCK_RECORDS_MAX, ClockSkew, Fact, SKEW_MS},
     error::Fault,
     runtime::Runtime,
     server::backup::archiver::cursor::Cursor,
-    types::{Instant, Revision},
+    types::Index,
 };
 
-/// How many errors a timeline has at most.
-const CLOCK_ERRORS_MAX: usize = 256;
-
 impl<R: Runtime> Uploader<R> {
-    /// Compares the time of a new tail with when this member has applied that entry.
-    pub(super) fn compare_clocks(&mut self, tail: DeltaName) {
-        let stamp = self.feed.backlog().stamp_of(tail.end.index);
-        let Some(own) = stamp.filter(|own| own.time.0 <= own.earliest.0 + SKEW_MS && tail.entries() > 0)
-        else {
-            return;
-        };
-        let (time, from) = (tail.end.time.0, self.feed.known().revision);
-        let agrees = own.earliest.0 <= time + SKEW_MS && time <= own.time.0 + SKEW_MS;
-        let behind_ms = if agrees { 0 } else { own.time.0 as i64 - time as i64 };
-        self.state.skew =
-            Some(ClockError { witness: self.handle.id(), from, until: ClockError::OPEN, behind_ms });
+    /// Compares the time of each new delta with when this member has applied the delta's last entry.
+    pub(super) fn compare_clocks(&mut self, cursor: &Cursor) {
+        let (member, state) = (self.handle.id(), &mut self.state);
+        let recorded = cursor.about.clocks.skews_at(Index(u64::MAX)).find(|skew| skew.member == member);
+        for delta in cursor.recent.iter().filter(|delta| delta.entries() > 0) {
+            let (since, before) = state
+                .skews
+                .back()
+                .copied()
+                .or(recorded)
+                .map_or((Index(0), 0), |skew| (skew.from, skew.millis));
+            if delta.end.index <= state.compared.max(since) || state.skews.len() >= CLOCK_RECORDS_MAX {
+                continue;
+            }
+            state.compared = delta.end.index;
+            let own = self.feed.backlog().run_of(delta.end.index);
+            if let Some(millis) = own.and_then(|own| own.stamp.ahead_of(delta.end.time))
+                && millis.abs_diff(before) > SKEW_MS
+            {
+                state.skews.push_back(ClockSkew {
+                    member,
+                    from: delta.after.index.max(since).next(),
+                    millis,
+                });
+            }
+        }
     }
 
-    /// Writes what this member has noticed, and removes what is older than all snapshots.
+    /// Writes what this member has noticed.
     pub(super) async fn record_clocks(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
-        let witness = self.handle.id();
-        if let Some(skew) = self.state.skew {
-            let open = cursor
-                .about
-                .clock_errors()
-                .find(|error| (error.witness, error.until) == (witness, skew.until));
-            match (open, cursor.tail) {
-                (Some(open), Some(tail)) if skew.behind_ms == 0 => {
-                    self.timelines
-                        .record(cursor, Fact::Clock(ClockError { until: tail.end.revision, ..open }))
-                        .await?;
-                }
-                (None, _) if skew.behind_ms != 0 => self.record_error(cursor, skew).await?,
-                _ => {}
-            }
-            self.state.skew = None;
-        }
-        // A step matters only once this member's clock has dated something.
-        while self.state.written > Instant(0) {
-            let Some((from, until, behind_ms)) = self.feed.timing().steps.front().copied() else { break };
-            self.record_error(cursor, ClockError { witness, from, until, behind_ms }).await?;
+        self.feed.observe(&mut self.feed.timing(), &self.remote.clock);
+        loop {
+            let Some(step) = self.feed.timing().steps.front().copied() else { break };
+            self.record_if_it_fits(cursor, Fact::Step(step)).await?;
             self.feed.timing().steps.pop_front();
-        }
-        let oldest = cursor.snapshots.first().map_or(Revision(0), |(name, _)| name.at.revision);
-        let expired = cursor.about.clock_errors().find(|error| error.until < oldest);
-        if let Some(expired) = expired.filter(|_| self.role().uploads()) {
-            for until in [ClockError::OPEN, expired.until] {
-                self.remote.delete(Fact::Clock(ClockError { until, ..expired }).name_in(cursor.id)).await?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn record_error(&mut self, cursor: &mut Cursor, error: ClockError) -> Result<(), Fault> {
-        if cursor.about.clock_errors().count() < CLOCK_ERRORS_MAX {
-            self.timelines.record(cursor, Fact::Clock(error)).await?;
             tracing::warn!(
-                behind_ms = error.behind_ms,
-                from_revision = %error.from,
-                "the backup's times disagree with this member's clock; synchronize the members' clocks"
+                by_ms = step.millis,
+                "this member's clock was set; a restore by time may ask for a revision"
             );
         }
+        while let Some(&skew) = self.state.skews.front() {
+            self.record_if_it_fits(cursor, Fact::Skew(skew)).await?;
+            self.state.skews.pop_front();
+            if skew.millis != 0 {
+                tracing::warn!(
+                    ahead_ms = skew.millis,
+                    "this member's clock disagrees with the backup's times; synchronize the members' clocks"
+                );
+            }
+        }
         Ok(())
+    }
+
+    /// Ends the skew of a member that was removed, and so can't do that itself.
+    pub(super) async fn end_orphaned_skew(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
+        let (view, end) = (self.handle.view(), cursor.settled());
+        let is_orphaned = |skew: &ClockSkew| {
+            skew.millis != 0 && view.roster.members().all(|member| member.id != skew.member)
+        };
+        let orphan = cursor.about.clocks.skews_at(Index(u64::MAX)).find(is_orphaned);
+        let Some(ClockSkew { member, from, .. }) = orphan else { return Ok(()) };
+        self.record_if_it_fits(
+            cursor,
+            Fact::Skew(ClockSkew { member, from: from.max(end).next(), millis: 0 }),
+        )
+        .await
+    }
+
+    async fn record_if_it_fits(&mut self, cursor: &mut Cursor, fact: Fact) -> Result<(), Fault> {
+        if cursor.about.clocks.is_full() { Ok(()) } else { self.timelines.record(cursor, fact).await }
     }
 }

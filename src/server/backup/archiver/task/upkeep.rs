@@ -11,7 +11,7 @@ use crate::{
         backup::archiver::{
             cursor::{Cursor, Reason},
             feed::read_clocks,
-            jobs::{Done, Job},
+            jobs::{Done, Histories, Job},
         },
         member::hooks::BackendView,
     },
@@ -112,7 +112,7 @@ impl<R: Runtime> Uploader<R> {
 
     /// Each member rechecks for itself, so that the age that it reports rests on what it has seen.
     fn start_recheck(&mut self, cursor: &Cursor, surveyed: bool) {
-        let (Some(base), Some(tail)) = (cursor.base(), cursor.tail) else { return };
+        let Some(base) = cursor.tail.and(cursor.base()) else { return };
         let (now, (deltas, bytes)) = (self.now(), cursor.chain_size());
         // A start does not know what the last process has found, so it reads all at once.
         let (listed, read) = self.state.rechecked.unzip();
@@ -122,9 +122,7 @@ impl<R: Runtime> Uploader<R> {
         let is_due = listed.is_none_or(|listed| now >= self.schedule.relist_after(listed, deltas));
         if is_due && surveyed && cursor.is_restorable() && !self.state.job_runs {
             self.state.rechecked = Some((now, recent.unwrap_or(now)));
-            // The tail may be damaged until its writer has read it back.
-            let until = if cursor.checked == Some(tail) { tail.end.index } else { tail.after.index };
-            self.send(Job::Recheck { base, until, reads: recent.is_none() });
+            self.send(Job::Recheck { base, until: cursor.settled(), reads: recent.is_none() });
         }
     }
 
@@ -152,9 +150,13 @@ impl<R: Runtime> Uploader<R> {
         tracing::warn!(%error, backup_age = ?Duration::from_millis(self.feed.age(now)), "{message}");
     }
 
-    fn rechecked(&mut self, base: SnapshotName, result: Result<(), Fault>) {
+    fn rechecked(&mut self, base: SnapshotName, result: Result<Histories, Fault>) {
         let before = std::mem::take(&mut self.state.unreadable);
-        let Err(error) = result else { return };
+        let error = match result {
+            Ok(Histories::One) => return,
+            Ok(Histories::Two) => return self.timelines.leave(base.timeline),
+            Err(error) => error,
+        };
         self.feed.failed(&error);
         tracing::warn!(%error, "the recheck of the backup has failed");
         if matches!(error, Fault::Corrupt(_)) || before + 1 >= UNREADABLE_RECHECKS {

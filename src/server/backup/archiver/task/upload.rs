@@ -86,6 +86,7 @@ impl<R: Runtime> Uploader<R> {
     /// Writes a delta, and reads it back.
     async fn put(&mut self, cursor: &mut Cursor, name: DeltaName, bytes: Bytes) -> Result<(), Fault> {
         let (name, text) = (DeltaName { bytes: bytes.len() as u64, ..name }, name.to_string());
+        self.record_clocks(cursor).await?;
         self.remote.put(&text, bytes.clone()).await?;
         cursor.take_delta(name);
         let stored = self.remote.call("read", &text, name.bytes, self.remote.store().get(&text)).await?;
@@ -135,6 +136,10 @@ impl<R: Runtime> Uploader<R> {
             self.report_gap(&format!("entries after {} were gone before they could be backed up", last.end));
         } else if self.timelines.own().is_some_and(|own| own != cursor.id) && cursor.about.parent.is_none() {
             self.report_gap("this member's timeline is gone, or has another cluster's history");
+        } else if self.timelines.own() != Some(cursor.id)
+            && cursor.about.parent.is_some_and(|parent| parent.history == self.timelines.history())
+        {
+            self.report_gap("a copy of this cluster's data directories has written to its timeline");
         }
         self.record(&mut cursor).await?;
         self.snapshot(&mut cursor, true).await?;

@@ -1,0 +1,179 @@
+//! What members have recorded about their wall clocks, and which other times that allows for an entry. Pure.
+//!
+//! When two readings disagree, nothing tells which one is right. So an entry keeps its own time, and gains the others.
+
+use super::point::{Point, UnixMillis};
+use crate::types::{Index, NodeId};
+
+/// Members' clocks may differ by so many milliseconds without being wrong.
+pub(crate) const SKEW_MS: u64 = 2_000;
+
+/// A clock that was set is trusted once it has kept its new time for so long.
+pub(super) const STEP_DOUBTED_MS: u64 = 600_000;
+
+/// A clock that comes this close to an earlier setting has returned to it.
+const RETURN_MS: u64 = 500;
+
+/// How many steps and skews a timeline has at most.
+pub(crate) const CLOCK_RECORDS_MAX: usize = 1_000;
+
+/// A member's wall clock was set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ClockStep {
+    pub member: NodeId,
+    /// The last entry that the member had applied.
+    pub after: Index,
+    /// Orders a member's steps after the same entry.
+    pub number: u64,
+    /// The first reading after the step.
+    pub time: UnixMillis,
+    /// Negative if the clock was set back.
+    pub millis: i64,
+}
+
+/// How far a member's clock is ahead of the archive's times, until that member's next record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ClockSkew {
+    pub member: NodeId,
+    pub from: Index,
+    pub millis: i64,
+}
+
+/// The records of one timeline, each list by member and then in the order of the log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Clocks {
+    steps: Vec<ClockStep>,
+    skews: Vec<ClockSkew>,
+    /// The reader's own clock, after it has listed the archive.
+    pub(super) listed_at: Option<UnixMillis>,
+}
+
+/// The settings that a clock has after each of `steps`, without those from which it has returned to an earlier one.
+fn settings(steps: impl Iterator<Item = i64>) -> Vec<i64> {
+    let (mut settings, mut sum) = (vec![0_i64], 0_i64);
+    for step in steps {
+        sum = sum.saturating_add(step);
+        match settings.iter().position(|earlier| earlier.abs_diff(sum) <= RETURN_MS) {
+            Some(earlier) => settings.truncate(earlier + 1),
+            None => settings.push(sum),
+        }
+    }
+    settings
+}
+
+impl Clocks {
+    pub(super) fn add_step(&mut self, step: ClockStep) {
+        if !self.steps.contains(&step) {
+            self.steps.push(step);
+            self.steps.sort_by_key(|step| (step.member, step.after, step.number));
+        }
+    }
+
+    pub(super) fn add_skew(&mut self, skew: ClockSkew) {
+        self.skews.push(skew);
+        self.skews.sort_by_key(|skew| (skew.member, skew.from));
+    }
+
+    /// Whether members have stopped recording.
+    pub fn is_full(&self) -> bool {
+        self.steps.len() + self.skews.len() >= CLOCK_RECORDS_MAX
+    }
+
+    /// Each member's last skew that begins by `index`.
+    pub fn skews_at(&self, index: Index) -> impl Iterator<Item = ClockSkew> {
+        let members = self.skews.chunk_by(|one, other| one.member == other.member);
+        members.filter_map(move |skews| skews.iter().rfind(|skew| skew.from <= index).copied())
+    }
+
+    /// A member's steps before it applied the entry `index`, and after.
+    fn steps_around(&self, member: NodeId, index: Index) -> (&[ClockStep], &[ClockStep]) {
+        let rest = &self.steps[self.steps.partition_point(|step| step.member < member)..];
+        let own = &rest[..rest.partition_point(|step| step.member == member)];
+        own.split_at(own.partition_point(|step| step.after < index))
+    }
+
+    /// The least and the most milliseconds that may have to be added to a time that `writer` has given to an entry.
+    pub(super) fn errors(&self, writer: NodeId, at: Point) -> (i64, i64) {
+        let ((before, after), mut time) = (self.steps_around(writer, at.index), at.time.0);
+        let recent = before.iter().rev().take_while(|step| {
+            let next = std::mem::replace(&mut time, step.time.0.saturating_sub_signed(step.millis));
+            next <= step.time.0 + STEP_DOUBTED_MS
+        });
+        let earlier = settings(recent.map(|step| step.millis.saturating_neg()));
+        let later = settings(after.iter().map(|step| step.millis));
+        // A member that has since set its clock to the archive's times no longer contradicts them.
+        let is_upheld = |skew: &ClockSkew| {
+            let steps = self.steps_around(skew.member, at.index).1.iter().map(|step| step.millis);
+            skew.member != writer && steps.fold(skew.millis, i64::saturating_add).unsigned_abs() > SKEW_MS
+        };
+        let others = self.skews_at(at.index).filter(is_upheld).map(|skew| skew.millis);
+        let all = others.chain(earlier).chain(later).filter(|error| error.unsigned_abs() > SKEW_MS);
+        all.fold((0, 0), |(least, most), error| (least.min(error), most.max(error)))
+    }
+
+    /// The records that say nothing about `oldest` and later entries, in an order in which they can be removed.
+    pub fn expired(&self, oldest: Point) -> (Vec<ClockStep>, Vec<ClockSkew>) {
+        let is_old = |step: &&ClockStep| {
+            let (before, _) = self.steps_around(step.member, oldest.index);
+            step.after < oldest.index
+                && before.last().is_some_and(|last| last.time.0.abs_diff(oldest.time.0) > STEP_DOUBTED_MS)
+        };
+        let lasting: Vec<_> = self.skews_at(oldest.index).filter(|skew| skew.millis != 0).collect();
+        let ended = self.skews.iter().filter(|skew| skew.from <= oldest.index && !lasting.contains(skew));
+        (self.steps.iter().filter(is_old).copied().collect(), ended.copied().collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR: i64 = 3_600_000;
+
+    /// Entry `n` is applied in minute `n`, by a clock that is `ahead`.
+    fn at(index: u64, ahead: i64) -> Point {
+        let time = UnixMillis((index * 60_000).saturating_add_signed(9 * HOUR + ahead));
+        Point { index: Index(index), time, ..Point::default() }
+    }
+
+    /// Member 1 sets its clock after these entries.
+    fn stepped(steps: &[(u64, i64)]) -> Clocks {
+        let (mut clocks, mut ahead) = (Clocks::default(), 0);
+        for (number, &(after, millis)) in (0..).zip(steps) {
+            ahead += millis;
+            let Point { index: after, time, .. } = at(after, ahead);
+            clocks.add_step(ClockStep { member: NodeId(1), after, number, time, millis });
+        }
+        clocks
+    }
+
+    #[test]
+    fn a_step_casts_doubt_on_all_earlier_times_of_its_clock_and_on_the_next_ones() {
+        let clocks = stepped(&[(50, -HOUR)]);
+        let errors = [at(1, 0), at(51, -HOUR), at(61, -HOUR)].map(|at| clocks.errors(NodeId(1), at));
+        assert_eq!(errors, [(-HOUR, 0), (0, HOUR), (0, 0)]);
+        assert_eq!(clocks.errors(NodeId(2), at(1, 0)), (0, 0));
+        assert_eq!([51, 61].map(|index| clocks.expired(at(index, -HOUR)).0.len()), [0, 1]);
+    }
+
+    #[test]
+    fn a_clock_that_returns_was_wrong_only_in_between() {
+        let clocks = stepped(&[(2, HOUR), (4, -HOUR), (6, HOUR), (8, 9 - HOUR)]);
+        let errors = [at(1, 0), at(3, HOUR), at(5, 0), at(7, HOUR), at(9, 0)];
+        assert_eq!(
+            errors.map(|at| clocks.errors(NodeId(1), at)),
+            [0, -HOUR, 0, -HOUR, 0].map(|least| (least, 0))
+        );
+    }
+
+    #[test]
+    fn a_skew_counts_until_it_ends_unless_its_member_has_given_in() {
+        for (mut clocks, most) in [(stepped(&[]), HOUR), (stepped(&[(5, -HOUR)]), 0)] {
+            for (from, millis) in [(6, 0), (3, HOUR)] {
+                clocks.add_skew(ClockSkew { member: NodeId(1), from: Index(from), millis });
+            }
+            assert_eq!([2, 3, 6].map(|index| clocks.errors(NodeId(2), at(index, 0)).1), [0, most, 0]);
+            assert_eq!([5, 6].map(|index| clocks.expired(at(index, 0)).1.len()), [0, 2]);
+        }
+    }
+}

@@ -1,0 +1,28 @@
+//! `member/kontiki-clock-steps`: the steps of the wall clock that the archive does not have yet, so that a restart keeps them.
+//! Each line is the name that the step's object will have.
+
+use std::{collections::VecDeque, io};
+
+use crate::{
+    archive::{ClockStep, Fact},
+    storage::{Disk, OpenMode, Paths, StagedFile, read_all},
+};
+
+const NAME: &str = "kontiki-clock-steps";
+
+/// Empty if the file is missing.
+pub(super) fn read(disk: &impl Disk, paths: &Paths) -> VecDeque<ClockStep> {
+    let bytes = disk.open(&paths.member.join(NAME), OpenMode::Read).and_then(|file| read_all(&file));
+    let step = |line| if let Fact::Step(step) = Fact::parse(line)? { Some(step) } else { None };
+    String::from_utf8_lossy(&bytes.unwrap_or_default()).lines().filter_map(step).collect()
+}
+
+/// Without steps, it removes the file.
+pub(super) fn write(disk: &impl Disk, paths: &Paths, steps: &VecDeque<ClockStep>) -> io::Result<()> {
+    if steps.is_empty() {
+        let path = paths.member.join(NAME);
+        return if disk.exists(&path)? { disk.remove_file(&path) } else { Ok(()) };
+    }
+    let lines: String = steps.iter().map(|step| format!("{}\n", Fact::Step(*step))).collect();
+    StagedFile::replace(disk, &paths.member, NAME, lines.as_bytes())
+}
