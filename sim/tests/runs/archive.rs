@@ -72,6 +72,7 @@ fn lives_reach_each_episode_and_each_verdict() {
         &["old data directories put back", "new cluster forced"],
         &["outage", "restart", "power loss", "member cut off", "burst"],
         &["clock set forward", "clock set back", "full store freed by retention"],
+        &["clock wrong since a start", "clock set in an outage", "copy runs beside the original"],
         &["archive vanished", "object damaged", "object deleted", "harm reported"],
         &["timeline chosen by the command", "choice left to the operator", "restored from an ancestor"],
         &["time judged", "parent judged", "age of a lagging backup judged"],

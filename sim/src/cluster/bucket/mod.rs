@@ -283,7 +283,7 @@ impl<H: Host> Access<H> {
         let Some(timeline) = timeline_of(name).filter(|_| !name.contains("/about/claim_")) else { return };
         let mut notes = bucket.notes();
         let owner = *notes.owners.entry(timeline).or_insert(cluster);
-        if owner != cluster {
+        if owner != cluster && !notes.has_copies {
             notes
                 .violations
                 .push(format!("archive/sealed: cluster {cluster} {verb} {name}, of cluster {owner}"));

@@ -28,6 +28,8 @@ pub(crate) struct Notes {
     pub removals: u64,
     /// Who wrote each delta, and whether it had seen any of its timeline before.
     pub writers: BTreeMap<String, (Address, bool)>,
+    /// Whether copies of one cluster run at once. A timeline then has no single owner.
+    pub has_copies: bool,
     pub violations: Vec<String>,
 }
 
@@ -55,4 +57,8 @@ pub(crate) struct WrongClock {
     pub behind_ms: u64,
     pub ahead_ms: u64,
     pub during: Range<Micros>,
+    /// Whether the members were running when the clocks were set wrong, and had the time to record that.
+    pub start_is_seen: bool,
+    /// The same for when the clocks were set right.
+    pub end_is_seen: bool,
 }

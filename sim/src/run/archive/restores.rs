@@ -17,7 +17,7 @@ use crate::{
         units::{Address, Micros},
     },
     cluster::{
-        bucket::Bucket,
+        bucket::{Bucket, Record},
         clock::true_time,
         truth::{self, Rest},
         world::{DATA, World},
@@ -61,11 +61,12 @@ pub(super) fn is_owed<H: Host>(
     target: Target,
     calm_since: Micros,
 ) -> bool {
-    let has_right_clocks = bucket.notes().owner(timeline.id).wrong_clocks.is_empty();
+    let has_known_clocks =
+        bucket.notes().owner(timeline.id).wrong_clocks.iter().all(|clock| clock.start_is_seen);
     intact_chains(bucket, timeline).iter().any(|Chain { from, to, .. }| match target {
         Target::Revision(revision) => (from.revision..=to.revision).contains(&revision),
         Target::Time(time) => {
-            has_right_clocks && (from.time.max(true_time(calm_since))..=to.time).contains(&time)
+            has_known_clocks && (from.time.max(true_time(calm_since))..=to.time).contains(&time)
         }
         _ => to.index == timeline.end().index,
     })
@@ -80,26 +81,29 @@ pub(super) struct Restoration {
 }
 
 impl Restoration {
-    /// Restores `target`, or returns the text of the refusal.
+    /// Restores `target`, or returns the text of the command's refusal.
     pub fn of<H: Host>(bucket: &Bucket<H>, timeline: &Timeline, target: Target) -> Result<Self, String> {
         let (disk, tables) = (MemDisk::new(), MemBackend::new());
         let report = Restore::new(&bucket.objects, timeline, target, &|_| {}).and_then(|restore| {
             let restored = restore.into_backend(&disk, Path::new("/snapshot"), &tables).now_or_never();
             restored.expect("a store in memory answers at once")
         });
-        Ok(Self {
-            timeline: timeline.clone(),
-            report: report.map_err(|fault| fault.to_string())?,
-            target,
-            tables,
-        })
+        let report = report.map_err(|fault| fault.to_string())?;
+        match report.caveats.iter().find(|caveat| matches!(caveat, Caveat::TwoHistories(_))) {
+            Some(mixture) => Err(mixture.to_string()),
+            None => Ok(Self { timeline: timeline.clone(), report, target, tables }),
+        }
     }
 
     /// Returns the `HashKV` if the tables are those that the timeline's cluster had at the target.
     pub fn judge<H: Host>(&self, world: &World<H>, bucket: &Bucket<H>) -> Result<u32, String> {
+        self.judge_by(world, bucket.notes().owner(self.timeline.id))
+    }
+
+    /// The same for the cluster of `record`.
+    pub fn judge_by<H: Host>(&self, world: &World<H>, record: &Record) -> Result<u32, String> {
         world.probe.count("archive: restore judged");
-        let (notes, at) = (bucket.notes(), self.report.at);
-        let record = notes.owner(self.timeline.id);
+        let at = self.report.at;
         let (revision, hash) = truth::hash_kv(&self.tables)?;
         if revision != at.revision || matches!(self.target, Target::Revision(wanted) if wanted != revision) {
             return Err(format!("it says that it has revision {}, and has {revision}", at.revision));
@@ -109,11 +113,6 @@ impl Restoration {
                 "it has revision {revision}, and the timeline ends at {}",
                 self.timeline.end()
             ));
-        }
-        if let Some(caveat) =
-            self.report.caveats.iter().find(|caveat| matches!(caveat, Caveat::TwoHistories(_)))
-        {
-            return Err(caveat.to_string());
         }
         let rest = Rest::of(&self.tables).map_err(|fault| fault.to_string())?;
         if let Some(had) = record.truth.rest(at.index.0).filter(|had| **had != rest) {

@@ -90,7 +90,7 @@ impl Life {
     }
 
     /// A cluster with copies of the disks that production's `members` have now.
-    fn copy(&self, members: &[Address]) -> Judged<Site> {
+    pub(super) fn copy(&self, members: &[Address]) -> Judged<Site> {
         let (old, new) = (&self.production, self.empty_world());
         members.iter().for_each(|member| old.world.copy_member(*member, End::Kill, &new, *member));
         let tables = members.iter().filter_map(|member| new.copy_of_tables(*member));

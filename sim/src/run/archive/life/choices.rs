@@ -12,6 +12,7 @@ use crate::{
     run::archive::{
         chains::{catalog, intact_chains},
         restores::{Restoration, is_owed},
+        times::is_recorded,
     },
 };
 
@@ -124,7 +125,11 @@ impl Life {
             _ => self.world.probe.count("life: choice left to the operator"),
         }
         let calm_since = self.owner(wish.home).state().calm_since.unwrap_or(Micros::MAX);
-        match Restoration::of(&self.bucket, traced, target) {
+        let restored = Restoration::of(&self.bucket, traced, target).or_else(|refusal| {
+            let (parent, target) = catalog.fallback(traced, target).ok_or(refusal)?;
+            Restoration::of(&self.bucket, parent, target)
+        });
+        match restored {
             Ok(restored) => self.judge(wish, &restored).map(|()| Some(restored)),
             Err(refusal) if is_owed(&self.bucket, wish.home, wish.target, calm_since) => Err(format!(
                 "archive/restore: {} has {} in {}: {refusal}",
@@ -141,8 +146,9 @@ impl Life {
         let (chosen, at) = (&restored.timeline, restored.report.at);
         let judged = restored.judge(&self.world, &self.bucket);
         judged.map_err(|wrong| format!("archive/restore: {} to {target}: {wrong}", chosen.id))?;
-        let has_wrong_clocks =
-            |timeline: &Timeline| !self.bucket.notes().owner(timeline.id).wrong_clocks.is_empty();
+        let has_wrong_clocks = |timeline: &Timeline| {
+            !self.bucket.notes().owner(timeline.id).wrong_clocks.iter().all(is_recorded)
+        };
         let is_the_point = match target {
             Target::Revision(revision) => at.revision == revision,
             Target::Time(_) if has_wrong_clocks(chosen) => true,

@@ -1,18 +1,13 @@
-//! The episodes in which production's store, machines or clocks fail.
+//! The episodes in which production's store or machines fail.
 
 use kontiki::archive::Timeline;
 
 use super::{Judged, Life, SECOND, health, site::Site};
 use crate::{
-    base::units::{Address, Micros},
-    cluster::{
-        bucket::{Trouble, WrongClock},
-        world::End,
-    },
+    base::units::Address,
+    cluster::{bucket::Trouble, world::End},
     run::archive::chains::intact,
 };
-
-const WEEK_MS: u64 = 7 * 86_400_000;
 
 impl Life {
     /// While the store fails, members restart, are cut off, or take a burst.
@@ -45,12 +40,12 @@ impl Life {
     }
 
     /// One member of production, or all.
-    fn some_members(&self) -> Vec<Address> {
+    pub(super) fn some_members(&self) -> Vec<Address> {
         let all = self.production.world.addresses();
         if self.rng.chance(600_000) { all } else { vec![*self.rng.pick(&all)] }
     }
 
-    async fn restart(&self) {
+    pub(super) async fn restart(&self) {
         let (site, end) = (&self.production, *self.rng.pick(&[None, Some(End::Kill), Some(End::Power)]));
         self.note(if end == Some(End::Power) { "life: power loss" } else { "life: restart" });
         site.state().calm_since = None;
@@ -79,38 +74,6 @@ impl Life {
             futures_util::future::join_all([(); 8].map(|()| self.production.put(bytes))).await;
         }
         self.production.compact().await;
-    }
-
-    /// Wall clocks are wrong by seconds to weeks, and are set right again.
-    pub(super) async fn clock_step(&self) -> Judged {
-        let (site, members, began) = (&self.production, self.some_members(), self.now());
-        let error_ms = self.rng.log_between(1_000, *self.rng.pick(&[60_000, 4 * WEEK_MS, 4 * WEEK_MS]));
-        let (behind_ms, ahead_ms) = *self.rng.pick(&[(error_ms, 0), (0, error_ms)]);
-        let by_ms = ahead_ms as i64 - behind_ms as i64;
-        let step = |by_ms| {
-            self.trace(format!("life: the clocks of {members:?} step by {by_ms} ms"));
-            members
-                .iter()
-                .filter_map(|member| site.world.clock(*member))
-                .for_each(|clock| clock.jump_wall(by_ms));
-        };
-        self.note(if by_ms > 0 { "life: clock set forward" } else { "life: clock set back" });
-        let until: Micros = began + self.rng.log_between(SECOND, 16 * SECOND);
-        site.bucket.record(|record| {
-            record.wrong_clocks.push(WrongClock { behind_ms, ahead_ms, during: began..until })
-        });
-        step(by_ms);
-        let set_right = async {
-            self.world.until(until).await;
-            step(-by_ms);
-        };
-        let restart = async {
-            if self.rng.chance(250_000) {
-                self.restart().await;
-            }
-        };
-        futures_util::future::join(set_right, restart).await;
-        self.audit()
     }
 
     /// The store has no free space until retention makes some.

@@ -34,14 +34,14 @@ pub(super) fn gaps(site: &Site) -> u64 {
 }
 
 /// The timelines that `undo` would read through the members.
-fn undo_timelines(site: &Site) -> Vec<TimelineId> {
+pub(super) fn undo_timelines(site: &Site) -> Vec<TimelineId> {
     let catalog = catalog(&site.bucket);
     reports(site).filter_map(|report| Some(report.backup.owned(&catalog)?.id)).collect()
 }
 
 /// Judges the members' reports each second, for as long as the cluster exists.
 pub(super) async fn monitor(site: Site) {
-    while site.exists() {
+    while site.exists() && !site.bucket.notes().has_copies {
         if let Err(wrong) = judge_ages(&site).and_then(|()| judge_undo(&site)) {
             return site.world.fail(wrong);
         }

@@ -11,11 +11,14 @@
 //! | `archive/bump` | the safe bump leads beyond the revisions of all clusters in the archive |
 //! | `archive/undo` | `undo` reads the cluster's own timeline |
 //! | `archive/health` | no member reports a broken backup as healthy |
+//! | `archive/copies` | copies of a cluster that run at once end up in timelines of their own |
 //!
 //! The clusters share their addresses, which only the simulator's own event loop allows.
 
 mod branches;
 mod choices;
+mod clocks;
+mod copies;
 mod faults;
 mod health;
 mod site;
@@ -89,7 +92,9 @@ impl Life {
             self.start(&Site::new(twin, self.bucket.for_cluster(Truth::default())));
         }
         self.settle().await?;
-        for _ in 0..self.rng.between(3, 7) {
+        // An early copy finds an archive with one timeline, in which a restore has no other reason to refuse.
+        let (has_copy, episodes) = (self.world.rng.chance(300_000), self.rng.between(3, 7));
+        for _ in 0..episodes - if has_copy { 3 } else { 0 } {
             match self.rng.below(14) {
                 0 | 1 => self.disaster().await?,
                 2 | 3 => self.drill().await?,
@@ -104,7 +109,7 @@ impl Life {
             }
             self.settle().await?;
         }
-        Ok(())
+        if has_copy { self.run_a_copy().await } else { Ok(()) }
     }
 
     /// Lets all backups recover, and judges the archive. Most clusters other than production end then.

@@ -121,8 +121,8 @@ impl Site {
         self.call(pb::CompactionRequest { revision: self.revision().0, physical: false }).await
     }
 
-    /// Writes, and waits until that write can be restored.
-    pub async fn catch_up(&self) -> Judged {
+    /// Tries until a write succeeds.
+    pub async fn write(&self) -> Judged {
         let until = self.world.host.now() + RECOVERS_WITHIN;
         while !self.put(16).await {
             if self.world.host.now() > until {
@@ -130,6 +130,12 @@ impl Site {
             }
             self.world.host.sleep(LOOK_EVERY).await;
         }
+        Ok(())
+    }
+
+    /// Writes, and waits until that write can be restored.
+    pub async fn catch_up(&self) -> Judged {
+        self.write().await?;
         let revision = self.revision();
         self.wait_for("archive/lag: the backup does not catch up", || self.archived() >= revision).await
     }
