@@ -11,10 +11,7 @@ use super::{
     names::TimelineId,
     point::{Link, Point, Target, UnixMillis},
 };
-use crate::{
-    node::HistoryId,
-    types::Revision,
-};
+use crate::{node::HistoryId, types::Revision};
 
 /// A cluster is not expected to have gone on for more revisions than this beyond the end of its timeline.
 const REVISIONS_UNSEEN_MAX: i64 = 500_000_000;
@@ -55,7 +52,7 @@ impl Catalog {
     /// Where the history of `timeline` has `target`: in the timeline itself, or in an ancestor before the branch.
     pub fn trace<'a>(&'a self, mut timeline: &'a Timeline, target: Target) -> (&'a Timeline, Target) {
         while let Some((ancestor, Parent { at, .. })) = self.parent_of(timeline)
-            && !timeline.snapshots.first().is_some_and(|snapshot| target.includes(snapshot.at))
+            && !timeline.begins_by(target)
         {
             match target {
                 Target::Revision(revision) if revision == at.revision => {
@@ -108,6 +105,16 @@ impl Timeline {
     /// The parent of a history that leaves this timeline `at` a moment.
     pub(crate) fn branch(&self, at: Point, bump: u64, since: UnixMillis) -> Parent {
         Parent { timeline: self.id, at, bump, since, history: self.about.history }
+    }
+
+    /// Whether the first snapshot is certainly not after `target`.
+    fn begins_by(&self, target: Target) -> bool {
+        match target {
+            Target::Time(time) => Dates::of(self).place(time).before.is_some(),
+            Target::End | Target::Revision(_) | Target::Index(_) => {
+                self.snapshots.first().is_some_and(|snapshot| target.includes(snapshot.at))
+            }
+        }
     }
 
     /// Whether `time` lies before `point`. The order of the log must agree, as a wrong clock may have dated `point`.

@@ -85,16 +85,29 @@ impl Clocks {
         members.filter_map(move |skews| skews.iter().rfind(|skew| skew.from <= index).copied())
     }
 
-    /// A member's steps before it applied the entry `index`, and after.
-    fn steps_around(&self, member: NodeId, index: Index) -> (&[ClockStep], &[ClockStep]) {
+    /// A member's steps, and how many of them came before it applied the entry `index`.
+    fn steps_of(&self, member: NodeId, index: Index) -> (&[ClockStep], usize) {
         let rest = &self.steps[self.steps.partition_point(|step| step.member < member)..];
         let own = &rest[..rest.partition_point(|step| step.member == member)];
-        own.split_at(own.partition_point(|step| step.after < index))
+        (own, own.partition_point(|step| step.after < index))
     }
 
     /// The least and the most milliseconds that may have to be added to a time that `writer` has given to an entry.
     pub(super) fn errors(&self, writer: NodeId, at: Point) -> (i64, i64) {
-        let ((before, after), mut time) = (self.steps_around(writer, at.index), at.time.0);
+        let (steps, passed) = self.steps_of(writer, at.index);
+        bounds(self.readings(writer, at, steps.split_at(passed)))
+    }
+
+    /// The same for a snapshot, which is dated at any time until the next entry.
+    pub(super) fn errors_of_snapshot(&self, writer: NodeId, at: Point) -> (i64, i64) {
+        let ((steps, least), (_, most)) =
+            (self.steps_of(writer, at.index), self.steps_of(writer, at.index.next()));
+        bounds((least..=most).flat_map(|passed| self.readings(writer, at, steps.split_at(passed))))
+    }
+
+    /// How other readings differ from one that `writer` has made between these steps.
+    fn readings(&self, writer: NodeId, at: Point, (before, after): (&[ClockStep], &[ClockStep])) -> Vec<i64> {
+        let mut time = at.time.0;
         let recent = before.iter().rev().take_while(|step| {
             let next = std::mem::replace(&mut time, step.time.0.saturating_sub_signed(step.millis));
             next <= step.time.0 + STEP_DOUBTED_MS
@@ -103,25 +116,30 @@ impl Clocks {
         let later = settings(after.iter().map(|step| step.millis));
         // A member that has since set its clock to the archive's times no longer contradicts them.
         let is_upheld = |skew: &ClockSkew| {
-            let steps = self.steps_around(skew.member, at.index).1.iter().map(|step| step.millis);
+            let (steps, passed) = self.steps_of(skew.member, at.index);
+            let steps = steps[passed..].iter().map(|step| step.millis);
             skew.member != writer && steps.fold(skew.millis, i64::saturating_add).unsigned_abs() > SKEW_MS
         };
         let others = self.skews_at(at.index).filter(is_upheld).map(|skew| skew.millis);
-        let all = others.chain(earlier).chain(later).filter(|error| error.unsigned_abs() > SKEW_MS);
-        all.fold((0, 0), |(least, most), error| (least.min(error), most.max(error)))
+        others.chain(earlier).chain(later).collect()
     }
 
-    /// The records that say nothing about `oldest` and later entries, in an order in which they can be removed.
-    pub fn expired(&self, oldest: Point) -> (Vec<ClockStep>, Vec<ClockSkew>) {
-        let is_old = |step: &&ClockStep| {
-            let (before, _) = self.steps_around(step.member, oldest.index);
-            step.after < oldest.index
-                && before.last().is_some_and(|last| last.time.0.abs_diff(oldest.time.0) > STEP_DOUBTED_MS)
-        };
-        let lasting: Vec<_> = self.skews_at(oldest.index).filter(|skew| skew.millis != 0).collect();
-        let ended = self.skews.iter().filter(|skew| skew.from <= oldest.index && !lasting.contains(skew));
-        (self.steps.iter().filter(is_old).copied().collect(), ended.copied().collect())
+    /// The records from before the entry `oldest`, in an order in which they can be removed. They stay while there is space,
+    /// because an old step may explain a later one.
+    pub fn expired(&self, oldest: Index) -> (Vec<ClockStep>, Vec<ClockSkew>) {
+        if self.steps.len() + self.skews.len() < CLOCK_RECORDS_MAX / 2 {
+            return Default::default();
+        }
+        let lasting: Vec<_> = self.skews_at(oldest).filter(|skew| skew.millis != 0).collect();
+        let ended = self.skews.iter().filter(|skew| skew.from <= oldest && !lasting.contains(skew));
+        (self.steps.iter().filter(|step| step.after < oldest).copied().collect(), ended.copied().collect())
     }
+}
+
+/// The least and the most of 0 and the errors that matter.
+fn bounds(errors: impl IntoIterator<Item = i64>) -> (i64, i64) {
+    let errors = errors.into_iter().filter(|error| error.unsigned_abs() > SKEW_MS);
+    errors.fold((0, 0), |(least, most), error| (least.min(error), most.max(error)))
 }
 
 #[cfg(test)]
@@ -153,7 +171,6 @@ mod tests {
         let errors = [at(1, 0), at(51, -HOUR), at(61, -HOUR)].map(|at| clocks.errors(NodeId(1), at));
         assert_eq!(errors, [(-HOUR, 0), (0, HOUR), (0, 0)]);
         assert_eq!(clocks.errors(NodeId(2), at(1, 0)), (0, 0));
-        assert_eq!([51, 61].map(|index| clocks.expired(at(index, -HOUR)).0.len()), [0, 1]);
     }
 
     #[test]
@@ -173,7 +190,18 @@ mod tests {
                 clocks.add_skew(ClockSkew { member: NodeId(1), from: Index(from), millis });
             }
             assert_eq!([2, 3, 6].map(|index| clocks.errors(NodeId(2), at(index, 0)).1), [0, most, 0]);
-            assert_eq!([5, 6].map(|index| clocks.expired(at(index, 0)).1.len()), [0, 2]);
         }
+    }
+
+    #[test]
+    fn old_records_expire_when_they_are_many() {
+        let steps: Vec<_> = (0..CLOCK_RECORDS_MAX as u64).map(|after| (after, HOUR)).collect();
+        assert_eq!(stepped(&steps[..9]).expired(Index(5)), (vec![], vec![]));
+        let mut clocks = stepped(&steps);
+        for (from, millis) in [(3, HOUR), (6, 0)] {
+            clocks.add_skew(ClockSkew { member: NodeId(2), from: Index(from), millis });
+        }
+        let expired = [5, 6].map(|oldest| clocks.expired(Index(oldest)));
+        assert_eq!(expired.map(|(steps, skews)| (steps.len(), skews.len())), [(5, 0), (6, 2)]);
     }
 }

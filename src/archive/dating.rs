@@ -8,7 +8,7 @@ use super::{
     catalog::Timeline,
     clocks::{Clocks, SKEW_MS, STEP_DOUBTED_MS},
     delta::Delta,
-    names::DeltaName,
+    names::{DeltaName, SnapshotName},
     point::{Point, UnixMillis},
 };
 use crate::types::NodeId;
@@ -33,8 +33,7 @@ struct Run {
 }
 
 impl Run {
-    fn new(clocks: &Clocks, writer: NodeId, earliest: UnixMillis, end: Point) -> Self {
-        let (least, most) = clocks.errors(writer, end);
+    fn new((least, most): (i64, i64), writer: NodeId, earliest: UnixMillis, end: Point) -> Self {
         let interval = (earliest.0.saturating_add_signed(least), end.time.0.saturating_add_signed(most));
         Self { end, writer, interval, changes: true, ends_chain: false, unread: None }
     }
@@ -66,19 +65,13 @@ pub(super) struct Dates<'a> {
 impl<'a> Dates<'a> {
     pub fn of(timeline: &'a Timeline) -> Self {
         let (mut runs, clocks) = (Vec::new(), &timeline.about.clocks);
-        let run = |writer, end: Point| Run::new(clocks, writer, end.time, end);
-        for (snapshot, path) in timeline.paths() {
-            // A snapshot is dated some time after its last entry, so a step there may be on either side.
-            let start = run(snapshot.writer, snapshot.at);
-            let late =
-                run(snapshot.writer, Point { index: snapshot.at.index.next(), ..snapshot.at }).interval;
-            runs.push(Run {
-                interval: (start.interval.0.min(late.0), start.interval.1.max(late.1)),
-                ..start
-            });
-            runs.extend(
-                path.into_iter().map(|name| Run { unread: Some(name), ..run(name.writer, name.end) }),
-            );
+        let unread = |name @ DeltaName { writer, end, .. }| Run {
+            unread: Some(name),
+            ..Run::new(clocks.errors(writer, end), writer, end.time, end)
+        };
+        for (SnapshotName { writer, at, .. }, path) in timeline.paths() {
+            runs.push(Run::new(clocks.errors_of_snapshot(writer, at), writer, at.time, at));
+            runs.extend(path.into_iter().map(unread));
             runs.last_mut().into_iter().for_each(|last| last.ends_chain = true);
         }
         Self { runs, clocks }
@@ -91,7 +84,7 @@ impl<'a> Dates<'a> {
         let runs = delta.runs_after(after).map(|(end, run)| Run {
             changes: run.changes(),
             ends_chain: ends_chain && end == name.end,
-            ..Run::new(self.clocks, name.writer, run.earliest, end)
+            ..Run::new(self.clocks.errors(name.writer, end), name.writer, run.earliest, end)
         });
         self.runs.splice(at..=at, runs);
     }
@@ -143,7 +136,9 @@ impl<'a> Dates<'a> {
                 let (floor, ceiling) = (floor.max(low.saturating_sub(step)), ceiling.min(high + step));
                 intervals[first..at].iter_mut().for_each(|interval| widen(interval, floor));
                 intervals[at..end].iter_mut().for_each(|interval| widen(interval, ceiling));
-            } else if first > 0 && is_leap(low - floor + high.abs_diff(times[first])) {
+            } else if self.is_late_snapshot(at - 1)
+                || first > 0 && is_leap(low - floor + high.abs_diff(times[first]))
+            {
                 intervals[first..at].iter_mut().for_each(|interval| widen(interval, floor));
             } else if is_leap((ceiling - high).saturating_add(low.abs_diff(times[end - 1]))) {
                 intervals[at..end].iter_mut().for_each(|interval| widen(interval, ceiling));
@@ -157,6 +152,12 @@ impl<'a> Dates<'a> {
         }
         intervals.truncate(self.runs.len());
         (intervals, set_back)
+    }
+
+    /// Whether this run may be the snapshot of a member that was behind, while another member has dated the next entries.
+    fn is_late_snapshot(&self, at: usize) -> bool {
+        let begins_chain = at == 0 || self.runs[at - 1].ends_chain;
+        begins_chain && self.runs.get(at + 1).is_some_and(|next| next.writer != self.runs[at].writer)
     }
 
     /// Treats a step back before the run `at` like one that a member has recorded.
@@ -188,7 +189,7 @@ mod tests {
         clocks.listed_at = Some(UnixMillis(9_100_000));
         let run = |(n, time): (u64, &u64)| {
             let end = Point { index: Index(n), revision: Revision(n as i64), time: UnixMillis(time * 1000) };
-            Run::new(&clocks, NodeId(1), end.time, end)
+            Run::new((0, 0), NodeId(1), end.time, end)
         };
         let placed = Dates { runs: (1..).zip(times).map(run).collect(), clocks: &clocks }
             .place(UnixMillis(time * 1000));

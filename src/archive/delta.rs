@@ -9,7 +9,8 @@
 //! length 0. Release 3 removes a delta that it can't decode, so two things are said in requests that it can apply:
 //!
 //! - a request that a restore does not need becomes an empty lease checkpoint with the same id, which keeps its link;
-//! - if a run may have been committed before its time, its first request begins with the field [`EARLIEST`].
+//! - if a run may have been committed before its time, its first request begins with the field [`EARLIEST`]. The last
+//!   run always has that field, which tells a delta from one of release 3.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use prost::encoding::{decode_varint, encode_varint};
@@ -106,7 +107,7 @@ pub(crate) fn encode(name: &DeltaName, runs: &[Run<'_>]) -> Bytes {
             while out.len() < FRAME_BYTES
                 && let Some(run) = runs.next()
             {
-                put_run(run, out);
+                put_run(run, runs.peek().is_none(), out);
             }
         }));
     }
@@ -114,12 +115,12 @@ pub(crate) fn encode(name: &DeltaName, runs: &[Run<'_>]) -> Bytes {
     out.freeze()
 }
 
-fn put_run(run: &Run<'_>, out: &mut BytesMut) {
+fn put_run(run: &Run<'_>, is_last: bool, out: &mut BytesMut) {
     encode_varint(run.time.min(UnixMillis::MAX).0, out);
     encode_varint(run.revision.0 as u64, out);
     encode_varint(run.entries.len() as u64, out);
     let mut earliest =
-        (run.earliest < run.time).then(|| [&EARLIEST[..], &run.earliest.0.to_le_bytes()].concat());
+        (is_last || run.earliest < run.time).then(|| [&EARLIEST[..], &run.earliest.0.to_le_bytes()].concat());
     for entry in run.entries {
         encode_varint(entry.term.0, out);
         let Payload::Command(request) = &entry.payload else {
@@ -146,6 +147,8 @@ pub struct Delta {
     earliest: Vec<UnixMillis>,
     /// The links of the requests that were emptied, in order.
     emptied: Vec<Link>,
+    /// False for release 3, in whose deltas an empty entry may have been a request.
+    has_all_links: bool,
 }
 
 impl Delta {
@@ -178,6 +181,7 @@ impl Delta {
             let length = usize::try_from(decode_varint(frame).ok()?).ok()?;
             let mut request = (length <= frame.len()).then(|| frame.split_to(length))?;
             if request.starts_with(&EARLIEST) {
+                self.has_all_links = true;
                 request.advance(EARLIEST.len());
                 earliest = Some(UnixMillis(request.try_get_u64_le().ok()?).min(time));
             }
@@ -217,7 +221,6 @@ impl Delta {
         let entry = self.entries.binary_search_by_key(&link.index, |entry| entry.index).ok();
         let emptied = self.emptied.binary_search_by_key(&link.index, |own| own.index).ok();
         let own = entry.and_then(|at| Link::of(&self.entries[at])).or(emptied.map(|at| self.emptied[at]));
-        // In a delta of release 3, an empty entry may have been a request.
-        own.map_or(entry.is_some() && !self.emptied.is_empty(), |own| own != link)
+        own.map_or(entry.is_some() && self.has_all_links, |own| own != link)
     }
 }

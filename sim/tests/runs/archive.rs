@@ -103,3 +103,23 @@ fn a_follower_that_only_hears_leaves_the_uploads_to_the_leader() {
 fn a_timeline_that_outlives_its_archive_is_listed_again() {
     assert_reached(&lives([544]), &["archive vanished"]);
 }
+
+#[test]
+fn a_snapshot_between_two_steps_of_a_clock_has_no_certain_time() {
+    assert_reached(&lives([248, 342, 933]), &["clock set back"]);
+}
+
+#[test]
+fn neither_a_clock_that_has_returned_nor_a_late_snapshot_casts_doubt_on_later_times() {
+    assert_reached(&lives([632, 739, 978]), &["object expired", "member cut off"]);
+}
+
+#[test]
+fn a_copy_shows_even_if_it_differs_only_by_its_election() {
+    assert_reached(&lives([459]), &["copies have written to one timeline"]);
+}
+
+#[test]
+fn the_age_covers_a_gap_until_the_next_snapshot_is_there() {
+    assert_reached(&lives([866]), &["gap excused, the log was gone"]);
+}

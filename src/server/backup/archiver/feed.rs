@@ -178,7 +178,7 @@ impl Feed {
     }
 
     /// When the oldest change that waits for its upload may have been committed.
-    fn pending_since(&self) -> Option<Instant> {
+    pub(super) fn pending_since(&self) -> Option<Instant> {
         let applied = self.backlog().pending()?.since;
         let (from, until) = self.known().late;
         Some(if applied <= until { applied.min(from) } else { applied })

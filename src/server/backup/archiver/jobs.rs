@@ -217,7 +217,7 @@ impl<C: Clock> Jobs<C> {
             let Some(last) = expired.pop() else { break };
             after = last;
         }
-        let (steps, skews) = self.remote.about(kept.timeline).await?.clocks.expired(kept.at);
+        let (steps, skews) = self.remote.about(kept.timeline).await?.clocks.expired(kept.at.index);
         for fact in skews.into_iter().map(Fact::Skew).chain(steps.into_iter().map(Fact::Step)) {
             self.remote.delete(fact.name_in(kept.timeline)).await?;
         }

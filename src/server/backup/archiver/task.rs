@@ -352,6 +352,7 @@ impl<R: Runtime> Uploader<R> {
         let Some(tail) = cursor.tail else { return };
         self.compare_clocks(cursor);
         let (now, history) = (self.now(), self.timelines.history());
+        let missing_since = self.feed.pending_since().unwrap_or(now);
         let mut backlog = self.feed.backlog();
         let before = backlog.pending().map_or(now, |pending| pending.since);
         backlog.archived(tail.end.index);
@@ -366,7 +367,7 @@ impl<R: Runtime> Uploader<R> {
         known.snapshot = cursor.base();
         known.owned = Some(Ownership { timeline: cursor.id, history, link: tail.link() });
         if !cursor.is_restorable() {
-            known.unrestorable_since.get_or_insert(before);
+            known.unrestorable_since = known.unrestorable_since.into_iter().chain([missing_since]).min();
             drop(known);
             if self.state.chain == Chain::Whole {
                 self.report_gap("objects of its newest chain are missing or damaged");
