@@ -7,14 +7,14 @@ use std::{fmt, io};
 
 use super::{
     clocks::{ClockSkew, ClockStep, Clocks},
-    names::{TimelineId, link, number},
+    names::{SnapshotName, TimelineId, link, number},
     point::{Link, Point, UnixMillis},
     store::Listed,
 };
 use crate::{
     node::HistoryId,
     storage::{Disk, OpenMode, Paths, StagedFile, read_all},
-    types::{Index, Revision},
+    types::{Index, NodeId, Revision},
 };
 
 /// The file in which a restore passes the [`Parent`] to its member.
@@ -61,6 +61,8 @@ pub(crate) enum Fact {
     Skew(ClockSkew),
     /// At this time, the cluster had a quorum and no change after this entry.
     Heartbeat(Point),
+    /// This member's snapshots up to this entry may not have the cluster's data: it was repaired or accused afterwards.
+    Suspect(NodeId, Index),
     /// The cluster had keys of the v2 API, which the archive lacks.
     V2Keys,
 }
@@ -107,6 +109,7 @@ impl Fact {
                 from: Index(number(from)?),
                 millis: millis.parse().ok()?,
             }),
+            ["suspect", member, until] => Self::Suspect(member.parse().ok()?, Index(number(until)?)),
             ["v2-keys"] => Self::V2Keys,
             _ => return None,
         })
@@ -130,6 +133,7 @@ impl fmt::Display for Fact {
             Self::Skew(ClockSkew { member, from, millis }) => {
                 write!(f, "clock-skew_{member}_{from}_{millis}")
             }
+            Self::Suspect(member, until) => write!(f, "suspect_{member}_{until}"),
             Self::V2Keys => f.write_str("v2-keys"),
         }
     }
@@ -145,6 +149,7 @@ pub(crate) struct About {
     pub heartbeats: Vec<Point>,
     pub has_v2_keys: bool,
     pub clocks: Clocks,
+    suspects: Vec<(NodeId, Index)>,
 }
 
 impl About {
@@ -153,6 +158,11 @@ impl About {
         let mut about = Self::default();
         listing.iter().filter_map(|listed| Fact::of_name(&listed.name)).for_each(|(_, fact)| about.add(fact));
         about
+    }
+
+    /// See [`Fact::Suspect`].
+    pub fn suspects(&self, snapshot: &SnapshotName) -> bool {
+        self.suspects.iter().any(|(member, until)| snapshot.writer == *member && snapshot.at.index <= *until)
     }
 
     pub fn add(&mut self, fact: Fact) {
@@ -169,6 +179,7 @@ impl About {
             }
             Fact::Step(step) => self.clocks.add_step(step),
             Fact::Skew(skew) => self.clocks.add_skew(skew),
+            Fact::Suspect(member, until) => self.suspects.push((member, until)),
             Fact::V2Keys => self.has_v2_keys = true,
         }
     }

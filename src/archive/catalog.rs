@@ -36,6 +36,8 @@ pub struct Timeline {
     /// Its deltas, by their last index.
     pub deltas: Vec<DeltaName>,
     pub(crate) about: About,
+    /// The snapshots that were once read back.
+    verified: Vec<SnapshotName>,
 }
 
 /// A span in which each moment can be restored.
@@ -88,7 +90,9 @@ impl Catalog {
                     timelines.entry(name.timeline).or_insert_with_key(new).snapshots.push(name);
                 }
                 Some(Object::Timeline(id)) => _ = timelines.entry(id).or_insert_with_key(new),
-                Some(Object::Verified(_)) => {}
+                Some(Object::Verified(name)) => {
+                    timelines.entry(name.timeline).or_insert_with_key(new).verified.push(name)
+                }
                 None => match Fact::of_name(&listed.name) {
                     Some((id, fact)) => timelines.entry(id).or_insert_with_key(new).about.add(fact),
                     None => unknown += 1,
@@ -140,7 +144,7 @@ impl Catalog {
 
 impl Timeline {
     pub(crate) fn new(id: TimelineId) -> Self {
-        Self { id, snapshots: Vec::new(), deltas: Vec::new(), about: About::default() }
+        Self { id, snapshots: Vec::new(), deltas: Vec::new(), about: About::default(), verified: Vec::new() }
     }
 
     /// Where it branched. None for a cluster that was bootstrapped, restored from a file, or begun by release 3.
@@ -150,7 +154,11 @@ impl Timeline {
 
     /// Whether `branch`, which `child` has recorded, means this timeline and not a namesake in another archive.
     pub(super) fn is_parent(&self, child: TimelineId, branch: Parent) -> bool {
-        (self.id, self.about.history) == (branch.timeline, branch.history) && self.id.number < child.number
+        // A timeline of release 3 has no claim, and gains its identity with the upgrade.
+        let was_anonymous = branch.history.is_none() && self.about.claims.is_empty();
+        self.id == branch.timeline
+            && (self.about.history == branch.history || was_anonymous)
+            && self.id.number < child.number
     }
 
     /// The last that is known of its cluster, whether or not that can be restored. While the cluster is idle, the time goes on.
@@ -232,6 +240,17 @@ impl Timeline {
         let mut rest = self.clone();
         rest.snapshots.retain(|name| name.at.index <= index);
         rest
+    }
+
+    /// The snapshots that are gone from the timeline's beginning, though their deltas are there. The retention leaves
+    /// none of these, because it removes a snapshot's marker first.
+    pub(crate) fn lost_snapshots(&self) -> impl Iterator<Item = &SnapshotName> {
+        let firsts = self.deltas.first().zip(self.snapshots.first());
+        self.verified.iter().filter(move |name| {
+            firsts.is_some_and(|(delta, snapshot)| {
+                (delta.end.index..snapshot.at.index).contains(&name.at.index)
+            })
+        })
     }
 
     /// The bytes of all its objects.

@@ -16,7 +16,8 @@ use crate::{node::HistoryId, types::Revision};
 /// A cluster is not expected to have gone on for more revisions than this beyond the end of its timeline.
 const REVISIONS_UNSEEN_MAX: i64 = 500_000_000;
 
-/// A computed bump leads to a multiple of this, so that it stays the same while the old cluster still writes.
+/// A computed bump is a multiple of this, so that it stays the same while the old cluster still writes. Members that were
+/// restored to different revisions then begin at different ones, which keeps them apart.
 const BUMP_STEP: u64 = 1_000_000_000;
 
 /// How a running cluster identifies the timeline that it writes.
@@ -96,8 +97,7 @@ impl Catalog {
         let seen = self.highest_revision().max(restored).0.saturating_add(REVISIONS_UNSEEN_MAX);
         // A timeline of which only the name is left may have begun with such a bump.
         let unknown = self.empty.iter().filter(|timeline| timeline.end() == Point::default()).count() as u64;
-        (seen.unsigned_abs().next_multiple_of(BUMP_STEP) + unknown * BUMP_STEP)
-            .saturating_sub(restored.0.unsigned_abs())
+        seen.abs_diff(restored.0).next_multiple_of(BUMP_STEP) + unknown * BUMP_STEP
     }
 }
 

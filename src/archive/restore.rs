@@ -19,7 +19,7 @@ use crate::{
     state::Rows,
     storage::{Backend, Disk},
     table::{Batch, Tables},
-    types::Index,
+    types::{Index, NodeId},
 };
 
 /// About how many bytes of rows make one batch.
@@ -39,6 +39,8 @@ pub enum Caveat {
     SetBack(Point, Point),
     /// Two clusters have written to the timeline, from this entry on.
     TwoHistories(Index),
+    /// The snapshot is from this member, which was later repaired or named in a CORRUPT alarm.
+    Suspect(NodeId),
     /// The cluster had keys of the v2 API.
     V2Keys,
 }
@@ -64,6 +66,11 @@ impl fmt::Display for Caveat {
                 f,
                 "two clusters have written to this timeline, from entry {index} on; a restore has the data \
                  of either one"
+            ),
+            Self::Suspect(member) => write!(
+                f,
+                "the snapshot is from member {member}, which was later repaired or named in a CORRUPT alarm, so its \
+                 data may not have been the cluster's"
             ),
             Self::V2Keys => f.write_str("the cluster had keys of the v2 API, which an archive leaves out"),
         }
@@ -242,6 +249,9 @@ impl<'a> Restore<'a> {
         }
         self.caveats
             .extend(find_fork(self.store, &self.timeline, replay.at.index).await.map(Caveat::TwoHistories));
+        if self.timeline.about.suspects(&self.snapshot) {
+            self.caveats.push(Caveat::Suspect(self.snapshot.writer));
+        }
         (self.report)(Progress { done: self.progress.total, ..self.progress });
         Ok(Restored { at: replay.at, snapshot: self.snapshot, damaged: self.damaged, caveats: self.caveats })
     }
@@ -307,17 +317,19 @@ fn needed(timeline: &Timeline, from: Link, target: Target) -> Vec<DeltaName> {
     path
 }
 
-/// Chooses the newest snapshot that leads to the target.
+/// Chooses the newest snapshot that leads to the target, and a suspect one only if no other does.
 fn plan(timeline: &Timeline, target: Target, damaged: &[Damage]) -> Result<(SnapshotName, Progress), Fault> {
-    let mut plans =
-        timeline.snapshots.iter().rev().filter(|snapshot| target.includes(snapshot.at)).map(|snapshot| {
-            let path = needed(timeline, snapshot.link(), target);
-            check_end(timeline, target, path.last().map_or(snapshot.at, |last| last.end), damaged)?;
-            let total = snapshot.bytes + path.iter().map(|name| name.bytes).sum::<u64>();
-            Ok((*snapshot, Progress { done: 0, total }))
-        });
-    let newest = plans.next().ok_or_else(|| too_early(timeline, target, damaged))?;
-    newest.or_else(|fault| plans.find_map(Result::ok).ok_or(fault))
+    let from = |snapshot: &SnapshotName| {
+        let path = needed(timeline, snapshot.link(), target);
+        check_end(timeline, target, path.last().map_or(snapshot.at, |last| last.end), damaged)?;
+        let total = snapshot.bytes + path.iter().map(|name| name.bytes).sum::<u64>();
+        Ok((*snapshot, Progress { done: 0, total }))
+    };
+    let mut snapshots: Vec<_> =
+        timeline.snapshots.iter().rev().filter(|name| target.includes(name.at)).collect();
+    let newest = *snapshots.first().ok_or_else(|| too_early(timeline, target, damaged))?;
+    snapshots.sort_by_key(|name| timeline.about.suspects(name));
+    snapshots.into_iter().map(from).find(Result::is_ok).unwrap_or_else(|| from(newest))
 }
 
 /// The last moment that is certainly not after a time, unless entries are missing there.

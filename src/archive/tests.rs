@@ -286,7 +286,7 @@ fn a_timeline_without_data_may_be_meant() {
     cluster.store.objects().extend(names.map(|name| (name, Bytes::new())));
     let catalog = Catalog::read(&cluster.store).now_or_never().unwrap().unwrap();
     assert!(catalog.candidates(Target::End).iter().map(|timeline| timeline.id.number).eq(1..=3));
-    assert_eq!(catalog.safe_bump(Revision(5)), 2_999_999_995, "the third may have been bumped, too");
+    assert_eq!(catalog.safe_bump(Revision(5)), 3_000_000_000, "the third may have been bumped, too");
     cluster.store.objects().retain(|name, _| !name.ends_with(".delta") && !name.contains("_r8_"));
     assert!(cluster.reach(Target::End).contains("entries 3 to 5 is missing"), "the branch shows them");
 }
@@ -336,6 +336,44 @@ fn a_child_whose_clock_was_ahead_may_have_existed_since_its_branch() {
     assert_eq!((count(catalog.clone()), count(catalog.listed_at(UnixMillis(20_000)))), ([1, 1], [1, 2]));
     let step = ClockStep { member: NodeId(1), after: Index(9), number: 0, time, millis: -52_000 };
     assert_eq!(count(add(Fact::Step(step).name_in(child))), [1, 2]);
+}
+
+#[test]
+fn a_suspect_snapshot_is_the_last_choice() {
+    let (cluster, ..) = two_snapshots();
+    let [first, second] = cluster.timeline().snapshots[..] else { panic!() };
+    let suspect = SnapshotName { writer: NodeId(2), ..second };
+    let bytes = cluster.store.objects().remove(&second.to_string()).unwrap();
+    let fact = Fact::Suspect(NodeId(2), Index(8)).name_in(TIMELINE);
+    cluster.store.objects().extend([(suspect.to_string(), bytes), (fact, Bytes::new())]);
+    let restore = || cluster.restore(Target::End).map(|(done, _)| (done.snapshot, done.caveats)).unwrap();
+    assert_eq!(restore(), (first, vec![]));
+    cluster.damage(&first.to_string());
+    assert_eq!(restore(), (suspect, vec![Caveat::Suspect(NodeId(2))]));
+}
+
+#[test]
+fn a_lost_first_snapshot_is_told_from_an_expired_one() {
+    let (cluster, snapshots, _) = two_snapshots();
+    let first = cluster.delta(2, 2);
+    cluster.store.objects().extend(snapshots.iter().map(|name| (format!("{name}.verified"), Bytes::new())));
+    let lost_without = |name: &String| {
+        cluster.store.objects().remove(name);
+        cluster.timeline().lost_snapshots().count()
+    };
+    assert_eq!([&snapshots[0], &first].map(lost_without), [1, 0]);
+}
+
+#[test]
+fn a_parent_of_release_3_stays_the_parent_after_its_upgrade() {
+    let (cluster, ..) = two_snapshots();
+    let branch = cluster.timeline().branch(cluster.place(5).1, 0, UnixMillis(20_000));
+    let is_parent_with = |fact: Fact| {
+        cluster.store.objects().insert(fact.name_in(TIMELINE), Bytes::new());
+        cluster.timeline().is_parent(TimelineId { number: 2, ..TIMELINE }, branch)
+    };
+    let facts = [Fact::parse("history_1").unwrap(), Fact::Claim(Link::default())];
+    assert_eq!(facts.map(is_parent_with), [true, false]);
 }
 
 #[test]

@@ -1,6 +1,9 @@
 //! What the commands that read an archive share: opening it, choosing a timeline, and restoring a moment into files.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
@@ -12,15 +15,17 @@ use super::{
 };
 use crate::{
     archive::{
-        ArchiveStore, Catalog, Caveat, Observer, Progress, Restore, Restored, Target, Timeline, TimelineId,
-        UnixMillis,
+        ArchiveStore, Catalog, Caveat, Observer, Progress, Restore, Restored, SnapshotName, Target, Timeline,
+        TimelineId, UnixMillis,
     },
     error::Fault,
+    mvcc::{self, StoreOptions},
     server::{
         backup::store::{self, StoreError},
         settings::ArchiveUrl,
     },
     storage::{OsDisk, RocksBackend},
+    types::{Index, Revision},
 };
 
 /// A store, and what it had when it was opened: at least one timeline.
@@ -107,6 +112,46 @@ impl Opened {
         restored.damaged.iter().for_each(|damage| tell!("Warning: {damage}; the restore did without it."));
         Ok((tables, restored))
     }
+
+    /// The `HashKV` after the entry `index`, by a restore from `snapshot`.
+    pub async fn hash_from(
+        &self,
+        timeline: &Timeline,
+        snapshot: SnapshotName,
+        index: Index,
+        temp_dir: &Path,
+    ) -> Result<u32, Failure> {
+        let (mut timeline, scratch) = (timeline.clone(), Scratch::within(temp_dir)?);
+        timeline.snapshots = vec![snapshot];
+        let (tables, _) = self.restore(&timeline, Target::Index(index), &scratch, None).await?;
+        let store = mvcc::Store::open(tables, StoreOptions::default()).map_err(failure)?;
+        let hashed =
+            store.hash_kv(Revision(0)).map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
+        Ok(hashed.hash)
+    }
+
+    /// Why the `restored` data must not be taken for the cluster's, as a sentence without its full stop. A suspect
+    /// snapshot is replayed up to the next sound one, if there is one, and compared with that.
+    pub async fn objection(
+        &self,
+        timeline: &Timeline,
+        restored: &Restored,
+        scratch: &Scratch,
+    ) -> Option<String> {
+        let Restored { snapshot, caveats, .. } = restored;
+        if let Some(mixture) = caveats.iter().find(|caveat| matches!(caveat, Caveat::TwoHistories(_))) {
+            return Some(mixture.to_string());
+        }
+        let suspicion = caveats.iter().find(|caveat| matches!(caveat, Caveat::Suspect(_)))?;
+        let is_sound =
+            |name: &&SnapshotName| name.at.index > snapshot.at.index && !timeline.about.suspects(name);
+        let next = *timeline.snapshots.iter().find(is_sound)?;
+        // If they can't be compared, the caveat remains as a warning.
+        let hash = async |from| self.hash_from(timeline, from, next.at.index, scratch.path()).await.ok();
+        (hash(*snapshot).await? != hash(next).await?).then(|| {
+            format!("{suspicion}. It leads to other keys or values than the cluster had with {}", next.at)
+        })
+    }
 }
 
 /// A bar for bytes on standard error. It appears only on a terminal.
@@ -137,11 +182,6 @@ pub fn choose_among<'a>(why: &str, timelines: impl IntoIterator<Item = &'a Timel
     };
     let lines: String = timelines.into_iter().map(line).collect();
     Failure::new(Exit::Error, format!("{why}. Choose one:{lines}"))
-}
-
-/// The caveat of a restore whose data may be those of either of two clusters.
-pub fn mixture(caveats: &[Caveat]) -> Option<&Caveat> {
-    caveats.iter().find(|caveat| matches!(caveat, Caveat::TwoHistories(_)))
 }
 
 /// The exit code tells a store that fails from a local file that does, and both from an archive that lacks something.

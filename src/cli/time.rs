@@ -17,7 +17,8 @@ pub fn parse(flag: &str, text: &str) -> Result<UnixMillis, Failure> {
     let logged = (upper.find('.') == Some(10)).then_some(&*upper);
     let since_1970 = if let Some(seconds) = upper.strip_prefix('@').or(logged) {
         seconds.parse::<f64>().ok().and_then(|_| duration(&format!("{seconds}S")))
-    } else if let Some(span) = upper.strip_suffix(" AGO") {
+    } else if let Some(span) = upper.strip_suffix(" AGO").filter(|_| !text.contains("M ")) {
+        // Elsewhere, a capital M stands for months.
         duration(span).and_then(|span| clock::now().checked_sub(span))
     } else {
         split_zone(&upper).and_then(|(local, zone)| {
@@ -148,9 +149,16 @@ mod tests {
             assert!(refusal(text).contains("2026-07-04T08:15:00Z for UTC"), "{text}");
         }
         let dates = ["2026-07-04", "2026-02-30T00:00Z", "1969-12-31T00:00Z", "03/01/2026 14:30 UTC"];
-        for text in
-            dates.into_iter().chain(["", "1Té", "@-1", "@5m", "@1772375407123", "-5m ago", "99999d ago"])
-        {
+        for text in dates.into_iter().chain([
+            "",
+            "1Té",
+            "@-1",
+            "@5m",
+            "@1772375407123",
+            "-5m ago",
+            "1M ago",
+            "99999d ago",
+        ]) {
             assert!(refusal(text).starts_with("--time ") && refusal(text).contains("15m ago"), "{text}");
         }
     }

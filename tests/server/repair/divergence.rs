@@ -55,6 +55,8 @@ async fn a_wrong_value_that_was_backed_up_is_not_restored_after_the_repair() {
     cluster.spawn_with(0, |member| member.line(&flags));
     cluster.spawn(1);
     until("the wrong value is backed up", async || restores(WRONG).await).await;
+    let listed = utl(["archive", "list"]).arg(&archive).succeed().await;
+    let time = listed.split(", ").nth(2).expect("the snapshot's time").to_owned();
 
     for n in [0, 1] {
         cluster[n].stop().await;
@@ -64,9 +66,11 @@ async fn a_wrong_value_that_was_backed_up_is_not_restored_after_the_repair() {
         cluster.spawn_with(n, |member| member.line(&flags));
     }
     repaired(&cluster, 0, 1).await;
-    cluster[0].logged("before its repair").await;
+    until("a warning", async || (0..3).any(|n| cluster.log(n).contains("before its repair"))).await;
     until("the sound value is backed up", async || restores(SOUND).await).await;
     assert!(!restores(WRONG).await);
+    let earlier = utl(["archive", "restore", "--dry-run", "--time", &time]).arg(&archive).run().await;
+    assert!(earlier.code == Some(1) && earlier.err.contains("leads to other keys or values"), "{earlier:?}");
 }
 
 #[tokio::test]

@@ -13,9 +13,7 @@ use crate::{
         utl::{format, show},
     },
     go,
-    mvcc::{self, StoreOptions},
     storage::OsDisk,
-    types::Revision,
 };
 
 const COLUMNS: [Column; 3] = [
@@ -47,6 +45,10 @@ pub fn verify(flags: &Flags) -> Outcome {
         for timeline in timelines {
             let (sound, damaged) = read(&archive, timeline, &temp_dir, flags.given("temp-dir")).await?;
             let mut findings = findings(&sound, &damaged);
+            findings.extend(timeline.lost_snapshots().map(|name| Finding::Bad(format!("{name} is missing"))));
+            if let Some(newest) = sound.snapshots.last().filter(|name| sound.about.suspects(name)) {
+                findings.push(Finding::Bad(format!("{newest}: {}", Caveat::Suspect(newest.writer))));
+            }
             let fork = archive::find_fork(&*archive.store, &sound, sound.end().index).await;
             findings.extend(fork.map(|fork| Finding::Bad(Caveat::TwoHistories(fork).to_string())));
             for chain in sound.chains().into_iter().filter(|_| flags.on("replay")) {
@@ -105,13 +107,17 @@ async fn read(
     let sound = timeline.without(damaged.iter().map(|damage| damage.object.as_str()));
     if !damaged.is_empty() {
         // A running cluster may have removed what is older than its retention. A hole shows as a gap.
-        let now = Catalog::read(store).await.map_err(failure)?.timelines;
-        let deltas = now.iter().flat_map(|now| &now.deltas).map(ToString::to_string);
-        let names: BTreeSet<_> =
-            deltas.chain(now.iter().flat_map(|now| &now.snapshots).map(ToString::to_string)).collect();
+        let names = names(archive).await?;
         damaged.retain(|damage| names.contains(&damage.object));
     }
     Ok((sound, damaged))
+}
+
+/// The names of the deltas and snapshots that the archive has now.
+async fn names(archive: &Opened) -> Result<BTreeSet<String>, Failure> {
+    let now = Catalog::read(&*archive.store).await.map_err(failure)?.timelines;
+    let deltas = now.iter().flat_map(|now| &now.deltas).map(ToString::to_string);
+    Ok(deltas.chain(now.iter().flat_map(|now| &now.snapshots).map(ToString::to_string)).collect())
 }
 
 /// What is wrong with a timeline, and what its `sound` objects can restore.
@@ -140,23 +146,20 @@ async fn replay(
     chain: Chain,
     temp_dir: &Path,
 ) -> Result<Finding, Failure> {
-    let hash = async |timeline: &Timeline| {
-        let scratch = Scratch::within(temp_dir)?;
-        let (tables, restored) =
-            archive.restore(timeline, Target::Index(chain.to.index), &scratch, None).await?;
-        let store = mvcc::Store::open(tables, StoreOptions::default()).map_err(failure)?;
-        let hash =
-            store.hash_kv(Revision(0)).map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
-        Ok::<_, Failure>((hash.hash, restored.snapshot))
-    };
-    let (by_newest, newest) = hash(timeline).await?;
-    if newest.at != chain.from {
-        let (by_oldest, oldest) = hash(&timeline.starting_by(chain.from.index)).await?;
-        if by_oldest != by_newest {
-            return Ok(Finding::Bad(format!(
-                "{oldest} and {newest} lead to different keys or values at {}",
-                chain.to
-            )));
+    let span = chain.from.index..=chain.to.index;
+    let snapshots = || timeline.snapshots.iter().copied().filter(|name| span.contains(&name.at.index));
+    let newest = snapshots().next_back().expect("a chain has no snapshot");
+    let by_newest = archive.hash_from(timeline, newest, chain.to.index, temp_dir).await?;
+    for oldest in snapshots().filter(|name| *name != newest) {
+        match archive.hash_from(timeline, oldest, chain.to.index, temp_dir).await {
+            Ok(by_oldest) if by_oldest == by_newest => break,
+            Ok(_) => {
+                let text = format!("{oldest} and {newest} lead to different keys or values at {}", chain.to);
+                return Ok(Finding::Bad(text));
+            }
+            // The retention has removed it meanwhile.
+            Err(_) if !names(archive).await?.contains(&oldest.to_string()) => {}
+            Err(failure) => return Err(failure),
         }
     }
     Ok(Finding::Good(format!("replayed up to {}, whose HashKV is {by_newest}", chain.to)))

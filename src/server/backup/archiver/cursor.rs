@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::{
     archive::{About, DeltaName, Listed, Object, SnapshotName, TimelineId, UnixMillis},
-    types::{Index, NodeId},
+    types::Index,
 };
 
 /// Members that upload at once use the same numbers. So a delta with entries after a snapshot may have a number that is a
@@ -25,7 +25,7 @@ pub(super) enum Reason {
     Old,
     /// The deltas since the last one are larger than it is, so that a restore would mostly replay.
     Outgrown,
-    /// This member wrote the last one before it was repaired, so it may have the damage.
+    /// The last one's writer was since repaired, accused or removed, so its data may have differed.
     Suspect,
     /// A recheck has found that the last one does not lead to the newest delta.
     Damaged,
@@ -180,11 +180,6 @@ impl Cursor {
         }
         (self.bytes_since_base > base.bytes.max(bytes_min)).then_some(Reason::Outgrown)
     }
-
-    /// The base, if `me` wrote it before its repair at the index `repaired`.
-    pub fn suspect(&self, me: NodeId, repaired: Index) -> Option<SnapshotName> {
-        self.base().filter(|base| base.writer == me && base.at.index < repaired)
-    }
 }
 
 #[cfg(test)]
@@ -192,7 +187,7 @@ mod tests {
     use super::*;
     use crate::{
         archive::{Link, Point},
-        types::{ClusterId, Revision},
+        types::{ClusterId, NodeId, Revision},
     };
 
     const ID: TimelineId = TimelineId { number: 1, cluster: ClusterId(1) };

@@ -1,10 +1,15 @@
 //! The archiver's task. Each round looks at the archive, uploads the deltas that are due, and starts the long work that is.
 
 mod clocks;
+mod suspects;
 mod upkeep;
 mod upload;
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
 
 use tokio::sync::{mpsc, oneshot};
 
@@ -60,7 +65,7 @@ pub(super) async fn run<R: Runtime>(
         schedule: remote.schedule,
         timelines: Timelines::new(Handle::clone(&handle), remote.clone()),
         retention: Retention::new(feed.archive.options),
-        repaired: Index(handle.ledger().index),
+        suspects: BTreeMap::from([(handle.id(), Index(handle.ledger().index))]),
         handle: Handle::clone(&handle),
         feed,
         remote,
@@ -138,8 +143,8 @@ struct Uploader<R: Runtime> {
     schedule: Schedule,
     timelines: Timelines<R>,
     retention: Retention,
-    /// The index of this member's last repair.
-    repaired: Index,
+    /// The members whose data may have been wrong before an index: this one before its last repair, and the accused.
+    suspects: BTreeMap<NodeId, Index>,
     start_job: mpsc::UnboundedSender<Job<BackendView<R>>>,
     state: State,
 }
@@ -149,6 +154,7 @@ impl<R: Runtime> Uploader<R> {
         let (feed, clock) = (self.feed.clone(), self.remote.clock.clone());
         let mut leader = self.handle.leaders();
         loop {
+            self.note_accused();
             feed.known().uploads = self.role().uploads();
             let wanted = feed.known().wanted;
             if std::mem::replace(&mut self.state.wanted, wanted) != wanted {
@@ -275,6 +281,7 @@ impl<R: Runtime> Uploader<R> {
         if due {
             self.upload_all(&mut cursor).await?;
         }
+        self.record_suspects(&mut cursor).await?;
         self.start_job(&mut cursor, survey).await?;
         if self.role().uploads() {
             self.record(&mut cursor).await?;
@@ -298,6 +305,8 @@ impl<R: Runtime> Uploader<R> {
             }
             self.record(&mut cursor).await?;
             self.record_clocks(&mut cursor).await?;
+            self.note_accused();
+            self.record_suspects(&mut cursor).await?;
             if cursor.is_restorable() || !self.state.job_runs {
                 return Ok(());
             }
@@ -368,6 +377,12 @@ impl<R: Runtime> Uploader<R> {
         known.owned = Some(Ownership { timeline: cursor.id, history, link: tail.link() });
         if !cursor.is_restorable() {
             known.unrestorable_since = known.unrestorable_since.into_iter().chain([missing_since]).min();
+            // The last process may have known of the damage for long.
+            if let Some(base) =
+                cursor.base().filter(|_| known.revision == Revision(0) && known.age_at_start == 0)
+            {
+                known.age_at_start = self.time().0.saturating_sub(base.at.time.0);
+            }
             drop(known);
             if self.state.chain == Chain::Whole {
                 self.report_gap("objects of its newest chain are missing or damaged");

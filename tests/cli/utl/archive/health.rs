@@ -5,6 +5,9 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use kontiki::wire::etcdserverpb::{
+    AlarmRequest, AlarmType, StatusRequest, alarm_request::AlarmAction, maintenance_client::MaintenanceClient,
+};
 use support::{cluster::Cluster, http::metric, server::Member, wait::until};
 
 use super::store::{Store, hash, put};
@@ -112,4 +115,37 @@ async fn a_start_rereads_the_chain() {
     let snapshot = store.objects(1).await.into_iter().find(|object| object["kind"] == "snapshot");
     store.replace(snapshot.expect("a snapshot")["name"].as_str().expect("a name"), Some(b"damaged")).await;
     server.member.start().await.logged("the backup has a gap").await;
+}
+
+#[tokio::test]
+async fn the_snapshot_of_an_accused_member_is_suspect_and_is_replaced() {
+    let store = Store::directory();
+    let server = store.member(Member::new()).start().await;
+    store.has(1, 1).await;
+    store.has(1, put(&server, "key", "value").await).await;
+    let mut client = MaintenanceClient::connect(server.url().to_owned()).await.expect("a connection");
+    let member_id = client.status(StatusRequest {}).await.expect("a status").into_inner().leader;
+    let alarm =
+        AlarmRequest { action: AlarmAction::Activate.into(), member_id, alarm: AlarmType::Corrupt.into() };
+    client.alarm(alarm).await.expect("an alarm");
+    until("verify fails", async || store.utl("verify").run().await.out.contains("named in a CORRUPT alarm"))
+        .await;
+    server.ctl().line("alarm disarm").succeed().await;
+    until("a new snapshot", async || store.utl("verify --replay").run().await.code == Some(0)).await;
+    let done = store.utl("restore --dry-run --revision 1").run().await;
+    assert!(done.code == Some(0) && done.err.contains("may not have been the cluster's"), "{done:?}");
+}
+
+#[tokio::test]
+async fn writes_that_a_forced_cluster_has_never_backed_up_count_as_a_gap() {
+    let store = Store::directory();
+    let server = store.member(Member::new()).start().await;
+    store.has(1, 1).await;
+    store.go_away();
+    put(&server, "key", "value").await;
+    server.stop().await;
+    store.come_back();
+    let forced = server.member.clone().flag("--force-new-cluster").start().await;
+    store.has(2, 2).await;
+    assert_eq!(metric(forced.url(), GAPS).await, Some(1.0));
 }

@@ -46,7 +46,7 @@ async fn a_drill_is_never_taken_for_production() {
         server.ctl().line("undo key --rev 3 --yes --archive").arg(&store.url).succeed().await;
         assert_eq!(server.ctl().line("get key").succeed().await, expected);
     }
-    for (timeline, expected) in [(3, 1_000_000_001), (4, 2_000_000_001)] {
+    for (timeline, expected) in [(3, 1_000_000_003), (4, 2_000_000_003)] {
         let (bumped, warned) = restore(&store, &timeline.to_string(), "--revision 2 --auto-bump").await;
         assert_eq!((put(&bumped, "key", "new").await, warned.as_str()), (expected, ""));
         store.has(timeline, expected).await;

@@ -60,10 +60,10 @@ impl<R: Runtime> Uploader<R> {
     pub(super) async fn start_job(&mut self, cursor: &mut Cursor, surveyed: bool) -> Result<(), Fault> {
         let (options, now) = (self.feed.archive.options, self.now());
         let bytes_min = OUTGROWN_BACKLOGS.saturating_mul(self.feed.backlog().bytes_max() as u64);
-        let suspect = cursor.suspect(self.handle.id(), self.repaired);
+        let suspect = self.has_suspect_base(cursor).then_some(Reason::Suspect);
         let is_wanted = cursor.base().is_some_and(|base| base.at.index < self.state.wanted);
         let due = cursor.snapshot_due(self.time(), options.snapshot_interval, bytes_min);
-        let reason = is_wanted.then_some(Reason::Requested).or(due).or(suspect.map(|_| Reason::Suspect));
+        let reason = is_wanted.then_some(Reason::Requested).or(due).or(suspect);
         // A member whose data differ from the others' must not put them in the place of good snapshots.
         let Some(reason) = reason.filter(|_| !self.state.job_runs && !self.handle.is_accused()) else {
             self.state.job_due_since = None;
@@ -99,13 +99,6 @@ impl<R: Runtime> Uploader<R> {
         } else {
             self.snapshot(cursor, false).await?;
             tracing::info!(timeline = %cursor.id, ?reason, "taking a full snapshot for the backup");
-            if let Some(suspect) = suspect {
-                tracing::warn!(
-                    snapshot = %suspect,
-                    "this member wrote a full snapshot before its repair, which may have the damage. If the backup has \
-                     an older one, delete this object: its moments are then restored from that one"
-                );
-            }
         }
         Ok(())
     }

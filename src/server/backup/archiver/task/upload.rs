@@ -132,19 +132,30 @@ impl<R: Runtime> Uploader<R> {
             self.state.announced = Some(self.now().after(pause));
             return Ok(false);
         }
-        if let Some(last) = last {
-            self.report_gap(&format!("entries after {} were gone before they could be backed up", last.end));
-        } else if self.timelines.own().is_some_and(|own| own != cursor.id) && cursor.about.parent.is_none() {
-            self.report_gap("this member's timeline is gone, or has another cluster's history");
-        } else if self.timelines.own() != Some(cursor.id)
-            && cursor.about.parent.is_some_and(|parent| parent.history == self.timelines.history())
-        {
-            self.report_gap("a copy of this cluster's data directories has written to its timeline");
+        if let Some(cause) = self.gap_before(&cursor) {
+            self.report_gap(&cause);
         }
         self.record(&mut cursor).await?;
         self.snapshot(&mut cursor, true).await?;
         self.timelines.adopt(&cursor).await;
         Ok(true)
+    }
+
+    /// Why history is missing before a chain that begins now, if any is.
+    fn gap_before(&self, cursor: &Cursor) -> Option<String> {
+        if let Some(last) = cursor.tail {
+            return Some(format!("entries after {} were gone before they could be backed up", last.end));
+        }
+        self.timelines.own().filter(|own| *own != cursor.id)?;
+        match cursor.about.parent {
+            None => Some("this member's timeline is gone, or has another cluster's history".into()),
+            Some(parent) if parent.history == self.timelines.history() => {
+                Some("a copy of this cluster's data directories has written to its timeline".into())
+            }
+            Some(parent) => (parent.at.revision < self.handle.state().store().revision()).then(|| {
+                format!("the changes after {} were not backed up before a new timeline began", parent.at)
+            }),
+        }
     }
 
     /// Starts a full snapshot. A delta ends where it is, so that the others know the place and who is at work.
