@@ -105,6 +105,13 @@ pub(crate) enum Relation {
 }
 
 impl Past {
+    /// Whether both have applied one log to different data: they were restored to different revisions, and connected before
+    /// they could show that. A quorum then confirms both states, so neither proves the other wrong.
+    pub fn shares_only_log(&self, other: &Self) -> bool {
+        let origins = self.history.zip(other.history).map(|(own, its)| (own.origin.0, its.origin.0));
+        origins.is_some_and(|(own, its)| own != its && own as u32 == its as u32)
+    }
+
     /// Compares a member's own past with a state that a quorum has confirmed as the newest afterwards.
     pub fn relation_to(&self, present: &Self) -> Relation {
         match self.history.zip(present.history) {
@@ -196,6 +203,16 @@ mod tests {
                 "{one:?}, {other:?}"
             );
         }
+    }
+
+    #[test]
+    fn the_same_first_command_on_other_data_is_told_from_another_log() {
+        let past = |(revision, command): (i64, &[u8; 5])| Past {
+            history: Some(HistoryId::of_first_command(Revision(revision), command)),
+            ..Past::default()
+        };
+        let others = [(2, b"first"), (3, b"first"), (3, b"again")].map(past);
+        assert_eq!(others.map(|other| others[0].shares_only_log(&other)), [false, true, false]);
     }
 
     #[test]

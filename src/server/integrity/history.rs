@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     error::Fault,
+    membership::majority,
     node::{HistoryId, Origin, Relation},
     runtime::{Clock, Entropy, PeerNet, Runtime},
     types::NodeId,
@@ -29,6 +30,9 @@ use crate::{
 
 /// The first pause between two rounds of requests, and the longest.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(15));
+
+const RESTORED_APART: &str = "this member has another history than its peers: they were restored to different revisions. \
+     Restore all members from the same backup";
 
 /// Asks the peers after each start, until all have responded and the identity is known.
 pub(super) async fn learn<R: Runtime>(handle: CheckedMember<R>) {
@@ -56,7 +60,13 @@ async fn ask_peers<R: Runtime>(handle: &CheckedMember<R>) -> Result<bool, Fault>
             Ok(_) | Err(_) => None,
         }
     };
-    let responses = join_all(members.iter().copied().filter(|id| *id != handle.id()).map(ask)).await;
+    let mut responses = join_all(members.iter().copied().filter(|id| *id != handle.id()).map(ask)).await;
+    let odd =
+        responses.extract_if(.., |present| present.is_some_and(|its| own.shares_only_log(&its))).count();
+    if odd > 0 && responses.iter().flatten().count() + 1 < majority(members.len()) {
+        // Nothing is stored: at the next start the origins keep the two sides apart, and the majority serves.
+        return Err(Fault::Refused(RESTORED_APART.into()));
+    }
     for present in responses.iter().flatten() {
         if let Relation::Other(evidence) = own.relation_to(present) {
             handle.stop_for_other_history(&evidence);
