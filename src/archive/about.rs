@@ -61,7 +61,7 @@ pub(crate) enum Fact {
     Skew(ClockSkew),
     /// At this time, the cluster had a quorum and no change after this entry.
     Heartbeat(Point),
-    /// This member's snapshots up to this entry may not have the cluster's data: it was repaired or accused afterwards.
+    /// This member's snapshot at this entry may not have the cluster's data.
     Suspect(NodeId, Index),
     /// The cluster had keys of the v2 API, which the archive lacks.
     V2Keys,
@@ -109,7 +109,7 @@ impl Fact {
                 from: Index(number(from)?),
                 millis: millis.parse().ok()?,
             }),
-            ["suspect", member, until] => Self::Suspect(member.parse().ok()?, Index(number(until)?)),
+            ["suspect", member, index] => Self::Suspect(member.parse().ok()?, Index(number(index)?)),
             ["v2-keys"] => Self::V2Keys,
             _ => return None,
         })
@@ -133,7 +133,7 @@ impl fmt::Display for Fact {
             Self::Skew(ClockSkew { member, from, millis }) => {
                 write!(f, "clock-skew_{member}_{from}_{millis}")
             }
-            Self::Suspect(member, until) => write!(f, "suspect_{member}_{until}"),
+            Self::Suspect(member, index) => write!(f, "suspect_{member}_{index}"),
             Self::V2Keys => f.write_str("v2-keys"),
         }
     }
@@ -149,7 +149,7 @@ pub(crate) struct About {
     pub heartbeats: Vec<Point>,
     pub has_v2_keys: bool,
     pub clocks: Clocks,
-    suspects: Vec<(NodeId, Index)>,
+    pub suspects: Vec<(NodeId, Index)>,
 }
 
 impl About {
@@ -162,7 +162,7 @@ impl About {
 
     /// See [`Fact::Suspect`].
     pub fn suspects(&self, snapshot: &SnapshotName) -> bool {
-        self.suspects.iter().any(|(member, until)| snapshot.writer == *member && snapshot.at.index <= *until)
+        self.suspects.contains(&(snapshot.writer, snapshot.at.index))
     }
 
     pub fn add(&mut self, fact: Fact) {
@@ -179,7 +179,7 @@ impl About {
             }
             Fact::Step(step) => self.clocks.add_step(step),
             Fact::Skew(skew) => self.clocks.add_skew(skew),
-            Fact::Suspect(member, until) => self.suspects.push((member, until)),
+            Fact::Suspect(member, index) => self.suspects.push((member, index)),
             Fact::V2Keys => self.has_v2_keys = true,
         }
     }

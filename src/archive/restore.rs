@@ -39,7 +39,7 @@ pub enum Caveat {
     SetBack(Point, Point),
     /// Two clusters have written to the timeline, from this entry on.
     TwoHistories(Index),
-    /// The snapshot is from this member, which was later repaired or named in a CORRUPT alarm.
+    /// The snapshot is from this member, which was later repaired, named in a CORRUPT alarm, or lost before a check.
     Suspect(NodeId),
     /// The cluster had keys of the v2 API.
     V2Keys,
@@ -69,8 +69,8 @@ impl fmt::Display for Caveat {
             ),
             Self::Suspect(member) => write!(
                 f,
-                "the snapshot is from member {member}, which was later repaired or named in a CORRUPT alarm, so its \
-                 data may not have been the cluster's"
+                "the snapshot is from member {member}, which was later repaired, named in a CORRUPT alarm, or \
+                 lost before a check, so its data may not have been the cluster's"
             ),
             Self::V2Keys => f.write_str("the cluster had keys of the v2 API, which an archive leaves out"),
         }
@@ -219,7 +219,11 @@ impl<'a> Restore<'a> {
         let mut reader = SnapshotReader::new(self.store);
         loop {
             let snapshot = self.snapshot;
-            let fetched = match reader.check_history(&self.timeline, &snapshot).await? {
+            let fetched = match reader
+                .check_history(&self.timeline, &snapshot)
+                .await?
+                .and(self.check_detour().await?)
+            {
                 Ok(()) => reader.fetch(&snapshot, disk, path, &mut |bytes| self.advance(bytes)).await?,
                 Err(damage) => Err(damage),
             };
@@ -231,6 +235,22 @@ impl<'a> Restore<'a> {
             (self.snapshot, self.progress) =
                 planned.map_err(|fault| reader.denied.take().unwrap_or(fault))?;
         }
+    }
+
+    /// Reads the deltas that are needed only to avoid a suspect snapshot: during the replay it is too late to take that.
+    async fn check_detour(&self) -> Checked<()> {
+        let is_avoided =
+            |name: &&SnapshotName| self.timeline.about.suspects(name) && self.target.includes(name.at);
+        let Some(avoided) = self.timeline.snapshots.iter().rfind(is_avoided) else { return Ok(Ok(())) };
+        let mut path = self.timeline.path(self.snapshot.link());
+        path.retain(|name| name.end.index <= avoided.at.index);
+        let mut deltas = ReadAhead::deltas(self.store, &path);
+        for name in &path {
+            if let Err(damage) = deltas.delta(name).await? {
+                return Ok(Err(damage));
+            }
+        }
+        Ok(Ok(()))
     }
 
     /// Applies the entries up to the target. `tables` have the rows of the fetched snapshot, and `write` writes to them.

@@ -340,7 +340,7 @@ fn a_child_whose_clock_was_ahead_may_have_existed_since_its_branch() {
 
 #[test]
 fn a_suspect_snapshot_is_the_last_choice() {
-    let (cluster, ..) = two_snapshots();
+    let (cluster, _, deltas) = two_snapshots();
     let [first, second] = cluster.timeline().snapshots[..] else { panic!() };
     let suspect = SnapshotName { writer: NodeId(2), ..second };
     let bytes = cluster.store.objects().remove(&second.to_string()).unwrap();
@@ -348,7 +348,7 @@ fn a_suspect_snapshot_is_the_last_choice() {
     cluster.store.objects().extend([(suspect.to_string(), bytes), (fact, Bytes::new())]);
     let restore = || cluster.restore(Target::End).map(|(done, _)| (done.snapshot, done.caveats)).unwrap();
     assert_eq!(restore(), (first, vec![]));
-    cluster.damage(&first.to_string());
+    cluster.damage(&deltas[1]);
     assert_eq!(restore(), (suspect, vec![Caveat::Suspect(NodeId(2))]));
 }
 

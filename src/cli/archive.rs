@@ -130,8 +130,7 @@ impl Opened {
         Ok(hashed.hash)
     }
 
-    /// Why the `restored` data must not be taken for the cluster's, as a sentence without its full stop. A suspect
-    /// snapshot is replayed up to the next sound one, if there is one, and compared with that.
+    /// Why the `restored` data must not be taken for the cluster's, as a sentence without its full stop.
     pub async fn objection(
         &self,
         timeline: &Timeline,
@@ -143,14 +142,23 @@ impl Opened {
             return Some(mixture.to_string());
         }
         let suspicion = caveats.iter().find(|caveat| matches!(caveat, Caveat::Suspect(_)))?;
+        let next = self.contradiction(timeline, *snapshot, scratch.path()).await?;
+        Some(format!("{suspicion}. It leads to other keys or values than the cluster had with {}", next.at))
+    }
+
+    /// The next sound snapshot, if a replay from the `suspect` one leads to other keys or values. None also if the two
+    /// can't be compared.
+    pub async fn contradiction(
+        &self,
+        timeline: &Timeline,
+        suspect: SnapshotName,
+        temp_dir: &Path,
+    ) -> Option<SnapshotName> {
         let is_sound =
-            |name: &&SnapshotName| name.at.index > snapshot.at.index && !timeline.about.suspects(name);
+            |name: &&SnapshotName| name.at.index > suspect.at.index && !timeline.about.suspects(name);
         let next = *timeline.snapshots.iter().find(is_sound)?;
-        // If they can't be compared, the caveat remains as a warning.
-        let hash = async |from| self.hash_from(timeline, from, next.at.index, scratch.path()).await.ok();
-        (hash(*snapshot).await? != hash(next).await?).then(|| {
-            format!("{suspicion}. It leads to other keys or values than the cluster had with {}", next.at)
-        })
+        let hash = async |from| self.hash_from(timeline, from, next.at.index, temp_dir).await.ok();
+        (hash(suspect).await? != hash(next).await?).then_some(next)
     }
 }
 

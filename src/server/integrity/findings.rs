@@ -72,6 +72,8 @@ pub(super) struct Findings<R: Runtime> {
     pub ledger: Ledger,
     /// Members whose state hash is not a quorum's, and where, until that is acted on.
     pub outvoted: BTreeMap<NodeId, Index>,
+    /// The last check at which each other member had this member's digest.
+    pub agreed: BTreeMap<NodeId, Index>,
     /// The index that the tables had when they were opened. What is said of earlier ones is not about them.
     pub opened_at: Index,
 }
@@ -110,6 +112,7 @@ impl<R: Runtime> Integrity<R> {
             is_log_damaged: false,
             ledger: Ledger::read(&runtime.disk(), paths),
             outvoted: BTreeMap::new(),
+            agreed: BTreeMap::new(),
             opened_at: machine.applied(),
         };
         Arc::new(Self {

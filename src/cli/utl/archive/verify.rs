@@ -64,9 +64,7 @@ pub fn verify(flags: &Flags) -> Outcome {
                     Finding::Bad(why) => [Cell::of(timeline.id), Cell::of("BAD"), Cell::of(why)],
                 });
             }
-            if timeline.about.has_v2_keys {
-                tell!("Warning: timeline {}: {}.", timeline.id, Caveat::V2Keys);
-            }
+            warn_of_omissions(timeline);
         }
         show(report::print(format, &COLUMNS, Count::Many, &rows))?;
         match bad {
@@ -77,6 +75,23 @@ pub fn verify(flags: &Flags) -> Outcome {
             )),
         }
     })
+}
+
+fn warn_of_omissions(timeline: &Timeline) {
+    if let Some((delta, snapshot)) = timeline.deltas.first().zip(timeline.snapshots.first())
+        && delta.end.revision < snapshot.at.revision
+    {
+        tell!(
+            "Warning: timeline {} has changes from {} on, but no snapshot before {}. Unless the retention is removing \
+             them, a snapshot was deleted or never finished.",
+            timeline.id,
+            delta.end,
+            snapshot.at
+        );
+    }
+    if timeline.about.has_v2_keys {
+        tell!("Warning: timeline {}: {}.", timeline.id, Caveat::V2Keys);
+    }
 }
 
 /// Returns the sound objects and the damaged ones. Unless it `needs_files`, it does without a directory that it can't use.
@@ -149,6 +164,12 @@ async fn replay(
     let span = chain.from.index..=chain.to.index;
     let snapshots = || timeline.snapshots.iter().copied().filter(|name| span.contains(&name.at.index));
     let newest = snapshots().next_back().expect("a chain has no snapshot");
+    // A later compaction may hide the difference at the chain's end.
+    if let Some(oldest) = snapshots().next().filter(|name| timeline.about.suspects(name))
+        && let Some(next) = archive.contradiction(timeline, oldest, temp_dir).await
+    {
+        return Ok(Finding::Bad(format!("{oldest} leads to other keys or values than {next} has")));
+    }
     let by_newest = archive.hash_from(timeline, newest, chain.to.index, temp_dir).await?;
     for oldest in snapshots().filter(|name| *name != newest) {
         match archive.hash_from(timeline, oldest, chain.to.index, temp_dir).await {

@@ -217,8 +217,12 @@ impl<C: Clock> Jobs<C> {
             let Some(last) = expired.pop() else { break };
             after = last;
         }
-        let (steps, skews) = self.remote.about(kept.timeline).await?.clocks.expired(kept.at.index);
-        for fact in skews.into_iter().map(Fact::Skew).chain(steps.into_iter().map(Fact::Step)) {
+        let about = self.remote.about(kept.timeline).await?;
+        let (steps, skews) = about.clocks.expired(kept.at.index);
+        let suspects = about.suspects.into_iter().filter(|(_, index)| *index < kept.at.index);
+        let mut facts: Vec<_> = suspects.map(|(member, index)| Fact::Suspect(member, index)).collect();
+        facts.extend(skews.into_iter().map(Fact::Skew).chain(steps.into_iter().map(Fact::Step)));
+        for fact in facts {
             self.remote.delete(fact.name_in(kept.timeline)).await?;
         }
         if deltas + older.len() > 0 {

@@ -66,7 +66,7 @@ pub(super) async fn run<R: Runtime>(
         timelines: Timelines::new(Handle::clone(&handle), remote.clone()),
         retention: Retention::new(feed.archive.options),
         suspects: BTreeMap::from([(handle.id(), Index(handle.ledger().index))]),
-        handle: Handle::clone(&handle),
+        handle,
         feed,
         remote,
         start_job,
@@ -122,6 +122,8 @@ struct State {
     /// How far the archive's times were compared with this member's, and the results that are not recorded yet.
     compared: Index,
     skews: VecDeque<ClockSkew>,
+    /// Since when the newest snapshot's writer is unreachable.
+    writer_away_since: Option<Instant>,
     /// When this member last wrote a delta or a heartbeat.
     written: Instant,
     /// The last request for a snapshot that was noticed.
@@ -137,7 +139,7 @@ struct State {
 }
 
 struct Uploader<R: Runtime> {
-    handle: Handle<R>,
+    handle: CheckedMember<R>,
     feed: Arc<Feed>,
     remote: Arc<Remote<R::Clock>>,
     schedule: Schedule,
@@ -378,9 +380,8 @@ impl<R: Runtime> Uploader<R> {
         if !cursor.is_restorable() {
             known.unrestorable_since = known.unrestorable_since.into_iter().chain([missing_since]).min();
             // The last process may have known of the damage for long.
-            if let Some(base) =
-                cursor.base().filter(|_| known.revision == Revision(0) && known.age_at_start == 0)
-            {
+            let may_be_old = known.revision == Revision(0) || cursor.damaged == cursor.base();
+            if let Some(base) = cursor.base().filter(|_| may_be_old && known.age_at_start == 0) {
                 known.age_at_start = self.time().0.saturating_sub(base.at.time.0);
             }
             drop(known);

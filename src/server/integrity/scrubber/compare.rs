@@ -68,8 +68,14 @@ pub(super) async fn digests<R: Runtime>(
     let config = state::position(&*moment.view).map(|at| at.config).unwrap_or_default();
     let others =
         config.members().filter(|id| *id != handle.id() && handle.links().capabilities(*id).answers_calls);
-    let mut answers: FuturesUnordered<_> =
-        others.map(|id| async move { Some((id, digest_of(handle, id, index).await?)) }).collect();
+    let request = |id| async move {
+        let response = digest_of(handle, id, index).await?;
+        if matches!(response, Response::Digest(digest) if digest == own) {
+            handle.integrity.findings().agreed.insert(id, index);
+        }
+        Some((id, response))
+    };
+    let mut answers: FuturesUnordered<_> = others.map(request).collect();
     let (mut digests, mut damaged) = (BTreeMap::from([(handle.id(), own)]), Vec::new());
     while matches!(Verdict::of(handle.id(), &config, &digests), Verdict::Split | Verdict::Unknown)
         && let Some(answer) = answers.next().await

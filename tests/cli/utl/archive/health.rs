@@ -149,3 +149,18 @@ async fn writes_that_a_forced_cluster_has_never_backed_up_count_as_a_gap() {
     store.has(2, 2).await;
     assert_eq!(metric(forced.url(), GAPS).await, Some(1.0));
 }
+
+#[tokio::test]
+async fn the_snapshot_of_a_member_that_is_lost_before_a_check_is_replaced() {
+    let store = Store::directory();
+    let unchecked = |_, member| store.member(member).flag("--corrupt-check-time=1h");
+    let cluster = Cluster::new(3, unchecked).start().await;
+    store.has(1, 1).await;
+    let taken = cluster[0].ctl().line("archive snapshot").succeed().await;
+    let name = taken.trim().rsplit(", ").next().expect("a name");
+    let has_written = |n: &usize| cluster.log(*n).contains(name);
+    until("its writer has logged it", async || (0..3).any(|n| has_written(&n))).await;
+    cluster[(0..3).find(has_written).expect("a writer")].kill();
+    until("it is suspect", async || (0..3).any(|n| cluster.log(n).contains("restores avoid it"))).await;
+    until("a new snapshot", async || store.utl("verify").run().await.code == Some(0)).await;
+}

@@ -4,7 +4,7 @@ use super::Uploader;
 use crate::{
     archive::{Fact, SnapshotName},
     error::Fault,
-    runtime::Runtime,
+    runtime::{PeerNet as _, Runtime},
     server::backup::archiver::cursor::Cursor,
     state::AlarmKind,
 };
@@ -19,24 +19,37 @@ impl<R: Runtime> Uploader<R> {
     }
 
     pub(super) async fn record_suspects(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
-        for (snapshot, _) in cursor.snapshots.clone().into_iter().rev() {
-            let SnapshotName { writer, at, .. } = snapshot;
-            if self.suspects.get(&writer).is_some_and(|until| at.index < *until)
-                && !cursor.about.suspects(&snapshot)
-            {
+        let orphan = self.orphaned_base(cursor);
+        for (snapshot @ SnapshotName { writer, at, .. }, _) in cursor.snapshots.clone() {
+            let is_accused = self.suspects.get(&writer).is_some_and(|until| at.index < *until);
+            if (is_accused || orphan == Some(snapshot)) && !cursor.about.suspects(&snapshot) {
                 self.timelines.record(cursor, Fact::Suspect(writer, at.index)).await?;
                 tracing::warn!(
                     %snapshot,
-                    "a member wrote full snapshots up to this one before its repair or its CORRUPT alarm; restores avoid them"
+                    "a member wrote this full snapshot before its repair, its CORRUPT alarm or its loss; restores avoid it"
                 );
             }
         }
         Ok(())
     }
 
-    /// Whether the newest snapshot should be replaced. A member may have been removed for an alarm that nobody has recorded.
-    pub(super) fn has_suspect_base(&self, cursor: &Cursor) -> bool {
-        let is_removed = |base: &SnapshotName| self.handle.view().roster.is_removed(base.writer);
-        cursor.base().is_some_and(|base| cursor.about.suspects(&base) || is_removed(&base))
+    /// The newest snapshot, if its writer is gone and no check has cleared it since. A member that finds its data outvoted
+    /// stops without an alarm, and may never finish its repair.
+    fn orphaned_base(&mut self, cursor: &Cursor) -> Option<SnapshotName> {
+        let (handle, now, since) = (&self.handle, self.now(), self.state.writer_away_since.take());
+        let base @ SnapshotName { writer, at, .. } = cursor.base()?;
+        let has_quorum = self.feed.timing().cut_off_since(now).is_none();
+        if writer == handle.id()
+            || handle.has_agreed(writer, at.index)
+            || !has_quorum
+            || !self.role().uploads()
+        {
+            return None;
+        } else if handle.view().roster.is_removed(writer) {
+            return Some(base);
+        }
+        self.state.writer_away_since =
+            handle.links().active_since(writer).is_none().then(|| since.unwrap_or(now));
+        (now >= self.schedule.survey_after(self.state.writer_away_since?)).then_some(base)
     }
 }

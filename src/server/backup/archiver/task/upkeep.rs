@@ -60,7 +60,7 @@ impl<R: Runtime> Uploader<R> {
     pub(super) async fn start_job(&mut self, cursor: &mut Cursor, surveyed: bool) -> Result<(), Fault> {
         let (options, now) = (self.feed.archive.options, self.now());
         let bytes_min = OUTGROWN_BACKLOGS.saturating_mul(self.feed.backlog().bytes_max() as u64);
-        let suspect = self.has_suspect_base(cursor).then_some(Reason::Suspect);
+        let suspect = cursor.base().filter(|base| cursor.about.suspects(base)).map(|_| Reason::Suspect);
         let is_wanted = cursor.base().is_some_and(|base| base.at.index < self.state.wanted);
         let due = cursor.snapshot_due(self.time(), options.snapshot_interval, bytes_min);
         let reason = is_wanted.then_some(Reason::Requested).or(due).or(suspect);
