@@ -7,14 +7,14 @@ use std::{fmt, io};
 
 use super::{
     clocks::{ClockSkew, ClockStep, Clocks},
-    names::{SnapshotName, TimelineId, link, number},
+    names::{TimelineId, link, number},
     point::{Link, Point, UnixMillis},
     store::Listed,
 };
 use crate::{
     node::HistoryId,
     storage::{Disk, OpenMode, Paths, StagedFile, read_all},
-    types::{Index, NodeId, Revision},
+    types::{Index, Revision},
 };
 
 /// The file in which a restore passes the [`Parent`] to its member.
@@ -61,8 +61,6 @@ pub(crate) enum Fact {
     Skew(ClockSkew),
     /// At this time, the cluster had a quorum and no change after this entry.
     Heartbeat(Point),
-    /// This member's snapshot at this entry may not have the cluster's data.
-    Suspect(NodeId, Index),
     /// The cluster had keys of the v2 API, which the archive lacks.
     V2Keys,
 }
@@ -109,7 +107,6 @@ impl Fact {
                 from: Index(number(from)?),
                 millis: millis.parse().ok()?,
             }),
-            ["suspect", member, index] => Self::Suspect(member.parse().ok()?, Index(number(index)?)),
             ["v2-keys"] => Self::V2Keys,
             _ => return None,
         })
@@ -133,7 +130,6 @@ impl fmt::Display for Fact {
             Self::Skew(ClockSkew { member, from, millis }) => {
                 write!(f, "clock-skew_{member}_{from}_{millis}")
             }
-            Self::Suspect(member, index) => write!(f, "suspect_{member}_{index}"),
             Self::V2Keys => f.write_str("v2-keys"),
         }
     }
@@ -149,7 +145,6 @@ pub(crate) struct About {
     pub heartbeats: Vec<Point>,
     pub has_v2_keys: bool,
     pub clocks: Clocks,
-    pub suspects: Vec<(NodeId, Index)>,
 }
 
 impl About {
@@ -160,26 +155,23 @@ impl About {
         about
     }
 
-    /// See [`Fact::Suspect`].
-    pub fn suspects(&self, snapshot: &SnapshotName) -> bool {
-        self.suspects.contains(&(snapshot.writer, snapshot.at.index))
-    }
-
     pub fn add(&mut self, fact: Fact) {
         match fact {
             Fact::Claim(link) => self.claims.push(link),
             Fact::History(id) => {
                 self.history = self.history.filter(|known| known.forks > id.forks).or(Some(id))
             }
-            // Each member of a cluster is restored at another time. The earliest one is listed first.
-            Fact::Parent(parent) => self.parent = self.parent.or(Some(parent)),
+            // Each member of a cluster is restored at another time, and by mistake perhaps to another moment.
+            Fact::Parent(parent) => {
+                self.parent =
+                    self.parent.into_iter().chain([parent]).min_by_key(|one| (one.at.index, one.since))
+            }
             Fact::Heartbeat(at) => {
                 self.heartbeats.push(at);
                 self.heartbeats.sort_by_key(|at| (at.index, at.time));
             }
             Fact::Step(step) => self.clocks.add_step(step),
             Fact::Skew(skew) => self.clocks.add_skew(skew),
-            Fact::Suspect(member, index) => self.suspects.push((member, index)),
             Fact::V2Keys => self.has_v2_keys = true,
         }
     }

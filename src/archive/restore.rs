@@ -19,7 +19,7 @@ use crate::{
     state::Rows,
     storage::{Backend, Disk},
     table::{Batch, Tables},
-    types::{Index, NodeId},
+    types::Index,
 };
 
 /// About how many bytes of rows make one batch.
@@ -39,8 +39,6 @@ pub enum Caveat {
     SetBack(Point, Point),
     /// Two clusters have written to the timeline, from this entry on.
     TwoHistories(Index),
-    /// The snapshot is from this member, which was later repaired, named in a CORRUPT alarm, or lost before a check.
-    Suspect(NodeId),
     /// The cluster had keys of the v2 API.
     V2Keys,
 }
@@ -66,11 +64,6 @@ impl fmt::Display for Caveat {
                 f,
                 "two clusters have written to this timeline, from entry {index} on; a restore has the data \
                  of either one"
-            ),
-            Self::Suspect(member) => write!(
-                f,
-                "the snapshot is from member {member}, which was later repaired, named in a CORRUPT alarm, or \
-                 lost before a check, so its data may not have been the cluster's"
             ),
             Self::V2Keys => f.write_str("the cluster had keys of the v2 API, which an archive leaves out"),
         }
@@ -219,11 +212,7 @@ impl<'a> Restore<'a> {
         let mut reader = SnapshotReader::new(self.store);
         loop {
             let snapshot = self.snapshot;
-            let fetched = match reader
-                .check_history(&self.timeline, &snapshot)
-                .await?
-                .and(self.check_detour().await?)
-            {
+            let fetched = match reader.check_history(&self.timeline, &snapshot).await? {
                 Ok(()) => reader.fetch(&snapshot, disk, path, &mut |bytes| self.advance(bytes)).await?,
                 Err(damage) => Err(damage),
             };
@@ -235,22 +224,6 @@ impl<'a> Restore<'a> {
             (self.snapshot, self.progress) =
                 planned.map_err(|fault| reader.denied.take().unwrap_or(fault))?;
         }
-    }
-
-    /// Reads the deltas that are needed only to avoid a suspect snapshot: during the replay it is too late to take that.
-    async fn check_detour(&self) -> Checked<()> {
-        let is_avoided =
-            |name: &&SnapshotName| self.timeline.about.suspects(name) && self.target.includes(name.at);
-        let Some(avoided) = self.timeline.snapshots.iter().rfind(is_avoided) else { return Ok(Ok(())) };
-        let mut path = self.timeline.path(self.snapshot.link());
-        path.retain(|name| name.end.index <= avoided.at.index);
-        let mut deltas = ReadAhead::deltas(self.store, &path);
-        for name in &path {
-            if let Err(damage) = deltas.delta(name).await? {
-                return Ok(Err(damage));
-            }
-        }
-        Ok(Ok(()))
     }
 
     /// Applies the entries up to the target. `tables` have the rows of the fetched snapshot, and `write` writes to them.
@@ -269,9 +242,6 @@ impl<'a> Restore<'a> {
         }
         self.caveats
             .extend(find_fork(self.store, &self.timeline, replay.at.index).await.map(Caveat::TwoHistories));
-        if self.timeline.about.suspects(&self.snapshot) {
-            self.caveats.push(Caveat::Suspect(self.snapshot.writer));
-        }
         (self.report)(Progress { done: self.progress.total, ..self.progress });
         Ok(Restored { at: replay.at, snapshot: self.snapshot, damaged: self.damaged, caveats: self.caveats })
     }
@@ -337,19 +307,17 @@ fn needed(timeline: &Timeline, from: Link, target: Target) -> Vec<DeltaName> {
     path
 }
 
-/// Chooses the newest snapshot that leads to the target, and a suspect one only if no other does.
+/// Chooses the newest snapshot that leads to the target.
 fn plan(timeline: &Timeline, target: Target, damaged: &[Damage]) -> Result<(SnapshotName, Progress), Fault> {
-    let from = |snapshot: &SnapshotName| {
-        let path = needed(timeline, snapshot.link(), target);
-        check_end(timeline, target, path.last().map_or(snapshot.at, |last| last.end), damaged)?;
-        let total = snapshot.bytes + path.iter().map(|name| name.bytes).sum::<u64>();
-        Ok((*snapshot, Progress { done: 0, total }))
-    };
-    let mut snapshots: Vec<_> =
-        timeline.snapshots.iter().rev().filter(|name| target.includes(name.at)).collect();
-    let newest = *snapshots.first().ok_or_else(|| too_early(timeline, target, damaged))?;
-    snapshots.sort_by_key(|name| timeline.about.suspects(name));
-    snapshots.into_iter().map(from).find(Result::is_ok).unwrap_or_else(|| from(newest))
+    let mut plans =
+        timeline.snapshots.iter().rev().filter(|snapshot| target.includes(snapshot.at)).map(|snapshot| {
+            let path = needed(timeline, snapshot.link(), target);
+            check_end(timeline, target, path.last().map_or(snapshot.at, |last| last.end), damaged)?;
+            let total = snapshot.bytes + path.iter().map(|name| name.bytes).sum::<u64>();
+            Ok((*snapshot, Progress { done: 0, total }))
+        });
+    let newest = plans.next().ok_or_else(|| too_early(timeline, target, damaged))?;
+    newest.or_else(|fault| plans.find_map(Result::ok).ok_or(fault))
 }
 
 /// The last moment that is certainly not after a time, unless entries are missing there.

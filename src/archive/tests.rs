@@ -339,17 +339,13 @@ fn a_child_whose_clock_was_ahead_may_have_existed_since_its_branch() {
 }
 
 #[test]
-fn a_suspect_snapshot_is_the_last_choice() {
-    let (cluster, _, deltas) = two_snapshots();
-    let [first, second] = cluster.timeline().snapshots[..] else { panic!() };
-    let suspect = SnapshotName { writer: NodeId(2), ..second };
-    let bytes = cluster.store.objects().remove(&second.to_string()).unwrap();
-    let fact = Fact::Suspect(NodeId(2), Index(8)).name_in(TIMELINE);
-    cluster.store.objects().extend([(suspect.to_string(), bytes), (fact, Bytes::new())]);
-    let restore = || cluster.restore(Target::End).map(|(done, _)| (done.snapshot, done.caveats)).unwrap();
-    assert_eq!(restore(), (first, vec![]));
-    cluster.damage(&deltas[1]);
-    assert_eq!(restore(), (suspect, vec![Caveat::Suspect(NodeId(2))]));
+fn members_that_were_restored_to_different_moments_share_the_earliest() {
+    let (cluster, ..) = two_snapshots();
+    let mut about = About::default();
+    for index in [10, 9, 11] {
+        about.add(Fact::Parent(cluster.timeline().branch(cluster.place(index).1, 0, UnixMillis(0))));
+    }
+    assert_eq!(about.parent.unwrap().at.index, Index(9));
 }
 
 #[test]

@@ -1,9 +1,6 @@
 //! What the commands that read an archive share: opening it, choosing a timeline, and restoring a moment into files.
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{path::PathBuf, sync::Arc};
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
@@ -15,17 +12,15 @@ use super::{
 };
 use crate::{
     archive::{
-        ArchiveStore, Catalog, Caveat, Observer, Progress, Restore, Restored, SnapshotName, Target, Timeline,
-        TimelineId, UnixMillis,
+        ArchiveStore, Catalog, Caveat, Observer, Progress, Restore, Restored, Target, Timeline, TimelineId,
+        UnixMillis,
     },
     error::Fault,
-    mvcc::{self, StoreOptions},
     server::{
         backup::store::{self, StoreError},
         settings::ArchiveUrl,
     },
     storage::{OsDisk, RocksBackend},
-    types::{Index, Revision},
 };
 
 /// A store, and what it had when it was opened: at least one timeline.
@@ -112,54 +107,6 @@ impl Opened {
         restored.damaged.iter().for_each(|damage| tell!("Warning: {damage}; the restore did without it."));
         Ok((tables, restored))
     }
-
-    /// The `HashKV` after the entry `index`, by a restore from `snapshot`.
-    pub async fn hash_from(
-        &self,
-        timeline: &Timeline,
-        snapshot: SnapshotName,
-        index: Index,
-        temp_dir: &Path,
-    ) -> Result<u32, Failure> {
-        let (mut timeline, scratch) = (timeline.clone(), Scratch::within(temp_dir)?);
-        timeline.snapshots = vec![snapshot];
-        let (tables, _) = self.restore(&timeline, Target::Index(index), &scratch, None).await?;
-        let store = mvcc::Store::open(tables, StoreOptions::default()).map_err(failure)?;
-        let hashed =
-            store.hash_kv(Revision(0)).map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
-        Ok(hashed.hash)
-    }
-
-    /// Why the `restored` data must not be taken for the cluster's, as a sentence without its full stop.
-    pub async fn objection(
-        &self,
-        timeline: &Timeline,
-        restored: &Restored,
-        scratch: &Scratch,
-    ) -> Option<String> {
-        let Restored { snapshot, caveats, .. } = restored;
-        if let Some(mixture) = caveats.iter().find(|caveat| matches!(caveat, Caveat::TwoHistories(_))) {
-            return Some(mixture.to_string());
-        }
-        let suspicion = caveats.iter().find(|caveat| matches!(caveat, Caveat::Suspect(_)))?;
-        let next = self.contradiction(timeline, *snapshot, scratch.path()).await?;
-        Some(format!("{suspicion}. It leads to other keys or values than the cluster had with {}", next.at))
-    }
-
-    /// The next sound snapshot, if a replay from the `suspect` one leads to other keys or values. None also if the two
-    /// can't be compared.
-    pub async fn contradiction(
-        &self,
-        timeline: &Timeline,
-        suspect: SnapshotName,
-        temp_dir: &Path,
-    ) -> Option<SnapshotName> {
-        let is_sound =
-            |name: &&SnapshotName| name.at.index > suspect.at.index && !timeline.about.suspects(name);
-        let next = *timeline.snapshots.iter().find(is_sound)?;
-        let hash = async |from| self.hash_from(timeline, from, next.at.index, temp_dir).await.ok();
-        (hash(suspect).await? != hash(next).await?).then_some(next)
-    }
 }
 
 /// A bar for bytes on standard error. It appears only on a terminal.
@@ -190,6 +137,11 @@ pub fn choose_among<'a>(why: &str, timelines: impl IntoIterator<Item = &'a Timel
     };
     let lines: String = timelines.into_iter().map(line).collect();
     Failure::new(Exit::Error, format!("{why}. Choose one:{lines}"))
+}
+
+/// The caveat of a restore whose data may be those of either of two clusters.
+pub fn mixture(caveats: &[Caveat]) -> Option<&Caveat> {
+    caveats.iter().find(|caveat| matches!(caveat, Caveat::TwoHistories(_)))
 }
 
 /// The exit code tells a store that fails from a local file that does, and both from an archive that lacks something.

@@ -20,7 +20,7 @@ const URGENT: u64 = 2;
 pub(crate) struct Check {
     /// The state hash starts anew. From here on it shows equal changes, and the digests show equal contents.
     pub restarts_hash: bool,
-    /// A repair waits for the result, so the contents are read at full speed.
+    /// A repair or a backup waits for the result, so the contents are read at full speed.
     pub urgent: bool,
 }
 

@@ -7,12 +7,7 @@ use super::{
     findings::Integrity,
     ledger::Ledger,
 };
-use crate::{
-    error::Fault,
-    runtime::Runtime,
-    server::member::Handle,
-    types::{Index, NodeId},
-};
+use crate::{error::Fault, runtime::Runtime, server::member::Handle, types::NodeId};
 
 /// A member's [`Handle`], whose methods it has through `Deref`, and the findings about that member. Cheap to clone.
 #[derive(Clone)]
@@ -37,11 +32,6 @@ impl<R: Runtime> CheckedMember<R> {
     /// The member's past repairs.
     pub fn ledger(&self) -> Ledger {
         self.integrity.ledger()
-    }
-
-    /// Whether this process has seen `member` have the same contents as this member, at `index` or later.
-    pub fn has_agreed(&self, member: NodeId, index: Index) -> bool {
-        self.integrity.findings().agreed.get(&member).is_some_and(|agreed| *agreed >= index)
     }
 
     pub(super) fn update_ledger(&self, change: impl FnOnce(&mut Ledger)) -> Result<(), Fault> {

@@ -11,7 +11,7 @@ use tokio::sync::{Notify, watch};
 use super::{calls::Response, ledger::Ledger};
 use crate::{
     error::Fault,
-    node::{Condition, RepairEvent},
+    node::{Condition, RepairEvent, Verdict},
     runtime::{IntegrityOptions, Runtime},
     server::member::{
         BlockingPool,
@@ -50,6 +50,8 @@ pub(crate) struct Integrity<R: Runtime> {
     pub(super) outvoted: Notify,
     /// The index of the newest check that was applied.
     pub(super) newest: watch::Sender<Index>,
+    /// The last check that has ended, and its result.
+    pub(super) verdict: watch::Sender<(Index, Verdict)>,
     /// Whether the member has a state hash.
     pub hash_known: AtomicBool,
     findings: Mutex<Findings<R>>,
@@ -72,8 +74,6 @@ pub(super) struct Findings<R: Runtime> {
     pub ledger: Ledger,
     /// Members whose state hash is not a quorum's, and where, until that is acted on.
     pub outvoted: BTreeMap<NodeId, Index>,
-    /// The last check at which each other member had this member's digest.
-    pub agreed: BTreeMap<NodeId, Index>,
     /// The index that the tables had when they were opened. What is said of earlier ones is not about them.
     pub opened_at: Index,
 }
@@ -112,7 +112,6 @@ impl<R: Runtime> Integrity<R> {
             is_log_damaged: false,
             ledger: Ledger::read(&runtime.disk(), paths),
             outvoted: BTreeMap::new(),
-            agreed: BTreeMap::new(),
             opened_at: machine.applied(),
         };
         Arc::new(Self {
@@ -120,6 +119,7 @@ impl<R: Runtime> Integrity<R> {
             wake: Notify::new(),
             outvoted: Notify::new(),
             newest: watch::Sender::new(Index(0)),
+            verdict: watch::Sender::new((Index(0), Verdict::Unknown)),
             hash_known: AtomicBool::new(machine.state_hash().is_some()),
             findings: Mutex::new(findings),
         })

@@ -55,8 +55,6 @@ async fn a_wrong_value_that_was_backed_up_is_not_restored_after_the_repair() {
     cluster.spawn_with(0, |member| member.line(&flags));
     cluster.spawn(1);
     until("the wrong value is backed up", async || restores(WRONG).await).await;
-    let listed = utl(["archive", "list"]).arg(&archive).succeed().await;
-    let time = listed.split(", ").nth(2).expect("the snapshot's time").to_owned();
 
     for n in [0, 1] {
         cluster[n].stop().await;
@@ -69,8 +67,25 @@ async fn a_wrong_value_that_was_backed_up_is_not_restored_after_the_repair() {
     until("a warning", async || (0..3).any(|n| cluster.log(n).contains("before its repair"))).await;
     until("the sound value is backed up", async || restores(SOUND).await).await;
     assert!(!restores(WRONG).await);
-    let earlier = utl(["archive", "restore", "--dry-run", "--time", &time]).arg(&archive).run().await;
-    assert!(earlier.code == Some(1) && earlier.err.contains("leads to other keys or values"), "{earlier:?}");
+}
+
+#[tokio::test]
+async fn a_member_with_a_wrong_value_backs_up_no_snapshot() {
+    let mut cluster = three(|_, member| member).await;
+    let archive = cluster.members[0].dir().join("archive");
+    let flags = format!("--backup-url={} --backup-max-lag=100ms", archive.display());
+    // With a member away, the other two raise no alarm for some checks.
+    stop_all(&cluster).await;
+    falsify(&cluster.members[0]);
+    cluster.spawn_with(0, |member| member.line(&flags));
+    cluster.spawn(1);
+    cluster[0].logged("they differ from another member's").await;
+    cluster.spawn(2);
+    repaired(&cluster, 0, 1).await;
+    cluster[0].logged("backed up a full snapshot").await;
+    let objects = utl(["archive", "list", "--objects"]).arg(&archive).succeed().await;
+    let first = objects.split_whitespace().find(|word| word.ends_with(".db")).expect("a snapshot");
+    assert!(String::from_utf8_lossy(&fs::read(archive.join(first)).expect("a file")).contains(SOUND));
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use super::{cluster::Cluster, deletions::Deletions, stored::Stored};
 use crate::{
     archive::{Caveat, Link, Ownership, Progress, Restore, Target, Timeline, UnixMillis},
     cli::{
-        archive::{Opened, choose_among, failure, progress_bar},
+        archive::{Opened, choose_among, failure, mixture, progress_bar},
         ctl::client::CallError,
         fail::{Exit, Failure},
         scratch::Scratch,
@@ -111,11 +111,8 @@ impl Archived {
         };
         let scratch = scratch()?;
         let (tables, restored) = self.archive.restore(source, target, &scratch, None).await?;
-        if let Some(objection) = self.archive.objection(source, &restored, &scratch).await {
-            return Ok(Err(objection));
-        }
-        for caveat in restored.caveats.iter().filter(|caveat| **caveat != Caveat::V2Keys) {
-            tell!("Warning: {caveat}.");
+        if let Some(mixture) = mixture(&restored.caveats) {
+            return Ok(Err(mixture.to_string()));
         }
         let stored = Stored::new(tables, self.name.clone())?;
         Ok(match lacking {

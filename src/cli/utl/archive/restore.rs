@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use crate::{
     archive::{Catalog, Point, Restored, SKEW_MS, Target, Timeline, TimelineId},
     cli::{
-        archive::{Opened, failure, now, temp_dir},
+        archive::{Opened, failure, mixture, now, temp_dir},
         fail::{Exit, Failure, Outcome, block_on},
         gnu_flags::Flags,
         output::Format,
@@ -48,9 +48,8 @@ pub fn restore(flags: &Flags) -> Outcome {
     let product = product(flags)?;
     block_on(async {
         let archive = Opened::open(&flags.args[0]).await?;
-        let (timeline, scratch, (tables, restored)) =
+        let (timeline, scratch, (tables, Restored { at, caveats, .. })) =
             restore_meant(flags, &archive, target, &product).await?;
-        let at = restored.at;
         if flags.given("revision") && at.revision.0 != flags.int("revision") {
             let text = format!(
                 "entry {} of timeline {} has revision {}, unlike --revision",
@@ -58,15 +57,14 @@ pub fn restore(flags: &Flags) -> Outcome {
             );
             return Err(Failure::new(Exit::Error, text));
         }
-        if !flags.given("index")
-            && let Some(objection) = archive.objection(timeline, &restored, &scratch).await
-        {
+        if let Some(mixture) = mixture(&caveats).filter(|_| !flags.given("index")) {
             let again = same_moment(timeline.id, at, 0);
-            let text =
-                format!("{objection}. Restore another moment, or give {again} to take this one as it is");
+            let text = format!(
+                "{mixture}. Restore an earlier moment, or check this one with `utl log` and give {again}"
+            );
             return Err(Failure::new(Exit::Error, text));
         }
-        restored.caveats.iter().for_each(|caveat| tell!("Warning: {caveat}."));
+        caveats.iter().for_each(|caveat| tell!("Warning: {caveat}."));
         warn_of_doubts(&archive.catalog, timeline, target, at);
         warn_of_alarms(&tables).map_err(failure)?;
         let bump = bump(flags, &archive.catalog, at.revision, &product);

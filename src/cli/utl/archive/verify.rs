@@ -13,7 +13,9 @@ use crate::{
         utl::{format, show},
     },
     go,
+    mvcc::{self, StoreOptions},
     storage::OsDisk,
+    types::Revision,
 };
 
 const COLUMNS: [Column; 3] = [
@@ -46,9 +48,6 @@ pub fn verify(flags: &Flags) -> Outcome {
             let (sound, damaged) = read(&archive, timeline, &temp_dir, flags.given("temp-dir")).await?;
             let mut findings = findings(&sound, &damaged);
             findings.extend(timeline.lost_snapshots().map(|name| Finding::Bad(format!("{name} is missing"))));
-            if let Some(newest) = sound.snapshots.last().filter(|name| sound.about.suspects(name)) {
-                findings.push(Finding::Bad(format!("{newest}: {}", Caveat::Suspect(newest.writer))));
-            }
             let fork = archive::find_fork(&*archive.store, &sound, sound.end().index).await;
             findings.extend(fork.map(|fork| Finding::Bad(Caveat::TwoHistories(fork).to_string())));
             for chain in sound.chains().into_iter().filter(|_| flags.on("replay")) {
@@ -164,15 +163,18 @@ async fn replay(
     let span = chain.from.index..=chain.to.index;
     let snapshots = || timeline.snapshots.iter().copied().filter(|name| span.contains(&name.at.index));
     let newest = snapshots().next_back().expect("a chain has no snapshot");
-    // A later compaction may hide the difference at the chain's end.
-    if let Some(oldest) = snapshots().next().filter(|name| timeline.about.suspects(name))
-        && let Some(next) = archive.contradiction(timeline, oldest, temp_dir).await
-    {
-        return Ok(Finding::Bad(format!("{oldest} leads to other keys or values than {next} has")));
-    }
-    let by_newest = archive.hash_from(timeline, newest, chain.to.index, temp_dir).await?;
+    let hash = async |snapshot| {
+        let (mut timeline, scratch) = (timeline.clone(), Scratch::within(temp_dir)?);
+        timeline.snapshots = vec![snapshot];
+        let (tables, _) = archive.restore(&timeline, Target::Index(chain.to.index), &scratch, None).await?;
+        let store = mvcc::Store::open(tables, StoreOptions::default()).map_err(failure)?;
+        let hashed =
+            store.hash_kv(Revision(0)).map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
+        Ok::<_, Failure>(hashed.hash)
+    };
+    let by_newest = hash(newest).await?;
     for oldest in snapshots().filter(|name| *name != newest) {
-        match archive.hash_from(timeline, oldest, chain.to.index, temp_dir).await {
+        match hash(oldest).await {
             Ok(by_oldest) if by_oldest == by_newest => break,
             Ok(_) => {
                 let text = format!("{oldest} and {newest} lead to different keys or values at {}", chain.to);

@@ -12,7 +12,8 @@ use crate::{
     },
     error::Fault,
     interchange::{Plan, Sweep},
-    runtime::Clock,
+    runtime::Runtime,
+    server::integrity::CheckedMember,
     storage::Sha256,
     table::OneMoment,
     types::Index,
@@ -54,13 +55,14 @@ pub(super) enum Histories {
 }
 
 /// Does the jobs.
-pub(super) struct Jobs<C> {
-    pub remote: Remote<C>,
+pub(super) struct Jobs<R: Runtime> {
+    pub member: CheckedMember<R>,
+    pub remote: Remote<R::Clock>,
     /// How much of the backend is read at a time.
     pub piece_bytes_max: usize,
 }
 
-impl<C: Clock> Jobs<C> {
+impl<R: Runtime> Jobs<R> {
     pub async fn run<V: OneMoment + 'static>(&self, job: Job<V>) -> Done {
         match job {
             Job::Snapshot(name, view) => Done::Snapshot(match self.upload(name, view).await {
@@ -110,6 +112,7 @@ impl<C: Clock> Jobs<C> {
 
     /// Returns the object's length.
     async fn upload<V: OneMoment + 'static>(&self, name: SnapshotName, view: V) -> Result<u64, Fault> {
+        self.member.confirm_contents(name.at.index).await?;
         let (remote, name) = (&self.remote, name.to_string());
         let mut upload = remote.call("write", &name, 0, remote.store().upload(&name)).await?;
         match self.stream(&name, view, &mut *upload).await {
@@ -217,12 +220,8 @@ impl<C: Clock> Jobs<C> {
             let Some(last) = expired.pop() else { break };
             after = last;
         }
-        let about = self.remote.about(kept.timeline).await?;
-        let (steps, skews) = about.clocks.expired(kept.at.index);
-        let suspects = about.suspects.into_iter().filter(|(_, index)| *index < kept.at.index);
-        let mut facts: Vec<_> = suspects.map(|(member, index)| Fact::Suspect(member, index)).collect();
-        facts.extend(skews.into_iter().map(Fact::Skew).chain(steps.into_iter().map(Fact::Step)));
-        for fact in facts {
+        let (steps, skews) = self.remote.about(kept.timeline).await?.clocks.expired(kept.at.index);
+        for fact in skews.into_iter().map(Fact::Skew).chain(steps.into_iter().map(Fact::Step)) {
             self.remote.delete(fact.name_in(kept.timeline)).await?;
         }
         if deltas + older.len() > 0 {

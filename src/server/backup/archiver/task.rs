@@ -1,7 +1,6 @@
 //! The archiver's task. Each round looks at the archive, uploads the deltas that are due, and starts the long work that is.
 
 mod clocks;
-mod suspects;
 mod upkeep;
 mod upload;
 
@@ -52,6 +51,7 @@ pub(super) async fn run<R: Runtime>(
 ) {
     let feed = remote.feed.clone();
     let jobs = Jobs {
+        member: handle.clone(),
         remote: Remote::new(handle.runtime(), feed.clone(), "archiver-jobs"),
         piece_bytes_max: handle.settings().tuning.backup_piece_bytes_max,
     };
@@ -122,8 +122,6 @@ struct State {
     /// How far the archive's times were compared with this member's, and the results that are not recorded yet.
     compared: Index,
     skews: VecDeque<ClockSkew>,
-    /// Since when the newest snapshot's writer is unreachable.
-    writer_away_since: Option<Instant>,
     /// When this member last wrote a delta or a heartbeat.
     written: Instant,
     /// The last request for a snapshot that was noticed.
@@ -283,7 +281,7 @@ impl<R: Runtime> Uploader<R> {
         if due {
             self.upload_all(&mut cursor).await?;
         }
-        self.record_suspects(&mut cursor).await?;
+        self.timelines.lower_branch(&mut cursor).await?;
         self.start_job(&mut cursor, survey).await?;
         if self.role().uploads() {
             self.record(&mut cursor).await?;
@@ -307,8 +305,6 @@ impl<R: Runtime> Uploader<R> {
             }
             self.record(&mut cursor).await?;
             self.record_clocks(&mut cursor).await?;
-            self.note_accused();
-            self.record_suspects(&mut cursor).await?;
             if cursor.is_restorable() || !self.state.job_runs {
                 return Ok(());
             }

@@ -42,6 +42,7 @@ pub(super) struct Timelines<R: Runtime> {
     candidates: Vec<Cursor>,
     /// The one that was this member's own when it last knew.
     own: Option<TimelineId>,
+    restored_from: Option<Parent>,
     foreign: BTreeSet<TimelineId>,
     /// Empty ones that another cluster has claimed.
     contested: BTreeSet<TimelineId>,
@@ -63,6 +64,7 @@ impl<R: Runtime> Timelines<R> {
             memo::read(&handle.runtime().disk(), handle.paths()).filter(|id| id.cluster == handle.cluster());
         Self {
             log: Log::new(handle.clone(), remote.clone()),
+            restored_from: Parent::read(&handle.runtime().disk(), handle.paths()),
             contested: BTreeSet::new(),
             handle,
             remote,
@@ -205,12 +207,25 @@ impl<R: Runtime> Timelines<R> {
         let parent = match self.own {
             _ if was_own || cursor.about.parent.is_some() => None,
             Some(left) => self.branch_point(left).await?,
-            None => Parent::read(&self.handle.runtime().disk(), self.handle.paths()),
+            None => self.restored_from,
         };
         if let Some(parent) = parent {
             self.record(cursor, Fact::Parent(parent)).await?;
         }
         Ok(true)
+    }
+
+    /// Records this member's restore if it is earlier than the recorded one: only that much of the parent is common to all.
+    pub async fn lower_branch(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
+        match self.restored_from.zip(cursor.about.parent) {
+            Some((own, its))
+                if (own.timeline, own.history) == (its.timeline, its.history)
+                    && own.at.index < its.at.index =>
+            {
+                self.record(cursor, Fact::Parent(own)).await
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// The end of the last delta in `timeline` that this member's log has, too, and all other clusters that wrote there.

@@ -68,14 +68,8 @@ pub(super) async fn digests<R: Runtime>(
     let config = state::position(&*moment.view).map(|at| at.config).unwrap_or_default();
     let others =
         config.members().filter(|id| *id != handle.id() && handle.links().capabilities(*id).answers_calls);
-    let request = |id| async move {
-        let response = digest_of(handle, id, index).await?;
-        if matches!(response, Response::Digest(digest) if digest == own) {
-            handle.integrity.findings().agreed.insert(id, index);
-        }
-        Some((id, response))
-    };
-    let mut answers: FuturesUnordered<_> = others.map(request).collect();
+    let mut answers: FuturesUnordered<_> =
+        others.map(|id| async move { Some((id, digest_of(handle, id, index).await?)) }).collect();
     let (mut digests, mut damaged) = (BTreeMap::from([(handle.id(), own)]), Vec::new());
     while matches!(Verdict::of(handle.id(), &config, &digests), Verdict::Split | Verdict::Unknown)
         && let Some(answer) = answers.next().await
@@ -96,13 +90,12 @@ pub(super) async fn digests<R: Runtime>(
 
 async fn digest_of<R: Runtime>(handle: &CheckedMember<R>, member: NodeId, index: Index) -> Option<Response> {
     let (clock, mut pause) = (handle.runtime().clock(), POLL.0);
-    let pace = handle.settings().integrity.scrub_bytes_per_second.clamp(1, 32 << 20);
-    let reading_ms = handle.db_size() * 1000 / pace;
+    let pending_ms = handle.pending_ms();
     let began = clock.now();
     loop {
         handle.links().active_since(member)?;
         let patience = match handle.call(member, Call::Digest { index: index.0 }, QUICK).await {
-            Ok(Response::Pending) => PENDING_MS + PENDING_FACTOR * reading_ms,
+            Ok(Response::Pending) => pending_ms,
             Ok(Response::Behind) | Err(_) => BEHIND_MS,
             Ok(response) => return Some(response),
         };
@@ -118,6 +111,12 @@ impl<R: Runtime> CheckedMember<R> {
     pub(super) fn others(&self) -> Vec<Member> {
         let view = self.view();
         view.roster.members().filter(|member| member.id != self.id()).cloned().collect()
+    }
+
+    /// How long a member's digest is waited for.
+    pub(super) fn pending_ms(&self) -> u64 {
+        let pace = self.settings().integrity.scrub_bytes_per_second.clamp(1, 32 << 20);
+        PENDING_MS + PENDING_FACTOR * (self.db_size() * 1000 / pace)
     }
 
     /// Whether a member is connected that runs etcd or an earlier release.

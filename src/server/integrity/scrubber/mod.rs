@@ -12,6 +12,7 @@
 
 mod alarm;
 mod compare;
+mod confirm;
 mod damage;
 mod hash_kv;
 mod pass;
@@ -192,6 +193,7 @@ impl<R: Runtime> Scrubber<R> {
         }
         let verdict = compared.as_ref().map(|compared| compared.verdict);
         if let Some(index) = index {
+            handle.integrity.verdict.send_replace((index, verdict.unwrap_or(Verdict::Unknown)));
             // The rows of an offer must be readable.
             let offered =
                 verdict.map(|of| if of == Verdict::Unknown && is_unopposed { Verdict::Agreed } else { of });

@@ -118,7 +118,7 @@ async fn a_start_rereads_the_chain() {
 }
 
 #[tokio::test]
-async fn the_snapshot_of_an_accused_member_is_suspect_and_is_replaced() {
+async fn the_snapshot_of_an_accused_member_is_replaced() {
     let store = Store::directory();
     let server = store.member(Member::new()).start().await;
     store.has(1, 1).await;
@@ -128,12 +128,16 @@ async fn the_snapshot_of_an_accused_member_is_suspect_and_is_replaced() {
     let alarm =
         AlarmRequest { action: AlarmAction::Activate.into(), member_id, alarm: AlarmType::Corrupt.into() };
     client.alarm(alarm).await.expect("an alarm");
-    until("verify fails", async || store.utl("verify").run().await.out.contains("named in a CORRUPT alarm"))
-        .await;
+    let before = store.objects(1).await.len();
+    until("the alarm is backed up", async || {
+        store.utl("restore --dry-run").run().await.err.contains("CORRUPT")
+    })
+    .await;
     server.ctl().line("alarm disarm").succeed().await;
-    until("a new snapshot", async || store.utl("verify --replay").run().await.code == Some(0)).await;
-    let done = store.utl("restore --dry-run --revision 1").run().await;
-    assert!(done.code == Some(0) && done.err.contains("may not have been the cluster's"), "{done:?}");
+    until("a new snapshot", async || {
+        store.objects(1).await[before..].iter().any(|object| object["kind"] == "snapshot")
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -148,19 +152,4 @@ async fn writes_that_a_forced_cluster_has_never_backed_up_count_as_a_gap() {
     let forced = server.member.clone().flag("--force-new-cluster").start().await;
     store.has(2, 2).await;
     assert_eq!(metric(forced.url(), GAPS).await, Some(1.0));
-}
-
-#[tokio::test]
-async fn the_snapshot_of_a_member_that_is_lost_before_a_check_is_replaced() {
-    let store = Store::directory();
-    let unchecked = |_, member| store.member(member).flag("--corrupt-check-time=1h");
-    let cluster = Cluster::new(3, unchecked).start().await;
-    store.has(1, 1).await;
-    let taken = cluster[0].ctl().line("archive snapshot").succeed().await;
-    let name = taken.trim().rsplit(", ").next().expect("a name");
-    let has_written = |n: &usize| cluster.log(*n).contains(name);
-    until("its writer has logged it", async || (0..3).any(|n| has_written(&n))).await;
-    cluster[(0..3).find(has_written).expect("a writer")].kill();
-    until("it is suspect", async || (0..3).any(|n| cluster.log(n).contains("restores avoid it"))).await;
-    until("a new snapshot", async || store.utl("verify").run().await.code == Some(0)).await;
 }
