@@ -118,8 +118,8 @@ impl<'a, T: Tables, W: Fn(&T, Batch) -> Result<(), Fault>> Replay<'a, T, W> {
         }
         Err(Fault::corrupt(format!(
             "{object} says that entry {} has revision {}, but the restore is at entry {applied} and revision \
-             {revision}: the objects of this timeline are not from one cluster, or were renamed. Restore an \
-             earlier moment",
+             {revision}: its writer's data differed from the cluster's, or the objects of this timeline are not \
+             from one cluster, or were renamed. Restore an earlier moment, or one after the next snapshot",
             expected.index, expected.revision
         )))
     }

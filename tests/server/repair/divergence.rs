@@ -64,7 +64,6 @@ async fn a_wrong_value_that_was_backed_up_is_not_restored_after_the_repair() {
         cluster.spawn_with(n, |member| member.line(&flags));
     }
     repaired(&cluster, 0, 1).await;
-    until("a warning", async || (0..3).any(|n| cluster.log(n).contains("before its repair"))).await;
     until("the sound value is backed up", async || restores(SOUND).await).await;
     assert!(!restores(WRONG).await);
 }

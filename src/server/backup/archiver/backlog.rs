@@ -284,6 +284,15 @@ impl Backlog {
         self.marks.get(self.marks.partition_point(|mark| mark.last.index < index)).copied()
     }
 
+    /// Whether this member is known to have had another revision after that entry.
+    pub fn contradicts(&self, point: Point) -> bool {
+        let before = self.marks.range(..self.first_after(point.index)).next_back().copied();
+        let revision =
+            |mark: Option<Mark>| mark.filter(|mark| mark.link.is_some()).map(|mark| mark.stamp.revision);
+        revision(before).is_some_and(|least| point.revision < least)
+            || revision(self.run_of(point.index)).is_some_and(|most| point.revision > most)
+    }
+
     /// The WAL has this entry.
     pub fn found(&mut self, link: Link) {
         self.looked_up = Some(link);
@@ -396,6 +405,18 @@ mod tests {
         assert_eq!((backlog.whose(link(3)), delta(&backlog, 3)), (Ok(Whose::Unknown), None));
         drop(backlog.release(Index(6)));
         assert_eq!((backlog.head(), delta(&backlog, 6)), (Some((link(6), Revision(6))), Some(vec![])));
+    }
+
+    #[test]
+    fn a_revision_must_lie_between_those_of_the_marks_around_it() {
+        let mut backlog = start(0, Vec::new(), 1 << 20);
+        [3, 6].into_iter().for_each(|last| push(&mut backlog, last, true));
+        let possible = |index| {
+            let at =
+                |revision| Point { index: Index(index), revision: Revision(revision), ..Point::default() };
+            (1..9).filter(|revision| !backlog.contradicts(at(*revision))).collect::<Vec<_>>()
+        };
+        assert_eq!([2, 4, 6].map(possible), [vec![1, 2, 3], vec![3, 4, 5, 6], vec![6]]);
     }
 
     #[test]

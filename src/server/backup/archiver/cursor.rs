@@ -25,7 +25,7 @@ pub(super) enum Reason {
     Old,
     /// The deltas since the last one are larger than it is, so that a restore would mostly replay.
     Outgrown,
-    /// The last one's writer was since repaired, accused or removed, so its data may have differed.
+    /// This member was repaired since the last one, so what it has uploaded may have the damage.
     Suspect,
     /// A recheck has found that the last one does not lead to the newest delta.
     Damaged,

@@ -14,7 +14,7 @@
 //!
 //! - Nothing but this module waits for the store. The WAL keeps the entries meanwhile. Beyond its limit they are lost to
 //!   the archive, and a new chain begins with a full snapshot.
-//! - A snapshot is uploaded only after a check has found its member's contents to be the majority's, where checks can run.
+//! - A snapshot is uploaded only after its member's contents were compared with the others'.
 //! - A delta is read back before another one follows it, and a snapshot before an older one is removed.
 //! - A member writes to a timeline, and removes from it, only if the timeline's last entry is in its own log. If it has
 //!   lost that part of the log, it first gives the others time to go on. Then it goes back to the timeline that its data

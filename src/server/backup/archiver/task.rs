@@ -4,11 +4,7 @@ mod clocks;
 mod upkeep;
 mod upload;
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use tokio::sync::{mpsc, oneshot};
 
@@ -65,7 +61,7 @@ pub(super) async fn run<R: Runtime>(
         schedule: remote.schedule,
         timelines: Timelines::new(Handle::clone(&handle), remote.clone()),
         retention: Retention::new(feed.archive.options),
-        suspects: BTreeMap::from([(handle.id(), Index(handle.ledger().index))]),
+        repaired: Index(handle.ledger().index),
         handle,
         feed,
         remote,
@@ -143,8 +139,8 @@ struct Uploader<R: Runtime> {
     schedule: Schedule,
     timelines: Timelines<R>,
     retention: Retention,
-    /// The members whose data may have been wrong before an index: this one before its last repair, and the accused.
-    suspects: BTreeMap<NodeId, Index>,
+    /// The index of this member's last repair.
+    repaired: Index,
     start_job: mpsc::UnboundedSender<Job<BackendView<R>>>,
     state: State,
 }
@@ -154,7 +150,6 @@ impl<R: Runtime> Uploader<R> {
         let (feed, clock) = (self.feed.clone(), self.remote.clock.clone());
         let mut leader = self.handle.leaders();
         loop {
-            self.note_accused();
             feed.known().uploads = self.role().uploads();
             let wanted = feed.known().wanted;
             if std::mem::replace(&mut self.state.wanted, wanted) != wanted {
@@ -257,6 +252,7 @@ impl<R: Runtime> Uploader<R> {
             self.state.survey_at = self.now();
             return Ok(());
         }
+        self.check_revisions(&mut cursor);
         self.note(&cursor);
         self.start_expiry(&cursor, survey);
         // A tail that nothing follows may be one whose writer crashed before it could read it back.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::hash_kv;
 use crate::{
     error::Fault,
     node::Verdict,
@@ -16,7 +17,7 @@ const CHECKS_MAX: usize = 3;
 
 impl<R: Runtime> CheckedMember<R> {
     /// Compares the contents with the other members', after the caller has taken a view of them at `index`. It also succeeds
-    /// if they can't be compared, as beside etcd: a backup that is unchecked is better than none.
+    /// if too few members respond: a backup that is unchecked is better than none.
     ///
     /// # Errors
     /// If they differ, or the member has no quorum.
@@ -29,7 +30,7 @@ impl<R: Runtime> CheckedMember<R> {
         }
         for _ in 0..CHECKS_MAX {
             let verdict = match self.catch_up().await {
-                Ok(()) if !self.compares_contents() => return Ok(()),
+                Ok(()) if !self.compares_contents() => Some(hash_kv::compare_newest(self).await.verdict),
                 Ok(()) => self.check_now().await,
                 Err(_) => None,
             };

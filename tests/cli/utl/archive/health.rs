@@ -5,9 +5,6 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use kontiki::wire::etcdserverpb::{
-    AlarmRequest, AlarmType, StatusRequest, alarm_request::AlarmAction, maintenance_client::MaintenanceClient,
-};
 use support::{cluster::Cluster, http::metric, server::Member, wait::until};
 
 use super::store::{Store, hash, put};
@@ -115,29 +112,6 @@ async fn a_start_rereads_the_chain() {
     let snapshot = store.objects(1).await.into_iter().find(|object| object["kind"] == "snapshot");
     store.replace(snapshot.expect("a snapshot")["name"].as_str().expect("a name"), Some(b"damaged")).await;
     server.member.start().await.logged("the backup has a gap").await;
-}
-
-#[tokio::test]
-async fn the_snapshot_of_an_accused_member_is_replaced() {
-    let store = Store::directory();
-    let server = store.member(Member::new()).start().await;
-    store.has(1, 1).await;
-    store.has(1, put(&server, "key", "value").await).await;
-    let mut client = MaintenanceClient::connect(server.url().to_owned()).await.expect("a connection");
-    let member_id = client.status(StatusRequest {}).await.expect("a status").into_inner().leader;
-    let alarm =
-        AlarmRequest { action: AlarmAction::Activate.into(), member_id, alarm: AlarmType::Corrupt.into() };
-    client.alarm(alarm).await.expect("an alarm");
-    let before = store.objects(1).await.len();
-    until("the alarm is backed up", async || {
-        store.utl("restore --dry-run").run().await.err.contains("CORRUPT")
-    })
-    .await;
-    server.ctl().line("alarm disarm").succeed().await;
-    until("a new snapshot", async || {
-        store.objects(1).await[before..].iter().any(|object| object["kind"] == "snapshot")
-    })
-    .await;
 }
 
 #[tokio::test]

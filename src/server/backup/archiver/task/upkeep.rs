@@ -15,7 +15,6 @@ use crate::{
         },
         member::hooks::BackendView,
     },
-    state::AlarmKind,
 };
 
 /// Deltas have not outgrown a snapshot until they are so many times the backlog's limit.
@@ -57,25 +56,23 @@ impl<R: Runtime> Uploader<R> {
         }
     }
 
-    /// Notes the members that CORRUPT alarms name. An alarm may be gone before the store can be reached.
-    pub(super) fn note_accused(&mut self) {
-        let (applied, view) = (self.handle.applied(), self.handle.view());
-        for alarm in view.alarms.iter().filter(|alarm| alarm.kind == AlarmKind::Corrupt) {
-            self.suspects.insert(alarm.member, applied);
+    /// A member whose data differ may upload deltas with wrong revisions, which no restore gets past.
+    pub(super) fn check_revisions(&mut self, cursor: &mut Cursor) {
+        let Some(base) = cursor.base().filter(|_| cursor.is_restorable()) else { return };
+        let is_wrong =
+            |name: &&DeltaName| name.end.index > base.at.index && self.feed.backlog().contradicts(name.end);
+        if let Some(delta) = cursor.recent.iter().find(is_wrong) {
+            tracing::warn!(%delta, "a delta of the backup has another revision than this member had at that entry");
+            cursor.damaged = Some(base);
+            self.timelines.distrust(base);
         }
-    }
-
-    /// See [`Reason::Suspect`]. It matters for a snapshot that no check has confirmed.
-    fn is_suspect(&self, &SnapshotName { writer, at, .. }: &SnapshotName) -> bool {
-        self.suspects.get(&writer).is_some_and(|until| at.index < *until)
-            || self.handle.view().roster.is_removed(writer)
     }
 
     /// Starts a full snapshot or a recheck, if one is due.
     pub(super) async fn start_job(&mut self, cursor: &mut Cursor, surveyed: bool) -> Result<(), Fault> {
         let (options, now) = (self.feed.archive.options, self.now());
         let bytes_min = OUTGROWN_BACKLOGS.saturating_mul(self.feed.backlog().bytes_max() as u64);
-        let suspect = cursor.base().filter(|base| self.is_suspect(base));
+        let suspect = cursor.base().filter(|base| base.at.index < self.repaired);
         let is_wanted = cursor.base().is_some_and(|base| base.at.index < self.state.wanted);
         let due = cursor.snapshot_due(self.time(), options.snapshot_interval, bytes_min);
         let reason = is_wanted.then_some(Reason::Requested).or(due).or(suspect.map(|_| Reason::Suspect));
@@ -114,13 +111,6 @@ impl<R: Runtime> Uploader<R> {
         } else {
             self.snapshot(cursor, false).await?;
             tracing::info!(timeline = %cursor.id, ?reason, "taking a full snapshot for the backup");
-            if let Some(suspect) = suspect.filter(|base| self.suspects.contains_key(&base.writer)) {
-                tracing::warn!(
-                    snapshot = %suspect,
-                    "a member wrote this full snapshot before its repair or its CORRUPT alarm, so it may have the damage. If \
-                     the backup has an older one, delete this object: its moments are then restored from that one"
-                );
-            }
         }
         Ok(())
     }
