@@ -78,22 +78,8 @@ impl<M: MemberApi> Api<M> {
         }
     }
 
-    /// Commits a login. Returns its simple token, and the authorization revision at its place in the log.
-    ///
-    /// As a part of `authenticate`, Rust 1.95 miscompiles its unwinding at `opt-level = 1`, which crashes the simulator.
-    async fn open_session(&self, user: &str) -> Result<(String, u64, super::Header), Status> {
-        let command =
-            Command::Auth(Action::Authenticate { user: user.into(), nonce: self.member.new_nonce() });
-        // A token in the request does not matter: the password proves who the user is.
-        match self.member.propose(Who::default(), command).await? {
-            (Reply::Auth(Outcome::Authenticated { token, revision }), header) => {
-                Ok((token, revision, header))
-            }
-            _ => Err(error::internal(error::OTHER_REPLY)),
-        }
-    }
-
-    fn log_failed_login(&self, user: &str, refusal: Refusal) {
+    /// Logs a failed login. Called through `inspect_err`, Rust 1.95 miscompiles its unwinding at `opt-level = 1`.
+    fn refuse_login(&self, user: &str, refusal: Refusal) -> Status {
         let remote = self.connection.remote();
         let remote = remote.map(|address| SocketAddr::new(address.ip().to_canonical(), address.port()));
         if matches!(refusal, Refusal::AuthFailed | Refusal::NoPasswordUser)
@@ -106,6 +92,7 @@ impl<M: MemberApi> Api<M> {
                 "invalid authentication was requested"
             );
         }
+        refusal.into()
     }
 }
 
@@ -143,8 +130,13 @@ impl<M: MemberApi> Auth for Api<M> {
         loop {
             let asker = Asker { user: name.clone(), connection: self.connection.clone() };
             let checked = self.check_password(&password, asker).await;
-            let checked = checked.inspect_err(|refusal| self.log_failed_login(&name, *refusal))?;
-            let (token, revision, header) = self.open_session(&name).await?;
+            let checked = checked.map_err(|refusal| self.refuse_login(&name, refusal))?;
+            let action = Action::Authenticate { user: name.clone(), nonce: self.member.new_nonce() };
+            // A token in the request does not matter: the password proves who the user is.
+            let (reply, header) = self.member.propose(Who::default(), Command::Auth(action)).await?;
+            let Reply::Auth(Outcome::Authenticated { token, revision }) = reply else {
+                return Err(error::internal(error::OTHER_REPLY));
+            };
             // The password may have been changed after the check and before the entry's place in the log. Then
             // check it again.
             if revision == checked {
