@@ -9,7 +9,7 @@ use crate::{
     raft::Entry,
     runtime::{Entropy as _, Runtime},
     server::backup::archiver::{
-        backlog::{Mark, Stamp},
+        backlog::{Mark, Stamp, Whose},
         cursor::Cursor,
         jobs::Job,
     },
@@ -43,7 +43,7 @@ impl<R: Runtime> Uploader<R> {
         let gone = |why| {
             Fault::Refused(format!("entries were gone from the WAL before the store could take them: {why}"))
         };
-        while let Some(after) = cursor.tail.map(|tail| tail.link()) {
+        while let Some(after) = cursor.tail.map(|tail| tail.link()).or_else(|| self.first_claim(cursor)) {
             let marks = self.feed.backlog().delta(after.index, until);
             let marks = marks.ok_or_else(|| gone("a snapshot has replaced them".into()))?;
             let entries = match self.timelines.log.read(after.index.next(), &marks).await {
@@ -68,6 +68,15 @@ impl<R: Runtime> Uploader<R> {
         }
         self.note(cursor);
         Ok(())
+    }
+
+    /// Where the deltas of an empty timeline begin, so that two members that begin it at once leave no gap between them.
+    fn first_claim(&self, cursor: &Cursor) -> Option<Link> {
+        let (claim, backlog) = (*cursor.about.claims.iter().min()?, self.feed.backlog());
+        let is_recent = cursor.is_empty()
+            && backlog.whose(claim) == Ok(Whose::Own)
+            && backlog.cached(claim.index, claim.index).is_some();
+        is_recent.then_some(claim)
     }
 
     fn name(&self, cursor: &Cursor, after: Link, last: Link, end: Point) -> DeltaName {
@@ -172,7 +181,7 @@ impl<R: Runtime> Uploader<R> {
         let (link, revision) =
             head.ok_or_else(|| Fault::Refused("the member has just installed a snapshot".into()))?;
         let (view, at) = (view?, Point { index: link.index, revision, time: self.time() });
-        if !begins_chain {
+        if !begins_chain || cursor.is_empty() {
             self.upload_until(cursor, link.index).await?;
         }
         let writer = self.handle.id();
