@@ -76,11 +76,22 @@ pub(super) struct Findings<R: Runtime> {
     pub outvoted: BTreeMap<NodeId, Index>,
     /// The index that the tables had when they were opened. What is said of earlier ones is not about them.
     pub opened_at: Index,
+    /// By this index, a check had found that these tables have the majority's contents.
+    pub agreed_by: Option<Index>,
+    /// Whether the last check for a backup has found that the contents differ from another member's.
+    pub is_disputed: bool,
 }
 
 impl<R: Runtime> Findings<R> {
     pub fn condition(&self) -> Condition {
         self.condition
+    }
+
+    /// A check between the indexes `from` and `until` has found the majority's contents.
+    pub fn note_agreement(&mut self, from: Index, until: Index) {
+        if from >= self.opened_at {
+            self.agreed_by.get_or_insert(until);
+        }
     }
 
     /// Returns the new condition.
@@ -113,6 +124,8 @@ impl<R: Runtime> Integrity<R> {
             ledger: Ledger::read(&runtime.disk(), paths),
             outvoted: BTreeMap::new(),
             opened_at: machine.applied(),
+            agreed_by: None,
+            is_disputed: false,
         };
         Arc::new(Self {
             pool: BlockingPool::start(runtime, "scrubber", 1, JOBS_MAX),

@@ -27,7 +27,8 @@ impl<R: Runtime> IntegrityHooks<R, Handle<R>> for Integrity<R> {
     }
 
     fn installed(&self, index: Index, hash_known: bool) {
-        self.findings().opened_at = index;
+        let mut findings = self.findings();
+        (findings.opened_at, findings.agreed_by, findings.is_disputed) = (index, None, false);
         self.hash_known.store(hash_known, Relaxed);
     }
 

@@ -9,16 +9,25 @@ use support::{
     wait::{eventually, until},
 };
 
-use super::{Load, SOUND, WRONG, alarms, checked, falsify, repaired, replace_value, status, three, value};
+use super::{Load, SOUND, WRONG, alarms, checked, falsify, repaired, status, three, value};
 
-async fn stop_all(cluster: &Cluster) {
+pub(super) async fn stop_all(cluster: &Cluster) {
     for n in 0..3 {
         cluster[n].stop().await;
     }
 }
 
+/// Gives the stopped members etcd's data directories.
+pub(super) async fn export_all(cluster: &Cluster) {
+    for member in &cluster.members {
+        let old = member.dir().join("old");
+        fs::rename(&member.data_dir, &old).expect("a directory");
+        utl(["export", "--data-dir"]).arg(old).arg("--output-dir").arg(&member.data_dir).succeed().await;
+    }
+}
+
 /// Replaces [`SOUND`] in the database of etcd that a member has.
-fn falsify_etcd(cluster: &Cluster, n: usize) {
+pub(super) fn falsify_etcd(cluster: &Cluster, n: usize) {
     let path = cluster.members[n].data_dir.join("member/snap/db");
     let mut bytes = fs::read(&path).expect("a database");
     let places: Vec<_> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(SOUND.as_bytes())).collect();
@@ -36,55 +45,6 @@ async fn a_wrong_value_is_repaired_under_load_without_any_flag() {
     cluster.spawn(1).logged("differs from the majority's").await;
     repaired(&cluster, 1, 1).await;
     load.finish(&cluster).await;
-}
-
-#[tokio::test]
-async fn a_wrong_value_that_was_backed_up_is_not_restored_after_the_repair() {
-    let mut cluster = three(|_, member| member).await;
-    let archive = cluster.members[0].dir().join("archive");
-    let flags = format!("--backup-url={} --backup-max-lag=500ms", archive.display());
-    let restores = async |value: &str| {
-        let moment = archive.with_file_name("moment.db");
-        let _ = fs::remove_file(&moment);
-        utl(["archive", "restore"]).arg(&archive).arg("--output").arg(&moment).run().await;
-        fs::read(moment).is_ok_and(|bytes| bytes.windows(value.len()).any(|part| part == value.as_bytes()))
-    };
-    // All have the wrong value, so none is accused. Only one writes the archive.
-    stop_all(&cluster).await;
-    cluster.members.iter().for_each(falsify);
-    cluster.spawn_with(0, |member| member.line(&flags));
-    cluster.spawn(1);
-    until("the wrong value is backed up", async || restores(WRONG).await).await;
-
-    for n in [0, 1] {
-        cluster[n].stop().await;
-    }
-    cluster.members[1..].iter().for_each(|member| replace_value(member, WRONG, SOUND));
-    for n in [1, 2, 0] {
-        cluster.spawn_with(n, |member| member.line(&flags));
-    }
-    repaired(&cluster, 0, 1).await;
-    until("the sound value is backed up", async || restores(SOUND).await).await;
-    assert!(!restores(WRONG).await);
-}
-
-#[tokio::test]
-async fn a_member_with_a_wrong_value_backs_up_no_snapshot() {
-    let mut cluster = three(|_, member| member).await;
-    let archive = cluster.members[0].dir().join("archive");
-    let flags = format!("--backup-url={} --backup-max-lag=100ms", archive.display());
-    // With a member away, the other two raise no alarm for some checks.
-    stop_all(&cluster).await;
-    falsify(&cluster.members[0]);
-    cluster.spawn_with(0, |member| member.line(&flags));
-    cluster.spawn(1);
-    cluster[0].logged("they differ from another member's").await;
-    cluster.spawn(2);
-    repaired(&cluster, 0, 1).await;
-    cluster[0].logged("backed up a full snapshot").await;
-    let objects = utl(["archive", "list", "--objects"]).arg(&archive).succeed().await;
-    let first = objects.split_whitespace().find(|word| word.ends_with(".db")).expect("a snapshot");
-    assert!(String::from_utf8_lossy(&fs::read(archive.join(first)).expect("a file")).contains(SOUND));
 }
 
 #[tokio::test]
@@ -151,11 +111,7 @@ async fn with_repairs_off_a_wrong_value_raises_corrupt_for_its_member() {
 async fn members_that_came_from_etcd_start_the_state_hash_anew_and_compare() {
     let mut cluster = three(|_, member| member).await;
     stop_all(&cluster).await;
-    for member in &cluster.members {
-        let old = member.dir().join("old");
-        fs::rename(&member.data_dir, &old).expect("a directory");
-        utl(["export", "--data-dir"]).arg(old).arg("--output-dir").arg(&member.data_dir).succeed().await;
-    }
+    export_all(&cluster).await;
     falsify_etcd(&cluster, 2);
     for n in 0..3 {
         cluster.spawn_with(n, |member| member.flag("--take-over-etcd"));

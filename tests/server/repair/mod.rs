@@ -1,5 +1,6 @@
 //! Checks and repairs on real members: RocksDB, the WAL's files and the peer port.
 
+mod backup;
 mod damage;
 mod device;
 mod divergence;

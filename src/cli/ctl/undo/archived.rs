@@ -92,7 +92,11 @@ impl Archived {
             }
             tell!("Warning: {caveat}.");
         }
-        Ok(at.revision)
+        // A member whose data differed may have recorded other revisions than the cluster had. A replay shows that.
+        let scratch = scratch()?;
+        let (_tables, restored) =
+            self.archive.restore(timeline, Target::Index(at.index), &scratch, None).await?;
+        Ok(restored.at.revision)
     }
 
     /// Restores tables that have the revision. They last as long as the directory. The inner error says why the

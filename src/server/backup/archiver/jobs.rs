@@ -16,7 +16,7 @@ use crate::{
     server::integrity::CheckedMember,
     storage::Sha256,
     table::OneMoment,
-    types::Index,
+    types::{Index, Revision},
 };
 
 /// How many objects are removed at once.
@@ -27,8 +27,8 @@ const IN_FLIGHT_BYTES: u64 = 8 * PIECE_BYTES;
 
 /// One piece of long work.
 pub(super) enum Job<V> {
-    /// Upload this view of the backend, and read it back.
-    Snapshot(SnapshotName, V),
+    /// Upload this view of the backend, which is compacted up to this revision, and read it back.
+    Snapshot(SnapshotName, V, Revision),
     /// Read back a snapshot whose writer did not.
     Verify(SnapshotName),
     Expire(Expiry),
@@ -65,10 +65,9 @@ pub(super) struct Jobs<R: Runtime> {
 impl<R: Runtime> Jobs<R> {
     pub async fn run<V: OneMoment + 'static>(&self, job: Job<V>) -> Done {
         match job {
-            Job::Snapshot(name, view) => Done::Snapshot(match self.upload(name, view).await {
-                Ok(bytes) => self.verify(SnapshotName { bytes, ..name }).await,
-                Err(fault) => Err(fault),
-            }),
+            Job::Snapshot(name, view, compacted) => {
+                Done::Snapshot(self.snapshot(name, view, compacted).await)
+            }
             Job::Verify(name) => Done::Snapshot(self.verify(name).await),
             Job::Expire(expiry) => Done::Expiry(self.expire(expiry).await),
             Job::Recheck { base, until, reads } => {
@@ -110,9 +109,22 @@ impl<R: Runtime> Jobs<R> {
         Ok(Histories::One)
     }
 
+    /// A view that the check does not cover is dropped. The next round finds that the snapshot is still due.
+    async fn snapshot<V: OneMoment + 'static>(
+        &self,
+        name: SnapshotName,
+        view: V,
+        compacted: Revision,
+    ) -> Result<(), Fault> {
+        if !self.member.confirm_contents(name.at.index, compacted).await? {
+            return Ok(());
+        }
+        let bytes = self.upload(name, view).await?;
+        self.verify(SnapshotName { bytes, ..name }).await
+    }
+
     /// Returns the object's length.
     async fn upload<V: OneMoment + 'static>(&self, name: SnapshotName, view: V) -> Result<u64, Fault> {
-        self.member.confirm_contents(name.at.index).await?;
         let (remote, name) = (&self.remote, name.to_string());
         let mut upload = remote.call("write", &name, 0, remote.store().upload(&name)).await?;
         match self.stream(&name, view, &mut *upload).await {

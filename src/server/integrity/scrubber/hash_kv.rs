@@ -26,6 +26,19 @@ pub(super) async fn compare_newest<R: Runtime>(handle: &CheckedMember<R>) -> Com
     compared
 }
 
+/// Compares the present contents. The revision of a compaction stands for the hash from before that compaction, which only
+/// some members have. So then each hashes its newest revision, which is the same if no write has come in between.
+pub(super) async fn compare_present<R: Runtime>(handle: &CheckedMember<R>) -> Verdict {
+    let revision = handle.state().store().revision();
+    if revision == handle.state().store().compacted() {
+        let compared = compare(handle, Revision(0)).await;
+        if handle.catch_up().await.is_ok() && handle.state().store().revision() == revision {
+            return compared.verdict;
+        }
+    }
+    compare_newest(handle).await.verdict
+}
+
 async fn compare<R: Runtime>(handle: &CheckedMember<R>, revision: Revision) -> Compared {
     let config = Configuration::of_voters(handle.view().roster.voters().map(|member| member.id));
     let of_peer = async |id: NodeId| {

@@ -193,6 +193,9 @@ impl<R: Runtime> Scrubber<R> {
         }
         let verdict = compared.as_ref().map(|compared| compared.verdict);
         if let Some(index) = index {
+            if !is_open && verdict == Some(Verdict::Agreed) {
+                handle.integrity.findings().note_agreement(index, index);
+            }
             handle.integrity.verdict.send_replace((index, verdict.unwrap_or(Verdict::Unknown)));
             // The rows of an offer must be readable.
             let offered =

@@ -84,6 +84,7 @@ async fn what_is_older_than_the_retention_is_removed_and_the_rest_is_whole() {
     store.has(1, 1).await;
     until("the first snapshot is removed", async || {
         let spans = store.has(1, put(&server, "key", "value").await).await;
+        store.utl("verify --replay").succeed().await;
         spans[0]["fromRevision"] != 1
     })
     .await;

@@ -127,3 +127,39 @@ async fn writes_that_a_forced_cluster_has_never_backed_up_count_as_a_gap() {
     store.has(2, 2).await;
     assert_eq!(metric(forced.url(), GAPS).await, Some(1.0));
 }
+
+#[tokio::test]
+async fn a_restart_during_an_outage_does_not_lower_the_age() {
+    let store = Store::directory();
+    let server = store.member(Member::new()).start().await;
+    let age = async || metric(server.url(), "kontiki_backup_age_seconds").await;
+    store.has(1, 1).await;
+    store.go_away();
+    put(&server, "key", "value").await;
+    until("the age rises", async || age().await > Some(4.0)).await;
+    server.stop().await;
+    let _again = server.member.start().await;
+    assert!(age().await > Some(3.0));
+    store.come_back();
+    until("it is current", async || age().await == Some(0.0)).await;
+}
+
+#[tokio::test]
+async fn members_that_all_may_begin_a_timeline_leave_no_gap() {
+    let store = Store::directory();
+    store.go_away();
+    let cluster =
+        Cluster::new(3, |_, member| store.member(member).flag("--backup-max-lag=100ms")).start().await;
+    for n in 0..3 {
+        cluster[n].logged("continuous backup failed").await;
+    }
+    store.come_back();
+    let mut last = 0;
+    until("a snapshot", async || {
+        last = put(&cluster[0], "key", "value").await;
+        metric(cluster[0].url(), "kontiki_backup_revision").await > Some(0.0)
+    })
+    .await;
+    assert_eq!(store.has(1, last).await.len(), 1, "{}", cluster.tails());
+    store.utl("verify --replay").succeed().await;
+}

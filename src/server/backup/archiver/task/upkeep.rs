@@ -28,7 +28,7 @@ const VERIFICATIONS_MAX: u32 = 6;
 
 impl<R: Runtime> Uploader<R> {
     pub(super) fn send(&mut self, job: Job<BackendView<R>>) {
-        if let Job::Snapshot(name, _) = &job {
+        if let Job::Snapshot(name, ..) = &job {
             self.state.snapshot_taken = name.at.index;
         }
         self.state.job_runs = self.start_job.send(job).is_ok();
@@ -56,16 +56,21 @@ impl<R: Runtime> Uploader<R> {
         }
     }
 
-    /// A member whose data differ may upload deltas with wrong revisions, which no restore gets past.
+    /// A member whose data differ may upload deltas with wrong revisions, which no restore gets past, or a
+    /// snapshot that too few others could check.
     pub(super) fn check_revisions(&mut self, cursor: &mut Cursor) {
         let Some(base) = cursor.base().filter(|_| cursor.is_restorable()) else { return };
         let is_wrong =
             |name: &&DeltaName| name.end.index > base.at.index && self.feed.backlog().contradicts(name.end);
         if let Some(delta) = cursor.recent.iter().find(is_wrong) {
             tracing::warn!(%delta, "a delta of the backup has another revision than this member had at that entry");
-            cursor.damaged = Some(base);
-            self.timelines.distrust(base);
+        } else if base.writer == self.handle.id() && self.handle.is_disputed() {
+            tracing::warn!(snapshot = %base, "this member's snapshot may have the data that differ from another member's");
+        } else {
+            return;
         }
+        cursor.damaged = Some(base);
+        self.timelines.distrust(base);
     }
 
     /// Starts a full snapshot or a recheck, if one is due.

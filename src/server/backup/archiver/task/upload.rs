@@ -175,9 +175,13 @@ impl<R: Runtime> Uploader<R> {
             return Err(Fault::Refused("a full snapshot needs a quorum".into()));
         }
         let feed = self.feed.clone();
-        let taken =
-            self.handle.look(move |machine| (machine.tables().snapshot(), feed.backlog().pin_head())).await;
-        let (view, head) = taken.map_err(|refusal| Fault::Refused(refusal.to_string()))?;
+        let taken = self
+            .handle
+            .look(move |machine| {
+                (machine.tables().snapshot(), machine.store().compacted(), feed.backlog().pin_head())
+            })
+            .await;
+        let (view, compacted, head) = taken.map_err(|refusal| Fault::Refused(refusal.to_string()))?;
         let (link, revision) =
             head.ok_or_else(|| Fault::Refused("the member has just installed a snapshot".into()))?;
         let (view, at) = (view?, Point { index: link.index, revision, time: self.time() });
@@ -194,7 +198,7 @@ impl<R: Runtime> Uploader<R> {
             let number = cursor.tail.map_or(0, |tail| tail.number);
             let name =
                 SnapshotName { timeline: cursor.id, number, at, digest: link.digest, writer, bytes: 0 };
-            self.send(Job::Snapshot(name, view));
+            self.send(Job::Snapshot(name, view, compacted));
         }
         Ok(())
     }
