@@ -1,4 +1,4 @@
-//! Finds out how much memory the process may use before the kernel kills it.
+//! Finds out how much memory the process may use before the kernel kills or throttles it.
 #![allow(clippy::disallowed_methods, reason = "the kernel's files, and no member's")]
 
 use std::{fs, path::Path};
@@ -17,17 +17,21 @@ fn limit_below(root: &Path) -> Option<u64> {
     });
     let mut limits = Vec::from_iter(machine);
     for line in read(Path::new("proc/self/cgroup")).lines() {
-        let (mount, file, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            ["0", "", group] => ("sys/fs/cgroup", "memory.max", group),
+        let (mount, files, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            ["0", "", group] => ("sys/fs/cgroup", ["memory.max", "memory.high"], group),
             [_, controllers, group] if controllers.split(',').any(|name| name == "memory") => {
-                ("sys/fs/cgroup/memory", "memory.limit_in_bytes", group)
+                ("sys/fs/cgroup/memory", ["memory.limit_in_bytes", "memory.stat"], group)
             }
             _ => continue,
         };
         // A container may have its own group mounted as the top one, and be told the host's name for it.
         let groups = Path::new(group.trim_start_matches('/')).ancestors();
-        let texts = groups.map(|group| read(&Path::new(mount).join(group).join(file)));
-        limits.extend(texts.filter_map(|text| text.trim().parse::<u64>().ok()));
+        for text in groups.flat_map(|group| files.map(|file| read(&Path::new(mount).join(group).join(file))))
+        {
+            // Version 1 shows the limits of groups that a container can't see among its statistics.
+            let numbers = text.lines().map(|line| line.trim_start_matches("hierarchical_memory_limit "));
+            limits.extend(numbers.filter_map(|number| number.parse::<u64>().ok()));
+        }
     }
     limits.into_iter().min()
 }
@@ -60,11 +64,17 @@ mod tests {
         assert_eq!(limit(&pod), Some(5000));
         let namespaced = [machine, ("proc/self/cgroup", "0::/\n"), ("sys/fs/cgroup/memory.max", "6000\n")];
         assert_eq!(limit(&namespaced), Some(6000));
+        assert_eq!(
+            limit(&[&pod[..], &[("sys/fs/cgroup/kubepods/memory.high", "4500\n")]].concat()),
+            Some(4500)
+        );
     }
 
     #[test]
     fn version_1_has_limits_too() {
         let groups = ("proc/self/cgroup", "5:cpu,cpuacct:/other\n4:memory:/docker/1f2e\n0::/\n");
         assert_eq!(limit(&[groups, ("sys/fs/cgroup/memory/memory.limit_in_bytes", "4000\n")]), Some(4000));
+        let stat = "rss 7\nhierarchical_memory_limit 3000\nhierarchical_memsw_limit 9\n";
+        assert_eq!(limit(&[groups, ("sys/fs/cgroup/memory/memory.stat", stat)]), Some(3000));
     }
 }
