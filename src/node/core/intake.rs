@@ -4,7 +4,7 @@ use super::Node;
 use crate::{
     error::Refusal,
     node::Effect,
-    raft::{Body, Input, Message, Payload, StepError},
+    raft::{Body, Dropped, Input, Message, Payload, StepError},
     types::Instant,
 };
 
@@ -51,10 +51,14 @@ impl<W> Node<W> {
         let from_member = self.raft.configuration().contains(message.from);
         let deferred = matches!(&message.body, Body::Propose { payloads }
             if from_member && payloads.iter().any(|payload| self.defers_own_removal(payload)));
-        if self.raft.takes_proposals(changes) && !deferred {
-            self.input(Input::Receive(message));
-        } else if from_member {
-            self.forwarded.keep(message, deadline, self.options.raft.inflight_bytes_max);
+        let is_done = self.raft.takes_proposals(changes)
+            && !deferred
+            && self.raft.step(Input::Receive(message.clone()))
+                != Err(StepError::ProposalDropped(Dropped::Overload));
+        if !is_done && from_member {
+            // Each follower admits a part of the leader's limit, so all of them together fit.
+            let raft = &self.options.raft;
+            self.forwarded.keep(message, deadline, raft.inflight_bytes_max.max(raft.uncommitted_bytes_max));
         }
     }
 
