@@ -18,8 +18,9 @@ use crate::{
     types::Instant,
 };
 
-/// How many passwords are hashed or compared at the same time.
-const PASSWORD_WORKERS: usize = 4;
+/// How many passwords are hashed or compared at the same time. Like the readers, they take half of the
+/// processors, but at least two. At a lower priority instead, they would starve on a busy machine.
+const PASSWORD_WORKERS_MAX: usize = 4;
 
 /// How many passwords may wait. Beyond that, clients that have many waiting passwords are refused.
 const PASSWORDS_WAITING_MAX: usize = 4_096;
@@ -40,7 +41,12 @@ impl Sessions {
     pub fn new<R: Runtime>(runtime: &R, options: &MemberOptions) -> Self {
         Self {
             tokens: Mutex::new(Tokens::new(options.token_ttl.as_millis() as u64)),
-            passwords: BlockingPool::start(runtime, "password", PASSWORD_WORKERS, PASSWORDS_WAITING_MAX),
+            passwords: BlockingPool::start(
+                runtime,
+                "password",
+                options.readers.clamp(2, PASSWORD_WORKERS_MAX),
+                PASSWORDS_WAITING_MAX,
+            ),
             hasher: options.password_hasher.clone(),
             signer: options.token_signer.clone(),
             invalid_tokens: LogLimit::new("invalid auth tokens"),

@@ -173,14 +173,7 @@ impl Runtime for Production {
         batch_max: usize,
         mut work: impl FnMut(Vec<T>) + Send + 'static,
     ) {
-        // Threads that hash passwords hold no lock, so they may run at the lowest priority.
-        let behind_others = name == "password";
         let run = move |mut stop: Stop| {
-            if behind_others {
-                // On Linux, this lowers the priority of one thread only. If that fails, the hashing only takes more
-                // from the others.
-                let _ = rustix::process::setpriority_process(None, 10);
-            }
             while let Some(first) = stop.recv(&mut inbox) {
                 let mut batch = vec![first];
                 while batch.len() < batch_max
