@@ -12,7 +12,7 @@ use std::{
 use prost::Message;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    const FILES: [&str; 12] = [
+    const FILES: [&str; 13] = [
         "kv.proto",
         "auth.proto",
         "rpc.proto",
@@ -24,6 +24,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         "archive.proto",
         "browse.proto",
         "overview.proto",
+        "quota.proto",
         "usage.proto",
     ];
     let descriptors = protox::compile(FILES, ["proto"])?;

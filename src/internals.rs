@@ -5,12 +5,14 @@ pub use crate::runtime::task::{behind_others, work_in_batches};
 pub use crate::server::{member::stop_reason::StopReason, settings::member::Settings};
 use crate::{
     archive::{Catalog, Point, Timeline, UnixMillis},
-    error::Fault,
+    error::{Fault, Refusal},
+    mvcc::QuotaLimits,
     runtime::Runtime,
     server::{
-        Running,
+        Handle, Running,
         managed::{Manager, Transport},
     },
+    state::QuotaChange,
     storage::{Disk, Paths},
 };
 
@@ -62,4 +64,22 @@ impl Backup {
     pub fn owned<'a>(&self, catalog: &'a Catalog) -> Option<&'a Timeline> {
         catalog.owned(self.0.known().owned?)
     }
+}
+
+/// A prefix with its limits and with what it uses: keys, then bytes.
+pub type Quota = (bytes::Bytes, [Option<u64>; 2], [u64; 2]);
+
+pub fn quotas<R: Runtime>(member: &Handle<R>) -> Vec<Quota> {
+    let quotas = member.state().store().quotas().into_iter();
+    quotas
+        .map(|(prefix, of)| (prefix, [of.limits.keys, of.limits.bytes], [of.used.keys, of.used.bytes]))
+        .collect()
+}
+
+pub async fn change_quota<R: Runtime>(
+    member: &Handle<R>,
+    prefix: bytes::Bytes,
+    [keys, bytes]: [Option<u64>; 2],
+) -> Result<(), Refusal> {
+    member.change_quota(&QuotaChange { prefix, limits: QuotaLimits { keys, bytes } }).await
 }

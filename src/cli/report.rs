@@ -39,6 +39,11 @@ impl Cell {
         Self::text(value.to_string().as_bytes())
     }
 
+    /// A figure that does not exist.
+    pub fn none() -> Self {
+        Self { shown: "-".into(), raw: "null".into() }
+    }
+
     /// A cell for a size in bytes.
     pub fn size(bytes: u64) -> Self {
         Self { shown: go::human_size(bytes), ..Self::number(bytes) }

@@ -83,6 +83,11 @@ unary! {
     "kontikipb.Overview" {
         Get own::OverviewRequest => own::OverviewResponse,
     }
+    "kontikipb.Quotas" {
+        Set own::QuotaSetRequest => own::PrefixQuota,
+        Remove own::QuotaRemoveRequest => own::QuotaRemoveResponse,
+        List own::QuotaListRequest => own::QuotaListResponse,
+    }
     "kontikipb.Usage" {
         Sizes own::SizesRequest => own::SizesResponse,
         Load own::LoadRequest => own::LoadResponse,

@@ -62,7 +62,7 @@ impl<'t, T: Tables> Reborn<'t, T> {
             Table::Members | Table::MembersRemoved => return false,
             // The version, which `initial_members` has, too, and whether a downgrade is under way.
             Table::Cluster => return self.hash.is_none(),
-            Table::Meta => return key == SCHEDULED || key == FINISHED,
+            Table::Meta => return key == SCHEDULED || key == FINISHED || key.starts_with(state::QUOTA_ROWS),
             Table::Rev => {
                 let at = SubRevision::from_key(key).map_or(self.newest, |(at, _)| at);
                 self.newest = self.newest.max(at);

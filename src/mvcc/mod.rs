@@ -26,19 +26,23 @@
 //! - A store never changes its tables. Other tables (an installed snapshot) have a store of their own.
 //!
 //! Not here: permissions (`auth`), lease lifetimes (`lease`), the delivery of events (`watch`), when to compact, and
-//! the quota.
+//! the enforcement of quotas.
 
 mod check;
 mod compact;
+mod cursor;
 mod hash;
 mod hasher;
 mod history;
 mod index;
+mod places;
+mod quota;
 mod range;
 mod request;
 mod rows;
 mod saved_index;
 mod saving;
+mod sort;
 mod store;
 mod survey;
 mod txn;
@@ -53,9 +57,14 @@ use crate::{
 };
 
 pub use check::{check_delete, check_put, check_range, check_range_stream, check_txn};
+pub use cursor::RangeCursor;
+pub(crate) use cursor::{CursorMemory, DeferredRead};
 pub use hasher::Hash;
 pub use history::History;
-pub use range::{RangeChunk, RangeCursor, RangeTail};
+pub(crate) use index::{Amount, Quota, QuotaLimits};
+pub(crate) use places::Places;
+pub(crate) use quota::QUOTAS_MAX;
+pub use range::{RangeChunk, RangeTail};
 pub use request::*;
 pub(crate) use rows::{FINISHED, SCHEDULED, compaction_revision};
 pub use saved_index::{Cut, Overtaken, SAVED_INDEX_KEY, SavedIndexName, Unusable};

@@ -2,18 +2,20 @@
 //!
 //! A range in key order streams: it reads a chunk of the index under the lock, and then fetches the values that are not
 //! in memory, in batches. The keys beyond its limit are only counted, which the index does without visiting them. Any
-//! other order needs all matching keys first. Their values are shared, not copied.
+//! other order needs all matching keys first (`sort`).
 
-use std::{cmp::Reverse, collections::VecDeque, sync::Arc};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 
 use super::{
     Error,
-    index::{Entry, Seen, past_end},
+    index::{Entry, Seen, Size, past_end},
+    places::Place,
     request::{KvBytes, RangeRequest, RangeResponse, SortOrder, SortTarget},
     rows::decode,
-    store::{Store, View},
+    sort::Sorter,
+    store::{Store, StoreOptions, View},
     values::KvRef,
 };
 use crate::{
@@ -40,43 +42,6 @@ pub struct RangeTail {
     pub more: bool,
     /// How many keys the range holds.
     pub count: i64,
-}
-
-/// A range that is read chunk by chunk, all at one revision. Physical compaction waits until this is dropped or rests.
-pub struct RangeCursor<T: Tables> {
-    store: Arc<Store<T>>,
-    view: View<'static>,
-    run: Run,
-    resting: bool,
-}
-
-impl<T: Tables> RangeCursor<T> {
-    /// Reads the next chunk. None after the chunk with the tail. After a rest, the revision may have been compacted.
-    pub fn next_chunk(&mut self) -> Result<Option<RangeChunk>, Error> {
-        if self.resting {
-            let index = self.store.index();
-            if self.run.revision < index.compacted {
-                return Err(Refusal::Compacted.into());
-            }
-            self.store.pin_owned(&index, self.run.revision);
-            self.resting = false;
-        }
-        self.run.next_chunk(&self.store, &self.view)
-    }
-
-    /// Lets compaction go on until the next chunk is read, which may be long if a client takes its time.
-    pub fn rest(&mut self) {
-        // Noted first: if the thread is unwound behind the release, `drop` must not release the pin again.
-        if !std::mem::replace(&mut self.resting, true) {
-            self.store.unpin(self.run.revision);
-        }
-    }
-}
-
-impl<T: Tables> Drop for RangeCursor<T> {
-    fn drop(&mut self) {
-        self.rest();
-    }
 }
 
 impl<T: Tables> Store<T> {
@@ -106,13 +71,9 @@ impl<T: Tables> Store<T> {
         self.gathered(request, &view, room)
     }
 
-    /// Like [`Store::range`], but in chunks, for streams and for callers that must not hold the whole result.
-    pub fn range_cursor(self: &Arc<Self>, request: &RangeRequest) -> Result<RangeCursor<T>, Error> {
-        let index = self.index();
-        let view = Self::published_view(&index);
-        let run = Run::new(request, &view)?;
-        self.pin_owned(&index, run.revision);
-        Ok(RangeCursor { store: Arc::clone(self), view, run, resting: false })
+    /// How many keys a range of several has now, published or not. That takes logarithmic time.
+    pub(crate) fn count_now(&self, range: &KeyRange) -> usize {
+        self.index().count(&range.start, end_of(range), Revision(i64::MAX), usize::MAX).0
     }
 
     /// Reads a range in `view`. The caller has pinned its revisions, or is the writer.
@@ -164,7 +125,7 @@ fn in_memory(request: &RangeRequest, seen: Option<Seen<'_>>, now: Revision) -> O
 }
 
 /// The first key after a range of several; None if there is none.
-fn end_of(range: &KeyRange) -> Option<&[u8]> {
+pub(super) fn end_of(range: &KeyRange) -> Option<&[u8]> {
     match &range.end {
         RangeEnd::Before(end) => Some(end),
         RangeEnd::Single | RangeEnd::Unbounded => None,
@@ -200,6 +161,7 @@ fn without_value(head: &Entry) -> KvBytes {
 /// A key that the range holds.
 struct Row {
     at: SubRevision,
+    size: Size,
     /// The revision that created the key, and its version, if the index knows them.
     born: Option<(Revision, i64)>,
     bytes: Option<Bytes>,
@@ -207,20 +169,39 @@ struct Row {
     keep: bool,
 }
 
+/// What a cursor takes for each key of its current chunk.
+pub(super) const ROW_BYTES: usize = size_of::<Row>() + size_of::<Place>();
+
+impl Row {
+    fn stored(at: SubRevision, size: Size) -> Self {
+        Self { at, size, born: None, bytes: None, keep: false }
+    }
+
+    fn lacks_bytes(&self, trusts_size: bool) -> bool {
+        self.bytes.is_none() && !(trusts_size && self.size.is_exact())
+    }
+}
+
 /// How many values a range fetches in its first batch, which a request's own task may wait for.
 const FIRST_BATCH_ROWS: usize = 16;
 
 /// The state of a range that is being read.
 pub(super) struct Run {
-    request: RangeRequest,
+    pub(super) request: RangeRequest,
     /// The revision to read at.
-    pub(super) revision: Revision,
-    /// What to sort by, and whether in descending order. None keeps the order of the keys.
-    sort: Option<(SortTarget, bool)>,
+    revision: Revision,
+    /// How many changes of that revision it sees, unless it sees all.
+    pub(super) cut: Option<u32>,
+    /// None keeps the order of the keys.
+    pub(super) sorter: Option<Sorter>,
+    /// For a cursor: the places of the last chunk.
+    pub(super) places: Option<Vec<Place>>,
+    /// Whether chunks have places only.
+    pub(super) defers: bool,
     /// How many keys to take from the index at most.
-    fetch_max: usize,
+    pub(super) fetch_max: usize,
     /// How many keys to return at most.
-    limit: usize,
+    pub(super) limit: usize,
     /// The next key to look at in the index; None at its end.
     next: Option<Vec<u8>>,
     rows: VecDeque<Row>,
@@ -230,9 +211,6 @@ pub(super) struct Run {
     emitted: usize,
     count: i64,
     more: bool,
-    /// For how many rows the values to sort by are known.
-    prepared: usize,
-    sorted: bool,
     ended: bool,
 }
 
@@ -243,14 +221,14 @@ impl Run {
         // etcd takes one key more than the limit if it thinks that it does not need all. It overlooks a sort target
         // without an order. It then sorts only the keys that it took, and so does this.
         let all = filters(request) || request.sort_order != SortOrder::None;
-        let sort = match (request.sort_order, request.sort_target) {
-            (SortOrder::None | SortOrder::Ascend, SortTarget::Key | SortTarget::Unknown) => None,
-            (SortOrder::None | SortOrder::Ascend, target) => Some((target, false)),
-            (SortOrder::Descend, target) => Some((target, true)),
-        };
+        let descends = request.sort_order == SortOrder::Descend;
+        let sorts = descends || !matches!(request.sort_target, SortTarget::Key | SortTarget::Unknown);
         Ok(Self {
             revision,
-            sort,
+            cut: None,
+            sorter: sorts.then(|| Sorter::new(descends, limit.saturating_add(1))),
+            places: None,
+            defers: false,
             fetch_max: if all { usize::MAX } else { limit.saturating_add(1) },
             limit,
             next: (!request.range.is_empty()).then(|| request.range.start.to_vec()),
@@ -261,8 +239,6 @@ impl Run {
             emitted: 0,
             count: 0,
             more: false,
-            prepared: 0,
-            sorted: false,
             ended: false,
         })
     }
@@ -275,71 +251,109 @@ impl Run {
         if self.ended {
             return Ok(None);
         }
-        if self.sort.is_some() && !self.sorted {
+        if self.rows.is_empty() {
             self.gather(store);
-            if self.next.is_some() || !self.prepare(store, view)? {
+            if !self.sort(store, view)? {
                 return Ok(Some(RangeChunk::default()));
             }
-            self.sort(store, view)?;
-        } else if self.rows.is_empty() {
-            self.gather(store);
         }
-        let mut kvs = Vec::with_capacity(self.rows.len().min(store.options.chunk_keys_max));
+        let StoreOptions { chunk_keys_max, chunk_bytes_max, .. } = store.options;
+        let mut kvs = Vec::with_capacity(if self.defers { 0 } else { self.rows.len().min(chunk_keys_max) });
+        self.places.iter_mut().for_each(Vec::clear);
         let (mut size, mut batched) = (0, false);
         while let Some(front) = self.rows.front() {
-            if front.bytes.is_none() && self.emitted < self.limit {
+            if front.lacks_bytes(self.trusts_sizes()) && self.emitted < self.limit {
                 // One batch a chunk.
                 if std::mem::replace(&mut batched, true) {
                     break;
                 }
-                self.fetch(store)?;
+                self.fetch(store, chunk_bytes_max - size)?;
             }
-            let Some(row) = self.rows.pop_front() else { break };
-            let Some(row) = self.admit(row, store, view)? else { continue };
+            let Some(mut row) = self.rows.pop_front() else { break };
+            if self.sorter.is_none() && !self.admits(&mut row, store, view)? {
+                continue;
+            }
             if self.emitted == self.limit {
                 self.more = true;
                 self.rows.clear();
                 break;
             }
-            let kv = self.emit(row, store, view)?;
-            self.emitted += 1;
-            size += kv.0.len();
-            kvs.push(kv);
-            if size >= store.options.chunk_bytes_max || kvs.len() == store.options.chunk_keys_max {
+            let (at, stored) = (row.at, row.size.bytes() as usize);
+            let is_known = self.trusts_sizes() && row.size.is_exact();
+            let kv = if is_known { None } else { Some(self.emit(row, store, view)?) };
+            let bytes = kv.as_ref().map_or(stored, |kv| kv.0.len());
+            if let Some(places) = &mut self.places {
+                places.push(Place { at, bytes, skipped: stored.saturating_sub(bytes) });
+            }
+            kvs.extend(kv.filter(|_| !self.defers));
+            (self.emitted, size) = (self.emitted + 1, size + bytes);
+            if size >= chunk_bytes_max {
                 break;
             }
         }
-        self.ended = self.rows.is_empty() && self.next.is_none();
+        self.ended =
+            self.rows.is_empty() && self.next.is_none() && self.sorter.as_ref().is_none_or(Sorter::is_empty);
         let tail = RangeTail { revision: view.now, more: self.more, count: self.count };
         Ok(Some(RangeChunk { kvs, tail: self.ended.then_some(tail) }))
     }
 
-    /// Fetches the values of the next rows in one batch. Sizes are not known before, so each batch has as many rows as
-    /// would have filled a chunk in the batch before it.
-    fn fetch<T: Tables>(&mut self, store: &Store<T>) -> Result<(), Fault> {
-        let next = self.rows.iter_mut().take(self.limit - self.emitted).filter(|row| row.bytes.is_none());
-        let wanted: Vec<_> = next.take(self.batch_rows).map(|row| (row.at, &mut row.bytes)).collect();
-        if wanted.len() > 1 {
-            let (rows, bytes_max) = (wanted.len(), store.options.chunk_bytes_max);
-            let read = store.load_many(wanted, bytes_max.saturating_mul(2))?;
-            let fitting = rows.saturating_mul(bytes_max) / read.max(1);
-            self.batch_rows = fitting.clamp(2, store.options.chunk_keys_max.max(2));
-        }
-        Ok(())
+    /// The oldest revision that it needs.
+    pub(super) fn oldest(&self) -> Revision {
+        Revision(self.revision.0 - i64::from(self.cut.is_some()))
     }
 
-    /// Fetches the values to sort by for the next rows, where they are not known. Returns whether all rows have them.
-    fn prepare<T: Tables>(&mut self, store: &Store<T>, view: &View<'_>) -> Result<bool, Error> {
-        let until = self.rows.len().min(self.prepared + store.options.chunk_keys_max);
-        for row in self.rows.range_mut(self.prepared..until) {
-            match self.sort {
-                Some((SortTarget::Value, _)) => drop(Self::bytes(row, store, view)?),
-                Some((SortTarget::Version | SortTarget::Create, _)) => _ = Self::born(row, store, view)?,
-                Some((SortTarget::Mod | SortTarget::Key | SortTarget::Unknown, _)) | None => {}
+    /// Whether the size in the index is all that it needs of a row.
+    fn trusts_sizes(&self) -> bool {
+        self.defers && !self.request.keys_only
+    }
+
+    /// Fetches the values of the rows that fill the next `room` bytes, in one batch.
+    fn fetch<T: Tables>(&mut self, store: &Store<T>, room: usize) -> Result<(), Fault> {
+        let (trusts_sizes, mut bytes) = (self.trusts_sizes(), 0);
+        let next = self.rows.iter_mut().take(self.limit - self.emitted).take_while(|row| {
+            let before = bytes;
+            bytes += row.size.bytes() as usize;
+            before < room
+        });
+        let rows = std::mem::replace(&mut self.batch_rows, usize::MAX);
+        let lacking = next.filter(|row| row.lacks_bytes(trusts_sizes)).take(rows);
+        let wanted: Vec<_> = lacking.map(|row| (row.at, &mut row.bytes)).collect();
+        if wanted.len() > 1 { store.load_many(wanted) } else { Ok(()) }
+    }
+
+    /// Gives the gathered rows to the sorter, if there is one. Returns true once `rows` has the next ones of the result.
+    fn sort<T: Tables>(&mut self, store: &Store<T>, view: &View<'_>) -> Result<bool, Error> {
+        let Some(mut sorter) = self.sorter.take() else { return Ok(true) };
+        while let Some(mut row) = self.rows.pop_front() {
+            let number = match self.request.sort_target {
+                SortTarget::Version => Some(Self::born(&mut row, store, view)?.1),
+                SortTarget::Create => Some(Self::born(&mut row, store, view)?.0.0),
+                SortTarget::Mod => Some(row.at.main.0),
+                SortTarget::Key | SortTarget::Value | SortTarget::Unknown => None,
+            };
+            if self.admits(&mut row, store, view)? {
+                sorter.push(number, row.at, row.size);
             }
         }
-        self.prepared = until;
-        Ok(until == self.rows.len())
+        let (sorter, options) = (self.sorter.insert(sorter), store.options);
+        let value_at = |at| {
+            let bytes = store.load(at, view)?;
+            Ok(bytes.slice_ref(decode(&bytes, at)?.value))
+        };
+        if self.next.is_some() {
+            return Ok(false);
+        } else if self.request.sort_target != SortTarget::Value {
+            sorter.sort_by_numbers();
+        } else if !sorter.sort_by_values((options.chunk_keys_max, options.chunk_bytes_max), value_at)? {
+            return Ok(false);
+        }
+        self.rows
+            .extend(sorter.take(options.chunk_keys_max).iter().map(|item| Row::stored(item.at, item.size)));
+        Ok(true)
+    }
+
+    fn seen<'e>(&self, entry: &'e Entry) -> Option<Seen<'e>> {
+        self.cut.map_or_else(|| entry.seen(self.revision), |sub| entry.seen_before(self.revision, sub))
     }
 
     /// Looks at the next keys of the index.
@@ -348,13 +362,14 @@ impl Run {
         let index = store.index();
         let room = index.has_room(store.options.chunk_bytes_max);
         if self.request.range.end == RangeEnd::Single {
-            if let Some(seen) = index.get(&start).and_then(|entry| entry.seen(self.revision)) {
+            if let Some(seen) = index.get(&start).and_then(|entry| self.seen(entry)) {
                 self.take(seen, room);
             }
             return;
         }
         for (visited, entry) in index.from(&start).enumerate() {
-            if !self.takes_more() {
+            // The index counts at whole revisions.
+            if !self.takes_more() && self.cut.is_none() {
                 let visits = store.options.chunk_keys_max;
                 let (keys, next) =
                     index.count(entry.key(), end_of(&self.request.range), self.revision, visits);
@@ -369,7 +384,7 @@ impl Run {
                 self.next = Some(entry.key().to_vec());
                 return;
             }
-            if let Some(seen) = entry.seen(self.revision) {
+            if let Some(seen) = self.seen(entry) {
                 self.take(seen, room);
             }
         }
@@ -393,18 +408,20 @@ impl Run {
             return;
         }
         self.fetched += 1;
-        let by_value = matches!(self.sort, Some((SortTarget::Value, _)));
         self.rows.push_back(match seen {
             Seen::Head(head) => {
-                let born = Some((head.created(), head.version()));
-                if request.keys_only && !by_value {
-                    Row { at, born, bytes: Some(without_value(head).0), keep: false }
+                let row =
+                    Row { born: Some((head.created(), head.version())), ..Row::stored(at, head.size()) };
+                if self.sorter.is_some() || self.trusts_sizes() {
+                    row
+                } else if request.keys_only {
+                    Row { bytes: Some(without_value(head).0), ..row }
                 } else {
                     let (again, bytes) = (head.touch(), head.bytes().cloned());
-                    Row { at, born, keep: bytes.is_none() && (again || room), bytes }
+                    Row { keep: bytes.is_none() && (again || room), bytes, ..row }
                 }
             }
-            Seen::Older(at) => Row { at, born: None, bytes: None, keep: false },
+            Seen::Older(at, size) => Row::stored(at, size),
         });
     }
 
@@ -427,19 +444,10 @@ impl Run {
         Ok((kv.created, kv.version))
     }
 
-    /// Drops a row whose key was created outside the requested revisions.
-    fn admit<T: Tables>(
-        &self,
-        mut row: Row,
-        store: &Store<T>,
-        view: &View<'_>,
-    ) -> Result<Option<Row>, Error> {
+    /// Whether a row's key was created within the requested revisions.
+    fn admits<T: Tables>(&self, row: &mut Row, store: &Store<T>, view: &View<'_>) -> Result<bool, Error> {
         let (min, max) = (self.request.min_create_revision, self.request.max_create_revision);
-        if (min, max) == (Revision(0), Revision(0)) {
-            return Ok(Some(row));
-        }
-        let (created, _) = Self::born(&mut row, store, view)?;
-        Ok(within(created, min, max).then_some(row))
+        Ok((min, max) == (Revision(0), Revision(0)) || within(Self::born(row, store, view)?.0, min, max))
     }
 
     fn emit<T: Tables>(&self, mut row: Row, store: &Store<T>, view: &View<'_>) -> Result<KvBytes, Error> {
@@ -454,53 +462,6 @@ impl Run {
         }
         Ok(KvBytes(bytes))
     }
-
-    /// Sorts all rows that were taken. Rows that compare equal stay in the order of their keys.
-    fn sort<T: Tables>(&mut self, store: &Store<T>, view: &View<'_>) -> Result<(), Error> {
-        self.sorted = true;
-        let Some((target, down)) = self.sort else { return Ok(()) };
-        let mut rows: Vec<Row> = std::mem::take(&mut self.rows).into();
-        match target {
-            SortTarget::Key | SortTarget::Unknown => {
-                if down {
-                    rows.reverse();
-                }
-            }
-            SortTarget::Version | SortTarget::Create | SortTarget::Mod => {
-                let mut keyed = Vec::with_capacity(rows.len());
-                for mut row in rows {
-                    let number = match target {
-                        SortTarget::Version => Self::born(&mut row, store, view)?.1,
-                        SortTarget::Create => Self::born(&mut row, store, view)?.0.0,
-                        SortTarget::Mod | SortTarget::Key | SortTarget::Value | SortTarget::Unknown => {
-                            row.at.main.0
-                        }
-                    };
-                    keyed.push((number, row));
-                }
-                rows = in_order(keyed, down);
-            }
-            SortTarget::Value => {
-                let mut keyed = Vec::with_capacity(rows.len());
-                for mut row in rows {
-                    let bytes = Self::bytes(&mut row, store, view)?;
-                    keyed.push((bytes.slice_ref(decode(&bytes, row.at)?.value), row));
-                }
-                rows = in_order(keyed, down);
-            }
-        }
-        self.rows = rows.into();
-        Ok(())
-    }
-}
-
-fn in_order<K: Ord>(mut keyed: Vec<(K, Row)>, down: bool) -> Vec<Row> {
-    if down {
-        keyed.sort_by(|a, b| Reverse(&a.0).cmp(&Reverse(&b.0)));
-    } else {
-        keyed.sort_by(|a, b| a.0.cmp(&b.0));
-    }
-    keyed.into_iter().map(|(_, row)| row).collect()
 }
 
 impl<T: Tables> Store<T> {

@@ -217,6 +217,26 @@ pub enum OpResponse {
     Txn(TxnResponse),
 }
 
+impl OpResponse {
+    /// The ranges, puts and deletions of this response, in order.
+    pub(crate) fn operations(&mut self) -> Vec<&mut Self> {
+        match self {
+            Self::Txn(txn) => txn.responses.iter_mut().flat_map(Self::operations).collect(),
+            Self::Range(_) | Self::Put(_) | Self::Delete(_) => vec![self],
+        }
+    }
+
+    /// Adds key-values that one of the [operations](Self::operations) lacks.
+    pub(crate) fn extend(&mut self, kvs: impl IntoIterator<Item = KvBytes>) {
+        match self {
+            Self::Range(range) => range.kvs.extend(kvs),
+            Self::Put(put) => put.prev_kv = kvs.into_iter().next(),
+            Self::Delete(delete) => delete.prev_kvs.extend(kvs),
+            Self::Txn(_) => unreachable!("a transaction has no key-values of its own"),
+        }
+    }
+}
+
 /// The answer to a transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TxnResponse {

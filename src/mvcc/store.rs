@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
         Arc,
-        atomic::{AtomicI64, Ordering},
+        atomic::{AtomicBool, AtomicI64, Ordering},
     },
     task::{Context, Poll, Waker},
 };
@@ -29,6 +29,8 @@ use crate::{
 const COOL_VISITS_MAX: usize = 4096;
 /// How many values that were read from the tables may wait for their place in the index.
 const WARM_MAX: usize = 64;
+/// No value waits behind a larger one.
+const WARM_BYTES_MAX: usize = 16 << 10;
 
 /// How much a store keeps in memory, and how much it reads at once.
 #[derive(Clone, Copy, Debug)]
@@ -68,6 +70,7 @@ pub struct Store<T: Tables> {
     warm: Mutex<Vec<(Bytes, SubRevision, Bytes)>>,
     published: AtomicI64,
     compacted: AtomicI64,
+    pub(super) has_quotas: AtomicBool,
 }
 
 /// What the writer has done and not published yet.
@@ -194,6 +197,7 @@ impl<T: Tables> Store<T> {
             warm: Mutex::default(),
             published: AtomicI64::new(published.0),
             compacted: AtomicI64::new(compacted.0),
+            has_quotas: AtomicBool::new(false),
         }
     }
 
@@ -321,24 +325,18 @@ impl<T: Tables> Store<T> {
         Ok(self.tables.get(Table::Rev, &at.to_key(false))?.ok_or_else(|| missing(at))?)
     }
 
-    /// Fills in the stored bytes of several revisions, in the order of the disk. Stops after `bytes_max` bytes, and returns
-    /// how many it has read. It leaves out a revision that is not in the tables: [`Store::load`] knows what that means.
-    pub(super) fn load_many(
-        &self,
-        mut wanted: Vec<(SubRevision, &mut Option<Bytes>)>,
-        bytes_max: usize,
-    ) -> Result<usize, Fault> {
+    /// Fills in the stored bytes of several revisions, in the order of the disk. It leaves out a revision that is not
+    /// in the tables: [`Store::load`] knows what that means.
+    pub(super) fn load_many(&self, mut wanted: Vec<(SubRevision, &mut Option<Bytes>)>) -> Result<(), Fault> {
         wanted.sort_unstable_by_key(|(at, _)| *at);
         let rows: Vec<_> = wanted.iter().map(|(at, _)| at.to_key(false)).collect();
-        let (mut unfilled, mut read) = (rows.iter().zip(wanted), 0);
+        let mut unfilled = rows.iter().zip(wanted);
         self.tables.get_sorted(Table::Rev, &rows, &mut |row, stored| {
             if let Some((_, (_, bytes))) = unfilled.find(|(wanted, _)| *wanted == row) {
                 *bytes = Some(Bytes::copy_from_slice(stored));
             }
-            read += stored.len();
-            Ok(if read < bytes_max { Scan::Continue } else { Scan::Stop })
-        })?;
-        Ok(read)
+            Ok(Scan::Continue)
+        })
     }
 
     /// The state of `key` at `revision`, with its bytes if they are in memory.
@@ -361,7 +359,7 @@ impl<T: Tables> Store<T> {
                         bytes: head.bytes().cloned(),
                     }));
                 }
-                Some(Seen::Older(at)) => at,
+                Some(Seen::Older(at, _)) => at,
             }
         };
         let bytes = self.load(at, view)?;
@@ -381,11 +379,14 @@ impl<T: Tables> Store<T> {
     /// Keeps a value that a read had to fetch. The next publication puts it into the index.
     pub(super) fn remember(&self, key: Bytes, at: SubRevision, bytes: Bytes) {
         let Ok(mut warm) = self.warm.try_lock() else { return };
-        if warm.len() < WARM_MAX {
+        let is_full = |warm: &[(_, _, Bytes)]| {
+            warm.len() == WARM_MAX || warm.last().is_some_and(|last| last.2.len() > WARM_BYTES_MAX)
+        };
+        if !is_full(&warm) {
             warm.push((key, at, bytes));
         }
         // No publication came for some time. Put the values into the index now, if no other reader has its lock.
-        if warm.len() == WARM_MAX
+        if is_full(&warm)
             && let Ok(mut index) = self.index.try_write()
         {
             for (key, at, bytes) in warm.drain(..) {

@@ -3,7 +3,7 @@
 //! It is here and not in `wire`, so that the pure store needs no protobuf library. As in etcd, fields are written in
 //! order and zero fields are left out, so that equal states have equal bytes.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, BytesMut};
 
 use super::request::KvBytes;
 use crate::{
@@ -72,16 +72,20 @@ impl<'a> KvRef<'a> {
     /// Encodes the key-value as etcd does.
     pub fn encode(&self) -> KvBytes {
         let mut out = BytesMut::with_capacity(self.encoded_len());
-        put_bytes(&mut out, KEY, self.key);
-        put_int(&mut out, CREATED, self.created.0);
-        put_int(&mut out, MODIFIED, self.modified.0);
-        put_int(&mut out, VERSION, self.version);
-        put_bytes(&mut out, VALUE, self.value);
-        put_int(&mut out, LEASE, self.lease.0);
+        self.encode_into(&mut out);
         KvBytes(out.freeze())
     }
 
-    fn encoded_len(&self) -> usize {
+    pub(super) fn encode_into(&self, out: &mut BytesMut) {
+        put_bytes(out, KEY, self.key);
+        put_int(out, CREATED, self.created.0);
+        put_int(out, MODIFIED, self.modified.0);
+        put_int(out, VERSION, self.version);
+        put_bytes(out, VALUE, self.value);
+        put_int(out, LEASE, self.lease.0);
+    }
+
+    pub(super) fn encoded_len(&self) -> usize {
         let bytes = |b: &[u8]| if b.is_empty() { 0 } else { 1 + varint_len(b.len() as u64) + b.len() };
         let int = |n: i64| if n == 0 { 0 } else { 1 + varint_len(n as u64) };
         bytes(self.key)
@@ -126,11 +130,6 @@ impl KvBytes {
     }
 }
 
-/// The stored bytes of a tombstone, which has only its key.
-pub(super) fn tombstone(key: &[u8]) -> Bytes {
-    KvRef { key, ..KvRef::default() }.encode().0
-}
-
 fn put_bytes(out: &mut BytesMut, field: u64, value: &[u8]) {
     if !value.is_empty() {
         put_varint(out, field << 3 | LENGTH_DELIMITED);
@@ -159,7 +158,7 @@ pub(super) fn take<'a>(buf: &mut &'a [u8], len: usize) -> Result<&'a [u8], Malfo
     Ok(head)
 }
 
-fn take_bytes<'a>(buf: &mut &'a [u8]) -> Result<&'a [u8], Malformed> {
+pub(super) fn take_bytes<'a>(buf: &mut &'a [u8]) -> Result<&'a [u8], Malformed> {
     let len = usize::try_from(take_varint(buf)?).map_err(|_| Malformed)?;
     take(buf, len)
 }

@@ -4,12 +4,12 @@
 //! called [`Store::publish`]. All that it decides depends on its own state alone, so each member fills the same
 //! batches.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::{
     Error, Leases,
-    index::{Head, Size},
-    range::Run,
+    cursor::DeferredRead,
+    index::{Head, Size, past_end},
     request::{
         DeleteRequest, DeleteResponse, Event, KvBytes, Op, OpResponse, PutRequest, PutResponse, RangeRequest,
         RangeResponse, TxnRequest, TxnResponse,
@@ -17,7 +17,7 @@ use super::{
     rows::{SCHEDULED, decode},
     store::{Store, View, Writing},
     txn::{Path, check_lease, no_path, taken},
-    values::{KvRef, tombstone},
+    values::KvRef,
 };
 use crate::{
     error::{Fault, Refusal},
@@ -31,6 +31,8 @@ const NEWEST: &str = "new revision is not above all revisions in the key index";
 /// Applies writes in order. It sees its own writes before they are published. It holds no lock between calls.
 pub struct Writer<'s, T: Tables> {
     pub(super) store: &'s Store<T>,
+    /// Set if responses come without their key-values.
+    deferred: Option<Vec<DeferredRead>>,
 }
 
 /// One request that is being applied.
@@ -42,6 +44,8 @@ struct Request<'a> {
     begin: Revision,
     /// How many changes the request has made so far.
     changes: u32,
+    /// How many ranges, puts and deletions it has done.
+    slot: usize,
 }
 
 impl Request<'_> {
@@ -62,11 +66,21 @@ impl Request<'_> {
 impl<T: Tables> Store<T> {
     /// The single writer. Only one task may apply entries.
     pub fn writer(&self) -> Writer<'_, T> {
-        Writer { store: self }
+        Writer { store: self, deferred: None }
     }
 }
 
 impl<T: Tables> Writer<'_, T> {
+    /// Leaves the key-values out of all further responses to writes. Only the member that responds needs them.
+    pub(crate) fn defer_reads(&mut self) {
+        self.deferred = Some(Vec::new());
+    }
+
+    /// Takes what the last response lacks.
+    pub(crate) fn take_deferred(&mut self) -> Vec<DeferredRead> {
+        self.deferred.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
     /// The newest revision, published or not.
     pub fn revision(&self) -> Revision {
         self.store.writing().revision
@@ -95,7 +109,7 @@ impl<T: Tables> Writer<'_, T> {
         check_lease(request, leases)?;
         let mut writing = self.store.writing();
         self.store.check_keeps(request, &self.view(&writing, writing.revision))?;
-        let mut applied = Request { leases, batch, events, begin: writing.revision, changes: 0 };
+        let mut applied = Request { leases, batch, events, begin: writing.revision, changes: 0, slot: 0 };
         let response = self.put_one(request, &mut applied, &mut writing)?;
         writing.revision = applied.now();
         Ok(response)
@@ -110,7 +124,7 @@ impl<T: Tables> Writer<'_, T> {
         events: &mut Vec<Event>,
     ) -> Result<DeleteResponse, Error> {
         let mut writing = self.store.writing();
-        let mut applied = Request { leases, batch, events, begin: writing.revision, changes: 0 };
+        let mut applied = Request { leases, batch, events, begin: writing.revision, changes: 0, slot: 0 };
         let response = self.delete_range(request, &mut applied, &mut writing)?;
         writing.revision = applied.now();
         Ok(response)
@@ -132,8 +146,11 @@ impl<T: Tables> Writer<'_, T> {
             self.store.check_ranges(request, &path, &view)?;
             path
         };
-        let mut applied = Request { leases, batch, events, begin: writing.revision, changes: 0 };
+        let mut applied = Request { leases, batch, events, begin: writing.revision, changes: 0, slot: 0 };
         let response = self.run(request, &path, &mut applied, &mut writing)?;
+        for read in self.deferred.iter_mut().flatten() {
+            read.cut.take_if(|cut| *cut == applied.changes);
+        }
         writing.revision = applied.now();
         Ok(response)
     }
@@ -148,7 +165,7 @@ impl<T: Tables> Writer<'_, T> {
         events: &mut Vec<Event>,
     ) -> Result<i64, Error> {
         let mut writing = self.store.writing();
-        let mut applied = Request { leases, batch, events, begin: writing.revision, changes: 0 };
+        let mut applied = Request { leases, batch, events, begin: writing.revision, changes: 0, slot: 0 };
         let mut deleted = 0;
         for key in keys {
             let request = DeleteRequest { range: KeyRange::single(key.clone()), prev_kv: false };
@@ -178,7 +195,7 @@ impl<T: Tables> Writer<'_, T> {
     }
 
     fn run(
-        &self,
+        &mut self,
         request: &TxnRequest,
         path: &Path,
         applied: &mut Request<'_>,
@@ -188,10 +205,7 @@ impl<T: Tables> Writer<'_, T> {
         let mut nested = path.nested.iter();
         for op in taken(request, path) {
             responses.push(match op {
-                Op::Range(range) => {
-                    let view = self.view(writing, applied.now());
-                    OpResponse::Range(self.store.range_in(range, &view)?)
-                }
+                Op::Range(range) => OpResponse::Range(self.read(range, applied, writing)?),
                 Op::Put(put) => OpResponse::Put(self.put_one(put, applied, writing)?),
                 Op::Delete(delete) => OpResponse::Delete(self.delete_range(delete, applied, writing)?),
                 Op::Txn(inner) => {
@@ -200,6 +214,7 @@ impl<T: Tables> Writer<'_, T> {
                 }
                 Op::Missing => return Err(Refusal::KeyNotFound.into()),
             });
+            applied.slot += usize::from(!matches!(op, Op::Txn(_)));
         }
         Ok(TxnResponse { revision: applied.now(), succeeded: path.succeeded, responses })
     }
@@ -207,17 +222,22 @@ impl<T: Tables> Writer<'_, T> {
     /// Puts a key that has passed the checks. One case passes them wrongly: a put that keeps the value of a key that
     /// the same transaction has deleted. The key then gets an empty value; etcd would crash.
     fn put_one(
-        &self,
+        &mut self,
         request: &PutRequest,
         applied: &mut Request<'_>,
         writing: &mut Writing,
     ) -> Result<PutResponse, Error> {
         let view = self.view(writing, applied.now());
         let before = self.store.find(&request.key, view.now, &view)?;
+        let prev_kv = match request.prev_kv && before.is_some() {
+            true => self
+                .read(&RangeRequest::of(KeyRange::single(request.key.clone())), applied, writing)?
+                .kvs
+                .pop(),
+            false => None,
+        };
         let stored = match &before {
-            Some(found) if request.prev_kv || request.ignore_value => {
-                Some(self.store.bytes_of(found, &view)?)
-            }
+            Some(found) if request.ignore_value => Some(self.store.bytes_of(found, &view)?),
             Some(_) | None => None,
         };
         let kept = match (&stored, &before) {
@@ -251,58 +271,93 @@ impl<T: Tables> Writer<'_, T> {
         applied.batch.put(Table::Rev, at.to_key(false), kv.0.clone());
         writing.pending.insert(at, kv.0.clone());
         applied.events.push(Event { key, deleted: false, at, kv });
-        Ok(PutResponse { revision: main, prev_kv: if request.prev_kv { stored } else { None } })
+        Ok(PutResponse { revision: main, prev_kv })
     }
 
     fn delete_range(
-        &self,
+        &mut self,
         request: &DeleteRequest,
         applied: &mut Request<'_>,
         writing: &mut Writing,
     ) -> Result<DeleteResponse, Error> {
-        let mut doomed = Vec::new();
-        let mut prev_kvs = Vec::new();
-        let view = self.view(writing, applied.now());
-        let mut range = RangeRequest::of(request.range.clone());
-        // The index has keys and leases. Values are fetched only if they are asked for.
-        range.keys_only = !request.prev_kv;
-        let mut run = Run::new(&range, &view)?;
-        while let Some(chunk) = run.next_chunk(self.store, &view)? {
-            for kv in chunk.kvs {
-                let gone = KvRef::decode(&kv.0).map_err(|error| Fault::corrupt(error.to_string()))?;
-                doomed.push((kv.0.slice_ref(gone.key), gone.lease));
-                if request.prev_kv {
-                    prev_kvs.push(kv);
-                }
-            }
+        let (range, before) = (&request.range, applied.changes);
+        let prev_kvs = match request.prev_kv {
+            true => self.read(&RangeRequest::of(range.clone()), applied, writing)?.kvs,
+            false => Vec::new(),
+        };
+        let mut next = (!range.is_empty()).then(|| range.start.clone());
+        while let Some(start) = next {
+            next = self.bury(range, &start, applied)?;
         }
-        let deleted = i64::try_from(doomed.len()).expect("key count overflows i64");
-        for (key, lease) in doomed {
-            self.bury(&key, lease, applied)?;
-        }
-        Ok(DeleteResponse { revision: applied.now(), deleted, prev_kvs })
+        Ok(DeleteResponse { revision: applied.now(), deleted: (applied.changes - before).into(), prev_kvs })
     }
 
-    /// Deletes an existing key.
-    fn bury(&self, key: &Bytes, lease: LeaseId, applied: &mut Request<'_>) -> Result<(), Error> {
-        let (main, sub) = applied.next()?;
-        let stored = tombstone(key);
-        let head = Head {
-            main,
-            sub,
-            tombstone: true,
-            created: Revision(0),
-            version: 0,
-            lease: LeaseId(0),
-            size: Size::of(stored.len()),
-            bytes: None,
+    /// Deletes a chunk of the keys of `range`, from `start` on. Returns the key to go on with.
+    fn bury(
+        &self,
+        range: &KeyRange,
+        start: &[u8],
+        applied: &mut Request<'_>,
+    ) -> Result<Option<Bytes>, Error> {
+        // One buffer has each key's row key and its event, which begins with the stored tombstone.
+        let (mut buffer, mut doomed, mut next) = (BytesMut::new(), Vec::new(), None);
+        let mut index = self.store.index_mut();
+        for (visited, entry) in
+            index.from(start).take_while(|entry| !past_end(range, entry.key())).enumerate()
+        {
+            if visited == self.store.options.chunk_keys_max {
+                next = Some(Bytes::copy_from_slice(entry.key()));
+                break;
+            }
+            if !entry.is_tombstone() {
+                let (main, sub) = applied.next()?;
+                let row = SubRevision { main, sub: sub.into() }.to_key(true);
+                let stored = KvRef { key: entry.key(), ..KvRef::default() };
+                let event = KvRef { modified: main, ..stored };
+                buffer.extend_from_slice(&row);
+                event.encode_into(&mut buffer);
+                let key = stored.encoded_len() - entry.key().len()..stored.encoded_len();
+                doomed.push((sub, entry.lease(), row.len(), event.encoded_len(), key));
+            }
+        }
+        let (mut buffer, main) = (Bytes::copy_from_slice(&buffer), applied.now());
+        for (sub, lease, row, kv, key) in doomed {
+            let (row, kv) = (buffer.split_to(row), buffer.split_to(kv));
+            let (stored, key) = (kv.slice(..key.end), kv.slice(key));
+            let (created, size) = (Revision(0), Size::of(stored.len()));
+            let head = Head {
+                main,
+                sub,
+                tombstone: true,
+                created,
+                version: 0,
+                lease: LeaseId(0),
+                size,
+                bytes: None,
+            };
+            index.push(&key, head).expect(NEWEST);
+            move_lease(&key, lease, LeaseId(0), applied);
+            applied.batch.put(Table::Rev, row, stored);
+            let at = SubRevision { main, sub: sub.into() };
+            applied.events.push(Event { key, deleted: true, at, kv: KvBytes(kv) });
+        }
+        Ok(next)
+    }
+
+    /// Reads a range for the response, or leaves that to the member that responds.
+    fn read(
+        &mut self,
+        request: &RangeRequest,
+        applied: &Request<'_>,
+        writing: &Writing,
+    ) -> Result<RangeResponse, Error> {
+        let now = applied.now();
+        let Some(deferred) = &mut self.deferred else {
+            return self.store.range_in(request, &self.view(writing, now));
         };
-        self.store.index_mut().push(key, head).expect(NEWEST);
-        move_lease(key, lease, LeaseId(0), applied);
-        let at = SubRevision { main, sub: i64::from(sub) };
-        applied.batch.put(Table::Rev, at.to_key(true), stored);
-        applied.events.push(buried(at, key));
-        Ok(())
+        let cut = (applied.changes > 0 && request.revision.0 <= 0).then_some(applied.changes);
+        deferred.push(DeferredRead { slot: applied.slot, request: request.clone(), now, cut });
+        Ok(RangeResponse { revision: now, ..RangeResponse::default() })
     }
 }
 

@@ -16,6 +16,8 @@ pub struct PeerCapabilities {
     pub lacks_v2_store: bool,
     /// Whether the peer runs a release of Kontiki that forwards a promotion without the client's token.
     pub forwards_no_token: bool,
+    /// Whether the peer runs a release of Kontiki that skips the entries of quotas by prefix.
+    pub lacks_quotas: bool,
 }
 
 impl PeerCapabilities {
@@ -27,6 +29,7 @@ impl PeerCapabilities {
         answers_calls: true,
         lacks_v2_store: false,
         forwards_no_token: false,
+        lacks_quotas: false,
     };
 }
 

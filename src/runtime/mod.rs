@@ -197,6 +197,7 @@ pub trait PeerNet: Clone + Send + Sync + 'static {
                 (false, true) => SnapshotForm::Rows,
                 (false, false) => SnapshotForm::EtcdDatabase,
             },
+            lacks_quotas: false,
             answers_calls: self.answers_calls(id),
             lacks_v2_store: self.lacks_v2_store(id),
             forwards_no_token: false,

@@ -6,8 +6,8 @@ use crate::{
     error::Refusal,
     membership::{Change, Member},
     mvcc::{
-        DeleteRequest, DeleteResponse, Event, PutRequest, PutResponse, RangeRequest, RangeResponse,
-        TxnRequest, TxnResponse,
+        DeleteRequest, DeleteResponse, Event, OpResponse, PutRequest, PutResponse, RangeRequest,
+        RangeResponse, TxnRequest, TxnResponse,
     },
     raft::StateHash,
     types::{Index, LeaseId, NodeId, Revision, Term},
@@ -164,6 +164,33 @@ pub enum Reply {
 }
 
 impl Reply {
+    /// None unless it is the reply to a request for keys.
+    pub(crate) fn into_operation(self) -> Option<OpResponse> {
+        match self {
+            Self::Range(range) => Some(OpResponse::Range(range)),
+            Self::Put(put) => Some(OpResponse::Put(put)),
+            Self::Delete(delete) => Some(OpResponse::Delete(delete)),
+            Self::Txn(txn) => Some(OpResponse::Txn(txn)),
+            Self::Compact
+            | Self::LeaseGrant { .. }
+            | Self::LeaseRevoke
+            | Self::LeaseCheckpoint
+            | Self::Alarms(_)
+            | Self::Members(_)
+            | Self::Auth(_)
+            | Self::Done => None,
+        }
+    }
+
+    pub(crate) fn of_operation(response: OpResponse) -> Self {
+        match response {
+            OpResponse::Range(range) => Self::Range(range),
+            OpResponse::Put(put) => Self::Put(put),
+            OpResponse::Delete(delete) => Self::Delete(delete),
+            OpResponse::Txn(txn) => Self::Txn(txn),
+        }
+    }
+
     /// Checks that the client and the watches hear the same of an entry. `revision` is the store's after it.
     pub(super) fn check(&self, revision: Revision, events: &[Event]) {
         assert!(

@@ -5,18 +5,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{
-    AlarmKind, Alarms, Applied, Check, Command, ConfChange, Replied, Reply, Request, STATE_HASH_EVERY, State,
-    index_in,
+    Alarms, Applied, Check, Command, ConfChange, Replied, Reply, Request, STATE_HASH_EVERY, State, index_in,
     meta::Meta,
+    permits::{check_alarms, needs_of},
+    quota::{self, QuotaChange},
     task::{Task, at},
 };
 use crate::lease::LeaseChange;
 use crate::{
-    auth::{AuthStore, Need, Who},
+    auth::{AuthStore, Who},
     error::{Fault, Refusal},
     lease::Book,
     membership::{Change, ChangeKind, ChangeStep, Configuration, Roster},
-    mvcc::{self, Op, Store, StoreOptions, TxnRequest, Writer},
+    mvcc::{self, DeferredRead, Store, StoreOptions, Writer},
     raft::{Entry, StateHash},
     table::{Batch, Tables},
     types::{Index, LeaseId, Term},
@@ -59,6 +60,8 @@ struct Core {
     v2_effects: v2::Effects,
     /// The check that the last applied entry is, until it is taken.
     check: Option<Check>,
+    /// Set if replies come without their key-values: what the last run has left out, by request id.
+    deferred: Option<Vec<(u64, Vec<DeferredRead>)>>,
 }
 
 impl Core {
@@ -76,10 +79,11 @@ impl Core {
             roster: Roster::load(tables)?,
             alarms: Alarms::load(tables)?,
             auth: Arc::new(AuthStore::load(tables)?),
-            v2: v2::SharedStore::new(v2::Store::load(tables, meta.applied == Index(0))?),
+            v2: v2::SharedStore::new(v2::Store::open(tables, meta.applied == Index(0))?),
             v2_effects: v2::Effects::default(),
             check: None,
             meta,
+            deferred: None,
         })
     }
 }
@@ -99,6 +103,7 @@ impl<T: Tables> Machine<T> {
         let tables = Arc::new(tables);
         let (store, unusable) = Store::open_from(tables.clone(), options.store, saved)?;
         let store = Arc::new(store);
+        quota::load(&tables, &store)?;
         let core = Core::load(&tables, &store, options)?;
         Ok((Self { tables, store, core }, unusable))
     }
@@ -170,6 +175,9 @@ impl<T: Tables> Machine<T> {
         let mut batch = Batch::default();
         let mut applied = Applied::default();
         let mut writer = self.store.writer();
+        if self.core.deferred.is_some() {
+            writer.defer_reads();
+        }
         let before = self.core.meta.applied;
         self.core.v2_effects.outcomes.clear();
         self.core.meta.check_written(&self.tables)?;
@@ -182,7 +190,8 @@ impl<T: Tables> Machine<T> {
             assert!(entry.index == due, "applying entry {}, expected {due}", entry.index);
             self.core.meta.check_term(entry)?;
             let task = Task::of(entry, decode)?;
-            let check = task.check(entry);
+            let announcement = task.announcement(entry);
+            let check = announcement.and_then(Check::of);
             let alone = matches!(&task, Task::Request(request) if alone(&request.command, check));
             if alone && self.core.meta.applied > before {
                 break;
@@ -194,6 +203,7 @@ impl<T: Tables> Machine<T> {
             if check.is_some_and(|check| check.restarts_hash) {
                 self.core.meta.restart_hash(&mut batch);
             }
+            announcement.and_then(QuotaChange::of).inspect(|change| change.apply(&self.store, &mut batch));
             if entry.index.0.is_multiple_of(STATE_HASH_EVERY) {
                 applied.state_hashes.extend(self.state_hash());
             }
@@ -225,6 +235,16 @@ impl<T: Tables> Machine<T> {
     /// Shows readers of the store what has been applied. The caller has written the batch.
     pub fn publish(&self) {
         self.store.publish();
+    }
+
+    /// Leaves the key-values out of the next run's replies to writes, until [`Self::take_deferred`].
+    pub(crate) fn defer_reads(&mut self) {
+        self.core.deferred = Some(Vec::new());
+    }
+
+    /// Takes the reads that the replies of the last run lack, by request id.
+    pub(crate) fn take_deferred(&mut self) -> Vec<(u64, Vec<DeferredRead>)> {
+        self.core.deferred.take().unwrap_or_default()
     }
 
     /// Takes the results of the last run in the v2 store.
@@ -338,6 +358,9 @@ impl Core {
             Err(_) => {
                 assert!(writes.is_empty(), "{command} at {index} was rejected but changed state")
             }
+        }
+        if let Some(deferred) = &mut self.deferred {
+            deferred.extend(Some((id, writer.take_deferred())).filter(|(_, reads)| !reads.is_empty()));
         }
         if id != 0 {
             applied.replies.push(Replied { id, command, revision, reply });
@@ -495,67 +518,10 @@ impl Core {
 
     /// Whether a command may run. As in etcd, the alarms are checked first, then the user.
     fn check(&self, who: &Who, command: &Command) -> Result<(), Refusal> {
-        self.check_alarms(command)?;
+        check_alarms(&self.alarms, command)?;
         if !self.auth.enabled() {
             return Ok(());
         }
         self.auth.permits(who, &needs_of(command), &self.leases)
     }
-
-    /// Whether the alarms allow a command.
-    fn check_alarms(&self, command: &Command) -> Result<(), Refusal> {
-        // Whether the command is refused while members' data differ, and whether it is refused while space is short.
-        let (corrupt, no_space) = match command {
-            Command::Put(_) | Command::LeaseGrant { .. } => (true, true),
-            Command::Txn(request) => (true, puts(request)),
-            Command::Range(_)
-            | Command::Delete(_)
-            | Command::Compact { .. }
-            | Command::LeaseRevoke { .. } => (true, false),
-            Command::LeaseCheckpoint(_)
-            | Command::Alarm { .. }
-            | Command::SetClusterVersion(_)
-            | Command::SetMemberAttributes { .. }
-            | Command::SetDowngrade { .. }
-            | Command::Auth(_)
-            | Command::Nothing => (false, false),
-        };
-        if corrupt && self.alarms.any(AlarmKind::Corrupt) {
-            return Err(Refusal::Corrupt);
-        }
-        if no_space && self.alarms.any(AlarmKind::NoSpace) {
-            return Err(Refusal::NoSpace);
-        }
-        Ok(())
-    }
-}
-
-/// The permissions that a command needs. For a command without any, they are checked before the proposal, if at all.
-/// That is as in etcd: an entry that etcd has applied must not be refused here.
-fn needs_of(command: &Command) -> Vec<Need> {
-    match command {
-        Command::Range(request) => Need::of_range(request),
-        Command::Put(request) => Need::of_put(request),
-        Command::Delete(request) => Need::of_delete(request),
-        Command::Txn(request) => Need::of_txn(request),
-        Command::LeaseRevoke { id } => vec![Need::WriteLeased(*id)],
-        Command::Auth(action) => Need::of_action(action),
-        Command::Compact { .. }
-        | Command::LeaseGrant { .. }
-        | Command::LeaseCheckpoint(_)
-        | Command::Alarm { .. }
-        | Command::SetClusterVersion(_)
-        | Command::SetMemberAttributes { .. }
-        | Command::SetDowngrade { .. }
-        | Command::Nothing => Vec::new(),
-    }
-}
-
-/// Whether a transaction has a put in either branch, or in one nested there.
-fn puts(request: &TxnRequest) -> bool {
-    request.success.iter().chain(&request.failure).any(|op| match op {
-        Op::Put(_) => true,
-        Op::Txn(nested) => puts(nested),
-        Op::Range(_) | Op::Delete(_) | Op::Missing => false,
-    })
 }

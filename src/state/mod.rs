@@ -39,6 +39,8 @@ mod digest;
 mod hash;
 mod machine;
 pub(crate) mod meta;
+mod permits;
+mod quota;
 mod snapshot;
 #[allow(clippy::module_inception, reason = "it is what the module is about")]
 mod state;
@@ -50,6 +52,8 @@ pub use command::*;
 pub(crate) use digest::Digest;
 pub(crate) use hash::hash_tables;
 pub use machine::{Machine, MachineOptions};
+pub(crate) use permits::needs_of;
+pub(crate) use quota::{QUOTA_ROWS, QuotaChange};
 pub use snapshot::{Rows, SNAPSHOT_MAGIC, decode_rows, encode_rows, index_in, position, put_position};
 pub use state::{Current, State};
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Check, Command, Request};
+use super::{Command, Request};
 use crate::{
     error::Fault,
     membership::Change,
@@ -32,13 +32,13 @@ impl<'a> Task<'a> {
         })
     }
 
-    /// The check that this task's `entry` is, if it is one.
-    pub fn check(&self, entry: &Entry) -> Option<Check> {
+    /// The request of `entry`, if it is of the kind that may carry a check or a quota.
+    pub fn announcement<'e>(&self, entry: &'e Entry) -> Option<&'e [u8]> {
         match (self, &entry.payload) {
             (
                 Self::Request(Request { command: Command::SetMemberAttributes { .. }, .. }),
                 Payload::Command(bytes),
-            ) => Check::of(bytes),
+            ) => Some(bytes),
             _ => None,
         }
     }

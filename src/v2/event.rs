@@ -117,6 +117,12 @@ impl Event {
         }
     }
 
+    /// The bytes of its keys and values, without those of children.
+    pub(crate) fn bytes(&self) -> usize {
+        let nodes = self.node.iter().chain(&self.prev_node);
+        nodes.map(|node| node.key.len() + node.value.as_ref().map_or(0, String::len)).sum()
+    }
+
     pub(super) fn nodes_mut(&mut self) -> impl Iterator<Item = &mut Node> {
         self.node.iter_mut().chain(&mut self.prev_node)
     }

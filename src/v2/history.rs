@@ -1,6 +1,8 @@
 //! The latest events, for watches that begin in the past.
+//!
+//! The backend has a row for each event. A running member keeps large events in memory without their values.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::{Action, Event};
 
@@ -10,6 +12,9 @@ pub(super) const EVENTS_MAX: u64 = 1_000;
 /// How many bytes of keys and values it holds.
 const BYTES_MAX: usize = 256 << 20;
 
+/// Larger events lose their values in memory.
+const KEPT_BYTES_MAX: usize = 2 << 10;
+
 /// The events after an index, in order. Changes of the cluster take an index, but have no event here.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct History {
@@ -17,17 +22,16 @@ pub(super) struct History {
     pub cleared: u64,
     events: VecDeque<Event>,
     bytes: usize,
-}
-
-fn bytes(event: &Event) -> usize {
-    let nodes = event.node.iter().chain(&event.prev_node);
-    nodes.map(|node| node.key.len() + node.value.as_ref().map_or(0, String::len)).sum()
+    /// The events that have lost their values, with the bytes of those.
+    shed: BTreeMap<u64, usize>,
+    /// The last event that [`Self::shed`] has seen.
+    examined: u64,
 }
 
 impl History {
     pub fn push(&mut self, mut event: Event) {
         event.etcd_index = event.index();
-        self.bytes += bytes(&event);
+        self.bytes += event.bytes();
         self.events.push_back(event);
     }
 
@@ -38,12 +42,28 @@ impl History {
         while let Some(oldest) = self.events.front()
             && (oldest.index() <= self.cleared || self.bytes > BYTES_MAX)
         {
-            self.bytes -= bytes(oldest);
+            self.bytes -= oldest.bytes() + self.shed.remove(&oldest.index()).unwrap_or(0);
             self.cleared = self.cleared.max(oldest.index());
             dropped.push(oldest.index());
             self.events.pop_front();
         }
         dropped
+    }
+
+    /// Drops the values of large events. The backend has the rows of all events.
+    pub fn shed(&mut self) {
+        for event in self.events.iter_mut().rev().take_while(|event| event.index() > self.examined) {
+            if event.bytes() > KEPT_BYTES_MAX {
+                let dropped =
+                    event.nodes_mut().filter_map(|node| node.value.take()).map(|value| value.len()).sum();
+                self.shed.insert(event.index(), dropped);
+            }
+        }
+        self.examined = self.events.back().map_or(0, Event::index);
+    }
+
+    pub fn is_shed(&self, index: u64) -> bool {
+        self.shed.contains_key(&index)
     }
 
     /// The events from `index` on.

@@ -25,10 +25,36 @@ const STANDINGS: [Standing; 4] =
 impl Store {
     /// The store that the tables hold. Tables without one are from a release that kept none, unless they are `new`.
     pub fn load(tables: &impl Tables, new: bool) -> Result<Self, Fault> {
+        Self::load_with(tables, new, |_| {})
+    }
+
+    /// Like [`Store::load`], for a member: the values of large events stay in the backend.
+    pub fn open(tables: &impl Tables, new: bool) -> Result<Self, Fault> {
+        Self::load_with(tables, new, Self::shed_history)
+    }
+
+    /// Drops the values of large events from memory. The backend has the rows of all events.
+    pub fn shed_history(&mut self) {
+        self.history.shed();
+    }
+
+    /// An event of the history with its values. While the caller holds the store, the event's row stays.
+    pub fn whole_event(&self, event: Event, tables: &impl Tables) -> Result<Event, Fault> {
+        if !self.history.is_shed(event.index()) {
+            return Ok(event);
+        }
+        let key = event_key(event.index());
+        let stored = tables.get(Table::Meta, &key)?.and_then(|row| serde_json::from_slice(&row).ok());
+        Ok(Event { etcd_index: event.etcd_index, ..stored.ok_or_else(|| unreadable(&key))? })
+    }
+
+    fn load_with(tables: &impl Tables, new: bool, after_event: fn(&mut Self)) -> Result<Self, Fault> {
         let mut store = Self::load_head(tables, new)?;
         scan(tables, NODE, |path, row| store.restore(std::str::from_utf8(path).ok()?, node(row)?))?;
         scan(tables, EVENT, |_, row| {
-            serde_json::from_slice(row).ok().map(|event| store.history.push(event))
+            store.history.push(serde_json::from_slice(row).ok()?);
+            after_event(&mut store);
+            Some(())
         })?;
         Ok(store)
     }

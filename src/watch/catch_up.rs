@@ -6,9 +6,10 @@ use std::{
 };
 
 use super::{
-    Frame, History, Hub, StreamId, WatchEvent, WatchId,
+    Chunk, Frame, History, Hub, StreamId, WatchEvent, WatchId,
     index::{WatchIndex, WatchKey},
-    stream::Queued,
+    ledger::{EVENT_BYTES, Holding},
+    stream::{Queued, bytes_sent},
 };
 use crate::{
     error::Fault,
@@ -23,7 +24,9 @@ const TURN_FRAMES_MAX: usize = 16;
 impl Hub {
     /// Whether [`Hub::poll`] has something to do now.
     pub fn has_work(&self) -> bool {
-        !self.ready.is_empty() || !self.lagging.is_empty()
+        !self.ready.is_empty()
+            || !self.lagging.is_empty()
+            || !self.parked.is_empty() && !self.ledger.is_full()
     }
 
     /// Returns the next frames, in the order in which each stream must send them. One call does limited work: one read
@@ -32,6 +35,7 @@ impl Hub {
     /// A fault of the store stops the node.
     pub fn poll(&mut self, history: &dyn History) -> Result<Vec<(StreamId, Frame)>, Fault> {
         self.compacted(history.compacted());
+        self.unpark();
         let mut out = Vec::new();
         self.catch_up(history, &mut out)?;
         while out.len() < self.options.poll_frames_max {
@@ -57,13 +61,19 @@ impl Hub {
             }
             match stream.pop() {
                 None => break,
-                Some(Queued::Control(frame)) => self.send(id, frame, out),
+                Some(Queued::Control(frame)) => self.send(id, frame, Holding::default(), out),
                 Some(Queued::Progress { id: watch_id, revision }) => {
-                    self.send(id, Frame { watch_id, revision, ..Frame::default() }, out);
+                    self.send(id, Frame { watch_id, revision, ..Frame::default() }, Holding::default(), out);
                 }
-                Some(Queued::Events { id: watch, revision, events }) => {
-                    stream.sends(watch, revision);
-                    self.send_events(WatchKey { stream: id, id: watch }, revision, events, history, out)?;
+                Some(Queued::Events { id: watch, revision, events, holding }) => {
+                    let key = WatchKey { stream: id, id: watch };
+                    drop(holding);
+                    let Some(prepared) = self.prepare(key, events, history)? else {
+                        self.overflow(key, revision);
+                        break;
+                    };
+                    self.streams.entry(id).and_modify(|stream| stream.sends(watch, revision));
+                    self.send_events(key, revision, prepared, out);
                 }
             }
         }
@@ -72,48 +82,68 @@ impl Hub {
         Ok(())
     }
 
-    fn send(&mut self, id: StreamId, frame: Frame, out: &mut Vec<(StreamId, Frame)>) {
+    fn send(&mut self, id: StreamId, frame: Frame, holding: Holding, out: &mut Vec<(StreamId, Frame)>) {
         if let Some(stream) = self.streams.get_mut(&id) {
-            stream.hands_out(&frame);
+            stream.hands_out(&frame, holding);
             out.push((id, frame));
         }
     }
 
-    /// Sends a watch's events. If the watch asked for it, they come with the previous key-values, or in fragments. A
-    /// watch that has ended meanwhile gets nothing.
-    fn send_events(
+    /// A watch's events as it gets them, with their memory. None if there is none: the stream then waits for some.
+    fn prepare(
         &mut self,
         key: WatchKey,
-        revision: Revision,
         events: Vec<Event>,
         history: &dyn History,
-        out: &mut Vec<(StreamId, Frame)>,
-    ) -> Result<(), Fault> {
-        let Some(watch) = self.streams.get(&key.stream).and_then(|stream| stream.watch(key.id)) else {
-            return Ok(());
-        };
-        let (prev_kv, fragment) = (watch.prev_kv, watch.fragment);
-        let mut sent = Vec::with_capacity(events.len());
+    ) -> Result<Option<(Vec<WatchEvent>, Holding)>, Fault> {
+        let watch = self.streams.get(&key.stream).and_then(|stream| stream.watch(key.id));
+        let (prev_kv, mut sent) =
+            (watch.is_some_and(|watch| watch.prev_kv), Vec::with_capacity(events.len()));
         for event in events {
             let replaced = prev_kv && (event.deleted || !event.kv.is_new());
             let prev_kv = if replaced { self.previous(&event, history)? } else { None };
             sent.push(WatchEvent { deleted: event.deleted, kv: event.kv, prev_kv });
         }
-        if !fragment {
-            self.send(
-                key.stream,
-                Frame { watch_id: key.id, revision, events: sent, ..Frame::default() },
-                out,
-            );
-            return Ok(());
+        let Some(stream) = self.streams.get_mut(&key.stream) else { return Ok(None) };
+        if stream.stays_small(sent.len(), bytes_sent(&sent)) {
+            return Ok(Some((sent, Holding::default())));
+        }
+        let kvs = sent.iter_mut().flat_map(|event| event.prev_kv.iter_mut().chain([&mut event.kv]));
+        if let Some(holding) = self.ledger.hold(kvs, self.ledger.bytes_max) {
+            return Ok(Some((sent, holding)));
+        }
+        self.parked.extend((!std::mem::replace(&mut stream.is_parked, true)).then_some(key.stream));
+        self.previous.clear();
+        self.reschedule(key.stream);
+        Ok(None)
+    }
+
+    /// Sends a watch's events, in fragments if it asked for that. A watch that has ended meanwhile gets nothing.
+    fn send_events(
+        &mut self,
+        key: WatchKey,
+        revision: Revision,
+        (sent, mut holding): (Vec<WatchEvent>, Holding),
+        out: &mut Vec<(StreamId, Frame)>,
+    ) {
+        let Some(watch) = self.streams.get(&key.stream).and_then(|stream| stream.watch(key.id)) else {
+            return;
+        };
+        if !watch.fragment {
+            let frame = Frame { watch_id: key.id, revision, events: sent, ..Frame::default() };
+            return self.send(key.stream, frame, holding, out);
         }
         let mut parts = split(sent, self.options.fragment_bytes_max).into_iter().peekable();
         while let Some(events) = parts.next() {
             let fragment = parts.peek().is_some();
             let frame = Frame { watch_id: key.id, revision, fragment, events, ..Frame::default() };
-            self.send(key.stream, frame, out);
+            self.send(
+                key.stream,
+                frame,
+                if fragment { Holding::default() } else { std::mem::take(&mut holding) },
+                out,
+            );
         }
-        Ok(())
     }
 
     /// The key-value that an event has replaced.
@@ -137,11 +167,12 @@ impl Hub {
             let through = chunk.through;
             return Err(Fault::corrupt(format!("history read of {from}..={to} ended at revision {through}")));
         }
-        let served = self.served(leader, from, chunk.through);
+        let served = self.served(leader, from, &chunk);
         let mut frames = self.sort_out(&served, &chunk.events);
         for key in served.into_keys() {
             if let Some(events) = frames.remove(&key) {
-                self.send_events(key, to, events, history, out)?;
+                let Some(prepared) = self.prepare(key, events, history)? else { continue };
+                self.send_events(key, to, prepared, out);
             }
             self.catch_on(key, chunk.through.next());
         }
@@ -169,8 +200,9 @@ impl Hub {
 
     /// The watches that get events from a chunk, with the next revision of each: the leader, and all whose next
     /// revision is in the chunk.
-    fn served(&self, leader: WatchKey, from: Revision, through: Revision) -> BTreeMap<WatchKey, Revision> {
-        let max = self.options.poll_frames_max;
+    fn served(&self, leader: WatchKey, from: Revision, chunk: &Chunk) -> BTreeMap<WatchKey, Revision> {
+        let lists_max = self.ledger.bytes_max / (EVENT_BYTES * chunk.events.len().max(1));
+        let (max, through) = (self.options.poll_frames_max.min(lists_max), chunk.through);
         let lowest = WatchKey { stream: StreamId(0), id: WatchId(i64::MIN) };
         let in_chunk = (Bound::Included((from, lowest)), Bound::Excluded((through.next(), lowest)));
         // Streams that take nothing are skipped, but only a limited number of them.

@@ -2,7 +2,7 @@
 
 use std::{
     borrow::Cow,
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
 };
 
 use bytes::Bytes;
@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::{
     Create, Frame, HubOptions, StreamId, WatchId, WatchRequest,
     index::{Span, WatchIndex, WatchKey, scramble},
+    ledger::{EVENT_BYTES, Holding, Ledger},
     stream::{Queued, Slot, Stream, Watch, bytes_of},
 };
 use crate::{
@@ -59,6 +60,9 @@ pub struct Hub {
     pub(super) furthest: bool,
     /// The previous key-values that this poll has read, for other watches of the same events.
     pub(super) previous: BTreeMap<SubRevision, Option<KvBytes>>,
+    pub(super) ledger: Ledger,
+    /// Streams that wait for memory, in order. Some may have ended.
+    pub(super) parked: VecDeque<StreamId>,
     /// Streams whose client waits for progress.
     waiting: BTreeSet<StreamId>,
     idle: BTreeMap<WatchKey, Idle>,
@@ -83,6 +87,8 @@ impl Hub {
             turn: (StreamId(0), StreamId(0)),
             furthest: false,
             previous: BTreeMap::new(),
+            ledger: Ledger::new(),
+            parked: VecDeque::new(),
             waiting: BTreeSet::new(),
             idle: BTreeMap::new(),
             idle_due: BTreeSet::new(),
@@ -284,14 +290,22 @@ impl Hub {
     fn publish(&mut self, events: &[Event]) {
         let revision = events[0].at.main;
         let mut wanted: Vec<(WatchKey, usize)> = Vec::new();
+        // The watches of a large revision take turns to read it from history, if their lists of events don't fit.
+        let (wanted_max, mut left_out) =
+            (events.len().max(self.ledger.bytes_max / EVENT_BYTES), BTreeSet::new());
         for (at, event) in events.iter().enumerate() {
             self.synced.matches(&event.key, |key| {
                 let watch = self.streams.get(&key.stream).and_then(|stream| stream.watch(key.id));
                 if watch.is_some_and(|watch| watch.next <= revision && watch.wants(event.deleted)) {
-                    wanted.push((key, at));
+                    if wanted.len() < wanted_max {
+                        wanted.push((key, at));
+                    } else {
+                        left_out.insert(key);
+                    }
                 }
             });
         }
+        left_out.into_iter().for_each(|key| self.overflow(key, revision));
         wanted.sort_unstable();
         // Finish one revision before the next: each watch has its events in the queue, or has fallen behind.
         for of_watch in wanted.chunk_by(|a, b| a.0 == b.0) {
@@ -303,19 +317,31 @@ impl Hub {
         }
     }
 
-    fn push_events(&mut self, key: WatchKey, revision: Revision, events: Vec<Event>) {
+    fn push_events(&mut self, key: WatchKey, revision: Revision, mut events: Vec<Event>) {
         let Some(stream) = self.streams.get_mut(&key.stream) else { return };
         let bytes = bytes_of(&events);
         // The watch may have fallen behind with an earlier event of this same call.
         if stream.watch(key.id).is_none_or(|watch| watch.behind) {
             return;
         }
-        if stream.has_room(bytes, &self.options) {
-            stream.queued_bytes += bytes;
-            return self.push(key.stream, Queued::Events { id: key.id, revision, events });
-        }
+        // A stream with a backlog leaves half of the memory to those without one.
+        let limit = self.ledger.bytes_max / if stream.stays_small(0, 0) { 1 } else { 2 };
+        let holding = match stream.has_room(bytes, &self.options) {
+            true if stream.stays_small(events.len(), bytes) => Some(Holding::default()),
+            true => self.ledger.hold(events.iter_mut().map(|event| &mut event.kv), limit),
+            false => None,
+        };
+        let Some(holding) = holding else { return self.overflow(key, revision) };
+        stream.queued_bytes += bytes;
+        self.push(key.stream, Queued::Events { id: key.id, revision, events, holding });
+    }
+
+    /// A watch's events of `revision` have found no room. Its stream drops its queue, and reads on from history.
+    pub(super) fn overflow(&mut self, key: WatchKey, revision: Revision) {
+        let Some(stream) = self.streams.get_mut(&key.stream) else { return };
         let mut lost = stream.lose();
-        lost.entry(key.id).or_insert(revision);
+        let behind = stream.watch(key.id).filter(|watch| watch.behind).map(|watch| watch.next);
+        lost.insert(key.id, lost.get(&key.id).copied().into_iter().chain(behind).fold(revision, Ord::min));
         if stream.progress_wanted.is_some() {
             self.waiting.insert(key.stream);
         }
@@ -486,7 +512,7 @@ impl Hub {
 
     pub(super) fn push(&mut self, id: StreamId, queued: Queued) {
         if let Some(stream) = self.streams.get_mut(&id) {
-            stream.queue.push_back(queued);
+            stream.push(queued);
             if stream.queue.len() == 1 {
                 self.reschedule(id);
             }
@@ -502,7 +528,7 @@ impl Hub {
         } else {
             self.ready.remove(&id);
         }
-        if credit && stream.queue.is_empty() && !stream.behind.is_empty() {
+        if credit && stream.queue.is_empty() && !stream.behind.is_empty() && !stream.is_parked {
             self.lagging.insert(id);
         } else {
             self.lagging.remove(&id);

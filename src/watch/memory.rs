@@ -1,14 +1,16 @@
 //! Divides the memory for events among the streams that have a backlog.
 
-use super::{Hub, StreamId, stream::Stream};
+use super::{Hub, StreamId, ledger::STREAM_BYTES_MIN, stream::Stream};
 
-/// A stream may always hold this many bytes of events, and one frame of any size.
-const STREAM_BYTES_MIN: usize = 16 << 10;
+/// So many streams that have waited for memory go on together, and may share a read of history.
+const UNPARKED_MAX: usize = 16;
 
 impl Hub {
     /// Sets the limit of each stream so that all together hold about `bytes_max`, and returns what they hold now. Watches
     /// that find no room fall behind, and lose nothing.
     pub(crate) fn share_memory(&mut self, bytes_max: usize) -> usize {
+        self.ledger.bytes_max = bytes_max;
+        self.ledger.forget_released();
         let held: usize = self.streams.values().map(Stream::bytes).sum();
         let backlogs = self.streams.values().filter(|s| s.bytes() > STREAM_BYTES_MIN || !s.behind.is_empty());
         // What a stalled stream holds can't be taken back. So only what is free is divided, and a part is left for the next one.
@@ -23,7 +25,26 @@ impl Hub {
                 self.reschedule(id);
             }
         }
-        held
+        self.ledger.bytes()
+    }
+
+    /// Whether a stream waits for memory that others hold.
+    pub(crate) fn is_starved(&self) -> bool {
+        let holds_nothing = |id| self.streams.get(id).is_some_and(|stream| stream.bytes() == 0);
+        self.parked.iter().any(holds_nothing)
+    }
+
+    /// What a stream holds, if others may have to wait for it.
+    pub(crate) fn counted_bytes(&self, id: StreamId) -> Option<usize> {
+        self.streams.get(&id).filter(|stream| stream.is_counted()).map(Stream::bytes)
+    }
+
+    pub(super) fn unpark(&mut self) {
+        for _ in 0..UNPARKED_MAX {
+            let Some(id) = self.parked.pop_front_if(|_| !self.ledger.is_full()) else { return };
+            self.streams.entry(id).and_modify(|stream| stream.is_parked = false);
+            self.reschedule(id);
+        }
     }
 }
 

@@ -50,6 +50,7 @@ mod catch_up;
 mod hub;
 mod index;
 mod lag;
+mod ledger;
 mod memory;
 mod revoke;
 mod stream;

@@ -24,7 +24,6 @@ impl Hub {
         let is_denied =
             |id: &_| stream.watch(*id).is_some_and(|watch| !may_read(&watch.span.shown(usize::MAX)));
         let denied: Vec<_> = stream.slots.keys().copied().filter(is_denied).collect();
-        // Ending a watch walks the queue, so all end before their frames lengthen it.
         for watch_id in &denied {
             self.end_watch(WatchKey { stream: id, id: *watch_id });
         }

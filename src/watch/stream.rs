@@ -2,7 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::{Frame, HubOptions, WatchId, index::Span};
+use super::{
+    Frame, HubOptions, WatchEvent, WatchId,
+    index::Span,
+    ledger::{EVENT_BYTES, Holding, STREAM_BYTES_MIN},
+};
 use crate::{
     mvcc::{Event, KvRef},
     types::Revision,
@@ -43,7 +47,7 @@ pub(super) enum Queued {
     /// An answer, or the end of a watch. It is never dropped.
     Control(Frame),
     /// A revision's events of one watch.
-    Events { id: WatchId, revision: Revision, events: Vec<Event> },
+    Events { id: WatchId, revision: Revision, events: Vec<Event>, holding: Holding },
     /// Progress of one watch, or of the stream (id -1).
     Progress { id: WatchId, revision: Revision },
 }
@@ -63,6 +67,7 @@ struct InFlight {
     bytes: usize,
     /// Its watch and the revision of its first event, if it has any.
     first: Option<(WatchId, Revision)>,
+    holding: Holding,
 }
 
 #[derive(Debug, Default)]
@@ -70,6 +75,10 @@ pub(super) struct Stream {
     pub slots: BTreeMap<WatchId, Slot>,
     pub next_id: i64,
     pub queue: VecDeque<Queued>,
+    /// Only so many of the first entries of `queue` may be events or progress. Those are never added to a full queue.
+    droppable: usize,
+    /// Whether it waits for memory, so that no history is read for it.
+    pub is_parked: bool,
     /// Bytes of events in `queue`.
     pub queued_bytes: usize,
     /// The frames that were handed out and are not drained yet, and the bytes of events in all of them.
@@ -141,14 +150,14 @@ impl Stream {
     }
 
     /// A frame is handed out.
-    pub fn hands_out(&mut self, frame: &Frame) {
-        let bytes = frame.events.iter().map(|event| {
-            let previous = event.prev_kv.as_ref().map_or(0, |kv| kv.0.len());
-            event.kv.0.len() + previous
-        });
-        let bytes = bytes.sum();
+    pub fn hands_out(&mut self, frame: &Frame, holding: Holding) {
+        let bytes = bytes_sent(&frame.events);
         let first = frame.events.first().and_then(|event| KvRef::decode(&event.kv.0).ok());
-        self.in_flight.push_back(InFlight { bytes, first: first.map(|kv| (frame.watch_id, kv.modified)) });
+        self.in_flight.push_back(InFlight {
+            bytes,
+            first: first.map(|kv| (frame.watch_id, kv.modified)),
+            holding,
+        });
         self.in_flight_bytes += bytes;
     }
 
@@ -166,7 +175,25 @@ impl Stream {
                 && self.queued_bytes + bytes <= options.stream_bytes_max)
     }
 
+    /// Whether so many more events and bytes leave it too small to be counted.
+    pub fn stays_small(&self, events: usize, bytes: usize) -> bool {
+        self.bytes() + bytes + events * EVENT_BYTES <= STREAM_BYTES_MIN
+    }
+
+    /// Whether the ledger may count any of its events.
+    pub fn is_counted(&self) -> bool {
+        self.queued_bytes > 0 || self.in_flight.iter().any(|frame| frame.holding.is_counted())
+    }
+
+    pub fn push(&mut self, queued: Queued) {
+        if !matches!(queued, Queued::Control(_)) {
+            self.droppable = self.queue.len() + 1;
+        }
+        self.queue.push_back(queued);
+    }
+
     pub fn pop(&mut self) -> Option<Queued> {
+        self.droppable = self.droppable.saturating_sub(1);
         let queued = self.queue.pop_front()?;
         self.queued_bytes -= queued.bytes();
         assert!(!self.queue.is_empty() || self.queued_bytes == 0, "empty queue has queued bytes");
@@ -198,32 +225,37 @@ impl Stream {
     /// stream would then cover events that the client never got. So it is dropped, too, and the stream gets new
     /// progress later.
     pub fn forget(&mut self, ended: WatchId) {
-        let before = self.queue.len();
-        self.queue.retain(|queued| match queued {
+        // Many watches may end at once, each with a frame of its own. Only the frames before those are looked at.
+        let mut front: Vec<_> = self.queue.drain(..self.droppable).collect();
+        let before = front.len();
+        front.retain(|queued| match queued {
             Queued::Control(_) => true,
             Queued::Events { id, .. } => *id != ended,
             Queued::Progress { id, .. } => *id == WatchId::NONE || *id != ended,
         });
-        if self.queue.len() < before {
+        if front.len() < before {
             let wanted = &mut self.progress_wanted;
-            self.queue.retain(|queued| match queued {
+            front.retain(|queued| match queued {
                 Queued::Progress { id: WatchId::NONE, revision } => {
                     *wanted = (*wanted).max(Some(*revision));
                     false
                 }
                 Queued::Control(_) | Queued::Events { .. } | Queued::Progress { .. } => true,
             });
+            self.queued_bytes = front.iter().map(Queued::bytes).sum();
         }
-        self.queued_bytes = self.queue.iter().map(Queued::bytes).sum();
+        self.droppable = front.len();
+        front.into_iter().rev().for_each(|queued| self.queue.push_front(queued));
     }
 
     /// Drops all events and progress from the queue. Returns the watches that lose events, each with the first revision
     /// that it loses. If the client asked for progress, it gets it later.
     pub fn lose(&mut self) -> BTreeMap<WatchId, Revision> {
         let mut lost = BTreeMap::new();
-        for queued in std::mem::take(&mut self.queue) {
+        let mut kept = Vec::new();
+        for queued in self.queue.drain(..std::mem::take(&mut self.droppable)) {
             match queued {
-                Queued::Control(_) => self.queue.push_back(queued),
+                Queued::Control(_) => kept.push(queued),
                 Queued::Events { id, revision, .. } => {
                     lost.entry(id).or_insert(revision);
                 }
@@ -233,6 +265,7 @@ impl Stream {
                 Queued::Progress { .. } => {}
             }
         }
+        kept.into_iter().rev().for_each(|queued| self.queue.push_front(queued));
         self.queued_bytes = 0;
         lost
     }
@@ -241,4 +274,9 @@ impl Stream {
 /// Bytes of the events' key-values.
 pub(super) fn bytes_of(events: &[Event]) -> usize {
     events.iter().map(|event| event.kv.0.len()).sum()
+}
+
+/// The same, with the previous key-values.
+pub(super) fn bytes_sent(events: &[WatchEvent]) -> usize {
+    events.iter().map(|event| event.kv.0.len() + event.prev_kv.as_ref().map_or(0, |kv| kv.0.len())).sum()
 }

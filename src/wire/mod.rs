@@ -77,4 +77,14 @@ pub mod v3electionpb {
 #[allow(dead_code, clippy::all, clippy::unwrap_used)]
 pub(crate) mod kontikipb {
     tonic::include_proto!("kontikipb");
+
+    impl PrefixQuota {
+        /// How much is used of the limit that is nearer; 1 for a limit of 0.
+        pub fn ratio(&self) -> f64 {
+            let of = |used: u64, max: Option<u64>| {
+                max.map_or(0.0, |max| if max == 0 { 1.0 } else { used as f64 / max as f64 })
+            };
+            of(self.used_bytes, self.max_bytes).max(of(self.used_keys, self.max_keys))
+        }
+    }
 }

@@ -30,6 +30,7 @@ mod maintenance;
 mod member;
 mod mirror;
 mod progress;
+mod quota;
 mod role;
 mod snapshot;
 mod top;
@@ -112,6 +113,9 @@ fn act(action: Action, context: Context) -> Pin<Box<dyn Future<Output = Outcome>
         Action::Put => Box::pin(kv::put(context)),
         Action::Del => Box::pin(kv::del(context)),
         Action::Undo => Box::pin(undo::undo(context)),
+        Action::QuotaSet => Box::pin(quota::set(context)),
+        Action::QuotaList => Box::pin(quota::list(context)),
+        Action::QuotaRemove => Box::pin(quota::remove(context)),
         Action::ArchiveSnapshot => Box::pin(archive::snapshot(context)),
         Action::Top => Box::pin(top::top(context)),
         Action::Txn => Box::pin(txn::txn(context)),

@@ -1,6 +1,7 @@
 //! The table of commands, the search for the command of a line, and the usage texts.
 
 mod copies;
+mod own;
 mod top;
 pub mod undo;
 mod users;
@@ -23,6 +24,9 @@ pub enum Action {
     Del,
     Undo,
     ArchiveSnapshot,
+    QuotaSet,
+    QuotaList,
+    QuotaRemove,
     Top,
     Txn,
     Compaction,
@@ -318,18 +322,8 @@ const COMMANDS: &[Command] = &[
     },
     leaf("del", "[options] <key> [range_end]", "Deletes a key or a range of keys", DEL, Action::Del),
     undo::UNDO,
-    group(
-        "archive",
-        "Manages the continuous backup (--backup-url)",
-        &[],
-        &[leaf(
-            "snapshot",
-            "",
-            "Adds a full snapshot to the archive, and waits for it",
-            &[],
-            Action::ArchiveSnapshot,
-        )],
-    ),
+    own::ARCHIVE,
+    own::QUOTA,
     leaf(
         "txn",
         "[options]",

@@ -61,14 +61,14 @@ pub(in crate::mvcc) enum Seen<'a> {
     /// Its newest state.
     Head(&'a Entry),
     /// An older state, whose bytes are in the tables.
-    Older(SubRevision),
+    Older(SubRevision, Size),
 }
 
 impl Seen<'_> {
     pub(in crate::mvcc) fn at(&self) -> SubRevision {
         match self {
             Self::Head(entry) => entry.at(),
-            Self::Older(at) => *at,
+            Self::Older(at, _) => *at,
         }
     }
 }
@@ -113,7 +113,22 @@ impl Entry {
         let past = &self.past.as_ref()?.0;
         let older = past[..past.partition_point(|old| old.main <= revision.0)].last()?;
         let at = SubRevision { main: Revision(older.main), sub: i64::from(older.sub) };
-        (!older.tombstone).then_some(Seen::Older(at))
+        (!older.tombstone).then_some(Seen::Older(at, older.size))
+    }
+
+    /// The state just before the change `sub` of `revision`.
+    pub(in crate::mvcc) fn seen_before(&self, revision: Revision, sub: u32) -> Option<Seen<'_>> {
+        if (self.main, self.sub) < (revision.0, sub) {
+            return self.seen(revision);
+        }
+        let past = &self.past.as_ref()?.0;
+        let older = past[..past.partition_point(|old| (old.main, old.sub) < (revision.0, sub))].last()?;
+        let at = SubRevision { main: Revision(older.main), sub: older.sub.into() };
+        (!older.tombstone).then_some(Seen::Older(at, older.size))
+    }
+
+    pub(in crate::mvcc) fn size(&self) -> Size {
+        self.size
     }
 
     /// The revisions up to `now` that a compaction to `compacted` keeps, the newest first, and whether each is a tombstone.
@@ -192,7 +207,7 @@ impl Entry {
         older.map(move |old| place(old.main, old.sub)).chain([self.at()])
     }
 
-    /// Removes what no reader at `at` or later can see, at most `max` revisions, and adds them to `gone`.
+    /// Removes what no reader at `at` or later can see, at most `max` revisions, and adds them to `gone` and their bytes to `freed`.
     ///
     /// A tombstone below `at` is removed last, so that a crash in between never brings back what it hides. A tombstone
     /// exactly at `at` stays, because a watch that starts there must receive it (etcd since 3.5.16).
@@ -201,6 +216,7 @@ impl Entry {
         at: Revision,
         max: usize,
         gone: &mut Vec<(SubRevision, bool)>,
+        freed: &mut u64,
     ) -> Compacted {
         let older = self.past.as_ref().map_or(&[][..], |past| &past.0);
         let head_kept = self.main > at.0;
@@ -214,13 +230,15 @@ impl Entry {
         } else {
             (self.main, self.tombstone)
         };
-        let name =
-            |old: &Older| (SubRevision { main: Revision(old.main), sub: i64::from(old.sub) }, old.tombstone);
+        let mut name = |old: &Older| {
+            *freed += old.size.bytes();
+            (SubRevision { main: Revision(old.main), sub: i64::from(old.sub) }, old.tombstone)
+        };
         let mut left = max;
         if let Some(past) = &mut self.past {
             let hidden = newest.min(left);
             left -= hidden;
-            gone.extend(past.0[newest - hidden..newest].iter().map(name));
+            gone.extend(past.0[newest - hidden..newest].iter().map(&mut name));
             past.0.drain(newest - hidden..newest);
             if hidden < newest {
                 return Compacted::Partly;
@@ -231,7 +249,7 @@ impl Entry {
                 return Compacted::Partly;
             }
             if !head_kept {
-                gone.push((self.at(), true));
+                gone.push(name(&self.as_older()));
                 return Compacted::Gone;
             }
             // The revisions before the tombstone are removed already, so it is the first in the list.

@@ -12,6 +12,7 @@
 //! above its own.
 
 mod entry;
+mod quotas;
 mod saved;
 mod size;
 mod tally;
@@ -25,11 +26,13 @@ use bytes::Bytes;
 
 use self::{
     entry::Compacted,
+    quotas::Quotas,
     tree::{Counting, Entries, Node},
 };
 use crate::types::{KeyRange, RangeEnd, Revision, SubRevision};
 
 pub(super) use entry::{Entry, Head, NotNewer, Seen};
+pub(crate) use quotas::{Amount, Quota, QuotaLimits};
 pub(super) use saved::Loader;
 pub(super) use size::Size;
 
@@ -47,6 +50,7 @@ pub(super) struct KeyIndex {
     pub(super) published: Revision,
     /// The compaction that readers see; -1 for none.
     pub(super) compacted: Revision,
+    pub(super) quotas: Quotas,
 }
 
 /// What a value takes in memory. The allocator rounds its size up, and `Bytes` allocates a counter.
@@ -63,6 +67,7 @@ impl KeyIndex {
             hand: Box::default(),
             published: Revision(1),
             compacted: Revision(-1),
+            quotas: Quotas::default(),
         }
     }
 
@@ -106,8 +111,10 @@ impl KeyIndex {
     /// client that writes much that nobody reads does not fill the memory.
     pub(super) fn push(&mut self, key: &[u8], head: Head) -> Result<(), NotNewer> {
         let room = self.has_room(weight(head.bytes.as_ref()));
-        let held = &mut self.held;
+        let (held, quotas) = (&mut self.held, &mut self.quotas);
         self.root.push(key, head, |before, head| {
+            let replaced = Amount { keys: before.is_some_and(|entry| !entry.tombstone).into(), bytes: 0 };
+            quotas.count(key, replaced, Amount { keys: (!head.tombstone).into(), bytes: head.size.bytes() });
             if !room && !before.is_some_and(|entry| entry.hot.load(Ordering::Relaxed)) {
                 head.bytes = None;
             }
@@ -163,7 +170,12 @@ impl KeyIndex {
                     return true;
                 }
                 visited += 1;
-                match entry.compact(at, max - gone.len(), gone) {
+                let mut freed = Amount::default();
+                let compacted = entry.compact(at, max - gone.len(), gone, &mut freed.bytes);
+                if freed.bytes > 0 {
+                    self.quotas.count(&entry.key, freed, Amount::default());
+                }
+                match compacted {
                     Compacted::Done => true,
                     Compacted::Partly => {
                         stopped = Some(entry.key.clone());

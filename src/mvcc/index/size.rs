@@ -20,7 +20,11 @@ impl Size {
         Self(!EXACT_MAX | ((shift - SHIFT_MIN) << FRACTION_BITS | fraction) as u16)
     }
 
-    pub(super) fn bytes(self) -> u64 {
+    pub(in crate::mvcc) fn is_exact(self) -> bool {
+        self.0 <= EXACT_MAX
+    }
+
+    pub(in crate::mvcc) fn bytes(self) -> u64 {
         if self.0 <= EXACT_MAX {
             return self.0.into();
         }

@@ -2,47 +2,75 @@
 
 use std::{
     net::SocketAddr,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
-    },
+    sync::{Arc, OnceLock, atomic::AtomicUsize},
 };
 
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Semaphore, watch};
 
 /// How many requests of a connection are served at the same time. Requests that wait for other clients, as for a
 /// lock, do not count.
 pub const REQUESTS_MAX: usize = 2_048;
 
-/// How many bytes of requests and answers a connection may have under way. Above that, its next range waits until
-/// some are sent.
+/// Was the limit of a connection's requests and responses.
+#[deprecated = "a connection's share of the memory budget depends on the other connections"]
 pub const CONNECTION_BYTES_MAX: usize = 64 << 20;
 
-/// One connection of a client. Clones are the same one.
-#[derive(Clone, Debug, Default)]
-pub struct Connection(Arc<Holding>);
+/// How many bytes of each [`Resource`] a connection has for itself.
+pub(crate) const ALLOWANCE_BYTES: usize = 64 << 10;
 
-/// What a connection holds of the shared memory and places.
-#[derive(Debug)]
-struct Holding {
-    /// Where the client is; None on a unix socket.
-    remote: Option<SocketAddr>,
-    bytes: AtomicUsize,
-    places: Arc<Semaphore>,
-    /// The first request that waits for room holds this lock. The others wait for the lock.
-    first: tokio::sync::Mutex<()>,
-    room: Notify,
+/// What connections share.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Resource {
+    /// The memory of requests.
+    Uploads,
+    /// The memory that a response needs from its beginning to its end.
+    Plans,
+    /// The memory of values on their way to a client.
+    Buffers,
+    /// Bytes in the log that are not applied yet.
+    Writes,
 }
 
-impl Default for Holding {
-    fn default() -> Self {
-        Self {
-            remote: None,
-            bytes: AtomicUsize::new(0),
-            places: Arc::new(Semaphore::new(REQUESTS_MAX)),
-            first: tokio::sync::Mutex::default(),
-            room: Notify::new(),
+impl Resource {
+    /// How much one request may take from the allowance. Many connections' writes must not fill the log.
+    pub(super) fn allowed_at_once(self) -> usize {
+        match self {
+            Self::Writes => ALLOWANCE_BYTES / 8,
+            Self::Uploads | Self::Plans | Self::Buffers => ALLOWANCE_BYTES,
         }
+    }
+}
+
+/// What a connection has of one [`Resource`].
+#[derive(Debug)]
+pub(super) struct Holding {
+    pub allowance: Semaphore,
+    /// The bytes beyond the allowance.
+    pub pooled: AtomicUsize,
+}
+
+/// One connection of a client. Clones share its state.
+#[derive(Clone, Debug)]
+pub struct Connection(Arc<State>);
+
+#[derive(Debug)]
+struct State {
+    /// Where the client is; None on a unix socket.
+    remote: Option<SocketAddr>,
+    places: Arc<Semaphore>,
+    holdings: [Holding; 4],
+    /// Closed when the connection is to be closed.
+    evicted: Semaphore,
+    /// The window that suits the memory budget, and the window of the streams if the connection's own can grow.
+    preferred_window: OnceLock<u32>,
+    stream_window: OnceLock<u32>,
+    /// The bytes that streams may have received and not read, because they wait for memory.
+    parked: OnceLock<watch::Sender<usize>>,
+}
+
+impl Default for Connection {
+    fn default() -> Self {
+        Self::of(None)
     }
 }
 
@@ -55,7 +83,16 @@ impl PartialEq for Connection {
 impl Connection {
     /// A connection with a client at `remote`.
     pub fn of(remote: Option<SocketAddr>) -> Self {
-        Self(Arc::new(Holding { remote, ..Holding::default() }))
+        let holding = |_| Holding { allowance: Semaphore::new(ALLOWANCE_BYTES), pooled: AtomicUsize::new(0) };
+        Self(Arc::new(State {
+            remote,
+            places: Arc::new(Semaphore::new(REQUESTS_MAX)),
+            holdings: std::array::from_fn(holding),
+            evicted: Semaphore::new(0),
+            preferred_window: OnceLock::new(),
+            stream_window: OnceLock::new(),
+            parked: OnceLock::new(),
+        }))
     }
 
     /// Where the client is; None on a unix socket.
@@ -63,31 +100,66 @@ impl Connection {
         self.0.remote
     }
 
-    /// Counts more bytes for this connection. Returns how many it had before.
-    pub(super) fn hold(&self, bytes: usize) -> usize {
-        self.0.bytes.fetch_add(bytes, Relaxed)
+    /// Tells connections apart while they exist. The order of ids means nothing.
+    pub(super) fn id(&self) -> usize {
+        Arc::as_ptr(&self.0).addr()
     }
 
-    /// Counts fewer bytes for this connection. Returns how many are left.
-    pub(super) fn give_back(&self, bytes: usize) -> usize {
-        let before = self.0.bytes.fetch_sub(bytes, Relaxed);
-        let left = before - bytes;
-        if before >= CONNECTION_BYTES_MAX && left < CONNECTION_BYTES_MAX {
-            self.0.room.notify_one();
+    pub(super) fn holding(&self, resource: Resource) -> &Holding {
+        &self.0.holdings[resource as usize]
+    }
+
+    /// Returns at once.
+    #[deprecated = "a read waits for its memory by itself"]
+    pub async fn room(&self) {}
+
+    /// Has the connection closed, because its client holds memory and does not go on.
+    pub(crate) fn evict(&self, held_bytes: usize) {
+        if !self.0.evicted.is_closed() {
+            self.0.evicted.close();
+            let remote = self.remote().map(|remote| remote.to_string());
+            tracing::warn!(
+                "remote-addr" = remote,
+                held_bytes,
+                "disconnecting a client that holds memory, and reads or sends too slowly; if it is healthy, raise --memory-budget-bytes"
+            );
         }
-        left
     }
 
-    /// Waits until the connection holds less than [`CONNECTION_BYTES_MAX`]. So a client that asks faster than it
-    /// reads the answers delays only itself.
-    pub async fn room(&self) {
-        let full = || self.0.bytes.load(Relaxed) >= CONNECTION_BYTES_MAX;
-        if full() {
-            let _first = self.0.first.lock().await;
-            while full() {
-                self.0.room.notified().await;
+    /// Waits for [`Self::evict`].
+    pub(crate) async fn evicted(&self) {
+        drop(self.0.evicted.acquire().await);
+    }
+
+    pub(super) fn prefer_window(&self, bytes: u32) {
+        self.0.preferred_window.get_or_init(|| bytes);
+    }
+
+    /// For a server whose connection window grows by the bytes in the receiver. Returns the window for its streams.
+    pub(crate) fn open_windows(&self, bytes_max: u32) -> (u32, watch::Receiver<usize>) {
+        let bytes = self.0.preferred_window.get().map_or(bytes_max, |bytes| bytes_max.min(*bytes));
+        (*self.0.stream_window.get_or_init(|| bytes), self.parked().subscribe())
+    }
+
+    /// None without [`Self::open_windows`].
+    pub(super) fn stream_window(&self) -> Option<u32> {
+        self.0.stream_window.get().copied()
+    }
+
+    fn parked(&self) -> &watch::Sender<usize> {
+        self.0.parked.get_or_init(watch::Sender::default)
+    }
+
+    /// A stream leaves so many bytes unread, until the guard is dropped. Also returns those of all streams.
+    pub(super) fn park(&self, bytes: usize) -> (usize, impl Send) {
+        struct Parked<'a>(&'a watch::Sender<usize>, usize);
+        impl Drop for Parked<'_> {
+            fn drop(&mut self) {
+                self.0.send_modify(|all| *all -= self.1);
             }
         }
+        self.parked().send_modify(|all| *all += bytes);
+        (*self.parked().borrow(), Parked(self.parked(), bytes))
     }
 
     /// Waits until none of its requests is served any more. A websocket is one that goes on when HTTP has ended.
@@ -138,20 +210,6 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
-
-    #[tokio::test]
-    async fn a_connection_with_much_under_way_waits_for_room() {
-        let connection = Connection::default();
-        connection.hold(CONNECTION_BYTES_MAX - 1);
-        connection.room().now_or_never().expect("there is room");
-        connection.hold(2);
-        let mut waits = Box::pin(connection.room());
-        assert!(waits.as_mut().now_or_never().is_none());
-        connection.give_back(1);
-        assert!(waits.as_mut().now_or_never().is_none(), "it holds as much as it may");
-        connection.give_back(1);
-        waits.now_or_never().expect("there is room again");
-    }
 
     #[tokio::test]
     async fn a_connection_ends_with_its_last_request() {

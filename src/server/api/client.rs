@@ -9,12 +9,15 @@
 //! atomic load and a look at the headers. What is awaited only while it is on is boxed, so that each request's future stays
 //! small.
 
-use std::{future::Future, sync::Arc};
+use std::{
+    future::Future,
+    sync::{Arc, OnceLock},
+};
 
-use tonic::{Request, metadata::MetadataMap};
+use tonic::{Request, Status, metadata::MetadataMap};
 
 use super::{
-    Header, MemberApi, Stage, WatchStream, admit,
+    Charge, Header, MemberApi, Stage, WatchStream, WriteError, admit,
     observe::{notes, stages},
 };
 use crate::{
@@ -70,6 +73,8 @@ fn token(metadata: &MetadataMap) -> Option<&str> {
 pub(crate) struct Client<'m, M> {
     pub member: &'m M,
     credentials: Credentials,
+    /// Why a write was refused with [`Refusal::NoSpace`], if that was for the quota of a prefix.
+    over_quota: OnceLock<String>,
 }
 
 impl<'m, M: MemberApi> Client<'m, M> {
@@ -77,12 +82,12 @@ impl<'m, M: MemberApi> Client<'m, M> {
     pub fn admit<T>(member: &'m M, request: &Request<T>, learner: OnLearner) -> Result<Self, Refusal> {
         admit::admit(member, request.metadata(), learner)?;
         // They count even while authorization is off: it may be turned on while a read waits or a stream is open.
-        Ok(Self { member, credentials: Credentials::of(request) })
+        Ok(Self::new(member, Credentials::of(request)))
     }
 
     /// A client that has been admitted.
     pub fn new(member: &'m M, credentials: Credentials) -> Self {
-        Self { member, credentials }
+        Self { member, credentials, over_quota: OnceLock::new() }
     }
 
     pub fn credentials(&self) -> Credentials {
@@ -135,9 +140,29 @@ impl<'m, M: MemberApi> Client<'m, M> {
 
     /// Proposes a command, and waits until it is applied. Permissions are checked then.
     pub async fn propose(&self, command: Command) -> Result<(Reply, Header), Refusal> {
+        self.charged_propose(command, &mut Charge::of_little()).await
+    }
+
+    /// [`Self::propose`] for a reply that may be large. The caller sends the remainders of `charge`.
+    pub async fn charged_propose(
+        &self,
+        command: Command,
+        charge: &mut Charge,
+    ) -> Result<(Reply, Header), Refusal> {
         let who = self.who().await?;
         stages::passed(Stage::Authorize);
-        self.member.propose(who, command).await
+        self.member.charged_propose(who, command, charge).await.map_err(|error| match error {
+            WriteError::Refused(refusal) => refusal,
+            WriteError::OverQuota(text) => {
+                self.over_quota.get_or_init(|| text);
+                Refusal::NoSpace
+            }
+        })
+    }
+
+    /// The error of a request that has written: `status`, unless a quota was the cause.
+    pub fn explain(&self, status: Status) -> Status {
+        self.over_quota.get().map_or(status, Status::resource_exhausted)
     }
 
     /// Runs a read if the client has the permissions for it. Refuses it if permissions changed while it ran.

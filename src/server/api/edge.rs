@@ -10,48 +10,36 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::{
-    runtime::{Handle, RuntimeFlavor},
-    task::block_in_place,
-    time::Instant,
-};
+use tokio::time::Instant;
 use tonic::{
-    Code, Request, Response, Status,
+    Code, Status,
     body::Body,
-    codegen::{Body as HttpBody, BoxFuture, Service, StdError, http},
+    codegen::{Body as HttpBody, Service, StdError, http},
 };
 use tonic_health::pb::health_server::HealthServer;
 use tracing::Level;
 
 use super::{
     Api, Connection, MemberApi, PerConnection,
-    budget::Charge,
+    direct::{self, ACCEPTED, Answering},
     error,
     health::{self, Serving},
-    meter::{Intake, Metered, Taken},
+    meter::{Counting, Intake, Metered, Taken},
     observe::{
         accounts::{Account, Accounts, Slow, Tab},
         request_log::{log_stats, split},
         request_summary,
         spans::{self, Spans},
-        tap::{Polled, Tap},
     },
-    unary::{self, Answered, Asked},
+    upload::{Reserved, Upload},
 };
-use crate::{
-    server::net::http2::COMPRESSION,
-    wire::{
-        etcdserverpb::{
-            auth_server::AuthServer,
-            cluster_server::ClusterServer,
-            kv_server::{Kv as _, KvServer},
-            lease_server::LeaseServer,
-            maintenance_server::MaintenanceServer,
-            watch_server::WatchServer,
-        },
-        v3electionpb::election_server::ElectionServer,
-        v3lockpb::lock_server::LockServer,
+use crate::wire::{
+    etcdserverpb::{
+        auth_server::AuthServer, cluster_server::ClusterServer, kv_server::KvServer,
+        lease_server::LeaseServer, maintenance_server::MaintenanceServer, watch_server::WatchServer,
     },
+    v3electionpb::election_server::ElectionServer,
+    v3lockpb::lock_server::LockServer,
 };
 
 /// All services of a member, as one HTTP/2 service for any listener. A request message over
@@ -79,7 +67,7 @@ impl<M: MemberApi> Grpc<M> {
     /// The same, with traces of requests.
     pub fn with_spans(member: M, spans: Option<Arc<Spans>>) -> Self {
         let account = Account::new(Arc::new(Accounts::new()), None);
-        Self { api: Arc::new(Api::new(member)), spans, own: None, account }
+        Self { api: Arc::new(Api { sends_remainders: true, ..Api::new(member) }), spans, own: None, account }
     }
 
     /// What the clients of these services have asked for.
@@ -94,7 +82,6 @@ impl<M: MemberApi> Grpc<M> {
     }
 
     /// The memory for requests and answers, which other APIs of the member share.
-    #[cfg(not(fuzzing))]
     pub(crate) fn budget(&self) -> Arc<super::Budget> {
         Arc::clone(&self.api.budget)
     }
@@ -115,6 +102,8 @@ impl PerConnection for axum::Router {
 
 impl<M: MemberApi> PerConnection for Grpc<M> {
     fn over(&self, connection: &Connection) -> Self {
+        // A request that waits for memory fills its stream's window.
+        connection.prefer_window((self.api.budget.bytes_max / 1024).clamp(64 << 10, 1 << 30) as u32);
         let account = Account::new(self.accounts(), connection.remote());
         Self {
             api: Arc::new(self.api.over(connection)),
@@ -149,23 +138,27 @@ where
         };
         let Api { member, budget, connection, .. } = &*self.api;
         let message_bytes_max = member.limits().message_bytes_max();
-        let taken = Taken::new(budget.open(connection.clone()));
+        let taken = Taken::new(connection.clone());
         let started = Instant::now();
         let traced = self.spans.as_ref().and_then(|spans| spans.begin(&uri, request.headers())).map(Box::new);
         let tab =
             Some(self.account.open(request.headers(), started, traced.as_ref().map(|traced| traced.trace())));
         // As in etcd, only a client whose request is compressed gets a compressed answer.
-        let zipped = request.headers().contains_key(&COMPRESSION);
-        if !zipped {
+        if !direct::is_compressed(request.headers()) {
             request.headers_mut().remove(&ACCEPTED);
         }
-        let unzipped_max = zipped.then_some(message_bytes_max);
-        let request = request.map(|body| Metered::new(body, taken.clone(), intake, unzipped_max));
+        let route = direct::route(&request);
+        // The direct routes count the real size of a compressed message themselves.
+        let counting = Counting { message_bytes_max, unzips: route.is_none() };
+        let upload = request
+            .extensions()
+            .get::<Reserved>()
+            .is_none()
+            .then(|| Upload::new(budget.clone(), connection.clone()));
+        let request = request.map(|body| Metered::new(body, taken.clone(), intake, upload, counting));
         let api = Arc::clone(&self.api);
-        let inner = match (service, method) {
-            (KV, "Range") if !zipped => directly(api, request, |api, request| api.range(request)),
-            (KV, "Put") if !zipped => directly(api, request, |api, request| api.put(request)),
-            (KV, "Txn") if !zipped => directly(api, request, |api, request| api.txn(request)),
+        let inner = match route {
+            Some(route) => route(api, request),
             _ if let Some(own) = self.own.as_ref().filter(|_| service.starts_with(OWN)) => {
                 let mut request = request.map(Body::new);
                 request.extensions_mut().insert(connection.clone());
@@ -183,37 +176,6 @@ where
 
 const KV: &str = "etcdserverpb.KV";
 const OWN: &str = "kontikipb.";
-
-pub(crate) type Answering = BoxFuture<http::Response<Body>, Infallible>;
-
-/// A method of [`Api`] that takes one message and returns one.
-type Handler<M, Q, A> =
-    for<'a> fn(&'a Api<M>, Request<Q>) -> futures_util::future::BoxFuture<'a, Result<Response<A>, Status>>;
-
-/// Serves a request without tonic's layers if it is as usual: one small and valid message that has come whole.
-fn directly<M, B, Q, A>(
-    api: Arc<Api<M>>,
-    mut request: http::Request<Metered<B>>,
-    handler: Handler<M, Q, A>,
-) -> Answering
-where
-    M: MemberApi,
-    B: HttpBody<Data = Bytes, Error: Into<StdError> + Send + 'static> + Send + Unpin + 'static,
-    Q: Asked,
-    A: Answered,
-{
-    Box::pin(async move {
-        let message = match request.body_mut().whole().await {
-            Ok(whole) => {
-                whole.and_then(|whole| unary::decode(whole, api.member.limits().message_bytes_max()))
-            }
-            Err(error) => return Ok(Status::from_error(error).into_http()),
-        };
-        let Some(message) = message else { return by_tonic(api, request).await };
-        let answer = handler(&api, Request::from_http(request.map(|_| message)));
-        Ok(answer.await.and_then(unary::encode).unwrap_or_else(Status::into_http))
-    })
-}
 
 /// Has a generated service serve a request. Those services have these methods, and no trait for them.
 macro_rules! serve {
@@ -255,9 +217,6 @@ fn unknown(service: &str) -> Answering {
     let status = Status::unimplemented(format!("unknown service {service}"));
     Box::pin(std::future::ready(Ok(status.into_http())))
 }
-
-/// Names the compressions that a client can read.
-static ACCEPTED: http::HeaderName = http::HeaderName::from_static("grpc-accept-encoding");
 
 /// A handler's answer, or tonic's own error with etcd's text.
 pub struct Answer {
@@ -303,7 +262,6 @@ impl Future for Answer {
                 response = Status::new(code, text).into_http();
             }
         }
-        let response = hold(response);
         Poll::Ready(Ok(match uncounted {
             Some(tab) => response.map(|body| tab.count(body)),
             None => response,
@@ -329,50 +287,5 @@ impl Answer {
             tab.was_slow(Slow::new(method, &summary, code), ended);
         }
         tab.answered(ended, code)
-    }
-}
-
-/// Ties the charge of an answer to the answer's bytes. The body itself may be dropped long before they are sent.
-fn hold(mut response: http::Response<Body>) -> http::Response<Body> {
-    match response.extensions_mut().remove::<Arc<Charge>>() {
-        Some(charge) => {
-            let long =
-                charge.bytes() > ENCODED_HERE_MAX && response.extensions().get::<unary::Chunked>().is_none();
-            response.map(|body| Held { charge, long }.wrap(body))
-        }
-        None => response,
-    }
-}
-
-/// Has the bytes of a body hold a charge.
-struct Held {
-    charge: Arc<Charge>,
-    /// Whether it takes long to encode.
-    long: bool,
-}
-
-/// A message is encoded when its body is polled. Above this size that takes long, so the thread's other tasks are moved
-/// to another thread first, unless it is encoded in chunks.
-const ENCODED_HERE_MAX: usize = 1 << 20;
-
-impl Tap for Held {
-    fn poll_frame(&mut self, poll: impl FnOnce() -> Polled) -> Polled {
-        let Self { charge, long } = self;
-        let threads = || Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread;
-        let apart = *long && threads();
-        let frame = ready!(if apart { block_in_place(poll) } else { poll() });
-        let hold = |bytes| Bytes::from_owner(Charged { bytes, _charge: charge.clone() });
-        Poll::Ready(frame.map(|frame| frame.map(|frame| frame.map_data(hold))))
-    }
-}
-
-struct Charged {
-    bytes: Bytes,
-    _charge: Arc<Charge>,
-}
-
-impl AsRef<[u8]> for Charged {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
     }
 }

@@ -39,7 +39,9 @@ impl<M: MemberApi> Election for Api<M> {
             overwrite: true,
             lost: Refusal::NotElected,
         };
-        let acquired = wait_queue::acquire(&client, claim).await.map_err(error::without_code)?;
+        let acquired = wait_queue::acquire(&client, claim)
+            .await
+            .map_err(|refusal| client.explain(error::without_code(refusal)))?;
         let Place { key, created, lease } = acquired.place;
         let leader = Some(pb::LeaderKey { name, key, rev: created.0, lease: lease.0 });
         Ok(Response::new(pb::CampaignResponse { header: Some(convert::full(acquired.taken)), leader }))
@@ -61,7 +63,7 @@ impl<M: MemberApi> Election for Api<M> {
                 (false, _) => Err(Refusal::NotElected),
             }
         };
-        let header = proclaimed.await.map_err(error::without_code)?;
+        let header = proclaimed.await.map_err(|refusal| client.explain(error::without_code(refusal)))?;
         Ok(Response::new(pb::ProclaimResponse { header: Some(convert::full(header)) }))
     }
 

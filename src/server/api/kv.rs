@@ -7,7 +7,7 @@ use futures_util::stream::{BoxStream, StreamExt};
 use tonic::{Request, Response, Status};
 
 use super::{
-    Api, MemberApi, Timer,
+    Api, Charge, Header, MemberApi, Timer,
     client::{Client, OnLearner},
     convert, error,
     observe::{notes, tally::tallied},
@@ -18,7 +18,7 @@ use crate::{
     error::Refusal,
     mvcc,
     state::{Command, Reply},
-    types::{KeyRange, RangeEnd, Revision},
+    types::{KeyRange, Revision},
     wire::{
         etcdserverpb::{self as pb, kv_server::Kv, request_op},
         kv as requests,
@@ -44,6 +44,63 @@ impl<M: MemberApi> Api<M> {
     async fn confirm(&self, serializable: bool) -> Result<(), Refusal> {
         if serializable { Ok(()) } else { self.member.read_barrier().await }
     }
+
+    async fn write(
+        &self,
+        client: &Client<'_, M>,
+        command: Command,
+        charge: &mut Charge,
+    ) -> Result<(Reply, Header), Status> {
+        let (reply, header) = client
+            .charged_propose(command, charge)
+            .await
+            .map_err(|refusal| client.explain(refusal.into()))?;
+        Ok((self.completed(reply, charge).await?, header))
+    }
+
+    /// A reply with the key-values that it lacks, unless they are read while it is sent.
+    async fn completed(&self, reply: Reply, charge: &mut Charge) -> Result<Reply, Status> {
+        if self.sends_remainders || charge.remainders.is_empty() {
+            return Ok(reply);
+        }
+        let mut response = reply.into_operation().ok_or_else(|| error::internal(error::OTHER_REPLY))?;
+        Box::pin(charge.fill(&mut response)).await?;
+        Ok(Reply::of_operation(response))
+    }
+
+    async fn completed_range(
+        &self,
+        found: mvcc::RangeResponse,
+        charge: &mut Charge,
+    ) -> Result<mvcc::RangeResponse, Status> {
+        let Reply::Range(found) = self.completed(Reply::Range(found), charge).await? else {
+            return Err(error::internal(error::OTHER_REPLY));
+        };
+        Ok(found)
+    }
+
+    /// The messages of [`Kv::range_stream`], each with its charge.
+    pub(super) async fn range_chunks(
+        &self,
+        request: Request<pb::RangeRequest>,
+    ) -> Result<BoxStream<'static, Result<(pb::RangeStreamResponse, Charge), Status>>, Status> {
+        let serializable = request.get_ref().serializable;
+        let (client, request) = self.admit_range(request, mvcc::check_range_stream)?;
+        self.confirm(serializable).await?;
+        // All chunks are read at one revision: the one at the time of this call.
+        let chunks =
+            self.member.charged_range_chunks(request.clone(), self.budget.open(self.connection.clone()));
+        let (mut chunks, api) = (client.read(|| Need::of_range(&request), chunks).await?, self.clone());
+        Ok(Box::pin(async_stream::try_stream! {
+            while let Some(chunk) = chunks.next().await {
+                let (mut chunk, mut charge) = chunk?;
+                let found = mvcc::RangeResponse { kvs: chunk.kvs, ..Default::default() };
+                chunk.kvs = api.completed_range(found, &mut charge).await?.kvs;
+                let range_response = Some(convert::range_chunk(api.member.header(), chunk));
+                yield (pb::RangeStreamResponse { range_response }, charge);
+            }
+        }))
+    }
 }
 
 #[tonic::async_trait]
@@ -53,13 +110,11 @@ impl<M: MemberApi> Kv for Api<M> {
         let (client, request) = self.admit_range(request, mvcc::check_range)?;
         let timer = Timer::request(&self.member, "Range");
         self.confirm(serializable).await?;
-        if request.range.end != RangeEnd::Single {
-            Box::pin(self.connection.room()).await;
-        }
         let mut charge = self.budget.open(self.connection.clone());
         // Pinned here, the future is not copied into that of `read`.
         let found =
             client.read(|| Need::of_range(&request), pin!(self.member.range(&request, &mut charge))).await?;
+        let found = self.completed_range(found, &mut charge).await?;
         timer.succeeded();
         let header = convert::at(self.member.header(), found.revision);
         Ok(tallied(charge.attach(convert::range(header, found))))
@@ -72,9 +127,10 @@ impl<M: MemberApi> Kv for Api<M> {
         quota::check(&self.member, quota::put(&request.key, &request.value)).await?;
         let request = requests::put(request);
         mvcc::check_put(&request)?;
-        let (reply, header) = client.propose(Command::Put(request)).await?;
+        let mut charge = self.budget.open(self.connection.clone());
+        let (reply, header) = self.write(&client, Command::Put(request), &mut charge).await?;
         let Reply::Put(done) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
-        Ok(tallied(Response::new(convert::put(convert::at(header, done.revision), done))))
+        Ok(tallied(charge.attach(convert::put(convert::at(header, done.revision), done))))
     }
 
     async fn delete_range(
@@ -85,9 +141,10 @@ impl<M: MemberApi> Kv for Api<M> {
         let request = requests::delete(request.into_inner());
         notes::keys(&request.range, true);
         mvcc::check_delete(&request)?;
-        let (reply, header) = client.propose(Command::Delete(request)).await?;
+        let mut charge = self.budget.open(self.connection.clone());
+        let (reply, header) = self.write(&client, Command::Delete(request), &mut charge).await?;
         let Reply::Delete(done) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
-        Ok(tallied(Response::new(convert::delete(convert::at(header, done.revision), done))))
+        Ok(tallied(charge.attach(convert::delete(convert::at(header, done.revision), done))))
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
@@ -103,22 +160,14 @@ impl<M: MemberApi> Kv for Api<M> {
         let request = requests::txn(request);
         mvcc::check_txn(&request, self.member.limits().txn_ops_max)?;
         let needs = || Need::of_txn(&request);
-        let (done, header) = match kind {
-            Kind::Write => {
-                let (reply, header) = client.propose(Command::Txn(request)).await?;
-                let Reply::Txn(done) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
-                (done, header)
-            }
-            Kind::Read => {
-                self.member.read_barrier().await?;
-                let read = Box::pin(self.member.read_txn(&request, &mut charge));
-                (client.read(needs, read).await?, self.member.header())
-            }
-            Kind::SerializableRead => {
-                let read = Box::pin(self.member.read_txn(&request, &mut charge));
-                (client.read(needs, read).await?, self.member.header())
-            }
+        let (reply, header) = if kind == Kind::Write {
+            self.write(&client, Command::Txn(request), &mut charge).await?
+        } else {
+            self.confirm(kind == Kind::SerializableRead).await?;
+            let done = client.read(needs, Box::pin(self.member.read_txn(&request, &mut charge))).await?;
+            (self.completed(Reply::Txn(done), &mut charge).await?, self.member.header())
         };
+        let Reply::Txn(done) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
         Ok(tallied(charge.attach(convert::txn(convert::at(header, done.revision), done))))
     }
 
@@ -144,18 +193,7 @@ impl<M: MemberApi> Kv for Api<M> {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let serializable = request.get_ref().serializable;
-        let (client, request) = self.admit_range(request, mvcc::check_range_stream)?;
-        self.confirm(serializable).await?;
-        // All chunks are read at one revision: the one at the time of this call.
-        let chunks = self.member.range_chunks(request.clone(), self.connection.clone());
-        let chunks = client.read(|| Need::of_range(&request), chunks).await?;
-        let member = self.member.clone();
-        let messages = chunks.map(move |chunk| {
-            let range_response = Some(convert::range_chunk(member.header(), chunk?));
-            Ok(pb::RangeStreamResponse { range_response })
-        });
-        Ok(Response::new(messages.boxed()))
+        Ok(Response::new(self.range_chunks(request).await?.map(|chunk| Ok(chunk?.0)).boxed()))
     }
 }
 

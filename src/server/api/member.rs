@@ -3,7 +3,7 @@
 use std::{future::Future, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::stream::BoxStream;
+use futures_util::stream::{BoxStream, StreamExt as _};
 use tokio::sync::{mpsc, watch};
 
 use super::{Asker, Charge, Connection, Header, LeaseInfo, Status, WatchStream};
@@ -40,6 +40,21 @@ pub enum Work {
 
 /// The answer to a change of the members: the member that was added, if any, and all members by id.
 pub type MembersReply = Result<(Option<membership::Member>, Vec<membership::Member>), Refusal>;
+
+/// Why a write was not done, or may not have been.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum WriteError {
+    /// One of etcd's reasons.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// The quota of a prefix has no room for it. The text names the prefix.
+    #[error("{0}")]
+    OverQuota(String),
+}
+
+/// The chunks of a range, each with the charge of its message.
+pub type ChargedChunks = BoxStream<'static, Result<(RangeChunk, Charge), Refusal>>;
 
 /// A running member, as the API sees it. Cheap to clone.
 ///
@@ -99,6 +114,18 @@ pub trait MemberApi: Clone + Send + Sync + 'static {
         connection: Connection,
     ) -> impl Future<Output = Result<BoxStream<'static, Result<RangeChunk, Refusal>>, Refusal>> + Send;
 
+    /// [`MemberApi::range_chunks`] within the memory budget.
+    fn charged_range_chunks(
+        &self,
+        request: RangeRequest,
+        charge: Charge,
+    ) -> impl Future<Output = Result<ChargedChunks, Refusal>> + Send {
+        async move {
+            let chunks = self.range_chunks(request, charge.connection().clone()).await?;
+            Ok(chunks.map(move |chunk| Ok((chunk?, charge.sibling()))).boxed())
+        }
+    }
+
     /// Runs a transaction that only reads, on what this member has applied. Charges the bytes as it reads them.
     fn read_txn(
         &self,
@@ -114,6 +141,16 @@ pub trait MemberApi: Clone + Send + Sync + 'static {
         who: Who,
         command: Command,
     ) -> impl Future<Output = Result<(Reply, Header), Refusal>> + Send;
+
+    /// [`MemberApi::propose`] in the turn of the charge's connection, and within the memory budget.
+    fn charged_propose(
+        &self,
+        who: Who,
+        command: Command,
+        _charge: &mut Charge,
+    ) -> impl Future<Output = Result<(Reply, Header), WriteError>> + Send {
+        async move { Ok(self.propose(who, command).await?) }
+    }
 
     /// The authorization revision that this member has applied. It changes with every change of permissions. None
     /// while authorization is off. Called for each request, so it must be fast.

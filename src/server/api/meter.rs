@@ -2,7 +2,7 @@
 //! served.
 //!
 //! A message that is begun and never finished keeps its bytes in memory, and so does one whose handler is at work.
-//! They are charged to the same budget as answers (`budget`), so that many connections together can't take all
+//! So its length is reserved before the rest is read (`upload`), and many connections together can't take all
 //! memory. Also, only a limited number of requests of each connection is served at the same time. The others wait,
 //! and take almost nothing.
 
@@ -15,6 +15,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use hyper::body::Frame;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit};
@@ -23,27 +24,34 @@ use tonic::{
     codegen::{Body as HttpBody, StdError},
 };
 
-use super::{budget::Charge, observe::notes};
+use super::{
+    asker::Connection,
+    budget::{Permit, UNCOUNTED_BYTES_MAX},
+    observe::notes,
+    upload::Upload,
+};
+use crate::error::Refusal;
 
 /// The size of what comes before each message: whether it is compressed, and its length.
 pub(super) const PREFIX_BYTES: usize = 5;
 
 /// The memory and the place that a request holds until it is answered.
 pub(super) struct Taken {
-    charge: Charge,
+    connection: Connection,
+    memory: OnceLock<Permit>,
     /// The first bytes of the body, for the log. Streams have none.
     first: OnceLock<Bytes>,
     place: OnceLock<OwnedSemaphorePermit>,
 }
 
 impl Taken {
-    pub fn new(charge: Charge) -> Arc<Self> {
-        Arc::new(Self { charge, first: OnceLock::new(), place: OnceLock::new() })
+    pub fn new(connection: Connection) -> Arc<Self> {
+        Arc::new(Self { connection, memory: OnceLock::new(), first: OnceLock::new(), place: OnceLock::new() })
     }
 
     /// Where the client is.
     pub fn remote(&self) -> Option<SocketAddr> {
-        self.charge.connection().remote()
+        self.connection.remote()
     }
 
     /// The first bytes of the request's body.
@@ -69,17 +77,29 @@ pub(super) enum Intake {
 pub(super) struct Metered<B> {
     body: B,
     taken: Arc<Taken>,
-    messages: Option<Messages>,
+    intake: Intake,
+    counting: Counting,
+    messages: Messages,
+    /// None if the caller has reserved the memory.
+    upload: Option<Upload>,
+    /// While this waits, nothing more is read.
+    admission: Option<BoxFuture<'static, Result<Permit, Refusal>>>,
     /// The newest frame, held back until the next one comes or has to be waited for. If it is the last one, it is held
     /// back until the request has a place.
     held: Option<Frame<Bytes>>,
     /// A frame that [`Metered::whole`] has looked at. It is passed on next.
     peeked: Option<Frame<Bytes>>,
     ended: bool,
-    received: usize,
     place: Place,
-    /// The largest message, if they are compressed.
-    unzipped_max: Option<usize>,
+}
+
+/// How much a message counts for.
+#[derive(Clone, Copy)]
+pub(super) struct Counting {
+    /// A larger message is refused unread.
+    pub message_bytes_max: usize,
+    /// Whether a compressed message counts for as much as it may become.
+    pub unzips: bool,
 }
 
 /// How much is kept of a request's body.
@@ -89,27 +109,22 @@ const FIRST_BYTES_MAX: usize = 16 << 10;
 const UNZIPPED_PARTS_MAX: usize = 1032;
 
 impl<B> Metered<B> {
-    /// Counts `body`. Compressed messages, of at most `unzipped_max` bytes each, count for as much as they may become.
-    pub fn new(body: B, taken: Arc<Taken>, intake: Intake, unzipped_max: Option<usize>) -> Self {
-        let messages = (intake == Intake::Messages).then(Messages::default);
+    pub fn new(
+        body: B,
+        taken: Arc<Taken>,
+        intake: Intake,
+        upload: Option<Upload>,
+        counting: Counting,
+    ) -> Self {
         let place = if intake == Intake::InTurn { Place::Wanted } else { Place::Settled };
-        Self {
-            body,
-            taken,
-            messages,
-            held: None,
-            peeked: None,
-            ended: false,
-            place,
-            unzipped_max,
-            received: 0,
-        }
+        let (messages, admission, held, peeked) = Default::default();
+        Self { body, taken, intake, counting, messages, upload, admission, held, peeked, ended: false, place }
     }
 
     /// Passes on a frame; keeps the first one.
     fn pass(&self, frame: Option<Frame<Bytes>>) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
         notes::received(frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len));
-        if self.messages.is_none()
+        if self.intake != Intake::Messages
             && let Some(data) = frame.as_ref().and_then(Frame::data_ref)
         {
             self.taken.first.get_or_init(|| match data.get(..FIRST_BYTES_MAX) {
@@ -120,19 +135,41 @@ impl<B> Metered<B> {
         Poll::Ready(frame.map(Ok))
     }
 
-    /// Counts the bytes of a frame.
-    fn count(&mut self, frame: Option<&Frame<Bytes>>) -> Result<(), Status> {
-        let Some(data) = frame.and_then(Frame::data_ref) else { return Ok(()) };
-        self.received += data.len();
-        let kept = match &mut self.messages {
-            Some(messages) => messages.pass(data),
-            None => self.received,
+    /// Begins to reserve the memory of a message whose length is in `data`.
+    fn count(&mut self, data: &[u8]) -> Result<(), Refusal> {
+        let (Some(upload), Counting { message_bytes_max, unzips }) = (&mut self.upload, self.counting) else {
+            return Ok(());
         };
-        let kept = match self.unzipped_max {
-            Some(max) => kept.saturating_mul(UNZIPPED_PARTS_MAX).min(max.max(kept)),
-            None => kept,
-        };
-        self.taken.charge.set(kept).map_err(Status::from)
+        upload.advance(data.len());
+        let Some((is_zipped, length)) = self.messages.pass(data) else { return Ok(()) };
+        upload.finish();
+        let bytes =
+            if is_zipped && unzips { (length * UNZIPPED_PARTS_MAX).min(message_bytes_max) } else { length };
+        match self.intake {
+            _ if bytes <= UNCOUNTED_BYTES_MAX || length > message_bytes_max => {}
+            Intake::Messages if self.messages.seen == 0 => {}
+            // These may hold their memory for as long as other clients like.
+            Intake::AtOnce | Intake::Messages => upload.borrow(bytes)?,
+            Intake::InTurn if upload.try_reserve(bytes) => {}
+            Intake::InTurn => self.admission = Some(Box::pin(upload.wait(bytes))),
+        }
+        Ok(())
+    }
+
+    /// Ready once the current message has its memory.
+    fn poll_admission(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        let Some(upload) = &mut self.upload else { return Poll::Ready(Ok(())) };
+        if let Some(admission) = &mut self.admission {
+            let admitted = ready!(admission.as_mut().poll(context));
+            self.admission = None;
+            upload.permit = Some(admitted?);
+        }
+        if self.messages.seen > 0 || !self.ended && self.intake != Intake::Messages {
+            upload.expect_more();
+        } else if let Some(permit) = upload.finish().filter(|_| self.intake != Intake::Messages) {
+            self.taken.memory.get_or_init(|| permit);
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -163,6 +200,7 @@ where
             return Poll::Ready(Some(Ok(frame)));
         }
         while !this.ended {
+            ready!(this.poll_admission(context))?;
             let passed = match Pin::new(&mut this.body).poll_frame(context) {
                 Poll::Pending if this.held.is_none() => return Poll::Pending,
                 Poll::Pending => this.held.take(),
@@ -171,20 +209,17 @@ where
                     this.ended = next.is_none() || this.body.is_end_stream();
                     // Some clients end the body with an empty frame.
                     let next = next.filter(|frame| !frame.data_ref().is_some_and(Bytes::is_empty));
+                    if let Some(data) = next.as_ref().and_then(Frame::data_ref) {
+                        this.count(data).map_err(Status::from)?;
+                    }
                     if next.is_some() { std::mem::replace(&mut this.held, next) } else { None }
                 }
             };
-            this.count(passed.as_ref())?;
-            // Most requests are one frame. They do not need to touch the shared counters.
-            if this.ended && (this.received > 0 || this.unzipped_max.is_some()) {
-                let last = this.held.take();
-                this.count(last.as_ref())?;
-                this.held = last;
-            }
             if passed.is_some() {
                 return this.pass(passed);
             }
         }
+        ready!(this.poll_admission(context))?;
         ready!(this.place.poll(&this.taken, context));
         let last = this.held.take();
         this.pass(last)
@@ -211,7 +246,7 @@ impl Place {
         let place = match self {
             Self::Settled => return Poll::Ready(()),
             Self::Wanted => {
-                let places = taken.charge.connection().places();
+                let places = taken.connection.places();
                 match places.clone().try_acquire_owned() {
                     Ok(place) => Ok(place),
                     Err(_) => {
@@ -240,13 +275,17 @@ struct Messages {
 }
 
 impl Messages {
-    /// Counts more bytes. Returns how many belong to the message that is not complete yet.
-    fn pass(&mut self, mut data: &[u8]) -> usize {
+    /// Counts more bytes. If a prefix ends in them, returns whether the last such message is compressed, and its length.
+    fn pass(&mut self, mut data: &[u8]) -> Option<(bool, usize)> {
+        let mut begun = None;
         while !data.is_empty() {
             if self.seen < PREFIX_BYTES {
                 let (now, rest) = data.split_at(data.len().min(PREFIX_BYTES - self.seen));
                 self.prefix[self.seen..self.seen + now.len()].copy_from_slice(now);
                 self.seen += now.len();
+                if let (PREFIX_BYTES, [flag, length @ ..]) = (self.seen, self.prefix) {
+                    begun = Some((flag != 0, u32::from_be_bytes(length) as usize));
+                }
                 data = rest;
             }
             if self.seen >= PREFIX_BYTES {
@@ -257,7 +296,7 @@ impl Messages {
                 data = rest;
             }
         }
-        self.seen
+        begun
     }
 }
 
@@ -266,13 +305,13 @@ mod tests {
     use super::Messages;
 
     #[test]
-    fn whole_messages_are_not_counted() {
+    fn the_last_prefix_is_found_in_any_pieces() {
         let bytes = b"\0\0\0\0\x03abc\0\0\0\0\0\0\0\0\0\x02d";
         for piece in 1..bytes.len() {
             let mut messages = Messages::default();
-            let left = bytes.chunks(piece).map(|piece| messages.pass(piece)).last();
-            assert_eq!(left, Some(6), "in pieces of {piece}");
+            let left = bytes.chunks(piece).filter_map(|piece| messages.pass(piece)).last();
+            assert_eq!((left, messages.seen), (Some((false, 2)), 6), "in pieces of {piece}");
         }
-        assert_eq!(Messages::default().pass(&bytes[..8]), 0);
+        assert_eq!(Messages::default().pass(&bytes[..4]), None);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A handler checks what can be checked without state, in etcd's order, turns the message into our own
 //! types, calls the [`MemberApi`], and converts the response. Handlers make local decisions (admission, the quota
-//! check, the memory budget of ranges), but none that replicas must agree on.
+//! check, the memory budget), but none that replicas must agree on.
 //!
 //! ```text
 //!   bytes ──tonic──► admit (learner, hasleader) ──► check (keys, sizes, duplicates) ──► MemberApi ──► message
@@ -26,8 +26,12 @@ pub(super) mod client;
 mod cluster;
 pub(super) mod convert;
 #[cfg(not(madsim))]
+mod direct;
+#[cfg(not(madsim))]
 mod edge;
 mod election;
+#[cfg(not(madsim))]
+mod encode;
 mod error;
 #[cfg(not(madsim))]
 mod health;
@@ -41,9 +45,11 @@ mod member;
 mod meter;
 pub(crate) mod observe;
 pub(crate) mod quota;
+#[cfg(not(madsim))]
+mod stall;
 mod status;
 #[cfg(not(madsim))]
-mod unary;
+mod upload;
 mod v2;
 mod v2v3;
 pub(crate) mod version;
@@ -71,7 +77,14 @@ pub use crate::deprecated::api::*;
 
 use std::sync::Arc;
 
-pub(crate) use budget::Budget;
+#[cfg(not(madsim))]
+pub(crate) use self::{
+    direct::Answering,
+    encode::PIECE_BYTES,
+    stall::watch_for_stall,
+    upload::{Reserved, Upload},
+};
+pub(crate) use budget::{Budget, Pace, Permit, Pool, Remainder, Source, StallTimer};
 
 /// All of etcd's services, for one connection to a member.
 #[derive(Clone, Debug)]
@@ -80,6 +93,8 @@ pub struct Api<M> {
     budget: Arc<Budget>,
     connection: Connection,
     failed_logins: Arc<LogLimit>,
+    /// Whether responses may lack key-values, because `encode` sends them, and reads those on the way.
+    sends_remainders: bool,
 }
 
 impl<M: MemberApi> Api<M> {
@@ -87,7 +102,7 @@ impl<M: MemberApi> Api<M> {
     pub fn new(member: M) -> Self {
         let budget = Budget::new(member.limits().range_bytes_max);
         let failed_logins = LogLimit::new("failed logins");
-        Self { member, budget, connection: Connection::default(), failed_logins }
+        Self { member, budget, connection: Connection::default(), failed_logins, sends_remainders: false }
     }
 }
 

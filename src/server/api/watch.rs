@@ -1,6 +1,6 @@
 //! The watch service: passes requests and frames between a client's stream and the hub.
 
-use std::pin::pin;
+use std::{pin::pin, sync::Arc};
 
 use async_stream::stream;
 use futures_util::{
@@ -11,7 +11,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    Api, MemberApi, Timer, WatchInput, WatchStream, Work,
+    Api, MemberApi, Pace, Timer, WatchInput, WatchStream, Work,
     admit::{cut, wants_leader},
     client::{Client, Credentials, OnLearner},
     convert, error,
@@ -53,6 +53,9 @@ impl<M: MemberApi> Api<M> {
         let credentials = Client::admit(&self.member, &request, OnLearner::Refuse)?.credentials();
         let cut = cut(&self.member, wants_leader(request.metadata()));
         let watches = self.member.open_watch().await?;
+        if let Some(pace) = request.extensions().get::<Arc<Pace>>() {
+            watches.pace.get_or_init(|| pace.clone());
+        }
         Ok(Response::new(serve(self.member.clone(), credentials, watches, request.into_inner(), cut).boxed()))
     }
 }

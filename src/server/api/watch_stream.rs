@@ -7,6 +7,7 @@ use std::{
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
+use super::budget::Pace;
 use crate::watch::{Frame, StreamId, WatchRequest};
 
 /// How many requests of one stream may wait for the hub. Beyond that, the client waits.
@@ -38,6 +39,8 @@ pub struct WatchStream {
     pub(super) requests: Arc<Semaphore>,
     /// The user whose permissions the watches need, once known. The hub's worker shares it.
     pub(crate) user: Arc<OnceLock<String>>,
+    /// How fast a client takes the responses, if they go to one as they are. The hub's worker shares it.
+    pub(crate) pace: Arc<OnceLock<Arc<Pace>>>,
 }
 
 impl WatchStream {
@@ -50,7 +53,7 @@ impl WatchStream {
         frames: mpsc::UnboundedReceiver<Frame>,
     ) -> Self {
         let requests = Arc::new(Semaphore::new(REQUESTS_MAX));
-        Self { id, send: Box::new(send), frames, requests, user: Arc::default() }
+        Self { id, send: Box::new(send), frames, requests, user: Arc::default(), pace: Arc::default() }
     }
 
     pub(super) fn send(&self, input: WatchInput) {

@@ -1,17 +1,21 @@
-//! Converts requests from JSON objects to gRPC frames, and reads the messages of the answers.
+//! Converts requests from JSON objects to gRPC frames.
 
 use std::{fmt::Display, time::Duration};
 
 use axum::body::Body;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use http_body_util::BodyExt;
-use hyper::HeaderMap;
+use hyper::{HeaderMap, body::Body as _};
 use prost_reflect::MessageDescriptor;
 use serde_json::{Deserializer, Value};
 use tokio::time::Instant;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::{json::Json, syntax};
+use crate::server::api::{Permit, Upload};
+
+/// A request is parsed after each frame up to this size, so that an error in it is found at once.
+const SMALL_BYTES: usize = 4 << 10;
 
 /// Builds a gRPC frame: no compression, the length, the message.
 pub(super) fn framed(message: &[u8]) -> Bytes {
@@ -29,21 +33,63 @@ pub(super) struct Asked {
     bytes_max: usize,
     buffer: BytesMut,
     ended: bool,
+    upload: Upload,
+    /// The memory of the last message.
+    pub memory: Option<Permit>,
+    nesting: Nesting,
+}
+
+/// Finds where an object may end, so that a large one is not parsed again for each frame.
+#[derive(Default)]
+struct Nesting {
+    depth: usize,
+    in_string: bool,
+    escaped: bool,
+}
+
+impl Nesting {
+    /// Whether the outermost level is reached in `data`.
+    fn pass(&mut self, data: &[u8]) -> bool {
+        data.iter().fold(false, |is_reached, byte| {
+            match (std::mem::take(&mut self.escaped), self.in_string, byte) {
+                (false, true, b'\\') => self.escaped = true,
+                (false, _, b'"') => self.in_string = !self.in_string,
+                (_, false, b'{' | b'[') => self.depth += 1,
+                (_, false, b'}' | b']') => self.depth = self.depth.saturating_sub(1),
+                _ => {}
+            }
+            is_reached || self.depth == 0 && !self.in_string && !byte.is_ascii_whitespace()
+        })
+    }
 }
 
 impl Asked {
-    pub fn new(body: Body, input: MessageDescriptor, bytes_max: usize) -> Self {
-        Self { body, json: Json(input), bytes_max, buffer: BytesMut::new(), ended: false }
+    pub fn new(body: Body, input: MessageDescriptor, bytes_max: usize, upload: Upload) -> Self {
+        Self {
+            body,
+            json: Json(input),
+            bytes_max,
+            buffer: BytesMut::new(),
+            ended: false,
+            upload,
+            memory: None,
+            nesting: Nesting::default(),
+        }
     }
 
     /// Returns the next message as a frame; None at the end.
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        self.memory = None;
         loop {
             let mut values = Deserializer::from_slice(&self.buffer).into_iter::<Value>();
             match values.next() {
                 Some(Ok(value)) => {
                     let read = values.byte_offset();
                     self.buffer.advance(read);
+                    if read >= self.buffer.len() {
+                        self.buffer = self.buffer[..].into();
+                    }
+                    self.memory = self.upload.finish();
                     return self.json.decode(value).map(|message| Some(framed(&message)));
                 }
                 Some(Err(error)) if !error.is_eof() || self.ended => {
@@ -51,12 +97,17 @@ impl Asked {
                     return Err(Status::invalid_argument(text));
                 }
                 None if self.ended => return Ok(None),
-                Some(Err(_)) | None => self.read().await?,
+                Some(Err(_)) | None => while !self.read().await? {},
             }
         }
     }
 
-    async fn read(&mut self) -> Result<(), Status> {
+    /// Reads a frame. Returns whether the buffer is worth parsing.
+    async fn read(&mut self) -> Result<bool, Status> {
+        let before = self.buffer.len();
+        let bytes =
+            self.body.size_hint().upper().map_or(usize::MAX, |rest| before.saturating_add(rest as usize));
+        self.upload.admit(before, bytes.min(self.bytes_max)).await?;
         let broken = |error: &dyn Display| Status::invalid_argument(error.to_string());
         match self.body.frame().await {
             Some(frame) => {
@@ -68,7 +119,8 @@ impl Asked {
         if self.buffer.len() > self.bytes_max {
             return Err(Status::resource_exhausted("etcdserver: request is too large"));
         }
-        Ok(())
+        self.upload.advance(self.buffer.len() - before);
+        Ok(self.nesting.pass(&self.buffer[before..]) || self.ended || before < SMALL_BYTES)
     }
 }
 
@@ -105,55 +157,5 @@ impl Deadline {
         let Some(deadline) = self.0 else { return Ok(work.await) };
         let ended = tokio::time::timeout_at(deadline, work).await;
         ended.map_err(|_| Status::deadline_exceeded("context deadline exceeded"))
-    }
-}
-
-/// The answer of the services: messages, then a status.
-pub(super) struct Answers {
-    body: Body,
-    deadline: Deadline,
-    buffer: BytesMut,
-    status: Option<Status>,
-}
-
-impl Answers {
-    /// If there is no message, the status is in `headers`.
-    pub fn new(headers: &HeaderMap, body: Body, deadline: Deadline) -> Self {
-        Self { body, deadline, buffer: BytesMut::new(), status: Status::from_header_map(headers) }
-    }
-
-    /// Returns the next message; None at the end if the call succeeded.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        loop {
-            if let Some(message) = self.whole_message() {
-                return Ok(Some(message));
-            }
-            match self.deadline.keep(self.body.frame()).await? {
-                Some(Ok(frame)) => {
-                    if let Some(data) = frame.data_ref() {
-                        self.buffer.extend_from_slice(data);
-                    }
-                    if let Some(trailers) = frame.trailers_ref() {
-                        self.status = Status::from_header_map(trailers);
-                    }
-                }
-                Some(Err(error)) => return Err(Status::unavailable(error.to_string())),
-                None => break,
-            }
-        }
-        match self.status.take() {
-            Some(status) if status.code() != Code::Ok => Err(status),
-            Some(_) | None => Ok(None),
-        }
-    }
-
-    fn whole_message(&mut self) -> Option<Bytes> {
-        let mut head = self.buffer.get(1..5)?;
-        let length = head.get_u32() as usize;
-        if self.buffer.len() < 5 + length {
-            return None;
-        }
-        self.buffer.advance(5);
-        Some(self.buffer.split_to(length).freeze())
     }
 }

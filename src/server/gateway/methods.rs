@@ -9,7 +9,7 @@ use super::json::Json;
 use crate::wire::DESCRIPTORS;
 
 /// The paths below `/v3/`.
-const PATHS: [(&str, &str); 62] = [
+const PATHS: [(&str, &str); 65] = [
     ("kv/range", "/etcdserverpb.KV/Range"),
     ("kv/put", "/etcdserverpb.KV/Put"),
     ("kv/deleterange", "/etcdserverpb.KV/DeleteRange"),
@@ -67,6 +67,9 @@ const PATHS: [(&str, &str); 62] = [
     ("kontiki/browse/history", "/kontikipb.Browse/KeyHistory"),
     ("kontiki/overview/get", "/kontikipb.Overview/Get"),
     ("kontiki/overview/moveleader", "/kontikipb.Overview/MoveLeader"),
+    ("kontiki/quota/set", "/kontikipb.Quotas/Set"),
+    ("kontiki/quota/remove", "/kontikipb.Quotas/Remove"),
+    ("kontiki/quota/list", "/kontikipb.Quotas/List"),
     ("kontiki/usage/sizes", "/kontikipb.Usage/Sizes"),
     ("kontiki/usage/load", "/kontikipb.Usage/Load"),
     ("kontiki/usage/watches", "/kontikipb.Usage/Watches"),

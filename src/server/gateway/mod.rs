@@ -12,17 +12,20 @@
 //! Texts, names and omitted fields are the same as in etcd 3.5's gateway, because scripts depend on them.
 //! Browsers may ask over a websocket ([`socket`]).
 
+mod answers;
 mod json;
 mod messages;
 mod methods;
 mod socket;
 pub(super) mod syntax;
+mod transcode;
 
 use std::{convert::Infallible, sync::Arc};
 
+use async_stream::try_stream;
 use axum::{Router, body::Body};
 use bytes::Bytes;
-use futures_util::stream::{self, StreamExt};
+use futures_util::stream::{self, Stream, StreamExt};
 use http_body_util::Either;
 use hyper::{
     HeaderMap, Method, Request, Response, StatusCode, Version,
@@ -33,12 +36,12 @@ use hyper::{
 use tonic::{Code, Status, codegen::Service};
 
 use super::{
-    api::{CommonName, Connection, Grpc, MemberApi, PerConnection},
+    api::{CommonName, Connection, Grpc, MemberApi, PerConnection, Reserved, Upload},
     metrics::{Counted, Metrics},
     net::answers::{go_error, not_found},
 };
-use json::Json;
-use messages::{Answers, Asked, Deadline};
+use answers::{Answers, Text};
+use messages::{Asked, Deadline};
 use methods::{Methods, Rpc};
 
 /// The gateway to a member's gRPC services.
@@ -112,12 +115,21 @@ impl<M: MemberApi> Gateway<M> {
         if request.method() != Method::POST {
             return go_error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
         }
-        let (head, body) = request.into_parts();
-        let mut asked = Asked::new(body, rpc.input.clone(), self.json_bytes_max());
+        let (mut head, body) = request.into_parts();
+        let upload = Upload::new(self.grpc.budget(), head.extensions.get().cloned().unwrap_or_default());
+        let mut asked = Asked::new(body, rpc.input.clone(), self.json_bytes_max(), upload);
         let first = match asked.next().await {
             Ok(first) => first,
             Err(status) => return refusal(&status),
         };
+        // A request that may wait for other clients must not hold what they wait for.
+        let memory = asked
+            .memory
+            .take()
+            .filter(|_| rpc.uri.path().starts_with("/etcdserverpb.KV/") && !rpc.server_streams);
+        if memory.is_some() {
+            head.extensions.insert(Reserved);
+        }
         // An empty body is one empty message. For a stream of requests, it is no message at all.
         let sent = if rpc.client_streams {
             let rest = stream::unfold(asked, async |mut asked| Some((asked.next().await.ok()??, asked)));
@@ -130,8 +142,8 @@ impl<M: MemberApi> Gateway<M> {
             Err(status) => Err(status),
         };
         match answers {
-            Ok(answers) if rpc.server_streams => lines(answers, rpc.json()).await,
-            Ok(answers) => one(answers, rpc.json()).await,
+            Ok(answers) if rpc.server_streams => lines(answers).await,
+            Ok(answers) => one(answers).await,
             Err(status) => refusal(&status),
         }
     }
@@ -150,6 +162,9 @@ impl<M: MemberApi> Gateway<M> {
         if let Some(name) = head.extensions.get::<CommonName>() {
             request.extensions_mut().insert(name.clone());
         }
+        if head.extensions.get::<Reserved>().is_some() {
+            request.extensions_mut().insert(Reserved);
+        }
         let call = self.metrics.grpc.begin(rpc.uri.path(), request.headers());
         // The ports' requests have this type, too. So all services are compiled for one type.
         let request = request.map(Either::<Incoming, Body>::Right);
@@ -164,7 +179,7 @@ impl<M: MemberApi> Gateway<M> {
             Some(call) => Body::new(call.response(&head.headers, body)),
             None => Body::new(body),
         };
-        Answers::new(&head.headers, body, deadline)
+        Answers::new(&head.headers, body, rpc.json(), deadline)
     }
 }
 
@@ -189,22 +204,30 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
 }
 
 /// Answers a call that returns one message.
-async fn one(mut answers: Answers, json: Json) -> Response<Body> {
-    let message = match answers.next().await {
-        Ok(message) => message.unwrap_or_default(),
+async fn one(mut answers: Answers) -> Response<Body> {
+    let text = match answers.next().await {
+        Ok(Some(Text::Whole(text))) => text,
+        Ok(Some(Text::InPieces)) => return success(Body::from_stream(pieces(answers))),
+        Ok(None) => "{}".into(),
         Err(status) => return refusal(&status),
     };
     // The status follows the message.
-    let text = match answers.next().await {
-        Ok(_) => json.encode(message),
-        Err(status) => Err(status),
-    };
-    text.map_or_else(|status| refusal(&status), |text| success(Body::from(text)))
+    answers.next().await.map_or_else(|status| refusal(&status), |_| success(Body::from(text)))
+}
+
+/// The JSON of one large message. An error breaks the body off, so that no client takes a part for the whole.
+fn pieces(mut answers: Answers) -> impl Stream<Item = Result<Bytes, Status>> {
+    try_stream! {
+        while let Some(piece) = answers.piece().await? {
+            yield piece;
+        }
+        answers.next().await?;
+    }
 }
 
 /// Answers a call that returns a stream, with one line for each message. As in etcd, the HTTP head is sent together
 /// with the first line.
-async fn lines(mut answers: Answers, json: Json) -> Response<Body> {
+async fn lines(mut answers: Answers) -> Response<Body> {
     let first = match answers.next().await {
         Ok(Some(message)) => message,
         Ok(None) => return success(Body::empty()),
@@ -215,19 +238,31 @@ async fn lines(mut answers: Answers, json: Json) -> Response<Body> {
             return response;
         }
     };
-    let rest = stream::unfold(Some(answers), async |answers| {
-        let mut answers = answers?;
-        match answers.next().await {
-            Ok(message) => Some((Ok(message?), Some(answers))),
-            Err(status) => Some((Err(status), None)),
+    success(Body::from_stream(lines_from(first, answers)))
+}
+
+fn lines_from(first: Text, mut answers: Answers) -> impl Stream<Item = Result<Bytes, Status>> {
+    try_stream! {
+        let mut next = Ok(Some(first));
+        loop {
+            match next {
+                Ok(Some(Text::Whole(text))) => yield format!("{{\"result\":{text}}}\n").into(),
+                Ok(Some(Text::InPieces)) => {
+                    yield "{\"result\":".into();
+                    while let Some(piece) = answers.piece().await? {
+                        yield piece;
+                    }
+                    yield "}\n".into();
+                }
+                Ok(None) => return,
+                Err(status) => {
+                    yield broken_off(&status).into();
+                    return;
+                }
+            }
+            next = answers.next().await;
         }
-    });
-    let text = move |message: Result<Bytes, Status>| {
-        let line = message.and_then(|message| json.encode(message));
-        let line = line.map_or_else(|status| broken_off(&status), |text| format!("{{\"result\":{text}}}\n"));
-        Ok::<_, Infallible>(line)
-    };
-    success(Body::from_stream(stream::iter([Ok(first)]).chain(rest).map(text)))
+    }
 }
 
 const JSON: &str = "application/json";

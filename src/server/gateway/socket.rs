@@ -1,19 +1,13 @@
 //! Streams over websockets, for browsers: what a client sends is the request's body, message by message, and each line
-//! of the answer is one text frame.
+//! of the answer is one text message.
 //!
 //! As with etcd, a token comes as a subprotocol (`Bearer, TOKEN`) or as a cookie (`token=TOKEN`), because browsers can
 //! set no other header here; and the method is always POST.
 
 use std::convert::Infallible;
 
-use axum::{
-    body::Body,
-    extract::{
-        FromRequestParts,
-        ws::{Message, Utf8Bytes, WebSocket, WebSocketUpgrade},
-    },
-};
-use bytes::{Bytes, BytesMut};
+use axum::body::Body;
+use bytes::Bytes;
 use futures_util::{
     sink::{Sink, SinkExt},
     stream::{Stream, StreamExt},
@@ -21,22 +15,43 @@ use futures_util::{
 use http_body_util::BodyExt;
 use hyper::{
     HeaderMap, Method, Request, Response, StatusCode,
+    body::Body as _,
     header::{self, HeaderValue},
     http::request::Parts,
+    upgrade::{OnUpgrade, Upgraded},
 };
+use hyper_util::rt::TokioIo;
 use tokio::sync::mpsc;
+use tokio_tungstenite::{
+    WebSocketStream,
+    tungstenite::{
+        Message,
+        handshake::derive_accept_key,
+        protocol::{
+            Role, WebSocketConfig,
+            frame::{
+                Frame,
+                coding::{Data, OpCode},
+            },
+        },
+    },
+};
 
 use crate::server::{api::Connection, net::answers::go_error};
 
 const BEARER: &str = "Bearer";
 
+/// The buffer that an idle socket keeps.
+const READ_BYTES: usize = 4 << 10;
+
 /// Whether a client asks for a websocket.
 pub(super) fn is_asked_for(headers: &HeaderMap) -> bool {
-    let names = |name, word: &str| {
-        let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
-        values.flat_map(|value| value.split(',')).any(|value| value.trim().eq_ignore_ascii_case(word))
-    };
-    names(header::CONNECTION, "upgrade") && names(header::UPGRADE, "websocket")
+    names(headers, header::CONNECTION, "upgrade") && names(headers, header::UPGRADE, "websocket")
+}
+
+fn names(headers: &HeaderMap, name: header::HeaderName, word: &str) -> bool {
+    let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).any(|value| value.trim().eq_ignore_ascii_case(word))
 }
 
 /// Makes a websocket of the connection, and has `answer` answer what comes over it. A message has `bytes_max` at most.
@@ -52,7 +67,9 @@ where
         return go_error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
     }
     let (mut head, _) = request.into_parts();
-    let Ok(upgrade) = WebSocketUpgrade::from_request_parts(&mut head, &()).await else {
+    let is_known = head.headers.get(header::SEC_WEBSOCKET_VERSION).is_some_and(|version| version == "13");
+    let key = head.headers.get(header::SEC_WEBSOCKET_KEY).filter(|_| is_known);
+    let Some((key, upgrade)) = key.zip(head.extensions.remove::<OnUpgrade>()) else {
         return go_error(StatusCode::BAD_REQUEST, "Bad Request");
     };
     // The connection counts until the websocket ends, as one with a request that is under way.
@@ -60,11 +77,25 @@ where
     let Ok(place) = connection.places().clone().acquire_owned().await else {
         return go_error(StatusCode::SERVICE_UNAVAILABLE, "Service Unavailable");
     };
-    let upgrade = upgrade.protocols([BEARER]).max_message_size(bytes_max).max_frame_size(bytes_max);
-    upgrade.on_upgrade(async move |socket| {
-        talk(socket, as_post(head), answer).await;
+    let mut response = Response::builder()
+        .status(StatusCode::SWITCHING_PROTOCOLS)
+        .header(header::CONNECTION, "upgrade")
+        .header(header::UPGRADE, "websocket")
+        .header(header::SEC_WEBSOCKET_ACCEPT, derive_accept_key(key.as_bytes()));
+    if names(&head.headers, header::SEC_WEBSOCKET_PROTOCOL, BEARER) {
+        response = response.header(header::SEC_WEBSOCKET_PROTOCOL, BEARER);
+    }
+    let config = WebSocketConfig::default()
+        .read_buffer_size(READ_BYTES)
+        .max_message_size(Some(bytes_max))
+        .max_frame_size(Some(bytes_max));
+    tokio::spawn(async move {
+        let Ok(io) = upgrade.await else { return };
+        let socket = WebSocketStream::from_raw_socket(TokioIo::new(io), Role::Server, Some(config)).await;
+        tokio::select! { biased; () = talk(socket, as_post(head), answer) => {}, () = connection.evicted() => {} }
         drop(place);
-    })
+    });
+    response.body(Body::empty()).expect("invalid header in a websocket's handshake")
 }
 
 /// The request that a websocket stands for.
@@ -86,7 +117,7 @@ fn token(headers: &HeaderMap) -> Option<HeaderValue> {
 }
 
 async fn talk<F: Future<Output = Response<Body>>>(
-    socket: WebSocket,
+    socket: WebSocketStream<TokioIo<Upgraded>>,
     head: Parts,
     answer: impl FnOnce(Request<Body>) -> F,
 ) {
@@ -118,7 +149,7 @@ async fn listen<E>(
         let text = match message {
             Message::Text(text) => Bytes::from(text),
             Message::Binary(bytes) => bytes,
-            Message::Ping(_) | Message::Pong(_) => continue,
+            Message::Ping(_) | Message::Pong(_) | Message::Frame(_) => continue,
             Message::Close(_) => return,
         };
         if sender.send(text).await.is_err() {
@@ -128,28 +159,26 @@ async fn listen<E>(
     }
 }
 
-/// Sends each line of an answer as a frame.
-async fn lines<S: Sink<Message> + Unpin>(mut answer: Body, to_client: &mut S) {
-    let mut line = BytesMut::new();
-    while let Some(Ok(frame)) = answer.frame().await {
-        let Ok(data) = frame.into_data() else { continue };
-        let mut parts = data.split(|byte| *byte == b'\n');
-        line.extend_from_slice(parts.next().unwrap_or_default());
-        for next in parts {
-            if send(&mut line, to_client).await.is_err() {
-                return;
-            }
-            line.extend_from_slice(next);
+/// Sends each line of a response as a message, a long one in fragments. axum's websockets can't send those. None if the
+/// response breaks off, or the client is gone.
+async fn lines<S: Sink<Message> + Unpin>(mut answer: Body, to_client: &mut S) -> Option<()> {
+    let mut kind = Data::Text;
+    loop {
+        let (data, is_last) = match answer.frame().await {
+            Some(frame) => (frame.ok()?.into_data().unwrap_or_default(), answer.is_end_stream()),
+            None if kind == Data::Text => return Some(()),
+            None => ("\n".into(), true),
+        };
+        for part in data.split_inclusive(|byte| *byte == b'\n') {
+            let (text, ends) = part.strip_suffix(b"\n").map_or((part, is_last), |text| (text, true));
+            to_client
+                .send(Message::Frame(Frame::message(data.slice_ref(text), OpCode::Data(kind), ends)))
+                .await
+                .ok()?;
+            kind = if ends { Data::Text } else { Data::Continue };
         }
-    }
-    // It fails if the client is gone.
-    let _ = send(&mut line, to_client).await;
-}
-
-async fn send<S: Sink<Message> + Unpin>(line: &mut BytesMut, to_client: &mut S) -> Result<(), S::Error> {
-    match Utf8Bytes::try_from(line.split().freeze()) {
-        Ok(text) if !text.as_str().is_empty() => to_client.send(Message::Text(text)).await,
-        // JSON is text.
-        Ok(_) | Err(_) => Ok(()),
+        if is_last {
+            return Some(());
+        }
     }
 }

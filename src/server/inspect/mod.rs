@@ -14,6 +14,7 @@ mod archive;
 mod browse;
 mod gather;
 mod overview;
+mod quotas;
 mod usage;
 
 use std::{fmt, sync::Arc};
@@ -43,7 +44,7 @@ use crate::{
     },
     wire::kontikipb::{
         archive_server::ArchiveServer, browse_server::BrowseServer, overview_server::OverviewServer,
-        usage_server::UsageServer,
+        quotas_server::QuotasServer, usage_server::UsageServer,
     },
 };
 
@@ -104,6 +105,7 @@ impl<R: Runtime> OwnServices for Inspector<R> {
             "kontikipb.Archive" => Some(serve!(ArchiveServer, self, request, message_bytes_max)),
             "kontikipb.Browse" => Some(serve!(BrowseServer, self, request, message_bytes_max)),
             "kontikipb.Overview" => Some(serve!(OverviewServer, self, request, message_bytes_max)),
+            "kontikipb.Quotas" => Some(serve!(QuotasServer, self, request, message_bytes_max)),
             "kontikipb.Usage" => Some(serve!(UsageServer, self, request, message_bytes_max)),
             _ => None,
         }

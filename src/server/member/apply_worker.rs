@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use super::{
     context::{Shared, View},
+    deferred_reads::Reads,
     driver::{Reports, Way},
     hooks::Moment,
     jobs::ApplyJob,
@@ -22,6 +23,7 @@ use crate::{
     runtime::{Clock, PeerNet, Runtime},
     state::{AlarmKind, Applied, Check, Machine},
     storage::{Backend, index_file, snapshot_body},
+    table::Batch,
     types::NodeId,
     wire,
 };
@@ -84,7 +86,7 @@ impl<R: Runtime> Applier<R> {
         while self.machine.applied() < last.index {
             let (start, before) = (clock.micros(), self.machine.applied());
             let begun = self.shared.stats.logged.now();
-            let (batch, mut applied) = self.machine.apply_until_auth(entries, &wire::command::decode)?;
+            let (batch, mut applied) = self.run(entries)?;
             let Shared { stats, runtime, .. } = &*self.shared;
             stats.commit_time.time(&runtime.clock(), || self.machine.tables().write(batch))?;
             self.machine.publish();
@@ -108,6 +110,19 @@ impl<R: Runtime> Applier<R> {
             self.report(applied);
         }
         Ok(())
+    }
+
+    /// Applies one run. The ranges in it are only opened, and only for requests that wait on this member.
+    fn run(&mut self, entries: &[Entry]) -> Result<(Batch, Applied), Fault> {
+        self.machine.defer_reads();
+        let ran = self.machine.apply_until_auth(entries, &wire::command::decode)?;
+        for (id, reads) in self.machine.take_deferred() {
+            let cursors = reads.iter().map(|read| (read.slot, self.machine.store().deferred_cursor(read)));
+            self.shared
+                .deferred
+                .deliver(id, || Reads { state: self.shared.state(), cursors: cursors.collect() });
+        }
+        Ok(ran)
     }
 
     /// Gives the scrubber the moment of a check that was just applied, and marks state hashes that were started anew.
@@ -163,6 +178,7 @@ impl<R: Runtime> Applier<R> {
         }
         let outcomes = self.machine.take_v2_outcomes();
         if !outcomes.is_empty() {
+            self.shared.state().v2().write().shed_history();
             self.shared.v2.observe(&self.shared.state().v2().read());
             self.shared.v2.deliver(outcomes);
         }

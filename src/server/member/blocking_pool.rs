@@ -24,12 +24,12 @@ pub(crate) struct BlockingPool {
     workers: Vec<mpsc::UnboundedSender<()>>,
 }
 
-/// How many reads may wait for their next piece. Beyond that, clients that have many waiting reads are refused.
+/// How many hashes and comparisons may wait. Beyond that, clients that have many waiting are refused.
 const READS_WAITING_MAX: usize = 4_096;
 
 /// The workers for long reads (`reads`).
 pub(crate) struct Readers {
-    /// For ranges, a piece at a time.
+    /// For ranges, a piece at a time. The memory budget limits how many wait.
     pub pieces: BlockingPool,
     /// For reads that can't be interrupted, such as hashes. Separate, so that no range waits for them.
     pub wholes: BlockingPool,
@@ -39,7 +39,7 @@ impl Readers {
     /// Starts `workers` workers for ranges, and one for the other reads.
     pub fn start<R: Runtime>(runtime: &R, workers: usize) -> Self {
         Self {
-            pieces: BlockingPool::start(runtime, "reader", workers, READS_WAITING_MAX),
+            pieces: BlockingPool::start(runtime, "reader", workers, usize::MAX),
             wholes: BlockingPool::start(runtime, "hasher", 1, READS_WAITING_MAX),
         }
     }

@@ -1,7 +1,7 @@
 //! What all parts of a member share: facts that any task can read at once, and the channels to the workers.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -9,10 +9,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::{
     blocking_pool::Readers,
+    deferred_reads::{DeferredReads, Reads},
     history_file::Known,
     hooks::{BackupHooks, IntegrityHooks},
     jobs::{ApplyJob, BackupJob, LogJob, MaintenanceJob, Waiter},
@@ -22,6 +23,7 @@ use super::{
     stop_reason::{Exits, StopReason},
     v2::V2Member,
     watch_worker::{Audience, HubJob},
+    write_window::WriteWindow,
 };
 use crate::{
     auth::Who,
@@ -31,7 +33,10 @@ use crate::{
     node::{Answer, Condition, Event, Lead, Request},
     raft::Raft,
     runtime::Runtime,
-    server::{api::Header, settings::Settings},
+    server::{
+        api::{Header, LogLimit},
+        settings::Settings,
+    },
     state::{self, Alarm, AlarmKind, Command, Current, State},
     storage::Paths,
     sync::{Mutex, lock},
@@ -70,6 +75,11 @@ pub(super) struct Shared<R: Runtime> {
     pub exits: Exits,
     pub sessions: Sessions,
     pub readers: Readers,
+    pub window: WriteWindow,
+    pub deferred: DeferredReads<Reads<R>>,
+    /// Limits the writes in flight under each prefix with a quota.
+    pub quota_writes: Mutex<BTreeMap<Bytes, Arc<Semaphore>>>,
+    pub quota_warnings: Arc<LogLimit>,
     pub facts: Facts,
     pub stats: Arc<Stats>,
     pub v2: V2Member,

@@ -10,7 +10,7 @@ pub(crate) use features::WeakHandle;
 use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::{future::try_join_all, stream::BoxStream};
+use futures_util::{StreamExt as _, future::try_join_all, stream::BoxStream};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{
@@ -18,7 +18,6 @@ use super::{
     context::Handle,
     jobs::{ApplyJob, BackupJob, MaintenanceJob},
     sessions, space,
-    stats::During,
     watch_worker::HubJob,
 };
 use crate::{
@@ -31,8 +30,8 @@ use crate::{
     runtime::{Clock, Entropy, PeerAnswer, PeerNet, Question, Runtime},
     server::{
         api::{
-            self, Asker, Connection, Header, LeaseInfo, MembersReply, SnapshotBody, Stage, Status, Timer,
-            WatchStream, Work, observe::notes,
+            self, Asker, Charge, ChargedChunks, Connection, Header, LeaseInfo, MembersReply, SnapshotBody,
+            Stage, Status, Timer, WatchStream, Work, WriteError, observe::notes,
         },
         settings::Limits,
     },
@@ -210,17 +209,6 @@ impl<R: Runtime> Handle<R> {
         Ok(found.await?.map(|(granted, keys)| LeaseInfo { ttl, granted: granted.max(ttl_min), keys }))
     }
 
-    /// Proposes an encoded request, and waits until it is applied here.
-    pub(crate) async fn submit(&self, id: u64, payload: Bytes) -> Result<Answer, Refusal> {
-        let stats = &self.shared.stats;
-        let _pending = During::of(&stats.proposals_pending);
-        let answer = self.shared.ask(|waiter| Request::Propose { id, payload, waiter }).await;
-        if has_failed(&answer) {
-            stats.proposals_failed.add(1);
-        }
-        answer
-    }
-
     async fn change(&self, change: Change) -> Result<Vec<membership::Member>, Refusal> {
         let id = match &change {
             Change::Single { id, .. } => *id,
@@ -247,11 +235,6 @@ impl<R: Runtime> Handle<R> {
                 .collect(),
         }
     }
-}
-
-/// Whether a proposal has failed. One that was applied and refused has not.
-fn has_failed(answer: &Result<Answer, Refusal>) -> bool {
-    matches!(answer, Err(Refusal::Timeout | Refusal::DeadlineExceeded | Refusal::Stopped))
 }
 
 /// How long a stop waits for leadership to move.
@@ -372,8 +355,17 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
         request: RangeRequest,
         connection: Connection,
     ) -> Result<BoxStream<'static, Result<RangeChunk, Refusal>>, Refusal> {
+        let chunks = self.charged_range_chunks(request, Charge::new(None, connection)).await?;
+        Ok(chunks.map(|chunk| Ok(chunk?.0)).boxed())
+    }
+
+    async fn charged_range_chunks(
+        &self,
+        request: RangeRequest,
+        charge: Charge,
+    ) -> Result<ChargedChunks, Refusal> {
         self.shared.stats.ranges.add(1);
-        self.read_chunks(&request, connection)
+        self.read_chunks(&request, charge).await
     }
 
     async fn open_watch(&self) -> Result<WatchStream, Refusal> {
@@ -391,25 +383,19 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
     }
 
     async fn propose(&self, who: Who, command: Command) -> Result<(Reply, Header), Refusal> {
-        let timer = Timer::request(self, command.name());
-        // Without these a member never gets ready, however small its limit is.
-        let is_own = matches!(command, Command::SetMemberAttributes { .. } | Command::SetClusterVersion(_));
-        let (id, payload) = self.shared.encode(who, command);
-        if !is_own && payload.len() > self.shared.settings.limits.request_bytes_max {
-            return Err(Refusal::RequestTooLarge);
-        }
-        let _logged = self.shared.stats.logged.note(id);
-        api::passed(Stage::Propose);
-        notes::awaits(Stage::Commit);
-        let answer = self.submit(id, payload).await;
-        if !has_failed(&answer) {
-            self.shared.stats.logged.answered(id);
-            timer.succeeded();
-        }
-        match answer? {
-            Answer::Applied(reply, revision) => Ok((reply, Header { revision, ..self.shared.header() })),
-            _ => Err(Refusal::Stopped),
-        }
+        self.write(who, command, &mut Charge::of_little()).await.map_err(|error| match error {
+            WriteError::Refused(refusal) => refusal,
+            WriteError::OverQuota(_) => Refusal::NoSpace,
+        })
+    }
+
+    fn charged_propose(
+        &self,
+        who: Who,
+        command: Command,
+        charge: &mut Charge,
+    ) -> impl Future<Output = Result<(Reply, Header), WriteError>> + Send {
+        self.write(who, command, charge)
     }
 
     fn auth_revision(&self) -> Option<u64> {

@@ -22,8 +22,10 @@ mod blocking_pool;
 mod boot;
 mod bootstrap;
 mod context;
+mod deferred_reads;
 mod directory;
 mod driver;
+mod gather;
 mod handle;
 mod handover;
 mod history;
@@ -35,6 +37,7 @@ pub(super) mod jwt;
 mod log_worker;
 mod maintenance;
 mod quorum_watch;
+mod quotas;
 mod reads;
 mod recovery;
 mod roster_log;
@@ -48,6 +51,8 @@ pub(crate) mod stored;
 mod v2;
 mod v2_api;
 mod watch_worker;
+mod write_window;
+mod writes;
 
 /// The locks of [`handover`], in whose place its test puts others.
 mod sync {

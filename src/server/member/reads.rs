@@ -1,138 +1,72 @@
-//! Reads of the store that may take long. The request's own task reads the first piece, which is enough for most.
-//! Workers read the rest ([`super::blocking_pool`]), so that other requests do not wait for it.
+//! Ranges, transactions that only read, and hashes.
 
-use std::sync::Arc;
+use std::collections::VecDeque;
 
-use futures_util::stream::BoxStream;
-
-use super::context::Handle;
+use super::{
+    context::Handle,
+    deferred_reads::Reads,
+    gather::{Gathering, memory_of},
+};
 use crate::{
-    error::{Fault, Refusal},
+    error::Refusal,
     mvcc::{
-        self, Op, OpResponse, RangeChunk, RangeCursor, RangeRequest, RangeResponse, Store, TxnRequest,
-        TxnResponse,
+        self, Op, OpResponse, RangeChunk, RangeRequest, RangeResponse, RangeTail, TxnRequest, TxnResponse,
     },
     runtime::Runtime,
-    server::api::{Charge, Connection},
+    server::api::{Charge, ChargedChunks, Connection},
     state::hash_tables,
     storage::Backend,
     types::{RangeEnd, Revision},
 };
 
-/// A range that is read into one answer.
-struct Reading<R: Runtime> {
-    cursor: RangeCursor<Arc<R::Backend>>,
-    found: RangeResponse,
-    charge: Charge,
-}
-
-impl<R: Runtime> Reading<R> {
-    /// Reads the next piece. After the last one, returns all that was found, and its charge.
-    fn step(&mut self) -> Result<Option<(RangeResponse, Charge)>, mvcc::Error> {
-        let Some(mut chunk) = self.cursor.next_chunk()? else {
-            return Err(Fault::Refused(
-                "range cursor read past its end; this is a bug: please report it".into(),
-            )
-            .into());
-        };
-        self.charge.grow(chunk.kvs.iter().map(|kv| kv.0.len()).sum())?;
-        if self.found.kvs.is_empty() {
-            self.found.kvs = chunk.kvs;
-        } else {
-            self.found.kvs.append(&mut chunk.kvs);
-        }
-        Ok(chunk.tail.map(|tail| {
-            let kvs = std::mem::take(&mut self.found.kvs);
-            let found = RangeResponse { revision: tail.revision, more: tail.more, count: tail.count, kvs };
-            (found, self.charge.take())
-        }))
-    }
-}
-
 impl<R: Runtime> Handle<R> {
-    /// Reads a range into one answer.
+    /// Reads a range into one response.
     pub(super) async fn read_range(
         &self,
         request: &RangeRequest,
         charge: &mut Charge,
     ) -> Result<RangeResponse, Refusal> {
-        self.read_range_of(self.shared.state().store(), request, charge).await
-    }
-
-    async fn read_range_of(
-        &self,
-        store: &Arc<Store<Arc<R::Backend>>>,
-        request: &RangeRequest,
-        charge: &mut Charge,
-    ) -> Result<RangeResponse, Refusal> {
         if request.range.end == RangeEnd::Single {
-            return self.checked(store.range_within(request, &mut |bytes| charge.grow(bytes)));
+            let found = self.checked(self.shared.state().store().range(request))?;
+            if charge.keep(memory_of(&found.kvs), usize::MAX) {
+                return Ok(found);
+            }
         }
         // Boxed, so that the future of a read of one key is small.
-        Box::pin(self.read_in_pieces(store, request, charge)).await
+        Ok(Box::pin(self.gather(self.open_range(request)?, charge)).await?.remove(0).1)
     }
 
-    async fn read_in_pieces(
+    fn open_range(&self, request: &RangeRequest) -> Result<Reads<R>, Refusal> {
+        let state = self.shared.state();
+        let cursors = [(0, self.checked(state.store().range_cursor(request))?)].into();
+        Ok(Reads { state, cursors })
+    }
+
+    /// Reads a range as a stream of chunks. While the client takes one, a compaction may end the stream.
+    pub(super) async fn read_chunks(
         &self,
-        store: &Arc<Store<Arc<R::Backend>>>,
         request: &RangeRequest,
-        charge: &mut Charge,
-    ) -> Result<RangeResponse, Refusal> {
-        let cursor = self.checked(store.range_cursor(request))?;
-        let mut reading = Reading::<R> { cursor, found: RangeResponse::default(), charge: charge.take() };
-        let (found, charged) = match self.checked(reading.step())? {
-            Some(done) => done,
-            None => {
-                let asker = charge.connection().clone().into();
-                let rest = self.shared.readers.pieces.run(asker, move || reading.step().transpose());
-                self.checked(rest.await?)?
-            }
+        charge: Charge,
+    ) -> Result<ChargedChunks, Refusal> {
+        let mut reading = Gathering::begin(self, self.open_range(request)?, charge, false).await?;
+        // A chunk without keys only gives others their turn, so it is not sent.
+        let step = |reading: &mut Gathering<R>| {
+            reading.read_chunk()?;
+            Ok(!reading.found.is_empty() || !reading.current.kvs.is_empty() || reading.source.is_some())
         };
-        *charge = charged;
-        Ok(found)
-    }
-
-    /// Reads a range as a stream of chunks.
-    pub(super) fn read_chunks(
-        &self,
-        request: &RangeRequest,
-        connection: Connection,
-    ) -> Result<BoxStream<'static, Result<RangeChunk, Refusal>>, Refusal> {
-        let mut cursor = self.checked(self.shared.state().store().range_cursor(request))?;
-        let handle = self.clone();
-        Ok(Box::pin(async_stream::stream! {
-            let mut next = cursor.next_chunk();
+        Ok(Box::pin(async_stream::try_stream! {
+            let plan = reading.charge.plan.take();
+            reading = reading.run(step).await?;
             loop {
-                let chunk = match handle.checked(next) {
-                    Ok(Some(chunk)) => chunk,
-                    Ok(None) => return,
-                    Err(refusal) => {
-                        yield Err(refusal);
-                        return;
-                    }
-                };
-                let last = chunk.tail.is_some();
-                // A chunk without keys only gives others their turn, so it is not sent.
-                if last || !chunk.kvs.is_empty() {
-                    cursor.rest();
-                    yield Ok(chunk);
-                }
-                if last {
+                let mut charge = reading.charge.take();
+                (charge.has_outer_plan, reading.source) = (plan.as_ref().is_some_and(|plan| plan.is_pooled()), None);
+                if let Some((_, RangeResponse { revision, kvs, more, count })) = reading.found.pop() {
+                    yield (RangeChunk { kvs, tail: Some(RangeTail { revision, more, count }) }, charge);
                     return;
                 }
-                let mut reading = Some(cursor);
-                let step = move || {
-                    let mut cursor = reading.take()?;
-                    let next = cursor.next_chunk();
-                    Some((cursor, next))
-                };
-                match handle.shared.readers.pieces.run(connection.clone().into(), step).await {
-                    Ok(read) => (cursor, next) = read,
-                    Err(refusal) => {
-                        yield Err(refusal);
-                        return;
-                    }
-                }
+                reading.reads.cursors.iter_mut().for_each(|(_, cursor)| cursor.rest());
+                yield (RangeChunk { kvs: std::mem::take(&mut reading.current.kvs), tail: None }, charge);
+                reading = reading.run_apart(step).await?;
             }
         }))
     }
@@ -143,44 +77,44 @@ impl<R: Runtime> Handle<R> {
         request: &TxnRequest,
         charge: &mut Charge,
     ) -> Result<TxnResponse, Refusal> {
-        let ranges = |ops: &[Op]| {
-            ops.iter().any(|op| match op {
-                Op::Range(range) => range.range.end != RangeEnd::Single,
-                Op::Txn(_) | Op::Put(_) | Op::Delete(_) | Op::Missing => false,
-            })
-        };
-        let compares = request.compare.iter().any(|compare| compare.range.end != RangeEnd::Single);
-        if !compares && !ranges(&request.success) && !ranges(&request.failure) {
+        // Clients' nested transactions go through the log.
+        if !request.is_read_only() {
             return self.checked(self.shared.state().store().txn_readonly(request));
         }
         loop {
-            if let Some(done) = self.read_ranges(request, compares, charge).await? {
+            if let Some((mut done, reads)) = self.open_ranges(request, charge.connection()).await? {
+                for (_, found) in self.gather(reads, charge).await? {
+                    done.responses
+                        .push(OpResponse::Range(RangeResponse { revision: done.revision, ..found }));
+                }
                 return Ok(done);
             }
-            drop(charge.take());
         }
     }
 
-    /// Evaluates the compares at one revision, then reads each range at that revision. Returns None if that
-    /// revision was compacted before all was read: the caller tries again at a newer one.
-    async fn read_ranges(
+    /// Evaluates the compares at one revision, then opens each range at that revision. Returns None if that
+    /// revision was compacted meanwhile: the caller tries again at a newer one.
+    async fn open_ranges(
         &self,
         request: &TxnRequest,
-        compares: bool,
-        charge: &mut Charge,
-    ) -> Result<Option<TxnResponse>, Refusal> {
+        connection: &Connection,
+    ) -> Result<Option<(TxnResponse, Reads<R>)>, Refusal> {
         let decide =
             TxnRequest { compare: request.compare.clone(), success: Vec::new(), failure: Vec::new() };
         // Everything is read from this one store, even if a snapshot is installed meanwhile.
-        let store = self.shared.state().store().clone();
-        let decided = if compares {
-            let asker = charge.connection().clone().into();
+        let state = self.shared.state();
+        let store = state.store();
+        let decided = if request.compare.iter().any(|compare| compare.range.end != RangeEnd::Single) {
             let store = store.clone();
-            self.shared.readers.wholes.run(asker, move || Some(store.txn_readonly(&decide))).await?
+            self.shared
+                .readers
+                .wholes
+                .run(connection.clone().into(), move || Some(store.txn_readonly(&decide)))
+                .await?
         } else {
             store.txn_readonly(&decide)
         };
-        let mut done = self.checked(decided)?;
+        let (done, mut cursors) = (self.checked(decided)?, VecDeque::new());
         for op in if done.succeeded { &request.success } else { &request.failure } {
             let Op::Range(asked) = op else { return Err(Refusal::KeyNotFound) };
             let mut range = asked.clone();
@@ -188,13 +122,12 @@ impl<R: Runtime> Handle<R> {
             if range.revision.0 <= 0 {
                 range.revision = done.revision;
             }
-            let found = match self.read_range_of(&store, &range, charge).await {
+            match self.checked(store.range_cursor(&range)) {
                 Err(Refusal::Compacted) if asked.revision.0 <= 0 => return Ok(None),
-                found => found?,
-            };
-            done.responses.push(OpResponse::Range(RangeResponse { revision: done.revision, ..found }));
+                cursor => cursors.push_back((cursors.len(), cursor?)),
+            }
         }
-        Ok(Some(done))
+        Ok(Some((done, Reads { state, cursors })))
     }
 
     /// Hashes the revisions up to `revision`, as etcd's `HashKV` does.

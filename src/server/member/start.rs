@@ -13,6 +13,7 @@ use super::{
     boot::Booted,
     bootstrap,
     context::{Facts, Handle, Shared, View},
+    deferred_reads::DeferredReads,
     driver::{Core, Driver},
     hooks::{BackupHooks, IntegrityHooks},
     jobs::Waiter,
@@ -24,6 +25,7 @@ use super::{
     stop_reason::{Exits, StopReason},
     v2_api,
     watch_worker::{self, HubJob, HubWorker},
+    write_window::WriteWindow,
 };
 use crate::{
     error::Fault,
@@ -32,7 +34,7 @@ use crate::{
     raft::{RaftOptions, Restored},
     runtime::{Clock, Entropy, Local, MemoryBudget, Part, PeerEvent, PeerNet as _, Runtime, Task},
     server::{
-        api::MemberApi as _,
+        api::{LogLimit, MemberApi as _},
         settings::{MemberOptions, Settings},
     },
     state::{AlarmKind, Current, Machine},
@@ -147,6 +149,10 @@ pub(crate) fn start<R: Runtime>(
         facts: Facts::new(me, runtime.entropy().next_u64(), view, restored.applied),
         stats: Arc::new(Stats::default()),
         v2: Default::default(),
+        window: WriteWindow::new(settings.memory.share(Part::Log) / 8),
+        deferred: DeferredReads::new(),
+        quota_writes: Mutex::default(),
+        quota_warnings: LogLimit::new("writes over a quota"),
         backup,
         integrity,
         history: Mutex::new(history),

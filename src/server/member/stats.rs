@@ -122,6 +122,8 @@ pub(crate) struct Stats {
     /// Bytes of the committed entries in memory, and of the events that wait for watchers.
     pub log_bytes: Count,
     pub watch_bytes: Count,
+    /// Writes that were refused for the quota of a prefix.
+    pub quota_refusals: Count,
     pub proposals_pending: Count,
     pub proposals_failed: Count,
     pub slow_reads: Count,

@@ -7,21 +7,27 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
 };
 
 use futures_util::Stream;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::sync::{Mutex, lock};
 use crate::v2::{
-    self, Action, ErrorCode, Event, Outcome, Request, SharedStore, Standing, Store, WatchStart, Watcher,
-    Watchers,
+    self, Action, ErrorCode, Event, Outcome, Request, Standing, Store, WatchStart, Watcher, Watchers,
+};
+use crate::{
+    state::State,
+    sync::{Mutex, lock},
+    table::Tables,
 };
 
 /// How many events may wait for a watcher before it is dropped; etcd's value.
 const WATCHER_EVENTS_MAX: usize = 100;
+
+/// A watcher may always have so much queued.
+const BACKLOG_BYTES_MIN: usize = 256 << 10;
 
 /// How many watchers a member has.
 const WATCHERS_MAX: usize = 100_000;
@@ -31,7 +37,32 @@ pub(super) const DIVERGED: &str = "this member's v2 store differs from the other
                                    without the v2 store applied part of its log: remove this member and add it \
                                    again with an empty data directory";
 
-type Sink = mpsc::Sender<Arc<Event>>;
+/// An event that waits for watchers. It counts once in `total`.
+struct Queued {
+    event: Event,
+    total: Arc<AtomicUsize>,
+}
+
+impl Drop for Queued {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.event.bytes(), Relaxed);
+    }
+}
+
+struct Sink {
+    events: mpsc::Sender<Arc<Queued>>,
+    /// While the events of all watchers take more, a watcher with a backlog takes no large ones.
+    bytes_max: usize,
+}
+
+impl Sink {
+    /// False if the watcher is too far behind.
+    fn send(&self, queued: &Arc<Queued>) -> bool {
+        let backlog = (WATCHER_EVENTS_MAX - self.events.capacity()) * queued.event.bytes();
+        let fits = backlog <= BACKLOG_BYTES_MIN || queued.total.load(Relaxed) <= self.bytes_max;
+        fits && self.events.try_send(queued.clone()).is_ok()
+    }
+}
 
 /// What a member keeps beside the replicated store.
 #[derive(Default)]
@@ -39,6 +70,7 @@ pub(crate) struct V2Member {
     /// The proposals that wait for their results, by id.
     proposals: Mutex<BTreeMap<u64, oneshot::Sender<Result<Event, v2::Error>>>>,
     watchers: Arc<Mutex<Watchers<Sink>>>,
+    queued_bytes: Arc<AtomicUsize>,
     stats: Mutex<v2::Stats>,
     /// A copy of [`Store::bytes`], for the quota check of each write.
     bytes: AtomicU64,
@@ -55,9 +87,7 @@ impl V2Member {
             lock(&self.stats).count(action, result.is_ok());
             if let Ok(event) = &result {
                 let mut shared = None;
-                let send = |sink: &Sink| {
-                    sink.try_send(Arc::clone(shared.get_or_insert_with(|| Arc::new(event.clone())))).is_ok()
-                };
+                let send = |sink: &Sink| sink.send(shared.get_or_insert_with(|| self.queued(event.clone())));
                 lock(&self.watchers).notify(event, &removed, send);
             }
             if let Some(proposer) = lock(&self.proposals).remove(&id) {
@@ -65,6 +95,11 @@ impl V2Member {
                 let _ = proposer.send(result);
             }
         }
+    }
+
+    fn queued(&self, event: Event) -> Arc<Queued> {
+        self.queued_bytes.fetch_add(event.bytes(), Relaxed);
+        Arc::new(Queued { event, total: self.queued_bytes.clone() })
     }
 
     /// Takes note of a store that has changed.
@@ -91,26 +126,30 @@ impl V2Member {
     }
 
     /// Begins a watch of the `current` store. Returns the store's index, and the events. Dropping them ends the watch.
-    pub fn watch(
+    pub fn watch<T: Tables>(
         &self,
-        current: &dyn Fn() -> SharedStore,
+        current: &dyn Fn() -> Arc<State<T>>,
         request: Request,
-    ) -> Result<(u64, impl Stream<Item = Event> + Send + use<>), v2::Error> {
+        bytes_max: usize,
+    ) -> Result<(u64, impl Stream<Item = Event> + Send + use<T>), v2::Error> {
         // While this is locked, neither an event nor a snapshot passes between the look at the history and the registration.
         let mut watchers = lock(&self.watchers);
         if watchers.count() >= WATCHERS_MAX {
             let cause = format!("this member has {WATCHERS_MAX} v2 watchers already; use another");
             return Err(v2::Error::new(ErrorCode::RAFT_INTERNAL, cause, 0));
         }
-        let store = current();
-        let store = store.read();
+        let state = current();
+        let store = state.v2().read();
         let (start_index, start) = (store.index(), store.watch(&request)?);
         let Request { path, recursive, stream, .. } = request;
-        let (sink, mut receiver): (Sink, _) = mpsc::channel(WATCHER_EVENTS_MAX);
+        let (events, mut receiver) = mpsc::channel(WATCHER_EVENTS_MAX);
+        let sink = Sink { events, bytes_max };
         let since = match start {
             WatchStart::From(since) => Some(since),
             WatchStart::Past(event) => {
-                let _ = sink.try_send(event.into());
+                let unreadable =
+                    |fault| v2::Error::new(ErrorCode::RAFT_INTERNAL, format!("{fault}"), start_index);
+                sink.send(&self.queued(store.whole_event(*event, state.tables()).map_err(unreadable)?));
                 // As in etcd, a stream that begins in the history stays open, and gets nothing more.
                 stream.then_some(u64::MAX)
             }
@@ -124,8 +163,8 @@ impl V2Member {
         });
         let events = async_stream::stream! {
             let _registered = registered;
-            while let Some(event) = receiver.recv().await {
-                yield Arc::unwrap_or_clone(event);
+            while let Some(event) = receiver.recv().await.map(|queued| queued.event.clone()) {
+                yield event;
             }
         };
         Ok((start_index, events))

@@ -7,8 +7,8 @@ use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture};
 use super::{context::Handle, v2::DIVERGED};
 use crate::{
     error::Refusal,
-    runtime::{Clock as _, PeerNet as _, Runtime},
-    server::api::{Asker, MemberApi, V2Api, V2Error, V2Header, V2Watch, quota, version::Version},
+    runtime::{Clock as _, Part, PeerNet as _, Runtime},
+    server::api::{Asker, Connection, MemberApi, V2Api, V2Error, V2Header, V2Watch, quota, version::Version},
     state::AlarmKind,
     v2::{self, Entry, ErrorCode, Event, Method, Request, Standing, Timestamp},
 };
@@ -103,14 +103,19 @@ impl<R: Runtime> Handle<R> {
         let id = shared.facts.new_request_id();
         let payload = Entry { id, request: Request { time: self.now(), ..request }, base }.encode();
         let (mut result, _waiting) = shared.v2.await_result(id);
-        self.submit(id, payload).await?;
+        let admitted = self.admit("", &Connection::default(), payload.len()).await?;
+        self.submit_admitted(id, payload, admitted).await?;
         Ok(result.try_recv().ok())
     }
 
     fn watch_v2(&self, request: Request) -> Result<V2Watch, V2Error> {
         let request = Request { method: Method::Get, wait: true, ..request }.checked()?;
         self.check_standing()?;
-        let (start_index, events) = self.shared.v2.watch(&|| self.shared.state().v2().clone(), request)?;
+        let (start_index, events) = self.shared.v2.watch(
+            &|| self.shared.state(),
+            request,
+            self.shared.settings.memory.share(Part::Watches),
+        )?;
         let clock = self.shared.runtime.clock();
         let events = events.map(move |mut event| {
             event.fill_ttls(Timestamp::from_millis(clock.unix_millis()));

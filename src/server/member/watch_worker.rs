@@ -22,7 +22,7 @@ use crate::{
     error::Fault,
     mvcc::{Event, Store},
     runtime::{Clock as _, Runtime},
-    server::api::{WatchInput, WatchStream},
+    server::api::{Connection, Pace, StallTimer, WatchInput, WatchStream},
     state::Current,
     types::{Instant, KeyRange, Revision},
     watch::{Frame, Hub, StreamId, WatchRequest},
@@ -103,6 +103,9 @@ pub(crate) struct Outlet {
     pending: VecDeque<u64>,
     /// The stream's user, once known.
     user: Arc<OnceLock<String>>,
+    pace: Arc<OnceLock<Arc<Pace>>>,
+    /// For how long the client has taken nothing while others waited for memory.
+    stalled: StallTimer,
 }
 
 impl Outlet {
@@ -163,8 +166,16 @@ impl<R: Runtime> HubWorker<R> {
                 let hub = self.again.clone();
                 let send = move |input| _ = hub.upgrade().map(|hub| hub.send(HubJob::Input(input)));
                 let opened = WatchStream::new(stream, send, received);
-                self.streams
-                    .insert(stream, Outlet { frames, pending: VecDeque::new(), user: opened.user.clone() });
+                self.streams.insert(
+                    stream,
+                    Outlet {
+                        frames,
+                        pending: VecDeque::new(),
+                        user: opened.user.clone(),
+                        pace: opened.pace.clone(),
+                        stalled: StallTimer::default(),
+                    },
+                );
                 // If its client has left meanwhile, the stream is dropped, and tells the hub.
                 drop(reply.send(opened));
             }
@@ -186,6 +197,7 @@ impl<R: Runtime> HubWorker<R> {
                 self.revoke(state.users());
             }
             HubJob::Tick(now) => {
+                self.evict_stalled(now.since(self.now));
                 self.now = now;
                 let progress = self.hub.next_tick().is_some_and(|due| due <= now);
                 let start = self.clock.micros();
@@ -234,6 +246,24 @@ impl<R: Runtime> HubWorker<R> {
         }
     }
 
+    /// Ends the streams whose clients hold the memory that others wait for, and take nothing.
+    fn evict_stalled(&mut self, millis: u64) {
+        let (is_starved, mut evicted) = (self.hub.is_starved(), Vec::new());
+        for (stream, outlet) in &mut self.streams {
+            let Some(held) = is_starved.then(|| self.hub.counted_bytes(*stream)).flatten() else {
+                outlet.stalled.millis = 0;
+                continue;
+            };
+            let pace = outlet.pace.get_or_init(|| Pace::new(&Connection::default()));
+            outlet.stalled.tick(pace, millis);
+            if outlet.stalled.is_over(held, self.bytes_max) {
+                pace.connection.evict(held);
+                evicted.push(*stream);
+            }
+        }
+        evicted.into_iter().for_each(|stream| self.close(stream));
+    }
+
     fn count(&self) {
         let (watches, behind) = self.hub.watches();
         self.stats.watchers.set(watches as u64);
@@ -242,7 +272,8 @@ impl<R: Runtime> HubWorker<R> {
 
     /// Takes the events of a stream's oldest `frames` out of those that are pending.
     fn count_received(&mut self, stream: StreamId, frames: usize) {
-        if let Some(Outlet { pending, .. }) = self.streams.get_mut(&stream) {
+        if let Some(Outlet { pending, stalled, .. }) = self.streams.get_mut(&stream) {
+            stalled.millis = 0;
             self.stats.events_pending.subtract(pending.drain(..frames.min(pending.len())).sum());
         }
     }

@@ -31,6 +31,7 @@ mod snap_db;
 mod v2;
 
 pub use grpc::{Counted, GrpcMetrics};
+pub(crate) use prefixes::PrefixMetrics;
 use process::Process;
 pub(crate) use process::file_descriptor_limit;
 use prometheus::{
@@ -68,6 +69,10 @@ impl Builder<'_> {
 
     fn gauge(&self, name: &str, help: &str) -> IntGauge {
         self.add(IntGauge::new(name, help))
+    }
+
+    fn float_gauge(&self, name: &str, help: &str) -> prometheus::Gauge {
+        self.add(prometheus::Gauge::new(name, help))
     }
 
     fn counters(&self, name: &str, help: &str, labels: &[&str]) -> IntCounterVec {

@@ -1,6 +1,6 @@
-//! The metrics of the largest prefixes. etcd has none like them.
+//! The metrics of the largest prefixes, and of quotas by prefix. etcd has none like them.
 
-use prometheus::IntGaugeVec;
+use prometheus::{Gauge, IntCounter, IntGaugeVec};
 
 use super::{Builder, Metrics, families};
 
@@ -10,6 +10,13 @@ families! {
         keys: IntGaugeVec = gauges("kontiki_prefix_keys", "The keys under each of the largest prefixes.", &["prefix"]);
         bytes: IntGaugeVec = gauges(
             "kontiki_prefix_bytes", "The live and history bytes under each of the largest prefixes.", &["prefix", "part"]);
+        quota_limits: IntGaugeVec = gauges(
+            "kontiki_prefix_quota_limit", "The bytes and keys that a prefix with a quota may have.", &["prefix", "resource"]);
+        quota_used: IntGaugeVec = gauges(
+            "kontiki_prefix_quota_used", "The bytes and keys that count against those limits.", &["prefix", "resource"]);
+        quota_ratio: Gauge = float_gauge(
+            "kontiki_quota_max_used_ratio", "The largest used part of any quota by prefix, also where prefixes are not shown.");
+        quota_refusals: IntCounter = counter("kontiki_quota_refusals_total", "Writes refused for the quota of a prefix.");
     }
 }
 

@@ -255,14 +255,21 @@ fn http2_options(options: &ServeOptions) -> http2::Options {
         Duration::ZERO => ServeOptions::default().keepalive_timeout,
         timeout => timeout,
     };
-    http2::Options { streams_max, keepalive: options.keepalive_interval.map(|interval| (interval, timeout)) }
+    http2::Options {
+        streams_max,
+        keepalive: options.keepalive_interval.map(|interval| (interval, timeout)),
+        stream_bytes: STREAM_WINDOW_BYTES,
+        parked: None,
+    }
 }
 
 fn builder(options: &ServeOptions) -> auto::Builder<TokioExecutor> {
-    let http2::Options { streams_max, keepalive } = http2_options(options);
+    let http2::Options { streams_max, keepalive, .. } = http2_options(options);
     let mut builder = auto::Builder::new(TokioExecutor::new());
     // Go's spelling of header names, which scripts look for.
     builder.http1().title_case_headers(true).timer(TokioTimer::new()).header_read_timeout(options.head_max);
+    // Otherwise hyper copies a body into a buffer that is not counted, and that an idle connection keeps.
+    builder.http1().writev(true);
     builder
         .http2()
         .timer(TokioTimer::new())
@@ -331,13 +338,18 @@ impl Opener {
             first = tokio::time::timeout(self.options.head_max, io.is_http2()) => first,
             () = until(&mut stopped) => return,
         };
-        let result = match (is_http2, http2) {
-            (Ok(Ok(true)), Some(serve)) => serve(io, http2_options(&self.options), service, stopped.clone())
-                .await
-                .map_err(BoxError::from),
-            (Ok(Ok(_)), _) => self.serve_by_hyper(io, service, &mut stopped).boxed().await,
+        let served = match (is_http2, http2) {
+            (Ok(Ok(true)), Some(serve)) => {
+                let (stream_bytes, parked) = connection.open_windows(STREAM_WINDOW_BYTES);
+                let options =
+                    http2::Options { stream_bytes, parked: Some(parked), ..http2_options(&self.options) };
+                serve(io, options, service, stopped.clone()).map(|served| Ok(served?)).left_future()
+            }
+            (Ok(Ok(_)), _) => self.serve_by_hyper(io, service, &mut stopped).boxed().right_future(),
             (Ok(Err(_)) | Err(_), _) => return,
         };
+        let result =
+            tokio::select! { biased; result = served => result, () = connection.evicted() => return };
         if let Err(error) = result {
             tracing::debug!(error, "connection closed with an error");
         }

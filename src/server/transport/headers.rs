@@ -22,7 +22,7 @@ pub(crate) const KONTIKI: HeaderName = HeaderName::from_static("x-kontiki-snapsh
 /// Kontiki's own header: the origin of the sender's history, in hex.
 pub(crate) const ORIGIN: HeaderName = HeaderName::from_static("x-kontiki-origin");
 /// The value of [`KONTIKI`]. [`capabilities`] says what each level means.
-pub(crate) const KONTIKI_LEVEL: HeaderValue = HeaderValue::from_static("5");
+pub(crate) const KONTIKI_LEVEL: HeaderValue = HeaderValue::from_static("6");
 
 /// The oldest cluster that this version can be part of.
 pub(crate) const MIN_CLUSTER_VERSION: &str = "3.0.0";
@@ -113,6 +113,7 @@ pub(crate) fn capabilities(headers: &HeaderMap) -> PeerCapabilities {
         answers_calls: level >= 5,
         lacks_v2_store: matches!(level, 1 | 2),
         forwards_no_token: level == 1,
+        lacks_quotas: matches!(level, 1..=5),
     }
 }
 

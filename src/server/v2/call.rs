@@ -1,31 +1,35 @@
-//! One request: its head, its sender, and the memory that its body and its response take.
+//! One request: its head, its sender, and the memory that its body takes.
 
-use std::{net::IpAddr, sync::Arc};
+use std::{
+    net::IpAddr,
+    sync::{Arc, OnceLock},
+};
 
 use axum::body::Body;
-use bytes::Bytes;
 use http_body_util::BodyExt as _;
-use hyper::{Method, header::HeaderName, http::request::Parts};
+use hyper::{Method, body::Body as _, header::HeaderName, http::request::Parts};
 
 use super::failure::Failure;
-use crate::{
-    error::Refusal,
-    server::api::{Budget, Charge, Connection},
-};
+use crate::server::api::{Budget, Connection, Permit, Upload};
+
+/// A body is in memory so many times before it is proposed: as a value, as an entry, and in buffers.
+const COPIES: usize = 3;
 
 pub(super) struct Call {
     pub head: Parts,
-    charge: Arc<Charge>,
+    budget: Arc<Budget>,
+    connection: Connection,
+    memory: OnceLock<Permit>,
 }
 
 impl Call {
     pub fn new(head: Parts, budget: &Arc<Budget>) -> Self {
         let connection = head.extensions.get::<Connection>().cloned().unwrap_or_default();
-        Self { head, charge: Arc::new(budget.open(connection)) }
+        Self { head, budget: budget.clone(), connection, memory: OnceLock::new() }
     }
 
     pub fn connection(&self) -> &Connection {
-        self.charge.connection()
+        &self.connection
     }
 
     pub fn ip(&self) -> Option<IpAddr> {
@@ -53,35 +57,20 @@ impl Call {
         bytes_max: usize,
         invalid: fn(String) -> Failure,
     ) -> Result<Vec<u8>, Failure> {
-        let mut bytes = Vec::new();
+        let (mut bytes, mut upload) = (Vec::new(), Upload::new(self.budget.clone(), self.connection.clone()));
+        let length = body.size_hint().upper().map_or(bytes_max, |length| bytes_max.min(length as usize));
         while let Some(frame) = body.frame().await {
             let data = frame.map_err(|error| invalid(error.to_string()))?.into_data().unwrap_or_default();
             if bytes.len() + data.len() > bytes_max {
                 return Err(invalid("http: POST too large".into()));
             }
-            self.charge.grow(data.len())?;
             bytes.extend_from_slice(&data);
+            upload.advance(data.len());
+            upload.admit(bytes.len(), COPIES * length).await?;
+        }
+        if let Some(permit) = upload.finish() {
+            self.memory.get_or_init(|| permit);
         }
         Ok(bytes)
-    }
-
-    /// Charges the body of a response until it is sent. That of a write is never refused, as the write is done.
-    pub fn hold(&self, text: String) -> Result<Bytes, Refusal> {
-        let charged = self.charge.set(text.len());
-        if self.is_read() {
-            charged?;
-        }
-        Ok(Bytes::from_owner(Held { text, _charge: Arc::clone(&self.charge) }))
-    }
-}
-
-struct Held {
-    text: String,
-    _charge: Arc<Charge>,
-}
-
-impl AsRef<[u8]> for Held {
-    fn as_ref(&self) -> &[u8] {
-        self.text.as_bytes()
     }
 }

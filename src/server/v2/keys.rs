@@ -1,11 +1,10 @@
 //! `/v2/keys`: turns a form into a request to the store, and its event into a response.
 
-use std::convert::Infallible;
-
 use axum::body::Body;
+use bytes::Bytes;
 use futures_util::StreamExt as _;
 use hyper::{Method, Response, StatusCode, header};
-use tokio::time::Instant;
+use tokio::{task::spawn_blocking, time::Instant};
 
 use super::{
     Api, HIDDEN_FIELD, HIDDEN_HEADER,
@@ -16,11 +15,25 @@ use super::{
     json::{self, JSON},
 };
 use crate::{
+    error::Refusal,
     go,
     runtime::Runtime,
-    server::{api::V2Error, net::answers::answer},
+    server::{
+        api::{Connection, PIECE_BYTES, V2Error},
+        net::answers::answer,
+    },
     v2::{self, Action, ErrorCode, Event, KEYS, Node, Timestamp},
 };
+
+/// A larger response is encoded on a thread of its own.
+const INLINE_BYTES_MAX: usize = 256 << 10;
+
+/// About the length of a node's JSON.
+fn size(node: &Node) -> usize {
+    64 + node.key.len()
+        + node.value.as_ref().map_or(0, String::len)
+        + node.nodes.iter().map(size).sum::<usize>()
+}
 
 impl<R: Runtime> Api<R> {
     pub(super) async fn keys(&self, call: &Call, key: &str, body: Body) -> Outcome {
@@ -32,7 +45,7 @@ impl<R: Runtime> Api<R> {
         request.hidden = request.hidden && self.require_root(call).await.is_ok();
         let method = if request.quorum { "QGET" } else { call.head.method.as_str() };
         let outcome = if request.wait {
-            self.wait(request, permit).await
+            self.wait(request, permit, call.connection().clone()).await
         } else {
             self.metrics.received.with_label_values(&[method]).inc();
             self.execute(call, request, omits_nodes).await.inspect(|_| {
@@ -47,37 +60,79 @@ impl<R: Runtime> Api<R> {
     async fn execute(&self, call: &Call, request: v2::Request, omits_nodes: bool) -> Outcome {
         // Nobody closes the semaphore.
         let _place = call.connection().places().acquire().await;
-        if call.is_read() {
-            call.connection().room().await;
+        let (lists_hidden, connection) = (request.hidden, call.connection());
+        let (status, etcd_index, text) = if call.is_read() {
+            self.read(request, connection).await?
+        } else {
+            let mut event = for_client(self.host.store.request(request).await.map_err(failure)?);
+            let status = if event.is_created() { StatusCode::CREATED } else { StatusCode::OK };
+            let writes = [Action::Set, Action::CompareAndSwap, Action::Create, Action::Update];
+            if omits_nodes && writes.contains(&event.action) {
+                (event.node, event.prev_node) = (None, None);
+            }
+            (status, event.etcd_index, self.texts.force(json::line(&event), connection))
+        };
+        let mut response = answer(status, JSON, text.clone());
+        if text.len() > PIECE_BYTES {
+            response.headers_mut().insert(header::CONTENT_LENGTH, text.len().into());
+            *response.body_mut() = Body::from_stream(self.texts.pieces(text, connection));
         }
-        let lists_hidden = request.hidden;
-        let mut event = for_client(self.host.store.request(request).await.map_err(failure)?);
-        let status = if event.is_created() { StatusCode::CREATED } else { StatusCode::OK };
-        let writes = [Action::Set, Action::CompareAndSwap, Action::Create, Action::Update];
-        if omits_nodes && writes.contains(&event.action) {
-            (event.node, event.prev_node) = (None, None);
-        }
-        let mut response = answer(status, JSON, call.hold(json::line(&event))?);
         if lists_hidden {
             response.headers_mut().insert(HIDDEN_HEADER, header::HeaderValue::from_static("true"));
         }
-        Ok(self.with_indexes(response, event.etcd_index))
+        Ok(self.with_indexes(response, etcd_index))
+    }
+
+    /// A response that finds no room is dropped, and made again when there is some.
+    async fn read(
+        &self,
+        request: v2::Request,
+        connection: &Connection,
+    ) -> Result<(StatusCode, u64, Bytes), Failure> {
+        let (mut permit, mut turn) = (None, None);
+        loop {
+            let event = self.host.store.request(request.clone()).await.map_err(failure)?;
+            let (etcd_index, is_long) =
+                (event.etcd_index, event.node.as_ref().is_some_and(|node| size(node) > INLINE_BYTES_MAX));
+            turn = turn.or_else(|| is_long.then(|| self.listing.try_lock().ok())?);
+            if is_long && turn.is_none() {
+                drop(event);
+                turn = Some(self.listing.lock().await);
+                continue;
+            }
+            let (texts, client, reserved) = (self.texts.clone(), connection.clone(), permit.take());
+            let encode = move || {
+                texts.hold(json::line(&for_client(event)), |bytes| {
+                    reserved.or_else(|| texts.pool.try_acquire(&client, bytes))
+                })
+            };
+            let held =
+                if is_long { spawn_blocking(encode).await.map_err(|_| Refusal::Stopped)? } else { encode() };
+            turn = None;
+            match held {
+                Ok(text) => return Ok((StatusCode::OK, etcd_index, text)),
+                Err(bytes) => permit = Some(self.texts.pool.acquire("", connection, bytes).await),
+            }
+        }
     }
 
     /// Sends the head at once, and each event when it comes. A client that leaves drops the body, and with it the watcher.
     /// The body ends in place of an event that the client may no longer read.
-    async fn wait(&self, request: v2::Request, permit: Permit) -> Outcome {
+    async fn wait(&self, request: v2::Request, permit: Permit, connection: Connection) -> Outcome {
         self.metrics.watch_requests.inc();
         let watch = self.host.store.watch(request).await.map_err(failure)?;
         let mut stopping = self.host.stopping.clone();
         let stopped = async move { stopping.wait_for(|stopping| *stopping).await.is_ok() };
-        let (store, mut events) = (self.host.store.clone(), watch.events);
+        let (store, texts, mut events) = (self.host.store.clone(), self.texts.clone(), watch.events);
         let lines = async_stream::stream! {
             while let Some(event) = events.next().await {
+                let text = texts.force(json::line(&for_client(event)), &connection);
                 if !permit.holds(&*store).await.unwrap_or(false) {
                     return;
                 }
-                yield Ok::<_, Infallible>(json::line(&for_client(event)));
+                for await piece in texts.pieces(text, &connection) {
+                    yield piece;
+                }
             }
         };
         let response = answer(StatusCode::OK, JSON, "").map(|_| Body::from_stream(lines.take_until(stopped)));

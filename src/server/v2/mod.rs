@@ -16,6 +16,7 @@ mod keys;
 mod members;
 mod route;
 mod stats;
+mod texts;
 
 use std::sync::Arc;
 
@@ -56,6 +57,9 @@ pub(crate) struct Host<R: Runtime> {
 struct Api<R: Runtime> {
     host: Host<R>,
     metrics: V2Metrics,
+    texts: Arc<texts::Texts>,
+    /// A listing is made as a whole before its size is known, so only one is made at a time.
+    listing: tokio::sync::Mutex<()>,
     started: Timestamp,
     /// When the leader last changed.
     leader_since: watch::Receiver<Timestamp>,
@@ -71,6 +75,8 @@ pub(crate) fn router<R: Runtime>(host: Host<R>, metrics: &Metrics) -> Router {
         leader_since: stats::follow_leader(&host),
         failed_logins: LogLimit::new("failed v2 logins"),
         failures: LogLimit::new("failed v2 requests"),
+        texts: Arc::new(texts::Texts::new(host.budget.plans.clone())),
+        listing: Default::default(),
         host,
     });
     Router::new().fallback(move |request| Arc::clone(&api).serve(request))

@@ -330,8 +330,10 @@ fn family(db: &Db, table: Table) -> &ColumnFamily {
 
 fn rocks_batch(db: &Db, batch: &Batch) -> WriteBatch {
     let mut rocks = WriteBatch::default();
+    let revisions = family(db, Table::Rev);
     for write in &batch.writes {
         match write {
+            Write::Put(Table::Rev, key, value) => rocks.put_cf(revisions, key, value),
             Write::Put(table, key, value) => rocks.put_cf(family(db, *table), key, value),
             Write::Delete(table, key) => rocks.delete_cf(family(db, *table), key),
             Write::DeleteRange(table, start, end) if start < end => {

@@ -256,6 +256,12 @@ impl Tables for RocksView {
         self.with_dependent(|inner, snapshot| inner.database().get(table, key, &options_at(snapshot)))
     }
 
+    fn get_sorted(&self, table: Table, keys: &[Vec<u8>], row: &mut RowFn<'_>) -> Result<(), Fault> {
+        self.with_dependent(|inner, snapshot| {
+            inner.database().get_sorted(table, keys, &options_at(snapshot), row)
+        })
+    }
+
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, row: &mut RowFn<'_>) -> Result<(), Fault> {
         self.with_dependent(|inner, snapshot| {
             inner.database().scan(table, start, end, options_at(snapshot), row)
@@ -271,7 +277,7 @@ impl Tables for RocksBackend {
     }
 
     fn get_sorted(&self, table: Table, keys: &[Vec<u8>], row: &mut RowFn<'_>) -> Result<(), Fault> {
-        self.inner.database().get_sorted(table, keys, row)
+        self.inner.database().get_sorted(table, keys, &ReadOptions::default(), row)
     }
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, row: &mut RowFn<'_>) -> Result<(), Fault> {

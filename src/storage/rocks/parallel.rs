@@ -26,9 +26,16 @@ const THREAD_KEYS_MIN: usize = 2 * GROUP_KEYS;
 
 impl Database {
     /// As [`Tables::get_sorted`](crate::table::Tables::get_sorted).
-    pub fn get_sorted(&self, table: Table, keys: &[Vec<u8>], row: &mut RowFn<'_>) -> Result<(), Fault> {
+    pub fn get_sorted(
+        &self,
+        table: Table,
+        keys: &[Vec<u8>],
+        options: &ReadOptions,
+        row: &mut RowFn<'_>,
+    ) -> Result<(), Fault> {
         let groups: Vec<_> = keys.chunks(GROUP_KEYS).collect();
-        let read = |keys: &&[Vec<u8>]| self.db.batched_multi_get_cf(self.family(table), *keys, true);
+        let read =
+            |keys: &&[Vec<u8>]| self.db.batched_multi_get_cf_opt(self.family(table), *keys, true, options);
         thread::scope(|scope| {
             let threads = THREADS.min(keys.len() / THREAD_KEYS_MIN);
             for (key, value) in keys.iter().zip(in_turns(scope, threads, &groups, &read).flatten()) {

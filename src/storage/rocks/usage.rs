@@ -133,7 +133,9 @@ impl Usage {
     /// Writes a batch with the new count. Batches that are written at the same time must not change the same row.
     pub fn write(&self, database: &Database, batch: &Batch) -> Result<(), Fault> {
         let (mut added, mut removed, mut deleted) = (0, 0, 0);
-        for ((table, key), bytes) in sizes_after(database, batch)? {
+        let appended = self.appended(batch);
+        added += appended.unwrap_or(0);
+        for ((table, key), bytes) in sizes_after(database, batch, appended.is_some())? {
             added += bytes;
             if table == Table::Rev && self.is_new_revision(&key) {
                 continue;
@@ -150,6 +152,25 @@ impl Usage {
             count.rows = (count.rows + added).saturating_sub(removed);
             count.deleted += deleted;
         })
+    }
+
+    /// The bytes of a batch's revisions, if it only appends them in order, as applied entries do.
+    fn appended(&self, batch: &Batch) -> Option<u64> {
+        let mut last_revision = lock(&self.last_revision);
+        let (mut last, mut bytes) = (&*last_revision, 0);
+        for write in &batch.writes {
+            match write {
+                Write::Put(Table::Rev, key, value) if key > last => {
+                    (last, bytes) = (key, bytes + row_bytes(key, value))
+                }
+                Write::Put(Table::Rev, ..)
+                | Write::Delete(Table::Rev, _)
+                | Write::DeleteRange(Table::Rev, ..) => return None,
+                Write::Put(..) | Write::Delete(..) | Write::DeleteRange(..) => {}
+            }
+        }
+        *last_revision = last.clone();
+        Some(bytes)
     }
 
     fn is_new_revision(&self, key: &Bytes) -> bool {
@@ -177,10 +198,15 @@ impl Usage {
 }
 
 /// The bytes that each counted row of the batch has afterwards; 0 if it is deleted.
-fn sizes_after(database: &Database, batch: &Batch) -> Result<BTreeMap<(Table, Bytes), u64>, Fault> {
+fn sizes_after(
+    database: &Database,
+    batch: &Batch,
+    skips_revisions: bool,
+) -> Result<BTreeMap<(Table, Bytes), u64>, Fault> {
     let mut sizes = BTreeMap::new();
     for write in &batch.writes {
         match write {
+            Write::Put(Table::Rev, ..) if skips_revisions => {}
             Write::Put(Table::Meta, ..)
             | Write::Delete(Table::Meta, _)
             | Write::DeleteRange(Table::Meta, ..) => {}

@@ -24,6 +24,10 @@ pub fn print(sample: &Sample) -> String {
         "sizes": sizes.map(|sizes| {
             json!({ "age_seconds": sizes.age_seconds, "prefixes": list(&sizes.prefixes, size) })
         }),
+        "quotas": list(&overview.quotas, |quota| {
+            let bytes = json!({ "used_bytes": quota.used_bytes, "max_bytes": quota.max_bytes });
+            merged([key("prefix", &quota.prefix), bytes, json!({ "used_keys": quota.used_keys, "max_keys": quota.max_keys })])
+        }),
         "load": {
             "seconds": load.seconds,
             "total": rates(load.total),

@@ -14,7 +14,7 @@ use crate::wire::kontikipb::{Problem, problem::Severity};
 const ALERTS_MAX: usize = 3;
 
 const HELP: &str = "\
-1 to 8, Tab, ←, →     switch the view
+1 to 9, Tab, ←, →     switch the view
 ↑, ↓, k, j            scroll by a line
 PgUp, PgDn, Space     scroll by a page
 Home, End             scroll to the start or the end
@@ -50,6 +50,7 @@ enum View {
     Slow,
     Watches,
     Members,
+    Quotas,
 }
 
 impl View {
@@ -58,9 +59,9 @@ impl View {
     }
 }
 
-const VIEWS: [View; 8] = {
+const VIEWS: [View; 9] = {
     use View::*;
-    [Summary, Sizes, Load, Users, Clients, Slow, Watches, Members]
+    [Summary, Sizes, Load, Users, Clients, Slow, Watches, Members, Quotas]
 };
 
 /// The columns and lines of a terminal.
@@ -108,7 +109,7 @@ impl Screen {
 
     pub fn press(&mut self, key: &Key) {
         match *key {
-            Key::Char(digit @ '1'..='8') => self.switch(digit as usize - '1' as usize),
+            Key::Char(digit @ '1'..='9') => self.switch(digit as usize - '1' as usize),
             Key::Tab | Key::ArrowRight => self.switch(self.view + 1),
             Key::BackTab | Key::ArrowLeft => self.switch(self.view + VIEWS.len() - 1),
             Key::Escape => self.switch(if self.help { self.view } else { 0 }),
@@ -143,6 +144,7 @@ impl Screen {
             View::Clients => tables::clients(sample),
             View::Slow => tables::slow(sample),
             View::Watches => tables::watches(sample, true, hex),
+            View::Quotas => tables::quotas(&self.sample, self.hex),
             View::Members => tables::members(sample),
         };
         Some(Table { sort: self.sorts[view as usize].or(table.sort), ..table })
@@ -246,7 +248,7 @@ impl Screen {
         let more = format!("{more}{}", if VIEWS[self.view].is_tree() { "a all  " } else { "" });
         let forms = [
             format!("{all}   {more}s sort  ? help  q quit"),
-            format!("{current}  1-8 or Tab views  {more}s sort  ? help  q quit"),
+            format!("{current}  1-9 or Tab views  {more}s sort  ? help  q quit"),
             format!("{current}  ? help  q quit"),
         ];
         let fitting = forms.iter().find(|form| measure_text_width(form) <= width);
@@ -274,6 +276,7 @@ fn all_tables(sample: &Sample, hex: bool) -> Vec<(View, Table)> {
     let mut tables = vec![
         (View::Members, tables::members(sample)),
         (View::Sizes, tables::sizes(sample, hex)),
+        (View::Quotas, tables::quotas(sample, hex)),
         (View::Load, tables::prefixes(sample, hex)),
         (View::Users, tables::users(sample)),
         (View::Clients, tables::clients(sample)),
@@ -281,6 +284,7 @@ fn all_tables(sample: &Sample, hex: bool) -> Vec<(View, Table)> {
         (View::Watches, tables::watches(sample, false, hex)),
     ];
     tables.retain(|(view, _)| has_users || *view != View::Users);
+    tables.retain(|(view, table)| *view != View::Quotas || !table.rows.is_empty());
     tables
 }
 

@@ -101,6 +101,32 @@ pub fn sizes(sample: &Sample, hex: bool) -> Table {
     Table { columns: COLUMNS, title, rows: tree(nodes, hex), sort: Some(0), empty }
 }
 
+pub fn quotas(sample: &Sample, hex: bool) -> Table {
+    const COLUMNS: &[Column] = &[
+        Column("USED", 0),
+        Column("SIZE", 1),
+        Column("MAX SIZE", 1),
+        Column("KEYS", 2),
+        Column("MAX KEYS", 2),
+    ];
+    let row = |quota: &pb::PrefixQuota| {
+        let cells = vec![
+            Cell::figure(text::percent(quota.ratio(), 1.0), quota.ratio()),
+            Cell::size(quota.used_bytes),
+            quota.max_bytes.map_or_else(Cell::unknown, Cell::size),
+            Cell::count(quota.used_keys),
+            quota.max_keys.map_or_else(Cell::unknown, Cell::count),
+        ];
+        Row::new(
+            cells,
+            if quota.prefix.is_empty() { "(all keys)".into() } else { text::key(&quota.prefix, hex) },
+        )
+    };
+    let (rows, empty) =
+        (sample.overview.quotas.iter().map(row).collect(), "No quotas: see `ctl quota set`.".into());
+    Table { columns: COLUMNS, title: "QUOTA BY PREFIX".into(), rows, sort: Some(0), empty }
+}
+
 pub fn prefixes(sample: &Sample, hex: bool) -> Table {
     let nodes = sample.load.prefixes.iter().map(|load| {
         let rates = load.rates.unwrap_or_default();

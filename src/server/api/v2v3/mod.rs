@@ -58,7 +58,11 @@ impl<M: MemberApi + V2Api> V2OverV3<M> {
         let mut charge = self.budget.open(Connection::default());
         let read = self.member.range(&request, &mut charge);
         let found = self.client().read(|| Need::of_range(&request), read).await?;
-        Ok((self.layout.nodes(&found.kvs)?, found.revision))
+        let mut nodes = self.layout.nodes(&found.kvs)?;
+        while let Some(remainder) = charge.remainders.first_mut().filter(|rest| !rest.chunks.is_empty()) {
+            nodes.extend(self.layout.nodes(&remainder.read_chunk().await?)?);
+        }
+        Ok((nodes, found.revision))
     }
 
     async fn get(&self, request: &Request) -> Result<Event, V2Error> {

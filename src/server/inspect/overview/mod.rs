@@ -73,6 +73,7 @@ impl<R: Runtime> Overview for Inspector<R> {
             header: convert::now(&self.member),
             restricted,
             problems: Vec::new(),
+            quotas: if restricted { Vec::new() } else { super::quotas::of(handle) },
             backup: members::backup(&members),
             members,
             leader_id: leader.unwrap_or_default().0,

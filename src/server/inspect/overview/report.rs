@@ -95,6 +95,7 @@ impl<R: Runtime> Inspector<R> {
             quota_bytes: Some(self.member.limits().quota_bytes_max)
                 .filter(|max| *max != u64::MAX)
                 .unwrap_or(0),
+            quotas_hash: crate::server::inspect::quotas::hash(handle),
             keys: handle.stats().keys.get(),
             uptime_seconds: now.millis.saturating_sub(self.reporter.started_millis) / 1000,
             certificates: [clients, peers].concat(),

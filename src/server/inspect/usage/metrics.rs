@@ -1,4 +1,4 @@
-//! Shows the largest prefixes as metrics.
+//! Shows the largest prefixes and the quotas as metrics.
 
 use std::{cmp::Reverse, sync::Weak, time::Duration};
 
@@ -9,7 +9,12 @@ use super::{UsageState, survey};
 use crate::{
     mvcc::prefix_ends,
     runtime::Runtime,
-    server::{api::Connection, member::Handle, metrics::Metrics},
+    server::{
+        api::Connection,
+        inspect::quotas,
+        member::Handle,
+        metrics::{Metrics, PrefixMetrics},
+    },
     wire::kontikipb::PrefixSize,
 };
 
@@ -33,6 +38,9 @@ pub(super) fn feed<R: Runtime>(
     let (scraped, member) = (handle.downgrade(), handle.downgrade());
     metrics.on_scrape(move || {
         let is_open = scraped.upgrade().is_some_and(|handle| !handle.state().users().enabled());
+        if let Some(handle) = scraped.upgrade() {
+            show_quotas(&handle, &shown, prefixes.map_or(is_open, |prefixes| prefixes > 0));
+        }
         shown.keys.reset();
         shown.bytes.reset();
         for row in newest.borrow().iter().take(prefixes.unwrap_or(if is_open { PREFIXES } else { 0 })) {
@@ -53,6 +61,25 @@ pub(super) fn feed<R: Runtime>(
             }
             drop((handle, state));
             tokio::time::sleep(EVERY).await;
+        }
+    }
+}
+
+fn show_quotas<R: Runtime>(handle: &Handle<R>, shown: &PrefixMetrics, names_prefixes: bool) {
+    let quotas = quotas::of(handle);
+    shown.quota_ratio.set(quotas.iter().map(|quota| quota.ratio()).fold(0.0, f64::max));
+    shown
+        .quota_refusals
+        .inc_by(handle.stats().quota_refusals.get().saturating_sub(shown.quota_refusals.get()));
+    shown.quota_limits.reset();
+    shown.quota_used.reset();
+    for quota in quotas.iter().filter(|_| names_prefixes) {
+        for (resource, used, limit) in
+            [("bytes", quota.used_bytes, quota.max_bytes), ("keys", quota.used_keys, quota.max_keys)]
+        {
+            let (Some(limit), labels) = (limit, [&label(&quota.prefix), resource]) else { continue };
+            shown.quota_limits.with_label_values(&labels).set(limit as i64);
+            shown.quota_used.with_label_values(&labels).set(used as i64);
         }
     }
 }

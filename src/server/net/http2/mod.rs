@@ -34,12 +34,12 @@ use hyper::{
     body::{Body, Incoming},
     header::HeaderName,
 };
-use tokio::task::coop::unconstrained;
+use tokio::{sync::watch, task::coop::unconstrained};
 
 use self::{socket::Socket, turn::Turns};
 use super::timed_io::TimedIo;
 
-/// The receive window of a stream.
+/// The largest receive window of a stream.
 pub(crate) const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 
 /// The receive window of a connection, which is what one can fill that is not read.
@@ -80,17 +80,23 @@ pub(crate) trait Respond: Send + 'static {
 }
 
 /// How a connection is served.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(crate) struct Options {
     pub streams_max: u32,
     /// How long the client may be silent before it is pinged, and how long it may then take to answer.
     pub keepalive: Option<(Duration, Duration)>,
+    /// The receive window of a stream.
+    pub stream_bytes: u32,
+    /// The bytes that streams leave unread while they wait for memory. The connection's window grows by as much, or else
+    /// they would block the streams that they wait for.
+    pub parked: Option<watch::Receiver<usize>>,
 }
 
-/// What ends a connection from outside.
-enum End {
+/// What comes to a connection from outside.
+enum Signal {
     Stopped,
     Silent,
+    Parked(watch::Receiver<usize>),
 }
 
 /// Serves a connection until the client closes it. After `stop` it takes no new requests.
@@ -101,16 +107,17 @@ pub(crate) async fn serve(
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), h2::Error> {
     let socket = Socket::new(io);
-    let mut connection = builder(options).handshake(socket.clone()).await?;
-    let mut ends: FuturesUnordered<BoxFuture<'static, End>> = FuturesUnordered::new();
-    ends.push(stop.map(|()| End::Stopped).boxed());
+    let mut connection = builder(&options).handshake(socket.clone()).await?;
+    let mut signals: FuturesUnordered<BoxFuture<'static, Signal>> = FuturesUnordered::new();
+    signals.push(stop.map(|()| Signal::Stopped).boxed());
     if let Some((keepalive, pings)) = options.keepalive.zip(connection.ping_pong()) {
-        ends.push(silence(socket.clone(), pings, keepalive).map(|()| End::Silent).boxed());
+        signals.push(silence(socket.clone(), pings, keepalive).map(|()| Signal::Silent).boxed());
     }
+    signals.extend(options.parked.map(changed));
     let (mut bodies, mut streams) = (FuturesUnordered::new(), FuturesUnordered::new());
     let round = |context: &mut Context<'_>| {
-        while let Poll::Ready(Some(end)) = ends.poll_next_unpin(context) {
-            end_by(&mut connection, &end);
+        while let Poll::Ready(Some(signal)) = signals.poll_next_unpin(context) {
+            signals.extend(obey(&mut connection, signal));
         }
         socket.begin_round();
         while let Poll::Ready(next) = connection.poll_accept(context) {
@@ -132,12 +139,12 @@ pub(crate) async fn serve(
     Turns::run(round, flush).await
 }
 
-fn builder(options: Options) -> h2::server::Builder {
+fn builder(options: &Options) -> h2::server::Builder {
     let mut builder = h2::server::Builder::new();
     builder
         .max_concurrent_streams(options.streams_max)
         .max_pending_accept_reset_streams(GIVEN_UP_MAX)
-        .initial_window_size(STREAM_WINDOW_BYTES)
+        .initial_window_size(options.stream_bytes)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_header_list_size(HEADERS_BYTES_MAX)
         .max_send_buffer_size(SEND_BUFFER_BYTES)
@@ -145,11 +152,24 @@ fn builder(options: Options) -> h2::server::Builder {
     builder
 }
 
-fn end_by(connection: &mut Connection<Socket, Bytes>, end: &End) {
-    match end {
-        End::Stopped => connection.graceful_shutdown(),
-        End::Silent => connection.abrupt_shutdown(Reason::NO_ERROR),
+fn changed(mut parked: watch::Receiver<usize>) -> BoxFuture<'static, Signal> {
+    Box::pin(
+        async move { if parked.changed().await.is_ok() { Signal::Parked(parked) } else { Signal::Stopped } },
+    )
+}
+
+/// Returns the wait for the next signal of that kind.
+fn obey(connection: &mut Connection<Socket, Bytes>, signal: Signal) -> Option<BoxFuture<'static, Signal>> {
+    match signal {
+        Signal::Stopped => connection.graceful_shutdown(),
+        Signal::Silent => connection.abrupt_shutdown(Reason::NO_ERROR),
+        Signal::Parked(parked) => {
+            connection
+                .set_target_window_size(CONNECTION_WINDOW_BYTES + (*parked.borrow()).min(1 << 30) as u32);
+            return Some(changed(parked));
+        }
     }
+    None
 }
 
 /// Polls each future that was woken. Under tokio's budget, all after the first hundred would be polled in vain. The

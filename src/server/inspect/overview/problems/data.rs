@@ -2,12 +2,16 @@
 
 use super::{DAY, Findings, HOUR, Severity, counted, label, listed, span};
 use crate::{
+    go,
     state::{Alarm, AlarmKind},
     wire::kontikipb::MemberReport,
 };
 
 /// From this share of the quota on, the store is nearly full.
 const QUOTA_PERCENT_MAX: u64 = 80;
+
+/// How many prefixes one problem names.
+const PREFIXES_MAX: usize = 3;
 
 const MAKE_ROOM: &str = "Find the largest prefixes with kontiki ctl top. Compact the history with kontiki ctl compaction \
     REVISION, delete keys, or raise --quota-backend-bytes.";
@@ -60,6 +64,38 @@ impl Findings<'_> {
                 "Member {name} uses {percent}% of its quota. At the quota, the cluster refuses writes."
             );
             self.add(Severity::Warning, "near_quota", member.id, summary, MAKE_ROOM);
+        }
+    }
+
+    pub(super) fn prefix_quotas(&mut self) {
+        let percents =
+            self.cluster.quotas.iter().map(|quota| ((quota.ratio() * 100.0) as u64, &quota.prefix));
+        let mut near: Vec<_> = percents.filter(|(percent, _)| *percent >= QUOTA_PERCENT_MAX).collect();
+        near.sort_by_key(|(percent, _)| std::cmp::Reverse(*percent));
+        if !near.is_empty() {
+            let named = near
+                .iter()
+                .take(PREFIXES_MAX)
+                .map(|(percent, prefix)| format!("{} ({percent}%)", go::quote(prefix)));
+            let others = (near.len() > PREFIXES_MAX).then(|| format!("{} more", near.len() - PREFIXES_MAX));
+            let summary = format!(
+                "Most of the quota is used under {}. At its quota, writes that add to a prefix are refused.",
+                listed(named.chain(others))
+            );
+            let advice = "Find who writes there with kontiki ctl top. Delete keys and compact the history, or raise the \
+                quota with kontiki ctl quota set.";
+            self.add(Severity::Warning, "near_prefix_quota", 0, summary, advice);
+        }
+        let Some((_, leader)) = self.reports().find(|(member, _)| member.is_leader) else { return };
+        for member in self.cluster.members.iter().filter(|member| member.lag_entries == 0) {
+            let hash =
+                member.report.as_ref().map(|report| report.quotas_hash).or(member.runs_etcd.then_some(0));
+            if hash.is_some_and(|hash| hash != leader.quotas_hash) {
+                let summary = format!("Member {} has other quotas by prefix than the leader.", label(member));
+                let advice = "One of them runs, or ran, etcd or a release without quotas. Upgrade it, compare kontiki ctl \
+                    quota list on both, and set or remove the quotas again.";
+                self.add(Severity::Warning, "quotas_differ", member.id, summary, advice);
+            }
         }
     }
 

@@ -28,6 +28,7 @@ pub(super) fn find(cluster: &OverviewResponse, alarms: &[Alarm]) -> Vec<Problem>
     findings.certificates();
     findings.members();
     findings.quota(alarms);
+    findings.prefix_quotas();
     findings.speed();
     findings.backup();
     findings.scrub();

@@ -1,0 +1,133 @@
+//! `quota set`, `list` and `remove`.
+
+use bytes::Bytes;
+use tonic::Code;
+
+use super::{
+    Context,
+    client::{CallError, Retry},
+};
+use crate::{
+    cli::{
+        emit,
+        fail::{Exit, Failure, Outcome},
+        output::Format,
+        report::{self, Cell, Column, Count},
+        words,
+    },
+    go,
+    wire::kontikipb::{PrefixQuota, QuotaListRequest, QuotaRemoveRequest, QuotaSetRequest},
+};
+
+const COLUMNS: [Column; 5] = [
+    Column("PREFIX", "Prefix", "prefix"),
+    Column("SIZE", "UsedBytes", "usedBytes"),
+    Column("MAX SIZE", "MaxBytes", "maxBytes"),
+    Column("KEYS", "UsedKeys", "usedKeys"),
+    Column("MAX KEYS", "MaxKeys", "maxKeys"),
+];
+
+/// A whole number, which may have a decimal or binary unit.
+fn size(text: &str) -> Option<u64> {
+    let (digits, unit) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
+    let unit = unit.trim_start().to_ascii_lowercase();
+    let unit = unit.strip_suffix('b').unwrap_or(&unit);
+    let (base, letter) = unit
+        .strip_suffix('i')
+        .filter(|letter| !letter.is_empty())
+        .map_or((1000_u64, unit), |letter| (1024, letter));
+    let power = ["", "k", "m", "g", "t"].iter().position(|known| *known == letter)?;
+    digits.parse::<u64>().ok()?.checked_mul(base.pow(power as u32))
+}
+
+fn prefix(context: &Context, command: &str) -> Result<Bytes, Failure> {
+    match &context.flags.args[..] {
+        [prefix] => Ok(words::bytes(prefix)),
+        _ => Err(Failure::args(format!("quota {command} needs one prefix"))),
+    }
+}
+
+fn failure(error: CallError) -> Failure {
+    match error {
+        CallError::Status(status) if status.code() == Code::Unimplemented => Failure::new(
+            Exit::BadFeature,
+            "this endpoint is etcd, a proxy or an older release of Kontiki, and has no quotas by prefix",
+        ),
+        CallError::Status(status) => Failure::new(Exit::Error, status.message()),
+        CallError::Deadline => error.into(),
+    }
+}
+
+fn print(format: Format, count: Count, quotas: &[PrefixQuota]) -> Outcome {
+    let row = |quota: &PrefixQuota| {
+        [
+            Cell::text(&quota.prefix),
+            Cell::size(quota.used_bytes),
+            quota.max_bytes.map_or_else(Cell::none, Cell::size),
+            Cell::number(quota.used_keys),
+            quota.max_keys.map_or_else(Cell::none, Cell::number),
+        ]
+    };
+    let printed = report::print(format, &COLUMNS, count, &quotas.iter().map(row).collect::<Vec<_>>());
+    emit(printed.map_err(|unsupported| Failure::new(Exit::BadFeature, unsupported.0))?)
+}
+
+pub async fn set(context: Context) -> Outcome {
+    let limit = |flag: &str, parse: fn(&str) -> Option<u64>, example: &str| {
+        let text = context.flags.text(flag);
+        let invalid = || Failure::args(format!("--{flag} {text:?} is not a whole number such as {example}"));
+        context.flags.given(flag).then(|| parse(text).ok_or_else(invalid)).transpose()
+    };
+    let request = QuotaSetRequest {
+        prefix: prefix(&context, "set")?,
+        max_bytes: limit("bytes", size, "1000000, 500MB or 2GiB")?,
+        max_keys: limit("keys", |text| text.parse().ok(), "50000")?,
+    };
+    if request.max_bytes.or(request.max_keys).is_none() {
+        return Err(Failure::args("quota set needs --bytes, --keys or both"));
+    }
+    let session = context.connect().await?;
+    let quota = session
+        .client
+        .call(Some(session.settings.command_timeout), Retry::Once, request)
+        .await
+        .map_err(failure)?;
+    if quota.ratio() >= 1.0 {
+        tell!("Warning: the prefix has reached this quota already, so writes that add to it are refused.");
+    }
+    print(session.printer.format(), Count::One, &[quota])
+}
+
+pub async fn list(context: Context) -> Outcome {
+    if !context.flags.args.is_empty() {
+        return Err(Failure::args("quota list takes no arguments"));
+    }
+    let session = context.connect().await?;
+    let listed =
+        session.client.call(Some(session.settings.command_timeout), Retry::Once, QuotaListRequest {}).await;
+    print(session.printer.format(), Count::Many, &listed.map_err(failure)?.quotas)
+}
+
+pub async fn remove(context: Context) -> Outcome {
+    let prefix = prefix(&context, "remove")?;
+    let (session, request) = (context.connect().await?, QuotaRemoveRequest { prefix: prefix.clone() });
+    session
+        .client
+        .call(Some(session.settings.command_timeout), Retry::Once, request)
+        .await
+        .map_err(failure)?;
+    tell!("Removed the quota of {}", go::quote(&prefix));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn sizes_have_units() {
+        assert_eq!(
+            ["0", "7B", "5 kB", "2Mi", "1GiB"].map(super::size),
+            [0, 7, 5000, 2 << 20, 1 << 30].map(Some)
+        );
+        assert_eq!(["", "-1", "1.5G", "GB", "1i", "99999999T"].map(super::size), [None; 6]);
+    }
+}

@@ -1,0 +1,145 @@
+//! Sorts the keys of a range, with 32 bytes for each, and in steps.
+//!
+//! Values are not kept. To sort by them, each value of a group is ranked against one of them, the pivot: by the side that it
+//! is on, the length of their common prefix, and its next bytes. Values of equal rank form a smaller group.
+
+use std::{cmp::Ordering, ops::Range};
+
+use bytes::Bytes;
+
+use super::{Error, index::Size};
+use crate::types::SubRevision;
+
+/// A key that is sorted.
+#[derive(Clone, Copy)]
+pub(super) struct Item {
+    rank: u64,
+    /// Items of equal rank stay in the order of their keys.
+    position: u32,
+    pub at: SubRevision,
+    pub size: Size,
+}
+
+/// The rank of a value that equals the pivot.
+const EQUAL: u64 = 1 << 56;
+
+pub(super) struct Sorter {
+    items: Vec<Item>,
+    /// Inverts ranks for a descending order.
+    mask: u64,
+    /// How many of the first items are needed.
+    wanted: usize,
+    /// The groups that are not sorted yet. None until the first step.
+    groups: Option<Vec<Range<usize>>>,
+    /// How many items of the last group have their rank.
+    ranked: usize,
+    taken: usize,
+}
+
+impl Sorter {
+    pub fn new(descends: bool, wanted: usize) -> Self {
+        let mask = if descends { u64::MAX } else { 0 };
+        Self { items: Vec::new(), mask, wanted, groups: None, ranked: 0, taken: 0 }
+    }
+
+    /// Adds the next key, with the number to sort by. Without a number, that is its position.
+    pub fn push(&mut self, number: Option<i64>, at: SubRevision, size: Size) {
+        let position = self.items.len() as u32;
+        let rank = number.map_or(position.into(), |number| number.abs_diff(i64::MIN)) ^ self.mask;
+        self.items.push(Item { rank, position, at, size });
+    }
+
+    pub fn sort_by_numbers(&mut self) {
+        if self.groups.replace(Vec::new()).is_none() {
+            self.items.sort_unstable_by_key(|item| (item.rank, item.position));
+        }
+    }
+
+    /// Goes on until it has read `rows` values or `bytes`. Returns whether the items are sorted.
+    pub fn sort_by_values(
+        &mut self,
+        (mut rows, mut bytes): (usize, usize),
+        value_at: impl Fn(SubRevision) -> Result<Bytes, Error>,
+    ) -> Result<bool, Error> {
+        let groups = self
+            .groups
+            .get_or_insert_with(|| Vec::from_iter(Some(0..self.items.len()).filter(|all| all.len() > 1)));
+        while let Some(group) = groups.last().cloned() {
+            let items = &mut self.items[group.clone()];
+            let pivot = value_at(
+                items[xxhash_rust::xxh3::xxh3_64(&group.len().to_le_bytes()) as usize % group.len()].at,
+            )?;
+            for item in &mut items[self.ranked..] {
+                let value = value_at(item.at)?;
+                item.rank = rank(&value, &pivot) ^ self.mask;
+                self.ranked += 1;
+                (rows, bytes) = (rows.saturating_sub(1), bytes.saturating_sub(value.len()));
+                if rows == 0 || bytes == 0 {
+                    return Ok(false);
+                }
+            }
+            items.sort_unstable_by_key(|item| (item.rank, item.position));
+            groups.pop();
+            self.ranked = 0;
+            let mut start = group.start;
+            for tied in items.chunk_by(|one, other| one.rank == other.rank) {
+                if tied.len() > 1 && tied[0].rank != EQUAL ^ self.mask && start < self.wanted {
+                    groups.push(start..start + tied.len());
+                }
+                start += tied.len();
+            }
+        }
+        Ok(true)
+    }
+
+    /// The next sorted items.
+    pub fn take(&mut self, count: usize) -> &[Item] {
+        self.items.truncate(self.wanted);
+        let next = self.taken..self.items.len().min(self.taken.saturating_add(count));
+        self.taken = next.end;
+        &self.items[next]
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.taken == self.items.len()
+    }
+}
+
+/// A number that is never greater for a smaller value.
+fn rank(value: &[u8], pivot: &[u8]) -> u64 {
+    let side = value.cmp(pivot);
+    if side == Ordering::Equal {
+        return EQUAL;
+    }
+    let shared = value.iter().zip(pivot).take_while(|(one, other)| one == other).count();
+    let next = (shared..shared + 3).fold(0, |next, at| next << 8 | u64::from(*value.get(at).unwrap_or(&0)));
+    if side == Ordering::Less {
+        (shared as u64) << 24 | next
+    } else {
+        (2 * EQUAL) | u64::from(!(shared as u32)) << 24 | next
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{collection::vec, prelude::*};
+
+    use super::*;
+    use crate::types::Revision;
+
+    proptest! {
+        #[test]
+        fn values_are_sorted_as_a_stable_sort_does(values in vec(vec(0..2_u8, 0..12), 0..200), descends: bool, wanted in 1..250_usize, rows in 1..9_usize) {
+            let mut sorter = Sorter::new(descends, wanted);
+            let mut expected: Vec<_> = (0..values.len()).collect();
+            for n in &expected {
+                sorter.push(None, SubRevision { main: Revision(1), sub: *n as i64 }, Size::default());
+            }
+            while !sorter.sort_by_values((rows, 40), |at| Ok(values[at.sub as usize].clone().into()))? {}
+            expected.sort_by(|a, b| if descends { values[*b].cmp(&values[*a]) } else { values[*a].cmp(&values[*b]) });
+            expected.truncate(wanted);
+            let sorted: Vec<_> = sorter.take(usize::MAX).iter().map(|item| item.at.sub as usize).collect();
+            prop_assert_eq!(sorted, expected);
+        }
+    }
+}

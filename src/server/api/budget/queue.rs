@@ -1,0 +1,110 @@
+//! Self-clocked fair queueing: by user, then by flow. Pure.
+//!
+//! Each entry gets a tag: its cost after that of its flow's last entry, or after the tag that was served last. The lowest
+//! tag goes first. So a flow with little to do waits for about one entry of each other flow at most.
+
+use std::collections::BTreeMap;
+
+/// Names an entry among those of its user: its tag, and a serial number.
+pub(super) type Ticket = (u64, u64);
+
+struct Entry<F, T> {
+    flow: F,
+    cost: usize,
+    item: T,
+}
+
+struct User<F, T> {
+    /// The users' clock when this user was last served, or began to wait.
+    start: u64,
+    /// The clock of this user's flows.
+    now: u64,
+    /// Never empty.
+    entries: BTreeMap<Ticket, Entry<F, T>>,
+    /// The last tag and the number of each flow's entries.
+    flows: BTreeMap<F, (u64, usize)>,
+}
+
+pub(super) struct FairQueue<F, T> {
+    users: BTreeMap<String, User<F, T>>,
+    now: u64,
+    serial: u64,
+}
+
+impl<F: Copy + Ord, T> FairQueue<F, T> {
+    pub fn new() -> Self {
+        Self { users: BTreeMap::new(), now: 0, serial: 0 }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.users.is_empty()
+    }
+
+    pub fn items(&self) -> impl Iterator<Item = &T> {
+        self.users.values().flat_map(|user| user.entries.values()).map(|entry| &entry.item)
+    }
+
+    pub fn push(&mut self, user: &str, flow: F, cost: usize, item: T) -> Ticket {
+        let new = User { start: self.now, now: 0, entries: BTreeMap::new(), flows: BTreeMap::new() };
+        let user = self.users.entry(user.to_owned()).or_insert(new);
+        let (tag, count) = user.flows.entry(flow).or_insert((user.now, 0));
+        (*tag, *count) = (*tag + cost as u64, *count + 1);
+        self.serial += 1;
+        user.entries.insert((*tag, self.serial), Entry { flow, cost, item });
+        (*tag, self.serial)
+    }
+
+    /// Takes the next entry with its cost, if that `fits`.
+    pub fn pop_if(&mut self, fits: impl FnOnce(usize) -> bool) -> Option<(usize, T)> {
+        let fronts = self.users.iter_mut().filter_map(|(name, user)| {
+            let (&ticket, &Entry { cost, .. }) = user.entries.first_key_value()?;
+            Some((name, user, ticket, cost))
+        });
+        let next = fronts.min_by_key(|(_, user, ticket, cost)| (user.start + *cost as u64, ticket.1));
+        let (name, user, ticket, cost) = next.filter(|(.., cost)| fits(*cost))?;
+        self.now = self.now.max(user.start + cost as u64);
+        (user.start, user.now) = (self.now, ticket.0);
+        let name = name.clone();
+        Some((cost, self.remove(&name, ticket)?))
+    }
+
+    /// None if the entry was taken already.
+    pub fn remove(&mut self, name: &str, ticket: Ticket) -> Option<T> {
+        let user = self.users.get_mut(name)?;
+        let Entry { flow, item, .. } = user.entries.remove(&ticket)?;
+        match user.flows.get_mut(&flow) {
+            Some((_, count @ 2..)) => *count -= 1,
+            _ => drop(user.flows.remove(&flow)),
+        }
+        if user.entries.is_empty() {
+            self.users.remove(name);
+        }
+        Some(item)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each letter is a flow, and each case a user.
+    fn order(flows: &[(&str, usize)]) -> String {
+        let mut queue = FairQueue::new();
+        for (letters, cost) in flows {
+            for letter in letters.chars() {
+                queue.push(&letter.is_uppercase().to_string(), letter, *cost, letter);
+            }
+        }
+        std::iter::from_fn(|| Some(queue.pop_if(|_| true)?.1)).collect()
+    }
+
+    #[test]
+    fn flows_get_equal_shares_of_the_cost() {
+        assert_eq!(order(&[("aaa", 30), ("bbbbbbb", 10), ("c", 1)]), "cbbabbbabba");
+    }
+
+    #[test]
+    fn more_flows_give_a_user_no_greater_share() {
+        assert_eq!(order(&[("aabbcc", 10), ("XXX", 10)]), "aXbXcXabc");
+    }
+}

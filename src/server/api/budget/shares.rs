@@ -1,0 +1,53 @@
+//! The pools of the API's share of the memory budget.
+
+use std::sync::Arc;
+
+use super::pool::{Permit, Pool};
+use crate::{
+    error::Refusal,
+    server::api::asker::{Connection, Resource},
+};
+
+/// A message of this size is not counted: its stream takes as much.
+pub(crate) const UNCOUNTED_BYTES_MAX: usize = 2 << 10;
+
+/// The memory of all requests and responses in flight.
+#[derive(Debug)]
+pub(crate) struct Budget {
+    pub uploads: Arc<Pool>,
+    /// Bytes of requests that can't wait for `uploads`. It has what the other pools leave free.
+    overflow: Arc<Pool>,
+    pub plans: Arc<Pool>,
+    pub buffers: Arc<Pool>,
+    pub bytes_max: usize,
+}
+
+impl Budget {
+    pub fn new(bytes_max: usize) -> Arc<Self> {
+        let [uploads, overflow, plans, buffers] =
+            [Resource::Uploads, Resource::Uploads, Resource::Plans, Resource::Buffers]
+                .map(|resource| Pool::new(resource, bytes_max / 3));
+        Arc::new(Self { uploads, overflow, plans, buffers, bytes_max })
+    }
+
+    /// The bytes that are reserved now, besides the connections' allowances.
+    pub fn used(&self) -> usize {
+        [&self.uploads, &self.overflow, &self.plans, &self.buffers].into_iter().map(|pool| pool.used()).sum()
+    }
+
+    /// A buffer that a response can do without, so it leaves a quarter of the pool to those that can't.
+    pub fn spare(&self, connection: &Connection, bytes: usize) -> Option<Permit> {
+        self.buffers.acquire_if(connection, bytes, |used, capacity| used + bytes <= capacity / 4 * 3)
+    }
+
+    /// Memory for a request that can't wait. The more a connection holds, the more it must leave to others.
+    pub fn borrow(&self, connection: &Connection, bytes: usize) -> Result<Permit, Refusal> {
+        let others: usize =
+            [&self.uploads, &self.plans, &self.buffers].into_iter().map(|pool| pool.used()).sum();
+        let limit = self.bytes_max.saturating_sub(others).max(self.bytes_max / 6);
+        let needed = bytes + self.overflow.held_by(connection) / 8;
+        self.overflow
+            .acquire_if(connection, bytes, |used, _| used == 0 || used + needed <= limit)
+            .ok_or(Refusal::TooManyRequests)
+    }
+}

@@ -1,0 +1,231 @@
+//! Serves the calls that are frequent or may have large responses, without tonic's server. `encode` makes their responses.
+
+use std::sync::Arc;
+
+use bytes::{Buf as _, Bytes};
+use futures_util::{FutureExt as _, TryStreamExt as _, future::BoxFuture};
+use prost::Message;
+use tonic::{
+    Request, Response, Status, Streaming,
+    body::Body,
+    codec::{Codec as _, CompressionEncoding},
+    codegen::{Body as HttpBody, StdError, http},
+};
+
+use super::{
+    Api, MemberApi,
+    budget::{Pace, Permit},
+    encode::{Encoder, Split},
+    meter::Metered,
+};
+use crate::{
+    server::net::http2::COMPRESSION,
+    wire::{
+        codec::Codec,
+        etcdserverpb::{self as pb, kv_server::Kv as _, lease_server::Lease as _},
+        nested::decode_txn,
+        v3electionpb::{LeaderRequest, election_server::Election as _},
+    },
+};
+
+/// Names the compressions that a client can read.
+pub(super) static ACCEPTED: http::HeaderName = http::HeaderName::from_static("grpc-accept-encoding");
+
+/// The message of a request.
+trait Asked: Message + Clone + Default + 'static {
+    fn from_bytes(bytes: Bytes) -> Option<Self> {
+        Self::decode(bytes).ok()
+    }
+}
+
+impl Asked for pb::RangeRequest {}
+impl Asked for pb::PutRequest {}
+impl Asked for pb::DeleteRangeRequest {}
+impl Asked for pb::WatchRequest {}
+impl Asked for pb::LeaseTimeToLiveRequest {}
+impl Asked for pb::LeaseLeasesRequest {}
+impl Asked for LeaderRequest {}
+
+impl Asked for pb::TxnRequest {
+    fn from_bytes(bytes: Bytes) -> Option<Self> {
+        decode_txn(bytes).ok()
+    }
+}
+
+/// Decodes a body that is one uncompressed message. None for anything else: tonic knows what to say to that.
+fn decode<Q: Asked>(mut body: Bytes, bytes_max: usize) -> Option<Q> {
+    let (compressed, length) = (body.try_get_u8().ok()?, body.try_get_u32().ok()? as usize);
+    (compressed == 0 && length == body.len() && length <= bytes_max).then(|| Q::from_bytes(body))?
+}
+
+/// The body of a request.
+pub(super) trait Incoming:
+    HttpBody<Data = Bytes, Error: Into<StdError> + Send + 'static> + Send + Unpin + 'static
+{
+}
+
+impl<B: HttpBody<Data = Bytes, Error: Into<StdError> + Send + 'static> + Send + Unpin + 'static> Incoming
+    for B
+{
+}
+
+type Outcome = Result<http::Response<Body>, Status>;
+
+pub(crate) type Answering = BoxFuture<'static, Result<http::Response<Body>, std::convert::Infallible>>;
+
+/// A method of [`Api`] that takes one message and returns one.
+type Handler<M, Q, A> = for<'a> fn(&'a Api<M>, Request<Q>) -> BoxFuture<'a, Result<Response<A>, Status>>;
+
+type Route<M, B> = fn(Arc<Api<M>>, http::Request<Metered<B>>) -> Answering;
+
+/// What serves a request. None leaves it to tonic, which also refuses an unknown compression.
+pub(super) fn route<M: MemberApi, B: Incoming>(request: &http::Request<B>) -> Option<Route<M, B>> {
+    if request.headers().get(&COMPRESSION).is_some_and(|name| name != "gzip" && name != "identity") {
+        return None;
+    }
+    Some(match request.uri().path() {
+        "/etcdserverpb.KV/Range" => |api, request| boxed(unary(api, request, |api, asked| api.range(asked))),
+        "/etcdserverpb.KV/Put" => |api, request| boxed(unary(api, request, |api, asked| api.put(asked))),
+        "/etcdserverpb.KV/Txn" => |api, request| boxed(unary(api, request, |api, asked| api.txn(asked))),
+        "/etcdserverpb.KV/DeleteRange" => {
+            |api, request| boxed(unary(api, request, |api, asked| api.delete_range(asked)))
+        }
+        "/etcdserverpb.KV/RangeStream" => |api, request| boxed(range_stream(api, request)),
+        "/etcdserverpb.Watch/Watch" => |api, request| boxed(watch(api, request)),
+        "/etcdserverpb.Lease/LeaseTimeToLive" => {
+            |api, request| boxed(whole(api, request, |api, asked| api.lease_time_to_live(asked)))
+        }
+        "/etcdserverpb.Lease/LeaseLeases" => {
+            |api, request| boxed(whole(api, request, |api, asked| api.lease_leases(asked)))
+        }
+        "/v3electionpb.Election/Leader" => {
+            |api, request| boxed(whole(api, request, |api, asked| api.leader(asked)))
+        }
+        "/v3electionpb.Election/Observe" => |api, request| boxed(observe(api, request)),
+        _ => return None,
+    })
+}
+
+fn boxed(outcome: impl Future<Output = Outcome> + Send + 'static) -> Answering {
+    outcome.map(|outcome| Ok(outcome.unwrap_or_else(Status::into_http))).boxed()
+}
+
+fn encoder<M>(api: &Api<M>, headers: &http::HeaderMap) -> Encoder {
+    let accepted = headers.get(&ACCEPTED).and_then(|names| names.to_str().ok());
+    let compresses = accepted.is_some_and(|names| names.split(',').any(|name| name.trim() == "gzip"));
+    Encoder { budget: api.budget.clone(), connection: api.connection.clone(), compresses }
+}
+
+pub(super) fn is_compressed(headers: &http::HeaderMap) -> bool {
+    headers.get(&COMPRESSION).is_some_and(|name| name == "gzip")
+}
+
+fn messages<Q: Asked>(
+    request: http::Request<impl Incoming>,
+    bytes_max: usize,
+) -> http::Request<Streaming<Q>> {
+    let encoding = is_compressed(request.headers()).then_some(CompressionEncoding::Gzip);
+    request.map(|body| {
+        Streaming::new_request(Codec::<(), Q>::default().decoder(), body, encoding, Some(bytes_max))
+    })
+}
+
+/// The only message of a request. If it was compressed, it comes with a permit for its real size.
+async fn message<M: MemberApi, Q: Asked>(
+    api: &Api<M>,
+    mut request: http::Request<Metered<impl Incoming>>,
+) -> Result<(Request<Q>, Option<Permit>), Status> {
+    let bytes_max = api.member.limits().message_bytes_max();
+    let whole = request.body_mut().whole().await.map_err(Status::from_error)?;
+    if let Some(message) = whole.and_then(|whole| decode(whole, bytes_max)) {
+        return Ok((Request::from_http(request.map(|_| message)), None));
+    }
+    let mut request = Box::new(messages::<Q>(request, bytes_max));
+    let message =
+        request.body_mut().message().await?.ok_or_else(|| Status::internal("Missing request message."))?;
+    let permit = is_compressed(request.headers())
+        .then(|| api.budget.borrow(&api.connection, message.encoded_len()))
+        .transpose()?;
+    request.body_mut().trailers().await?;
+    Ok((Request::from_http(request.map(|_| message)), permit))
+}
+
+async fn unary<M: MemberApi, Q: Asked, A: Split>(
+    api: Arc<Api<M>>,
+    request: http::Request<Metered<impl Incoming>>,
+    handler: Handler<M, Q, A>,
+) -> Outcome {
+    let encoder = encoder(&api, request.headers());
+    let (request, _permit) = message(&api, request).await?;
+    Ok(encoder.unary(handler(&api, request).await?))
+}
+
+/// Serves a read whose response is made as a whole. If that finds no room, it is dropped, and made again when there is some.
+async fn whole<M: MemberApi, Q: Asked, A: Split>(
+    api: Arc<Api<M>>,
+    request: http::Request<Metered<impl Incoming>>,
+    handler: Handler<M, Q, A>,
+) -> Outcome {
+    let (encoder, mut charge) = (encoder(&api, request.headers()), api.budget.open(api.connection.clone()));
+    let (request, _permit) = message::<M, Q>(&api, request).await?;
+    let (metadata, extensions, asked) = request.into_parts();
+    let read = || handler(&api, Request::from_parts(metadata.clone(), extensions.clone(), asked.clone()));
+    let mut response = read().await?.into_inner();
+    if let bytes = response.encoded_len()
+        && !charge.try_reserve(bytes)
+    {
+        drop(response);
+        charge.reserve(bytes).await;
+        response = read().await?.into_inner();
+    }
+    Ok(encoder.unary(charge.attach(response)))
+}
+
+async fn range_stream<M: MemberApi>(
+    api: Arc<Api<M>>,
+    request: http::Request<Metered<impl Incoming>>,
+) -> Outcome {
+    let encoder = encoder(&api, request.headers());
+    let chunks = api.range_chunks(message(&api, request).await?.0).await?;
+    Ok(encoder.body(http::HeaderMap::new(), chunks.map_ok(|(chunk, charge)| (chunk, Some(charge))), None))
+}
+
+async fn watch<M: MemberApi>(
+    api: Arc<Api<M>>,
+    mut request: http::Request<Metered<impl Incoming>>,
+) -> Outcome {
+    let (encoder, pace) = (encoder(&api, request.headers()), Pace::new(&api.connection));
+    request.extensions_mut().insert(pace.clone());
+    let requests = Request::from_http(messages(request, api.member.limits().message_bytes_max()));
+    let responses = api.watch_over(requests).await?.into_inner();
+    Ok(encoder.body(http::HeaderMap::new(), responses.map_ok(|response| (response, None)), Some(pace)))
+}
+
+async fn observe<M: MemberApi>(api: Arc<Api<M>>, request: http::Request<Metered<impl Incoming>>) -> Outcome {
+    let encoder = encoder(&api, request.headers());
+    let leaders = api.observe(message(&api, request).await?.0).await?.into_inner();
+    Ok(encoder.body(http::HeaderMap::new(), leaders.map_ok(|leader| (leader, None)), None))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unusual_requests_are_left_to_tonic() {
+        let put = pb::PutRequest { key: "k".into(), ..Default::default() };
+        let usual = [&[0, 0, 0, 0, 3], &put.encode_to_vec()[..]].concat();
+        assert_eq!(decode(usual.clone().into(), 3), Some(put));
+        let (compressed, malformed) = ([&[1], &usual[1..]].concat(), vec![0, 0, 0, 0, 1, 0xff]);
+        for (body, bytes_max) in [
+            (usual.repeat(2), 99),
+            (usual[..7].to_vec(), 99),
+            (vec![0], 99),
+            (compressed, 99),
+            (malformed, 99),
+            (usual, 2),
+        ] {
+            assert_eq!(decode::<pb::PutRequest>(body.into(), bytes_max), None);
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! The bodies of responses that may be large. tonic would encode each message as a whole, into a buffer that its stream keeps.
+
+mod parts;
+mod pieces;
+
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+};
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, stream};
+use hyper::{
+    HeaderMap,
+    body::Frame,
+    header::{CONTENT_TYPE, HeaderValue},
+};
+use tonic::{Response, Status, body::Body, codegen::http};
+
+pub(super) use self::parts::Split;
+pub(crate) use self::pieces::PIECE_BYTES;
+use self::{parts::Parts, pieces::Pieces};
+use super::{
+    asker::Connection,
+    budget::{Budget, Charge, Pace, Permit, Remainder},
+    meter::PREFIX_BYTES,
+    observe::notes,
+};
+use crate::server::net::http2::COMPRESSION;
+
+/// Smaller messages are encoded at once, and those of a stream are sent together until they have this size.
+const SMALL_BYTES: usize = 16 << 10;
+
+/// Where a response goes.
+pub(super) struct Encoder {
+    pub budget: Arc<Budget>,
+    pub connection: Connection,
+    pub compresses: bool,
+}
+
+impl Encoder {
+    /// The response with its message and the status OK.
+    pub fn unary(self, response: Response<impl Split>) -> http::Response<Body> {
+        let (metadata, message, mut extensions) = response.into_parts();
+        let charge = extensions
+            .remove::<Arc<Charge>>()
+            .map(|charge| Arc::into_inner(charge).expect("charge is shared"));
+        let unread: usize = charge.iter().flat_map(|charge| &charge.remainders).map(Remainder::unread).sum();
+        notes::sent(PREFIX_BYTES + message.encoded_len() + unread);
+        let mut response = self.body(metadata.into_headers(), stream::iter([Ok((message, charge))]), None);
+        *response.extensions_mut() = extensions;
+        response
+    }
+
+    /// The response with these messages. `pace` follows what the client takes.
+    pub fn body<A: Split>(
+        self,
+        mut headers: HeaderMap,
+        messages: impl Stream<Item = Result<(A, Option<Charge>), Status>> + Send + Unpin + 'static,
+        pace: Option<Arc<Pace>>,
+    ) -> http::Response<Body> {
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        if self.compresses {
+            headers.insert(&COMPRESSION, HeaderValue::from_static("gzip"));
+        }
+        let body =
+            Encoding { encoder: self, messages: Some(messages), large: None, status: Some(Ok(())), pace };
+        let mut response = http::Response::new(Body::new(body));
+        *response.headers_mut() = headers;
+        response
+    }
+}
+
+struct Encoding<S> {
+    encoder: Encoder,
+    /// None after the last one.
+    messages: Option<S>,
+    /// The rest of a message. The next one is not requested before, so its source knows what the client has not taken.
+    large: Option<Pieces>,
+    /// None once it is sent.
+    status: Option<Result<(), Status>>,
+    pace: Option<Arc<Pace>>,
+}
+
+impl<A: Split, S: Stream<Item = Result<(A, Option<Charge>), Status>> + Unpin> Encoding<S> {
+    fn fail(&mut self, status: Status) {
+        (self.messages, self.large, self.status) = (None, None, Some(Err(status)));
+    }
+
+    /// Encodes the small messages that are ready, up to a large one.
+    fn gather(&mut self, context: &mut Context<'_>) -> Bytes {
+        let (mut out, mut charges) = (Vec::new(), Vec::new());
+        while let Some(messages) =
+            self.messages.as_mut().filter(|_| out.len() < SMALL_BYTES && self.large.is_none())
+            && let Poll::Ready(next) = messages.poll_next_unpin(context)
+        {
+            match next.map(|next| next.and_then(|(message, charge)| self.add(message, charge, &mut out))) {
+                Some(Ok(charge)) => charges.extend(charge.iter().flat_map(Charge::take_kept)),
+                Some(Err(status)) => self.fail(status),
+                None => self.messages = None,
+            }
+        }
+        if charges.is_empty() { out.into() } else { Permit::tie(charges, out) }
+    }
+
+    /// Appends a small message to `out` and returns its charge, or begins a large one.
+    fn add(
+        &mut self,
+        message: A,
+        charge: Option<Charge>,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<Charge>, Status> {
+        let (bytes, Encoder { budget, connection, compresses }) = (message.encoded_len(), &self.encoder);
+        if bytes <= SMALL_BYTES
+            && !compresses
+            && charge.as_ref().is_none_or(|charge| charge.remainders.is_empty() && !charge.has_outer_plan)
+        {
+            out.reserve(PREFIX_BYTES + bytes);
+            out.extend(pieces::prefix(false, bytes)?);
+            message.encode_raw(out);
+            return Ok(charge);
+        }
+        let mut charge = charge.unwrap_or_else(|| budget.open(connection.clone()));
+        let parts = Parts::of(message, std::mem::take(&mut charge.remainders));
+        self.large = Some(pieces::framed(parts, budget, charge, *compresses)?);
+        Ok(None)
+    }
+
+    fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        loop {
+            let small = self.gather(context);
+            match &mut self.large {
+                _ if !small.is_empty() => return Poll::Ready(Some(small)),
+                None if self.messages.is_some() => return Poll::Pending,
+                None => return Poll::Ready(None),
+                Some(large) => match ready!(large.poll_next_unpin(context)) {
+                    Some(Ok(piece)) => return Poll::Ready(Some(piece)),
+                    Some(Err(status)) => self.fail(status),
+                    None => self.large = None,
+                },
+            }
+        }
+    }
+}
+
+impl<A: Split, S: Stream<Item = Result<(A, Option<Charge>), Status>> + Unpin> hyper::body::Body
+    for Encoding<S>
+{
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let Some(data) = ready!(self.poll_data(context)) else {
+            return Poll::Ready(self.status.take().map(trailers));
+        };
+        self.pace.iter().for_each(|pace| pace.advance(data.len()));
+        Poll::Ready(Some(Ok(Frame::data(data))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.status.is_none()
+    }
+}
+
+fn trailers(status: Result<(), Status>) -> Result<Frame<Bytes>, Status> {
+    let mut trailers = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
+    status.or_else(|status| status.add_header(&mut trailers))?;
+    Ok(Frame::trailers(trailers))
+}

@@ -1,0 +1,275 @@
+//! A large message as the parts that it is encoded from, piece by piece. Its key-values stay shared until their turn.
+
+use std::{collections::VecDeque, vec};
+
+use bytes::Bytes;
+use prost::{
+    Message,
+    encoding::{WireType, encode_key, encode_varint, message},
+};
+
+use crate::{
+    server::api::budget::Remainder,
+    wire::{
+        RawKeyValue,
+        etcdserverpb::{self as pb, response_op::Response},
+        mvccpb::Event,
+        v3electionpb::LeaderResponse,
+    },
+};
+
+/// The number of the field `events` in a `WatchResponse`.
+const EVENTS: u8 = 11;
+
+/// Repeated fields come with their number.
+enum Part {
+    Encoded(Bytes),
+    KeyValues(u8, vec::IntoIter<RawKeyValue>),
+    Events(vec::IntoIter<Event>),
+    Unread(u8, Remainder),
+}
+
+#[derive(Default)]
+pub(in crate::server::api) struct Parts {
+    parts: VecDeque<Part>,
+    /// The length of the whole message.
+    pub(super) bytes: usize,
+    /// While the message is taken apart: the remainders of the operations to come, and how many have passed.
+    remainders: VecDeque<Remainder>,
+    operations: usize,
+}
+
+impl Parts {
+    pub(super) fn of(message: impl Split, remainders: Vec<Remainder>) -> Self {
+        let mut parts = Self { remainders: remainders.into(), ..Self::default() };
+        message.split(&mut parts);
+        assert!(parts.remainders.is_empty(), "a response has no operation for its unread key-values");
+        parts
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.parts.is_empty()
+    }
+
+    pub(super) fn has_unread(&self) -> bool {
+        self.parts.iter().any(|part| matches!(part, Part::Unread(..)))
+    }
+
+    pub(super) fn prepend(&mut self, bytes: Bytes) {
+        self.bytes += bytes.len();
+        self.parts.push_front(Part::Encoded(bytes));
+    }
+
+    /// Takes the next part, if it has to be read first.
+    pub(super) fn take_unread(&mut self) -> Option<(u8, Remainder)> {
+        let Part::Unread(number, remainder) =
+            self.parts.pop_front_if(|part| matches!(part, Part::Unread(..)))?
+        else {
+            return None;
+        };
+        Some((number, remainder))
+    }
+
+    /// Encodes the next bytes, up to a part that has to be read.
+    pub(super) fn encode(&mut self, bytes_max: usize) -> Vec<u8> {
+        let mut out = Vec::with_capacity(bytes_max);
+        while out.len() < bytes_max {
+            let (rest, is_done) = match self.parts.front_mut() {
+                None | Some(Part::Unread(..)) => break,
+                Some(Part::Encoded(bytes)) => {
+                    out.extend_from_slice(&bytes.split_to(bytes.len().min(bytes_max - out.len())));
+                    (None, bytes.is_empty())
+                }
+                Some(Part::KeyValues(number, kvs)) => {
+                    (fill(&mut out, bytes_max, *number, kvs), kvs.len() == 0)
+                }
+                Some(Part::Events(events)) => (fill(&mut out, bytes_max, EVENTS, events), events.len() == 0),
+            };
+            self.parts.pop_front_if(|_| is_done);
+            rest.into_iter().flat_map(|rest| rest.parts).rev().for_each(|part| self.parts.push_front(part));
+        }
+        out.shrink_to_fit();
+        out
+    }
+
+    fn push(&mut self, bytes: usize, part: Part) {
+        self.bytes += bytes;
+        self.parts.extend((bytes > 0).then_some(part));
+    }
+
+    fn fields(&mut self, message: &impl Message) {
+        let bytes = message.encode_to_vec();
+        self.push(bytes.len(), Part::Encoded(bytes.into()));
+    }
+
+    fn nested(&mut self, number: u8, messages: impl IntoIterator<Item: Split>) {
+        for message in messages {
+            let (at, before, mut head) = (self.parts.len(), self.bytes, Vec::new());
+            message.split(self);
+            encode_key(number.into(), WireType::LengthDelimited, &mut head);
+            encode_varint((self.bytes - before) as u64, &mut head);
+            self.bytes += head.len();
+            self.parts.insert(at, Part::Encoded(head.into()));
+        }
+    }
+
+    /// Adds the key-values of the next operation.
+    fn operation(&mut self, number: u8, kvs: Vec<RawKeyValue>) {
+        self.push(
+            message::encoded_len_repeated(number.into(), &kvs),
+            Part::KeyValues(number, kvs.into_iter()),
+        );
+        if let Some(remainder) = self.remainders.pop_front_if(|next| next.slot == self.operations) {
+            self.push(remainder.unread(), Part::Unread(number, remainder));
+        }
+        self.operations += 1;
+    }
+}
+
+/// Encodes messages while they fit. Returns the parts of the first one that does not.
+fn fill(
+    out: &mut Vec<u8>,
+    bytes_max: usize,
+    number: u8,
+    messages: &mut impl Iterator<Item: Split>,
+) -> Option<Parts> {
+    for next in messages {
+        if out.len() + message::encoded_len(number.into(), &next) > bytes_max {
+            let mut parts = Parts::default();
+            parts.nested(number, [next]);
+            return Some(parts);
+        }
+        message::encode(number.into(), &next, out);
+    }
+    None
+}
+
+/// A message that may be large. The numbers are those of its fields in `proto/`.
+pub(in crate::server::api) trait Split: Message + Sized + 'static {
+    fn split(self, parts: &mut Parts) {
+        parts.fields(&self);
+    }
+}
+
+impl Split for pb::LeaseTimeToLiveResponse {}
+
+impl Split for pb::LeaseLeasesResponse {}
+
+impl Split for RawKeyValue {
+    fn split(self, parts: &mut Parts) {
+        parts.push(self.0.len(), Part::Encoded(self.0));
+    }
+}
+
+impl Split for pb::RangeResponse {
+    fn split(self, parts: &mut Parts) {
+        let Self { header, kvs, more, count } = self;
+        parts.fields(&Self { header, ..Self::default() });
+        parts.operation(2, kvs);
+        parts.fields(&Self { more, count, ..Self::default() });
+    }
+}
+
+impl Split for pb::RangeStreamResponse {
+    fn split(self, parts: &mut Parts) {
+        parts.nested(1, self.range_response);
+    }
+}
+
+impl Split for pb::PutResponse {
+    fn split(self, parts: &mut Parts) {
+        parts.fields(&Self { prev_kv: None, ..self });
+        parts.operation(2, Vec::from_iter(self.prev_kv));
+    }
+}
+
+impl Split for pb::DeleteRangeResponse {
+    fn split(self, parts: &mut Parts) {
+        parts.fields(&Self { prev_kvs: Vec::new(), ..self });
+        parts.operation(3, self.prev_kvs);
+    }
+}
+
+impl Split for pb::TxnResponse {
+    fn split(self, parts: &mut Parts) {
+        parts.fields(&Self { responses: Vec::new(), ..self });
+        parts.nested(3, self.responses);
+    }
+}
+
+impl Split for pb::ResponseOp {
+    fn split(self, parts: &mut Parts) {
+        match self.response {
+            Some(Response::ResponseRange(range)) => parts.nested(1, [range]),
+            Some(Response::ResponsePut(put)) => parts.nested(2, [put]),
+            Some(Response::ResponseDeleteRange(delete)) => parts.nested(3, [delete]),
+            Some(Response::ResponseTxn(txn)) => parts.nested(4, [txn]),
+            None => {}
+        }
+    }
+}
+
+impl Split for pb::WatchResponse {
+    fn split(self, parts: &mut Parts) {
+        parts.fields(&Self { events: Vec::new(), ..self });
+        parts.push(
+            message::encoded_len_repeated(EVENTS.into(), &self.events),
+            Part::Events(self.events.into_iter()),
+        );
+    }
+}
+
+impl Split for Event {
+    fn split(self, parts: &mut Parts) {
+        parts.fields(&Self { kv: None, prev_kv: None, ..self });
+        parts.nested(2, self.kv);
+        parts.nested(3, self.prev_kv);
+    }
+}
+
+impl Split for LeaderResponse {
+    fn split(self, parts: &mut Parts) {
+        parts.fields(&Self { kv: None, ..self });
+        parts.nested(2, self.kv);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check(message: &(impl Split + Clone)) {
+        for bytes_max in [1, 7, 130, 5_000] {
+            let mut parts = Parts::of(message.clone(), Vec::new());
+            let pieces: Vec<_> =
+                std::iter::from_fn(|| (!parts.is_empty()).then(|| parts.encode(bytes_max))).collect();
+            assert!(pieces.iter().all(|piece| (1..=bytes_max).contains(&piece.len())));
+            assert_eq!((parts.bytes, pieces.concat()), (message.encoded_len(), message.encode_to_vec()));
+        }
+    }
+
+    #[test]
+    fn the_pieces_are_the_message() {
+        let kvs: Vec<_> =
+            [3, 0, 127, 128, 900].map(|bytes| RawKeyValue(vec![bytes as u8; bytes].into())).into();
+        let (header, kv) =
+            (Some(pb::ResponseHeader { revision: 7, ..Default::default() }), kvs.last().cloned());
+        let range = pb::RangeResponse { header, kvs: kvs.clone(), more: true, count: 9 };
+        let txn = |all: Vec<Response>| {
+            let responses = all.into_iter().map(|one| pb::ResponseOp { response: Some(one) }).collect();
+            pb::TxnResponse { header, succeeded: true, responses }
+        };
+        let delete =
+            Response::ResponseDeleteRange(pb::DeleteRangeResponse { header, deleted: 5, prev_kvs: kvs });
+        let put = Response::ResponsePut(pb::PutResponse { header, prev_kv: kv.clone() });
+        check(&txn(vec![
+            delete,
+            Response::ResponseTxn(txn(vec![put])),
+            Response::ResponseRange(range.clone()),
+        ]));
+        check(&pb::RangeStreamResponse { range_response: Some(range) });
+        let events = vec![Event { r#type: 1, kv: kv.clone(), prev_kv: kv.clone() }; 3];
+        check(&pb::WatchResponse { header, watch_id: 4, fragment: true, events, ..Default::default() });
+        check(&LeaderResponse { header, kv });
+    }
+}

@@ -1,0 +1,143 @@
+//! Sends a large message as its client takes it. Each piece holds its permit until the socket has it.
+
+use std::{io::Write as _, sync::Arc, time::Duration};
+
+use async_stream::try_stream;
+use bytes::Bytes;
+use flate2::{Compression, write::GzEncoder};
+use futures_util::{StreamExt as _, stream::BoxStream};
+use tonic::Status;
+
+use super::parts::Parts;
+use crate::{
+    mvcc::Places,
+    server::api::{
+        asker::{ALLOWANCE_BYTES, Connection},
+        budget::{Budget, Charge, Pace, Permit},
+        stall::watch_for_stall,
+    },
+};
+
+/// Two pieces fit into a connection's allowance.
+pub(crate) const PIECE_BYTES: usize = ALLOWANCE_BYTES / 2;
+
+/// How much is read at once while there is memory to spare.
+const BATCH_BYTES: usize = 512 << 10;
+
+/// How long a large value waits for a buffer, before it is read again for each piece. A connection that has buffers already
+/// waits ten times as long, since it will probably release some.
+const BUFFER_WAIT: Duration = Duration::from_millis(200);
+
+pub(super) type Pieces = BoxStream<'static, Result<Bytes, Status>>;
+
+/// What comes before a message.
+pub(super) fn prefix(is_compressed: bool, bytes: usize) -> Result<[u8; 5], Status> {
+    let too_large = |_| Status::resource_exhausted(format!("grpc: message too large ({bytes} bytes)"));
+    let [a, b, c, d] = u32::try_from(bytes).map_err(too_large)?.to_be_bytes();
+    Ok([is_compressed.into(), a, b, c, d])
+}
+
+/// The pieces of a message with its prefix. A message can only be compressed as a whole. Without memory for that it is sent
+/// as it is, which gRPC allows for each message.
+pub(super) fn framed(
+    mut parts: Parts,
+    budget: &Arc<Budget>,
+    charge: Charge,
+    compresses: bool,
+) -> Result<Pieces, Status> {
+    // More than an allowance, which the message's own pieces may need.
+    let bytes =
+        if parts.bytes > PIECE_BYTES / 2 { parts.bytes.max(ALLOWANCE_BYTES + 1) } else { parts.bytes };
+    let Some(mut permit) = compresses.then(|| budget.spare(charge.connection(), bytes)).flatten() else {
+        parts.prepend(Bytes::copy_from_slice(&prefix(false, parts.bytes)?));
+        return Ok(pieces(parts, budget.clone(), charge));
+    };
+    let mut pieces = pieces(parts, budget.clone(), charge);
+    Ok(Box::pin(try_stream! {
+        let mut plain = Vec::with_capacity(bytes);
+        while let Some(piece) = pieces.next().await {
+            plain.extend_from_slice(&piece?);
+        }
+        let mut zipped = match plain.len() > PIECE_BYTES {
+            true => compress_apart(plain).await?,
+            false => compress(plain)?,
+        };
+        permit.shrink_to(zipped.len());
+        zipped = Permit::tie(permit, zipped);
+        while !zipped.is_empty() {
+            yield zipped.split_to(zipped.len().min(PIECE_BYTES));
+        }
+    }))
+}
+
+async fn compress_apart(plain: Vec<u8>) -> Result<Bytes, Status> {
+    /// A compressor takes a thread, and a third of a megabyte.
+    static THREADS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(2);
+    let thread = THREADS.acquire().await;
+    let zipped = tokio::task::spawn_blocking(move || (compress(plain), thread).0).await;
+    zipped.map_err(|error| Status::from_error(error.into()))?
+}
+
+fn compress(plain: Vec<u8>) -> Result<Bytes, Status> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+    let zipped = encoder.write_all(&plain).and_then(|()| encoder.finish())?;
+    drop(plain);
+    Ok([&prefix(true, zipped.len())?, &zipped[..]].concat().into())
+}
+
+fn pieces(mut parts: Parts, budget: Arc<Budget>, charge: Charge) -> Pieces {
+    let (pace, mut left, mut waits) = (Pace::new(charge.connection()), parts.bytes, true);
+    if charge.plan.is_some() || charge.has_outer_plan || parts.has_unread() {
+        watch_for_stall(&pace, &budget.plans, 0);
+    }
+    Box::pin(try_stream! {
+        // The key-values in memory come before all that are unread.
+        let mut kept = Some(Arc::new(charge.take_kept())).filter(|permits| !permits.is_empty());
+        while !parts.is_empty() {
+            let Some((number, mut remainder)) = parts.take_unread() else {
+                let bytes = left.min(PIECE_BYTES);
+                let piece = match &kept {
+                    Some(kept) => Permit::tie(kept.clone(), parts.encode(bytes)),
+                    None => Permit::tie(budget.buffers.acquire("", &pace.connection, bytes).await, parts.encode(bytes)),
+                };
+                left -= piece.len();
+                pace.advance(piece.len());
+                yield piece;
+                continue;
+            };
+            (kept, left) = (None, left - remainder.unread());
+            while let Some(places) = remainder.chunks.front() {
+                let (bytes, permit) = buffer(&budget, &pace.connection, places, &mut waits).await;
+                let mut batch = Permit::tie(permit, pace.excused(remainder.read(number, bytes)).await?);
+                while !batch.is_empty() {
+                    pace.advance(PIECE_BYTES);
+                    yield batch.split_to(batch.len().min(2 * PIECE_BYTES));
+                }
+            }
+        }
+    })
+}
+
+/// The size and the permit of the next read. `waits` is cleared while waiting for a large buffer is in vain.
+async fn buffer(
+    budget: &Budget,
+    connection: &Connection,
+    places: &Places,
+    waits: &mut bool,
+) -> (usize, Permit) {
+    let (pool, field) = (&budget.buffers, places.next_field());
+    let batch = places.unread().min(BATCH_BYTES).max(field);
+    if let Some(permit) = budget.spare(connection, batch) {
+        *waits |= permit.is_pooled();
+        return (batch, permit);
+    }
+    if field > 4 * PIECE_BYTES && *waits {
+        let timeout = BUFFER_WAIT * if pool.held_by(connection) > 0 { 10 } else { 1 };
+        match tokio::time::timeout(timeout, pool.acquire("", connection, field)).await {
+            Ok(permit) => return (field, permit),
+            Err(_) => *waits = false,
+        }
+    }
+    let piece = batch.min(PIECE_BYTES);
+    (piece, pool.acquire("", connection, piece).await)
+}

@@ -1,0 +1,204 @@
+//! Reads ranges into a response, within the memory budget. All values that clients read from the store pass here.
+//!
+//! Key-values are kept while the response is small and memory is free. Of the others only the places are kept, with a view of
+//! the backend: they are read when the client takes them. The request's own task does the first step, which is enough for
+//! most. The readers' threads do the rest.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
+use super::{context::Handle, deferred_reads::Reads, hooks::BackendView};
+use crate::{
+    error::{Fault, Refusal},
+    mvcc::{self, CursorMemory, KvBytes, Places, RangeResponse},
+    runtime::{Clock as _, Runtime},
+    server::api::{Charge, Connection, Remainder, Source},
+    state::State,
+    storage::Backend as _,
+};
+
+/// How many chunks a response keeps. It is more without values, since those keys are in memory, and their rows are not.
+const KEPT_CHUNKS_MAX: usize = 4;
+const KEPT_CHUNKS_OF_KEYS_MAX: usize = 64;
+
+/// One step ends so many ranges, if they are short.
+const STEP_RANGES_MAX: usize = 8;
+
+/// How long a read waits for memory. It delays a compaction meanwhile.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// What key-values take in a response.
+pub(super) fn memory_of(kvs: &[KvBytes]) -> usize {
+    kvs.iter().map(|kv| kv.0.len() + size_of::<KvBytes>()).sum()
+}
+
+pub(super) struct Gathering<R: Runtime> {
+    handle: Handle<R>,
+    pub reads: Reads<R>,
+    pub charge: Charge,
+    /// The memory of the first cursors.
+    counted: Vec<CursorMemory>,
+    /// The ranges that have ended, and the one after them.
+    pub found: Vec<(usize, RangeResponse)>,
+    pub current: RangeResponse,
+    /// Set once key-values have found no room.
+    pub source: Option<Arc<dyn Source>>,
+}
+
+impl<R: Runtime> Gathering<R> {
+    /// Waits for the memory of the cursors, and of their places if it `keeps_places` to the end.
+    pub async fn begin(
+        handle: &Handle<R>,
+        reads: Reads<R>,
+        charge: Charge,
+        keeps_places: bool,
+    ) -> Result<Box<Self>, Refusal> {
+        let (counted, found, current) = Default::default();
+        let new =
+            Box::new(Self { handle: handle.clone(), reads, charge, counted, found, current, source: None });
+        let Some(share) = new.charge.budget.as_ref().map(|budget| budget.bytes_max) else { return Ok(new) };
+        let mut new = new.run(Self::count).await?;
+        let places = new.counted.iter().map(|memory| if keeps_places { memory.places } else { 0 });
+        // The places of one range take less than its keys in the index. A transaction can repeat it many times.
+        if places.clone().sum::<usize>() > share.max(places.clone().max().unwrap_or(0)) {
+            return Err(Refusal::TooManyRequests);
+        }
+        let bytes =
+            places.sum::<usize>() + new.counted.iter().map(|memory| memory.working).max().unwrap_or(0);
+        if !new.charge.try_reserve(bytes) {
+            let clock = handle.shared.runtime.clock();
+            tokio::select! {
+                biased;
+                () = Box::pin(new.charge.reserve(bytes)) => {}
+                () = clock.sleep(WAIT_MAX) => return Err(Refusal::TooManyRequests),
+            }
+        }
+        Ok(new)
+    }
+
+    /// Repeats `step` until it returns true; the first time here.
+    pub async fn run(
+        mut self: Box<Self>,
+        step: fn(&mut Self) -> Result<bool, mvcc::Error>,
+    ) -> Result<Box<Self>, Refusal> {
+        let first = step(&mut self);
+        if self.handle.checked(first)? { Ok(self) } else { self.run_apart(step).await }
+    }
+
+    /// Repeats `step` on the readers' threads until it returns true.
+    pub async fn run_apart(
+        self: Box<Self>,
+        step: fn(&mut Self) -> Result<bool, mvcc::Error>,
+    ) -> Result<Box<Self>, Refusal> {
+        let (handle, asker, mut job) =
+            (self.handle.clone(), self.charge.connection().clone().into(), Some(self));
+        let next = move || step(job.as_mut()?).map(|is_done| job.take_if(|_| is_done)).transpose();
+        handle.checked(handle.shared.readers.pieces.run(asker, next).await?)
+    }
+
+    fn count(&mut self) -> Result<bool, mvcc::Error> {
+        let uncounted = self.reads.cursors.range_mut(self.counted.len()..);
+        self.counted.extend(uncounted.take(STEP_RANGES_MAX).map_while(|(_, cursor)| cursor.memory()));
+        Ok(self.counted.len() == self.reads.cursors.len())
+    }
+
+    fn read(&mut self) -> Result<bool, mvcc::Error> {
+        for _ in 0..STEP_RANGES_MAX {
+            if !self.read_chunk()? {
+                break;
+            }
+        }
+        Ok(self.reads.cursors.is_empty())
+    }
+
+    /// Reads a chunk of the first cursor. Returns whether that has ended a short range.
+    pub fn read_chunk(&mut self) -> Result<bool, mvcc::Error> {
+        let Some((slot, cursor)) = self.reads.cursors.front_mut() else { return Ok(false) };
+        cursor.read_values(self.source.is_none());
+        let chunk = cursor.next_chunk()?.expect("range cursor is read past its end");
+        let (bytes, chunk_bytes) =
+            (memory_of(&chunk.kvs), self.handle.shared.settings.tuning.chunk_bytes_max);
+        let chunks_max = if cursor.keys_only() { KEPT_CHUNKS_OF_KEYS_MAX } else { KEPT_CHUNKS_MAX };
+        if self.source.is_none() && !self.charge.keep(bytes, chunk_bytes.saturating_mul(chunks_max)) {
+            // All cursors that are left still pin their revisions, so the view has their rows.
+            self.source = Some(ViewSource::open(&self.handle, &self.reads.state, self.charge.connection())?);
+        }
+        match (&self.source, self.source.as_ref().map(|_| cursor.places())) {
+            (Some(source), Some(places)) if places.unread() > 0 => match self.charge.remainders.last_mut() {
+                Some(last) if last.slot == *slot => last.chunks.push_back(places),
+                _ => self.charge.remainders.push(Remainder {
+                    slot: *slot,
+                    chunks: [places].into(),
+                    source: source.clone(),
+                }),
+            },
+            (Some(_), _) => {}
+            (None, _) if self.current.kvs.is_empty() => self.current.kvs = chunk.kvs,
+            (None, _) => self.current.kvs.extend(chunk.kvs),
+        }
+        let Some(tail) = chunk.tail else { return Ok(false) };
+        let kvs = std::mem::take(&mut self.current.kvs);
+        self.found.push((
+            *slot,
+            RangeResponse { revision: tail.revision, kvs, more: tail.more, count: tail.count },
+        ));
+        self.reads.cursors.pop_front();
+        Ok(self.source.is_none() && bytes <= chunk_bytes / STEP_RANGES_MAX)
+    }
+}
+
+impl<R: Runtime> Handle<R> {
+    /// Reads ranges to their ends. `charge` gets the key-values that the responses lack.
+    pub(super) async fn gather(
+        &self,
+        reads: Reads<R>,
+        charge: &mut Charge,
+    ) -> Result<Vec<(usize, RangeResponse)>, Refusal> {
+        let done = Gathering::begin(self, reads, charge.take(), true).await?.run(Gathering::read).await?;
+        *charge = done.charge;
+        let places =
+            charge.remainders.iter().flat_map(|remainder| &remainder.chunks).map(Places::memory).sum();
+        charge.plan.take_if(|plan| {
+            plan.shrink_to(places);
+            places == 0
+        });
+        Ok(done.found)
+    }
+}
+
+struct ViewSource<R: Runtime> {
+    handle: Handle<R>,
+    view: Arc<BackendView<R>>,
+    connection: Connection,
+}
+
+impl<R: Runtime> ViewSource<R> {
+    fn open(
+        handle: &Handle<R>,
+        state: &State<R::Backend>,
+        connection: &Connection,
+    ) -> Result<Arc<Self>, Fault> {
+        let view = Arc::new(state.tables().snapshot()?);
+        Ok(Arc::new(Self { handle: handle.clone(), view, connection: connection.clone() }))
+    }
+}
+
+impl<R: Runtime> Source for ViewSource<R> {
+    fn read(
+        &self,
+        mut places: Places,
+        number: u8,
+        bytes_max: usize,
+    ) -> BoxFuture<'_, Result<(Places, Bytes), Refusal>> {
+        let view = self.view.clone();
+        let read = move || {
+            Some(places.read(&*view, number, bytes_max).map(|bytes| (std::mem::take(&mut places), bytes)))
+        };
+        Box::pin(async move {
+            let read = self.handle.shared.readers.pieces.run(self.connection.clone().into(), read).await?;
+            self.handle.checked(read.map_err(Into::into))
+        })
+    }
+}

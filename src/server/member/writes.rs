@@ -1,0 +1,197 @@
+//! A client's write on the member that responds: its quotas, its turn in the window, its proposal, and its ranges.
+
+use std::{pin::pin, time::Duration};
+
+use bytes::Bytes;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+
+use super::{context::Handle, deferred_reads::Reads, stats::During};
+use crate::{
+    auth::Who,
+    error::Refusal,
+    mvcc::{CompareTarget, Op, OpResponse, TxnRequest},
+    node::{Answer, Request},
+    runtime::{Clock as _, Runtime},
+    server::api::{self, Charge, Connection, Header, Permit, Stage, Timer, WriteError, observe::notes},
+    state::{Command, Reply},
+    types::{KeyRange, RangeEnd},
+};
+
+/// What an operation costs besides its bytes, and each key that it makes all members visit.
+const OPERATION_COST: usize = 256;
+const KEY_COST: usize = 64;
+
+/// After this time a write gives up its place in the window: it may have been lost with a leader.
+const PLACE_MAX: Duration = Duration::from_secs(1);
+
+/// What a write holds until it is applied.
+pub(super) struct Admitted {
+    cost: usize,
+    place: Permit,
+    quotas: Vec<OwnedSemaphorePermit>,
+}
+
+/// Whether a proposal has failed. One that was applied and refused has not.
+fn has_failed(answer: &Result<Answer, Refusal>) -> bool {
+    matches!(answer, Err(Refusal::Timeout | Refusal::DeadlineExceeded | Refusal::Stopped))
+}
+
+/// Whether the response to a command may have key-values.
+fn may_read(command: &Command) -> bool {
+    match command {
+        Command::Put(put) => put.prev_kv,
+        Command::Delete(delete) => delete.prev_kv,
+        other => matches!(other, Command::Txn(_)),
+    }
+}
+
+impl<R: Runtime> Handle<R> {
+    /// Proposes an encoded request, and waits until it is applied here.
+    pub(crate) async fn submit(&self, id: u64, payload: Bytes) -> Result<Answer, Refusal> {
+        let stats = &self.shared.stats;
+        let _pending = During::of(&stats.proposals_pending);
+        let answer = self.shared.ask(|waiter| Request::Propose { id, payload, waiter }).await;
+        if has_failed(&answer) {
+            stats.proposals_failed.add(1);
+        }
+        answer
+    }
+
+    pub(super) async fn write(
+        &self,
+        who: Who,
+        command: Command,
+        charge: &mut Charge,
+    ) -> Result<(Reply, Header), WriteError> {
+        let timer = Timer::request(self, command.name());
+        let quotas = match self.shared.state().store().has_quotas() {
+            true => Box::pin(self.in_time(self.check_quotas(&who, &command))).await??,
+            false => Vec::new(),
+        };
+        let admitted =
+            Admitted { quotas, ..self.admit(&who.user, charge.connection(), self.cost(&command)).await? };
+        // Without these a member never gets ready, however small its limit is.
+        let is_own = matches!(command, Command::SetMemberAttributes { .. } | Command::SetClusterVersion(_));
+        let reads = may_read(&command);
+        let (id, payload) = self.shared.encode(who, command);
+        if !is_own && payload.len() > self.shared.settings.limits.request_bytes_max {
+            return Err(Refusal::RequestTooLarge.into());
+        }
+        let expected = reads.then(|| self.shared.deferred.expect(id));
+        let _logged = self.shared.stats.logged.note(id);
+        api::passed(Stage::Propose);
+        notes::awaits(Stage::Commit);
+        let answer = self.submit_admitted(id, payload, admitted).await;
+        if !has_failed(&answer) {
+            self.shared.stats.logged.answered(id);
+            timer.succeeded();
+        }
+        let Answer::Applied(mut reply, revision) = answer? else { return Err(Refusal::Stopped.into()) };
+        if let Some(reads) = expected.and_then(|expected| expected.take()) {
+            reply = Box::pin(self.complete(reply, reads, charge)).await?;
+        }
+        Ok((reply, Header { revision, ..self.shared.header() }))
+    }
+
+    /// Waits for a place in the window.
+    pub(super) async fn admit(
+        &self,
+        user: &str,
+        connection: &Connection,
+        cost: usize,
+    ) -> Result<Admitted, Refusal> {
+        let pool = &self.shared.window.pool;
+        let place = match pool.try_acquire(connection, cost) {
+            Some(place) => place,
+            None => Box::pin(self.in_time(pool.acquire(user, connection, cost))).await?,
+        };
+        Ok(Admitted { cost, place, quotas: Vec::new() })
+    }
+
+    /// Gives up on a write that could not be proposed within the request timeout.
+    async fn in_time<T>(&self, wait: impl Future<Output = T>) -> Result<T, Refusal> {
+        let (clock, timeout) = (self.shared.runtime.clock(), self.shared.settings.request_timeout_ms());
+        tokio::select! {
+            biased;
+            done = wait => Ok(done),
+            () = clock.sleep(Duration::from_millis(timeout)) => {
+                Err(self.known_leader().map_or(Refusal::DeadlineExceeded, |_| Refusal::TooManyRequests))
+            }
+        }
+    }
+
+    /// [`Self::submit`], in a task if others wait for what the write holds: a client that leaves takes nothing out of the log.
+    pub(super) async fn submit_admitted(
+        &self,
+        id: u64,
+        payload: Bytes,
+        admitted: Admitted,
+    ) -> Result<Answer, Refusal> {
+        if !admitted.place.is_pooled() && admitted.quotas.is_empty() {
+            return self.submit(id, payload).await;
+        }
+        let (handle, (reply, replied)) = (self.clone(), oneshot::channel());
+        self.shared.runtime.spawn(async move {
+            let (Admitted { cost, place, quotas }, clock) = (admitted, handle.shared.runtime.clock());
+            let (proposed, mut submitted) = (clock.now(), pin!(handle.submit(id, payload)));
+            let prompt = tokio::select! { biased; answer = &mut submitted => Some(answer), () = clock.sleep(PLACE_MAX) => None };
+            if matches!(prompt, Some(Ok(_))) && place.is_pooled() {
+                handle.shared.window.observe(cost, proposed, clock.now());
+            }
+            drop(place);
+            let answer = if let Some(answer) = prompt { answer } else { submitted.await };
+            drop((quotas, reply.send(answer)));
+        });
+        replied.await.map_err(|_| Refusal::Stopped)?
+    }
+
+    /// Reads the key-values that a reply lacks.
+    async fn complete(&self, reply: Reply, reads: Reads<R>, charge: &mut Charge) -> Result<Reply, Refusal> {
+        // The write is done, so no error may say that it was refused.
+        let found = self
+            .gather(reads, charge)
+            .await
+            .map_err(|refusal| if refusal == Refusal::Stopped { refusal } else { Refusal::Timeout })?;
+        let mut response = reply.into_operation().ok_or(Refusal::Stopped)?;
+        let mut operations = response.operations();
+        for (slot, found) in found {
+            match &mut *operations[slot] {
+                OpResponse::Range(range) => *range = found,
+                write => write.extend(found.kvs),
+            }
+        }
+        Ok(Reply::of_operation(response))
+    }
+
+    /// About how long a command keeps the log and the apply workers busy, in bytes of values.
+    fn cost(&self, command: &Command) -> usize {
+        OPERATION_COST
+            + match command {
+                Command::Put(put) => put.key.len() + put.value.len(),
+                Command::Delete(delete) => self.cost_of_visit(&delete.range),
+                Command::Txn(txn) => self.cost_of_txn(txn),
+                _ => 0,
+            }
+    }
+
+    fn cost_of_txn(&self, txn: &TxnRequest) -> usize {
+        let operations = txn.success.iter().chain(&txn.failure).map(|op| match op {
+            Op::Put(put) => OPERATION_COST + put.key.len() + put.value.len(),
+            Op::Delete(delete) => OPERATION_COST + self.cost_of_visit(&delete.range),
+            Op::Txn(nested) => self.cost_of_txn(nested),
+            Op::Range(range) => range.range.start.len(),
+            Op::Missing => 0,
+        });
+        let compares = txn.compare.iter().map(|compare| match &compare.target {
+            CompareTarget::Value(value) => value.len() + self.cost_of_visit(&compare.range),
+            _ => self.cost_of_visit(&compare.range),
+        });
+        operations.chain(compares).sum()
+    }
+
+    fn cost_of_visit(&self, range: &KeyRange) -> usize {
+        let keys =
+            if range.end == RangeEnd::Single { 1 } else { self.shared.state().store().count_now(range) };
+        range.start.len() + keys * KEY_COST
+    }
+}

@@ -1,0 +1,85 @@
+//! The log entry that sets or removes the quota of a prefix, and the row that keeps it.
+//!
+//! As with a [check](super::Check), the entry publishes a member's attributes, followed by a field that etcd and release 3
+//! skip. The rows are outside the state hash, so those can share the cluster. Backups have the rows, and etcd ignores them.
+//!
+//! ```text
+//!   field   keys u64 | bytes u64 | prefix         big endian; all ones for no limit
+//!   row     kontikiQuota/<prefix> ─▶ keys u64 | bytes u64
+//! ```
+
+use bytes::{Buf as _, Bytes};
+
+use crate::{
+    auth::codec::{Field, take_field},
+    error::Fault,
+    mvcc::{QuotaLimits, Store},
+    table::{Batch, Scan, Table, Tables},
+    varint::put_varint,
+};
+
+/// The number of the field in etcd's `InternalRaftRequest`.
+const FIELD: u64 = 1_000_011;
+
+/// What the keys of the rows in [`Table::Meta`] begin with.
+pub(crate) const QUOTA_ROWS: &[u8] = b"kontikiQuota/";
+
+/// Without any limit, it removes the quota.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct QuotaChange {
+    pub prefix: Bytes,
+    pub limits: QuotaLimits,
+}
+
+fn encode(limits: QuotaLimits) -> Vec<u8> {
+    [limits.keys, limits.bytes].map(|limit| limit.unwrap_or(u64::MAX).to_be_bytes()).concat()
+}
+
+fn take_limits(bytes: &mut &[u8]) -> Option<QuotaLimits> {
+    let mut next = || bytes.try_get_u64().ok().map(|limit| (limit != u64::MAX).then_some(limit));
+    Some(QuotaLimits { keys: next()?, bytes: next()? })
+}
+
+impl QuotaChange {
+    /// Adds the change to an encoded request that sets a member's attributes.
+    pub fn append_to(&self, request: &[u8]) -> Bytes {
+        let (mut out, limits) = (request.to_vec(), encode(self.limits));
+        put_varint(&mut out, FIELD << 3 | 2);
+        put_varint(&mut out, (limits.len() + self.prefix.len()) as u64);
+        [&out[..], &limits, &self.prefix].concat().into()
+    }
+
+    /// The change in such a request, if it has one.
+    pub fn of(mut request: &[u8]) -> Option<Self> {
+        std::iter::from_fn(|| take_field(&mut request)).find_map(|field| {
+            let (FIELD, Field::Bytes(mut bytes)) = field else { return None };
+            Some(Self { limits: take_limits(&mut bytes)?, prefix: Bytes::copy_from_slice(bytes) })
+        })
+    }
+
+    pub(super) fn apply(&self, store: &Store<impl Tables>, batch: &mut Batch) {
+        let key = [QUOTA_ROWS, &self.prefix].concat();
+        match store.set_quota(&self.prefix, self.limits) {
+            true if self.limits == QuotaLimits::default() => batch.delete(Table::Meta, key),
+            true => batch.put(Table::Meta, key, encode(self.limits)),
+            false => {}
+        }
+    }
+}
+
+/// Gives a store that was just opened the quotas of its tables.
+pub(super) fn load(tables: &impl Tables, store: &Store<impl Tables>) -> Result<(), Fault> {
+    let mut quotas = Vec::new();
+    tables.scan(Table::Meta, QUOTA_ROWS, None, &mut |key, mut row| {
+        let Some(prefix) = key.strip_prefix(QUOTA_ROWS) else { return Ok(Scan::Stop) };
+        quotas.push((
+            prefix.to_vec(),
+            take_limits(&mut row).ok_or_else(|| Table::Meta.unreadable(key, "invalid quota"))?,
+        ));
+        Ok(Scan::Continue)
+    })?;
+    for (prefix, limits) in quotas {
+        store.set_quota(&prefix, limits);
+    }
+    Ok(())
+}
