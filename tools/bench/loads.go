@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -50,7 +51,10 @@ var loads = []load{
 }
 
 func loadNames() []string {
-	names := []string{kubernetesLoad}
+	return slices.Concat([]string{kubernetesLoad}, requestLoadNames(), []string{neighbourLoad})
+}
+
+func requestLoadNames() (names []string) {
 	for _, l := range loads {
 		names = append(names, l.name)
 	}
@@ -69,11 +73,16 @@ func repeat(send func(context.Context, *clientv3.Client) error) func(context.Con
 
 // fill writes keys in transactions of at most 100 puts and about a MiB, and returns the last revision.
 func fill(ctx context.Context, client *clientv3.Client, keys int, value string) (revision int64, err error) {
-	batch := min(100, max(1, mib/(len(value)+1)))
+	return fillWith(ctx, client, keys, func() string { return value })
+}
+
+// fillWith is fill with a value for each key. All values have the same size.
+func fillWith(ctx context.Context, client *clientv3.Client, keys int, value func() string) (revision int64, err error) {
+	batch := min(100, max(1, mib/(len(value())+1)))
 	for first := 0; first < keys; first += batch {
 		var puts []clientv3.Op
 		for i := range min(batch, keys-first) {
-			puts = append(puts, clientv3.OpPut(smallKey(first+i), value))
+			puts = append(puts, clientv3.OpPut(smallKey(first+i), value()))
 		}
 		response, err := client.Txn(ctx).Then(puts...).Commit()
 		if err != nil {

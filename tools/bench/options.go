@@ -33,6 +33,7 @@ type options struct {
 	members                 []int
 	rounds, port            int
 	objects, size, updates  int
+	neighbourKeys           int
 	duration, timeout       time.Duration
 	etcdFlags, kontikiFlags string
 	json, svg               string
@@ -64,14 +65,15 @@ func parseOptions(args []string) (*options, error) {
 	kontiki := flags.String("kontiki", "", "`path` of Kontiki; if empty, only etcd is measured")
 	flags.StringVar(&o.etcdFlags, "etcd-flags", "", "more `flags` for etcd, separated by spaces")
 	flags.StringVar(&o.kontikiFlags, "kontiki-flags", "", "more `flags` for Kontiki, separated by spaces")
-	loads := flags.String("loads", strings.Join(loadNames(), ","), "`list` of loads; \"requests\" is all but kubernetes")
+	loads := flags.String("loads", strings.Join(loadNames(), ","), "`list` of loads; \"requests\" is all but kubernetes and neighbour")
 	members := flags.String("members", "1,3", "`list` of cluster sizes")
 	flags.IntVar(&o.rounds, "rounds", 2, "runs of each load on each server")
-	flags.DurationVar(&o.duration, "duration", 3*time.Second, "measured time of a load of small requests")
+	flags.DurationVar(&o.duration, "duration", 3*time.Second, "measured time of a load of small requests, and beside each neighbour")
 	phases := flags.String("phases", strings.Join(phaseNames(), ","), "kubernetes: `list` of phases; create always runs")
 	flags.IntVar(&o.objects, "objects", 30_000, "kubernetes: number of objects")
 	flags.IntVar(&o.size, "size", 4096, "kubernetes: bytes of an object")
 	flags.IntVar(&o.updates, "updates", 60_000, "kubernetes: number of updates")
+	flags.IntVar(&o.neighbourKeys, "keys", 200_000, "neighbour: number of keys that are listed and deleted")
 	flags.DurationVar(&o.timeout, "timeout", defaultTimeout, "limit for one run")
 	flags.IntVar(&o.port, "port", defaultPort, "first port on 127.0.0.1; each member takes three")
 	flags.StringVar(&o.json, "json", "", "`file` for the results of all runs")
@@ -81,7 +83,7 @@ func parseOptions(args []string) (*options, error) {
 	}
 
 	var loadsErr, phasesErr error
-	o.loads, loadsErr = choose("load", strings.ReplaceAll(*loads, "requests", strings.Join(loadNames()[1:], ",")), loadNames())
+	o.loads, loadsErr = choose("load", strings.ReplaceAll(*loads, "requests", strings.Join(requestLoadNames(), ",")), loadNames())
 	o.phases, phasesErr = choose("phase", *phases, phaseNames())
 	serversErr := o.findServers(*etcd, *kontiki, func(path string) []string { return []string{path} })
 	return o, errors.Join(loadsErr, phasesErr, o.parseMembers(*members), o.checkNumbers(), serversErr)
@@ -119,8 +121,8 @@ func (o *options) checkNumbers() error {
 	if o.objects < workers {
 		return fmt.Errorf("-objects must be at least %d, one for each client", workers)
 	}
-	if min(o.rounds, o.size, o.updates, o.port) < 1 || min(o.duration, o.timeout) <= 0 {
-		return errors.New("-rounds, -size, -updates, -port, -duration and -timeout must be positive")
+	if min(o.rounds, o.size, o.updates, o.neighbourKeys, o.port) < 1 || min(o.duration, o.timeout) <= 0 {
+		return errors.New("-rounds, -size, -updates, -keys, -port, -duration and -timeout must be positive")
 	}
 	return nil
 }
@@ -170,6 +172,8 @@ func (o *options) setup(load string, members int) setup {
 	switch load {
 	case kubernetesLoad:
 		s.Objects, s.Size, s.Updates = o.objects, o.size, o.updates
+	case neighbourLoad:
+		s.NeighbourKeys = o.neighbourKeys
 	case restartLoad:
 		s.Keys, s.Size = o.objects, o.size
 	}

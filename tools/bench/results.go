@@ -22,32 +22,38 @@ const (
 	residentMemory  column = "RSS MiB"
 	peakMemory      column = "peak anonymous MiB"
 	mebibytes       column = "MiB"
+
+	neighbourThroughput column = "neighbour's ops/s"
 )
 
-var columns = []column{throughput, cpuPerOperation, elapsed, cpuTime, p50, p99, maxLatency, residentMemory, peakMemory, mebibytes}
+var columns = []column{
+	throughput, cpuPerOperation, elapsed, cpuTime, p50, p99, maxLatency, residentMemory, peakMemory, mebibytes, neighbourThroughput,
+}
 
 type figures map[column]float64
 
 // A setup is what runs must have in common to share a table.
 type setup struct {
-	Members      int    `json:"members"`
-	Size         int    `json:"size"`
-	Objects      int    `json:"objects,omitempty"` // of the kubernetes load
-	Keys         int    `json:"keys,omitempty"`    // of the restart load
-	Updates      int    `json:"updates,omitempty"`
-	EtcdFlags    string `json:"etcd_flags,omitempty"`
-	KontikiFlags string `json:"kontiki_flags,omitempty"`
+	Members       int    `json:"members"`
+	Size          int    `json:"size"`
+	Objects       int    `json:"objects,omitempty"` // of the kubernetes load
+	Keys          int    `json:"keys,omitempty"`    // of the restart load
+	NeighbourKeys int    `json:"neighbour_keys,omitempty"`
+	Updates       int    `json:"updates,omitempty"`
+	EtcdFlags     string `json:"etcd_flags,omitempty"`
+	KontikiFlags  string `json:"kontiki_flags,omitempty"`
 }
 
 // A run is one load on one fresh cluster. If it failed, it has the rows that were complete.
 type run struct {
-	Setup        setup  `json:"setup"`
-	Load         string `json:"load"`
-	Server       string `json:"server"`
-	Version      string `json:"version"`
-	Rows         []row  `json:"rows"`
-	FailedWrites int    `json:"failed_writes,omitempty"` // of the steady writer
-	Error        string `json:"error,omitempty"`
+	Setup          setup  `json:"setup"`
+	Load           string `json:"load"`
+	Server         string `json:"server"`
+	Version        string `json:"version"`
+	Rows           []row  `json:"rows"`
+	FailedWrites   int    `json:"failed_writes,omitempty"`   // of the steady writer
+	FailedRequests int    `json:"failed_requests,omitempty"` // of the neighbours
+	Error          string `json:"error,omitempty"`
 }
 
 type row struct {

@@ -22,7 +22,7 @@ type cell struct {
 	server string
 }
 
-// summarize groups runs by setup: the kubernetes load by size, and then the small requests.
+// summarize groups runs by setup: the kubernetes load by size, the small requests, and then the neighbours.
 func summarize(runs []run) (summaries []*summary) {
 	names := loadNames()
 	runs = slices.SortedStableFunc(slices.Values(runs), func(a, b run) int {
@@ -39,7 +39,7 @@ func summarize(runs []run) (summaries []*summary) {
 		if (a.Objects == 0) != (b.Objects == 0) {
 			return cmp.Compare(b.Objects, a.Objects)
 		}
-		return cmp.Or(cmp.Compare(a.Objects, b.Objects), cmp.Compare(a.Members, b.Members))
+		return cmp.Or(cmp.Compare(a.Objects, b.Objects), cmp.Compare(a.NeighbourKeys, b.NeighbourKeys), cmp.Compare(a.Members, b.Members))
 	})
 	return summaries
 }
@@ -60,6 +60,9 @@ func (s *summary) add(r run) {
 	}
 	if r.FailedWrites > 0 {
 		s.notes = append(s.notes, fmt.Sprintf("In a run on %s, %d of the steady writes failed.", r.Server, r.FailedWrites))
+	}
+	if r.FailedRequests > 0 {
+		s.notes = append(s.notes, fmt.Sprintf("In a run on %s, %d of the neighbours' requests failed.", r.Server, r.FailedRequests))
 	}
 }
 

@@ -10,9 +10,12 @@ func markdown(summaries []*summary) string {
 	var out strings.Builder
 	for _, s := range summaries {
 		fmt.Fprintf(&out, "### %s, %s\n\n%s\n\n", s.title(), countMembers(s.Members), s.caption())
-		if s.Objects == 0 {
+		switch {
+		case s.NeighbourKeys > 0:
+			out.WriteString(s.table("a small write beside", columns))
+		case s.Objects == 0:
 			out.WriteString(s.table("load", columns))
-		} else {
+		default:
 			out.WriteString(s.table("phase", []column{elapsed, cpuTime, p99, maxLatency, peakMemory}))
 			out.WriteString(s.table("size", []column{mebibytes}))
 		}
@@ -24,6 +27,9 @@ func markdown(summaries []*summary) string {
 }
 
 func (s setup) title() string {
+	if s.NeighbourKeys > 0 {
+		return fmt.Sprintf("Neighbours: %s keys of %s", thousands(s.NeighbourKeys), byteSize(s.Size))
+	}
 	if s.Keys > 0 {
 		return fmt.Sprintf("Restart: %s keys of %s", thousands(s.Keys), byteSize(s.Size))
 	}
