@@ -9,6 +9,7 @@ import { Card, Loaded, Notice, Page, Table } from "../ui";
 import { Activity } from "./Activity";
 import { COLUMNS } from "./columns";
 import { getOverview, type Overview, POLL_MILLIS, type Problem } from "./overview";
+import { Quotas } from "./Quotas";
 import { merge, type Samples, secondsMissing } from "./series";
 import { Backup, Certificates, Checks } from "./Upkeep";
 import "./cluster.css";
@@ -21,6 +22,7 @@ const PAGE_FOR: Record<string, "Members" | "Usage"> = {
   learner_ready: "Members",
   no_space: "Usage",
   near_quota: "Usage",
+  near_prefix_quota: "Usage",
   slow_requests: "Usage",
 };
 
@@ -43,7 +45,7 @@ function useOverview(): Polled<{ overview: Overview; samples: Samples }> {
 /** Sets commands and flags as code. */
 function Advice({ text }: { text: string }) {
   const code =
-    /(--[a-z][a-z-]+(?: existing)?|kontiki ctl (?:top|alarm disarm|compaction \w+|member promote \w+))/;
+    /(--[a-z][a-z-]+(?: existing)?|kontiki ctl (?:top|quota \w+|alarm disarm|compaction \w+|member promote \w+))/;
   const parts = escapeText(text).split(code);
   return <>{parts.map((part, index) => (index % 2 ? <code key={index}>{part}</code> : part))}</>;
 }
@@ -109,6 +111,7 @@ export function ClusterPage() {
                 rowKey={(member) => member.id}
               />
             </Card>
+            <Quotas overview={overview} />
             <Activity overview={overview} samples={samples} />
             <div class="grid">
               <Backup overview={overview} />

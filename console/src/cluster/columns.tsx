@@ -1,13 +1,11 @@
 // The columns of a table of members.
 import { useSession } from "../api/session";
 import { escapeText } from "../lib/bytes";
-import { formatBytes, formatDuration, formatId, formatPercent, plural } from "../lib/format";
-import { Badge, type Column, Meter, Name } from "../ui";
+import { formatBytes, formatDuration, formatId, plural } from "../lib/format";
+import { Badge, type Column, Name } from "../ui";
 import { labelOf, type MemberState, neverStarted } from "./overview";
+import { QuotaUse } from "./QuotaUse";
 import "./columns.css";
-
-/** From this share of the quota on, the member reports a problem. */
-const NEARLY_FULL = 0.8;
 
 const UNKNOWN = <span class="muted">–</span>;
 
@@ -62,18 +60,8 @@ function Version({ member: { runs_etcd, etcd_version, kontiki_version, report } 
 
 function Size({ member: { report } }: { member: MemberState }) {
   if (!report) return UNKNOWN;
-  const used = formatBytes(report.used_bytes);
-  if (!report.quota_bytes) return <span class="nowrap">{used}, no quota</span>;
-  const share = Number(report.used_bytes ?? 0) / Number(report.quota_bytes);
-  const tone = share >= 1 ? "danger" : share >= NEARLY_FULL ? "warning" : "info";
-  return (
-    <div class="quota" title={`${formatBytes(report.size_bytes)} on the disk`}>
-      <span class="nowrap">
-        {used} <span class="muted">of {formatBytes(report.quota_bytes)}</span>
-      </span>
-      <Meter share={share} tone={tone} label={`${formatPercent(share)} of the quota`} />
-    </div>
-  );
+  const title = `${formatBytes(report.size_bytes)} on the disk`;
+  return <QuotaUse used={report.used_bytes} limit={report.quota_bytes} format={formatBytes} title={title} />;
 }
 
 function lagOf({ lag_known, lag_entries }: MemberState) {

@@ -1,6 +1,7 @@
 // The messages of proto/overview.proto, as the JSON gateway writes them, and the calls for them.
 import { call } from "../api/client";
 import type { Header, Int64 } from "../api/types";
+import type { Base64 } from "../lib/bytes";
 import { formatId } from "../lib/format";
 
 export interface Overview {
@@ -13,6 +14,16 @@ export interface Overview {
   backup?: BackupState;
   unix_seconds: Int64;
   sample_seconds: number;
+  quotas?: PrefixQuota[];
+}
+
+export interface PrefixQuota {
+  prefix?: Base64;
+  /** Omitted for no limit. */
+  max_bytes?: Int64;
+  max_keys?: Int64;
+  used_bytes?: Int64;
+  used_keys?: Int64;
 }
 
 export interface Problem {

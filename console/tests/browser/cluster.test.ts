@@ -95,3 +95,31 @@ test("with auth on and no quorum, anybody sees why, and only root sees names", a
   await expect(anybody.getByRole("main")).not.toContainText(/m2|127\.0\.0\.1/);
   await screenshots(anybody, "cluster-restricted");
 });
+
+test("quotas by prefix are shown once they exist, the fullest first, and as text", async ({
+  page,
+  start,
+}) => {
+  const prefix = "/<img src=x onerror=alert(1)>\u202e/";
+  const cluster = await start({ flags });
+  const quotas = page.getByRole("table", { name: "Quotas" }).getByRole("row");
+  await page.goto(cluster.console());
+  await expect(problems(page)).toHaveText("The cluster is healthy.");
+  await expect(quotas).toHaveCount(0);
+
+  await cluster.ctl("quota", "set", "", "--bytes=1MiB");
+  await cluster.ctl("quota", "set", prefix, "--bytes=100KiB", "--keys=5");
+  await cluster.ctl("quota", "set", "/closed/", "--keys=0");
+  for (const name of "abcd") await cluster.put(prefix + name, "x".repeat(10_000));
+  await expect(quotas).toHaveText([
+    /Prefix/,
+    /^\/closed\/.*no quota0 of 0$/,
+    /^\/<img src=x onerror=alert\(1\)>\\u\{202e\}\/.* of 100 KiB4 of 5$/,
+    /^all keys.* of 1 MiB4, no quota$/,
+  ]);
+  await expect(quotas.nth(1).getByRole("meter")).toHaveAttribute("aria-valuenow", "100");
+  await expect(quotas.nth(2).getByRole("meter").last()).toHaveAttribute("aria-valuenow", "80");
+  await expect(problems(page)).toContainText("/<img src=x");
+  await expect(page.locator("main img")).toHaveCount(0);
+  await screenshots(page, "cluster-quotas");
+});
