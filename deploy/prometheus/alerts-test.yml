@@ -106,3 +106,56 @@ tests:
           - {labels: '{alertname="KontikiMemberDamaged", job="stays", instance="1"}', value: 1}
           - {labels: '{alertname="KontikiCorruptAlarm", job="stays", alarm_type="CORRUPT"}', value: 1}
       - {expr: *firing, eval_time: 25h, exp_samples: []}
+
+  - name: a prefix near its quota has one alert, with its name if the metrics have it
+    interval: 1m
+    input_series:
+      - {series: 'kontiki_prefix_quota_limit{job="named", instance="1", prefix="/a/", resource="keys"}', values: 100x20}
+      - {series: 'kontiki_prefix_quota_used{job="named", instance="1", prefix="/a/", resource="keys"}', values: 79x9 80x10}
+      - {series: 'kontiki_prefix_quota_limit{job="named", instance="1", prefix="/a/", resource="bytes"}', values: 9000x20}
+      - {series: 'kontiki_prefix_quota_used{job="named", instance="1", prefix="/a/", resource="bytes"}', values: 900x20}
+      - {series: 'kontiki_quota_max_used_ratio{job="named", instance="1"}', values: 0.79x9 0.8x10}
+      - {series: 'kontiki_quota_max_used_ratio{job="hidden", instance="1"}', values: 0.79x9 0.8x10}
+      - {series: 'kontiki_quota_max_used_ratio{job="hidden", instance="2"}', values: 0.79x9 0.8x10}
+      - {series: 'kontiki_prefix_quota_limit{job="zero", instance="1", prefix="/b/", resource="keys"}', values: _x10 0x10}
+      - {series: 'kontiki_prefix_quota_used{job="zero", instance="1", prefix="/b/", resource="keys"}', values: _x10 0x10}
+      - {series: 'kontiki_quota_max_used_ratio{job="zero", instance="1"}', values: 0x9 1x10}
+      - {series: 'kontiki_quota_max_used_ratio{job="compacted", instance="1"}', values: 0.5x9 0.9x3 0.5x6}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 13m, exp_samples: []}
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{alertname="KontikiPrefixQuotaNearlyFull", job="named", prefix="/a/", resource="keys"}', value: 1}
+          - {labels: '{alertname="KontikiPrefixQuotaNearlyFull", job="hidden"}', value: 1}
+          - {labels: '{alertname="KontikiPrefixQuotaNearlyFull", job="zero", prefix="/b/", resource="keys"}', value: 1}
+
+  - name: a refusal by any member counts for ten minutes, and a restart is no refusal
+    interval: 1m
+    input_series:
+      - {series: 'kontiki_quota_refusals_total{job="refuses", instance="1"}', values: 0x20}
+      - {series: 'kontiki_quota_refusals_total{job="refuses", instance="2"}', values: 0x4 1x15}
+      - {series: 'kontiki_quota_refusals_total{job="restarts", instance="1"}', values: 7x4 0x15}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 4m, exp_samples: []}
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="KontikiPrefixQuotaRefusesWrites", job="refuses"}', value: 1}
+      - {expr: *firing, eval_time: 16m, exp_samples: []}
+
+  - name: the fullest member counts for the backend's quota, unless the quota is off
+    interval: 1m
+    input_series:
+      - {series: 'etcd_server_quota_backend_bytes{job="fills", instance="1"}', values: 1000x20}
+      - {series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="fills", instance="1"}', values: 700+10x20}
+      - {series: 'etcd_server_quota_backend_bytes{job="fills", instance="2"}', values: 8000x20}
+      - {series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="fills", instance="2"}', values: 700+10x20}
+      - {series: 'etcd_server_quota_backend_bytes{job="off", instance="1"}', values: 0x20}
+      - {series: 'etcd_mvcc_db_total_size_in_use_in_bytes{job="off", instance="1"}', values: 700+10x20}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 13m, exp_samples: []}
+      - expr: *firing
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{alertname="KontikiBackendQuotaNearlyFull", job="fills"}', value: 1}

@@ -1,4 +1,4 @@
-# Alerts for Kontiki's backups, scrubber and repairs: add this file to Prometheus's rule_files.
+# Alerts for Kontiki's backups, scrubber, repairs and quotas: add this file to Prometheus's rule_files.
 #
 # A cluster is the targets whose labels are equal but for `instance` and `pod`. So give each cluster its own `job`, or any
 # other label. If your members differ in more labels, such as `node`, add those to each `without`.
@@ -94,3 +94,32 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Writes are refused. Once no member has the damaged data, run `kontiki ctl alarm disarm`.
+
+  - name: kontiki-quotas
+    rules:
+      # With authentication on, the metrics name no prefixes by default. The cluster then has one alert, without those labels.
+      # A limit of 0 counts as reached, as in kontiki_quota_max_used_ratio.
+      - alert: KontikiPrefixQuotaNearlyFull
+        expr: |
+          max without (instance, pod) (
+            kontiki_prefix_quota_used / (kontiki_prefix_quota_limit > 0) or (kontiki_prefix_quota_limit == 0) + 1
+          ) >= 0.8
+            or ignoring (prefix, resource) max without (instance, pod) (kontiki_quota_max_used_ratio) >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A prefix uses 80% or more of its quota. See `kontiki ctl quota list`; delete keys and compact, or raise the quota.
+
+      - alert: KontikiPrefixQuotaRefusesWrites
+        expr: sum without (instance, pod) (increase(kontiki_quota_refusals_total[10m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: Writes were refused for the quota of a prefix. The members' logs name the prefix and the user.
+
+      # Kontiki's quota counts the bytes in use, and is 0 if it is off. One full member stops the writes of all.
+      - alert: KontikiBackendQuotaNearlyFull
+        expr: max without (instance, pod) (etcd_mvcc_db_total_size_in_use_in_bytes / (etcd_server_quota_backend_bytes > 0)) >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A member uses 80% or more of --quota-backend-bytes. Delete keys and compact, or raise it, before writes are refused.
