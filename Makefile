@@ -48,7 +48,8 @@ quick-check: ## For a small change: rustfmt, clippy, the tests without processes
 
 test-ignored: ## The tests that need real etcd, Go, root or another program: tools/install-test-deps gets these
 	$(SETUP); ETCD_BIN="$${ETCD_BIN:-$$(tools/build-etcd)}"; export ETCD_BIN; \
-	cargo test --locked --workspace --tests --no-fail-fast -- --ignored; go test -C tools/bench .
+	cargo test --locked --workspace --tests --no-fail-fast -- --ignored; go test -C tools/bench .; \
+	KONTIKI_BIN="$$(realpath "$$CARGO_TARGET_DIR/debug/kontiki")" go test -C tests/go -count=1 ./apiserver
 
 # With the selection of `make test`; `cargo build` would build another binary, with other features.
 test-build:
