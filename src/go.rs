@@ -305,11 +305,11 @@ pub fn human_size(bytes: u64) -> String {
 /// so they may be replaced anywhere.
 pub(crate) fn json(value: &impl serde::Serialize) -> String {
     let json = serde_json::to_string(value).expect("failed to encode JSON");
-    json.replace('<', "\\u003c")
-        .replace('>', "\\u003e")
-        .replace('&', "\\u0026")
-        .replace('\u{2028}', "\\u2028")
-        .replace('\u{2029}', "\\u2029")
+    let escape = |json: String, letter: char| match json.contains(letter) {
+        true => json.replace(letter, &format!("\\u{:04x}", u32::from(letter))),
+        false => json,
+    };
+    ['<', '>', '&', '\u{2028}', '\u{2029}'].into_iter().fold(json, escape)
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use super::{
 use crate::{
     framed::{self, Broken, Frames},
     raft::{Entry, Payload},
-    state::{AlarmAction, Command, Request},
+    state::{AlarmAction, Command, QuotaChange, Request},
     types::{Index, Revision, Term},
     wire::command,
 };
@@ -71,10 +71,10 @@ fn needless(bytes: &Bytes) -> Option<u64> {
         | Command::LeaseRevoke { .. } => true,
         Command::Alarm { action, .. } => action != AlarmAction::Get,
         Command::Auth(action) => action.changes(),
+        Command::SetMemberAttributes { .. } => QuotaChange::of(bytes).is_some(),
         Command::Range(_)
         | Command::LeaseCheckpoint(_)
         | Command::SetClusterVersion(_)
-        | Command::SetMemberAttributes { .. }
         | Command::SetDowngrade { .. }
         | Command::Nothing => false,
     };

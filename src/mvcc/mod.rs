@@ -31,6 +31,8 @@
 mod check;
 mod compact;
 mod cursor;
+#[cfg(test)]
+mod deferred_tests;
 mod hash;
 mod hasher;
 mod history;

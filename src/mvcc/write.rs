@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use super::{
     Error, Leases,
     cursor::DeferredRead,
-    index::{Head, Size, past_end},
+    index::{Head, Size},
     request::{
         DeleteRequest, DeleteResponse, Event, KvBytes, Op, OpResponse, PutRequest, PutResponse, RangeRequest,
         RangeResponse, TxnRequest, TxnResponse,
@@ -22,11 +22,14 @@ use super::{
 use crate::{
     error::{Fault, Refusal},
     table::{Batch, Table, Tables},
-    types::{KeyRange, LeaseId, Revision, SubRevision},
+    types::{KeyRange, LeaseId, RangeEnd, Revision, SubRevision},
 };
 
 /// Panic message for a revision that is added to the key index out of order.
 const NEWEST: &str = "new revision is not above all revisions in the key index";
+
+/// A large deletion leaves room for so many more changes in its run, whose lists then need not be copied.
+const RUN_ENTRIES: usize = 64;
 
 /// Applies writes in order. It sees its own writes before they are published. It holds no lock between calls.
 pub struct Writer<'s, T: Tables> {
@@ -286,13 +289,18 @@ impl<T: Tables> Writer<'_, T> {
             false => Vec::new(),
         };
         let mut next = (!range.is_empty()).then(|| range.start.clone());
+        if range.end != RangeEnd::Single {
+            let keys = self.store.count_now(range);
+            applied.events.reserve(keys + RUN_ENTRIES);
+            applied.batch.writes.reserve(keys + RUN_ENTRIES);
+        }
         while let Some(start) = next {
             next = self.bury(range, &start, applied)?;
         }
         Ok(DeleteResponse { revision: applied.now(), deleted: (applied.changes - before).into(), prev_kvs })
     }
 
-    /// Deletes a chunk of the keys of `range`, from `start` on. Returns the key to go on with.
+    /// Deletes some of the keys of `range`, from `start` on. Returns the key to go on with.
     fn bury(
         &self,
         range: &KeyRange,
@@ -300,48 +308,27 @@ impl<T: Tables> Writer<'_, T> {
         applied: &mut Request<'_>,
     ) -> Result<Option<Bytes>, Error> {
         // One buffer has each key's row key and its event, which begins with the stored tombstone.
-        let (mut buffer, mut doomed, mut next) = (BytesMut::new(), Vec::new(), None);
-        let mut index = self.store.index_mut();
-        for (visited, entry) in
-            index.from(start).take_while(|entry| !past_end(range, entry.key())).enumerate()
-        {
-            if visited == self.store.options.chunk_keys_max {
-                next = Some(Bytes::copy_from_slice(entry.key()));
-                break;
-            }
-            if !entry.is_tombstone() {
-                let (main, sub) = applied.next()?;
-                let row = SubRevision { main, sub: sub.into() }.to_key(true);
-                let stored = KvRef { key: entry.key(), ..KvRef::default() };
-                let event = KvRef { modified: main, ..stored };
-                buffer.extend_from_slice(&row);
-                event.encode_into(&mut buffer);
-                let key = stored.encoded_len() - entry.key().len()..stored.encoded_len();
-                doomed.push((sub, entry.lease(), row.len(), event.encoded_len(), key));
-            }
-        }
-        let (mut buffer, main) = (Bytes::copy_from_slice(&buffer), applied.now());
-        for (sub, lease, row, kv, key) in doomed {
-            let (row, kv) = (buffer.split_to(row), buffer.split_to(kv));
+        let (mut buffer, mut doomed, main) = (BytesMut::new(), Vec::new(), applied.begin.next());
+        let next = self.store.index_mut().delete(range, start, main, |entry| {
+            let sub = applied.changes.saturating_add(doomed.len() as u32);
+            let row = SubRevision { main, sub: sub.into() }.to_key(true);
+            let stored = KvRef { key: entry.key(), ..KvRef::default() };
+            let (event, bytes) = (KvRef { modified: main, ..stored }, stored.encoded_len());
+            buffer.extend_from_slice(&row);
+            event.encode_into(&mut buffer);
+            doomed.push((entry.lease(), row.len(), event.encoded_len(), bytes - entry.key().len()..bytes));
+            (sub, Size::of(bytes))
+        });
+        let mut buffer = Bytes::copy_from_slice(&buffer);
+        for (lease, row, kv, key) in doomed {
+            let (row, kv, (_, sub)) = (buffer.split_to(row), buffer.split_to(kv), applied.next()?);
             let (stored, key) = (kv.slice(..key.end), kv.slice(key));
-            let (created, size) = (Revision(0), Size::of(stored.len()));
-            let head = Head {
-                main,
-                sub,
-                tombstone: true,
-                created,
-                version: 0,
-                lease: LeaseId(0),
-                size,
-                bytes: None,
-            };
-            index.push(&key, head).expect(NEWEST);
             move_lease(&key, lease, LeaseId(0), applied);
             applied.batch.put(Table::Rev, row, stored);
             let at = SubRevision { main, sub: sub.into() };
             applied.events.push(Event { key, deleted: true, at, kv: KvBytes(kv) });
         }
-        Ok(next)
+        Ok(next.map(Bytes::from))
     }
 
     /// Reads a range for the response, or leaves that to the member that responds.

@@ -21,6 +21,9 @@ use crate::{
 /// How many frames a stream gets before the next one has its turn.
 const TURN_FRAMES_MAX: usize = 16;
 
+/// While memory is full, so many bytes of previous values are read to find out whether they are held already.
+const TRIED_BYTES_MAX: usize = 2 << 20;
+
 impl Hub {
     /// Whether [`Hub::poll`] has something to do now.
     pub fn has_work(&self) -> bool {
@@ -99,12 +102,19 @@ impl Hub {
         let watch = self.streams.get(&key.stream).and_then(|stream| stream.watch(key.id));
         let (prev_kv, mut sent) =
             (watch.is_some_and(|watch| watch.prev_kv), Vec::with_capacity(events.len()));
+        let mut read = 0;
         for event in events {
+            if read > TRIED_BYTES_MAX && self.ledger.is_full() {
+                self.park(key.stream);
+                return Ok(None);
+            }
+            let known = self.previous.len();
             let replaced = prev_kv && (event.deleted || !event.kv.is_new());
             let prev_kv = if replaced { self.previous(&event, history)? } else { None };
+            read += prev_kv.as_ref().filter(|_| self.previous.len() > known).map_or(0, |kv| kv.0.len());
             sent.push(WatchEvent { deleted: event.deleted, kv: event.kv, prev_kv });
         }
-        let Some(stream) = self.streams.get_mut(&key.stream) else { return Ok(None) };
+        let Some(stream) = self.streams.get(&key.stream) else { return Ok(None) };
         if stream.stays_small(sent.len(), bytes_sent(&sent)) {
             return Ok(Some((sent, Holding::default())));
         }
@@ -112,9 +122,7 @@ impl Hub {
         if let Some(holding) = self.ledger.hold(kvs, self.ledger.bytes_max) {
             return Ok(Some((sent, holding)));
         }
-        self.parked.extend((!std::mem::replace(&mut stream.is_parked, true)).then_some(key.stream));
-        self.previous.clear();
-        self.reschedule(key.stream);
+        self.park(key.stream);
         Ok(None)
     }
 

@@ -39,6 +39,15 @@ impl Hub {
         self.streams.get(&id).filter(|stream| stream.is_counted()).map(Stream::bytes)
     }
 
+    /// Has a stream wait for memory.
+    pub(super) fn park(&mut self, id: StreamId) {
+        if self.streams.get_mut(&id).is_some_and(|stream| !std::mem::replace(&mut stream.is_parked, true)) {
+            self.parked.push_back(id);
+        }
+        self.previous.clear();
+        self.reschedule(id);
+    }
+
     pub(super) fn unpark(&mut self) {
         for _ in 0..UNPARKED_MAX {
             let Some(id) = self.parked.pop_front_if(|_| !self.ledger.is_full()) else { return };
@@ -55,9 +64,9 @@ mod tests {
     use super::*;
     use crate::{
         error::Fault,
-        mvcc::{Event, KvBytes},
+        mvcc::{Event, KvBytes, KvRef},
         types::{Instant, KeyRange, Revision, SubRevision},
-        watch::{Chunk, Create, History, HubOptions, WatchRequest},
+        watch::{Chunk, Create, Frame, History, HubOptions, WatchRequest},
     };
 
     const VALUE_BYTES: usize = 10_000;
@@ -130,5 +139,84 @@ mod tests {
             let held = fill(&mut hub);
             assert!(held <= BYTES_MAX, "{held} bytes after stream {number}");
         }
+    }
+
+    /// Streams that watch `k` from these places, where each read gives a new value of 1 MiB. Returns the frames that they get.
+    fn large_frames(hub: &mut Hub, starts: impl Iterator<Item = i64>) -> Vec<(StreamId, Frame)> {
+        struct Large;
+        impl History for Large {
+            fn compacted(&self) -> Revision {
+                Revision(-1)
+            }
+
+            fn events(
+                &self,
+                from: Revision,
+                _: Revision,
+                _: usize,
+                _: usize,
+            ) -> Result<Option<Chunk>, Fault> {
+                let kv = KvRef { key: b"k", modified: from, value: &vec![0; 1 << 20], ..KvRef::default() }
+                    .encode();
+                let events = vec![Event {
+                    key: "k".into(),
+                    deleted: false,
+                    at: SubRevision { main: from, sub: 0 },
+                    kv,
+                }];
+                Ok(Some(Chunk { events, through: NOW }))
+            }
+
+            fn prev_kv(&self, _: &Bytes, _: Revision) -> Result<Option<KvBytes>, Fault> {
+                Ok(None)
+            }
+        }
+        let mut frames = Vec::new();
+        for start in starts {
+            stall(hub, start);
+            hub.share_memory(BYTES_MAX);
+            while hub.has_work() {
+                frames.extend(
+                    hub.poll(&Large).expect("no fault").into_iter().filter(|(_, frame)| !frame.created),
+                );
+            }
+        }
+        frames
+    }
+
+    #[test]
+    fn an_event_that_is_read_again_is_held_once() {
+        let mut hub = Hub::new(HubOptions::default(), NOW);
+        let frames = large_frames(&mut hub, [0; 50].into_iter());
+        let buffers: Vec<_> = frames.iter().map(|(_, frame)| frame.events[0].kv.0.as_ptr()).collect();
+        assert_eq!((&buffers[..], hub.share_memory(BYTES_MAX) >> 20), (&[buffers[0]; 50][..], 1));
+    }
+
+    #[test]
+    fn a_large_event_waits_until_another_is_taken() {
+        let mut hub = Hub::new(HubOptions::default(), NOW);
+        let frames = large_frames(&mut hub, 0..21);
+        assert_eq!((frames.len(), hub.is_starved()), (20, true));
+        hub.drained(frames[0].0, 2);
+        // The new stream starts in the future.
+        assert_eq!((large_frames(&mut hub, 200..201).len(), hub.is_starved()), (1, false));
+    }
+
+    /// With a walk over the queue for each, this would take hours.
+    #[test]
+    fn a_compaction_ends_many_watches_of_one_stream() {
+        let mut hub = Hub::new(HubOptions::default(), NOW);
+        let stream = hub.open_stream();
+        for _ in 0..200_000 {
+            hub.request(
+                stream,
+                WatchRequest::Create(Create::of(KeyRange::single("k".into()), Revision(1))),
+                NOW,
+                Instant(0),
+            );
+        }
+        hub.compacted(NOW);
+        assert_eq!(hub.watches(), (0, 0));
+        hub.close_stream(stream);
     }
 }

@@ -18,6 +18,7 @@ mod observe;
 mod overview;
 mod peer;
 mod proxy;
+mod quotas;
 mod repair;
 mod snapshots;
 mod tls;

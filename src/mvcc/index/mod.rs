@@ -29,7 +29,7 @@ use self::{
     quotas::Quotas,
     tree::{Counting, Entries, Node},
 };
-use crate::types::{KeyRange, RangeEnd, Revision, SubRevision};
+use crate::types::{KeyRange, LeaseId, RangeEnd, Revision, SubRevision};
 
 pub(super) use entry::{Entry, Head, NotNewer, Seen};
 pub(crate) use quotas::{Amount, Quota, QuotaLimits};
@@ -120,6 +120,46 @@ impl KeyIndex {
             }
             *held = *held + weight(head.bytes.as_ref()) - weight(before.and_then(Entry::bytes));
         })
+    }
+
+    /// Deletes the keys of `range` in one leaf, from `start` on. `tombstone` returns the place in `main` and the size of each
+    /// one's tombstone. Returns the key to go on with.
+    pub(super) fn delete(
+        &mut self,
+        range: &KeyRange,
+        start: &[u8],
+        main: Revision,
+        mut tombstone: impl FnMut(&Entry) -> (u32, Size),
+    ) -> Option<Box<[u8]>> {
+        let (_, next) = self.root.delete_in_leaf(start, main, |entries| {
+            let (end, mut deleted) = (entries.partition_point(|entry| !past_end(range, &entry.key)), 0);
+            for entry in entries[..end].iter_mut().filter(|entry| !entry.tombstone) {
+                let (sub, size) = tombstone(entry);
+                assert!(
+                    (entry.main, entry.sub) < (main.0, sub),
+                    "tombstone is not its key's newest revision"
+                );
+                self.held -= weight(entry.bytes());
+                self.quotas.count(
+                    &entry.key,
+                    Amount { keys: 1, bytes: 0 },
+                    Amount { keys: 0, bytes: size.bytes() },
+                );
+                entry.push(Head {
+                    main,
+                    sub,
+                    tombstone: true,
+                    created: Revision(0),
+                    version: 0,
+                    lease: LeaseId(0),
+                    size,
+                    bytes: None,
+                });
+                deleted += 1;
+            }
+            deleted
+        });
+        next.filter(|next| !past_end(range, next))
     }
 
     /// Keeps a value that was read from the tables, if it is still the key's newest.

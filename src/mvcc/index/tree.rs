@@ -187,6 +187,29 @@ impl Node {
         }
     }
 
+    /// Has `delete` delete keys at `revision` in one leaf, from `start` on; it returns how many. Also returns the first key
+    /// that belongs into the next leaf, if there is one.
+    pub fn delete_in_leaf(
+        &mut self,
+        start: &[u8],
+        revision: Revision,
+        delete: impl FnOnce(&mut [Entry]) -> isize,
+    ) -> (isize, Option<Box<[u8]>>) {
+        let (deleted, next, changes_max) = match &mut self.children {
+            Children::Entries(entries) => {
+                let first = search(entries, start).unwrap_or_else(|at| at);
+                (delete(&mut entries[first..]), None, 0)
+            }
+            Children::Nodes(nodes) => {
+                let at = child_of(nodes, start);
+                let (deleted, next) = nodes[at].delete_in_leaf(start, revision, delete);
+                (deleted, next.or_else(|| nodes.get(at + 1).map(|next| next.first.clone())), CHANGES_MAX)
+            }
+        };
+        self.tally.change(revision, -deleted, changes_max);
+        (deleted, next)
+    }
+
     /// Counts the keys of `[start, end)`; None is no bound. If it stops early, it returns the key to go on with.
     pub fn count(
         &self,

@@ -15,7 +15,7 @@ use tonic::{
 use super::{
     Api, MemberApi,
     budget::{Pace, Permit},
-    encode::{Encoder, Split},
+    encode::{Encoder, PIECE_BYTES, Split},
     meter::Metered,
 };
 use crate::{
@@ -204,7 +204,14 @@ async fn watch<M: MemberApi>(
 async fn observe<M: MemberApi>(api: Arc<Api<M>>, request: http::Request<Metered<impl Incoming>>) -> Outcome {
     let encoder = encoder(&api, request.headers());
     let leaders = api.observe(message(&api, request).await?.0).await?.into_inner();
-    Ok(encoder.body(http::HeaderMap::new(), leaders.map_ok(|leader| (leader, None)), None))
+    let held = leaders.map_ok(move |mut leader| {
+        let mut charge = api.budget.open(api.connection.clone());
+        if let Some(kv) = leader.kv.as_mut().filter(|kv| kv.0.len() > PIECE_BYTES) {
+            (charge.held_elsewhere, kv.0) = (kv.0.len(), api.budget.hold(&api.connection, kv.0.clone()));
+        }
+        (leader, Some(charge))
+    });
+    Ok(encoder.body(http::HeaderMap::new(), held, None))
 }
 
 #[cfg(test)]

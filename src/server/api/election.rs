@@ -39,9 +39,7 @@ impl<M: MemberApi> Election for Api<M> {
             overwrite: true,
             lost: Refusal::NotElected,
         };
-        let acquired = wait_queue::acquire(&client, claim)
-            .await
-            .map_err(|refusal| client.explain(error::without_code(refusal)))?;
+        let acquired = wait_queue::acquire(&client, claim).await?;
         let Place { key, created, lease } = acquired.place;
         let leader = Some(pb::LeaderKey { name, key, rev: created.0, lease: lease.0 });
         Ok(Response::new(pb::CampaignResponse { header: Some(convert::full(acquired.taken)), leader }))
@@ -124,8 +122,11 @@ fn observe<M: MemberApi>(
         let client = Client::new(&member, credentials);
         loop {
             let (header, leader) = elected(&client, &name).await.map_err(error::without_code)?;
-            yield leader_response(header, RawKeyValue::encode(&leader));
-            let create = Create::of(KeyRange::single(leader.key), header.revision.next());
+            let create = Create::of(KeyRange::single(leader.key.to_vec().into()), header.revision.next());
+            // The stream keeps no copy of the value.
+            let response = leader_response(header, RawKeyValue::encode(&leader));
+            drop(leader);
+            yield response;
             let mut watch = wait_queue::open(&client, create).await.map_err(error::without_code)?;
             'led: loop {
                 let frame = next_frame(&mut watch).await.map_err(error::without_code)?;

@@ -28,9 +28,7 @@ impl<M: MemberApi> Lock for Api<M> {
             overwrite: false,
             lost: Refusal::SessionExpired,
         };
-        let acquired = wait_queue::acquire(&client, claim)
-            .await
-            .map_err(|refusal| client.explain(error::without_code(refusal)))?;
+        let acquired = wait_queue::acquire(&client, claim).await?;
         let header = Some(convert::full(acquired.found_first));
         Ok(Response::new(pb::LockResponse { header, key: acquired.place.key }))
     }

@@ -36,10 +36,12 @@ use std::{convert::Infallible, time::Duration};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
+use tonic::Status;
 
 use super::{
     Charge, Header, MemberApi, WatchStream,
     client::{Client, Credentials},
+    error::without_code,
     quota,
 };
 use crate::{
@@ -233,21 +235,21 @@ pub(super) struct Claim {
 }
 
 /// Waits until the claim is the first in its queue. Dropping this future gives up the place.
-pub(super) async fn acquire<M: MemberApi>(client: &Client<'_, M>, claim: Claim) -> Result<Acquired, Refusal> {
+pub(super) async fn acquire<M: MemberApi>(client: &Client<'_, M>, claim: Claim) -> Result<Acquired, Status> {
     let (answer, acquired) = oneshot::channel();
     // This runs as a task of its own, so that it can clean up whenever the client leaves.
     client.member.spawn(attend(client.member.clone(), client.credentials(), claim, answer));
-    acquired.await.map_err(|_| Refusal::Stopped)?
+    acquired.await.map_err(|_| without_code(Refusal::Stopped))?
 }
 
 /// Where a call's outcome goes. It is closed once the client has left.
-type Answer = oneshot::Sender<Result<Acquired, Refusal>>;
+type Answer = oneshot::Sender<Result<Acquired, Status>>;
 
 async fn attend<M: MemberApi>(member: M, credentials: Credentials, claim: Claim, mut answer: Answer) {
     let client = &Client::new(&member, credentials);
     let mut waiter = match join(client, &claim, &answer).await {
         Ok(waiter) => waiter,
-        Err(refusal) => return drop(answer.send(Err(refusal))),
+        Err(refusal) => return drop(answer.send(Err(client.explain(without_code(refusal))))),
     };
     let (own_lease, lease) = (claim.lease == LeaseId(0), waiter.place.lease);
     let kept =
@@ -267,7 +269,7 @@ async fn attend<M: MemberApi>(member: M, credentials: Credentials, claim: Claim,
         // Give up the place before answering, as in etcd.
         Err(refusal) => {
             let _ = waiter.give_up().await;
-            let _ = answer.send(Err(refusal));
+            let _ = answer.send(Err(client.explain(without_code(refusal))));
         }
     }
 }
@@ -415,9 +417,10 @@ impl<M: MemberApi> Waiter<'_, M> {
         let before = one_of(line(&claim.name), SortOrder::Descend, Revision(place.created.0 - 1));
         let key = KeyRange::single(place.key.clone());
         loop {
-            let (ahead, seen) = read_one(client, &before).await?;
+            let (ahead, seen) = read_one(client, &RangeRequest { keys_only: true, ..before.clone() }).await?;
             // The session may have expired in the meantime, and with it the place.
-            let (mine, header) = read_one(client, &RangeRequest::of(key.clone())).await?;
+            let (mine, header) =
+                read_one(client, &RangeRequest { keys_only: true, ..RangeRequest::of(key.clone()) }).await?;
             let last = mine.filter(|kv| kv.created == place.created).as_ref().map(Write::of);
             if let Some(step) = step(self.own, last, ahead.is_none()) {
                 return Ok((step, header));

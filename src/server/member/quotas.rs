@@ -1,6 +1,6 @@
 //! Sets quotas by prefix, and checks writes against them before they are proposed.
 //!
-//! A member does not know the others' writes in flight. So each keeps its own within an equal part of a twentieth of the
+//! A member does not know the others' writes in flight. So each keeps its own within an equal part of a fortieth of the
 //! quota, or to one write: by no more than that can all together exceed it.
 
 use std::sync::Arc;
@@ -22,7 +22,10 @@ use crate::{
 };
 
 /// The writes in flight on all members are at most this part of a quota.
-const OVERSHOOT_PART: u128 = 20;
+const OVERSHOOT_PART: u128 = 40;
+
+/// Writes that create no key may use this part more of the bytes. Kubernetes updates a Pod before it deletes it.
+const UPDATES_PART: u64 = 40;
 
 /// The permits of one member's part.
 const PERMITS: u32 = 1 << 24;
@@ -38,8 +41,11 @@ fn weight(quota: &Quota, adds: Amount, members: usize) -> u32 {
 
 /// Why a quota has no room for a write.
 fn excess((prefix, quota, adds): &(Bytes, Quota, Amount)) -> Option<String> {
+    let is_update = adds.keys == 0;
     let over = |used: u64, adds: u64, limit: Option<u64>, unit: &str, advice: &str| {
-        let limit = limit.filter(|limit| adds > 0 && used + adds > *limit)?;
+        let limit = limit.filter(|limit| {
+            adds > 0 && used + adds > limit + if is_update { limit / UPDATES_PART } else { 0 }
+        })?;
         let prefix = go::quote(prefix);
         Some(format!(
             "etcdserver: quota of prefix {prefix} exceeded: {used} of {limit} {unit} are used, and the write adds {adds}; {advice}, or raise the quota"

@@ -13,7 +13,7 @@ use crate::{
         self, Op, OpResponse, RangeChunk, RangeRequest, RangeResponse, RangeTail, TxnRequest, TxnResponse,
     },
     runtime::Runtime,
-    server::api::{Charge, ChargedChunks, Connection},
+    server::api::{Charge, ChargedChunks, Connection, Permit},
     state::hash_tables,
     storage::Backend,
     types::{RangeEnd, Revision},
@@ -59,7 +59,7 @@ impl<R: Runtime> Handle<R> {
             reading = reading.run(step).await?;
             loop {
                 let mut charge = reading.charge.take();
-                (charge.has_outer_plan, reading.source) = (plan.as_ref().is_some_and(|plan| plan.is_pooled()), None);
+                (charge.held_elsewhere, reading.source) = (plan.as_ref().map_or(0, Permit::pooled_bytes), None);
                 if let Some((_, RangeResponse { revision, kvs, more, count })) = reading.found.pop() {
                     yield (RangeChunk { kvs, tail: Some(RangeTail { revision, more, count }) }, charge);
                     return;

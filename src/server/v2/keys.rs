@@ -1,8 +1,10 @@
 //! `/v2/keys`: turns a form into a request to the store, and its event into a response.
 
+use std::convert::Infallible;
+
 use axum::body::Body;
 use bytes::Bytes;
-use futures_util::StreamExt as _;
+use futures_util::{Stream, StreamExt as _, stream};
 use hyper::{Method, Response, StatusCode, header};
 use tokio::{task::spawn_blocking, time::Instant};
 
@@ -19,7 +21,7 @@ use crate::{
     go,
     runtime::Runtime,
     server::{
-        api::{Connection, PIECE_BYTES, V2Error},
+        api::{self, Budget, Connection, PIECE_BYTES, Pace, V2Error, watch_for_stall},
         net::answers::answer,
     },
     v2::{self, Action, ErrorCode, Event, KEYS, Node, Timestamp},
@@ -33,6 +35,27 @@ fn size(node: &Node) -> usize {
     64 + node.key.len()
         + node.value.as_ref().map_or(0, String::len)
         + node.nodes.iter().map(size).sum::<usize>()
+}
+
+fn line(event: Event) -> Bytes {
+    json::line(&event).into_bytes().into_boxed_slice().into()
+}
+
+/// A held response in pieces, by which a client that has stopped reading shows.
+fn pieces(
+    mut text: Bytes,
+    budget: &Budget,
+    connection: &Connection,
+) -> impl Stream<Item = Result<Bytes, Infallible>> + use<> {
+    let pace = Pace::new(connection);
+    if text.len() > PIECE_BYTES {
+        watch_for_stall(&pace, &budget.plans, text.len());
+    }
+    stream::iter(std::iter::from_fn(move || {
+        pace.advance(PIECE_BYTES);
+        (!text.is_empty())
+            .then(|| Ok(api::Permit::tie(pace.clone(), text.split_to(text.len().min(PIECE_BYTES)))))
+    }))
 }
 
 impl<R: Runtime> Api<R> {
@@ -70,12 +93,12 @@ impl<R: Runtime> Api<R> {
             if omits_nodes && writes.contains(&event.action) {
                 (event.node, event.prev_node) = (None, None);
             }
-            (status, event.etcd_index, self.texts.force(json::line(&event), connection))
+            (status, event.etcd_index, self.host.budget.hold(connection, line(event)))
         };
         let mut response = answer(status, JSON, text.clone());
         if text.len() > PIECE_BYTES {
             response.headers_mut().insert(header::CONTENT_LENGTH, text.len().into());
-            *response.body_mut() = Body::from_stream(self.texts.pieces(text, connection));
+            *response.body_mut() = Body::from_stream(pieces(text, &self.host.budget, connection));
         }
         if lists_hidden {
             response.headers_mut().insert(HIDDEN_HEADER, header::HeaderValue::from_static("true"));
@@ -100,10 +123,11 @@ impl<R: Runtime> Api<R> {
                 turn = Some(self.listing.lock().await);
                 continue;
             }
-            let (texts, client, reserved) = (self.texts.clone(), connection.clone(), permit.take());
+            let (budget, client, reserved) = (self.host.budget.clone(), connection.clone(), permit.take());
             let encode = move || {
-                texts.hold(json::line(&for_client(event)), |bytes| {
-                    reserved.or_else(|| texts.pool.try_acquire(&client, bytes))
+                let text = line(for_client(event));
+                budget.interned.hold(text, |bytes| {
+                    reserved.or_else(|| budget.plans.try_acquire(&client, bytes)).ok_or(bytes)
                 })
             };
             let held =
@@ -111,7 +135,7 @@ impl<R: Runtime> Api<R> {
             turn = None;
             match held {
                 Ok(text) => return Ok((StatusCode::OK, etcd_index, text)),
-                Err(bytes) => permit = Some(self.texts.pool.acquire("", connection, bytes).await),
+                Err(bytes) => permit = Some(self.host.budget.plans.acquire("", connection, bytes).await),
             }
         }
     }
@@ -123,14 +147,14 @@ impl<R: Runtime> Api<R> {
         let watch = self.host.store.watch(request).await.map_err(failure)?;
         let mut stopping = self.host.stopping.clone();
         let stopped = async move { stopping.wait_for(|stopping| *stopping).await.is_ok() };
-        let (store, texts, mut events) = (self.host.store.clone(), self.texts.clone(), watch.events);
+        let (store, budget, mut events) = (self.host.store.clone(), self.host.budget.clone(), watch.events);
         let lines = async_stream::stream! {
             while let Some(event) = events.next().await {
-                let text = texts.force(json::line(&for_client(event)), &connection);
+                let text = budget.hold(&connection, line(for_client(event)));
                 if !permit.holds(&*store).await.unwrap_or(false) {
                     return;
                 }
-                for await piece in texts.pieces(text, &connection) {
+                for await piece in pieces(text, &budget, &connection) {
                     yield piece;
                 }
             }

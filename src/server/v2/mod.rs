@@ -16,7 +16,6 @@ mod keys;
 mod members;
 mod route;
 mod stats;
-mod texts;
 
 use std::sync::Arc;
 
@@ -57,8 +56,7 @@ pub(crate) struct Host<R: Runtime> {
 struct Api<R: Runtime> {
     host: Host<R>,
     metrics: V2Metrics,
-    texts: Arc<texts::Texts>,
-    /// A listing is made as a whole before its size is known, so only one is made at a time.
+    /// A listing is made as a whole before its size is known, so only one is encoded at a time.
     listing: tokio::sync::Mutex<()>,
     started: Timestamp,
     /// When the leader last changed.
@@ -75,7 +73,6 @@ pub(crate) fn router<R: Runtime>(host: Host<R>, metrics: &Metrics) -> Router {
         leader_since: stats::follow_leader(&host),
         failed_logins: LogLimit::new("failed v2 logins"),
         failures: LogLimit::new("failed v2 requests"),
-        texts: Arc::new(texts::Texts::new(host.budget.plans.clone())),
         listing: Default::default(),
         host,
     });

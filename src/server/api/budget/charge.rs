@@ -25,8 +25,8 @@ pub struct Charge {
     kept: Mutex<(usize, Vec<Permit>)>,
     /// What the response holds until its end.
     pub(crate) plan: Option<Permit>,
-    /// Whether the stream of this message holds a plan.
-    pub(crate) has_outer_plan: bool,
+    /// Bytes of plans that are not released before this message is sent, though others have their permits.
+    pub(crate) held_elsewhere: usize,
     /// The key-values that found no room in the response, in order.
     pub(crate) remainders: Vec<Remainder>,
 }
@@ -51,7 +51,7 @@ impl Charge {
             connection,
             kept: Mutex::default(),
             plan: None,
-            has_outer_plan: false,
+            held_elsewhere: 0,
             remainders: Vec::new(),
         }
     }

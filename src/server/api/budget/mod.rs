@@ -9,6 +9,7 @@
 //! allowance of its own in each pool, with which a response of any size goes on, piece by piece.
 
 mod charge;
+mod interned;
 mod pace;
 mod pool;
 mod queue;

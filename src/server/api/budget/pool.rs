@@ -190,6 +190,10 @@ impl Permit {
         self.pool.is_some()
     }
 
+    pub fn pooled_bytes(&self) -> usize {
+        if self.is_pooled() { self.bytes } else { 0 }
+    }
+
     /// Gives back what it has beyond `bytes`.
     pub fn shrink_to(&mut self, bytes: usize) {
         let (freed, holding) = (self.bytes.saturating_sub(bytes), self.connection.holding(self.resource));

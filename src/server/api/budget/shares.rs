@@ -1,8 +1,13 @@
 //! The pools of the API's share of the memory budget.
 
-use std::sync::Arc;
+use std::{convert::Infallible, sync::Arc};
 
-use super::pool::{Permit, Pool};
+use bytes::Bytes;
+
+use super::{
+    interned::Interned,
+    pool::{Permit, Pool},
+};
 use crate::{
     error::Refusal,
     server::api::asker::{Connection, Resource},
@@ -19,6 +24,7 @@ pub(crate) struct Budget {
     overflow: Arc<Pool>,
     pub plans: Arc<Pool>,
     pub buffers: Arc<Pool>,
+    pub interned: Interned,
     pub bytes_max: usize,
 }
 
@@ -27,7 +33,7 @@ impl Budget {
         let [uploads, overflow, plans, buffers] =
             [Resource::Uploads, Resource::Uploads, Resource::Plans, Resource::Buffers]
                 .map(|resource| Pool::new(resource, bytes_max / 3));
-        Arc::new(Self { uploads, overflow, plans, buffers, bytes_max })
+        Arc::new(Self { uploads, overflow, plans, buffers, interned: Interned::default(), bytes_max })
     }
 
     /// The bytes that are reserved now, besides the connections' allowances.
@@ -38,6 +44,13 @@ impl Budget {
     /// A buffer that a response can do without, so it leaves a quarter of the pool to those that can't.
     pub fn spare(&self, connection: &Connection, bytes: usize) -> Option<Permit> {
         self.buffers.acquire_if(connection, bytes, |used, capacity| used + bytes <= capacity / 4 * 3)
+    }
+
+    /// Counts a part of a response that can't be made again later among the plans, whether or not they have room.
+    pub fn hold(&self, connection: &Connection, bytes: Bytes) -> Bytes {
+        let Ok(held) =
+            self.interned.hold(bytes, |bytes| Ok::<_, Infallible>(self.plans.force(connection, bytes)));
+        held
     }
 
     /// Memory for a request that can't wait. The more a connection holds, the more it must leave to others.

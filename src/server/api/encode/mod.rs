@@ -114,7 +114,7 @@ impl<A: Split, S: Stream<Item = Result<(A, Option<Charge>), Status>> + Unpin> En
         let (bytes, Encoder { budget, connection, compresses }) = (message.encoded_len(), &self.encoder);
         if bytes <= SMALL_BYTES
             && !compresses
-            && charge.as_ref().is_none_or(|charge| charge.remainders.is_empty() && !charge.has_outer_plan)
+            && charge.as_ref().is_none_or(|charge| charge.remainders.is_empty() && charge.held_elsewhere == 0)
         {
             out.reserve(PREFIX_BYTES + bytes);
             out.extend(pieces::prefix(false, bytes)?);

@@ -87,8 +87,8 @@ fn compress(plain: Vec<u8>) -> Result<Bytes, Status> {
 
 fn pieces(mut parts: Parts, budget: Arc<Budget>, charge: Charge) -> Pieces {
     let (pace, mut left, mut waits) = (Pace::new(charge.connection()), parts.bytes, true);
-    if charge.plan.is_some() || charge.has_outer_plan || parts.has_unread() {
-        watch_for_stall(&pace, &budget.plans, 0);
+    if charge.plan.is_some() || charge.held_elsewhere > 0 || parts.has_unread() {
+        watch_for_stall(&pace, &budget.plans, charge.held_elsewhere);
     }
     Box::pin(try_stream! {
         // The key-values in memory come before all that are unread.

@@ -1,5 +1,9 @@
 //! The memory budget of a real member: its parts keep to their shares, and clients lose nothing by that.
 
+mod clients;
+mod pressure;
+mod resident;
+
 use futures_util::{StreamExt as _, stream};
 use kontiki::wire::etcdserverpb::{
     PutRequest, RangeRequest, WatchCreateRequest, WatchRequest, kv_client::KvClient,

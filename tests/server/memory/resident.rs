@@ -1,0 +1,185 @@
+//! Each request that can return or gather much, by each protocol, with fast, slow and idle clients. The kernel's count of the
+//! member's anonymous memory judges, and in each case the clients ask for several times the budget.
+
+use std::{fs, time::Duration};
+
+use futures_util::future::join_all;
+use http_body_util::BodyExt as _;
+use serde_json::{Value, json};
+use support::{
+    cluster::Cluster,
+    server::{Member, Server},
+};
+use tokio::task::JoinSet;
+
+use super::clients::{BUDGET, Call, MB, base64, fill, grpc, http, read, send, small, under};
+
+const RANGE: (&str, &str) = ("etcdserverpb.KV/Range", "/v3/kv/range");
+const PUT: (&str, &str) = ("etcdserverpb.KV/Put", "/v3/kv/put");
+const TXN: (&str, &str) = ("etcdserverpb.KV/Txn", "/v3/kv/txn");
+const WATCH: (&str, &str) = ("etcdserverpb.Watch/Watch", "/v3/watch");
+
+fn both((method, path): (&str, &str), request: &Value) -> [Call; 2] {
+    [grpc(method, request), http("POST", path, request.to_string())]
+}
+
+fn anonymous(server: &Server) -> usize {
+    let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("the member runs");
+    let kib = status
+        .split("RssAnon:")
+        .nth(1)
+        .and_then(|rest| rest.split_whitespace().next()?.parse::<usize>().ok());
+    kib.expect("a number") << 10
+}
+
+/// A member, and what it took before its first request.
+struct Measured<'s>(&'s Server, usize);
+
+impl<'s> Measured<'s> {
+    fn of(server: &'s Server) -> Self {
+        Self(server, anonymous(server))
+    }
+
+    async fn during<T>(&self, what: &str, work: impl Future<Output = T>) -> T {
+        let (mut work, mut peak) = (Box::pin(work), 0);
+        loop {
+            let done = tokio::time::timeout(Duration::from_millis(10), &mut work).await;
+            peak = peak.max(anonymous(self.0).saturating_sub(self.1));
+            if let Ok(done) = done {
+                println!("{} MiB: {what:.150}", peak >> 20);
+                assert!(peak <= BUDGET / 4 * 5, "{what:.150} takes {} MiB", peak >> 20);
+                return done;
+            }
+        }
+    }
+
+    /// Idle and slow clients send a call whose response has at least `bytes`. After `then`, a fast client gets all of it.
+    async fn crowd(&self, call: &Call, bytes: usize, then: impl Future<Output = ()>) {
+        let (mut tasks, address) = (JoinSet::new(), self.0.address());
+        let work = async {
+            let mut bodies =
+                join_all((0..2 * BUDGET / bytes + 2).map(|_| send(address.into(), call.clone()))).await;
+            for mut slow in bodies.drain(..2) {
+                tasks.spawn(async move {
+                    while let Some(Ok(_)) = slow.frame().await {
+                        tokio::time::sleep(Duration::from_millis(100)).await;
+                    }
+                });
+            }
+            let mut fast = send(address.into(), call.clone()).await;
+            tokio::join!(then, read(&mut fast, bytes));
+        };
+        self.during(&format!("{} {:?}", call.uri(), call.body()), work).await;
+    }
+}
+
+#[tokio::test]
+async fn ranges() {
+    let server = small(Member::new()).start().await;
+    let member = Measured::of(&server);
+    fill(&server, "a/", 2_000, 4_000, 0).await;
+    fill(&server, "a/large", 8, MB, 0).await;
+    fill(&server, &format!("b/{:8000}", ""), 1_000, 0, 0).await;
+    let (all, one) =
+        (json!({"request_range": under("a", json!({}))}), json!({"key": base64("a/large00000")}));
+    for (method, request, megabytes) in [
+        (RANGE, under("a", json!({"min_create_revision": 1})), 16),
+        (RANGE, under("a", json!({"sort_order": "DESCEND", "sort_target": "VALUE"})), 16),
+        (RANGE, under("b", json!({"keys_only": true})), 8),
+        (TXN, json!({"success": vec![json!({"request_range": one}); 16]}), 16),
+        (
+            TXN,
+            json!({"success": [{"request_put": {"key": base64("k")}}, {"request_txn": {"success": [all]}}]}),
+            16,
+        ),
+    ] {
+        for call in both(method, &request) {
+            member.crowd(&call, megabytes * MB, async {}).await;
+        }
+    }
+    let mut zipped = grpc(RANGE.0, &one);
+    member.crowd(&zipped, MB, async {}).await;
+    for name in ["grpc-encoding", "grpc-accept-encoding"] {
+        zipped.headers_mut().insert(name, "gzip".parse().expect("text"));
+    }
+    member.during("gzip", join_all((0..128).map(|_| send(server.address().into(), zipped.clone())))).await;
+    member.crowd(&grpc("etcdserverpb.KV/RangeStream", &under("a", json!({}))), MB, async {}).await;
+    member.crowd(&grpc("etcdserverpb.Maintenance/Snapshot", &json!({})), 16 * MB, async {}).await;
+}
+
+#[tokio::test]
+async fn writes_and_their_previous_values_on_both_members() {
+    let cluster = Cluster::new(2, |_, member| small(member).flag("--election-timeout=5000")).start().await;
+    let [member, other] = [0, 1].map(|n| Measured::of(&cluster[n]));
+    let work = async {
+        fill(&cluster[0], "a/", 100, MB, 0).await;
+        let put = json!({"key": base64("a/00000"), "value": base64(vec![1; MB]), "prev_kv": true});
+        member.crowd(&grpc(PUT.0, &put), MB, async {}).await;
+        let delete = grpc("etcdserverpb.KV/DeleteRange", &under("a", json!({"prev_kv": true})));
+        member
+            .during("a deletion", async {
+                read(&mut send(cluster[0].address().into(), delete).await, 100 * MB).await
+            })
+            .await;
+    };
+    other.during("the member that does not respond", work).await;
+}
+
+#[tokio::test]
+async fn uploads_of_json_and_forms() {
+    let server = small(Member::new()).start().await;
+    let member = Measured::of(&server);
+    let json = http("POST", PUT.1, json!({"key": base64("k"), "value": base64(vec![1; MB])}).to_string());
+    for call in [json, http("PUT", "/v2/keys/k?noValueOnSuccess=true", format!("value={}", "v".repeat(MB)))] {
+        member
+            .during(call.uri().path(), join_all((0..40).map(|_| send(server.address().into(), call.clone()))))
+            .await;
+    }
+    // The history has its values, though not in memory.
+    read(
+        &mut send(server.address().into(), http("GET", "/v2/keys/k?wait=true&waitIndex=20", String::new()))
+            .await,
+        2 * MB,
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn watches() {
+    let server = small(Member::new()).start().await;
+    let member = Measured::of(&server);
+    member
+        .crowd(
+            &grpc(WATCH.0, &json!({"create_request": under("a", json!({}))})),
+            MB,
+            fill(&server, "a/", 8, MB, 0),
+        )
+        .await;
+    for options in [json!({"prev_kv": true, "fragment": true}), json!({"start_revision": 2})] {
+        for call in both(WATCH, &json!({"create_request": under("a", options.clone())})) {
+            member.crowd(&call, 14 * MB, fill(&server, "a/", 8, MB, 0)).await;
+        }
+    }
+    let observe = grpc("v3electionpb.Election/Observe", &json!({"name": base64("a")}));
+    member.crowd(&observe, MB, async {}).await;
+}
+
+#[tokio::test]
+async fn version_2() {
+    let server = small(Member::new()).start().await;
+    let member = Measured::of(&server);
+    let write = async {
+        for n in 0..8 {
+            let put = http(
+                "PUT",
+                &format!("/v2/keys/a/{n}?noValueOnSuccess=true"),
+                format!("value={}", "v".repeat(MB)),
+            );
+            drop(send(server.address().into(), put).await);
+        }
+    };
+    member
+        .crowd(&http("GET", "/v2/keys/a?wait=true&recursive=true&stream=true", String::new()), 7 * MB, write)
+        .await;
+    member.crowd(&http("GET", "/v2/keys/a?recursive=true", String::new()), 8 * MB, async {}).await;
+}

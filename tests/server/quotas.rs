@@ -1,0 +1,165 @@
+//! Quotas by prefix, on real members.
+
+use std::path::Path;
+
+use futures_util::future::join_all;
+use kontiki::wire::etcdserverpb::{PutRequest, kv_client::KvClient};
+use serde_json::{Value, json};
+use support::{
+    cluster::Cluster,
+    http::{self, metric},
+    process::{Program, etcd, kontiki, utl},
+    server::{Member, Server},
+};
+use tonic::Code;
+
+async fn listed(server: &Server) -> Value {
+    serde_json::from_str(&server.ctl().line("quota list -w json").succeed().await).expect("JSON")
+}
+
+async fn run(server: &Server, lines: &[&str]) {
+    for line in lines {
+        server.ctl().line(line).succeed().await;
+    }
+}
+
+async fn fails(command: Program, text: &str) {
+    let done = command.run().await;
+    assert!(done.code != Some(0) && done.err.contains(text), "{done:?}");
+}
+
+#[tokio::test]
+async fn writers_on_all_members_stop_within_a_twentieth_of_the_quota_and_others_go_on() {
+    let cluster = Cluster::new(3, |_, member| member).start().await;
+    run(&cluster[0], &["quota set /a/ --keys 600", "quota set /b/ --bytes 1MB"]).await;
+    let flood = async |n: usize| {
+        let (mut kv, prefix) = (KvClient::new(cluster[n % 3].channel()), ["/a/", "/b/"][n % 2]);
+        listed(&cluster[n % 3]).await;
+        for round in 0.. {
+            let put = PutRequest {
+                key: format!("{prefix}{n}/{round}").into(),
+                value: vec![0; 5_000].into(),
+                ..Default::default()
+            };
+            let Err(status) = kv.put(put).await else { continue };
+            return assert!(
+                status.code() == Code::ResourceExhausted && status.message().contains(prefix),
+                "{status}"
+            );
+        }
+    };
+    join_all((0..90).map(flood)).await;
+    let quotas = listed(&cluster[1]).await;
+    assert!(
+        matches!(
+            (quotas[0]["usedKeys"].as_u64(), quotas[1]["usedBytes"].as_u64()),
+            (Some(600..=630), Some(990_000..=1_050_000))
+        ),
+        "{quotas}"
+    );
+    run(&cluster[2], &["put /c v", "del /a/ --prefix", "put /a/again v"]).await;
+    assert_eq!(cluster[0].ctl().line("alarm list").succeed().await, "");
+}
+
+#[tokio::test]
+async fn history_counts_until_it_is_compacted_and_each_way_to_write_names_the_prefix() {
+    let server = Server::start().await;
+    let large = format!("put /a/k {}", "v".repeat(450));
+    run(
+        &server,
+        &[
+            "put /a/b/1 v",
+            "quota set /a/ --bytes 1000",
+            "quota set /a/b/ --keys 1",
+            &large,
+            &large,
+            "put /a/b/1 w",
+        ],
+    )
+    .await;
+    fails(server.ctl().line(&large), r#"quota of prefix "/a/" exceeded"#).await;
+    fails(server.ctl().arg("txn").stdin("\nput /a/b/2 v\n\n\n"), r#""/a/b/" exceeded: 1 of 1 keys"#).await;
+    let lock = http::request(server.url(), "POST /v3/lock/lock", br#"{"name":"L2EvYg=="}"#)
+        .await
+        .expect("a response");
+    assert!(lock.contains("quota of prefix"), "{lock}");
+
+    let top = server.ctl().arg("top").succeed().await;
+    assert!(top.contains("QUOTA BY PREFIX") && top.contains(r#""/a/b/" (100%)"#), "{top}");
+    for (series, value) in [
+        ("kontiki_quota_refusals_total", 3.0),
+        ("kontiki_quota_max_used_ratio", 1.0),
+        (r#"kontiki_prefix_quota_limit{prefix="/a/",resource="bytes"}"#, 1000.0),
+    ] {
+        assert_eq!(metric(server.url(), series).await, Some(value), "{series}");
+    }
+    let update = format!("put /a/k {}", "v".repeat(35));
+    fails(server.ctl().line(&update.replace('k', "n")), "bytes are used").await;
+    run(&server, &[&update, "del /a/k"]).await;
+    fails(server.ctl().line(&large), "compact the history").await;
+    run(&server, &["compact --physical 7", &large, "quota remove /a/b/", "put /a/b/2 v"]).await;
+    fails(server.ctl().line("quota remove /a/b/"), "has no quota").await;
+    fails(server.ctl().line("quota set /a/"), "needs --bytes, --keys or both").await;
+}
+
+#[tokio::test]
+async fn only_root_sees_and_changes_quotas() {
+    let server = Server::start().await;
+    run(&server, &["quota set /secret/ --keys 0", "user add root:r", "user add bob:b", "auth enable"]).await;
+    for line in ["quota list", "quota set /a --keys 1", "quota remove /secret/", "put /secret/k v"] {
+        fails(server.ctl().line("--user bob:b").line(line), "permission denied").await;
+    }
+    fails(server.ctl().line("--user root:r put /secret/k v"), "0 of 0 keys").await;
+    assert!(!http::get(server.url(), "/metrics").await.contains("/secret/"));
+}
+
+/// Starts a member on what `restore` makes.
+async fn restored(restore: Program, binary: &Path) -> Server {
+    let member = Member::new().binary(binary);
+    restore.arg("--data-dir").arg(&member.data_dir).succeed().await;
+    member.start().await
+}
+
+#[tokio::test]
+async fn quotas_outlive_a_crash_a_backup_and_the_archive() {
+    let member = Member::new();
+    let [archive, file] = ["archive", "backup.db"].map(|name| member.dir().join(name));
+    let server = member.flag("--backup-url").flag(&archive).start().await;
+    run(
+        &server,
+        &[
+            "put /a/1 v",
+            "quota set /gone/ --keys 1",
+            "archive snapshot",
+            "quota remove /gone/",
+            "quota set /a/ --keys 1",
+        ],
+    )
+    .await;
+    server.ctl().line("snapshot save").arg(&file).succeed().await;
+    server.stop().await;
+    let expected = json!([{"prefix": "/a/", "usedBytes": 15, "maxBytes": null, "usedKeys": 1, "maxKeys": 1}]);
+    for restore in [utl(["snapshot", "restore"]).arg(&file), utl(["archive", "restore"]).arg(&archive)] {
+        let copy = restored(restore, &kontiki()).await;
+        copy.kill();
+        assert_eq!(listed(&copy.member.start().await).await, expected);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs real etcd: ETCD_BIN"]
+async fn etcd_opens_a_backup_with_quotas_and_none_is_set_beside_it() {
+    let server = Server::start().await;
+    let file = server.member.dir().join("backup.db");
+    run(&server, &["put /a/1 v", "quota set /a/ --keys 1"]).await;
+    server.ctl().line("snapshot save").arg(&file).succeed().await;
+    let theirs =
+        restored(Program::new(etcd("etcdutl")).line("snapshot restore").arg(&file), &etcd("etcd")).await;
+    assert_eq!(theirs.ctl().line("get --from-key /").succeed().await, "/a/1\nv\n");
+    fails(theirs.ctl().line("quota list"), "this endpoint is etcd").await;
+
+    let mixed = Cluster::new(2, |n, member| member.binary(if n == 0 { kontiki() } else { etcd("etcd") }))
+        .start()
+        .await;
+    fails(mixed[0].ctl().line("quota set /a/ --keys 1"), "would not enforce").await;
+}
