@@ -151,7 +151,8 @@ async fn read_all<H: Host>(world: World<H>, client: Client<H>, member: Address, 
             key: "peace".into(),
             range_end: "peacf".into(),
             sort_order: SortOrder::Descend.into(),
-            sort_target: SortTarget::Value.into(),
+            // The bounds count one row for each key. A sort by values reads up to three.
+            sort_target: SortTarget::Mod.into(),
             ..Default::default()
         };
         client.call(member, range).await;
