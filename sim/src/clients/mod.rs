@@ -5,6 +5,7 @@ pub mod client;
 mod manners;
 pub mod names;
 pub(crate) mod queues;
+pub(crate) mod quotas;
 mod retries;
 mod rude;
 pub mod rush;

@@ -49,7 +49,7 @@ impl Contents {
         same("position", &found.position, &self.position)?;
         same("members", &found.roster, &self.roster)?;
         same("revision and HashKV", &found.keys, &self.keys)?;
-        same("leases, users, alarms and compaction", &found.rest, &self.rest)?;
+        same("quotas, leases, users, alarms and compaction", &found.rest, &self.rest)?;
         same("v2 keys", &found.v2, &self.v2)
     }
 }

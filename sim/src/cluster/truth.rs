@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use kontiki::{
     error::Fault,
     lease::Book,
@@ -18,9 +18,27 @@ use crate::base::units::Micros;
 
 const COMPACTED: &[u8] = b"scheduledCompactRev";
 
+/// The rows of quotas lie between these.
+const QUOTAS: (&[u8], &[u8]) = (b"kontikiQuota/", b"kontikiQuota0");
+
+/// A quota's limits of keys and of bytes.
+pub(crate) type QuotaLimits = [Option<u64>; 2];
+
+/// The quotas in a backend, by prefix.
+pub(crate) fn quota_rows(tables: &MemBackend) -> Result<BTreeMap<Bytes, QuotaLimits>, Fault> {
+    let mut quotas = BTreeMap::new();
+    tables.scan(Table::Meta, QUOTAS.0, Some(QUOTAS.1), &mut |key, mut row| {
+        let limits = [row.get_u64(), row.get_u64()].map(|limit| (limit != u64::MAX).then_some(limit));
+        quotas.insert(Bytes::copy_from_slice(&key[QUOTAS.0.len()..]), limits);
+        Ok(Scan::Continue)
+    })?;
+    Ok(quotas)
+}
+
 /// What tables hold besides revisions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rest {
+    quotas: BTreeMap<Bytes, QuotaLimits>,
     /// Ids and TTLs.
     leases: Vec<(i64, i64)>,
     /// A hash of users, roles, and whether they are in force.
@@ -42,6 +60,7 @@ impl Rest {
             Ok::<_, Fault>(hash.digest())
         };
         Ok(Self {
+            quotas: quota_rows(tables)?,
             leases: Book::load(tables)?.iter().map(|(id, lease)| (id.0, lease.ttl)).collect(),
             users: hash(&[Table::Auth, Table::AuthRoles, Table::AuthUsers])?,
             alarms: hash(&[Table::Alarm])?,

@@ -18,7 +18,7 @@ use crate::{
     base::units::{Address, Micros},
     check::backup,
     clients::client::Client,
-    cluster::world::World,
+    cluster::{truth::quota_rows, world::World},
     drivers::host::{Host, Process},
     history::{Call, Op, Outcome, Reply},
 };
@@ -39,6 +39,11 @@ impl<H: Host> Nemesis<H> {
     pub(super) async fn back_up(&self, member: Address, pause: Micros) {
         let world = &self.world;
         let Some(process) = world.process(member) else { return };
+        let quotas = || {
+            let tables = world.copy_of_tables(member).filter(|_| world.process(member) == Some(process));
+            tables.and_then(|tables| quota_rows(&tables).ok()).unwrap_or_default()
+        };
+        let quotas_before = quotas();
         let count = pb::RangeRequest { count_only: true, ..everything() };
         let Outcome::Ok(Reply::Range(before)) = self.operator.call(member, count).await else { return };
         let seen = before.header.unwrap_or_default();
@@ -51,6 +56,14 @@ impl<H: Host> Nemesis<H> {
         let new = world.beside();
         if let Err(fault) = restore(&new, address, &file) {
             return world.fail(format!("backup/whole: it can't be restored: {fault}"));
+        }
+        let kept =
+            new.copy_of_tables(address).and_then(|tables| quota_rows(&tables).ok()).unwrap_or_default();
+        for (prefix, limits) in quotas().iter().filter(|quota| quotas_before.get(quota.0) == Some(quota.1)) {
+            world.probe.count("quota: restored from a backup");
+            if kept.get(prefix) != Some(limits) {
+                world.fail(format!("quota/kept: a restored backup lacks {limits:?} for {prefix:?}"));
+            }
         }
         new.start(address);
         let client = Client::new(new.clone(), Op::OPERATOR, PATIENCE).as_root();

@@ -44,6 +44,8 @@ pub enum Extra {
     Retries,
     /// The life of an archive, with several clusters, takes the place of the plan's faults and clients.
     ArchiveLife,
+    /// Quotas by prefix are set, changed and removed, and a client writes until it meets them.
+    Quotas,
 }
 
 /// In how many of a million seeds each extra is drawn.
@@ -61,6 +63,7 @@ pub(crate) const SHARES: &[(Extra, u32)] = &[
     (Extra::Proxy, 160_000),
     (Extra::SmallLimits, 250_000),
     (Extra::SlowDisks, 200_000),
+    (Extra::Quotas, 200_000),
 ];
 
 impl Extra {

@@ -39,6 +39,7 @@ use crate::{
     clients::{
         api,
         client::{Client, Passwords},
+        quotas,
         stream::{Reading, Wanted, keep_watching},
         v2,
         worker::{Shared, Worker},
@@ -241,6 +242,7 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
         world.host.spawn(Process::WORLD, Box::pin(work));
     }
     api::start(world, plan);
+    quotas::start(world, plan, end);
     let proxies = proxy::begin(world, plan, &passwords);
     if v2::are_in(plan.seed) && !world.has(Extra::EarlyEnd) {
         let clients = v2::run(world.clone(), plan.clone(), plan.calm_from + SETTLE);

@@ -152,6 +152,15 @@ fn snapshots_of_etcd_are_converted() {
 }
 
 #[test]
+fn writes_meet_quotas_that_outlast_restarts() {
+    assert_seen(
+        Extra::Quotas,
+        4,
+        &["quota set", "quota removed", "quota: write refused", "quota: use compared"],
+    );
+}
+
+#[test]
 fn a_forced_member_serves_alone() {
     assert_seen(
         Extra::ForceNewCluster,

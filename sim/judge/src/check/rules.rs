@@ -237,6 +237,10 @@ const WORDS: &[(&str, &str)] = &[
         "determinism",
         "The same seed gives the same run. Here two runs differ, so something leaks into the simulator.",
     ),
+    (
+        "quota",
+        "Each member keeps the quotas of prefixes, counts their use exactly, and refuses only writes that exceed them.",
+    ),
 ];
 
 #[cfg(test)]

@@ -38,6 +38,9 @@ const PASSWORD_BYTES_MAX: usize = 72;
 /// A gRPC code, and what the text begins with.
 pub type Error = (Code, &'static str);
 
+/// A write would exceed the quota of a prefix.
+pub const OVER_QUOTA: Error = (Code::ResourceExhausted, "etcdserver: quota of prefix");
+
 const TOO_LARGE: Error = (Code::InvalidArgument, "etcdserver: request is too large");
 const INVALID_SORT: Error = (Code::InvalidArgument, "etcdserver: invalid sort option");
 const UNKNOWN_METHOD: Error = (Code::Unknown, "etcdserver: unknown method");
@@ -70,7 +73,7 @@ pub fn is_circumstantial(status: &Status) -> bool {
     ];
     match Refusal::of_text(status.message()) {
         Some(refusal) => status.code() == Code::Unavailable || REFUSALS.contains(&refusal),
-        None => matches!(status.code(), Code::Unavailable | Code::Unknown),
+        None => matches!(status.code(), Code::Unavailable | Code::Unknown) || is(status, OVER_QUOTA),
     }
 }
 

@@ -1,0 +1,147 @@
+//! An operator who sets, changes and removes quotas by prefix, and a client that writes until it meets them.
+//!
+//! Both are drawn from the seed. Some prefixes cover the keys of the plan's clients, too.
+
+mod oracles;
+
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use kontiki::{internals, server::api::MemberApi as _, wire::etcdserverpb as pb};
+
+use self::oracles::{Acknowledged, Change, Record};
+use super::client::Client;
+use crate::{
+    base::{lock::lock, rng::Rng, units::Micros},
+    cluster::{probe::Event, truth::QuotaLimits, world::World},
+    drivers::host::{Host, Process},
+    plan::{Extra, Plan},
+};
+
+/// The client's number in traces.
+const NUMBER: u32 = 880;
+
+const TIMEOUT: Micros = 2_000_000;
+
+/// The prefix whose quota never changes. Each write under it creates a key.
+const STEADY: &str = "q/steady/";
+
+/// Prefixes whose quotas can be reached.
+const TIGHT: [&str; 5] = ["q/", "q/steady/1", "k0", "k00", "k001"];
+
+/// Prefixes whose quotas only count, since the liveness phase writes under them.
+const LOOSE: [&str; 3] = ["", "k", "lock"];
+
+const NO_LIMITS: QuotaLimits = [None, None];
+
+struct Quotas<H: Host> {
+    world: World<H>,
+    client: Client<H>,
+    rng: Rng,
+    calm_from: Micros,
+    changes_members: bool,
+    record: Mutex<Record>,
+}
+
+/// Starts the operator and the client, if the run has them. The oracles run until `end`.
+pub(crate) fn start<H: Host>(world: &World<H>, plan: &Plan, end: Micros) {
+    if !world.has(Extra::Quotas) {
+        return;
+    }
+    let quotas = Arc::new(Quotas {
+        world: world.clone(),
+        client: Client::new(world.clone(), NUMBER, TIMEOUT).as_root(),
+        rng: Rng::of(plan.seed, "quotas"),
+        calm_from: plan.calm_from,
+        changes_members: plan.changes_members(),
+        record: Mutex::default(),
+    });
+    for _ in 0..quotas.rng.between(4, 20) {
+        let quotas = quotas.clone();
+        world.host.spawn(Process::WORLD, Box::pin(async move { quotas.change_any().await }));
+    }
+    let writer = quotas.clone();
+    world.host.spawn(Process::WORLD, Box::pin(async move { writer.fill().await }));
+    world.host.spawn(Process::WORLD, Box::pin(async move { quotas.judge(end).await }));
+}
+
+impl<H: Host> Quotas<H> {
+    /// Draws a limit of keys, of bytes, or both.
+    fn limits(&self, keys: u64, bytes: u64) -> QuotaLimits {
+        *self.rng.pick(&[[Some(keys), None], [None, Some(bytes)], [Some(keys), Some(bytes)]])
+    }
+
+    /// Waits for a drawn time in the rest of the fault phase.
+    async fn wait(&self) {
+        self.world.until(self.rng.between(self.world.host.now(), self.calm_from)).await;
+    }
+
+    async fn change_any(&self) {
+        self.wait().await;
+        let rng = &self.rng;
+        // Clients of the proxy must be able to write under `k00`.
+        let tight = if self.world.has(Extra::Proxy) { &TIGHT[..2] } else { &TIGHT };
+        let (prefix, least) = *rng.pick(&[(*rng.pick(tight), 0), (*rng.pick(&LOOSE), 1 << 40)]);
+        let limits = self.limits(least + rng.log_between(1, 100) - 1, least + rng.log_between(50, 200_000));
+        // Limits never come back, so a quota that is the same before and after a backup was there throughout.
+        let is_repeated = lock(&self.record).changes.iter().any(|change| change.limits == limits);
+        self.change(prefix, if is_repeated || rng.chance(300_000) { NO_LIMITS } else { limits }).await;
+    }
+
+    /// Requests a change from any member. None unless it is acknowledged.
+    async fn change(&self, prefix: &'static str, limits: QuotaLimits) -> Option<()> {
+        let (world, member) = (&self.world, self.world.anywhere(&self.rng)?);
+        let mut number = 0;
+        let request = |handle| {
+            world.probe.event(|| Event::Fault { member, text: format!("quota of {prefix:?}: {limits:?}") });
+            let changes = &mut lock(&self.record).changes;
+            number = changes.len();
+            changes.push(Change { prefix, limits, start: world.host.now(), acknowledged: None });
+            async move {
+                internals::change_quota(&handle, prefix.into(), limits).await.ok()?;
+                Some(handle.status().applied.0)
+            }
+        };
+        let index = self.client.in_member(member, request).await??;
+        lock(&self.record).changes[number].acknowledged = Some(Acknowledged { at: world.host.now(), index });
+        world.probe.count(if limits == NO_LIMITS { "quota removed" } else { "quota set" });
+        Some(())
+    }
+
+    /// Sets the steady quota, and sends about twice as much as fits, in bursts to all members.
+    async fn fill(&self) {
+        let (keys, burst) = (self.rng.log_between(2, 100), self.rng.between(2, 24));
+        let limits = self.limits(keys, keys * 40);
+        while self.change(STEADY, limits).await.is_none() && self.world.host.now() < self.calm_from {
+            self.world.host.sleep(self.calm_from / 32).await;
+        }
+        let send = |round: u64| async move {
+            self.wait().await;
+            join_all((0..burst).map(|number| self.write(round * burst + number))).await;
+        };
+        join_all((0..2 + 2 * keys / burst).map(send)).await;
+    }
+
+    /// Puts the key of a number, or now and then deletes an earlier key.
+    async fn write(&self, number: u64) -> Option<()> {
+        let world = &self.world;
+        let member = world.anywhere(&self.rng).filter(|_| world.host.now() < self.calm_from)?;
+        let key = |number: u64| Bytes::from(format!("{STEADY}{number}"));
+        if self.rng.chance(100_000) {
+            let delete = pb::DeleteRangeRequest { key: key(self.rng.below(number)), ..Default::default() };
+            return self.client.call(member, delete).await.reply().map(drop);
+        }
+        let process = world.process(member);
+        let has_quota = internals::quotas(&world.handle(member)?).iter().any(|quota| quota.0 == STEADY);
+        let value = format!("quota {number:012}").into();
+        self.client
+            .call(member, pb::PutRequest { key: key(number), value, ..Default::default() })
+            .await
+            .reply()?;
+        if has_quota && world.process(member) == process {
+            lock(&self.record).admitted.insert(key(number));
+        }
+        Some(())
+    }
+}

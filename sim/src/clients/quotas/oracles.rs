@@ -1,0 +1,197 @@
+//! Judges quotas while the run goes on. That a refused write has no effect is the rule `linear/refused-but-done`.
+//!
+//! | rule | demands |
+//! |---|---|
+//! | `quota/kept` | a backend has the quotas that were acknowledged up to its index, or later ones |
+//! | `quota/used` | a member's limits and use are what its backend's rows give |
+//! | `quota/refusal` | a refusal names a limit that was in force during the call, over one of the call's puts |
+//! | `quota/exceeded` | acknowledged writes exceed a steady quota by at most 5 %, or one write per member |
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use kontiki::{
+    error::{Code, Fault},
+    internals,
+    server::api::MemberApi as _,
+    storage::MemBackend,
+    table::{Scan, Table, Tables as _},
+};
+use prost::Message as _;
+
+use super::{LOOSE, NO_LIMITS, Quotas, STEADY, TIGHT};
+use crate::{
+    base::{
+        lock::lock,
+        units::{Address, Micros},
+    },
+    check::{
+        api::refusals::OVER_QUOTA,
+        kv::{request::Writes, types::Kv},
+    },
+    cluster::{
+        observer::applied_index,
+        truth::{QuotaLimits, quota_rows},
+    },
+    drivers::host::Host,
+    history::{Op, Outcome},
+    plan::Extra,
+};
+
+/// The keys and bytes that one write under [`STEADY`] adds at most.
+const WRITE_MAX: [u64; 2] = [1, 44];
+
+#[derive(Clone, Copy)]
+pub(super) struct Acknowledged {
+    pub at: Micros,
+    /// The change's entry is at this index or before.
+    pub index: u64,
+}
+
+pub(super) struct Change {
+    pub prefix: &'static str,
+    pub limits: QuotaLimits,
+    pub start: Micros,
+    pub acknowledged: Option<Acknowledged>,
+}
+
+#[derive(Default)]
+pub(super) struct Record {
+    pub changes: Vec<Change>,
+    /// The keys of acknowledged puts whose member had the steady quota.
+    pub admitted: BTreeSet<Bytes>,
+}
+
+impl Record {
+    /// The limits that a prefix may have until `end`, for an observer who `has_seen` some changes.
+    fn possible(
+        &self,
+        prefix: &str,
+        end: Micros,
+        has_seen: impl Fn(Acknowledged) -> bool,
+    ) -> Vec<QuotaLimits> {
+        let changes = self.changes.iter().filter(|change| change.prefix == prefix && change.start <= end);
+        let seen = changes.clone().filter(|change| change.acknowledged.is_some_and(&has_seen));
+        let newest = seen.map(|change| change.start).max();
+        let current = changes.filter(|change| change.acknowledged.is_none_or(|done| Some(done.at) >= newest));
+        current.map(|change| change.limits).chain(newest.is_none().then_some(NO_LIMITS)).collect()
+    }
+
+    fn explains(&self, op: &Op, message: &str) -> bool {
+        let (puts, end) = (Writes::of(&op.call).puts, op.end.unwrap_or(op.start).0);
+        let is_named = |(limit, unit): (Option<u64>, &str)| {
+            limit.is_some_and(|limit| message.contains(&format!(" of {limit} {unit} are used")))
+        };
+        TIGHT.into_iter().chain([STEADY]).any(|prefix| {
+            let possible = self.possible(prefix, end, |done| done.at < op.start.0);
+            message.starts_with(&format!("{} {prefix:?} ", OVER_QUOTA.1))
+                && puts.iter().any(|(key, _)| key.starts_with(prefix.as_bytes()))
+                && possible
+                    .into_iter()
+                    .flat_map(|limits| limits.into_iter().zip(["keys", "bytes"]))
+                    .any(is_named)
+        })
+    }
+}
+
+/// For each key: 1 if it exists, and the bytes of all its rows.
+fn use_by_key(tables: &MemBackend) -> Result<BTreeMap<Bytes, [u64; 2]>, Fault> {
+    let mut keys = BTreeMap::<_, [u64; 2]>::new();
+    tables.scan(Table::Rev, b"", None, &mut |_, row| {
+        let kv = Kv::decode(row).map_err(|error| Fault::corrupt(error.to_string()))?;
+        // Large sizes keep 11 significant bits.
+        let cut = if row.len() < 32 << 10 { 0 } else { row.len().ilog2() - 10 };
+        let used = keys.entry(kv.key).or_default();
+        *used = [(kv.version > 0).into(), used[1] + (row.len() >> cut << cut) as u64];
+        Ok(Scan::Continue)
+    })?;
+    Ok(keys)
+}
+
+fn sum(keys: &BTreeMap<Bytes, [u64; 2]>, counts: impl Fn(&Bytes) -> bool) -> [u64; 2] {
+    [0, 1].map(|unit| keys.iter().filter(|(key, _)| counts(key)).map(|(_, used)| used[unit]).sum())
+}
+
+impl<H: Host> Quotas<H> {
+    /// Runs the oracles at growing intervals, until `end` or the first failure.
+    pub(super) async fn judge(&self, end: Micros) {
+        let (world, mut judged) = (&self.world, BTreeSet::new());
+        while world.host.now() < end && world.failures().is_empty() {
+            for member in world.living().into_iter().filter(|member| world.has_sound_data(*member)) {
+                let fault = self.judge_member(member).err();
+                world.fail_if(fault.map(|fault| format!("oracle/blind: quotas of member {member}: {fault}")));
+            }
+            self.judge_refusals(&mut judged);
+            world.host.sleep(100_000 + world.host.now() / 16).await;
+        }
+    }
+
+    fn judge_refusals(&self, judged: &mut BTreeSet<u64>) {
+        let new = |op: &Op| match &op.outcome {
+            Outcome::Refused { code, message }
+                if message.starts_with(OVER_QUOTA.1) && judged.insert(op.id) =>
+            {
+                Some((op.clone(), *code, message.clone()))
+            }
+            _ => None,
+        };
+        let refused: Vec<_> = self.world.record(|history| history.ops.iter().filter_map(new).collect());
+        for (op, code, message) in refused {
+            self.world.probe.count("quota: write refused");
+            if code != Code::ResourceExhausted as i32 || !lock(&self.record).explains(&op, &message) {
+                self.world
+                    .fail(format!("quota/refusal at {}: call {}: code {code}, {message}", op.start, op.id));
+            }
+        }
+    }
+
+    fn judge_member(&self, member: Address) -> Result<(), Fault> {
+        let (world, record, now) = (&self.world, lock(&self.record), self.world.host.now());
+        let Some((handle, tables)) = world.handle(member).zip(world.copy_of_tables(member)) else {
+            return Ok(());
+        };
+        let (index, stored) = (applied_index(&tables), quota_rows(&tables)?);
+        let fail = |rule: &str, text: String| {
+            world.fail(format!("quota/{rule} at {}: member {member}, index {index}: {text}", world.time()));
+        };
+        let limits_of = |prefix: &str| stored.get(prefix.as_bytes()).copied().unwrap_or(NO_LIMITS);
+        for prefix in TIGHT.into_iter().chain(LOOSE).chain([STEADY]) {
+            let (found, possible) =
+                (limits_of(prefix), record.possible(prefix, now, |done| done.index <= index));
+            if !possible.contains(&found) {
+                fail("kept", format!("{prefix:?} has {found:?}, expected one of {possible:?}"));
+            }
+        }
+        if tables.get(Table::Meta, b"scheduledCompactRev")?
+            != tables.get(Table::Meta, b"finishedCompactRev")?
+        {
+            return Ok(());
+        }
+        let (keys, members) = (use_by_key(&tables)?, world.addresses().len() as u64);
+        let mut admitted = sum(&keys, |key| record.admitted.contains(key));
+        // Deletions always pass. A tombstone has its key, a tag and a length.
+        let deleted = record.admitted.iter().filter(|key| matches!(keys.get(*key), Some([0, _])));
+        admitted[1] -= deleted.map(|key| key.len() as u64 + 2).sum::<u64>();
+        // A member's part of the 5 % follows from the voters that it knows.
+        let parts = if self.changes_members { 20 } else { 20 * members };
+        for ((limit, used), write) in limits_of(STEADY).into_iter().zip(admitted).zip(WRITE_MAX) {
+            if let Some(limit) = limit.filter(|limit| used > limit + members * write.max(limit / parts)) {
+                fail("exceeded", format!("{used} of {limit} are used under {STEADY:?}"));
+            }
+        }
+        // While entries are applied, the counts are ahead of the rows.
+        let (status, may_be_held) = (handle.status(), world.has(Extra::Holds) && now <= self.calm_from);
+        if !may_be_held && status.applied.0 == index && status.committed.0 <= index {
+            let with_use = |(prefix, limits): (&Bytes, &QuotaLimits)| {
+                (prefix.clone(), *limits, sum(&keys, |key| key.starts_with(prefix)))
+            };
+            let (found, expected) = (internals::quotas(&handle), Vec::from_iter(stored.iter().map(with_use)));
+            if found != expected {
+                fail("used", format!("it counts {found:?}, and its rows give {expected:?}"));
+            } else if !found.is_empty() {
+                world.probe.count("quota: use compared");
+            }
+        }
+        Ok(())
+    }
+}
