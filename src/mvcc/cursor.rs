@@ -9,14 +9,14 @@ use super::{
     index::KeyIndex,
     places::{PLACE_BYTES, Places},
     range::{ROW_BYTES, RangeChunk, Run, end_of},
-    request::RangeRequest,
+    request::{KvBytes, RangeRequest},
     sort::Item,
     store::{Store, View},
 };
 use crate::{
-    error::Refusal,
+    error::{Fault, Refusal},
     table::Tables,
-    types::{RangeEnd, Revision},
+    types::{KeyRange, RangeEnd, Revision},
 };
 
 /// Key-values that the writer has left out of a response: those of a range in a transaction, or previous ones.
@@ -131,6 +131,29 @@ impl<T: Tables> Store<T> {
         let mut run = Run::new(&read.request, &view).expect("deferred read has an unreadable revision");
         run.cut = read.cut;
         self.cursor(&index, view, run)
+    }
+
+    /// [`Store::prev_kv`] as a [placeholder](Places::into_placeholder), for a view of [`Self::tables`] that the caller has
+    /// taken before.
+    pub(crate) fn prev_placeholder(
+        self: &Arc<Self>,
+        key: &Bytes,
+        before: Revision,
+    ) -> Result<Option<KvBytes>, Fault> {
+        let request = RangeRequest {
+            revision: Revision((before.0 - 1).max(1)),
+            ..RangeRequest::of(KeyRange::single(key.clone()))
+        };
+        let found = self.range_cursor(&request).and_then(|mut cursor| {
+            cursor.read_values(false);
+            cursor.next_chunk()?;
+            Ok(cursor.places().into_placeholder())
+        });
+        Ok(Error::split(found)?.unwrap_or(None))
+    }
+
+    pub(crate) fn tables(&self) -> &T {
+        &self.tables
     }
 
     fn cursor(self: &Arc<Self>, index: &KeyIndex, view: View<'static>, mut run: Run) -> RangeCursor<T> {

@@ -40,6 +40,10 @@ impl Place {
         Some(Self { at, bytes: next()? as usize, skipped: next()? as usize })
     }
 
+    fn of_placeholder(bytes: &[u8]) -> Option<Self> {
+        Self::take(&mut bytes.strip_prefix(&[0])?)
+    }
+
     /// The length with the field's tag and length.
     fn field_bytes(self) -> usize {
         1 + varint_len(self.bytes as u64) + self.bytes
@@ -66,6 +70,20 @@ impl Places {
         }
         let unread = places.iter().map(|place| place.field_bytes()).sum();
         Self { packed: packed.into_boxed_slice().into(), keys_only, offset: 0, unread }
+    }
+
+    /// The only place, as bytes that stand in for its key-value. No key-value begins with a zero.
+    pub fn into_placeholder(self) -> Option<KvBytes> {
+        (self.unread > 0).then(|| KvBytes([&[0], &self.packed[..]].concat().into()))
+    }
+
+    /// The length of the key-value that `bytes` stand in for, if they are a placeholder.
+    pub fn stands_for(bytes: &[u8]) -> Option<usize> {
+        Place::of_placeholder(bytes).map(|place| place.bytes)
+    }
+
+    pub fn of_placeholders<'p>(placeholders: impl Iterator<Item = &'p [u8]>) -> Self {
+        Self::new(&placeholders.filter_map(Place::of_placeholder).collect::<Vec<_>>(), false)
     }
 
     /// How many bytes of the fields are left.

@@ -16,7 +16,16 @@ use crate::{sync::lock, table::Tables};
 /// How many prefixes may have a quota.
 pub(crate) const QUOTAS_MAX: usize = 1_000;
 
-type Growth<'i> = BTreeMap<&'i Bytes, Amount>;
+/// What a write adds under a quota, as the store is now.
+pub(crate) struct Growth {
+    pub prefix: Bytes,
+    pub quota: Quota,
+    pub adds: Amount,
+    /// How many of its puts have `ignore_value`.
+    pub kept_values: u64,
+}
+
+type ByPrefix<'i> = BTreeMap<&'i Bytes, (Amount, u64)>;
 
 impl<T: Tables> Store<T> {
     pub(crate) fn has_quotas(&self) -> bool {
@@ -51,23 +60,31 @@ impl<T: Tables> Store<T> {
     }
 
     /// The quotas that a put falls under, in order, with what it adds to each.
-    pub(crate) fn growth_by_put(&self, put: &PutRequest) -> Vec<(Bytes, Quota, Amount)> {
+    pub(crate) fn growth_by_put(&self, put: &PutRequest) -> Vec<Growth> {
         let index = self.index();
         listed(&index, of_put(&index, put))
     }
 
     /// The same for a transaction. The branch that adds more counts, and deletions don't.
-    pub(crate) fn growth_by_txn(&self, txn: &TxnRequest) -> Vec<(Bytes, Quota, Amount)> {
+    pub(crate) fn growth_by_txn(&self, txn: &TxnRequest) -> Vec<Growth> {
         let index = self.index();
         listed(&index, of_txn(&index, txn))
     }
 }
 
-fn listed(index: &KeyIndex, growth: Growth<'_>) -> Vec<(Bytes, Quota, Amount)> {
-    growth.into_iter().map(|(prefix, adds)| (prefix.clone(), index.quotas.0[prefix], adds)).collect()
+fn listed(index: &KeyIndex, growth: ByPrefix<'_>) -> Vec<Growth> {
+    growth
+        .into_iter()
+        .map(|(prefix, (adds, kept_values))| Growth {
+            prefix: prefix.clone(),
+            quota: index.quotas.0[prefix],
+            adds,
+            kept_values,
+        })
+        .collect()
 }
 
-fn of_put<'i>(index: &'i KeyIndex, put: &PutRequest) -> Growth<'i> {
+fn of_put<'i>(index: &'i KeyIndex, put: &PutRequest) -> ByPrefix<'i> {
     let adds = || {
         let (before, next) =
             (index.get(&put.key).filter(|entry| !entry.is_tombstone()), index.published.next());
@@ -78,24 +95,29 @@ fn of_put<'i>(index: &'i KeyIndex, put: &PutRequest) -> Growth<'i> {
         let kept = before.filter(|_| put.ignore_value).map(|entry| entry.size().bytes());
         Amount { keys: before.is_none().into(), bytes: kept.unwrap_or(bytes as u64) }
     };
-    index.quotas.over(&put.key).map(|prefix| (prefix, adds())).collect()
+    index.quotas.over(&put.key).map(|prefix| (prefix, (adds(), put.ignore_value.into()))).collect()
 }
 
-fn of_txn<'i>(index: &'i KeyIndex, txn: &TxnRequest) -> Growth<'i> {
+fn of_txn<'i>(index: &'i KeyIndex, txn: &TxnRequest) -> ByPrefix<'i> {
     let [mut most, failure] = [&txn.success, &txn.failure].map(|ops| {
-        let mut sum = Growth::new();
+        let mut sum = ByPrefix::new();
         for op in ops {
             let growth = match op {
                 Op::Put(put) => of_put(index, put),
                 Op::Txn(nested) => of_txn(index, nested),
                 Op::Range(_) | Op::Delete(_) | Op::Missing => continue,
             };
-            growth.into_iter().for_each(|(prefix, adds)| *sum.entry(prefix).or_default() += adds);
+            for (prefix, (adds, kept)) in growth {
+                let sum = sum.entry(prefix).or_default();
+                sum.0 += adds;
+                sum.1 += kept;
+            }
         }
         sum
     });
-    for (prefix, adds) in failure {
-        let most = most.entry(prefix).or_default();
+    for (prefix, (adds, kept)) in failure {
+        let (most, most_kept) = most.entry(prefix).or_default();
+        *most_kept = kept.max(*most_kept);
         *most = Amount { keys: most.keys.max(adds.keys), bytes: most.bytes.max(adds.bytes) };
     }
     most

@@ -76,6 +76,11 @@ impl<T: Tables> Store<T> {
         self.index().count(&range.start, end_of(range), Revision(i64::MAX), usize::MAX).0
     }
 
+    /// About how many bytes the newest revision of a key has.
+    pub(crate) fn size_now(&self, key: &[u8]) -> usize {
+        self.index().get(key).map_or(0, |entry| entry.size().bytes() as usize)
+    }
+
     /// Reads a range in `view`. The caller has pinned its revisions, or is the writer.
     pub(super) fn range_in(&self, request: &RangeRequest, view: &View<'_>) -> Result<RangeResponse, Error> {
         self.gathered(request, view, &mut |_| Ok(()))

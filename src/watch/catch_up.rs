@@ -8,12 +8,12 @@ use std::{
 use super::{
     Chunk, Frame, History, Hub, StreamId, WatchEvent, WatchId,
     index::{WatchIndex, WatchKey},
-    ledger::{EVENT_BYTES, Holding},
+    ledger::{EVENT_BYTES, Holding, Lane},
     stream::{Queued, bytes_sent},
 };
 use crate::{
     error::Fault,
-    mvcc::{Event, KvBytes},
+    mvcc::{Event, KvBytes, Places},
     types::Revision,
     varint::varint_len,
 };
@@ -21,15 +21,15 @@ use crate::{
 /// How many frames a stream gets before the next one has its turn.
 const TURN_FRAMES_MAX: usize = 16;
 
-/// While memory is full, so many bytes of previous values are read to find out whether they are held already.
-const TRIED_BYTES_MAX: usize = 2 << 20;
+/// A response has so many bytes of previous key-values, and placeholders for the rest: one deletion may have any number.
+const PREVIOUS_BYTES_MAX: usize = 2 << 20;
 
 impl Hub {
     /// Whether [`Hub::poll`] has something to do now.
     pub fn has_work(&self) -> bool {
         !self.ready.is_empty()
             || !self.lagging.is_empty()
-            || !self.parked.is_empty() && !self.ledger.is_full()
+            || Lane::ALL.into_iter().any(|lane| self.can_unpark(lane))
     }
 
     /// Returns the next frames, in the order in which each stream must send them. One call does limited work: one read
@@ -102,27 +102,28 @@ impl Hub {
         let watch = self.streams.get(&key.stream).and_then(|stream| stream.watch(key.id));
         let (prev_kv, mut sent) =
             (watch.is_some_and(|watch| watch.prev_kv), Vec::with_capacity(events.len()));
-        let mut read = 0;
+        let takes_placeholders =
+            self.streams.get(&key.stream).is_some_and(|stream| stream.takes_placeholders);
+        let mut room = if takes_placeholders { PREVIOUS_BYTES_MAX } else { usize::MAX };
         for event in events {
-            if read > TRIED_BYTES_MAX && self.ledger.is_full() {
-                self.park(key.stream);
-                return Ok(None);
-            }
-            let known = self.previous.len();
-            let replaced = prev_kv && (event.deleted || !event.kv.is_new());
-            let prev_kv = if replaced { self.previous(&event, history)? } else { None };
-            read += prev_kv.as_ref().filter(|_| self.previous.len() > known).map_or(0, |kv| kv.0.len());
+            let prev_kv = match prev_kv && (event.deleted || !event.kv.is_new()) {
+                true if room > 0 => self.previous(&event, history)?,
+                true => history.prev_placeholder(&event.key, event.at.main)?,
+                false => None,
+            };
+            room = room.saturating_sub(prev_kv.as_ref().map_or(0, |kv| kv.0.len()));
             sent.push(WatchEvent { deleted: event.deleted, kv: event.kv, prev_kv });
         }
         let Some(stream) = self.streams.get(&key.stream) else { return Ok(None) };
         if stream.stays_small(sent.len(), bytes_sent(&sent)) {
             return Ok(Some((sent, Holding::default())));
         }
+        let lane = Lane::of(sent.len(), bytes_sent(&sent));
         let kvs = sent.iter_mut().flat_map(|event| event.prev_kv.iter_mut().chain([&mut event.kv]));
-        if let Some(holding) = self.ledger.hold(kvs, self.ledger.bytes_max) {
+        if let Some(holding) = self.ledger.hold(lane, kvs, self.ledger.bytes_max) {
             return Ok(Some((sent, holding)));
         }
-        self.park(key.stream);
+        self.park(key.stream, lane);
         Ok(None)
     }
 
@@ -288,6 +289,6 @@ const HEADER_BYTES: usize = 64;
 /// The size of an event in a response: the event and its key-values, each with a tag and a length.
 fn wire_size(event: &WatchEvent) -> usize {
     let framed = |len: usize| 1 + varint_len(len as u64) + len;
-    let prev = event.prev_kv.as_ref().map_or(0, |kv| framed(kv.0.len()));
+    let prev = event.prev_kv.as_ref().map_or(0, |kv| framed(Places::stands_for(&kv.0).unwrap_or(kv.0.len())));
     framed(if event.deleted { 2 } else { 0 } + framed(event.kv.0.len()) + prev)
 }

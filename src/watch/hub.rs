@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::{
     Create, Frame, HubOptions, StreamId, WatchId, WatchRequest,
     index::{Span, WatchIndex, WatchKey, scramble},
-    ledger::{EVENT_BYTES, Holding, Ledger},
+    ledger::{EVENT_BYTES, Holding, Lane, Ledger},
     stream::{Queued, Slot, Stream, Watch, bytes_of},
 };
 use crate::{
@@ -61,8 +61,8 @@ pub struct Hub {
     /// The previous key-values that this poll has read, for other watches of the same events.
     pub(super) previous: BTreeMap<SubRevision, Option<KvBytes>>,
     pub(super) ledger: Ledger,
-    /// Streams that wait for memory, in order. Some may have ended.
-    pub(super) parked: VecDeque<StreamId>,
+    /// Streams that wait for memory, by lane and in order. Some may have ended.
+    pub(super) parked: [VecDeque<StreamId>; 2],
     /// Streams whose client waits for progress.
     waiting: BTreeSet<StreamId>,
     idle: BTreeMap<WatchKey, Idle>,
@@ -88,7 +88,7 @@ impl Hub {
             furthest: false,
             previous: BTreeMap::new(),
             ledger: Ledger::new(),
-            parked: VecDeque::new(),
+            parked: Default::default(),
             waiting: BTreeSet::new(),
             idle: BTreeMap::new(),
             idle_due: BTreeSet::new(),
@@ -328,7 +328,11 @@ impl Hub {
         let limit = self.ledger.bytes_max / if stream.stays_small(0, 0) { 1 } else { 2 };
         let holding = match stream.has_room(bytes, &self.options) {
             true if stream.stays_small(events.len(), bytes) => Some(Holding::default()),
-            true => self.ledger.hold(events.iter_mut().map(|event| &mut event.kv), limit),
+            true => self.ledger.hold(
+                Lane::of(events.len(), bytes),
+                events.iter_mut().map(|event| &mut event.kv),
+                limit,
+            ),
             false => None,
         };
         let Some(holding) = holding else { return self.overflow(key, revision) };

@@ -1,6 +1,12 @@
 //! Divides the memory for events among the streams that have a backlog.
 
-use super::{Hub, StreamId, ledger::STREAM_BYTES_MIN, stream::Stream};
+use std::collections::BTreeMap;
+
+use super::{
+    Hub, StreamId,
+    ledger::{Lane, STREAM_BYTES_MIN},
+    stream::Stream,
+};
 
 /// So many streams that have waited for memory go on together, and may share a read of history.
 const UNPARKED_MAX: usize = 16;
@@ -25,34 +31,46 @@ impl Hub {
                 self.reschedule(id);
             }
         }
-        self.ledger.bytes()
+        Lane::ALL.into_iter().map(|lane| self.ledger.bytes(lane)).sum()
     }
 
-    /// Whether a stream waits for memory that others hold.
-    pub(crate) fn is_starved(&self) -> bool {
+    /// The streams that hold memory for which a stream waits that holds none, with their bytes.
+    pub(crate) fn in_the_way(&self) -> BTreeMap<StreamId, usize> {
         let holds_nothing = |id| self.streams.get(id).is_some_and(|stream| stream.bytes() == 0);
-        self.parked.iter().any(holds_nothing)
+        let starved = self.parked.each_ref().map(|parked| parked.iter().any(holds_nothing));
+        let all = self.streams.iter().take_while(|_| starved.contains(&true));
+        all.filter(|(_, stream)| stream.lanes().any(|lane| starved[lane as usize]))
+            .map(|(id, stream)| (*id, stream.bytes()))
+            .collect()
     }
 
-    /// What a stream holds, if others may have to wait for it.
-    pub(crate) fn counted_bytes(&self, id: StreamId) -> Option<usize> {
-        self.streams.get(&id).filter(|stream| stream.is_counted()).map(Stream::bytes)
+    /// The owner of a stream reads the previous key-values of a large response itself, while it sends them.
+    pub(crate) fn allow_placeholders(&mut self, id: StreamId) {
+        self.streams.entry(id).and_modify(|stream| stream.takes_placeholders = true);
     }
 
     /// Has a stream wait for memory.
-    pub(super) fn park(&mut self, id: StreamId) {
+    pub(super) fn park(&mut self, id: StreamId, lane: Lane) {
         if self.streams.get_mut(&id).is_some_and(|stream| !std::mem::replace(&mut stream.is_parked, true)) {
-            self.parked.push_back(id);
+            self.parked[lane as usize].push_back(id);
         }
         self.previous.clear();
         self.reschedule(id);
     }
 
+    pub(super) fn can_unpark(&self, lane: Lane) -> bool {
+        !self.parked[lane as usize].is_empty() && !self.ledger.is_full(lane)
+    }
+
     pub(super) fn unpark(&mut self) {
-        for _ in 0..UNPARKED_MAX {
-            let Some(id) = self.parked.pop_front_if(|_| !self.ledger.is_full()) else { return };
-            self.streams.entry(id).and_modify(|stream| stream.is_parked = false);
-            self.reschedule(id);
+        for (lane, count) in [(Lane::Usual, UNPARKED_MAX), (Lane::Huge, 1)] {
+            for _ in 0..count {
+                let Some(id) = self.parked[lane as usize].pop_front_if(|_| !self.ledger.is_full(lane)) else {
+                    break;
+                };
+                self.streams.entry(id).and_modify(|stream| stream.is_parked = false);
+                self.reschedule(id);
+            }
         }
     }
 }
@@ -196,10 +214,10 @@ mod tests {
     fn a_large_event_waits_until_another_is_taken() {
         let mut hub = Hub::new(HubOptions::default(), NOW);
         let frames = large_frames(&mut hub, 0..21);
-        assert_eq!((frames.len(), hub.is_starved()), (20, true));
+        assert_eq!((frames.len(), hub.in_the_way().len()), (20, 20));
         hub.drained(frames[0].0, 2);
         // The new stream starts in the future.
-        assert_eq!((large_frames(&mut hub, 200..201).len(), hub.is_starved()), (1, false));
+        assert_eq!((large_frames(&mut hub, 200..201).len(), hub.in_the_way().len()), (1, 0));
     }
 
     /// With a walk over the queue for each, this would take hours.

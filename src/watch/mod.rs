@@ -61,6 +61,7 @@ use bytes::Bytes;
 
 pub use hub::{DUPLICATE_ID, EMPTY_RANGE, Hub};
 pub(crate) use lag::Lags;
+pub(crate) use ledger::PLACEHOLDERS_BYTES;
 
 pub use crate::deprecated::watch::*;
 
@@ -238,6 +239,12 @@ pub trait History {
     /// The key-value of `key` just before revision `before`. None if it did not exist, or if that revision is
     /// compacted.
     fn prev_kv(&self, key: &Bytes, before: Revision) -> Result<Option<KvBytes>, Fault>;
+
+    /// [`History::prev_kv`], or a few bytes that stand in for it until it is sent. Only a member's own streams ask for that.
+    #[doc(hidden)]
+    fn prev_placeholder(&self, key: &Bytes, before: Revision) -> Result<Option<KvBytes>, Fault> {
+        self.prev_kv(key, before)
+    }
 }
 
 impl<T: Tables> History for Store<T> {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use super::{
     Frame, HubOptions, WatchEvent, WatchId,
     index::Span,
-    ledger::{EVENT_BYTES, Holding, STREAM_BYTES_MIN},
+    ledger::{EVENT_BYTES, Holding, Lane, STREAM_BYTES_MIN},
 };
 use crate::{
     mvcc::{Event, KvRef},
@@ -79,6 +79,8 @@ pub(super) struct Stream {
     droppable: usize,
     /// Whether it waits for memory, so that no history is read for it.
     pub is_parked: bool,
+    /// Whether its frames may have placeholders for previous key-values.
+    pub takes_placeholders: bool,
     /// Bytes of events in `queue`.
     pub queued_bytes: usize,
     /// The frames that were handed out and are not drained yet, and the bytes of events in all of them.
@@ -180,9 +182,13 @@ impl Stream {
         self.bytes() + bytes + events * EVENT_BYTES <= STREAM_BYTES_MIN
     }
 
-    /// Whether the ledger may count any of its events.
-    pub fn is_counted(&self) -> bool {
-        self.queued_bytes > 0 || self.in_flight.iter().any(|frame| frame.holding.is_counted())
+    /// The lanes in which its events are counted.
+    pub fn lanes(&self) -> impl Iterator<Item = Lane> {
+        let queued = self.queue.range(..self.droppable).filter_map(|queued| match queued {
+            Queued::Events { holding, .. } => Some(holding),
+            Queued::Control(_) | Queued::Progress { .. } => None,
+        });
+        self.in_flight.iter().map(|frame| &frame.holding).chain(queued).filter_map(Holding::lane)
     }
 
     pub fn push(&mut self, queued: Queued) {

@@ -92,15 +92,19 @@ impl<U: Message + Default + 'static> Decoder for Deep<U> {
             return self.0.decode(buffer);
         };
         let bytes = buffer.copy_to_bytes(buffer.remaining());
-        *txn = Some(decode_txn(bytes).map_err(|error| match error {
-            TxnError::TooDeep => Refusal::TooManyOps.into(),
-            TxnError::Malformed(error) => Status::internal(error.to_string()),
-        })?);
+        *txn = Some(decode_txn(bytes).map_err(txn_status)?);
         Ok(message)
     }
 
     fn buffer_settings(&self) -> BufferSettings {
         self.0.buffer_settings()
+    }
+}
+
+pub(crate) fn txn_status(error: TxnError) -> Status {
+    match error {
+        TxnError::TooDeep => Refusal::TooManyOps.into(),
+        TxnError::Malformed(error) => Status::internal(error.to_string()),
     }
 }
 

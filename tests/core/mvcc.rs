@@ -570,8 +570,8 @@ fn a_chunk_visits_few_keys_whatever_is_asked() {
         limit: 1,
         ..all.clone()
     };
-    // A count takes a whole leaf at once. A sort takes twenty keys by fours, and then the values of the last sixteen.
-    for (request, chunks) in [(RangeRequest { count_only: true, ..all }, 1), (by_value, 9)] {
+    // A count takes a whole leaf at once. A sort takes twenty keys by fours, and then their values.
+    for (request, chunks) in [(RangeRequest { count_only: true, ..all }, 1), (by_value, 10)] {
         let mut cursor = store.range_cursor(&request).expect("it is read");
         let mut found = Vec::new();
         while let Some(chunk) = cursor.next_chunk().expect("no fault") {

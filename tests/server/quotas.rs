@@ -163,3 +163,40 @@ async fn etcd_opens_a_backup_with_quotas_and_none_is_set_beside_it() {
         .await;
     fails(mixed[0].ctl().line("quota set /a/ --keys 1"), "would not enforce").await;
 }
+
+#[tokio::test]
+async fn writes_that_grow_while_they_wait_count_for_what_they_become() {
+    let server = Server::start().await;
+    run(
+        &server,
+        &["put /a/k v", "quota set /a/ --bytes 5MB", "quota set /b/ --keys 40", "quota set / --bytes 1GB"],
+    )
+    .await;
+    let kv = KvClient::new(server.channel());
+    let put = async |key: String, bytes: Option<usize>| {
+        let value = vec![0; bytes.unwrap_or(0)].into();
+        kv.clone()
+            .put(PutRequest { key: key.into(), value, ignore_value: bytes.is_none(), ..Default::default() })
+            .await
+            .is_ok()
+    };
+    let touch = async |_| while put("/a/k".into(), None).await {};
+    tokio::join!(join_all((0..50).map(touch)), put("/a/k".into(), Some(1_000_000)));
+
+    let all = |name: &'static str, bytes| {
+        join_all((0..40).map(move |n| format!("/b/{name}{n}")).map(|key| put(key, Some(bytes))))
+    };
+    all("old", 1).await;
+    tokio::join!(all("old", 1_000_000), async {
+        run(&server, &["del /b/ --prefix"]).await;
+        all("new", 1).await
+    });
+    let quotas = listed(&server).await;
+    assert!(
+        matches!(
+            (quotas[1]["usedBytes"].as_u64(), quotas[2]["usedKeys"].as_u64()),
+            (Some(..=5_250_000), Some(..=42))
+        ),
+        "{quotas}"
+    );
+}

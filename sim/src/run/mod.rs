@@ -232,15 +232,7 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
     nemesis.unleash(plan);
     // Still open when the run ends.
     witness(world, plan, end + SETTLE);
-    let (shared, passwords) = (Arc::new(Shared::default()), Passwords::default());
-    for (steps, number) in plan.clients.iter().zip(1..) {
-        let client = Client::new(world.clone(), number, plan.knobs.patience)
-            .knowing(passwords.clone())
-            .certified(number <= plan.knobs.certified);
-        let worker = Worker::new(world.clone(), client, plan, shared.clone());
-        let work = worker.work(steps.clone());
-        world.host.spawn(Process::WORLD, Box::pin(work));
-    }
+    let passwords = start_clients(world, plan);
     api::start(world, plan);
     quotas::start(world, plan, end);
     let proxies = proxy::begin(world, plan, &passwords);
@@ -289,6 +281,20 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
     world.until(plan.calm_from + SETTLE).await;
     phase("judged");
     examine(world, plan, &lost, end).await;
+}
+
+/// Starts the clients of the plan, and returns the passwords that they share.
+fn start_clients<H: Host>(world: &World<H>, plan: &Plan) -> Passwords {
+    let (shared, passwords) = (Arc::new(Shared::default()), Passwords::default());
+    for (steps, number) in plan.clients.iter().zip(1..) {
+        let client = Client::new(world.clone(), number, plan.knobs.patience)
+            .knowing(passwords.clone())
+            .certified(number <= plan.knobs.certified);
+        let worker = Worker::new(world.clone(), client, plan, shared.clone());
+        let work = worker.work(steps.clone());
+        world.host.spawn(Process::WORLD, Box::pin(work));
+    }
+    passwords
 }
 
 /// The cluster has had its time to settle. Now it has to show what it can, until `end` at least.

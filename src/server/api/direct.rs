@@ -8,20 +8,23 @@ use prost::Message;
 use tonic::{
     Request, Response, Status, Streaming,
     body::Body,
-    codec::{Codec as _, CompressionEncoding},
+    codec::{Codec as _, CompressionEncoding, Decoder},
     codegen::{Body as HttpBody, StdError, http},
 };
 
 use super::{
-    Api, MemberApi,
+    Api, MemberApi, WatchClient,
+    asker::ALLOWANCE_BYTES,
     budget::{Pace, Permit},
-    encode::{Encoder, PIECE_BYTES, Split},
+    encode::{Encoder, PIECE_BYTES, Split, unread_bytes},
     meter::Metered,
 };
 use crate::{
+    auth::codec::{Field, take_field},
     server::net::http2::COMPRESSION,
+    sync::lock,
     wire::{
-        codec::Codec,
+        codec::{Codec, Raw, txn_status},
         etcdserverpb::{self as pb, kv_server::Kv as _, lease_server::Lease as _},
         nested::decode_txn,
         v3electionpb::{LeaderRequest, election_server::Election as _},
@@ -33,29 +36,53 @@ pub(super) static ACCEPTED: http::HeaderName = http::HeaderName::from_static("gr
 
 /// The message of a request.
 trait Asked: Message + Clone + Default + 'static {
-    fn from_bytes(bytes: Bytes) -> Option<Self> {
-        Self::decode(bytes).ok()
+    fn from_bytes(bytes: Bytes) -> Result<Self, Status> {
+        Self::decode(bytes).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    /// About how much more memory than `bytes` the decoded message takes.
+    fn expansion(_bytes: &[u8]) -> usize {
+        0
     }
 }
 
 impl Asked for pb::RangeRequest {}
 impl Asked for pb::PutRequest {}
 impl Asked for pb::DeleteRangeRequest {}
-impl Asked for pb::WatchRequest {}
 impl Asked for pb::LeaseTimeToLiveRequest {}
 impl Asked for pb::LeaseLeasesRequest {}
 impl Asked for LeaderRequest {}
 
 impl Asked for pb::TxnRequest {
-    fn from_bytes(bytes: Bytes) -> Option<Self> {
-        decode_txn(bytes).ok()
+    fn from_bytes(bytes: Bytes) -> Result<Self, Status> {
+        decode_txn(bytes).map_err(txn_status)
+    }
+
+    /// An operation may have two bytes on the wire.
+    fn expansion(bytes: &[u8]) -> usize {
+        const OPERATION_BYTES: usize = 400;
+        const REQUEST_TXN: u64 = 4;
+        let (mut operations, mut next, mut nested) = (0, Some(bytes), Vec::new());
+        while let Some(mut txn) = next {
+            while let Some(field) = take_field(&mut txn) {
+                operations += 1;
+                let (2 | 3, Field::Bytes(mut operation)) = field else { continue };
+                while let Some(field) = take_field(&mut operation) {
+                    if let (REQUEST_TXN, Field::Bytes(inner @ [_, ..])) = field {
+                        nested.push(inner);
+                    }
+                }
+            }
+            next = nested.pop();
+        }
+        operations * OPERATION_BYTES
     }
 }
 
-/// Decodes a body that is one uncompressed message. None for anything else: tonic knows what to say to that.
-fn decode<Q: Asked>(mut body: Bytes, bytes_max: usize) -> Option<Q> {
+/// The message in a body that has just one, uncompressed. None for anything else: tonic knows what to say to that.
+fn unframed(mut body: Bytes, bytes_max: usize) -> Option<Bytes> {
     let (compressed, length) = (body.try_get_u8().ok()?, body.try_get_u32().ok()? as usize);
-    (compressed == 0 && length == body.len() && length <= bytes_max).then(|| Q::from_bytes(body))?
+    (compressed == 0 && length == body.len() && length <= bytes_max).then_some(body)
 }
 
 /// The body of a request.
@@ -120,34 +147,42 @@ pub(super) fn is_compressed(headers: &http::HeaderMap) -> bool {
     headers.get(&COMPRESSION).is_some_and(|name| name == "gzip")
 }
 
-fn messages<Q: Asked>(
+fn messages<D: Decoder<Error = Status> + Send + 'static>(
     request: http::Request<impl Incoming>,
+    decoder: D,
     bytes_max: usize,
-) -> http::Request<Streaming<Q>> {
+) -> http::Request<Streaming<D::Item>> {
     let encoding = is_compressed(request.headers()).then_some(CompressionEncoding::Gzip);
-    request.map(|body| {
-        Streaming::new_request(Codec::<(), Q>::default().decoder(), body, encoding, Some(bytes_max))
-    })
+    request.map(|body| Streaming::new_request(decoder, body, encoding, Some(bytes_max)))
 }
 
-/// The only message of a request. If it was compressed, it comes with a permit for its real size.
+/// The only message of a request, with the permits for what decompression and decoding have added to its size.
 async fn message<M: MemberApi, Q: Asked>(
     api: &Api<M>,
     mut request: http::Request<Metered<impl Incoming>>,
-) -> Result<(Request<Q>, Option<Permit>), Status> {
-    let bytes_max = api.member.limits().message_bytes_max();
+) -> Result<(Request<Q>, Vec<Permit>), Status> {
+    let (bytes_max, mut permits) = (api.member.limits().message_bytes_max(), Vec::new());
     let whole = request.body_mut().whole().await.map_err(Status::from_error)?;
-    if let Some(message) = whole.and_then(|whole| decode(whole, bytes_max)) {
-        return Ok((Request::from_http(request.map(|_| message)), None));
+    let request = if let Some(message) = whole.and_then(|whole| unframed(whole, bytes_max)) {
+        request.map(|_| message)
+    } else {
+        let mut request = Box::new(messages(request, Raw, bytes_max));
+        let message = request
+            .body_mut()
+            .message()
+            .await?
+            .ok_or_else(|| Status::internal("Missing request message."))?;
+        if is_compressed(request.headers()) {
+            permits.push(api.budget.borrow(&api.connection, message.len())?);
+        }
+        request.body_mut().trailers().await?;
+        request.map(|_| message)
+    };
+    if let bytes @ ALLOWANCE_BYTES.. = Q::expansion(request.body()) {
+        permits.push(Box::pin(api.budget.operations.acquire("", &api.connection, bytes)).await);
     }
-    let mut request = Box::new(messages::<Q>(request, bytes_max));
-    let message =
-        request.body_mut().message().await?.ok_or_else(|| Status::internal("Missing request message."))?;
-    let permit = is_compressed(request.headers())
-        .then(|| api.budget.borrow(&api.connection, message.encoded_len()))
-        .transpose()?;
-    request.body_mut().trailers().await?;
-    Ok((Request::from_http(request.map(|_| message)), permit))
+    let (head, bytes) = request.into_parts();
+    Ok((Request::from_http(http::Request::from_parts(head, Q::from_bytes(bytes)?)), permits))
 }
 
 async fn unary<M: MemberApi, Q: Asked, A: Split>(
@@ -195,10 +230,24 @@ async fn watch<M: MemberApi>(
     mut request: http::Request<Metered<impl Incoming>>,
 ) -> Outcome {
     let (encoder, pace) = (encoder(&api, request.headers()), Pace::new(&api.connection));
-    request.extensions_mut().insert(pace.clone());
-    let requests = Request::from_http(messages(request, api.member.limits().message_bytes_max()));
+    let client = Arc::new(WatchClient { pace: pace.clone(), sources: Default::default() });
+    request.extensions_mut().insert(client.clone());
+    let requests = Request::from_http(messages(
+        request,
+        Codec::<(), _>::default().decoder(),
+        api.member.limits().message_bytes_max(),
+    ));
     let responses = api.watch_over(requests).await?.into_inner();
-    Ok(encoder.body(http::HeaderMap::new(), responses.map_ok(|response| (response, None)), Some(pace)))
+    let charged = responses.map_ok(move |response| {
+        let charge = response.events.iter().any(|event| unread_bytes(event).is_some()).then(|| {
+            let mut charge = api.budget.open(api.connection.clone());
+            charge.placeholders =
+                Some(lock(&client.sources).pop_front().expect("placeholders have no source"));
+            charge
+        });
+        (response, charge)
+    });
+    Ok(encoder.body(http::HeaderMap::new(), charged, Some(pace)))
 }
 
 async fn observe<M: MemberApi>(api: Arc<Api<M>>, request: http::Request<Metered<impl Incoming>>) -> Outcome {
@@ -222,17 +271,22 @@ mod tests {
     fn unusual_requests_are_left_to_tonic() {
         let put = pb::PutRequest { key: "k".into(), ..Default::default() };
         let usual = [&[0, 0, 0, 0, 3], &put.encode_to_vec()[..]].concat();
-        assert_eq!(decode(usual.clone().into(), 3), Some(put));
-        let (compressed, malformed) = ([&[1], &usual[1..]].concat(), vec![0, 0, 0, 0, 1, 0xff]);
-        for (body, bytes_max) in [
-            (usual.repeat(2), 99),
-            (usual[..7].to_vec(), 99),
-            (vec![0], 99),
-            (compressed, 99),
-            (malformed, 99),
-            (usual, 2),
-        ] {
-            assert_eq!(decode::<pb::PutRequest>(body.into(), bytes_max), None);
+        assert_eq!(unframed(usual.clone().into(), 3), Some(put.encode_to_vec().into()));
+        let compressed = [&[1], &usual[1..]].concat();
+        for (body, bytes_max) in
+            [(usual.repeat(2), 99), (usual[..7].to_vec(), 99), (vec![0], 99), (compressed, 99), (usual, 2)]
+        {
+            assert_eq!(unframed(body.into(), bytes_max), None);
         }
+    }
+
+    #[test]
+    fn nested_operations_count() {
+        let inner = pb::TxnRequest { failure: vec![pb::RequestOp::default(); 9], ..Default::default() };
+        let success = vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestTxn(inner)) }; 10];
+        assert_eq!(
+            pb::TxnRequest::expansion(&pb::TxnRequest { success, ..Default::default() }.encode_to_vec()),
+            100 * 400
+        );
     }
 }

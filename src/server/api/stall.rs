@@ -6,9 +6,6 @@ use super::budget::{Pace, Pool, StallTimer};
 
 const TICK_MS: u64 = 250;
 
-/// How long a client may keep others waiting while it makes some progress.
-const SLOW_MS: u64 = 30_000;
-
 /// How long a client may make none while nobody waits. A response keeps rows on the disk that were compacted since.
 const IDLE_MS: u64 = 600_000;
 
@@ -17,7 +14,7 @@ const IDLE_MS: u64 = 600_000;
 pub(crate) fn watch_for_stall(pace: &Arc<Pace>, pool: &Arc<Pool>, shared: usize) {
     let (pace, pool) = (Arc::downgrade(pace), pool.clone());
     tokio::spawn(async move {
-        let (mut idle, mut stalled, mut slow_ms) = (StallTimer::default(), StallTimer::default(), 0);
+        let (mut idle, mut stalled) = (StallTimer::default(), StallTimer::default());
         loop {
             tokio::time::sleep(Duration::from_millis(TICK_MS)).await;
             let Some(pace) = pace.upgrade() else { return };
@@ -25,11 +22,10 @@ pub(crate) fn watch_for_stall(pace: &Arc<Pace>, pool: &Arc<Pool>, shared: usize)
             let is_in_the_way = held > 0 && pool.keeps_waiting(&pace.connection, held);
             idle.tick(&pace, TICK_MS);
             stalled.tick(&pace, TICK_MS);
-            slow_ms += if pace.is_busy() { 0 } else { TICK_MS };
             if !is_in_the_way {
-                (stalled.millis, slow_ms) = (0, 0);
+                stalled.reset();
             }
-            if stalled.is_over(held, pool.capacity()) || slow_ms >= SLOW_MS || idle.millis >= IDLE_MS {
+            if stalled.is_over(held, pool.capacity()) || idle.millis >= IDLE_MS {
                 return pace.connection.evict(held);
             }
         }

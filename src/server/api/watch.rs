@@ -11,7 +11,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    Api, MemberApi, Pace, Timer, WatchInput, WatchStream, Work,
+    Api, MemberApi, Timer, WatchClient, WatchInput, WatchStream, Work,
     admit::{cut, wants_leader},
     client::{Client, Credentials, OnLearner},
     convert, error,
@@ -53,8 +53,8 @@ impl<M: MemberApi> Api<M> {
         let credentials = Client::admit(&self.member, &request, OnLearner::Refuse)?.credentials();
         let cut = cut(&self.member, wants_leader(request.metadata()));
         let watches = self.member.open_watch().await?;
-        if let Some(pace) = request.extensions().get::<Arc<Pace>>() {
-            watches.pace.get_or_init(|| pace.clone());
+        if let Some(client) = request.extensions().get::<Arc<WatchClient>>() {
+            watches.client.get_or_init(|| client.clone());
         }
         Ok(Response::new(serve(self.member.clone(), credentials, watches, request.into_inner(), cut).boxed()))
     }

@@ -1,14 +1,18 @@
 //! One client's stream of watches, as a member opens it: requests go to the hub, frames come back.
 
 use std::{
+    collections::VecDeque,
     fmt,
     sync::{Arc, OnceLock},
 };
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::budget::Pace;
-use crate::watch::{Frame, StreamId, WatchRequest};
+use super::budget::{Pace, Source};
+use crate::{
+    sync::Mutex,
+    watch::{Frame, StreamId, WatchRequest},
+};
 
 /// How many requests of one stream may wait for the hub. Beyond that, the client waits.
 const REQUESTS_MAX: usize = 64;
@@ -39,8 +43,15 @@ pub struct WatchStream {
     pub(super) requests: Arc<Semaphore>,
     /// The user whose permissions the watches need, once known. The hub's worker shares it.
     pub(crate) user: Arc<OnceLock<String>>,
-    /// How fast a client takes the responses, if they go to one as they are. The hub's worker shares it.
-    pub(crate) pace: Arc<OnceLock<Arc<Pace>>>,
+    /// Set if `encode` sends the responses. The hub's worker shares it.
+    pub(crate) client: Arc<OnceLock<Arc<WatchClient>>>,
+}
+
+/// What the hub's worker shares with the sender of a stream's responses.
+pub(crate) struct WatchClient {
+    pub pace: Arc<Pace>,
+    /// For each frame with placeholders, in order: where they are read from.
+    pub sources: Mutex<VecDeque<Arc<dyn Source>>>,
 }
 
 impl WatchStream {
@@ -53,7 +64,7 @@ impl WatchStream {
         frames: mpsc::UnboundedReceiver<Frame>,
     ) -> Self {
         let requests = Arc::new(Semaphore::new(REQUESTS_MAX));
-        Self { id, send: Box::new(send), frames, requests, user: Arc::default(), pace: Arc::default() }
+        Self { id, send: Box::new(send), frames, requests, user: Arc::default(), client: Arc::default() }
     }
 
     pub(super) fn send(&self, input: WatchInput) {

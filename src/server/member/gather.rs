@@ -11,11 +11,10 @@ use futures_util::future::BoxFuture;
 
 use super::{context::Handle, deferred_reads::Reads, hooks::BackendView};
 use crate::{
-    error::{Fault, Refusal},
+    error::Refusal,
     mvcc::{self, CursorMemory, KvBytes, Places, RangeResponse},
     runtime::{Clock as _, Runtime},
     server::api::{Charge, Connection, Remainder, Source},
-    state::State,
     storage::Backend as _,
 };
 
@@ -123,7 +122,8 @@ impl<R: Runtime> Gathering<R> {
         let chunks_max = if cursor.keys_only() { KEPT_CHUNKS_OF_KEYS_MAX } else { KEPT_CHUNKS_MAX };
         if self.source.is_none() && !self.charge.keep(bytes, chunk_bytes.saturating_mul(chunks_max)) {
             // All cursors that are left still pin their revisions, so the view has their rows.
-            self.source = Some(ViewSource::open(&self.handle, &self.reads.state, self.charge.connection())?);
+            let view = Arc::new(self.reads.state.tables().snapshot()?);
+            self.source = Some(self.handle.source(view, self.charge.connection()));
         }
         match (&self.source, self.source.as_ref().map(|_| cursor.places())) {
             (Some(source), Some(places)) if places.unread() > 0 => match self.charge.remainders.last_mut() {
@@ -166,23 +166,17 @@ impl<R: Runtime> Handle<R> {
         });
         Ok(done.found)
     }
+
+    /// Reads from `view` in the turns of a connection.
+    pub(super) fn source(&self, view: Arc<BackendView<R>>, connection: &Connection) -> Arc<dyn Source> {
+        Arc::new(ViewSource { handle: self.clone(), view, connection: connection.clone() })
+    }
 }
 
 struct ViewSource<R: Runtime> {
     handle: Handle<R>,
     view: Arc<BackendView<R>>,
     connection: Connection,
-}
-
-impl<R: Runtime> ViewSource<R> {
-    fn open(
-        handle: &Handle<R>,
-        state: &State<R::Backend>,
-        connection: &Connection,
-    ) -> Result<Arc<Self>, Fault> {
-        let view = Arc::new(state.tables().snapshot()?);
-        Ok(Arc::new(Self { handle: handle.clone(), view, connection: connection.clone() }))
-    }
 }
 
 impl<R: Runtime> Source for ViewSource<R> {

@@ -3,7 +3,7 @@
 //! A member does not know the others' writes in flight. So each keeps its own within an equal part of a fortieth of the
 //! quota, or to one write: by no more than that can all together exceed it.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -13,7 +13,7 @@ use crate::{
     auth::Who,
     error::Refusal,
     go,
-    mvcc::{Amount, Quota},
+    mvcc::Growth,
     runtime::{PeerNet as _, Runtime},
     server::api::{MemberApi as _, WriteError},
     state::{Command, QuotaChange, needs_of},
@@ -30,17 +30,18 @@ const UPDATES_PART: u64 = 40;
 /// The permits of one member's part.
 const PERMITS: u32 = 1 << 24;
 
-/// The permits that a write needs, if it `adds` so much.
-fn weight(quota: &Quota, adds: Amount, members: usize) -> u32 {
+/// The permits that a write needs. A value that it keeps may have any size up to `value_bytes_max` by then.
+fn weight(Growth { quota, adds, kept_values, .. }: &Growth, members: usize, value_bytes_max: u64) -> u32 {
     let part = |adds: u64, limit: Option<u64>| {
         let scaled = u128::from(adds) * u128::from(PERMITS) * OVERSHOOT_PART * members as u128;
         limit.map_or(0, |limit| scaled.div_ceil(limit.max(1).into()).min(PERMITS.into()) as u32)
     };
-    part(adds.keys, quota.limits.keys).max(part(adds.bytes, quota.limits.bytes))
+    part(adds.keys, quota.limits.keys)
+        .max(part(adds.bytes + kept_values * value_bytes_max, quota.limits.bytes))
 }
 
 /// Why a quota has no room for a write.
-fn excess((prefix, quota, adds): &(Bytes, Quota, Amount)) -> Option<String> {
+fn excess(Growth { prefix, quota, adds, .. }: &Growth) -> Option<String> {
     let is_update = adds.keys == 0;
     let over = |used: u64, adds: u64, limit: Option<u64>, unit: &str, advice: &str| {
         let limit = limit.filter(|limit| {
@@ -71,35 +72,64 @@ impl<R: Runtime> Handle<R> {
         self.submit(id, change.append_to(&request)).await.map(drop)
     }
 
-    /// Refuses a command that may exceed a quota. The caller keeps the permits until the command is applied.
-    pub(super) async fn check_quotas(
+    /// Waits for a command's turn under its quotas, and then for `admit`, unless it would exceed one. The caller keeps the
+    /// permits until the command is applied.
+    pub(super) async fn within_quotas<T, F: Future<Output = Result<T, Refusal>>>(
         &self,
         who: &Who,
         command: &Command,
-    ) -> Result<Vec<OwnedSemaphorePermit>, WriteError> {
-        let growth = || match command {
-            Command::Put(put) => self.shared.state().store().growth_by_put(put),
-            Command::Txn(txn) => self.shared.state().store().growth_by_txn(txn),
-            _ => Vec::new(),
+        admit: impl Fn() -> F,
+    ) -> Result<(T, Vec<OwnedSemaphorePermit>), WriteError> {
+        let (members, value_bytes_max) =
+            (self.view().roster.voters().count(), self.limits().request_bytes_max as u64);
+        let look = || {
+            let growth = match command {
+                Command::Put(put) => self.shared.state().store().growth_by_put(put),
+                Command::Txn(txn) => self.shared.state().store().growth_by_txn(txn),
+                _ => Vec::new(),
+            };
+            let weights =
+                growth.iter().map(|growth| (growth.prefix.clone(), weight(growth, members, value_bytes_max)));
+            (
+                growth.iter().find_map(excess),
+                weights.filter(|(_, weight)| *weight > 0).collect::<BTreeMap<_, _>>(),
+            )
         };
-        let (mut permits, mut is_large) = (Vec::new(), false);
-        // In the order of the prefixes, so that no two writes wait for each other.
-        for (prefix, quota, adds) in growth() {
-            let weight = weight(&quota, adds, self.view().roster.voters().count());
-            is_large |= weight == PERMITS;
-            if weight > 0 {
-                permits.extend(self.in_flight_under(prefix).acquire_many_owned(weight).await);
+        let mut is_fresh = false;
+        loop {
+            let (excess, weights) = look();
+            // The error names the prefix, and a turn delays others.
+            let denied = match self.auth_revision().is_some() && !weights.is_empty() {
+                true => self.permits(who, &needs_of(command)).await.err(),
+                false => None,
+            };
+            if !is_fresh
+                && (denied.is_some() || excess.is_some() || weights.values().any(|weight| *weight == PERMITS))
+            {
+                // A write through another member may have made room, or taken it.
+                self.catch_up().await?;
+                is_fresh = true;
+                continue;
+            }
+            if let Some(error) = denied.map(Into::into).or_else(|| Some(self.over_quota(who, excess?))) {
+                return Err(error);
+            }
+            let mut permits = Vec::new();
+            // The longest prefix first, so that a queue under it holds nothing that its siblings need.
+            for (prefix, weight) in weights.iter().rev() {
+                permits.extend(self.in_flight_under(prefix.clone()).acquire_many_owned(*weight).await);
+            }
+            let admitted = admit().await?;
+            // An update may have become a creation while it waited.
+            if let (None, needed) = look()
+                && needed.iter().all(|(prefix, weight)| weights.get(prefix) >= Some(&(weight - weight / 8)))
+            {
+                return Ok((admitted, permits));
             }
         }
-        if permits.is_empty() || !is_large && growth().iter().find_map(excess).is_none() {
-            return Ok(permits);
-        }
-        // A write through another member may have made room, or taken it.
-        self.catch_up().await?;
-        let Some(text) = growth().iter().find_map(excess) else { return Ok(permits) };
-        if self.auth_revision().is_some() {
-            self.permits(who, &needs_of(command)).await?;
-        }
+    }
+
+    fn over_quota(&self, who: &Who, text: String) -> WriteError {
         self.shared.stats.quota_refusals.add(1);
         if self.shared.quota_warnings.admit(self, None) {
             tracing::warn!(
@@ -108,7 +138,7 @@ impl<R: Runtime> Handle<R> {
                 "refused a write that exceeds the quota of its prefix"
             );
         }
-        Err(WriteError::OverQuota(text))
+        WriteError::OverQuota(text)
     }
 
     fn in_flight_under(&self, prefix: Bytes) -> Arc<Semaphore> {

@@ -125,9 +125,8 @@ pub(crate) fn start<R: Runtime>(
     let (hub_tx, hub_rx) = mpsc::unbounded_channel();
 
     let Booted { me, cluster, history, machine, restored, start, initial_member, .. } = booted;
-    let local =
-        Local { id: me, cluster, peer_urls: settings.peer_urls.clone(), snap_dir: paths.snap.clone() };
-    let peers = runtime.open_peers(&local, peer_tx)?;
+    let (peer_urls, snap_dir) = (settings.peer_urls.clone(), paths.snap.clone());
+    let peers = runtime.open_peers(&Local { id: me, cluster, peer_urls, snap_dir }, peer_tx)?;
     history.id().inspect(|id| peers.set_origin(id.origin.0));
     let view = View { roster: machine.roster().clone(), alarms: machine.alarms().get(AlarmKind::None) };
     apply_worker::point_links(&peers, me, &view.roster, &booted.remotes);
@@ -274,7 +273,9 @@ fn hub_worker<R: Runtime>(shared: &Arc<Shared<R>>) -> HubWorker<R> {
     };
     let (out, rounds) = mpsc::unbounded_channel();
     shared.runtime.spawn(watch_worker::distribute(rounds));
+    let member = Arc::downgrade(shared);
     HubWorker {
+        source: Box::new(move |view, connection| Some(member.upgrade()?.handle().source(view, connection))),
         out,
         bytes_max: options.memory.share(Part::Watches),
         hub: Hub::new(config, shared.state().store().revision()),
@@ -283,6 +284,7 @@ fn hub_worker<R: Runtime>(shared: &Arc<Shared<R>>) -> HubWorker<R> {
         streams: BTreeMap::new(),
         clock: shared.runtime.clock(),
         now: shared.runtime.clock().now(),
+        stalls_checked: shared.runtime.clock().now(),
         counted: shared.runtime.clock().now(),
         stats: shared.stats.clone(),
         audience: shared.audience.clone(),

@@ -4,6 +4,7 @@
 //! knows of any later revision.
 
 use std::{
+    cell::OnceCell,
     collections::{BTreeMap, VecDeque},
     sync::{
         Arc, OnceLock,
@@ -11,21 +12,25 @@ use std::{
     },
 };
 
+use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
+    hooks::BackendView,
     stats::Stats,
     stop_reason::{Exits, StopReason},
 };
 use crate::{
     auth::AuthStore,
     error::Fault,
-    mvcc::{Event, Store},
+    mvcc::{Event, KvBytes, Places, Store},
     runtime::{Clock as _, Runtime},
-    server::api::{Connection, Pace, StallTimer, WatchInput, WatchStream},
+    server::api::{Connection, Pace, Source, StallTimer, WatchClient, WatchInput, WatchStream},
     state::Current,
+    storage::Backend as _,
+    sync::lock,
     types::{Instant, KeyRange, Revision},
-    watch::{Frame, Hub, StreamId, WatchRequest},
+    watch::{Chunk, Frame, History, Hub, StreamId, WatchRequest},
 };
 
 /// Jobs of the hub's worker.
@@ -61,6 +66,9 @@ impl std::fmt::Debug for Look {
 
 /// How many milliseconds pass between two counts of the watches. A count visits every watch.
 const COUNT_MS: u64 = 2_000;
+
+/// At most so much time counts against a client in one step.
+const STALL_STEP_MS: u64 = 500;
 
 /// Whether any watch stream is open. While none is open, the applier does not wake the hub.
 ///
@@ -103,7 +111,7 @@ pub(crate) struct Outlet {
     pending: VecDeque<u64>,
     /// The stream's user, once known.
     user: Arc<OnceLock<String>>,
-    pace: Arc<OnceLock<Arc<Pace>>>,
+    client: Arc<OnceLock<Arc<WatchClient>>>,
     /// For how long the client has taken nothing while others waited for memory.
     stalled: StallTimer,
 }
@@ -111,6 +119,43 @@ pub(crate) struct Outlet {
 impl Outlet {
     fn may_read(&self, users: &AuthStore, range: &KeyRange) -> bool {
         users.permits_watch(self.user.get().map(String::as_str), range)
+    }
+}
+
+/// Makes what reads placeholders from a view for a client. None if the member is gone.
+type OpenSource<R> = Box<dyn Fn(Arc<BackendView<R>>, &Connection) -> Option<Arc<dyn Source>> + Send>;
+
+/// The history for one poll of the hub.
+struct Past<'s, R: Runtime> {
+    store: &'s Arc<Store<Arc<R::Backend>>>,
+    /// Taken before the first placeholder, so it has all that were not compacted in their turn.
+    view: OnceCell<Arc<BackendView<R>>>,
+}
+
+impl<R: Runtime> History for Past<'_, R> {
+    fn compacted(&self) -> Revision {
+        self.store.compacted()
+    }
+
+    fn events(
+        &self,
+        from: Revision,
+        to: Revision,
+        revisions_max: usize,
+        bytes_max: usize,
+    ) -> Result<Option<Chunk>, Fault> {
+        History::events(&**self.store, from, to, revisions_max, bytes_max)
+    }
+
+    fn prev_kv(&self, key: &Bytes, before: Revision) -> Result<Option<KvBytes>, Fault> {
+        self.store.prev_kv(key, before)
+    }
+
+    fn prev_placeholder(&self, key: &Bytes, before: Revision) -> Result<Option<KvBytes>, Fault> {
+        if self.view.get().is_none() {
+            drop(self.view.set(Arc::new(self.store.tables().snapshot()?)));
+        }
+        Store::prev_placeholder(self.store, key, before)
     }
 }
 
@@ -127,11 +172,13 @@ pub(crate) struct HubWorker<R: Runtime> {
     pub now: Instant,
     /// When the watches were last counted.
     pub counted: Instant,
+    pub stalls_checked: Instant,
     pub stats: Arc<Stats>,
     pub out: mpsc::UnboundedSender<Outgoing>,
     pub audience: Arc<Audience>,
     pub again: mpsc::WeakUnboundedSender<HubJob>,
     pub exits: Exits,
+    pub source: OpenSource<R>,
 }
 
 impl<R: Runtime> HubWorker<R> {
@@ -172,7 +219,7 @@ impl<R: Runtime> HubWorker<R> {
                         frames,
                         pending: VecDeque::new(),
                         user: opened.user.clone(),
-                        pace: opened.pace.clone(),
+                        client: opened.client.clone(),
                         stalled: StallTimer::default(),
                     },
                 );
@@ -197,7 +244,7 @@ impl<R: Runtime> HubWorker<R> {
                 self.revoke(state.users());
             }
             HubJob::Tick(now) => {
-                self.evict_stalled(now.since(self.now));
+                self.evict_stalled();
                 self.now = now;
                 let progress = self.hub.next_tick().is_some_and(|due| due <= now);
                 let start = self.clock.micros();
@@ -220,6 +267,9 @@ impl<R: Runtime> HubWorker<R> {
             if let WatchRequest::Create(create) = &request { Some(create.range.clone()) } else { None };
         self.hub.request(stream, request, self.store.revision(), self.now);
         let (Some(range), Some(outlet)) = (range, self.streams.get(&stream)) else { return };
+        if outlet.client.get().is_some() {
+            self.hub.allow_placeholders(stream);
+        }
         // A revocation may have overtaken the request since the API permitted it.
         let state = self.current.get();
         if !outlet.may_read(state.users(), &range) {
@@ -246,15 +296,21 @@ impl<R: Runtime> HubWorker<R> {
         }
     }
 
-    /// Ends the streams whose clients hold the memory that others wait for, and take nothing.
-    fn evict_stalled(&mut self, millis: u64) {
-        let (is_starved, mut evicted) = (self.hub.is_starved(), Vec::new());
+    /// Ends the streams whose clients hold the memory that others wait for, and take too little.
+    fn evict_stalled(&mut self) {
+        // Ticks pile up while this worker is busy, and clients may have waited for it meanwhile.
+        let now = self.clock.now();
+        let millis = now.since(std::mem::replace(&mut self.stalls_checked, now)).min(STALL_STEP_MS);
+        let (in_the_way, mut evicted) = (self.hub.in_the_way(), Vec::new());
         for (stream, outlet) in &mut self.streams {
-            let Some(held) = is_starved.then(|| self.hub.counted_bytes(*stream)).flatten() else {
-                outlet.stalled.millis = 0;
+            let Some(&held) = in_the_way.get(stream) else {
+                outlet.stalled.reset();
                 continue;
             };
-            let pace = outlet.pace.get_or_init(|| Pace::new(&Connection::default()));
+            let pace = &outlet
+                .client
+                .get()
+                .map_or_else(|| Pace::new(&Connection::default()), |client| client.pace.clone());
             outlet.stalled.tick(pace, millis);
             if outlet.stalled.is_over(held, self.bytes_max) {
                 pace.connection.evict(held);
@@ -273,7 +329,7 @@ impl<R: Runtime> HubWorker<R> {
     /// Takes the events of a stream's oldest `frames` out of those that are pending.
     fn count_received(&mut self, stream: StreamId, frames: usize) {
         if let Some(Outlet { pending, stalled, .. }) = self.streams.get_mut(&stream) {
-            stalled.millis = 0;
+            stalled.reset();
             self.stats.events_pending.subtract(pending.drain(..frames.min(pending.len())).sum());
         }
     }
@@ -289,7 +345,8 @@ impl<R: Runtime> HubWorker<R> {
 
     /// Hands out one bounded round of frames. The rest follows after the jobs that have arrived meanwhile.
     fn hand_out(&mut self) -> Result<(), Fault> {
-        let frames = self.hub.poll(&*self.store)?;
+        let history = Past::<R> { store: &self.store, view: OnceCell::new() };
+        let frames = self.hub.poll(&history)?;
         // A piece of history without events for anybody gives no frames, and there may be more of it.
         if self.hub.has_work()
             && let Some(again) = self.again.upgrade()
@@ -303,6 +360,14 @@ impl<R: Runtime> HubWorker<R> {
             let outlet = self.streams.get_mut(&stream)?;
             outlet.pending.push_back(frame.events.len() as u64);
             self.stats.events_pending.add(frame.events.len() as u64);
+            let mut previous = frame.events.iter().filter_map(|event| event.prev_kv.as_ref());
+            if let Some(view) = history.view.get()
+                && previous.any(|kv| Places::stands_for(&kv.0).is_some())
+            {
+                let client = outlet.client.get()?;
+                let source = (self.source)(view.clone(), &client.pace.connection)?;
+                lock(&client.sources).push_back(source);
+            }
             Some((outlet.frames.clone(), frame))
         });
         let out: Outgoing = addressed.collect();

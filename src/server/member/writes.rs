@@ -9,7 +9,7 @@ use super::{context::Handle, deferred_reads::Reads, stats::During};
 use crate::{
     auth::Who,
     error::Refusal,
-    mvcc::{CompareTarget, Op, OpResponse, TxnRequest},
+    mvcc::{CompareTarget, Op, OpResponse, PutRequest, TxnRequest},
     node::{Answer, Request},
     runtime::{Clock as _, Runtime},
     server::api::{self, Charge, Connection, Header, Permit, Stage, Timer, WriteError, observe::notes},
@@ -64,12 +64,14 @@ impl<R: Runtime> Handle<R> {
         charge: &mut Charge,
     ) -> Result<(Reply, Header), WriteError> {
         let timer = Timer::request(self, command.name());
-        let quotas = match self.shared.state().store().has_quotas() {
-            true => Box::pin(self.in_time(self.check_quotas(&who, &command))).await??,
-            false => Vec::new(),
+        let admit = || self.admit(&who.user, charge.connection(), self.cost(&command));
+        let admitted = if self.shared.state().store().has_quotas() {
+            let (admitted, quotas) =
+                Box::pin(self.in_time(self.within_quotas(&who, &command, admit))).await??;
+            Admitted { quotas, ..admitted }
+        } else {
+            admit().await?
         };
-        let admitted =
-            Admitted { quotas, ..self.admit(&who.user, charge.connection(), self.cost(&command)).await? };
         // Without these a member never gets ready, however small its limit is.
         let is_own = matches!(command, Command::SetMemberAttributes { .. } | Command::SetClusterVersion(_));
         let reads = may_read(&command);
@@ -167,16 +169,21 @@ impl<R: Runtime> Handle<R> {
     fn cost(&self, command: &Command) -> usize {
         OPERATION_COST
             + match command {
-                Command::Put(put) => put.key.len() + put.value.len(),
+                Command::Put(put) => self.cost_of_put(put),
                 Command::Delete(delete) => self.cost_of_visit(&delete.range),
                 Command::Txn(txn) => self.cost_of_txn(txn),
                 _ => 0,
             }
     }
 
+    fn cost_of_put(&self, put: &PutRequest) -> usize {
+        put.key.len()
+            + if put.ignore_value { self.shared.state().store().size_now(&put.key) } else { put.value.len() }
+    }
+
     fn cost_of_txn(&self, txn: &TxnRequest) -> usize {
         let operations = txn.success.iter().chain(&txn.failure).map(|op| match op {
-            Op::Put(put) => OPERATION_COST + put.key.len() + put.value.len(),
+            Op::Put(put) => OPERATION_COST + self.cost_of_put(put),
             Op::Delete(delete) => OPERATION_COST + self.cost_of_visit(&delete.range),
             Op::Txn(nested) => self.cost_of_txn(nested),
             Op::Range(range) => range.range.start.len(),

@@ -5,9 +5,14 @@ use http_body_util::BodyExt as _;
 use kontiki::wire::etcdserverpb::{self as pb, kv_client::KvClient};
 use prost::Message as _;
 use serde_json::json;
-use support::{cluster::Cluster, server::Member, wait::within};
+use support::{
+    cluster::Cluster,
+    http::metric,
+    server::Member,
+    wait::{until, within},
+};
 use tokio::{io::AsyncWriteExt as _, net::TcpStream};
-use tonic::codec::CompressionEncoding::Gzip;
+use tonic::{codec::CompressionEncoding::Gzip, transport::Endpoint};
 
 use super::clients::{MB, base64, fill, grpc, read, send, small, under};
 
@@ -93,4 +98,80 @@ async fn watchers_that_do_not_read_make_way() {
     fill(&server, "a/", 12, MB, 0).await;
     read(&mut watchers[11], MB).await;
     server.logged(EVICTED).await;
+}
+
+#[tokio::test]
+async fn a_large_deletion_has_its_previous_values_also_if_they_are_compacted_meanwhile() {
+    let server = small(Member::new()).start().await;
+    fill(&server, "a/", 300, 40_000, 0).await;
+    let mut watches = Vec::new();
+    for fragment in [false, true] {
+        let create = pb::WatchCreateRequest {
+            key: "a/".into(),
+            range_end: "a0".into(),
+            prev_kv: true,
+            fragment,
+            ..Default::default()
+        };
+        let request =
+            pb::WatchRequest { request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)) };
+        let mut client = pb::watch_client::WatchClient::new(server.channel())
+            .max_decoding_message_size(if fragment { 2 << 20 } else { usize::MAX });
+        let mut watch =
+            client.watch(futures_util::stream::iter([request])).await.expect("a stream").into_inner();
+        watch.message().await.expect("it is created");
+        watches.push(watch);
+    }
+    server.ctl().line("del a/ --prefix").succeed().await;
+    until("the events are on their way", async || {
+        metric(server.url(), "etcd_debugging_mvcc_events_total").await == Some(600.0)
+    })
+    .await;
+    server.ctl().line("compact --physical 15").succeed().await;
+    for mut watch in watches {
+        let mut events = Vec::new();
+        while events.len() < 300 {
+            events.extend(
+                within("events", watch.message()).await.expect("no error").expect("a response").events,
+            );
+        }
+        let values = events
+            .into_iter()
+            .map(|event| event.prev_kv.expect("it existed").decode_kv().expect("a key-value").value);
+        assert!(values.eq((0..300).map(|n| vec![n as u8; 40_000])));
+    }
+}
+
+#[tokio::test]
+async fn a_huge_response_of_one_watch_delays_no_other_watch() {
+    let server = small(Member::new()).start().await;
+    fill(&server, &format!("a/{:4000}", ""), 3_000, 0, 0).await;
+    let watch = async |name| {
+        let create = grpc("etcdserverpb.Watch/Watch", &json!({"create_request": under(name, json!({}))}));
+        let mut body = send(server.address().into(), create).await;
+        read(&mut body, 1).await;
+        body
+    };
+    let (mut huge, mut other) = (watch("a").await, watch("b").await);
+    server.ctl().line("del a/ --prefix").succeed().await;
+    fill(&server, "b/", 1, MB, 0).await;
+    read(&mut other, MB).await;
+    read(&mut huge, 12 * MB).await;
+}
+
+#[tokio::test]
+async fn a_get_passes_the_unread_streams_of_its_connection_while_others_hold_all_buffers() {
+    let server = small(Member::new()).start().await;
+    fill(&server, "a/", 20, 100_000, 0).await;
+    let connect = || {
+        let endpoint = Endpoint::from_shared(server.url().to_owned()).expect("a URL");
+        KvClient::new(endpoint.initial_stream_window_size(1_000).connect_lazy())
+    };
+    let all = pb::RangeRequest { key: "a/".into(), range_end: "a0".into(), ..Default::default() };
+    let (mut clients, mut unread) = ([connect(), connect()], Vec::new());
+    for n in 0..305 {
+        unread.push(clients[n / 300].range_stream(all.clone()).await.expect("a stream"));
+    }
+    let one = pb::RangeRequest { key: "a/00007".into(), ..Default::default() };
+    assert_eq!(within("a get", clients[1].range(one)).await.expect("a get").into_inner().count, 1);
 }

@@ -115,14 +115,18 @@ async fn writes_and_their_previous_values_on_both_members() {
         fill(&cluster[0], "a/", 100, MB, 0).await;
         let put = json!({"key": base64("a/00000"), "value": base64(vec![1; MB]), "prev_kv": true});
         member.crowd(&grpc(PUT.0, &put), MB, async {}).await;
+        let watch = grpc(WATCH.0, &json!({"create_request": under("a", json!({"prev_kv": true}))}));
+        let mut watcher = send(cluster[1].address().into(), watch).await;
+        read(&mut watcher, 1).await;
         let delete = grpc("etcdserverpb.KV/DeleteRange", &under("a", json!({"prev_kv": true})));
         member
             .during("a deletion", async {
                 read(&mut send(cluster[0].address().into(), delete).await, 100 * MB).await
             })
             .await;
+        read(&mut watcher, 100 * MB).await;
     };
-    other.during("the member that does not respond", work).await;
+    other.during("the other member", work).await;
 }
 
 #[tokio::test]

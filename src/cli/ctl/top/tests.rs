@@ -215,7 +215,7 @@ fn keys_sort_and_scroll_below_a_fixed_header() {
     assert_eq!(names(&frame(&mut screen, 80, 7)[3..6]), ["PREFIX", "/registry/pods/", "app\\xff"]);
     screen.press(&Key::ArrowUp);
     assert_eq!(names(&frame(&mut screen, 80, 7)[4..6]), ["/registry/events/", "/registry/pods/"]);
-    [Key::ArrowLeft, Key::ArrowLeft].iter().for_each(|key| screen.press(key));
+    [Key::ArrowLeft, Key::ArrowLeft, Key::ArrowLeft].iter().for_each(|key| screen.press(key));
     let members = frame(&mut screen, 80, 10);
     assert!(members[2] == "  Start it." && members[9].starts_with("[8 Members]"), "{members:?}");
 }

@@ -6,7 +6,7 @@ use tonic::Response;
 
 use super::{
     pool::Permit,
-    remainder::Remainder,
+    remainder::{Remainder, Source},
     shares::{Budget, UNCOUNTED_BYTES_MAX},
 };
 use crate::{
@@ -29,6 +29,8 @@ pub struct Charge {
     pub(crate) held_elsewhere: usize,
     /// The key-values that found no room in the response, in order.
     pub(crate) remainders: Vec<Remainder>,
+    /// Where the placeholders in a response of a watch are read from.
+    pub(crate) placeholders: Option<Arc<dyn Source>>,
 }
 
 impl fmt::Debug for Charge {
@@ -53,6 +55,7 @@ impl Charge {
             plan: None,
             held_elsewhere: 0,
             remainders: Vec::new(),
+            placeholders: None,
         }
     }
 
@@ -150,6 +153,11 @@ impl Charge {
             }
         }
         Ok(())
+    }
+
+    /// Whether a client that does not take the message holds more than its bytes.
+    pub(crate) fn holds_more(&self) -> bool {
+        !self.remainders.is_empty() || self.placeholders.is_some() || self.held_elsewhere > 0
     }
 
     /// Makes a response that has the charge among its extensions.

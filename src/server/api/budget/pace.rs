@@ -14,6 +14,9 @@ const PROGRESS_BYTES_MIN: u64 = 16 << 10;
 const STALL_MS: u64 = 2_000;
 const LIGHTER_MS: u64 = 250;
 
+/// How long a client may keep others waiting while it makes some progress.
+const SLOW_MS: u64 = 30_000;
+
 /// How far one request or response has come.
 #[derive(Debug)]
 pub(crate) struct Pace {
@@ -36,7 +39,7 @@ impl Pace {
         self.bytes.fetch_add(bytes as u64, Relaxed);
     }
 
-    pub fn is_busy(&self) -> bool {
+    fn is_busy(&self) -> bool {
         self.is_busy.load(Relaxed)
     }
 
@@ -54,6 +57,8 @@ impl Pace {
 pub(crate) struct StallTimer {
     bytes: u64,
     pub millis: u64,
+    /// All the time since the last reset that was the client's.
+    slow_millis: u64,
 }
 
 impl StallTimer {
@@ -61,13 +66,19 @@ impl StallTimer {
         let bytes = pace.bytes.load(Relaxed);
         self.millis += millis;
         if bytes >= self.bytes + PROGRESS_BYTES_MIN || pace.is_busy() {
-            *self = Self { bytes, millis: 0 };
+            (self.bytes, self.millis) = (bytes, 0);
         }
+        self.slow_millis += if pace.is_busy() { 0 } else { millis };
+    }
+
+    pub fn reset(&mut self) {
+        (self.millis, self.slow_millis) = (0, 0);
     }
 
     /// Whether a client that holds so much of `capacity` has kept others waiting for too long. The heaviest go first, which
     /// may spare the rest.
     pub fn is_over(&self, held: usize, capacity: usize) -> bool {
-        self.millis >= STALL_MS + LIGHTER_MS * u64::from((capacity / held.max(1)).max(1).ilog2())
+        self.slow_millis >= SLOW_MS
+            || self.millis >= STALL_MS + LIGHTER_MS * u64::from((capacity / held.max(1)).max(1).ilog2())
     }
 }

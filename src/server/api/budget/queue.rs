@@ -105,6 +105,6 @@ mod tests {
 
     #[test]
     fn more_flows_give_a_user_no_greater_share() {
-        assert_eq!(order(&[("aabbcc", 10), ("XXX", 10)]), "aXbXcXabc");
+        assert_eq!(order(&[("aabbcc", 10), ("ZZZ", 10)]), "aZbZcZabc");
     }
 }

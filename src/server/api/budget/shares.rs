@@ -22,6 +22,8 @@ pub(crate) struct Budget {
     pub uploads: Arc<Pool>,
     /// Bytes of requests that can't wait for `uploads`. It has what the other pools leave free.
     overflow: Arc<Pool>,
+    /// Decoded transactions with many operations. They wait for it after `uploads`.
+    pub operations: Arc<Pool>,
     pub plans: Arc<Pool>,
     pub buffers: Arc<Pool>,
     pub interned: Interned,
@@ -33,12 +35,23 @@ impl Budget {
         let [uploads, overflow, plans, buffers] =
             [Resource::Uploads, Resource::Uploads, Resource::Plans, Resource::Buffers]
                 .map(|resource| Pool::new(resource, bytes_max / 3));
-        Arc::new(Self { uploads, overflow, plans, buffers, interned: Interned::default(), bytes_max })
+        Arc::new(Self {
+            operations: Pool::new(Resource::Uploads, bytes_max / 8),
+            uploads,
+            overflow,
+            plans,
+            buffers,
+            interned: Interned::default(),
+            bytes_max,
+        })
     }
 
     /// The bytes that are reserved now, besides the connections' allowances.
     pub fn used(&self) -> usize {
-        [&self.uploads, &self.overflow, &self.plans, &self.buffers].into_iter().map(|pool| pool.used()).sum()
+        [&self.uploads, &self.overflow, &self.operations, &self.plans, &self.buffers]
+            .into_iter()
+            .map(|pool| pool.used())
+            .sum()
     }
 
     /// A buffer that a response can do without, so it leaves a quarter of the pool to those that can't.

@@ -18,7 +18,7 @@ use hyper::{
 };
 use tonic::{Response, Status, body::Body, codegen::http};
 
-pub(super) use self::parts::Split;
+pub(super) use self::parts::{Split, unread_bytes};
 pub(crate) use self::pieces::PIECE_BYTES;
 use self::{parts::Parts, pieces::Pieces};
 use super::{
@@ -112,10 +112,7 @@ impl<A: Split, S: Stream<Item = Result<(A, Option<Charge>), Status>> + Unpin> En
         out: &mut Vec<u8>,
     ) -> Result<Option<Charge>, Status> {
         let (bytes, Encoder { budget, connection, compresses }) = (message.encoded_len(), &self.encoder);
-        if bytes <= SMALL_BYTES
-            && !compresses
-            && charge.as_ref().is_none_or(|charge| charge.remainders.is_empty() && charge.held_elsewhere == 0)
-        {
+        if bytes <= SMALL_BYTES && !compresses && charge.as_ref().is_none_or(|charge| !charge.holds_more()) {
             out.reserve(PREFIX_BYTES + bytes);
             out.extend(pieces::prefix(false, bytes)?);
             message.encode_raw(out);

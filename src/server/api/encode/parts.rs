@@ -5,11 +5,14 @@ use std::{collections::VecDeque, vec};
 use bytes::Bytes;
 use prost::{
     Message,
-    encoding::{WireType, encode_key, encode_varint, message},
+    encoding::{WireType, encode_key, encode_varint, encoded_len_varint, message},
 };
 
 use crate::{
-    server::api::budget::Remainder,
+    error::Refusal,
+    mvcc::Places,
+    server::api::budget::{Remainder, Source},
+    watch::PLACEHOLDERS_BYTES,
     wire::{
         RawKeyValue,
         etcdserverpb::{self as pb, response_op::Response},
@@ -27,6 +30,8 @@ enum Part {
     KeyValues(u8, vec::IntoIter<RawKeyValue>),
     Events(vec::IntoIter<Event>),
     Unread(u8, Remainder),
+    /// Events of which some have placeholders.
+    Placeholders(vec::IntoIter<Event>),
 }
 
 #[derive(Default)]
@@ -70,12 +75,37 @@ impl Parts {
         Some((number, remainder))
     }
 
+    /// If events with placeholders are next, reads the key-values of the first ones.
+    pub(super) async fn replace_placeholders(&mut self, source: &dyn Source) -> Result<(), Refusal> {
+        let Some(Part::Placeholders(rest)) = self.parts.front_mut() else { return Ok(()) };
+        let (mut events, mut bytes) = (Vec::new(), 0);
+        while bytes < PLACEHOLDERS_BYTES
+            && let Some(event) = rest.next()
+        {
+            bytes += unread_bytes(&event).unwrap_or(0);
+            events.push(event);
+        }
+        if rest.len() == 0 {
+            self.parts.pop_front();
+        }
+        let places =
+            Places::of_placeholders(events.iter().filter_map(|event| Some(&event.prev_kv.as_ref()?.0[..])));
+        let (_, fields) = source.read(places, 1, usize::MAX).await?;
+        for (event, kv) in
+            events.iter_mut().filter(|event| unread_bytes(event).is_some()).zip(Places::key_values(&fields))
+        {
+            event.prev_kv = Some(RawKeyValue(kv.0));
+        }
+        self.parts.push_front(Part::Events(events.into_iter()));
+        Ok(())
+    }
+
     /// Encodes the next bytes, up to a part that has to be read.
     pub(super) fn encode(&mut self, bytes_max: usize) -> Vec<u8> {
         let mut out = Vec::with_capacity(bytes_max);
         while out.len() < bytes_max {
             let (rest, is_done) = match self.parts.front_mut() {
-                None | Some(Part::Unread(..)) => break,
+                None | Some(Part::Unread(..) | Part::Placeholders(_)) => break,
                 Some(Part::Encoded(bytes)) => {
                     out.extend_from_slice(&bytes.split_to(bytes.len().min(bytes_max - out.len())));
                     (None, bytes.is_empty())
@@ -212,11 +242,25 @@ impl Split for pb::ResponseOp {
 impl Split for pb::WatchResponse {
     fn split(self, parts: &mut Parts) {
         parts.fields(&Self { events: Vec::new(), ..self });
-        parts.push(
-            message::encoded_len_repeated(EVENTS.into(), &self.events),
-            Part::Events(self.events.into_iter()),
-        );
+        let field = |bytes: usize| 1 + encoded_len_varint(bytes as u64) + bytes;
+        let sent = |event: &Event| match (&event.prev_kv, unread_bytes(event)) {
+            (Some(placeholder), Some(bytes)) => {
+                field(event.encoded_len() - field(placeholder.0.len()) + field(bytes))
+            }
+            _ => field(event.encoded_len()),
+        };
+        let part = if self.events.iter().any(|event| unread_bytes(event).is_some()) {
+            Part::Placeholders
+        } else {
+            Part::Events
+        };
+        parts.push(self.events.iter().map(sent).sum(), part(self.events.into_iter()));
     }
+}
+
+/// The length of an event's previous key-value, if the event has a placeholder for it.
+pub(in crate::server::api) fn unread_bytes(event: &Event) -> Option<usize> {
+    Places::stands_for(&event.prev_kv.as_ref()?.0)
 }
 
 impl Split for Event {

@@ -6,6 +6,7 @@ use async_stream::try_stream;
 use bytes::Bytes;
 use flate2::{Compression, write::GzEncoder};
 use futures_util::{StreamExt as _, stream::BoxStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
 use super::parts::Parts;
@@ -27,6 +28,9 @@ const BATCH_BYTES: usize = 512 << 10;
 /// How long a large value waits for a buffer, before it is read again for each piece. A connection that has buffers already
 /// waits ten times as long, since it will probably release some.
 const BUFFER_WAIT: Duration = Duration::from_millis(200);
+
+/// A connection that has so much gets nothing beyond a full pool.
+const OVERDRAFT_BYTES_MAX: usize = 2 << 20;
 
 pub(super) type Pieces = BoxStream<'static, Result<Bytes, Status>>;
 
@@ -72,7 +76,7 @@ pub(super) fn framed(
 
 async fn compress_apart(plain: Vec<u8>) -> Result<Bytes, Status> {
     /// A compressor takes a thread, and a third of a megabyte.
-    static THREADS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(2);
+    static THREADS: Semaphore = Semaphore::const_new(2);
     let thread = THREADS.acquire().await;
     let zipped = tokio::task::spawn_blocking(move || (compress(plain), thread).0).await;
     zipped.map_err(|error| Status::from_error(error.into()))?
@@ -86,19 +90,28 @@ fn compress(plain: Vec<u8>) -> Result<Bytes, Status> {
 }
 
 fn pieces(mut parts: Parts, budget: Arc<Budget>, charge: Charge) -> Pieces {
-    let (pace, mut left, mut waits) = (Pace::new(charge.connection()), parts.bytes, true);
-    if charge.plan.is_some() || charge.held_elsewhere > 0 || parts.has_unread() {
+    let (pace, mut left) = (Pace::new(charge.connection()), parts.bytes);
+    if charge.plan.is_some() || charge.holds_more() || parts.has_unread() {
         watch_for_stall(&pace, &budget.plans, charge.held_elsewhere);
     }
+    let mut buffers = Buffers {
+        budget,
+        connection: pace.connection.clone(),
+        waits: true,
+        overdraft: Arc::new(Semaphore::new(1)),
+    };
     Box::pin(try_stream! {
         // The key-values in memory come before all that are unread.
         let mut kept = Some(Arc::new(charge.take_kept())).filter(|permits| !permits.is_empty());
         while !parts.is_empty() {
+            if let Some(source) = &charge.placeholders {
+                pace.excused(parts.replace_placeholders(&**source)).await?;
+            }
             let Some((number, mut remainder)) = parts.take_unread() else {
                 let bytes = left.min(PIECE_BYTES);
                 let piece = match &kept {
                     Some(kept) => Permit::tie(kept.clone(), parts.encode(bytes)),
-                    None => Permit::tie(budget.buffers.acquire("", &pace.connection, bytes).await, parts.encode(bytes)),
+                    None => Permit::tie(buffers.piece(bytes).await, parts.encode(bytes)),
                 };
                 left -= piece.len();
                 pace.advance(piece.len());
@@ -107,7 +120,7 @@ fn pieces(mut parts: Parts, budget: Arc<Budget>, charge: Charge) -> Pieces {
             };
             (kept, left) = (None, left - remainder.unread());
             while let Some(places) = remainder.chunks.front() {
-                let (bytes, permit) = buffer(&budget, &pace.connection, places, &mut waits).await;
+                let (bytes, permit) = buffers.batch(places).await;
                 let mut batch = Permit::tie(permit, pace.excused(remainder.read(number, bytes)).await?);
                 while !batch.is_empty() {
                     pace.advance(PIECE_BYTES);
@@ -118,26 +131,47 @@ fn pieces(mut parts: Parts, budget: Arc<Budget>, charge: Charge) -> Pieces {
     })
 }
 
-/// The size and the permit of the next read. `waits` is cleared while waiting for a large buffer is in vain.
-async fn buffer(
-    budget: &Budget,
-    connection: &Connection,
-    places: &Places,
-    waits: &mut bool,
-) -> (usize, Permit) {
-    let (pool, field) = (&budget.buffers, places.next_field());
-    let batch = places.unread().min(BATCH_BYTES).max(field);
-    if let Some(permit) = budget.spare(connection, batch) {
-        *waits |= permit.is_pooled();
-        return (batch, permit);
-    }
-    if field > 4 * PIECE_BYTES && *waits {
-        let timeout = BUFFER_WAIT * if pool.held_by(connection) > 0 { 10 } else { 1 };
-        match tokio::time::timeout(timeout, pool.acquire("", connection, field)).await {
-            Ok(permit) => return (field, permit),
-            Err(_) => *waits = false,
+/// The memory of a piece or a batch.
+type Buffer = (Permit, Option<OwnedSemaphorePermit>);
+
+/// Gets the buffers of one message.
+struct Buffers {
+    budget: Arc<Budget>,
+    connection: Connection,
+    /// Cleared while waiting for a large buffer is in vain.
+    waits: bool,
+    /// For one piece beyond a full pool: the connection's allowance may be held by streams that its client does not read.
+    overdraft: Arc<Semaphore>,
+}
+
+impl Buffers {
+    async fn piece(&self, bytes: usize) -> Buffer {
+        let (pool, connection) = (&self.budget.buffers, &self.connection);
+        tokio::select! {
+            biased;
+            permit = pool.acquire("", connection, bytes) => (permit, None),
+            Ok(only) = self.overdraft.clone().acquire_owned(), if pool.held_by(connection) < OVERDRAFT_BYTES_MAX => {
+                (pool.force(connection, bytes), Some(only))
+            }
         }
     }
-    let piece = batch.min(PIECE_BYTES);
-    (piece, pool.acquire("", connection, piece).await)
+
+    /// The size and the memory of the next read.
+    async fn batch(&mut self, places: &Places) -> (usize, Buffer) {
+        let (pool, connection, field) = (&self.budget.buffers, &self.connection, places.next_field());
+        let batch = places.unread().min(BATCH_BYTES).max(field);
+        if let Some(permit) = self.budget.spare(connection, batch) {
+            self.waits |= permit.is_pooled();
+            return (batch, (permit, None));
+        }
+        if field > 4 * PIECE_BYTES && self.waits {
+            let timeout = BUFFER_WAIT * if pool.held_by(connection) >= field { 10 } else { 1 };
+            match tokio::time::timeout(timeout, pool.acquire("", connection, field)).await {
+                Ok(permit) => return (field, (permit, None)),
+                Err(_) => self.waits = false,
+            }
+        }
+        let piece = batch.min(PIECE_BYTES);
+        (piece, self.piece(piece).await)
+    }
 }

@@ -17,6 +17,11 @@ use crate::{
 pub(super) const ON_REQUEST: u32 = 20;
 pub(super) const FOR_METRICS: u32 = 200;
 
+/// While no request waits, a walk pauses this many times as long as a step took, up to a limit. Without that, the members of
+/// a small machine would take all its cores at once.
+const PAUSE_FACTOR: u32 = 20;
+const PAUSE_MAX: Duration = Duration::from_millis(20);
+
 /// For how many prefixes results are kept.
 const KEPT_MAX: usize = 8;
 
@@ -46,12 +51,16 @@ impl<T> Found<T> {
     }
 }
 
-/// The last results, the newest first. Its lock is held during a walk, so there is one at a time.
-pub(super) struct Surveys<S: Survey>(Mutex<VecDeque<Arc<Found<S::Result>>>>);
+pub(super) struct Surveys<S: Survey> {
+    /// The last results, the newest first. Its lock is held during a walk, so there is one at a time.
+    kept: Mutex<VecDeque<Arc<Found<S::Result>>>>,
+    /// Each waiting request holds a clone.
+    requests: Arc<()>,
+}
 
 impl<S: Survey> Default for Surveys<S> {
     fn default() -> Self {
-        Self(Mutex::default())
+        Self { kept: Mutex::default(), requests: Arc::default() }
     }
 }
 
@@ -64,21 +73,33 @@ impl<S: Survey> Surveys<S> {
         factor: u32,
         connection: Connection,
     ) -> Result<Arc<Found<S::Result>>, Refusal> {
-        let mut kept = self.0.lock().await;
+        let _waiting = (factor != FOR_METRICS).then(|| Arc::clone(&self.requests));
+        let mut kept = self.kept.lock().await;
         let store = handle.state().store().clone();
         let state = (store.revision(), handle.compacted());
         let last = kept.iter().find(|found| found.prefix == *prefix);
         if let Some(last) = last.filter(|last| last.state == state || last.age() < last.took * factor) {
             return Ok(Arc::clone(last));
         }
-        let (mut walk, mut survey, mut took) = (Walk::under(prefix), Some(S::begin(prefix)), Duration::ZERO);
-        let step = move || {
-            let (start, running) = (Instant::now(), survey.as_mut()?);
-            let more = walk.step(&store, |key| running.visit(key));
-            took += start.elapsed();
-            Some((survey.take_if(|_| !more)?, took))
+        let (mut progress, mut took) = ((Walk::under(prefix), S::begin(prefix)), Duration::ZERO);
+        let survey = loop {
+            let (mut job, store) = (Some(progress), store.clone());
+            let step = move || {
+                let (start, (mut walk, mut survey)) = (Instant::now(), job.take()?);
+                let more = walk.step(&store, |key| survey.visit(key));
+                Some((walk, survey, more, start.elapsed()))
+            };
+            let (walk, survey, more, step) =
+                handle.readers().pieces.run(connection.clone().into(), step).await?;
+            took += step;
+            if !more {
+                break survey;
+            }
+            progress = (walk, survey);
+            if Arc::strong_count(&self.requests) == 1 {
+                tokio::time::sleep((step * PAUSE_FACTOR).min(PAUSE_MAX)).await;
+            }
         };
-        let (survey, took) = handle.readers().pieces.run(connection.into(), step).await?;
         let found =
             Found { result: survey.finish(), prefix: prefix.to_vec(), state, ended: Instant::now(), took };
         kept.retain(|other| other.prefix != found.prefix);
