@@ -4,13 +4,17 @@ use axum::body::Body;
 use bytes::{Buf as _, Bytes};
 use http_body_util::BodyExt as _;
 use hyper::HeaderMap;
+use tokio::{sync::Semaphore, task::spawn_blocking};
 use tonic::{Code, Status};
 
 use super::{json::Json, messages::Deadline, transcode::Transcoder};
-use crate::server::api::Permit;
+use crate::{error::Refusal, server::api::Permit};
 
 /// A larger message is never held as a whole, and each piece of it has this size at most.
 const PIECE_BYTES: usize = 32 << 10;
+
+/// Limits the threads that turn pieces into JSON.
+static TRANSCODING: Semaphore = Semaphore::const_new(4);
 
 /// The JSON of a message.
 pub(super) enum Text {
@@ -63,9 +67,13 @@ impl Answers {
     /// The next piece of a large message's JSON, which holds the memory of the bytes that it was made from.
     pub async fn piece(&mut self) -> Result<Option<Bytes>, Status> {
         let Some((mut transcoder, left)) = self.large.take() else { return Ok(None) };
-        tokio::task::yield_now().await;
         let source = self.up_to(left.min(PIECE_BYTES)).await?.ok_or_else(malformed)?;
-        let text = transcoder.push(&source);
+        let turn = TRANSCODING.acquire().await;
+        let transcode = move || {
+            let _turn = turn;
+            (transcoder.push(&source), transcoder, source)
+        };
+        let (text, transcoder, source) = spawn_blocking(transcode).await.map_err(|_| Refusal::Stopped)?;
         match left - source.len() {
             0 if !transcoder.is_done() => return Err(malformed()),
             0 => {}

@@ -20,7 +20,7 @@ mod socket;
 pub(super) mod syntax;
 mod transcode;
 
-use std::{convert::Infallible, sync::Arc};
+use std::{convert::Infallible, mem::take, sync::Arc};
 
 use async_stream::try_stream;
 use axum::{Router, body::Body};
@@ -36,7 +36,7 @@ use hyper::{
 use tonic::{Code, Status, codegen::Service};
 
 use super::{
-    api::{CommonName, Connection, Grpc, MemberApi, PerConnection, Reserved, Upload},
+    api::{CommonName, Connection, Grpc, MemberApi, PerConnection, Permit, Reserved, Upload},
     metrics::{Counted, Metrics},
     net::answers::{go_error, not_found},
 };
@@ -142,7 +142,11 @@ impl<M: MemberApi> Gateway<M> {
             Err(status) => Err(status),
         };
         match answers {
-            Ok(answers) if rpc.server_streams => lines(answers).await,
+            Ok(answers) if rpc.server_streams => {
+                let (budget, connection) =
+                    (self.grpc.budget(), head.extensions.get().cloned().unwrap_or_default());
+                lines(answers, move |bytes| budget.spare_of_pool(&connection, bytes)).await
+            }
             Ok(answers) => one(answers).await,
             Err(status) => refusal(&status),
         }
@@ -227,7 +231,10 @@ fn pieces(mut answers: Answers) -> impl Stream<Item = Result<Bytes, Status>> {
 
 /// Answers a call that returns a stream, with one line for each message. As in etcd, the HTTP head is sent together
 /// with the first line.
-async fn lines(mut answers: Answers) -> Response<Body> {
+async fn lines(
+    mut answers: Answers,
+    spare: impl Fn(usize) -> Option<Permit> + Send + Sync + 'static,
+) -> Response<Body> {
     let first = match answers.next().await {
         Ok(Some(message)) => message,
         Ok(None) => return success(Body::empty()),
@@ -238,21 +245,35 @@ async fn lines(mut answers: Answers) -> Response<Body> {
             return response;
         }
     };
-    success(Body::from_stream(lines_from(first, answers)))
+    success(Body::from_stream(lines_from(first, answers, spare)))
 }
 
-fn lines_from(first: Text, mut answers: Answers) -> impl Stream<Item = Result<Bytes, Status>> {
+fn lines_from(
+    first: Text,
+    mut answers: Answers,
+    spare: impl Fn(usize) -> Option<Permit>,
+) -> impl Stream<Item = Result<Bytes, Status>> {
     try_stream! {
         let mut next = Ok(Some(first));
         loop {
             match next {
                 Ok(Some(Text::Whole(text))) => yield format!("{{\"result\":{text}}}\n").into(),
                 Ok(Some(Text::InPieces)) => {
-                    yield "{\"result\":".into();
+                    // Some clients, such as etcd3gw, take each HTTP chunk for a message. So spare memory joins the pieces.
+                    let (mut line, mut permits) = (Vec::from("{\"result\":"), Vec::new());
                     while let Some(piece) = answers.piece().await? {
+                        if (1..LINE_BYTES_MAX).contains(&line.len()) && let Some(permit) = spare(piece.len()) {
+                            permits.push(permit);
+                            line.extend_from_slice(&piece);
+                            continue;
+                        }
+                        if !line.is_empty() {
+                            yield Permit::tie(take(&mut permits), take(&mut line).into_boxed_slice());
+                        }
                         yield piece;
                     }
-                    yield "}\n".into();
+                    line.extend_from_slice(b"}\n");
+                    yield Permit::tie(permits, line.into_boxed_slice());
                 }
                 Ok(None) => return,
                 Err(status) => {
@@ -264,6 +285,9 @@ fn lines_from(first: Text, mut answers: Answers) -> impl Stream<Item = Result<By
         }
     }
 }
+
+/// A longer line is always sent in pieces.
+const LINE_BYTES_MAX: usize = 8 << 20;
 
 const JSON: &str = "application/json";
 

@@ -159,6 +159,11 @@ async fn listen<E>(
     }
 }
 
+/// Cuts a line, because the socket keeps a buffer as large as its largest frame.
+fn fragments(line: &[u8]) -> std::slice::Chunks<'_, u8> {
+    line.chunks(64 << 10)
+}
+
 /// Sends each line of a response as a message, a long one in fragments. axum's websockets can't send those. None if the
 /// response breaks off, or the client is gone.
 async fn lines<S: Sink<Message> + Unpin>(mut answer: Body, to_client: &mut S) -> Option<()> {
@@ -169,7 +174,9 @@ async fn lines<S: Sink<Message> + Unpin>(mut answer: Body, to_client: &mut S) ->
             None if kind == Data::Text => return Some(()),
             None => ("\n".into(), true),
         };
-        for part in data.split_inclusive(|byte| *byte == b'\n') {
+        let parts: Vec<_> = data.split_inclusive(|byte| *byte == b'\n').flat_map(fragments).collect();
+        for (number, part) in (1..).zip(&parts) {
+            let (part, is_last) = (*part, is_last && number == parts.len());
             let (text, ends) = part.strip_suffix(b"\n").map_or((part, is_last), |text| (text, true));
             to_client
                 .send(Message::Frame(Frame::message(data.slice_ref(text), OpCode::Data(kind), ends)))

@@ -6,7 +6,7 @@
 //! Invariant: a client's watch remembers what it has heard. So it hears of each revision once, whichever broadcasts it
 //! was part of.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
 use futures_util::future::AbortHandle;
 use tokio::sync::{mpsc, oneshot};
@@ -22,14 +22,20 @@ use crate::{
 
 /// A client's stream of watches.
 pub(super) struct Client {
+    /// Unique among the clients.
+    number: u64,
     pub(super) out: mpsc::Sender<WatchResponse>,
     /// Ends the stream.
     end: Mutex<Option<oneshot::Sender<Status>>>,
 }
 
 impl Client {
-    pub(super) fn new(out: mpsc::Sender<WatchResponse>, end: oneshot::Sender<Status>) -> Arc<Self> {
-        Arc::new(Self { out, end: Mutex::new(Some(end)) })
+    pub(super) fn new(
+        number: u64,
+        out: mpsc::Sender<WatchResponse>,
+        end: oneshot::Sender<Status>,
+    ) -> Arc<Self> {
+        Arc::new(Self { number, out, end: Mutex::new(Some(end)) })
     }
 
     /// Ends the stream, because the client has fallen too far behind or its watches can't go on.
@@ -99,7 +105,8 @@ pub(super) struct Broadcast {
     next: i64,
     /// Whether it has caught up with the cluster.
     live: bool,
-    watchers: Vec<Watcher>,
+    /// By their clients' numbers and their ids.
+    watchers: BTreeMap<(u64, i64), Watcher>,
     pub(super) task: Option<AbortHandle>,
 }
 
@@ -130,22 +137,22 @@ impl Broadcasts {
     /// Adds a watch while the cluster is at the revision `now`. Returns the broadcast that has to be started for it, if
     /// none will do; that gets the `id`.
     pub(super) fn add(&mut self, watcher: Watcher, now: i64, id: u64) -> Option<&mut Broadcast> {
+        let name = (watcher.client.number, watcher.id);
         let fits = |broadcast: &&mut Broadcast| broadcast.live && broadcast.next <= watcher.next;
         if let Some(fits) = self.all.iter_mut().find(fits) {
-            fits.watchers.push(watcher);
+            fits.watchers.insert(name, watcher);
             return None;
         }
         let (next, live) = (watcher.next, watcher.next > now);
-        self.all.push(Broadcast { id, next, live, watchers: vec![watcher], task: None });
+        self.all.push(Broadcast { id, next, live, watchers: [(name, watcher)].into(), task: None });
         self.all.last_mut()
     }
 
-    /// Takes out the watches of a client: all, or the one with an id.
-    pub(super) fn remove(&mut self, client: &Arc<Client>, id: Option<i64>) {
+    /// Takes out the watches of a client: those with one of `ids`.
+    pub(super) fn remove(&mut self, client: &Client, ids: RangeInclusive<i64>) {
+        let names = (client.number, *ids.start())..=(client.number, *ids.end());
         for broadcast in &mut self.all {
-            broadcast.watchers.retain(|watcher| {
-                !Arc::ptr_eq(&watcher.client, client) || id.is_some_and(|id| id != watcher.id)
-            });
+            broadcast.watchers.extract_if(names.clone(), |_, _| true).for_each(drop);
         }
         self.all.retain(|broadcast| !broadcast.watchers.is_empty());
     }
@@ -159,7 +166,7 @@ impl Broadcasts {
     pub(super) fn publish(&mut self, id: u64, news: &News) -> usize {
         let Some(at) = self.all.iter().position(|broadcast| broadcast.id == id) else { return 0 };
         let broadcast = &mut self.all[at];
-        for watcher in &mut broadcast.watchers {
+        for watcher in broadcast.watchers.values_mut() {
             if let Some(answer) = watcher.hear(news) {
                 watcher.send(answer);
             }
@@ -183,8 +190,9 @@ impl Broadcasts {
     pub(super) fn end(&mut self, id: u64, last: &WatchResponse) {
         let Some(at) = self.all.iter().position(|broadcast| broadcast.id == id) else { return };
         let broadcast = &mut self.all[at];
-        let ends = |watcher: &mut Watcher| last.compact_revision == 0 || watcher.next < last.compact_revision;
-        for watcher in broadcast.watchers.extract_if(.., ends) {
+        let ends =
+            |_: &_, watcher: &mut Watcher| last.compact_revision == 0 || watcher.next < last.compact_revision;
+        for (_, watcher) in broadcast.watchers.extract_if(.., ends) {
             watcher.send(WatchResponse { watch_id: watcher.id, ..last.clone() });
         }
         broadcast.next = broadcast.next.max(last.compact_revision);
@@ -196,7 +204,7 @@ impl Broadcasts {
     /// Ends a broadcast, and the streams of all its clients.
     pub(super) fn cut(&mut self, id: u64, status: &Status) {
         let Some(at) = self.all.iter().position(|broadcast| broadcast.id == id) else { return };
-        self.all[at].watchers.iter().for_each(|watcher| watcher.client.cut(status.clone()));
+        self.all[at].watchers.values().for_each(|watcher| watcher.client.cut(status.clone()));
         self.all.remove(at);
     }
 }
@@ -213,7 +221,7 @@ mod tests {
             let answers = std::iter::from_fn(|| sent.try_recv().ok());
             answers.map(|answer| (answer.watch_id, answer.events.len())).collect()
         };
-        (Client::new(out, end), read)
+        (Client::new(1, out, end), read)
     }
 
     fn watcher(client: &Arc<Client>, id: i64, next: i64) -> Watcher {
@@ -240,9 +248,9 @@ mod tests {
         assert_eq!((sent(), broadcasts.next(second)), (vec![(3, 3)], None));
         broadcasts.publish(first, &news(9..=9, 9));
         assert_eq!(sent(), [(1, 1), (2, 1), (3, 1)]);
-        broadcasts.remove(&client, Some(1));
+        broadcasts.remove(&client, 1..=1);
         assert_eq!(broadcasts.next(first), Some(10));
-        broadcasts.remove(&client, None);
+        broadcasts.remove(&client, 0..=9);
         assert!(broadcasts.is_empty());
     }
 
@@ -257,7 +265,7 @@ mod tests {
         broadcasts.publish(past, &news(8..=10, 10));
         assert_eq!((broadcasts.next(past), broadcasts.next(present)), (None, Some(9)));
         broadcasts.publish(present, &news(9..=11, 11));
-        assert_eq!(sent(), [(1, 6), (1, 3), (2, 3), (1, 1)]);
+        assert_eq!(sent(), [(1, 6), (1, 3), (1, 1), (2, 3)]);
     }
 
     #[test]
@@ -276,7 +284,7 @@ mod tests {
     fn a_client_that_does_not_read_is_cut_off() {
         let (out, _unread) = mpsc::channel(8);
         let (end, mut ended) = oneshot::channel();
-        let client = Client::new(out, end);
+        let client = Client::new(1, out, end);
         let mut broadcasts = Broadcasts::default();
         let id = broadcasts.add(watcher(&client, 1, 1), 0, 1).expect("there was none").id;
         for revision in 1..=8 {

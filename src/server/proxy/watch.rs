@@ -9,7 +9,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -67,14 +67,22 @@ struct Hub {
     runtime: Runtime,
     namespace: Namespace,
     topics: Mutex<BTreeMap<Topic, Broadcasts>>,
-    /// No two broadcasts have the same id: the task of one that has ended may still run on another thread.
+    /// How many watches share another one's broadcast. It changes under the lock of `topics`.
+    shared: AtomicUsize,
+    /// No two broadcasts or clients have the same id: the task of one that has ended may still run on another thread.
     next_id: AtomicU64,
 }
 
 impl WatchProxy {
     pub(super) fn new(runtime: Runtime, namespace: Namespace) -> Self {
         Self {
-            hub: Arc::new(Hub { runtime, namespace, topics: Mutex::default(), next_id: AtomicU64::new(0) }),
+            hub: Arc::new(Hub {
+                runtime,
+                namespace,
+                topics: Mutex::default(),
+                shared: AtomicUsize::new(0),
+                next_id: AtomicU64::new(0),
+            }),
         }
     }
 
@@ -88,7 +96,8 @@ impl WatchProxy {
         let session = Session {
             hub: self.hub.clone(),
             caller: Caller::of(request.metadata()),
-            client: Client::new(out, end),
+            client: Client::new(self.hub.next_id.fetch_add(1, Ordering::Relaxed), out, end),
+            next_id: 0,
             watches: BTreeMap::new(),
         };
         self.hub.runtime.spawn(session.run(request.into_inner()));
@@ -129,27 +138,31 @@ impl Hub {
     fn with<R>(&self, topic: &Topic, change: impl FnOnce(&mut Broadcasts) -> R) -> Option<R> {
         let mut topics = self.topics();
         let broadcasts = topics.get_mut(topic)?;
+        let before = broadcasts.shared();
         let result = change(broadcasts);
+        self.count(before, broadcasts.shared());
         if broadcasts.is_empty() {
             topics.remove(topic);
         }
-        self.count(&topics);
         Some(result)
     }
 
-    fn count(&self, topics: &BTreeMap<Topic, Broadcasts>) {
-        let shared: usize = topics.values().map(Broadcasts::shared).sum();
+    fn count(&self, before: usize, after: usize) {
+        let shared = self.shared.load(Ordering::Relaxed) - before + after;
+        self.shared.store(shared, Ordering::Relaxed);
         self.runtime.measure(Metric::WatchersCoalescing(shared));
     }
 
     fn add(self: &Arc<Self>, topic: &Topic, watcher: Watcher, now: i64) {
         let (mut topics, id) = (self.topics(), self.next_id.fetch_add(1, Ordering::Relaxed));
-        if let Some(new) = topics.entry(topic.clone()).or_default().add(watcher, now, id) {
+        let broadcasts = topics.entry(topic.clone()).or_default();
+        let before = broadcasts.shared();
+        if let Some(new) = broadcasts.add(watcher, now, id) {
             let (task, handle) = abortable(Arc::clone(self).run(topic.clone(), id));
             new.task = Some(handle);
             self.runtime.spawn(task.map(drop));
         }
-        self.count(&topics);
+        self.count(before, broadcasts.shared());
     }
 
     /// Keeps up a broadcast's watch of the cluster until nobody needs it.
@@ -224,6 +237,8 @@ struct Session {
     hub: Arc<Hub>,
     caller: Caller,
     client: Arc<Client>,
+    /// Where the search for a free id goes on.
+    next_id: i64,
     /// Its watches, with their topics and the last header that each was sent.
     watches: BTreeMap<i64, (Topic, ResponseHeader)>,
 }
@@ -232,7 +247,7 @@ impl Drop for Session {
     fn drop(&mut self) {
         let topics: BTreeSet<&Topic> = self.watches.values().map(|(topic, _)| topic).collect();
         for topic in topics {
-            self.hub.with(topic, |broadcasts| broadcasts.remove(&self.client, None));
+            self.hub.with(topic, |broadcasts| broadcasts.remove(&self.client, i64::MIN..=i64::MAX));
         }
     }
 }
@@ -287,7 +302,7 @@ impl Session {
             return Err(EMPTY_RANGE.into());
         }
         let id = match watch_id {
-            0 => (0..).find(|id| !self.watches.contains_key(id)).unwrap_or_default(),
+            0 => (self.next_id..).find(|id| !self.watches.contains_key(id)).unwrap_or_default(),
             id if self.watches.contains_key(&id) => return Err(DUPLICATE_ID.into()),
             id => id,
         };
@@ -313,6 +328,9 @@ impl Session {
         self.client.out.send(created).await.map_err(|_| "client disconnected".to_owned())?;
         let topic = Topic { caller: self.caller.clone(), key, range_end };
         let now = header.revision;
+        if watch_id == 0 {
+            self.next_id = id + 1;
+        }
         self.watches.insert(id, (topic.clone(), header));
         self.hub.add(&topic, watcher, now);
         Ok(())
@@ -335,7 +353,7 @@ impl Session {
 
     fn cancel(&mut self, id: i64) -> Option<WatchResponse> {
         let (topic, header) = self.watches.remove(&id)?;
-        self.hub.with(&topic, |broadcasts| broadcasts.remove(&self.client, Some(id)));
+        self.hub.with(&topic, |broadcasts| broadcasts.remove(&self.client, id..=id));
         Some(WatchResponse { header: Some(header), watch_id: id, canceled: true, ..WatchResponse::default() })
     }
 }

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     error::Refusal,
-    server::api::asker::{Connection, Resource},
+    server::api::asker::{ALLOWANCE_BYTES, Connection, Resource},
 };
 
 /// A message of this size is not counted: its stream takes as much.
@@ -57,6 +57,13 @@ impl Budget {
     /// A buffer that a response can do without, so it leaves a quarter of the pool to those that can't.
     pub fn spare(&self, connection: &Connection, bytes: usize) -> Option<Permit> {
         self.buffers.acquire_if(connection, bytes, |used, capacity| used + bytes <= capacity / 4 * 3)
+    }
+
+    /// [`Self::spare`], but it leaves the connection's allowance to the pieces that the response still has to read.
+    pub fn spare_of_pool(&self, connection: &Connection, bytes: usize) -> Option<Permit> {
+        let mut permit = self.spare(connection, bytes.max(ALLOWANCE_BYTES + 1))?;
+        permit.shrink_to(bytes);
+        Some(permit)
     }
 
     /// Counts a part of a response that can't be made again later among the plans, whether or not they have room.
