@@ -67,6 +67,11 @@ impl Spans {
         Self { spans }
     }
 
+    /// The end of the span that holds `key`, which is in the set. None if it has no end.
+    pub(super) fn end_around(&self, key: &Bytes) -> Option<&Bytes> {
+        self.spans[..self.spans.partition_point(|span| span.start <= *key)].last()?.end.as_ref()
+    }
+
     /// Whether each key that `range` can hold is in the set. A range that can't hold a key counts as its first key. So
     /// a user without permission does not learn that the range is empty.
     pub fn cover(&self, range: &KeyRange) -> bool {

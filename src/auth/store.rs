@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
-
 use super::{
     ROOT,
     action::{Access, Role, User},
@@ -13,7 +11,7 @@ use super::{
 };
 use crate::{
     error::{Fault, Refusal},
-    lease::Book,
+    lease::{Book, Lease},
     table::{Batch, Scan, Table, Tables},
     types::{KeyRange, LeaseId},
 };
@@ -131,7 +129,7 @@ impl AuthStore {
     }
 
     fn permits_one(&self, who: &Who, need: &Need, leases: &Book) -> Result<(), Refusal> {
-        let attached = |id: LeaseId| leases.get(id).into_iter().flat_map(|lease| lease.keys());
+        let attached = |id: LeaseId| leases.get(id).into_iter();
         match need {
             // A certificate without a name stands for somebody, too, who may read no key.
             Need::User if who.revision == 0 => Err(Refusal::UserEmpty),
@@ -146,8 +144,7 @@ impl AuthStore {
             Need::ReadLeased(id) => self.reaches_each(who, attached(*id), Access::Read),
             Need::WriteLeased(id) => self.reaches_each(who, attached(*id), Access::Write),
             Need::ReadAllLeased => {
-                let keys = leases.iter().flat_map(|(_, lease)| lease.keys());
-                self.reaches_each(who, keys, Access::Read)
+                self.reaches_each(who, leases.iter().map(|(_, lease)| lease), Access::Read)
             }
         }
     }
@@ -167,14 +164,24 @@ impl AuthStore {
     fn reaches_each<'a>(
         &self,
         who: &Who,
-        mut keys: impl Iterator<Item = &'a Bytes>,
+        leases: impl Iterator<Item = &'a Lease>,
         access: Access,
     ) -> Result<(), Refusal> {
         // The authorization revision does not matter here: a user who has the role root now may end any lease.
         if self.is_root(who).is_ok() {
             return Ok(());
         }
-        keys.try_for_each(|key| self.reaches(who, &KeyRange::single(key.clone()), access))
+        let permitted = self.permitted.get(&who.user);
+        let spans = permitted.map(|both| if access == Access::Read { &both.read } else { &both.write });
+        for lease in leases {
+            // Each put checks its lease's keys. So only the first in each permitted span is visited.
+            let mut next = lease.keys().next();
+            while let Some(key) = next {
+                self.reaches(who, &KeyRange::single(key.clone()), access)?;
+                next = spans.and_then(|spans| lease.key_from(spans.end_around(key)?));
+            }
+        }
+        Ok(())
     }
 
     fn reaches(&self, who: &Who, range: &KeyRange, access: Access) -> Result<(), Refusal> {

@@ -33,6 +33,11 @@ impl Lease {
         self.keys.iter()
     }
 
+    /// The first attached key that is not before `start`.
+    pub(crate) fn key_from(&self, start: &Bytes) -> Option<&Bytes> {
+        self.keys.range::<Bytes, _>(start..).next()
+    }
+
     pub(crate) fn key_count(&self) -> usize {
         self.keys.len()
     }

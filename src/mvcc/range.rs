@@ -76,9 +76,12 @@ impl<T: Tables> Store<T> {
         self.index().count(&range.start, end_of(range), Revision(i64::MAX), usize::MAX).0
     }
 
-    /// About how many bytes the newest revision of a key has.
+    /// About how many bytes a key has now; 0 if it does not exist.
     pub(crate) fn size_now(&self, key: &[u8]) -> usize {
-        self.index().get(key).map_or(0, |entry| entry.size().bytes() as usize)
+        self.index()
+            .get(key)
+            .filter(|entry| !entry.is_tombstone())
+            .map_or(0, |entry| entry.size().bytes() as usize)
     }
 
     /// Reads a range in `view`. The caller has pinned its revisions, or is the writer.

@@ -24,6 +24,9 @@ use crate::{
     v2,
 };
 
+/// A running member ends a run whose events have so many bytes: small entries can copy large values.
+const RUN_BYTES_MAX: usize = 4 << 20;
+
 /// How a machine works. All but the store's limits must be the same on each member.
 #[derive(Clone, Copy, Debug)]
 pub struct MachineOptions {
@@ -182,6 +185,7 @@ impl<T: Tables> Machine<T> {
         self.core.v2_effects.outcomes.clear();
         self.core.meta.check_written(&self.tables)?;
         assert!(writer.revision() == self.store.revision(), "previous batch is not published");
+        let mut bytes = 0;
         for entry in entries {
             if entry.index <= self.core.meta.applied {
                 continue;
@@ -196,7 +200,8 @@ impl<T: Tables> Machine<T> {
             if alone && self.core.meta.applied > before {
                 break;
             }
-            let first = batch.writes.len();
+            let (first, events) = (batch.writes.len(), applied.events.len());
+            let outcomes = self.core.v2_effects.outcomes.len();
             self.core.apply_entry(entry.index, task, &mut writer, &mut batch, &mut applied)?;
             self.core.meta.extend(entry.index, entry.term, &batch.writes[first..]);
             self.core.check = check;
@@ -207,7 +212,9 @@ impl<T: Tables> Machine<T> {
             if entry.index.0.is_multiple_of(STATE_HASH_EVERY) {
                 applied.state_hashes.extend(self.state_hash());
             }
-            if alone {
+            bytes += applied.events[events..].iter().map(|event| event.kv.0.len()).sum::<usize>();
+            bytes += self.core.v2_effects.outcomes[outcomes..].iter().map(v2::Outcome::bytes).sum::<usize>();
+            if alone || bytes > RUN_BYTES_MAX && self.core.deferred.is_some() {
                 break;
             }
         }

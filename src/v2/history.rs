@@ -62,6 +62,11 @@ impl History {
         self.examined = self.events.back().map_or(0, Event::index);
     }
 
+    /// The bytes of one of the events, with the values that it has lost.
+    pub fn bytes_of(&self, event: &Event) -> usize {
+        event.bytes() + self.shed.get(&event.index()).unwrap_or(&0)
+    }
+
     pub fn is_shed(&self, index: u64) -> bool {
         self.shed.contains_key(&index)
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{
-    AUTH, Action, Base, DEPTH_MAX, Error, ErrorCode, Event, KEYS, Node, Request, Timestamp,
+    AUTH, Action, Base, DEPTH_MAX, Error, ErrorCode, Event, KEYS, Method, Node, Request, Timestamp,
     history::History,
     path::{CLUSTER, ancestors, clean, is_hidden, is_within},
     tree::{Stored, Tree, is_root},
@@ -108,6 +108,25 @@ impl Store {
     /// Whether a read of `path` may have to list more than `nodes` nodes.
     pub fn may_list_more_than(&self, path: &str, nodes: usize) -> bool {
         self.tree.count() > nodes && self.tree.get(path).is_some_and(Stored::is_dir)
+    }
+
+    /// About how many bytes of values the result of a request would have now. It visits at most `nodes_max` of a directory.
+    pub fn result_bytes(&self, request: &Request, nodes_max: usize) -> usize {
+        let path = clean(&request.path);
+        let bytes = |node: &Stored| node.value.as_ref().map_or(0, String::len);
+        let stored = self.tree.get(&path).map_or(0, bytes);
+        match request.method {
+            _ if request.wait && request.since == 0 => 0,
+            _ if request.wait => self
+                .history
+                .find(&path, request.recursive, request.since)
+                .map_or(0, |event| self.history.bytes_of(event)),
+            Method::Get => {
+                stored + self.tree.below(&path).take(nodes_max).map(|(_, node)| bytes(node)).sum::<usize>()
+            }
+            _ if request.refresh => 2 * stored,
+            _ => stored + request.value.len(),
+        }
     }
 
     /// Reads the node at the request's path, which is clean. A directory is always listed in order.

@@ -26,6 +26,13 @@ pub(crate) struct Outcome {
     pub removed: Vec<String>,
 }
 
+impl Outcome {
+    /// The bytes of its keys and values.
+    pub fn bytes(&self) -> usize {
+        self.result.as_ref().map_or_else(|error| error.cause.len(), Event::bytes)
+    }
+}
+
 /// What entries have done, for the backend and for those who wait.
 #[derive(Debug, Default)]
 pub(crate) struct Effects {

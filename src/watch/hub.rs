@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::{
     Create, Frame, HubOptions, StreamId, WatchId, WatchRequest,
     index::{Span, WatchIndex, WatchKey, scramble},
-    ledger::{EVENT_BYTES, Holding, Lane, Ledger},
+    ledger::{Holding, Lane, Ledger},
     stream::{Queued, Slot, Stream, Watch, bytes_of},
 };
 use crate::{
@@ -289,23 +289,7 @@ impl Hub {
     /// Queues one revision's events for the synced watches.
     fn publish(&mut self, events: &[Event]) {
         let revision = events[0].at.main;
-        let mut wanted: Vec<(WatchKey, usize)> = Vec::new();
-        // The watches of a large revision take turns to read it from history, if their lists of events don't fit.
-        let (wanted_max, mut left_out) =
-            (events.len().max(self.ledger.bytes_max / EVENT_BYTES), BTreeSet::new());
-        for (at, event) in events.iter().enumerate() {
-            self.synced.matches(&event.key, |key| {
-                let watch = self.streams.get(&key.stream).and_then(|stream| stream.watch(key.id));
-                if watch.is_some_and(|watch| watch.next <= revision && watch.wants(event.deleted)) {
-                    if wanted.len() < wanted_max {
-                        wanted.push((key, at));
-                    } else {
-                        left_out.insert(key);
-                    }
-                }
-            });
-        }
-        left_out.into_iter().for_each(|key| self.overflow(key, revision));
+        let mut wanted = self.wanted(events);
         wanted.sort_unstable();
         // Finish one revision before the next: each watch has its events in the queue, or has fallen behind.
         for of_watch in wanted.chunk_by(|a, b| a.0 == b.0) {

@@ -4,7 +4,10 @@
 //! ranges that hold the key, and a path to each. Priorities come from a counter, so the shape is the same in each run.
 //! Watches of the same keys share a node.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use super::{StreamId, WatchId};
 use crate::types::{KeyRange, RangeEnd};
@@ -69,14 +72,14 @@ const INDEXED: &str = "synced watcher is missing from the watch index";
 #[derive(Debug)]
 enum Holders {
     One(WatchKey),
-    Many(Vec<WatchKey>),
+    Many(BTreeSet<WatchKey>),
 }
 
 impl Holders {
     fn add(&mut self, key: WatchKey) {
         match self {
-            Self::One(first) => *self = Self::Many(vec![*first, key]),
-            Self::Many(all) => all.push(key),
+            Self::One(first) => *self = Self::Many([*first, key].into()),
+            Self::Many(all) => _ = all.insert(key),
         }
     }
 
@@ -88,8 +91,7 @@ impl Holders {
                 true
             }
             Self::Many(all) => {
-                let at = all.iter().position(|held| *held == key).expect(INDEXED);
-                all.swap_remove(at);
+                assert!(all.remove(&key), "{INDEXED}");
                 all.is_empty()
             }
         }

@@ -4,14 +4,50 @@ use std::collections::BTreeMap;
 
 use super::{
     Hub, StreamId,
-    ledger::{Lane, STREAM_BYTES_MIN},
+    index::WatchKey,
+    ledger::{EVENT_BYTES, Lane, STREAM_BYTES_MIN},
     stream::Stream,
 };
+use crate::mvcc::Event;
 
 /// So many streams that have waited for memory go on together, and may share a read of history.
 const UNPARKED_MAX: usize = 16;
 
 impl Hub {
+    /// The synced watches that want one revision's events, each with the position of an event. The work is bounded as the
+    /// memory for these lists is. The watches that it leaves out take turns to read the revision from history.
+    pub(super) fn wanted(&mut self, events: &[Event]) -> Vec<(WatchKey, usize)> {
+        let (revision, mut visits_left) =
+            (events[0].at.main, events.len().max(self.ledger.bytes_max / EVENT_BYTES));
+        let (mut wanted, mut left_out, mut not_begun) = (Vec::new(), Vec::new(), Vec::new());
+        for (at, event) in events.iter().enumerate() {
+            let set_aside = not_begun.len();
+            self.synced.matches(&event.key, |key| {
+                let Some(watch) = self.streams.get(&key.stream).and_then(|stream| stream.watch(key.id))
+                else {
+                    return;
+                };
+                match (visits_left > 0, watch.next <= revision) {
+                    (true, has_begun) => {
+                        wanted.extend((has_begun && watch.wants(event.deleted)).then_some((key, at)))
+                    }
+                    (false, true) => left_out.push(key),
+                    (false, false) => not_begun.push((key, watch.span.clone())),
+                }
+                visits_left = visits_left.saturating_sub(1);
+            });
+            not_begun[set_aside..].iter().for_each(|(key, span)| self.synced.remove(span, *key));
+            left_out.drain(..).for_each(|key| self.overflow(key, revision));
+        }
+        not_begun.iter().for_each(|(key, span)| self.synced.insert(span, *key));
+        if visits_left == 0 {
+            wanted.retain(|(key, _)| {
+                self.streams.get(&key.stream).is_some_and(|stream| !stream.behind.contains(&key.id))
+            });
+        }
+        wanted
+    }
+
     /// Sets the limit of each stream so that all together hold about `bytes_max`, and returns what they hold now. Watches
     /// that find no room fall behind, and lose nothing.
     pub(crate) fn share_memory(&mut self, bytes_max: usize) -> usize {
@@ -82,7 +118,7 @@ mod tests {
     use super::*;
     use crate::{
         error::Fault,
-        mvcc::{Event, KvBytes, KvRef},
+        mvcc::{KvBytes, KvRef},
         types::{Instant, KeyRange, Revision, SubRevision},
         watch::{Chunk, Create, Frame, History, HubOptions, WatchRequest},
     };
@@ -118,6 +154,8 @@ mod tests {
     }
 
     const BYTES_MAX: usize = 20 << 20;
+    /// What a stream may add when memory is full, so that stalled streams don't stop a light one.
+    const STREAM_OWN_BYTES: usize = 4 * STREAM_BYTES_MIN;
     const NOW: Revision = Revision(100_000);
 
     /// Opens a stream that wants much and takes nothing.
@@ -139,11 +177,33 @@ mod tests {
     }
 
     #[test]
+    fn the_watches_of_a_large_revision_leave_it_after_a_bounded_number_of_visits() {
+        let mut hub = Hub::new(HubOptions::default(), NOW);
+        hub.share_memory(1_000 * EVENT_BYTES);
+        let stream = hub.open_stream();
+        for start in [0, NOW.0 + 2].repeat(20_000) {
+            let create =
+                Create { no_delete: true, ..Create::of(KeyRange::single("k".into()), Revision(start)) };
+            hub.request(stream, WatchRequest::Create(create), NOW, Instant(0));
+        }
+        let event = |main, deleted| Event {
+            key: "k".into(),
+            deleted,
+            at: SubRevision { main, sub: 0 },
+            kv: KvBytes(Bytes::new()),
+        };
+        hub.events(&vec![event(NOW.next(), true); 100_000], NOW.next());
+        assert_eq!(hub.watches(), (40_000, 20_000));
+        hub.share_memory(usize::MAX);
+        assert_eq!(hub.wanted(&[event(NOW.next().next(), false)]).len(), 20_000);
+    }
+
+    #[test]
     fn many_stalled_streams_share_one_limit() {
         let mut hub = Hub::new(HubOptions::default(), NOW);
         let streams: Vec<StreamId> = (0..100).map(|number| stall(&mut hub, number)).collect();
         let held = fill(&mut hub);
-        assert!((BYTES_MAX / 4..=BYTES_MAX).contains(&held), "{held} bytes");
+        assert!((BYTES_MAX / 4..=BYTES_MAX + 100 * STREAM_OWN_BYTES).contains(&held), "{held} bytes");
         // The last one gets the room of the others.
         streams[1..].iter().for_each(|stream| hub.close_stream(*stream));
         assert!(fill(&mut hub) >= BYTES_MAX / 5);
@@ -155,7 +215,10 @@ mod tests {
         for number in 0..100 {
             stall(&mut hub, number);
             let held = fill(&mut hub);
-            assert!(held <= BYTES_MAX, "{held} bytes after stream {number}");
+            assert!(
+                held <= BYTES_MAX + number as usize * STREAM_OWN_BYTES,
+                "{held} bytes after stream {number}"
+            );
         }
     }
 

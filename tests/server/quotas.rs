@@ -11,6 +11,7 @@ use support::{
     process::{Program, etcd, kontiki, utl},
     server::{Member, Server},
 };
+use tokio::task::JoinSet;
 use tonic::Code;
 
 async fn listed(server: &Server) -> Value {
@@ -199,4 +200,37 @@ async fn writes_that_grow_while_they_wait_count_for_what_they_become() {
         ),
         "{quotas}"
     );
+}
+
+#[tokio::test]
+async fn a_light_client_passes_the_queue_of_a_heavy_one() {
+    let server = Server::start().await;
+    run(&server, &["quota set / --bytes 50MB", "put /heavy v"]).await;
+    // A put that keeps its value takes all of this quota's turns.
+    let heavy = KvClient::new(server.channel());
+    let touch = PutRequest { key: "/heavy".into(), ignore_value: true, ..Default::default() };
+    let mut flood: JoinSet<_> = vec![(heavy, touch); 1_500]
+        .into_iter()
+        .map(|(mut kv, put)| async move { kv.put(put).await })
+        .collect();
+    for _ in 0..200 {
+        flood.join_next().await;
+    }
+    let mut light = KvClient::new(server.channel());
+    let mut revisions = Vec::new();
+    for key in ["outside", "/light"] {
+        let put = light.put(PutRequest { key: key.into(), ..Default::default() }).await.expect("a put");
+        revisions.extend(put.into_inner().header.map(|header| header.revision));
+    }
+    assert!(revisions[1] - revisions[0] < 600, "{revisions:?}");
+}
+
+#[tokio::test]
+async fn the_emulation_of_v2_names_the_prefix_and_deletes() {
+    let server = Server::start_with(&["--enable-v2", "--experimental-enable-v2v3=/old"]).await;
+    let request = async |line| http::request(server.url(), line, b"").await.expect("a response");
+    request("PUT /v2/keys/k?value=v").await;
+    run(&server, &["quota set /old --bytes 1"]).await;
+    assert!(request("PUT /v2/keys/k?value=w").await.contains("quota of prefix"));
+    assert!(request("DELETE /v2/keys/k").await.contains(r#""action":"delete""#));
 }

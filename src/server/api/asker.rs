@@ -29,12 +29,15 @@ pub(crate) enum Resource {
     Buffers,
     /// Bytes in the log that are not applied yet.
     Writes,
+    /// Parts of a quota that writes in flight may add.
+    Quotas,
 }
 
 impl Resource {
     /// How much one request may take from the allowance. Many connections' writes must not fill the log.
     pub(super) fn allowed_at_once(self) -> usize {
         match self {
+            Self::Quotas => 0,
             Self::Writes => ALLOWANCE_BYTES / 8,
             Self::Uploads | Self::Plans | Self::Buffers => ALLOWANCE_BYTES,
         }
@@ -58,7 +61,7 @@ struct State {
     /// Where the client is; None on a unix socket.
     remote: Option<SocketAddr>,
     places: Arc<Semaphore>,
-    holdings: [Holding; 4],
+    holdings: [Holding; 5],
     /// Closed when the connection is to be closed.
     evicted: Semaphore,
     /// The window that suits the memory budget, and the window of the streams if the connection's own can grow.

@@ -160,6 +160,11 @@ impl<'m, M: MemberApi> Client<'m, M> {
         })
     }
 
+    /// Why the quota of a prefix has refused a write, if it has.
+    pub fn over_quota(&self) -> Option<&String> {
+        self.over_quota.get()
+    }
+
     /// The error of a request that has written: `status`, unless a quota was the cause.
     pub fn explain(&self, status: Status) -> Status {
         self.over_quota.get().map_or(status, Status::resource_exhausted)

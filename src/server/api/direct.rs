@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
 use futures_util::{FutureExt as _, TryStreamExt as _, future::BoxFuture};
+use http_body_util::{BodyExt as _, Full};
 use prost::Message;
 use tonic::{
     Request, Response, Status, Streaming,
@@ -17,7 +18,8 @@ use super::{
     asker::ALLOWANCE_BYTES,
     budget::{Pace, Permit},
     encode::{Encoder, PIECE_BYTES, Split, unread_bytes},
-    meter::Metered,
+    meter::{Metered, PREFIX_BYTES},
+    observe::notes,
 };
 use crate::{
     auth::codec::{Field, take_field},
@@ -137,10 +139,17 @@ fn boxed(outcome: impl Future<Output = Outcome> + Send + 'static) -> Answering {
     outcome.map(|outcome| Ok(outcome.unwrap_or_else(Status::into_http))).boxed()
 }
 
-fn encoder<M>(api: &Api<M>, headers: &http::HeaderMap) -> Encoder {
+fn accepts_gzip(headers: &http::HeaderMap) -> bool {
     let accepted = headers.get(&ACCEPTED).and_then(|names| names.to_str().ok());
-    let compresses = accepted.is_some_and(|names| names.split(',').any(|name| name.trim() == "gzip"));
-    Encoder { budget: api.budget.clone(), connection: api.connection.clone(), compresses }
+    accepted.is_some_and(|names| names.split(',').any(|name| name.trim() == "gzip"))
+}
+
+fn encoder<M>(api: &Api<M>, headers: &http::HeaderMap) -> Encoder {
+    Encoder {
+        budget: api.budget.clone(),
+        connection: api.connection.clone(),
+        compresses: accepts_gzip(headers),
+    }
 }
 
 pub(super) fn is_compressed(headers: &http::HeaderMap) -> bool {
@@ -156,33 +165,64 @@ fn messages<D: Decoder<Error = Status> + Send + 'static>(
     request.map(|body| Streaming::new_request(decoder, body, encoding, Some(bytes_max)))
 }
 
-/// The only message of a request, with the permits for what decompression and decoding have added to its size.
+async fn only_message(
+    request: http::Request<impl Incoming>,
+    bytes_max: usize,
+) -> Result<http::Request<Bytes>, Status> {
+    let mut request = messages(request, Raw, bytes_max);
+    let message =
+        request.body_mut().message().await?.ok_or_else(|| Status::internal("Missing request message."))?;
+    request.body_mut().trailers().await?;
+    Ok(request.map(|_| message))
+}
+
+/// The message of a compressed request. One that finds no room is dropped, and decompressed again when there is some.
+async fn decompressed<M: MemberApi, Q: Asked>(
+    api: &Api<M>,
+    mut request: http::Request<Metered<impl Incoming>>,
+) -> Result<(http::Request<Bytes>, Permit), Status> {
+    let (bytes_max, mut framed) = (api.member.limits().message_bytes_max(), Vec::new());
+    while let Some(frame) = request.body_mut().frame().await {
+        framed.extend_from_slice(&frame.map_err(Status::from_error)?.into_data().unwrap_or_default());
+        let length = framed.get(1..PREFIX_BYTES).map_or(0, |mut length| length.get_u32() as usize);
+        if length > bytes_max || framed.len() > PREFIX_BYTES + length {
+            break;
+        }
+    }
+    let (request, pool) = (request.map(|_| Full::new(Bytes::from(framed))), &api.budget.operations);
+    let first = only_message(request.clone(), bytes_max).await?;
+    let bytes = first.body().len() + Q::expansion(first.body());
+    if let Some(permit) = pool.try_acquire(&api.connection, bytes) {
+        return Ok((first, permit));
+    }
+    drop(first);
+    let permit = pool.acquire("", &api.connection, bytes).await;
+    Ok((only_message(request, bytes_max).await?, permit))
+}
+
+/// The only message of a request, with the permit for what decompression and decoding have added to its size.
 async fn message<M: MemberApi, Q: Asked>(
     api: &Api<M>,
     mut request: http::Request<Metered<impl Incoming>>,
-) -> Result<(Request<Q>, Vec<Permit>), Status> {
-    let (bytes_max, mut permits) = (api.member.limits().message_bytes_max(), Vec::new());
+) -> Result<(Request<Q>, Option<Permit>), Status> {
+    let (bytes_max, mut permit) = (api.member.limits().message_bytes_max(), None);
     let whole = request.body_mut().whole().await.map_err(Status::from_error)?;
     let request = if let Some(message) = whole.and_then(|whole| unframed(whole, bytes_max)) {
         request.map(|_| message)
+    } else if is_compressed(request.headers()) {
+        let (request, held) = Box::pin(decompressed::<M, Q>(api, request)).await?;
+        permit = Some(held);
+        request
     } else {
-        let mut request = Box::new(messages(request, Raw, bytes_max));
-        let message = request
-            .body_mut()
-            .message()
-            .await?
-            .ok_or_else(|| Status::internal("Missing request message."))?;
-        if is_compressed(request.headers()) {
-            permits.push(api.budget.borrow(&api.connection, message.len())?);
-        }
-        request.body_mut().trailers().await?;
-        request.map(|_| message)
+        Box::pin(only_message(request, bytes_max)).await?
     };
-    if let bytes @ ALLOWANCE_BYTES.. = Q::expansion(request.body()) {
-        permits.push(Box::pin(api.budget.operations.acquire("", &api.connection, bytes)).await);
+    if permit.is_none()
+        && let bytes @ ALLOWANCE_BYTES.. = Q::expansion(request.body())
+    {
+        permit = Some(Box::pin(api.budget.operations.acquire("", &api.connection, bytes)).await);
     }
     let (head, bytes) = request.into_parts();
-    Ok((Request::from_http(http::Request::from_parts(head, Q::from_bytes(bytes)?)), permits))
+    Ok((Request::from_http(http::Request::from_parts(head, Q::from_bytes(bytes)?)), permit))
 }
 
 async fn unary<M: MemberApi, Q: Asked, A: Split>(
@@ -190,9 +230,9 @@ async fn unary<M: MemberApi, Q: Asked, A: Split>(
     request: http::Request<Metered<impl Incoming>>,
     handler: Handler<M, Q, A>,
 ) -> Outcome {
-    let encoder = encoder(&api, request.headers());
+    let compresses = accepts_gzip(request.headers());
     let (request, _permit) = message(&api, request).await?;
-    Ok(encoder.unary(handler(&api, request).await?))
+    Ok(Encoder::unary(&api.budget, &api.connection, compresses, handler(&api, request).await?))
 }
 
 /// Serves a read whose response is made as a whole. If that finds no room, it is dropped, and made again when there is some.
@@ -201,7 +241,7 @@ async fn whole<M: MemberApi, Q: Asked, A: Split>(
     request: http::Request<Metered<impl Incoming>>,
     handler: Handler<M, Q, A>,
 ) -> Outcome {
-    let (encoder, mut charge) = (encoder(&api, request.headers()), api.budget.open(api.connection.clone()));
+    let (compresses, mut charge) = (accepts_gzip(request.headers()), api.budget.open(api.connection.clone()));
     let (request, _permit) = message::<M, Q>(&api, request).await?;
     let (metadata, extensions, asked) = request.into_parts();
     let read = || handler(&api, Request::from_parts(metadata.clone(), extensions.clone(), asked.clone()));
@@ -210,10 +250,10 @@ async fn whole<M: MemberApi, Q: Asked, A: Split>(
         && !charge.try_reserve(bytes)
     {
         drop(response);
-        charge.reserve(bytes).await;
+        charge.reserve(&notes::known_user(), bytes).await;
         response = read().await?.into_inner();
     }
-    Ok(encoder.unary(charge.attach(response)))
+    Ok(Encoder::unary(&api.budget, &api.connection, compresses, charge.attach(response)))
 }
 
 async fn range_stream<M: MemberApi>(
@@ -222,7 +262,11 @@ async fn range_stream<M: MemberApi>(
 ) -> Outcome {
     let encoder = encoder(&api, request.headers());
     let chunks = api.range_chunks(message(&api, request).await?.0).await?;
-    Ok(encoder.body(http::HeaderMap::new(), chunks.map_ok(|(chunk, charge)| (chunk, Some(charge))), None))
+    Ok(encoder.body(
+        http::HeaderMap::new(),
+        chunks.map_ok(|(chunk, charge)| (chunk, Some(Box::new(charge)))),
+        None,
+    ))
 }
 
 async fn watch<M: MemberApi>(
@@ -243,7 +287,7 @@ async fn watch<M: MemberApi>(
             let mut charge = api.budget.open(api.connection.clone());
             charge.placeholders =
                 Some(lock(&client.sources).pop_front().expect("placeholders have no source"));
-            charge
+            Box::new(charge)
         });
         (response, charge)
     });
@@ -258,7 +302,7 @@ async fn observe<M: MemberApi>(api: Arc<Api<M>>, request: http::Request<Metered<
         if let Some(kv) = leader.kv.as_mut().filter(|kv| kv.0.len() > PIECE_BYTES) {
             (charge.held_elsewhere, kv.0) = (kv.0.len(), api.budget.hold(&api.connection, kv.0.clone()));
         }
-        (leader, Some(charge))
+        (leader, Some(Box::new(charge)))
     });
     Ok(encoder.body(http::HeaderMap::new(), held, None))
 }

@@ -76,6 +76,11 @@ pub trait MemberApi: Clone + Send + Sync + 'static {
     /// Whether it is a learner. A learner serves few calls.
     fn is_learner(&self) -> bool;
 
+    /// About how many bytes a key has now; 0 if it does not exist, or the member can't tell.
+    fn stored_bytes(&self, _key: &[u8]) -> usize {
+        0
+    }
+
     /// The leader that this member knows, and its changes.
     fn leader(&self) -> &watch::Receiver<Option<NodeId>>;
 

@@ -46,6 +46,11 @@ pub trait V2Api: Send + Sync + 'static {
     /// Watches the request's path, with its `recursive`, `stream` and `since`.
     fn watch(&self, request: v2::Request) -> BoxFuture<'_, Result<V2Watch, V2Error>>;
 
+    /// About how many bytes of values the result of a request would have now, so that their memory can be reserved.
+    fn result_bytes(&self, request: &v2::Request) -> usize {
+        request.value.len()
+    }
+
     /// The headers of a response made now.
     fn v2_header(&self) -> V2Header;
 

@@ -180,7 +180,7 @@ fn if_unchanged(key: &Bytes, modified: Revision, success: Vec<Op>) -> TxnRequest
 }
 
 /// Proposes a transaction. The header has its revision.
-pub(super) async fn propose_txn<M: MemberApi>(
+async fn propose_txn<M: MemberApi>(
     client: &Client<'_, M>,
     txn: TxnRequest,
 ) -> Result<(TxnResponse, Header), Refusal> {

@@ -20,7 +20,7 @@ use crate::{
     mvcc::SavedIndexName,
     node::{Event, Report},
     raft::{Entry, Snapshot},
-    runtime::{Clock, PeerNet, Runtime},
+    runtime::{Clock, Part, PeerNet, Runtime},
     state::{AlarmKind, Applied, Check, Machine},
     storage::{Backend, index_file, snapshot_body},
     table::Batch,
@@ -185,7 +185,8 @@ impl<R: Runtime> Applier<R> {
         self.shared.facts.note_applied(index);
         // Sending fails if the watch hub has ended already, while the member stops.
         if !events.is_empty() && self.shared.audience.is_there() {
-            let _ = self.shared.hub.send(HubJob::Events(events, revision));
+            let bytes_max = self.shared.settings.memory.share(Part::Watches) / 2;
+            let _ = self.shared.hub.send(self.shared.audience.job(events, revision, bytes_max));
         }
         if let Some(revision) = compacted {
             let _ = self.shared.hub.send(HubJob::Compacted(revision));

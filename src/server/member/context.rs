@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{
     blocking_pool::Readers,
@@ -34,7 +34,7 @@ use crate::{
     raft::Raft,
     runtime::Runtime,
     server::{
-        api::{Header, LogLimit},
+        api::{Header, LogLimit, Pool},
         settings::Settings,
     },
     state::{self, Alarm, AlarmKind, Command, Current, State},
@@ -78,7 +78,7 @@ pub(super) struct Shared<R: Runtime> {
     pub window: WriteWindow,
     pub deferred: DeferredReads<Reads<R>>,
     /// Limits the writes in flight under each prefix with a quota.
-    pub quota_writes: Mutex<BTreeMap<Bytes, Arc<Semaphore>>>,
+    pub quota_writes: Mutex<BTreeMap<Bytes, Arc<Pool>>>,
     pub quota_warnings: Arc<LogLimit>,
     pub facts: Facts,
     pub stats: Arc<Stats>,

@@ -14,7 +14,7 @@ use crate::{
     error::Refusal,
     mvcc::{self, CursorMemory, KvBytes, Places, RangeResponse},
     runtime::{Clock as _, Runtime},
-    server::api::{Charge, Connection, Remainder, Source},
+    server::api::{Charge, Connection, Remainder, Source, observe::notes},
     storage::Backend as _,
 };
 
@@ -67,10 +67,10 @@ impl<R: Runtime> Gathering<R> {
         let bytes =
             places.sum::<usize>() + new.counted.iter().map(|memory| memory.working).max().unwrap_or(0);
         if !new.charge.try_reserve(bytes) {
-            let clock = handle.shared.runtime.clock();
+            let (clock, user) = (handle.shared.runtime.clock(), notes::known_user());
             tokio::select! {
                 biased;
-                () = Box::pin(new.charge.reserve(bytes)) => {}
+                () = Box::pin(new.charge.reserve(&user, bytes)) => {}
                 () = clock.sleep(WAIT_MAX) => return Err(Refusal::TooManyRequests),
             }
         }

@@ -280,6 +280,10 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
         self.shared.is_learner()
     }
 
+    fn stored_bytes(&self, key: &[u8]) -> usize {
+        self.shared.state().store().size_now(key)
+    }
+
     fn leader(&self) -> &watch::Receiver<Option<NodeId>> {
         &self.shared.facts.leader_seen
     }

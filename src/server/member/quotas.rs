@@ -6,7 +6,6 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::context::Handle;
 use crate::{
@@ -15,7 +14,7 @@ use crate::{
     go,
     mvcc::Growth,
     runtime::{PeerNet as _, Runtime},
-    server::api::{MemberApi as _, WriteError},
+    server::api::{Connection, MemberApi as _, Permit, Pool, Resource, WriteError},
     state::{Command, QuotaChange, needs_of},
     sync::lock,
     types::NodeId,
@@ -77,9 +76,10 @@ impl<R: Runtime> Handle<R> {
     pub(super) async fn within_quotas<T, F: Future<Output = Result<T, Refusal>>>(
         &self,
         who: &Who,
+        connection: &Connection,
         command: &Command,
         admit: impl Fn() -> F,
-    ) -> Result<(T, Vec<OwnedSemaphorePermit>), WriteError> {
+    ) -> Result<(T, Vec<Permit>), WriteError> {
         let (members, value_bytes_max) =
             (self.view().roster.voters().count(), self.limits().request_bytes_max as u64);
         let look = || {
@@ -117,7 +117,11 @@ impl<R: Runtime> Handle<R> {
             let mut permits = Vec::new();
             // The longest prefix first, so that a queue under it holds nothing that its siblings need.
             for (prefix, weight) in weights.iter().rev() {
-                permits.extend(self.in_flight_under(prefix.clone()).acquire_many_owned(*weight).await);
+                permits.push(
+                    self.in_flight_under(prefix.clone())
+                        .acquire(&who.user, connection, *weight as usize)
+                        .await,
+                );
             }
             let admitted = admit().await?;
             // An update may have become a creation while it waited.
@@ -141,11 +145,11 @@ impl<R: Runtime> Handle<R> {
         WriteError::OverQuota(text)
     }
 
-    fn in_flight_under(&self, prefix: Bytes) -> Arc<Semaphore> {
+    fn in_flight_under(&self, prefix: Bytes) -> Arc<Pool> {
         let mut all = lock(&self.shared.quota_writes);
         if !all.contains_key(&prefix) {
             all.retain(|_, writes| Arc::strong_count(writes) > 1);
         }
-        all.entry(prefix).or_insert_with(|| Arc::new(Semaphore::new(PERMITS as usize))).clone()
+        all.entry(prefix).or_insert_with(|| Pool::new(Resource::Quotas, PERMITS as usize)).clone()
     }
 }

@@ -19,6 +19,9 @@ const EXPIRE_EVERY: Duration = Duration::from_millis(500);
 /// How many nodes a read lists without going to the readers' threads.
 const INLINE_NODES_MAX: usize = 1_000;
 
+/// All clients of v2 have one user's share of the write window.
+const V2_USER: &str = "/v2";
+
 /// An error for a request that this member can't serve.
 fn unavailable(cause: impl Into<String>) -> V2Error {
     v2::Error::new(ErrorCode::RAFT_INTERNAL, cause, 0).into()
@@ -100,10 +103,10 @@ impl<R: Runtime> Handle<R> {
         // Read first, so that the store is at least that far.
         let applied = shared.facts.applied();
         let base = shared.state().v2().read().base(applied.0, self.is_beside_etcd());
-        let id = shared.facts.new_request_id();
+        let (id, cost) = (shared.facts.new_request_id(), self.result_bytes(&request));
         let payload = Entry { id, request: Request { time: self.now(), ..request }, base }.encode();
         let (mut result, _waiting) = shared.v2.await_result(id);
-        let admitted = self.admit("", &Connection::default(), payload.len()).await?;
+        let admitted = self.admit(V2_USER, &Connection::default(), cost.max(payload.len())).await?;
         self.submit_admitted(id, payload, admitted).await?;
         Ok(result.try_recv().ok())
     }
@@ -170,6 +173,10 @@ impl<R: Runtime> V2Api for Handle<R> {
 
     fn watch(&self, request: Request) -> BoxFuture<'_, Result<V2Watch, V2Error>> {
         std::future::ready(self.watch_v2(request)).boxed()
+    }
+
+    fn result_bytes(&self, request: &Request) -> usize {
+        self.shared.state().v2().read().result_bytes(request, INLINE_NODES_MAX)
     }
 
     fn v2_header(&self) -> V2Header {

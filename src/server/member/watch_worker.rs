@@ -8,7 +8,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, Ordering::SeqCst, fence},
+        atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst, fence},
     },
 };
 
@@ -42,6 +42,8 @@ pub(crate) enum HubJob {
     Input(WatchInput),
     /// These changes were applied and published, up to this revision.
     Events(Vec<Event>, Revision),
+    /// The same without the changes, because too many wait here. Watches read them from history.
+    Skipped(Revision),
     /// Revisions older than this one were compacted.
     Compacted(Revision),
     /// Users or roles have changed to these.
@@ -76,17 +78,34 @@ const STALL_STEP_MS: u64 = 500;
 /// hub sets this flag, then reads the revision. Both put a fence between their two steps. So either the applier
 /// sees the flag and sends the event, or the revision that the hub reads includes the event.
 #[derive(Debug, Default)]
-pub(crate) struct Audience(AtomicBool);
+pub(crate) struct Audience {
+    is_there: AtomicBool,
+    /// The memory of the events that wait for the hub.
+    backlog: AtomicUsize,
+}
+
+fn memory_of(events: &[Event]) -> usize {
+    events.iter().map(|event| size_of::<Event>() + event.kv.0.len()).sum()
+}
 
 impl Audience {
     fn set(&self, there: bool) {
-        self.0.store(there, SeqCst);
+        self.is_there.store(there, SeqCst);
         fence(SeqCst);
     }
 
     pub fn is_there(&self) -> bool {
         fence(SeqCst);
-        self.0.load(SeqCst)
+        self.is_there.load(SeqCst)
+    }
+
+    /// The job for published events. It lacks them while more than `bytes_max` wait.
+    pub fn job(&self, events: Vec<Event>, revision: Revision, bytes_max: usize) -> HubJob {
+        if self.backlog.load(SeqCst) > bytes_max {
+            return HubJob::Skipped(revision);
+        }
+        self.backlog.fetch_add(memory_of(&events), SeqCst);
+        HubJob::Events(events, revision)
     }
 }
 
@@ -187,10 +206,14 @@ impl<R: Runtime> HubWorker<R> {
             HubJob::Input(WatchInput::Asked { request: WatchRequest::Create(create), .. }) => {
                 create.start != Revision(0) && create.start <= self.hub.revision()
             }
-            job => matches!(job, HubJob::Tick(_) | HubJob::Restored(_)),
+            job => matches!(job, HubJob::Tick(_) | HubJob::Restored(_) | HubJob::Skipped(_)),
         });
-        for job in jobs {
-            self.job(job);
+        let mut jobs = jobs.into_iter().peekable();
+        while let Some(job) = jobs.next() {
+            // To skip visits every watch.
+            if !matches!((&job, jobs.peek()), (HubJob::Skipped(_), Some(HubJob::Skipped(_)))) {
+                self.job(job);
+            }
         }
         if may_need_memory {
             self.stats.watch_bytes.set(self.hub.share_memory(self.bytes_max) as u64);
@@ -232,7 +255,11 @@ impl<R: Runtime> HubWorker<R> {
                 self.hub.drained(stream, frames);
             }
             HubJob::Input(WatchInput::Closed(stream)) => self.close(stream),
-            HubJob::Events(events, revision) => self.hub.events(&events, revision),
+            HubJob::Events(events, revision) => {
+                self.audience.backlog.fetch_sub(memory_of(&events), SeqCst);
+                self.hub.events(&events, revision);
+            }
+            HubJob::Skipped(revision) => self.hub.restored(revision),
             HubJob::Compacted(revision) => self.hub.compacted(revision),
             HubJob::Users(users) => self.revoke(&users),
             HubJob::Restored(before) => {

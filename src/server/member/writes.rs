@@ -3,7 +3,7 @@
 use std::{pin::pin, time::Duration};
 
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 
 use super::{context::Handle, deferred_reads::Reads, stats::During};
 use crate::{
@@ -21,6 +21,9 @@ use crate::{
 const OPERATION_COST: usize = 256;
 const KEY_COST: usize = 64;
 
+/// What each value of a compared range costs. To add up their sizes would take as long as a visit.
+const VALUE_COST: usize = 8 << 10;
+
 /// After this time a write gives up its place in the window: it may have been lost with a leader.
 const PLACE_MAX: Duration = Duration::from_secs(1);
 
@@ -28,7 +31,7 @@ const PLACE_MAX: Duration = Duration::from_secs(1);
 pub(super) struct Admitted {
     cost: usize,
     place: Permit,
-    quotas: Vec<OwnedSemaphorePermit>,
+    quotas: Vec<Permit>,
 }
 
 /// Whether a proposal has failed. One that was applied and refused has not.
@@ -41,7 +44,10 @@ fn may_read(command: &Command) -> bool {
     match command {
         Command::Put(put) => put.prev_kv,
         Command::Delete(delete) => delete.prev_kv,
-        other => matches!(other, Command::Txn(_)),
+        Command::Txn(txn) => {
+            txn.success.iter().chain(&txn.failure).any(|op| !matches!(op, Op::Put(put) if !put.prev_kv))
+        }
+        _ => false,
     }
 }
 
@@ -65,9 +71,10 @@ impl<R: Runtime> Handle<R> {
     ) -> Result<(Reply, Header), WriteError> {
         let timer = Timer::request(self, command.name());
         let admit = || self.admit(&who.user, charge.connection(), self.cost(&command));
-        let admitted = if self.shared.state().store().has_quotas() {
+        let admitted = if self.shared.state().store().has_quotas() && !charge.passes_quotas {
             let (admitted, quotas) =
-                Box::pin(self.in_time(self.within_quotas(&who, &command, admit))).await??;
+                Box::pin(self.in_time(self.within_quotas(&who, charge.connection(), &command, admit)))
+                    .await??;
             Admitted { quotas, ..admitted }
         } else {
             admit().await?
@@ -190,10 +197,20 @@ impl<R: Runtime> Handle<R> {
             Op::Missing => 0,
         });
         let compares = txn.compare.iter().map(|compare| match &compare.target {
-            CompareTarget::Value(value) => value.len() + self.cost_of_visit(&compare.range),
+            CompareTarget::Value(value) => {
+                value.len() + self.cost_of_visit(&compare.range) + self.cost_of_values(&compare.range)
+            }
             _ => self.cost_of_visit(&compare.range),
         });
         operations.chain(compares).sum()
+    }
+
+    fn cost_of_values(&self, range: &KeyRange) -> usize {
+        let state = self.shared.state();
+        match range.end {
+            RangeEnd::Single => state.store().size_now(&range.start),
+            _ => state.store().count_now(range) * VALUE_COST,
+        }
     }
 
     fn cost_of_visit(&self, range: &KeyRange) -> usize {

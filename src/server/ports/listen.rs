@@ -275,6 +275,7 @@ fn builder(options: &ServeOptions) -> auto::Builder<TokioExecutor> {
         .timer(TokioTimer::new())
         .max_concurrent_streams(streams_max)
         .max_pending_accept_reset_streams(GIVEN_UP_MAX)
+        .max_local_error_reset_streams(None)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     if let Some((interval, timeout)) = keepalive {

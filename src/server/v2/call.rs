@@ -20,12 +20,20 @@ pub(super) struct Call {
     budget: Arc<Budget>,
     connection: Connection,
     memory: OnceLock<Permit>,
+    /// The memory for its result, until the response holds its own.
+    pub result_memory: OnceLock<Permit>,
 }
 
 impl Call {
     pub fn new(head: Parts, budget: &Arc<Budget>) -> Self {
         let connection = head.extensions.get::<Connection>().cloned().unwrap_or_default();
-        Self { head, budget: budget.clone(), connection, memory: OnceLock::new() }
+        Self {
+            head,
+            budget: budget.clone(),
+            connection,
+            memory: OnceLock::new(),
+            result_memory: OnceLock::new(),
+        }
     }
 
     pub fn connection(&self) -> &Connection {

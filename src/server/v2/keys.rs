@@ -1,10 +1,8 @@
 //! `/v2/keys`: turns a form into a request to the store, and its event into a response.
 
-use std::convert::Infallible;
-
 use axum::body::Body;
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _};
 use hyper::{Method, Response, StatusCode, header};
 use tokio::{task::spawn_blocking, time::Instant};
 
@@ -15,13 +13,14 @@ use super::{
     failure::{Failure, Outcome},
     form::{self, Form},
     json::{self, JSON},
+    memory::{paced, pieces},
 };
 use crate::{
     error::Refusal,
     go,
     runtime::Runtime,
     server::{
-        api::{self, Budget, Connection, PIECE_BYTES, Pace, V2Error, watch_for_stall},
+        api::{Connection, V2Error},
         net::answers::answer,
     },
     v2::{self, Action, ErrorCode, Event, KEYS, Node, Timestamp},
@@ -41,23 +40,6 @@ fn line(event: Event) -> Bytes {
     json::line(&event).into_bytes().into_boxed_slice().into()
 }
 
-/// A held response in pieces, by which a client that has stopped reading shows.
-fn pieces(
-    mut text: Bytes,
-    budget: &Budget,
-    connection: &Connection,
-) -> impl Stream<Item = Result<Bytes, Infallible>> + use<> {
-    let pace = Pace::new(connection);
-    if text.len() > PIECE_BYTES {
-        watch_for_stall(&pace, &budget.plans, text.len());
-    }
-    stream::iter(std::iter::from_fn(move || {
-        pace.advance(PIECE_BYTES);
-        (!text.is_empty())
-            .then(|| Ok(api::Permit::tie(pace.clone(), text.split_to(text.len().min(PIECE_BYTES)))))
-    }))
-}
-
 impl<R: Runtime> Api<R> {
     pub(super) async fn keys(&self, call: &Call, key: &str, body: Body) -> Outcome {
         let started = Instant::now();
@@ -67,6 +49,9 @@ impl<R: Runtime> Api<R> {
         let permit = self.require_access(call, key, request.recursive).await?;
         request.hidden = request.hidden && self.require_root(call).await.is_ok();
         let method = if request.quorum { "QGET" } else { call.head.method.as_str() };
+        if request.wait || !call.is_read() {
+            self.reserve_result(call, &request).await;
+        }
         let outcome = if request.wait {
             self.wait(request, permit, call.connection().clone()).await
         } else {
@@ -93,17 +78,20 @@ impl<R: Runtime> Api<R> {
             if omits_nodes && writes.contains(&event.action) {
                 (event.node, event.prev_node) = (None, None);
             }
-            (status, event.etcd_index, self.host.budget.hold(connection, line(event)))
+            (status, event.etcd_index, self.held_line(event, connection).await?)
         };
-        let mut response = answer(status, JSON, text.clone());
-        if text.len() > PIECE_BYTES {
-            response.headers_mut().insert(header::CONTENT_LENGTH, text.len().into());
-            *response.body_mut() = Body::from_stream(pieces(text, &self.host.budget, connection));
-        }
+        let mut response = paced(answer(status, JSON, "").map(|_| text), &self.host.budget, connection);
         if lists_hidden {
             response.headers_mut().insert(HIDDEN_HEADER, header::HeaderValue::from_static("true"));
         }
         Ok(self.with_indexes(response, etcd_index))
+    }
+
+    async fn held_line(&self, event: Event, connection: &Connection) -> Result<Bytes, Refusal> {
+        let (budget, connection, is_long) =
+            (self.host.budget.clone(), connection.clone(), event.bytes() > INLINE_BYTES_MAX);
+        let encode = move || budget.hold(&connection, line(event));
+        if is_long { spawn_blocking(encode).await.map_err(|_| Refusal::Stopped) } else { Ok(encode()) }
     }
 
     /// A response that finds no room is dropped, and made again when there is some.
@@ -114,6 +102,9 @@ impl<R: Runtime> Api<R> {
     ) -> Result<(StatusCode, u64, Bytes), Failure> {
         let (mut permit, mut turn) = (None, None);
         loop {
+            if turn.is_none() && self.host.store.result_bytes(&request) > INLINE_BYTES_MAX {
+                turn = Some(self.listing.lock().await);
+            }
             let event = self.host.store.request(request.clone()).await.map_err(failure)?;
             let (etcd_index, is_long) =
                 (event.etcd_index, event.node.as_ref().is_some_and(|node| size(node) > INLINE_BYTES_MAX));
@@ -147,10 +138,19 @@ impl<R: Runtime> Api<R> {
         let watch = self.host.store.watch(request).await.map_err(failure)?;
         let mut stopping = self.host.stopping.clone();
         let stopped = async move { stopping.wait_for(|stopping| *stopping).await.is_ok() };
-        let (store, budget, mut events) = (self.host.store.clone(), self.host.budget.clone(), watch.events);
+        let (store, budget, mut events) =
+            (self.host.store.clone(), self.host.budget.clone(), watch.events.fuse());
+        // An event from the history is encoded while the request has its memory.
+        let mut next = match events.next().now_or_never().flatten() {
+            Some(event) => Some(self.held_line(for_client(event), &connection).await?),
+            None => None,
+        };
         let lines = async_stream::stream! {
-            while let Some(event) = events.next().await {
-                let text = budget.hold(&connection, line(for_client(event)));
+            loop {
+                if next.is_none() {
+                    next = events.next().await.map(|event| budget.hold(&connection, line(for_client(event))));
+                }
+                let Some(text) = next.take() else { return };
                 if !permit.holds(&*store).await.unwrap_or(false) {
                     return;
                 }

@@ -14,6 +14,7 @@ mod form;
 mod json;
 mod keys;
 mod members;
+mod memory;
 mod route;
 mod stats;
 
@@ -101,8 +102,10 @@ impl<R: Runtime> Api<R> {
         {
             return self.failed(&call, &route, failure);
         }
-        let outcome = self.handle(&call, &route, body).await;
-        let mut response = outcome.unwrap_or_else(|failure| self.failed(&call, &route, failure));
+        let mut response = match self.handle(&call, &route, body).await {
+            Ok(response) => response,
+            Err(failure) => self.held_failure(&call, self.failed(&call, &route, failure)).await,
+        };
         if route.names_cluster() {
             let cluster = self.host.member.header().cluster.to_string();
             let cluster = HeaderValue::try_from(cluster).expect("a cluster id is hexadecimal");

@@ -1,7 +1,7 @@
 //! What the tables hold, what is read from them, and what a machine shows and tells of what it applied.
 
 use kontiki::{
-    auth::{Action, AuthStore, Need, Outcome, Password, Tokens, User, Who},
+    auth::{Access, Action, AuthStore, Need, Outcome, Password, Permission, Tokens, User, Who},
     error::{Fault, Refusal},
     lease::Book,
     membership::{Configuration, Member},
@@ -166,6 +166,39 @@ fn needs() {
         store.permits(&who, &[Need::User], &Book::default())
     };
     assert_eq!((may("u", 9), may("", 9), may("", 0)), (Ok(()), Ok(()), Err(Refusal::UserEmpty)));
+}
+
+#[test]
+fn each_key_of_a_lease_must_be_permitted() {
+    let (mut store, mut batch) = (std::sync::Arc::new(AuthStore::default()), Batch::default());
+    let users = ["root", "u"].into_iter().flat_map(|name| {
+        [
+            Action::UserAdd { user: name.into(), password: Password::hashed("hash"), no_password: None },
+            Action::RoleAdd { role: name.into() },
+            Action::UserGrantRole { user: name.into(), role: name.into() },
+        ]
+    });
+    let grants = [("b", "d"), ("e", ""), ("g", "\0")].map(|(key, end)| Action::RoleGrant {
+        role: "u".into(),
+        permission: Some(Permission { access: Access::Write, key: key.into(), range_end: end.into() }),
+    });
+    for action in users.chain(grants).chain([Action::Enable]) {
+        AuthStore::act(&mut store, &action, Index(1), &mut batch).unwrap();
+    }
+    let who = Who { user: "u".into(), revision: u64::MAX };
+    for set in 0..=u8::MAX {
+        let mut book = Book::default();
+        book.grant(LeaseId(1), 9, &mut batch).unwrap();
+        (0..8)
+            .filter(|bit| set & 1 << bit != 0)
+            .for_each(|bit| book.bind(LeaseId(1), vec![b'a' + bit].into()));
+        let may = |need| store.permits(&who, &[need], &book).is_ok();
+        // The forbidden keys are a, d and f.
+        assert_eq!(
+            (may(Need::WriteLeased(LeaseId(1))), may(Need::ReadAllLeased)),
+            (set & 0b10_1001 == 0, set == 0)
+        );
+    }
 }
 
 #[test]

@@ -11,7 +11,10 @@ use support::{
     server::Member,
     wait::{until, within},
 };
-use tokio::{io::AsyncWriteExt as _, net::TcpStream};
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
+    net::TcpStream,
+};
 use tonic::{codec::CompressionEncoding::Gzip, transport::Endpoint};
 
 use super::clients::{MB, base64, fill, grpc, read, send, small, under};
@@ -48,8 +51,13 @@ async fn floods_of_writes_on_one_connection_to_each_member_are_served() {
     let cluster = Cluster::new(3, |_, member| small(member).flag("--election-timeout=10000")).start().await;
     let flood = async |n: usize| {
         let (plain, large, little) = (KvClient::new(cluster[n].channel()), put(MB), put(3_000));
-        let all =
-            [vec![(plain.clone(), large); 30], vec![(plain.send_compressed(Gzip), little); 100]].concat();
+        let zipped = plain.clone().send_compressed(Gzip);
+        let all = [
+            vec![(plain, large.clone()); 30],
+            vec![(zipped.clone(), little); 100],
+            vec![(zipped, large); 25],
+        ]
+        .concat();
         join_all(all.into_iter().map(async |(mut kv, put)| kv.put(put).await.expect("a put"))).await;
     };
     join_all((0..3).map(flood)).await;
@@ -174,4 +182,35 @@ async fn a_get_passes_the_unread_streams_of_its_connection_while_others_hold_all
     }
     let one = pb::RangeRequest { key: "a/00007".into(), ..Default::default() };
     assert_eq!(within("a get", clients[1].range(one)).await.expect("a get").into_inner().count, 1);
+}
+
+#[tokio::test]
+async fn a_large_event_in_json_is_one_chunk() {
+    let server = small(Member::new()).start().await;
+    fill(&server, "a/", 1, 300_000, 0).await;
+    let body = json!({"create_request": under("a", json!({"start_revision": 1}))}).to_string();
+    let mut socket = TcpStream::connect(server.address()).await.expect("a connection");
+    let request =
+        format!("POST /v3/watch HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    socket.write_all(request.as_bytes()).await.expect("it is sent");
+    let mut lines = BufReader::new(socket).lines();
+    loop {
+        let line = within("a line", lines.next_line()).await.expect("text").expect("more");
+        if line.contains("events") {
+            return drop(serde_json::from_str::<serde_json::Value>(&line).expect("a whole message"));
+        }
+    }
+}
+
+#[tokio::test]
+async fn refused_uploads_do_not_end_their_connection() {
+    let server = small(Member::new()).start().await;
+    let (kv, put) = (KvClient::new(server.channel()), put(100_000));
+    for _ in 0..3 {
+        for status in
+            join_all((0..1_500).map(async |_| kv.clone().put(put.clone()).await.err())).await.iter().flatten()
+        {
+            assert!(status.message().starts_with("etcdserver: "), "{status}");
+        }
+    }
 }

@@ -187,3 +187,40 @@ async fn version_2() {
         .await;
     member.crowd(&http("GET", "/v2/keys/a?recursive=true", String::new()), 8 * MB, async {}).await;
 }
+
+#[tokio::test]
+async fn small_requests_of_v2_for_a_large_value() {
+    let server = small(Member::new()).start().await;
+    let member = Measured::of(&server);
+    drop(
+        send(server.address().into(), http("PUT", "/v2/keys/k", format!("value={}", "v".repeat(MB / 2))))
+            .await,
+    );
+    for line in [
+        "PUT /v2/keys/k?refresh=true&prevExist=true&ttl=900",
+        "PUT /v2/keys/k?prevValue=other",
+        "GET /v2/keys/k?wait=true&waitIndex=1",
+    ] {
+        let one = async |_| support::http::request(server.url(), line, b"").await.expect("a response").len();
+        assert!(
+            member.during(line, join_all((0..100).map(one))).await.iter().all(|bytes| *bytes > MB / 2),
+            "{line}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn writes_beside_a_busy_hub_reach_their_watch() {
+    let server = small(Member::new()).start().await;
+    fill(&server, "a/", 10_000, 1, 0).await;
+    let member = Measured::of(&server);
+    let [many, one] = [("a", 2_000), ("b", 1)].map(|(name, count)| {
+        let create = json!({"create_request": under(name, json!({"filters": ["NODELETE"]}))});
+        send(server.address().into(), http("POST", WATCH.1, create.to_string().repeat(count)))
+    });
+    let (mut many, mut one) = (many.await, one.await);
+    read(&mut many, 2_000 * 140).await;
+    server.ctl().line("del a/ --prefix").succeed().await;
+    let work = async { tokio::join!(fill(&server, "b/", 100, MB, 0), read(&mut one, 133 * MB)) };
+    member.during("writes", work).await;
+}

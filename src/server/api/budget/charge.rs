@@ -29,6 +29,8 @@ pub struct Charge {
     pub(crate) held_elsewhere: usize,
     /// The key-values that found no room in the response, in order.
     pub(crate) remainders: Vec<Remainder>,
+    /// Whether the request is a write that quotas by prefix let pass.
+    pub(crate) passes_quotas: bool,
     /// Where the placeholders in a response of a watch are read from.
     pub(crate) placeholders: Option<Arc<dyn Source>>,
 }
@@ -55,6 +57,7 @@ impl Charge {
             plan: None,
             held_elsewhere: 0,
             remainders: Vec::new(),
+            passes_quotas: false,
             placeholders: None,
         }
     }
@@ -138,9 +141,9 @@ impl Charge {
     }
 
     /// Waits for what [`Self::try_reserve`] has not got.
-    pub(crate) async fn reserve(&mut self, bytes: usize) {
+    pub(crate) async fn reserve(&mut self, user: &str, bytes: usize) {
         if let Some(budget) = &self.budget {
-            self.plan = Some(budget.plans.acquire("", &self.connection, bytes).await);
+            self.plan = Some(budget.plans.acquire(user, &self.connection, bytes).await);
         }
     }
 

@@ -20,6 +20,7 @@ pub(crate) struct Pool {
 }
 
 struct State {
+    resource: Resource,
     capacity: usize,
     used: usize,
     /// A connection's large and small requests are separate flows.
@@ -27,14 +28,15 @@ struct State {
 }
 
 /// A request for more than half of the pool needs only half, so that it does not wait until every small holder is gone.
-fn fits(bytes: usize, used: usize, capacity: usize) -> bool {
-    used + bytes.min(capacity / 2) <= capacity
+/// A quota allows no such excess.
+fn fits(resource: Resource, bytes: usize, used: usize, capacity: usize) -> bool {
+    used + bytes.min(if matches!(resource, Resource::Quotas) { capacity } else { capacity / 2 }) <= capacity
 }
 
 impl State {
     fn dispatch(&mut self) {
         while let Some((bytes, (_, waiter))) =
-            self.waiting.pop_if(|bytes| fits(bytes, self.used, self.capacity))
+            self.waiting.pop_if(|bytes| fits(self.resource, bytes, self.used, self.capacity))
         {
             self.used += bytes;
             // A waiter that has just left gives the bytes back.
@@ -45,7 +47,10 @@ impl State {
 
 impl Pool {
     pub fn new(resource: Resource, capacity: usize) -> Arc<Self> {
-        Arc::new(Self { resource, state: Mutex::new(State { capacity, used: 0, waiting: FairQueue::new() }) })
+        Arc::new(Self {
+            resource,
+            state: Mutex::new(State { resource, capacity, used: 0, waiting: FairQueue::new() }),
+        })
     }
 
     pub fn used(&self) -> usize {
@@ -75,7 +80,7 @@ impl Pool {
 
     /// Takes `bytes` if nobody has to wait for that.
     pub fn try_acquire(self: &Arc<Self>, connection: &Connection, bytes: usize) -> Option<Permit> {
-        self.acquire_if(connection, bytes, |used, capacity| fits(bytes, used, capacity))
+        self.acquire_if(connection, bytes, |used, capacity| fits(self.resource, bytes, used, capacity))
     }
 
     /// Takes `bytes` from the connection's allowance, or else if nobody waits and the bytes in use and the capacity are `fine`.

@@ -1,7 +1,7 @@
-//! Self-clocked fair queueing: by user, then by flow. Pure.
+//! Fair queueing: by user, then by flow. Pure.
 //!
-//! Each entry gets a tag: its cost after that of its flow's last entry, or after the tag that was served last. The lowest
-//! tag goes first. So a flow with little to do waits for about one entry of each other flow at most.
+//! Each entry gets a tag: its cost after that of its flow's last entry, or after the clock. The lowest tag goes first. The clock
+//! shows what each flow would have got if all were served at once. So a small entry passes a crowd of large ones.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +19,8 @@ struct User<F, T> {
     start: u64,
     /// The clock of this user's flows.
     now: u64,
+    /// The most flows that have waited at once.
+    crowd: usize,
     /// Never empty.
     entries: BTreeMap<Ticket, Entry<F, T>>,
     /// The last tag and the number of each flow's entries.
@@ -45,13 +47,16 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
     }
 
     pub fn push(&mut self, user: &str, flow: F, cost: usize, item: T) -> Ticket {
-        let new = User { start: self.now, now: 0, entries: BTreeMap::new(), flows: BTreeMap::new() };
+        let new =
+            User { start: self.now, now: 0, crowd: 1, entries: BTreeMap::new(), flows: BTreeMap::new() };
         let user = self.users.entry(user.to_owned()).or_insert(new);
         let (tag, count) = user.flows.entry(flow).or_insert((user.now, 0));
         (*tag, *count) = (*tag + cost as u64, *count + 1);
         self.serial += 1;
-        user.entries.insert((*tag, self.serial), Entry { flow, cost, item });
-        (*tag, self.serial)
+        let ticket = (*tag, self.serial);
+        user.entries.insert(ticket, Entry { flow, cost, item });
+        user.crowd = user.crowd.max(user.flows.len());
+        ticket
     }
 
     /// Takes the next entry with its cost, if that `fits`.
@@ -63,7 +68,8 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
         let next = fronts.min_by_key(|(_, user, ticket, cost)| (user.start + *cost as u64, ticket.1));
         let (name, user, ticket, cost) = next.filter(|(.., cost)| fits(*cost))?;
         self.now = self.now.max(user.start + cost as u64);
-        (user.start, user.now) = (self.now, ticket.0);
+        user.start = self.now;
+        user.now = (user.now + cost.div_ceil(user.crowd) as u64).clamp(ticket.0 - cost as u64, ticket.0);
         let name = name.clone();
         Some((cost, self.remove(&name, ticket)?))
     }
@@ -101,6 +107,18 @@ mod tests {
     #[test]
     fn flows_get_equal_shares_of_the_cost() {
         assert_eq!(order(&[("aaa", 30), ("bbbbbbb", 10), ("c", 1)]), "cbbabbbabba");
+    }
+
+    #[test]
+    fn a_small_newcomer_passes_a_crowd_but_many_starve_nobody() {
+        let mut queue = FairQueue::new();
+        (0..10).for_each(|flow| _ = queue.push("", flow, 1_000, ()));
+        (0..5).for_each(|_| _ = queue.pop_if(|_| true));
+        let passed = (10..).take_while(|flow| {
+            queue.push("", *flow, 100, ());
+            queue.pop_if(|_| true) == Some((100, ()))
+        });
+        assert_eq!(passed.count(), 40);
     }
 
     #[test]

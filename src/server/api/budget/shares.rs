@@ -22,7 +22,7 @@ pub(crate) struct Budget {
     pub uploads: Arc<Pool>,
     /// Bytes of requests that can't wait for `uploads`. It has what the other pools leave free.
     overflow: Arc<Pool>,
-    /// Decoded transactions with many operations. They wait for it after `uploads`.
+    /// Decompressed requests, and decoded transactions with many operations. They wait for it after `uploads`.
     pub operations: Arc<Pool>,
     pub plans: Arc<Pool>,
     pub buffers: Arc<Pool>,

@@ -40,15 +40,28 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
-    /// The response with its message and the status OK.
-    pub fn unary(self, response: Response<impl Split>) -> http::Response<Body> {
+    /// The response with its message and the status OK. Most are small and not charged, and need no encoder.
+    pub fn unary(
+        budget: &Arc<Budget>,
+        connection: &Connection,
+        compresses: bool,
+        response: Response<impl Split>,
+    ) -> http::Response<Body> {
         let (metadata, message, mut extensions) = response.into_parts();
         let charge = extensions
             .remove::<Arc<Charge>>()
-            .map(|charge| Arc::into_inner(charge).expect("charge is shared"));
+            .map(|charge| Box::new(Arc::into_inner(charge).expect("charge is shared")));
         let unread: usize = charge.iter().flat_map(|charge| &charge.remainders).map(Remainder::unread).sum();
-        notes::sent(PREFIX_BYTES + message.encoded_len() + unread);
-        let mut response = self.body(metadata.into_headers(), stream::iter([Ok((message, charge))]), None);
+        let (bytes, headers) = (message.encoded_len(), metadata.into_headers());
+        notes::sent(PREFIX_BYTES + bytes + unread);
+        let mut response = if bytes <= SMALL_BYTES && !compresses && charge.is_none() {
+            let mut out = Vec::with_capacity(PREFIX_BYTES + bytes);
+            append(&message, bytes, &mut out);
+            with_headers(headers, Body::new(Small(Some(out.into()))))
+        } else {
+            let encoder = Self { budget: budget.clone(), connection: connection.clone(), compresses };
+            encoder.body(headers, stream::iter([Ok((message, charge))]), None)
+        };
         *response.extensions_mut() = extensions;
         response
     }
@@ -57,18 +70,51 @@ impl Encoder {
     pub fn body<A: Split>(
         self,
         mut headers: HeaderMap,
-        messages: impl Stream<Item = Result<(A, Option<Charge>), Status>> + Send + Unpin + 'static,
+        messages: impl Stream<Item = Result<(A, Option<Box<Charge>>), Status>> + Send + Unpin + 'static,
         pace: Option<Arc<Pace>>,
     ) -> http::Response<Body> {
-        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
         if self.compresses {
             headers.insert(&COMPRESSION, HeaderValue::from_static("gzip"));
         }
         let body =
             Encoding { encoder: self, messages: Some(messages), large: None, status: Some(Ok(())), pace };
-        let mut response = http::Response::new(Body::new(body));
-        *response.headers_mut() = headers;
-        response
+        with_headers(headers, Body::new(body))
+    }
+}
+
+fn with_headers(mut headers: HeaderMap, body: Body) -> http::Response<Body> {
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    let mut response = http::Response::new(body);
+    *response.headers_mut() = headers;
+    response
+}
+
+/// Appends a small message of so many `bytes`, with its prefix.
+fn append(message: &impl Split, bytes: usize, out: &mut Vec<u8>) {
+    out.push(0);
+    out.extend_from_slice(&(bytes as u32).to_be_bytes());
+    message.encode_raw(out);
+}
+
+/// An encoded message and the status OK. It is empty after the message, and None after the status.
+struct Small(Option<Bytes>);
+
+impl hyper::body::Body for Small {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        Poll::Ready(match self.0.take_if(|data| data.is_empty()) {
+            Some(_) => Some(trailers(Ok(()))),
+            None => self.0.as_mut().map(|data| Ok(Frame::data(std::mem::take(data)))),
+        })
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_none()
     }
 }
 
@@ -83,7 +129,7 @@ struct Encoding<S> {
     pace: Option<Arc<Pace>>,
 }
 
-impl<A: Split, S: Stream<Item = Result<(A, Option<Charge>), Status>> + Unpin> Encoding<S> {
+impl<A: Split, S: Stream<Item = Result<(A, Option<Box<Charge>>), Status>> + Unpin> Encoding<S> {
     fn fail(&mut self, status: Status) {
         (self.messages, self.large, self.status) = (None, None, Some(Err(status)));
     }
@@ -96,7 +142,7 @@ impl<A: Split, S: Stream<Item = Result<(A, Option<Charge>), Status>> + Unpin> En
             && let Poll::Ready(next) = messages.poll_next_unpin(context)
         {
             match next.map(|next| next.and_then(|(message, charge)| self.add(message, charge, &mut out))) {
-                Some(Ok(charge)) => charges.extend(charge.iter().flat_map(Charge::take_kept)),
+                Some(Ok(charge)) => charges.extend(charge.iter().flat_map(|charge| charge.take_kept())),
                 Some(Err(status)) => self.fail(status),
                 None => self.messages = None,
             }
@@ -108,17 +154,16 @@ impl<A: Split, S: Stream<Item = Result<(A, Option<Charge>), Status>> + Unpin> En
     fn add(
         &mut self,
         message: A,
-        charge: Option<Charge>,
+        charge: Option<Box<Charge>>,
         out: &mut Vec<u8>,
-    ) -> Result<Option<Charge>, Status> {
+    ) -> Result<Option<Box<Charge>>, Status> {
         let (bytes, Encoder { budget, connection, compresses }) = (message.encoded_len(), &self.encoder);
         if bytes <= SMALL_BYTES && !compresses && charge.as_ref().is_none_or(|charge| !charge.holds_more()) {
             out.reserve(PREFIX_BYTES + bytes);
-            out.extend(pieces::prefix(false, bytes)?);
-            message.encode_raw(out);
+            append(&message, bytes, out);
             return Ok(charge);
         }
-        let mut charge = charge.unwrap_or_else(|| budget.open(connection.clone()));
+        let mut charge = charge.map_or_else(|| budget.open(connection.clone()), |charge| *charge);
         let parts = Parts::of(message, std::mem::take(&mut charge.remainders));
         self.large = Some(pieces::framed(parts, budget, charge, *compresses)?);
         Ok(None)
@@ -141,7 +186,7 @@ impl<A: Split, S: Stream<Item = Result<(A, Option<Charge>), Status>> + Unpin> En
     }
 }
 
-impl<A: Split, S: Stream<Item = Result<(A, Option<Charge>), Status>> + Unpin> hyper::body::Body
+impl<A: Split, S: Stream<Item = Result<(A, Option<Box<Charge>>), Status>> + Unpin> hyper::body::Body
     for Encoding<S>
 {
     type Data = Bytes;

@@ -35,7 +35,7 @@ const OVERDRAFT_BYTES_MAX: usize = 2 << 20;
 pub(super) type Pieces = BoxStream<'static, Result<Bytes, Status>>;
 
 /// What comes before a message.
-pub(super) fn prefix(is_compressed: bool, bytes: usize) -> Result<[u8; 5], Status> {
+fn prefix(is_compressed: bool, bytes: usize) -> Result<[u8; 5], Status> {
     let too_large = |_| Status::resource_exhausted(format!("grpc: message too large ({bytes} bytes)"));
     let [a, b, c, d] = u32::try_from(bytes).map_err(too_large)?.to_be_bytes();
     Ok([is_compressed.into(), a, b, c, d])

@@ -62,6 +62,11 @@ thread_local! {
     static CURRENT: RefCell<Option<Box<Notes>>> = const { RefCell::new(None) };
 }
 
+/// The user of the current request; empty if there is none.
+pub(crate) fn known_user() -> String {
+    CURRENT.with_borrow(|notes| notes.as_ref().map(|notes| notes.user.clone()).unwrap_or_default())
+}
+
 impl Notes {
     pub fn new(started: Instant, trace: Option<Arc<Trace>>) -> Box<Self> {
         Box::new(Self {

@@ -18,7 +18,7 @@ use write::Write;
 
 use super::{
     Connection, MemberApi,
-    budget::Budget,
+    budget::{Budget, Charge},
     client::{Client, Credentials},
     quota,
     v2::{V2Api, V2Error, V2Header, V2Watch},
@@ -28,6 +28,7 @@ use crate::{
     auth::Need,
     error::Refusal,
     mvcc::RangeRequest,
+    state::{Command, Reply},
     types::{KeyRange, Revision},
     v2::{self, Action, ErrorCode, Event, Method, Node, Request},
     watch::Create,
@@ -99,7 +100,16 @@ impl<M: MemberApi + V2Api> V2OverV3<M> {
         if request.method != Method::Delete {
             quota::check(&self.member, quota::put(request.path.as_bytes(), request.value.as_bytes())).await?;
         }
-        let (response, _) = wait_queue::propose_txn(&self.client(), write.transaction()).await?;
+        let (client, mut charge) = (self.client(), Charge::of_little());
+        // A deletion also puts the key of its action.
+        let keys = [self.layout.file(&request.path), self.layout.directory(&request.path)];
+        charge.passes_quotas =
+            request.method == Method::Delete && keys.iter().any(|key| self.member.stored_bytes(key) > 0);
+        let done = client.charged_propose(Command::Txn(write.transaction()), &mut charge).await;
+        if let Some(cause) = client.over_quota() {
+            return Err(v2::Error::new(ErrorCode::RAFT_INTERNAL, cause, 0).into());
+        }
+        let (Reply::Txn(response), _) = done? else { return Err(Refusal::Stopped.into()) };
         write.outcome(&response)
     }
 
@@ -158,6 +168,11 @@ impl<M: MemberApi + V2Api> V2Api for V2OverV3<M> {
 
     fn watch(&self, request: Request) -> BoxFuture<'_, Result<V2Watch, V2Error>> {
         self.open_watch(cleaned(request)).boxed()
+    }
+
+    fn result_bytes(&self, request: &Request) -> usize {
+        let stored = || self.member.stored_bytes(&self.layout.file(&v2::clean(&request.path)));
+        if request.wait { 0 } else { request.value.len() + stored() }
     }
 
     fn v2_header(&self) -> V2Header {

@@ -144,6 +144,8 @@ fn builder(options: &Options) -> h2::server::Builder {
     builder
         .max_concurrent_streams(options.streams_max)
         .max_pending_accept_reset_streams(GIVEN_UP_MAX)
+        // Each frame that still arrives for a refused request counts, for the whole life of the connection.
+        .max_local_error_reset_streams(None)
         .initial_window_size(options.stream_bytes)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .max_header_list_size(HEADERS_BYTES_MAX)

@@ -1,0 +1,70 @@
+//! Keeps the responses of v2, which are made as a whole, within the memory budget.
+
+use std::convert::Infallible;
+
+use axum::body::{Body, to_bytes};
+use bytes::Bytes;
+use futures_util::{Stream, stream};
+use hyper::{Response, header};
+
+use super::{Api, call::Call};
+use crate::{
+    runtime::Runtime,
+    server::api::{Budget, Connection, PIECE_BYTES, Pace, Permit, watch_for_stall},
+    v2::Request,
+};
+
+/// A result is in memory so many times: as an event, in the history, and as JSON.
+const COPIES: usize = 3;
+
+/// A held response in pieces, by which a client that has stopped reading shows.
+pub(super) fn pieces(
+    mut text: Bytes,
+    budget: &Budget,
+    connection: &Connection,
+) -> impl Stream<Item = Result<Bytes, Infallible>> + use<> {
+    let pace = Pace::new(connection);
+    if text.len() > PIECE_BYTES {
+        watch_for_stall(&pace, &budget.plans, text.len());
+    }
+    stream::iter(std::iter::from_fn(move || {
+        pace.advance(PIECE_BYTES);
+        (!text.is_empty()).then(|| Ok(Permit::tie(pace.clone(), text.split_to(text.len().min(PIECE_BYTES)))))
+    }))
+}
+
+/// Sends a held response in [`pieces`] if it is large.
+pub(super) fn paced(
+    mut response: Response<Bytes>,
+    budget: &Budget,
+    connection: &Connection,
+) -> Response<Body> {
+    let bytes = response.body().len();
+    if bytes <= PIECE_BYTES {
+        return response.map(Body::from);
+    }
+    response.headers_mut().insert(header::CONTENT_LENGTH, bytes.into());
+    response.map(|text| Body::from_stream(pieces(text, budget, connection)))
+}
+
+impl<R: Runtime> Api<R> {
+    /// Waits for the memory of a result that can't be made a second time.
+    pub(super) async fn reserve_result(&self, call: &Call, request: &Request) {
+        let needed = || self.host.store.result_bytes(request);
+        while let bytes @ PIECE_BYTES.. = needed() {
+            let permit = self.host.budget.plans.acquire("", call.connection(), COPIES * bytes).await;
+            // The value may have grown meanwhile.
+            if needed() <= 2 * bytes {
+                call.result_memory.get_or_init(|| permit);
+                return;
+            }
+        }
+    }
+
+    /// Counts the response to a failure: that of a comparison has the stored value.
+    pub(super) async fn held_failure(&self, call: &Call, response: Response<Body>) -> Response<Body> {
+        let ((head, body), budget) = (response.into_parts(), &self.host.budget);
+        let text = budget.hold(call.connection(), to_bytes(body, usize::MAX).await.unwrap_or_default());
+        paced(Response::from_parts(head, text), budget, call.connection())
+    }
+}
