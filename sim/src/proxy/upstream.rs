@@ -3,6 +3,7 @@
 //! Its calls go into the history, as those of the client whose token they carry.
 
 use std::{
+    collections::{BTreeMap, VecDeque},
     sync::{
         Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -155,23 +156,21 @@ impl<H: Host> Upstream<H> {
         }
     }
 
-    /// Has a member serve a watch.
-    async fn open(&self, caller: &Caller, create: pb::WatchCreateRequest) -> Result<Watch<H>, Status> {
+    /// Has a member serve a stream of watches.
+    async fn open(
+        &self,
+        caller: &Caller,
+        requests: mpsc::UnboundedReceiver<pb::WatchRequest>,
+    ) -> Result<Watch<H>, Status> {
         let (site, who) = (&self.site, who(caller));
         if site.strikes(site.holds) {
             site.hold(HOLD_MAX).await;
         }
         let member = self.pick().await?;
         let (process, api) = site.world.api(member).ok_or_else(connection_reset)?;
-        self.trace(|| format!("watches at {member}: {create:?}"));
-        let number = self.observer().watches(&who, &create);
-        let number = number.unwrap_or_else(|wrong| {
-            site.world.fail(wrong);
-            0
-        });
-        let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        let requests = stream::iter([Ok(create)]).chain(stream::pending());
-        let mut request = with_proof(requests, self.client_of(&who).shown().0.as_ref());
+        let (to_member, passed) = mpsc::unbounded_channel();
+        let passed = stream::unfold(passed, |mut passed| async { Some((Ok(passed.recv().await?), passed)) });
+        let mut request = with_proof(passed.boxed(), self.client_of(&who).shown().0.as_ref());
         if let Some(value) = caller.request(()).metadata().get("hasleader") {
             request.metadata_mut().insert("hasleader", value.clone());
         }
@@ -187,39 +186,91 @@ impl<H: Host> Upstream<H> {
             }
         };
         site.world.host.spawn(process, holds::task(&site.world.host, "Watch", serve));
-        Ok(Watch { upstream: self.clone(), who, member, number, responses, arrived: Vec::new() })
+        let (creating, numbers, arrived) = Default::default();
+        Ok(Watch {
+            upstream: self.clone(),
+            who,
+            member,
+            requests,
+            to_member,
+            creating,
+            numbers,
+            responses,
+            arrived,
+        })
     }
 }
 
-/// A watch of the cluster, at the proxy's end.
+/// A stream of watches of the cluster, at the proxy's end.
 struct Watch<H: Host> {
     upstream: Upstream<H>,
     who: Who,
     member: Address,
-    /// The observer's number for it.
-    number: u64,
+    requests: mpsc::UnboundedReceiver<pb::WatchRequest>,
+    to_member: mpsc::UnboundedSender<pb::WatchRequest>,
+    /// The observer's numbers for the watches that were requested; 0 for one that it does not follow.
+    creating: VecDeque<u64>,
+    /// The same for those that the member has created, by their ids.
+    numbers: BTreeMap<i64, u64>,
     responses: mpsc::Receiver<Result<pb::WatchResponse, Status>>,
     /// The next one last.
     arrived: Vec<Result<pb::WatchResponse, Status>>,
 }
 
 impl<H: Host> Watch<H> {
+    /// Shows a request to the observer, and passes it to the member.
+    fn send(&mut self, request: pb::WatchRequest) {
+        let upstream = &self.upstream;
+        upstream.trace(|| format!("sends to {}: {request:?}", self.member));
+        match &request.request_union {
+            Some(RequestUnion::CreateRequest(create)) => {
+                // With an empty range, the proxy only asks for the member's revision.
+                let is_empty = create.key == create.range_end && create.range_end != [0][..];
+                let number = if is_empty { Ok(0) } else { upstream.observer().watches(&self.who, create) };
+                upstream.site.world.fail_if(number.clone().err());
+                self.creating.push_back(number.unwrap_or_default());
+                upstream.site.traffic().in_flight += 1;
+            }
+            Some(RequestUnion::CancelRequest(cancel)) => {
+                upstream.observer().dropped(self.numbers.remove(&cancel.watch_id).unwrap_or_default());
+            }
+            Some(RequestUnion::ProgressRequest(_)) | None => {}
+        }
+        drop(self.to_member.send(request));
+    }
+
+    /// Shows a response to the observer.
+    fn deliver(&mut self, response: &pb::WatchResponse) {
+        if response.created {
+            let number =
+                self.creating.pop_front().expect("a member creates only watches that were requested");
+            self.upstream.site.traffic().in_flight -= 1;
+            self.upstream.observer().delivered(number, response);
+            if response.canceled {
+                self.upstream.observer().dropped(number);
+            } else {
+                self.numbers.insert(response.watch_id, number);
+            }
+        } else if let Some(number) = self.numbers.get(&response.watch_id).filter(|_| !response.fragment) {
+            self.upstream.observer().delivered(*number, response);
+        }
+    }
+
     async fn next(&mut self) -> Result<pb::WatchResponse, Status> {
         let next = self.receive().await;
-        let (upstream, number) = (&self.upstream, self.number);
-        upstream.trace(|| format!("its watch {number} gets {next:?}"));
+        self.upstream.trace(|| format!("gets from {}: {next:?}", self.member));
         match &next {
-            Ok(response) => upstream.observer().delivered(number, response),
-            Err(status) => upstream.observer().failed(&self.who, status.message()),
+            Ok(response) => self.deliver(response),
+            Err(status) => self.upstream.observer().failed(&self.who, status.message()),
         }
-        let mut traffic = upstream.site.traffic();
+        let mut traffic = self.upstream.site.traffic();
         let is_wanted = traffic.pinned.is_none_or(|pinned| pinned == self.member);
         traffic.failures += u64::from(is_wanted && next.is_err());
         next
     }
 
     async fn receive(&mut self) -> Result<pb::WatchResponse, Status> {
-        let (site, member) = (&self.upstream.site, self.member);
+        let (site, member) = (self.upstream.site.clone(), self.member);
         loop {
             let is_left = site.traffic().pinned.is_some_and(|pinned| pinned != member);
             if is_left || !self.upstream.reaches(member) || site.strikes(site.breaks) {
@@ -230,6 +281,10 @@ impl<H: Host> Watch<H> {
             }
             let count = tokio::select! {
                 biased;
+                Some(request) = self.requests.recv() => {
+                    self.send(request);
+                    continue;
+                }
                 count = self.responses.recv_many(&mut self.arrived, RESPONSES_MAX) => count,
                 () = site.world.host.sleep(PING_EVERY) => continue,
             };
@@ -248,7 +303,10 @@ impl<H: Host> Watch<H> {
 
 impl<H: Host> Drop for Watch<H> {
     fn drop(&mut self) {
-        self.upstream.observer().dropped(self.number);
+        self.upstream.site.traffic().in_flight -= self.creating.len() as u64;
+        for number in self.creating.iter().chain(self.numbers.values()) {
+            self.upstream.observer().dropped(*number);
+        }
     }
 }
 
@@ -280,7 +338,17 @@ macro_rules! cluster {
                 caller: &Caller,
                 create: pb::WatchCreateRequest,
             ) -> Result<Answers<pb::WatchResponse>, Status> {
-                let watch = self.open(caller, create).await.inspect_err(|status| self.broke(&who(caller), status))?;
+                let (sender, requests) = mpsc::unbounded_channel();
+                drop(sender.send(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }));
+                self.watches(caller, requests).await
+            }
+
+            async fn watches(
+                &self,
+                caller: &Caller,
+                requests: mpsc::UnboundedReceiver<pb::WatchRequest>,
+            ) -> Result<Answers<pb::WatchResponse>, Status> {
+                let watch = self.open(caller, requests).await.inspect_err(|status| self.broke(&who(caller), status))?;
                 Ok(stream::unfold(watch, |mut watch| async { Some((watch.next().await, watch)) }).boxed())
             }
         }

@@ -79,7 +79,8 @@ impl<H: Host> Stream<H> {
     fn step(&self) {
         let (site, mut observer) = (&self.upstream.site, self.upstream.observer());
         let (ids, now) = (observer.ids(self.number), site.world.time());
-        let request = if site.rng.chance(50_000) {
+        let request = if site.rng.chance(150_000) {
+            observer.request_progress(self.number);
             RequestUnion::ProgressRequest(pb::WatchProgressRequest {})
         } else if site.rng.below(WATCHES_MAX as u64) < ids.len() as u64 {
             let watch_id = *site.rng.pick(&ids);

@@ -9,14 +9,13 @@
 //! | `kv`, `cache`, `remote`, `namespace` | keys |
 //! | `leasing`, `ordering` | linearizable reads without the cluster; serializable reads that never go back |
 //! | `concurrency` | locks and elections in a namespace |
-//! | `watch`, `broadcast` | watches that clients share |
+//! | `watch` | watches that clients share |
 //! | `lease` | renewals that share a stream |
 //! | `register` | the list of proxies |
 //! | `payloads` | the log of all messages |
 //! | `pages` | health and metrics |
 //! | `v2` | `--proxy`: forwards HTTP requests |
 
-mod broadcast;
 mod cache;
 mod caller;
 #[cfg(not(madsim))]

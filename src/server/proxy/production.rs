@@ -10,10 +10,10 @@ use tonic::{Status, transport::Channel};
 use super::{
     caller::Caller,
     runtime::{Answer, Answers, Cluster, Limits, Metric, Process, Runtime},
-    upstream::Upstream,
+    upstream::{Upstream, pick},
 };
 use crate::{
-    server::metrics::ProxyMetrics,
+    server::{metrics::ProxyMetrics, net::is_transport},
     sync::{Mutex, lock},
     types::Instant,
     wire::etcdserverpb::{
@@ -164,6 +164,21 @@ impl Cluster for Upstream {
             }
         });
         Ok(opened.await?.into_inner().boxed())
+    }
+
+    async fn watches(
+        &self,
+        caller: &Caller,
+        requests: mpsc::UnboundedReceiver<pb::WatchRequest>,
+    ) -> Result<Answers<pb::WatchResponse>, Status> {
+        let (pool, picked) = pick(self.watch_pool()).await?;
+        let mut client =
+            WatchClient::new(picked.channel.clone()).max_decoding_message_size(self.answer_bytes_max());
+        let opened = client.watch(caller.request(UnboundedReceiverStream::new(requests))).await;
+        if opened.as_ref().is_err_and(is_transport) {
+            pool.broken(&picked);
+        }
+        Ok(opened?.into_inner().boxed())
     }
 
     async fn watch(

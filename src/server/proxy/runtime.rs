@@ -66,7 +66,14 @@ pub trait Cluster: Send + Sync {
         requests: mpsc::UnboundedReceiver<pb::LeaseKeepAliveRequest>,
     ) -> Result<Answers<pb::LeaseKeepAliveResponse>, Status>;
 
-    /// Opens a stream with one watch.
+    /// Opens a stream for clients' watches, on a connection that no other kind of request uses.
+    async fn watches(
+        &self,
+        caller: &Caller,
+        requests: mpsc::UnboundedReceiver<pb::WatchRequest>,
+    ) -> Result<Answers<pb::WatchResponse>, Status>;
+
+    /// Opens a stream with one watch, for the proxy's own use.
     async fn watch(
         &self,
         caller: &Caller,

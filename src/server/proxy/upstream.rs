@@ -1,6 +1,10 @@
 //! A proxy's connections to the cluster.
 
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use hyper::{Version, header};
@@ -25,22 +29,53 @@ use crate::{
 /// How long a request waits for a member that answers; etcd's value.
 const PICK_MAX: Duration = Duration::from_secs(5);
 
+/// Waits until a member is connected.
+pub(super) async fn pick(pool: Arc<Pool>) -> Result<(Arc<Pool>, Picked), Status> {
+    match timeout(PICK_MAX, pool.pick()).await {
+        Ok(picked) => Ok((pool, picked)),
+        Err(_) => {
+            let error = pool.last_error();
+            let text = format!("last connection error: connection error: desc = {error:?}");
+            Err(Status::unavailable(text))
+        }
+    }
+}
+
+/// The connections to one list of endpoints.
+struct Pools {
+    requests: Arc<Pool>,
+    /// Opened for the first watch. Watches last, and must not take all streams that a member allows other requests.
+    watches: OnceLock<Arc<Pool>>,
+}
+
+impl Pools {
+    fn open(reach: Reach) -> Self {
+        Self { requests: Pool::open(reach), watches: OnceLock::new() }
+    }
+}
+
 /// The cluster.
 #[derive(Clone)]
 pub(super) struct Upstream {
-    /// Another one takes its place when the members change.
-    pool: watch::Sender<Arc<Pool>>,
+    /// Replaced when the members change.
+    pools: watch::Sender<Pools>,
     answer_bytes_max: usize,
 }
 
 impl Upstream {
     /// Starts to connect to it.
     pub(super) fn open(reach: Reach, answer_bytes_max: usize) -> Self {
-        Self { pool: watch::Sender::new(Pool::open(reach)), answer_bytes_max }
+        Self { pools: watch::Sender::new(Pools::open(reach)), answer_bytes_max }
     }
 
     pub(super) fn pool(&self) -> Arc<Pool> {
-        self.pool.borrow().clone()
+        self.pools.borrow().requests.clone()
+    }
+
+    /// The connections for clients' watches.
+    pub(super) fn watch_pool(&self) -> Arc<Pool> {
+        let pools = self.pools.borrow();
+        pools.watches.get_or_init(|| Pool::open(pools.requests.reach().clone())).clone()
     }
 
     /// The largest answer that is read, in bytes.
@@ -69,7 +104,7 @@ impl Upstream {
             let reach = self.pool().reach().clone();
             if !endpoints.is_empty() && endpoints != reach.endpoints {
                 tracing::info!(endpoints = endpoints.join(","), "updated cluster endpoints");
-                self.pool.send_replace(Pool::open(Reach { endpoints, ..reach }));
+                self.pools.send_replace(Pools::open(Reach { endpoints, ..reach }));
             }
         }
     }
@@ -87,19 +122,6 @@ impl Upstream {
         Err(failed)
     }
 
-    /// Waits until a member is connected.
-    async fn pick(&self) -> Result<(Arc<Pool>, Picked), Status> {
-        let pool = self.pool();
-        match timeout(PICK_MAX, pool.pick()).await {
-            Ok(picked) => Ok((pool, picked)),
-            Err(_) => {
-                let error = pool.last_error();
-                let text = format!("last connection error: connection error: desc = {error:?}");
-                Err(Status::unavailable(text))
-            }
-        }
-    }
-
     /// Makes a request for a client. It goes to another member only if it can't have reached the first.
     pub(super) async fn call<M: Clone, R, F>(
         &self,
@@ -111,7 +133,7 @@ impl Upstream {
         F: Future<Output = Result<Response<R>, Status>> + Send,
     {
         loop {
-            let (pool, picked) = self.pick().await?;
+            let (pool, picked) = pick(self.pool()).await?;
             let status = match method(picked.channel.clone(), caller.request(message.clone())).await {
                 Ok(response) => return Ok(response),
                 Err(status) => status,
@@ -132,7 +154,7 @@ impl Upstream {
         B: HttpBody<Data = Bytes> + Send + 'static,
         B::Error: Into<StdError>,
     {
-        let (pool, mut picked) = match self.pick().await {
+        let (pool, mut picked) = match pick(self.pool()).await {
             Ok(picked) => picked,
             Err(status) => return status.into_http(),
         };

@@ -4,7 +4,8 @@ use std::{env, fs, path::PathBuf};
 
 use kontiki::wire::etcdserverpb::{self as pb, maintenance_client::MaintenanceClient};
 use support::{
-    process::{etcd, kontiki},
+    ports::free_address,
+    process::{Process, Program, etcd, kontiki},
     server::{self, Member},
     wait::eventually,
 };
@@ -14,7 +15,7 @@ use super::call::short;
 
 /// A running member, and the client's state.
 pub struct Server {
-    _process: server::Server,
+    process: server::Server,
     pub channel: Channel,
     pub member: u64,
     pub client_url: String,
@@ -63,7 +64,17 @@ impl Server {
         let channel = process.channel();
         let Member { client_url, peer_url, .. } = process.member.clone();
         let member = leader(channel.clone()).await;
-        Self { _process: process, channel, member, client_url, peer_url, token: String::new() }
+        Self { process, channel, member, client_url, peer_url, token: String::new() }
+    }
+
+    /// Starts Kontiki behind a `grpc-proxy`, through which all requests go.
+    pub async fn behind_proxy() -> (Self, Process) {
+        let (server, address) = (Self::start(kontiki()).await, free_address());
+        let line = format!("grpc-proxy start --listen-addr={address} --endpoints={}", server.client_url);
+        let proxy = Program::kontiki().line(&line).current_dir(server.process.member.dir()).spawn();
+        proxy.logged("started gRPC proxy").await;
+        let channel = Channel::from_shared(format!("http://{address}")).expect("a URL").connect_lazy();
+        (Self { channel, ..server }, proxy)
     }
 
     /// A message as a request, with the token that there is.

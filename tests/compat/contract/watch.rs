@@ -1,6 +1,7 @@
 //! Sessions about watches: what is sent on one stream, what is done beside it, and all frames that come.
 //!
 //! A session ends with a write that a last watch must hear of: what came before it is all there is.
+//! Each is played at a member, and through a `grpc-proxy`.
 
 use std::time::Duration;
 
@@ -159,16 +160,23 @@ async fn until(server: &Server, frames: &mut Streaming<WatchResponse>, revision:
 }
 
 async fn compare(name: &str, sessions: Vec<Session>) {
-    let Answers { etcd, ours } = Answers::to(name, async |server| {
+    let play_all = async |server: &mut Server| {
         let mut lines = Vec::new();
         for session in &sessions {
             lines.push(format!("# {}", session.note));
             lines.extend(play(server, &session.steps).await);
         }
         lines
-    })
-    .await;
-    let [etcd, ours] = [&etcd, &ours].map(|lines| lines.split(|line| line.starts_with('#')).skip(1));
+    };
+    let Answers { etcd, ours } = Answers::to(name, &play_all).await;
+    assert_same("at a member", &sessions, &etcd, &ours);
+    let (mut server, _proxy) = Server::behind_proxy().await;
+    let proxied: Vec<_> = play_all(&mut server).await.iter().map(|line| call::short(line)).collect();
+    assert_same("through grpc-proxy", &sessions, &etcd, &proxied);
+}
+
+fn assert_same(route: &str, sessions: &[Session], etcd: &[String], ours: &[String]) {
+    let [etcd, ours] = [etcd, ours].map(|lines| lines.split(|line| line.starts_with('#')).skip(1));
     assert_eq!(etcd.clone().count(), sessions.len(), "the sessions have changed: record them again");
     let mut differences = Vec::new();
     for ((session, etcd), ours) in sessions.iter().zip(etcd).zip(ours) {
@@ -190,7 +198,7 @@ async fn compare(name: &str, sessions: Vec<Session>) {
         differences.push(text);
     }
     println!("{} sessions compared, {} differ", sessions.len(), differences.len());
-    assert!(differences.is_empty(), "\n{}\n", differences.join("\n"));
+    assert!(differences.is_empty(), "{route}:\n{}\n", differences.join("\n"));
 }
 
 fn puts(key: &str, values: &[&str]) -> Vec<Step> {

@@ -1,6 +1,7 @@
 //! `gateway` and `grpc-proxy` between clients and a member, on the shipped binary.
 
 mod leasing;
+mod watches;
 
 use futures_util::future::join_all;
 use kontiki::{

@@ -86,6 +86,8 @@ pub(super) struct Stream {
     pub ids: BTreeMap<i64, usize>,
     /// How many watch responses the proxy had been given when the client last read all that there was.
     pub drained: u64,
+    /// How many more progress requests the client has sent than it has read responses to.
+    pub progress_requests: usize,
 }
 
 /// A watch of the cluster that serves clients' watches.
@@ -125,6 +127,8 @@ pub struct Observer {
     pub(super) shared: BTreeMap<u64, Shared>,
     /// The newest revision that the cluster has told on each topic that a client has asked for.
     pub(super) told: BTreeMap<(Who, Span), i64>,
+    /// The watches that the cluster has created: when, on which topic, and with which header.
+    pub(super) permitted: Vec<(u64, (Who, Span), Option<pb::ResponseHeader>)>,
     /// How many watch responses the cluster has sent.
     pub(super) deliveries: u64,
 }

@@ -54,7 +54,13 @@ impl Observer {
     /// A client opens a stream. Returns its number.
     pub fn open(&mut self, who: Who) -> u64 {
         let number = self.tick();
-        let stream = Stream { who, asked: VecDeque::new(), ids: BTreeMap::new(), drained: self.deliveries };
+        let stream = Stream {
+            who,
+            asked: VecDeque::new(),
+            ids: BTreeMap::new(),
+            drained: self.deliveries,
+            progress_requests: 0,
+        };
         self.streams.insert(number, stream);
         number
     }
@@ -69,6 +75,12 @@ impl Observer {
         let create = pb::WatchCreateRequest { key: span.key, range_end: span.end, ..create.clone() };
         let log = WatchLog::new(self.logs.len() as u64, client, 0, create, at);
         self.logs.push(WatchLog { stream: number, ..log });
+    }
+
+    /// The client requests the progress of its stream.
+    #[doc(hidden)]
+    pub fn request_progress(&mut self, number: u64) {
+        self.streams.entry(number).and_modify(|stream| stream.progress_requests += 1);
     }
 
     /// The ids that the client has not asked to cancel.
@@ -111,6 +123,21 @@ impl Observer {
             }
             self.logs[log].responses.push((at, response.clone()));
             return self.created(&who, &self.logs[log], response, asked, is_taken);
+        }
+        if id == -1 && is_progress(response) {
+            stream.progress_requests =
+                stream.progress_requests.checked_sub(1).ok_or("no progress was requested")?;
+            for log in stream.ids.values() {
+                let responses = &mut self.logs[*log].responses;
+                if responses.iter().any(|(_, earlier)| earlier.canceled) {
+                    continue;
+                }
+                if responses.iter().any(|(_, earlier)| reach(earlier) > reach(response)) {
+                    return Err("a watch is beyond that revision");
+                }
+                responses.push((at, response.clone()));
+            }
+            return Ok(());
         }
         let log = &mut self.logs[*stream.ids.get(&id).ok_or("no watch has this id")?];
         log.responses.push((at, response.clone()));
@@ -156,7 +183,9 @@ impl Observer {
             let reply = exchange.outcome.reply().filter(|_| spans(&exchange.call) == [span.clone()]);
             reply.is_some_and(|reply| reply.header() == response.header.as_ref())
         });
-        if is_permitted {
+        let mut recent = self.permitted.iter().rev().take_while(|(at, ..)| *at > asked);
+        let topic = (who.clone(), span);
+        if is_permitted || recent.any(|(_, of, header)| *of == topic && *header == response.header) {
             Ok(())
         } else {
             Err("the cluster has not let this token read the range at that revision")
@@ -176,7 +205,8 @@ impl Observer {
             if status.code() == Code::Cancelled {
                 // Each response of the cluster may have been for each of its watches.
                 let each = (self.deliveries - stream.drained + 1) as usize;
-                return each * (stream.ids.len() + stream.asked.len()) > self.setup.unread_max;
+                return each * (stream.ids.len() + stream.asked.len()) + stream.progress_requests
+                    > self.setup.unread_max;
             }
             let lasting =
                 [Refusal::NoLeader, Refusal::InvalidAuthToken, Refusal::UserEmpty, Refusal::AuthOldRevision];
@@ -219,6 +249,9 @@ impl Observer {
             shared.current.get_or_insert(now);
         }
         let topic = shared.topic.clone();
+        if response.created && !response.canceled {
+            self.permitted.push((now, topic.clone(), response.header));
+        }
         if !response.cancel_reason.is_empty() {
             self.failed(&topic.0, &response.cancel_reason);
         }

@@ -1,0 +1,418 @@
+//! All watches of one caller, on one upstream stream. Nothing here waits: requests and responses go into queues.
+//!
+//! A member responds to create requests in order, and with its revision. So each [`Query`] of a client becomes one:
+//!
+//! | query | upstream | on the response |
+//! |---|---|---|
+//! | create | a watch of the range from now on, whose permission the member checks | it is kept if a new broadcast can use it |
+//! | refuse | a watch of an empty range, which the member refuses to anybody | the refusal is sent with that header |
+//! | progress | the same | the client waits for progress of the upstream stream at or above that revision |
+//!
+//! A new stream repeats the requests that have no response. That is how queries outlast an outage.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tonic::{Code, Status};
+
+use super::{
+    super::namespace::Namespace,
+    broadcast::{Broadcast, Broadcasts, Client, NO_WATCH, News, UpstreamWatch, Watcher},
+};
+use crate::{
+    error::Refusal,
+    watch::{DUPLICATE_ID, EMPTY_RANGE},
+    wire::{
+        etcdserverpb::{
+            ResponseHeader, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+            watch_request::RequestUnion,
+        },
+        mvccpb::Event,
+    },
+};
+
+/// How many watches a client's stream may have, as at a member.
+const WATCHES_MAX: usize = 1 << 20;
+/// etcd ends a response after so many revisions, and still puts its current revision into the header.
+const ETCD_BATCH_REVISIONS: usize = 1_000;
+
+/// A key and a range end, with the namespace.
+type Range = (Bytes, Bytes);
+
+/// A client's request that needs a response of the member.
+pub(super) enum Query {
+    Create(WatchCreateRequest),
+    Refuse(String),
+    Progress,
+    /// Repeats a progress request, unless it has got its response meanwhile.
+    ProgressAgain,
+}
+
+/// Dropped when a query is done: wakes its session, and admits another query.
+pub(super) type Ticket = (oneshot::Sender<()>, OwnedSemaphorePermit);
+
+/// The purpose of a create request in flight.
+enum Pending {
+    Query { client: u64, query: Query, _ticket: Ticket },
+    Broadcast(Range, u64),
+}
+
+/// A client's stream.
+struct Downstream {
+    client: Arc<Client>,
+    /// The ids that are taken. The id of a watch that the member has ended stays until the client cancels it.
+    watches: BTreeMap<i64, Range>,
+    /// Where the search for a free id goes on.
+    next_id: i64,
+}
+
+/// See the module.
+pub(super) struct Feed {
+    namespace: Namespace,
+    clients: BTreeMap<u64, Downstream>,
+    /// The clients that wait for progress, with the lowest revision that each accepts.
+    waiting: BTreeMap<u64, i64>,
+    ranges: BTreeMap<Range, Broadcasts>,
+    next_broadcast: u64,
+    /// How many watches share another one's broadcast.
+    pub(super) shared: usize,
+    /// The header with the highest revision so far.
+    header: ResponseHeader,
+    /// Holds at most the requests in `pending`, a cancel for each upstream watch, and a progress request for each query.
+    requests: mpsc::UnboundedSender<WatchRequest>,
+    pending: VecDeque<Pending>,
+    /// The broadcasts by the ids of their upstream watches, until the member has canceled these.
+    routes: BTreeMap<i64, (Range, u64)>,
+    /// The events of a response whose last fragment is still to come.
+    fragments: Vec<Event>,
+}
+
+/// The clients' side.
+impl Feed {
+    pub(super) fn new(namespace: Namespace) -> Self {
+        Self {
+            namespace,
+            clients: BTreeMap::new(),
+            waiting: BTreeMap::new(),
+            ranges: BTreeMap::new(),
+            next_broadcast: 0,
+            shared: 0,
+            header: ResponseHeader::default(),
+            requests: mpsc::unbounded_channel().0,
+            pending: VecDeque::new(),
+            routes: BTreeMap::new(),
+            fragments: Vec::new(),
+        }
+    }
+
+    pub(super) fn join(&mut self, client: Arc<Client>) {
+        self.clients.insert(client.number, Downstream { client, watches: BTreeMap::new(), next_id: 0 });
+    }
+
+    pub(super) fn leave(&mut self, client: u64) {
+        self.waiting.remove(&client);
+        for (id, range) in self.clients.remove(&client).into_iter().flat_map(|stream| stream.watches) {
+            self.remove(&range, (client, id));
+        }
+    }
+
+    pub(super) fn cancel(&mut self, client: u64, watch_id: i64) {
+        let Some(stream) = self.clients.get_mut(&client) else { return };
+        let Some(range) = stream.watches.remove(&watch_id) else { return };
+        let header = Some(self.header);
+        stream.client.send(WatchResponse { header, watch_id, canceled: true, ..WatchResponse::default() });
+        self.remove(&range, (client, watch_id));
+    }
+
+    pub(super) fn owes_progress(&self, client: u64) -> bool {
+        self.waiting.contains_key(&client)
+    }
+
+    /// Sends a query upstream. The client may make no other request until the `ticket` is dropped.
+    pub(super) fn query(&mut self, client: u64, mut query: Query, ticket: Ticket) {
+        let Some(stream) = self.clients.get(&client) else { return };
+        if let Query::Create(create) = &mut query
+            && let Err(reason) = self.admit(stream, create)
+        {
+            query = Query::Refuse(reason);
+        }
+        self.request(Pending::Query { client, query, _ticket: ticket });
+    }
+
+    /// Checks a request as a member does, and moves its range into the namespace. Fails with the cancel reason.
+    fn admit(&self, stream: &Downstream, create: &mut WatchCreateRequest) -> Result<(), String> {
+        let WatchCreateRequest { key, range_end, start_revision, watch_id, .. } = create;
+        if key.is_empty() {
+            *key = Bytes::from_static(&[0]);
+        }
+        if *start_revision < 0 {
+            Err(Refusal::Compacted.to_string())
+        } else if !range_end.is_empty() && *range_end != [0][..] && range_end <= key {
+            Err(EMPTY_RANGE.into())
+        } else if stream.watches.len() >= WATCHES_MAX {
+            Err(Refusal::TooManyRequests.to_string())
+        } else if *watch_id != 0 && stream.watches.contains_key(watch_id) {
+            Err(DUPLICATE_ID.into())
+        } else {
+            self.namespace.enter(key, range_end).map_err(|refusal| refusal.to_string())
+        }
+    }
+
+    fn remove(&mut self, range: &Range, name: (u64, i64)) {
+        self.change(range, |broadcasts| {
+            broadcasts.all.values_mut().find_map(|one| one.watchers.remove(&name))
+        });
+    }
+
+    /// Calls `change` on a range's broadcasts, and drops those that have no watches left.
+    fn change<R>(&mut self, range: &Range, change: impl FnOnce(&mut Broadcasts) -> R) -> R {
+        let broadcasts = self.ranges.entry(range.clone()).or_default();
+        self.shared -= broadcasts.shared();
+        let result = change(broadcasts);
+        self.shared += broadcasts.shared();
+        broadcasts.all.retain(|_, broadcast| !broadcast.watchers.is_empty());
+        if broadcasts.all.is_empty() {
+            self.ranges.remove(range);
+        }
+        result
+    }
+
+    fn broadcast(&mut self, range: &Range, number: u64) -> Option<&mut Broadcast> {
+        self.ranges.get_mut(range)?.all.get_mut(&number)
+    }
+
+    /// Sends progress to a waiting client, if all of its watches are complete up to the revision of `header`, and none
+    /// is beyond it. `synced` says that the member has sent all events up to there, of the watches that it has created.
+    fn report_progress(&mut self, client: u64, header: ResponseHeader, synced: bool) {
+        let (Some(stream), Some(floor)) = (self.clients.get(&client), self.waiting.get(&client)) else {
+            return;
+        };
+        let revision = header.revision;
+        let is_ready = |(id, range): (&i64, &Range)| {
+            let found = self.ranges.get_mut(range).and_then(|broadcasts| broadcasts.watcher((client, *id)));
+            found.is_none_or(|(watcher, is_created)| {
+                watcher.complete() == revision || (watcher.complete() < revision && synced && is_created)
+            })
+        };
+        if revision < *floor || !stream.watches.iter().all(is_ready) {
+            return;
+        }
+        for (id, range) in &stream.watches {
+            if let Some((watcher, _)) = self.ranges.get_mut(range).and_then(|all| all.watcher((client, *id)))
+            {
+                watcher.bookmark = revision;
+            }
+        }
+        stream.client.send(WatchResponse {
+            header: Some(header),
+            watch_id: NO_WATCH,
+            ..WatchResponse::default()
+        });
+        self.waiting.remove(&client);
+    }
+}
+
+/// The member's side.
+impl Feed {
+    /// Begins a new upstream stream, and returns its requests.
+    pub(super) fn reopen(&mut self) -> mpsc::UnboundedReceiver<WatchRequest> {
+        let (requests, receiver) = mpsc::unbounded_channel();
+        self.requests = requests;
+        self.routes.clear();
+        self.fragments.clear();
+        let mut again = Vec::new();
+        for (range, broadcasts) in &mut self.ranges {
+            for (number, broadcast) in &mut broadcasts.all {
+                broadcast.upstream = None;
+                again.push(Pending::Broadcast(range.clone(), *number));
+            }
+        }
+        let is_awaited =
+            |one: &Pending| matches!(one, Pending::Query { client, .. } if self.clients.contains_key(client));
+        again.extend(self.pending.drain(..).filter(is_awaited));
+        again.into_iter().for_each(|pending| self.request(pending));
+        receiver
+    }
+
+    /// The upstream stream has failed. Ends the streams of the clients that a new one would not help.
+    pub(super) fn failed(&self, status: &Status) {
+        // `OutOfRange` is tonic's code for a response above `--max-recv-bytes`.
+        if status.message() == Refusal::NoLeader.to_string() || status.code() == Code::OutOfRange {
+            self.clients.values().for_each(|stream| stream.client.cut(status.clone()));
+        } else if status.code() == Code::ResourceExhausted && status.message().contains("larger than max") {
+            // gRPC's text for a request above the member's limit, which would break each new stream, too.
+            let sizes = self.pending.iter().filter_map(|pending| match pending {
+                Pending::Query { client, query: Query::Create(create), .. } => {
+                    Some((create.key.len() + create.range_end.len(), client))
+                }
+                _ => None,
+            });
+            if let Some(stream) = sizes.max().and_then(|(_, client)| self.clients.get(client)) {
+                stream.client.cut(status.clone());
+            }
+        }
+    }
+
+    /// Sends the create request for `pending`, unless that is for a broadcast that has ended.
+    fn request(&mut self, pending: Pending) {
+        let ((key, range_end), start_revision) = match &pending {
+            Pending::Broadcast(range, number) => {
+                let Some(broadcast) = self.broadcast(range, *number) else { return };
+                (range.clone(), broadcast.next)
+            }
+            Pending::Query { query: Query::Create(create), .. } => {
+                ((create.key.clone(), create.range_end.clone()), 0)
+            }
+            Pending::Query { .. } => (("_".into(), "_".into()), 0),
+        };
+        self.pending.push_back(pending);
+        self.send(RequestUnion::CreateRequest(WatchCreateRequest {
+            key,
+            range_end,
+            start_revision,
+            progress_notify: true,
+            prev_kv: true,
+            fragment: true,
+            ..WatchCreateRequest::default()
+        }));
+    }
+
+    fn send(&self, request: RequestUnion) {
+        // If the stream has broken, `reopen` follows.
+        let _ = self.requests.send(WatchRequest { request_union: Some(request) });
+    }
+
+    /// Handles a response of the member. Returns how many copies were sent beside the first.
+    pub(super) fn receive(&mut self, mut response: WatchResponse) -> Result<usize, Status> {
+        let header = response.header.unwrap_or_default();
+        if header.revision >= self.header.revision {
+            self.header = header;
+        }
+        if response.created {
+            match self.pending.pop_front().ok_or_else(|| Status::internal("no watch was requested"))? {
+                Pending::Query { client, query, .. } => self.respond(client, query, response),
+                Pending::Broadcast(range, number) if response.canceled => self.end(range, number, &response),
+                Pending::Broadcast(range, number) => self.attach(range, number, self.upstream(&response)),
+            }
+        } else if response.canceled {
+            if let Some((range, number)) = self.routes.remove(&response.watch_id) {
+                self.end(range, number, &response);
+            }
+        } else if response.watch_id == NO_WATCH {
+            for client in Vec::from_iter(self.waiting.keys().copied()) {
+                self.report_progress(client, header, true);
+            }
+        } else if let Some((range, number)) = self.routes.get(&response.watch_id).cloned() {
+            // A member sends nothing between the fragments of a response.
+            self.fragments.append(&mut response.events);
+            if !response.fragment {
+                let news = self.news(header)?;
+                return Ok(self.change(&range, |broadcasts| broadcasts.publish(number, &news)));
+            }
+        }
+        Ok(0)
+    }
+
+    /// Takes the events of a response that is complete.
+    fn news(&mut self, mut header: ResponseHeader) -> Result<News, Status> {
+        let mut events = Vec::with_capacity(self.fragments.len());
+        for mut event in std::mem::take(&mut self.fragments) {
+            self.namespace.leave_event(&mut event);
+            let kv = event.kv.as_ref().and_then(|kv| kv.decode_kv().ok());
+            let kv = kv.ok_or_else(|| Status::internal("watch event has no key-value"))?;
+            events.push((kv.modified.0, event));
+        }
+        if let Some((last, _)) = events.last()
+            && events.chunk_by(|a, b| a.0 == b.0).count() >= ETCD_BATCH_REVISIONS
+        {
+            header.revision = *last;
+        }
+        Ok(News { header, events })
+    }
+
+    /// Finishes a client's query with the member's response to its create request.
+    fn respond(&mut self, client: u64, query: Query, response: WatchResponse) {
+        let header = response.header.unwrap_or_default();
+        let upstream = (!response.canceled).then(|| self.upstream(&response));
+        let Some(stream) = self.clients.get(&client) else { return };
+        let refusal = WatchResponse { watch_id: NO_WATCH, canceled: true, ..response };
+        match (query, upstream) {
+            (Query::Create(create), Some(upstream)) => self.create(client, create, header, upstream),
+            (Query::Create(_), None) => stream.client.send(refusal),
+            (Query::Refuse(cancel_reason), _) => {
+                stream.client.send(WatchResponse { cancel_reason, ..refusal })
+            }
+            (query @ (Query::Progress | Query::ProgressAgain), _) => {
+                if matches!(query, Query::Progress) {
+                    let floor = self.waiting.entry(client).or_default();
+                    *floor = header.revision.max(*floor);
+                }
+                self.report_progress(client, header, false);
+                if self.owes_progress(client) {
+                    self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+                }
+            }
+        }
+    }
+
+    /// Adds a client's watch. `upstream` watches its range after the revision of `header`.
+    fn create(
+        &mut self,
+        client: u64,
+        mut create: WatchCreateRequest,
+        header: ResponseHeader,
+        upstream: UpstreamWatch,
+    ) {
+        let Some(stream) = self.clients.get_mut(&client) else { return };
+        if create.watch_id == 0 {
+            create.watch_id =
+                (stream.next_id..).find(|id| !stream.watches.contains_key(id)).unwrap_or_default();
+            stream.next_id = create.watch_id + 1;
+        }
+        let (range, now) = ((create.key.clone(), create.range_end.clone()), header.revision);
+        stream.watches.insert(create.watch_id, range.clone());
+        let next = if create.start_revision == 0 { now + 1 } else { create.start_revision };
+        let watcher = Watcher { client: stream.client.clone(), create, next, bookmark: 0 };
+        watcher.send(WatchResponse { header: Some(header), created: true, ..WatchResponse::default() });
+        let number = self.next_broadcast;
+        self.next_broadcast += 1;
+        self.change(&range, |broadcasts| broadcasts.add(watcher, now, number));
+        if next > now {
+            self.attach(range, number, upstream);
+        } else {
+            drop(upstream);
+            self.request(Pending::Broadcast(range, number));
+        }
+    }
+
+    fn upstream(&self, created: &WatchResponse) -> UpstreamWatch {
+        UpstreamWatch { id: created.watch_id, requests: self.requests.clone() }
+    }
+
+    /// Gives a broadcast its upstream watch. Cancels the watch if there is no such broadcast.
+    fn attach(&mut self, range: Range, number: u64, upstream: UpstreamWatch) {
+        let Some(broadcast) = self.broadcast(&range, number) else { return };
+        let id = broadcast.upstream.insert(upstream).id;
+        self.routes.insert(id, (range, number));
+    }
+
+    /// The member has refused or canceled a broadcast's upstream watch.
+    fn end(&mut self, range: Range, number: u64, last: &WatchResponse) {
+        let stale = [Refusal::InvalidAuthToken, Refusal::UserEmpty, Refusal::AuthOldRevision];
+        self.change(&range, |broadcasts| {
+            let Some(broadcast) = broadcasts.all.get_mut(&number) else { return };
+            if stale.iter().any(|refusal| last.cancel_reason.contains(&refusal.to_string())) {
+                // The member wants a new token. When their streams break, clients log in again and resume.
+                let status = Status::unavailable(&last.cancel_reason);
+                broadcast.watchers.values().for_each(|watcher| watcher.client.cut(status.clone()));
+            }
+            broadcast.upstream = None;
+            broadcast.end(last);
+        });
+        self.request(Pending::Broadcast(range, number));
+    }
+}
