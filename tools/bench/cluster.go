@@ -34,6 +34,8 @@ type cluster struct {
 	fail    func(error) // ends the run
 	members map[int]*process
 	clients []*clientv3.Client
+	disks   map[int]*disk // nil unless syncs are to be delayed
+	network *network      // nil unless a link is to be cut
 }
 
 func newCluster(s server, port int, fail func(error)) (*cluster, error) {
@@ -55,7 +57,14 @@ func (c *cluster) dataDir(i int) string    { return filepath.Join(c.dir, memberN
 func (c *cluster) clientAddr(i int) string { return fmt.Sprint("127.0.0.1:", c.port+3*i) }
 func (c *cluster) peerAddr(i int) string   { return fmt.Sprint("127.0.0.1:", c.port+3*i+1) }
 func (c *cluster) httpAddr(i int) string   { return fmt.Sprint("127.0.0.1:", c.port+3*i+2) }
-func (c *cluster) peerURL(i int) string    { return "http://" + c.peerAddr(i) }
+
+// peerURL is the advertised URL. A relay takes the port that only TLS needs otherwise.
+func (c *cluster) peerURL(i int) string {
+	if c.network != nil {
+		return "http://" + c.httpAddr(i)
+	}
+	return "http://" + c.peerAddr(i)
+}
 
 func (c *cluster) clientURL(i int) string {
 	if c.tls != nil {
@@ -102,17 +111,26 @@ func (c *cluster) start(i, size int, state string) error {
 	}
 	command := slices.Concat(c.server.command, c.identity(i, size), []string{
 		"--listen-client-urls", c.clientURL(i), "--advertise-client-urls", c.clientURL(i),
-		"--listen-peer-urls", c.peerURL(i), "--initial-cluster-state", state, "--log-level", "error",
+		"--listen-peer-urls", "http://" + c.peerAddr(i), "--initial-cluster-state", state, "--log-level", "error",
 	}, c.flags, c.server.flags)
 	if c.tls != nil {
 		// As etcd recommends: on a TLS port that it shares with HTTP, it serves gRPC much more slowly.
 		command = append(command, "--listen-client-http-urls", "https://"+c.httpAddr(i))
 	}
-	p, err := spawn(command, c.dataDir(i)+".log", c.fail)
-	if err == nil {
-		c.members[i] = p
+	launch := spawn
+	if c.disks != nil {
+		c.disks[i] = &disk{repaired: make(chan struct{})}
+		launch = c.disks[i].spawn
 	}
-	return err
+	p, err := launch(command, c.dataDir(i)+".log", c.fail)
+	if err != nil {
+		return err
+	}
+	c.members[i] = p
+	if c.network != nil {
+		return c.network.add(i, p.cmd.Process.Pid, c.httpAddr(i), c.peerAddr(i))
+	}
+	return nil
 }
 
 // kill ends a member with SIGKILL, and keeps its data.

@@ -28,3 +28,12 @@ func rootCause(ctx context.Context, err error) error {
 	}
 	return fmt.Errorf("%v: %w", err, cause)
 }
+
+func isClosed(signal <-chan struct{}) bool {
+	select {
+	case <-signal:
+		return true
+	default:
+		return false
+	}
+}

@@ -30,6 +30,7 @@ type server struct {
 type options struct {
 	servers                 []server
 	loads, phases           []string
+	scenarios               []scenario // empty without the faults load
 	members                 []int
 	rounds, port            int
 	objects, size, updates  int
@@ -65,8 +66,8 @@ func parseOptions(args []string) (*options, error) {
 	kontiki := flags.String("kontiki", "", "`path` of Kontiki; if empty, only etcd is measured")
 	flags.StringVar(&o.etcdFlags, "etcd-flags", "", "more `flags` for etcd, separated by spaces")
 	flags.StringVar(&o.kontikiFlags, "kontiki-flags", "", "more `flags` for Kontiki, separated by spaces")
-	loads := flags.String("loads", strings.Join(loadNames(), ","), "`list` of loads; \"requests\" is all but kubernetes and neighbour")
-	members := flags.String("members", "1,3", "`list` of cluster sizes")
+	loads := flags.String("loads", strings.Join(loadNames(), ","), "`list` of loads; \"requests\" is all but kubernetes, neighbour and faults")
+	members := flags.String("members", "1,3", "`list` of cluster sizes; faults always has 3")
 	flags.IntVar(&o.rounds, "rounds", 2, "runs of each load on each server")
 	flags.DurationVar(&o.duration, "duration", 3*time.Second, "measured time of a load of small requests, and beside each neighbour")
 	phases := flags.String("phases", strings.Join(phaseNames(), ","), "kubernetes: `list` of phases; create always runs")
@@ -74,6 +75,8 @@ func parseOptions(args []string) (*options, error) {
 	flags.IntVar(&o.size, "size", 4096, "kubernetes: bytes of an object")
 	flags.IntVar(&o.updates, "updates", 60_000, "kubernetes: number of updates")
 	flags.IntVar(&o.neighbourKeys, "keys", 200_000, "neighbour: number of keys that are listed and deleted")
+	scenarios := flags.String("scenarios", "all",
+		"faults: `list` of faults (killed, frozen, disk-stalled, disk-slow, link-cut), roles (leader, follower) or FAULT/ROLE")
 	flags.DurationVar(&o.timeout, "timeout", defaultTimeout, "limit for one run")
 	flags.IntVar(&o.port, "port", defaultPort, "first port on 127.0.0.1; each member takes three")
 	flags.StringVar(&o.json, "json", "", "`file` for the results of all runs")
@@ -85,8 +88,12 @@ func parseOptions(args []string) (*options, error) {
 	var loadsErr, phasesErr error
 	o.loads, loadsErr = choose("load", strings.ReplaceAll(*loads, "requests", strings.Join(requestLoadNames(), ",")), loadNames())
 	o.phases, phasesErr = choose("phase", *phases, phaseNames())
+	chosen, scenariosErr := chooseScenarios(*scenarios)
+	if slices.Contains(o.loads, faultsLoad) {
+		o.scenarios = chosen
+	}
 	serversErr := o.findServers(*etcd, *kontiki, func(path string) []string { return []string{path} })
-	return o, errors.Join(loadsErr, phasesErr, o.parseMembers(*members), o.checkNumbers(), serversErr)
+	return o, errors.Join(loadsErr, phasesErr, scenariosErr, o.parseMembers(*members), o.checkNumbers(), serversErr)
 }
 
 func parseFlags(flags *flag.FlagSet, args []string) error {
@@ -174,6 +181,8 @@ func (o *options) setup(load string, members int) setup {
 		s.Objects, s.Size, s.Updates = o.objects, o.size, o.updates
 	case neighbourLoad:
 		s.NeighbourKeys = o.neighbourKeys
+	case faultsLoad:
+		s.Faults = true
 	case restartLoad:
 		s.Keys, s.Size = o.objects, o.size
 	}

@@ -125,11 +125,15 @@ func (p *process) written() float64      { return p.procField("io", "write_bytes
 
 // procField reads a number in /proc/PID/FILE. It is zero once the process has exited.
 func (p *process) procField(file, name string) float64 {
+	value, _ := strconv.ParseFloat(strings.TrimSuffix(p.procText(file, name), " kB"), 64)
+	return value
+}
+
+func (p *process) procText(file, name string) string {
 	text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/%s", p.cmd.Process.Pid, file))
 	_, rest, _ := strings.Cut(string(text), "\n"+name+":")
 	line, _, _ := strings.Cut(rest, "\n")
-	value, _ := strconv.ParseFloat(strings.TrimSpace(strings.TrimSuffix(line, "kB")), 64)
-	return value
+	return strings.TrimSpace(line)
 }
 
 // cpu returns the seconds of user and system time so far. The process's CPU clock counts the same time as

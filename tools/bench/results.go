@@ -24,10 +24,26 @@ const (
 	mebibytes       column = "MiB"
 
 	neighbourThroughput column = "neighbour's ops/s"
+
+	writePause     column = "longest write pause ms"
+	slowestRequest column = "slowest request ms"
+	failedRequests column = "failed requests"
+	lostLeases     column = "lost leases"
+	watchPause     column = "longest watch pause ms"
+	missedEvents   column = "missed events"
 )
 
 var columns = []column{
 	throughput, cpuPerOperation, elapsed, cpuTime, p50, p99, maxLatency, residentMemory, peakMemory, mebibytes, neighbourThroughput,
+	writePause, slowestRequest, failedRequests, lostLeases, watchPause, missedEvents,
+}
+
+// format prints a count exactly, and rounds a measurement.
+func (c column) format(value float64) string {
+	if c == failedRequests || c == lostLeases || c == missedEvents {
+		return fmt.Sprint(value)
+	}
+	return number(value)
 }
 
 type figures map[column]float64
@@ -39,6 +55,7 @@ type setup struct {
 	Objects       int    `json:"objects,omitempty"` // of the kubernetes load
 	Keys          int    `json:"keys,omitempty"`    // of the restart load
 	NeighbourKeys int    `json:"neighbour_keys,omitempty"`
+	Faults        bool   `json:"faults,omitempty"`
 	Updates       int    `json:"updates,omitempty"`
 	EtcdFlags     string `json:"etcd_flags,omitempty"`
 	KontikiFlags  string `json:"kontiki_flags,omitempty"`
@@ -54,6 +71,8 @@ type run struct {
 	FailedWrites   int    `json:"failed_writes,omitempty"`   // of the steady writer
 	FailedRequests int    `json:"failed_requests,omitempty"` // of the neighbours
 	Error          string `json:"error,omitempty"`
+
+	scenario scenario // of the faults load
 }
 
 type row struct {
@@ -67,7 +86,7 @@ func (r *run) record(name string, f figures) {
 	var parts []string
 	for _, c := range columns {
 		if value, ok := f[c]; ok {
-			parts = append(parts, fmt.Sprint(c, " ", number(value)))
+			parts = append(parts, fmt.Sprint(c, " ", c.format(value)))
 		}
 	}
 	log.Printf("  %s: %s", name, strings.Join(parts, "; "))

@@ -22,7 +22,7 @@ type cell struct {
 	server string
 }
 
-// summarize groups runs by setup: the kubernetes load by size, the small requests, and then the neighbours.
+// summarize groups runs by setup: the kubernetes load by size, the small requests, the neighbours, and then the faults.
 func summarize(runs []run) (summaries []*summary) {
 	names := loadNames()
 	runs = slices.SortedStableFunc(slices.Values(runs), func(a, b run) int {
@@ -36,6 +36,12 @@ func summarize(runs []run) (summaries []*summary) {
 		summaries[i].add(r)
 	}
 	slices.SortStableFunc(summaries, func(a, b *summary) int {
+		if a.Faults != b.Faults {
+			if a.Faults {
+				return 1
+			}
+			return -1
+		}
 		if (a.Objects == 0) != (b.Objects == 0) {
 			return cmp.Compare(b.Objects, a.Objects)
 		}

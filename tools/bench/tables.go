@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 )
 
 func markdown(summaries []*summary) string {
@@ -11,6 +12,8 @@ func markdown(summaries []*summary) string {
 	for _, s := range summaries {
 		fmt.Fprintf(&out, "### %s, %s\n\n%s\n\n", s.title(), countMembers(s.Members), s.caption())
 		switch {
+		case s.Faults:
+			out.WriteString(s.table("scenario", columns))
 		case s.NeighbourKeys > 0:
 			out.WriteString(s.table("a small write beside", columns))
 		case s.Objects == 0:
@@ -27,6 +30,9 @@ func markdown(summaries []*summary) string {
 }
 
 func (s setup) title() string {
+	if s.Faults {
+		return fmt.Sprintf("Faults: %.0f s at %d requests/s", faultTime.Seconds(), time.Second/faultInterval)
+	}
 	if s.NeighbourKeys > 0 {
 		return fmt.Sprintf("Neighbours: %s keys of %s", thousands(s.NeighbourKeys), byteSize(s.Size))
 	}
@@ -117,7 +123,7 @@ func (s *summary) cellText(row string, c column) string {
 	for _, server := range s.servers() {
 		part := "–"
 		if value, ok := s.median(row, c, server); ok {
-			part, empty = number(value), false
+			part, empty = c.format(value), false
 		}
 		parts = append(parts, part)
 	}
