@@ -84,19 +84,17 @@ fn parse_compare(line: &str) -> Result<pb::Compare, Failure> {
         let (key, op) = (go::quote(&key.unwrap_or_default()), op.unwrap_or_default());
         return Err(bad(format!("malformed comparison: {line}; got {target}({key}) {op} \"\"")));
     };
-    let number = || {
+    let number = |base| {
         let text = String::from_utf8_lossy(&value);
-        go::parse_int(&text, 10).map_err(|_| bad(format!("invalid txn compare request: {line}")))
+        go::parse_int(&text, base).map_err(|_| bad(format!("invalid txn compare request: {line}")))
     };
     let (target, union) = match target {
-        "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number()?)),
-        "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number()?)),
-        "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number()?)),
+        "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number(10)?)),
+        "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number(10)?)),
+        "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number(10)?)),
         "val" | "value" => (CompareTarget::Value, TargetUnion::Value(Bytes::from(value))),
-        // Every version of etcdctl crashes on this target.
-        "lease" => {
-            return Err(Failure::new(Exit::BadConnection, "bad value: lease comparisons are not supported"));
-        }
+        // Hexadecimal, as `lease grant` prints an id; 0 for no lease.
+        "lease" => (CompareTarget::Lease, TargetUnion::Lease(number(16)?)),
         other => return Err(bad(format!("malformed comparison: {line} (unknown target {other})"))),
     };
     let result = match op.unwrap_or_default() {
@@ -104,7 +102,7 @@ fn parse_compare(line: &str) -> Result<pb::Compare, Failure> {
         "!=" => CompareResult::NotEqual,
         ">" => CompareResult::Greater,
         "<" => CompareResult::Less,
-        // etcdctl crashes here too, with this exit code.
+        // etcdctl crashes here, with this exit code.
         other => return Err(Failure::new(Exit::BadConnection, format!("Unknown result op {other}"))),
     };
     Ok(pb::Compare {
@@ -220,7 +218,16 @@ mod tests {
             assert_eq!(failure(&format!("{line}\n\n\n\n")), (Exit::BadInput, text.into()));
         }
         assert_eq!(failure("mod(\"y\") ! \"3\"\n\n\n\n").0, Exit::BadConnection);
-        assert_eq!(failure("lease(\"y\") = \"0\"\n\n\n\n").0, Exit::BadConnection);
+    }
+
+    #[test]
+    fn leases_are_compared_by_their_hexadecimal_ids() {
+        for (text, id) in [("0", 0), ("0000000000000010", 16), ("694d77aa9e38260f", 0x694d_77aa_9e38_260f)] {
+            let compare = parse_compare(&format!("lease(\"k\") = \"{text}\"")).expect(text);
+            assert_eq!(compare.target, CompareTarget::Lease as i32);
+            assert_eq!(compare.target_union, Some(TargetUnion::Lease(id)));
+        }
+        assert_eq!(failure("lease(\"k\") = \"xyz\"\n\n\n\n").0, Exit::BadInput);
     }
 
     #[test]
