@@ -11,4 +11,5 @@ mod ctl_top;
 mod ctl_undo;
 mod guides;
 mod recorded;
+mod reverse_proxies;
 mod utl;

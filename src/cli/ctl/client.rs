@@ -2,7 +2,7 @@
 //! They are tried again where etcdctl's client tries again.
 //!
 //! - Reads are tried up to a hundred times while the answer is Unavailable.
-//! - Writes are tried again only if they can't have left this process, or if a learner refused them.
+//! - Writes are tried again only if they can't have reached a server, or if a learner refused them.
 //! - If a token is no longer valid, the client asks an endpoint for a new one, and tries again there: the other
 //!   endpoints may not accept that token.
 //! - Requests that keep a lease or a lock are hedged: they also go to the next endpoint if one is slow to respond.
@@ -19,6 +19,7 @@ use tonic::{Code, Request, Status, metadata::AsciiMetadataValue};
 use super::{
     globals::Settings,
     log::{self, Logger},
+    status::{classified, is_unprocessed},
 };
 use crate::{
     cli::{
@@ -87,6 +88,7 @@ impl CallError {
 
 impl From<Status> for CallError {
     fn from(status: Status) -> Self {
+        let status = classified(status);
         match status.code() {
             Code::DeadlineExceeded => Self::Deadline,
             // This is tonic's error when the deadline that was sent along has passed.
@@ -386,7 +388,10 @@ impl Client {
         loop {
             let error = match self.attempt(deadline, path, message.clone(), first.take()).await {
                 Ok(response) => return Ok(response),
-                Err((error, true)) if error.code() == Code::Unavailable => continue,
+                Err((error, true)) if error.code() == Code::Unavailable => {
+                    tokio::time::sleep(TRY_PAUSE).await;
+                    continue;
+                }
                 Err((error, _)) => error,
             };
             self.log_failure(*attempt, &error);
@@ -410,7 +415,7 @@ impl Client {
         }
     }
 
-    /// Tries once: waits for a channel, then calls. The error says whether the request never left this process.
+    /// Tries once: waits for a channel, then calls. The error says whether the request never reached a server.
     async fn attempt(
         &self,
         deadline: Option<Instant>,
@@ -429,7 +434,7 @@ impl Client {
             };
             let answer = unary::call(picked.channel.clone(), path, request, self.decoded_bytes_max).await;
             answer.map_err(|status| {
-                let unsent = is_unsent(&status);
+                let unsent = is_unsent(&status) || is_unprocessed(&status);
                 (self.failed(&picked, status), unsent)
             })
         };

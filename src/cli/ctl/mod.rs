@@ -11,8 +11,8 @@
 //! - A command ends in an [`Outcome`]; only [`main`] exits.
 //! - `tests/cli/recorded` compares the output with etcdctl's.
 //!
-//! Kept different on purpose: `alarm disarm -w fields` and comparing
-//! leases do not crash, and single quotes in `txn` keep the whole word.
+//! Kept different on purpose: `alarm disarm -w fields` does not crash, `txn` compares leases,
+//! and single quotes in `txn` keep the whole word.
 
 mod archive;
 mod ask;
@@ -33,6 +33,7 @@ mod progress;
 mod quota;
 mod role;
 mod snapshot;
+mod status;
 mod top;
 mod tree;
 mod txn;

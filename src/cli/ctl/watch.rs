@@ -27,6 +27,7 @@ use super::{
     globals::{WATCH_KEY, WATCH_RANGE_END},
     lock::end_text,
     output::Reply,
+    status::classified,
     tree, txn,
 };
 use crate::{
@@ -270,7 +271,7 @@ impl Hub {
                 return Ok(());
             }
         };
-        match answer {
+        match answer.map_err(classified) {
             Ok(Some(response)) => self.answer(response).await,
             Ok(None) => self.reopen().await,
             Err(status) if may_pass(&status) => self.reopen().await,

@@ -38,7 +38,7 @@ use tonic::{Code, Status, codegen::Service};
 use super::{
     api::{CommonName, Connection, Grpc, MemberApi, PerConnection, Permit, Reserved, Upload},
     metrics::{Counted, Metrics},
-    net::answers::{go_error, not_found},
+    net::answers::{go_error, not_found, unbuffered},
 };
 use answers::{Answers, Text};
 use messages::{Asked, Deadline};
@@ -245,7 +245,7 @@ async fn lines(
             return response;
         }
     };
-    success(Body::from_stream(lines_from(first, answers, spare)))
+    unbuffered(success(Body::from_stream(lines_from(first, answers, spare))))
 }
 
 fn lines_from(

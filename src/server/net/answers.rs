@@ -45,6 +45,12 @@ pub(crate) fn answer(status: StatusCode, kind: &'static str, body: impl Into<Byt
     response
 }
 
+/// Marks a response as a stream. Otherwise nginx holds the end of a message back until more data follow.
+pub(crate) fn unbuffered(mut response: Response<Body>) -> Response<Body> {
+    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+    response
+}
+
 /// An error in the form of Go's library: the text and a newline, and the header `nosniff`.
 pub(crate) fn go_error(status: StatusCode, text: &str) -> Response<Body> {
     let mut response = answer(status, TEXT, format!("{text}\n"));

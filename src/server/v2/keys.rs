@@ -21,7 +21,7 @@ use crate::{
     runtime::Runtime,
     server::{
         api::{Connection, V2Error},
-        net::answers::answer,
+        net::answers::{answer, unbuffered},
     },
     v2::{self, Action, ErrorCode, Event, KEYS, Node, Timestamp},
 };
@@ -160,7 +160,7 @@ impl<R: Runtime> Api<R> {
             }
         };
         let response = answer(StatusCode::OK, JSON, "").map(|_| Body::from_stream(lines.take_until(stopped)));
-        Ok(self.with_indexes(response, watch.start_index))
+        Ok(self.with_indexes(unbuffered(response), watch.start_index))
     }
 
     fn with_indexes(&self, mut response: Response<Body>, etcd_index: u64) -> Response<Body> {
