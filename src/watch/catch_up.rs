@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{
-    Chunk, Frame, History, Hub, StreamId, WatchEvent, WatchId,
+    Frame, History, Hub, StreamId, WatchEvent, WatchId,
     index::{WatchIndex, WatchKey},
     ledger::{EVENT_BYTES, Holding, Lane},
     stream::{Queued, bytes_sent},
@@ -23,6 +23,9 @@ const TURN_FRAMES_MAX: usize = 16;
 
 /// A response has so many bytes of previous key-values, and placeholders for the rest: one deletion may have any number.
 const PREVIOUS_BYTES_MAX: usize = 2 << 20;
+
+/// What most gRPC libraries receive by default. Only a single revision makes a larger response.
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 impl Hub {
     /// Whether [`Hub::poll`] has something to do now.
@@ -176,12 +179,22 @@ impl Hub {
             let through = chunk.through;
             return Err(Fault::corrupt(format!("history read of {from}..={to} ended at revision {through}")));
         }
-        let served = self.served(leader, from, &chunk);
-        let mut frames = self.sort_out(&served, &chunk.events);
+        // Most watches want few of the events. If their lists don't fit, so many are served as could all want every event.
+        let (events_max, watches_max) = (self.ledger.bytes_max / EVENT_BYTES, self.options.poll_frames_max);
+        let mut served = self.served(leader, from, chunk.through, watches_max);
+        let mut frames = self.sort_out(&served, &chunk.events, events_max).unwrap_or_else(|| {
+            served = self.served(leader, from, chunk.through, events_max / chunk.events.len());
+            self.sort_out(&served, &chunk.events, usize::MAX).expect("there is no limit")
+        });
         for key in served.into_keys() {
             if let Some(events) = frames.remove(&key) {
-                let Some(prepared) = self.prepare(key, events, history)? else { continue };
-                self.send_events(key, to, prepared, out);
+                let revisions: Vec<Revision> = events.iter().map(|event| event.at.main).collect();
+                let Some((mut rest, holding)) = self.prepare(key, events, history)? else { continue };
+                for (count, revision) in full_responses(&rest, &revisions) {
+                    self.send_events(key, revision, (rest.drain(..count).collect(), Holding::default()), out);
+                }
+                // Some clients resume from the header's revision, so the header must not be ahead of unsent events.
+                self.send_events(key, chunk.through, (rest, holding), out);
             }
             self.catch_on(key, chunk.through.next());
         }
@@ -209,9 +222,13 @@ impl Hub {
 
     /// The watches that get events from a chunk, with the next revision of each: the leader, and all whose next
     /// revision is in the chunk.
-    fn served(&self, leader: WatchKey, from: Revision, chunk: &Chunk) -> BTreeMap<WatchKey, Revision> {
-        let lists_max = self.ledger.bytes_max / (EVENT_BYTES * chunk.events.len().max(1));
-        let (max, through) = (self.options.poll_frames_max.min(lists_max), chunk.through);
+    fn served(
+        &self,
+        leader: WatchKey,
+        from: Revision,
+        through: Revision,
+        max: usize,
+    ) -> BTreeMap<WatchKey, Revision> {
         let lowest = WatchKey { stream: StreamId(0), id: WatchId(i64::MIN) };
         let in_chunk = (Bound::Included((from, lowest)), Bound::Excluded((through.next(), lowest)));
         // Streams that take nothing are skipped, but only a limited number of them.
@@ -227,12 +244,14 @@ impl Hub {
         served
     }
 
-    /// The events that each of the served watches wants.
+    /// The events that each of the served watches wants. None if they are more than `events_max` together.
     fn sort_out(
         &self,
         served: &BTreeMap<WatchKey, Revision>,
         events: &[Event],
-    ) -> BTreeMap<WatchKey, Vec<Event>> {
+        events_max: usize,
+    ) -> Option<BTreeMap<WatchKey, Vec<Event>>> {
+        let mut count = 0;
         let (mut index, mut wanting) = (WatchIndex::default(), Vec::new());
         for (key, next) in served {
             if let Some(watch) = self.streams.get(&key.stream).and_then(|stream| stream.watch(key.id)) {
@@ -246,20 +265,35 @@ impl Hub {
                 let (_, next, watch, wanted) = &mut wanting[at];
                 if watch.wants(event.deleted) && *next <= event.at.main {
                     wanted.push(event.clone());
+                    count += 1;
                 }
             });
+            if count > events_max {
+                return None;
+            }
         }
-        wanting
-            .into_iter()
-            .map(|(key, .., wanted)| (key, wanted))
-            .filter(|(_, wanted)| !wanted.is_empty())
-            .collect()
+        let lists = wanting.into_iter().map(|(key, .., wanted)| (key, wanted));
+        Some(lists.filter(|(_, wanted)| !wanted.is_empty()).collect())
     }
 }
 
 /// The first element of `set` after `last`. After the last element comes the first.
 fn after<T: Copy + Ord>(set: &std::collections::BTreeSet<T>, last: T) -> Option<T> {
     set.range((Bound::Excluded(last), Bound::Unbounded)).next().or_else(|| set.first()).copied()
+}
+
+/// Divides events of these `revisions` into responses. Returns the number of events and the last revision of all but the last.
+fn full_responses(events: &[WatchEvent], revisions: &[Revision]) -> Vec<(usize, Revision)> {
+    let (mut full, mut first, mut next, mut bytes) = (Vec::new(), 0, 0, HEADER_BYTES);
+    for revision in revisions.chunk_by(PartialEq::eq) {
+        let size: usize = events[next..][..revision.len()].iter().map(wire_size).sum();
+        if next > first && bytes + size > RESPONSE_BYTES_MAX {
+            full.push((next - first, revisions[next - 1]));
+            (first, bytes) = (next, HEADER_BYTES);
+        }
+        (next, bytes) = (next + revision.len(), bytes + size);
+    }
+    full
 }
 
 /// Splits events into runs of less than `limit` bytes on the wire, as etcd does. One event alone may be larger.

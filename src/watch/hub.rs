@@ -443,9 +443,15 @@ impl Hub {
             let interval = self.interval(key.stream);
             let Some(idle) = self.idle.get_mut(&key) else { continue };
             let quiet_until = idle.last_event.after(interval);
+            // Watches that find the queue full spread out, or the same ones would find it full each time.
+            let is_crowded = self
+                .streams
+                .get(&key.stream)
+                .is_some_and(|stream| stream.queue.len() >= self.options.stream_queue_max);
+            let pause = if is_crowded { scramble(key.id.0 as u64) % interval } else { interval };
             // Behind `soon` in any case: each watch has its turn once a tick.
             idle.due =
-                if quiet_until > soon { quiet_until } else { self.now.after(interval).max(soon.after(1)) };
+                if quiet_until > soon { quiet_until } else { self.now.after(pause).max(soon.after(1)) };
             self.idle_due.insert((idle.due, key));
             if quiet_until <= soon {
                 self.progress_of(key);

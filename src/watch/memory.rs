@@ -125,7 +125,7 @@ mod tests {
 
     const VALUE_BYTES: usize = 10_000;
 
-    /// Each revision has put the key `k`.
+    /// Each revision has put the key `k`. Bytes that begin with zero would be a placeholder.
     struct Puts(Bytes);
 
     impl History for Puts {
@@ -154,8 +154,6 @@ mod tests {
     }
 
     const BYTES_MAX: usize = 20 << 20;
-    /// What a stream may add when memory is full, so that stalled streams don't stop a light one.
-    const STREAM_OWN_BYTES: usize = 4 * STREAM_BYTES_MIN;
     const NOW: Revision = Revision(100_000);
 
     /// Opens a stream that wants much and takes nothing.
@@ -168,7 +166,7 @@ mod tests {
 
     /// Hands out all that the streams may hold, and returns its bytes.
     fn fill(hub: &mut Hub) -> usize {
-        let history = Puts(vec![0; VALUE_BYTES].into());
+        let history = Puts(vec![1; VALUE_BYTES].into());
         hub.share_memory(BYTES_MAX);
         while hub.has_work() {
             hub.poll(&history).expect("no fault");
@@ -199,11 +197,66 @@ mod tests {
     }
 
     #[test]
+    fn responses_that_catch_up_are_within_4_mib_and_name_no_later_revision() {
+        let (mut hub, mut sent) = (Hub::new(HubOptions::default(), NOW), 0);
+        stall(&mut hub, 0);
+        while hub.has_work() {
+            let frames = hub.poll(&Puts(vec![1; VALUE_BYTES].into())).expect("no fault");
+            for (_, frame) in frames.iter().filter(|(_, frame)| !frame.created) {
+                sent += frame.events.len() as i64;
+                assert!(frame.events.len() * VALUE_BYTES < 4 << 20);
+                assert_eq!(frame.revision, Revision(sent));
+            }
+        }
+        assert!(sent > 800, "{sent} events");
+    }
+
+    #[test]
+    fn more_idle_watches_than_a_queue_holds_all_get_progress() {
+        let mut hub = Hub::new(HubOptions::default(), NOW);
+        let (stream, mut notified) = (hub.open_stream(), std::collections::BTreeSet::new());
+        let (count, HubOptions { progress_interval_ms, tick_ms, .. }) =
+            (3 * hub.options.stream_queue_max, hub.options);
+        for _ in 0..count {
+            let create =
+                Create { progress_notify: true, ..Create::of(KeyRange::single("k".into()), Revision(0)) };
+            hub.request(stream, WatchRequest::Create(create), NOW, Instant(0));
+        }
+        for now in (0..3 * progress_interval_ms).step_by(tick_ms.max(100) as usize) {
+            hub.tick(Instant(now));
+            while hub.has_work() {
+                let frames = hub.poll(&Puts(Bytes::new())).expect("no fault");
+                hub.drained(stream, frames.len());
+                notified.extend(
+                    frames.iter().filter(|(_, frame)| !frame.created).map(|(_, frame)| frame.watch_id),
+                );
+            }
+        }
+        assert_eq!(notified.len(), count);
+    }
+
+    #[test]
+    fn watches_that_want_little_of_a_chunk_share_one_read() {
+        let mut hub = Hub::new(HubOptions::default(), Revision(800));
+        hub.ledger.bytes_max = 2_000 * EVENT_BYTES;
+        let stream = hub.open_stream();
+        for _ in 0..50 {
+            let create = Create::of(KeyRange::single("other".into()), Revision(1));
+            hub.request(stream, WatchRequest::Create(create), Revision(800), Instant(0));
+        }
+        while hub.watches() == (50, 50) {
+            let sent = hub.poll(&Puts(Bytes::new())).expect("no fault").len();
+            hub.drained(stream, sent);
+        }
+        assert_eq!(hub.watches(), (50, 0));
+    }
+
+    #[test]
     fn many_stalled_streams_share_one_limit() {
         let mut hub = Hub::new(HubOptions::default(), NOW);
         let streams: Vec<StreamId> = (0..100).map(|number| stall(&mut hub, number)).collect();
         let held = fill(&mut hub);
-        assert!((BYTES_MAX / 4..=BYTES_MAX + 100 * STREAM_OWN_BYTES).contains(&held), "{held} bytes");
+        assert!((BYTES_MAX / 4..=BYTES_MAX).contains(&held), "{held} bytes");
         // The last one gets the room of the others.
         streams[1..].iter().for_each(|stream| hub.close_stream(*stream));
         assert!(fill(&mut hub) >= BYTES_MAX / 5);
@@ -215,10 +268,7 @@ mod tests {
         for number in 0..100 {
             stall(&mut hub, number);
             let held = fill(&mut hub);
-            assert!(
-                held <= BYTES_MAX + number as usize * STREAM_OWN_BYTES,
-                "{held} bytes after stream {number}"
-            );
+            assert!(held <= BYTES_MAX, "{held} bytes after stream {number}");
         }
     }
 
