@@ -19,7 +19,7 @@ use tonic::{Code, Request, Status, metadata::AsciiMetadataValue};
 use super::{
     globals::Settings,
     log::{self, Logger},
-    status::{classified, is_unprocessed},
+    status::classified,
 };
 use crate::{
     cli::{
@@ -434,7 +434,7 @@ impl Client {
             };
             let answer = unary::call(picked.channel.clone(), path, request, self.decoded_bytes_max).await;
             answer.map_err(|status| {
-                let unsent = is_unsent(&status) || is_unprocessed(&status);
+                let unsent = is_unsent(&status);
                 (self.failed(&picked, status), unsent)
             })
         };

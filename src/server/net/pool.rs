@@ -236,20 +236,26 @@ pub fn is_transport(status: &Status) -> bool {
     status.source().is_some()
 }
 
-/// Returns true if the request can't have reached the server, because there was no connection.
+/// Returns true if the request can't have reached the server: there was no connection, or it was being retired.
+///
+/// h2 reports a GOAWAY only to the streams above its last stream id. hyper cancels only requests that are still queued.
 pub fn is_unsent(status: &Status) -> bool {
-    let mut cause = status.source();
-    while let Some(error) = cause {
-        if error.downcast_ref::<io::Error>().is_some_and(|e| e.kind() == io::ErrorKind::ConnectionRefused) {
-            return true;
-        }
-        cause = error.source();
-    }
-    false
+    let is_retired = |error: &h2::Error| {
+        error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR)
+    };
+    std::iter::successors(status.source(), |&error| error.source()).any(|error| {
+        error.downcast_ref::<io::Error>().is_some_and(|e| e.kind() == io::ErrorKind::ConnectionRefused)
+            || error.downcast_ref().is_some_and(is_retired)
+            || error.downcast_ref().is_some_and(hyper::Error::is_canceled)
+    })
 }
 
 #[cfg(test)]
 mod tests {
+    use hyper::client::conn::http2;
+    use hyper_util::rt::{TokioExecutor, TokioIo};
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
     use super::*;
 
     /// A write that may have arrived must not be sent again.
@@ -258,6 +264,30 @@ mod tests {
         let failed = |kind| Status::from_error(Box::new(io::Error::from(kind)));
         assert!(is_unsent(&failed(io::ErrorKind::ConnectionRefused)));
         assert!(!is_unsent(&failed(io::ErrorKind::ConnectionReset)));
+        assert!(!is_unsent(&Status::from_error(Box::new(h2::Error::from(h2::Reason::NO_ERROR)))));
         assert!(!is_unsent(&Status::unavailable("connection refused")));
+    }
+
+    /// A write that may have been applied must not be sent again.
+    #[tokio::test]
+    async fn only_streams_above_the_last_id_of_a_goaway_are_unprocessed() {
+        for (last_id, unprocessed) in [(0, true), (1, false)] {
+            let (client, mut proxy) = tokio::io::duplex(4096);
+            let (mut sender, connection) =
+                http2::handshake(TokioExecutor::new(), TokioIo::new(client)).await.unwrap();
+            tokio::spawn(connection);
+            let response = sender
+                .send_request(hyper::Request::post("http://proxy/").body("payload".to_owned()).unwrap());
+            let mut received = Vec::new();
+            while !received.ends_with(b"payload") {
+                received.push(proxy.read_u8().await.unwrap());
+            }
+            let settings = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+            let goaway = [0, 0, 8, 7, 0, 0, 0, 0, 0, 0, 0, 0, last_id, 0, 0, 0, 0];
+            proxy.write_all(&[&settings[..], &goaway[..]].concat()).await.unwrap();
+            proxy.shutdown().await.unwrap();
+            let status = Status::from_error(response.await.unwrap_err().into());
+            assert_eq!(is_unsent(&status), unprocessed, "{status:?}");
+        }
     }
 }
