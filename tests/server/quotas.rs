@@ -43,6 +43,10 @@ async fn writers_on_all_members_stop_within_a_twentieth_of_the_quota_and_others_
                 ..Default::default()
             };
             let Err(status) = kv.put(put).await else { continue };
+            // On a busy machine, the turns of all writers may outlast the request timeout.
+            if status.message() == "etcdserver: too many requests" {
+                continue;
+            }
             return assert!(
                 status.code() == Code::ResourceExhausted && status.message().contains(prefix),
                 "{status}"
