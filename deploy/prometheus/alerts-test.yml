@@ -159,3 +159,14 @@ tests:
         eval_time: 16m
         exp_samples:
           - {labels: '{alertname="KontikiBackendQuotaNearlyFull", job="fills"}', value: 1}
+
+  - name: a member that goes on relaying has an alert, and one that catches up has none
+    interval: 1m
+    input_series:
+      - {series: 'kontiki_relay_active{job="relays", instance="1"}', values: 1x10}
+      - {series: 'kontiki_relay_active{job="relays", instance="2"}', values: 0x4 1x2 0x3}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7m
+        exp_samples:
+          - {labels: '{alertname="KontikiMemberRelays", job="relays", instance="1"}', value: 1}

@@ -1,4 +1,4 @@
-# Alerts for Kontiki's backups, scrubber, repairs and quotas: add this file to Prometheus's rule_files.
+# Alerts for Kontiki's backups, scrubber, repairs, quotas and relay: add this file to Prometheus's rule_files.
 #
 # A cluster is the targets whose labels are equal but for `instance` and `pod`. So give each cluster its own `job`, or any
 # other label. If your members differ in more labels, such as `node`, add those to each `without`.
@@ -123,3 +123,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A member uses 80% or more of --quota-backend-bytes. Delete keys and compact, or raise it, before writes are refused.
+
+  - name: kontiki-relay
+    rules:
+      # Its clients are served, so nothing else may show that the cluster can't lose another member.
+      - alert: KontikiMemberRelays
+        expr: kontiki_relay_active > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The member relays its clients to a peer. Check its disk, and its link to the leader.

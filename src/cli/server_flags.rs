@@ -104,6 +104,12 @@ static MEMBER: &[F] = &[
     )
     .by_default("1000"),
     flag(
+        "leader-priority",
+        Value::Int(|s, v| s.extensions.leader_priority = v),
+        "leadership moves to the healthy voter with the highest priority; give -1 to a small or distant member",
+    )
+    .by_default("0"),
+    flag(
         "pre-vote",
         Value::Bool(|s, v| s.config.pre_vote = v),
         "enable Raft pre-vote, so that a rejoining member does not disrupt the leader",

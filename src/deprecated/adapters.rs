@@ -30,6 +30,7 @@ const NOT_ADMITTED: [&str; 4] = [
 pub async fn start<R: Runtime>(runtime: R, options: MemberOptions) -> Result<Running<R>, Fault> {
     let limits = runtime.clone();
     let settings = Settings {
+        leader_priority: 0,
         options,
         memory: runtime.memory(),
         integrity: runtime.integrity(),

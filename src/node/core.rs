@@ -1,10 +1,13 @@
 //! The node itself.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 mod divergence;
 mod intake;
 mod mixed;
+mod priority;
+mod retry;
+mod timeouts;
 mod transfer;
 
 use super::{
@@ -46,6 +49,8 @@ pub struct Node<W> {
     /// When this member last began a transfer because its removal was proposed.
     removal_transfer: Option<Instant>,
     etcd: mixed::EtcdMembers,
+    retries: retry::Retries,
+    successors: priority::Successors,
     /// Answers of a leader that was removed, which wait until the others know of that.
     farewells: Vec<(W, Result<Answer, Refusal>)>,
     leases: Leases<W>,
@@ -99,6 +104,8 @@ impl<W> Node<W> {
             transfers: Vec::new(),
             removal_transfer: None,
             etcd: mixed::EtcdMembers::default(),
+            retries: retry::Retries::default(),
+            successors: priority::Successors::default(),
             farewells: Vec::new(),
             unsaved: None,
             installing: None,
@@ -167,6 +174,12 @@ impl<W> Node<W> {
         std::mem::take(&mut self.effects)
     }
 
+    /// Reports that the process of the current leader has ended.
+    #[doc(hidden)]
+    pub fn leader_gone(&mut self) {
+        self.raft.leader_gone();
+    }
+
     /// The bytes of the committed entries that are in memory.
     pub(crate) fn log_bytes(&self) -> u64 {
         self.log.bytes_held()
@@ -209,6 +222,7 @@ impl<W> Node<W> {
         {
             self.state_hashes.heard(message.from, state_hash);
         }
+        self.successors.hear(&message);
         if matches!(message.body, Body::Propose { .. }) {
             return self.propose_for_peer(message, self.now.after(self.options.request_timeout_ms));
         }
@@ -226,12 +240,10 @@ impl<W> Node<W> {
         self.raft.set_etcd_peers(self.has_etcd_members());
         self.input(Input::Tick);
         self.compare_state_hashes();
-        self.expire_proposals();
+        self.time_out(now);
         self.forwarded.expire(now);
         self.log.look_at_peers(|| self.raft.peers(), now);
-        for reader in self.reads.expire(now) {
-            self.effects.push(Effect::Answer(reader.waiter, Err(Refusal::Timeout)));
-        }
+        self.follow_priorities();
         for transfer in self.transfers.extract_if(.., |transfer| transfer.deadline <= now) {
             self.effects.push(Effect::Answer(transfer.waiter, Err(Refusal::LeaderTransferTimeout)));
         }
@@ -259,32 +271,6 @@ impl<W> Node<W> {
         if !left.is_empty() {
             self.effects.push(Effect::CheckpointLeases(term, left));
         }
-    }
-
-    fn expire_proposals(&mut self) {
-        let expired = self.proposals.expire(self.now);
-        if expired.is_empty() {
-            return;
-        }
-        let queued = self.unproposed.iter().chain(&self.unproposed_changes);
-        let unproposed: BTreeSet<u64> = queued.map(|(id, _)| *id).collect();
-        for (id, waiter, since) in expired {
-            // etcd has a text for each case: there was no leader; the leader that took it may have lost it; unknown.
-            let refusal = if unproposed.contains(&id) {
-                Refusal::DeadlineExceeded
-            } else if self.leader_lost_about(since) {
-                Refusal::TimeoutLeaderLost
-            } else {
-                Refusal::Timeout
-            };
-            self.effects.push(Effect::Answer(waiter, Err(refusal)));
-        }
-        self.forget_expired();
-    }
-
-    /// etcd's measure: within two election timeouts before this leader came to be known.
-    fn leader_lost_about(&self, then: Instant) -> bool {
-        self.led_since.is_some_and(|since| then < since && since.since(then) < 2 * self.options.election_ms())
     }
 
     /// Tells of members whose state is not the quorum's; a leader that is one of them hands over, once its alarm
@@ -388,12 +374,6 @@ impl<W> Node<W> {
         } else {
             self.effects.push(Effect::Answer(waiter, Err(Refusal::NotLeader)));
         }
-    }
-
-    fn forget_expired(&mut self) {
-        let proposals = &self.proposals;
-        self.unproposed.retain(|(id, _)| proposals.waits(*id));
-        self.unproposed_changes.retain(|(id, _)| proposals.waits(*id));
     }
 
     fn ready(&mut self, ready: Ready) {
@@ -520,6 +500,7 @@ impl<W> Node<W> {
             self.state_hashes.replaced();
             self.leases.replace(all);
             self.log.installed(index);
+            self.forget_bindings();
         }
         for change in leases {
             for (waiter, seconds) in self.leases.applied(change, self.now) {
@@ -536,6 +517,7 @@ impl<W> Node<W> {
                 self.effects.push(Effect::Answer(waiter, answer));
             }
         }
+        self.retry_lost();
         if let Some(flushed) = flushed {
             assert!(flushed <= self.raft.commit(), "flushed index is beyond commit index");
             self.log.checkpointed(flushed);

@@ -8,8 +8,8 @@ use crate::{
 };
 
 /// Proposals that wait for a leader, for capacity in its log, for a leadership transfer to end, or for a pending
-/// configuration change. A peer forwards each only once, so dropping one would leave its client waiting until it
-/// times out.
+/// configuration change. A peer forwards each only once in a term, so dropping one would leave its client waiting until
+/// it times out.
 #[derive(Debug, Default)]
 pub(super) struct ForwardedProposals {
     /// Each with its deadline, in deadline order.

@@ -3,17 +3,24 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    raft::ReadId,
+    raft::{Payload, ReadId},
     types::{Index, Instant, LeaseId, NodeId, Term},
 };
 
 /// Proposals that wait for their reply.
 #[derive(Debug)]
 pub(super) struct Proposals<W> {
-    /// Each with when it came.
-    by_id: BTreeMap<u64, (W, Instant)>,
+    by_id: BTreeMap<u64, Proposal<W>>,
     // Ids in the order of their deadlines: all wait equally long, so a queue is enough.
     deadlines: std::collections::VecDeque<(Instant, u64)>,
+}
+
+#[derive(Debug)]
+struct Proposal<W> {
+    waiter: W,
+    since: Instant,
+    /// The only term in which the payload can enter the log, if that is known.
+    bound: Option<(Term, Payload)>,
 }
 
 impl<W> Default for Proposals<W> {
@@ -34,7 +41,18 @@ impl<W> Proposals<W> {
         let last = self.deadlines.back();
         assert!(last.is_none_or(|(last, _)| *last <= deadline), "waiters are not in deadline order");
         self.deadlines.push_back((deadline, id));
-        self.by_id.insert(id, (waiter, now)).map(|(older, _)| older)
+        self.by_id.insert(id, Proposal { waiter, since: now, bound: None }).map(|older| older.waiter)
+    }
+
+    pub fn bind(&mut self, id: u64, term: Term, payload: Payload) {
+        self.by_id.entry(id).and_modify(|proposal| proposal.bound = Some((term, payload)));
+    }
+
+    /// Takes the payloads that are bound to terms before `term`, by id. Their waiters stay.
+    pub fn unbind_before(&mut self, term: Term) -> Vec<(u64, Payload)> {
+        let all = self.by_id.iter_mut();
+        all.filter_map(|(id, proposal)| Some((*id, proposal.bound.take_if(|(its, _)| *its < term)?.1)))
+            .collect()
     }
 
     pub fn waits(&self, id: u64) -> bool {
@@ -42,7 +60,7 @@ impl<W> Proposals<W> {
     }
 
     pub fn take(&mut self, id: u64) -> Option<W> {
-        self.by_id.remove(&id).map(|(waiter, _)| waiter)
+        self.by_id.remove(&id).map(|proposal| proposal.waiter)
     }
 
     /// Takes those whose time is up, with their ids and when they came.
@@ -55,7 +73,7 @@ impl<W> Proposals<W> {
             }
             self.deadlines.pop_front();
             if deadline <= now {
-                out.extend(self.by_id.remove(&id).map(|(waiter, since)| (id, waiter, since)));
+                out.extend(self.by_id.remove(&id).map(|proposal| (id, proposal.waiter, proposal.since)));
             }
         }
         out

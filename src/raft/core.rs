@@ -1,12 +1,15 @@
 //! The member itself: the way in and out, and which role it has.
 
+mod failover;
+mod status;
+
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
 use super::{
-    Body, Dropped, HardState, Input, LogId, Message, Payload, PeerStatuses, PersistId, RaftOptions, ReadId,
-    Ready, RestoreError, Restored, RoleKind, Snapshot, Standing, StepError,
+    Body, Dropped, HardState, Input, Message, Payload, PersistId, RaftOptions, ReadId, Ready, RestoreError,
+    Restored, RoleKind, Snapshot, Standing, StepError,
     candidate::{Candidate, PreCandidate},
     check::{defect, stranger},
     common::{Common, Next},
@@ -16,7 +19,7 @@ use super::{
     role::Role,
 };
 use crate::{
-    membership::{Change, Configuration},
+    membership::Change,
     types::{Index, NodeId, Term},
 };
 
@@ -26,6 +29,9 @@ pub struct Raft {
     common: Common,
     role: Role,
     reported: Standing,
+    failover: Option<failover::Failover>,
+    /// The leader priorities other than 0, this member's included.
+    priorities: BTreeMap<NodeId, i64>,
 }
 
 impl Raft {
@@ -34,7 +40,13 @@ impl Raft {
     pub fn new(options: RaftOptions, restored: Restored) -> Result<Self, RestoreError> {
         let common = Common::new(options, restored)?;
         let reported = Standing { term: common.term, role: RoleKind::Follower, leader: None };
-        Ok(Self { common, role: Role::Follower(Follower::default()), reported })
+        Ok(Self {
+            common,
+            role: Role::Follower(Follower::default()),
+            reported,
+            failover: None,
+            priorities: BTreeMap::new(),
+        })
     }
 
     /// Takes one input. An error says that it had no effect; what is to be done is in [`Self::poll_ready`].
@@ -142,6 +154,7 @@ impl Raft {
         if self.common.tick_timer() {
             self.campaign(false);
         }
+        self.tick_failover();
     }
 
     fn persisted(&mut self, id: PersistId) -> Result<(), StepError> {
@@ -352,6 +365,11 @@ impl Raft {
     fn dispatch(&mut self, from: NodeId, term: Term, body: Body) -> Result<(), StepError> {
         if matches!(body, Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot(_)) {
             self.hear_leader(from)?;
+        } else if let Body::Vote { pre: true, last, .. } = body
+            && term > self.term()
+            && self.prefers_another(from, last)
+        {
+            return Ok(());
         }
         let leader = self.leader();
         let common = &mut self.common;
@@ -469,126 +487,13 @@ impl Raft {
             Role::PreCandidate(_) | Role::Candidate(_) => {}
         }
         self.common.restart_timer();
+        if self.leader().is_some() {
+            self.failover = None;
+        }
     }
 
     /// Records whether any member runs etcd.
     pub(crate) fn set_etcd_peers(&mut self, any: bool) {
         self.common.etcd_peers = any;
-    }
-
-    /// This member's id.
-    pub fn id(&self) -> NodeId {
-        self.common.id()
-    }
-
-    /// Term, role and leader.
-    pub fn standing(&self) -> Standing {
-        Standing { term: self.term(), role: self.role(), leader: self.leader() }
-    }
-
-    /// The newest term seen.
-    pub fn term(&self) -> Term {
-        self.common.term
-    }
-
-    /// What this member is.
-    pub fn role(&self) -> RoleKind {
-        self.role.kind()
-    }
-
-    /// Who leads, as far as is known.
-    pub fn leader(&self) -> Option<NodeId> {
-        match &self.role {
-            Role::Follower(follower) => follower.leader,
-            Role::PreCandidate(_) | Role::Candidate(_) => None,
-            Role::Leader(_) => Some(self.id()),
-        }
-    }
-
-    /// The hard state as it is in memory.
-    pub fn hard_state(&self) -> HardState {
-        self.common.hard_state()
-    }
-
-    /// The newest index known committed.
-    pub fn commit(&self) -> Index {
-        self.common.log.commit()
-    }
-
-    /// The newest index that the state machine is known to have applied.
-    pub fn applied(&self) -> Index {
-        self.common.log.applied()
-    }
-
-    /// The newest index whose entry is durable here.
-    pub fn durable(&self) -> Index {
-        self.common.log.durable()
-    }
-
-    /// The index of the first entry in memory, or where it would be.
-    pub fn first_index(&self) -> Index {
-        self.common.log.base().index.next()
-    }
-
-    /// The last entry.
-    pub fn last(&self) -> LogId {
-        self.common.log.last()
-    }
-
-    /// The term of the entry at `index`; None if it is not in memory (nor the last one before).
-    pub fn term_at(&self, index: Index) -> Option<Term> {
-        self.common.log.term_at(index)
-    }
-
-    /// The entries that are not applied yet.
-    pub(crate) fn unapplied(&self) -> impl Iterator<Item = &super::Entry> {
-        self.common.log.unapplied()
-    }
-
-    /// The size of the entries in memory.
-    pub fn log_bytes(&self) -> usize {
-        self.common.log.bytes()
-    }
-
-    /// The configuration, as of the newest change applied.
-    pub fn configuration(&self) -> &Configuration {
-        &self.common.members
-    }
-
-    /// Where the leader stands with each member, itself included; empty unless this is the leader.
-    pub fn peers(&self) -> PeerStatuses {
-        match &self.role {
-            Role::Leader(leader) => leader.statuses(&self.common),
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => BTreeMap::new(),
-        }
-    }
-
-    /// Whether proposals have somewhere to go now; `changes` if there is a change of the configuration among them.
-    pub fn takes_proposals(&self, changes: bool) -> bool {
-        match &self.role {
-            Role::Leader(leader) => {
-                leader.transferee().is_none() && (!changes || leader.takes_changes(&self.common))
-            }
-            Role::Follower(follower) => follower.leader.is_some(),
-            Role::PreCandidate(_) | Role::Candidate(_) => false,
-        }
-    }
-
-    /// Whether this member was removed, and leads until a quorum of the others knows that.
-    pub fn is_leaving(&self) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.is_leaving())
-    }
-
-    /// To whom this leader is handing over.
-    pub fn transferee(&self) -> Option<NodeId> {
-        match &self.role {
-            Role::Leader(leader) => leader.transferee(),
-            Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => None,
-        }
-    }
-
-    /// Whether reads can be given an index: only after the leader has committed an entry of its term.
-    pub fn committed_in_term(&self) -> bool {
-        self.common.committed_in_term()
     }
 }

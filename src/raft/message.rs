@@ -86,7 +86,7 @@ pub struct Message {
 /// What a message says.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
-    /// A follower's clients' proposals, for the leader. Travels with term 0.
+    /// A follower's clients' proposals, for the leader. Travels with term 0, unless `node` binds it to a term.
     Propose {
         /// Entries without term and index.
         payloads: Vec<Payload>,

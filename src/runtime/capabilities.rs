@@ -18,6 +18,10 @@ pub struct PeerCapabilities {
     pub forwards_no_token: bool,
     /// Whether the peer runs a release of Kontiki that skips the entries of quotas by prefix.
     pub lacks_quotas: bool,
+    /// Whether the peer takes proposals that are bound to a term.
+    pub takes_bound_proposals: bool,
+    /// The peer's `--leader-priority`.
+    pub leader_priority: i64,
 }
 
 impl PeerCapabilities {
@@ -30,6 +34,8 @@ impl PeerCapabilities {
         lacks_v2_store: false,
         forwards_no_token: false,
         lacks_quotas: false,
+        takes_bound_proposals: true,
+        leader_priority: 0,
     };
 }
 

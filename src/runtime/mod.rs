@@ -197,10 +197,9 @@ pub trait PeerNet: Clone + Send + Sync + 'static {
                 (false, true) => SnapshotForm::Rows,
                 (false, false) => SnapshotForm::EtcdDatabase,
             },
-            lacks_quotas: false,
             answers_calls: self.answers_calls(id),
             lacks_v2_store: self.lacks_v2_store(id),
-            forwards_no_token: false,
+            ..PeerCapabilities::default()
         }
     }
 
@@ -210,6 +209,15 @@ pub trait PeerNet: Clone + Send + Sync + 'static {
 
     /// Since when a peer is connected; None if it is not.
     fn active_since(&self, id: NodeId) -> Option<Instant>;
+
+    /// Whether a peer's process has ended: its streams have closed, and its port refuses. A [`PeerEvent::Unreachable`] comes when
+    /// this becomes true.
+    fn is_gone(&self, _id: NodeId) -> bool {
+        false
+    }
+
+    /// Sets the leader priority that the peers are sent. Called before any is added.
+    fn set_leader_priority(&self, _priority: i64) {}
 
     /// Asks a peer for something that only a leader can do. None if no answer came.
     fn ask(

@@ -15,6 +15,7 @@
 //! | `member` | one running member | `api`, `settings` |
 //! | `transport` | streams, queues and snapshots between members, without sockets | |
 //! | `peer` | the peer port, and `transport` on real sockets | `transport`, `api`, `net`, `metrics` |
+//! | `relay` | takes a sick member's calls to a healthy one | `member`, `peer`, `transport`, `api`, `net`, `metrics` |
 //! | `integrity` | the scrubber, and self-repair | `member`, `metrics` |
 //! | `backup` | the continuous backup with its stores, and `snap/db` | `integrity`, `member`, `metrics` |
 //! | `running` | a member together with `integrity` and `backup` | these three |
@@ -54,6 +55,8 @@ pub mod ports;
 pub mod process;
 #[cfg(not(fuzzing))]
 pub mod proxy;
+#[cfg(not(any(madsim, fuzzing)))]
+mod relay;
 mod running;
 pub mod settings;
 #[cfg(not(any(madsim, fuzzing)))]

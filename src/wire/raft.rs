@@ -69,6 +69,10 @@ const ENTRY_NORMAL: u64 = raftpb::EntryType::EntryNormal as u64;
 const ENTRY_CHANGE: u64 = raftpb::EntryType::EntryConfChange as u64;
 const ENTRY_CHANGE_V2: u64 = raftpb::EntryType::EntryConfChangeV2 as u64;
 
+/// Kontiki's own message type: proposals for the leader of one term. etcd and older releases ignore it. They would forward
+/// a `MsgProp` to a later leader.
+const MSG_BOUND_PROP: u64 = 100;
+
 /// The context of a vote after a leader has handed over its leadership. The text is etcd's.
 const CONTEXT_TRANSFER: &[u8] = b"CampaignTransfer";
 
@@ -327,6 +331,7 @@ impl From<&Message> for raftpb::Message {
 /// Fills `wire` with the fields of the body.
 fn body_to_wire(body: &Body, wire: raftpb::Message) -> raftpb::Message {
     use raftpb::MessageType as T;
+    let proposal = if wire.term == 0 { T::MsgProp as u64 } else { MSG_BOUND_PROP };
     let of = |kind: T| raftpb::Message { r#type: kind as u64, ..wire };
     match body {
         Body::Propose { payloads } => {
@@ -334,7 +339,7 @@ fn body_to_wire(body: &Body, wire: raftpb::Message) -> raftpb::Message {
                 let (kind, data) = payload_to_wire(payload);
                 raftpb::Entry { r#type: kind, data, ..Default::default() }
             });
-            raftpb::Message { entries: entries.collect(), ..of(T::MsgProp) }
+            raftpb::Message { r#type: proposal, entries: entries.collect(), ..of(T::MsgProp) }
         }
         Body::Append { prev, entries, commit } => raftpb::Message {
             log_term: prev.term.0,
@@ -413,7 +418,8 @@ fn body_from_wire(wire: raftpb::Message) -> Result<Body, WireError> {
         return Err(WireError::Local(wire.r#type));
     }
     let number = i32::try_from(wire.r#type).map_err(|_| unknown.clone())?;
-    let kind = T::try_from(number).map_err(|_| unknown)?;
+    let kind =
+        if wire.r#type == MSG_BOUND_PROP { T::MsgProp } else { T::try_from(number).map_err(|_| unknown)? };
     let at = LogId { term: term(wire.log_term)?, index: index(wire.index)? };
     match kind {
         T::MsgHup | T::MsgBeat | T::MsgUnreachable | T::MsgSnapStatus | T::MsgCheckQuorum => {

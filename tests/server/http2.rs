@@ -12,8 +12,9 @@ use kontiki::{
 use prost::Message;
 use support::{
     certs::Authority,
+    http::metric,
     server::{Member, Server},
-    wait::within,
+    wait::{until, within},
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -172,5 +173,55 @@ async fn a_stream_of_requests_may_be_longer_than_the_windows() {
         let responses =
             responses.into_inner().take(REQUESTS).map(|response| response.expect("a response").created);
         assert_eq!(within("all responses", responses.collect::<Vec<_>>()).await, [true; REQUESTS]);
+    }
+}
+
+const WATCH: &str = "/etcdserverpb.Watch/Watch";
+const WATCH_KEY_A: &[u8] = b"\n\x03\n\x01a";
+
+async fn until_canceled(server: &Server, count: f64) {
+    let series = r#"grpc_server_handled_total{grpc_code="Canceled",grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream"}"#;
+    until("the watches count as canceled", async || metric(server.url(), series).await == Some(count)).await;
+}
+
+#[tokio::test]
+async fn a_stream_ends_at_its_reset_or_its_deadline_and_is_no_failure() {
+    let server = Server::start().await;
+    let mut client = Client::connect(&Security::default(), server.url()).await;
+    client.send(&[call(1, WATCH, b""), frame(DATA, 0, 1, b"").repeat(200), message(1, 0, WATCH_KEY_A)]).await;
+    client.read_until(|client| client.messages(1) == 1).await;
+    client.send(&[frame(RST_STREAM, 0, 1, b"\0\0\0\x08")]).await;
+    until_canceled(&server, 1.0).await;
+    client.send(&[call(3, WATCH, b"\0\x0cgrpc-timeout\x04200m"), message(3, 0, WATCH_KEY_A)]).await;
+    until_canceled(&server, 2.0).await;
+}
+
+#[tokio::test]
+async fn the_keepalive_takes_any_frame_for_life_and_closes_a_full_socket() {
+    let server = Server::start_with(&["--grpc-keepalive-interval=1s", "--grpc-keepalive-timeout=3s"]).await;
+    for _ in 0..16 {
+        server.ctl().line("put a").stdin(vec![b'v'; 1 << 20]).succeed().await;
+    }
+    let mut client = Client::connect(&Security::default(), server.url()).await;
+    client.send(&[frame(SETTINGS, 0, 0, b"\0\x04\x10\0\0\0"), call(1, WATCH, b"")]).await;
+    // It never responds to the server's ping.
+    client.read_until(|client| client.pongs == 1).await;
+    for _ in 0..16 {
+        client.send(&[frame(WINDOW_UPDATE, 0, 0, b"\x01\0\0\0")]).await;
+        tokio::time::sleep(std::time::Duration::from_millis(250)).await;
+    }
+    until_canceled(&server, 0.0).await;
+    client.send(&[message(1, 0, b"\n\x05\n\x01a\x18\x01")]).await;
+    until_canceled(&server, 1.0).await;
+}
+
+#[tokio::test]
+async fn pings_have_no_limit_where_tls_shares_its_port_with_http() {
+    let server = Member::new().client_scheme("https").flag("--auto-tls").start().await;
+    let trusting = Security::new(["", "", ""], true, true).expect("no files are read");
+    let mut client = Client::connect(&trusting, server.url()).await;
+    for sent in 1..10 {
+        client.send(&[frame(PING, 0, 0, &[0; 8])]).await;
+        client.read_until(|client| client.pongs == sent).await;
     }
 }

@@ -73,6 +73,7 @@ const LAYERS: &[&str] = &[
     "server/member",
     "server/transport",
     "server/peer",
+    "server/relay",
     "server/integrity",
     "server/backup",
     "server/running",

@@ -199,6 +199,14 @@ impl Observer {
         });
     }
 
+    /// The links of a member report that the process of a peer has ended.
+    pub fn finds_gone(&self, member: NodeId, peer: NodeId) {
+        self.judge(member.0, |promises, _, _| {
+            promises.finds_gone(member.0, peer.0);
+            Ok(())
+        });
+    }
+
     /// An event is put into the inbox of the member `to`.
     pub fn comes(&self, to: NodeId, event: &PeerEvent) {
         let receive = |message: &Message| {

@@ -10,6 +10,7 @@ pub mod coverage;
 mod disaster;
 mod divergence;
 mod early_end;
+mod failover;
 mod forced;
 mod leaderless;
 mod liveness;
@@ -263,6 +264,8 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
             quiet::examine(world, plan).await;
         } else if nemesis.is_done() && !plan.changes_members() && slow_disks::are_in(world) {
             slow_disks::examine(world, plan).await;
+        } else if nemesis.is_done() && !plan.changes_members() && !lost.disturbs_elections(plan) {
+            failover::examine(world, plan).await;
         }
         return;
     }
@@ -336,6 +339,9 @@ async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micro
             }
             2..=7 => availability::stop_the_leader(world, plan).await,
             _ if quiet::is_in(world, plan) => quiet::examine(world, plan).await,
+            _ if world.bucket().is_none() && !lost.disturbs_elections(plan) => {
+                failover::examine(world, plan).await
+            }
             _ => archive::lose_all_disks(world, plan).await,
         }
     }

@@ -264,6 +264,14 @@ impl PeerNet for Peers {
         (now().since(last) <= SILENCE_MS_MAX).then_some(first)
     }
 
+    /// Datagrams are never refused.
+    fn is_gone(&self, _: NodeId) -> bool {
+        false
+    }
+
+    /// These members have no such option.
+    fn set_leader_priority(&self, _: i64) {}
+
     async fn ask(&self, id: NodeId, question: Question) -> Option<Result<PeerAnswer, Refusal>> {
         self.port.call(self.address_of(id)?, Request::Forwarded(question)).await
     }

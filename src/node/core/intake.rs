@@ -46,6 +46,9 @@ impl<W> Node<W> {
 
     /// Gives raft a peer's proposals. If nobody can take them now, they wait until `deadline`.
     pub(super) fn propose_for_peer(&mut self, message: Message, deadline: Instant) {
+        if self.is_for_other_leader(&message) {
+            return;
+        }
         let changes = matches!(&message.body, Body::Propose { payloads }
             if payloads.iter().any(|payload| matches!(payload, Payload::Change(_))));
         let from_member = self.raft.configuration().contains(message.from);
@@ -73,18 +76,23 @@ impl<W> Node<W> {
         while !self.unproposed.is_empty() {
             let count = self.proposed_together();
             let payloads = self.unproposed.iter().take(count).map(|(_, payload)| payload.clone()).collect();
-            if self.raft.step(Input::Propose(payloads)).is_err() {
+            let Ok(bound) = self.propose_own(payloads) else {
                 self.forget_expired();
                 break;
+            };
+            for (id, payload) in self.unproposed.drain(..count) {
+                if let Some(term) = bound {
+                    self.proposals.bind(id, term, payload);
+                }
             }
-            self.unproposed.drain(..count);
         }
         while let Some((id, payload)) = self.unproposed_changes.front().cloned() {
             if self.defers_own_removal(&payload) {
                 break;
             }
-            match self.raft.step(Input::Propose(vec![payload])) {
-                Ok(()) => {}
+            match self.propose_own(vec![payload.clone()]) {
+                Ok(Some(term)) => self.proposals.bind(id, term, payload),
+                Ok(None) => {}
                 // It would be refused at any time, so the changes behind it need not wait.
                 Err(StepError::ChangeIllegal(_)) => {
                     if let Some(waiter) = self.proposals.take(id) {

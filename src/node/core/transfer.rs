@@ -58,14 +58,17 @@ impl<W> Node<W> {
         self.raft.committed_in_term() && self.led_since.is_some_and(settled)
     }
 
-    /// Of the other voters that the log is being replicated to, the one that has most of it. None on a follower.
+    /// Of the other voters that the log is being replicated to, the one with the highest priority, and then with most of
+    /// the log. None on a follower.
     fn best_transferee(&self) -> Option<NodeId> {
         let peers = self.raft.peers().into_iter().filter(|(id, peer)| {
             *id != self.raft.id()
                 && self.raft.configuration().is_voter(*id)
                 && peer.state == PeerState::Replicate
         });
-        peers.max_by_key(|(_, peer)| (peer.matched, peer.recent_active)).map(|(id, _)| id)
+        peers
+            .max_by_key(|(id, peer)| (self.raft.priority(*id), peer.matched, peer.recent_active))
+            .map(|(id, _)| id)
     }
 }
 

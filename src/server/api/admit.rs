@@ -3,7 +3,9 @@
 
 use std::future::Future;
 
-use tonic::{codegen::http::HeaderValue, metadata::MetadataMap};
+use futures_util::future::OptionFuture;
+use tokio::sync::watch;
+use tonic::{Request, codegen::http::HeaderValue, metadata::MetadataMap};
 
 use super::{MemberApi, Stage, observe::stages};
 use crate::error::Refusal;
@@ -55,7 +57,7 @@ pub(super) fn wants_leader(metadata: &MetadataMap) -> bool {
 pub(super) fn cut<M: MemberApi>(
     member: &M,
     wants_leader: bool,
-) -> impl Future<Output = Refusal> + Send + 'static {
+) -> impl Future<Output = Refusal> + Send + use<M> {
     let member = member.clone();
     async move {
         let mut leader = member.leader().clone();
@@ -72,5 +74,34 @@ pub(super) fn cut<M: MemberApi>(
                 () = lost => return Refusal::NoLeader,
             }
         }
+    }
+}
+
+/// The extension of a request whose client another member has found to be a user.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Vouched;
+
+/// The extension of a stream that ends when its member has been sick for so long that its client had better open it again.
+#[derive(Clone, Debug)]
+pub(crate) struct Evictions(pub watch::Receiver<()>);
+
+impl Evictions {
+    /// Waits for the next eviction.
+    pub(super) async fn next(mut self) {
+        if self.0.changed().await.is_err() {
+            std::future::pending().await
+        }
+    }
+}
+
+/// [`cut`] for a stream that may also be evicted.
+pub(super) fn cut_or_evicted<M: MemberApi, T>(
+    member: &M,
+    request: &Request<T>,
+) -> impl Future<Output = Refusal> + Send + use<M, T> {
+    let cut = cut(member, wants_leader(request.metadata()));
+    let evicted = OptionFuture::from(request.extensions().get().cloned().map(Evictions::next));
+    async move {
+        tokio::select! { biased; refusal = cut => refusal, Some(()) = evicted => Refusal::Timeout }
     }
 }

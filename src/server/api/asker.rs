@@ -104,7 +104,7 @@ impl Connection {
     }
 
     /// Tells connections apart while they exist. The order of ids means nothing.
-    pub(super) fn id(&self) -> usize {
+    pub(crate) fn id(&self) -> usize {
         Arc::as_ptr(&self.0).addr()
     }
 

@@ -30,10 +30,10 @@ use crate::{
 pub(crate) use admit::OnLearner;
 
 /// The metadata keys that may hold a token: etcd's, and the one that the JSON gateway passes on.
-const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
+pub(super) const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
 
 /// The metadata key by which etcd recognizes requests from grpc-gateway.
-const GATEWAY_KEY: &str = "grpcgateway-accept";
+pub(super) const GATEWAY_KEY: &str = "grpcgateway-accept";
 
 /// The common name in the certificate that a client's connection has proved. The listener puts it into a request's
 /// extensions, but only if it asks for certificates and checks them (`--client-cert-auth`). If the request has a

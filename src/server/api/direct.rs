@@ -105,7 +105,7 @@ pub(crate) type Answering = BoxFuture<'static, Result<http::Response<Body>, std:
 /// A method of [`Api`] that takes one message and returns one.
 type Handler<M, Q, A> = for<'a> fn(&'a Api<M>, Request<Q>) -> BoxFuture<'a, Result<Response<A>, Status>>;
 
-type Route<M, B> = fn(Arc<Api<M>>, http::Request<Metered<B>>) -> Answering;
+pub(super) type Route<M, B> = fn(Arc<Api<M>>, http::Request<Metered<B>>) -> Answering;
 
 /// What serves a request. None leaves it to tonic, which also refuses an unknown compression.
 pub(super) fn route<M: MemberApi, B: Incoming>(request: &http::Request<B>) -> Option<Route<M, B>> {

@@ -10,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use tokio::time::Instant;
 use tonic::{
     Code, Status,
@@ -21,6 +22,7 @@ use tracing::Level;
 
 use super::{
     Api, Connection, MemberApi, PerConnection,
+    detour::{self, Relay, Relayed, Repeat},
     direct::{self, ACCEPTED, Answering},
     error,
     health::{self, Serving},
@@ -32,6 +34,7 @@ use super::{
         spans::{self, Spans},
     },
     upload::{Reserved, Upload},
+    wait_queue::Joined,
 };
 use crate::wire::{
     etcdserverpb::{
@@ -49,6 +52,7 @@ pub struct Grpc<M> {
     api: Arc<Api<M>>,
     spans: Option<Arc<Spans>>,
     own: Option<Arc<dyn OwnServices>>,
+    relay: Option<Arc<dyn Relay>>,
     account: Arc<Account>,
 }
 
@@ -67,7 +71,13 @@ impl<M: MemberApi> Grpc<M> {
     /// The same, with traces of requests.
     pub fn with_spans(member: M, spans: Option<Arc<Spans>>) -> Self {
         let account = Account::new(Arc::new(Accounts::new()), None);
-        Self { api: Arc::new(Api { sends_remainders: true, ..Api::new(member) }), spans, own: None, account }
+        Self {
+            api: Arc::new(Api { sends_remainders: true, ..Api::new(member) }),
+            spans,
+            own: None,
+            relay: None,
+            account,
+        }
     }
 
     /// What the clients of these services have asked for.
@@ -79,6 +89,12 @@ impl<M: MemberApi> Grpc<M> {
     #[cfg(not(fuzzing))]
     pub(crate) fn with_own(self, own: Arc<dyn OwnServices>) -> Self {
         Self { own: Some(own), ..self }
+    }
+
+    /// Relays calls while the member is sick.
+    #[cfg(not(fuzzing))]
+    pub(crate) fn with_relay(self, relay: Arc<dyn Relay>) -> Self {
+        Self { relay: Some(relay), ..self }
     }
 
     /// The memory for requests and answers, which other APIs of the member share.
@@ -109,6 +125,7 @@ impl<M: MemberApi> PerConnection for Grpc<M> {
             api: Arc::new(self.api.over(connection)),
             spans: self.spans.clone(),
             own: self.own.clone(),
+            relay: self.relay.clone(),
             account,
         }
     }
@@ -156,21 +173,82 @@ where
             .is_none()
             .then(|| Upload::new(budget.clone(), connection.clone()));
         let request = request.map(|body| Metered::new(body, taken.clone(), intake, upload, counting));
-        let api = Arc::clone(&self.api);
-        let inner = match route {
-            Some(route) => route(api, request),
-            _ if let Some(own) = self.own.as_ref().filter(|_| service.starts_with(OWN)) => {
-                let mut request = request.map(Body::new);
-                request.extensions_mut().insert(connection.clone());
-                Arc::clone(own).serve(service, request).unwrap_or_else(|| unknown(service))
-            }
-            _ => by_tonic(api, request),
-        };
+        let (inner, repeat) = self.dispatch(route, (service, method), request, &taken);
         // Others wait for an event, or go on for as long as the client likes. Kontiki's own services wait for members that
         // hang, and would push the requests that an operator looks for out of the list.
         let one_answer = intake == Intake::InTurn && !service.starts_with(OWN);
         let expected = if one_answer { member.limits().slow_request } else { Duration::MAX };
-        Answer { inner, taken, tab, traced, uri, message_bytes_max, started, expected }
+        Answer { inner, repeat, taken, tab, traced, uri, message_bytes_max, started, expected }
+    }
+}
+
+impl<M: MemberApi> Grpc<M> {
+    /// Serves a request here, or has the relay take it.
+    fn dispatch<B: direct::Incoming>(
+        &self,
+        route: Option<direct::Route<M, B>>,
+        (service, method): (&str, &str),
+        mut request: http::Request<Metered<B>>,
+        taken: &Arc<Taken>,
+    ) -> (Answering, Option<Repeat>) {
+        static HAS_LEADER: http::HeaderName = http::HeaderName::from_static("hasleader");
+        let Some(relay) = &self.relay else { return (self.serve_here(route, service, request), None) };
+        let is_first_hop = request.extensions().get::<Relayed>().is_none();
+        let is_stream = matches!(method, "Watch" | "Observe" | "LeaseKeepAlive");
+        if is_first_hop && relay.takes(service) && (!is_stream || relay.takes_streams()) {
+            if detour::is_about_cluster(service) {
+                return (relay.forward(&self.api.connection, request.map(Body::new)), None);
+            }
+            if (service, method) == ("etcdserverpb.Maintenance", "Status") {
+                let (api, repeat) = (Arc::clone(&self.api), Repeat::of(relay, &request));
+                return (repeat.vouch(&self.api.connection, request, |request| by_tonic(api, request)), None);
+            }
+        }
+        let wants_leader = request.headers().contains_key(&HAS_LEADER);
+        if is_stream && !is_first_hop {
+            request.extensions_mut().insert(relay.recalls());
+        } else if is_stream && (method != "LeaseKeepAlive" || wants_leader) {
+            // Other renewals need no new stream: they go through the stand-in.
+            request.extensions_mut().insert(relay.evictions());
+        }
+        let is_repeatable = is_first_hop && matches!(method, "Range" | "Txn" | "Lock" | "Campaign");
+        let mut repeat = is_repeatable.then(|| Repeat::of(relay, &request));
+        let wait = repeat.take_if(|_| service != KV).map(|repeat| {
+            (
+                repeat,
+                request.uri().clone(),
+                request.extensions_mut().get_or_insert_default::<Joined>().clone(),
+            )
+        });
+        let mut answer = self.serve_here(route, service, request);
+        if wants_leader && let Some(election) = relay.election() {
+            answer = election.then(|()| answer).boxed();
+        }
+        if let Some((repeat, uri, joined)) = wait {
+            answer = repeat.wait(uri, Arc::clone(taken), joined, answer);
+        }
+        (answer, repeat)
+    }
+
+    fn serve_here<B: direct::Incoming>(
+        &self,
+        route: Option<direct::Route<M, B>>,
+        service: &str,
+        request: http::Request<Metered<B>>,
+    ) -> Answering {
+        let api = Arc::clone(&self.api);
+        match route {
+            Some(route) => route(api, request),
+            _ if let Some(own) = self.own.as_ref().filter(|_| service.starts_with(OWN)) => {
+                let mut request = request.map(Body::new);
+                request.extensions_mut().insert(api.connection.clone());
+                Arc::clone(own).serve(service, request).unwrap_or_else(|| unknown(service))
+            }
+            _ if service == "grpc.health.v1.Health" => {
+                by_health(Serving { member: api.member.clone(), relay: self.relay.clone() }, request)
+            }
+            _ => by_tonic(api, request),
+        }
     }
 }
 
@@ -205,11 +283,18 @@ where
         ("etcdserverpb.Auth", _) => serve!(AuthServer, api, request, message_bytes_max),
         ("v3lockpb.Lock", _) => serve!(LockServer, api, request, message_bytes_max),
         ("v3electionpb.Election", _) => serve!(ElectionServer, api, request, message_bytes_max),
-        ("grpc.health.v1.Health", "List") => health::list(request, message_bytes_max),
-        ("grpc.health.v1.Health", _) => {
-            serve!(HealthServer, Arc::new(Serving { member: api.member.clone() }), request, message_bytes_max)
-        }
         (service, _) => unknown(service),
+    }
+}
+
+fn by_health<M: MemberApi>(
+    health: Serving<M>,
+    request: http::Request<Metered<impl direct::Incoming>>,
+) -> Answering {
+    let message_bytes_max = health.member.limits().message_bytes_max();
+    match split(request.uri().path()) {
+        (_, "List") => health::list(request, health.status(), message_bytes_max),
+        _ => serve!(HealthServer, Arc::new(health), request, message_bytes_max),
     }
 }
 
@@ -221,6 +306,8 @@ fn unknown(service: &str) -> Answering {
 /// A handler's answer, or tonic's own error with etcd's text.
 pub struct Answer {
     inner: Answering,
+    /// Set for a call that may be a read.
+    repeat: Option<Repeat>,
     /// Holds the request's memory and place until it has been answered.
     taken: Arc<Taken>,
     /// None once the request is in the accounts.
@@ -240,6 +327,14 @@ impl Future for Answer {
         let Self { inner, tab, .. } = &mut *self;
         let tab = tab.as_mut().expect("a response is polled after it was ready");
         let Ok(mut response) = ready!(tab.collect(|| inner.as_mut().poll(cx)));
+        // A status among the headers means that there is no message: a handler or tonic refused the request.
+        let status = Status::from_header_map(response.headers());
+        if status.as_ref().is_some_and(|status| status.code() == Code::Unavailable)
+            && let Some(relayed) = self.repeat.take().and_then(|repeat| repeat.read(&self.uri, &self.taken))
+        {
+            self.inner = relayed;
+            return self.poll(cx);
+        }
         if let Some(traced) = self.traced.take() {
             response = traced.end_with(response);
         }
@@ -248,8 +343,6 @@ impl Future for Answer {
         if took > self.expected || tracing::enabled!(Level::DEBUG) {
             log_stats(self.uri.path(), &self.taken, took, self.expected, &response);
         }
-        // A status among the headers means that there is no message: a handler or tonic refused the request.
-        let status = Status::from_header_map(response.headers());
         let uncounted = self.settle(ended, status.as_ref().map_or(Code::Ok, Status::code));
         if let Some(status) = status {
             let reworded = if status.code() == Code::Unimplemented && status.message().is_empty() {

@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     Api, Header, MemberApi, WatchStream,
-    admit::{cut, wants_leader},
+    admit::cut_or_evicted,
     client::{Client, Credentials, OnLearner},
     convert, error,
     wait_queue::{self, Claim, Place},
@@ -31,12 +31,14 @@ impl<M: MemberApi> Election for Api<M> {
         request: Request<pb::CampaignRequest>,
     ) -> Result<Response<pb::CampaignResponse>, Status> {
         let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
+        let joined = request.extensions().get().cloned().unwrap_or_default();
         let pb::CampaignRequest { name, lease, value } = request.into_inner();
         let claim = Claim {
             name: name.clone(),
             lease: LeaseId(lease),
             value,
             overwrite: true,
+            joined,
             lost: Refusal::NotElected,
         };
         let acquired = wait_queue::acquire(&client, claim).await?;
@@ -84,7 +86,7 @@ impl<M: MemberApi> Election for Api<M> {
         request: Request<pb::LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
-        let cut = cut(&self.member, wants_leader(request.metadata()));
+        let cut = cut_or_evicted(&self.member, &request);
         let leaders = observe(self.member.clone(), client.credentials(), request.into_inner().name, cut);
         Ok(Response::new(leaders.boxed()))
     }

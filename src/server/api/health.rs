@@ -1,8 +1,8 @@
-//! gRPC's health service. It knows only the server as a whole, which is always serving.
+//! gRPC's health service. It knows only the server as a whole.
 
-use std::{collections::BTreeMap, convert::Infallible, future::ready};
+use std::{collections::BTreeMap, convert::Infallible, future::ready, sync::Arc, time::Duration};
 
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::{BoxStream, StreamExt};
 use tonic::{
     Request, Response, Status,
     body::Body,
@@ -14,15 +14,25 @@ use tonic_health::pb::{
 };
 use tonic_prost::ProstCodec;
 
-use super::{MemberApi, admit::cut};
+use super::{MemberApi, admit::cut, detour::Relay};
 
 #[derive(Clone, Debug)]
 pub(super) struct Serving<M> {
     pub member: M,
+    pub relay: Option<Arc<dyn Relay>>,
 }
 
-fn health_of(service: &str) -> Option<ServingStatus> {
-    service.is_empty().then_some(ServingStatus::Serving)
+/// How often a watch of the health looks for a change.
+const WATCH_PERIOD: Duration = Duration::from_millis(250);
+
+impl<M> Serving<M> {
+    pub fn status(&self) -> ServingStatus {
+        if self.relay.as_ref().is_none_or(|relay| relay.is_serving()) {
+            ServingStatus::Serving
+        } else {
+            ServingStatus::NotServing
+        }
+    }
 }
 
 #[tonic::async_trait]
@@ -31,9 +41,10 @@ impl<M: MemberApi> Health for Serving<M> {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
-        let status =
-            health_of(&request.get_ref().service).ok_or_else(|| Status::not_found("unknown service"))?;
-        Ok(Response::new(HealthCheckResponse { status: status as i32 }))
+        if !request.get_ref().service.is_empty() {
+            return Err(Status::not_found("unknown service"));
+        }
+        Ok(Response::new(HealthCheckResponse { status: self.status() as i32 }))
     }
 
     type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
@@ -42,10 +53,17 @@ impl<M: MemberApi> Health for Serving<M> {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let status = health_of(&request.get_ref().service).unwrap_or(ServingStatus::ServiceUnknown);
-        let first = HealthCheckResponse { status: status as i32 };
-        let stopped = cut(&self.member, false);
-        let statuses = stream::iter([Ok(first)]).chain(stream::pending()).take_until(stopped);
+        let (health, is_known) = (self.clone(), request.get_ref().service.is_empty());
+        let statuses = async_stream::stream! {
+            loop {
+                let status = if is_known { health.status() } else { ServingStatus::ServiceUnknown };
+                yield Ok(HealthCheckResponse { status: status as i32 });
+                while !is_known || health.status() == status {
+                    health.member.sleep(WATCH_PERIOD).await;
+                }
+            }
+        };
+        let statuses = statuses.take_until(cut(&self.member, false));
         Ok(Response::new(statuses.boxed()))
     }
 }
@@ -60,14 +78,15 @@ struct HealthListResponse {
 /// Serves `List`, which the service of `tonic-health` lacks.
 pub(super) fn list<B>(
     request: http::Request<B>,
+    status: ServingStatus,
     message_bytes_max: usize,
 ) -> BoxFuture<http::Response<Body>, Infallible>
 where
     B: HttpBody + Send + 'static,
     B::Error: Into<StdError> + Send + 'static,
 {
-    let handler = tower::service_fn(|_: Request<()>| {
-        let serving = HealthCheckResponse { status: ServingStatus::Serving as i32 };
+    let handler = tower::service_fn(move |_: Request<()>| {
+        let serving = HealthCheckResponse { status: status as i32 };
         let statuses = BTreeMap::from([(String::new(), serving)]);
         ready(Ok::<_, Status>(Response::new(HealthListResponse { statuses })))
     });

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     Api, MemberApi,
-    admit::{cut, wants_leader},
+    admit::cut_or_evicted,
     client::{Client, Credentials, OnLearner},
     convert, error,
     observe::notes,
@@ -119,7 +119,7 @@ impl<M: MemberApi> Api<M> {
         R: Stream<Item = Result<pb::LeaseKeepAliveRequest, Status>> + Send + Unpin + 'static,
     {
         let credentials = Client::admit(&self.member, &request, OnLearner::Refuse)?.credentials();
-        let cut = cut(&self.member, wants_leader(request.metadata()));
+        let cut = cut_or_evicted(&self.member, &request);
         let answers = keep_alives(self.member.clone(), credentials, request.into_inner(), cut);
         Ok(Response::new(answers.boxed()))
     }

@@ -20,12 +20,14 @@ use crate::{
 impl<M: MemberApi> Lock for Api<M> {
     async fn lock(&self, request: Request<pb::LockRequest>) -> Result<Response<pb::LockResponse>, Status> {
         let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
+        let joined = request.extensions().get().cloned().unwrap_or_default();
         let pb::LockRequest { name, lease } = request.into_inner();
         let claim = Claim {
             name,
             lease: LeaseId(lease),
             value: bytes::Bytes::new(),
             overwrite: false,
+            joined,
             lost: Refusal::SessionExpired,
         };
         let acquired = wait_queue::acquire(&client, claim).await?;

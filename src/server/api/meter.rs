@@ -49,6 +49,10 @@ impl Taken {
         Arc::new(Self { connection, memory: OnceLock::new(), first: OnceLock::new(), place: OnceLock::new() })
     }
 
+    pub fn connection(&self) -> &Connection {
+        &self.connection
+    }
+
     /// Where the client is.
     pub fn remote(&self) -> Option<SocketAddr> {
         self.connection.remote()

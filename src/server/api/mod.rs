@@ -26,6 +26,8 @@ pub(super) mod client;
 mod cluster;
 pub(super) mod convert;
 #[cfg(not(madsim))]
+mod detour;
+#[cfg(not(madsim))]
 mod direct;
 #[cfg(not(madsim))]
 mod edge;
@@ -55,6 +57,7 @@ mod v2v3;
 pub(crate) mod version;
 mod wait_queue;
 mod watch;
+mod watch_eviction;
 mod watch_stream;
 
 pub use asker::*;
@@ -77,8 +80,11 @@ pub use crate::deprecated::api::*;
 
 use std::sync::Arc;
 
+#[cfg(not(any(madsim, fuzzing)))]
+pub(crate) use self::{admit::Evictions, detour::Relay};
 #[cfg(not(madsim))]
 pub(crate) use self::{
+    detour::Relayed,
     direct::Answering,
     encode::PIECE_BYTES,
     stall::watch_for_stall,

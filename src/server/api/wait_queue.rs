@@ -32,7 +32,11 @@
 //!
 //! Counting the calls instead would need no timeout, but a call on a member that crashed would count for ever.
 
-use std::{convert::Infallible, time::Duration};
+use std::{
+    convert::Infallible,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -232,7 +236,12 @@ pub(super) struct Claim {
     pub overwrite: bool,
     /// The refusal for a client that loses its place while it waits.
     pub lost: Refusal,
+    pub joined: Joined,
 }
+
+/// The extension of a request. It is set once the call has a place under the client's own lease: from then on the call creates no key.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Joined(pub Arc<OnceLock<()>>);
 
 /// Waits until the claim is the first in its queue. Dropping this future gives up the place.
 pub(super) async fn acquire<M: MemberApi>(client: &Client<'_, M>, claim: Claim) -> Result<Acquired, Status> {
@@ -252,6 +261,9 @@ async fn attend<M: MemberApi>(member: M, credentials: Credentials, claim: Claim,
         Err(refusal) => return drop(answer.send(Err(client.explain(without_code(refusal))))),
     };
     let (own_lease, lease) = (claim.lease == LeaseId(0), waiter.place.lease);
+    if !own_lease {
+        claim.joined.0.get_or_init(|| ());
+    }
     let kept =
         async { if own_lease { keep_session(&member, lease).await } else { std::future::pending().await } };
     let outcome = tokio::select! {

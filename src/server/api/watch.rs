@@ -12,10 +12,11 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     Api, MemberApi, Timer, WatchClient, WatchInput, WatchStream, Work,
-    admit::{cut, wants_leader},
+    admit::{Evictions, cut, wants_leader},
     client::{Client, Credentials, OnLearner},
     convert, error,
     observe::notes,
+    watch_eviction::evictable,
 };
 use crate::{
     error::Refusal,
@@ -52,11 +53,18 @@ impl<M: MemberApi> Api<M> {
     {
         let credentials = Client::admit(&self.member, &request, OnLearner::Refuse)?.credentials();
         let cut = cut(&self.member, wants_leader(request.metadata()));
+        let evictions = request.extensions().get::<Evictions>().cloned();
         let watches = self.member.open_watch().await?;
         if let Some(client) = request.extensions().get::<Arc<WatchClient>>() {
             watches.client.get_or_init(|| client.clone());
         }
-        Ok(Response::new(serve(self.member.clone(), credentials, watches, request.into_inner(), cut).boxed()))
+        let (member, requests) = (self.member.clone(), request.into_inner());
+        Ok(Response::new(match evictions {
+            Some(evictions) => evictable(member.clone(), evictions, requests, |requests| {
+                serve(member, credentials, watches, requests, cut)
+            }),
+            None => serve(member, credentials, watches, requests.boxed(), cut).boxed(),
+        }))
     }
 }
 
@@ -118,6 +126,11 @@ where
                         if let WatchRequest::Create(create) = &request {
                             match client.authorize_watch(&watches, &create.range).await {
                                 Ok(is_authenticated) => predates_auth |= !is_authenticated,
+                                // A refused watch is over for good, while an ended stream is opened again.
+                                Err(Refusal::Timeout) => {
+                                    yield Err(Refusal::Timeout.into());
+                                    return;
+                                }
                                 Err(refusal) => request = refused(&refusal),
                             }
                         }

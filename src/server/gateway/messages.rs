@@ -1,6 +1,6 @@
 //! Converts requests from JSON objects to gRPC frames.
 
-use std::{fmt::Display, time::Duration};
+use std::fmt::Display;
 
 use axum::body::Body;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -129,26 +129,12 @@ impl Asked {
 pub(super) struct Deadline(Option<Instant>);
 
 impl Deadline {
-    /// Reads the header: a number of at most eight digits, and a unit, as in `500m`.
+    /// Reads the header.
     pub fn of(headers: &HeaderMap) -> Result<Self, Status> {
         let Some(text) = headers.get("grpc-timeout") else { return Ok(Self::default()) };
         let text = String::from_utf8_lossy(text.as_bytes());
-        let timeout = || {
-            let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-            let number: u32 = number.parse().ok().filter(|_| number.len() <= 8)?;
-            let unit = match unit {
-                "H" => Duration::from_secs(3600),
-                "M" => Duration::from_secs(60),
-                "S" => Duration::from_secs(1),
-                "m" => Duration::from_millis(1),
-                "u" => Duration::from_micros(1),
-                "n" => Duration::from_nanos(1),
-                _ => return None,
-            };
-            Some(unit * number)
-        };
-        let timeout =
-            timeout().ok_or_else(|| Status::invalid_argument(format!("invalid grpc-timeout: {text}")))?;
+        let timeout = crate::server::net::http2::timeout::parse(&text)
+            .ok_or_else(|| Status::invalid_argument(format!("invalid grpc-timeout: {text}")))?;
         Ok(Self(Some(Instant::now() + timeout)))
     }
 

@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
 
@@ -32,7 +32,7 @@ use crate::{
     mvcc::{self, RangeRequest},
     node::{Answer, Condition, Event, Lead, Request},
     raft::Raft,
-    runtime::Runtime,
+    runtime::{PeerNet as _, Runtime},
     server::{
         api::{Header, LogLimit, Pool},
         settings::Settings,
@@ -104,6 +104,12 @@ pub(super) struct Facts {
     /// The leader, for clients. The channel closes when this member is rejected as removed, which ends their streams.
     pub leader_seen: watch::Receiver<Option<NodeId>>,
     leader_for_clients: Mutex<Option<watch::Sender<Option<NodeId>>>>,
+    /// While there is no leader: when the last one was lost.
+    pub had_leader_at: AtomicU64,
+    /// The member to which this one relays its clients' requests.
+    pub stand_in: watch::Sender<Option<NodeId>>,
+    /// Set while the requests that wait here would be served at once by the stand-in.
+    pub times_out_early: AtomicBool,
     /// The members that have rejected this one as removed, once they are enough.
     pub removed_by: OnceLock<BTreeSet<NodeId>>,
     /// The index of an entry that the current leader sent and this member can't take; 0 if there is none.
@@ -129,6 +135,9 @@ impl Facts {
             leader: watch::Sender::new(None),
             leader_seen,
             leader_for_clients: Mutex::new(Some(leader_for_clients)),
+            had_leader_at: AtomicU64::new(0),
+            stand_in: watch::Sender::new(None),
+            times_out_early: AtomicBool::new(false),
             removed_by: OnceLock::new(),
             rejected: AtomicU64::new(0),
             compacted: watch::Sender::new(Revision(0)),
@@ -243,6 +252,26 @@ impl<R: Runtime> Shared<R> {
     /// Whether a CORRUPT alarm names this member.
     pub fn is_accused(&self) -> bool {
         self.facts.view().alarms.contains(&Alarm { member: self.me, kind: AlarmKind::Corrupt })
+    }
+
+    /// The leader priorities other than 0. There are none during a CORRUPT alarm, which decides who must not lead.
+    pub fn leader_priorities(&self) -> BTreeMap<NodeId, i64> {
+        let view = self.facts.view();
+        if view.alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) {
+            return BTreeMap::new();
+        }
+        let of = |id| {
+            if id == self.me {
+                self.settings.leader_priority
+            } else {
+                self.peers.capabilities(id).leader_priority
+            }
+        };
+        view.roster
+            .voters()
+            .map(|voter| (voter.id, of(voter.id)))
+            .filter(|(_, priority)| *priority != 0)
+            .collect()
     }
 
     /// The command that publishes this member's name and client URLs.

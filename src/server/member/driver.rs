@@ -13,7 +13,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -57,6 +57,8 @@ pub(crate) struct Core<R: Runtime> {
     turned_away_by: BTreeSet<NodeId>,
     /// Set once the member must neither vote nor acknowledge. The node gets no event from then on.
     is_out: bool,
+    /// The latest term whose leader the node knows the capabilities of.
+    introduced: Term,
 }
 
 /// The core, and the workers' reports that it has not handled yet.
@@ -194,6 +196,7 @@ impl<R: Runtime> Core<R> {
             unfit: Index(0),
             turned_away_by: BTreeSet::new(),
             is_out: false,
+            introduced: Term(0),
         }
     }
 
@@ -234,7 +237,12 @@ impl<R: Runtime> Core<R> {
         }
         self.is_out |= self.shared.gives_way();
         self.detect_etcd_members();
+        self.node.set_priorities(self.shared.leader_priorities());
         self.node.step(Event::Tick(now));
+        self.check_leader();
+        if self.shared.facts.times_out_early.load(Relaxed) {
+            self.node.time_out_early();
+        }
         drop(self.shared.hub.send(HubJob::Tick(now)));
         if self.node.state_hashes_agree() {
             self.shared.stats.checked.state_hash.set(self.clock.unix_millis() / 1000);
@@ -253,6 +261,24 @@ impl<R: Runtime> Core<R> {
         }
     }
 
+    /// Reports to the node whether the leader's process has ended.
+    fn check_leader(&mut self) {
+        let Shared { me, peers, .. } = &*self.shared;
+        if self.node.raft().leader().is_some_and(|leader| leader != *me && peers.is_gone(leader)) {
+            self.node.leader_gone();
+        }
+    }
+
+    /// Reports to the node what a new leader can do, before anything is proposed to it.
+    fn introduce_leader(&mut self) {
+        let (term, Some(leader)) = (self.node.raft().term(), self.node.raft().leader()) else { return };
+        if std::mem::replace(&mut self.introduced, term) != term
+            && self.shared.peers.capabilities(leader).takes_bound_proposals
+        {
+            self.node.leader_takes_bound_proposals();
+        }
+    }
+
     fn peer_event(&mut self, event: PeerEvent) {
         let last = self.node.raft().last().index;
         match event {
@@ -266,7 +292,10 @@ impl<R: Runtime> Core<R> {
                 self.lost_entries(from, last, commit);
             }
             PeerEvent::Message(message) => self.node.step(Event::Message(message)),
-            PeerEvent::Unreachable(peer) => self.node.step(Event::Unreachable(peer)),
+            PeerEvent::Unreachable(peer) => {
+                self.node.step(Event::Unreachable(peer));
+                self.check_leader();
+            }
             PeerEvent::SnapshotSent { to, ok } => {
                 drop(self.shared.maintenance.send(MaintenanceJob::Sent(to)));
                 self.node.step(Event::SnapshotSent { to, ok });
@@ -286,6 +315,7 @@ impl<R: Runtime> Core<R> {
     }
 
     fn flush(&mut self) {
+        self.introduce_leader();
         // Carrying out an effect may give the node new effects at once.
         loop {
             let effects = self.node.poll();
@@ -342,6 +372,9 @@ impl<R: Runtime> Core<R> {
                 let before = *self.shared.facts.leader.borrow();
                 let changed = lead.leader.is_some() && lead.leader != before;
                 self.shared.stats.leader_changes.add(changed.into());
+                if before.is_some() {
+                    self.shared.facts.had_leader_at.store(self.clock.now().0, Relaxed);
+                }
                 self.shared.facts.note_lead(lead);
             }
         }

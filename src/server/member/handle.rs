@@ -3,14 +3,16 @@
 mod features;
 mod promotion;
 mod removal;
+mod renewals;
+mod stand_in;
 mod tokens;
 
 pub(crate) use features::WeakHandle;
 
-use std::{collections::BTreeMap, future::Future, sync::Arc, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, future::try_join_all, stream::BoxStream};
+use futures_util::{StreamExt as _, stream::BoxStream};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{
@@ -69,8 +71,8 @@ impl<R: Runtime> Handle<R> {
         self.shared.integrity.clone().respond(self.clone(), request).await
     }
 
-    /// Called before a stop. A leader transfers its leadership to the voter that has been connected the longest, so
-    /// that the cluster does not have to wait for an election.
+    /// Called before a stop. A leader transfers its leadership to the voter with the highest priority that has been
+    /// connected the longest, so that the cluster does not have to wait for an election.
     pub async fn hand_over(&self) {
         let shared = &self.shared;
         let me = shared.me;
@@ -79,8 +81,10 @@ impl<R: Runtime> Handle<R> {
         }
         let view = shared.facts.view();
         let voters = view.roster.voters().map(|m| m.id).filter(|id| *id != me);
-        let transferee = voters.filter_map(|id| Some((shared.peers.active_since(id)?, id))).min();
-        if let Some((_, transferee)) = transferee {
+        let priority = |id| Reverse(shared.peers.capabilities(id).leader_priority);
+        let transferee =
+            voters.filter_map(|id| Some((priority(id), shared.peers.active_since(id)?, id))).min();
+        if let Some((.., transferee)) = transferee {
             let transfer = shared.ask(|waiter| Request::Transfer { to: transferee, waiter });
             // If the transfer fails, the others hold an election.
             tokio::select! { biased; _ = transfer => {}, () = api::MemberApi::sleep(self, LEADER_TRANSFER_MAX) => {} }
@@ -451,21 +455,11 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
     }
 
     async fn lease_renew(&self, ids: &[LeaseId]) -> Result<Vec<i64>, Refusal> {
-        if *self.shared.facts.leader.borrow() == Some(self.shared.me) {
-            match self.renew_here(ids.to_vec()).await {
-                Err(Refusal::NotLeader) => {}
-                // Asked one by one below, until those that are over are gone.
-                Ok(seconds) if seconds.contains(&Some(0)) => {}
-                renewed => return Ok(renewed?.into_iter().map(|ttl| ttl.unwrap_or(0)).collect()),
-            }
+        tokio::select! {
+            biased;
+            renewed = self.renew_at_leader(ids) => renewed,
+            renewed = self.renew_through_stand_in(ids) => Ok(renewed),
         }
-        let asked = ids.iter().map(|&id| self.ask_leader(Question::RenewLease(id), None));
-        let answers = try_join_all(asked).await?;
-        let seconds = answers.into_iter().map(|answer| match answer {
-            PeerAnswer::Renewed(ttl) => Ok(ttl.unwrap_or(0)),
-            PeerAnswer::Lease(_) | PeerAnswer::Members(_) => Err(Refusal::Stopped),
-        });
-        seconds.collect()
     }
 
     async fn lease_info(&self, id: LeaseId, keys: bool) -> Result<Option<LeaseInfo>, Refusal> {

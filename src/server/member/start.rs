@@ -128,6 +128,7 @@ pub(crate) fn start<R: Runtime>(
     let (peer_urls, snap_dir) = (settings.peer_urls.clone(), paths.snap.clone());
     let peers = runtime.open_peers(&Local { id: me, cluster, peer_urls, snap_dir }, peer_tx)?;
     history.id().inspect(|id| peers.set_origin(id.origin.0));
+    peers.set_leader_priority(settings.leader_priority);
     let view = View { roster: machine.roster().clone(), alarms: machine.alarms().get(AlarmKind::None) };
     apply_worker::point_links(&peers, me, &view.roster, &booted.remotes);
     let shared = Arc::new(Shared {
@@ -160,18 +161,17 @@ pub(crate) fn start<R: Runtime>(
         runtime: runtime.clone(),
         settings,
     });
-    let options = &shared.settings;
     let node = open_node(&shared, restored, start).map_err(|fault| shared.prepare_repair(fault.into()))?;
 
-    let driver = Driver::new(Core::new(node, options.tick_ms, log_tx.clone(), shared.clone()));
+    let driver = Driver::new(Core::new(node, shared.settings.tick_ms, log_tx.clone(), shared.clone()));
     let mut log = log_worker(&shared, booted.wal, booted.end, booted.files, &driver);
     runtime.spawn_worker("log", log_rx, LOG_BATCH_MAX, move |jobs| log.work(jobs));
     let mut applier = applier(&shared, machine, &driver);
     runtime.spawn_worker("applier", applier_rx, APPLY_BATCH_MAX, move |jobs| applier.work(jobs));
-    let frame_bytes_max = options.tuning.snapshot_frame_bytes_max;
+    let frame_bytes_max = shared.settings.tuning.snapshot_frame_bytes_max;
     let mut maintenance = MaintenanceWorker { shared: shared.clone(), log: log_tx, frame_bytes_max };
     runtime.spawn_worker("keeper", maintenance_rx, MAINTENANCE_BATCH_MAX, move |jobs| maintenance.work(jobs));
-    let mut backups = Backups::new(shared.clone(), options.tuning.backup_piece_bytes_max);
+    let mut backups = Backups::new(shared.clone(), shared.settings.tuning.backup_piece_bytes_max);
     runtime.spawn_worker("backups", backups_rx, BACKUP_BATCH_MAX, move |jobs| backups.work(jobs));
     let mut hub = hub_worker(&shared);
     runtime.spawn_worker("watch", hub_rx, HUB_BATCH_MAX, move |jobs: Vec<HubJob>| hub.work(jobs));

@@ -26,6 +26,8 @@ mod prefixes;
 mod process;
 mod proxy;
 #[cfg(not(fuzzing))]
+mod relay;
+#[cfg(not(fuzzing))]
 mod snap_db;
 #[cfg(not(fuzzing))]
 mod v2;
@@ -40,6 +42,8 @@ use prometheus::{
 };
 pub(crate) use proxy::V2ProxyPage;
 pub use proxy::{ProxyMetrics, ProxyPage};
+#[cfg(not(fuzzing))]
+pub(crate) use relay::RelayMetrics;
 #[cfg(not(fuzzing))]
 pub(crate) use snap_db::SnapDbMetrics;
 #[cfg(not(fuzzing))]

@@ -12,6 +12,7 @@
 mod checks;
 mod client;
 mod dial;
+mod relay_keys;
 mod renew;
 mod serve;
 mod sockets;
@@ -111,7 +112,9 @@ impl HttpPeers {
             snapshot_dir,
             limits,
         };
-        Self { shared: Transport::new(Sockets::new(id, tls, now, metrics), options, events) }
+        let shared = Transport::new(Sockets::new(id, tls, now, metrics), options, events);
+        shared.greeting.write().relay_key = relay_keys::new_key();
+        Self { shared }
     }
 
     /// Counts and times appends from now on.
@@ -185,6 +188,14 @@ impl PeerNet for HttpPeers {
 
     fn active_since(&self, id: NodeId) -> Option<Instant> {
         self.shared.active_since(id)
+    }
+
+    fn is_gone(&self, id: NodeId) -> bool {
+        self.shared.is_gone(id)
+    }
+
+    fn set_leader_priority(&self, priority: i64) {
+        self.shared.set_leader_priority(priority);
     }
 
     async fn server_version(&self, id: NodeId) -> Option<String> {

@@ -85,6 +85,11 @@ pub trait HttpService: Send + Sync + 'static {
     /// Whether a leader is known.
     fn has_leader(&self) -> bool;
 
+    /// The member to which this one relays its clients' requests, because it can't serve them in time.
+    fn stand_in(&self) -> Option<NodeId> {
+        None
+    }
+
     /// Whether this member is a learner.
     fn is_learner(&self) -> bool;
 
@@ -495,6 +500,9 @@ impl Endpoints {
                 if corrupt { Err("alarm activated: CORRUPT".into()) } else { Ok(()) }
             }
             Check::SerializableRead => self.service.probe_read(false).await,
+            Check::LinearizableRead if let Some(peer) = self.service.stand_in() => Err(format!(
+                "this member lags or is cut off from the leader, and relays requests to member {peer}"
+            )),
             Check::LinearizableRead => self.service.probe_read(true).await,
             Check::NonLearner if self.service.is_learner() => Err("not supported for learner".into()),
             Check::NonLearner => Ok(()),

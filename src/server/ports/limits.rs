@@ -29,3 +29,8 @@ pub(crate) fn client_options(config: &Config, connections: Connections) -> Serve
         ..ServeOptions::default()
     }
 }
+
+/// For the ports that etcd serves with Go's HTTP server: those without gRPC, and those with both TLS and HTTP. It allows any pings.
+pub(crate) fn http_options(config: &Config, connections: Connections) -> ServeOptions {
+    ServeOptions { ping_time_min: None, ..client_options(config, connections) }
+}

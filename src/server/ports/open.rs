@@ -158,6 +158,10 @@ pub(crate) fn hosts(urls: &[Url]) -> Vec<String> {
 }
 
 impl Bound {
+    pub(crate) fn has_tls(&self) -> bool {
+        self.secure
+    }
+
     /// Logs that clients are served here from now on. `traffic` is `grpc`, `http` or `grpc+http`.
     pub(crate) fn log_serving(&self, traffic: &str) {
         let address = self.address.as_str();

@@ -1,10 +1,11 @@
 //! The service of the peer port: what members ask each other. As in etcd 3.5 it also has the client API, but only where
-//! peers have no TLS and clients need no certificate.
+//! peers have no TLS and clients need no certificate, or for the calls that other members relay.
 
 use std::{
     convert::Infallible,
     future::Future,
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll},
 };
 
@@ -16,7 +17,7 @@ use tower::Service;
 
 use super::{http::is_grpc, listen::OverTls};
 use crate::server::{
-    api::{Connection, PerConnection},
+    api::{Connection, PerConnection, Relayed},
     net::{
         http2::{Received, Respond},
         origin,
@@ -28,20 +29,25 @@ use crate::server::{
 #[derive(Clone)]
 pub(crate) struct PeerPort<C> {
     members: Router,
-    clients: Option<C>,
+    clients: C,
+    serves_clients: bool,
+    admit: Admit,
 }
 
+/// Marks a request as [`Relayed`] if it is.
+pub(crate) type Admit = Arc<dyn Fn(&mut Request<Received>) + Send + Sync>;
+
 impl<C: Clone> PeerPort<C> {
-    pub(crate) fn new(config: &Config, members: Router, clients: &C) -> Self {
+    pub(crate) fn new(config: &Config, members: Router, clients: &C, admit: Admit) -> Self {
         let serves_clients = !config.peer_tls.is_given() && !config.client_tls.asks_for_certificates();
-        Self { members, clients: serves_clients.then(|| clients.clone()) }
+        Self { members, clients: clients.clone(), serves_clients, admit }
     }
 }
 
 impl<C: PerConnection> PerConnection for PeerPort<C> {
     fn over(&self, connection: &Connection) -> Self {
-        let clients = self.clients.as_ref().map(|clients| clients.over(connection));
-        Self { members: self.members.clone(), clients }
+        let (members, admit) = (self.members.clone(), self.admit.clone());
+        Self { members, admit, clients: self.clients.over(connection), serves_clients: self.serves_clients }
     }
 }
 
@@ -62,17 +68,16 @@ impl<C: Respond<Body: hyper::body::Body<Error: Into<BoxError>>>> Service<Request
 impl<C: Respond<Body: hyper::body::Body<Error: Into<BoxError>>>> Respond for PeerPort<C> {
     type Body = Body;
 
-    fn respond(&mut self, request: Request<Received>) -> BoxFuture<'static, Response<Body>> {
-        // Members use HTTP/1.1 among themselves.
-        let over_tls = request.extensions().get::<OverTls>().is_some();
-        let for_clients = is_grpc(&request) && !over_tls;
-        match &mut self.clients {
-            Some(clients) if for_clients => {
-                clients.respond(request).map(|answer| answer.map(Body::new)).boxed()
-            }
-            // Clients and peers often share a CA, so a browser's certificate may be valid here.
-            _ if origin::is_foreign(&request) => std::future::ready(origin::refusal()).boxed(),
-            _ => self.members.call(request.map(Body::new)).map(|Ok(answer)| answer).boxed(),
+    fn respond(&mut self, mut request: Request<Received>) -> BoxFuture<'static, Response<Body>> {
+        (self.admit)(&mut request);
+        let is_open = self.serves_clients && request.extensions().get::<OverTls>().is_none();
+        if is_grpc(&request) && (is_open || request.extensions().get::<Relayed>().is_some()) {
+            return self.clients.respond(request).map(|answer| answer.map(Body::new)).boxed();
         }
+        // Clients and peers often share a CA, so a browser's certificate may be valid here.
+        if origin::is_foreign(&request) {
+            return std::future::ready(origin::refusal()).boxed();
+        }
+        self.members.call(request.map(Body::new)).map(|Ok(answer)| answer).boxed()
     }
 }

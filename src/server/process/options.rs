@@ -63,7 +63,8 @@ pub(super) fn settings(
     archive: Option<Archive>,
 ) -> Result<Settings, Fault> {
     let integrity = integrity_options(config, extensions);
-    Ok(Settings { memory, integrity, archive, ..member_options(config, memory)?.into() })
+    let leader_priority = extensions.leader_priority;
+    Ok(Settings { leader_priority, memory, integrity, archive, ..member_options(config, memory)?.into() })
 }
 
 fn member_options(config: &Config, memory: MemoryBudget) -> Result<MemberOptions, Fault> {

@@ -28,11 +28,12 @@ use crate::{
         ports::{
             files::Connections,
             http::{self, Access, Endpoints},
-            limits::{client_options, peer_options},
+            limits::{client_options, http_options, peer_options},
             listen::{self, HyperService, Port, ServeOptions},
             open::{Sockets, Transport},
             peers::PeerPort,
         },
+        relay::Relay,
         running::Running,
         settings::{Config, Extensions, SetLevel, Settings, config::InitialState},
         takeover::convert,
@@ -112,8 +113,8 @@ impl Server {
         let (stop, stopped) = watch::channel(false);
         let running = repairing::start(runtime, settings, &sockets, &tls, connections).await?;
         let running = v2_deprecation::enforce(running, extensions.v2.stage(config), stopped.clone()).await?;
-        let listeners = JoinSet::new();
-        let mut server = Self { running, listeners, stop, clients: None, spans: spans.clone() };
+        let mut server =
+            Self { running, listeners: JoinSet::new(), stop, clients: None, spans: spans.clone() };
         let handle = server.running.handle.clone();
         start_upkeep(&server.running, config, &extensions)?;
         startup_log::addresses(&handle, config, &extensions);
@@ -121,38 +122,33 @@ impl Server {
         let grpc = Grpc::with_spans(handle.clone(), spans);
         let inspector = inspector(&server.running, &grpc, &tls, config, &extensions);
         server.listeners.spawn(inspector.clone().sample_until(until(stopped.clone())));
-        let grpc = grpc.with_own(inspector.clone());
+        let relay = relay(&handle, &tls, config, connections);
+        let grpc = grpc.with_own(inspector.clone()).with_relay(relay.clone());
         handle.feed_memory_metrics(&grpc.budget());
-        let gateway = || gateway::router(handle.clone(), grpc.clone(), handle.metrics());
-        let gateway = config.enable_grpc_gateway.then(gateway);
-        let endpoints = |metrics_only: bool| {
-            Arc::new(Endpoints {
-                service: Arc::new(handle.clone()),
-                metrics: handle.metrics(),
-                access: Access { cors: config.cors.clone(), hosts: config.host_whitelist.clone() },
-                gateway: gateway.clone().filter(|_| !metrics_only),
-                profiles: config.enable_pprof,
-                set_level: set_level.clone(),
-                metrics_only,
-            })
-        };
+        let endpoints = endpoints(config, &handle, &grpc, set_level);
         let v2 = v2::routes(config, &extensions.v2, &handle, &grpc, &stopped);
         let console = console::router(config, &extensions, &handle, &grpc, handle.metrics());
         let origins = http::Origins::of(config, extensions.enable_console);
         let router =
             if config.listen_client_http.is_empty() { http::client_router } else { http::grpc_router };
-        let all = router(grpc, endpoints(false)).with_v2(v2.clone()).with_console(console.clone(), origins);
-        let peers = PeerPort::new(config, peer_routes(&handle, hooks)?.merge(inspector.peer_routes()), &all);
+        let all =
+            router(grpc.clone(), endpoints(false)).with_v2(v2.clone()).with_console(console.clone(), origins);
+        let peers = peer_port(
+            config,
+            peer_routes(&handle, hooks)?.merge(inspector.peer_routes()),
+            &all,
+            relay.clone(),
+        );
         let secure = Arc::new(Secure::new(tls.peers, "peer", !config.peer_tls.skip_client_san));
         for bound in sockets.peers {
             server.listen(bound.port(&secure, false), peers.clone(), peer_options(connections), &stopped);
         }
 
-        let options = client_options(config, connections);
+        let (options, as_http) = (client_options(config, connections), http_options(config, connections));
         let secure = Arc::new(Secure::new(Arc::clone(&tls.clients), "client", true));
         for bound in sockets.metrics {
             let metrics = http::http_router::<Grpc<Handle<Production>>>(endpoints(true));
-            server.listen(bound.port(&secure, false), metrics, options, &stopped);
+            server.listen(bound.port(&secure, false), metrics, as_http, &stopped);
         }
         // As in etcd, clients that connect too early wait in the queue of the listener.
         let http_only = http::http_router::<Grpc<Handle<Production>>>(endpoints(false));
@@ -160,13 +156,16 @@ impl Server {
         let secure = Arc::new(Secure::new(tls.clients, "client", false));
         let names_are_users = config.client_tls.client_cert_auth;
         server.clients = Some(Box::new(move |server| {
+            server.listeners.spawn(relay.monitor_until(until(stopped.clone())));
             for bound in sockets.clients {
                 bound.log_serving(if sockets.clients_http.is_empty() { "grpc+http" } else { "grpc" });
+                let options =
+                    if bound.has_tls() && sockets.clients_http.is_empty() { as_http } else { options };
                 server.listen(bound.port(&secure, names_are_users), all.clone(), options, &stopped);
             }
             for bound in sockets.clients_http {
                 bound.log_serving("http");
-                server.listen(bound.port(&secure, names_are_users), http_only.clone(), options, &stopped);
+                server.listen(bound.port(&secure, names_are_users), http_only.clone(), as_http, &stopped);
             }
             if let Some(sockets) = sockets.in_process {
                 server.listeners.spawn(listen::serve_in_process(sockets, all, options, until(stopped)));
@@ -302,6 +301,57 @@ fn inspector(
     let handle = &running.handle;
     let usage = UsageState::start(handle, grpc.accounts(), &handle.metrics(), prefixes);
     Inspector::new(running, handle.metrics(), tls.peers.clone(), tls.clients.clone(), usage)
+}
+
+fn relay(
+    handle: &Handle<Production>,
+    tls: &Transport,
+    config: &Config,
+    connections: Connections,
+) -> Arc<Relay<Production>> {
+    Relay::new(
+        handle.clone(),
+        &handle.metrics(),
+        tls.peers.clone(),
+        connections.peers_max,
+        config.client_tls.is_given(),
+    )
+}
+
+fn peer_port<C: Clone>(
+    config: &Config,
+    routes: Router,
+    clients: &C,
+    relay: Arc<Relay<Production>>,
+) -> PeerPort<C> {
+    PeerPort::new(
+        config,
+        routes.merge(relay.peer_routes()),
+        clients,
+        Arc::new(move |request| relay.admit(request)),
+    )
+}
+
+/// Returns what makes the HTTP endpoints of a port, given whether it is a metrics port.
+fn endpoints(
+    config: &Config,
+    handle: &Handle<Production>,
+    grpc: &Grpc<Handle<Production>>,
+    set_level: Option<SetLevel>,
+) -> impl Fn(bool) -> Arc<Endpoints> {
+    let gateway = || gateway::router(handle.clone(), grpc.clone(), handle.metrics());
+    let gateway = config.enable_grpc_gateway.then(gateway);
+    move |metrics_only: bool| {
+        Arc::new(Endpoints {
+            service: Arc::new(handle.clone()),
+            metrics: handle.metrics(),
+            access: Access { cors: config.cors.clone(), hosts: config.host_whitelist.clone() },
+            gateway: gateway.clone().filter(|_| !metrics_only),
+            profiles: config.enable_pprof,
+            set_level: set_level.clone(),
+            metrics_only,
+        })
+    }
 }
 
 fn peer_routes(handle: &Handle<Production>, hooks: Option<&dyn Hooks>) -> Result<Router, Fault> {

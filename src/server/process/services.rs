@@ -60,6 +60,10 @@ impl HttpService for Handle<Production> {
         self.known_leader().is_some()
     }
 
+    fn stand_in(&self) -> Option<NodeId> {
+        Handle::stand_in(self)
+    }
+
     fn is_learner(&self) -> bool {
         api::MemberApi::is_learner(self)
     }
@@ -131,7 +135,11 @@ impl PeerService for Handle<Production> {
     }
 
     async fn renew_leases(&self, ids: Vec<LeaseId>) -> Result<Vec<Option<i64>>, Refusal> {
-        self.renew_here(ids).await
+        match self.known_leader().filter(|leader| *leader != self.id()) {
+            // The peer may be cut off from the leader.
+            Some(leader) => self.renew_at(leader, &ids).await.ok_or(Refusal::NotLeader),
+            None => self.renew_here(ids).await,
+        }
     }
 
     async fn lease_info(&self, id: LeaseId, keys: bool) -> Result<LeaseInfo, Refusal> {

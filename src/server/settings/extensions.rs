@@ -38,6 +38,8 @@ pub struct Extensions {
     /// How many of the largest prefixes are metrics (`--metrics-prefixes`). None for 20, and for none while auth is on
     /// or clients need certificates.
     pub metrics_prefixes: Option<usize>,
+    /// Leadership moves to the voter with the highest priority (`--leader-priority`).
+    pub leader_priority: i64,
 }
 
 /// Why the [`Extensions`] can't be used, in etcd's words.

@@ -21,6 +21,8 @@ pub struct Settings {
     pub integrity: IntegrityOptions,
     /// Where the member keeps its continuous backup, if it has one.
     pub archive: Option<Archive>,
+    /// Leadership moves to the voter with the highest priority.
+    pub leader_priority: i64,
     /// Lowers limits of the node that no flag sets, so that simulated runs reach them.
     pub lower_limits: Arc<dyn Fn(NodeOptions) -> NodeOptions + Send + Sync>,
 }
@@ -33,6 +35,7 @@ impl From<MemberOptions> for Settings {
             memory: MemoryBudget::default(),
             integrity: IntegrityOptions::default(),
             archive: None,
+            leader_priority: 0,
             lower_limits: Arc::new(|node| node),
         }
     }

@@ -21,11 +21,34 @@ pub(crate) const TO: HeaderName = HeaderName::from_static("x-raft-to");
 pub(crate) const KONTIKI: HeaderName = HeaderName::from_static("x-kontiki-snapshot");
 /// Kontiki's own header: the origin of the sender's history, in hex.
 pub(crate) const ORIGIN: HeaderName = HeaderName::from_static("x-kontiki-origin");
+/// Kontiki's own headers: see [`Greeting`].
+const PRIORITY: HeaderName = HeaderName::from_static("x-kontiki-leader-priority");
+pub(crate) const RELAY_KEY: HeaderName = HeaderName::from_static("x-kontiki-relay-key");
 /// The value of [`KONTIKI`]. [`capabilities`] says what each level means.
-pub(crate) const KONTIKI_LEVEL: HeaderValue = HeaderValue::from_static("6");
+pub(crate) const KONTIKI_LEVEL: HeaderValue = HeaderValue::from_static("7");
 
 /// The oldest cluster that this version can be part of.
 pub(crate) const MIN_CLUSTER_VERSION: &str = "3.0.0";
+
+/// What a member sends only when it dials a stream, and so only to the URLs in its member list.
+#[derive(Clone, Default)]
+pub(crate) struct Greeting {
+    pub leader_priority: i64,
+    /// The secret with which the sender accepts relayed requests of clients.
+    pub relay_key: Option<HeaderValue>,
+}
+
+impl Greeting {
+    pub(super) fn read(headers: &HeaderMap) -> Self {
+        let leader_priority = text(headers, PRIORITY).and_then(|text| text.parse().ok()).unwrap_or(0);
+        Self { leader_priority, relay_key: headers.get(RELAY_KEY).cloned() }
+    }
+
+    pub(super) fn write(&self, headers: &mut HeaderMap) {
+        headers.extend((self.leader_priority != 0).then(|| (PRIORITY, self.leader_priority.into())));
+        headers.extend(self.relay_key.clone().map(|key| (RELAY_KEY, key)));
+    }
+}
 
 /// The headers of each request that never change.
 pub(super) fn own_headers(local: &Options) -> HeaderMap {
@@ -114,6 +137,8 @@ pub(crate) fn capabilities(headers: &HeaderMap) -> PeerCapabilities {
         lacks_v2_store: matches!(level, 1 | 2),
         forwards_no_token: level == 1,
         lacks_quotas: matches!(level, 1..=5),
+        takes_bound_proposals: level >= 7,
+        leader_priority: 0,
     }
 }
 

@@ -84,11 +84,23 @@ struct Urls {
     picked: usize,
 }
 
+/// Whether a peer's process runs.
+#[derive(PartialEq, Eq)]
+enum Presence {
+    /// A refused connection says nothing: the URL may be wrong.
+    Unknown,
+    /// A stream that this member dialled has been up. These URLs have refused since.
+    Reached(BTreeSet<String>),
+    Gone,
+}
+
 /// The state of a peer's links.
 struct State {
     urls: Urls,
     /// What the peer's newest headers say.
     capabilities: PeerCapabilities,
+    greeting: headers::Greeting,
+    presence: Presence,
     /// The queues of the streams that the peer dialled, each with the number of its stream.
     lanes: [Option<(u64, mpsc::Sender<Parcel>)>; 2],
     streams: u64,
@@ -121,6 +133,8 @@ impl<E: Environment> Peer<E> {
         let state = State {
             urls: Urls { list: urls, picked: 0 },
             capabilities: PeerCapabilities::default(),
+            greeting: Default::default(),
+            presence: Presence::Unknown,
             lanes: [None, None],
             streams: 0,
             incoming: [false; 2],
@@ -194,14 +208,46 @@ impl<E: Environment> Peer<E> {
 
     /// Records what the peer's newest headers say.
     pub(super) fn note_headers(&self, headers: &http::HeaderMap) {
-        let (said, known) = (headers::capabilities(headers), &mut self.lock().capabilities);
+        let mut state = self.lock();
+        if state.presence == Presence::Gone {
+            state.presence = Presence::Unknown;
+        }
+        let (said, known) = (headers::capabilities(headers), &mut state.capabilities);
         // Not every response of etcd has its version.
         let etcd_version = said.etcd_version.or(known.etcd_version).filter(|_| !said.runs_kontiki);
         *known = PeerCapabilities { etcd_version, ..said };
     }
 
     pub(crate) fn capabilities(&self) -> PeerCapabilities {
-        self.lock().capabilities
+        let state = self.lock();
+        PeerCapabilities { leader_priority: state.greeting.leader_priority, ..state.capabilities }
+    }
+
+    pub(super) fn note_greeting(&self, headers: &http::HeaderMap) {
+        self.lock().greeting = headers::Greeting::read(headers);
+    }
+
+    /// The key with which the peer accepts relayed requests.
+    pub(crate) fn relay_key(&self) -> Option<http::HeaderValue> {
+        self.lock().greeting.relay_key.clone()
+    }
+
+    /// Records that `url` has refused a connection. Returns whether the peer counts as gone from now on.
+    pub(super) fn note_refusal(&self, url: &str) -> bool {
+        let state = &mut *self.lock();
+        let (Presence::Reached(refused), [false, false]) = (&mut state.presence, state.incoming) else {
+            return false;
+        };
+        refused.insert(url.to_owned());
+        let has_ended = state.urls.list.iter().all(|url| refused.contains(url));
+        if has_ended {
+            state.presence = Presence::Gone;
+        }
+        has_ended
+    }
+
+    pub(super) fn is_gone(&self) -> bool {
+        self.lock().presence == Presence::Gone
     }
 
     /// Queues a message for the stream of its kind, or for a POST if there is no stream. Returns false if the
@@ -272,6 +318,9 @@ impl<E: Environment> Peer<E> {
     pub(super) fn set_incoming(&self, env: &E, kind: StreamKind, up: bool) {
         let mut state = self.lock();
         state.incoming[kind.slot()] = up;
+        if up {
+            state.presence = Presence::Reached(BTreeSet::new());
+        }
         let active = state.incoming == [true; 2];
         if active == state.since.is_some() {
             return;

@@ -137,6 +137,7 @@ pub struct Transport<E: Environment> {
     staged: AtomicU64,
     bodies: Bodies,
     origins: history::Origins,
+    pub(crate) greeting: RwLock<headers::Greeting>,
 }
 
 impl<E: Environment> Transport<E> {
@@ -155,6 +156,7 @@ impl<E: Environment> Transport<E> {
             staged,
             bodies: Bodies::default(),
             origins: Default::default(),
+            greeting: RwLock::new(Default::default()),
         })
     }
 
@@ -237,6 +239,16 @@ impl<E: Environment> Transport<E> {
     /// Since when both streams from a peer are up; None if they are not.
     pub fn active_since(&self, id: NodeId) -> Option<Instant> {
         self.peer(id)?.active_since()
+    }
+
+    /// Whether a peer's streams have closed, and its port has refused since.
+    pub fn is_gone(&self, id: NodeId) -> bool {
+        self.peer(id).is_some_and(|peer| peer.is_gone())
+    }
+
+    /// Sets the leader priority that is sent with each request for a stream.
+    pub fn set_leader_priority(&self, priority: i64) {
+        self.greeting.write().leader_priority = priority;
     }
 
     /// What a peer's newest headers say that it can do.

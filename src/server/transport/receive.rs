@@ -15,7 +15,10 @@ use super::{
 };
 use crate::{runtime::PeerEvent, types::ClusterId};
 
-/// The shortest time between two attempts to dial a stream.
+/// The first pause after a stream that had lasted. It doubles: the port of a process that is ending may accept for a moment.
+const FIRST_PAUSE: Duration = Duration::from_millis(4);
+
+/// The usual time between two attempts to dial a stream.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 /// How long a peer can't be reached before the log tells why. It is normal while members start and stop.
@@ -44,12 +47,24 @@ impl From<io::Error> for End {
 /// Dials one kind of stream to a peer, again and again, until it is aborted.
 pub(super) async fn run<E: Environment>(transport: Arc<Transport<E>>, peer: Arc<Peer<E>>, kind: StreamKind) {
     let env = &transport.env;
+    let mut pause = RECONNECT_PAUSE;
     loop {
-        let next = env.elapsed() + RECONNECT_PAUSE;
+        let began = env.elapsed();
+        let next = began + pause;
         let url = peer.url();
         let end = stream(&transport, &peer, kind, &url).await;
         peer.set_incoming(env, kind, false);
         let Err(end) = end;
+        pause = if env.elapsed() > began + 2 * RECONNECT_PAUSE {
+            FIRST_PAUSE
+        } else {
+            (2 * pause).min(RECONNECT_PAUSE)
+        };
+        if matches!(&end, End::Broken(error) if error.kind() == io::ErrorKind::ConnectionRefused)
+            && peer.note_refusal(&url)
+        {
+            transport.report(PeerEvent::Unreachable(peer.id));
+        }
         // Snapshots and single messages take the same URL, so one that leads to the peer stays in use.
         if !matches!(end, End::Unknown(_)) {
             peer.url_failed(&url);
@@ -92,6 +107,7 @@ async fn stream<E: Environment>(
     let local = &transport.local;
     let mut connection = transport.connect(url).await?;
     let mut headers = transport.own_headers();
+    transport.greeting.read().write(&mut headers);
     if let Ok(to) = HeaderValue::from_str(&peer.id.to_string()) {
         headers.insert(headers::TO, to);
     }

@@ -82,6 +82,7 @@ impl<E: Environment> Transport<E> {
             return Err((StatusCode::PRECONDITION_FAILED, "to field mismatch".into()));
         }
         self.log().writing(from, kind);
+        peer.note_greeting(headers);
         // This member may learn its own origin while the stream is open.
         let (transport, origin) = (Arc::clone(self), headers::origin(headers));
         let is_welcome = move |_: &_| std::future::ready(!transport.is_foreign(origin));

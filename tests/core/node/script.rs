@@ -15,6 +15,9 @@
 //! built ID to=ID [failed]                    a snapshot that a held keeper was asked for is there
 //! checked ID [unfit]                         a held keeper has read a snapshot that came in
 //! etcd ID                                    all see that it runs etcd
+//! binds ID                                   its leader takes proposals that are bound to a term
+//! gone ID                                    it finds that its leader's process has ended
+//! priority ID N                              all see that it has this leader priority, and the others 0
 //! unreachable ID peer=ID                     its link to a peer broke
 //! state ID                  waiting          who got no answer yet
 //! ```
@@ -264,6 +267,12 @@ impl Runner {
                 members.event(id, Event::Applied(Report { flushed, ..Report::default() }));
             }
             "unreachable" => members.event(id, Event::Unreachable(NodeId(named(args, "peer")?))),
+            "binds" => members.member(id).node.leader_takes_bound_proposals(),
+            "gone" => members.member(id).node.leader_gone(),
+            "priority" => {
+                let priorities = [(id, next(args, "the priority")?)];
+                members.all.values_mut().for_each(|member| member.node.set_priorities(priorities.into()));
+            }
             "join" => members.join(id),
             "etcd" => members.all.values_mut().for_each(|member| member.node.set_runs_etcd(id, true)),
             "spoil" => {

@@ -220,6 +220,14 @@ const WORDS: &[(&str, &str)] = &[
         "Without faults a leader keeps its leadership, under any read load. Here it lost it.",
     ),
     (
+        "liveness/failover",
+        "A change of the leader fails no request at a healthy member, and is quick if the old leader's port refuses. Here it was not so.",
+    ),
+    (
+        "liveness/priority",
+        "Leadership moves to the healthy voter with the highest priority, and stays. Here it did not.",
+    ),
+    (
         "liveness/fair",
         "Reads are scheduled fairly among clients. Here one client waited for all of another's reads.",
     ),

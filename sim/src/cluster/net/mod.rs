@@ -12,6 +12,7 @@
 
 mod bulk;
 mod calls;
+mod greetings;
 mod peers;
 mod transport;
 
@@ -171,6 +172,9 @@ struct Inner {
     observer: Option<Observer>,
     /// Whether snapshots are sent as etcd's database.
     etcd_snapshots: bool,
+    /// When the peers notice that the process at an address has ended. They never do if its machine has vanished.
+    refuses_from: BTreeMap<Address, Micros>,
+    leader_priorities: BTreeMap<NodeId, i64>,
 }
 
 impl Inner {
@@ -383,9 +387,10 @@ impl<H: Host> Net<H> {
             observer: observer.clone(),
         };
         self.lock().endpoints.insert(address, endpoint);
+        self.lock().refuses_from.remove(&address);
         let (net, known, id) = (self.clone(), peers.clone(), local.id);
         let mut peers =
-            SimPeers { net: self.clone(), me: address, disk, clock, peers, observer, links: None };
+            SimPeers { net: self.clone(), me: address, id, disk, clock, peers, observer, links: None };
         peers.links = transport::Links::open(&peers, process, local, inbox);
         if peers.links.is_none() {
             self.host.spawn(process, Box::pin(async move { net.dial(address, id, known).await }));
@@ -445,7 +450,9 @@ impl<H: Host> Net<H> {
             inner.died.insert(address, self.host.now());
         }
         drop(inner);
-        drop(endpoint);
+        if let Some(ended) = endpoint.filter(|_| !vanished) {
+            self.refuse_at(address, ended.id);
+        }
         self.close_links(address, vanished);
     }
 

@@ -26,6 +26,7 @@ use crate::{
 pub struct SimPeers<H: Host> {
     pub(super) net: Net<H>,
     pub(super) me: Address,
+    pub(super) id: NodeId,
     pub(super) disk: MemDisk,
     pub(super) clock: SimClock<H>,
     pub(super) peers: Peers,
@@ -86,9 +87,11 @@ impl<H: Host> PeerNet for SimPeers<H> {
         known.places.remove(&id);
     }
 
-    fn capabilities(&self, _: NodeId) -> PeerCapabilities {
+    fn capabilities(&self, id: NodeId) -> PeerCapabilities {
         let mut capabilities = PeerCapabilities::KONTIKI;
-        if self.net.lock().etcd_snapshots {
+        let inner = self.net.lock();
+        capabilities.leader_priority = inner.leader_priorities.get(&id).copied().unwrap_or(0);
+        if inner.etcd_snapshots {
             capabilities.snapshots = SnapshotForm::EtcdDatabase;
         }
         capabilities
@@ -130,6 +133,19 @@ impl<H: Host> PeerNet for SimPeers<H> {
             since = since.max(inner.healed.get(&ends).copied().unwrap_or(0));
         }
         Some(self.clock.at(since).min(self.clock.now()))
+    }
+
+    fn is_gone(&self, id: NodeId) -> bool {
+        let is_gone = match &self.links {
+            Some(links) => links.is_gone(id),
+            None => self.address(id).is_some_and(|peer| self.net.is_refused(self.me, peer)),
+        };
+        self.observer.iter().filter(|_| is_gone).for_each(|observer| observer.finds_gone(self.id, id));
+        is_gone
+    }
+
+    fn set_leader_priority(&self, priority: i64) {
+        self.net.set_leader_priority(self.id, priority);
     }
 
     fn set_origin(&self, origin: u64) {

@@ -8,10 +8,13 @@
 //! threads, and have their responses written one by one. Here the quick streams run in the connection's task, and all
 //! responses that are ready leave in one system call. Only streams that may compute for long get a task.
 
+#[cfg(not(fuzzing))]
+pub(crate) mod client;
 pub(super) mod filter;
 mod request;
 mod response;
 mod socket;
+pub(crate) mod timeout;
 mod turn;
 
 use std::{
@@ -27,7 +30,7 @@ use futures_util::{
     future::BoxFuture,
     stream::{FuturesUnordered, Stream},
 };
-use h2::{Ping, PingPong, Reason, server::Connection};
+use h2::{Ping, PingPong, Reason};
 use http_body_util::Either;
 use hyper::{
     Request, Response,
@@ -117,7 +120,16 @@ pub(crate) async fn serve(
     let (mut bodies, mut streams) = (FuturesUnordered::new(), FuturesUnordered::new());
     let round = |context: &mut Context<'_>| {
         while let Poll::Ready(Some(signal)) = signals.poll_next_unpin(context) {
-            signals.extend(obey(&mut connection, signal));
+            match signal {
+                Signal::Stopped => connection.graceful_shutdown(),
+                // No GOAWAY: it would wait for ever behind what a frozen client does not read.
+                Signal::Silent => return Poll::Ready(Ok(())),
+                Signal::Parked(parked) => {
+                    let parked_bytes = (*parked.borrow()).min(1 << 30) as u32;
+                    connection.set_target_window_size(CONNECTION_WINDOW_BYTES + parked_bytes);
+                    signals.push(changed(parked));
+                }
+            }
         }
         socket.begin_round();
         while let Poll::Ready(next) = connection.poll_accept(context) {
@@ -126,9 +138,11 @@ pub(crate) async fn serve(
                 QUICK.contains(&request.uri().path()) && !request.headers().contains_key(&COMPRESSION);
             let (head, body) = request.into_parts();
             let (body, rest) = request::receive(body, context);
+            let call =
+                response::Call { deadline: response::deadline(&head.headers), is_sending: rest.is_some() };
             bodies.extend(rest);
             let answer = service.respond(Request::from_parts(head, Either::Right(body)));
-            let stream = response::send(answer, reply);
+            let stream = response::send(answer, reply, call);
             if quick { streams.push(stream) } else { drop(tokio::spawn(stream.boxed())) }
         }
         poll_all(&mut bodies, context);
@@ -160,20 +174,6 @@ fn changed(mut parked: watch::Receiver<usize>) -> BoxFuture<'static, Signal> {
     )
 }
 
-/// Returns the wait for the next signal of that kind.
-fn obey(connection: &mut Connection<Socket, Bytes>, signal: Signal) -> Option<BoxFuture<'static, Signal>> {
-    match signal {
-        Signal::Stopped => connection.graceful_shutdown(),
-        Signal::Silent => connection.abrupt_shutdown(Reason::NO_ERROR),
-        Signal::Parked(parked) => {
-            connection
-                .set_target_window_size(CONNECTION_WINDOW_BYTES + (*parked.borrow()).min(1 << 30) as u32);
-            return Some(changed(parked));
-        }
-    }
-    None
-}
-
 /// Polls each future that was woken. Under tokio's budget, all after the first hundred would be polled in vain. The
 /// windows bound their work.
 fn poll_all<F: Future<Output = ()>>(futures: &mut FuturesUnordered<F>, context: &mut Context<'_>) {
@@ -184,13 +184,22 @@ fn poll_all<F: Future<Output = ()>>(futures: &mut FuturesUnordered<F>, context: 
     let _ = pin!(unconstrained(all)).poll(context);
 }
 
-/// Completes when the client has sent nothing for `interval`, and then not answered a ping within `timeout`.
+/// Completes when the client has sent nothing for `interval`, and nothing within `timeout` of a ping. As in grpc-go, any bytes count:
+/// the ping may be queued behind a large response.
 async fn silence(socket: Socket, mut pings: PingPong, (interval, timeout): (Duration, Duration)) {
     loop {
-        match interval.checked_sub(socket.silent_for()) {
-            Some(left) if !left.is_zero() => tokio::time::sleep(left).await,
-            _ if matches!(tokio::time::timeout(timeout, pings.ping(Ping::opaque())).await, Ok(Ok(_))) => {}
-            _ => return,
+        if let left = interval.saturating_sub(socket.silent_for())
+            && !left.is_zero()
+        {
+            tokio::time::sleep(left).await;
+            continue;
+        }
+        // This fails while the last ping is unanswered, which then serves again.
+        let _ = pings.send_ping(Ping::opaque());
+        match tokio::time::timeout(timeout, poll_fn(|context| pings.poll_pong(context))).await {
+            Ok(Ok(_)) => {}
+            Err(_) if socket.silent_for() < timeout => {}
+            Ok(Err(_)) | Err(_) => return,
         }
     }
 }

@@ -7,13 +7,17 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use h2::{Reason, SendStream, server::SendResponse};
 use hyper::{
     HeaderMap, Response,
     body::Body,
-    header::{self, HeaderValue},
+    header::{self, HeaderName, HeaderValue},
 };
 use time::{OffsetDateTime, macros::format_description};
+use tokio::time::Instant;
+
+use super::timeout;
 
 /// After frames of so many bytes, a stream waits until h2 has room. Most responses end before that.
 const UNCHECKED_BYTES_MAX: usize = 16 << 10;
@@ -21,15 +25,54 @@ const UNCHECKED_BYTES_MAX: usize = 16 << 10;
 /// About what h2 needs to queue a frame.
 const FRAME_BYTES: usize = 256;
 
-/// Waits for the response and sends it. If the client resets the stream, the work on it is dropped.
+/// What the response depends on of its request.
+pub(super) struct Call {
+    pub deadline: Option<Instant>,
+    /// Whether the request's body is still arriving. A reset must then be seen before the handler takes it for a failure.
+    pub is_sending: bool,
+}
+
+/// When a gRPC call ends by its `grpc-timeout`. The JSON gateway has its own response to that.
+pub(super) fn deadline(headers: &HeaderMap) -> Option<Instant> {
+    static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+    let timeout = timeout::parse(headers.get(&TIMEOUT)?.to_str().ok()?)?;
+    let is_grpc = headers.get(header::CONTENT_TYPE)?.as_bytes().starts_with(b"application/grpc");
+    Instant::now().checked_add(timeout).filter(|_| is_grpc)
+}
+
+/// Waits for the response and sends it. If the client resets the stream, or its deadline passes, the work on it is dropped.
 pub(super) async fn send<B: Body<Data = Bytes> + Unpin>(
-    mut answer: impl Future<Output = Response<B>> + Unpin,
+    answer: impl Future<Output = Response<B>> + Unpin,
     mut reply: SendResponse<Bytes>,
+    Call { deadline, is_sending }: Call,
+) {
+    tokio::select! {
+        biased;
+        () = respond(answer, &mut reply, is_sending) => return,
+        Some(()) = OptionFuture::from(deadline.map(tokio::time::sleep_until)) => {}
+    }
+    // Once the response has begun, a status could follow half a message.
+    let status = tonic::Status::deadline_exceeded("context deadline exceeded");
+    if reply.send_response(status.into_http(), true).is_err() {
+        reply.send_reset(Reason::CANCEL);
+    }
+}
+
+async fn respond<B: Body<Data = Bytes> + Unpin>(
+    mut answer: impl Future<Output = Response<B>> + Unpin,
+    reply: &mut SendResponse<Bytes>,
+    is_sending: bool,
 ) {
     let (stream, body) = {
-        let answered = poll_fn(|context| match Pin::new(&mut answer).poll(context) {
-            Poll::Ready(response) => Poll::Ready(Some(response)),
-            Poll::Pending => reply.poll_reset(context).map(|_| None),
+        let answered = poll_fn(|context| {
+            if is_sending && reply.poll_reset(context).is_ready() {
+                return Poll::Ready(None);
+            }
+            match Pin::new(&mut answer).poll(context) {
+                Poll::Ready(response) => Poll::Ready(Some(response)),
+                Poll::Pending if is_sending => Poll::Pending,
+                Poll::Pending => reply.poll_reset(context).map(|_| None),
+            }
         });
         let Some((mut head, body)) = answered.await.map(Response::into_parts) else { return };
         complete_headers(&mut head.headers, body.size_hint().exact());
@@ -39,9 +82,9 @@ pub(super) async fn send<B: Body<Data = Bytes> + Unpin>(
             Err(_) => return reply.send_reset(Reason::INTERNAL_ERROR),
         }
     };
-    drop((answer, reply));
+    drop(answer);
     // It fails if the client has gone.
-    let _ = send_body(body, stream).await;
+    let _ = send_body(body, stream, is_sending).await;
 }
 
 /// Adds the headers that HTTP wants, and removes those of HTTP/1.1. gRPC's responses have neither, as in etcd.
@@ -65,12 +108,23 @@ fn complete_headers(headers: &mut HeaderMap, length: Option<u64>) {
     }
 }
 
-async fn send_body<B: Body<Data = Bytes> + Unpin>(mut body: B, mut stream: SendStream<Bytes>) -> Option<()> {
+/// None if the stream was reset. With `reset_first`, the body is not polled after that.
+pub(super) async fn send_body<B: Body<Data = Bytes> + Unpin>(
+    mut body: B,
+    mut stream: SendStream<Bytes>,
+    reset_first: bool,
+) -> Option<()> {
     let mut unchecked = 0;
     loop {
-        let next = poll_fn(|context| match Pin::new(&mut body).poll_frame(context) {
-            Poll::Ready(frame) => Poll::Ready(Some(frame.map(Result::ok))),
-            Poll::Pending => stream.poll_reset(context).map(|_| None),
+        let next = poll_fn(|context| {
+            if reset_first && stream.poll_reset(context).is_ready() {
+                return Poll::Ready(None);
+            }
+            match Pin::new(&mut body).poll_frame(context) {
+                Poll::Ready(frame) => Poll::Ready(Some(frame.map(Result::ok))),
+                Poll::Pending if reset_first => Poll::Pending,
+                Poll::Pending => stream.poll_reset(context).map(|_| None),
+            }
         });
         let data = match next.await? {
             None => return stream.send_data(Bytes::new(), true).ok(),

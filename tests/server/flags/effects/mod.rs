@@ -112,6 +112,7 @@ fn each_extension_has_an_effect_test() {
             "flags::effects::integrity::compactions_are_checked_at_the_given_interval",
         ),
         ("integrity.repair", "repair::damage::with_repairs_off_a_damaged_member_stops_and_changes_nothing"),
+        ("leader_priority", "failover::leadership_moves_to_the_highest_priority"),
         ("enable_console", "access::console::files_have_their_types_and_are_revalidated"),
         ("metrics_prefixes", "usage::sizes::the_largest_prefixes_are_metrics_unless_auth_hides_them"),
     ];

@@ -18,6 +18,8 @@ pub(super) struct Voter {
     lease: Option<(u64, u64)>,
     /// It may have given up the leaders of all terms before this one.
     loyal_from: u64,
+    /// The term in which it has found its leader gone, until it hears the leader of a later one.
+    leader_gone: Option<u64>,
     /// The newest leader that has sent it anything: its term and id.
     leader: (u64, u64),
     /// The end of its log in memory is at least this, whatever its disk has yet to write.
@@ -45,6 +47,7 @@ impl Voter {
 
     pub fn hears_leader(&mut self, term: u64, clock: u64) {
         (self.reset, self.lease) = (clock, Some((term, clock)));
+        self.leader_gone.take_if(|gone| *gone < term);
     }
 
     /// Its log is that of the leader of `term` up to `last`. Only a later leader can replace these entries.
@@ -109,6 +112,15 @@ impl Member {
 }
 
 impl Promises {
+    /// A member learns that the process of `peer` has ended. If that has led, the member need not wait for any timeout.
+    pub fn finds_gone(&mut self, node: u64, peer: u64) {
+        let Member { voter, leaders, options, .. } = self.member(node);
+        if options.pre_vote && leaders.contains_key(&peer) {
+            voter.leader_gone = Some(voter.leader.0);
+            voter.loyal_from = voter.loyal_from.max(voter.leader.0 + 1);
+        }
+    }
+
     /// A member asks for a vote or a pre-vote.
     pub(super) fn campaigns(
         &mut self,
@@ -154,7 +166,7 @@ impl Promises {
                 "raft/campaign",
                 "{node:x} campaigns in term {term} without a quorum of pre-votes"
             );
-        } else if voter.asked != Some(clock) {
+        } else if voter.asked != Some(clock) && voter.leader_gone.is_none() {
             let waited = clock.saturating_sub(voter.reset);
             demand!(
                 waited >= member.timeout_min(),
@@ -213,6 +225,7 @@ impl Promises {
         }
         let Member { voter, log, .. } = self.member(node);
         voter.reset = clock;
+        voter.leader_gone.take_if(|gone| *gone < term);
         voter.note_leader(term, node);
         voter.agrees(term, log.last());
         self.keeps_leading(node, term, clock)

@@ -70,6 +70,8 @@ struct Peer {
     writing: BTreeMap<StreamKind, u64>,
     /// The streams from it.
     reading: BTreeMap<StreamKind, u64>,
+    /// How often it may still be reported as gone: once for each time that it was reached.
+    departures: usize,
     /// What waits for a POST.
     queue: VecDeque<Numbered>,
     /// How many POSTs have neither succeeded nor been reported.
@@ -275,8 +277,10 @@ impl Ledger {
             return Ok(());
         }
         let peer = self.peer(process, id);
-        let posts = peer.posts.checked_sub(1);
-        peer.posts = posts.ok_or_else(|| format!("transport/unreachable: {id} is reported without cause"))?;
+        let causes = if peer.posts > 0 { &mut peer.posts } else { &mut peer.departures };
+        *causes = causes
+            .checked_sub(1)
+            .ok_or_else(|| format!("transport/unreachable: {id} is reported without cause"))?;
         Ok(())
     }
 
@@ -320,7 +324,9 @@ impl Ledger {
 
     /// A member's request for a stream from a peer was accepted.
     pub fn begin_reading(&mut self, process: u32, from: NodeId, kind: StreamKind, stream: u64) {
-        self.peer(process, from).reading.insert(kind, stream);
+        let peer = self.peer(process, from);
+        peer.departures += usize::from(peer.reading.is_empty());
+        peer.reading.insert(kind, stream);
     }
 
     /// It takes so many bytes from the stream; 0 if it waits for more.

@@ -97,6 +97,16 @@ impl<H: Host> Net<H> {
         lock(&self.shared().links).get(&address).cloned()
     }
 
+    /// Whether both streams of one member to another are up at both ends. Always in a run without the transport.
+    pub(crate) fn has_streams(&self, from: Address, to: Address) -> bool {
+        let process = |address| Some(self.links_at(address)?.site().process.0);
+        self.transports.get().is_none_or(|all| {
+            process(from)
+                .zip(process(to))
+                .is_some_and(|(from, to)| lock(&all.ledger).link(from, to).is_some())
+        })
+    }
+
     fn is_calm(&self) -> bool {
         self.lock().calm_from.is_some()
     }
@@ -225,6 +235,10 @@ impl<H: Host> Links<H> {
 
     pub fn foreign_peers(&self) -> Vec<NodeId> {
         self.transport.foreign_peers()
+    }
+
+    pub fn is_gone(&self, id: NodeId) -> bool {
+        self.transport.is_gone(id)
     }
 
     pub fn active_since(&self, id: NodeId) -> Option<Instant> {

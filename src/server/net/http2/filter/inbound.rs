@@ -2,13 +2,14 @@
 //!
 //! ```text
 //!   HEADERS, CONTINUATION   ──▶  header_block, authority  ──▶  output  ──▶  h2
+//!   empty DATA              ──▶  dropped
 //!   all other frames        ────────────────────────────────▶  output  ──▶  h2
 //! ```
 
 use std::ops::Range;
 
 use super::{
-    frames::{CONTINUATION, Frame, HEADER_BYTES, HEADERS, PAYLOAD_BYTES_MAX, PREFACE, ProtocolError},
+    frames::{CONTINUATION, DATA, Frame, HEADER_BYTES, HEADERS, PAYLOAD_BYTES_MAX, PREFACE, ProtocolError},
     header_block::HeaderBlock,
     output::Output,
     pings::Pings,
@@ -116,6 +117,8 @@ impl Inbound {
                     None => break,
                     Some(payload) => self.take_headers(frame, payload, place.clone(), out)?,
                 }
+            } else if matches!(frame, Frame { kind: DATA, flags: 0, length: 0, stream: 1.. }) {
+                // It means nothing, and h2 closes a connection at the 101st in its life.
             } else if place.end > input.len() {
                 self.passing = place.end - input.len();
                 out.keep(at..input.len());
@@ -164,7 +167,7 @@ pub fn repair_authority(bytes: &mut [u8], piece: usize) -> usize {
 mod tests {
     use super::{
         super::frames::{
-            DATA, END_HEADERS, END_STREAM, PADDED, PING, PRIORITY,
+            END_HEADERS, END_STREAM, PADDED, PING, PRIORITY,
             tests::{client, frame},
         },
         *,
@@ -193,6 +196,12 @@ mod tests {
         let mut inbound = Inbound::default();
         assert_eq!((inbound.pass(&sent, &mut rest), rest), (sent.len(), Vec::new()));
         check(&frames, &frames);
+    }
+
+    #[test]
+    fn an_empty_data_frame_passes_only_if_it_ends_its_stream() {
+        let sent = [frame(DATA, 0, 1, b""), frame(DATA, 0, 1, b"a"), frame(DATA, END_STREAM, 1, b"")];
+        check(&sent, &sent[1..]);
     }
 
     #[test]

@@ -1,0 +1,126 @@
+//! The leader of a healthy cluster changes while clients use its followers. None of their requests may fail.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use futures_util::future::{join, join_all};
+use kontiki::wire::etcdserverpb as pb;
+
+use super::{
+    availability::{election, is_steady, leads},
+    liveness::votes_and_serves,
+};
+use crate::{
+    base::{
+        rng::Rng,
+        units::{Address, Micros},
+    },
+    check::liveness::gets_snapshot,
+    clients::client::Client,
+    cluster::world::{End, World},
+    drivers::host::Host,
+    history::Call,
+    plan::{Knobs, Plan},
+};
+
+const CLIENT: u32 = 869;
+
+/// Longer than a member's own request timeout.
+const CALL_TIMEOUT: Micros = 20_000_000;
+
+/// Within so many election timeouts, leadership has moved to a voter with a higher priority.
+const MOVES_WITHIN: Micros = 16;
+
+/// The last thing that happens in a run.
+pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
+    let (knobs, rng) = (&plan.knobs, Rng::of(plan.seed, "failover"));
+    let (mut followers, serve) = (world.voters(), votes_and_serves(world));
+    let is_whole = followers.len() >= 3
+        && followers.iter().all(|voter| serve.contains(voter))
+        && world.excused().is_empty();
+    let Some((leader, _)) = leads(world).filter(|_| is_whole && is_steady(knobs) && knobs.pre_vote) else {
+        return;
+    };
+    if !followers
+        .iter()
+        .all(|from| followers.iter().all(|to| from == to || world.net.has_streams(*from, *to)))
+    {
+        return world.probe.count("failover left out: a stream is not back yet");
+    }
+    followers.retain(|voter| *voter != leader);
+    // The last entries may not reach all members.
+    world.record(|history| history.settings.calm_nodes.clear());
+    let (client, is_over) =
+        (Client::new(world.clone(), CLIENT, CALL_TIMEOUT).as_root(), AtomicBool::new(false));
+    let (moves, preferred) = (rng.chance(150_000), *rng.pick(&followers));
+    join_all(followers.iter().map(|member| write_and_read(world, &client, *member))).await;
+    let work = async |member: &Address| {
+        while !is_over.load(Relaxed) {
+            write_and_read(world, &client, *member).await;
+            world.host.sleep(rng.below(if moves { election(knobs) } else { knobs.tick_ms * 2_000 })).await;
+        }
+    };
+    let change = async {
+        world.host.sleep(rng.below(2 * round_trip(knobs))).await;
+        if moves {
+            prefer(world, preferred).await
+        } else {
+            kill(world, leader, followers.len()).await
+        }
+        is_over.store(true, Relaxed);
+    };
+    join(join_all(followers.iter().map(work)), change).await;
+}
+
+/// A message, an fsync and the response.
+const fn round_trip(knobs: &Knobs) -> Micros {
+    2 * knobs.link.delay.1 + knobs.sync.1
+}
+
+async fn write_and_read<H: Host>(world: &World<H>, client: &Client<H>, member: Address) {
+    let value = format!("{member} {}", world.host.now()).into();
+    let put = pb::PutRequest { key: "failover".into(), value, ..Default::default() };
+    let get = pb::RangeRequest { key: "failover".into(), ..Default::default() };
+    for call in [Call::from(put), get.into()] {
+        let began = world.time();
+        let (outcome, ended) = (client.call(member, call).await, world.time());
+        if outcome.is_unknown() && !world.record(|history| gets_snapshot(history, member, began, ended)) {
+            world.fail(format!(
+                "liveness/failover: member {member} responds {outcome:?} after {}",
+                ended.since(began)
+            ));
+        }
+    }
+}
+
+async fn kill<H: Host>(world: &World<H>, leader: Address, followers: usize) {
+    let (knobs, before) = (&world.knobs, world.term(leader));
+    world.crash(leader, End::Kill);
+    if !world.net.refuses(leader) {
+        return world.probe.count("failover: the leader's machine vanished");
+    }
+    world.probe.count("failover: the leader's port refused");
+    // Two followers need one round, and wait for no tick. More may split the vote.
+    let repeats = if followers == 2 { 0 } else { 2 };
+    let bound = 50_000 + 10 * round_trip(knobs) + repeats * (5_000 * knobs.tick_ms + 3 * round_trip(knobs));
+    world.host.sleep(bound).await;
+    if leads(world).map(|(_, term)| term) <= before {
+        world.fail(format!(
+            "liveness/failover: nobody leads {} ms after member {leader} was killed",
+            bound / 1_000
+        ));
+    }
+}
+
+async fn prefer<H: Host>(world: &World<H>, member: Address) {
+    let (Some(id), Some((_, term))) = (world.id(member), leads(world)) else { return };
+    world.probe.count("failover: a follower got a higher priority");
+    world.net.set_leader_priority(id, 1);
+    world.host.sleep(MOVES_WITHIN * election(&world.knobs)).await;
+    if let now = leads(world)
+        && now != Some((member, term + 1))
+    {
+        world.fail(format!(
+            "liveness/priority: member {member} was preferred in term {term}, and now it is {now:?}"
+        ));
+    }
+}

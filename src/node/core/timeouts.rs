@@ -1,0 +1,55 @@
+//! Requests that have waited too long.
+
+use std::collections::BTreeSet;
+
+use super::Node;
+use crate::{error::Refusal, node::Effect, types::Instant};
+
+impl<W> Node<W> {
+    /// Fails the proposals and reads that have waited for two election timeouts, so that their clients can turn to a member
+    /// that serves.
+    pub(crate) fn time_out_early(&mut self) {
+        let early_by = self.options.request_timeout_ms.saturating_sub(2 * self.options.election_ms());
+        self.time_out(self.now.after(early_by));
+    }
+
+    /// Fails the proposals and reads whose deadline is `until` or earlier.
+    pub(super) fn time_out(&mut self, until: Instant) {
+        self.expire_proposals(until);
+        for reader in self.reads.expire(until) {
+            self.effects.push(Effect::Answer(reader.waiter, Err(Refusal::Timeout)));
+        }
+    }
+
+    fn expire_proposals(&mut self, until: Instant) {
+        let expired = self.proposals.expire(until);
+        if expired.is_empty() {
+            return;
+        }
+        let queued = self.unproposed.iter().chain(&self.unproposed_changes);
+        let unproposed: BTreeSet<u64> = queued.map(|(id, _)| *id).collect();
+        for (id, waiter, since) in expired {
+            // etcd has a text for each case: there was no leader; the leader that took it may have lost it; unknown.
+            let refusal = if unproposed.contains(&id) {
+                Refusal::DeadlineExceeded
+            } else if self.leader_lost_about(since) {
+                Refusal::TimeoutLeaderLost
+            } else {
+                Refusal::Timeout
+            };
+            self.effects.push(Effect::Answer(waiter, Err(refusal)));
+        }
+        self.forget_expired();
+    }
+
+    /// etcd's measure: within two election timeouts before this leader came to be known.
+    fn leader_lost_about(&self, then: Instant) -> bool {
+        self.led_since.is_some_and(|since| then < since && since.since(then) < 2 * self.options.election_ms())
+    }
+
+    pub(super) fn forget_expired(&mut self) {
+        let proposals = &self.proposals;
+        self.unproposed.retain(|(id, _)| proposals.waits(*id));
+        self.unproposed_changes.retain(|(id, _)| proposals.waits(*id));
+    }
+}

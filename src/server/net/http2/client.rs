@@ -1,0 +1,93 @@
+//! An HTTP/2 connection that passes requests and responses on as they are, at the pace of their receivers.
+//!
+//! hyper's client has no setting for h2's budget of small frames, so one reader that pauses would end all streams.
+
+use std::{future::poll_fn, io, sync::Arc, time::Duration};
+
+use async_stream::try_stream;
+use bytes::Bytes;
+use futures_util::Stream;
+use h2::{Ping, PingPong, client::SendRequest};
+use hyper::{
+    Request, Response,
+    body::{Body, Frame},
+};
+use tokio::task::JoinSet;
+
+use super::response::send_body;
+use crate::{
+    membership::urls::Url,
+    server::net::{Proxy, Tls},
+};
+
+/// So many streams whose readers pause fill the connection's window.
+const STREAM_WINDOWS: u32 = 8;
+
+/// How much of a request waits here for the server.
+const SEND_BUFFER_BYTES: usize = 64 << 10;
+
+/// Clones share the connection, which closes when they and their streams are gone.
+#[derive(Clone, Debug)]
+pub(crate) struct Client(SendRequest<Bytes>);
+
+impl Client {
+    /// Connects. Up to `window_bytes` of responses wait for their readers. The connection ends if a ping takes `ping_timeout`.
+    pub async fn open(
+        tls: &Arc<Tls>,
+        url: &Url,
+        window_bytes: u32,
+        ping_timeout: Duration,
+    ) -> io::Result<Self> {
+        let proxy = Proxy::for_http(url.scheme(), url.address())?;
+        let stream = tls.dial_through(proxy.as_ref(), url.scheme(), url.address(), Some("h2")).await?;
+        let handshake = h2::client::Builder::new()
+            .initial_window_size(window_bytes / STREAM_WINDOWS)
+            .initial_connection_window_size(window_bytes)
+            .max_send_buffer_size(SEND_BUFFER_BYTES)
+            .max_local_error_reset_streams(None)
+            .data_frame_budget(usize::MAX / 2)
+            .handshake(stream);
+        let (sender, mut connection) = handshake.await.map_err(io::Error::other)?;
+        let pings = connection.ping_pong().expect("a new connection has its pings");
+        // The streams report how the connection has ended.
+        tokio::spawn(async move {
+            tokio::select! { biased; _ = connection => {}, () = silence(pings, ping_timeout) => {} }
+        });
+        Ok(Self(sender))
+    }
+
+    /// Whether the connection still takes requests.
+    pub async fn is_open(&self) -> bool {
+        self.0.clone().ready().await.is_ok()
+    }
+
+    /// Sends a request. The response has None for a body if its head has ended the stream. Dropping either resets the stream.
+    pub async fn send<B: Body<Data = Bytes> + Send + Unpin + 'static>(
+        self,
+        request: Request<B>,
+    ) -> Result<Response<Option<impl Stream<Item = Result<Frame<Bytes>, h2::Error>>>>, h2::Error> {
+        let (head, body) = request.into_parts();
+        let (response, stream) = self.0.ready().await?.send_request(Request::from_parts(head, ()), false)?;
+        let mut upload = JoinSet::new();
+        upload.spawn(send_body(body, stream, false));
+        let (head, mut body) = response.await?.into_parts();
+        let has_body = !body.is_end_stream();
+        let frames = try_stream! {
+            let _upload = upload;
+            while let Some(data) = body.data().await.transpose()? {
+                body.flow_control().release_capacity(data.len())?;
+                yield Frame::data(data);
+            }
+            if let Some(trailers) = poll_fn(|context| body.poll_trailers(context)).await? {
+                yield Frame::trailers(trailers);
+            }
+        };
+        Ok(Response::from_parts(head, has_body.then_some(frames)))
+    }
+}
+
+async fn silence(mut pings: PingPong, timeout: Duration) {
+    while matches!(tokio::time::timeout(timeout, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
+        tokio::time::sleep(timeout / 4).await;
+    }
+}

@@ -1,0 +1,29 @@
+//! How a member knows that a relayed request comes from another member.
+//!
+//! A relayed request may name a user without a password, and a client's certificate is often valid at the peer port. So each process
+//! draws a key, and sends it only to the URLs in its member list.
+
+use hyper::header::HeaderValue;
+
+/// None if the system has no randomness. Nothing is relayed to this member then.
+pub(super) fn new_key() -> Option<HeaderValue> {
+    let mut random = [0; 16];
+    aws_lc_rs::rand::fill(&mut random).ok()?;
+    format!("{:032x}", u128::from_be_bytes(random)).parse().ok()
+}
+
+#[cfg(not(fuzzing))]
+impl super::HttpPeers {
+    /// The URL of a peer that accepts relayed requests, and its key.
+    pub(crate) fn relay_address(&self, id: crate::types::NodeId) -> Option<(String, HeaderValue)> {
+        let peer = self.shared.peer(id)?;
+        Some((peer.url(), peer.relay_key()?))
+    }
+
+    pub(crate) fn is_own_relay_key(&self, key: &HeaderValue) -> bool {
+        let equals = |own: &HeaderValue| {
+            aws_lc_rs::constant_time::verify_slices_are_equal(own.as_bytes(), key.as_bytes()).is_ok()
+        };
+        self.shared.greeting.read().relay_key.as_ref().is_some_and(equals)
+    }
+}

@@ -1,0 +1,209 @@
+//! The connections to a stand-in, and the calls on them.
+
+use std::{convert::Infallible, io, sync::Arc, time::Duration};
+
+use futures_util::StreamExt as _;
+use http_body_util::StreamBody;
+use hyper::{
+    HeaderMap, Method, Request, Response, StatusCode,
+    body::Frame,
+    header::{self, HeaderName, HeaderValue},
+};
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
+use tokio::time::timeout;
+use tonic::{Status, body::Body};
+
+use crate::{
+    error::Refusal,
+    membership::urls::Url,
+    runtime::MemoryBudget,
+    server::{
+        api::CommonName,
+        net::{Tls, http2::client::Client},
+        transport::headers::RELAY_KEY,
+    },
+    sync::{Mutex, lock},
+    types::NodeId,
+};
+
+pub(super) const PROBE_PATH: &str = "/kontiki/stand-in";
+
+/// The common name that the client has proved to the relaying member, percent-encoded.
+const CLIENT_NAME: HeaderName = HeaderName::from_static("x-kontiki-client-name");
+
+/// The headers of a client that are passed on.
+const PASSED: [&str; 10] = [
+    "token",
+    "authorization",
+    "grpcgateway-accept",
+    "hasleader",
+    "client-api-version",
+    "grpc-encoding",
+    "grpc-accept-encoding",
+    "user-agent",
+    "traceparent",
+    "tracestate",
+];
+
+/// The most connections for clients. Each client has its own while there are enough: flow control and the stand-in's fair shares go
+/// by connection.
+const LANES_MAX: usize = 128;
+
+/// A connection ends if a ping takes so many election timeouts.
+const PING_TIMEOUTS: u32 = 2;
+
+#[derive(Clone)]
+pub(super) struct Options {
+    tls: Arc<Tls>,
+    pub election_timeout: Duration,
+    lanes_max: usize,
+    window_bytes: u32,
+}
+
+impl Options {
+    /// Leaves most of a peer port's `connections_max` to Raft. If no client reads, all lanes together hold as much as the budget.
+    pub fn new(
+        tls: Arc<Tls>,
+        election_timeout: Duration,
+        connections_max: usize,
+        memory: MemoryBudget,
+    ) -> Self {
+        let window_bytes = (memory.bytes().min(4 << 30) / LANES_MAX as u64) as u32;
+        Self { tls, election_timeout, lanes_max: (connections_max / 4).clamp(1, LANES_MAX), window_bytes }
+    }
+}
+
+/// A connection, once it is needed. Each call in flight holds a clone.
+type Lane = Arc<tokio::sync::Mutex<Option<Client>>>;
+
+pub(super) struct StandIn {
+    pub id: NodeId,
+    url: Url,
+    key: HeaderValue,
+    options: Options,
+    probes: Lane,
+    /// Each with the client's connection that it was last given to.
+    lanes: Mutex<Vec<(usize, Lane)>>,
+}
+
+impl StandIn {
+    /// None if the URL is not valid.
+    pub fn new(id: NodeId, (url, key): (String, HeaderValue), options: Options) -> Option<Self> {
+        let lanes = Mutex::new(std::iter::repeat_with(Default::default).take(options.lanes_max).collect());
+        Some(Self { id, url: Url::parse(&url).ok()?, key, options, probes: Lane::default(), lanes })
+    }
+
+    pub fn has_tls(&self) -> bool {
+        self.url.scheme().is_tls()
+    }
+
+    /// Asks the peer whether it can stand in.
+    pub async fn is_fit(&self) -> bool {
+        self.probe(Method::GET).await
+    }
+
+    /// Has the peer end the streams that were relayed to it, so that their clients no longer depend on two members.
+    pub async fn release(&self) {
+        self.probe(Method::DELETE).await;
+    }
+
+    async fn probe(&self, method: Method) -> bool {
+        let probe = self.send(self.probes.clone(), method, PROBE_PATH, HeaderMap::new(), Body::empty());
+        let response = timeout(self.options.election_timeout, probe).await;
+        matches!(response, Ok(Ok(response)) if response.status() == StatusCode::NO_CONTENT)
+    }
+
+    /// The lane that a client's connection has, or else the one with the fewest calls.
+    fn lane(&self, connection: usize) -> Lane {
+        let mut lanes = lock(&self.lanes);
+        let best =
+            lanes.iter_mut().min_by_key(|(owner, lane)| (*owner != connection, Arc::strong_count(lane)));
+        let (owner, lane) = best.expect("there is a lane");
+        *owner = connection;
+        lane.clone()
+    }
+
+    async fn client(&self, lane: &Lane) -> io::Result<Client> {
+        let mut kept = lane.lock().await;
+        if let Some(client) = kept.clone()
+            && client.is_open().await
+        {
+            return Ok(client);
+        }
+        let Options { tls, election_timeout, window_bytes, .. } = &self.options;
+        let opened = Client::open(tls, &self.url, *window_bytes, PING_TIMEOUTS * *election_timeout).await?;
+        Ok(kept.insert(opened).clone())
+    }
+
+    async fn send(
+        &self,
+        lane: Lane,
+        method: Method,
+        path: &str,
+        headers: HeaderMap,
+        body: Body,
+    ) -> io::Result<Response<Body>> {
+        let scheme = if self.has_tls() { "https" } else { "http" };
+        let host = if self.url.scheme().is_unix() { "localhost" } else { self.url.address() };
+        let request = Request::builder().method(method).uri(format!("{scheme}://{host}{path}"));
+        let mut request = request.header(RELAY_KEY, &self.key).body(body).map_err(io::Error::other)?;
+        request.headers_mut().extend(headers);
+        let client = timeout(2 * self.options.election_timeout, self.client(&lane)).await??;
+        let (head, frames) = client.send(request).await.map_err(io::Error::other)?.into_parts();
+        let ended = move |frame: Result<_, _>| {
+            let _in_flight = &lane;
+            Ok::<_, Infallible>(frame.unwrap_or_else(|_| Frame::trailers(lost().into_parts().0.headers)))
+        };
+        Ok(Response::from_parts(
+            head,
+            frames.map_or_else(Body::empty, |frames| Body::new(StreamBody::new(frames.map(ended)))),
+        ))
+    }
+}
+
+/// Relays a call of a client's `connection`. There is no stand-in if the member has just given it up.
+pub(super) async fn forward(
+    stand_in: Option<Arc<StandIn>>,
+    connection: usize,
+    request: Request<Body>,
+) -> Response<Body> {
+    let (Some(stand_in), (head, body)) = (stand_in, request.into_parts()) else { return lost() };
+    let passed = head.headers.iter().filter(|(name, _)| PASSED.contains(&name.as_str()));
+    let mut headers: HeaderMap = passed.map(|(name, value)| (name.clone(), value.clone())).collect();
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    let name =
+        head.extensions.get().map(|CommonName(name)| utf8_percent_encode(name, NON_ALPHANUMERIC).to_string());
+    headers.extend(name.and_then(|name| name.parse().ok()).map(|name| (CLIENT_NAME, name)));
+    match stand_in.send(stand_in.lane(connection), Method::POST, head.uri.path(), headers, body).await {
+        Ok(response) if response.status() == StatusCode::OK => response,
+        failed => {
+            tracing::debug!(remote_peer_id = %stand_in.id, ?failed, "failed to relay a request");
+            lost()
+        }
+    }
+}
+
+/// The name of the client in the headers of a relayed call.
+pub(super) fn client_name(headers: &HeaderMap) -> Option<CommonName> {
+    Some(CommonName(percent_decode(headers.get(CLIENT_NAME)?.as_bytes()).decode_utf8().ok()?.into()))
+}
+
+/// The response to a call whose outcome is not known.
+fn lost() -> Response<Body> {
+    Status::from(Refusal::Timeout).into_http()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_with_calls_in_flight_keeps_its_lane_to_itself() {
+        let tls = Arc::new(Tls::new(Default::default(), Default::default()));
+        let options = Options::new(tls, Duration::ZERO, 12, MemoryBudget::default());
+        let peer = StandIn::new(NodeId(1), ("http://127.0.0.1:1".into(), 0.into()), options).expect("a URL");
+        let paused = peer.lane(1);
+        assert!((2..99).all(|other| !Arc::ptr_eq(&peer.lane(other), &paused)));
+        assert!(Arc::ptr_eq(&peer.lane(1), &paused));
+    }
+}

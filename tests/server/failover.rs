@@ -1,0 +1,59 @@
+//! Changes of the leader, as the clients of the other members see them.
+
+use futures_util::future::join_all;
+use kontiki::wire::etcdserverpb::{self as pb, kv_client::KvClient};
+use support::{cluster::Cluster, process::Signal, server::Server, wait::until};
+
+/// A put of a client that requires a leader. Returns its revision.
+async fn put(server: &Server) -> i64 {
+    let mut request = tonic::Request::new(pb::PutRequest { key: "k".into(), ..Default::default() });
+    request.metadata_mut().insert("hasleader", "true".try_into().expect("text"));
+    let response = KvClient::new(server.channel()).put(request).await.expect("no request fails");
+    response.get_ref().header.expect("a header").revision
+}
+
+/// Sends writes to the followers while the leader gets a signal. Each must be applied exactly once.
+async fn write_across(cluster: &Cluster, leader: usize, signal: Signal) {
+    let writers = (0..8).map(async |writer| {
+        for round in 0..10 {
+            put(&cluster[(leader + 1 + writer % 2) % 3]).await;
+            if (writer, round) == (0, 3) {
+                cluster[leader].signal(signal);
+            }
+        }
+    });
+    join_all(writers).await;
+    assert_eq!(put(&cluster[(leader + 1) % 3]).await, 82);
+}
+
+#[tokio::test]
+async fn a_killed_leader_is_replaced_without_a_timeout() {
+    // Only member 0 ever times out within the test.
+    let timeout = |n| if n == 0 { "--election-timeout=2000" } else { "--election-timeout=50000" };
+    let cluster = Cluster::new(3, |n, member| member.flag(timeout(n))).start().await;
+    assert_eq!(cluster.leader().await, 0);
+    for n in 1..3 {
+        cluster[n].logged_all(&["peer became active", &cluster.members[0].peer_url]).await;
+    }
+    let written =
+        tokio::time::timeout(std::time::Duration::from_secs(45), write_across(&cluster, 0, Signal::KILL));
+    written.await.expect("no follower waits for its election timeout");
+}
+
+#[tokio::test]
+async fn writes_that_a_stopped_leader_has_lost_are_proposed_again() {
+    let cluster = Cluster::new(3, |_, member| member).start().await;
+    write_across(&cluster, cluster.leader().await, Signal::TERM).await;
+}
+
+#[tokio::test]
+async fn leadership_moves_to_the_highest_priority() {
+    let flags = [
+        "--leader-priority=-1 --election-timeout=500",
+        "--leader-priority=-1 --election-timeout=9000",
+        "--election-timeout=9000",
+    ];
+    let cluster = Cluster::new(3, |n, member| member.line(flags[n])).start().await;
+    cluster[0].logged("became leader").await;
+    until("the highest priority leads", async || cluster.leader().await == 2).await;
+}

@@ -1,0 +1,185 @@
+//! A follower that is cut off from the leader alone relays its clients' requests to the third member.
+
+use std::fs;
+
+use kontiki::wire::{
+    etcdserverpb::{self as pb, kv_client::KvClient, lease_client::LeaseClient},
+    v3lockpb::{LockRequest, lock_client::LockClient},
+};
+use support::{
+    certs::Authority,
+    cluster::Cluster,
+    http,
+    ports::{address_of, free_address},
+    server::{Member, Server},
+    wait::{until, within},
+};
+use tokio::{
+    net::{TcpListener, TcpStream},
+    sync::watch,
+};
+use tonic_health::pb::{
+    HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
+};
+
+use crate::ctl;
+
+const LEADER: usize = 0;
+const SICK: usize = 1;
+
+/// By member, the process whose connections to it carry nothing.
+type Cut = [Option<u32>; 3];
+
+/// Three members, each behind a TCP proxy.
+struct Linked {
+    cluster: Cluster,
+    cut: watch::Sender<Cut>,
+}
+
+impl Linked {
+    async fn start(scheme: &str, configure: impl Fn(Member) -> Member) -> Self {
+        let (cut, inner) = (watch::Sender::default(), [(); 3].map(|()| free_address()));
+        let mut cluster = Cluster::new(3, |n, member| {
+            configure(member.peer_scheme(scheme)).flag(format!("--listen-peer-urls={scheme}://{}", inner[n]))
+        });
+        for (n, inner) in inner.into_iter().enumerate() {
+            let listener = TcpListener::bind(address_of(&cluster.members[n].peer_url)).await.expect("a port");
+            tokio::spawn(proxy(listener, inner, n, cut.subscribe()));
+        }
+        // The third member never campaigns, and the sick one comes when the leader is elected.
+        cluster.spawn_with(2, |member| member.flag("--election-timeout=50000"));
+        cluster.spawn(LEADER).ready().await;
+        cluster.spawn(SICK);
+        cluster.ready().await;
+        Self { cluster, cut }
+    }
+
+    fn cut(&self) {
+        self.cut.send_replace([Some(self.cluster[SICK].pid()), Some(self.cluster[LEADER].pid()), None]);
+    }
+}
+
+async fn proxy(listener: TcpListener, inner: String, member: usize, cut: watch::Receiver<Cut>) {
+    while let Ok((mut client, from)) = listener.accept().await {
+        let (Ok(mut server), mut cut) = (TcpStream::connect(&inner).await, cut.clone()) else { continue };
+        tokio::spawn(async move {
+            let is_cut = |cut: &Cut| cut[member].is_some_and(|pid| has_port(pid, from.port()));
+            tokio::select! {
+                biased;
+                _ = cut.wait_for(is_cut) => {}
+                _ = tokio::io::copy_bidirectional(&mut client, &mut server) => return,
+            }
+            drop(cut.changed().await);
+        });
+    }
+}
+
+/// Whether a process has a TCP socket with this local port.
+fn has_port(pid: u32, port: u16) -> bool {
+    let (table, port) = (fs::read_to_string("/proc/net/tcp").expect("the sockets"), format!(":{port:04X}"));
+    let rows =
+        table.lines().filter(|row| row.contains(&port)).map(|row| row.split_whitespace().collect::<Vec<_>>());
+    let sockets: Vec<_> =
+        rows.filter(|row| row[1].ends_with(&port)).map(|row| format!("socket:[{}]", row[9])).collect();
+    let mut files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    files.any(|file| fs::read_link(file.path()).is_ok_and(|to| sockets.contains(&to.display().to_string())))
+}
+
+async fn health(server: &Server) -> ServingStatus {
+    let checked = HealthClient::new(server.channel()).check(HealthCheckRequest::default()).await;
+    checked.expect("a status").get_ref().status()
+}
+
+#[tokio::test]
+async fn reads_watches_leases_and_locks_go_on_and_health_tells_the_truth() {
+    let linked = Linked::start("http", |member| member).await;
+    let (leader, sick) = (&linked.cluster[LEADER], &linked.cluster[SICK]);
+    let mut leases = LeaseClient::new(sick.channel());
+    for id in [1, 2] {
+        leases.lease_grant(pb::LeaseGrantRequest { id, ttl: 600 }).await.expect("a lease");
+    }
+    let (renew, mut asked) = tokio::sync::mpsc::unbounded_channel();
+    let asked = futures_util::stream::poll_fn(move |context| asked.poll_recv(context));
+    let mut renewals = leases.lease_keep_alive(asked).await.expect("a stream").into_inner();
+    let lock =
+        async |channel, lease| LockClient::new(channel).lock(LockRequest { name: "l".into(), lease }).await;
+    lock(leader.channel(), 1).await.expect("the lock is free");
+    let waiter = tokio::spawn(lock(sick.channel(), 2));
+    let watcher = sick.ctl().line("watch --rev=1 --prefix l").spawn();
+    until("the waiter has its place", async || watcher.stdout().contains("l/2")).await;
+
+    for line in ["put other 1", "put other 2", "compact 5"] {
+        sick.ctl().line(line).succeed().await;
+    }
+
+    linked.cut();
+    leader.ctl().line("put late 1").succeed().await;
+    let get = pb::RangeRequest { key: "late".into(), ..Default::default() };
+    assert_eq!(KvClient::new(sick.channel()).range(get).await.expect("it is repeated").get_ref().count, 1);
+    renew.send(pb::LeaseKeepAliveRequest { id: 2 }).expect("the stream is open");
+    assert_eq!(renewals.message().await.expect("a renewal").map(|renewed| renewed.ttl), Some(600));
+    sick.ctl().line("del l/1").succeed().await;
+    within("the lock", waiter).await.expect("no panic").expect("the waiter gets the lock");
+    until("the watch resumes", async || watcher.stdout().contains("DELETE")).await;
+    assert_eq!(watcher.stdout().matches("late").count(), 1);
+    let json =
+        http::request(sick.url(), "POST /v3/kv/range", br#"{"key":"bGF0ZQ=="}"#).await.expect("a response");
+    assert!(json.contains(r#""value":"MQ==""#), "{json}");
+    assert!(http::get(sick.url(), "/readyz").await.contains("relays requests to member"));
+    assert_eq!(
+        (health(sick).await, health(leader).await),
+        (ServingStatus::NotServing, ServingStatus::Serving)
+    );
+
+    linked.cut.send_replace(Cut::default());
+    until("it serves by itself", async || health(sick).await == ServingStatus::Serving).await;
+    let watchers = async || http::metric(linked.cluster[2].url(), "etcd_debugging_mvcc_watcher_total").await;
+    until("the watch leaves the stand-in", async || watchers().await == Some(0.0)).await;
+    leader.ctl().line("put last 1").succeed().await;
+    until("the watch resumes again", async || watcher.stdout().contains("last")).await;
+}
+
+#[tokio::test]
+async fn a_relayed_client_keeps_its_identity_and_gets_the_sick_members_status() {
+    let ca = Authority::new();
+    ["server", "root", "alice"].into_iter().for_each(|name| ca.issue(name, &["127.0.0.1"]));
+    let secure = |member: Member| {
+        member
+            .client_scheme("https")
+            .flags(ca.server("", "server"))
+            .flags(ca.server("peer-", "server"))
+            .flag("--client-cert-auth")
+    };
+    let linked = Linked::start("https", secure).await;
+    let sick = &linked.cluster[SICK];
+    let run = async |user, line| ctl(sick.url(), ca.client(user), line).await;
+    for line in
+        ["user add root:secret", "user grant-role root root", "user add alice --no-password", "auth enable"]
+    {
+        run("root", line).await.expect(line);
+    }
+    linked.cut();
+    sick.logged("lost leader").await;
+    sick.logged("relaying client requests to a peer").await;
+    run("root", "put k v").await.expect("root may write");
+    assert!(run("alice", "get k").await.expect_err("she has no role").contains("permission denied"));
+    let status = run("alice", "--user=root:secret endpoint status").await.expect("a status");
+    assert!(status.contains("no leader"), "{status}");
+}
+
+#[tokio::test]
+async fn a_name_counts_only_with_the_members_key() {
+    let server = Server::start().await;
+    for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        server.ctl().line(line).succeed().await;
+    }
+    let peer_port = server.member.clone().client_url(&server.member.peer_url);
+    for channel in [server.channel(), peer_port.channel()] {
+        let mut request = tonic::Request::new(pb::RangeRequest { key: "k".into(), ..Default::default() });
+        for (name, value) in [("x-kontiki-client-name", "root"), ("x-kontiki-relay-key", "")] {
+            request.metadata_mut().insert(name, value.try_into().expect("text"));
+        }
+        let refused = KvClient::new(channel).range(request).await.expect_err("nobody has logged in");
+        assert_eq!(refused.message(), "etcdserver: user name is empty");
+    }
+}
