@@ -145,7 +145,7 @@ clients: ## Client libraries, with Python and Go: make clients [SUITE="etcd-clie
 # The deprecated name of `conformance`.
 judges: conformance
 
-bench: ## Beside real etcd, with Go; some 25 minutes: make bench [ETCD=/path/to/etcd] [BENCH="-members 1 -loads put,get"]
+bench: ## Beside real etcd, with Go: make bench [ETCD=/path/to/etcd] [BENCH="-members 1 -loads put,get"]
 	etcd="$(or $(ETCD),$$(tools/build-etcd))"; $(RELEASE); \
 	results="$$CARGO_TARGET_DIR/bench/$$(date +%Y%m%d-%H%M%S)"; mkdir -p "$${results%/*}"; \
 	exec tools/bench/run -etcd "$$etcd" -kontiki "$$CARGO_TARGET_DIR/release/kontiki" -json "$$results.json" -svg "$$results.svg" $(BENCH)
