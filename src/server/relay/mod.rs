@@ -50,6 +50,8 @@ pub(crate) struct Relay<R: Runtime> {
     stand_in: RwLock<Option<Arc<StandIn>>>,
     /// Whether all recent checks of this member were quick.
     is_steady: AtomicBool,
+    /// Whether the current check has taken so long that streams were evicted.
+    is_stuck: AtomicBool,
     /// Whether streams were evicted since this member was last healthy.
     has_evicted: AtomicBool,
     evictions: watch::Sender<()>,
@@ -74,6 +76,7 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
             protects_passwords,
             stand_in: RwLock::new(None),
             is_steady: AtomicBool::new(false),
+            is_stuck: AtomicBool::new(false),
             has_evicted: AtomicBool::new(false),
             evictions: watch::Sender::new(()),
             recalls: watch::Sender::new(()),
@@ -154,7 +157,7 @@ impl<R: Runtime<PeerNet = HttpPeers>> api::Relay for Relay<R> {
     }
 
     fn is_serving(&self) -> bool {
-        self.member.stand_in().is_none() && !self.is_in_minority()
+        !self.is_stuck.load(Relaxed) && !self.is_in_minority()
     }
 }
 

@@ -44,6 +44,7 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
             let is_alone = self.candidates().is_empty();
             quick = if is_alone || self.check().await { quick.saturating_add(1) } else { 0 };
             self.member.time_out_early(false);
+            self.is_stuck.store(false, Relaxed);
             if quick >= QUICK_CHECKS {
                 self.is_steady.store(true, Relaxed);
                 self.has_evicted.store(false, Relaxed);
@@ -118,6 +119,7 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
         loop {
             let has_stand_in = self.member.stand_in().is_some();
             if !self.member.time_out_early(has_stand_in) && has_stand_in {
+                self.is_stuck.store(true, Relaxed);
                 self.has_evicted.store(true, Relaxed);
                 self.evictions.send_replace(());
                 self.recalls.send_replace(());
