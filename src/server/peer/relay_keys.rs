@@ -5,11 +5,10 @@
 
 use hyper::header::HeaderValue;
 
-/// None if the system has no randomness. Nothing is relayed to this member then.
+/// From rand's cryptographic generator: AWS-LC's is slow to seed, and a start without TLS does not need it.
+#[allow(clippy::disallowed_methods, reason = "the peer port is not simulated")]
 pub(super) fn new_key() -> Option<HeaderValue> {
-    let mut random = [0; 16];
-    aws_lc_rs::rand::fill(&mut random).ok()?;
-    format!("{:032x}", u128::from_be_bytes(random)).parse().ok()
+    format!("{:032x}", rand::random::<u128>()).parse().ok()
 }
 
 #[cfg(not(fuzzing))]
