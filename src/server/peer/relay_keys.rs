@@ -6,7 +6,6 @@
 use hyper::header::HeaderValue;
 
 /// From rand's cryptographic generator: AWS-LC's is slow to seed, and a start without TLS does not need it.
-#[allow(clippy::disallowed_methods, reason = "the peer port is not simulated")]
 pub(super) fn new_key() -> Option<HeaderValue> {
     format!("{:032x}", rand::random::<u128>()).parse().ok()
 }
