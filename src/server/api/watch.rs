@@ -103,7 +103,7 @@ where
         // A client that has closed its side of the stream still receives events, as with etcd.
         let mut asks = true;
         let mut predates_auth = false;
-        loop {
+        let end: Status = loop {
             let permits = watches.requests.clone();
             let asked = async {
                 // The semaphore is never closed; if it were, no more requests would be read.
@@ -117,20 +117,14 @@ where
                 count = watches.frames.recv_many(&mut frames, FRAMES_MAX) => Step::Frames(count),
             };
             match step {
-                Step::Cut(refusal) => {
-                    yield Err(refusal.into());
-                    return;
-                }
+                Step::Cut(refusal) => break refusal.into(),
                 Step::Asked(Some(Ok(request)), taken) => {
                     if let Some(mut request) = kv::watch_request(request) {
                         if let WatchRequest::Create(create) = &request {
                             match client.authorize_watch(&watches, &create.range).await {
                                 Ok(is_authenticated) => predates_auth |= !is_authenticated,
                                 // A refused watch is over for good, while an ended stream is opened again.
-                                Err(Refusal::Timeout) => {
-                                    yield Err(Refusal::Timeout.into());
-                                    return;
-                                }
+                                Err(Refusal::Timeout) => break Refusal::Timeout.into(),
                                 Err(refusal) => request = refused(&refusal),
                             }
                         }
@@ -138,14 +132,10 @@ where
                     }
                 }
                 Step::Asked(Some(Err(status)), _) => {
-                    yield Err(error::from_transport(status, member.limits().message_bytes_max()));
-                    return;
+                    break error::from_transport(status, member.limits().message_bytes_max());
                 }
                 Step::Asked(None, _) => asks = false,
-                Step::Frames(0) => {
-                    yield Err(Refusal::Stopped.into());
-                    return;
-                }
+                Step::Frames(0) => break Refusal::Stopped.into(),
                 Step::Frames(count) => {
                     let header = convert::full(member.header());
                     for frame in frames.drain(..) {
@@ -161,6 +151,7 @@ where
                     watches.send(WatchInput::Drained(watches.id, count));
                 }
             }
-        }
+        };
+        yield Err(end);
     }
 }
