@@ -33,6 +33,7 @@ mod snap_db;
 mod v2;
 
 pub use grpc::{Counted, GrpcMetrics};
+#[cfg(not(fuzzing))]
 pub(crate) use prefixes::PrefixMetrics;
 use process::Process;
 pub(crate) use process::file_descriptor_limit;
