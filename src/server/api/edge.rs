@@ -211,6 +211,10 @@ impl<M: MemberApi> Grpc<M> {
             // Other renewals need no new stream: they go through the stand-in.
             request.extensions_mut().insert(relay.evictions());
         }
+        // The handler must not refuse the call if the leader is lost before it runs. Streams need the header to end.
+        if wants_leader && !is_stream && method != "Snapshot" && self.api.member.leader().borrow().is_some() {
+            request.headers_mut().remove(&HAS_LEADER);
+        }
         let is_repeatable = is_first_hop && matches!(method, "Range" | "Txn" | "Lock" | "Campaign");
         let mut repeat = is_repeatable.then(|| Repeat::of(relay, &request));
         let wait = repeat.take_if(|_| service != KV).map(|repeat| {

@@ -25,6 +25,7 @@ impl<R: Runtime> Handle<R> {
 
     /// None while a leader is known.
     pub(crate) fn leaderless_since(&self) -> Option<Instant> {
-        self.known_leader().is_none().then(|| Instant(self.shared.facts.had_leader_at.load(Relaxed)))
+        let facts = &self.shared.facts;
+        facts.leader_seen.borrow().is_none().then(|| Instant(facts.had_leader_at.load(Relaxed)))
     }
 }
