@@ -9,13 +9,13 @@ use super::{
     Frame, History, Hub, StreamId, WatchEvent, WatchId,
     index::{WatchIndex, WatchKey},
     ledger::{EVENT_BYTES, Holding, Lane},
+    split::{RESPONSE_BYTES_MAX, field_bytes, runs},
     stream::{Queued, bytes_sent},
 };
 use crate::{
     error::Fault,
     mvcc::{Event, KvBytes, Places},
     types::Revision,
-    varint::varint_len,
 };
 
 /// How many frames a stream gets before the next one has its turn.
@@ -23,9 +23,6 @@ const TURN_FRAMES_MAX: usize = 16;
 
 /// A response has so many bytes of previous key-values, and placeholders for the rest: one deletion may have any number.
 const PREVIOUS_BYTES_MAX: usize = 2 << 20;
-
-/// What most gRPC libraries receive by default. Only a single revision makes a larger response.
-const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 impl Hub {
     /// Whether [`Hub::poll`] has something to do now.
@@ -145,7 +142,8 @@ impl Hub {
             let frame = Frame { watch_id: key.id, revision, events: sent, ..Frame::default() };
             return self.send(key.stream, frame, holding, out);
         }
-        let mut parts = split(sent, self.options.fragment_bytes_max).into_iter().peekable();
+        let mut parts =
+            runs(sent, self.options.fragment_bytes_max, wire_size, |_, _| false).into_iter().peekable();
         while let Some(events) = parts.next() {
             let fragment = parts.peek().is_some();
             let frame = Frame { watch_id: key.id, revision, fragment, events, ..Frame::default() };
@@ -189,12 +187,25 @@ impl Hub {
         for key in served.into_keys() {
             if let Some(events) = frames.remove(&key) {
                 let revisions: Vec<Revision> = events.iter().map(|event| event.at.main).collect();
-                let Some((mut rest, holding)) = self.prepare(key, events, history)? else { continue };
-                for (count, revision) in full_responses(&rest, &revisions) {
-                    self.send_events(key, revision, (rest.drain(..count).collect(), Holding::default()), out);
+                let Some((sent, mut holding)) = self.prepare(key, events, history)? else { continue };
+                let sent: Vec<_> = revisions.into_iter().zip(sent).collect();
+                let mut responses =
+                    runs(sent, RESPONSE_BYTES_MAX, |sent| wire_size(&sent.1), |a, b| a.0 == b.0)
+                        .into_iter()
+                        .peekable();
+                while let Some(run) = responses.next() {
+                    // Some clients resume from the header's revision, so the header must not be ahead of unsent events.
+                    let (revision, holding) = match responses.peek().and(run.last()) {
+                        Some((last, _)) => (*last, Holding::default()),
+                        None => (chunk.through, std::mem::take(&mut holding)),
+                    };
+                    self.send_events(
+                        key,
+                        revision,
+                        (run.into_iter().map(|(_, event)| event).collect(), holding),
+                        out,
+                    );
                 }
-                // Some clients resume from the header's revision, so the header must not be ahead of unsent events.
-                self.send_events(key, chunk.through, (rest, holding), out);
             }
             self.catch_on(key, chunk.through.next());
         }
@@ -282,47 +293,9 @@ fn after<T: Copy + Ord>(set: &std::collections::BTreeSet<T>, last: T) -> Option<
     set.range((Bound::Excluded(last), Bound::Unbounded)).next().or_else(|| set.first()).copied()
 }
 
-/// Divides events of these `revisions` into responses. Returns the number of events and the last revision of all but the last.
-fn full_responses(events: &[WatchEvent], revisions: &[Revision]) -> Vec<(usize, Revision)> {
-    let (mut full, mut first, mut next, mut bytes) = (Vec::new(), 0, 0, HEADER_BYTES);
-    for revision in revisions.chunk_by(PartialEq::eq) {
-        let size: usize = events[next..][..revision.len()].iter().map(wire_size).sum();
-        if next > first && bytes + size > RESPONSE_BYTES_MAX {
-            full.push((next - first, revisions[next - 1]));
-            (first, bytes) = (next, HEADER_BYTES);
-        }
-        (next, bytes) = (next + revision.len(), bytes + size);
-    }
-    full
-}
-
-/// Splits events into runs of less than `limit` bytes on the wire, as etcd does. One event alone may be larger.
-fn split(events: Vec<WatchEvent>, limit: usize) -> Vec<Vec<WatchEvent>> {
-    let sizes: Vec<usize> = events.iter().map(wire_size).collect();
-    if HEADER_BYTES + sizes.iter().sum::<usize>() < limit {
-        return vec![events];
-    }
-    let mut parts: Vec<Vec<WatchEvent>> = Vec::new();
-    let mut bytes = HEADER_BYTES;
-    for (event, size) in events.into_iter().zip(sizes) {
-        match parts.last_mut() {
-            Some(part) if bytes + size < limit => part.push(event),
-            _ => {
-                parts.push(vec![event]);
-                bytes = HEADER_BYTES;
-            }
-        }
-        bytes += size;
-    }
-    parts
-}
-
-/// The size of a response without its events, at most.
-const HEADER_BYTES: usize = 64;
-
-/// The size of an event in a response: the event and its key-values, each with a tag and a length.
+/// The size of an event on the wire.
 fn wire_size(event: &WatchEvent) -> usize {
-    let framed = |len: usize| 1 + varint_len(len as u64) + len;
-    let prev = event.prev_kv.as_ref().map_or(0, |kv| framed(Places::stands_for(&kv.0).unwrap_or(kv.0.len())));
-    framed(if event.deleted { 2 } else { 0 } + framed(event.kv.0.len()) + prev)
+    let prev =
+        event.prev_kv.as_ref().map_or(0, |kv| field_bytes(Places::stands_for(&kv.0).unwrap_or(kv.0.len())));
+    (if event.deleted { 2 } else { 0 }) + field_bytes(event.kv.0.len()) + prev
 }

@@ -53,6 +53,7 @@ mod lag;
 mod ledger;
 mod memory;
 mod revoke;
+mod split;
 mod stream;
 
 use std::borrow::Cow;
@@ -62,6 +63,7 @@ use bytes::Bytes;
 pub use hub::{DUPLICATE_ID, EMPTY_RANGE, Hub};
 pub(crate) use lag::Lags;
 pub(crate) use ledger::PLACEHOLDERS_BYTES;
+pub(crate) use split::{RESPONSE_BYTES_MAX, runs};
 
 pub use crate::deprecated::watch::*;
 

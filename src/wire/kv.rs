@@ -268,6 +268,19 @@ pub fn watch_response(frame: Frame, header: pb::ResponseHeader) -> pb::WatchResp
     }
 }
 
+/// Splits a response into fragments of less than `limit` bytes. One event alone may be larger.
+pub(crate) fn watch_fragments(mut response: pb::WatchResponse, limit: usize) -> Vec<pb::WatchResponse> {
+    let mut parts = crate::watch::runs(
+        std::mem::take(&mut response.events),
+        limit,
+        prost::Message::encoded_len,
+        |_, _| false,
+    );
+    let last = pb::WatchResponse { events: parts.pop().unwrap_or_default(), ..response.clone() };
+    let fragment = |events| pb::WatchResponse { events, fragment: true, ..response.clone() };
+    parts.into_iter().map(fragment).chain([last]).collect()
+}
+
 fn event(event: WatchEvent) -> mvccpb::Event {
     let kind = if event.deleted { mvccpb::event::EventType::Delete } else { mvccpb::event::EventType::Put };
     mvccpb::Event {
