@@ -113,7 +113,7 @@ impl HttpPeers {
             limits,
         };
         let shared = Transport::new(Sockets::new(id, tls, now, metrics), options, events);
-        shared.greeting.write().relay_key = relay_keys::new_key();
+        shared.greeting.write().relay_key = Some(relay_keys::new_key());
         Self { shared }
     }
 

@@ -5,9 +5,9 @@
 
 use hyper::header::HeaderValue;
 
-/// From rand's cryptographic generator: AWS-LC's is slow to seed, and a start without TLS does not need it.
-pub(super) fn new_key() -> Option<HeaderValue> {
-    format!("{:032x}", rand::random::<u128>()).parse().ok()
+/// From rand's cryptographic generator.
+pub(super) fn new_key() -> HeaderValue {
+    format!("{:032x}", rand::random::<u128>()).parse().expect("hex digits are a header value")
 }
 
 #[cfg(not(fuzzing))]

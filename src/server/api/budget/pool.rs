@@ -20,7 +20,6 @@ pub(crate) struct Pool {
 }
 
 struct State {
-    resource: Resource,
     capacity: usize,
     used: usize,
     /// A connection's large and small requests are separate flows.
@@ -34,9 +33,9 @@ fn fits(resource: Resource, bytes: usize, used: usize, capacity: usize) -> bool 
 }
 
 impl State {
-    fn dispatch(&mut self) {
+    fn dispatch(&mut self, resource: Resource) {
         while let Some((bytes, (_, waiter))) =
-            self.waiting.pop_if(|bytes| fits(self.resource, bytes, self.used, self.capacity))
+            self.waiting.pop_if(|bytes| fits(resource, bytes, self.used, self.capacity))
         {
             self.used += bytes;
             // A waiter that has just left gives the bytes back.
@@ -47,10 +46,7 @@ impl State {
 
 impl Pool {
     pub fn new(resource: Resource, capacity: usize) -> Arc<Self> {
-        Arc::new(Self {
-            resource,
-            state: Mutex::new(State { resource, capacity, used: 0, waiting: FairQueue::new() }),
-        })
+        Arc::new(Self { resource, state: Mutex::new(State { capacity, used: 0, waiting: FairQueue::new() }) })
     }
 
     pub fn used(&self) -> usize {
@@ -65,7 +61,7 @@ impl Pool {
     pub fn resize(&self, resize: impl FnOnce(usize, bool) -> usize) {
         let mut state = lock(&self.state);
         state.capacity = resize(state.capacity, !state.waiting.is_empty());
-        state.dispatch();
+        state.dispatch(self.resource);
     }
 
     /// What a connection holds beyond its allowance.
@@ -125,7 +121,7 @@ impl Pool {
                 bytes,
                 (connection.clone(), grant),
             );
-            state.dispatch();
+            state.dispatch(self.resource);
             Queued { pool: self, user, ticket, bytes }
         };
         let allowance = connection.holding(self.resource).allowance.acquire_many(bytes as u32);
@@ -175,7 +171,7 @@ impl Drop for Queued<'_> {
         if state.waiting.remove(self.user, self.ticket).is_none() {
             state.used -= self.bytes;
         }
-        state.dispatch();
+        state.dispatch(self.pool.resource);
     }
 }
 
@@ -207,7 +203,7 @@ impl Permit {
         holding.pooled.fetch_sub(freed, Relaxed);
         let mut state = lock(&pool.state);
         state.used -= freed;
-        state.dispatch();
+        state.dispatch(self.resource);
     }
 
     /// Ties permits, or what holds them, to `bytes`: they last until the last slice of those is dropped.

@@ -3,7 +3,7 @@
 use std::{
     future::{Future, poll_fn},
     pin::Pin,
-    task::Poll,
+    task::{Context, Poll},
 };
 
 use bytes::Bytes;
@@ -64,16 +64,11 @@ async fn respond<B: Body<Data = Bytes> + Unpin>(
     is_sending: bool,
 ) {
     let (stream, body) = {
-        let answered = poll_fn(|context| {
-            if is_sending && reply.poll_reset(context).is_ready() {
-                return Poll::Ready(None);
-            }
-            match Pin::new(&mut answer).poll(context) {
-                Poll::Ready(response) => Poll::Ready(Some(response)),
-                Poll::Pending if is_sending => Poll::Pending,
-                Poll::Pending => reply.poll_reset(context).map(|_| None),
-            }
-        });
+        let answered = unless_reset(
+            is_sending,
+            |context| reply.poll_reset(context),
+            |context| Pin::new(&mut answer).poll(context),
+        );
         let Some((mut head, body)) = answered.await.map(Response::into_parts) else { return };
         complete_headers(&mut head.headers, body.size_hint().exact());
         match reply.send_response(Response::from_parts(head, ()), body.is_end_stream()) {
@@ -85,6 +80,23 @@ async fn respond<B: Body<Data = Bytes> + Unpin>(
     drop(answer);
     // It fails if the client has gone.
     let _ = send_body(body, stream, is_sending).await;
+}
+
+/// The result of `work`, or None after a `reset`. Without `reset_first`, work that is ready spares the look at that.
+fn unless_reset<R, T>(
+    reset_first: bool,
+    mut reset: impl FnMut(&mut Context<'_>) -> Poll<R>,
+    mut work: impl FnMut(&mut Context<'_>) -> Poll<T>,
+) -> impl Future<Output = Option<T>> {
+    poll_fn(move |context| {
+        if reset_first && reset(context).is_ready() {
+            return Poll::Ready(None);
+        }
+        match work(context) {
+            Poll::Pending if !reset_first => reset(context).map(|_| None),
+            polled => polled.map(Some),
+        }
+    })
 }
 
 /// Adds the headers that HTTP wants, and removes those of HTTP/1.1. gRPC's responses have neither, as in etcd.
@@ -116,16 +128,10 @@ pub(super) async fn send_body<B: Body<Data = Bytes> + Unpin>(
 ) -> Option<()> {
     let mut unchecked = 0;
     loop {
-        let next = poll_fn(|context| {
-            if reset_first && stream.poll_reset(context).is_ready() {
-                return Poll::Ready(None);
-            }
-            match Pin::new(&mut body).poll_frame(context) {
-                Poll::Ready(frame) => Poll::Ready(Some(frame.map(Result::ok))),
-                Poll::Pending if reset_first => Poll::Pending,
-                Poll::Pending => stream.poll_reset(context).map(|_| None),
-            }
-        });
+        let frame = |context: &mut Context<'_>| {
+            Pin::new(&mut body).poll_frame(context).map(|frame| frame.map(Result::ok))
+        };
+        let next = unless_reset(reset_first, |context| stream.poll_reset(context), frame);
         let data = match next.await? {
             None => return stream.send_data(Bytes::new(), true).ok(),
             Some(None) => {
