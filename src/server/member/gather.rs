@@ -26,7 +26,7 @@ const KEPT_CHUNKS_OF_KEYS_MAX: usize = 64;
 const STEP_RANGES_MAX: usize = 8;
 
 /// How long a read waits for memory. It delays a compaction meanwhile.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// What key-values take in a response.
 pub(super) fn memory_of(kvs: &[KvBytes]) -> usize {
