@@ -143,6 +143,8 @@ async fn quotas_outlive_a_crash_a_backup_and_the_archive() {
     .await;
     server.ctl().line("snapshot save").arg(&file).succeed().await;
     server.stop().await;
+    let log = utl(["log", "--type=quota"]).arg(&archive).succeed().await;
+    assert!(log.contains(r#""/a/" to unlimited bytes and 1 keys"#), "{log}");
     let expected = json!([{"prefix": "/a/", "usedBytes": 15, "maxBytes": null, "usedKeys": 1, "maxKeys": 1}]);
     for restore in [utl(["snapshot", "restore"]).arg(&file), utl(["archive", "restore"]).arg(&archive)] {
         let copy = restored(restore, &kontiki()).await;

@@ -15,13 +15,13 @@ use crate::{
     membership::Change,
     mvcc::Op,
     raft::{Entry, Payload},
-    state::Command,
+    state::{Command, QuotaChange},
     types::{Index, KeyRange, RangeEnd, Revision},
     wire::command,
 };
 
 /// What entries may be.
-const KINDS: [&str; 17] = [
+const KINDS: [&str; 18] = [
     "leader",
     "member",
     "range",
@@ -35,6 +35,7 @@ const KINDS: [&str; 17] = [
     "alarm",
     "version",
     "attributes",
+    "quota",
     "downgrade",
     "auth",
     "nothing",
@@ -114,6 +115,11 @@ fn describe_command(command: &Command, keys: &mut Vec<KeyRange>) -> (&'static st
     }
 }
 
+fn describe_quota(QuotaChange { prefix, limits }: &QuotaChange) -> String {
+    let limit = |limit: Option<u64>| limit.map_or("unlimited".into(), |limit| limit.to_string());
+    format!("{} to {} bytes and {} keys", go::quote(prefix), limit(limits.bytes), limit(limits.keys))
+}
+
 pub fn describe(entry: &Entry) -> Description {
     let mut described =
         Description { kind: "leader", detail: String::new(), keys: Vec::new(), user: String::new() };
@@ -130,7 +136,10 @@ pub fn describe(entry: &Entry) -> Description {
         }
         Payload::Command(bytes) => match command::decode(bytes) {
             Ok(request) => {
-                (described.kind, described.detail) = describe_command(&request.command, &mut described.keys);
+                (described.kind, described.detail) = match QuotaChange::of(bytes) {
+                    Some(change) => ("quota", describe_quota(&change)),
+                    None => describe_command(&request.command, &mut described.keys),
+                };
                 described.user = request.user;
             }
             Err(fault) => (described.kind, described.detail) = ("unknown", fault.to_string()),
