@@ -31,6 +31,13 @@ pub(crate) struct DeferredRead {
     pub(super) cut: Option<u32>,
 }
 
+impl DeferredRead {
+    /// A read of a request that has made so many `changes` before it.
+    pub(super) fn new(slot: usize, request: RangeRequest, now: Revision, changes: u32) -> Self {
+        Self { slot, cut: (changes > 0 && request.revision.0 <= 0).then_some(changes), request, now }
+    }
+}
+
 /// What a cursor takes, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct CursorMemory {
@@ -126,11 +133,16 @@ impl<T: Tables> Store<T> {
 
     /// Called before the write is published, since a compaction may be published with it. The cursor is read afterwards.
     pub(crate) fn deferred_cursor(self: &Arc<Self>, read: &DeferredRead) -> RangeCursor<T> {
+        self.late_cursor(read).expect("deferred read has an unreadable revision")
+    }
+
+    /// [`Self::deferred_cursor`] at any later time. None if what it reads has been compacted.
+    pub(crate) fn late_cursor(self: &Arc<Self>, read: &DeferredRead) -> Option<RangeCursor<T>> {
         let index = self.index();
         let view = View { now: read.now, ..Self::published_view(&index) };
-        let mut run = Run::new(&read.request, &view).expect("deferred read has an unreadable revision");
+        let mut run = Run::new(&read.request, &view).ok()?;
         run.cut = read.cut;
-        self.cursor(&index, view, run)
+        (run.oldest() >= index.compacted).then(|| self.cursor(&index, view, run))
     }
 
     /// [`Store::prev_kv`] as a [placeholder](Places::into_placeholder), for a view of [`Self::tables`] that the caller has

@@ -10,7 +10,7 @@ use crate::{
     lease::Book,
     storage::{Backend as _, MemBackend},
     table::Batch,
-    types::KeyRange,
+    types::{KeyRange, Revision},
 };
 
 fn operation() -> impl Strategy<Value = Op> {
@@ -81,7 +81,48 @@ fn apply(
     Ok(response)
 }
 
+/// A response from its outline and the history. None if that is compacted.
+fn again(store: &Arc<Store<MemBackend>>, txn: &TxnRequest, first: &TxnResponse) -> Option<OpResponse> {
+    let mut outline = Vec::new();
+    let begin = Revision(first.revision.0 - i64::from(first.outline(&mut outline)));
+    let (mut response, reads) = from_outline(&Op::Txn(txn.clone()), begin, &outline).expect("it fits");
+    let mut operations = response.operations();
+    for read in reads {
+        let mut cursor = store.late_cursor(&read)?;
+        while let Some(chunk) = cursor.next_chunk().expect("it is pinned") {
+            if let (OpResponse::Range(range), Some(tail)) = (&mut *operations[read.slot], chunk.tail) {
+                (range.revision, range.more, range.count) = (tail.revision, tail.more, tail.count);
+            }
+            operations[read.slot].extend(chunk.kvs);
+        }
+    }
+    Some(response)
+}
+
 proptest! {
+    #[test]
+    fn an_outline_gives_the_response_again(txns in vec((vec(operation(), 1..6), any::<bool>()), 1..8), compacted in 0..4_i64) {
+        let (store, mut batch, mut done) = (open(), Batch::default(), Vec::new());
+        let never = Compare { range: KeyRange::single("a".into()), result: CompareResult::Less, target: CompareTarget::Version(0) };
+        for (ops, succeeds) in txns {
+            let txn = match succeeds {
+                true => TxnRequest { success: ops, ..TxnRequest::default() },
+                false => TxnRequest { compare: vec![never.clone()], success: Vec::new(), failure: ops },
+            };
+            done.push((store.writer().txn(&txn, &mut Book::default(), &mut batch, &mut Vec::new())?, txn));
+        }
+        let _ = store.writer().compact(Revision(compacted), &mut batch);
+        store.tables.write(batch)?;
+        store.publish();
+        while let Some(batch) = store.compact_step(3)? {
+            store.tables.write(batch)?;
+        }
+        for (first, txn) in done {
+            let may_be_gone = first.revision.0 <= compacted;
+            prop_assert!(again(&store, &txn, &first).map_or(may_be_gone, |again| again == OpResponse::Txn(first)));
+        }
+    }
+
     #[test]
     fn deferred_responses_are_the_same(txns in vec(vec(operation(), 1..6), 1..8), pieces in 1..300_usize) {
         let (at_once, later) = (open(), open());

@@ -342,8 +342,7 @@ impl<T: Tables> Writer<'_, T> {
         let Some(deferred) = &mut self.deferred else {
             return self.store.range_in(request, &self.view(writing, now));
         };
-        let cut = (applied.changes > 0 && request.revision.0 <= 0).then_some(applied.changes);
-        deferred.push(DeferredRead { slot: applied.slot, request: request.clone(), now, cut });
+        deferred.push(DeferredRead::new(applied.slot, request.clone(), now, applied.changes));
         Ok(RangeResponse { revision: now, ..RangeResponse::default() })
     }
 }

@@ -41,6 +41,7 @@ mod machine;
 pub(crate) mod meta;
 mod permits;
 mod quota;
+mod receipts;
 mod snapshot;
 #[allow(clippy::module_inception, reason = "it is what the module is about")]
 mod state;
@@ -54,6 +55,7 @@ pub(crate) use hash::hash_tables;
 pub use machine::{Machine, MachineOptions};
 pub(crate) use permits::needs_of;
 pub(crate) use quota::{QUOTA_ROWS, QuotaChange};
+pub(crate) use receipts::Receipts;
 pub use snapshot::{Rows, SNAPSHOT_MAGIC, decode_rows, encode_rows, index_in, position, put_position};
 pub use state::{Current, State};
 

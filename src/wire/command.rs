@@ -13,6 +13,7 @@ use serde::Deserialize;
 
 use super::{auth, etcdserverpb as pb, internalpb, kv, nested};
 use crate::{
+    auth::codec::{Field, take_field},
     error::Fault,
     state::{Alarm, AlarmAction, AlarmKind, Command, Request},
     types::{LeaseId, NodeId, Revision},
@@ -80,6 +81,14 @@ pub fn encode(request: &Request) -> Bytes {
         }
     }
     wire.encode_to_vec().into()
+}
+
+/// The client's message in the payload of a write of keys or leases, which is its first field.
+pub(crate) fn message(payload: &Bytes) -> Bytes {
+    match take_field(&mut &payload[..]) {
+        Some((_, Field::Bytes(message))) => payload.slice_ref(message),
+        _ => Bytes::new(),
+    }
 }
 
 /// Decodes the payload of an entry. Two things are a fault: what no known version of etcd writes, and a transaction of

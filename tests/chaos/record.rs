@@ -105,19 +105,7 @@ impl Recorder {
 
     /// A watch's stream is over.
     pub fn watched(&self, watch: u64) {
-        self.watch(watch, |log, now| {
-            log.ended = Some(now);
-            // A sick member sends progress unasked, but only as the last response. Its revision is judged like any other.
-            let is_progress = |response: &pb::WatchResponse| {
-                !response.created && !response.canceled && response.events.is_empty()
-            };
-            if let Some(((at, last), earlier)) = log.responses.split_last()
-                && is_progress(last)
-                && !earlier.iter().any(|(_, response)| is_progress(response))
-            {
-                log.asked.push(*at);
-            }
-        });
+        self.watch(watch, |log, now| log.ended = Some(now));
     }
 
     /// A lock was held.

@@ -3,7 +3,10 @@
 use std::fs;
 
 use kontiki::wire::{
-    etcdserverpb::{self as pb, kv_client::KvClient, lease_client::LeaseClient},
+    etcdserverpb::{
+        self as pb, kv_client::KvClient, lease_client::LeaseClient, request_op::Request as Op,
+        response_op::Response as Done, watch_client::WatchClient, watch_request::RequestUnion,
+    },
     v3lockpb::{LockRequest, lock_client::LockClient},
 };
 use support::{
@@ -120,7 +123,7 @@ async fn reads_watches_leases_and_locks_go_on_and_health_tells_the_truth() {
     assert_eq!(renewals.message().await.expect("a renewal").map(|renewed| renewed.ttl), Some(600));
     sick.ctl().line("del l/1").succeed().await;
     within("the lock", waiter).await.expect("no panic").expect("the waiter gets the lock");
-    until("the watch resumes", async || watcher.stdout().contains("DELETE")).await;
+    until("the watch goes on", async || watcher.stdout().contains("DELETE")).await;
     assert_eq!(watcher.stdout().matches("late").count(), 1);
     let json =
         http::request(sick.url(), "POST /v3/kv/range", br#"{"key":"bGF0ZQ=="}"#).await.expect("a response");
@@ -133,10 +136,83 @@ async fn reads_watches_leases_and_locks_go_on_and_health_tells_the_truth() {
 
     linked.cut.send_replace(Cut::default());
     until("it serves by itself", async || health(sick).await == ServingStatus::Serving).await;
-    let watchers = async || http::metric(linked.cluster[2].url(), "etcd_debugging_mvcc_watcher_total").await;
-    until("the watch leaves the stand-in", async || watchers().await == Some(0.0)).await;
     leader.ctl().line("put last 1").succeed().await;
-    until("the watch resumes again", async || watcher.stdout().contains("last")).await;
+    until("the watch still goes on", async || watcher.stdout().contains("last")).await;
+}
+
+#[tokio::test]
+async fn writes_that_the_member_cannot_apply_succeed_once() {
+    let linked = Linked::start("http", |member| member).await;
+    let (leader, sick) = (&linked.cluster[LEADER], &linked.cluster[SICK]);
+    let channel = sick.channel();
+    let (mut kv, mut leases) = (KvClient::new(channel.clone()), LeaseClient::new(channel));
+    let put = |key: &'static str| pb::PutRequest {
+        key: key.into(),
+        value: vec![7; 50_000].into(),
+        prev_kv: true,
+        ..Default::default()
+    };
+    for key in ["a", "b"] {
+        kv.put(put(key)).await.expect("a put");
+    }
+    let delete = pb::DeleteRangeRequest { key: "b".into(), prev_kv: true, ..Default::default() };
+    let success = [Op::RequestDeleteRange(delete), Op::RequestPut(put("c"))]
+        .map(|op| pb::RequestOp { request: Some(op) });
+
+    // A member reads from the streams that it has dialed. So its proposals still reach the leader.
+    linked.cut.send_replace([Some(sick.pid()), None, None]);
+    let mut other = kv.clone();
+    let (put, txn, lease) = tokio::join!(
+        kv.put(put("a")),
+        other.txn(pb::TxnRequest { success: success.into(), ..Default::default() }),
+        leases.lease_grant(pb::LeaseGrantRequest { id: 0, ttl: 600 }),
+    );
+    assert!(put.expect("a put").into_inner().prev_kv.is_some_and(|kv| kv.0.len() > 50_000));
+    let deleted = txn.expect("a transaction").into_inner().responses.remove(0).response;
+    assert!(
+        matches!(deleted, Some(Done::ResponseDeleteRange(done)) if (done.deleted, done.prev_kvs.len()) == (1, 1))
+    );
+    let listed = LeaseClient::new(leader.channel())
+        .lease_leases(pb::LeaseLeasesRequest {})
+        .await
+        .expect("a list")
+        .into_inner();
+    assert_eq!(listed.leases, [pb::LeaseStatus { id: lease.expect("a lease").get_ref().id }]);
+    let read = kv.range(pb::RangeRequest { key: "a".into(), ..Default::default() }).await.expect("a read");
+    assert_eq!(read.get_ref().header.map(|header| header.revision), Some(5));
+}
+
+#[tokio::test]
+async fn a_watch_stream_stays_open_and_gets_each_event_once() {
+    let linked = Linked::start("http", |member| member).await;
+    let (leader, sick) = (&linked.cluster[LEADER], &linked.cluster[SICK]);
+    let create =
+        RequestUnion::CreateRequest(pb::WatchCreateRequest { key: "k".into(), ..Default::default() });
+    let mut request =
+        tonic::Request::new(futures_util::stream::iter([pb::WatchRequest { request_union: Some(create) }]));
+    request.metadata_mut().insert("hasleader", "true".try_into().expect("text"));
+    let mut responses = WatchClient::new(sick.channel()).watch(request).await.expect("a stream").into_inner();
+    let mut next =
+        async || within("a response", responses.message()).await.expect("no error").expect("no end");
+    assert!(next().await.created);
+    let mut put = async |revision| {
+        leader.ctl().line("put k v").succeed().await;
+        let response = next().await;
+        assert_eq!(
+            (response.events.len(), response.header.map(|header| header.revision)),
+            (1, Some(revision))
+        );
+    };
+    linked.cut();
+    put(2).await;
+    sick.logged("lost leader").await;
+    // Without its mirror, the stream would end after three election timeouts.
+    tokio::time::sleep(std::time::Duration::from_millis(3500)).await;
+    put(3).await;
+    linked.cut.send_replace(Cut::default());
+    let watchers = async || http::metric(linked.cluster[2].url(), "etcd_debugging_mvcc_watcher_total").await;
+    until("the mirror is closed", async || watchers().await == Some(0.0)).await;
+    put(4).await;
 }
 
 #[tokio::test]
@@ -158,10 +234,14 @@ async fn a_relayed_client_keeps_its_identity_and_gets_the_sick_members_status() 
     {
         run("root", line).await.expect(line);
     }
+    let watcher = sick.ctl().args(ca.client("alice")).line("--user=root:secret watch --rev=1 k").spawn();
+    run("root", "put k early").await.expect("root may write");
+    until("the watch is open", async || watcher.stdout().contains("early")).await;
     linked.cut();
     sick.logged("lost leader").await;
     sick.logged("relaying client requests to a peer").await;
-    run("root", "put k v").await.expect("root may write");
+    run("root", "put k late").await.expect("root may write");
+    until("the mirror has the watch's user", async || watcher.stdout().contains("late")).await;
     assert!(run("alice", "get k").await.expect_err("she has no role").contains("permission denied"));
     let status = run("alice", "--user=root:secret endpoint status").await.expect("a status");
     assert!(status.contains("no leader"), "{status}");

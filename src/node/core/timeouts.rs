@@ -6,23 +6,16 @@ use super::Node;
 use crate::{error::Refusal, node::Effect, types::Instant};
 
 impl<W> Node<W> {
-    /// Fails the proposals and reads that have waited for two election timeouts, so that their clients can turn to a member
-    /// that serves.
-    pub(crate) fn time_out_early(&mut self) {
-        let early_by = self.options.request_timeout_ms.saturating_sub(2 * self.options.election_ms());
-        self.time_out(self.now.after(early_by));
-    }
-
-    /// Fails the proposals and reads whose deadline is `until` or earlier.
-    pub(super) fn time_out(&mut self, until: Instant) {
-        self.expire_proposals(until);
-        for reader in self.reads.expire(until) {
+    /// Fails the proposals and reads whose deadline has passed.
+    pub(super) fn time_out(&mut self, now: Instant) {
+        self.expire_proposals(now);
+        for reader in self.reads.expire(now) {
             self.effects.push(Effect::Answer(reader.waiter, Err(Refusal::Timeout)));
         }
     }
 
-    fn expire_proposals(&mut self, until: Instant) {
-        let expired = self.proposals.expire(until);
+    fn expire_proposals(&mut self, now: Instant) {
+        let expired = self.proposals.expire(now);
         if expired.is_empty() {
             return;
         }

@@ -1,11 +1,12 @@
 //! Decides whether a call is served at all. A learner serves few calls, and a client may ask to be refused while
 //! there is no leader.
 
-use std::future::Future;
+use std::{future::Future, sync::Arc};
 
-use futures_util::future::OptionFuture;
-use tokio::sync::watch;
-use tonic::{Request, codegen::http::HeaderValue, metadata::MetadataMap};
+use tonic::{
+    Request,
+    codegen::http::{HeaderMap, HeaderValue},
+};
 
 use super::{MemberApi, Stage, observe::stages};
 use crate::error::Refusal;
@@ -20,26 +21,30 @@ pub(crate) enum OnLearner {
 }
 
 /// The first value of a header. A request has so few that to look at each is faster than to parse and hash `name`.
-pub(super) fn header<'m>(metadata: &'m MetadataMap, name: &str) -> Option<&'m HeaderValue> {
-    metadata.as_ref().iter().find(|(key, _)| key.as_str() == name).map(|(_, value)| value)
+pub(super) fn header<'m>(headers: &'m HeaderMap, name: &str) -> Option<&'m HeaderValue> {
+    headers.iter().find(|(key, _)| key.as_str() == name).map(|(_, value)| value)
 }
 
 /// Refuses a call that this member may not serve now. The checks come in etcd's order.
-pub(super) fn admit<M: MemberApi>(
+pub(super) fn admit<M: MemberApi, T>(
     member: &M,
-    metadata: &MetadataMap,
+    request: &Request<T>,
     learner: OnLearner,
 ) -> Result<(), Refusal> {
     stages::passed(Stage::Receive);
+    let headers = request.metadata().as_ref();
     if learner == OnLearner::Refuse && member.is_learner() {
         return Err(Refusal::NotSupportedForLearner);
     }
-    if let Some(version) = header(metadata, "client-api-version")
+    if let Some(version) = header(headers, "client-api-version")
         && std::str::from_utf8(version.as_bytes()).is_err()
     {
         return Err(Refusal::InvalidClientApiVersion);
     }
-    if wants_leader(metadata) && member.leader().borrow().is_none() {
+    if wants_leader(headers)
+        && request.extensions().get::<HasLeader>().is_none()
+        && member.leader().borrow().is_none()
+    {
         // Go's client gives up a watch at "no leader". At "server stopped" it tries another endpoint.
         let stopped = member.leader().has_changed().is_err();
         return Err(if stopped { Refusal::Stopped } else { Refusal::NoLeader });
@@ -48,17 +53,30 @@ pub(super) fn admit<M: MemberApi>(
 }
 
 /// Whether the client asked to be refused while there is no leader.
-pub(super) fn wants_leader(metadata: &MetadataMap) -> bool {
-    header(metadata, "hasleader").is_some_and(|value| value.as_bytes() == b"true")
+pub(super) fn wants_leader(headers: &HeaderMap) -> bool {
+    header(headers, "hasleader").is_some_and(|value| value.as_bytes() == b"true")
 }
+
+/// The extension of a request that wants a leader, and has found one on its arrival, here or through a stand-in.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct HasLeader;
+
+/// The extension of a stream that a stand-in may serve. While the function says that it does, the stream needs no leader here.
+#[derive(Clone)]
+pub(super) struct Covered(pub Arc<dyn Fn() -> bool + Send + Sync>);
+
+/// The extension of a request whose client another member has found to be a user.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Vouched;
 
 /// Waits until a stream must end, and returns why: the member stops or was removed, or the client wants a leader and
 /// there was none for too long.
-pub(super) fn cut<M: MemberApi>(
+pub(super) fn cut<M: MemberApi, T>(
     member: &M,
-    wants_leader: bool,
-) -> impl Future<Output = Refusal> + Send + use<M> {
-    let member = member.clone();
+    request: &Request<T>,
+) -> impl Future<Output = Refusal> + Send + use<M, T> {
+    let (member, wants_leader) = (member.clone(), wants_leader(request.metadata().as_ref()));
+    let covered = request.extensions().get::<Covered>().cloned();
     async move {
         let mut leader = member.leader().clone();
         loop {
@@ -71,37 +89,8 @@ pub(super) fn cut<M: MemberApi>(
             tokio::select! {
                 biased;
                 stopped = found => if stopped { return Refusal::Stopped },
-                () = lost => return Refusal::NoLeader,
+                () = lost => if !covered.as_ref().is_some_and(|covered| covered.0()) { return Refusal::NoLeader },
             }
         }
-    }
-}
-
-/// The extension of a request whose client another member has found to be a user.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Vouched;
-
-/// The extension of a stream that ends when its member has been sick for so long that its client had better open it again.
-#[derive(Clone, Debug)]
-pub(crate) struct Evictions(pub watch::Receiver<()>);
-
-impl Evictions {
-    /// Waits for the next eviction.
-    pub(super) async fn next(mut self) {
-        if self.0.changed().await.is_err() {
-            std::future::pending().await
-        }
-    }
-}
-
-/// [`cut`] for a stream that may also be evicted.
-pub(super) fn cut_or_evicted<M: MemberApi, T>(
-    member: &M,
-    request: &Request<T>,
-) -> impl Future<Output = Refusal> + Send + use<M, T> {
-    let cut = cut(member, wants_leader(request.metadata()));
-    let evicted = OptionFuture::from(request.extensions().get().cloned().map(Evictions::next));
-    async move {
-        tokio::select! { biased; refusal = cut => refusal, Some(()) = evicted => Refusal::Timeout }
     }
 }

@@ -14,10 +14,10 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use tonic::{Request, Status, metadata::MetadataMap};
+use tonic::{Request, Status, codegen::http};
 
 use super::{
-    Charge, Header, MemberApi, Stage, WatchStream, WriteError, admit,
+    Charge, Header, MemberApi, Stage, Stuck, WatchStream, WriteError, admit,
     observe::{notes, stages},
 };
 use crate::{
@@ -30,10 +30,10 @@ use crate::{
 pub(crate) use admit::OnLearner;
 
 /// The metadata keys that may hold a token: etcd's, and the one that the JSON gateway passes on.
-pub(super) const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
+const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
 
 /// The metadata key by which etcd recognizes requests from grpc-gateway.
-pub(super) const GATEWAY_KEY: &str = "grpcgateway-accept";
+const GATEWAY_KEY: &str = "grpcgateway-accept";
 
 /// The common name in the certificate that a client's connection has proved. The listener puts it into a request's
 /// extensions, but only if it asks for certificates and checks them (`--client-cert-auth`). If the request has a
@@ -44,25 +44,41 @@ pub struct CommonName(pub Arc<str>);
 /// The token and the certificate's name that a client has sent.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Credentials {
-    token: Option<Arc<str>>,
+    pub(super) token: Option<Arc<str>>,
     name: Option<CommonName>,
 }
 
 impl Credentials {
-    fn of<T>(request: &Request<T>) -> Self {
-        let token = token(request.metadata()).map(Arc::from);
+    pub(super) fn of(headers: &http::HeaderMap, extensions: &http::Extensions) -> Self {
+        let token = token(headers).map(Arc::from);
         // A JSON gateway in front of this member shows its own certificate, whoever its client is.
-        let name = request.extensions().get::<CommonName>();
-        let name = name.filter(|_| !request.metadata().contains_key(GATEWAY_KEY));
+        let name = extensions.get::<CommonName>().filter(|_| admit::header(headers, GATEWAY_KEY).is_none());
         if let Some(text) = token.as_ref().or(name.map(|name| &name.0)) {
             notes::credentials(text);
         }
         Self { token, name: name.cloned() }
     }
+
+    /// A request that has these credentials.
+    pub(super) fn request<B>(&self, body: B) -> http::Request<B> {
+        let mut request = http::Request::new(body);
+        if let Some(token) = &self.token {
+            request.headers_mut().insert(TOKEN_KEYS[0], token.parse().expect("it was a header value"));
+        }
+        if let Some(name) = &self.name {
+            request.extensions_mut().insert(name.clone());
+        }
+        request
+    }
 }
 
-fn token(metadata: &MetadataMap) -> Option<&str> {
-    let value = TOKEN_KEYS.into_iter().find_map(|key| admit::header(metadata, key))?;
+/// The source of a timeout's status, if the call can be repeated at the stand-in.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Repeatable(pub Stuck, pub Credentials);
+
+fn token(headers: &http::HeaderMap) -> Option<&str> {
+    let value = TOKEN_KEYS.into_iter().find_map(|key| admit::header(headers, key))?;
     // A value that is not text counts as an invalid token, not as a missing one.
     let token = value.to_str().unwrap_or_default();
     Some(token.strip_prefix("Bearer ").unwrap_or(token))
@@ -80,9 +96,9 @@ pub(crate) struct Client<'m, M> {
 impl<'m, M: MemberApi> Client<'m, M> {
     /// Returns the client that sent a request, if this member may serve it now.
     pub fn admit<T>(member: &'m M, request: &Request<T>, learner: OnLearner) -> Result<Self, Refusal> {
-        admit::admit(member, request.metadata(), learner)?;
+        admit::admit(member, request, learner)?;
         // They count even while authorization is off: it may be turned on while a read waits or a stream is open.
-        Ok(Self::new(member, Credentials::of(request)))
+        Ok(Self::new(member, Credentials::of(request.metadata().as_ref(), request.extensions())))
     }
 
     /// A client that has been admitted.
@@ -140,7 +156,12 @@ impl<'m, M: MemberApi> Client<'m, M> {
 
     /// Proposes a command, and waits until it is applied. Permissions are checked then.
     pub async fn propose(&self, command: Command) -> Result<(Reply, Header), Refusal> {
-        self.charged_propose(command, &mut Charge::of_little()).await
+        self.charged_propose(command, &mut Charge::of_little()).await.map_err(|error| {
+            if let WriteError::OverQuota(text) = &error {
+                self.over_quota.get_or_init(|| text.clone());
+            }
+            error.refusal()
+        })
     }
 
     /// [`Self::propose`] for a reply that may be large. The caller sends the remainders of `charge`.
@@ -148,21 +169,17 @@ impl<'m, M: MemberApi> Client<'m, M> {
         &self,
         command: Command,
         charge: &mut Charge,
-    ) -> Result<(Reply, Header), Refusal> {
+    ) -> Result<(Reply, Header), WriteError> {
         let who = self.who().await?;
         stages::passed(Stage::Authorize);
-        self.member.charged_propose(who, command, charge).await.map_err(|error| match error {
-            WriteError::Refused(refusal) => refusal,
-            WriteError::OverQuota(text) => {
-                self.over_quota.get_or_init(|| text);
-                Refusal::NoSpace
-            }
-        })
+        self.member.charged_propose(who, command, charge).await
     }
 
-    /// Why the quota of a prefix has refused a write, if it has.
-    pub fn over_quota(&self) -> Option<&String> {
-        self.over_quota.get()
+    /// The error of a call that `edge` repeats at the stand-in.
+    pub fn repeatable(&self, stuck: Stuck) -> Status {
+        let mut status = Status::from(Refusal::Timeout);
+        status.set_source(Arc::new(Repeatable(stuck, self.credentials())));
+        status
     }
 
     /// The error of a request that has written: `status`, unless a quota was the cause.

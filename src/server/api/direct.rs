@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes};
-use futures_util::{FutureExt as _, TryStreamExt as _, future::BoxFuture};
+use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, future::BoxFuture};
 use http_body_util::{BodyExt as _, Full};
 use prost::Message;
 use tonic::{
@@ -17,8 +17,10 @@ use super::{
     Api, MemberApi, WatchClient,
     asker::ALLOWANCE_BYTES,
     budget::{Pace, Permit},
+    detour::Answering,
     encode::{Encoder, PIECE_BYTES, Split, unread_bytes},
-    meter::{Metered, PREFIX_BYTES},
+    meter::{Metered, PREFIX_BYTES, unframed},
+    mirror::Mirror,
     observe::notes,
 };
 use crate::{
@@ -81,12 +83,6 @@ impl Asked for pb::TxnRequest {
     }
 }
 
-/// The message in a body that has just one, uncompressed. None for anything else: tonic knows what to say to that.
-fn unframed(mut body: Bytes, bytes_max: usize) -> Option<Bytes> {
-    let (compressed, length) = (body.try_get_u8().ok()?, body.try_get_u32().ok()? as usize);
-    (compressed == 0 && length == body.len() && length <= bytes_max).then_some(body)
-}
-
 /// The body of a request.
 pub(super) trait Incoming:
     HttpBody<Data = Bytes, Error: Into<StdError> + Send + 'static> + Send + Unpin + 'static
@@ -99,8 +95,6 @@ impl<B: HttpBody<Data = Bytes, Error: Into<StdError> + Send + 'static> + Send + 
 }
 
 type Outcome = Result<http::Response<Body>, Status>;
-
-pub(crate) type Answering = BoxFuture<'static, Result<http::Response<Body>, std::convert::Infallible>>;
 
 /// A method of [`Api`] that takes one message and returns one.
 type Handler<M, Q, A> = for<'a> fn(&'a Api<M>, Request<Q>) -> BoxFuture<'a, Result<Response<A>, Status>>;
@@ -274,13 +268,14 @@ async fn watch<M: MemberApi>(
     mut request: http::Request<Metered<impl Incoming>>,
 ) -> Outcome {
     let (encoder, pace) = (encoder(&api, request.headers()), Pace::new(&api.connection));
-    let client = Arc::new(WatchClient { pace: pace.clone(), sources: Default::default() });
+    let client =
+        Arc::new(WatchClient { pace: pace.clone(), user: Default::default(), sources: Default::default() });
     request.extensions_mut().insert(client.clone());
-    let requests = Request::from_http(messages(
-        request,
-        Codec::<(), _>::default().decoder(),
-        api.member.limits().message_bytes_max(),
-    ));
+    let mut requests = Request::from_http(
+        messages(request, Codec::<(), _>::default().decoder(), api.member.limits().message_bytes_max())
+            .map(|requests| requests.boxed()),
+    );
+    let mirror = Mirror::attach(&api, &client, &mut requests);
     let responses = api.watch_over(requests).await?.into_inner();
     let charged = responses.map_ok(move |response| {
         let charge = response.events.iter().any(|event| unread_bytes(event).is_some()).then(|| {
@@ -291,7 +286,11 @@ async fn watch<M: MemberApi>(
         });
         (response, charge)
     });
-    Ok(encoder.body(http::HeaderMap::new(), charged, Some(pace)))
+    let responses = match mirror {
+        Some(mirror) => mirror.responses(charged.boxed()),
+        None => charged.boxed(),
+    };
+    Ok(encoder.body(http::HeaderMap::new(), responses, Some(pace)))
 }
 
 async fn observe<M: MemberApi>(api: Arc<Api<M>>, request: http::Request<Metered<impl Incoming>>) -> Outcome {

@@ -22,8 +22,9 @@ use tracing::Level;
 
 use super::{
     Api, Connection, MemberApi, PerConnection,
-    detour::{self, Relay, Relayed, Repeat},
-    direct::{self, ACCEPTED, Answering},
+    admit::{Covered, HasLeader, wants_leader},
+    detour::{self, Answering, Relay, Relayed},
+    direct::{self, ACCEPTED},
     error,
     health::{self, Serving},
     meter::{Counting, Intake, Metered, Taken},
@@ -34,7 +35,6 @@ use super::{
         spans::{self, Spans},
     },
     upload::{Reserved, Upload},
-    wait_queue::Joined,
 };
 use crate::wire::{
     etcdserverpb::{
@@ -72,7 +72,7 @@ impl<M: MemberApi> Grpc<M> {
     pub fn with_spans(member: M, spans: Option<Arc<Spans>>) -> Self {
         let account = Account::new(Arc::new(Accounts::new()), None);
         Self {
-            api: Arc::new(Api { sends_remainders: true, ..Api::new(member) }),
+            api: Arc::new(Api { has_edge: true, ..Api::new(member) }),
             spans,
             own: None,
             relay: None,
@@ -173,12 +173,22 @@ where
             .is_none()
             .then(|| Upload::new(budget.clone(), connection.clone()));
         let request = request.map(|body| Metered::new(body, taken.clone(), intake, upload, counting));
-        let (inner, repeat) = self.dispatch(route, (service, method), request, &taken);
+        let inner = self.dispatch(route, (service, method), request, &taken);
         // Others wait for an event, or go on for as long as the client likes. Kontiki's own services wait for members that
         // hang, and would push the requests that an operator looks for out of the list.
         let one_answer = intake == Intake::InTurn && !service.starts_with(OWN);
         let expected = if one_answer { member.limits().slow_request } else { Duration::MAX };
-        Answer { inner, repeat, taken, tab, traced, uri, message_bytes_max, started, expected }
+        Answer {
+            inner,
+            relay: self.relay.clone(),
+            taken,
+            tab,
+            traced,
+            uri,
+            message_bytes_max,
+            started,
+            expected,
+        }
     }
 }
 
@@ -190,48 +200,49 @@ impl<M: MemberApi> Grpc<M> {
         (service, method): (&str, &str),
         mut request: http::Request<Metered<B>>,
         taken: &Arc<Taken>,
-    ) -> (Answering, Option<Repeat>) {
-        static HAS_LEADER: http::HeaderName = http::HeaderName::from_static("hasleader");
-        let Some(relay) = &self.relay else { return (self.serve_here(route, service, request), None) };
-        let is_first_hop = request.extensions().get::<Relayed>().is_none();
-        let is_stream = matches!(method, "Watch" | "Observe" | "LeaseKeepAlive");
-        if is_first_hop && relay.takes(service) && (!is_stream || relay.takes_streams()) {
-            if detour::is_about_cluster(service) {
-                return (relay.forward(&self.api.connection, request.map(Body::new)), None);
+    ) -> Answering {
+        let Some(relay) = &self.relay else { return self.serve_here(route, service, request) };
+        let Api { member, connection, .. } = &*self.api;
+        let has_leader = || member.leader().borrow().is_some();
+        let stand_in = relay.stand_in(service).filter(|_| request.extensions().get::<Relayed>().is_none());
+        // A relayed stream depends on two members for good, so it stays here if it can.
+        let stays = || match method {
+            "LeaseKeepAlive" if member.auth_revision().is_none() => true,
+            "LeaseKeepAlive" | "Watch" | "Observe" => has_leader() && relay.mirrors().borrow().is_none(),
+            _ => !detour::is_about_cluster(service),
+        };
+        match stand_in {
+            Some(stand_in) if !stays() => return stand_in.forward(connection, request.map(Body::new)),
+            Some(stand_in) if (service, method) == ("etcdserverpb.Maintenance", "Status") => {
+                let api = Arc::clone(&self.api);
+                return detour::vouch(stand_in, connection, request, |request| by_tonic(api, request));
             }
-            if (service, method) == ("etcdserverpb.Maintenance", "Status") {
-                let (api, repeat) = (Arc::clone(&self.api), Repeat::of(relay, &request));
-                return (repeat.vouch(&self.api.connection, request, |request| by_tonic(api, request)), None);
+            Some(_) | None => {}
+        }
+        let mut election = None;
+        if wants_leader(request.headers()) {
+            if has_leader() || stand_in.is_some() && method == "LeaseKeepAlive" {
+                request.extensions_mut().insert(HasLeader);
+            } else {
+                election = Some(relay.election());
             }
         }
-        let wants_leader = request.headers().contains_key(&HAS_LEADER);
-        if is_stream && !is_first_hop {
-            request.extensions_mut().insert(relay.recalls());
-        } else if is_stream && (method != "LeaseKeepAlive" || wants_leader) {
-            // Other renewals need no new stream: they go through the stand-in.
-            request.extensions_mut().insert(relay.evictions());
+        let serve = |request| match (self.serve_here(route, service, request), election) {
+            (answer, Some(election)) => election.then(|()| answer).boxed(),
+            (answer, None) => answer,
+        };
+        match method {
+            "Lock" | "Campaign" => {
+                return detour::wait_at_both(relay.mirrors(), taken.clone(), request, serve);
+            }
+            "Watch" => drop(request.extensions_mut().insert(relay.mirrors())),
+            "LeaseKeepAlive" => {
+                let mirrors = relay.mirrors();
+                request.extensions_mut().insert(Covered(Arc::new(move || mirrors.borrow().is_some())));
+            }
+            _ => {}
         }
-        // The handler must not refuse the call if the leader is lost before it runs. Streams need the header to end.
-        if wants_leader && !is_stream && method != "Snapshot" && self.api.member.leader().borrow().is_some() {
-            request.headers_mut().remove(&HAS_LEADER);
-        }
-        let is_repeatable = is_first_hop && matches!(method, "Range" | "Txn" | "Lock" | "Campaign");
-        let mut repeat = is_repeatable.then(|| Repeat::of(relay, &request));
-        let wait = repeat.take_if(|_| service != KV).map(|repeat| {
-            (
-                repeat,
-                request.uri().clone(),
-                request.extensions_mut().get_or_insert_default::<Joined>().clone(),
-            )
-        });
-        let mut answer = self.serve_here(route, service, request);
-        if wants_leader && let Some(election) = relay.election() {
-            answer = election.then(|()| answer).boxed();
-        }
-        if let Some((repeat, uri, joined)) = wait {
-            answer = repeat.wait(uri, Arc::clone(taken), joined, answer);
-        }
-        (answer, repeat)
+        serve(request)
     }
 
     fn serve_here<B: direct::Incoming>(
@@ -256,7 +267,6 @@ impl<M: MemberApi> Grpc<M> {
     }
 }
 
-const KV: &str = "etcdserverpb.KV";
 const OWN: &str = "kontikipb.";
 
 /// Has a generated service serve a request. Those services have these methods, and no trait for them.
@@ -279,7 +289,7 @@ where
 {
     let message_bytes_max = api.member.limits().message_bytes_max();
     match split(request.uri().path()) {
-        (KV, _) => serve!(KvServer, api, request, message_bytes_max),
+        ("etcdserverpb.KV", _) => serve!(KvServer, api, request, message_bytes_max),
         ("etcdserverpb.Watch", _) => serve!(WatchServer, api, request, message_bytes_max),
         ("etcdserverpb.Lease", _) => serve!(LeaseServer, api, request, message_bytes_max),
         ("etcdserverpb.Cluster", _) => serve!(ClusterServer, api, request, message_bytes_max),
@@ -310,8 +320,8 @@ fn unknown(service: &str) -> Answering {
 /// A handler's answer, or tonic's own error with etcd's text.
 pub struct Answer {
     inner: Answering,
-    /// Set for a call that may be a read.
-    repeat: Option<Repeat>,
+    /// None once the call has been repeated.
+    relay: Option<Arc<dyn Relay>>,
     /// Holds the request's memory and place until it has been answered.
     taken: Arc<Taken>,
     /// None once the request is in the accounts.
@@ -334,7 +344,8 @@ impl Future for Answer {
         // A status among the headers means that there is no message: a handler or tonic refused the request.
         let status = Status::from_header_map(response.headers());
         if status.as_ref().is_some_and(|status| status.code() == Code::Unavailable)
-            && let Some(relayed) = self.repeat.take().and_then(|repeat| repeat.read(&self.uri, &self.taken))
+            && let Some(relay) = self.relay.take()
+            && let Some(relayed) = detour::repeat(&*relay, &self.uri, self.taken.connection(), &response)
         {
             self.inner = relayed;
             return self.poll(cx);

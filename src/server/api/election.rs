@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     Api, Header, MemberApi, WatchStream,
-    admit::cut_or_evicted,
+    admit::cut,
     client::{Client, Credentials, OnLearner},
     convert, error,
     wait_queue::{self, Claim, Place},
@@ -86,7 +86,7 @@ impl<M: MemberApi> Election for Api<M> {
         request: Request<pb::LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
         let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
-        let cut = cut_or_evicted(&self.member, &request);
+        let cut = cut(&self.member, &request);
         let leaders = observe(self.member.clone(), client.credentials(), request.into_inner().name, cut);
         Ok(Response::new(leaders.boxed()))
     }

@@ -63,7 +63,7 @@ impl<M: MemberApi> Health for Serving<M> {
                 }
             }
         };
-        let statuses = statuses.take_until(cut(&self.member, false));
+        let statuses = statuses.take_until(cut(&self.member, &Request::new(())));
         Ok(Response::new(statuses.boxed()))
     }
 }

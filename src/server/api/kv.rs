@@ -4,10 +4,11 @@ use std::pin::pin;
 
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt};
+use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use super::{
-    Api, Charge, Header, MemberApi, Timer,
+    Api, Attempt, Charge, Header, MemberApi, Stuck, Timer, WriteError,
     client::{Client, OnLearner},
     convert, error,
     observe::{notes, tally::tallied},
@@ -41,26 +42,49 @@ impl<M: MemberApi> Api<M> {
     }
 
     /// Waits until this member has applied all that was committed. A serializable read does not need that.
-    async fn confirm(&self, serializable: bool) -> Result<(), Refusal> {
-        if serializable { Ok(()) } else { self.member.read_barrier().await }
+    async fn confirm(
+        &self,
+        client: &Client<'_, M>,
+        serializable: bool,
+        message: impl FnOnce() -> Vec<u8>,
+    ) -> Result<(), Status> {
+        if serializable {
+            return Ok(());
+        }
+        tokio::select! {
+            biased;
+            confirmed = self.member.read_barrier() => Ok(confirmed?),
+            () = self.member.stuck(), if self.has_edge => Err(client.repeatable(Stuck { message: message().into(), proposal: None })),
+        }
     }
 
-    async fn write(
+    /// The charge for [`Self::write`].
+    pub(super) fn write_charge<T>(&self, request: &Request<T>) -> Charge {
+        let mut charge = self.budget.open(self.connection.clone());
+        if self.has_edge {
+            charge.attempt = request.extensions().get().copied().unwrap_or(Attempt::First);
+        }
+        charge
+    }
+
+    /// Proposes the command that is a call's whole request.
+    pub(super) async fn write(
         &self,
         client: &Client<'_, M>,
         command: Command,
         charge: &mut Charge,
     ) -> Result<(Reply, Header), Status> {
-        let (reply, header) = client
-            .charged_propose(command, charge)
-            .await
-            .map_err(|refusal| client.explain(refusal.into()))?;
+        let (reply, header) = client.charged_propose(command, charge).await.map_err(|error| match error {
+            WriteError::Refused(refusal) => refusal.into(),
+            WriteError::OverQuota(text) => Status::resource_exhausted(text),
+            WriteError::Stuck(stuck) => client.repeatable(stuck),
+        })?;
         Ok((self.completed(reply, charge).await?, header))
     }
 
     /// A reply with the key-values that it lacks, unless they are read while it is sent.
     async fn completed(&self, reply: Reply, charge: &mut Charge) -> Result<Reply, Status> {
-        if self.sends_remainders || charge.remainders.is_empty() {
+        if self.has_edge || charge.remainders.is_empty() {
             return Ok(reply);
         }
         let mut response = reply.into_operation().ok_or_else(|| error::internal(error::OTHER_REPLY))?;
@@ -86,7 +110,7 @@ impl<M: MemberApi> Api<M> {
     ) -> Result<BoxStream<'static, Result<(pb::RangeStreamResponse, Charge), Status>>, Status> {
         let serializable = request.get_ref().serializable;
         let (client, request) = self.admit_range(request, mvcc::check_range_stream)?;
-        self.confirm(serializable).await?;
+        self.confirm(&client, serializable, || requests::range_to_wire(&request).encode_to_vec()).await?;
         // All chunks are read at one revision: the one at the time of this call.
         let chunks =
             self.member.charged_range_chunks(request.clone(), self.budget.open(self.connection.clone()));
@@ -109,7 +133,7 @@ impl<M: MemberApi> Kv for Api<M> {
         let serializable = request.get_ref().serializable;
         let (client, request) = self.admit_range(request, mvcc::check_range)?;
         let timer = Timer::request(&self.member, "Range");
-        self.confirm(serializable).await?;
+        self.confirm(&client, serializable, || requests::range_to_wire(&request).encode_to_vec()).await?;
         let mut charge = self.budget.open(self.connection.clone());
         // Pinned here, the future is not copied into that of `read`.
         let found =
@@ -121,13 +145,13 @@ impl<M: MemberApi> Kv for Api<M> {
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
+        let mut charge = self.write_charge(&request);
         let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
         let request = request.into_inner();
         notes::put(&request.key);
         quota::check(&self.member, quota::put(&request.key, &request.value)).await?;
         let request = requests::put(request);
         mvcc::check_put(&request)?;
-        let mut charge = self.budget.open(self.connection.clone());
         let (reply, header) = self.write(&client, Command::Put(request), &mut charge).await?;
         let Reply::Put(done) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
         Ok(tallied(charge.attach(convert::put(convert::at(header, done.revision), done))))
@@ -137,18 +161,18 @@ impl<M: MemberApi> Kv for Api<M> {
         &self,
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
+        let mut charge = self.write_charge(&request);
         let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
         let request = requests::delete(request.into_inner());
         notes::keys(&request.range, true);
         mvcc::check_delete(&request)?;
-        let mut charge = self.budget.open(self.connection.clone());
         let (reply, header) = self.write(&client, Command::Delete(request), &mut charge).await?;
         let Reply::Delete(done) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
         Ok(tallied(charge.attach(convert::delete(convert::at(header, done.revision), done))))
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
-        let mut charge = self.budget.open(self.connection.clone());
+        let mut charge = self.write_charge(&request);
         let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
         let request = request.into_inner();
         let kind = kind(&request);
@@ -163,7 +187,10 @@ impl<M: MemberApi> Kv for Api<M> {
         let (reply, header) = if kind == Kind::Write {
             self.write(&client, Command::Txn(request), &mut charge).await?
         } else {
-            self.confirm(kind == Kind::SerializableRead).await?;
+            self.confirm(&client, kind == Kind::SerializableRead, || {
+                requests::txn_to_wire(&request).encode_to_vec()
+            })
+            .await?;
             let done = client.read(needs, Box::pin(self.member.read_txn(&request, &mut charge))).await?;
             (self.completed(Reply::Txn(done), &mut charge).await?, self.member.header())
         };

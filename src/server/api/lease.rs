@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     Api, MemberApi,
-    admit::cut_or_evicted,
+    admit::cut,
     client::{Client, Credentials, OnLearner},
     convert, error,
     observe::notes,
@@ -32,12 +32,13 @@ impl<M: MemberApi> Lease for Api<M> {
         request: Request<pb::LeaseGrantRequest>,
     ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
         let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
+        let mut charge = self.write_charge(&request);
         let pb::LeaseGrantRequest { ttl, id } = request.into_inner();
         client.need(&[Need::User]).await?;
         quota::check(&self.member, quota::LEASE_BYTES).await?;
         let id = if id == 0 { self.member.new_lease_id() } else { LeaseId(id) };
         let ttl = ttl.max(self.member.limits().lease_ttl_min);
-        let (reply, header) = client.propose(Command::LeaseGrant { id, ttl }).await?;
+        let (reply, header) = self.write(&client, Command::LeaseGrant { id, ttl }, &mut charge).await?;
         let Reply::LeaseGrant { id, ttl } = reply else { return Err(error::internal(error::OTHER_REPLY)) };
         notes::granted(id);
         let header = Some(convert::full(header));
@@ -51,7 +52,8 @@ impl<M: MemberApi> Lease for Api<M> {
         let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
         client.need(&[Need::User]).await?;
         let id = LeaseId(request.get_ref().id);
-        let (reply, header) = client.propose(Command::LeaseRevoke { id }).await?;
+        let (reply, header) =
+            self.write(&client, Command::LeaseRevoke { id }, &mut self.write_charge(&request)).await?;
         let Reply::LeaseRevoke = reply else { return Err(error::internal(error::OTHER_REPLY)) };
         Ok(Response::new(pb::LeaseRevokeResponse { header: Some(convert::full(header)) }))
     }
@@ -119,7 +121,7 @@ impl<M: MemberApi> Api<M> {
         R: Stream<Item = Result<pb::LeaseKeepAliveRequest, Status>> + Send + Unpin + 'static,
     {
         let credentials = Client::admit(&self.member, &request, OnLearner::Refuse)?.credentials();
-        let cut = cut_or_evicted(&self.member, &request);
+        let cut = cut(&self.member, &request);
         let answers = keep_alives(self.member.clone(), credentials, request.into_inner(), cut);
         Ok(Response::new(answers.boxed()))
     }

@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     Api, MemberApi, SnapshotBody,
-    admit::{Vouched, cut, wants_leader},
+    admit::{Vouched, cut},
     client::{Client, OnLearner},
     convert, error,
     version::{TOO_OLD, Version},
@@ -138,7 +138,7 @@ impl<M: MemberApi> Maintenance for Api<M> {
     ) -> Result<Response<Self::SnapshotStream>, Status> {
         let client = Client::admit(&self.member, &request, OnLearner::Serve)?;
         client.need(&[Need::Root]).await?;
-        let cut = cut(&self.member, wants_leader(request.metadata()));
+        let cut = cut(&self.member, &request);
         let body = self.member.snapshot().await?;
         Ok(Response::new(blobs(body).take_until(cut).boxed()))
     }

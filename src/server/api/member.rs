@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt as _};
 use tokio::sync::{mpsc, watch};
 
-use super::{Asker, Charge, Connection, Header, LeaseInfo, Status, WatchStream};
+use super::{Asker, Charge, Connection, Header, LeaseInfo, Status, Stuck, WatchStream};
 use crate::{
     auth::{AuthStore, Need, Who},
     error::Refusal,
@@ -51,6 +51,21 @@ pub enum WriteError {
     /// The quota of a prefix has no room for it. The text names the prefix.
     #[error("{0}")]
     OverQuota(String),
+    /// It was proposed, and the member's stand-in may know the result.
+    #[error(transparent)]
+    #[doc(hidden)]
+    Stuck(Stuck),
+}
+
+impl WriteError {
+    /// The nearest of etcd's reasons.
+    pub(crate) fn refusal(&self) -> Refusal {
+        match self {
+            Self::Refused(refusal) => *refusal,
+            Self::OverQuota(_) => Refusal::NoSpace,
+            Self::Stuck(_) => Refusal::Timeout,
+        }
+    }
 }
 
 /// The chunks of a range, each with the charge of its message.
@@ -79,6 +94,12 @@ pub trait MemberApi: Clone + Send + Sync + 'static {
     /// About how many bytes a key has now; 0 if it does not exist, or the member can't tell.
     fn stored_bytes(&self, _key: &[u8]) -> usize {
         0
+    }
+
+    /// Waits until requests had better be repeated at a stand-in.
+    #[doc(hidden)]
+    fn stuck(&self) -> impl Future<Output = ()> + Send {
+        std::future::pending()
     }
 
     /// The leader that this member knows, and its changes.

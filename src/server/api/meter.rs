@@ -14,7 +14,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use hyper::body::Frame;
@@ -34,6 +34,17 @@ use crate::error::Refusal;
 
 /// The size of what comes before each message: whether it is compressed, and its length.
 pub(super) const PREFIX_BYTES: usize = 5;
+
+/// The message in a body that has just one, uncompressed. None for anything else: tonic knows what to say to that.
+pub(super) fn unframed(mut body: Bytes, bytes_max: usize) -> Option<Bytes> {
+    let (compressed, length) = (body.try_get_u8().ok()?, body.try_get_u32().ok()? as usize);
+    (compressed == 0 && length == body.len() && length <= bytes_max).then_some(body)
+}
+
+/// A message with its prefix.
+pub(super) fn framed(message: &[u8]) -> Bytes {
+    [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat().into()
+}
 
 /// The memory and the place that a request holds until it is answered.
 pub(super) struct Taken {

@@ -45,8 +45,11 @@ mod maintenance;
 mod member;
 #[cfg(not(madsim))]
 mod meter;
+#[cfg(not(madsim))]
+mod mirror;
 pub(crate) mod observe;
 pub(crate) mod quota;
+mod repeat;
 #[cfg(not(madsim))]
 mod stall;
 mod status;
@@ -57,7 +60,6 @@ mod v2v3;
 pub(crate) mod version;
 mod wait_queue;
 mod watch;
-mod watch_eviction;
 mod watch_stream;
 
 pub use asker::*;
@@ -70,6 +72,7 @@ pub use member::*;
 #[cfg(not(madsim))]
 pub use observe::spans::Spans;
 pub use observe::{stages::*, timer::*};
+pub(crate) use repeat::{Attempt, Stuck};
 pub use status::*;
 pub use v2::*;
 pub(crate) use v2v3::V2OverV3;
@@ -81,11 +84,10 @@ pub use crate::deprecated::api::*;
 use std::sync::Arc;
 
 #[cfg(not(any(madsim, fuzzing)))]
-pub(crate) use self::{admit::Evictions, detour::Relay};
+pub(crate) use self::detour::{Mirrors, Relay, StandIn};
 #[cfg(not(madsim))]
 pub(crate) use self::{
-    detour::Relayed,
-    direct::Answering,
+    detour::{Answering, Relayed},
     encode::PIECE_BYTES,
     stall::watch_for_stall,
     upload::{Reserved, Upload},
@@ -99,8 +101,8 @@ pub struct Api<M> {
     budget: Arc<Budget>,
     connection: Connection,
     failed_logins: Arc<LogLimit>,
-    /// Whether responses may lack key-values, because `encode` sends them, and reads those on the way.
-    sends_remainders: bool,
+    /// Whether responses pass `edge`, which reads the key-values that they lack, and repeats calls at a stand-in.
+    has_edge: bool,
 }
 
 impl<M: MemberApi> Api<M> {
@@ -108,7 +110,7 @@ impl<M: MemberApi> Api<M> {
     pub fn new(member: M) -> Self {
         let budget = Budget::new(member.limits().range_bytes_max);
         let failed_logins = LogLimit::new("failed logins");
-        Self { member, budget, connection: Connection::default(), failed_logins, sends_remainders: false }
+        Self { member, budget, connection: Connection::default(), failed_logins, has_edge: false }
     }
 }
 

@@ -12,11 +12,10 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     Api, MemberApi, Timer, WatchClient, WatchInput, WatchStream, Work,
-    admit::{Evictions, cut, wants_leader},
+    admit::cut,
     client::{Client, Credentials, OnLearner},
     convert, error,
     observe::notes,
-    watch_eviction::evictable,
 };
 use crate::{
     error::Refusal,
@@ -52,19 +51,13 @@ impl<M: MemberApi> Api<M> {
         R: Stream<Item = Result<pb::WatchRequest, Status>> + Send + Unpin + 'static,
     {
         let credentials = Client::admit(&self.member, &request, OnLearner::Refuse)?.credentials();
-        let cut = cut(&self.member, wants_leader(request.metadata()));
-        let evictions = request.extensions().get::<Evictions>().cloned();
+        let cut = cut(&self.member, &request);
         let watches = self.member.open_watch().await?;
         if let Some(client) = request.extensions().get::<Arc<WatchClient>>() {
             watches.client.get_or_init(|| client.clone());
+            client.user.get_or_init(|| watches.user.clone());
         }
-        let (member, requests) = (self.member.clone(), request.into_inner());
-        Ok(Response::new(match evictions {
-            Some(evictions) => evictable(member.clone(), evictions, requests, |requests| {
-                serve(member, credentials, watches, requests, cut)
-            }),
-            None => serve(member, credentials, watches, requests.boxed(), cut).boxed(),
-        }))
+        Ok(Response::new(serve(self.member.clone(), credentials, watches, request.into_inner(), cut).boxed()))
     }
 }
 

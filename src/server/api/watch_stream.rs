@@ -50,6 +50,8 @@ pub struct WatchStream {
 /// What the hub's worker shares with the sender of a stream's responses.
 pub(crate) struct WatchClient {
     pub pace: Arc<Pace>,
+    /// [`WatchStream::user`], once the stream is open.
+    pub user: OnceLock<Arc<OnceLock<String>>>,
     /// For each frame with placeholders, in order: where they are read from.
     pub sources: Mutex<VecDeque<Arc<dyn Source>>>,
 }

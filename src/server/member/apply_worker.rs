@@ -23,6 +23,7 @@ use crate::{
     runtime::{Clock, Part, PeerNet, Runtime},
     state::{AlarmKind, Applied, Check, Machine},
     storage::{Backend, index_file, snapshot_body},
+    sync::lock,
     table::Batch,
     types::NodeId,
     wire,
@@ -170,6 +171,7 @@ impl<R: Runtime> Applier<R> {
         let stats = &self.shared.stats;
         stats.note_run(replies.iter().filter_map(|replied| replied.reply.as_ref().ok()), &events);
         stats.note_leases(&leases);
+        lock(&self.shared.receipts).keep(self.shared.me, &replies);
         if applied.members_changed || applied.alarms_changed {
             self.renew_view();
         }

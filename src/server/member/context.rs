@@ -4,12 +4,12 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
 
 use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use super::{
     blocking_pool::Readers,
@@ -37,7 +37,7 @@ use crate::{
         api::{Header, LogLimit, Pool},
         settings::Settings,
     },
-    state::{self, Alarm, AlarmKind, Command, Current, State},
+    state::{self, Alarm, AlarmKind, Command, Current, Receipts, State},
     storage::Paths,
     sync::{Mutex, lock},
     types::{ClusterId, Index, KeyRange, NodeId, RangeEnd, Revision, Term},
@@ -77,6 +77,7 @@ pub(super) struct Shared<R: Runtime> {
     pub readers: Readers,
     pub window: WriteWindow,
     pub deferred: DeferredReads<Reads<R>>,
+    pub receipts: Mutex<Receipts>,
     /// Limits the writes in flight under each prefix with a quota.
     pub quota_writes: Mutex<BTreeMap<Bytes, Arc<Pool>>>,
     pub quota_warnings: Arc<LogLimit>,
@@ -108,8 +109,8 @@ pub(super) struct Facts {
     pub had_leader_at: AtomicU64,
     /// The member to which this one relays its clients' requests.
     pub stand_in: watch::Sender<Option<NodeId>>,
-    /// Set while the requests that wait here would be served at once by the stand-in.
-    pub times_out_early: AtomicBool,
+    /// Notified again and again while the requests that wait here had better be repeated at the stand-in.
+    pub stuck: Notify,
     /// The members that have rejected this one as removed, once they are enough.
     pub removed_by: OnceLock<BTreeSet<NodeId>>,
     /// The index of an entry that the current leader sent and this member can't take; 0 if there is none.
@@ -137,7 +138,7 @@ impl Facts {
             leader_for_clients: Mutex::new(Some(leader_for_clients)),
             had_leader_at: AtomicU64::new(0),
             stand_in: watch::Sender::new(None),
-            times_out_early: AtomicBool::new(false),
+            stuck: Notify::new(),
             removed_by: OnceLock::new(),
             rejected: AtomicU64::new(0),
             compacted: watch::Sender::new(Revision(0)),

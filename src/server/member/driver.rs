@@ -240,9 +240,6 @@ impl<R: Runtime> Core<R> {
         self.node.set_priorities(self.shared.leader_priorities());
         self.node.step(Event::Tick(now));
         self.check_leader();
-        if self.shared.facts.times_out_early.load(Relaxed) {
-            self.node.time_out_early();
-        }
         drop(self.shared.hub.send(HubJob::Tick(now)));
         if self.node.state_hashes_agree() {
             self.shared.stats.checked.state_hash.set(self.clock.unix_millis() / 1000);

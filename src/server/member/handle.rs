@@ -81,7 +81,8 @@ impl<R: Runtime> Handle<R> {
         }
         let view = shared.facts.view();
         let voters = view.roster.voters().map(|m| m.id).filter(|id| *id != me);
-        let priority = |id| Reverse(shared.peers.capabilities(id).leader_priority);
+        let priorities = shared.leader_priorities();
+        let priority = |id| Reverse(priorities.get(&id).copied().unwrap_or(0));
         let transferee =
             voters.filter_map(|id| Some((priority(id), shared.peers.active_since(id)?, id))).min();
         if let Some((.., transferee)) = transferee {
@@ -288,6 +289,10 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
         self.shared.state().store().size_now(key)
     }
 
+    fn stuck(&self) -> impl Future<Output = ()> + Send {
+        self.shared.facts.stuck.notified()
+    }
+
     fn leader(&self) -> &watch::Receiver<Option<NodeId>> {
         &self.shared.facts.leader_seen
     }
@@ -391,10 +396,7 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
     }
 
     async fn propose(&self, who: Who, command: Command) -> Result<(Reply, Header), Refusal> {
-        self.write(who, command, &mut Charge::of_little()).await.map_err(|error| match error {
-            WriteError::Refused(refusal) => refusal,
-            WriteError::OverQuota(_) => Refusal::NoSpace,
-        })
+        self.write(who, command, &mut Charge::of_little()).await.map_err(|error| error.refusal())
     }
 
     fn charged_propose(

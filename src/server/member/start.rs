@@ -151,6 +151,7 @@ pub(crate) fn start<R: Runtime>(
         v2: Default::default(),
         window: WriteWindow::new(settings.memory.share(Part::Log) / 8),
         deferred: DeferredReads::new(),
+        receipts: Mutex::default(),
         quota_writes: Mutex::default(),
         quota_warnings: LogLimit::new("writes over a quota"),
         backup,

@@ -12,9 +12,14 @@ use crate::{
     mvcc::{CompareTarget, Op, OpResponse, PutRequest, TxnRequest},
     node::{Answer, Request},
     runtime::{Clock as _, Runtime},
-    server::api::{self, Charge, Connection, Header, Permit, Stage, Timer, WriteError, observe::notes},
+    server::api::{
+        self, Attempt, Charge, Connection, Header, MemberApi as _, Permit, Stage, Stuck, Timer, WriteError,
+        observe::notes,
+    },
     state::{Command, Reply},
+    sync::lock,
     types::{KeyRange, RangeEnd},
+    wire,
 };
 
 /// What an operation costs besides its bytes, and each key that it makes all members visit.
@@ -69,6 +74,9 @@ impl<R: Runtime> Handle<R> {
         command: Command,
         charge: &mut Charge,
     ) -> Result<(Reply, Header), WriteError> {
+        if let Attempt::Repeat(id) = charge.attempt {
+            return Ok(Box::pin(self.repeat(id, command, charge)).await?);
+        }
         let timer = Timer::request(self, command.name());
         let admit = || self.admit(&who.user, charge.connection(), self.cost(&command));
         let admitted = if self.shared.state().store().has_quotas() && !charge.passes_quotas {
@@ -90,7 +98,13 @@ impl<R: Runtime> Handle<R> {
         let _logged = self.shared.stats.logged.note(id);
         api::passed(Stage::Propose);
         notes::awaits(Stage::Commit);
-        let answer = self.submit_admitted(id, payload, admitted).await;
+        let answer = tokio::select! {
+            biased;
+            answer = self.submit_admitted(id, payload.clone(), admitted) => answer,
+            () = self.stuck(), if charge.attempt == Attempt::First => {
+                return Err(WriteError::Stuck(Stuck { message: wire::command::message(&payload), proposal: Some(id) }));
+            }
+        };
         if !has_failed(&answer) {
             self.shared.stats.logged.answered(id);
             timer.succeeded();
@@ -98,6 +112,30 @@ impl<R: Runtime> Handle<R> {
         let Answer::Applied(mut reply, revision) = answer? else { return Err(Refusal::Stopped.into()) };
         if let Some(reads) = expected.and_then(|expected| expected.take()) {
             reply = Box::pin(self.complete(reply, reads, charge)).await?;
+        }
+        Ok((reply, Header { revision, ..self.shared.header() }))
+    }
+
+    /// The result of a write that another member has proposed. It proposes nothing.
+    async fn repeat(
+        &self,
+        id: u64,
+        command: Command,
+        charge: &mut Charge,
+    ) -> Result<(Reply, Header), Refusal> {
+        let find = || lock(&self.shared.receipts).find(id, &command);
+        let mut receipt = find();
+        if receipt.is_none() {
+            // It may be on its way still.
+            self.sleep(Duration::from_millis(self.shared.settings.tick_ms)).await;
+            self.read_barrier().await?;
+            receipt = find();
+        }
+        let ((mut reply, revision, reads), state) = (receipt.ok_or(Refusal::Timeout)?, self.shared.state());
+        if !reads.is_empty() {
+            let cursors = reads.iter().map(|read| Some((read.slot, state.store().late_cursor(read)?)));
+            let cursors = cursors.collect::<Option<_>>().ok_or(Refusal::Timeout)?;
+            reply = self.complete(reply, Reads { state, cursors }, charge).await?;
         }
         Ok((reply, Header { revision, ..self.shared.header() }))
     }

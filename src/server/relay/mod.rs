@@ -11,33 +11,34 @@ mod monitor;
 mod stand_in;
 
 use std::{
+    collections::BTreeMap,
     fmt,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use axum::{Router, routing::get};
-use futures_util::{FutureExt as _, future::BoxFuture};
-use hyper::{Method, Request, StatusCode, http::Extensions};
+use futures_util::future::BoxFuture;
+use hyper::{Request, StatusCode, http::Extensions};
 use tokio::sync::watch;
-use tonic::body::Body;
 
 use self::stand_in::StandIn;
 use crate::{
     membership::majority,
     runtime::{Clock as _, PeerNet as _, Runtime},
     server::{
-        api::{self, Answering, Connection, Evictions, Relayed},
+        api::{self, MemberApi as _, Mirrors, Relayed},
         member::Handle,
         metrics::{Metrics, RelayMetrics},
         net::{Tls, http2::Received},
         peer::HttpPeers,
         transport::headers::RELAY_KEY,
     },
-    sync::RwLock,
+    sync::{Mutex, RwLock},
+    types::NodeId,
 };
 
 pub(crate) struct Relay<R: Runtime> {
@@ -46,16 +47,14 @@ pub(crate) struct Relay<R: Runtime> {
     options: stand_in::Options,
     /// Whether clients send their passwords over TLS. They are then not relayed without.
     protects_passwords: bool,
-    /// The current stand-in. It is kept for one more check, for the calls that were just found to need it.
+    /// The peers to which calls are or were relayed. Streams that stay there share their connections with later calls.
+    peers: Mutex<BTreeMap<NodeId, Weak<StandIn>>>,
     stand_in: RwLock<Option<Arc<StandIn>>>,
+    mirrors: watch::Sender<Option<Arc<dyn api::StandIn>>>,
     /// Whether all recent checks of this member were quick.
     is_steady: AtomicBool,
-    /// Whether the current check has taken so long that streams were evicted.
+    /// Whether the current check has taken so long that waiting calls go to the stand-in, too.
     is_stuck: AtomicBool,
-    /// Whether streams were evicted since this member was last healthy.
-    has_evicted: AtomicBool,
-    evictions: watch::Sender<()>,
-    recalls: watch::Sender<()>,
 }
 
 impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
@@ -67,19 +66,24 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
         peers_max: usize,
         protects_passwords: bool,
     ) -> Arc<Self> {
-        let settings = member.settings();
+        let (settings, metrics) = (member.settings(), metrics.add_relay());
         let election_timeout = Duration::from_millis(settings.election_ticks * settings.tick_ms);
         Arc::new(Self {
-            options: stand_in::Options::new(tls, election_timeout, peers_max, settings.memory),
+            options: stand_in::Options::new(
+                tls,
+                election_timeout,
+                peers_max,
+                settings.memory,
+                metrics.requests.clone(),
+            ),
             member,
-            metrics: metrics.add_relay(),
+            metrics,
             protects_passwords,
             stand_in: RwLock::new(None),
             is_steady: AtomicBool::new(false),
             is_stuck: AtomicBool::new(false),
-            has_evicted: AtomicBool::new(false),
-            evictions: watch::Sender::new(()),
-            recalls: watch::Sender::new(()),
+            peers: Mutex::default(),
+            mirrors: watch::Sender::new(None),
         })
     }
 
@@ -87,29 +91,23 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
         self.options.election_timeout
     }
 
-    /// Marks a request at the peer port as [`Relayed`], and gives it its client's name, if a member has sent it.
+    /// Marks a request at the peer port as [`Relayed`], with what its headers say of its client, if a member has sent it.
     pub fn admit(&self, request: &mut Request<Received>) {
         if request.headers().get(RELAY_KEY).is_some_and(|key| self.member.links().is_own_relay_key(key)) {
             request.extensions_mut().insert(Relayed);
-            if let Some(name) = stand_in::client_name(request.headers()) {
-                request.extensions_mut().insert(name);
-            }
+            stand_in::receive(request);
         }
     }
 
-    /// The route at which other members ask whether this one can stand in, and release it.
+    /// The route at which other members ask whether this one can stand in.
     pub fn peer_routes(self: &Arc<Self>) -> Router {
         let relay = Arc::clone(self);
-        let respond = async move |method: Method, extensions: Extensions| match method {
-            _ if extensions.get::<Relayed>().is_none() => StatusCode::FORBIDDEN,
-            Method::DELETE => {
-                relay.recalls.send_replace(());
-                StatusCode::NO_CONTENT
-            }
-            _ if relay.can_stand_in().await => StatusCode::NO_CONTENT,
-            _ => StatusCode::SERVICE_UNAVAILABLE,
+        let respond = async move |extensions: Extensions| match extensions.get::<Relayed>() {
+            None => StatusCode::FORBIDDEN,
+            Some(_) if relay.can_stand_in().await => StatusCode::NO_CONTENT,
+            Some(_) => StatusCode::SERVICE_UNAVAILABLE,
         };
-        Router::new().route(stand_in::PROBE_PATH, get(respond.clone()).delete(respond))
+        Router::new().route(stand_in::PROBE_PATH, get(respond))
     }
 
     /// Whether this member has no leader, and too few links to get one.
@@ -124,36 +122,26 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
 }
 
 impl<R: Runtime<PeerNet = HttpPeers>> api::Relay for Relay<R> {
-    fn takes(&self, service: &str) -> bool {
-        let needs_tls = || self.protects_passwords && service == "etcdserverpb.Auth";
-        self.member.stand_in().is_some()
-            && self.stand_in.read().as_ref().is_some_and(|stand_in| stand_in.has_tls() || !needs_tls())
+    fn stand_in(&self, service: &str) -> Option<Arc<dyn api::StandIn>> {
+        let stand_in = self.stand_in.read().clone()?;
+        let needs_tls = self.protects_passwords && service == "etcdserverpb.Auth";
+        (stand_in.has_tls() || !needs_tls).then_some(stand_in)
     }
 
-    fn forward(&self, connection: &Connection, request: Request<Body>) -> Answering {
-        self.metrics.requests.inc();
-        stand_in::forward(self.stand_in.read().clone(), connection.id(), request).map(Ok).boxed()
+    fn mirrors(&self) -> Mirrors {
+        let mut mirrors = self.mirrors.subscribe();
+        if mirrors.borrow().is_some() {
+            mirrors.mark_changed();
+        }
+        mirrors
     }
 
-    fn takes_streams(&self) -> bool {
-        self.has_evicted.load(Relaxed) || self.member.known_leader().is_none()
-    }
-
-    fn recalls(&self) -> Evictions {
-        Evictions(self.recalls.subscribe())
-    }
-
-    fn evictions(&self) -> Evictions {
-        Evictions(self.evictions.subscribe())
-    }
-
-    fn election(&self) -> Option<BoxFuture<'static, ()>> {
-        let since = self.member.leaderless_since()?;
-        let waited = Duration::from_millis(self.member.runtime().clock().now().since(since));
-        let (left, mut leaders) = (self.election_timeout().checked_sub(waited)?, self.member.leaders());
-        Some(Box::pin(
-            async move { drop(tokio::time::timeout(left, leaders.wait_for(Option::is_some)).await) },
-        ))
+    fn election(&self) -> BoxFuture<'static, ()> {
+        let waited =
+            Duration::from_millis(self.member.runtime().clock().now().since(self.member.had_leader_at()));
+        let (left, mut leader) =
+            (self.election_timeout().saturating_sub(waited), self.member.leader().clone());
+        Box::pin(async move { drop(tokio::time::timeout(left, leader.wait_for(Option::is_some)).await) })
     }
 
     fn is_serving(&self) -> bool {

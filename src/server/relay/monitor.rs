@@ -7,7 +7,7 @@
 use std::{
     convert::Infallible,
     pin::pin,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{Arc, Weak, atomic::Ordering::Relaxed},
 };
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
@@ -17,6 +17,7 @@ use super::{Relay, stand_in::StandIn};
 use crate::{
     runtime::Runtime,
     server::{api::MemberApi as _, peer::HttpPeers},
+    sync::lock,
     types::NodeId,
 };
 
@@ -26,8 +27,8 @@ const PERIODS: u32 = 4;
 /// After so many periods a check is overdue, and new calls go to a stand-in.
 const OVERDUE: u32 = 2;
 
-/// After so many periods, the calls and streams that wait on this member are ended, too.
-const HOPELESS: u32 = 7;
+/// After so many periods, the calls and streams that wait on this member go to the stand-in, too.
+const STUCK: u32 = 7;
 
 /// After so many quick checks in a row a member is healthy again.
 const QUICK_CHECKS: u32 = 4;
@@ -43,11 +44,9 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
         loop {
             let is_alone = self.candidates().is_empty();
             quick = if is_alone || self.check().await { quick.saturating_add(1) } else { 0 };
-            self.member.time_out_early(false);
             self.is_stuck.store(false, Relaxed);
             if quick >= QUICK_CHECKS {
                 self.is_steady.store(true, Relaxed);
-                self.has_evicted.store(false, Relaxed);
                 self.relay_to(None);
             }
             sleep(self.election_timeout() / PERIODS).await;
@@ -67,7 +66,7 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
             biased;
             () = barrier => false,
             never = self.keep_stand_in() => match never {},
-            never = self.evict() => match never {},
+            never = self.release_waiters() => match never {},
         }
     }
 
@@ -95,7 +94,7 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
 
     async fn keep_stand_in(&self) -> Infallible {
         loop {
-            let current = self.member.stand_in().and_then(|_| self.stand_in.read().clone());
+            let current = self.stand_in.read().clone();
             if !matches!(current, Some(current) if current.is_fit().await) {
                 self.relay_to(None);
                 self.relay_to(self.find_stand_in().await);
@@ -104,25 +103,33 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
         }
     }
 
+    fn peer(&self, id: NodeId) -> Option<Arc<StandIn>> {
+        let new = StandIn::new(id, self.member.links().relay_address(id)?, self.options.clone())?;
+        let mut peers = lock(&self.peers);
+        peers.retain(|_, peer| peer.strong_count() > 0);
+        let known = peers.get(&id).and_then(Weak::upgrade).filter(|known| known.has_address_of(&new));
+        let peer = known.unwrap_or_else(|| Arc::new(new));
+        peers.insert(id, Arc::downgrade(&peer));
+        Some(peer)
+    }
+
     /// The first peer that reports to be healthy.
     async fn find_stand_in(&self) -> Option<Arc<StandIn>> {
         let probe = async |id| {
-            let peer = StandIn::new(id, self.member.links().relay_address(id)?, self.options.clone())?;
-            peer.is_fit().await.then(|| Arc::new(peer))
+            let peer = self.peer(id)?;
+            peer.is_fit().await.then_some(peer)
         };
         let probes: FuturesUnordered<_> = self.candidates().into_iter().map(probe).collect();
         probes.filter_map(std::future::ready).next().await
     }
 
-    async fn evict(&self) -> Infallible {
-        self.wait(HOPELESS - OVERDUE).await;
+    async fn release_waiters(&self) -> Infallible {
+        self.wait(STUCK - OVERDUE).await;
         loop {
-            let has_stand_in = self.member.stand_in().is_some();
-            if !self.member.time_out_early(has_stand_in) && has_stand_in {
+            if let Some(stand_in) = self.stand_in.read().clone() {
                 self.is_stuck.store(true, Relaxed);
-                self.has_evicted.store(true, Relaxed);
-                self.evictions.send_replace(());
-                self.recalls.send_replace(());
+                self.mirrors.send_if_modified(|mirrors| mirrors.replace(stand_in).is_none());
+                self.member.report_stuck();
             }
             self.wait(1).await;
         }
@@ -130,16 +137,11 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
 
     fn relay_to(&self, stand_in: Option<Arc<StandIn>>) {
         let id = stand_in.as_ref().map(|peer| peer.id);
-        let is_new = id != self.member.stand_in();
-        if (id.is_some() || !is_new)
-            && let Some(former) = std::mem::replace(&mut *self.stand_in.write(), stand_in)
-                .filter(|former| Some(former.id) != id)
-        {
-            tokio::spawn(async move { former.release().await });
-        }
-        if !is_new {
+        if id == self.member.stand_in() {
             return;
         }
+        *self.stand_in.write() = stand_in;
+        self.mirrors.send_if_modified(|mirrors| mirrors.take().is_some());
         self.member.set_stand_in(id);
         self.metrics.active.set(id.is_some().into());
         match id {

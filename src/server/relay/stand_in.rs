@@ -10,6 +10,7 @@ use hyper::{
     header::{self, HeaderName, HeaderValue},
 };
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
+use prometheus::IntCounter;
 use tokio::time::timeout;
 use tonic::{Status, body::Body};
 
@@ -18,7 +19,7 @@ use crate::{
     membership::urls::Url,
     runtime::MemoryBudget,
     server::{
-        api::CommonName,
+        api::{self, Answering, Attempt, CommonName, Connection},
         net::{Tls, http2::client::Client},
         transport::headers::RELAY_KEY,
     },
@@ -30,6 +31,9 @@ pub(super) const PROBE_PATH: &str = "/kontiki/stand-in";
 
 /// The common name that the client has proved to the relaying member, percent-encoded.
 const CLIENT_NAME: HeaderName = HeaderName::from_static("x-kontiki-client-name");
+
+/// The request id of a write that the relaying member has proposed already.
+const PROPOSAL: HeaderName = HeaderName::from_static("x-kontiki-proposal");
 
 /// The headers of a client that are passed on.
 const PASSED: [&str; 10] = [
@@ -58,6 +62,7 @@ pub(super) struct Options {
     pub election_timeout: Duration,
     lanes_max: usize,
     window_bytes: u32,
+    relayed: IntCounter,
 }
 
 impl Options {
@@ -67,9 +72,16 @@ impl Options {
         election_timeout: Duration,
         connections_max: usize,
         memory: MemoryBudget,
+        relayed: IntCounter,
     ) -> Self {
         let window_bytes = (memory.bytes().min(4 << 30) / LANES_MAX as u64) as u32;
-        Self { tls, election_timeout, lanes_max: (connections_max / 4).clamp(1, LANES_MAX), window_bytes }
+        Self {
+            tls,
+            election_timeout,
+            lanes_max: (connections_max / 4).clamp(1, LANES_MAX),
+            window_bytes,
+            relayed,
+        }
     }
 }
 
@@ -93,22 +105,17 @@ impl StandIn {
         Some(Self { id, url: Url::parse(&url).ok()?, key, options, probes: Lane::default(), lanes })
     }
 
+    pub fn has_address_of(&self, other: &Self) -> bool {
+        (&self.url, &self.key) == (&other.url, &other.key)
+    }
+
     pub fn has_tls(&self) -> bool {
         self.url.scheme().is_tls()
     }
 
     /// Asks the peer whether it can stand in.
-    pub async fn is_fit(&self) -> bool {
-        self.probe(Method::GET).await
-    }
-
-    /// Has the peer end the streams that were relayed to it, so that their clients no longer depend on two members.
-    pub async fn release(&self) {
-        self.probe(Method::DELETE).await;
-    }
-
-    async fn probe(&self, method: Method) -> bool {
-        let probe = self.send(self.probes.clone(), method, PROBE_PATH, HeaderMap::new(), Body::empty());
+    pub async fn is_fit(self: &Arc<Self>) -> bool {
+        let probe = self.send(self.probes.clone(), Method::GET, PROBE_PATH, HeaderMap::new(), Body::empty());
         let response = timeout(self.options.election_timeout, probe).await;
         matches!(response, Ok(Ok(response)) if response.status() == StatusCode::NO_CONTENT)
     }
@@ -136,7 +143,7 @@ impl StandIn {
     }
 
     async fn send(
-        &self,
+        self: &Arc<Self>,
         lane: Lane,
         method: Method,
         path: &str,
@@ -150,8 +157,9 @@ impl StandIn {
         request.headers_mut().extend(headers);
         let client = timeout(2 * self.options.election_timeout, self.client(&lane)).await??;
         let (head, frames) = client.send(request).await.map_err(io::Error::other)?.into_parts();
+        let held = (lane, self.clone());
         let ended = move |frame: Result<_, _>| {
-            let _in_flight = &lane;
+            let _in_flight = &held;
             Ok::<_, Infallible>(frame.unwrap_or_else(|_| Frame::trailers(lost().into_parts().0.headers)))
         };
         Ok(Response::from_parts(
@@ -161,31 +169,45 @@ impl StandIn {
     }
 }
 
-/// Relays a call of a client's `connection`. There is no stand-in if the member has just given it up.
-pub(super) async fn forward(
-    stand_in: Option<Arc<StandIn>>,
-    connection: usize,
-    request: Request<Body>,
-) -> Response<Body> {
-    let (Some(stand_in), (head, body)) = (stand_in, request.into_parts()) else { return lost() };
-    let passed = head.headers.iter().filter(|(name, _)| PASSED.contains(&name.as_str()));
-    let mut headers: HeaderMap = passed.map(|(name, value)| (name.clone(), value.clone())).collect();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    let name =
-        head.extensions.get().map(|CommonName(name)| utf8_percent_encode(name, NON_ALPHANUMERIC).to_string());
-    headers.extend(name.and_then(|name| name.parse().ok()).map(|name| (CLIENT_NAME, name)));
-    match stand_in.send(stand_in.lane(connection), Method::POST, head.uri.path(), headers, body).await {
-        Ok(response) if response.status() == StatusCode::OK => response,
-        failed => {
-            tracing::debug!(remote_peer_id = %stand_in.id, ?failed, "failed to relay a request");
-            lost()
+impl api::StandIn for StandIn {
+    fn forward(self: Arc<Self>, connection: &Connection, request: Request<Body>) -> Answering {
+        self.options.relayed.inc();
+        let (lane, (head, body)) = (self.lane(connection.id()), request.into_parts());
+        let passed = head.headers.iter().filter(|(name, _)| PASSED.contains(&name.as_str()));
+        let mut headers: HeaderMap = passed.map(|(name, value)| (name.clone(), value.clone())).collect();
+        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        let name = head
+            .extensions
+            .get()
+            .map(|CommonName(name)| utf8_percent_encode(name, NON_ALPHANUMERIC).to_string());
+        headers.extend(name.and_then(|name| name.parse().ok()).map(|name| (CLIENT_NAME, name)));
+        if let Some(&Attempt::Repeat(id)) = head.extensions.get() {
+            headers.insert(PROPOSAL, id.into());
         }
+        Box::pin(async move {
+            Ok(match self.send(lane, Method::POST, head.uri.path(), headers, body).await {
+                Ok(response) if response.status() == StatusCode::OK => response,
+                failed => {
+                    tracing::debug!(remote_peer_id = %self.id, ?failed, "failed to relay a request");
+                    lost()
+                }
+            })
+        })
     }
 }
 
-/// The name of the client in the headers of a relayed call.
-pub(super) fn client_name(headers: &HeaderMap) -> Option<CommonName> {
-    Some(CommonName(percent_decode(headers.get(CLIENT_NAME)?.as_bytes()).decode_utf8().ok()?.into()))
+/// Gives a relayed call the extensions that it had at the relaying member.
+pub(super) fn receive<B>(request: &mut Request<B>) {
+    let name = request
+        .headers()
+        .get(CLIENT_NAME)
+        .and_then(|name| percent_decode(name.as_bytes()).decode_utf8().ok());
+    if let Some(name) = name.map(|name| CommonName(name.into())) {
+        request.extensions_mut().insert(name);
+    }
+    if let Some(id) = request.headers().get(PROPOSAL).and_then(|id| id.to_str().ok()?.parse().ok()) {
+        request.extensions_mut().insert(Attempt::Repeat(id));
+    }
 }
 
 /// The response to a call whose outcome is not known.
@@ -200,7 +222,13 @@ mod tests {
     #[test]
     fn a_client_with_calls_in_flight_keeps_its_lane_to_itself() {
         let tls = Arc::new(Tls::new(Default::default(), Default::default()));
-        let options = Options::new(tls, Duration::ZERO, 12, MemoryBudget::default());
+        let options = Options::new(
+            tls,
+            Duration::ZERO,
+            12,
+            MemoryBudget::default(),
+            IntCounter::new("n", "n").expect("a name"),
+        );
         let peer = StandIn::new(NodeId(1), ("http://127.0.0.1:1".into(), 0.into()), options).expect("a URL");
         let paused = peer.lane(1);
         assert!((2..99).all(|other| !Arc::ptr_eq(&peer.lane(other), &paused)));

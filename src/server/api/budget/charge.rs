@@ -12,7 +12,7 @@ use super::{
 use crate::{
     error::Refusal,
     mvcc::OpResponse,
-    server::api::asker::Connection,
+    server::api::{asker::Connection, repeat::Attempt},
     sync::{Mutex, lock},
 };
 
@@ -31,6 +31,7 @@ pub struct Charge {
     pub(crate) remainders: Vec<Remainder>,
     /// Whether the request is a write that quotas by prefix let pass.
     pub(crate) passes_quotas: bool,
+    pub(crate) attempt: Attempt,
     /// Where the placeholders in a response of a watch are read from.
     pub(crate) placeholders: Option<Arc<dyn Source>>,
 }
@@ -58,6 +59,7 @@ impl Charge {
             held_elsewhere: 0,
             remainders: Vec::new(),
             passes_quotas: false,
+            attempt: Attempt::Only,
             placeholders: None,
         }
     }

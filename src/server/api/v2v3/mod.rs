@@ -17,7 +17,7 @@ use layout::Layout;
 use write::Write;
 
 use super::{
-    Connection, MemberApi,
+    Connection, MemberApi, WriteError,
     budget::{Budget, Charge},
     client::{Client, Credentials},
     quota,
@@ -106,10 +106,12 @@ impl<M: MemberApi + V2Api> V2OverV3<M> {
         charge.passes_quotas =
             request.method == Method::Delete && keys.iter().any(|key| self.member.stored_bytes(key) > 0);
         let done = client.charged_propose(Command::Txn(write.transaction()), &mut charge).await;
-        if let Some(cause) = client.over_quota() {
+        if let Err(WriteError::OverQuota(cause)) = &done {
             return Err(v2::Error::new(ErrorCode::RAFT_INTERNAL, cause, 0).into());
         }
-        let (Reply::Txn(response), _) = done? else { return Err(Refusal::Stopped.into()) };
+        let (Reply::Txn(response), _) = done.map_err(|error| error.refusal())? else {
+            return Err(Refusal::Stopped.into());
+        };
         write.outcome(&response)
     }
 

@@ -18,14 +18,13 @@ impl<R: Runtime> Handle<R> {
         self.shared.facts.stand_in.send_replace(peer);
     }
 
-    /// Sets whether requests time out after two election timeouts. Returns the previous setting.
-    pub(crate) fn time_out_early(&self, early: bool) -> bool {
-        self.shared.facts.times_out_early.swap(early, Relaxed)
+    /// Ends the waits of the reads and writes that can be repeated at the stand-in.
+    pub(crate) fn report_stuck(&self) {
+        self.shared.facts.stuck.notify_waiters();
     }
 
-    /// None while a leader is known.
-    pub(crate) fn leaderless_since(&self) -> Option<Instant> {
-        let facts = &self.shared.facts;
-        facts.leader_seen.borrow().is_none().then(|| Instant(facts.had_leader_at.load(Relaxed)))
+    /// When this member last lost a leader.
+    pub(crate) fn had_leader_at(&self) -> Instant {
+        Instant(self.shared.facts.had_leader_at.load(Relaxed))
     }
 }

@@ -1,0 +1,184 @@
+//! Keeps a watch stream going while its member is stuck.
+//!
+//! ```text
+//!   client ◀── merge ◀─┬─ the member's own stream, which creates, permits and cancels all watches
+//!                      └─ its *mirror*: a stream at the stand-in, with a twin of each watch
+//! ```
+//!
+//! The client sees no change, so it need not know how to resume. The mirror may fail or be dropped at any time: the member's own
+//! stream then delivers the rest, as late as it would have anyway.
+
+mod merge;
+#[cfg(test)]
+mod tests;
+
+use std::{convert::Infallible, pin::pin, sync::Arc, time::Duration};
+
+use async_stream::try_stream;
+use futures_util::{
+    FutureExt as _,
+    future::ready,
+    stream::{self, BoxStream, Stream, StreamExt as _},
+};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use prost::Message as _;
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep},
+};
+use tonic::{Code, Request, Status, Streaming, body::Body, codec::Codec as _, codegen::http};
+
+use self::merge::{Merge, progress_request};
+use super::{
+    Api, Charge, CommonName, MemberApi, WatchClient,
+    admit::Covered,
+    detour::{Mirrors, StandIn},
+    meter::framed,
+};
+use crate::{
+    sync::{Mutex, lock},
+    watch::RESPONSE_BYTES_MAX,
+    wire::{codec::Codec, etcdserverpb as pb},
+};
+
+/// The wait for the member's own progress: the twin of a quiet watch must not start at a revision that is compacted.
+const PROGRESS_WAIT: Duration = Duration::from_millis(100);
+
+/// So often a mirror is asked for its progress, and what it lacks is tried again.
+const PERIOD: Duration = Duration::from_secs(1);
+
+type Requests = BoxStream<'static, Result<pb::WatchRequest, Status>>;
+type Charged = Result<(pb::WatchResponse, Option<Box<Charge>>), Status>;
+
+pub(super) struct Mirror<M> {
+    api: Arc<Api<M>>,
+    client: Arc<WatchClient>,
+    stand_ins: Mirrors,
+    merge: Arc<Mutex<Merge>>,
+}
+
+enum Step {
+    Local(Option<Charged>),
+    Mirrored(Option<Result<pb::WatchResponse, Status>>),
+    StandIn(Option<Arc<dyn StandIn>>),
+    Tick,
+}
+
+impl<M: MemberApi> Mirror<M> {
+    /// Follows the requests of a stream from now on. None for a member without a relay.
+    pub fn attach(
+        api: &Arc<Api<M>>,
+        client: &Arc<WatchClient>,
+        request: &mut Request<Requests>,
+    ) -> Option<Self> {
+        let stand_ins = request.extensions_mut().remove()?;
+        let (ask, mut asked) = mpsc::unbounded_channel();
+        let merge = Arc::new(Mutex::new(Merge::new(ask, api.member.limits().message_bytes_max())));
+        let (for_requests, for_cut) = (merge.clone(), merge.clone());
+        request.extensions_mut().insert(Covered(Arc::new(move || lock(&for_cut).is_covered())));
+        let passed = std::mem::replace(request.get_mut(), stream::empty().boxed())
+            .filter(move |request| ready(request.iter().all(|request| lock(&for_requests).request(request))));
+        let own = stream::poll_fn(move |context| asked.poll_recv(context)).map(|()| Ok(progress_request()));
+        *request.get_mut() = stream::select(passed, own).boxed();
+        Some(Self { api: api.clone(), client: client.clone(), stand_ins, merge })
+    }
+
+    /// The responses for the client, given those of the member's own stream.
+    pub fn responses(self, mut local: BoxStream<'static, Charged>) -> BoxStream<'static, Charged> {
+        Box::pin(try_stream! {
+            let (mut changes, mut tick) = (pin!(changes(self.stand_ins.clone())), pin!(sleep(Duration::ZERO)));
+            let (mut stand_in, mut mirror) = (None, stream::empty().boxed());
+            loop {
+                let (takes_mirrored, owes_progress) = lock(&self.merge).wants();
+                let step = tokio::select! {
+                    biased;
+                    () = &mut tick, if stand_in.is_some() || owes_progress => Step::Tick,
+                    next = mirror.next(), if takes_mirrored => Step::Mirrored(next),
+                    next = local.next() => Step::Local(next),
+                    Some(next) = changes.next() => Step::StandIn(next),
+                };
+                match step {
+                    Step::Local(None) => break,
+                    Step::Local(Some(next)) => {
+                        let (response, charge) = next?;
+                        let merged = lock(&self.merge).local(response);
+                        if let Some(response) = merged? {
+                            yield (response, charge);
+                        }
+                    }
+                    Step::Mirrored(Some(Ok(response))) if let Some(charge) = self.charge(&response) => {
+                        let (fragments, mut charge) = (lock(&self.merge).mirrored(response), Some(charge));
+                        for response in fragments {
+                            let charge = charge.take_if(|_| !response.fragment);
+                            yield (response, charge);
+                        }
+                    }
+                    Step::Mirrored(ended) => {
+                        // A response that is too large would come again.
+                        stand_in.take_if(|_| matches!(&ended, Some(Err(status)) if status.code() == Code::OutOfRange));
+                        mirror = self.close();
+                    }
+                    Step::StandIn(next) => {
+                        (stand_in, mirror) = (next, self.close());
+                        lock(&self.merge).ask_local();
+                        tick.as_mut().reset(Instant::now() + PROGRESS_WAIT);
+                    }
+                    Step::Tick => {
+                        mirror = stand_in.as_ref().and_then(|stand_in| self.open(stand_in)).unwrap_or(mirror);
+                        lock(&self.merge).tick();
+                        tick.as_mut().reset(Instant::now() + if stand_in.is_some() { PERIOD } else { PROGRESS_WAIT });
+                    }
+                }
+            }
+        })
+    }
+
+    /// None if the member has no memory to spare.
+    fn charge(&self, response: &pb::WatchResponse) -> Option<Box<Charge>> {
+        let charge = self.api.budget.open(self.api.connection.clone());
+        charge.keep(response.encoded_len(), usize::MAX).then(|| Box::new(charge))
+    }
+
+    /// Opens the mirror, unless it is open or there is no watch.
+    fn open(
+        &self,
+        stand_in: &Arc<dyn StandIn>,
+    ) -> Option<BoxStream<'static, Result<pb::WatchResponse, Status>>> {
+        let mut requests = lock(&self.merge).open()?;
+        let frames = stream::poll_fn(move |context| requests.poll_recv(context))
+            .map(|request| Ok::<_, Infallible>(Frame::data(framed(&request.encode_to_vec()))));
+        let mut request = http::Request::new(Body::new(StreamBody::new(frames)));
+        *request.uri_mut() = http::Uri::from_static("/etcdserverpb.Watch/Watch");
+        // Watches outlive their token, so the twins go by the user's name.
+        if let Some(user) = self.client.user.get().and_then(|user| user.get()) {
+            request.extensions_mut().insert(CommonName(user.as_str().into()));
+        }
+        let bytes_max = RESPONSE_BYTES_MAX + 2 * self.api.member.limits().message_bytes_max();
+        let responses = stand_in.clone().forward(&self.api.connection, request).map(move |Ok(response)| {
+            let decoder = Codec::<(), _>::default().decoder();
+            Streaming::new_response(
+                decoder,
+                response.into_body(),
+                http::StatusCode::OK,
+                None,
+                Some(bytes_max),
+            )
+        });
+        Some(responses.flatten_stream().boxed())
+    }
+
+    fn close(&self) -> BoxStream<'static, Result<pb::WatchResponse, Status>> {
+        lock(&self.merge).close();
+        stream::empty().boxed()
+    }
+}
+
+fn changes(stand_ins: Mirrors) -> impl Stream<Item = Option<Arc<dyn StandIn>>> {
+    let next = |mut stand_ins: Mirrors| async move {
+        stand_ins.changed().await.ok()?;
+        let stand_in = stand_ins.borrow_and_update().clone();
+        Some((stand_in, stand_ins))
+    };
+    stream::unfold(stand_ins, next).fuse()
+}

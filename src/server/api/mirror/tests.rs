@@ -1,0 +1,221 @@
+//! Two real hubs at any distance from each other, a mirror that comes and goes, and a client that must not notice.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use proptest::{collection::vec, prelude::*};
+use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
+
+use super::merge::{Merge, progress_request};
+use crate::{
+    error::Fault,
+    mvcc::{Event, KvBytes, KvRef},
+    types::{Instant, Revision, SubRevision},
+    watch::{Chunk, History, Hub, HubOptions, StreamId},
+    wire::{
+        etcdserverpb::{self as pb, watch_request::RequestUnion},
+        kv,
+    },
+};
+
+const KEYS: [&str; 3] = ["a", "b", "c"];
+const LAST: i64 = 60;
+
+/// The keys take turns, and each revision has two events.
+fn events(from: i64, to: i64) -> Vec<Event> {
+    let event = |main: i64, sub| {
+        let key = KEYS[main as usize % KEYS.len()];
+        let kv = KvRef { key: key.as_bytes(), modified: Revision(main), ..KvRef::default() }.encode();
+        Event { key: key.into(), deleted: false, at: SubRevision { main: Revision(main), sub }, kv }
+    };
+    (from..=to).flat_map(|main| [event(main, 0), event(main, 1)]).collect()
+}
+
+struct Past;
+
+impl History for Past {
+    fn compacted(&self) -> Revision {
+        Revision(-1)
+    }
+
+    fn events(&self, from: Revision, to: Revision, _: usize, _: usize) -> Result<Option<Chunk>, Fault> {
+        let through = to.min(Revision(from.0 + 7));
+        Ok(Some(Chunk { events: events(from.0, through.0), through }))
+    }
+
+    fn prev_kv(&self, _: &Bytes, _: Revision) -> Result<Option<KvBytes>, Fault> {
+        Ok(None)
+    }
+}
+
+/// A member with one stream, and the responses that are in flight.
+struct Side(Hub, StreamId, VecDeque<pb::WatchResponse>);
+
+impl Side {
+    fn at(revision: i64) -> Self {
+        let mut hub =
+            Hub::new(HubOptions { fragment_bytes_max: 1, ..HubOptions::default() }, Revision(revision));
+        let stream = hub.open_stream();
+        Self(hub, stream, VecDeque::new())
+    }
+
+    fn apply(&mut self, revisions: i64) {
+        let (now, to) = (self.0.revision().0, LAST.min(self.0.revision().0 + revisions));
+        self.0.events(&events(now + 1, to), Revision(to));
+    }
+
+    fn request(&mut self, request: pb::WatchRequest) {
+        self.0.request(self.1, kv::watch_request(request).expect("a request"), Revision(0), Instant(0));
+    }
+
+    fn response(&mut self) -> Option<pb::WatchResponse> {
+        let frames = self.0.poll(&Past).expect("no fault");
+        self.0.drained(self.1, frames.len());
+        self.2.extend(frames.into_iter().map(|(_, frame)| kv::watch_response(frame, Default::default())));
+        self.2.pop_front()
+    }
+}
+
+#[derive(Default)]
+struct Client {
+    creating: VecDeque<pb::WatchCreateRequest>,
+    /// By watch: the revision of the last event, and those of the events that are due.
+    watches: BTreeMap<i64, (i64, VecDeque<i64>)>,
+    in_fragments_of: Option<i64>,
+    has_asked: bool,
+    waits: bool,
+}
+
+impl Client {
+    fn receive(&mut self, response: pb::WatchResponse) {
+        let (id, revision) = (response.watch_id, response.header.expect("a header").revision);
+        assert!(self.in_fragments_of.is_none_or(|watch| watch == id && !response.events.is_empty()));
+        self.in_fragments_of = response.fragment.then_some(id);
+        if response.created {
+            let create = self.creating.pop_front().expect("it was requested");
+            let start = if create.start_revision == 0 { revision + 1 } else { create.start_revision };
+            let due = events(start, LAST).into_iter().filter(|event| event.key == create.key);
+            self.watches.insert(id, (0, due.map(|event| event.at.main.0).collect()));
+        } else if response.canceled {
+            self.watches.remove(&id);
+        } else if response.events.is_empty() {
+            assert!(id == -1 && self.has_asked, "progress that was not asked for");
+            assert!(
+                self.watches
+                    .values()
+                    .all(|(last, due)| *last <= revision && due.iter().all(|due| *due > revision))
+            );
+            self.waits = false;
+        }
+        for event in response.events {
+            let (last, due) = self.watches.get_mut(&id).expect("the watch exists");
+            *last = KvRef::decode(&event.kv.expect("a key").0).expect("it decodes").modified.0;
+            assert_eq!(Some(*last), due.pop_front());
+        }
+    }
+}
+
+struct World {
+    merge: Merge,
+    local: (Side, UnboundedReceiver<()>),
+    mirror: Option<(Side, UnboundedReceiver<pb::WatchRequest>)>,
+    client: Client,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Create(usize, i64, bool),
+    Cancel(i64),
+    Progress,
+    Open(i64),
+    Close,
+    Tick,
+    /// A member applies so many revisions, takes a request, and sends a response.
+    Local(i64),
+    Mirror(i64),
+}
+
+impl World {
+    fn request(&mut self, request: RequestUnion) {
+        let request = pb::WatchRequest { request_union: Some(request) };
+        if self.merge.request(&request) {
+            self.local.0.request(request);
+        }
+    }
+
+    fn step(&mut self, step: Step) {
+        match step {
+            Step::Create(key, start_revision, fragment) => {
+                let create = pb::WatchCreateRequest {
+                    key: KEYS[key].into(),
+                    start_revision,
+                    fragment,
+                    ..Default::default()
+                };
+                self.client.creating.push_back(create.clone());
+                self.request(RequestUnion::CreateRequest(create));
+            }
+            Step::Cancel(watch_id) => {
+                self.request(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }))
+            }
+            Step::Progress => {
+                (self.client.has_asked, self.client.waits) = (true, true);
+                self.request(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+            }
+            Step::Open(at) => {
+                self.mirror =
+                    self.merge.open().map(|requests| (Side::at(at), requests)).or(self.mirror.take())
+            }
+            Step::Close => {
+                self.merge.close();
+                self.merge.ask_local();
+            }
+            Step::Tick => self.merge.tick(),
+            Step::Local(revisions) => {
+                let (side, asked) = &mut self.local;
+                side.apply(revisions);
+                asked.try_recv().into_iter().for_each(|()| side.request(progress_request()));
+                let merged = side
+                    .response()
+                    .and_then(|response| self.merge.local(response).expect("nothing is compacted"));
+                merged.into_iter().for_each(|response| self.client.receive(response));
+            }
+            Step::Mirror(revisions) => {
+                let Some((side, requests)) = self.mirror.as_mut().filter(|_| self.merge.wants().0) else {
+                    return;
+                };
+                side.apply(revisions);
+                requests.try_recv().into_iter().for_each(|request| side.request(request));
+                let merged = side.response().into_iter().flat_map(|response| self.merge.mirrored(response));
+                merged.for_each(|response| self.client.receive(response));
+            }
+        }
+    }
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    prop_oneof![
+        2 => (0..KEYS.len(), -30..30_i64, any::<bool>()).prop_map(|(key, start, fragment)| Step::Create(key, start.max(0), fragment)),
+        1 => (0..6_i64).prop_map(Step::Cancel),
+        1 => Just(Step::Progress),
+        3 => (1..LAST).prop_map(Step::Open),
+        1 => Just(Step::Close),
+        4 => Just(Step::Tick),
+        15 => (0..2_i64).prop_map(Step::Local),
+        15 => (0..2_i64).prop_map(Step::Mirror),
+    ]
+}
+
+proptest! {
+    #[test]
+    fn the_client_gets_each_event_once_from_either_member(steps in vec(step(), 1..200), recovers: bool) {
+        let (ask, asked) = unbounded_channel();
+        let mut world = World { merge: Merge::new(ask, 1), local: (Side::at(1), asked), mirror: None, client: Client::default() };
+        let end = match recovers {
+            true => [Step::Close, Step::Tick, Step::Local(9), Step::Local(9)],
+            false => [Step::Open(LAST), Step::Tick, Step::Local(0), Step::Mirror(9)],
+        };
+        steps.into_iter().chain([Step::Create(0, 0, false)]).chain(end.repeat(1000)).for_each(|step| world.step(step));
+        prop_assert!(world.client.watches.values().all(|(_, due)| due.is_empty()) && !world.client.waits);
+    }
+}
