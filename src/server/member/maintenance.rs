@@ -26,8 +26,6 @@ use crate::{
 pub(crate) struct MaintenanceWorker<R: Runtime> {
     pub shared: Arc<Shared<R>>,
     pub log: tokio::sync::mpsc::UnboundedSender<LogJob>,
-    /// About how many bytes a frame of a snapshot's body has.
-    pub frame_bytes_max: usize,
 }
 
 impl<R: Runtime> MaintenanceWorker<R> {
@@ -184,7 +182,8 @@ impl<R: Runtime> MaintenanceWorker<R> {
         let path = self.shared.paths.outgoing(to, snapshot.meta.last.index);
         let mut room = || snapshot_body::check_room(&disk, &self.shared.paths.snap);
         if for_kontiki {
-            snapshot_body::write_body(&disk, &path, &view, self.frame_bytes_max, &mut room)?;
+            let frame_bytes_max = self.shared.settings.tuning.snapshot_frame_bytes_max;
+            snapshot_body::write_body(&disk, &path, &view, frame_bytes_max, &mut room)?;
         } else {
             let fault = |error| Fault::io(format!("write {}", path.display()), error);
             interchange::write_database_within(

@@ -169,8 +169,7 @@ pub(crate) fn start<R: Runtime>(
     runtime.spawn_worker("log", log_rx, LOG_BATCH_MAX, move |jobs| log.work(jobs));
     let mut applier = applier(&shared, machine, &driver);
     runtime.spawn_worker("applier", applier_rx, APPLY_BATCH_MAX, move |jobs| applier.work(jobs));
-    let frame_bytes_max = shared.settings.tuning.snapshot_frame_bytes_max;
-    let mut maintenance = MaintenanceWorker { shared: shared.clone(), log: log_tx, frame_bytes_max };
+    let mut maintenance = MaintenanceWorker { shared: shared.clone(), log: log_tx };
     runtime.spawn_worker("keeper", maintenance_rx, MAINTENANCE_BATCH_MAX, move |jobs| maintenance.work(jobs));
     let mut backups = Backups::new(shared.clone(), shared.settings.tuning.backup_piece_bytes_max);
     runtime.spawn_worker("backups", backups_rx, BACKUP_BATCH_MAX, move |jobs| backups.work(jobs));
