@@ -2,7 +2,10 @@
 
 use std::{
     net::SocketAddr,
-    sync::{Arc, OnceLock, atomic::AtomicUsize},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, AtomicUsize},
+    },
 };
 
 use tokio::sync::{Semaphore, watch};
@@ -62,6 +65,7 @@ struct State {
     remote: Option<SocketAddr>,
     places: Arc<Semaphore>,
     holdings: [Holding; 5],
+    transferred: Arc<AtomicU64>,
     /// Closed when the connection is to be closed.
     evicted: Semaphore,
     /// The window that suits the memory budget, and the window of the streams if the connection's own can grow.
@@ -91,6 +95,7 @@ impl Connection {
             remote,
             places: Arc::new(Semaphore::new(REQUESTS_MAX)),
             holdings: std::array::from_fn(holding),
+            transferred: Arc::default(),
             evicted: Semaphore::new(0),
             preferred_window: OnceLock::new(),
             stream_window: OnceLock::new(),
@@ -110,6 +115,11 @@ impl Connection {
 
     pub(super) fn holding(&self, resource: Resource) -> &Holding {
         &self.0.holdings[resource as usize]
+    }
+
+    /// The bytes that an HTTP/2 connection has read and written.
+    pub(crate) fn transferred(&self) -> &Arc<AtomicU64> {
+        &self.0.transferred
     }
 
     /// Returns at once.

@@ -6,7 +6,7 @@ use super::budget::{Pace, Pool, StallTimer};
 
 const TICK_MS: u64 = 250;
 
-/// How long a client may make none while nobody waits. A response keeps rows on the disk that were compacted since.
+/// How long a client may make no progress while nobody waits. A response keeps rows on the disk that were compacted since.
 const IDLE_MS: u64 = 600_000;
 
 /// Watches a request or response that holds bytes of `pool`, until its `pace` is dropped. It may also keep `shared` bytes
@@ -14,18 +14,17 @@ const IDLE_MS: u64 = 600_000;
 pub(crate) fn watch_for_stall(pace: &Arc<Pace>, pool: &Arc<Pool>, shared: usize) {
     let (pace, pool) = (Arc::downgrade(pace), pool.clone());
     tokio::spawn(async move {
-        let (mut idle, mut stalled) = (StallTimer::default(), StallTimer::default());
+        let mut stalled = StallTimer::default();
         loop {
             tokio::time::sleep(Duration::from_millis(TICK_MS)).await;
             let Some(pace) = pace.upgrade() else { return };
             let held = pool.held_by(&pace.connection).max(shared);
             let is_in_the_way = held > 0 && pool.keeps_waiting(&pace.connection, held);
-            idle.tick(&pace, TICK_MS);
             stalled.tick(&pace, TICK_MS);
             if !is_in_the_way {
                 stalled.reset();
             }
-            if stalled.is_over(held, pool.capacity()) || idle.millis >= IDLE_MS {
+            if stalled.is_over(held, pool.capacity()) || stalled.idle_millis() >= IDLE_MS {
                 return pace.connection.evict(held);
             }
         }

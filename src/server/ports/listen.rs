@@ -260,6 +260,7 @@ fn http2_options(options: &ServeOptions) -> http2::Options {
         keepalive: options.keepalive_interval.map(|interval| (interval, timeout)),
         stream_bytes: STREAM_WINDOW_BYTES,
         parked: None,
+        transferred: Arc::default(),
     }
 }
 
@@ -342,8 +343,12 @@ impl Opener {
         let served = match (is_http2, http2) {
             (Ok(Ok(true)), Some(serve)) => {
                 let (stream_bytes, parked) = connection.open_windows(STREAM_WINDOW_BYTES);
-                let options =
-                    http2::Options { stream_bytes, parked: Some(parked), ..http2_options(&self.options) };
+                let options = http2::Options {
+                    stream_bytes,
+                    parked: Some(parked),
+                    transferred: connection.transferred().clone(),
+                    ..http2_options(&self.options)
+                };
                 serve(io, options, service, stopped.clone()).map(|served| Ok(served?)).left_future()
             }
             (Ok(Ok(_)), _) => self.serve_by_hyper(io, service, &mut stopped).boxed().right_future(),

@@ -20,6 +20,7 @@ mod turn;
 use std::{
     future::{Future, poll_fn},
     pin::{Pin, pin},
+    sync::{Arc, atomic::AtomicU64},
     task::{Context, Poll},
     time::Duration,
 };
@@ -93,6 +94,8 @@ pub(crate) struct Options {
     /// The bytes that streams leave unread while they wait for memory. The connection's window grows by as much, or else
     /// they would block the streams that they wait for.
     pub parked: Option<watch::Receiver<usize>>,
+    /// Counts the bytes that are read and written.
+    pub transferred: Arc<AtomicU64>,
 }
 
 /// What comes to a connection from outside.
@@ -109,7 +112,7 @@ pub(crate) async fn serve(
     mut service: impl Respond,
     stop: impl Future<Output = ()> + Send + 'static,
 ) -> Result<(), h2::Error> {
-    let socket = Socket::new(io);
+    let socket = Socket::new(io, options.transferred.clone());
     let mut connection = builder(&options).handshake(socket.clone()).await?;
     let mut signals: FuturesUnordered<BoxFuture<'static, Signal>> = FuturesUnordered::new();
     signals.push(stop.map(|()| Signal::Stopped).boxed());

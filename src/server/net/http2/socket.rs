@@ -3,7 +3,10 @@
 use std::{
     io,
     pin::Pin,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -30,11 +33,13 @@ struct State {
     io: TokioIo<TimedIo>,
     read_in_round: usize,
     last_read: Instant,
+    transferred: Arc<AtomicU64>,
 }
 
 impl Socket {
-    pub fn new(io: TimedIo) -> Self {
-        let state = State { io: TokioIo::new(io.corked()), read_in_round: 0, last_read: Instant::now() };
+    pub fn new(io: TimedIo, transferred: Arc<AtomicU64>) -> Self {
+        let state =
+            State { io: TokioIo::new(io.corked()), read_in_round: 0, last_read: Instant::now(), transferred };
         Self(Arc::new(Mutex::new(state)))
     }
 
@@ -69,7 +74,9 @@ impl AsyncRead for Socket {
             return Poll::Pending;
         }
         ready!(Pin::new(&mut state.io).poll_read(context, buffer))?;
-        state.read_in_round += buffer.filled().len() - before;
+        let read = buffer.filled().len() - before;
+        state.read_in_round += read;
+        state.transferred.fetch_add(read as u64, Relaxed);
         state.last_read = Instant::now();
         Poll::Ready(Ok(()))
     }
@@ -77,7 +84,10 @@ impl AsyncRead for Socket {
 
 impl AsyncWrite for Socket {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.state().io).poll_write(context, bytes)
+        let mut state = self.state();
+        let written = ready!(Pin::new(&mut state.io).poll_write(context, bytes))?;
+        state.transferred.fetch_add(written as u64, Relaxed);
+        Poll::Ready(Ok(written))
     }
 
     /// h2 flushes after each large frame.
