@@ -15,8 +15,7 @@ use tonic::{
 
 use super::{
     Api, MemberApi, WatchClient,
-    asker::ALLOWANCE_BYTES,
-    budget::{Pace, Permit},
+    budget::{Pace, Permit, UNCOUNTED_BYTES_MAX},
     detour::Answering,
     encode::{Encoder, PIECE_BYTES, Split, unread_bytes},
     meter::{Metered, PREFIX_BYTES, unframed},
@@ -211,7 +210,7 @@ async fn message<M: MemberApi, Q: Asked>(
         Box::pin(only_message(request, bytes_max)).await?
     };
     if permit.is_none()
-        && let bytes @ ALLOWANCE_BYTES.. = Q::expansion(request.body())
+        && let bytes @ UNCOUNTED_BYTES_MAX.. = Q::expansion(request.body())
     {
         permit = Some(Box::pin(api.budget.operations.acquire("", &api.connection, bytes)).await);
     }

@@ -25,8 +25,18 @@ const KEPT_CHUNKS_OF_KEYS_MAX: usize = 64;
 /// One step ends so many ranges, if they are short.
 const STEP_RANGES_MAX: usize = 8;
 
-/// How long a read waits for memory. It delays a compaction meanwhile.
-const WAIT_MAX: Duration = Duration::from_secs(600);
+/// How long the ranges of a write wait for memory. They delay a compaction meanwhile.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// What ranges are read for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Read,
+    /// A read in chunks, which keeps no places beyond a chunk.
+    Stream,
+    /// The response to a write, whose ranges can't be opened again.
+    Write,
+}
 
 /// What key-values take in a response.
 pub(super) fn memory_of(kvs: &[KvBytes]) -> usize {
@@ -47,34 +57,50 @@ pub(super) struct Gathering<R: Runtime> {
 }
 
 impl<R: Runtime> Gathering<R> {
-    /// Waits for the memory of the cursors, and of their places if it `keeps_places` to the end.
+    /// Takes `charge`, with the memory of the cursors and their places. A read that has to wait for that closes its cursors, or it
+    /// would delay compactions. It then gets None, and a `charge` with which it can begin again at once.
     pub async fn begin(
         handle: &Handle<R>,
         reads: Reads<R>,
-        charge: Charge,
-        keeps_places: bool,
-    ) -> Result<Box<Self>, Refusal> {
+        charge: &mut Charge,
+        purpose: Purpose,
+    ) -> Result<Option<Box<Self>>, Refusal> {
         let (counted, found, current) = Default::default();
-        let new =
-            Box::new(Self { handle: handle.clone(), reads, charge, counted, found, current, source: None });
-        let Some(share) = new.charge.budget.as_ref().map(|budget| budget.bytes_max) else { return Ok(new) };
+        let new = Box::new(Self {
+            handle: handle.clone(),
+            reads,
+            charge: charge.take(),
+            counted,
+            found,
+            current,
+            source: None,
+        });
+        let Some(share) = new.charge.budget.as_ref().map(|budget| budget.bytes_max) else {
+            return Ok(Some(new));
+        };
         let mut new = new.run(Self::count).await?;
-        let places = new.counted.iter().map(|memory| if keeps_places { memory.places } else { 0 });
+        let places =
+            new.counted.iter().map(|memory| if purpose == Purpose::Stream { 0 } else { memory.places });
         // The places of one range take less than its keys in the index. A transaction can repeat it many times.
         if places.clone().sum::<usize>() > share.max(places.clone().max().unwrap_or(0)) {
             return Err(Refusal::TooManyRequests);
         }
         let bytes =
             places.sum::<usize>() + new.counted.iter().map(|memory| memory.working).max().unwrap_or(0);
-        if !new.charge.try_reserve(bytes) {
-            let (clock, user) = (handle.shared.runtime.clock(), notes::known_user());
-            tokio::select! {
-                biased;
-                () = Box::pin(new.charge.reserve(&user, bytes)) => {}
-                () = clock.sleep(WAIT_MAX) => return Err(Refusal::TooManyRequests),
-            }
+        if new.charge.plan.is_some() || new.charge.try_reserve(bytes) {
+            return Ok(Some(new));
         }
-        Ok(new)
+        let (clock, user) = (handle.shared.runtime.clock(), notes::known_user());
+        if purpose != Purpose::Write {
+            drop(new);
+            Box::pin(charge.reserve(&user, bytes)).await;
+            return Ok(None);
+        }
+        tokio::select! {
+            biased;
+            () = Box::pin(new.charge.reserve(&user, bytes)) => Ok(Some(new)),
+            () = clock.sleep(WAIT_MAX) => Err(Refusal::TooManyRequests),
+        }
     }
 
     /// Repeats `step` until it returns true; the first time here.
@@ -150,13 +176,15 @@ impl<R: Runtime> Gathering<R> {
 }
 
 impl<R: Runtime> Handle<R> {
-    /// Reads ranges to their ends. `charge` gets the key-values that the responses lack.
+    /// Reads ranges to their ends. `charge` gets the key-values that the responses lack. None as in [`Gathering::begin`].
     pub(super) async fn gather(
         &self,
         reads: Reads<R>,
         charge: &mut Charge,
-    ) -> Result<Vec<(usize, RangeResponse)>, Refusal> {
-        let done = Gathering::begin(self, reads, charge.take(), true).await?.run(Gathering::read).await?;
+        purpose: Purpose,
+    ) -> Result<Option<Vec<(usize, RangeResponse)>>, Refusal> {
+        let Some(begun) = Gathering::begin(self, reads, charge, purpose).await? else { return Ok(None) };
+        let done = begun.run(Gathering::read).await?;
         *charge = done.charge;
         let places =
             charge.remainders.iter().flat_map(|remainder| &remainder.chunks).map(Places::memory).sum();
@@ -164,7 +192,7 @@ impl<R: Runtime> Handle<R> {
             plan.shrink_to(places);
             places == 0
         });
-        Ok(done.found)
+        Ok(Some(done.found))
     }
 
     /// Reads from `view` in the turns of a connection.

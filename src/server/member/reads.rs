@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use super::{
     context::Handle,
     deferred_reads::Reads,
-    gather::{Gathering, memory_of},
+    gather::{Gathering, Purpose, memory_of},
 };
 use crate::{
     error::Refusal,
@@ -32,8 +32,14 @@ impl<R: Runtime> Handle<R> {
                 return Ok(found);
             }
         }
-        // Boxed, so that the future of a read of one key is small.
-        Ok(Box::pin(self.gather(self.open_range(request)?, charge)).await?.remove(0).1)
+        loop {
+            // Boxed, so that the future of a read of one key is small.
+            if let Some(mut found) =
+                Box::pin(self.gather(self.open_range(request)?, charge, Purpose::Read)).await?
+            {
+                return Ok(found.remove(0).1);
+            }
+        }
     }
 
     fn open_range(&self, request: &RangeRequest) -> Result<Reads<R>, Refusal> {
@@ -46,9 +52,15 @@ impl<R: Runtime> Handle<R> {
     pub(super) async fn read_chunks(
         &self,
         request: &RangeRequest,
-        charge: Charge,
+        mut charge: Charge,
     ) -> Result<ChargedChunks, Refusal> {
-        let mut reading = Gathering::begin(self, self.open_range(request)?, charge, false).await?;
+        let mut reading = loop {
+            if let Some(begun) =
+                Gathering::begin(self, self.open_range(request)?, &mut charge, Purpose::Stream).await?
+            {
+                break begun;
+            }
+        };
         // A chunk without keys only gives others their turn, so it is not sent.
         let step = |reading: &mut Gathering<R>| {
             reading.read_chunk()?;
@@ -82,8 +94,10 @@ impl<R: Runtime> Handle<R> {
             return self.checked(self.shared.state().store().txn_readonly(request));
         }
         loop {
-            if let Some((mut done, reads)) = self.open_ranges(request, charge.connection()).await? {
-                for (_, found) in self.gather(reads, charge).await? {
+            if let Some((mut done, reads)) = self.open_ranges(request, charge.connection()).await?
+                && let Some(found) = self.gather(reads, charge, Purpose::Read).await?
+            {
+                for (_, found) in found {
                     done.responses
                         .push(OpResponse::Range(RangeResponse { revision: done.revision, ..found }));
                 }

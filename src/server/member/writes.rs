@@ -5,7 +5,7 @@ use std::{pin::pin, time::Duration};
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::{context::Handle, deferred_reads::Reads, stats::During};
+use super::{context::Handle, deferred_reads::Reads, gather::Purpose, stats::During};
 use crate::{
     auth::Who,
     error::Refusal,
@@ -174,7 +174,8 @@ impl<R: Runtime> Handle<R> {
         payload: Bytes,
         admitted: Admitted,
     ) -> Result<Answer, Refusal> {
-        if !admitted.place.is_pooled() && admitted.quotas.is_empty() {
+        let is_pooled = admitted.place.is_pooled();
+        if !is_pooled && admitted.quotas.is_empty() {
             return self.submit(id, payload).await;
         }
         let (handle, (reply, replied)) = (self.clone(), oneshot::channel());
@@ -182,12 +183,12 @@ impl<R: Runtime> Handle<R> {
             let (Admitted { cost, place, quotas }, clock) = (admitted, handle.shared.runtime.clock());
             let (proposed, mut submitted) = (clock.now(), pin!(handle.submit(id, payload)));
             let prompt = tokio::select! { biased; answer = &mut submitted => Some(answer), () = clock.sleep(PLACE_MAX) => None };
-            if matches!(prompt, Some(Ok(_))) && place.is_pooled() {
+            let place = Some(place).filter(|_| prompt.is_some());
+            let answer = if let Some(answer) = prompt { answer } else { submitted.await };
+            if answer.is_ok() && is_pooled {
                 handle.shared.window.observe(cost, proposed, clock.now());
             }
-            drop(place);
-            let answer = if let Some(answer) = prompt { answer } else { submitted.await };
-            drop((quotas, reply.send(answer)));
+            drop((place, quotas, reply.send(answer)));
         });
         replied.await.map_err(|_| Refusal::Stopped)?
     }
@@ -196,12 +197,12 @@ impl<R: Runtime> Handle<R> {
     async fn complete(&self, reply: Reply, reads: Reads<R>, charge: &mut Charge) -> Result<Reply, Refusal> {
         // The write is done, so no error may say that it was refused.
         let found = self
-            .gather(reads, charge)
+            .gather(reads, charge, Purpose::Write)
             .await
             .map_err(|refusal| if refusal == Refusal::Stopped { refusal } else { Refusal::Timeout })?;
         let mut response = reply.into_operation().ok_or(Refusal::Stopped)?;
         let mut operations = response.operations();
-        for (slot, found) in found {
+        for (slot, found) in found.expect("the ranges of a write stay open") {
             match &mut *operations[slot] {
                 OpResponse::Range(range) => *range = found,
                 write => write.extend(found.kvs),

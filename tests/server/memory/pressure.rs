@@ -181,7 +181,35 @@ async fn a_get_passes_the_unread_streams_of_its_connection_while_others_hold_all
         unread.push(clients[n / 300].range_stream(all.clone()).await.expect("a stream"));
     }
     let one = pb::RangeRequest { key: "a/00007".into(), ..Default::default() };
-    assert_eq!(within("a get", clients[1].range(one)).await.expect("a get").into_inner().count, 1);
+    for client in &mut clients {
+        assert_eq!(within("a get", client.range(one.clone())).await.expect("a get").into_inner().count, 1);
+    }
+}
+
+#[tokio::test]
+async fn lists_that_wait_for_memory_delay_no_compaction() {
+    let server = small(Member::new()).start().await;
+    fill(&server, "a/", 3_000, 100, 0).await;
+    let endpoint = Endpoint::from_shared(server.url().to_owned()).expect("a URL");
+    let kv = KvClient::new(endpoint.initial_stream_window_size(1_000).connect_lazy());
+    let all = pb::RangeRequest { key: "a/".into(), range_end: "a0".into(), ..Default::default() };
+    let mut lists = tokio::task::JoinSet::new();
+    for (mut kv, all) in vec![(kv, all); 150] {
+        lists.spawn(async move { kv.range_stream(all).await });
+    }
+    until("all have arrived", async || metric(server.url(), "etcd_mvcc_range_total").await >= Some(150.0))
+        .await;
+    let mut other = KvClient::new(server.channel());
+    let revision = other.put(put(1)).await.expect("a put").get_ref().header.expect("a header").revision;
+    within("the compaction", other.compact(pb::CompactionRequest { revision, physical: true }))
+        .await
+        .expect("a compaction");
+    let begun: Vec<_> = std::iter::from_fn(|| lists.try_join_next()).collect();
+    assert!(!lists.is_empty(), "no list has waited");
+    drop(begun);
+    while let Some(list) = within("a list", lists.join_next()).await {
+        list.expect("no panic").expect("it begins at the new revision");
+    }
 }
 
 #[tokio::test]

@@ -224,3 +224,16 @@ async fn writes_beside_a_busy_hub_reach_their_watch() {
     let work = async { tokio::join!(fill(&server, "b/", 100, MB, 0), read(&mut one, 133 * MB)) };
     member.during("writes", work).await;
 }
+
+#[tokio::test]
+async fn many_transactions_of_many_gets() {
+    use kontiki::wire::etcdserverpb::{self as pb, kv_client::KvClient, request_op::Request};
+
+    let server = small(Member::new()).start().await;
+    let (member, kv) = (Measured::of(&server), KvClient::new(server.channel()));
+    let get = Request::RequestRange(pb::RangeRequest { key: "k".into(), ..Default::default() });
+    let txn =
+        pb::TxnRequest { success: vec![pb::RequestOp { request: Some(get) }; 128], ..Default::default() };
+    let all = (0..1_500).map(async |_| drop(kv.clone().txn(txn.clone()).await.expect("a response")));
+    member.during("transactions", join_all(all)).await;
+}

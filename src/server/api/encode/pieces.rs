@@ -29,8 +29,10 @@ const BATCH_BYTES: usize = 512 << 10;
 /// waits ten times as long, since it will probably release some.
 const BUFFER_WAIT: Duration = Duration::from_millis(200);
 
-/// A connection that has so much gets nothing beyond a full pool.
+/// A connection that has so much gets only small pieces beyond a full pool, for messages that have waited in vain.
 const OVERDRAFT_BYTES_MAX: usize = 2 << 20;
+const STARVED_PIECE_BYTES: usize = 8 << 10;
+const STARVED_AFTER: Duration = Duration::from_secs(1);
 
 pub(super) type Pieces = BoxStream<'static, Result<Bytes, Status>>;
 
@@ -98,6 +100,7 @@ fn pieces(mut parts: Parts, budget: Arc<Budget>, charge: Charge) -> Pieces {
         budget,
         connection: pace.connection.clone(),
         waits: true,
+        is_starved: false,
         overdraft: Arc::new(Semaphore::new(1)),
     };
     Box::pin(try_stream! {
@@ -111,7 +114,10 @@ fn pieces(mut parts: Parts, budget: Arc<Budget>, charge: Charge) -> Pieces {
                 let bytes = left.min(PIECE_BYTES);
                 let piece = match &kept {
                     Some(kept) => Permit::tie(kept.clone(), parts.encode(bytes)),
-                    None => Permit::tie(buffers.piece(bytes).await, parts.encode(bytes)),
+                    None => {
+                        let (bytes, buffer) = buffers.piece(bytes).await;
+                        Permit::tie(buffer, parts.encode(bytes))
+                    }
                 };
                 left -= piece.len();
                 pace.advance(piece.len());
@@ -123,8 +129,9 @@ fn pieces(mut parts: Parts, budget: Arc<Budget>, charge: Charge) -> Pieces {
                 let (bytes, permit) = buffers.batch(places).await;
                 let mut batch = Permit::tie(permit, pace.excused(remainder.read(number, bytes)).await?);
                 while !batch.is_empty() {
-                    pace.advance(PIECE_BYTES);
-                    yield batch.split_to(batch.len().min(2 * PIECE_BYTES));
+                    let piece = batch.split_to(batch.len().min(2 * PIECE_BYTES));
+                    pace.advance(piece.len());
+                    yield piece;
                 }
             }
         }
@@ -140,20 +147,31 @@ struct Buffers {
     connection: Connection,
     /// Cleared while waiting for a large buffer is in vain.
     waits: bool,
+    is_starved: bool,
     /// For one piece beyond a full pool: the connection's allowance may be held by streams that its client does not read.
     overdraft: Arc<Semaphore>,
 }
 
 impl Buffers {
-    async fn piece(&self, bytes: usize) -> Buffer {
+    /// The size and the memory of the next piece, of at most `bytes`.
+    async fn piece(&mut self, bytes: usize) -> (usize, Buffer) {
         let (pool, connection) = (&self.budget.buffers, &self.connection);
-        tokio::select! {
-            biased;
-            permit = pool.acquire("", connection, bytes) => (permit, None),
-            Ok(only) = self.overdraft.clone().acquire_owned(), if pool.held_by(connection) < OVERDRAFT_BYTES_MAX => {
-                (pool.force(connection, bytes), Some(only))
+        let is_heavy = pool.held_by(connection) >= OVERDRAFT_BYTES_MAX;
+        let overdraft = async {
+            let only = self.overdraft.clone().acquire_owned().await.ok();
+            if is_heavy && !self.is_starved {
+                tokio::time::sleep(STARVED_AFTER).await;
             }
-        }
+            only
+        };
+        let only = tokio::select! {
+            biased;
+            permit = pool.acquire("", connection, bytes) => return (bytes, (permit, None)),
+            only = overdraft => only,
+        };
+        self.is_starved = is_heavy;
+        let bytes = if is_heavy { bytes.min(STARVED_PIECE_BYTES) } else { bytes };
+        (bytes, (pool.force(connection, bytes), only))
     }
 
     /// The size and the memory of the next read.
@@ -171,7 +189,6 @@ impl Buffers {
                 Err(_) => self.waits = false,
             }
         }
-        let piece = batch.min(PIECE_BYTES);
-        (piece, self.piece(piece).await)
+        self.piece(batch.min(PIECE_BYTES)).await
     }
 }
