@@ -248,6 +248,51 @@ async fn a_relayed_client_keeps_its_identity_and_gets_the_sick_members_status() 
 }
 
 #[tokio::test]
+async fn a_token_that_only_one_side_knows_counts_until_users_change() {
+    fn with<T>(token: &str, message: T) -> tonic::Request<T> {
+        let mut request = tonic::Request::new(message);
+        request.metadata_mut().insert("token", token.try_into().expect("text"));
+        request
+    }
+    let linked = Linked::start("http", |member| match member.name.ends_with('2') {
+        true => member.flag("--auth-token-ttl=5"),
+        false => member,
+    })
+    .await;
+    let (leader, sick, third) = (&linked.cluster[LEADER], &linked.cluster[SICK], &linked.cluster[2]);
+    for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        sick.ctl().line(line).succeed().await;
+    }
+    let login = async |server: &Server| {
+        let asked = pb::AuthenticateRequest { name: "root".into(), password: "secret".into() };
+        pb::auth_client::AuthClient::new(server.channel())
+            .authenticate(asked)
+            .await
+            .expect("a token")
+            .into_inner()
+            .token
+    };
+    let get = async |server: &Server, token: &str| {
+        let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
+        KvClient::new(server.channel()).range(with(token, range)).await.is_ok()
+    };
+    let old = login(sick).await;
+    assert!(get(third, &old).await);
+    tokio::time::sleep(std::time::Duration::from_secs(7)).await;
+    assert!(!get(third, &old).await, "it has expired at the stand-in");
+
+    linked.cut.send_replace([Some(sick.pid()), None, None]);
+    let put = async {
+        let put = with(&login(leader).await, pb::PutRequest { key: "k".into(), ..Default::default() });
+        KvClient::new(sick.channel()).put(put).await.expect("the stand-in knows the token");
+    };
+    tokio::join!(put, login(sick));
+    assert!(get(sick, &old).await);
+    third.ctl().line("--user=root:secret role add any").succeed().await;
+    assert!(!get(sick, &old).await);
+}
+
+#[tokio::test]
 async fn a_name_counts_only_with_the_members_key() {
     let server = Server::start().await;
     for line in ["user add root:secret", "user grant-role root root", "auth enable"] {

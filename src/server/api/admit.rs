@@ -84,12 +84,20 @@ pub(super) fn cut<M: MemberApi, T>(
             if stopped {
                 return Refusal::Stopped;
             }
-            let lost = member.sleep(member.limits().leaderless_max);
+            let lost = async {
+                // A stand-in may be lost for a while, as a leader may.
+                let (samples, mut uncovered) = (if covered.is_some() { 6 } else { 1 }, 0);
+                while uncovered < samples {
+                    member.sleep(member.limits().leaderless_max / samples).await;
+                    uncovered =
+                        if covered.as_ref().is_some_and(|covered| covered.0()) { 0 } else { uncovered + 1 };
+                }
+            };
             let found = async { leader.wait_for(Option::is_some).await.is_err() };
             tokio::select! {
                 biased;
                 stopped = found => if stopped { return Refusal::Stopped },
-                () = lost => if !covered.as_ref().is_some_and(|covered| covered.0()) { return Refusal::NoLeader },
+                () = lost => return Refusal::NoLeader,
             }
         }
     }

@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 
+use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use super::{
@@ -125,15 +126,17 @@ impl<M: MemberApi> Auth for Api<M> {
         request: Request<pb::AuthenticateRequest>,
     ) -> Answer<pb::AuthenticateResponse> {
         let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
-        let pb::AuthenticateRequest { name, password } = request.into_inner();
-        client.member.read_barrier().await?;
+        let pb::AuthenticateRequest { name, password } = request.get_ref().clone();
+        let message = || request.get_ref().encode_to_vec();
+        self.unless_stuck(&client, message, self.member.read_barrier()).await?;
         loop {
             let asker = Asker { user: name.clone(), connection: self.connection.clone() };
             let checked = self.check_password(&password, asker).await;
             let checked = checked.map_err(|refusal| self.refuse_login(&name, refusal))?;
             let action = Action::Authenticate { user: name.clone(), nonce: self.member.new_nonce() };
             // A token in the request does not matter: the password proves who the user is.
-            let (reply, header) = self.member.propose(Who::default(), Command::Auth(action)).await?;
+            let proposed = self.member.propose(Who::default(), Command::Auth(action));
+            let (reply, header) = self.unless_stuck(&client, message, proposed).await?;
             let Reply::Auth(Outcome::Authenticated { token, revision }) = reply else {
                 return Err(error::internal(error::OTHER_REPLY));
             };

@@ -17,7 +17,7 @@ use std::{
 use tonic::{Request, Status, codegen::http};
 
 use super::{
-    Charge, Header, MemberApi, Stage, Stuck, WatchStream, WriteError, admit,
+    Charge, Header, MemberApi, Stage, Stuck, TokenUser, WatchStream, WriteError, admit,
     observe::{notes, stages},
 };
 use crate::{
@@ -45,6 +45,8 @@ pub struct CommonName(pub Arc<str>);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Credentials {
     pub(super) token: Option<Arc<str>>,
+    /// Set by the member that has relayed the request.
+    token_user: Option<TokenUser>,
     name: Option<CommonName>,
 }
 
@@ -56,7 +58,11 @@ impl Credentials {
         if let Some(text) = token.as_ref().or(name.map(|name| &name.0)) {
             notes::credentials(text);
         }
-        Self { token, name: name.cloned() }
+        Self {
+            token_user: token.as_ref().and_then(|_| extensions.get().cloned()),
+            token,
+            name: name.cloned(),
+        }
     }
 
     /// A request that has these credentials.
@@ -77,7 +83,7 @@ impl Credentials {
 #[error("{0}")]
 pub(super) struct Repeatable(pub Stuck, pub Credentials);
 
-fn token(headers: &http::HeaderMap) -> Option<&str> {
+pub(crate) fn token(headers: &http::HeaderMap) -> Option<&str> {
     let value = TOKEN_KEYS.into_iter().find_map(|key| admit::header(headers, key))?;
     // A value that is not text counts as an invalid token, not as a missing one.
     let token = value.to_str().unwrap_or_default();
@@ -121,12 +127,17 @@ impl<'m, M: MemberApi> Client<'m, M> {
             return Ok(Who::default());
         }
         let who = match &self.credentials {
+            Credentials { token_user: Some(user), .. }
+                if let Some(who) = user.at(self.member.auth_revision()) =>
+            {
+                Ok(who)
+            }
             Credentials { token: Some(token), .. } => Box::pin(self.member.who(token)).await,
-            Credentials { token: None, name: Some(CommonName(name)) } => {
+            Credentials { token: None, name: Some(CommonName(name)), .. } => {
                 let revision = self.member.users().await.revision();
                 Ok(Who { user: name.to_string(), revision })
             }
-            Credentials { token: None, name: None } => Ok(Who::default()),
+            Credentials { token: None, name: None, .. } => Ok(Who::default()),
         };
         who.inspect(|who| notes::user(&who.user))
     }
@@ -148,7 +159,7 @@ impl<'m, M: MemberApi> Client<'m, M> {
         let is_authenticated = who != Who::default();
         if is_authenticated {
             stream.user.get_or_init(|| who.user);
-        } else if let Credentials { token: None, name: Some(CommonName(name)) } = &self.credentials {
+        } else if let Credentials { token: None, name: Some(CommonName(name)), .. } = &self.credentials {
             stream.user.get_or_init(|| name.to_string());
         }
         Ok(is_authenticated)

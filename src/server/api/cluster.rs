@@ -1,5 +1,6 @@
 //! The cluster service: lists and changes the members.
 
+use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use super::{
@@ -68,7 +69,8 @@ impl<M: MemberApi> Cluster for Api<M> {
     ) -> Result<Response<pb::MemberListResponse>, Status> {
         let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
         if request.get_ref().linearizable {
-            self.member.read_barrier().await?;
+            self.unless_stuck(&client, || request.get_ref().encode_to_vec(), self.member.read_barrier())
+                .await?;
         }
         client.need(&[Need::User]).await?;
         let members = convert::members(self.member.members());

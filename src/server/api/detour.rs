@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tonic::{Status, body::Body, codegen::http};
 
 use super::{
-    Connection,
+    Connection, Probe,
     admit::Vouched,
     client::{Credentials, Repeatable},
     meter::{Taken, framed, unframed},
@@ -20,7 +20,7 @@ use super::{
 
 pub(crate) type Answering = BoxFuture<'static, Result<http::Response<Body>, std::convert::Infallible>>;
 
-/// Takes calls to a healthy member while this one is sick.
+/// Takes calls to a healthy member while this one is sick. Watch streams have it as an extension.
 pub(crate) trait Relay: Debug + Send + Sync {
     /// Where the calls of a service are relayed now.
     fn stand_in(&self, service: &str) -> Option<Arc<dyn StandIn>>;
@@ -35,12 +35,12 @@ pub(crate) trait Relay: Debug + Send + Sync {
 }
 
 /// A healthy member.
-pub(crate) trait StandIn: Send + Sync {
+pub(crate) trait StandIn: Probe {
     /// Relays a call with its client's identity.
     fn forward(self: Arc<Self>, connection: &Connection, request: http::Request<Body>) -> Answering;
 }
 
-/// The stand-in for watches, from when the member is stuck until it has recovered. Watch streams have this as an extension.
+/// The stand-in for watches, while the member is stuck and applies nothing.
 pub(crate) type Mirrors = watch::Receiver<Option<Arc<dyn StandIn>>>;
 
 /// The extension of a request that another member has relayed. It is not relayed again.
@@ -80,7 +80,7 @@ pub(super) fn repeat(
 ) -> Option<Answering> {
     let timeout = response.extensions().get::<Status>()?.clone();
     let Repeatable(stuck, credentials) = timeout.source()?.downcast_ref()?;
-    let (mut request, is_write) = (call(uri, credentials, &stuck.message), stuck.proposal.is_some());
+    let (mut request, was_proposed) = (call(uri, credentials, &stuck.message), stuck.proposal.is_some());
     if let Some(id) = stuck.proposal {
         request.extensions_mut().insert(Attempt::Repeat(id));
     }
@@ -89,7 +89,7 @@ pub(super) fn repeat(
     Some(
         repeated
             .map(move |Ok(repeated)| {
-                Ok(if is_write && has_failed(&repeated) { timeout.into_http() } else { repeated })
+                Ok(if was_proposed && has_failed(&repeated) { timeout.into_http() } else { repeated })
             })
             .boxed(),
     )

@@ -208,7 +208,7 @@ impl<M: MemberApi> Grpc<M> {
         // A relayed stream depends on two members for good, so it stays here if it can.
         let stays = || match method {
             "LeaseKeepAlive" if member.auth_revision().is_none() => true,
-            "LeaseKeepAlive" | "Watch" | "Observe" => has_leader() && relay.mirrors().borrow().is_none(),
+            "LeaseKeepAlive" | "Watch" | "Observe" => has_leader() && relay.is_serving(),
             _ => !detour::is_about_cluster(service),
         };
         match stand_in {
@@ -235,7 +235,7 @@ impl<M: MemberApi> Grpc<M> {
             "Lock" | "Campaign" => {
                 return detour::wait_at_both(relay.mirrors(), taken.clone(), request, serve);
             }
-            "Watch" => drop(request.extensions_mut().insert(relay.mirrors())),
+            "Watch" => drop(request.extensions_mut().insert(relay.clone())),
             "LeaseKeepAlive" => {
                 let mirrors = relay.mirrors();
                 request.extensions_mut().insert(Covered(Arc::new(move || mirrors.borrow().is_some())));

@@ -49,11 +49,22 @@ impl<M: MemberApi> Api<M> {
         message: impl FnOnce() -> Vec<u8>,
     ) -> Result<(), Status> {
         if serializable {
-            return Ok(());
+            Ok(())
+        } else {
+            self.unless_stuck(client, message, self.member.read_barrier()).await
         }
+    }
+
+    /// Waits for `work`, or has the call with this `message` repeated at the stand-in.
+    pub(super) async fn unless_stuck<T>(
+        &self,
+        client: &Client<'_, M>,
+        message: impl FnOnce() -> Vec<u8>,
+        work: impl Future<Output = Result<T, Refusal>>,
+    ) -> Result<T, Status> {
         tokio::select! {
             biased;
-            confirmed = self.member.read_barrier() => Ok(confirmed?),
+            done = work => Ok(done?),
             () = self.member.stuck(), if self.has_edge => Err(client.repeatable(Stuck { message: message().into(), proposal: None })),
         }
     }

@@ -51,7 +51,7 @@ pub enum WriteError {
     /// The quota of a prefix has no room for it. The text names the prefix.
     #[error("{0}")]
     OverQuota(String),
-    /// It was proposed, and the member's stand-in may know the result.
+    /// The member's stand-in must complete it.
     #[error(transparent)]
     #[doc(hidden)]
     Stuck(Stuck),

@@ -48,6 +48,7 @@ mod meter;
 #[cfg(not(madsim))]
 mod mirror;
 pub(crate) mod observe;
+mod probe;
 pub(crate) mod quota;
 mod repeat;
 #[cfg(not(madsim))]
@@ -72,6 +73,7 @@ pub use member::*;
 #[cfg(not(madsim))]
 pub use observe::spans::Spans;
 pub use observe::{stages::*, timer::*};
+pub(crate) use probe::{Probe, Probed, TokenUser};
 pub(crate) use repeat::{Attempt, Stuck};
 pub use status::*;
 pub use v2::*;

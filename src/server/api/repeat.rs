@@ -1,5 +1,5 @@
 //! A read or write that waits on a stuck member ends with an error that has all that it takes to repeat it at the stand-in.
-//! A repeated write is not proposed again: the stand-in looks its [receipt](crate::state::Receipts) up.
+//! A write is never proposed twice: the stand-in looks its [receipt](crate::state::Receipts) up.
 
 use bytes::Bytes;
 
@@ -21,6 +21,6 @@ pub(crate) enum Attempt {
 pub struct Stuck {
     /// The call's request.
     pub(crate) message: Bytes,
-    /// The request id of a write.
+    /// The request id of a write that was proposed.
     pub(crate) proposal: Option<u64>,
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, OnceLock,
+        Arc, OnceLock, Weak,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
@@ -34,7 +34,7 @@ use crate::{
     raft::Raft,
     runtime::{PeerNet as _, Runtime},
     server::{
-        api::{Header, LogLimit, Pool},
+        api::{Header, LogLimit, Pool, Probe},
         settings::Settings,
     },
     state::{self, Alarm, AlarmKind, Command, Current, Receipts, State},
@@ -108,7 +108,7 @@ pub(super) struct Facts {
     /// While there is no leader: when the last one was lost.
     pub had_leader_at: AtomicU64,
     /// The member to which this one relays its clients' requests.
-    pub stand_in: watch::Sender<Option<NodeId>>,
+    pub stand_in: watch::Sender<Option<(NodeId, Weak<dyn Probe>)>>,
     /// Notified again and again while the requests that wait here had better be repeated at the stand-in.
     pub stuck: Notify,
     /// The members that have rejected this one as removed, once they are enough.

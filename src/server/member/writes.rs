@@ -78,14 +78,14 @@ impl<R: Runtime> Handle<R> {
             return Ok(Box::pin(self.repeat(id, command, charge)).await?);
         }
         let timer = Timer::request(self, command.name());
-        let admit = || self.admit(&who.user, charge.connection(), self.cost(&command));
-        let admitted = if self.shared.state().store().has_quotas() && !charge.passes_quotas {
-            let (admitted, quotas) =
-                Box::pin(self.in_time(self.within_quotas(&who, charge.connection(), &command, admit)))
-                    .await??;
-            Admitted { quotas, ..admitted }
-        } else {
-            admit().await?
+        let is_repeatable = charge.attempt == Attempt::First;
+        let stuck = |payload, proposal| {
+            WriteError::Stuck(Stuck { message: wire::command::message(&payload), proposal })
+        };
+        let admitted = tokio::select! {
+            biased;
+            admitted = self.admit_command(&who, &command, charge) => admitted?,
+            () = self.stuck(), if is_repeatable => return Err(stuck(self.shared.encode(who, command).1, None)),
         };
         // Without these a member never gets ready, however small its limit is.
         let is_own = matches!(command, Command::SetMemberAttributes { .. } | Command::SetClusterVersion(_));
@@ -101,9 +101,7 @@ impl<R: Runtime> Handle<R> {
         let answer = tokio::select! {
             biased;
             answer = self.submit_admitted(id, payload.clone(), admitted) => answer,
-            () = self.stuck(), if charge.attempt == Attempt::First => {
-                return Err(WriteError::Stuck(Stuck { message: wire::command::message(&payload), proposal: Some(id) }));
-            }
+            () = self.stuck(), if is_repeatable => return Err(stuck(payload, Some(id))),
         };
         if !has_failed(&answer) {
             self.shared.stats.logged.answered(id);
@@ -138,6 +136,22 @@ impl<R: Runtime> Handle<R> {
             reply = self.complete(reply, Reads { state, cursors }, charge).await?;
         }
         Ok((reply, Header { revision, ..self.shared.header() }))
+    }
+
+    /// Waits for a command's quotas and its place in the window.
+    async fn admit_command(
+        &self,
+        who: &Who,
+        command: &Command,
+        charge: &Charge,
+    ) -> Result<Admitted, WriteError> {
+        let admit = || self.admit(&who.user, charge.connection(), self.cost(command));
+        if !self.shared.state().store().has_quotas() || charge.passes_quotas {
+            return Ok(admit().await?);
+        }
+        let (admitted, quotas) =
+            Box::pin(self.in_time(self.within_quotas(who, charge.connection(), command, admit))).await??;
+        Ok(Admitted { quotas, ..admitted })
     }
 
     /// Waits for a place in the window.

@@ -7,6 +7,7 @@
 //! `monitor` decides, `stand_in` sends, and `api::detour` says which calls. A GOAWAY would not do: etcd's client dials again at once,
 //! and to refuse it would also shut out the operator and all clients that know no other member.
 
+mod headers;
 mod monitor;
 mod stand_in;
 
@@ -22,7 +23,7 @@ use std::{
 
 use axum::{Router, routing::get};
 use futures_util::future::BoxFuture;
-use hyper::{Request, StatusCode, http::Extensions};
+use hyper::{HeaderMap, Request, StatusCode, http::Extensions};
 use tokio::sync::watch;
 
 use self::stand_in::StandIn;
@@ -30,7 +31,7 @@ use crate::{
     membership::majority,
     runtime::{Clock as _, PeerNet as _, Runtime},
     server::{
-        api::{self, MemberApi as _, Mirrors, Relayed},
+        api::{self, MemberApi as _, Mirrors, Relayed, client::token},
         member::Handle,
         metrics::{Metrics, RelayMetrics},
         net::{Tls, http2::Received},
@@ -68,6 +69,7 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
     ) -> Arc<Self> {
         let (settings, metrics) = (member.settings(), metrics.add_relay());
         let election_timeout = Duration::from_millis(settings.election_ticks * settings.tick_ms);
+        let tokens = member.clone();
         Arc::new(Self {
             options: stand_in::Options::new(
                 tls,
@@ -75,6 +77,7 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
                 peers_max,
                 settings.memory,
                 metrics.requests.clone(),
+                Arc::new(move |token| tokens.look_up_token(token)),
             ),
             member,
             metrics,
@@ -95,17 +98,21 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
     pub fn admit(&self, request: &mut Request<Received>) {
         if request.headers().get(RELAY_KEY).is_some_and(|key| self.member.links().is_own_relay_key(key)) {
             request.extensions_mut().insert(Relayed);
-            stand_in::receive(request);
+            headers::receive(request);
         }
     }
 
     /// The route at which other members ask whether this one can stand in.
     pub fn peer_routes(self: &Arc<Self>) -> Router {
         let relay = Arc::clone(self);
-        let respond = async move |extensions: Extensions| match extensions.get::<Relayed>() {
-            None => StatusCode::FORBIDDEN,
-            Some(_) if relay.can_stand_in().await => StatusCode::NO_CONTENT,
-            Some(_) => StatusCode::SERVICE_UNAVAILABLE,
+        let respond = async move |extensions: Extensions, asked: HeaderMap| match extensions.get::<Relayed>()
+        {
+            None => Err(StatusCode::FORBIDDEN),
+            Some(_) if relay.can_stand_in().await => {
+                let user = token(&asked).and_then(|token| relay.member.look_up_token(token));
+                Ok(headers::of_probed(relay.member.header().revision, user))
+            }
+            Some(_) => Err(StatusCode::SERVICE_UNAVAILABLE),
         };
         Router::new().route(stand_in::PROBE_PATH, get(respond))
     }

@@ -16,7 +16,10 @@ use tokio::time::{sleep, timeout};
 use super::{Relay, stand_in::StandIn};
 use crate::{
     runtime::Runtime,
-    server::{api::MemberApi as _, peer::HttpPeers},
+    server::{
+        api::{self, MemberApi as _, Probe as _},
+        peer::HttpPeers,
+    },
     sync::lock,
     types::NodeId,
 };
@@ -45,6 +48,7 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
             let is_alone = self.candidates().is_empty();
             quick = if is_alone || self.check().await { quick.saturating_add(1) } else { 0 };
             self.is_stuck.store(false, Relaxed);
+            self.mirror_at(None);
             if quick >= QUICK_CHECKS {
                 self.is_steady.store(true, Relaxed);
                 self.relay_to(None);
@@ -95,7 +99,7 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
     async fn keep_stand_in(&self) -> Infallible {
         loop {
             let current = self.stand_in.read().clone();
-            if !matches!(current, Some(current) if current.is_fit().await) {
+            if !matches!(current, Some(current) if current.clone().probe(None).await.is_some()) {
                 self.relay_to(None);
                 self.relay_to(self.find_stand_in().await);
             }
@@ -117,22 +121,31 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
     async fn find_stand_in(&self) -> Option<Arc<StandIn>> {
         let probe = async |id| {
             let peer = self.peer(id)?;
-            peer.is_fit().await.then_some(peer)
+            peer.clone().probe(None).await.map(|_| peer)
         };
         let probes: FuturesUnordered<_> = self.candidates().into_iter().map(probe).collect();
         probes.filter_map(std::future::ready).next().await
     }
 
     async fn release_waiters(&self) -> Infallible {
-        self.wait(STUCK - OVERDUE).await;
+        // The periods of this check, and those since the member has last applied a write.
+        let (mut waited, mut idle) = (OVERDUE, OVERDUE);
         loop {
-            if let Some(stand_in) = self.stand_in.read().clone() {
-                self.is_stuck.store(true, Relaxed);
-                self.mirrors.send_if_modified(|mirrors| mirrors.replace(stand_in).is_none());
-                self.member.report_stuck();
-            }
+            let revision = self.member.header().revision;
             self.wait(1).await;
+            (waited, idle) =
+                (waited + 1, if self.member.header().revision == revision { idle + 1 } else { 0 });
+            let Some(stand_in) = self.stand_in.read().clone().filter(|_| waited >= STUCK) else { continue };
+            self.is_stuck.store(true, Relaxed);
+            self.member.report_stuck();
+            // A member that catches up needs its link for that: mirrors fetch each event once for every watch.
+            self.mirror_at((idle >= STUCK).then_some(stand_in));
         }
+    }
+
+    fn mirror_at(&self, stand_in: Option<Arc<dyn api::StandIn>>) {
+        self.mirrors
+            .send_if_modified(|mirrors| std::mem::replace(mirrors, stand_in).is_some() != mirrors.is_some());
     }
 
     fn relay_to(&self, stand_in: Option<Arc<StandIn>>) {
@@ -140,9 +153,9 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
         if id == self.member.stand_in() {
             return;
         }
+        self.member.set_stand_in(stand_in.as_ref().map(|peer| (peer.id, Arc::downgrade(peer) as _)));
         *self.stand_in.write() = stand_in;
-        self.mirrors.send_if_modified(|mirrors| mirrors.take().is_some());
-        self.member.set_stand_in(id);
+        self.mirror_at(None);
         self.metrics.active.set(id.is_some().into());
         match id {
             Some(id) => tracing::warn!(

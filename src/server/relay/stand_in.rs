@@ -2,24 +2,25 @@
 
 use std::{convert::Infallible, io, sync::Arc, time::Duration};
 
-use futures_util::StreamExt as _;
+use futures_util::{StreamExt as _, future::BoxFuture};
 use http_body_util::StreamBody;
 use hyper::{
     HeaderMap, Method, Request, Response, StatusCode,
     body::Frame,
-    header::{self, HeaderName, HeaderValue},
+    header::{AUTHORIZATION, HeaderValue},
 };
-use percent_encoding::{NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
 use prometheus::IntCounter;
 use tokio::time::timeout;
 use tonic::{Status, body::Body};
 
+use super::headers;
 use crate::{
+    auth::Who,
     error::Refusal,
     membership::urls::Url,
     runtime::MemoryBudget,
     server::{
-        api::{self, Answering, Attempt, CommonName, Connection},
+        api::{self, Answering, Connection, Probe, Probed, client::token},
         net::{Tls, http2::client::Client},
         transport::headers::RELAY_KEY,
     },
@@ -29,25 +30,8 @@ use crate::{
 
 pub(super) const PROBE_PATH: &str = "/kontiki/stand-in";
 
-/// The common name that the client has proved to the relaying member, percent-encoded.
-const CLIENT_NAME: HeaderName = HeaderName::from_static("x-kontiki-client-name");
-
-/// The request id of a write that the relaying member has proposed already.
-const PROPOSAL: HeaderName = HeaderName::from_static("x-kontiki-proposal");
-
-/// The headers of a client that are passed on.
-const PASSED: [&str; 10] = [
-    "token",
-    "authorization",
-    "grpcgateway-accept",
-    "hasleader",
-    "client-api-version",
-    "grpc-encoding",
-    "grpc-accept-encoding",
-    "user-agent",
-    "traceparent",
-    "tracestate",
-];
+/// Finds the user of a simple token on this member.
+pub(super) type Tokens = Arc<dyn Fn(&str) -> Option<Who> + Send + Sync>;
 
 /// The most connections for clients. Each client has its own while there are enough: flow control and the stand-in's fair shares go
 /// by connection.
@@ -63,6 +47,7 @@ pub(super) struct Options {
     lanes_max: usize,
     window_bytes: u32,
     relayed: IntCounter,
+    tokens: Tokens,
 }
 
 impl Options {
@@ -73,6 +58,7 @@ impl Options {
         connections_max: usize,
         memory: MemoryBudget,
         relayed: IntCounter,
+        tokens: Tokens,
     ) -> Self {
         let window_bytes = (memory.bytes().min(4 << 30) / LANES_MAX as u64) as u32;
         Self {
@@ -81,6 +67,7 @@ impl Options {
             lanes_max: (connections_max / 4).clamp(1, LANES_MAX),
             window_bytes,
             relayed,
+            tokens,
         }
     }
 }
@@ -111,13 +98,6 @@ impl StandIn {
 
     pub fn has_tls(&self) -> bool {
         self.url.scheme().is_tls()
-    }
-
-    /// Asks the peer whether it can stand in.
-    pub async fn is_fit(self: &Arc<Self>) -> bool {
-        let probe = self.send(self.probes.clone(), Method::GET, PROBE_PATH, HeaderMap::new(), Body::empty());
-        let response = timeout(self.options.election_timeout, probe).await;
-        matches!(response, Ok(Ok(response)) if response.status() == StatusCode::NO_CONTENT)
     }
 
     /// The lane that a client's connection has, or else the one with the fewest calls.
@@ -173,17 +153,7 @@ impl api::StandIn for StandIn {
     fn forward(self: Arc<Self>, connection: &Connection, request: Request<Body>) -> Answering {
         self.options.relayed.inc();
         let (lane, (head, body)) = (self.lane(connection.id()), request.into_parts());
-        let passed = head.headers.iter().filter(|(name, _)| PASSED.contains(&name.as_str()));
-        let mut headers: HeaderMap = passed.map(|(name, value)| (name.clone(), value.clone())).collect();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        let name = head
-            .extensions
-            .get()
-            .map(|CommonName(name)| utf8_percent_encode(name, NON_ALPHANUMERIC).to_string());
-        headers.extend(name.and_then(|name| name.parse().ok()).map(|name| (CLIENT_NAME, name)));
-        if let Some(&Attempt::Repeat(id)) = head.extensions.get() {
-            headers.insert(PROPOSAL, id.into());
-        }
+        let headers = headers::of_call(&head, token(&head.headers).and_then(&*self.options.tokens));
         Box::pin(async move {
             Ok(match self.send(lane, Method::POST, head.uri.path(), headers, body).await {
                 Ok(response) if response.status() == StatusCode::OK => response,
@@ -196,17 +166,14 @@ impl api::StandIn for StandIn {
     }
 }
 
-/// Gives a relayed call the extensions that it had at the relaying member.
-pub(super) fn receive<B>(request: &mut Request<B>) {
-    let name = request
-        .headers()
-        .get(CLIENT_NAME)
-        .and_then(|name| percent_decode(name.as_bytes()).decode_utf8().ok());
-    if let Some(name) = name.map(|name| CommonName(name.into())) {
-        request.extensions_mut().insert(name);
-    }
-    if let Some(id) = request.headers().get(PROPOSAL).and_then(|id| id.to_str().ok()?.parse().ok()) {
-        request.extensions_mut().insert(Attempt::Repeat(id));
+impl Probe for StandIn {
+    fn probe(self: Arc<Self>, token: Option<&str>) -> BoxFuture<'static, Option<Probed>> {
+        let token =
+            token.into_iter().filter_map(|token| Some((AUTHORIZATION, token.parse().ok()?))).collect();
+        Box::pin(async move {
+            let probe = self.send(self.probes.clone(), Method::GET, PROBE_PATH, token, Body::empty());
+            headers::probed(timeout(self.options.election_timeout, probe).await.ok()?.ok()?.headers())
+        })
     }
 }
 
@@ -228,6 +195,7 @@ mod tests {
             12,
             MemoryBudget::default(),
             IntCounter::new("n", "n").expect("a name"),
+            Arc::new(|_| None),
         );
         let peer = StandIn::new(NodeId(1), ("http://127.0.0.1:1".into(), 0.into()), options).expect("a URL");
         let paused = peer.lane(1);

@@ -18,6 +18,9 @@ use crate::{
     },
 };
 
+/// A mirror is behind if it has no progress for so many ticks.
+const BEHIND_TICKS: u32 = 3;
+
 struct Watch {
     /// The encoded request, which takes less memory than the decoded one.
     create: Box<[u8]>,
@@ -51,7 +54,8 @@ struct Twins {
     watches: BTreeMap<i64, i64>,
     /// The twins whose creation is not confirmed, in order.
     creating: VecDeque<i64>,
-    awaits_progress: bool,
+    /// For how many ticks a request for progress has been open since a twin was last confirmed.
+    awaits_progress: Option<u32>,
 }
 
 impl Twins {
@@ -61,7 +65,8 @@ impl Twins {
     }
 
     fn ask_progress(&mut self) {
-        if !std::mem::replace(&mut self.awaits_progress, true) {
+        if self.awaits_progress.is_none() {
+            self.awaits_progress = Some(0);
             self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
         }
     }
@@ -82,7 +87,7 @@ pub(super) struct Merge {
     /// The watches that were requested, each with the value of `mirrored` at that time.
     creating: VecDeque<(Watch, i64)>,
     bookmarks: Bookmarks,
-    /// The newest revision that the client has had from any mirror, and from anywhere.
+    /// The newest revision that the client has had from a stand-in, and from anywhere.
     mirrored: i64,
     newest: i64,
     /// Whether the member's own stream is in the middle of a response.
@@ -144,7 +149,7 @@ impl Merge {
                 requests,
                 watches: BTreeMap::new(),
                 creating: VecDeque::new(),
-                awaits_progress: false,
+                awaits_progress: None,
             });
             receiver
         })
@@ -162,7 +167,19 @@ impl Merge {
         if !self.is_covered() && self.twins.is_some() {
             self.watches.keys().copied().collect::<Vec<_>>().into_iter().for_each(|id| self.add_twin(id));
         }
-        self.twins.iter_mut().for_each(Twins::ask_progress);
+        if let Some(twins) = &mut self.twins {
+            twins.ask_progress();
+            twins.awaits_progress = twins.awaits_progress.map(|ticks| ticks + 1);
+        }
+    }
+
+    pub fn is_mirror_behind(&self) -> bool {
+        self.twins.as_ref().is_some_and(|twins| twins.awaits_progress >= Some(BEHIND_TICKS))
+    }
+
+    /// The stand-in has this revision. The member's own may be older than writes that the client has seen done.
+    pub fn set_now(&mut self, revision: i64) {
+        (self.mirrored, self.newest) = (self.mirrored.max(revision), self.newest.max(revision));
     }
 
     /// Asks the member's own stream for its progress, unless that is done.
@@ -213,6 +230,7 @@ impl Merge {
         let (is_covered, revision) = (self.is_covered(), revision_of(&response));
         let Some(twins) = &mut self.twins else { return Vec::new() };
         if response.created || response.canceled {
+            twins.awaits_progress = twins.awaits_progress.and(Some(0));
             let twin = if response.created { twins.creating.pop_front() } else { Some(response.watch_id) };
             if let Some(watch_id) =
                 twin.filter(|twin| response.canceled && twins.watches.remove(twin).is_some())
@@ -220,7 +238,7 @@ impl Merge {
                 twins.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }));
             }
         } else if is_bookmark(&response) {
-            twins.awaits_progress = false;
+            twins.awaits_progress = None;
             if is_covered && twins.creating.is_empty() {
                 self.mirrored = self.mirrored.max(revision);
                 return self.bookmark(response, true).into_iter().collect();
@@ -239,7 +257,6 @@ impl Merge {
             return;
         };
         if let Some(header) = response.header.as_mut().filter(|_| watch.next == 0) {
-            // The member's own idea of "now" may be long past.
             header.revision = header.revision.max(mirrored);
             watch.next = header.revision + 1;
         }
@@ -283,11 +300,13 @@ impl Merge {
     /// get, so it must not be older than an event that they have.
     fn bookmark(&mut self, response: pb::WatchResponse, is_own: bool) -> Option<pb::WatchResponse> {
         let (revision, is_wanted) = (revision_of(&response), !is_own || self.progress != Progress::NotAsked);
+        if revision >= self.bookmarks.revision {
+            self.bookmarks = Bookmarks { count: self.bookmarks.count + 1, revision };
+        }
         if revision < self.newest {
             self.progress = if is_wanted { Progress::Owed } else { Progress::NotAsked };
             return None;
         }
-        self.bookmarks = Bookmarks { count: self.bookmarks.count + 1, revision };
         (self.newest, self.progress) = (revision, Progress::NotAsked);
         is_wanted.then_some(response)
     }

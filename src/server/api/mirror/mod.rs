@@ -17,7 +17,6 @@ use std::{convert::Infallible, pin::pin, sync::Arc, time::Duration};
 use async_stream::try_stream;
 use futures_util::{
     FutureExt as _,
-    future::ready,
     stream::{self, BoxStream, Stream, StreamExt as _},
 };
 use http_body_util::StreamBody;
@@ -33,13 +32,16 @@ use self::merge::{Merge, progress_request};
 use super::{
     Api, Charge, CommonName, MemberApi, WatchClient,
     admit::Covered,
-    detour::{Mirrors, StandIn},
+    detour::{Mirrors, Relay, StandIn},
     meter::framed,
 };
 use crate::{
     sync::{Mutex, lock},
     watch::RESPONSE_BYTES_MAX,
-    wire::{codec::Codec, etcdserverpb as pb},
+    wire::{
+        codec::Codec,
+        etcdserverpb::{self as pb, watch_request::RequestUnion},
+    },
 };
 
 /// The wait for the member's own progress: the twin of a quiet watch must not start at a revision that is compacted.
@@ -72,13 +74,13 @@ impl<M: MemberApi> Mirror<M> {
         client: &Arc<WatchClient>,
         request: &mut Request<Requests>,
     ) -> Option<Self> {
-        let stand_ins = request.extensions_mut().remove()?;
+        let relay: Arc<dyn Relay> = request.extensions_mut().remove()?;
         let (ask, mut asked) = mpsc::unbounded_channel();
         let merge = Arc::new(Mutex::new(Merge::new(ask, api.member.limits().message_bytes_max())));
-        let (for_requests, for_cut) = (merge.clone(), merge.clone());
+        let for_cut = merge.clone();
         request.extensions_mut().insert(Covered(Arc::new(move || lock(&for_cut).is_covered())));
-        let passed = std::mem::replace(request.get_mut(), stream::empty().boxed())
-            .filter(move |request| ready(request.iter().all(|request| lock(&for_requests).request(request))));
+        let requests = std::mem::replace(request.get_mut(), stream::empty().boxed());
+        let (stand_ins, passed) = (relay.mirrors(), passed(requests, relay, merge.clone()));
         let own = stream::poll_fn(move |context| asked.poll_recv(context)).map(|()| Ok(progress_request()));
         *request.get_mut() = stream::select(passed, own).boxed();
         Some(Self { api: api.clone(), client: client.clone(), stand_ins, merge })
@@ -94,9 +96,9 @@ impl<M: MemberApi> Mirror<M> {
                 let step = tokio::select! {
                     biased;
                     () = &mut tick, if stand_in.is_some() || owes_progress => Step::Tick,
-                    next = mirror.next(), if takes_mirrored => Step::Mirrored(next),
                     next = local.next() => Step::Local(next),
                     Some(next) = changes.next() => Step::StandIn(next),
+                    next = mirror.next(), if takes_mirrored => Step::Mirrored(next),
                 };
                 match step {
                     Step::Local(None) => break,
@@ -124,6 +126,8 @@ impl<M: MemberApi> Mirror<M> {
                         lock(&self.merge).ask_local();
                         tick.as_mut().reset(Instant::now() + PROGRESS_WAIT);
                     }
+                    // The client or the link can't take all events, and Raft may need that link.
+                    Step::Tick if lock(&self.merge).is_mirror_behind() => (stand_in, mirror) = (None, self.close()),
                     Step::Tick => {
                         mirror = stand_in.as_ref().and_then(|stand_in| self.open(stand_in)).unwrap_or(mirror);
                         lock(&self.merge).tick();
@@ -171,6 +175,32 @@ impl<M: MemberApi> Mirror<M> {
     fn close(&self) -> BoxStream<'static, Result<pb::WatchResponse, Status>> {
         lock(&self.merge).close();
         stream::empty().boxed()
+    }
+}
+
+/// The client's requests that the member's own stream gets.
+fn passed(
+    requests: Requests,
+    relay: Arc<dyn Relay>,
+    merge: Arc<Mutex<Merge>>,
+) -> impl Stream<Item = Result<pb::WatchRequest, Status>> {
+    try_stream! {
+        for await request in requests {
+            let request = request?;
+            if let Some(RequestUnion::CreateRequest(create)) = &request.request_union
+                && let Some(stand_in) = relay.stand_in("etcdserverpb.Watch")
+            {
+                // This request must go first: there is no progress while a watch starts in the member's future.
+                lock(&merge).ask_local();
+                tokio::task::yield_now().await;
+                if create.start_revision == 0 && let Some(probed) = stand_in.probe(None).await {
+                    lock(&merge).set_now(probed.revision.0);
+                }
+            }
+            if lock(&merge).request(&request) {
+                yield request;
+            }
+        }
     }
 }
 

@@ -129,6 +129,7 @@ enum Step {
     Progress,
     Open(i64),
     Close,
+    Now(i64),
     Tick,
     /// A member applies so many revisions, takes a request, and sends a response.
     Local(i64),
@@ -136,6 +137,16 @@ enum Step {
 }
 
 impl World {
+    fn new() -> Self {
+        let (ask, asked) = unbounded_channel();
+        Self {
+            merge: Merge::new(ask, 1),
+            local: (Side::at(1), asked),
+            mirror: None,
+            client: Client::default(),
+        }
+    }
+
     fn request(&mut self, request: RequestUnion) {
         let request = pb::WatchRequest { request_union: Some(request) };
         if self.merge.request(&request) {
@@ -170,6 +181,7 @@ impl World {
                 self.merge.close();
                 self.merge.ask_local();
             }
+            Step::Now(revision) => self.merge.set_now(revision),
             Step::Tick => self.merge.tick(),
             Step::Local(revisions) => {
                 let (side, asked) = &mut self.local;
@@ -200,17 +212,27 @@ fn step() -> impl Strategy<Value = Step> {
         1 => Just(Step::Progress),
         3 => (1..LAST).prop_map(Step::Open),
         1 => Just(Step::Close),
+        1 => (1..LAST).prop_map(Step::Now),
         4 => Just(Step::Tick),
         15 => (0..2_i64).prop_map(Step::Local),
         15 => (0..2_i64).prop_map(Step::Mirror),
     ]
 }
 
+#[test]
+fn a_mirror_without_progress_is_behind() {
+    let mut world = World::new();
+    [Step::Create(0, 0, false), Step::Local(0), Step::Open(1)].into_iter().for_each(|step| world.step(step));
+    [Step::Tick, Step::Mirror(0), Step::Mirror(0)].repeat(9).into_iter().for_each(|step| world.step(step));
+    assert!(!world.merge.is_mirror_behind());
+    (0..3).for_each(|_| world.step(Step::Tick));
+    assert!(world.merge.is_mirror_behind());
+}
+
 proptest! {
     #[test]
     fn the_client_gets_each_event_once_from_either_member(steps in vec(step(), 1..200), recovers: bool) {
-        let (ask, asked) = unbounded_channel();
-        let mut world = World { merge: Merge::new(ask, 1), local: (Side::at(1), asked), mirror: None, client: Client::default() };
+        let mut world = World::new();
         let end = match recovers {
             true => [Step::Close, Step::Tick, Step::Local(9), Step::Local(9)],
             false => [Step::Open(LAST), Step::Tick, Step::Local(0), Step::Mirror(9)],

@@ -35,7 +35,7 @@ impl<R: Runtime> Handle<R> {
     pub(super) async fn renew_through_stand_in(&self, ids: &[LeaseId]) -> Vec<i64> {
         let mut stand_in = self.shared.facts.stand_in.subscribe();
         loop {
-            let peer = stand_in.wait_for(Option::is_some).await.ok().and_then(|peer| *peer);
+            let peer = stand_in.wait_for(Option::is_some).await.ok().and_then(|peer| Some(peer.as_ref()?.0));
             if let Some(peer) = peer
                 && let Some(seconds) = self.renew_at(peer, ids).await
                 && !seconds.contains(&Some(0))

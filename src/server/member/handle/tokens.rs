@@ -29,18 +29,22 @@ impl<R: Runtime> Handle<R> {
         let Some(index) = auth::index_of(token) else { return Ok(None) };
         let applied = self.shared.facts.applied();
         if index <= applied {
-            let who = self.look_up(token);
+            let who = self.look_up_token(token);
             // A token of etcd names the entry before its own, which may be the next to be applied here.
             if who.is_some() || index < applied {
                 return Ok(who);
             }
         }
         // The entry was committed before the client got the token, so the read barrier waits for it.
-        self.read_barrier().await?;
-        Ok(self.look_up(token))
+        tokio::select! {
+            biased;
+            confirmed = self.read_barrier() => confirmed.map(|()| self.look_up_token(token)),
+            Some(who) = self.token_at_stand_in(token) => Ok(Some(who)),
+        }
     }
 
-    fn look_up(&self, token: &str) -> Option<Who> {
+    /// The user of a simple token that this member has.
+    pub(crate) fn look_up_token(&self, token: &str) -> Option<Who> {
         let shared = &self.shared;
         // Read the revision first, then the user. If the token is valid now, it was valid at that revision too.
         let revision = shared.state().users().revision();

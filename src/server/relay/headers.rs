@@ -1,0 +1,97 @@
+//! The headers between a member and its stand-in. Those of a request count only with the stand-in's key.
+
+use std::{str::FromStr, sync::Arc};
+
+use hyper::{
+    HeaderMap, Request,
+    header::{self, HeaderName, HeaderValue},
+    http::request::Parts,
+};
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
+
+use crate::{
+    auth::Who,
+    server::api::{Attempt, CommonName, Probed, TokenUser},
+    types::Revision,
+};
+
+/// The common name that the client has proved to the relaying member.
+const CLIENT_NAME: HeaderName = HeaderName::from_static("x-kontiki-client-name");
+
+/// The request id of a write that the relaying member has proposed already.
+const PROPOSAL: HeaderName = HeaderName::from_static("x-kontiki-proposal");
+
+/// A [`TokenUser`]: the authorization revision, a space, and the name.
+const TOKEN_USER: HeaderName = HeaderName::from_static("x-kontiki-token-user");
+
+/// The store's revision, in the response to a probe.
+const REVISION: HeaderName = HeaderName::from_static("x-kontiki-revision");
+
+/// The headers of a client that are passed on.
+const PASSED: [&str; 10] = [
+    "token",
+    "authorization",
+    "grpcgateway-accept",
+    "hasleader",
+    "client-api-version",
+    "grpc-encoding",
+    "grpc-accept-encoding",
+    "user-agent",
+    "traceparent",
+    "tracestate",
+];
+
+fn encode(text: &str) -> HeaderValue {
+    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string().parse().expect("it is printable")
+}
+
+fn decode<T: FromStr>(headers: &HeaderMap, name: HeaderName) -> Option<T> {
+    percent_decode(headers.get(name)?.as_bytes()).decode_utf8().ok()?.parse().ok()
+}
+
+fn of_user(user: Option<Who>) -> HeaderMap {
+    user.into_iter().map(|who| (TOKEN_USER, encode(&format!("{} {}", who.revision, who.user)))).collect()
+}
+
+fn user(headers: &HeaderMap) -> Option<TokenUser> {
+    let text: String = decode(headers, TOKEN_USER)?;
+    let (revision, user) = text.split_once(' ')?;
+    Some(TokenUser(Arc::new(Who { user: user.into(), revision: revision.parse().ok()? })))
+}
+
+/// The headers of a relayed call, whose token is that of `user`.
+pub(super) fn of_call(call: &Parts, user: Option<Who>) -> HeaderMap {
+    let mut headers = of_user(user);
+    let passed = call.headers.iter().filter(|(name, _)| PASSED.contains(&name.as_str()));
+    headers.extend(passed.map(|(name, value)| (name.clone(), value.clone())));
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    headers.extend(call.extensions.get().map(|CommonName(name)| (CLIENT_NAME, encode(name))));
+    if let Some(&Attempt::Repeat(id)) = call.extensions.get() {
+        headers.insert(PROPOSAL, id.into());
+    }
+    headers
+}
+
+/// Turns the headers of a relayed call into extensions.
+pub(super) fn receive<B>(call: &mut Request<B>) {
+    if let Some(name) = decode::<String>(call.headers(), CLIENT_NAME) {
+        call.extensions_mut().insert(CommonName(name.into()));
+    }
+    if let Some(id) = decode(call.headers(), PROPOSAL) {
+        call.extensions_mut().insert(Attempt::Repeat(id));
+    }
+    if let Some(user) = user(call.headers()) {
+        call.extensions_mut().insert(user);
+    }
+}
+
+/// The headers of the response to a probe.
+pub(super) fn of_probed(revision: Revision, user: Option<Who>) -> HeaderMap {
+    let mut headers = of_user(user);
+    headers.insert(REVISION, revision.0.into());
+    headers
+}
+
+pub(super) fn probed(headers: &HeaderMap) -> Option<Probed> {
+    Some(Probed { revision: Revision(decode(headers, REVISION)?), user: user(headers) })
+}
