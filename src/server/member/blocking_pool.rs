@@ -33,6 +33,9 @@ pub(crate) struct Readers {
     pub pieces: BlockingPool,
     /// For reads that can't be interrupted, such as hashes. Separate, so that no range waits for them.
     pub wholes: BlockingPool,
+    /// Lists of leases, and those of a lease's keys, take turns: each holds up the driver or the apply worker.
+    pub leases: tokio::sync::Mutex<()>,
+    pub leased_keys: tokio::sync::Mutex<()>,
 }
 
 impl Readers {
@@ -41,6 +44,8 @@ impl Readers {
         Self {
             pieces: BlockingPool::start(runtime, "reader", workers, usize::MAX),
             wholes: BlockingPool::start(runtime, "hasher", 1, READS_WAITING_MAX),
+            leases: Default::default(),
+            leased_keys: Default::default(),
         }
     }
 }

@@ -205,6 +205,7 @@ impl<R: Runtime> Handle<R> {
             _ => return Err(Refusal::Stopped),
         };
         let Some(ttl) = left else { return Ok(None) };
+        let _turn = if keys { Some(self.shared.readers.leased_keys.lock().await) } else { None };
         let found = self.look(move |machine| {
             let lease = machine.leases().get(id)?;
             let keys = if keys { lease.keys().cloned().collect() } else { Vec::new() };
@@ -472,6 +473,7 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
     }
 
     async fn lease_list(&self) -> Result<Vec<LeaseId>, Refusal> {
+        let _turn = self.shared.readers.leases.lock().await;
         let order = match self.shared.ask(|waiter| Request::LeaseOrder { waiter }).await {
             Ok(Answer::LeaseOrder(order)) => order,
             Err(Refusal::NotLeader) => Vec::new(),
@@ -484,7 +486,7 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
         let mut leases: Vec<(LeaseId, i64)> = leases.await?;
         // Leases granted since then have no place yet. A follower has no places: it sorts by the remaining time
         // that the leader reported last.
-        leases.sort_by_key(|(id, left)| (places.get(id).copied().unwrap_or(usize::MAX), *left, *id));
+        leases.sort_by_cached_key(|(id, left)| (places.get(id).copied().unwrap_or(usize::MAX), *left, *id));
         Ok(leases.into_iter().map(|(id, _)| id).collect())
     }
 
