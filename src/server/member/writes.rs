@@ -9,7 +9,7 @@ use super::{context::Handle, deferred_reads::Reads, gather::Purpose, stats::Duri
 use crate::{
     auth::Who,
     error::Refusal,
-    mvcc::{CompareTarget, Op, OpResponse, PutRequest, TxnRequest},
+    mvcc::{Compare, CompareTarget, Op, OpResponse, PutRequest, TxnRequest},
     node::{Answer, Request},
     runtime::{Clock as _, Runtime},
     server::api::{
@@ -28,6 +28,9 @@ const KEY_COST: usize = 64;
 
 /// What each value of a compared range costs. To add up their sizes would take as long as a visit.
 const VALUE_COST: usize = 8 << 10;
+
+/// If the branches of a transaction differ by more, it pays for the one that would run now.
+const BRANCH_COST_MIN: usize = 16 << 10;
 
 /// After this time a write gives up its place in the window: it may have been lost with a leader.
 const PLACE_MAX: Duration = Duration::from_secs(1);
@@ -54,6 +57,18 @@ fn may_read(command: &Command) -> bool {
         }
         _ => false,
     }
+}
+
+/// What operations cost that do not run: about their bytes in the log.
+fn bytes_of(ops: &[Op]) -> usize {
+    let bytes = |op: &Op| match op {
+        Op::Put(put) => put.key.len() + put.value.len(),
+        Op::Delete(delete) => delete.range.start.len(),
+        Op::Range(range) => range.range.start.len(),
+        Op::Txn(nested) => bytes_of(&nested.success) + bytes_of(&nested.failure),
+        Op::Missing => 0,
+    };
+    ops.iter().map(bytes).sum()
 }
 
 impl<R: Runtime> Handle<R> {
@@ -242,20 +257,39 @@ impl<R: Runtime> Handle<R> {
     }
 
     fn cost_of_txn(&self, txn: &TxnRequest) -> usize {
-        let operations = txn.success.iter().chain(&txn.failure).map(|op| match op {
+        let cost = |op: &Op| match op {
             Op::Put(put) => OPERATION_COST + self.cost_of_put(put),
             Op::Delete(delete) => OPERATION_COST + self.cost_of_visit(&delete.range),
             Op::Txn(nested) => self.cost_of_txn(nested),
             Op::Range(range) => range.range.start.len(),
             Op::Missing => 0,
-        });
+        };
+        let [success, failure] = [&txn.success, &txn.failure].map(|ops| ops.iter().map(cost).sum::<usize>());
+        let succeeds =
+            (success.abs_diff(failure) > BRANCH_COST_MIN).then(|| self.would_succeed(txn)).flatten();
+        let operations = match succeeds {
+            Some(true) => success + bytes_of(&txn.failure),
+            Some(false) => failure + bytes_of(&txn.success),
+            None => success + failure,
+        };
         let compares = txn.compare.iter().map(|compare| match &compare.target {
             CompareTarget::Value(value) => {
                 value.len() + self.cost_of_visit(&compare.range) + self.cost_of_values(&compare.range)
             }
             _ => self.cost_of_visit(&compare.range),
         });
-        operations.chain(compares).sum()
+        operations + compares.sum::<usize>()
+    }
+
+    /// Whether a transaction's compares hold now. None if that takes more than a look at single keys in the index.
+    fn would_succeed(&self, txn: &TxnRequest) -> Option<bool> {
+        let is_quick = |compare: &Compare| {
+            compare.range.end == RangeEnd::Single && !matches!(compare.target, CompareTarget::Value(_))
+        };
+        let compare = txn.compare.iter().all(is_quick).then(|| txn.compare.clone())?;
+        let decided =
+            self.shared.state().store().txn_readonly(&TxnRequest { compare, ..TxnRequest::default() });
+        Some(self.checked(decided).ok()?.succeeded)
     }
 
     fn cost_of_values(&self, range: &KeyRange) -> usize {
