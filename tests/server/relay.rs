@@ -43,14 +43,17 @@ impl Linked {
     async fn start(scheme: &str, configure: impl Fn(Member) -> Member) -> Self {
         let (cut, inner) = (watch::Sender::default(), [(); 3].map(|()| free_address()));
         let mut cluster = Cluster::new(3, |n, member| {
-            configure(member.peer_scheme(scheme)).flag(format!("--listen-peer-urls={scheme}://{}", inner[n]))
+            // A busy machine must not make a member sick, or a stand-in unfit.
+            let timeout = if n == 2 { "--election-timeout=50000" } else { "--election-timeout=2500" };
+            configure(member.peer_scheme(scheme).flag(timeout))
+                .flag(format!("--listen-peer-urls={scheme}://{}", inner[n]))
         });
         for (n, inner) in inner.into_iter().enumerate() {
             let listener = TcpListener::bind(address_of(&cluster.members[n].peer_url)).await.expect("a port");
             tokio::spawn(proxy(listener, inner, n, cut.subscribe()));
         }
         // The third member never campaigns, and the sick one comes when the leader is elected.
-        cluster.spawn_with(2, |member| member.flag("--election-timeout=50000"));
+        cluster.spawn(2);
         cluster.spawn(LEADER).ready().await;
         cluster.spawn(SICK);
         cluster.ready().await;
@@ -207,7 +210,7 @@ async fn a_watch_stream_stays_open_and_gets_each_event_once() {
     put(2).await;
     sick.logged("lost leader").await;
     // Without its mirror, the stream would end after three election timeouts.
-    tokio::time::sleep(std::time::Duration::from_millis(3500)).await;
+    tokio::time::sleep(std::time::Duration::from_secs(8)).await;
     put(3).await;
     linked.cut.send_replace(Cut::default());
     let watchers = async || http::metric(linked.cluster[2].url(), "etcd_debugging_mvcc_watcher_total").await;

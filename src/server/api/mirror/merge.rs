@@ -56,6 +56,9 @@ struct Twins {
     creating: VecDeque<i64>,
     /// For how many ticks a request for progress has been open since a twin was last confirmed.
     awaits_progress: Option<u32>,
+    /// The stand-in's revision, and the latest start of a twin. There is no progress while that is in the future.
+    revision: i64,
+    last_start: i64,
 }
 
 impl Twins {
@@ -150,6 +153,8 @@ impl Merge {
                 watches: BTreeMap::new(),
                 creating: VecDeque::new(),
                 awaits_progress: None,
+                revision: 0,
+                last_start: 0,
             });
             receiver
         })
@@ -174,7 +179,9 @@ impl Merge {
     }
 
     pub fn is_mirror_behind(&self) -> bool {
-        self.twins.as_ref().is_some_and(|twins| twins.awaits_progress >= Some(BEHIND_TICKS))
+        self.twins.as_ref().is_some_and(|twins| {
+            twins.awaits_progress >= Some(BEHIND_TICKS) && twins.last_start <= twins.revision + 1
+        })
     }
 
     /// The stand-in has this revision. The member's own may be older than writes that the client has seen done.
@@ -229,6 +236,7 @@ impl Merge {
     pub fn mirrored(&mut self, mut response: pb::WatchResponse) -> Vec<pb::WatchResponse> {
         let (is_covered, revision) = (self.is_covered(), revision_of(&response));
         let Some(twins) = &mut self.twins else { return Vec::new() };
+        twins.revision = twins.revision.max(revision);
         if response.created || response.canceled {
             twins.awaits_progress = twins.awaits_progress.and(Some(0));
             let twin = if response.created { twins.creating.pop_front() } else { Some(response.watch_id) };
@@ -285,6 +293,7 @@ impl Merge {
         self.last_twin += 1;
         let (watch_id, start_revision) = (*watch.twin.insert(self.last_twin), watch.next(self.bookmarks));
         let create = pb::WatchCreateRequest::decode(&*watch.create).expect("it was encoded here");
+        twins.last_start = twins.last_start.max(start_revision);
         twins.watches.insert(watch_id, id);
         twins.creating.push_back(watch_id);
         // A response must come whole: the mirror may end at any time.

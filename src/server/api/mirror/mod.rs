@@ -50,6 +50,9 @@ const PROGRESS_WAIT: Duration = Duration::from_millis(100);
 /// So often a mirror is asked for its progress, and what it lacks is tried again.
 const PERIOD: Duration = Duration::from_secs(1);
 
+/// So long a mirror stays closed after it was behind.
+const PAUSE: Duration = Duration::from_secs(20);
+
 type Requests = BoxStream<'static, Result<pb::WatchRequest, Status>>;
 type Charged = Result<(pb::WatchResponse, Option<Box<Charge>>), Status>;
 
@@ -127,7 +130,10 @@ impl<M: MemberApi> Mirror<M> {
                         tick.as_mut().reset(Instant::now() + PROGRESS_WAIT);
                     }
                     // The client or the link can't take all events, and Raft may need that link.
-                    Step::Tick if lock(&self.merge).is_mirror_behind() => (stand_in, mirror) = (None, self.close()),
+                    Step::Tick if lock(&self.merge).is_mirror_behind() => {
+                        mirror = self.close();
+                        tick.as_mut().reset(Instant::now() + PAUSE);
+                    }
                     Step::Tick => {
                         mirror = stand_in.as_ref().and_then(|stand_in| self.open(stand_in)).unwrap_or(mirror);
                         lock(&self.merge).tick();

@@ -227,6 +227,8 @@ fn a_mirror_without_progress_is_behind() {
     assert!(!world.merge.is_mirror_behind());
     (0..3).for_each(|_| world.step(Step::Tick));
     assert!(world.merge.is_mirror_behind());
+    [Step::Create(0, LAST, false), Step::Local(0)].into_iter().for_each(|step| world.step(step));
+    assert!(!world.merge.is_mirror_behind(), "a watch in the future withholds all progress");
 }
 
 proptest! {

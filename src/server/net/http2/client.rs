@@ -2,7 +2,16 @@
 //!
 //! hyper's client has no setting for h2's budget of small frames, so one reader that pauses would end all streams.
 
-use std::{future::poll_fn, io, sync::Arc, time::Duration};
+use std::{
+    future::poll_fn,
+    io,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use async_stream::try_stream;
 use bytes::Bytes;
@@ -28,10 +37,15 @@ const SEND_BUFFER_BYTES: usize = 64 << 10;
 
 /// Clones share the connection, which closes when they and their streams are gone.
 #[derive(Clone, Debug)]
-pub(crate) struct Client(SendRequest<Bytes>);
+pub(crate) struct Client {
+    sender: SendRequest<Bytes>,
+    /// Set whenever a response advances.
+    has_advanced: Arc<AtomicBool>,
+}
 
 impl Client {
-    /// Connects. Up to `window_bytes` of responses wait for their readers. The connection ends if a ping takes `ping_timeout`.
+    /// Connects. Up to `window_bytes` of responses wait for their readers. The connection ends if neither a ping nor a
+    /// response gets through for `ping_timeout`.
     pub async fn open(
         tls: &Arc<Tls>,
         url: &Url,
@@ -49,16 +63,18 @@ impl Client {
             .handshake(stream);
         let (sender, mut connection) = handshake.await.map_err(io::Error::other)?;
         let pings = connection.ping_pong().expect("a new connection has its pings");
+        let has_advanced = Arc::new(AtomicBool::new(false));
+        let silent = silence(pings, ping_timeout, has_advanced.clone());
         // The streams report how the connection has ended.
         tokio::spawn(async move {
-            tokio::select! { biased; _ = connection => {}, () = silence(pings, ping_timeout) => {} }
+            tokio::select! { biased; _ = connection => {}, () = silent => {} }
         });
-        Ok(Self(sender))
+        Ok(Self { sender, has_advanced })
     }
 
     /// Whether the connection still takes requests.
     pub async fn is_open(&self) -> bool {
-        self.0.clone().ready().await.is_ok()
+        self.sender.clone().ready().await.is_ok()
     }
 
     /// Sends a request. The response has None for a body if its head has ended the stream. Dropping either resets the stream.
@@ -67,7 +83,8 @@ impl Client {
         request: Request<B>,
     ) -> Result<Response<Option<impl Stream<Item = Result<Frame<Bytes>, h2::Error>>>>, h2::Error> {
         let (head, body) = request.into_parts();
-        let (response, stream) = self.0.ready().await?.send_request(Request::from_parts(head, ()), false)?;
+        let (response, stream) =
+            self.sender.ready().await?.send_request(Request::from_parts(head, ()), false)?;
         let mut upload = JoinSet::new();
         upload.spawn(send_body(body, stream, false));
         let (head, mut body) = response.await?.into_parts();
@@ -76,6 +93,7 @@ impl Client {
             let _upload = upload;
             while let Some(data) = body.data().await.transpose()? {
                 body.flow_control().release_capacity(data.len())?;
+                self.has_advanced.store(true, Relaxed);
                 yield Frame::data(data);
             }
             if let Some(trailers) = poll_fn(|context| body.poll_trailers(context)).await? {
@@ -86,8 +104,18 @@ impl Client {
     }
 }
 
-async fn silence(mut pings: PingPong, timeout: Duration) {
-    while matches!(tokio::time::timeout(timeout, pings.ping(Ping::opaque())).await, Ok(Ok(_))) {
+async fn silence(mut pings: PingPong, timeout: Duration, has_advanced: Arc<AtomicBool>) {
+    loop {
+        let mut pong = pin!(pings.ping(Ping::opaque()));
+        has_advanced.store(false, Relaxed);
+        loop {
+            match tokio::time::timeout(timeout, &mut pong).await {
+                Ok(Ok(_)) => break,
+                // On a slow link the pong is queued behind responses.
+                Err(_) if has_advanced.swap(false, Relaxed) => {}
+                Ok(Err(_)) | Err(_) => return,
+            }
+        }
         tokio::time::sleep(timeout / 4).await;
     }
 }
