@@ -30,7 +30,8 @@ use crate::{
         codec::{Codec, Raw, txn_status},
         etcdserverpb::{self as pb, kv_server::Kv as _, lease_server::Lease as _},
         nested::decode_txn,
-        v3electionpb::{LeaderRequest, election_server::Election as _},
+        v3electionpb::{CampaignRequest, LeaderRequest, election_server::Election as _},
+        v3lockpb::{LockRequest, lock_server::Lock as _},
     },
 };
 
@@ -55,6 +56,8 @@ impl Asked for pb::DeleteRangeRequest {}
 impl Asked for pb::LeaseTimeToLiveRequest {}
 impl Asked for pb::LeaseLeasesRequest {}
 impl Asked for LeaderRequest {}
+impl Asked for LockRequest {}
+impl Asked for CampaignRequest {}
 
 impl Asked for pb::TxnRequest {
     fn from_bytes(bytes: Bytes) -> Result<Self, Status> {
@@ -124,6 +127,12 @@ pub(super) fn route<M: MemberApi, B: Incoming>(request: &http::Request<B>) -> Op
             |api, request| boxed(whole(api, request, |api, asked| api.leader(asked)))
         }
         "/v3electionpb.Election/Observe" => |api, request| boxed(observe(api, request)),
+        "/v3lockpb.Lock/Lock" if is_compressed(request.headers()) => {
+            |api, request| boxed(waiting(api, request, |api, asked| api.lock(asked)))
+        }
+        "/v3electionpb.Election/Campaign" if is_compressed(request.headers()) => {
+            |api, request| boxed(waiting(api, request, |api, asked| api.campaign(asked)))
+        }
         _ => return None,
     })
 }
@@ -225,6 +234,18 @@ async fn unary<M: MemberApi, Q: Asked, A: Split>(
 ) -> Outcome {
     let compresses = accepts_gzip(request.headers());
     let (request, _permit) = message(&api, request).await?;
+    Ok(Encoder::unary(&api.budget, &api.connection, compresses, handler(&api, request).await?))
+}
+
+/// Serves a compressed call that waits for other clients. Meanwhile it holds only its real size, and none that others wait for.
+async fn waiting<M: MemberApi, Q: Asked, A: Split>(
+    api: Arc<Api<M>>,
+    request: http::Request<Metered<impl Incoming>>,
+    handler: Handler<M, Q, A>,
+) -> Outcome {
+    let compresses = accepts_gzip(request.headers());
+    let request = message::<M, Q>(&api, request).await?.0;
+    let _permit = api.budget.borrow(&api.connection, request.get_ref().encoded_len())?;
     Ok(Encoder::unary(&api.budget, &api.connection, compresses, handler(&api, request).await?))
 }
 

@@ -213,6 +213,27 @@ async fn lists_that_wait_for_memory_delay_no_compaction() {
 }
 
 #[tokio::test]
+async fn compressed_calls_that_wait_for_a_lock_count_for_their_real_size() {
+    use kontiki::wire::v3lockpb::{LockRequest, lock_client::LockClient};
+
+    let server = small(Member::new()).start().await;
+    let (locks, mut waiters) =
+        (LockClient::new(server.channel()).send_compressed(Gzip), tokio::task::JoinSet::new());
+    let name: Vec<u8> =
+        (0..30).flat_map(|n: u64| n.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes()).collect();
+    for (mut locks, name) in vec![(locks, name); 120] {
+        waiters.spawn(async move { locks.lock(LockRequest { name: name.into(), lease: 0 }).await });
+    }
+    until("each has its place", async || metric(server.url(), "etcd_mvcc_put_total").await >= Some(120.0))
+        .await;
+    within("the lock", waiters.join_next())
+        .await
+        .expect("a call")
+        .expect("no panic")
+        .expect("the first gets it");
+}
+
+#[tokio::test]
 async fn a_large_event_in_json_is_one_chunk() {
     let server = small(Member::new()).start().await;
     fill(&server, "a/", 1, 300_000, 0).await;

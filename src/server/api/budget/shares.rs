@@ -20,6 +20,8 @@ pub(crate) const UNCOUNTED_BYTES_MAX: usize = 2 << 10;
 #[derive(Debug)]
 pub(crate) struct Budget {
     pub uploads: Arc<Pool>,
+    /// For one request of each connection that has nothing of `uploads`, which a client on a slow link may hold for long.
+    newcomers: Arc<Pool>,
     /// Bytes of requests that can't wait for `uploads`. It has what the other pools leave free.
     overflow: Arc<Pool>,
     /// Decompressed requests, and decoded transactions with many operations. They wait for it after `uploads`.
@@ -37,6 +39,7 @@ impl Budget {
                 .map(|resource| Pool::new(resource, bytes_max / 3));
         Arc::new(Self {
             operations: Pool::new(Resource::Uploads, bytes_max / 8),
+            newcomers: Pool::new(Resource::Uploads, bytes_max / 32),
             uploads,
             overflow,
             plans,
@@ -48,10 +51,18 @@ impl Budget {
 
     /// The bytes that are reserved now, besides the connections' allowances.
     pub fn used(&self) -> usize {
-        [&self.uploads, &self.overflow, &self.operations, &self.plans, &self.buffers]
+        [&self.uploads, &self.newcomers, &self.overflow, &self.operations, &self.plans, &self.buffers]
             .into_iter()
             .map(|pool| pool.used())
             .sum()
+    }
+
+    /// Memory for the body of a request, if that takes no waiting.
+    pub fn try_upload(&self, connection: &Connection, bytes: usize) -> Option<Permit> {
+        let fits = |used, capacity| self.uploads.held_by(connection) == 0 && used + bytes <= capacity;
+        self.uploads
+            .try_acquire(connection, bytes)
+            .or_else(|| self.newcomers.acquire_if(connection, bytes, fits))
     }
 
     /// A buffer that a response can do without, so it leaves a quarter of the pool to those that can't.
@@ -82,5 +93,18 @@ impl Budget {
         self.overflow
             .acquire_if(connection, bytes, |used, _| used == 0 || used + needed <= limit)
             .ok_or(Refusal::TooManyRequests)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_upload_passes_a_client_that_holds_the_whole_pool() {
+        let (budget, heavy, light) = (Budget::new(96 << 20), Connection::default(), Connection::default());
+        let held: Vec<_> = std::iter::from_fn(|| budget.try_upload(&heavy, 1 << 20)).collect();
+        let more = [(); 2].map(|()| budget.try_upload(&light, 1 << 20));
+        assert_eq!((held.len(), more.map(|permit| permit.is_some())), (32, [true, false]));
     }
 }

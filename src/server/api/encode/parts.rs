@@ -17,7 +17,8 @@ use crate::{
         RawKeyValue,
         etcdserverpb::{self as pb, response_op::Response},
         mvccpb::Event,
-        v3electionpb::LeaderResponse,
+        v3electionpb::{CampaignResponse, LeaderResponse},
+        v3lockpb::LockResponse,
     },
 };
 
@@ -184,6 +185,10 @@ pub(in crate::server::api) trait Split: Message + Sized + 'static {
 impl Split for pb::LeaseTimeToLiveResponse {}
 
 impl Split for pb::LeaseLeasesResponse {}
+
+impl Split for LockResponse {}
+
+impl Split for CampaignResponse {}
 
 impl Split for RawKeyValue {
     fn split(self, parts: &mut Parts) {
