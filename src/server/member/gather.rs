@@ -28,14 +28,12 @@ const STEP_RANGES_MAX: usize = 8;
 /// How long the ranges of a write wait for memory. They delay a compaction meanwhile.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// What ranges are read for.
+/// How ranges reach the client.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Purpose {
-    Read,
-    /// A read in chunks, which keeps no places beyond a chunk.
+pub(super) enum Form {
+    Response,
+    /// In chunks, so no places are kept beyond a chunk.
     Stream,
-    /// The response to a write, whose ranges can't be opened again.
-    Write,
 }
 
 /// What key-values take in a response.
@@ -57,50 +55,77 @@ pub(super) struct Gathering<R: Runtime> {
 }
 
 impl<R: Runtime> Gathering<R> {
-    /// Takes `charge`, with the memory of the cursors and their places. A read that has to wait for that closes its cursors, or it
-    /// would delay compactions. It then gets None, and a `charge` with which it can begin again at once.
-    pub async fn begin(
+    /// Begins the ranges that `open` returns, along with whatever else. A read that has to wait for memory closes its cursors, or
+    /// it would delay compactions, and calls `open` again.
+    pub async fn of_read<T, F: Future<Output = Result<(T, Reads<R>), Refusal>>>(
+        handle: &Handle<R>,
+        open: impl Fn() -> F,
+        mut charge: Charge,
+        form: Form,
+    ) -> Result<(T, Box<Self>), Refusal> {
+        loop {
+            let (opened, reads) = open().await?;
+            let (mut new, bytes) = Self::counted(handle, reads, charge.take(), form).await?;
+            if new.charge.plan.is_some() || new.charge.try_reserve(bytes) {
+                return Ok((opened, new));
+            }
+            drop(new);
+            Box::pin(charge.reserve(&notes::known_user(), bytes)).await;
+        }
+    }
+
+    /// Begins the ranges of a write, which can't be opened again.
+    pub async fn of_write(handle: &Handle<R>, reads: Reads<R>, charge: Charge) -> Result<Box<Self>, Refusal> {
+        let (mut new, bytes) = Self::counted(handle, reads, charge, Form::Response).await?;
+        if new.charge.try_reserve(bytes) {
+            return Ok(new);
+        }
+        let (clock, user) = (handle.shared.runtime.clock(), notes::known_user());
+        tokio::select! {
+            biased;
+            () = Box::pin(new.charge.reserve(&user, bytes)) => Ok(new),
+            () = clock.sleep(WAIT_MAX) => Err(Refusal::TooManyRequests),
+        }
+    }
+
+    /// Also returns the memory that the cursors and their places need.
+    async fn counted(
         handle: &Handle<R>,
         reads: Reads<R>,
-        charge: &mut Charge,
-        purpose: Purpose,
-    ) -> Result<Option<Box<Self>>, Refusal> {
+        charge: Charge,
+        form: Form,
+    ) -> Result<(Box<Self>, usize), Refusal> {
         let (counted, found, current) = Default::default();
-        let new = Box::new(Self {
-            handle: handle.clone(),
-            reads,
-            charge: charge.take(),
-            counted,
-            found,
-            current,
-            source: None,
-        });
+        let new =
+            Box::new(Self { handle: handle.clone(), reads, charge, counted, found, current, source: None });
         let Some(share) = new.charge.budget.as_ref().map(|budget| budget.bytes_max) else {
-            return Ok(Some(new));
+            return Ok((new, 0));
         };
-        let mut new = new.run(Self::count).await?;
-        let places =
-            new.counted.iter().map(|memory| if purpose == Purpose::Stream { 0 } else { memory.places });
+        let new = new.run(Self::count).await?;
+        let places = new.counted.iter().map(|memory| if form == Form::Stream { 0 } else { memory.places });
         // The places of one range take less than its keys in the index. A transaction can repeat it many times.
         if places.clone().sum::<usize>() > share.max(places.clone().max().unwrap_or(0)) {
             return Err(Refusal::TooManyRequests);
         }
         let bytes =
             places.sum::<usize>() + new.counted.iter().map(|memory| memory.working).max().unwrap_or(0);
-        if new.charge.plan.is_some() || new.charge.try_reserve(bytes) {
-            return Ok(Some(new));
-        }
-        let (clock, user) = (handle.shared.runtime.clock(), notes::known_user());
-        if purpose != Purpose::Write {
-            drop(new);
-            Box::pin(charge.reserve(&user, bytes)).await;
-            return Ok(None);
-        }
-        tokio::select! {
-            biased;
-            () = Box::pin(new.charge.reserve(&user, bytes)) => Ok(Some(new)),
-            () = clock.sleep(WAIT_MAX) => Err(Refusal::TooManyRequests),
-        }
+        Ok((new, bytes))
+    }
+
+    /// Reads the ranges to their ends. `charge` gets the key-values that the responses lack.
+    pub async fn finish(
+        self: Box<Self>,
+        charge: &mut Charge,
+    ) -> Result<Vec<(usize, RangeResponse)>, Refusal> {
+        let done = self.run(Self::read).await?;
+        *charge = done.charge;
+        let places =
+            charge.remainders.iter().flat_map(|remainder| &remainder.chunks).map(Places::memory).sum();
+        charge.plan.take_if(|plan| {
+            plan.shrink_to(places);
+            places == 0
+        });
+        Ok(done.found)
     }
 
     /// Repeats `step` until it returns true; the first time here.
@@ -176,25 +201,6 @@ impl<R: Runtime> Gathering<R> {
 }
 
 impl<R: Runtime> Handle<R> {
-    /// Reads ranges to their ends. `charge` gets the key-values that the responses lack. None as in [`Gathering::begin`].
-    pub(super) async fn gather(
-        &self,
-        reads: Reads<R>,
-        charge: &mut Charge,
-        purpose: Purpose,
-    ) -> Result<Option<Vec<(usize, RangeResponse)>>, Refusal> {
-        let Some(begun) = Gathering::begin(self, reads, charge, purpose).await? else { return Ok(None) };
-        let done = begun.run(Gathering::read).await?;
-        *charge = done.charge;
-        let places =
-            charge.remainders.iter().flat_map(|remainder| &remainder.chunks).map(Places::memory).sum();
-        charge.plan.take_if(|plan| {
-            plan.shrink_to(places);
-            places == 0
-        });
-        Ok(Some(done.found))
-    }
-
     /// Reads from `view` in the turns of a connection.
     pub(super) fn source(&self, view: Arc<BackendView<R>>, connection: &Connection) -> Arc<dyn Source> {
         Arc::new(ViewSource { handle: self.clone(), view, connection: connection.clone() })

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use super::{
     context::Handle,
     deferred_reads::Reads,
-    gather::{Gathering, Purpose, memory_of},
+    gather::{Form, Gathering, memory_of},
 };
 use crate::{
     error::Refusal,
@@ -32,35 +32,35 @@ impl<R: Runtime> Handle<R> {
                 return Ok(found);
             }
         }
-        loop {
-            // Boxed, so that the future of a read of one key is small.
-            if let Some(mut found) =
-                Box::pin(self.gather(self.open_range(request)?, charge, Purpose::Read)).await?
-            {
-                return Ok(found.remove(0).1);
-            }
-        }
+        // Boxed, so that the future of a read of one key is small.
+        Box::pin(async {
+            let begun = self.begin_range(request, charge.take(), Form::Response).await?;
+            Ok(begun.finish(charge).await?.remove(0).1)
+        })
+        .await
     }
 
-    fn open_range(&self, request: &RangeRequest) -> Result<Reads<R>, Refusal> {
-        let state = self.shared.state();
-        let cursors = [(0, self.checked(state.store().range_cursor(request))?)].into();
-        Ok(Reads { state, cursors })
+    async fn begin_range(
+        &self,
+        request: &RangeRequest,
+        charge: Charge,
+        form: Form,
+    ) -> Result<Box<Gathering<R>>, Refusal> {
+        let open = || async {
+            let state = self.shared.state();
+            let cursors = [(0, self.checked(state.store().range_cursor(request))?)].into();
+            Ok(((), Reads { state, cursors }))
+        };
+        Ok(Gathering::of_read(self, open, charge, form).await?.1)
     }
 
     /// Reads a range as a stream of chunks. While the client takes one, a compaction may end the stream.
     pub(super) async fn read_chunks(
         &self,
         request: &RangeRequest,
-        mut charge: Charge,
+        charge: Charge,
     ) -> Result<ChargedChunks, Refusal> {
-        let mut reading = loop {
-            if let Some(begun) =
-                Gathering::begin(self, self.open_range(request)?, &mut charge, Purpose::Stream).await?
-            {
-                break begun;
-            }
-        };
+        let mut reading = self.begin_range(request, charge, Form::Stream).await?;
         // A chunk without keys only gives others their turn, so it is not sent.
         let step = |reading: &mut Gathering<R>| {
             reading.read_chunk()?;
@@ -93,17 +93,19 @@ impl<R: Runtime> Handle<R> {
         if !request.is_read_only() {
             return self.checked(self.shared.state().store().txn_readonly(request));
         }
-        loop {
-            if let Some((mut done, reads)) = self.open_ranges(request, charge.connection()).await?
-                && let Some(found) = self.gather(reads, charge, Purpose::Read).await?
-            {
-                for (_, found) in found {
-                    done.responses
-                        .push(OpResponse::Range(RangeResponse { revision: done.revision, ..found }));
+        let (taken, connection) = (charge.take(), charge.connection());
+        let open = || async {
+            loop {
+                if let Some(opened) = self.open_ranges(request, connection).await? {
+                    return Ok(opened);
                 }
-                return Ok(done);
             }
+        };
+        let (mut done, begun) = Gathering::of_read(self, open, taken, Form::Response).await?;
+        for (_, found) in begun.finish(charge).await? {
+            done.responses.push(OpResponse::Range(RangeResponse { revision: done.revision, ..found }));
         }
+        Ok(done)
     }
 
     /// Evaluates the compares at one revision, then opens each range at that revision. Returns None if that

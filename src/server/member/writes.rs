@@ -5,7 +5,7 @@ use std::{pin::pin, time::Duration};
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::{context::Handle, deferred_reads::Reads, gather::Purpose, stats::During};
+use super::{context::Handle, deferred_reads::Reads, gather::Gathering, stats::During};
 use crate::{
     auth::Who,
     error::Refusal,
@@ -160,7 +160,7 @@ impl<R: Runtime> Handle<R> {
         command: &Command,
         charge: &Charge,
     ) -> Result<Admitted, WriteError> {
-        let admit = || self.admit(&who.user, charge.connection(), self.cost(command));
+        let admit = || self.admit(&who.user, charge.connection(), || self.cost(command));
         if !self.shared.state().store().has_quotas() || charge.passes_quotas {
             return Ok(admit().await?);
         }
@@ -174,13 +174,16 @@ impl<R: Runtime> Handle<R> {
         &self,
         user: &str,
         connection: &Connection,
-        cost: usize,
+        cost_now: impl Fn() -> usize,
     ) -> Result<Admitted, Refusal> {
-        let pool = &self.shared.window.pool;
-        let place = match pool.try_acquire(connection, cost) {
-            Some(place) => place,
-            None => Box::pin(self.in_time(pool.acquire(user, connection, cost))).await?,
-        };
+        let (pool, cost) = (&self.shared.window.pool, cost_now());
+        if let Some(place) = pool.try_acquire(connection, cost) {
+            return Ok(Admitted { cost, place, quotas: Vec::new() });
+        }
+        let mut place = Box::pin(self.in_time(pool.acquire(user, connection, cost))).await?;
+        // Its keys may have been deleted meanwhile.
+        let cost = cost.min(cost_now());
+        place.shrink_to(cost);
         Ok(Admitted { cost, place, quotas: Vec::new() })
     }
 
@@ -225,13 +228,12 @@ impl<R: Runtime> Handle<R> {
     /// Reads the key-values that a reply lacks.
     async fn complete(&self, reply: Reply, reads: Reads<R>, charge: &mut Charge) -> Result<Reply, Refusal> {
         // The write is done, so no error may say that it was refused.
-        let found = self
-            .gather(reads, charge, Purpose::Write)
+        let found = async { Gathering::of_write(self, reads, charge.take()).await?.finish(charge).await }
             .await
             .map_err(|refusal| if refusal == Refusal::Stopped { refusal } else { Refusal::Timeout })?;
         let mut response = reply.into_operation().ok_or(Refusal::Stopped)?;
         let mut operations = response.operations();
-        for (slot, found) in found.expect("the ranges of a write stay open") {
+        for (slot, found) in found {
             match &mut *operations[slot] {
                 OpResponse::Range(range) => *range = found,
                 write => write.extend(found.kvs),

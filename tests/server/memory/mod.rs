@@ -1,6 +1,7 @@
 //! The memory budget of a real member: its parts keep to their shares, and clients lose nothing by that.
 
 mod clients;
+mod costs;
 mod pressure;
 mod resident;
 
