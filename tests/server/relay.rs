@@ -96,6 +96,36 @@ async fn health(server: &Server) -> ServingStatus {
     checked.expect("a status").get_ref().status()
 }
 
+fn with<T>(token: &str, message: T) -> tonic::Request<T> {
+    let mut request = tonic::Request::new(message);
+    request.metadata_mut().insert("token", token.try_into().expect("text"));
+    request
+}
+
+async fn login(server: &Server, user: &str) -> String {
+    let asked = pb::AuthenticateRequest { name: user.into(), password: "secret".into() };
+    pb::auth_client::AuthClient::new(server.channel())
+        .authenticate(asked)
+        .await
+        .expect("a token")
+        .into_inner()
+        .token
+}
+
+/// The requests of a stream, and the function that sends one.
+fn requests<T>() -> (impl Fn(T), impl futures_util::Stream<Item = T>) {
+    let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
+    (
+        move |request| sender.send(request).expect("the stream is open"),
+        futures_util::stream::poll_fn(move |context| receiver.poll_recv(context)),
+    )
+}
+
+fn watch_of(key: &'static str) -> pb::WatchRequest {
+    let create = pb::WatchCreateRequest { key: key.into(), ..Default::default() };
+    pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }
+}
+
 #[tokio::test]
 async fn reads_watches_leases_and_locks_go_on_and_health_tells_the_truth() {
     let linked = Linked::start("http", |member| member).await;
@@ -104,8 +134,7 @@ async fn reads_watches_leases_and_locks_go_on_and_health_tells_the_truth() {
     for id in [1, 2] {
         leases.lease_grant(pb::LeaseGrantRequest { id, ttl: 600 }).await.expect("a lease");
     }
-    let (renew, mut asked) = tokio::sync::mpsc::unbounded_channel();
-    let asked = futures_util::stream::poll_fn(move |context| asked.poll_recv(context));
+    let (renew, asked) = requests();
     let mut renewals = leases.lease_keep_alive(asked).await.expect("a stream").into_inner();
     let lock =
         async |channel, lease| LockClient::new(channel).lock(LockRequest { name: "l".into(), lease }).await;
@@ -122,7 +151,7 @@ async fn reads_watches_leases_and_locks_go_on_and_health_tells_the_truth() {
     leader.ctl().line("put late 1").succeed().await;
     let get = pb::RangeRequest { key: "late".into(), ..Default::default() };
     assert_eq!(KvClient::new(sick.channel()).range(get).await.expect("it is repeated").get_ref().count, 1);
-    renew.send(pb::LeaseKeepAliveRequest { id: 2 }).expect("the stream is open");
+    renew(pb::LeaseKeepAliveRequest { id: 2 });
     assert_eq!(renewals.message().await.expect("a renewal").map(|renewed| renewed.ttl), Some(600));
     sick.ctl().line("del l/1").succeed().await;
     within("the lock", waiter).await.expect("no panic").expect("the waiter gets the lock");
@@ -189,10 +218,7 @@ async fn writes_that_the_member_cannot_apply_succeed_once() {
 async fn a_watch_stream_stays_open_and_gets_each_event_once() {
     let linked = Linked::start("http", |member| member).await;
     let (leader, sick) = (&linked.cluster[LEADER], &linked.cluster[SICK]);
-    let create =
-        RequestUnion::CreateRequest(pb::WatchCreateRequest { key: "k".into(), ..Default::default() });
-    let mut request =
-        tonic::Request::new(futures_util::stream::iter([pb::WatchRequest { request_union: Some(create) }]));
+    let mut request = tonic::Request::new(futures_util::stream::iter([watch_of("k")]));
     request.metadata_mut().insert("hasleader", "true".try_into().expect("text"));
     let mut responses = WatchClient::new(sick.channel()).watch(request).await.expect("a stream").into_inner();
     let mut next =
@@ -252,11 +278,6 @@ async fn a_relayed_client_keeps_its_identity_and_gets_the_sick_members_status() 
 
 #[tokio::test]
 async fn a_token_that_only_one_side_knows_counts_until_users_change() {
-    fn with<T>(token: &str, message: T) -> tonic::Request<T> {
-        let mut request = tonic::Request::new(message);
-        request.metadata_mut().insert("token", token.try_into().expect("text"));
-        request
-    }
     let linked = Linked::start("http", |member| match member.name.ends_with('2') {
         true => member.flag("--auth-token-ttl=5"),
         false => member,
@@ -266,33 +287,102 @@ async fn a_token_that_only_one_side_knows_counts_until_users_change() {
     for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
         sick.ctl().line(line).succeed().await;
     }
-    let login = async |server: &Server| {
-        let asked = pb::AuthenticateRequest { name: "root".into(), password: "secret".into() };
-        pb::auth_client::AuthClient::new(server.channel())
-            .authenticate(asked)
-            .await
-            .expect("a token")
-            .into_inner()
-            .token
-    };
     let get = async |server: &Server, token: &str| {
         let range = pb::RangeRequest { key: "k".into(), ..Default::default() };
         KvClient::new(server.channel()).range(with(token, range)).await.is_ok()
     };
-    let old = login(sick).await;
+    let old = login(sick, "root").await;
     assert!(get(third, &old).await);
     tokio::time::sleep(std::time::Duration::from_secs(7)).await;
     assert!(!get(third, &old).await, "it has expired at the stand-in");
 
     linked.cut.send_replace([Some(sick.pid()), None, None]);
     let put = async {
-        let put = with(&login(leader).await, pb::PutRequest { key: "k".into(), ..Default::default() });
+        let put =
+            with(&login(leader, "root").await, pb::PutRequest { key: "k".into(), ..Default::default() });
         KvClient::new(sick.channel()).put(put).await.expect("the stand-in knows the token");
     };
-    tokio::join!(put, login(sick));
+    tokio::join!(put, login(sick, "root"));
     assert!(get(sick, &old).await);
     third.ctl().line("--user=root:secret role add any").succeed().await;
     assert!(!get(sick, &old).await);
+}
+
+#[tokio::test]
+async fn open_streams_are_judged_by_the_current_users() {
+    let linked = Linked::start("http", |member| member).await;
+    let (leader, sick) = (&linked.cluster[LEADER], &linked.cluster[SICK]);
+    LeaseClient::new(sick.channel())
+        .lease_grant(pb::LeaseGrantRequest { id: 1, ttl: 600 })
+        .await
+        .expect("a lease");
+    for line in [
+        "user add root:secret",
+        "user grant-role root root",
+        "user add alice:secret",
+        "user grant-role alice root",
+        "auth enable",
+    ] {
+        sick.ctl().line(line).succeed().await;
+    }
+    let renewer = async |token: &str| {
+        let (send, asked) = requests();
+        let mut renewals = LeaseClient::new(sick.channel())
+            .lease_keep_alive(with(token, asked))
+            .await
+            .expect("a stream")
+            .into_inner();
+        async move || {
+            send(pb::LeaseKeepAliveRequest { id: 1 });
+            within("a renewal", renewals.message())
+                .await
+                .map(|renewed| renewed.expect("no end").ttl)
+                .map_err(|status| status.code())
+        }
+    };
+    let token = login(sick, "alice").await;
+    let (mut alice, mut root) = (renewer(&token).await, renewer(&login(sick, "root").await).await);
+    let (watch, asked) = requests();
+    let mut watches =
+        WatchClient::new(sick.channel()).watch(with(&token, asked)).await.expect("a stream").into_inner();
+
+    linked.cut();
+    assert_eq!(alice().await, Ok(600));
+    until("it is stuck", async || health(sick).await == ServingStatus::NotServing).await;
+    watch(watch_of("a"));
+    assert!(
+        watches.message().await.expect("users are as they were").is_some_and(|created| !created.canceled)
+    );
+
+    for line in ["user delete alice", "user add bob:secret", "user grant-role bob root"] {
+        leader.ctl().arg("--user=root:secret").line(line).succeed().await;
+    }
+    let mut bob = renewer(&login(sick, "bob").await).await;
+    assert_eq!(
+        [alice().await, root().await, bob().await],
+        [Err(tonic::Code::Unauthenticated), Ok(600), Ok(600)]
+    );
+    watch(watch_of("b"));
+    assert_eq!(
+        watches.message().await.expect_err("the member can't decide").code(),
+        tonic::Code::Unavailable
+    );
+    sick.ctl().line("--user=bob:secret endpoint status").succeed().await;
+}
+
+#[tokio::test]
+async fn writes_that_wait_for_the_window_of_a_stuck_member_succeed_once() {
+    let linked = Linked::start("http", |member| member).await;
+    let kv = KvClient::new(linked.cluster[SICK].channel());
+    let put = async |_| {
+        let put = pb::PutRequest { key: "k".into(), value: vec![7; 300_000].into(), ..Default::default() };
+        kv.clone().put(put).await.expect("a put").get_ref().header.expect("a header").revision
+    };
+    put(0).await;
+    linked.cut.send_replace([Some(linked.cluster[SICK].pid()), None, None]);
+    let mut revisions = futures_util::future::join_all((0..20).map(put)).await;
+    revisions.sort_unstable();
+    assert_eq!(revisions, Vec::from_iter(3..23));
 }
 
 #[tokio::test]

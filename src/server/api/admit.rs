@@ -65,10 +65,6 @@ pub(super) struct HasLeader;
 #[derive(Clone)]
 pub(super) struct Covered(pub Arc<dyn Fn() -> bool + Send + Sync>);
 
-/// The extension of a request whose client another member has found to be a user.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Vouched;
-
 /// Waits until a stream must end, and returns why: the member stops or was removed, or the client wants a leader and
 /// there was none for too long.
 pub(super) fn cut<M: MemberApi, T>(

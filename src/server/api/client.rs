@@ -44,8 +44,8 @@ pub struct CommonName(pub Arc<str>);
 /// The token and the certificate's name that a client has sent.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Credentials {
-    pub(super) token: Option<Arc<str>>,
-    /// Set by the member that has relayed the request.
+    token: Option<Arc<str>>,
+    /// From the member that has relayed the request, or from the stand-in.
     token_user: Option<TokenUser>,
     name: Option<CommonName>,
 }

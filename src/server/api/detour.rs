@@ -6,26 +6,27 @@ use bytes::Bytes;
 use futures_util::{FutureExt as _, future::BoxFuture};
 use http_body_util::Full;
 use tokio::sync::watch;
-use tonic::{Status, body::Body, codegen::http};
+use tonic::{Status, Streaming, body::Body, codec::Codec as _, codegen::http};
 
 use super::{
-    Connection, Probe,
-    admit::Vouched,
-    client::{Credentials, Repeatable},
+    Connection, Probe, TokenUser,
+    client::{Credentials, Repeatable, token},
     meter::{Taken, framed, unframed},
     observe::request_log::split,
     repeat::Attempt,
     wait_queue::Joined,
 };
+use crate::{auth::Who, wire::codec::Codec};
 
 pub(crate) type Answering = BoxFuture<'static, Result<http::Response<Body>, std::convert::Infallible>>;
 
-/// Takes calls to a healthy member while this one is sick. Watch streams have it as an extension.
+/// Takes calls to a healthy member while this one is sick.
 pub(crate) trait Relay: Debug + Send + Sync {
     /// Where the calls of a service are relayed now.
     fn stand_in(&self, service: &str) -> Option<Arc<dyn StandIn>>;
 
-    fn mirrors(&self) -> Mirrors;
+    /// The current condition counts as a change.
+    fn conditions(&self) -> Conditions;
 
     /// Waits a moment for a leader, if this member has just lost one.
     fn election(&self) -> BoxFuture<'static, ()>;
@@ -38,10 +39,40 @@ pub(crate) trait Relay: Debug + Send + Sync {
 pub(crate) trait StandIn: Probe {
     /// Relays a call with its client's identity.
     fn forward(self: Arc<Self>, connection: &Connection, request: http::Request<Body>) -> Answering;
+
+    /// [`Self::forward`] for a small call whose response is read at once. No client's unread streams hold it up.
+    fn forward_urgently(self: Arc<Self>, request: http::Request<Body>) -> Answering;
+
+    fn has_tls(&self) -> bool;
 }
 
-/// The stand-in for watches, while the member is stuck and applies nothing.
-pub(crate) type Mirrors = watch::Receiver<Option<Arc<dyn StandIn>>>;
+/// How late a member's current check is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Delay {
+    #[default]
+    Tolerable,
+    /// Calls that wait on the member go to the stand-in, too.
+    Stuck,
+    /// The member applies nothing either, so its watches are mirrored.
+    Stalled,
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Condition {
+    /// Set while the member is sick.
+    pub stand_in: Option<Arc<dyn StandIn>>,
+    pub delay: Delay,
+}
+
+impl Condition {
+    /// The stand-in, if the member has at least this `delay`.
+    pub(super) fn stand_in_from(&self, delay: Delay) -> Option<Arc<dyn StandIn>> {
+        self.stand_in.clone().filter(|_| self.delay >= delay)
+    }
+}
+
+/// Watch streams have this as an extension.
+pub(crate) type Conditions = watch::Receiver<Condition>;
 
 /// The extension of a request that another member has relayed. It is not relayed again.
 #[derive(Clone, Copy, Debug)]
@@ -65,6 +96,15 @@ fn call(uri: &http::Uri, credentials: &Credentials, message: &[u8]) -> http::Req
     let mut request = credentials.request(Body::new(Full::new(framed(message))));
     request.uri_mut().clone_from(uri);
     request
+}
+
+/// The messages in a stand-in's response, each of at most `bytes_max`.
+pub(super) fn messages<A: prost::Message + Default + 'static>(
+    response: http::Response<Body>,
+    bytes_max: usize,
+) -> Streaming<A> {
+    let decoder = Codec::<(), A>::default().decoder();
+    Streaming::new_response(decoder, response.into_body(), http::StatusCode::OK, None, Some(bytes_max))
 }
 
 fn has_failed(response: &http::Response<Body>) -> bool {
@@ -97,7 +137,7 @@ pub(super) fn repeat(
 
 /// Once the member is stuck, a call for a lock or a campaign waits at the stand-in, too. Calls of one lease share their place in the queue.
 pub(super) fn wait_at_both<B>(
-    mut mirrors: Mirrors,
+    mut conditions: Conditions,
     taken: Arc<Taken>,
     mut request: http::Request<B>,
     serve: impl FnOnce(http::Request<B>) -> Answering,
@@ -108,8 +148,11 @@ pub(super) fn wait_at_both<B>(
     let mut local = serve(request);
     Box::pin(async move {
         loop {
-            tokio::select! { biased; response = &mut local => return response, Ok(()) = mirrors.changed() => {} }
-            let stand_in = mirrors.borrow_and_update().clone().filter(|_| joined.0.get().is_some());
+            tokio::select! { biased; response = &mut local => return response, Ok(()) = conditions.changed() => {} }
+            let stand_in = conditions
+                .borrow_and_update()
+                .stand_in_from(Delay::Stuck)
+                .filter(|_| joined.0.get().is_some());
             let Some((stand_in, message)) =
                 stand_in.zip(unframed(Bytes::copy_from_slice(taken.first()), usize::MAX))
             else {
@@ -124,20 +167,18 @@ pub(super) fn wait_at_both<B>(
     })
 }
 
-/// Has the stand-in check the client of a call for the status: a sick member may not know the client's token yet.
+/// Has the stand-in check the token of a call for the status. Any user may ask for that, so the token counts at this member's
+/// `auth_revision`, even if users have changed since.
 pub(super) fn vouch<B: Send + 'static>(
     stand_in: Arc<dyn StandIn>,
-    connection: &Connection,
+    auth_revision: Option<u64>,
     mut request: http::Request<B>,
     serve: impl FnOnce(http::Request<B>) -> Answering + Send + 'static,
 ) -> Answering {
-    let credentials = Credentials::of(request.headers(), request.extensions());
-    if credentials.token.is_none() {
-        return serve(request);
-    }
-    Box::pin(stand_in.forward(connection, call(request.uri(), &credentials, &[])).then(|Ok(response)| {
-        if !has_failed(&response) {
-            request.extensions_mut().insert(Vouched);
+    let Some((token, revision)) = token(request.headers()).zip(auth_revision) else { return serve(request) };
+    Box::pin(stand_in.probe(Some(token)).then(move |probed| {
+        if let Some(TokenUser(who)) = probed.and_then(|probed| probed.user) {
+            request.extensions_mut().insert(TokenUser(Arc::new(Who { user: who.user.clone(), revision })));
         }
         serve(request)
     }))

@@ -22,7 +22,7 @@ use tracing::Level;
 
 use super::{
     Api, Connection, MemberApi, PerConnection,
-    admit::{Covered, HasLeader, wants_leader},
+    admit::{HasLeader, wants_leader},
     detour::{self, Answering, Relay, Relayed},
     direct::{self, ACCEPTED},
     error,
@@ -34,6 +34,7 @@ use super::{
         request_summary,
         spans::{self, Spans},
     },
+    relayed_renewals,
     upload::{Reserved, Upload},
 };
 use crate::wire::{
@@ -204,18 +205,21 @@ impl<M: MemberApi> Grpc<M> {
         let Some(relay) = &self.relay else { return self.serve_here(route, service, request) };
         let Api { member, connection, .. } = &*self.api;
         let has_leader = || member.leader().borrow().is_some();
-        let stand_in = relay.stand_in(service).filter(|_| request.extensions().get::<Relayed>().is_none());
+        let is_relayed = |request: &http::Request<_>| request.extensions().get::<Relayed>().is_some();
+        let stand_in = relay.stand_in(service).filter(|_| !is_relayed(&request));
         // A relayed stream depends on two members for good, so it stays here if it can.
         let stays = || match method {
-            "LeaseKeepAlive" if member.auth_revision().is_none() => true,
-            "LeaseKeepAlive" | "Watch" | "Observe" => has_leader() && relay.is_serving(),
+            "LeaseKeepAlive" => true,
+            "Watch" | "Observe" => has_leader() && relay.is_serving(),
             _ => !detour::is_about_cluster(service),
         };
         match stand_in {
             Some(stand_in) if !stays() => return stand_in.forward(connection, request.map(Body::new)),
             Some(stand_in) if (service, method) == ("etcdserverpb.Maintenance", "Status") => {
                 let api = Arc::clone(&self.api);
-                return detour::vouch(stand_in, connection, request, |request| by_tonic(api, request));
+                return detour::vouch(stand_in, member.auth_revision(), request, |request| {
+                    by_tonic(api, request)
+                });
             }
             Some(_) | None => {}
         }
@@ -233,12 +237,11 @@ impl<M: MemberApi> Grpc<M> {
         };
         match method {
             "Lock" | "Campaign" => {
-                return detour::wait_at_both(relay.mirrors(), taken.clone(), request, serve);
+                return detour::wait_at_both(relay.conditions(), taken.clone(), request, serve);
             }
-            "Watch" => drop(request.extensions_mut().insert(relay.clone())),
-            "LeaseKeepAlive" => {
-                let mirrors = relay.mirrors();
-                request.extensions_mut().insert(Covered(Arc::new(move || mirrors.borrow().is_some())));
+            "Watch" => drop(request.extensions_mut().insert(relay.conditions())),
+            "LeaseKeepAlive" if !is_relayed(&request) => {
+                relayed_renewals::attach(relay.conditions(), &mut request)
             }
             _ => {}
         }

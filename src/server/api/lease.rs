@@ -1,10 +1,11 @@
 //! The lease service.
 
-use std::pin::pin;
+use std::{pin::pin, sync::Arc};
 
 use async_stream::stream;
 use futures_util::{
     FutureExt, Stream,
+    future::BoxFuture,
     stream::{BoxStream, StreamExt},
 };
 use tonic::{Request, Response, Status, Streaming};
@@ -122,15 +123,26 @@ impl<M: MemberApi> Api<M> {
     {
         let credentials = Client::admit(&self.member, &request, OnLearner::Refuse)?.credentials();
         let cut = cut(&self.member, &request);
-        let answers = keep_alives(self.member.clone(), credentials, request.into_inner(), cut);
+        let relay = request.extensions().get().cloned();
+        let answers = keep_alives(self.member.clone(), credentials, relay, request.into_inner(), cut);
         Ok(Response::new(answers.boxed()))
     }
+}
+
+/// The responses to a batch of renewals. An error is the last, and ends the stream.
+pub(super) type Renewed = Vec<Result<pb::LeaseKeepAliveResponse, Status>>;
+
+/// The extension of a stream whose renewals a stand-in can make.
+pub(super) trait RenewalRelay: Send + Sync {
+    /// The result of the stand-in, or of the member's own attempt `here`.
+    fn renew<'a>(&'a self, ids: &'a [LeaseId], here: BoxFuture<'a, Renewed>) -> BoxFuture<'a, Renewed>;
 }
 
 /// Answers each request in order. Requests that have arrived meanwhile are renewed together, with one wait for all.
 fn keep_alives<M, R>(
     member: M,
     credentials: Credentials,
+    relay: Option<Arc<dyn RenewalRelay>>,
     mut requests: R,
     cut: impl Future<Output = Refusal> + Send + 'static,
 ) -> impl Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send
@@ -166,29 +178,23 @@ where
                 }
             };
             if !ids.is_empty() {
-                // Take the header before the renewal, so that its revision is never newer than the renewal.
-                let header = convert::now(&member);
-                let refused = refused_lease(&client, &mut ids).await;
+                let mut renewing = renew(&client, &ids).boxed();
+                if let Some(relay) = &relay {
+                    renewing = relay.renew(&ids, renewing);
+                }
                 // A renewal may wait for a leader longer than the client wants to: it may ask another member then.
-                let renewing = async { if ids.is_empty() { Ok(Vec::new()) } else { member.lease_renew(&ids).await } };
                 let renewed = tokio::select! {
                     biased;
-                    refusal = &mut cut => Err(refusal),
+                    refusal = &mut cut => vec![Err(refusal.into())],
                     renewed = renewing => renewed,
                 };
-                let refused = match renewed {
-                    Ok(ttls) => {
-                        for (id, ttl) in ids.iter().zip(ttls) {
-                            notes::renewed(*id, ttl > 0);
-                            yield Ok(pb::LeaseKeepAliveResponse { header, id: id.0, ttl });
-                        }
-                        refused
-                    }
-                    Err(refusal) => Some(refusal),
-                };
-                if let Some(refusal) = refused {
-                    yield Err(refusal.into());
-                    return;
+                for response in renewed {
+                    let Ok(pb::LeaseKeepAliveResponse { id, ttl, .. }) = response else {
+                        yield response;
+                        return;
+                    };
+                    notes::renewed(LeaseId(id), ttl > 0);
+                    yield response;
                 }
             }
             match end {
@@ -203,8 +209,19 @@ where
     }
 }
 
+async fn renew<M: MemberApi>(client: &Client<'_, M>, mut ids: &[LeaseId]) -> Renewed {
+    // Take the header before the renewal, so that its revision is never newer than the renewal.
+    let header = convert::now(client.member);
+    let refused = refused_lease(client, &mut ids).await;
+    let renewed = if ids.is_empty() { Ok(Vec::new()) } else { client.member.lease_renew(ids).await };
+    let (ttls, refused) = renewed.map_or_else(|refusal| (Vec::new(), Some(refusal)), |ttls| (ttls, refused));
+    let responses =
+        ids.iter().zip(ttls).map(|(id, ttl)| Ok(pb::LeaseKeepAliveResponse { header, id: id.0, ttl }));
+    responses.chain(refused.map(|refusal| Err(refusal.into()))).collect()
+}
+
 /// Cuts `ids` at the first lease that the client may not renew, and returns why. Those before it are renewed.
-async fn refused_lease<M: MemberApi>(client: &Client<'_, M>, ids: &mut Vec<LeaseId>) -> Option<Refusal> {
+async fn refused_lease<M: MemberApi>(client: &Client<'_, M>, ids: &mut &[LeaseId]) -> Option<Refusal> {
     let needs = |ids: &[LeaseId]| -> Vec<Need> {
         [Need::User].into_iter().chain(ids.iter().map(|id| Need::WriteLeased(*id))).collect()
     };
@@ -212,7 +229,7 @@ async fn refused_lease<M: MemberApi>(client: &Client<'_, M>, ids: &mut Vec<Lease
     for at in 0..ids.len() {
         if let Err(refusal) = client.need(&needs(&ids[at..=at])).await {
             refused = refusal;
-            ids.truncate(at);
+            *ids = &ids[..at];
             break;
         }
     }

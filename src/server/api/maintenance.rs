@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 
 use super::{
     Api, MemberApi, SnapshotBody,
-    admit::{Vouched, cut},
+    admit::cut,
     client::{Client, OnLearner},
     convert, error,
     version::{TOO_OLD, Version},
@@ -71,9 +71,7 @@ impl<M: MemberApi> Maintenance for Api<M> {
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
         let client = Client::admit(&self.member, &request, OnLearner::Serve)?;
-        if request.extensions().get::<Vouched>().is_none() {
-            client.need(&[Need::User]).await?;
-        }
+        client.need(&[Need::User]).await?;
         let (status, downgrade) = (self.member.status(), self.member.downgrade_target());
         Ok(Response::new(pb::StatusResponse {
             header: convert::now(&self.member),

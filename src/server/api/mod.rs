@@ -50,6 +50,8 @@ mod mirror;
 pub(crate) mod observe;
 mod probe;
 pub(crate) mod quota;
+#[cfg(not(madsim))]
+mod relayed_renewals;
 mod repeat;
 #[cfg(not(madsim))]
 mod stall;
@@ -86,7 +88,7 @@ pub use crate::deprecated::api::*;
 use std::sync::Arc;
 
 #[cfg(not(any(madsim, fuzzing)))]
-pub(crate) use self::detour::{Mirrors, Relay, StandIn};
+pub(crate) use self::detour::{Condition, Conditions, Delay, Relay, StandIn};
 #[cfg(not(madsim))]
 pub(crate) use self::{
     detour::{Answering, Relayed},

@@ -13,6 +13,8 @@ pub(crate) trait Probe: Send + Sync {
 
 pub(crate) struct Probed {
     pub revision: Revision,
+    /// None while authorization is off.
+    pub auth_revision: Option<u64>,
     /// Of the probe's token, if that is valid.
     pub user: Option<TokenUser>,
 }

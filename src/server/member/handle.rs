@@ -458,11 +458,7 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
     }
 
     async fn lease_renew(&self, ids: &[LeaseId]) -> Result<Vec<i64>, Refusal> {
-        tokio::select! {
-            biased;
-            renewed = self.renew_at_leader(ids) => renewed,
-            renewed = self.renew_through_stand_in(ids) => Ok(renewed),
-        }
+        self.renew_at_leader(ids).await
     }
 
     async fn lease_info(&self, id: LeaseId, keys: bool) -> Result<Option<LeaseInfo>, Refusal> {

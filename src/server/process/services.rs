@@ -135,11 +135,7 @@ impl PeerService for Handle<Production> {
     }
 
     async fn renew_leases(&self, ids: Vec<LeaseId>) -> Result<Vec<Option<i64>>, Refusal> {
-        match self.known_leader().filter(|leader| *leader != self.id()) {
-            // The peer may be cut off from the leader.
-            Some(leader) => self.renew_at(leader, &ids).await.ok_or(Refusal::NotLeader),
-            None => self.renew_here(ids).await,
-        }
+        self.renew_here(ids).await
     }
 
     async fn lease_info(&self, id: LeaseId, keys: bool) -> Result<LeaseInfo, Refusal> {

@@ -27,6 +27,9 @@ const TOKEN_USER: HeaderName = HeaderName::from_static("x-kontiki-token-user");
 /// The store's revision, in the response to a probe.
 const REVISION: HeaderName = HeaderName::from_static("x-kontiki-revision");
 
+/// The authorization revision, in the response to a probe while authorization is on.
+const AUTH_REVISION: HeaderName = HeaderName::from_static("x-kontiki-auth-revision");
+
 /// The headers of a client that are passed on.
 const PASSED: [&str; 10] = [
     "token",
@@ -86,12 +89,17 @@ pub(super) fn receive<B>(call: &mut Request<B>) {
 }
 
 /// The headers of the response to a probe.
-pub(super) fn of_probed(revision: Revision, user: Option<Who>) -> HeaderMap {
+pub(super) fn of_probed(revision: Revision, auth_revision: Option<u64>, user: Option<Who>) -> HeaderMap {
     let mut headers = of_user(user);
     headers.insert(REVISION, revision.0.into());
+    headers.extend(auth_revision.map(|revision| (AUTH_REVISION, revision.into())));
     headers
 }
 
 pub(super) fn probed(headers: &HeaderMap) -> Option<Probed> {
-    Some(Probed { revision: Revision(decode(headers, REVISION)?), user: user(headers) })
+    Some(Probed {
+        revision: Revision(decode(headers, REVISION)?),
+        auth_revision: decode(headers, AUTH_REVISION),
+        user: user(headers),
+    })
 }

@@ -14,10 +14,7 @@ mod stand_in;
 use std::{
     collections::BTreeMap,
     fmt,
-    sync::{
-        Arc, Weak,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::{Arc, Weak, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -31,14 +28,14 @@ use crate::{
     membership::majority,
     runtime::{Clock as _, PeerNet as _, Runtime},
     server::{
-        api::{self, MemberApi as _, Mirrors, Relayed, client::token},
+        api::{self, Condition, Conditions, Delay, MemberApi as _, Relayed, client::token},
         member::Handle,
         metrics::{Metrics, RelayMetrics},
         net::{Tls, http2::Received},
         peer::HttpPeers,
         transport::headers::RELAY_KEY,
     },
-    sync::{Mutex, RwLock},
+    sync::Mutex,
     types::NodeId,
 };
 
@@ -50,12 +47,9 @@ pub(crate) struct Relay<R: Runtime> {
     protects_passwords: bool,
     /// The peers to which calls are or were relayed. Streams that stay there share their connections with later calls.
     peers: Mutex<BTreeMap<NodeId, Weak<StandIn>>>,
-    stand_in: RwLock<Option<Arc<StandIn>>>,
-    mirrors: watch::Sender<Option<Arc<dyn api::StandIn>>>,
+    condition: watch::Sender<Condition>,
     /// Whether all recent checks of this member were quick.
     is_steady: AtomicBool,
-    /// Whether the current check has taken so long that waiting calls go to the stand-in, too.
-    is_stuck: AtomicBool,
 }
 
 impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
@@ -82,11 +76,9 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
             member,
             metrics,
             protects_passwords,
-            stand_in: RwLock::new(None),
             is_steady: AtomicBool::new(false),
-            is_stuck: AtomicBool::new(false),
             peers: Mutex::default(),
-            mirrors: watch::Sender::new(None),
+            condition: watch::Sender::default(),
         })
     }
 
@@ -110,7 +102,7 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
             None => Err(StatusCode::FORBIDDEN),
             Some(_) if relay.can_stand_in().await => {
                 let user = token(&asked).and_then(|token| relay.member.look_up_token(token));
-                Ok(headers::of_probed(relay.member.header().revision, user))
+                Ok(headers::of_probed(relay.member.header().revision, relay.member.auth_revision(), user))
             }
             Some(_) => Err(StatusCode::SERVICE_UNAVAILABLE),
         };
@@ -130,17 +122,15 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
 
 impl<R: Runtime<PeerNet = HttpPeers>> api::Relay for Relay<R> {
     fn stand_in(&self, service: &str) -> Option<Arc<dyn api::StandIn>> {
-        let stand_in = self.stand_in.read().clone()?;
+        let stand_in = self.condition.borrow().stand_in.clone()?;
         let needs_tls = self.protects_passwords && service == "etcdserverpb.Auth";
         (stand_in.has_tls() || !needs_tls).then_some(stand_in)
     }
 
-    fn mirrors(&self) -> Mirrors {
-        let mut mirrors = self.mirrors.subscribe();
-        if mirrors.borrow().is_some() {
-            mirrors.mark_changed();
-        }
-        mirrors
+    fn conditions(&self) -> Conditions {
+        let mut conditions = self.condition.subscribe();
+        conditions.mark_changed();
+        conditions
     }
 
     fn election(&self) -> BoxFuture<'static, ()> {
@@ -152,7 +142,8 @@ impl<R: Runtime<PeerNet = HttpPeers>> api::Relay for Relay<R> {
     }
 
     fn is_serving(&self) -> bool {
-        !self.is_stuck.load(Relaxed) && !self.is_in_minority()
+        let delay = self.condition.borrow().delay;
+        delay < Delay::Stuck && !self.is_in_minority()
     }
 }
 

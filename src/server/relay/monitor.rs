@@ -17,7 +17,7 @@ use super::{Relay, stand_in::StandIn};
 use crate::{
     runtime::Runtime,
     server::{
-        api::{self, MemberApi as _, Probe as _},
+        api::{Delay, MemberApi as _, Probe as _},
         peer::HttpPeers,
     },
     sync::lock,
@@ -47,8 +47,7 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
         loop {
             let is_alone = self.candidates().is_empty();
             quick = if is_alone || self.check().await { quick.saturating_add(1) } else { 0 };
-            self.is_stuck.store(false, Relaxed);
-            self.mirror_at(None);
+            self.set_delay(Delay::Tolerable);
             if quick >= QUICK_CHECKS {
                 self.is_steady.store(true, Relaxed);
                 self.relay_to(None);
@@ -98,7 +97,7 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
 
     async fn keep_stand_in(&self) -> Infallible {
         loop {
-            let current = self.stand_in.read().clone();
+            let current = self.condition.borrow().stand_in.clone();
             if !matches!(current, Some(current) if current.clone().probe(None).await.is_some()) {
                 self.relay_to(None);
                 self.relay_to(self.find_stand_in().await);
@@ -135,17 +134,16 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
             self.wait(1).await;
             (waited, idle) =
                 (waited + 1, if self.member.header().revision == revision { idle + 1 } else { 0 });
-            let Some(stand_in) = self.stand_in.read().clone().filter(|_| waited >= STUCK) else { continue };
-            self.is_stuck.store(true, Relaxed);
-            self.member.report_stuck();
-            // A member that catches up needs its link for that: mirrors fetch each event once for every watch.
-            self.mirror_at((idle >= STUCK).then_some(stand_in));
+            if waited >= STUCK && self.member.stand_in().is_some() {
+                // A member that catches up needs its link for that: mirrors fetch each event once for every watch.
+                self.set_delay(if idle >= STUCK { Delay::Stalled } else { Delay::Stuck });
+                self.member.report_stuck();
+            }
         }
     }
 
-    fn mirror_at(&self, stand_in: Option<Arc<dyn api::StandIn>>) {
-        self.mirrors
-            .send_if_modified(|mirrors| std::mem::replace(mirrors, stand_in).is_some() != mirrors.is_some());
+    fn set_delay(&self, delay: Delay) {
+        self.condition.send_if_modified(|condition| std::mem::replace(&mut condition.delay, delay) != delay);
     }
 
     fn relay_to(&self, stand_in: Option<Arc<StandIn>>) {
@@ -154,8 +152,7 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
             return;
         }
         self.member.set_stand_in(stand_in.as_ref().map(|peer| (peer.id, Arc::downgrade(peer) as _)));
-        *self.stand_in.write() = stand_in;
-        self.mirror_at(None);
+        self.condition.send_modify(|condition| condition.stand_in = stand_in.map(|peer| peer as _));
         self.metrics.active.set(id.is_some().into());
         match id {
             Some(id) => tracing::warn!(

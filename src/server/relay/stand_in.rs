@@ -20,7 +20,7 @@ use crate::{
     membership::urls::Url,
     runtime::MemoryBudget,
     server::{
-        api::{self, Answering, Connection, Probe, Probed, client::token},
+        api::{self, Answering, Connection, Probe, Probed, StandIn as _, client::token},
         net::{Tls, http2::client::Client},
         transport::headers::RELAY_KEY,
     },
@@ -81,6 +81,7 @@ pub(super) struct StandIn {
     key: HeaderValue,
     options: Options,
     probes: Lane,
+    urgent: Lane,
     /// Each with the client's connection that it was last given to.
     lanes: Mutex<Vec<(usize, Lane)>>,
 }
@@ -89,15 +90,19 @@ impl StandIn {
     /// None if the URL is not valid.
     pub fn new(id: NodeId, (url, key): (String, HeaderValue), options: Options) -> Option<Self> {
         let lanes = Mutex::new(std::iter::repeat_with(Default::default).take(options.lanes_max).collect());
-        Some(Self { id, url: Url::parse(&url).ok()?, key, options, probes: Lane::default(), lanes })
+        Some(Self {
+            id,
+            url: Url::parse(&url).ok()?,
+            key,
+            options,
+            probes: Lane::default(),
+            urgent: Lane::default(),
+            lanes,
+        })
     }
 
     pub fn has_address_of(&self, other: &Self) -> bool {
         (&self.url, &self.key) == (&other.url, &other.key)
-    }
-
-    pub fn has_tls(&self) -> bool {
-        self.url.scheme().is_tls()
     }
 
     /// The lane that a client's connection has, or else the one with the fewest calls.
@@ -147,12 +152,10 @@ impl StandIn {
             frames.map_or_else(Body::empty, |frames| Body::new(StreamBody::new(frames.map(ended)))),
         ))
     }
-}
 
-impl api::StandIn for StandIn {
-    fn forward(self: Arc<Self>, connection: &Connection, request: Request<Body>) -> Answering {
+    fn forward_on(self: Arc<Self>, lane: Lane, request: Request<Body>) -> Answering {
         self.options.relayed.inc();
-        let (lane, (head, body)) = (self.lane(connection.id()), request.into_parts());
+        let (head, body) = request.into_parts();
         let headers = headers::of_call(&head, token(&head.headers).and_then(&*self.options.tokens));
         Box::pin(async move {
             Ok(match self.send(lane, Method::POST, head.uri.path(), headers, body).await {
@@ -163,6 +166,22 @@ impl api::StandIn for StandIn {
                 }
             })
         })
+    }
+}
+
+impl api::StandIn for StandIn {
+    fn forward(self: Arc<Self>, connection: &Connection, request: Request<Body>) -> Answering {
+        let lane = self.lane(connection.id());
+        self.forward_on(lane, request)
+    }
+
+    fn forward_urgently(self: Arc<Self>, request: Request<Body>) -> Answering {
+        let lane = self.urgent.clone();
+        self.forward_on(lane, request)
+    }
+
+    fn has_tls(&self) -> bool {
+        self.url.scheme().is_tls()
     }
 }
 

@@ -191,9 +191,14 @@ impl Merge {
 
     /// Asks the member's own stream for its progress, unless that is done.
     pub fn ask_local(&mut self) {
-        if self.progress != Progress::Passed && !std::mem::replace(&mut self.has_asked, true) {
+        if self.begins_to_ask() {
             let _ = self.ask.send(());
         }
+    }
+
+    /// [`Self::ask_local`] for a caller that sends the request itself, if this returns true.
+    pub fn begins_to_ask(&mut self) -> bool {
+        self.progress != Progress::Passed && !std::mem::replace(&mut self.has_asked, true)
     }
 
     /// Notes a request of the client. Returns whether the member's own stream gets it.

@@ -14,7 +14,7 @@ mod tests;
 
 use std::{convert::Infallible, pin::pin, sync::Arc, time::Duration};
 
-use async_stream::try_stream;
+use async_stream::{stream, try_stream};
 use futures_util::{
     FutureExt as _,
     stream::{self, BoxStream, Stream, StreamExt as _},
@@ -26,22 +26,20 @@ use tokio::{
     sync::mpsc,
     time::{Instant, sleep},
 };
-use tonic::{Code, Request, Status, Streaming, body::Body, codec::Codec as _, codegen::http};
+use tonic::{Code, Request, Status, body::Body, codegen::http};
 
 use self::merge::{Merge, progress_request};
 use super::{
     Api, Charge, CommonName, MemberApi, WatchClient,
     admit::Covered,
-    detour::{Mirrors, Relay, StandIn},
+    detour::{Conditions, Delay, StandIn, messages},
     meter::framed,
 };
 use crate::{
+    error::Refusal,
     sync::{Mutex, lock},
     watch::RESPONSE_BYTES_MAX,
-    wire::{
-        codec::Codec,
-        etcdserverpb::{self as pb, watch_request::RequestUnion},
-    },
+    wire::etcdserverpb::{self as pb, watch_request::RequestUnion},
 };
 
 /// The wait for the member's own progress: the twin of a quiet watch must not start at a revision that is compacted.
@@ -59,7 +57,7 @@ type Charged = Result<(pb::WatchResponse, Option<Box<Charge>>), Status>;
 pub(super) struct Mirror<M> {
     api: Arc<Api<M>>,
     client: Arc<WatchClient>,
-    stand_ins: Mirrors,
+    conditions: Conditions,
     merge: Arc<Mutex<Merge>>,
 }
 
@@ -77,22 +75,22 @@ impl<M: MemberApi> Mirror<M> {
         client: &Arc<WatchClient>,
         request: &mut Request<Requests>,
     ) -> Option<Self> {
-        let relay: Arc<dyn Relay> = request.extensions_mut().remove()?;
+        let conditions: Conditions = request.extensions_mut().remove()?;
         let (ask, mut asked) = mpsc::unbounded_channel();
         let merge = Arc::new(Mutex::new(Merge::new(ask, api.member.limits().message_bytes_max())));
         let for_cut = merge.clone();
         request.extensions_mut().insert(Covered(Arc::new(move || lock(&for_cut).is_covered())));
         let requests = std::mem::replace(request.get_mut(), stream::empty().boxed());
-        let (stand_ins, passed) = (relay.mirrors(), passed(requests, relay, merge.clone()));
+        let passed = passed(requests, api.member.clone(), conditions.clone(), merge.clone());
         let own = stream::poll_fn(move |context| asked.poll_recv(context)).map(|()| Ok(progress_request()));
         *request.get_mut() = stream::select(passed, own).boxed();
-        Some(Self { api: api.clone(), client: client.clone(), stand_ins, merge })
+        Some(Self { api: api.clone(), client: client.clone(), conditions, merge })
     }
 
     /// The responses for the client, given those of the member's own stream.
     pub fn responses(self, mut local: BoxStream<'static, Charged>) -> BoxStream<'static, Charged> {
         Box::pin(try_stream! {
-            let (mut changes, mut tick) = (pin!(changes(self.stand_ins.clone())), pin!(sleep(Duration::ZERO)));
+            let (mut changes, mut tick) = (pin!(changes(self.conditions.clone())), pin!(sleep(Duration::ZERO)));
             let (mut stand_in, mut mirror) = (None, stream::empty().boxed());
             loop {
                 let (takes_mirrored, owes_progress) = lock(&self.merge).wants();
@@ -165,16 +163,10 @@ impl<M: MemberApi> Mirror<M> {
             request.extensions_mut().insert(CommonName(user.as_str().into()));
         }
         let bytes_max = RESPONSE_BYTES_MAX + 2 * self.api.member.limits().message_bytes_max();
-        let responses = stand_in.clone().forward(&self.api.connection, request).map(move |Ok(response)| {
-            let decoder = Codec::<(), _>::default().decoder();
-            Streaming::new_response(
-                decoder,
-                response.into_body(),
-                http::StatusCode::OK,
-                None,
-                Some(bytes_max),
-            )
-        });
+        let responses = stand_in
+            .clone()
+            .forward(&self.api.connection, request)
+            .map(move |Ok(response)| messages(response, bytes_max));
         Some(responses.flatten_stream().boxed())
     }
 
@@ -187,21 +179,28 @@ impl<M: MemberApi> Mirror<M> {
 /// The client's requests that the member's own stream gets.
 fn passed(
     requests: Requests,
-    relay: Arc<dyn Relay>,
+    member: impl MemberApi,
+    conditions: Conditions,
     merge: Arc<Mutex<Merge>>,
 ) -> impl Stream<Item = Result<pb::WatchRequest, Status>> {
     try_stream! {
         for await request in requests {
             let request = request?;
+            let condition = conditions.borrow().clone();
             if let Some(RequestUnion::CreateRequest(create)) = &request.request_union
-                && let Some(stand_in) = relay.stand_in("etcdserverpb.Watch")
+                && let Some(stand_in) = condition.stand_in
             {
                 // This request must go first: there is no progress while a watch starts in the member's future.
-                lock(&merge).ask_local();
-                tokio::task::yield_now().await;
-                if create.start_revision == 0 && let Some(probed) = stand_in.probe(None).await {
-                    lock(&merge).set_now(probed.revision.0);
+                if lock(&merge).begins_to_ask() {
+                    yield progress_request();
                 }
+                let checks_users = condition.delay >= Delay::Stuck && member.auth_revision().is_some();
+                let probed = if create.start_revision == 0 || checks_users { stand_in.probe(None).await } else { None };
+                // Outdated users must not decide. The client opens a new stream, which is relayed.
+                if checks_users && probed.as_ref().is_none_or(|probed| probed.auth_revision != member.auth_revision()) {
+                    Err(Refusal::Timeout)?;
+                }
+                probed.inspect(|probed| lock(&merge).set_now(probed.revision.0));
             }
             if lock(&merge).request(&request) {
                 yield request;
@@ -210,11 +209,15 @@ fn passed(
     }
 }
 
-fn changes(stand_ins: Mirrors) -> impl Stream<Item = Option<Arc<dyn StandIn>>> {
-    let next = |mut stand_ins: Mirrors| async move {
-        stand_ins.changed().await.ok()?;
-        let stand_in = stand_ins.borrow_and_update().clone();
-        Some((stand_in, stand_ins))
-    };
-    stream::unfold(stand_ins, next).fuse()
+/// Each change of the stand-in for mirrors.
+fn changes(mut conditions: Conditions) -> impl Stream<Item = Option<Arc<dyn StandIn>>> {
+    stream! {
+        let mut had_stand_in = false;
+        while conditions.changed().await.is_ok() {
+            let stand_in = conditions.borrow_and_update().stand_in_from(Delay::Stalled);
+            if std::mem::replace(&mut had_stand_in, stand_in.is_some()) || had_stand_in {
+                yield stand_in;
+            }
+        }
+    }
 }

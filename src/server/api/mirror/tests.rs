@@ -243,3 +243,20 @@ proptest! {
         prop_assert!(world.client.watches.values().all(|(_, due)| due.is_empty()) && !world.client.waits);
     }
 }
+
+#[test]
+fn a_mirror_without_progress_is_behind_unless_a_watch_starts_in_its_future() {
+    for (start, is_behind) in [(0, true), (LAST, false)] {
+        let mut world = World::new();
+        for step in
+            [Step::Create(0, start, false), Step::Local(0), Step::Open(5), Step::Tick, Step::Mirror(0)]
+        {
+            world.step(step);
+        }
+        for _ in 0..3 {
+            assert!(!world.merge.is_mirror_behind());
+            world.step(Step::Tick);
+        }
+        assert_eq!(world.merge.is_mirror_behind(), is_behind);
+    }
+}

@@ -119,3 +119,46 @@ async fn silence(mut pings: PingPong, timeout: Duration, has_advanced: Arc<Atomi
         tokio::time::sleep(timeout / 4).await;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::StreamExt as _;
+    use http_body_util::Empty;
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::TcpListener,
+    };
+
+    use super::*;
+
+    #[tokio::test]
+    async fn without_pongs_a_connection_lasts_as_long_as_a_response_advances() {
+        const SETTINGS_AND_OK: &[u8] = b"\0\0\0\x04\0\0\0\0\0\0\0\x01\x01\x04\0\0\0\x01\x88";
+        const DATA: &[u8] = b"\0\0\x01\0\0\0\0\0\x01x";
+        const END_OF_REQUEST: &[u8] = b"\0\0\0\0\x01\0\0\0\x01";
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let server = async {
+            let (mut socket, mut received) = (listener.accept().await.unwrap().0, Vec::new());
+            while !received.ends_with(END_OF_REQUEST) {
+                received.push(socket.read_u8().await.unwrap());
+            }
+            socket.write_all(SETTINGS_AND_OK).await.unwrap();
+            for _ in 0..100 {
+                socket.write_all(DATA).await.unwrap();
+                tokio::time::sleep(Duration::from_millis(25)).await;
+            }
+            socket
+        };
+        let client = async {
+            let tls = Arc::new(Tls::new(Default::default(), Default::default()));
+            let client = Client::open(&tls, &Url::parse(&url).unwrap(), 1 << 20, Duration::from_secs(1))
+                .await
+                .unwrap();
+            let response = client.send(Request::get(&url).body(Empty::new()).unwrap()).await.unwrap();
+            response.into_body().unwrap().map(|frame| frame.is_ok()).collect::<Vec<_>>().await
+        };
+        let (_open, frames) = tokio::join!(server, client);
+        assert_eq!(frames, [vec![true; 100], vec![false]].concat());
+    }
+}
