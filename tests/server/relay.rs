@@ -376,13 +376,15 @@ async fn writes_that_wait_for_the_window_of_a_stuck_member_succeed_once() {
     let kv = KvClient::new(linked.cluster[SICK].channel());
     let put = async |_| {
         let put = pb::PutRequest { key: "k".into(), value: vec![7; 300_000].into(), ..Default::default() };
-        kv.clone().put(put).await.expect("a put").get_ref().header.expect("a header").revision
+        Some(kv.clone().put(put).await.ok()?.get_ref().header?.revision)
     };
-    put(0).await;
-    linked.cut.send_replace([Some(linked.cluster[SICK].pid()), None, None]);
-    let mut revisions = futures_util::future::join_all((0..20).map(put)).await;
+    assert_eq!(put(0).await, Some(2));
+    linked.cut();
+    let mut revisions: Vec<_> =
+        futures_util::future::join_all((0..30).map(put)).await.into_iter().flatten().collect();
     revisions.sort_unstable();
-    assert_eq!(revisions, Vec::from_iter(3..23));
+    // Until the member is stuck, one a second is proposed, and lost on the link.
+    assert!(revisions.starts_with(&Vec::from_iter(3..18)), "{revisions:?}");
 }
 
 #[tokio::test]
