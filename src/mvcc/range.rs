@@ -348,7 +348,12 @@ impl Run {
             let bytes = store.load(at, view)?;
             Ok(bytes.slice_ref(decode(&bytes, at)?.value))
         };
+        if self.request.sort_target != SortTarget::Value {
+            sorter.prune();
+        }
         if self.next.is_some() {
+            // The head of a lock's queue is read without a reservation, and thousands of such reads may wait for their next step.
+            self.rows.shrink_to_fit();
             return Ok(false);
         } else if self.request.sort_target != SortTarget::Value {
             sorter.sort_by_numbers();

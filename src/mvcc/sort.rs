@@ -33,20 +33,31 @@ pub(super) struct Sorter {
     groups: Option<Vec<Range<usize>>>,
     /// How many items of the last group have their rank.
     ranked: usize,
+    pushed: u32,
     taken: usize,
 }
 
 impl Sorter {
     pub fn new(descends: bool, wanted: usize) -> Self {
         let mask = if descends { u64::MAX } else { 0 };
-        Self { items: Vec::new(), mask, wanted, groups: None, ranked: 0, taken: 0 }
+        Self { items: Vec::new(), mask, wanted, groups: None, ranked: 0, pushed: 0, taken: 0 }
     }
 
     /// Adds the next key, with the number to sort by. Without a number, that is its position.
     pub fn push(&mut self, number: Option<i64>, at: SubRevision, size: Size) {
-        let position = self.items.len() as u32;
+        let position = self.pushed;
+        self.pushed += 1;
         let rank = number.map_or(position.into(), |number| number.abs_diff(i64::MIN)) ^ self.mask;
         self.items.push(Item { rank, position, at, size });
+    }
+
+    /// Drops the items that a sort by numbers would not return, once they are the majority.
+    pub fn prune(&mut self) {
+        if self.items.len() / 2 > self.wanted {
+            self.items.select_nth_unstable_by_key(self.wanted, |item| (item.rank, item.position));
+            self.items.truncate(self.wanted);
+            self.items.shrink_to_fit();
+        }
     }
 
     pub fn sort_by_numbers(&mut self) {
@@ -128,6 +139,19 @@ mod tests {
     use crate::types::Revision;
 
     proptest! {
+        #[test]
+        fn a_sort_with_a_limit_keeps_few_items(numbers in vec(0..9_i64, 0..200), wanted in 1..20_usize) {
+            let mut sorter = Sorter::new(false, wanted);
+            for (number, sub) in numbers.iter().zip(0..) {
+                sorter.push(Some(*number), SubRevision { main: Revision(*number), sub }, Size::default());
+                sorter.prune();
+                prop_assert!(sorter.items.len() <= 2 * wanted + 1);
+            }
+            sorter.sort_by_numbers();
+            let expected = std::collections::BTreeSet::from_iter(numbers.into_iter().zip(0..)).into_iter().take(wanted);
+            prop_assert!(sorter.take(usize::MAX).iter().map(|item| (item.at.main.0, item.at.sub)).eq(expected));
+        }
+
         #[test]
         fn values_are_sorted_as_a_stable_sort_does(values in vec(vec(0..2_u8, 0..12), 0..200), descends: bool, wanted in 1..250_usize, rows in 1..9_usize) {
             let mut sorter = Sorter::new(descends, wanted);

@@ -5,6 +5,7 @@
 
 use super::{
     Error, Leases,
+    index::{Seen, past_end},
     range::Run,
     request::{
         Compare, CompareResult, CompareTarget, Op, OpResponse, PutRequest, RangeRequest, TxnRequest,
@@ -116,6 +117,9 @@ impl<T: Tables> Store<T> {
                 KvRef { created, modified: at.main, version, lease, ..KvRef::default() },
             ));
         }
+        if !by_value && let Some(holds) = self.holds_by_index(compare, view.now) {
+            return Ok(holds);
+        }
         let mut request = RangeRequest::of(compare.range.clone());
         request.keys_only = !by_value;
         let mut run = Run::new(&request, view)?;
@@ -130,6 +134,28 @@ impl<T: Tables> Store<T> {
             }
         }
         Ok(if empty { holds_for_none(compare) } else { true })
+    }
+
+    /// [`Self::holds`] for a range whose values don't matter. None if a key has changed after `now`, which the writer never finds.
+    fn holds_by_index(&self, compare: &Compare, now: Revision) -> Option<bool> {
+        let (mut next, mut is_empty) = (Some(compare.range.start.to_vec()), true);
+        while let Some(start) = next {
+            let index = self.index();
+            let mut entries = index.from(&start).take_while(|entry| !past_end(&compare.range, entry.key()));
+            for seen in
+                entries.by_ref().take(self.options.chunk_keys_max.max(1)).filter_map(|entry| entry.seen(now))
+            {
+                let Seen::Head(head) = seen else { return None };
+                let (created, modified, version, lease) =
+                    (head.created(), head.at().main, head.version(), head.lease());
+                if !holds_for(compare, KvRef { created, modified, version, lease, ..KvRef::default() }) {
+                    return Some(false);
+                }
+                is_empty = false;
+            }
+            next = entries.next().map(|entry| entry.key().to_vec());
+        }
+        Some(!is_empty || holds_for_none(compare))
     }
 
     /// Checks that the puts of the branches taken can be done in the state before the transaction.
