@@ -160,6 +160,7 @@ async fn reads_watches_leases_and_locks_go_on_and_health_tells_the_truth() {
     let json =
         http::request(sick.url(), "POST /v3/kv/range", br#"{"key":"bGF0ZQ=="}"#).await.expect("a response");
     assert!(json.contains(r#""value":"MQ==""#), "{json}");
+    sick.ctl().line("quota set q/ --keys 1").succeed().await;
     assert!(http::get(sick.url(), "/readyz").await.contains("relays requests to member"));
     assert_eq!(
         (health(sick).await, health(leader).await),
@@ -368,6 +369,35 @@ async fn open_streams_are_judged_by_the_current_users() {
         tonic::Code::Unavailable
     );
     sick.ctl().line("--user=bob:secret endpoint status").succeed().await;
+}
+
+#[tokio::test]
+async fn no_stream_is_ended_for_a_login_that_could_not_be_relayed() {
+    let linked = Linked::start("http", |member| {
+        let urls = format!("--listen-client-urls={},https://{}", member.client_url, free_address());
+        member.flag(urls).flag("--auto-tls")
+    })
+    .await;
+    let (leader, sick) = (&linked.cluster[LEADER], &linked.cluster[SICK]);
+    for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        sick.ctl().line(line).succeed().await;
+    }
+    let (watch, asked) = requests();
+    let asked = with(&login(sick, "root").await, asked);
+    let mut responses = WatchClient::new(sick.channel()).watch(asked).await.expect("a stream").into_inner();
+    let mut next =
+        async || within("a response", responses.message()).await.expect("no error").expect("no end");
+    watch(watch_of("a"));
+    assert!(next().await.created);
+
+    linked.cut();
+    leader.ctl().line("--user=root:secret role add any").succeed().await;
+    until("it is stuck", async || health(sick).await == ServingStatus::NotServing).await;
+    watch(watch_of("b"));
+    leader.ctl().line("--user=root:secret put a 1").succeed().await;
+    assert_eq!(next().await.events.len(), 1);
+    linked.cut.send_replace(Cut::default());
+    assert!(next().await.created);
 }
 
 #[tokio::test]

@@ -42,8 +42,6 @@ pub(crate) trait StandIn: Probe {
 
     /// [`Self::forward`] for a small call whose response is read at once. No client's unread streams hold it up.
     fn forward_urgently(self: Arc<Self>, request: http::Request<Body>) -> Answering;
-
-    fn has_tls(&self) -> bool;
 }
 
 /// How late a member's current check is.
@@ -62,6 +60,8 @@ pub(crate) struct Condition {
     /// Set while the member is sick.
     pub stand_in: Option<Arc<dyn StandIn>>,
     pub delay: Delay,
+    /// Whether passwords may go to the stand-in. Otherwise a client that loses its token gets no new one from a stuck member.
+    pub relays_logins: bool,
 }
 
 impl Condition {
@@ -87,6 +87,7 @@ pub(super) fn is_about_cluster(service: &str) -> bool {
             | "etcdserverpb.Lease"
             | "etcdserverpb.Cluster"
             | "etcdserverpb.Auth"
+            | "kontikipb.Quotas"
             | "v3lockpb.Lock"
             | "v3electionpb.Election"
     )

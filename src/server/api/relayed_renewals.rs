@@ -74,7 +74,7 @@ impl Renewals {
         }
     }
 
-    /// None unless all leases are renewed, or the stand-in refuses the client.
+    /// None unless all leases are renewed, or the stand-in refuses a client that can log in again.
     async fn at(&self, stand_in: Arc<dyn StandIn>, ids: &[LeaseId]) -> Option<Renewed> {
         let body: Bytes = ids
             .iter()
@@ -86,10 +86,13 @@ impl Renewals {
         let renewed: Renewed = messages(response, UNCOUNTED_BYTES_MAX).collect().await;
         let is_final = match renewed.last()? {
             Ok(_) => renewed.len() == ids.len(),
-            Err(status) => matches!(
-                status.code(),
-                Code::Unauthenticated | Code::PermissionDenied | Code::InvalidArgument
-            ),
+            Err(status) => {
+                self.conditions.borrow().relays_logins
+                    && matches!(
+                        status.code(),
+                        Code::Unauthenticated | Code::PermissionDenied | Code::InvalidArgument
+                    )
+            }
         };
         is_final.then_some(renewed)
     }

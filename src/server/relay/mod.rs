@@ -122,9 +122,8 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
 
 impl<R: Runtime<PeerNet = HttpPeers>> api::Relay for Relay<R> {
     fn stand_in(&self, service: &str) -> Option<Arc<dyn api::StandIn>> {
-        let stand_in = self.condition.borrow().stand_in.clone()?;
-        let needs_tls = self.protects_passwords && service == "etcdserverpb.Auth";
-        (stand_in.has_tls() || !needs_tls).then_some(stand_in)
+        let condition = self.condition.borrow();
+        condition.stand_in.clone().filter(|_| condition.relays_logins || service != "etcdserverpb.Auth")
     }
 
     fn conditions(&self) -> Conditions {

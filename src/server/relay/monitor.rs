@@ -152,7 +152,11 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
             return;
         }
         self.member.set_stand_in(stand_in.as_ref().map(|peer| (peer.id, Arc::downgrade(peer) as _)));
-        self.condition.send_modify(|condition| condition.stand_in = stand_in.map(|peer| peer as _));
+        self.condition.send_modify(|condition| {
+            condition.relays_logins =
+                !self.protects_passwords || stand_in.as_ref().is_some_and(|peer| peer.has_tls());
+            condition.stand_in = stand_in.map(|peer| peer as _);
+        });
         self.metrics.active.set(id.is_some().into());
         match id {
             Some(id) => tracing::warn!(

@@ -20,7 +20,7 @@ use crate::{
     membership::urls::Url,
     runtime::MemoryBudget,
     server::{
-        api::{self, Answering, Connection, Probe, Probed, StandIn as _, client::token},
+        api::{self, Answering, Connection, Probe, Probed, client::token},
         net::{Tls, http2::client::Client},
         transport::headers::RELAY_KEY,
     },
@@ -105,6 +105,10 @@ impl StandIn {
         (&self.url, &self.key) == (&other.url, &other.key)
     }
 
+    pub fn has_tls(&self) -> bool {
+        self.url.scheme().is_tls()
+    }
+
     /// The lane that a client's connection has, or else the one with the fewest calls.
     fn lane(&self, connection: usize) -> Lane {
         let mut lanes = lock(&self.lanes);
@@ -178,10 +182,6 @@ impl api::StandIn for StandIn {
     fn forward_urgently(self: Arc<Self>, request: Request<Body>) -> Answering {
         let lane = self.urgent.clone();
         self.forward_on(lane, request)
-    }
-
-    fn has_tls(&self) -> bool {
-        self.url.scheme().is_tls()
     }
 }
 

@@ -180,7 +180,7 @@ impl<M: MemberApi> Mirror<M> {
 fn passed(
     requests: Requests,
     member: impl MemberApi,
-    conditions: Conditions,
+    mut conditions: Conditions,
     merge: Arc<Mutex<Merge>>,
 ) -> impl Stream<Item = Result<pb::WatchRequest, Status>> {
     try_stream! {
@@ -196,9 +196,13 @@ fn passed(
                 }
                 let checks_users = condition.delay >= Delay::Stuck && member.auth_revision().is_some();
                 let probed = if create.start_revision == 0 || checks_users { stand_in.probe(None).await } else { None };
-                // Outdated users must not decide. The client opens a new stream, which is relayed.
+                // Outdated users must not decide. A client that can log in opens a new stream, which is relayed.
                 if checks_users && probed.as_ref().is_none_or(|probed| probed.auth_revision != member.auth_revision()) {
-                    Err(Refusal::Timeout)?;
+                    if condition.relays_logins {
+                        Err(Refusal::Timeout)?;
+                    }
+                    let recovered = conditions.wait_for(|condition| condition.delay < Delay::Stuck).await.map(drop);
+                    recovered.map_err(|_| Refusal::Stopped)?;
                 }
                 probed.inspect(|probed| lock(&merge).set_now(probed.revision.0));
             }
