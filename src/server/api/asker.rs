@@ -34,12 +34,15 @@ pub(crate) enum Resource {
     Writes,
     /// Parts of a quota that writes in flight may add.
     Quotas,
+    /// The memory of lease renewals on their way to the leader.
+    Renewals,
 }
 
 impl Resource {
     /// How much one request may take from the allowance. Many connections' writes must not fill the log.
     pub(super) fn allowed_at_once(self) -> usize {
         match self {
+            Self::Renewals => ALLOWANCE_BYTES,
             Self::Quotas => 0,
             Self::Writes => ALLOWANCE_BYTES / 8,
             Self::Uploads | Self::Plans | Self::Buffers => ALLOWANCE_BYTES,
@@ -64,7 +67,7 @@ struct State {
     /// Where the client is; None on a unix socket.
     remote: Option<SocketAddr>,
     places: Arc<Semaphore>,
-    holdings: [Holding; 5],
+    holdings: [Holding; 6],
     transferred: Arc<AtomicU64>,
     /// Closed when the connection is to be closed.
     evicted: Semaphore,

@@ -17,7 +17,7 @@ use std::{
 use tonic::{Request, Status, codegen::http};
 
 use super::{
-    Charge, Header, MemberApi, Stage, Stuck, TokenUser, WatchStream, WriteError, admit,
+    Charge, Connection, Header, MemberApi, Stage, Stuck, TokenUser, WatchStream, WriteError, admit,
     observe::{notes, stages},
 };
 use crate::{
@@ -48,6 +48,8 @@ pub(crate) struct Credentials {
     /// From the member that has relayed the request, or from the stand-in.
     token_user: Option<TokenUser>,
     name: Option<CommonName>,
+    /// The connection that they came over, if the request names it.
+    connection: Option<Connection>,
 }
 
 impl Credentials {
@@ -62,6 +64,7 @@ impl Credentials {
             token_user: token.as_ref().and_then(|_| extensions.get().cloned()),
             token,
             name: name.cloned(),
+            connection: extensions.get().cloned(),
         }
     }
 
@@ -116,6 +119,11 @@ impl<'m, M: MemberApi> Client<'m, M> {
         self.credentials.clone()
     }
 
+    /// [`Charge::of_little`], for work that takes turns with the rest of its connection's.
+    pub fn charge_of_little(&self) -> Charge {
+        Charge::new(None, self.credentials.connection.clone().unwrap_or_default())
+    }
+
     /// The token that the client has sent, if any.
     pub fn token(&self) -> Option<&str> {
         self.credentials.token.as_deref()
@@ -167,7 +175,7 @@ impl<'m, M: MemberApi> Client<'m, M> {
 
     /// Proposes a command, and waits until it is applied. Permissions are checked then.
     pub async fn propose(&self, command: Command) -> Result<(Reply, Header), Refusal> {
-        self.charged_propose(command, &mut Charge::of_little()).await.map_err(|error| {
+        self.charged_propose(command, &mut self.charge_of_little()).await.map_err(|error| {
             if let WriteError::OverQuota(text) = &error {
                 self.over_quota.get_or_init(|| text.clone());
             }

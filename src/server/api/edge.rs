@@ -252,15 +252,17 @@ impl<M: MemberApi> Grpc<M> {
         &self,
         route: Option<direct::Route<M, B>>,
         service: &str,
-        request: http::Request<Metered<B>>,
+        mut request: http::Request<Metered<B>>,
     ) -> Answering {
         let api = Arc::clone(&self.api);
+        // The handlers of keys have it in their charges, and are spared the allocation.
+        if service != "etcdserverpb.KV" {
+            request.extensions_mut().insert(api.connection.clone());
+        }
         match route {
             Some(route) => route(api, request),
             _ if let Some(own) = self.own.as_ref().filter(|_| service.starts_with(OWN)) => {
-                let mut request = request.map(Body::new);
-                request.extensions_mut().insert(api.connection.clone());
-                Arc::clone(own).serve(service, request).unwrap_or_else(|| unknown(service))
+                Arc::clone(own).serve(service, request.map(Body::new)).unwrap_or_else(|| unknown(service))
             }
             _ if service == "grpc.health.v1.Health" => {
                 by_health(Serving { member: api.member.clone(), relay: self.relay.clone() }, request)

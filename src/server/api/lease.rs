@@ -124,7 +124,7 @@ impl<M: MemberApi> Api<M> {
         let credentials = Client::admit(&self.member, &request, OnLearner::Refuse)?.credentials();
         let cut = cut(&self.member, &request);
         let relay = request.extensions().get().cloned();
-        let answers = keep_alives(self.member.clone(), credentials, relay, request.into_inner(), cut);
+        let answers = keep_alives(self.clone(), credentials, relay, request.into_inner(), cut);
         Ok(Response::new(answers.boxed()))
     }
 }
@@ -140,7 +140,7 @@ pub(super) trait RenewalRelay: Send + Sync {
 
 /// Answers each request in order. Requests that have arrived meanwhile are renewed together, with one wait for all.
 fn keep_alives<M, R>(
-    member: M,
+    Api { member, budget, connection, .. }: Api<M>,
     credentials: Credentials,
     relay: Option<Arc<dyn RenewalRelay>>,
     mut requests: R,
@@ -161,7 +161,6 @@ where
                 request = requests.next() => request,
             };
             let mut next = first;
-            ids.clear();
             // When the requests end or fail, the stream ends too, after the earlier ones are answered.
             let end = loop {
                 match next {
@@ -177,17 +176,22 @@ where
                     None => break None,
                 }
             };
-            if !ids.is_empty() {
-                let mut renewing = renew(&client, &ids).boxed();
-                if let Some(relay) = &relay {
-                    renewing = relay.renew(&ids, renewing);
-                }
+            while !ids.is_empty() {
+                let renewing = async {
+                    let (count, _permit) = budget.for_renewals(&connection, ids.len()).await;
+                    let here = renew(&client, &ids[..count]).boxed();
+                    match &relay {
+                        Some(relay) => relay.renew(&ids[..count], here).await,
+                        None => here.await,
+                    }
+                };
                 // A renewal may wait for a leader longer than the client wants to: it may ask another member then.
                 let renewed = tokio::select! {
                     biased;
                     refusal = &mut cut => vec![Err(refusal.into())],
                     renewed = renewing => renewed,
                 };
+                ids.drain(..renewed.len().min(ids.len()));
                 for response in renewed {
                     let Ok(pb::LeaseKeepAliveResponse { id, ttl, .. }) = response else {
                         yield response;

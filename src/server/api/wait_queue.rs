@@ -43,7 +43,7 @@ use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::{
-    Charge, Header, MemberApi, WatchStream,
+    Header, MemberApi, WatchStream,
     client::{Client, Credentials},
     error::without_code,
     quota,
@@ -125,7 +125,7 @@ async fn read_one<M: MemberApi>(
     request: &RangeRequest,
 ) -> Result<(Option<KeyValue>, Header), Refusal> {
     client.member.read_barrier().await?;
-    let mut charge = Charge::of_little();
+    let mut charge = client.charge_of_little();
     let read = client.member.range(request, &mut charge);
     let found = client.read(|| Need::of_range(request), read).await?;
     let header = Header { revision: found.revision, ..client.member.header() };

@@ -424,6 +424,11 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
 
     async fn permits(&self, who: &Who, needs: &[Need]) -> Result<(), Refusal> {
         if needs.iter().any(Need::asks_leases) {
+            let _turn = if needs.contains(&Need::ReadAllLeased) {
+                Some(self.shared.readers.leases.lock().await)
+            } else {
+                None
+            };
             let (who, needs) = (who.clone(), needs.to_vec());
             return self.look(move |machine| machine.auth().permits(&who, &needs, machine.leases())).await?;
         }

@@ -16,7 +16,7 @@ use crate::{
         self, Attempt, Charge, Connection, Header, MemberApi as _, Permit, Stage, Stuck, Timer, WriteError,
         observe::notes,
     },
-    state::{Command, Reply},
+    state::{self, Command, Reply},
     sync::lock,
     types::{KeyRange, RangeEnd},
     wire,
@@ -59,13 +59,22 @@ fn may_read(command: &Command) -> bool {
     }
 }
 
+fn bytes_of_range(range: &KeyRange) -> usize {
+    range.start.len() + if let RangeEnd::Before(end) = &range.end { end.len() } else { 0 }
+}
+
+fn bytes_of_compares(txn: &TxnRequest) -> usize {
+    let value = |target: &_| if let CompareTarget::Value(value) = target { value.len() } else { 0 };
+    txn.compare.iter().map(|compare| bytes_of_range(&compare.range) + value(&compare.target)).sum()
+}
+
 /// What operations cost that do not run: about their bytes in the log.
 fn bytes_of(ops: &[Op]) -> usize {
     let bytes = |op: &Op| match op {
         Op::Put(put) => put.key.len() + put.value.len(),
-        Op::Delete(delete) => delete.range.start.len(),
-        Op::Range(range) => range.range.start.len(),
-        Op::Txn(nested) => bytes_of(&nested.success) + bytes_of(&nested.failure),
+        Op::Delete(delete) => bytes_of_range(&delete.range),
+        Op::Range(range) => bytes_of_range(&range.range),
+        Op::Txn(nested) => bytes_of_compares(nested) + bytes_of(&nested.success) + bytes_of(&nested.failure),
         Op::Missing => 0,
     };
     ops.iter().map(bytes).sum()
@@ -214,7 +223,13 @@ impl<R: Runtime> Handle<R> {
         self.shared.runtime.spawn(async move {
             let (Admitted { cost, place, quotas }, clock) = (admitted, handle.shared.runtime.clock());
             let (proposed, mut submitted) = (clock.now(), pin!(handle.submit(id, payload)));
-            let prompt = tokio::select! { biased; answer = &mut submitted => Some(answer), () = clock.sleep(PLACE_MAX) => None };
+            let overdue = async {
+                clock.sleep(PLACE_MAX).await;
+                // The apply worker may be busy with this very write.
+                handle.look(|_| ()).await
+            };
+            let prompt =
+                tokio::select! { biased; answer = &mut submitted => Some(answer), _ = overdue => None };
             let place = Some(place).filter(|_| prompt.is_some());
             let answer = if let Some(answer) = prompt { answer } else { submitted.await };
             if answer.is_ok() && is_pooled {
@@ -249,6 +264,14 @@ impl<R: Runtime> Handle<R> {
                 Command::Put(put) => self.cost_of_put(put),
                 Command::Delete(delete) => self.cost_of_visit(&delete.range),
                 Command::Txn(txn) => self.cost_of_txn(txn),
+                // Names and ranges may be as long as the request.
+                Command::Auth(_) => wire::command::encode(&state::Request {
+                    id: 0,
+                    user: String::new(),
+                    auth_revision: 0,
+                    command: command.clone(),
+                })
+                .len(),
                 _ => 0,
             }
     }
@@ -263,7 +286,7 @@ impl<R: Runtime> Handle<R> {
             Op::Put(put) => OPERATION_COST + self.cost_of_put(put),
             Op::Delete(delete) => OPERATION_COST + self.cost_of_visit(&delete.range),
             Op::Txn(nested) => self.cost_of_txn(nested),
-            Op::Range(range) => range.range.start.len(),
+            Op::Range(range) => bytes_of_range(&range.range),
             Op::Missing => 0,
         };
         let [success, failure] = [&txn.success, &txn.failure].map(|ops| ops.iter().map(cost).sum::<usize>());
@@ -305,6 +328,6 @@ impl<R: Runtime> Handle<R> {
     fn cost_of_visit(&self, range: &KeyRange) -> usize {
         let keys =
             if range.end == RangeEnd::Single { 1 } else { self.shared.state().store().count_now(range) };
-        range.start.len() + keys * KEY_COST
+        bytes_of_range(range) + keys * KEY_COST
     }
 }

@@ -357,6 +357,22 @@ impl Renewer {
         renewed(&answer, ids).map_err(unreachable)
     }
 
+    /// [`lease_info_on`] over the kept connection.
+    pub(super) async fn lease_info(
+        &mut self,
+        url: &str,
+        id: LeaseId,
+        keys: bool,
+        timeout: Duration,
+    ) -> Result<LeaseInfo, ClientError> {
+        let answered =
+            tokio::time::timeout(timeout, self.ask(url, LEASE_INFO_PATH, lease_question(id, keys), timeout))
+                .await;
+        let unreachable = |error| ClientError::Unreachable { url: url.into(), error };
+        lease_info(&answered.map_err(io::Error::from).flatten().map_err(unreachable)?, id)?
+            .map_err(unreachable)
+    }
+
     async fn ask(&mut self, url: &str, path: &str, body: Bytes, timeout: Duration) -> io::Result<Answer> {
         let request = PeerRequest::post(path, body);
         if let Some((to, mut connection)) = self.kept.take()
@@ -401,22 +417,30 @@ pub async fn lease_info_on(
     keys: bool,
     timeout: Duration,
 ) -> Result<LeaseInfo, ClientError> {
-    let question = internal::LeaseRequest { time_to_live: Some(LeaseTimeToLiveRequest { id: id.0, keys }) };
-    let body = question.encode_to_vec().into();
-    ask_any(tls, urls, PeerRequest::post("/leases/internal", body), timeout, |answer| {
-        lease_status(answer)?;
-        if answer.status != StatusCode::OK {
-            return Ok(Err(answer.unknown()));
+    let request = PeerRequest::post(LEASE_INFO_PATH, lease_question(id, keys));
+    ask_any(tls, urls, request, timeout, |answer| lease_info(answer, id)).await
+}
+
+const LEASE_INFO_PATH: &str = "/leases/internal";
+
+fn lease_question(id: LeaseId, keys: bool) -> Bytes {
+    internal::LeaseRequest { time_to_live: Some(LeaseTimeToLiveRequest { id: id.0, keys }) }
+        .encode_to_vec()
+        .into()
+}
+
+fn lease_info(answer: &Answer, id: LeaseId) -> Result<io::Result<LeaseInfo>, Refusal> {
+    lease_status(answer)?;
+    if answer.status != StatusCode::OK {
+        return Ok(Err(answer.unknown()));
+    }
+    let found = internal::LeaseResponse::decode(answer.body.clone()).map_err(io::Error::other);
+    Ok(found.and_then(|found| match found.time_to_live {
+        Some(found) if found.id == id.0 => {
+            Ok(LeaseInfo { ttl: found.ttl, granted: found.granted_ttl, keys: found.keys })
         }
-        let found = internal::LeaseResponse::decode(answer.body.clone()).map_err(io::Error::other);
-        Ok(found.and_then(|found| match found.time_to_live {
-            Some(found) if found.id == id.0 => {
-                Ok(LeaseInfo { ttl: found.ttl, granted: found.granted_ttl, keys: found.keys })
-            }
-            _ => Err(io::Error::other("lease ID mismatch in response")),
-        }))
-    })
-    .await
+        _ => Err(io::Error::other("lease ID mismatch in response")),
+    }))
 }
 
 /// Returns the refusal that an answer of the lease paths stands for, if any.

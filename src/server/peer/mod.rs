@@ -12,6 +12,7 @@
 mod checks;
 mod client;
 mod dial;
+mod lease_reads;
 mod relay_keys;
 mod renew;
 mod serve;
@@ -243,24 +244,25 @@ impl PeerNet for HttpPeers {
         question: Question,
         token: Option<&str>,
     ) -> Option<Result<PeerAnswer, Refusal>> {
-        let urls = self.shared.peer(id)?.urls();
-        let tls = &self.shared.env.tls;
+        let (peer, tls) = (self.shared.peer(id)?, &self.shared.env.tls);
         let answer = match question {
             Question::RenewLease(lease) => {
                 let (waiter, renewed) = oneshot::channel();
-                self.shared.peer(id)?.outer.renewals.get()?.try_send((lease, waiter)).ok()?;
+                peer.outer.renewals.get()?.try_send((lease, waiter)).ok()?;
                 let renewed = tokio::time::timeout(ASK_TIMEOUT, renewed).await.ok()?.ok()?;
                 return Some(renewed.map(PeerAnswer::Renewed));
             }
             Question::LeaseInfo(lease, keys) => {
-                match lease_info_on(tls, &urls, lease, keys, ASK_TIMEOUT).await {
+                match peer.outer.lease_reads.read(tls, &peer, lease, keys).await {
                     Err(ClientError::Refused(Refusal::LeaseNotFound)) => Ok(PeerAnswer::Lease(None)),
                     info => info.map(|info| PeerAnswer::Lease(Some(info))),
                 }
             }
-            Question::Promote(learner) => client::promote_with_token(tls, &urls, learner, token, ASK_TIMEOUT)
-                .await
-                .map(PeerAnswer::Members),
+            Question::Promote(learner) => {
+                Box::pin(client::promote_with_token(tls, &peer.urls(), learner, token, ASK_TIMEOUT))
+                    .await
+                    .map(PeerAnswer::Members)
+            }
         };
         answered(id, answer)
     }

@@ -12,6 +12,7 @@ use tokio::{runtime::Handle, sync::mpsc};
 
 use super::{
     dial::Connection,
+    lease_reads::LeaseReads,
     renew::{self, Renewal},
     traffic::Traffic,
 };
@@ -56,6 +57,7 @@ pub(super) struct PeerState {
     received_failures: IntCounter,
     /// Leases that the peer is asked to renew while it is the leader. Set once it is in the member list.
     pub renewals: OnceLock<mpsc::Sender<Renewal>>,
+    pub lease_reads: LeaseReads,
 }
 
 impl Sockets {
@@ -157,6 +159,7 @@ impl Environment for Sockets {
             sent_failures: network.peer_sent_failures.with_label_values(&label),
             received_failures: network.peer_received_failures.with_label_values(&label),
             renewals: OnceLock::new(),
+            lease_reads: LeaseReads::new(),
         }
     }
 

@@ -3,8 +3,12 @@
 
 use std::{fs, time::Duration};
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, future::join_all, stream};
 use http_body_util::BodyExt as _;
+use kontiki::wire::{
+    etcdserverpb::{self as pb, lease_client::LeaseClient},
+    v3electionpb::{LeaderRequest, election_client::ElectionClient},
+};
 use serde_json::{Value, json};
 use support::{
     cluster::Cluster,
@@ -236,4 +240,51 @@ async fn many_transactions_of_many_gets() {
         pb::TxnRequest { success: vec![pb::RequestOp { request: Some(get) }; 128], ..Default::default() };
     let all = (0..1_500).map(async |_| drop(kv.clone().txn(txn.clone()).await.expect("a response")));
     member.during("transactions", join_all(all)).await;
+}
+
+#[tokio::test]
+async fn floods_of_lease_calls_at_a_follower() {
+    let cluster = Cluster::new(2, |n, member| {
+        small(member).flag(["--election-timeout=5000", "--election-timeout=50000"][n])
+    })
+    .start()
+    .await;
+    let (leases, member) = (LeaseClient::new(cluster[1].channel()), Measured::of(&cluster[1]));
+    leases.clone().lease_grant(pb::LeaseGrantRequest { id: 7, ttl: 600 }).await.expect("a lease");
+    let renew = async |_| {
+        let renewed = leases
+            .clone()
+            .lease_keep_alive(stream::iter(vec![pb::LeaseKeepAliveRequest { id: 7 }; 1_000]))
+            .await;
+        let ttls = renewed.expect("a stream").into_inner().map(|renewed| renewed.expect("a renewal").ttl);
+        assert_eq!(ttls.collect::<Vec<_>>().await, [600; 1_000]);
+    };
+    member.during("renewals", join_all((0..60).map(renew))).await;
+
+    // A closed connection stays in this table for a minute.
+    let port: u16 =
+        cluster.members[0].peer_url.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
+    let sockets = || {
+        fs::read_to_string("/proc/net/tcp").expect("the sockets").matches(&format!(":{port:04X} ")).count()
+    };
+    let read = async |_| {
+        leases
+            .clone()
+            .lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 7, keys: false })
+            .await
+            .expect("a TTL")
+    };
+    let before = sockets();
+    member.during("TTLs", join_all((0..500).map(read))).await;
+    assert!(sockets() < before + 250, "connections to the leader are not used again");
+}
+
+#[tokio::test]
+async fn heads_of_a_long_queue() {
+    let server = small(Member::new()).start().await;
+    fill(&server, "e/", 5_000, 0, 0).await;
+    let elections = ElectionClient::new(server.channel());
+    let leader =
+        async |_| elections.clone().leader(LeaderRequest { name: "e".into() }).await.expect("a leader");
+    Measured::of(&server).during("leaders", join_all((0..1_000).map(leader))).await;
 }

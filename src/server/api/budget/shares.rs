@@ -16,6 +16,12 @@ use crate::{
 /// A message of this size is not counted: its stream takes as much.
 pub(crate) const UNCOUNTED_BYTES_MAX: usize = 2 << 10;
 
+/// About what a follower takes for a renewal that it forwards.
+const RENEWAL_BYTES: usize = 4 << 10;
+
+/// So many renewals are in flight at most, besides the allowances. Each further one waits behind them for the leader.
+const RENEWALS_MAX: usize = 4_096;
+
 /// The memory of all requests and responses in flight.
 #[derive(Debug)]
 pub(crate) struct Budget {
@@ -28,6 +34,7 @@ pub(crate) struct Budget {
     pub operations: Arc<Pool>,
     pub plans: Arc<Pool>,
     pub buffers: Arc<Pool>,
+    renewals: Arc<Pool>,
     pub interned: Interned,
     pub bytes_max: usize,
 }
@@ -40,6 +47,7 @@ impl Budget {
         Arc::new(Self {
             operations: Pool::new(Resource::Uploads, bytes_max / 8),
             newcomers: Pool::new(Resource::Uploads, bytes_max / 32),
+            renewals: Pool::new(Resource::Renewals, (bytes_max / 6).min(RENEWALS_MAX * RENEWAL_BYTES)),
             uploads,
             overflow,
             plans,
@@ -51,10 +59,18 @@ impl Budget {
 
     /// The bytes that are reserved now, besides the connections' allowances.
     pub fn used(&self) -> usize {
-        [&self.uploads, &self.newcomers, &self.overflow, &self.operations, &self.plans, &self.buffers]
-            .into_iter()
-            .map(|pool| pool.used())
-            .sum()
+        [
+            &self.uploads,
+            &self.newcomers,
+            &self.overflow,
+            &self.operations,
+            &self.plans,
+            &self.buffers,
+            &self.renewals,
+        ]
+        .into_iter()
+        .map(|pool| pool.used())
+        .sum()
     }
 
     /// Memory for the body of a request, if that takes no waiting.
@@ -63,6 +79,16 @@ impl Budget {
         self.uploads
             .try_acquire(connection, bytes)
             .or_else(|| self.newcomers.acquire_if(connection, bytes, fits))
+    }
+
+    /// Memory for up to `count` renewals, and for how many. If it is short, that is only as many as the connection's allowance holds,
+    /// so that no renewal depends on another client.
+    pub async fn for_renewals(&self, connection: &Connection, count: usize) -> (usize, Permit) {
+        if let Some(permit) = self.renewals.try_acquire(connection, count * RENEWAL_BYTES) {
+            return (count, permit);
+        }
+        let count = count.min(ALLOWANCE_BYTES / RENEWAL_BYTES);
+        (count, Box::pin(self.renewals.acquire("", connection, count * RENEWAL_BYTES)).await)
     }
 
     /// A buffer that a response can do without, so it leaves a quarter of the pool to those that can't.
@@ -99,6 +125,17 @@ impl Budget {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn renewals_pass_a_flood_in_small_batches() {
+        use futures_util::FutureExt as _;
+
+        let (budget, heavy, light) = (Budget::new(384 << 20), Connection::default(), Connection::default());
+        let flood: Vec<_> =
+            std::iter::from_fn(|| budget.for_renewals(&heavy, 1_000).now_or_never()).collect();
+        assert_eq!(flood.iter().map(|(count, _)| count).sum::<usize>(), RENEWALS_MAX + 16);
+        assert!(matches!(budget.for_renewals(&light, 1_000).now_or_never(), Some((16, _))));
+    }
 
     #[test]
     fn an_upload_passes_a_client_that_holds_the_whole_pool() {
