@@ -20,7 +20,7 @@ use crate::{
         lock::lock,
         units::{Address, CLIENTS, Micros},
     },
-    check::api::refusals,
+    check::{Excuse, api::refusals},
     cluster::{
         moments::Output,
         probe::Event,
@@ -422,7 +422,9 @@ impl<H: Host> Client<H> {
     /// Judges an answer as it leaves its member.
     fn judge(&self, member: Address, visit: Option<Visit>, call: &Call, answer: Result<&Reply, &Status>) {
         let world = &self.world;
-        let Some(served) = visit.and_then(|visit| visit.so_far(world, Some(call))) else { return };
+        let Some(served) = visit.and_then(|visit| visit.so_far(world, Some(call))) else {
+            return Excuse::EndedProcess.count();
+        };
         let refusal = refusals::wrong(call, served.request_bytes_max, answer.err());
         if let Some((rule, wrong)) =
             refusal.map(|wrong| ("api/refusal", wrong)).or_else(|| served.call(call, answer))

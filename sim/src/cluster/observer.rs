@@ -22,7 +22,10 @@ use super::{
 };
 use crate::{
     base::{fiber::atomically, lock::lock, units::Micros},
-    check::promises::{Broken, DurableLog, Kept, Promises, Request, Started},
+    check::{
+        Excuse,
+        promises::{Broken, DurableLog, Kept, Promises, Request, Started},
+    },
     history::{self, Call, Configuration, LogFact, Reply},
 };
 
@@ -144,6 +147,7 @@ impl Observer {
 
     /// Judges nothing from now on.
     pub fn look_away(&self) {
+        Excuse::UnobservedWorld.count();
         lock(&self.0).broken = Some("oracle/blind: promises are not judged in this world".into());
     }
 

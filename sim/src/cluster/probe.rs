@@ -18,6 +18,7 @@ use crate::{
         lock::lock,
         units::{Address, Micros},
     },
+    check::Excuse,
     drivers::holds::Hold,
     history::Outcome,
 };
@@ -203,6 +204,12 @@ impl Probe {
     /// How often what was counted happened.
     pub fn counts(&self) -> BTreeMap<&'static str, u64> {
         self.lock().counts.clone()
+    }
+
+    /// The counts at the end of a run. Takes this thread's counts of excuses.
+    pub(crate) fn counts_with_excuses(&self) -> BTreeMap<&'static str, u64> {
+        let excuses = Excuse::take_counts().into_iter().map(|(excuse, count)| (excuse.key(), count));
+        self.counts().into_iter().chain(excuses).collect()
     }
 
     /// Counts something for the coverage report.

@@ -15,6 +15,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros, address_of},
     },
+    check::Excuse,
     cluster::world::End,
     drivers::host::{Host, Process},
 };
@@ -244,6 +245,7 @@ impl Operator {
             |pod: &Address| (1..=self.pods.listed(*pod).unwrap_or(0)).all(|other| lost.contains(&other));
         if lost.iter().any(all_lost) {
             self.pods.probe.count("all on a list lose their volumes");
+            Excuse::NoFaultsForPods.applies(self.faulty);
             self.faulty = false;
         }
         self.begin("lose a minority of the volumes", format!("{lost:?}"));

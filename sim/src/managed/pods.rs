@@ -397,6 +397,6 @@ impl Pods {
         let addresses: Vec<Address> = self.state().pods.keys().copied().collect();
         addresses.into_iter().for_each(|address| self.kill(address, End::Kill, 0));
         let State { violations, log, .. } = std::mem::take(&mut *self.state());
-        Outcome { violations, log, counts: self.probe.counts(), hash: self.probe.hash() }
+        Outcome { violations, log, counts: self.probe.counts_with_excuses(), hash: self.probe.hash() }
     }
 }

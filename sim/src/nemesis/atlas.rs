@@ -3,6 +3,7 @@
 use super::Nemesis;
 use crate::{
     base::{lock::lock, units::Address},
+    check::Excuse,
     drivers::host::Host,
 };
 
@@ -14,7 +15,8 @@ impl<H: Host> Nemesis<H> {
             self.world.living().into_iter().filter(|other| *other != member && self.is_sound(*other));
         let views = living.map(|other| (other, self.world.voters_known_to(other)));
         let views = views.filter(|(other, voters)| voters.contains(other)).map(|(_, voters)| voters);
-        views.chain([self.world.voters()]).all(|voters| self.do_without(member, &voters))
+        let is_spare = views.chain([self.world.voters()]).all(|voters| self.do_without(member, &voters));
+        !Excuse::KeepMajority.applies(!is_spare)
     }
 
     /// Whether most of these voters are sound, and another one than this.
@@ -33,7 +35,8 @@ impl<H: Host> Nemesis<H> {
     pub(super) fn may_remove(&self, member: Address) -> bool {
         let voters = self.world.voters();
         let left: Vec<_> = voters.into_iter().filter(|voter| *voter != member).collect();
-        left.iter().filter(|voter| self.is_sound(**voter)).count() * 2 > left.len()
+        let is_spare = left.iter().filter(|voter| self.is_sound(**voter)).count() * 2 > left.len();
+        !Excuse::KeepMajority.applies(!is_spare)
     }
 
     /// Whether a member is counted on: it runs on a sound disk, and nobody has asked for its removal.

@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use super::{Nemesis, PATIENCE};
 use crate::{
     base::units::{Address, Micros},
-    check::backup,
+    check::{Excuse, backup},
     clients::client::Client,
     cluster::{truth::quota_rows, world::World},
     drivers::host::{Host, Process},
@@ -49,7 +49,7 @@ impl<H: Host> Nemesis<H> {
         let seen = before.header.unwrap_or_default();
         let start = world.time();
         let Some(file) = self.save(member, process, pause).await else {
-            return world.probe.count("backup given up");
+            return Excuse::BackupInterrupted.count();
         };
         let restored = self.restored.fetch_add(1, Relaxed);
         let address = RESTORED_AT.start + restored % RESTORED_AT.len() as Address;
@@ -78,7 +78,7 @@ impl<H: Host> Nemesis<H> {
         let written = ask(&new, &client, address, delete).await;
         match (leases, state, written) {
             (Some(_), Some(_), Some(_)) if has_lost_keys => {
-                world.probe.count("backup not compared: a lease ended before the restored cluster was read");
+                Excuse::BackupLeaseEnded.count();
             }
             (Some(Reply::LeaseLeases(leases)), Some(Reply::Range(mut state)), Some(_)) => {
                 world.probe.count("backup restored");

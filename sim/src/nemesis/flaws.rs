@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::{Nemesis, rot};
 use crate::{
     base::units::{Address, Micros},
+    check::Excuse,
     cluster::{flaw::Flaw, world::End},
     drivers::host::Host,
 };
@@ -22,9 +23,15 @@ impl<H: Host> Nemesis<H> {
             4 | 5 if is_checked => Some(Flaw::WrongRow),
             6 if is_checked => Some(Flaw::Unreadable),
             7 if is_checked => None,
-            _ => return self.damage(member, damage, down).await,
+            kind => {
+                Excuse::RareChecks.applies(kind > 3);
+                return self.damage(member, damage, down).await;
+            }
         };
-        if world.excused().contains(&member) || world.handle(member).is_none() || !self.may_lose(member) {
+        if Excuse::AlreadyDamaged.applies(world.excused().contains(&member))
+            || world.handle(member).is_none()
+            || !self.may_lose(member)
+        {
             return;
         }
         match flaw {

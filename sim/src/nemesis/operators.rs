@@ -13,6 +13,7 @@ use crate::{
         lock::lock,
         units::{Address, Micros, peer_url},
     },
+    check::Excuse,
     cluster::{
         probe::Event,
         world::{End, name},
@@ -55,7 +56,7 @@ impl<H: Host> Nemesis<H> {
         {
             let mut changing = self.changing();
             if self.world.knobs.one_operator && !changing.is_empty() || !changing.insert(member) {
-                return;
+                return Excuse::OneOperator.count();
             }
         }
         change.await;
@@ -194,12 +195,16 @@ impl<H: Host> Nemesis<H> {
         let asks = self.world.is_told_of_others(member);
         // Two that have lost their disks at once may be most of the cluster: then nobody is left who knows.
         let first = !self.world.lacks_a_disk();
-        if !known || !asks || up || !first || !self.rng.chance(200_000) {
+        if up
+            || Excuse::UnknownToPeers.applies(!known || !asks)
+            || Excuse::KeepMajority.applies(!first)
+            || !self.rng.chance(200_000)
+        {
             return;
         }
         // Nobody could tell that from a new cluster whose other members come later.
         if self.world.could_found_anew(member) {
-            return self.world.probe.count("start without a disk left out: it would look like a new cluster");
+            return Excuse::UnknownToPeers.count();
         }
         self.world.probe.count("founder started without its disk");
         self.world.probe.event(|| Event::Fault { member, text: "started without its disk".into() });
@@ -230,7 +235,7 @@ impl<H: Host> Nemesis<H> {
     async fn promote(&self, member: Address, id: NodeId) {
         if self.world.excused().contains(&member) {
             // Its disk is damaged, which may not have shown yet.
-            return;
+            return Excuse::AlreadyDamaged.count();
         }
         self.world.moments.come(Moment::Asked, member);
         lock(&self.promoting).insert(id);
@@ -243,7 +248,7 @@ impl<H: Host> Nemesis<H> {
 
     pub(super) async fn replace(&self, member: Address, learner: bool, down: Micros) {
         let Some(id) = self.world.id(member) else { return };
-        if !self.may_lose(member) || self.world.living().len() < 3 {
+        if !self.may_lose(member) || Excuse::KeepMajority.applies(self.world.living().len() < 3) {
             return;
         }
         self.world.crash(member, End::Power);

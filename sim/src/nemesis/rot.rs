@@ -26,6 +26,7 @@ use kontiki::storage::{MemDisk, SECTOR};
 use super::{Nemesis, OPERATOR_MAX};
 use crate::{
     base::units::{Address, Micros},
+    check::Excuse,
     cluster::world::{End, World},
     drivers::host::Host,
 };
@@ -128,6 +129,7 @@ fn atlas(disk: &MemDisk, files: &[PathBuf]) -> Vec<Place> {
         let bytes = disk.contents(tail).unwrap_or_default();
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at as u64 + 1);
         let vouched = disk.vouched(tail).unwrap_or(0);
+        Excuse::KeepWalEnd.applies(vouched < used);
         places.push(Place { path: tail.to_path_buf(), bytes: 0..vouched, part: Part::Log });
         let free = used + TRAILING_ZEROS_MAX..bytes.len() as u64;
         places.push(Place { path: tail.to_path_buf(), bytes: free, part: Part::Free });
@@ -206,7 +208,7 @@ impl<H: Host> Nemesis<H> {
     /// A disk is damaged while its member is down.
     pub(super) async fn damage(&self, member: Address, damage: Damage, down: Micros) {
         let world = &self.world;
-        if world.excused().contains(&member) || !self.may_lose(member) {
+        if Excuse::AlreadyDamaged.applies(world.excused().contains(&member)) || !self.may_lose(member) {
             return;
         }
         // Of what was not synced nothing is left that a later loss of power could take back.
@@ -244,7 +246,8 @@ impl<H: Host> Nemesis<H> {
                 Some(words) if has_given_up(&words) => break words,
                 Some(words) if !OTHER_FAULTS.iter().any(|part| words.contains(part)) => {
                     // With two voters left, the other one is no majority. A founder that was never admitted asks nobody.
-                    if world.voters().len() < 3 || world.is_unadmitted(member) {
+                    if Excuse::ExitUnrepaired.applies(world.voters().len() < 3 || world.is_unadmitted(member))
+                    {
                         break words;
                     }
                     return world

@@ -25,6 +25,7 @@ use kontiki::{
 use super::Nemesis;
 use crate::{
     base::{rng::Rng, units::Address},
+    check::Excuse,
     clients::v2,
     cluster::{
         contents::{Contents, demand, same},
@@ -91,7 +92,7 @@ impl<H: Host> Nemesis<H> {
         let stopped = match Stopped::read(disk, tables) {
             Ok(Some(stopped)) if world.has_sound_data(member) => stopped,
             Ok(_) => {
-                world.probe.count("takeover left out: etcd would not have left this directory");
+                Excuse::NoTakeover.count();
                 return true;
             }
             Err(fault) => {
@@ -103,7 +104,7 @@ impl<H: Host> Nemesis<H> {
         stopped.export_and_take_back().unwrap_or_else(|fault| judged("export", fault));
         // The database that stands for etcd's has no lease checkpoints, and a member must not lose any that the log gave it.
         let checkpointed = |leases: Book| leases.iter().any(|(_, lease)| lease.remaining > 0);
-        if in_place && !Book::load(&stopped.tables).is_ok_and(checkpointed) {
+        if !Excuse::NoTakeover.applies(!in_place || Book::load(&stopped.tables).is_ok_and(checkpointed)) {
             world.probe.count("takeover");
             world
                 .probe

@@ -11,6 +11,7 @@ use kontiki::{
 use super::{Nemesis, OPERATOR_MAX};
 use crate::{
     base::units::{Address, Micros, peer_url_at},
+    check::Excuse,
     cluster::world::End,
     drivers::host::Host,
     history::{Outcome, Reply},
@@ -41,9 +42,9 @@ impl<H: Host> Nemesis<H> {
         // Whoever still waits for a place in the cluster knows the others from its flags alone.
         let waits = |other: &Address| self.world.id(*other).is_none() || self.world.waits(*other);
         // A damaged one does not listen, so it would not learn of the move.
-        if !self.world.excused().is_empty()
-            || !self.is_known_to_all(id)
-            || self.world.living().iter().any(waits)
+        if Excuse::AlreadyDamaged.applies(!self.world.excused().is_empty())
+            || Excuse::UnknownToPeers
+                .applies(!self.is_known_to_all(id) || self.world.living().iter().any(waits))
         {
             return;
         }

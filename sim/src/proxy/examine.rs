@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     base::units::{Address, Micros},
-    check::proxy::Served,
+    check::{Excuse, proxy::Served},
     drivers::host::Host,
     history::{Outcome, Reply},
 };
@@ -37,7 +37,11 @@ pub(super) async fn serves<H: Host>(proxies: &Proxies<H>) {
         }
         site.world.probe.count("proxy: examined");
     };
-    tokio::select! { biased; () = rounds => {}, () = site.world.until(site.calm_from + TRIED_FOR) => {} }
+    tokio::select! {
+        biased;
+        () = rounds => {}
+        () = site.world.until(site.calm_from + TRIED_FOR) => Excuse::UnfinishedCheck.count(),
+    }
 }
 
 /// All clients have left, so the proxies need no watch of the cluster any more.

@@ -15,7 +15,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    check::liveness,
+    check::{Excuse, liveness},
     clients::client::Client,
     cluster::world::World,
     drivers::host::{Host, Process},
@@ -63,7 +63,8 @@ pub(super) async fn writes_soon<H: Host>(world: World<H>, plan: Plan) {
 /// Whether nothing but a mistake can cost a leader its place.
 pub(super) fn is_steady(knobs: &Knobs) -> bool {
     let slowest = 2 * knobs.link.delay.1 + knobs.sync.1;
-    knobs.link.loss == 0 && slowest * 4 < election(knobs) && knobs.drift_ppm <= 20_000
+    let is_steady = knobs.link.loss == 0 && slowest * 4 < election(knobs) && knobs.drift_ppm <= 20_000;
+    !Excuse::UnsteadyCluster.applies(!is_steady)
 }
 
 /// The last thing that happens: the leader is asked to stop. It transfers leadership, so another leads
@@ -134,7 +135,7 @@ async fn compact_under_a_reader<H: Host>(world: &World<H>, client: &Client<H>, m
     });
     let rows = rows + ((READERS + 1) * KEYS) as Micros;
     if !matches!(counted, Some(Ok(()))) || rows * world.knobs.read > COMPACTION_MAX {
-        return world.probe.count("compaction under a reader left out: it would outlast a client's patience");
+        return Excuse::SlowCompaction.count();
     }
     world.probe.count("compaction under a reader");
     let reading = read_all(world.clone(), client.clone(), member, world.host.now() + election(&world.knobs));

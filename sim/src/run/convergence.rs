@@ -10,6 +10,7 @@ use kontiki::{
 use super::liveness::votes_and_serves;
 use crate::{
     base::units::{Address, Micros},
+    check::Excuse,
     cluster::world::{DATA, SimHandle, World},
     drivers::host::Host,
 };
@@ -70,7 +71,7 @@ fn uncompacted<H: Host>(world: &World<H>, handle: &SimHandle<H>, written: Revisi
         return Some(format!("keeps revisions {compacted} to {written} longer than its retention"));
     }
     let finished = handle.compaction_finished(compacted).now_or_never().is_some();
-    (!finished && world.knobs.compaction_pause_ms <= COMPACTION_PAUSE_MAX_MS)
+    (!finished && !Excuse::SlowCompaction.applies(world.knobs.compaction_pause_ms > COMPACTION_PAUSE_MAX_MS))
         .then(|| format!("has not finished the compaction to {compacted}"))
 }
 

@@ -28,6 +28,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros, peer_url},
     },
+    check::Excuse,
     clients::client::Client,
     cluster::{
         flaw::Flaw,
@@ -304,7 +305,7 @@ impl<H: Host> Disaster<'_, H> {
 
     async fn force(&mut self, survivor: Address) -> Result<(), String> {
         let world = self.world.clone();
-        if self.hurt.contains(&survivor) {
+        if Excuse::AlreadyDamaged.applies(self.hurt.contains(&survivor)) {
             return Ok(());
         }
         self.note(survivor, "Forced".into());
@@ -363,6 +364,7 @@ impl<H: Host> Disaster<'_, H> {
                 self.hurt
             ));
         }
+        Excuse::NoQuorum.count();
         self.read().await.map(|_| false)
     }
 
@@ -421,10 +423,10 @@ impl<H: Host> Disaster<'_, H> {
                     return Err(format!("disaster/{rule}: member {member} serves without {key:?}"));
                 }
             }
-            self.judged.probe.count(match is_judged {
-                true => "disaster: read judged",
-                false => "disaster: read waived, the lost end of a log may be unnoticed",
-            });
+            if !Excuse::UnnoticedLoss.applies(!is_judged) {
+                self.judged.probe.count("disaster: read judged");
+                Excuse::LostDisk.applies(self.acknowledged.is_none());
+            }
             self.held.insert(member, keys);
             serving.push(member);
         }

@@ -18,7 +18,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    check,
+    check::{self, Excuse},
     clients::client::Client,
     cluster::{
         flaw::Flaw,
@@ -87,7 +87,7 @@ pub(super) async fn no_majority_agrees<H: Host>(world: &World<H>, plan: &Plan) {
 /// quorum. It is this one that repairs itself, or is accused if repairs are off; also if it leads.
 pub(super) async fn one_is_apart<H: Host>(world: &World<H>, plan: &Plan) {
     let serve = serving(world);
-    if serve.len() - serve.len().min(1) <= world.voters().len() / 2 {
+    if Excuse::KeepMajority.applies(serve.len() - serve.len().min(1) <= world.voters().len() / 2) {
         return;
     }
     let rng = Rng::of(plan.seed, "apart");
@@ -115,6 +115,7 @@ pub(super) async fn one_is_apart<H: Host>(world: &World<H>, plan: &Plan) {
         return world.fail_if(world.id(apart).and_then(|id| check::state_hash::blame(id.0, &repaired)));
     }
     let accused = accused(&client, &serve).await;
+    Excuse::UnfinishedCheck.applies(accused.is_none());
     world.fail_if(world.id(apart).zip(accused).and_then(|(id, all)| check::state_hash::blame(id.0, &all)));
 }
 

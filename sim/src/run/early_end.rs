@@ -1,6 +1,6 @@
 //! Ends a run as soon as its cluster is at rest: most of a full liveness phase is idle ticks.
 //!
-//! Nothing is waived by it. A run ends early only if it has already done all that the liveness oracles would demand later;
+//! That excuses nothing. A run ends early only if it has already done all that the liveness oracles would demand later;
 //! any other run gets the full phase.
 
 use futures_util::future::join_all;
@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     base::units::{Address, Micros},
-    check,
+    check::{self, Excuse},
     clients::client::Client,
     cluster::world::World,
     drivers::host::Host,
@@ -51,7 +51,7 @@ pub(super) async fn comes_to_rest<H: Host>(world: &World<H>, plan: &Plan) -> boo
     let ledger = world.ledger();
     let rests = world.record(|history| {
         history.settings = strict;
-        check::with_ledger(history, &ledger).is_clean()
+        Excuse::uncounted(|| check::with_ledger(history, &ledger)).is_clean()
     });
     world.probe.count(if rests { "run ended early" } else { "run went on, with something left to do" });
     rests

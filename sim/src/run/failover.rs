@@ -14,7 +14,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    check::liveness::gets_snapshot,
+    check::{Excuse, liveness::gets_snapshot},
     clients::client::Client,
     cluster::world::{End, World},
     drivers::host::Host,
@@ -44,7 +44,7 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
         .iter()
         .all(|from| followers.iter().all(|to| from == to || world.net.has_streams(*from, *to)))
     {
-        return world.probe.count("failover left out: a stream is not back yet");
+        return Excuse::StreamsDown.count();
     }
     followers.retain(|voter| *voter != leader);
     // The last entries may not reach all members.

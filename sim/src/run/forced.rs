@@ -30,6 +30,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros, peer_url},
     },
+    check::Excuse,
     clients::client::Client,
     cluster::{
         contents::{Contents, demand, same},
@@ -152,7 +153,7 @@ impl<H: Host> Forced<'_, H> {
     async fn judge(&self, applied: MemBackend) -> Result<(), Fault> {
         let (new, paths) = (&self.new, Paths::new(DATA.as_ref(), None));
         // A power loss may bring back the marker of a bootstrap, which the member had not got beyond.
-        if new.is_unadmitted(COPY) {
+        if Excuse::NoForcedCopy.applies(new.is_unadmitted(COPY)) {
             return Ok(());
         }
         let log = self.log()?;
@@ -163,11 +164,14 @@ impl<H: Host> Forced<'_, H> {
             let file = paths.snap.join(snapshot_file::snapshot_name(start));
             // The file may have rotted: the member does without it.
             let snapshot = new.disk(COPY).and_then(|disk| snapshot_file::read_snapshot(&disk, &file).ok());
-            let Some(snapshot) = snapshot else { return Ok(()) };
+            let Some(snapshot) = snapshot else {
+                Excuse::NoForcedCopy.count();
+                return Ok(());
+            };
             (self.count)("force-new-cluster: before a snapshot was installed");
             Roster::from_snapshot(&snapshot.data).map_err(Fault::corrupt)?
         };
-        if roster.is_removed(me) {
+        if Excuse::NoForcedCopy.applies(roster.is_removed(me)) {
             // Its disk may know of that, or not.
             return Ok(());
         }

@@ -7,7 +7,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros, PEER_PORT},
     },
-    check,
+    check::{self, Excuse},
     clients::client::Client,
     cluster::world::{End, World},
     drivers::host::{Host, Process},
@@ -164,7 +164,7 @@ pub(super) fn stop_those_left_behind<H: Host>(world: &World<H>) {
     let (removed, living) = (removed(world), world.living());
     for member in living.iter().filter(|member| world.id(**member).is_some_and(|id| removed.contains(&id))) {
         if living.iter().any(|other| other != member && world.port(*other) != PEER_PORT) {
-            world.probe.count("liveness excused: a removed member was left behind by a move");
+            Excuse::LeftBehind.count();
             world.give_up(*member);
             world.crash(*member, End::Kill);
         }
@@ -213,7 +213,6 @@ pub(super) async fn write_and_read<H: Host>(
     if written.is_unknown()
         && world.record(|history| check::liveness::gets_snapshot(history, member, began, ended))
     {
-        world.probe.count("write repeated: its entry may have come in a snapshot");
         written = client.call(member, put).await;
     }
     for outcome in [written, client.call(member, get).await] {
@@ -222,9 +221,9 @@ pub(super) async fn write_and_read<H: Host>(
     }
 }
 
-/// Why nobody can demand that the cluster lives on, if so.
-pub(super) fn doom<H: Host>(world: &World<H>, plan: &Plan) -> Option<&'static str> {
-    (!has_quorum(world) && !plan.knobs.one_operator).then_some("liveness excused: operators left no quorum")
+/// Whether nobody can demand that the cluster lives on.
+pub(super) fn is_doomed<H: Host>(world: &World<H>, plan: &Plan) -> bool {
+    Excuse::NoQuorum.applies(!has_quorum(world) && !plan.knobs.one_operator)
 }
 
 /// Whether so many of the voters run as make a quorum. Operators that do not wait for each other may add more voters
@@ -241,7 +240,8 @@ pub(super) async fn census<H: Host>(world: &World<H>) {
     let client = Client::new(world.clone(), 901, PATIENCE).as_root();
     let excused = world.excused();
     let mut revision = 0;
-    let answers = |member: &Address| !excused.contains(member) && !world.learns(*member);
+    let answers =
+        |member: &Address| !Excuse::DamagedAtEnd.applies(excused.contains(member)) && !world.learns(*member);
     for member in world.living().into_iter().filter(answers) {
         let asked = client.call(member, pb::LeaseLeasesRequest {}).await;
         let newest = asked.reply().and_then(Reply::header).map_or(0, |header| header.revision);

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use self::{
     coverage::Coverage,
     liveness::{
-        PATIENCE, census, doom, grant_expiring_leases, hand_to_the_lost, lead_in_turn, outlive_a_leader,
+        PATIENCE, census, grant_expiring_leases, hand_to_the_lost, is_doomed, lead_in_turn, outlive_a_leader,
         outlive_a_token, prove_alive, remember_the_removed, stir, stop_those_left_behind, votes_and_serves,
     },
 };
@@ -36,7 +36,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    check,
+    check::{self, Excuse},
     clients::{
         api,
         client::{Client, Passwords},
@@ -90,7 +90,7 @@ pub struct Verdict {
     pub simulated: Duration,
     /// Processor time that the run took, and the oracles after it.
     pub took: (Duration, Duration),
-    /// What happened how often.
+    /// What happened how often, and each [`Excuse`] under its key.
     pub counts: BTreeMap<String, u64>,
     /// How calls ended: by method and end.
     pub outcomes: BTreeMap<String, u64>,
@@ -128,6 +128,7 @@ pub(crate) fn storm_with_history(scenario: &Scenario) -> Verdict {
 
 fn on_event_loop(Scenario { plan, extras }: &Scenario, keep_trace: bool, keep_history: bool) -> Verdict {
     let began = cpu_time();
+    Excuse::take_counts();
     let executor = Executor::new();
     let world =
         World::with_extras(executor.clone(), plan.knobs.clone(), plan.seed, extras.clone(), keep_trace);
@@ -173,6 +174,7 @@ pub fn whole(plan: &Plan, keep_trace: bool) -> Verdict {
 #[cfg(madsim)]
 pub fn whole_scenario(scenario: &Scenario, keep_trace: bool) -> Verdict {
     let began = cpu_time();
+    Excuse::take_counts();
     let Scenario { plan, extras } = scenario.clone();
     let verdict = std::sync::Mutex::new(Verdict::default());
     let panicked = crate::base::panics::caught(|| {
@@ -302,7 +304,7 @@ fn start_clients<H: Host>(world: &World<H>, plan: &Plan) -> Passwords {
 
 /// The cluster has had its time to settle. Now it has to show what it can, until `end` at least.
 async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micros) {
-    let doomed = doom(world, plan).inspect(|why| world.probe.count(why)).is_some();
+    let doomed = is_doomed(world, plan);
     if let Some(member) = votes_and_serves(world).pop() {
         let client = Client::new(world.clone(), 901, PATIENCE).as_root();
         client.call(member, pb::LeaseLeasesRequest {}).await;
@@ -413,7 +415,7 @@ impl Lost {
     /// Whether somebody who hears nobody campaigns for ever, in higher and higher terms. Those who have a leader do not
     /// listen. But while the leadership is handed over there is none: then such a campaign may end the handover.
     fn disturbs_elections(&self, plan: &Plan) -> bool {
-        self.any && self.how == ONLY_SENDS && !plan.knobs.pre_vote
+        Excuse::DeafCampaigner.applies(self.any && self.how == ONLY_SENDS && !plan.knobs.pre_vote)
     }
 
     /// Some members are lost for good, but never so many that the others could not go on. Gives them.
@@ -428,7 +430,7 @@ impl Lost {
         let mut sound: Vec<Address> = world.living().into_iter().filter(sound).collect();
         let spare = sound.len().saturating_sub(voters.len() / 2 + 1);
         let mut gone = Vec::new();
-        if !self.any || spare == 0 {
+        if !self.any || Excuse::KeepMajority.applies(spare == 0) {
             return gone;
         }
         for _ in 0..self.rng.between(1, spare as u64) {
@@ -470,7 +472,12 @@ fn judge<H: Host>(world: &World<H>, plan: &Plan, began: Duration, keep_history: 
         hash: world.probe.hash(),
         simulated,
         took: (ran, cpu_time().saturating_sub(began + ran)),
-        counts: world.probe.counts().into_iter().map(|(what, count)| (what.to_owned(), count)).collect(),
+        counts: world
+            .probe
+            .counts_with_excuses()
+            .into_iter()
+            .map(|(what, count)| (what.to_owned(), count))
+            .collect(),
         outcomes: world
             .probe
             .outcomes()

@@ -17,6 +17,7 @@ use super::{
 use crate::{
     base::{rng::Rng, units::Address},
     check::{
+        Excuse,
         api::{alarms::Alarms, refusals::STRANGER},
         kv::types::Kv,
     },
@@ -60,12 +61,13 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let quiet = Quiet { world, client, rng: Rng::of(plan.seed, "quiet calls"), members };
     // Members are cut off and restarted, so they may not apply the last entries.
     world.record(|history| history.settings.calm_nodes.clear());
-    quiet.compare_members().await;
-    quiet.observe().await;
-    match quiet.rng.chance(500_000) {
+    Excuse::UnfinishedCheck.applies(quiet.compare_members().await.is_none());
+    Excuse::UnfinishedCheck.applies(quiet.observe().await.is_none());
+    let finished = match quiet.rng.chance(500_000) {
         true => quiet.raise_alarms().await,
         false => leaderless::cut_off(world, &quiet.client, &quiet.rng, quiet.member()).await,
     };
+    Excuse::UnfinishedCheck.applies(finished.is_none());
 }
 
 struct Quiet<'a, H: Host> {

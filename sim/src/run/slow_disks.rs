@@ -13,6 +13,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
+    check::Excuse,
     clients::client::Client,
     cluster::world::{End, World},
     drivers::host::Host,
@@ -139,7 +140,11 @@ impl<H: Host> SlowCluster<'_, H> {
     fn lose_the_leader(&self) {
         let world = self.world;
         // A damaged member may not start again.
-        let Some(leader) = world.leader().filter(|_| world.excused().is_empty()) else { return };
+        let Some(leader) =
+            world.leader().filter(|_| !Excuse::KeepMajority.applies(!world.excused().is_empty()))
+        else {
+            return;
+        };
         let spare = votes_and_serves(world).len() > world.voters().len() / 2 + 1;
         let all = self.rng.chance(400_000);
         for member in world.living().into_iter().filter(|member| all || *member == leader) {

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use sim::{
+    check::Excuse,
     plan::{Fault, Scenario, Timed, Who, swarm::Swarm},
     run,
 };
@@ -59,7 +60,7 @@ fn the_backup_outlives_its_leaders_and_all_disks() {
 fn a_lone_member_goes_on_from_its_wal() {
     let all = total(1, &[4, 13, 22, 31, 40, 49], &Fault::CrashAll { power: true, down: 200_000 });
     assert_reached(&all, &["caught up", "restore judged"]);
-    assert!(!all.contains_key("archive: gap excused, the log was gone"), "{all:?}");
+    assert!(!all.contains_key(Excuse::ArchiveLogGone.key()), "{all:?}");
 }
 
 #[test]
@@ -121,5 +122,5 @@ fn a_copy_shows_even_if_it_differs_only_by_its_election() {
 
 #[test]
 fn the_age_covers_a_gap_until_the_next_snapshot_is_there() {
-    assert_reached(&lives([866]), &["gap excused, the log was gone"]);
+    assert!(lives([866]).contains_key(Excuse::ArchiveLogGone.key()));
 }

@@ -6,7 +6,10 @@ use super::{
     kv::request::describe,
     violation::{LISTED_MAX, Violation, violation},
 };
-use crate::history::{Fact, History, Micros, Op, Outcome};
+use crate::{
+    check::Excuse,
+    history::{Fact, History, Micros, Op, Outcome},
+};
 use kontiki::error::Refusal;
 
 /// Messages of a run: many times what any has whose members have nothing wrong.
@@ -56,7 +59,8 @@ pub fn gets_snapshot(history: &History, member: u32, from: Micros, to: Micros) -
     let at = |node: u64| history.ups.iter().any(|up| (up.node, up.member) == (node, member));
     let since = &history.messages[history.messages.partition_point(|sent| sent.at < from)..];
     let mut during = since.iter().take_while(|sent| sent.at <= to);
-    during.any(|sent| matches!(sent.fact, Fact::Snapshot { .. }) && at(sent.to))
+    Excuse::EntryInSnapshot
+        .applies(during.any(|sent| matches!(sent.fact, Fact::Snapshot { .. }) && at(sent.to)))
 }
 
 fn refused_by_learner(outcome: &Outcome) -> bool {
@@ -88,8 +92,16 @@ fn calls(history: &History) -> Vec<Violation> {
         let text = match took {
             // What a learner refuses was asked of the wrong one; who goes away early is not answered.
             Some(_) if refused_by_learner(&op.outcome) => continue,
-            Some(took) if gave_up(&op.outcome) && took < settings.calm_op_max => continue,
-            Some(_) if op.outcome.is_unknown() && (ended(op) || skipped(op)) => continue,
+            Some(took)
+                if Excuse::ImpatientClient.applies(gave_up(&op.outcome) && took < settings.calm_op_max) =>
+            {
+                continue;
+            }
+            Some(_)
+                if op.outcome.is_unknown() && (Excuse::RestartedInCall.applies(ended(op)) || skipped(op)) =>
+            {
+                continue;
+            }
             Some(took) if op.outcome.is_unknown() => format!("failed after {took}: {:?}", op.outcome),
             Some(took) if took > settings.calm_op_max => format!("took {took}"),
             Some(_) => continue,

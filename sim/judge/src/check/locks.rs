@@ -17,7 +17,10 @@ use super::{
     lease::precedes,
     violation::{LISTED_MAX, Violation, violation},
 };
-use crate::history::{Call, Held, History, Micros, Op, Outcome, Reply};
+use crate::{
+    check::Excuse,
+    history::{Call, Held, History, Micros, Op, Outcome, Reply},
+};
 
 /// The keys that wait for a name.
 pub(crate) fn queue(name: &[u8]) -> Span {
@@ -104,6 +107,7 @@ fn until(
     for (op, spans) in open {
         let was_before = precedes(op, if matches!(op.call, Call::Put(_)) { queued } else { held.from });
         if !was_before && spans.iter().any(|span| span.contains(held.key.as_bytes())) {
+            Excuse::HoldCutShort.applies(op.start < until && op.outcome.is_unknown());
             until = until.min(op.start);
         }
     }

@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use kontiki::wire::etcdserverpb as pb;
 
 use super::violation::{LISTED_MAX, Violation, violation};
-use crate::history::{Applied, Call, History, Op, Outcome, Reply};
+use crate::{
+    check::Excuse,
+    history::{Applied, Call, History, Op, Outcome, Reply},
+};
 
 /// The members that an answer lists.
 fn listed(op: &Op) -> Option<&[pb::Member]> {
@@ -72,6 +75,7 @@ pub fn check(history: &History) -> Vec<Violation> {
     }
     for op in &history.ops {
         let Some(members) = listed(op) else { continue };
+        Excuse::MembersOfAnyTime.count();
         // The simulator asks a member before the binary would serve clients.
         if members.is_empty() && may_know_nobody(history, op) {
             continue;

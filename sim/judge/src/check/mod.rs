@@ -30,6 +30,7 @@
 pub mod api;
 pub mod auth;
 pub mod backup;
+mod excuses;
 pub mod kv;
 pub mod lease;
 pub mod ledger;
@@ -50,7 +51,7 @@ pub mod violation;
 
 use std::path::Path;
 
-pub use self::violation::Violation;
+pub use self::{excuses::Excuse, violation::Violation};
 pub use crate::deprecated::check::*;
 use crate::history::History;
 
@@ -91,7 +92,7 @@ pub fn with_ledger(history: &History, ledger: &ledger::Ledger) -> Report {
 
 /// What happened at each revision. The ledger spares the search for what calls without an answer did.
 pub fn timeline_with_ledger(history: &History, ledger: &ledger::Ledger) -> kv::claims::Timeline {
-    kv::linear::timeline_knowing(history, ledger::keys(history, ledger).as_ref())
+    Excuse::uncounted(|| kv::linear::timeline_knowing(history, ledger::keys(history, ledger).as_ref()))
 }
 
 fn all_knowing(history: &History, written: Option<&kv::model::Model>) -> Report {
@@ -113,6 +114,17 @@ fn all_knowing(history: &History, written: Option<&kv::model::Model>) -> Report 
     let first = history.settings.first_revision;
     let all = timeline.owners.len() as u64;
     let judged = (((timeline.sound_until - first).max(0) as u64).min(all), all);
+    (judged.0..all).for_each(|_| Excuse::UncertainRevision.count());
+    for owner in &timeline.owners {
+        if let kv::claims::Owner::Op(op) = *owner
+            && let op = &history.ops[op]
+            && op.outcome.is_unknown()
+            && !Excuse::LockRewrite.applies(kv::request::is_rewrite(op))
+        {
+            Excuse::UnansweredCause.count();
+        }
+        Excuse::AssumedLeaseEnd.applies(matches!(owner, kv::claims::Owner::LeaseEnd(_)));
+    }
     Report { violations, undecided: timeline.undecided, judged, looked_at }
 }
 

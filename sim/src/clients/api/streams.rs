@@ -14,10 +14,13 @@ use tonic::Status;
 use super::ApiClient;
 use crate::{
     base::units::{Address, CLIENTS, Micros},
-    check::api::{
-        answers::{COMPACTED, NO_LEADER, Served},
-        refusals,
-        streams::{join_backup, join_range},
+    check::{
+        Excuse,
+        api::{
+            answers::{COMPACTED, NO_LEADER, Served},
+            refusals,
+            streams::{join_backup, join_range},
+        },
     },
     clients::{
         client::{Client, asks_who},
@@ -210,7 +213,9 @@ pub(crate) async fn back_up<H: Host>(client: &Client<H>, member: Address, pause:
     }
     let file = join_backup(&parts);
     // The stream ends early, without an error, when its member stops or has lost the leader that the client wants.
-    if file.is_err() && stream.served().is_none_or(|served| served.leader_changed) {
+    if file.is_err()
+        && Excuse::BackupInterrupted.applies(stream.served().is_none_or(|served| served.leader_changed))
+    {
         return false;
     }
     client.world.probe.count("backup streamed");

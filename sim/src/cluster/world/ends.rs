@@ -5,7 +5,7 @@ use kontiki::{server::Running, types::NodeId};
 use super::{Slot, World};
 use crate::{
     base::units::{Address, Micros},
-    check,
+    check::{self, Excuse},
     cluster::{probe::Event, seams::SimRuntime},
     drivers::host::Host,
     history,
@@ -68,16 +68,16 @@ impl<H: Host> World<H> {
         let excuse = |slot: &mut Slot<H>| {
             let joins = slot.id.is_none() && slot.existing;
             if slot.disk.is_off() {
-                Some("end excused: the power was off")
+                Some(Excuse::ExitPowerOff)
             } else if slot.excused {
-                Some("end excused: a fault of its disk")
+                Some(Excuse::ExitDiskFault)
             } else if joins && NOT_ADMITTED.iter().any(|reason| why.contains(reason)) {
-                Some("end excused: a newcomer was not admitted")
+                Some(Excuse::ExitNotAdmitted)
             } else if joins && mistaken {
-                Some("end excused: a newcomer was taken for whom it replaces")
+                Some(Excuse::ExitMistaken)
             } else if removed {
                 slot.given_up = true;
-                Some("end excused: a member was removed before it took part, or was repaired")
+                Some(Excuse::ExitRemoved)
             } else {
                 None
             }
@@ -86,7 +86,7 @@ impl<H: Host> World<H> {
         self.probe.event(|| Event::Exit { member: address, why: why.clone() });
         self.slot(address, |slot| slot.last_words = Some(why.clone()));
         match excuse {
-            Some(excuse) => self.probe.count(excuse),
+            Some(excuse) => excuse.count(),
             None => self.fail(format!("member {address} ended by itself: {why}")),
         }
         self.clear(address, None);

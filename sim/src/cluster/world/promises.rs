@@ -10,7 +10,10 @@ use kontiki::{
 use super::{DATA, SimHandle, World};
 use crate::{
     base::{fiber::atomically, rng::Rng, units::Address},
-    check::promises::{DurableLog, Request, Started},
+    check::{
+        Excuse,
+        promises::{DurableLog, Request, Started},
+    },
     cluster::{
         durable_wal::DurableWal,
         observer::{Machine, applied_index},
@@ -32,7 +35,7 @@ impl<H: Host> World<H> {
             (!slot.unmounted).then(|| (machine, slot.started_with.clone(), founds, slot.forgets))
         });
         let Some(((disk, tables, clock), Some(options), founds, forgets)) = found.flatten() else {
-            return self.probe.count("promises waived: a member runs without its disk");
+            return Excuse::WithoutDisk.count();
         };
         let (node, paths) = (handle.header().member.0, Paths::new(DATA.as_ref(), None));
         let (mut wal, mut log) = (DurableWal::new(paths.wal.clone()), DurableLog::default());
@@ -79,7 +82,7 @@ impl<H: Host> World<H> {
     fn try_power_loss(&self, address: Address, node: u64) {
         let moment = u64::from(self.probe.turn("moment for a power loss"));
         let rng = Rng::of(self.seed.wrapping_add(moment << 32), "power loss");
-        if rng.below(1 + moment / POWER_LOSSES_AT_FIRST) > 0 {
+        if Excuse::PowerLossUntried.applies(rng.below(1 + moment / POWER_LOSSES_AT_FIRST) > 0) {
             return;
         }
         let found = self.slot(address, |slot| (slot.disk.fork(), slot.tables.clone(), slot.health.damaged));
@@ -93,7 +96,7 @@ impl<H: Host> World<H> {
         let tables =
             tables.crash(if loses_all { 0 } else { rng.below(tables.unflushed() as u64 + 1) as usize });
         let wrong = match read_as_a_start(&disk, &Paths::new(DATA.as_ref(), None), &tables) {
-            Err(_) if damaged => return self.probe.count("power loss waived: the disk was damaged"),
+            Err(_) if damaged => return Excuse::RecoveryDamaged.count(),
             Err(fault) => format!("it could not start: {fault}"),
             Ok(found) => {
                 let hard = found.hard_state;

@@ -3,6 +3,7 @@
 use super::World;
 use crate::{
     base::{lock::lock, rng::Rng},
+    check::Excuse,
     drivers::host::Host,
     plan::Extra,
 };
@@ -19,7 +20,9 @@ impl<H: Host> World<H> {
                 state.slots.get(&member).is_none_or(|slot| slot.excused)
             });
             // One wrong step puts the ledger out of step.
-            if !excused && !state.failures.iter().any(|known| known.starts_with("transport/")) {
+            if !Excuse::StagedSnapshot.applies(excused)
+                && !state.failures.iter().any(|known| known.starts_with("transport/"))
+            {
                 state.failures.push(wrong);
             }
         };

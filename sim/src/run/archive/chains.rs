@@ -5,6 +5,7 @@ use kontiki::archive::{Catalog, Chain, DeltaName, Listed, SnapshotName, Timeline
 use super::times::note_clocks;
 use crate::{
     base::units::Micros,
+    check::Excuse,
     cluster::{
         bucket::{Bucket, WrongClock},
         world::World,
@@ -110,7 +111,7 @@ fn lost_by_removal(
 pub(super) fn judge_continuity<H: Host>(world: &World<H>, bucket: &Bucket<H>) {
     for (nth, timeline) in intact(bucket).iter().enumerate() {
         for finding in judge_gaps(bucket, timeline, nth > 0) {
-            finding.map_or_else(|wrong| world.fail(wrong), |excuse| world.probe.count(excuse));
+            finding.map_or_else(|wrong| world.fail(wrong), Excuse::count);
         }
     }
 }
@@ -121,7 +122,7 @@ fn judge_gaps<H: Host>(
     bucket: &Bucket<H>,
     timeline: &Timeline,
     follows_another: bool,
-) -> Vec<Result<&'static str, String>> {
+) -> Vec<Result<Excuse, String>> {
     let notes = bucket.notes();
     let writer = |name: String| {
         let (member, informed) = notes.writers[&name];
@@ -131,7 +132,7 @@ fn judge_gaps<H: Host>(
     if let Some(first) = timeline.deltas.first().filter(|_| follows_another) {
         let (member, _, lost) = writer(first.to_string());
         let text = format!("archive/timeline: member {member} has its whole log, and began {}", timeline.id);
-        findings.push(if lost > 0 { Ok("archive: new timeline excused") } else { Err(text) });
+        findings.push(if lost > 0 { Ok(Excuse::ArchiveTimeline) } else { Err(text) });
     }
     for gap in timeline.chains().iter().filter_map(|chain| chain.gap) {
         let begins = |name: &&DeltaName| name.entries() == 0 && name.end.index == gap.last;
@@ -141,11 +142,11 @@ fn judge_gaps<H: Host>(
         let rival =
             timeline.deltas.iter().any(|name| name.entries() == 0 && name.end.index == gap.first.prev());
         findings.push(if writers.iter().any(|(_, informed, lost)| !informed || rival && *lost > 0) {
-            Ok("archive: gap excused, two began at once")
+            Ok(Excuse::ArchiveRivals)
         } else if writers.iter().any(|(.., lost)| *lost >= gap.first.prev().0) {
-            Ok("archive: gap excused, the log was gone")
+            Ok(Excuse::ArchiveLogGone)
         } else if notes.harmed.contains(&timeline.id) {
-            Ok("archive: gap excused, objects were destroyed")
+            Ok(Excuse::ArchiveDestroyed)
         } else {
             Err(format!(
                 "archive/gap: the entries {} to {} of {} are missing",

@@ -27,6 +27,7 @@ use self::{
 use super::liveness::{PATIENCE, votes_and_serves};
 use crate::{
     base::units::Micros,
+    check::Excuse,
     clients::client::Client,
     cluster::{
         bucket::{self, Bucket},
@@ -90,6 +91,7 @@ async fn catches_up<H: Host>(
 ) -> bool {
     let outcome = client.call(member, pb::PutRequest { key: "archived".into(), ..Default::default() }).await;
     let Some(revision) = outcome.reply().and_then(Reply::header).map(|header| header.revision) else {
+        Excuse::UnfinishedCheck.count();
         return false;
     };
     let until = world.host.now() + within;

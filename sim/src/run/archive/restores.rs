@@ -16,6 +16,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
+    check::Excuse,
     cluster::{
         bucket::{Bucket, Record},
         clock::true_time,
@@ -63,13 +64,14 @@ pub(super) fn is_owed<H: Host>(
 ) -> bool {
     let has_known_clocks =
         bucket.notes().owner(timeline.id).wrong_clocks.iter().all(|clock| clock.start_is_seen);
-    intact_chains(bucket, timeline).iter().any(|Chain { from, to, .. }| match target {
+    let is_owed = intact_chains(bucket, timeline).iter().any(|Chain { from, to, .. }| match target {
         Target::Revision(revision) => (from.revision..=to.revision).contains(&revision),
         Target::Time(time) => {
             has_known_clocks && (from.time.max(true_time(calm_since))..=to.time).contains(&time)
         }
         _ => to.index == timeline.end().index,
-    })
+    });
+    !Excuse::RestoreRefused.applies(!is_owed)
 }
 
 /// A restore that has succeeded.
@@ -115,11 +117,15 @@ impl Restoration {
             ));
         }
         let rest = Rest::of(&self.tables).map_err(|fault| fault.to_string())?;
+        Excuse::RestoreInsideBatch.applies(record.truth.rest(at.index.0).is_none());
         if let Some(had) = record.truth.rest(at.index.0).filter(|had| **had != rest) {
             return Err(format!("at entry {} it has {rest:?}, and the cluster had {had:?}", at.index));
         }
         if let Target::Time(time) = self.target {
-            world.probe.count(times::judge(record, time, &self.report, &rest, world.knobs.drift_ppm)?);
+            match times::judge(record, time, &self.report, &rest, world.knobs.drift_ppm)? {
+                Some(excuse) => excuse.count(),
+                None => world.probe.count("archive: time judged"),
+            }
         }
         match record.truth.hash_kv(revision, &rest)? {
             had if had == hash => Ok(hash),

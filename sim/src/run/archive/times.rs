@@ -4,6 +4,7 @@ use kontiki::archive::{Caveat, Restored, UnixMillis};
 
 use crate::{
     base::units::Micros,
+    check::Excuse,
     cluster::{
         bucket::{Record, WrongClock},
         clock::{TRUE_RATE, true_time},
@@ -51,20 +52,20 @@ fn errors(record: &Record, applied: Micros) -> (u64, u64) {
     near.fold((0, 0), |most, clock| (most.0.max(clock.behind_ms), most.1.max(clock.ahead_ms)))
 }
 
-/// Returns what to count. `rest` is that of the restored tables.
+/// Returns the excuse, if the restore needs one. `rest` is that of the restored tables.
 pub(super) fn judge(
     record: &Record,
     time: UnixMillis,
     restored: &Restored,
     rest: &Rest,
     drift_ppm: u64,
-) -> Result<&'static str, String> {
+) -> Result<Option<Excuse>, String> {
     let (truth, Restored { at, caveats, .. }) = (&record.truth, restored);
     if let Some(caveat) = caveats.iter().find(|caveat| matches!(caveat, Caveat::SetBack(..))) {
         if record.wrong_clocks.is_empty() {
             return Err(format!("all clocks were right, and it says: {caveat}"));
         } else if record.wrong_clocks.iter().any(|clock| !clock.end_is_seen) {
-            return Ok("archive: time excused, it warns of a clock");
+            return Ok(Some(Excuse::RestoreWarnsOfClock));
         }
     }
     let applied =
@@ -77,10 +78,10 @@ pub(super) fn judge(
         truth.written_after(at.revision).into_iter().chain(truth.changed_after(at.index.0, rest)).min();
     let Some(missing) = next.filter(|next| true_time(*next).0 + lag_ms + errors(record, *next).1 < time.0)
     else {
-        return Ok("archive: time judged");
+        return Ok(None);
     };
     if caveats.iter().any(|caveat| matches!(caveat, Caveat::AfterEnd(..) | Caveat::Between(..))) {
-        return Ok("archive: time excused, it warns of missing writes");
+        return Ok(Some(Excuse::RestoreWarnsOfGap));
     }
     Err(format!("it ends at entry {}, and lacks a change of {}", at.index, true_time(missing)))
 }

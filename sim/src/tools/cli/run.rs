@@ -25,7 +25,7 @@ use crate::{
         lock::{lock, unlock},
         rng::mix,
     },
-    check::rules,
+    check::{Excuse, rules},
     drivers::reach,
     plan::Scenario,
     run::{
@@ -211,6 +211,7 @@ struct Totals {
     ran: Duration,
     judged: Duration,
     counts: BTreeMap<String, u64>,
+    excuses: BTreeMap<Excuse, u64>,
     outcomes: BTreeMap<String, u64>,
     undecided: u64,
     /// Revisions that were judged with certainty, and all.
@@ -222,7 +223,7 @@ struct Totals {
 }
 
 impl Totals {
-    fn add(&mut self, seed: u64, verdict: Verdict) {
+    fn add(&mut self, seed: u64, mut verdict: Verdict) {
         self.runs += 1;
         self.simulated += verdict.simulated;
         self.ran += verdict.took.0;
@@ -231,6 +232,9 @@ impl Totals {
         self.revisions = (self.revisions.0 + verdict.judged.0, self.revisions.1 + verdict.judged.1);
         self.coverage.merge(&verdict.coverage);
         self.hash = self.hash.wrapping_add(mix(seed ^ verdict.hash));
+        for excuse in Excuse::ALL {
+            *self.excuses.entry(*excuse).or_default() += verdict.counts.remove(excuse.key()).unwrap_or(0);
+        }
         for (what, count) in &verdict.counts {
             *self.counts.entry(what.clone()).or_default() += count;
         }
@@ -381,6 +385,8 @@ impl Run {
                 .iter()
                 .map(|(table, row, column)| format!("{table}: {row}: {column}"))
                 .collect();
+            let excuses: BTreeMap<_, _> =
+                totals.excuses.iter().map(|(excuse, n)| (format!("{excuse:?}"), n)).collect();
             let result = serde_json::json!({
                 "runs": totals.runs,
                 "seconds": took.as_secs_f64(),
@@ -391,6 +397,7 @@ impl Run {
                 "revisions_judged": totals.judged_share(),
                 "hash": format!("{:016x}", totals.hash),
                 "happened": totals.counts,
+                "excuses": excuses,
                 "outcomes": totals.outcomes,
                 "never_reached": if self.coverage { missing } else { Vec::new() },
                 "reach": reach::Report::now().map(|report| report.json()),
@@ -419,6 +426,8 @@ impl Run {
             text::table("events", totals.counts.iter().map(|(what, n)| (what.clone(), *n)));
             text::table("calls", totals.outcomes.iter().map(|(what, n)| (what.clone(), *n)));
         }
+        let used = totals.excuses.iter().filter(|(_, n)| **n > 0);
+        text::table("excuses", used.map(|(excuse, n)| (format!("{excuse:?}: {}", excuse.reason()), *n)));
         if self.coverage {
             totals.coverage.print();
         }

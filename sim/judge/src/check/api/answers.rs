@@ -19,7 +19,7 @@ use super::{
     refusals::{Error, any_range, is, is_circumstantial},
 };
 use crate::{
-    check::kv::request::txn_is_serializable,
+    check::{Excuse, kv::request::txn_is_serializable},
     history::{Call, Reply},
 };
 
@@ -90,6 +90,7 @@ impl Served {
         const AT_ADMISSION: [Refusal; 3] =
             [Refusal::NotSupportedForLearner, Refusal::InvalidClientApiVersion, Refusal::Stopped];
         let steady = !self.leader_changed;
+        Excuse::ChangingLeader.applies(self.wants_leader && !steady);
         if status.is_some_and(|status| is(status, NO_LEADER)) {
             let why = if self.wants_leader { "its member had one" } else { "it had not asked for one" };
             return (!self.wants_leader || steady && self.before.leader.is_some())
@@ -277,6 +278,7 @@ impl Served {
         let same_state = before.applied == after.applied && before.alarms == after.alarms;
         let sizes = |status: &api::Status| (status.db_size as i64, status.db_size_in_use as i64);
         let same_size = same_state && sizes(before) == sizes(after);
+        Excuse::ChangingStatus.applies(!same_size);
         let no_leader = (told.leader == 0).then(|| NO_LEADER.1.to_owned());
         let alarms = before.alarms.iter().map(|alarm| {
             let kind = if alarm.kind == AlarmKind::Corrupt {

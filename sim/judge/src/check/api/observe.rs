@@ -5,9 +5,12 @@ use bytes::Bytes;
 use kontiki::wire::v3electionpb::LeaderResponse;
 
 use crate::{
-    check::kv::{
-        claims::Timeline,
-        types::{Kv, Span, show_kv},
+    check::{
+        Excuse,
+        kv::{
+            claims::Timeline,
+            types::{Kv, Span, show_kv},
+        },
     },
     history::Micros,
 };
@@ -46,7 +49,10 @@ pub fn wrong(
                 let skips = compacted > last.mod_revision && now >= last.mod_revision;
                 match next.filter(|next| next.mod_revision <= now) {
                     Some(next) if *next == kv => true,
-                    next => leads(now) && (skips || next.is_some_and(Kv::is_deletion)),
+                    next => {
+                        leads(now)
+                            && (next.is_some_and(Kv::is_deletion) || Excuse::CompactedLeader.applies(skips))
+                    }
                 }
             }
         };

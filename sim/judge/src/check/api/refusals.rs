@@ -17,9 +17,12 @@ use prost::Message as _;
 use tonic::{Code, Status};
 
 use crate::{
-    check::kv::{
-        request::{Validity, Writes, validity},
-        types::Span,
+    check::{
+        Excuse,
+        kv::{
+            request::{Validity, Writes, validity},
+            types::Span,
+        },
     },
     history::{Call, Settings},
 };
@@ -192,7 +195,9 @@ pub fn required_of_stream(range: &pb::RangeRequest) -> Option<Error> {
 
 /// A request that must get `required` was served, or failed with `status`.
 pub fn unmet(required: Error, status: Option<&Status>) -> Option<String> {
-    let met = status.is_some_and(|status| is(status, required) || is_circumstantial(status));
+    let met = status.is_some_and(|status| {
+        is(status, required) || Excuse::OtherRefusal.applies(is_circumstantial(status))
+    });
     let got = status.map(|status| (status.code(), status.message()));
     (!met).then(|| format!("it must be refused with {required:?}, and its error is {got:?}"))
 }

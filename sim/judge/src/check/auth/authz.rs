@@ -26,6 +26,7 @@ use super::{
 };
 use crate::{
     check::{
+        Excuse,
         kv::{
             claims::{Owner, Timeline},
             request::describe,
@@ -407,7 +408,8 @@ impl<'a> Judge<'a> {
             }
         }
         if let (true, Some(token)) = (is(Refusal::InvalidAuthToken), token)
-            && !self.may_come_with(op).any(|token| self.may_be_unknown(token, op))
+            && !Excuse::ForgottenToken
+                .applies(self.may_come_with(op).any(|token| self.may_be_unknown(token, op)))
         {
             let text = format!(
                 "{} was refused for its token, which {who} had been given at {} and nothing had ended",

@@ -14,6 +14,7 @@ use kontiki::wire::{
 };
 
 use super::types::{Kv, show_kv};
+use crate::check::Excuse;
 
 fn numbers(result: i32, ordering: Ordering) -> bool {
     match CompareResult::try_from(result) {
@@ -153,7 +154,9 @@ pub fn range(
     if expected.more != seen.more {
         return Some(format!("more is {}, not {}", seen.more, expected.more));
     }
-    if expected.kvs == seen.kvs || same_but_for_ties(request, &expected.kvs, &seen.kvs, seen.more) {
+    if expected.kvs == seen.kvs
+        || Excuse::SortTies.applies(same_but_for_ties(request, &expected.kvs, &seen.kvs, seen.more))
+    {
         return None;
     }
     lists("what it found", &expected.kvs, &seen.kvs)

@@ -26,6 +26,7 @@ use super::{
 };
 use crate::{
     check::{
+        Excuse,
         api::refusals::is_circumstantial,
         kv::claims::{Claims, Owner, Timeline, claim},
         violation::{LISTED_MAX, Violation, violation},
@@ -88,7 +89,7 @@ fn is_other_than(refusal: kontiki::error::Refusal, code: i32, message: &str) -> 
     let status = Status::new(code.into(), message);
     let right = status.code() == Code::InvalidArgument
         && [refusal, kontiki::error::Refusal::InvalidSortOption].iter().any(|one| one.to_string() == message);
-    !right && !is_circumstantial(&status)
+    !right && !Excuse::OtherRefusal.applies(is_circumstantial(&status))
 }
 
 /// Requests that are wrong in themselves are refused, and others are not refused for that.
@@ -96,6 +97,9 @@ fn well_formed(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
     for op in &history.ops {
         let validity = request::validity(&op.call, history.settings.txn_ops_max);
+        Excuse::OpenValidity.applies(
+            validity == Validity::Open && matches!(op.call, Call::Txn(_)) && !op.outcome.is_unknown(),
+        );
         let text = match (&op.outcome, validity) {
             (Outcome::Ok(_), Validity::Wrong(refusal)) => {
                 format!("{} was answered, though it has to be refused: {refusal}", request::describe(op))

@@ -189,7 +189,7 @@ impl Writes {
 }
 
 /// Whether `op` notes that members may put a key of a queue again, unchanged, any number of times.
-pub(super) fn is_rewrite(op: &Op) -> bool {
+pub(crate) fn is_rewrite(op: &Op) -> bool {
     op.is_note() && matches!(Writes::of(&op.call).puts[..], [(_, None)])
 }
 

@@ -21,7 +21,10 @@ use super::{
     types::{Kv, Span, show, show_kv},
 };
 use crate::{
-    check::violation::{LISTED_MAX, Violation},
+    check::{
+        Excuse,
+        violation::{LISTED_MAX, Violation},
+    },
     history::{Call, History, Micros, Outcome, Settings, WatchLog},
 };
 
@@ -167,7 +170,8 @@ impl Walk<'_> {
         let versions = self.timeline.model.versions(&change.key).iter();
         let last = versions.rev().find(|kv| kv.mod_revision == revision);
         last.is_some_and(|last| last != change)
-            && self.compactions.iter().any(|(to, start)| *to >= revision && *start <= self.at)
+            && Excuse::CompactedEvent
+                .applies(self.compactions.iter().any(|(to, start)| *to >= revision && *start <= self.at))
     }
 
     fn told(&mut self, response: &pb::WatchResponse) {
@@ -288,7 +292,7 @@ impl Walk<'_> {
             // Its own transaction may have deleted the key first: then this put created it.
             let is_new = !kv.is_deletion() && kv.create_revision == kv.mod_revision;
             let due = if create.prev_kv && !is_new { prev.clone() } else { None };
-            if seen != due && !(seen.is_none() && compacted) {
+            if seen != due && !Excuse::CompactedEvent.applies(seen.is_none() && compacted) {
                 let or_nothing = |kv: &Option<Kv>| kv.as_ref().map_or("nothing".to_owned(), show_kv);
                 let (key, seen, due) = (show(&kv.key), or_nothing(&seen), or_nothing(&due));
                 let text = format!("got {seen} as what {key} was before revision {revision}, not {due}");
@@ -339,7 +343,9 @@ impl Walk<'_> {
         let last = last.map_or(self.log.start, |(at, _)| *at);
         // An earlier one may have been passed over for another watch of the stream that was behind.
         let asked = self.log.asked.iter().find(|asked| **asked >= calm && **asked > last && due(**asked));
-        if let (Some(asked), false) = (asked, ahead.contains(&self.log.stream)) {
+        if let Some(asked) = asked
+            && !Excuse::WatchAhead.applies(ahead.contains(&self.log.stream))
+        {
             let text = format!("asked for its progress at {asked}, and got none to the end");
             self.tell("watch/progress", text);
         }

@@ -17,6 +17,7 @@ use super::{
 };
 use crate::{
     check::{
+        Excuse,
         auth::{
             authz::index_of,
             needed::{By, judged_by},
@@ -79,7 +80,11 @@ fn queue_needs(call: &Call) -> Option<Vec<Need>> {
 impl<'a> Judge<'a> {
     fn accepts(&self, store: &Store, request: &pb::AuthenticateRequest) -> Option<bool> {
         match store.users.get(&request.name).filter(|user| store.enabled && !user.no_password) {
-            Some(user) => is_hash_of(self.states, &user.hash, &request.password),
+            Some(user) => {
+                let is_right = is_hash_of(self.states, &user.hash, &request.password);
+                Excuse::UnknownPassword.applies(is_right.is_none());
+                is_right
+            }
             None => Some(false),
         }
     }
@@ -240,6 +245,14 @@ impl<'a> Judge<'a> {
                 let text =
                     format!("{} was served, and {who} lacked a permission or a valid token", describe(op));
                 self.found.push(violation("authz/permitted", text, &[op]));
+            } else if by == By::Applied && self.states.stores_in(&shown).nth(1).is_some() {
+                let current = self.states.window(op);
+                Excuse::StalePermission.applies(!self.may_serve(
+                    &caller,
+                    &needs,
+                    &current,
+                    &Vec::from_iter(current.clone()),
+                ));
             }
         } else if failed_with(op, Refusal::AuthOldRevision) {
             let newest = self.states.all[*shown.end()].store;

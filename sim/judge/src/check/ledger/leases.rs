@@ -8,6 +8,7 @@ use kontiki::{error::Refusal, wire::etcdserverpb as pb};
 use super::states::{Generation, States, Window, end_of, failed_with, revision_of};
 use crate::{
     check::{
+        Excuse,
         auth::{needed::judged_by, rights::Need},
         kv::request::describe,
         lease::{EXTENDED_MAX, led_since, seconds},
@@ -186,7 +187,7 @@ impl<'a> Judge<'a> {
         match present[..] {
             [] => self.tell("lease/ttl", op, &format!("got {} s, which the lease did not have", reply.ttl)),
             [only] => self.promises.entry(only.granted).or_default().push((until, op)),
-            _ if present.iter().any(lasts) => {}
+            _ if Excuse::RenewalOfEither.applies(present.iter().any(lasts)) => {}
             _ => self.tell("lease/early", op, &format!("gave it time until {until}, and it expired before")),
         }
     }
@@ -217,6 +218,8 @@ impl<'a> Judge<'a> {
             return;
         }
         let present = self.present(asked.id, &window);
+        Excuse::MixedTtl.applies(present.len() > 1);
+        Excuse::ExtendedTtl.applies(reply.ttl > reply.granted_ttl);
         let granted = present.iter().filter(|generation| generation.ttl == reply.granted_ttl);
         let mut moments = granted.flat_map(|generation| generation.within(&window)).peekable();
         let listed: BTreeSet<_> = reply.keys.iter().collect();
@@ -242,6 +245,7 @@ impl<'a> Judge<'a> {
             self.states.all[state].leases == reply.leases.len()
                 && listed.iter().all(|id| !self.may_be_absent(*id, &(state..=state)))
         };
+        Excuse::StaleLeaseList.applies(!self.states.window(op).any(fits));
         let shown = self.states.shown(op.member, op.start, end_of(op));
         if listed.len() < reply.leases.len() || !shown.rev().any(fits) {
             self.tell("lease/list", op, &format!("listed {listed:x?}, which its member never had meanwhile"));

@@ -29,12 +29,13 @@ mod users;
 use self::states::States;
 pub use self::{rows::Ledger, states::is_checkpoint};
 use super::{Report, kv::model::Model, violation::LISTED_MAX};
-use crate::history::History;
+use crate::{check::Excuse, history::History};
 
 /// Checks a history against the rows that its cluster wrote, and adds what it finds to `report`. Returns the keys at all
 /// revisions, unless the rows are incomplete or contradict each other.
 pub fn check(history: &History, ledger: &Ledger, report: &mut Report) -> Option<Model> {
     if let Some(why) = &ledger.gap {
+        Excuse::NoLedger.count();
         report.undecided.push(format!("the ledger has a gap: {why}"));
         return None;
     }
@@ -42,7 +43,37 @@ pub fn check(history: &History, ledger: &Ledger, report: &mut Report) -> Option<
     for oracle in [leases::check, queues::check, users::check, access::check] {
         report.violations.extend(oracle(&states).into_iter().take(LISTED_MAX));
     }
+    count_unjudged(&states);
     Some(states.keys)
+}
+
+/// Counts what the rows could decide, and no rule asks them for.
+fn count_unjudged(states: &States<'_>) {
+    use super::kv::{claims::claim, order::Seen, request::Writes};
+    use crate::history::{Call, Outcome, Reply};
+    use kontiki::error::Refusal;
+    let seen = Seen::of(states.history);
+    (seen.last().max(1)..states.keys.revision()).for_each(|_| Excuse::UnseenRevision.count());
+    for op in &states.history.ops {
+        let said = |refusal| states::failed_with(op, refusal);
+        let floor = states.all[*states.window(op).start()].revision;
+        Excuse::FloorBySight.applies(
+            claim(0, op).is_some_and(|claim| !claim.serializable) && seen.floor(op.start).max(1) < floor,
+        );
+        let writes = !Writes::of(&op.call).is_empty()
+            || store::is_change(&op.call)
+            || matches!(op.call, Call::LeaseGrant(_) | Call::LeaseRevoke(_));
+        Excuse::UndeliveredCall
+            .applies(writes && op.outcome == Outcome::Unknown("connection refused".into()));
+        Excuse::UnansweredCompaction
+            .applies(matches!(op.call, Call::Compact(_)) && op.outcome.is_unknown() && op.member != 0);
+        let by_branch =
+            [Refusal::KeyNotFound, Refusal::LeaseNotFound, Refusal::Compacted, Refusal::FutureRevision];
+        Excuse::TxnRefusal.applies(matches!(op.call, Call::Txn(_)) && by_branch.into_iter().any(said));
+        Excuse::AlarmsOfAnyTime
+            .applies(said(Refusal::Corrupt) || matches!(op.outcome.reply(), Some(Reply::Alarm(_))));
+        Excuse::NoSpace.applies(said(Refusal::NoSpace));
+    }
 }
 
 /// The keys that [`check`] returns, without a judgment of the history.

@@ -11,6 +11,7 @@ use kontiki::{
 use super::states::{States, failed_with, revision_of};
 use crate::{
     check::{
+        Excuse,
         kv::{
             request::{Writes, describe},
             types::{Kv, Span, show},
@@ -178,7 +179,7 @@ fn relies_on(states: &States<'_>, op: &Op, kv: &Kv, state: usize) -> bool {
     // The call that created the key and the one that released it have both written it before.
     let written = states.all[state_at(states, kv.mod_revision)].at;
     let unclaimed = kv.version > 2 && written.after(CLAIM_WITHIN) <= states.all[state].at;
-    lost && deletions.eq([state]) && !unclaimed
+    lost && deletions.eq([state]) && !Excuse::LockUnclaimed.applies(unclaimed)
 }
 
 /// A key leaves its queue only with its lease, or by a call that may delete it. An abandoned call takes no key from
@@ -195,6 +196,8 @@ fn departures(states: &States<'_>, found: &mut Vec<Violation>) {
             let expired = states.generations(before.lease).iter().any(|lease| lease.ended == Some(state));
             let causes: Vec<&Op> = ops.iter().filter(|op| may_delete(states, op, before, state)).collect();
             if expired || causes.iter().any(|op| claim(&op.call).is_none()) {
+                let is_open = !expired && causes.iter().all(|op| op.outcome.is_unknown());
+                Excuse::LockKeyDeleted.applies(is_open && causes.iter().any(|op| claim(&op.call).is_some()));
                 continue;
             }
             if causes.is_empty() {

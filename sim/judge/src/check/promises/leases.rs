@@ -9,7 +9,7 @@ use kontiki::{
 };
 
 use super::Kept;
-use crate::history::Micros;
+use crate::{check::Excuse, history::Micros};
 
 /// Members count whole milliseconds.
 const ROUNDING: u64 = 2_000;
@@ -102,6 +102,7 @@ impl Leases {
         let lasts = ttl.unsigned_abs().saturating_mul(1_000_000u64.saturating_sub(self.drift_ppm));
         let lease = self.all.entry(id).or_default();
         lease.promised = lease.promised.max(asked.after(Micros(lasts.saturating_sub(ROUNDING))));
+        Excuse::ReusedLeaseId.applies(lease.ended);
         lease.extension = Micros::from_millis(options.tick_ms * options.election_ticks);
         lease.is_honoured(now, id)
     }

@@ -36,7 +36,10 @@ pub use self::{
     log::{DurableLog, Record},
     responses::Request,
 };
-use crate::history::{Configuration, Micros};
+use crate::{
+    check::Excuse,
+    history::{Configuration, Micros},
+};
 
 /// A promise that was not kept.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,6 +138,7 @@ impl Promises {
         if options.force_new_cluster {
             *self = Self { step: self.step, ..Self::new(self.leases.drift_ppm) };
         }
+        Excuse::ForgetfulMember.applies(forgets);
         let commit = log.commit().max(applied);
         // Term 1 has only the entries of a bootstrap, or the snapshot of a restore.
         if founds || options.force_new_cluster || log.term_at(commit) == Some(1) {

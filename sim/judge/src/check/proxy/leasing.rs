@@ -7,9 +7,12 @@ use kontiki::wire::etcdserverpb::{self as pb, request_op::Request, response_op::
 
 use super::observer::{HeldRead, Observer};
 use crate::{
-    check::kv::{
-        claims::{Owner, Timeline},
-        model::Model,
+    check::{
+        Excuse,
+        kv::{
+            claims::{Owner, Timeline},
+            model::Model,
+        },
     },
     history::{Call, History, Reply},
 };
@@ -76,7 +79,8 @@ impl Observer {
         let mut model = claims.first().map(|_| timeline.model.clone())?;
         claims.into_iter().find_map(|(at, read)| {
             model.undo_to(at.max(history.settings.first_revision));
-            let expected = differs(&mut model, read).filter(|_| !is_bypassed(read, at))?;
+            let expected = differs(&mut model, read)
+                .filter(|_| !Excuse::BypassedProxy.applies(is_bypassed(read, at)))?;
             let HeldRead { call, outcome, start, .. } = read;
             Some(format!(
                 "proxy/leasing at {start}: {call:?} got {outcome:?}, and revision {at} has {expected}"

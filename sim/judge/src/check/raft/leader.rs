@@ -3,7 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::facts::{Found, entries, leads};
-use crate::history::{Applied, Boot, ConfigFact, Fact, History, LogFact, MessageFact, Micros};
+use crate::{
+    check::Excuse,
+    history::{Applied, Boot, ConfigFact, Fact, History, LogFact, MessageFact, Micros},
+};
 
 /// How far is known to be committed, by what was said, applied and found at starts.
 struct Known<'a> {
@@ -139,7 +142,7 @@ pub(super) fn own_term(history: &History, found: &mut Found) {
         // Where it begins may be heard of later: a leader that votes alone commits first.
         if let (Some(first), Some((commit, at))) = (*first, *said)
             && commit < first
-            && !may_have_committed(history, message, commit)
+            && !Excuse::SilentCommit.applies(may_have_committed(history, message, commit))
         {
             let text = format!(
                 "{:x} says as leader of term {} that {commit} is committed; before that term {began} was, and its own \

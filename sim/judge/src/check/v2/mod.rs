@@ -11,7 +11,10 @@ use kontiki::v2::{Action, ErrorCode, Event, KEYS, Method, Node, Request};
 
 use self::model::{Entry, Model, is_below, is_deletion};
 use super::{Violation, violation::LISTED_MAX};
-use crate::history::v2::{V2Op, V2Response};
+use crate::{
+    check::Excuse,
+    history::v2::{V2Op, V2Response},
+};
 
 /// How many quorum reads in the liveness phase may show the same expired node.
 const OVERDUE_READS_MAX: usize = 12;
@@ -61,6 +64,7 @@ pub fn check(ops: &[V2Op]) -> (Vec<Violation>, usize) {
     let timeline = replay(ops, &answered, &mut violations);
     let compared: Vec<_> = answered.iter().filter_map(|call| compare(*call, &timeline)).collect();
     let judged = compared.len();
+    (judged..answered.len()).for_each(|_| Excuse::UnwitnessedV2.count());
     violations.extend(compared.into_iter().filter_map(Result::err));
     violations.extend(real_time(&answered));
     violations.extend(overdue(&answered));

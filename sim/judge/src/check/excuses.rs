@@ -1,0 +1,164 @@
+//! Where an oracle skips or tolerates something, or a fault is held back. A bug can hide in each of these places.
+//!
+//! The counts are per thread: a run has one thread, and its oracles are plain functions that share no other state.
+
+use std::{cell::RefCell, collections::BTreeMap};
+
+macro_rules! excuses {
+    ($($name:ident: $reason:literal,)*) => {
+        /// A check that is not made in full, or a fault that is not injected.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        #[non_exhaustive]
+        pub enum Excuse {
+            $(#[doc = $reason] $name,)*
+        }
+
+        impl Excuse {
+            /// All excuses, by subject.
+            pub const ALL: &[Self] = &[$(Self::$name,)*];
+
+            /// The excuse's name among the counts of a run.
+            pub const fn key(self) -> &'static str {
+                match self {
+                    $(Self::$name => concat!("excuse: ", stringify!($name)),)*
+                }
+            }
+
+            /// Why the excuse is needed.
+            pub const fn reason(self) -> &'static str {
+                match self {
+                    $(Self::$name => $reason,)*
+                }
+            }
+        }
+    };
+}
+
+excuses! {
+    // What the ledger could decide.
+    FloorBySight: "a linearizable call is bounded by what clients had seen, and members had written more",
+    UnseenRevision: "no client saw the revision, so it needs no cause",
+    AssumedLeaseEnd: "a deletion of all keys of a lease passes for the end of the lease",
+    UndeliveredCall: "a write whose connection was refused may explain a change",
+    UnansweredCompaction: "a compaction without a response may have happened from its start on",
+    ReadOfThePast: "a serializable read or a transaction may show a compacted revision",
+    TxnRefusal: "the branch that a refused transaction would take is not known",
+    MembersOfAnyTime: "a list of members may be that of any time",
+    AlarmsOfAnyTime: "alarms are known only in a quiet cluster",
+    HoldCutShort: "a call without a response may have deleted the key of a lock's holder",
+    MixedTtl: "the remaining and the granted TTL may be of two leases with one id",
+    ReusedLeaseId: "promises of a lease id are not judged after its first revocation",
+    SortTies: "etcd leaves the order of equal keys open",
+
+    // Responses.
+    NoLedger: "the ledger has a gap, so only the weaker rules for real processes apply",
+    UncertainRevision: "the search for the revision's cause was given up, or found several",
+    UnansweredCause: "rows name no request, so any unanswered call that fits may have made the revision",
+    LockRewrite: "calls that share a lock's key put it again any number of times",
+    LockKeyDeleted: "an unanswered deletion may have taken a place in a queue, or an abandoned lock call",
+    LockUnclaimed: "a waiter that takes seconds to claim a shared key may lose it",
+    OpenValidity: "etcd's versions differ on inverted deletions beside puts",
+    OtherRefusal: "an invalid request may first fail for load, health or permissions",
+    NoSpace: "a member refuses by the size of its own backend, which the ledger lacks",
+    StaleLeaseList: "as in etcd, a member lists its own leases without a read index",
+    ExtendedTtl: "a new leader adds an election timeout to each lease",
+    RenewalOfEither: "the id was granted again during the renewal, which writes no row",
+    StalePermission: "as in etcd, some calls are permitted by what their member has applied",
+    UnknownPassword: "the client sent a hash, whose password the ledger lacks",
+    ForgottenToken: "tokens end by wall clocks, restarts and snapshots, which write no row",
+    CompactedEvent: "a compaction keeps only a key's last change of a revision, and no previous value",
+    CompactedLeader: "an observer skips the leaders that were compacted before it read them",
+    ChangingStatus: "the backend changed during a Status call, so its size has no single value",
+    ChangingLeader: "the leader changed during a call with hasleader, so either outcome is right",
+    EndedProcess: "the member stopped during the call, so only the history judges the response",
+    BypassedProxy: "a leasing proxy promises nothing for a key that was written around it",
+    UnwitnessedV2: "the v2 store has no rows, and its witness did not reach the response's index",
+
+    // Members and their disks.
+    ExitPowerOff: "a member can't go on without power",
+    ExitDiskFault: "a member may stop for an injected fault of its disk",
+    ExitNotAdmitted: "a new member stops if its list of peers is outdated, or too few respond",
+    ExitMistaken: "as in etcd, a lagging peer takes a new member for the one that it replaces",
+    ExitRemoved: "the member was removed before it took part, or during its repair",
+    ExitUnrepaired: "a repair needs a majority of other voters, and a member that they have admitted",
+    WithoutDisk: "a member on an empty disk has no promises to judge",
+    RecoveryPowerOff: "a disk without power can't be read",
+    RecoveryDamaged: "injected damage may make a WAL unreadable",
+    PowerLossUntried: "a trial recovery costs hundreds of messages, so the moments are sampled",
+    ForgetfulMember: "a member that starts after injected damage counts as holding what it acknowledged",
+    SilentCommit: "a leader may have committed an entry in an earlier term without sending that",
+    StagedSnapshot: "a failing disk may keep the file of a broken transfer",
+    UnobservedWorld: "promises assume one cluster with an intact majority; disasters and lives lack that",
+    UnnoticedLoss: "a member that can't notice the lost end of its WAL may elect a leader without it",
+    LostDisk: "beyond the tolerance, an acknowledged write may have been only on disks that are lost",
+
+    // Liveness.
+    NoQuorum: "concurrent operators or a disaster left no quorum",
+    LeftBehind: "a removed member can't learn of its removal once its peers have moved",
+    DamagedAtEnd: "a damaged member that nobody could repair or replace need not serve",
+    ImpatientClient: "the client left before the call was due",
+    RestartedInCall: "the liveness phase restarted the member during the call",
+    EntryInSnapshot: "as in etcd, a proposal gets no response if its entry arrives in a snapshot",
+    WatchAhead: "a stream gets no progress while one of its watches waits for a future revision",
+    UnsteadyCluster: "loss, delay or drift can depose a leader without a bug",
+    DeafCampaigner: "without pre-vote, a lost member that still sends can end any election",
+    StreamsDown: "a failover is quick only if all peer streams are back",
+    SlowCompaction: "the compaction's pauses or reads outlast any timeout",
+    UnrepairableFlaw: "two voters can't tell whose data are right",
+    UnfinishedCheck: "a scripted check needs a cluster that serves each of its calls",
+
+    // Backups.
+    BackupInterrupted: "a backup ends early when its member stops or loses its leader",
+    BackupLeaseEnded: "a lease expired before the restored cluster was read",
+    ArchiveTimeline: "a member that has lost entries begins a new timeline",
+    ArchiveRivals: "two members that begin an archive at once leave a gap",
+    ArchiveLogGone: "the entries of a gap were no longer in the WAL",
+    ArchiveDestroyed: "injected damage has destroyed the objects of a gap",
+    RestoreWarnsOfClock: "a restore to a time warns of a clock that was wrong",
+    RestoreWarnsOfGap: "a restore to a time warns that it lacks writes",
+    RestoreRefused: "the target is outside of the intact chains, or is a time with faults",
+    RestoreInsideBatch: "leases and users are known only at the ends of batches",
+
+    // Faults that are held back.
+    KeepMajority: "a majority must keep its data and stay up; disasters go beyond that",
+    KeepWalEnd: "damage spares the newest WAL batch, where it looks like a crash; disasters do not",
+    AlreadyDamaged: "a damaged member is not damaged again, promoted or forced, and its peers don't move",
+    RareChecks: "with the default interval, no check would find hidden damage within the run",
+    OneOperator: "another operator is changing this member, or the run has only one operator",
+    UnknownToPeers: "a member can't move or lose its disk before its peers have learned of each other",
+    NoTakeover: "etcd would not have left this directory, or lacks its checkpoints or v2 keys",
+    NoForcedCopy: "the copy is not admitted yet, is removed, or has a damaged snapshot file",
+    NoFaultsForPods: "pods that have all lost their volumes bootstrap anew unless a peer reaches them",
+}
+
+thread_local! {
+    static COUNTS: RefCell<BTreeMap<Excuse, u64>> = const { RefCell::new(BTreeMap::new()) };
+}
+
+impl Excuse {
+    /// Counts one use of the excuse.
+    pub fn count(self) {
+        COUNTS.with_borrow_mut(|counts| *counts.entry(self).or_default() += 1);
+    }
+
+    /// Counts one use if `condition` holds, and returns `condition`.
+    pub fn applies(self, condition: bool) -> bool {
+        if condition {
+            self.count();
+        }
+        condition
+    }
+
+    /// Returns this thread's counts, and resets them.
+    pub fn take_counts() -> BTreeMap<Self, u64> {
+        COUNTS.take()
+    }
+
+    /// Runs a preliminary check, whose excuses the final check will count.
+    pub fn uncounted<T>(check: impl FnOnce() -> T) -> T {
+        let counts = COUNTS.take();
+        let result = check();
+        COUNTS.set(counts);
+        result
+    }
+}
