@@ -35,6 +35,7 @@ pub mod interchange;
 #[cfg(feature = "internals")]
 #[doc(hidden)]
 pub mod internals;
+mod knob;
 pub mod lease;
 pub mod membership;
 pub mod mvcc;

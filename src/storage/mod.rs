@@ -21,12 +21,10 @@ mod snap_db;
 pub(crate) mod snapshot_body;
 pub(crate) mod snapshot_dir;
 pub mod snapshot_file;
-#[cfg(not(madsim))]
 pub(crate) mod snapshot_inbox;
 mod staged_file;
 mod sync_option;
 // Only RocksDB keeps its tables in files.
-#[cfg(any(test, not(madsim)))]
 #[cfg_attr(any(madsim, fuzzing), allow(dead_code))]
 mod tables_dir;
 pub mod wal;

@@ -24,7 +24,7 @@ use super::{
     snapshot_dir::{self, KEY_INDEX, PREFIX},
     tables_dir::TablesDir,
 };
-use crate::types::Index;
+use crate::{knob::Knob, types::Index};
 
 /// The sizes of files, by name.
 pub(crate) type Sizes = BTreeMap<String, u64>;
@@ -34,7 +34,7 @@ pub(crate) type Checksums = BTreeMap<String, u128>;
 /// The most files of a snapshot.
 pub(crate) const FILES_MAX: usize = 50_000;
 /// At most about so many bytes are not synced. An fsync of the WAL may have to wait for them.
-const UNSYNCED_MAX: u64 = 16 << 20;
+const UNSYNCED_MAX: Knob<u64> = Knob::new("snapshot_inbox.unsynced_max", 16 << 20, 256..=8_192);
 const READ_BYTES: usize = 256 << 10;
 
 /// Whether a snapshot may have a file of this name. None of them leads out of a directory.
@@ -251,7 +251,7 @@ impl<F: DiskFile> Partial<F> {
             self.file.write_at(self.written, bytes)?;
             self.written += bytes.len() as u64;
         }
-        if self.written == size || self.written - self.synced >= UNSYNCED_MAX {
+        if self.written == size || self.written - self.synced >= UNSYNCED_MAX.get() {
             self.synced = self.written;
             return self.file.sync();
         }

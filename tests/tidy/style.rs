@@ -44,6 +44,7 @@ const IMPURE: &[&str] = &[
 const LAYERS: &[&str] = &[
     "types",
     "sync",
+    "knob",
     "varint",
     "error",
     "table",

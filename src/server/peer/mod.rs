@@ -19,7 +19,7 @@ mod sockets;
 #[cfg_attr(fuzzing, allow(dead_code))]
 mod traffic;
 
-use std::{io, path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 #[cfg(not(fuzzing))]
 pub(crate) use checks::{CALL_PATH, call_member};
@@ -45,10 +45,7 @@ use crate::{
     server::{
         metrics::Metrics,
         net::Tls,
-        transport::{
-            Limits, Options, Transport,
-            snapshot::table_files::{self, TableFiles},
-        },
+        transport::{Limits, Options, Transport},
     },
     types::{ClusterId, Index, Instant, NodeId, Revision},
 };
@@ -123,18 +120,20 @@ impl HttpPeers {
         Arc::clone(self.shared.env.traffic.get_or_init(Arc::default))
     }
 
-    /// Sends and accepts snapshots as the files of the backend in `home`.
-    pub(crate) fn with_table_files(self, home: PathBuf, check: table_files::Check) -> Self {
-        let env = &self.shared.env;
-        env.table_files
-            .get_or_init(|| Arc::new(TableFiles::new(home, check, env.metrics.clone(), (env.now)())));
+    /// Sends and accepts snapshots as the files of the RocksDB in `home`.
+    #[cfg(not(fuzzing))]
+    pub(crate) fn with_table_files(self, home: PathBuf) -> Self {
+        self.shared.use_table_files(
+            home,
+            |disk, from, to| disk.link(from, to),
+            |_, dir, last| crate::storage::RocksBackend::check_files(dir, last),
+        );
         self
     }
 
     /// Looks after the transfers of table files. Call it once a second, on a thread that may block.
     pub(crate) fn tend_transfers(&self, applied: Index) {
-        let env = &self.shared.env;
-        env.table_files.get().inspect(|files| files.tend(applied, (env.now)()));
+        self.shared.tend_transfers(applied);
     }
 
     /// Ends all links. Connections that others opened are served until the listener ends.
@@ -145,9 +144,6 @@ impl HttpPeers {
 
 impl PeerNet for HttpPeers {
     fn send(&self, messages: Vec<Message>) {
-        if let Some(files) = self.shared.env.table_files.get() {
-            files.note_batch();
-        }
         self.shared.send(messages);
     }
 
@@ -163,12 +159,7 @@ impl PeerNet for HttpPeers {
     }
 
     fn capabilities(&self, id: NodeId) -> PeerCapabilities {
-        let mut capabilities = self.shared.capabilities(id);
-        let takes_files = || self.shared.env.table_files.get().is_some_and(|files| !files.is_refused_by(id));
-        if capabilities.snapshots == SnapshotForm::TableFiles && !takes_files() {
-            capabilities.snapshots = SnapshotForm::Rows;
-        }
-        capabilities
+        PeerCapabilities { snapshots: self.shared.snapshot_form(id), ..self.shared.capabilities(id) }
     }
 
     fn takes_kontiki_snapshots(&self, id: NodeId) -> bool {
@@ -180,10 +171,7 @@ impl PeerNet for HttpPeers {
     }
 
     fn send_snapshot(&self, to: NodeId, message: Message, body: PathBuf) {
-        let shared = Arc::clone(&self.shared);
-        self.shared.env.runtime.spawn(async move {
-            shared.report_transfer(to, send_snapshot(&shared, to, message, body)).await
-        });
+        self.shared.send_snapshot(to, message, body);
     }
 
     fn active_since(&self, id: NodeId) -> Option<Instant> {
@@ -264,17 +252,6 @@ impl PeerNet for HttpPeers {
         };
         answered(id, answer)
     }
-}
-
-/// Sends a snapshot in the form in which its body was made.
-async fn send_snapshot(shared: &Shared, to: NodeId, message: Message, body: PathBuf) -> io::Result<()> {
-    if let Some(files) = shared.env.table_files.get() {
-        match files.body_of(&message).await {
-            Some(dir) => return table_files::send(shared, files, &message, dir).await,
-            None => files.forget_refusal(to),
-        }
-    }
-    shared.send_file(to, message, body).await
 }
 
 /// A peer's answer or refusal; None if neither came.

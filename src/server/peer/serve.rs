@@ -25,7 +25,7 @@ use crate::{
     server::{
         api::LeaseInfo,
         net::answers::{Versions, answer, go_error, not_allowed, not_found},
-        transport::{Refused, snapshot::table_files},
+        transport::Refused,
     },
     types::{LeaseId, NodeId, Revision},
     wire::etcdserverpb::{
@@ -178,12 +178,7 @@ async fn post_table_files(State(port): State<Port>, request: Request) -> Respons
         return not_allowed("POST");
     }
     let (head, body) = request.into_parts();
-    let received = async {
-        port.shared.admit(&head.headers)?;
-        table_files::receive(&port.shared, port.shared.env.table_files.get().cloned(), &head, incoming(body))
-            .await
-    };
-    port.marked(match received.await {
+    port.marked(match port.shared.receive_table_files(&head, incoming(body)).await {
         Ok(json) if json.is_empty() => no_content(),
         Ok(json) => answer(StatusCode::OK, "application/json", json),
         Err((status, text)) => go_error(status, &text),

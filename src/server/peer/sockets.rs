@@ -20,10 +20,7 @@ use crate::{
     server::{
         metrics::Metrics,
         net::{Refusals, Tls},
-        transport::{
-            Body, Count, Environment, Observation, Progress, Transport, headers, link::Peer,
-            snapshot::table_files::TableFiles,
-        },
+        transport::{Body, Count, Environment, Observation, Progress, Transport, headers, link::Peer},
     },
     storage::OsDisk,
     types::{Instant, NodeId},
@@ -42,8 +39,6 @@ pub(super) struct Sockets {
     refusals: Refusals,
     /// Set only if somebody reads it.
     pub traffic: OnceLock<Arc<Traffic>>,
-    /// Set only if the backend is RocksDB.
-    pub table_files: OnceLock<Arc<TableFiles>>,
 }
 
 /// A peer's counters in the metrics, and its queue of renewals.
@@ -75,7 +70,6 @@ impl Sockets {
             runtime: Handle::current(),
             refusals: Refusals::new(),
             traffic: OnceLock::new(),
-            table_files: OnceLock::new(),
         }
     }
 

@@ -137,7 +137,7 @@ impl Runtime for Production {
             now: Arc::new(move || clock.now()),
         };
         let peers = HttpPeers::new(own, inbox, self.metrics(local.id));
-        Ok(peers.with_table_files(Paths::backend_beside(&local.snap_dir), RocksBackend::check_files))
+        Ok(peers.with_table_files(Paths::backend_beside(&local.snap_dir)))
     }
 
     async fn fetch_cluster(&self, urls: Vec<String>) -> Option<(ClusterId, Vec<Member>)> {

@@ -31,14 +31,14 @@ mod post;
 mod receive;
 mod seam;
 mod serve;
-pub(super) mod snapshot;
+mod snapshot;
 mod stream_log;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     path::PathBuf,
-    sync::{Arc, atomic::AtomicU64},
+    sync::{Arc, OnceLock, atomic::AtomicU64},
     time::Duration,
 };
 
@@ -49,6 +49,7 @@ use http::{Request, Response, StatusCode};
 use link::Peer;
 use seam::within;
 pub use seam::{Body, Connection, Count, Environment, Observation, Progress};
+use snapshot::table_files::TableFiles;
 use stream_log::StreamLog;
 use tokio::sync::{Semaphore, mpsc};
 
@@ -135,6 +136,8 @@ pub struct Transport<E: Environment> {
     receives: Semaphore,
     /// How many files were begun for snapshots.
     staged: AtomicU64,
+    /// Set if the backend has files that can be sent.
+    table_files: OnceLock<Arc<TableFiles<E::Disk>>>,
     bodies: Bodies,
     origins: history::Origins,
     pub(crate) greeting: RwLock<headers::Greeting>,
@@ -154,6 +157,7 @@ impl<E: Environment> Transport<E> {
             table,
             receives,
             staged,
+            table_files: OnceLock::new(),
             bodies: Bodies::default(),
             origins: Default::default(),
             greeting: RwLock::new(Default::default()),
@@ -162,6 +166,7 @@ impl<E: Environment> Transport<E> {
 
     /// Queues messages. Those for unknown members are dropped.
     pub fn send(&self, messages: Vec<Message>) {
+        self.table_files.get().inspect(|files| files.note_batch());
         let mut failed = BTreeSet::new();
         let table = self.read();
         for message in newest_acknowledgements(messages) {

@@ -24,6 +24,7 @@ use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{
+    knob::Knob,
     raft::{Body as RaftBody, Message},
     runtime::PeerEvent,
     server::transport::{
@@ -41,42 +42,19 @@ use crate::{
 /// The largest message in front of a body. It lists the members; one of etcd also has what the v2 API stored.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// How many pieces may wait for the disk.
-const CHUNKS_MAX: usize = 8;
+const CHUNKS_MAX: Knob<usize> = Knob::new("file.chunks_max", 8, 1..=2);
 /// How long the receiver may take to answer after the body's end. It syncs the whole file before it answers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl<E: Environment> Transport<E> {
-    /// Sends a snapshot whose body is a file. The result is reported as [`PeerEvent::SnapshotSent`].
-    pub fn send_snapshot(self: &Arc<Self>, to: NodeId, message: Message, body: PathBuf) {
-        let transport = Arc::clone(self);
-        self.env.spawn(
-            async move { transport.report_transfer(to, transport.send_file(to, message, body)).await },
-        );
-    }
-
-    /// Logs, counts and reports the `sending` of a snapshot in any form.
-    pub(crate) async fn report_transfer(&self, to: NodeId, sending: impl Future<Output = io::Result<()>>) {
-        self.env.observe(Observation::Sending(to, Progress::Began));
-        let started = self.env.elapsed();
-        let result = sending.await;
-        let took = self.env.elapsed() - started;
-        let ok = result.is_ok();
-        self.env.observe(Observation::Sending(to, if ok { Progress::Done(took) } else { Progress::Failed }));
-        match result {
-            Ok(()) => tracing::info!(%to, seconds = took.as_secs_f64(), "sent database snapshot"),
-            Err(error) => tracing::warn!(%to, %error, "failed to send database snapshot"),
-        }
-        self.deliver(PeerEvent::SnapshotSent { to, ok }).await;
-    }
-
     /// Sends a snapshot whose body is a file, and waits until the receiver has confirmed it.
-    pub(crate) async fn send_file(&self, to: NodeId, message: Message, body: PathBuf) -> io::Result<()> {
+    pub(super) async fn send_file(&self, to: NodeId, message: Message, body: PathBuf) -> io::Result<()> {
         let peer = self.target(to).ok_or_else(|| io::Error::other("unknown peer"))?;
         let mut head = BytesMut::new();
         put_framed(&raftpb::Message::from(&message), &mut head);
         let disk = self.env.disk();
         let (file, size, kontikis) = self.blocking(async move { open_body(&disk, &body) }).await?;
-        let (pieces, mut queue) = mpsc::channel(CHUNKS_MAX);
+        let (pieces, mut queue) = mpsc::channel(CHUNKS_MAX.get());
         self.env.spawn_blocking(read_file(file, size, self.local.limits.chunk_bytes, pieces));
         let body = async_stream::stream! {
             yield Ok(head.freeze());
@@ -188,7 +166,7 @@ impl<E: Environment> Transport<E> {
 
     /// Writes the body to a file of the snapshot directory, durably.
     async fn keep(self: &Arc<Self>, name: String, first: Bytes, mut body: Body) -> Result<PathBuf, String> {
-        let (pieces, queue) = mpsc::channel::<Bytes>(CHUNKS_MAX);
+        let (pieces, queue) = mpsc::channel::<Bytes>(CHUNKS_MAX.get());
         let (whole, is_whole) = oneshot::channel::<()>();
         let writing = self.blocking(Arc::clone(self).write_file(name, queue, is_whole));
         let reading = async {
@@ -229,16 +207,6 @@ impl<E: Environment> Transport<E> {
         file.sync()?;
         self.env.observe(Observation::Synced(self.env.elapsed() - started));
         file.keep()
-    }
-
-    /// Starts `work` at once, on a thread that may block. It goes on if the result is dropped.
-    fn blocking<T: Send + 'static>(
-        &self,
-        work: impl Future<Output = io::Result<T>> + Send + 'static,
-    ) -> impl Future<Output = io::Result<T>> {
-        let (done, result) = oneshot::channel();
-        self.env.spawn_blocking(async move { drop(done.send(work.await)) });
-        async { result.await.map_err(io::Error::other)? }
     }
 }
 

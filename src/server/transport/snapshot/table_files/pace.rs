@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-const PIECE_BYTES_MIN: usize = 64 << 10;
+use crate::knob::Knob;
+
+const PIECE_BYTES_MIN: Knob<usize> = Knob::new("pace.piece_bytes_min", 64 << 10, 256..=8_192);
 const PIECE_BYTES_MAX: usize = 4 << 20;
 
 /// About how long a piece may occupy the link and the disks. A heartbeat or an append may have to wait that long.
@@ -24,7 +26,7 @@ pub(super) struct Pace {
 
 impl Pace {
     pub fn new() -> Self {
-        Self { piece_bytes: PIECE_BYTES_MIN, fastest: Duration::MAX }
+        Self { piece_bytes: PIECE_BYTES_MIN.get(), fastest: Duration::MAX }
     }
 
     pub fn piece_bytes(&self) -> usize {
@@ -36,7 +38,7 @@ impl Pace {
         self.fastest = self.fastest.min(took);
         let occupied = took - self.fastest;
         if occupied > PIECE_TIME_MAX {
-            self.piece_bytes = (self.piece_bytes / 2).max(PIECE_BYTES_MIN);
+            self.piece_bytes = (self.piece_bytes / 2).max(PIECE_BYTES_MIN.get());
         } else if occupied < PIECE_TIME_MAX / 2 && bytes >= self.piece_bytes {
             self.piece_bytes = (self.piece_bytes * 2).min(PIECE_BYTES_MAX);
         }
@@ -66,7 +68,7 @@ mod tests {
         for round_trip_ms in [0, 200] {
             assert_eq!(settled(1e9, round_trip_ms), PIECE_BYTES_MAX);
             assert_eq!(settled(1e7, round_trip_ms), 512 << 10);
-            assert!(settled(1e5, round_trip_ms) <= 2 * PIECE_BYTES_MIN);
+            assert!(settled(1e5, round_trip_ms) <= 2 * PIECE_BYTES_MIN.get());
         }
     }
 

@@ -8,21 +8,22 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use hyper::{Method, StatusCode, header::HeaderValue};
-use tokio::{task::spawn_blocking, time::Instant};
+use futures_util::future::join;
+use http::{Method, StatusCode, header::HeaderValue};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::{
-    BODY_BYTES_MAX, PATH, TableFiles, lock,
+    PATH, TableFiles, lock,
     pace::{self, Pace},
 };
 use crate::{
     raft::Message,
     server::transport::{
         Body, Connection as _, Count, Environment, Transport, frames::put_framed, headers, link::Peer,
+        seam::within,
     },
     storage::{
-        Disk as _, DiskFile as _, OpenMode, OsDisk, OsFile,
+        Disk, DiskFile as _, OpenMode,
         snapshot_inbox::{self, Checksums},
     },
     wire::raftpb,
@@ -35,9 +36,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
 const COMPARE_BYTES: usize = 1 << 20;
 
 /// Sends a snapshot whose body is the directory `dir`.
-pub(crate) async fn send<E: Environment>(
+pub(super) async fn send<E: Environment>(
     transport: &Transport<E>,
-    files: &TableFiles,
+    files: &TableFiles<E::Disk>,
     message: &Message,
     dir: PathBuf,
 ) -> io::Result<()> {
@@ -54,7 +55,7 @@ pub(crate) async fn send<E: Environment>(
 
 struct Sender<'s, E: Environment> {
     transport: &'s Transport<E>,
-    files: &'s TableFiles,
+    files: &'s TableFiles<E::Disk>,
     peer: &'s Peer<E>,
     url: String,
     connection: Option<E::Connection>,
@@ -65,8 +66,8 @@ struct Sender<'s, E: Environment> {
 
 impl<E: Environment> Sender<'_, E> {
     async fn send(&mut self, message: &Message, dir: &Path) -> io::Result<()> {
-        let listed = dir.to_owned();
-        let sizes = spawn_blocking(move || snapshot_inbox::list(&OsDisk, &listed)).await??;
+        let (disk, listed) = (self.transport.env.disk(), dir.to_owned());
+        let sizes = self.transport.blocking(async move { snapshot_inbox::list(&disk, &listed) }).await?;
         let bytes: u64 = sizes.values().sum();
         let patience = ANSWER_TIMEOUT + Duration::from_secs(bytes >> 20);
         let there = self.post("offer", serde_json::to_vec(&sizes)?.into(), patience).await?;
@@ -75,7 +76,7 @@ impl<E: Environment> Sender<'_, E> {
         for (name, size) in sizes.iter().filter(|(name, _)| there.contains_key(*name)) {
             // This may take longer than an idle connection lives.
             self.connection = None;
-            let checksum = self.checksum(Reader::open(dir.join(name), *size).await?).await?;
+            let checksum = self.checksum(Reader::open(self.transport, dir.join(name), *size).await?).await?;
             if there.get(name) == Some(&checksum) {
                 checksums.insert(name.clone(), checksum);
                 reused += size;
@@ -84,7 +85,8 @@ impl<E: Environment> Sender<'_, E> {
         tracing::info!(to = %message.to, files = sizes.len(), bytes, reused, "sending database snapshot as table files");
         for (name, size) in &sizes {
             if !checksums.contains_key(name) {
-                let checksum = self.send_file(name, Reader::open(dir.join(name), *size).await?).await?;
+                let checksum =
+                    self.send_file(name, Reader::open(self.transport, dir.join(name), *size).await?).await?;
                 checksums.insert(name.clone(), checksum);
             }
         }
@@ -94,29 +96,33 @@ impl<E: Environment> Sender<'_, E> {
         self.post("finish", finish.freeze(), patience).await.map(drop)
     }
 
-    async fn checksum(&mut self, mut reader: Reader) -> io::Result<u128> {
+    async fn checksum(&mut self, mut reader: Reader<E>) -> io::Result<u128> {
         while reader.offset < reader.size {
-            let started = Instant::now();
-            (reader, self.spare) = reader.next(COMPARE_BYTES, std::mem::take(&mut self.spare)).await?;
-            self.pause(started.elapsed()).await;
+            let started = self.transport.env.elapsed();
+            (reader, self.spare) =
+                reader.next(self.transport, COMPARE_BYTES, std::mem::take(&mut self.spare)).await?;
+            self.pause(self.transport.env.elapsed() - started).await;
         }
         Ok(reader.hasher.digest128())
     }
 
     /// Returns the file's checksum.
-    async fn send_file(&mut self, name: &str, reader: Reader) -> io::Result<u128> {
-        let (mut reader, mut piece) = reader.next(self.pace.piece_bytes(), Bytes::new()).await?;
+    async fn send_file(&mut self, name: &str, reader: Reader<E>) -> io::Result<u128> {
+        let (mut reader, mut piece) =
+            reader.next(self.transport, self.pace.piece_bytes(), Bytes::new()).await?;
         while !piece.is_empty() {
-            let (started, length) = (Instant::now(), piece.len());
+            let (started, length) = (self.transport.env.elapsed(), piece.len());
             let path = format!("piece/{name}/{}", reader.offset - length as u64);
-            let reading = reader.next(self.pace.piece_bytes(), std::mem::take(&mut self.spare));
-            let (next, posted) = tokio::join!(reading, self.post(&path, piece.clone(), ANSWER_TIMEOUT));
+            let reading =
+                reader.next(self.transport, self.pace.piece_bytes(), std::mem::take(&mut self.spare));
+            let (next, posted) = join(reading, self.post(&path, piece.clone(), ANSWER_TIMEOUT)).await;
             posted?;
             self.spare = piece;
             (reader, piece) = next?;
             self.transport.env.count(&self.peer.outer, Count::Sent(length as u64));
-            self.pace.sent(length, started.elapsed());
-            self.pause(started.elapsed()).await;
+            let took = self.transport.env.elapsed() - started;
+            self.pace.sent(length, took);
+            self.pause(took).await;
         }
         Ok(reader.hasher.digest128())
     }
@@ -124,7 +130,7 @@ impl<E: Environment> Sender<'_, E> {
     async fn pause(&mut self, took: Duration) {
         let pause = pace::pause(took, self.files.load.load(Relaxed));
         if !pause.is_zero() {
-            tokio::time::sleep(pause).await;
+            self.transport.env.sleep(pause).await;
         }
     }
 
@@ -139,7 +145,7 @@ impl<E: Environment> Sender<'_, E> {
         let kind = Some("application/octet-stream");
         let request =
             headers::request(Method::POST, &format!("{PATH}{path}"), headers, kind, Body::Whole(body));
-        let response = tokio::time::timeout(timeout, connection.send(request)).await??;
+        let response = within(&self.transport.env, timeout, connection.send(request)).await??;
         let status = response.status();
         if !status.is_success() {
             if matches!(status, StatusCode::NOT_FOUND | StatusCode::UNPROCESSABLE_ENTITY) {
@@ -148,31 +154,35 @@ impl<E: Environment> Sender<'_, E> {
             let text = self.transport.body_text(response.into_body()).await;
             return Err(io::Error::other(format!("{status}: {}", text.trim_end())));
         }
-        let reading =
-            axum::body::to_bytes(axum::body::Body::from_stream(response.into_body()), BODY_BYTES_MAX);
-        let body = tokio::time::timeout(ANSWER_TIMEOUT, reading).await?.map_err(io::Error::other)?;
+        let parts = self.transport.read_parts(response.into_body()).await.map_err(io::Error::other)?;
         self.connection = Some(connection);
-        Ok(body)
+        Ok(parts.concat().into())
     }
 }
 
 /// Reads a file from its start, on threads that may block.
-struct Reader {
-    file: OsFile,
+struct Reader<E: Environment> {
+    file: <E::Disk as Disk>::File,
     size: u64,
     offset: u64,
     hasher: Box<Xxh3>,
 }
 
-impl Reader {
-    async fn open(path: PathBuf, size: u64) -> io::Result<Self> {
-        let file = spawn_blocking(move || OsDisk.open(&path, OpenMode::Read)).await??;
+impl<E: Environment> Reader<E> {
+    async fn open(transport: &Transport<E>, path: PathBuf, size: u64) -> io::Result<Self> {
+        let disk = transport.env.disk();
+        let file = transport.blocking(async move { disk.open(&path, OpenMode::Read) }).await?;
         Ok(Self { file, size, offset: 0, hasher: Box::new(Xxh3::new()) })
     }
 
     /// Reads up to `bytes_max` bytes, into the memory of `spare` if nobody else has that. The piece is empty at the end.
-    async fn next(mut self, bytes_max: usize, spare: Bytes) -> io::Result<(Self, Bytes)> {
-        let read = move || {
+    async fn next(
+        mut self,
+        transport: &Transport<E>,
+        bytes_max: usize,
+        spare: Bytes,
+    ) -> io::Result<(Self, Bytes)> {
+        let read = async move {
             let mut piece = spare.try_into_mut().unwrap_or_default();
             piece.resize((self.size - self.offset).min(bytes_max as u64) as usize, 0);
             if self.file.read_at(self.offset, &mut piece)? < piece.len() {
@@ -182,6 +192,6 @@ impl Reader {
             self.offset += piece.len() as u64;
             Ok((self, piece.freeze()))
         };
-        spawn_blocking(read).await?
+        transport.blocking(read).await
     }
 }
