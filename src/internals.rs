@@ -1,19 +1,20 @@
 //! What the simulator and the tests need of the private inside. This is no public API: it changes without notice.
 #![allow(missing_docs, reason = "each function is the private one of its name")]
 
+pub use crate::knob::draw_knobs;
 pub use crate::runtime::task::{behind_others, work_in_batches};
 pub use crate::server::{member::stop_reason::StopReason, settings::member::Settings};
 use crate::{
     archive::{Catalog, Point, Timeline, UnixMillis},
     error::{Fault, Refusal},
     mvcc::QuotaLimits,
-    runtime::Runtime,
+    runtime::{MemoryBudget, Part, Runtime},
     server::{
         Handle, Running,
         managed::{Manager, Transport},
     },
     state::QuotaChange,
-    storage::{Disk, Paths},
+    storage::{Disk, MemBackend, Paths},
 };
 
 pub async fn start<R: Runtime>(runtime: R, settings: Settings) -> Result<Running<R>, StopReason> {
@@ -22,6 +23,22 @@ pub async fn start<R: Runtime>(runtime: R, settings: Settings) -> Result<Running
 
 pub async fn stopped<R: Runtime>(running: &mut Running<R>) -> StopReason {
     running.stopped().await
+}
+
+/// Gives a member a budget of any size.
+pub fn set_memory(settings: &mut Settings, bytes: u64) {
+    settings.memory = MemoryBudget::unchecked(bytes);
+    settings.options.limits.range_bytes_max = settings.memory.share(Part::Requests);
+}
+
+/// Has the apply worker call `run` between two runs of entries. `run` gets the audit, which takes a copy of the member's tables,
+/// and panics if the member holds something else in memory.
+pub async fn audit<R: Runtime>(
+    member: &Handle<R>,
+    run: impl FnOnce(&dyn Fn(MemBackend) -> Result<(), Fault>) + Send + 'static,
+) -> Result<(), Refusal> {
+    let audited = member.clone();
+    member.look(move |machine| run(&|copy| audited.audit(machine, copy))).await
 }
 
 pub fn starts_over<R: Runtime, T: Transport>(

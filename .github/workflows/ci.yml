@@ -62,6 +62,12 @@ jobs:
           # Each night has 10,000 new seeds.
           - name: seeds
             command: make storm JOBS=4 SEEDS="$((GITHUB_RUN_NUMBER * 10000))..$((GITHUB_RUN_NUMBER * 10000 + 10000))"
+          - name: exploration
+            command: |
+              "$(make sim-build)" explore --jobs 4 --cpu-seconds 7200 --from "$((GITHUB_RUN_NUMBER * 1000000))"
+          - name: managed membership
+            command: |
+              "$(make sim-build)" managed --count 5000 --seed "$((GITHUB_RUN_NUMBER * 5000))"
           - name: fuzzing
             command: make fuzz SECONDS=300
           - name: conformance

@@ -11,13 +11,14 @@ use super::{
 };
 use crate::{
     error::{Fault, Refusal},
+    knob::Knob,
     sync::lock,
     table::Tables,
     types::{Revision, SubRevision},
 };
 
 /// How many hashes from before a compaction are remembered; etcd's value.
-const REMEMBERED_MAX: usize = 10;
+const REMEMBERED_MAX: Knob<usize> = Knob::new("hash.remembered_max", 10, 1..=3);
 
 impl<T: Tables> Store<T> {
     /// Makes etcd's `HashKV` at `revision`; 0 for the newest. The revision of a recent compaction has the hash from before
@@ -64,7 +65,7 @@ impl<T: Tables> Store<T> {
         if complete {
             let mut hashes = lock(&self.hashes);
             hashes.push_front(hasher.hash);
-            hashes.truncate(REMEMBERED_MAX);
+            hashes.truncate(REMEMBERED_MAX.get());
         }
         Ok(complete)
     }

@@ -12,6 +12,7 @@ use super::{
 };
 use crate::{
     error::Fault,
+    knob::Knob,
     table::{Scan, Table, Tables},
     types::{Revision, SubRevision},
     varint::{put_varint, take_varint, varint_len},
@@ -21,7 +22,7 @@ use crate::{
 pub(super) const PLACE_BYTES: usize = 10;
 
 /// One read leaves out so many bytes of values at most, besides those of its last row.
-const SKIPPED_BYTES_MAX: usize = 1 << 20;
+const SKIPPED_BYTES_MAX: Knob<usize> = Knob::new("places.skipped_bytes_max", 1 << 20, 1..=1_024);
 
 /// Where a key-value is stored.
 #[derive(Clone, Copy, Debug)]
@@ -108,7 +109,8 @@ impl Places {
         let (mut bytes, mut skipped, mut passed) = (0, 0, 0);
         while let Some(place) = Place::take(&mut rest)
             && (bytes == 0
-                || bytes + place.field_bytes() - self.offset <= bytes_max && skipped < SKIPPED_BYTES_MAX)
+                || bytes + place.field_bytes() - self.offset <= bytes_max
+                    && skipped < SKIPPED_BYTES_MAX.get())
         {
             wanted.push((place, bytes));
             (bytes, skipped) = (bytes + place.field_bytes(), skipped + place.skipped);

@@ -20,6 +20,7 @@ use super::{
 };
 use crate::{
     error::{Fault, Refusal},
+    knob::Knob,
     table::Tables,
     types::{KeyRange, RangeEnd, Revision, SubRevision},
 };
@@ -191,7 +192,7 @@ impl Row {
 }
 
 /// How many values a range fetches in its first batch, which a request's own task may wait for.
-const FIRST_BATCH_ROWS: usize = 16;
+const FIRST_BATCH_ROWS: Knob<usize> = Knob::new("range.first_batch_rows", 16, 1..=4);
 
 /// The state of a range that is being read.
 pub(super) struct Run {
@@ -242,7 +243,7 @@ impl Run {
             next: (!request.range.is_empty()).then(|| request.range.start.to_vec()),
             request: request.clone(),
             rows: VecDeque::new(),
-            batch_rows: FIRST_BATCH_ROWS,
+            batch_rows: FIRST_BATCH_ROWS.get(),
             fetched: 0,
             emitted: 0,
             count: 0,

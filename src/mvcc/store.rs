@@ -20,17 +20,18 @@ use super::{
 };
 use crate::{
     error::{Fault, Refusal},
+    knob::Knob,
     sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard, lock},
     table::{Scan, Table, Tables},
     types::{LeaseId, Revision, SubRevision},
 };
 
 /// How many entries one sweep for unread values looks at while it locks the index.
-const COOL_VISITS_MAX: usize = 4096;
+const COOL_VISITS_MAX: Knob<usize> = Knob::new("store.cool_visits_max", 4096, 1..=8);
 /// How many values that were read from the tables may wait for their place in the index.
-const WARM_MAX: usize = 64;
+const WARM_MAX: Knob<usize> = Knob::new("store.warm_max", 64, 1..=4);
 /// No value waits behind a larger one.
-const WARM_BYTES_MAX: usize = 16 << 10;
+const WARM_BYTES_MAX: Knob<usize> = Knob::new("store.warm_bytes_max", 16 << 10, 1..=256);
 
 /// How much a store keeps in memory, and how much it reads at once.
 #[derive(Clone, Copy, Debug)]
@@ -244,7 +245,7 @@ impl<T: Tables> Store<T> {
         }
         writing.pending.clear();
         // This takes two rounds at most. The first may find that all values were read lately.
-        while index.cool(self.options.cache_bytes_max, COOL_VISITS_MAX) {
+        while index.cool(self.options.cache_bytes_max, COOL_VISITS_MAX.get()) {
             drop(index);
             index = self.index_mut();
         }
@@ -380,7 +381,8 @@ impl<T: Tables> Store<T> {
     pub(super) fn remember(&self, key: Bytes, at: SubRevision, bytes: Bytes) {
         let Ok(mut warm) = self.warm.try_lock() else { return };
         let is_full = |warm: &[(_, _, Bytes)]| {
-            warm.len() == WARM_MAX || warm.last().is_some_and(|last| last.2.len() > WARM_BYTES_MAX)
+            warm.len() == WARM_MAX.get()
+                || warm.last().is_some_and(|last| last.2.len() > WARM_BYTES_MAX.get())
         };
         if !is_full(&warm) {
             warm.push((key, at, bytes));
@@ -392,7 +394,7 @@ impl<T: Tables> Store<T> {
             for (key, at, bytes) in warm.drain(..) {
                 index.warm(&key, at, bytes);
             }
-            while index.cool(self.options.cache_bytes_max, COOL_VISITS_MAX) {
+            while index.cool(self.options.cache_bytes_max, COOL_VISITS_MAX.get()) {
                 drop(index);
                 let Ok(again) = self.index.try_write() else { return };
                 index = again;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::options::NodeOptions;
 use crate::{
+    knob::Knob,
     raft::{PeerState, PeerStatuses},
     types::{Index, Instant, NodeId},
 };
@@ -31,7 +32,7 @@ pub(super) struct LogPolicy {
 }
 
 /// For this long after a snapshot has been sent, entries are kept for its receiver; as long as in etcd.
-const CATCH_UP_MS: u64 = 30_000;
+const CATCH_UP_MS: Knob<u64> = Knob::new("policy.catch_up_ms", 30_000, 500..=10_000);
 
 /// For a member that catches up, so many times the usual bytes are kept at most.
 pub(crate) const CATCH_UP_SHARE: u64 = 8;
@@ -40,7 +41,7 @@ pub(crate) const CATCH_UP_SHARE: u64 = 8;
 const ENTRY_BYTES: u64 = 100;
 
 /// At most about so many entries are cut at once, as nobody else has the node meanwhile.
-const CUT_MAX: u64 = 10_000;
+const CUT_MAX: Knob<u64> = Knob::new("policy.cut_max", 10_000, 1..=16);
 
 /// Memory is cut in steps of this share of what is kept, so that it is not cut at each entry.
 const SLACK: u64 = 4;
@@ -98,7 +99,7 @@ impl LogPolicy {
 
     /// A snapshot of what is applied now, or later, is to be made for a member.
     pub fn snapshot_wanted(&mut self, to: NodeId, applied: Index, now: Instant) {
-        self.behind.insert(to, (applied, now.after(CATCH_UP_MS)));
+        self.behind.insert(to, (applied, now.after(CATCH_UP_MS.get())));
     }
 
     /// Looks how far the members are that catch up. `peers` is empty unless this member leads.
@@ -109,7 +110,7 @@ impl LogPolicy {
         self.behind.retain(|id, (held, until)| {
             let Some(peer) = peers.get(id) else { return false };
             if peer.state == PeerState::Snapshot {
-                *until = now.after(CATCH_UP_MS);
+                *until = now.after(CATCH_UP_MS.get());
             }
             *held = peer.matched.max(*held);
             *until > now
@@ -132,7 +133,7 @@ impl LogPolicy {
             let bearable = bytes + ENTRY_BYTES * entries < CATCH_UP_SHARE * options.catchup_bytes;
             let lagging = entries < options.catchup_entries && self.slowest.is_some_and(|held| last > held);
             let needed = bearable && (lagging || needed.is_some_and(|held| last > held));
-            let enough = cut.is_some() && last.0 - self.dropped.0 > CUT_MAX;
+            let enough = cut.is_some() && last.0 - self.dropped.0 > CUT_MAX.get();
             if last > applied || fits || needed || enough {
                 break;
             }
@@ -210,11 +211,13 @@ mod tests {
         policy.snapshot_wanted(to, Index(0), Instant(0));
         assert!(grown(&mut policy, 50_000).is_empty());
         // It has taken the snapshot, and needs what is behind it.
-        policy
-            .look_at_peers(|| [(to, status(PeerState::Replicate, 20_000))].into(), Instant(CATCH_UP_MS - 1));
+        policy.look_at_peers(
+            || [(to, status(PeerState::Replicate, 20_000))].into(),
+            Instant(CATCH_UP_MS.get() - 1),
+        );
         assert_eq!(grown(&mut policy, 50_000), [10_000, 20_000]);
         // It takes too long.
-        policy.look_at_peers(|| [(to, status(PeerState::Probe, 20_000))].into(), Instant(CATCH_UP_MS));
+        policy.look_at_peers(|| [(to, status(PeerState::Probe, 20_000))].into(), Instant(CATCH_UP_MS.get()));
         assert_eq!(grown(&mut policy, 50_000), [30_000, 40_000, 49_990]);
         // Too much would be kept.
         policy.snapshot_wanted(to, Index(50_000), Instant(0));

@@ -15,7 +15,10 @@ use std::collections::VecDeque;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::ReadId;
-use crate::types::{Index, NodeId, Term};
+use crate::{
+    knob::Knob,
+    types::{Index, NodeId, Term},
+};
 
 /// Who wants to know.
 #[derive(Debug)]
@@ -117,7 +120,7 @@ struct Question {
 }
 
 /// Questions under way to which an answer still counts.
-const QUESTIONS_MAX: usize = 16;
+const QUESTIONS_MAX: Knob<usize> = Knob::new("reads.questions_max", 16, 2..=4);
 
 impl Questions {
     pub fn count(&self) -> usize {
@@ -139,13 +142,13 @@ impl Questions {
         let ids = std::mem::take(&mut self.waiting);
         self.asked.push_back(Question { context, ids });
         (self.ticks, self.overdue) = (0, false);
-        if self.asked.len() > QUESTIONS_MAX
+        if self.asked.len() > QUESTIONS_MAX.get()
             && let Some(oldest) = self.asked.pop_front()
             && let Some(next) = self.asked.front_mut()
         {
             next.ids.splice(0..0, oldest.ids);
         }
-        assert!(self.asked.len() <= QUESTIONS_MAX, "too many pending read index requests");
+        assert!(self.asked.len() <= QUESTIONS_MAX.get(), "too many pending read index requests");
     }
 
     /// After `ticks_max` ticks without an answer another question is due.

@@ -37,6 +37,12 @@ impl MemoryBudget {
         Self(bytes.max(Self::BYTES_MIN))
     }
 
+    /// A budget that may be below the smallest one, for a simulation.
+    #[cfg(feature = "internals")]
+    pub(crate) fn unchecked(bytes: u64) -> Self {
+        Self(bytes)
+    }
+
     /// The default for a process that may use `limit` bytes in all: half of that, if it is less than usual.
     pub(crate) fn within(limit: Option<u64>) -> Self {
         Self::of(limit.map_or(u64::MAX, |limit| limit / 2).min(Self::default().0))

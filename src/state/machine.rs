@@ -15,6 +15,7 @@ use crate::lease::LeaseChange;
 use crate::{
     auth::{AuthStore, Who},
     error::{Fault, Refusal},
+    knob::Knob,
     lease::Book,
     membership::{Change, ChangeKind, ChangeStep, Configuration, Roster},
     mvcc::{self, DeferredRead, Store, StoreOptions, Writer},
@@ -25,7 +26,7 @@ use crate::{
 };
 
 /// A running member ends a run whose events have so many bytes: small entries can copy large values.
-const RUN_BYTES_MAX: usize = 4 << 20;
+const RUN_BYTES_MAX: Knob<usize> = Knob::new("machine.run_bytes_max", 4 << 20, 1..=4_096);
 
 /// How a machine works. All but the store's limits must be the same on each member.
 #[derive(Clone, Copy, Debug)]
@@ -117,6 +118,21 @@ impl<T: Tables> Machine<T> {
         Arc::get_mut(&mut self.store)
             .expect("store is already shared with readers")
             .rebind(self.tables.clone());
+    }
+
+    /// Panics if this machine differs from one that is loaded from a `copy` of its tables.
+    #[cfg(feature = "internals")]
+    pub(crate) fn audit(&self, copy: impl Tables) -> Result<(), Fault> {
+        let Machine { store, core: fresh, .. } = Machine::open(copy, self.options())?;
+        let Core { meta, leases, roster, alarms, auth, v2, options: _, v2_effects: _, check: _, deferred: _ } =
+            &self.core;
+        assert_eq!(*meta, fresh.meta, "derived/meta");
+        assert_eq!(*leases, fresh.leases, "derived/leases");
+        assert_eq!(*roster, fresh.roster, "derived/members");
+        assert_eq!(*alarms, fresh.alarms, "derived/alarms");
+        assert_eq!(*auth, fresh.auth, "derived/users");
+        assert_eq!(*v2.read(), *fresh.v2.read(), "derived/v2");
+        self.store.audit(&store)
     }
 
     /// The state for readers. After a change of users or roles, readers need a new one.
@@ -214,7 +230,7 @@ impl<T: Tables> Machine<T> {
             }
             bytes += applied.events[events..].iter().map(|event| event.kv.0.len()).sum::<usize>();
             bytes += self.core.v2_effects.outcomes[outcomes..].iter().map(v2::Outcome::bytes).sum::<usize>();
-            if alone || bytes > RUN_BYTES_MAX && self.core.deferred.is_some() {
+            if alone || bytes > RUN_BYTES_MAX.get() && self.core.deferred.is_some() {
                 break;
             }
         }

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::{Action, Event};
+use crate::knob::Knob;
 
 /// How many indexes the history covers.
 pub(super) const EVENTS_MAX: u64 = 1_000;
@@ -13,7 +14,7 @@ pub(super) const EVENTS_MAX: u64 = 1_000;
 const BYTES_MAX: usize = 256 << 20;
 
 /// Larger events lose their values in memory.
-const KEPT_BYTES_MAX: usize = 2 << 10;
+const KEPT_BYTES_MAX: Knob<usize> = Knob::new("history.kept_bytes_max", 2 << 10, 1..=64);
 
 /// The events after an index, in order. Changes of the cluster take an index, but have no event here.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,7 +54,7 @@ impl History {
     /// Drops the values of large events. The backend has the rows of all events.
     pub fn shed(&mut self) {
         for event in self.events.iter_mut().rev().take_while(|event| event.index() > self.examined) {
-            if event.bytes() > KEPT_BYTES_MAX {
+            if event.bytes() > KEPT_BYTES_MAX.get() {
                 let dropped =
                     event.nodes_mut().filter_map(|node| node.value.take()).map(|value| value.len()).sum();
                 self.shed.insert(event.index(), dropped);

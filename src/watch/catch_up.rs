@@ -14,12 +14,13 @@ use super::{
 };
 use crate::{
     error::Fault,
+    knob::Knob,
     mvcc::{Event, KvBytes, Places},
     types::Revision,
 };
 
 /// How many frames a stream gets before the next one has its turn.
-const TURN_FRAMES_MAX: usize = 16;
+const TURN_FRAMES_MAX: Knob<usize> = Knob::new("catch_up.turn_frames_max", 16, 1..=4);
 
 /// A response has so many bytes of previous key-values, and placeholders for the rest: one deletion may have any number.
 const PREVIOUS_BYTES_MAX: usize = 2 << 20;
@@ -57,7 +58,7 @@ impl Hub {
         history: &dyn History,
         out: &mut Vec<(StreamId, Frame)>,
     ) -> Result<(), Fault> {
-        for _ in 0..TURN_FRAMES_MAX {
+        for _ in 0..TURN_FRAMES_MAX.get() {
             let Some(stream) = self.streams.get_mut(&id) else { break };
             if !stream.has_credit(&self.options) {
                 break;
@@ -190,7 +191,7 @@ impl Hub {
                 let Some((sent, mut holding)) = self.prepare(key, events, history)? else { continue };
                 let sent: Vec<_> = revisions.into_iter().zip(sent).collect();
                 let mut responses =
-                    runs(sent, RESPONSE_BYTES_MAX, |sent| wire_size(&sent.1), |a, b| a.0 == b.0)
+                    runs(sent, RESPONSE_BYTES_MAX.get(), |sent| wire_size(&sent.1), |a, b| a.0 == b.0)
                         .into_iter()
                         .peekable();
                 while let Some(run) = responses.next() {

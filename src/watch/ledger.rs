@@ -9,15 +9,16 @@ use std::{
 };
 
 use crate::{
+    knob::Knob,
     mvcc::{Event, KvBytes, KvRef, Places},
     types::Revision,
 };
 
 /// A stream may hold this many bytes of events without their being counted, and may add a few times that when memory is full.
-pub(super) const STREAM_BYTES_MIN: usize = 16 << 10;
+pub(super) const STREAM_BYTES_MIN: Knob<usize> = Knob::new("ledger.stream_bytes_min", 16 << 10, 256..=4_096);
 
 /// Smaller key-values count for each watch, though most are shared, too.
-const SHARED_BYTES_MIN: usize = 8 << 10;
+const SHARED_BYTES_MIN: Knob<usize> = Knob::new("ledger.shared_bytes_min", 8 << 10, 1..=256);
 
 /// What a key-value takes in a list of events, besides its bytes.
 pub(super) const EVENT_BYTES: usize = size_of::<Event>();
@@ -114,7 +115,8 @@ impl Ledger {
             }
         }
         let held = Box::new(Held { lane, _own: self.count(lane, own + buffer), _shared: shared });
-        (before < limit || self.bytes(lane) - before <= 4 * STREAM_BYTES_MIN).then_some(Holding(Some(held)))
+        (before < limit || self.bytes(lane) - before <= 4 * STREAM_BYTES_MIN.get())
+            .then_some(Holding(Some(held)))
     }
 
     fn count(&self, lane: Lane, bytes: usize) -> Counted {
@@ -123,7 +125,7 @@ impl Ledger {
     }
 
     fn share(&mut self, lane: Lane, kv: &mut KvBytes) -> Option<Arc<SharedValue>> {
-        let is_shared = kv.0.len() >= SHARED_BYTES_MIN && self.bytes_max < usize::MAX;
+        let is_shared = kv.0.len() >= SHARED_BYTES_MIN.get() && self.bytes_max < usize::MAX;
         let decoded = is_shared.then(|| KvRef::decode(&kv.0).ok())??;
         let name = (decoded.modified, xxhash_rust::xxh3::xxh3_64(decoded.key));
         if let Some(held) = self.values.get(&name).and_then(Weak::upgrade)

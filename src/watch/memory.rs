@@ -8,10 +8,10 @@ use super::{
     ledger::{EVENT_BYTES, Lane, STREAM_BYTES_MIN},
     stream::Stream,
 };
-use crate::mvcc::Event;
+use crate::{knob::Knob, mvcc::Event};
 
 /// So many streams that have waited for memory go on together, and may share a read of history.
-const UNPARKED_MAX: usize = 16;
+const UNPARKED_MAX: Knob<usize> = Knob::new("memory.unparked_max", 16, 1..=4);
 
 impl Hub {
     /// The synced watches that want one revision's events, each with the position of an event. The work is bounded as the
@@ -54,10 +54,11 @@ impl Hub {
         self.ledger.bytes_max = bytes_max;
         self.ledger.forget_released();
         let held: usize = self.streams.values().map(Stream::bytes).sum();
-        let backlogs = self.streams.values().filter(|s| s.bytes() > STREAM_BYTES_MIN || !s.behind.is_empty());
+        let backlogs =
+            self.streams.values().filter(|s| s.bytes() > STREAM_BYTES_MIN.get() || !s.behind.is_empty());
         // What a stalled stream holds can't be taken back. So only what is free is divided, and a part is left for the next one.
         // A stream has that much queued, and as much again on its way.
-        let share = (bytes_max.saturating_sub(held) / 2 / (backlogs.count() + 1)).max(STREAM_BYTES_MIN);
+        let share = (bytes_max.saturating_sub(held) / 2 / (backlogs.count() + 1)).max(STREAM_BYTES_MIN.get());
         let limit = self.given.stream_bytes_max.min(share);
         self.options.batch_bytes_max = self.given.batch_bytes_max.min(share);
         if std::mem::replace(&mut self.options.stream_bytes_max, limit) != limit {
@@ -99,7 +100,7 @@ impl Hub {
     }
 
     pub(super) fn unpark(&mut self) {
-        for (lane, count) in [(Lane::Usual, UNPARKED_MAX), (Lane::Huge, 1)] {
+        for (lane, count) in [(Lane::Usual, UNPARKED_MAX.get()), (Lane::Huge, 1)] {
             for _ in 0..count {
                 let Some(id) = self.parked[lane as usize].pop_front_if(|_| !self.ledger.is_full(lane)) else {
                     break;

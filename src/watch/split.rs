@@ -1,9 +1,10 @@
 //! Splits a watch's events into responses by their size on the wire.
 
-use crate::varint::varint_len;
+use crate::{knob::Knob, varint::varint_len};
 
 /// What most gRPC libraries receive by default. Only a single revision makes a larger response.
-pub(crate) const RESPONSE_BYTES_MAX: usize = 4 << 20;
+pub(crate) const RESPONSE_BYTES_MAX: Knob<usize> =
+    Knob::new("split.response_bytes_max", 4 << 20, 128..=4_096);
 
 /// The size of a response without its events, at most.
 const HEADER_BYTES: usize = 64;

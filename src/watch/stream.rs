@@ -179,7 +179,7 @@ impl Stream {
 
     /// Whether so many more events and bytes leave it too small to be counted.
     pub fn stays_small(&self, events: usize, bytes: usize) -> bool {
-        self.bytes() + bytes + events * EVENT_BYTES <= STREAM_BYTES_MIN
+        self.bytes() + bytes + events * EVENT_BYTES <= STREAM_BYTES_MIN.get()
     }
 
     /// The lanes in which its events are counted.

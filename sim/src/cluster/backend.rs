@@ -1,19 +1,20 @@
 //! Tables in memory that show each batch to the probe.
 
-use std::{io, sync::Arc};
+use std::{io, path::Path, sync::Arc};
 
 use bytes::Bytes;
 use kontiki::{
     archive::Archive,
     error::Fault,
     runtime::IntegrityOptions,
-    storage::{Backend, Done, MemBackend},
+    storage::{Backend, Disk as _, Done, MemBackend, MemDisk},
     table::{Batch, RowFn, Table, Tables, Write},
 };
 
 use super::{
     flaw::Flawed,
     pace::Pace,
+    table_files,
     threads::{self, Stops, Work},
 };
 use crate::{
@@ -84,6 +85,8 @@ pub struct SimBackend {
     archiving: Option<Archiving>,
     wrote: Option<Wrote>,
     flawed: Flawed,
+    /// The disk of their member, if snapshots travel as table files.
+    disk: Option<MemDisk>,
     /// How their member checks them.
     pub(super) integrity: IntegrityOptions,
     /// The seed of their member's small limits, if it has such.
@@ -106,6 +109,7 @@ impl SimBackend {
             flawed: Flawed::default(),
             integrity,
             limits: None,
+            disk: None,
         }
     }
 
@@ -121,6 +125,30 @@ impl SimBackend {
 
     pub(super) fn noting(self, wrote: Wrote) -> Self {
         Self { wrote: Some(wrote), ..self }
+    }
+
+    pub(super) fn with_files_on(self, disk: Option<MemDisk>) -> Self {
+        Self { disk, ..self }
+    }
+
+    pub(super) fn has_files(&self) -> bool {
+        self.disk.is_some()
+    }
+
+    /// Creates the backend's directory `home`, if it has files.
+    pub(super) fn open(&self, home: &Path) -> Result<Self, Fault> {
+        if let Some((disk, parent)) = self.disk.as_ref().zip(home.parent()) {
+            disk.create_dir_all(home).and_then(|()| disk.sync_dir(parent)).map_err(table_files::failed)?;
+        }
+        Ok(self.clone())
+    }
+
+    /// The tables in `dir`: these, or those of a received snapshot.
+    pub(super) fn read(&self, dir: &Path) -> Result<Self, Fault> {
+        match self.disk.as_ref().filter(|_| !dir.ends_with("member/kontiki")) {
+            Some(disk) => Ok(Self { tables: table_files::load(disk, dir)?, ..self.clone() }),
+            None => Ok(self.clone()),
+        }
     }
 
     pub(super) fn limited(self, limits: Option<u64>) -> Self {
@@ -239,6 +267,20 @@ impl Backend for SimBackend {
         // It is long work, and what is built of the tables follows.
         self.stops.long(Work::Apply);
         Ok(Self { tables, ..self.clone() })
+    }
+
+    fn link_files(&self, dir: &Path) -> Result<Option<Self::View>, Fault> {
+        let Some(disk) = &self.disk else { return Ok(None) };
+        self.stops.here(Work::Keep);
+        let view = self.tables.snapshot()?;
+        table_files::write(disk, dir, &view).map(|()| Some(view))
+    }
+
+    fn replace_with_files(&self, dir: &Path) -> Result<Self, Fault> {
+        let disk = self.disk.as_ref().expect("only a backend with files receives some");
+        let replaced = self.replace(&mut table_files::read(disk, dir)?)?;
+        table_files::keep_installed(disk, dir).map_err(table_files::failed)?;
+        Ok(replaced)
     }
 
     fn clear(&self) -> Result<(), Fault> {

@@ -62,6 +62,12 @@ pub(crate) fn applied_index(tables: &impl Tables) -> u64 {
 }
 
 impl Machine {
+    fn has_durable_table_files(&self, snapshot: u64) -> bool {
+        let (dir, durable) = (self.paths.backend.join(format!("transfer-{snapshot:016x}")), self.disk.fork());
+        durable.crash(|_| 0);
+        super::table_files::load(&durable, &dir).is_ok_and(|tables| applied_index(&tables) == snapshot)
+    }
+
     /// After a power loss now, a start finds the log's newest snapshot: in the flushed backend or as a received body. And it
     /// finds the segments from there on.
     fn can_restart(&self, node: u64, log: &DurableLog) -> Kept {
@@ -71,6 +77,7 @@ impl Machine {
             _ if flushed >= snapshot.0 => snapshot.0,
             Some(index) if index == snapshot.0 => flushed,
             _ if self.disk.is_durable(&self.paths.received(snapshot)) => snapshot.0,
+            _ if self.has_durable_table_files(snapshot.0) => snapshot.0,
             _ => {
                 return broken(format!(
                     "the log of {node:x} continues from index {snapshot}; its backend is flushed up to {flushed}, and \

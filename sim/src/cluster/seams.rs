@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 use super::{
     backend::SimBackend,
     clock::SimClock,
-    limits,
+    knobs, limits,
     net::{Net, Place, SimPeers},
     pace::Pace,
     threads::{Stops, Thread, Work},
@@ -81,6 +81,7 @@ impl<H: Host> SimRuntime<H> {
             limits.into_iter().for_each(|seed| limits::lower(&mut node, seed));
             node
         });
+        knobs::draw_memory(&mut settings);
         settings
     }
 }
@@ -106,18 +107,22 @@ impl<H: Host> Runtime for SimRuntime<H> {
         self.disk.clone()
     }
 
-    fn open_backend(&self, _dir: &Path) -> Result<SimBackend, Fault> {
-        Ok(self.backend.clone())
+    fn open_backend(&self, dir: &Path) -> Result<SimBackend, Fault> {
+        self.backend.open(dir)
     }
 
     fn read_backend(&self, dir: &Path) -> Result<Option<SimBackend>, Fault> {
-        self.open_backend(dir).map(Some)
+        self.backend.read(dir).map(Some)
     }
 
     fn open_peers(&self, local: &Local, inbox: mpsc::Sender<PeerEvent>) -> Result<SimPeers<H>, Fault> {
         let (disk, clock) = (self.disk.clone(), self.clock.clone());
         let place = Place { address: self.address, ports: self.ports.clone(), process: self.process };
-        Ok(self.net.open(place, local, inbox, disk, clock))
+        let peers = self.net.open(place, local, inbox, disk, clock);
+        if self.backend.has_files() {
+            peers.use_table_files();
+        }
+        Ok(peers)
     }
 
     async fn fetch_cluster(&self, urls: Vec<String>) -> Option<(ClusterId, Vec<Member>)> {

@@ -2,7 +2,7 @@
 //!
 //! A [`Plan`] is an installation and some episodes. In each the operator scales the set, or volumes are lost, mostly while pods
 //! are killed and the network is partitioned. Nobody ever changes the members by hand. These runs have random streams of
-//! their own, and share no plan with `sim run`.
+//! their own.
 //!
 //! | oracle | fails if |
 //! |---|---|

@@ -46,6 +46,20 @@ pub enum Extra {
     ArchiveLife,
     /// Quotas by prefix are set, changed and removed, and a client writes until it meets them.
     Quotas,
+    /// Clients send credentials in every form, and every option of the v2 API and of the proxy's methods.
+    EveryOption,
+    /// What was revoked, canceled, expired or compacted is tried again later, on every member.
+    Revisits,
+    /// Faults draw the details that a plan does not name, such as which row is wrong.
+    VariedFaults,
+    /// Constants of the shipped code and the memory budget have drawn values.
+    Knobs,
+    /// What members hold in memory is compared with a fresh load of their backends.
+    Audits,
+    /// Snapshots travel as the backend's files, if members talk through the shipped transport.
+    TableFiles,
+    /// The seed's run of managed membership takes the place of the plan.
+    Managed,
 }
 
 /// In how many of a million seeds each extra is drawn.
@@ -64,6 +78,12 @@ pub(crate) const SHARES: &[(Extra, u32)] = &[
     (Extra::SmallLimits, 250_000),
     (Extra::SlowDisks, 200_000),
     (Extra::Quotas, 200_000),
+    (Extra::EveryOption, 600_000),
+    (Extra::Revisits, 500_000),
+    (Extra::VariedFaults, 900_000),
+    (Extra::Knobs, 600_000),
+    (Extra::Audits, 800_000),
+    (Extra::TableFiles, 600_000),
 ];
 
 impl Extra {

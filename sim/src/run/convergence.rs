@@ -88,6 +88,9 @@ fn untidy<H: Host>(world: &World<H>, member: Address, handle: &SimHandle<H>) -> 
     }
     let served = votes_and_serves(world).into_iter().filter_map(|peer| world.id(peer));
     let served: Vec<String> = served.map(|id| id.to_string()).collect();
-    let body = files.into_iter().find(|file| served.iter().any(|id| file.contains(id)))?;
+    let body = files
+        .into_iter()
+        .chain(disk.list(&dir.with_file_name("kontiki")).unwrap_or_default())
+        .find(|file| served.iter().any(|id| file.contains(id)))?;
     Some(format!("keeps the snapshot file {body}, which its peer no longer needs"))
 }

@@ -11,6 +11,8 @@
 //! The writer changes heads in place before they are published. So a reader looks for the newest revision that is not
 //! above its own.
 
+#[cfg(feature = "internals")]
+mod audit;
 mod entry;
 mod quotas;
 mod saved;

@@ -18,7 +18,7 @@ use bytes::{BufMut, BytesMut};
 use super::{
     Entry, Head, KeyIndex, Size,
     entry::{Older, Past},
-    tree::{CHILDREN_MAX, GROWTH, Node},
+    tree::{Node, loaded_children},
 };
 use crate::{
     mvcc::values::{Malformed, take, take_varint},
@@ -183,13 +183,13 @@ impl Builder {
         match self.leaves.last_mut() {
             Some((_, leaf)) if leaf.last().is_some_and(|last| last.key >= entry.key) => Err(OutOfOrder),
             // Keys will probably be added to this leaf, so leave some room in it.
-            Some((_, leaf)) if leaf.len() < CHILDREN_MAX - GROWTH => {
+            Some((_, leaf)) if leaf.len() < loaded_children() => {
                 leaf.push(entry);
                 Ok(())
             }
             last => {
                 let first = if last.is_some() { entry.key.clone() } else { Box::default() };
-                let mut leaf = Vec::with_capacity(CHILDREN_MAX - GROWTH);
+                let mut leaf = Vec::with_capacity(loaded_children());
                 leaf.push(entry);
                 self.leaves.push((first, leaf));
                 Ok(())

@@ -144,7 +144,10 @@ fn a_count_at_a_recent_revision_reads_few_entries() {
         push(&mut index, &scattered(n), Head { tombstone: true, ..head(i64::from(n) + 100_002, None) });
     }
     for (at, keys) in [(105_001, 95_000), (102_001, 98_000), (100_001, 100_000)] {
-        assert_eq!(count(&index, b"\0", Some(&[0xff; 5]), at, 2 * tree::CHILDREN_MAX.pow(2)), (keys, 1));
+        assert_eq!(
+            count(&index, b"\0", Some(&[0xff; 5]), at, 2 * tree::CHILDREN_MAX.get().pow(2)),
+            (keys, 1)
+        );
     }
     let (keys, steps) = count(&index, b"", None, 50_001, 1_000);
     assert!(keys == 50_000 && steps > 10, "{keys} keys in {steps} steps");

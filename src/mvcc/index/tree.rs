@@ -15,16 +15,22 @@ use super::{
     entry::{Entry, Head, NotNewer},
     tally::Tally,
 };
-use crate::types::Revision;
+use crate::{knob::Knob, types::Revision};
 
 /// How many children a node has at most.
-pub(super) const CHILDREN_MAX: usize = 64;
-/// A node with fewer children is merged with a neighbour, if they fit.
-const CHILDREN_MIN: usize = CHILDREN_MAX / 4;
-/// How many children a node grows by. A small step leaves little memory unused.
-pub(super) const GROWTH: usize = CHILDREN_MAX / 8;
+pub(super) const CHILDREN_MAX: Knob<usize> = Knob::new("tree.children_max", 64, 3..=12);
 /// How many changes of its count a node above the leaves remembers. That takes about four bytes a key.
-const CHANGES_MAX: usize = CHILDREN_MAX * CHILDREN_MAX / 8;
+const CHANGES_MAX: Knob<usize> = Knob::new("tree.changes_max", 512, 1..=8);
+
+/// How many children a node grows by. A small step leaves little memory unused.
+fn growth() -> usize {
+    CHILDREN_MAX.get().div_ceil(8)
+}
+
+/// How many children a node has when it is loaded.
+pub(super) fn loaded_children() -> usize {
+    CHILDREN_MAX.get() - growth()
+}
 
 /// A subtree.
 #[derive(Debug)]
@@ -67,7 +73,7 @@ impl Node {
             let mut below = nodes.into_iter().peekable();
             let parent = || {
                 let first = below.peek()?.first.clone();
-                Some(Self::new(first, Children::Nodes(below.by_ref().take(CHILDREN_MAX - GROWTH).collect())))
+                Some(Self::new(first, Children::Nodes(below.by_ref().take(loaded_children()).collect())))
             };
             nodes = std::iter::from_fn(parent).collect();
         }
@@ -148,7 +154,7 @@ impl Node {
                 (
                     by,
                     right.map(|right| Self::new(right[0].first.clone(), Children::Nodes(right))),
-                    CHANGES_MAX,
+                    CHANGES_MAX.get(),
                 )
             }
         };
@@ -203,7 +209,11 @@ impl Node {
             Children::Nodes(nodes) => {
                 let at = child_of(nodes, start);
                 let (deleted, next) = nodes[at].delete_in_leaf(start, revision, delete);
-                (deleted, next.or_else(|| nodes.get(at + 1).map(|next| next.first.clone())), CHANGES_MAX)
+                (
+                    deleted,
+                    next.or_else(|| nodes.get(at + 1).map(|next| next.first.clone())),
+                    CHANGES_MAX.get(),
+                )
             }
         };
         self.tally.change(revision, -deleted, changes_max);
@@ -240,13 +250,27 @@ impl Node {
         ControlFlow::Continue(())
     }
 
+    /// Counts the keys at `revision` one by one, and panics if a node remembers another count.
+    #[cfg(feature = "internals")]
+    pub fn audit_tallies(&self, revision: Revision) -> usize {
+        let keys = match &self.children {
+            Children::Entries(entries) => {
+                entries.iter().filter(|entry| entry.seen(revision).is_some()).count()
+            }
+            Children::Nodes(nodes) => nodes.iter().map(|node| node.audit_tallies(revision)).sum(),
+        };
+        assert_eq!(self.tally.at(revision).unwrap_or(keys), keys, "derived/count at revision {revision}");
+        keys
+    }
+
     /// The bytes of the tree's own vectors, and how many leaves it has.
     #[cfg(test)]
     pub fn measure(&self) -> (usize, usize) {
         match &self.children {
             Children::Entries(entries) => (entries.capacity() * size_of::<Entry>(), 1),
             Children::Nodes(nodes) => {
-                let own = nodes.capacity() * size_of::<Self>() + CHANGES_MAX * size_of::<(Revision, usize)>();
+                let own =
+                    nodes.capacity() * size_of::<Self>() + CHANGES_MAX.get() * size_of::<(Revision, usize)>();
                 nodes.iter().map(Self::measure).fold((own, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1))
             }
         }
@@ -284,11 +308,11 @@ fn child_of(nodes: &[Node], key: &[u8]) -> usize {
 fn insert<T>(children: &mut Vec<T>, at: usize, child: T) -> Option<Vec<T>> {
     let grow = |children: &mut Vec<T>, at, child| {
         if children.len() == children.capacity() {
-            children.reserve_exact(GROWTH);
+            children.reserve_exact(growth());
         }
         children.insert(at, child);
     };
-    if children.len() < CHILDREN_MAX {
+    if children.len() < CHILDREN_MAX.get() {
         grow(children, at, child);
         return None;
     }
@@ -299,7 +323,7 @@ fn insert<T>(children: &mut Vec<T>, at: usize, child: T) -> Option<Vec<T>> {
         None => grow(children, at, child),
         Some(at) => grow(&mut right, at, child),
     }
-    children.shrink_to(children.len() + GROWTH);
+    children.shrink_to(children.len() + growth());
     Some(right)
 }
 
@@ -307,7 +331,10 @@ fn insert<T>(children: &mut Vec<T>, at: usize, child: T) -> Option<Vec<T>> {
 fn merge_if_small(nodes: &mut Vec<Node>, at: usize) {
     let (len, left) = (nodes[at].children.len(), at.saturating_sub(1));
     let Some([one, other]) = nodes.get(left..left + 2) else { return };
-    if len > 0 && (len >= CHILDREN_MIN || one.children.len() + other.children.len() > CHILDREN_MAX * 3 / 4) {
+    if len > 0
+        && (len >= CHILDREN_MAX.get() / 4
+            || one.children.len() + other.children.len() > CHILDREN_MAX.get() * 3 / 4)
+    {
         return;
     }
     let right = nodes.remove(left + 1);

@@ -10,6 +10,8 @@ use std::{
 
 use tokio::sync::{Semaphore, watch};
 
+use crate::knob::Knob;
+
 /// How many requests of a connection are served at the same time. Requests that wait for other clients, as for a
 /// lock, do not count.
 pub const REQUESTS_MAX: usize = 2_048;
@@ -20,6 +22,9 @@ pub const CONNECTION_BYTES_MAX: usize = 64 << 20;
 
 /// How many bytes of each [`Resource`] a connection has for itself.
 pub(crate) const ALLOWANCE_BYTES: usize = 64 << 10;
+
+/// How much of its connection's allowance one request may take.
+const ALLOWED_BYTES_MAX: Knob<usize> = Knob::new("asker.allowed_bytes_max", ALLOWANCE_BYTES, 1..=256);
 
 /// What connections share.
 #[derive(Clone, Copy, Debug)]
@@ -41,8 +46,8 @@ impl Resource {
     pub(super) fn allowed_at_once(self) -> usize {
         match self {
             Self::Quotas => 0,
-            Self::Writes => ALLOWANCE_BYTES / 8,
-            Self::Uploads | Self::Plans | Self::Buffers => ALLOWANCE_BYTES,
+            Self::Writes => ALLOWED_BYTES_MAX.get() / 8,
+            Self::Uploads | Self::Plans | Self::Buffers => ALLOWED_BYTES_MAX.get(),
         }
     }
 }

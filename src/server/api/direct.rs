@@ -219,7 +219,8 @@ async fn message<M: MemberApi, Q: Asked>(
         Box::pin(only_message(request, bytes_max)).await?
     };
     if permit.is_none()
-        && let bytes @ UNCOUNTED_BYTES_MAX.. = Q::expansion(request.body())
+        && let bytes = Q::expansion(request.body())
+        && bytes >= UNCOUNTED_BYTES_MAX.get()
     {
         permit = Some(Box::pin(api.budget.operations.acquire("", &api.connection, bytes)).await);
     }

@@ -161,7 +161,7 @@ impl<B> Metered<B> {
         let bytes =
             if is_zipped && unzips { (length * UNZIPPED_PARTS_MAX).min(message_bytes_max) } else { length };
         match self.intake {
-            _ if bytes <= UNCOUNTED_BYTES_MAX || length > message_bytes_max => {}
+            _ if bytes <= UNCOUNTED_BYTES_MAX.get() || length > message_bytes_max => {}
             Intake::Messages if self.messages.seen == 0 => {}
             // These may hold their memory for as long as other clients like.
             Intake::AtOnce | Intake::Messages => upload.borrow(bytes)?,

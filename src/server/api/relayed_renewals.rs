@@ -12,7 +12,6 @@ use tonic::{Code, body::Body, codegen::http};
 
 use super::{
     admit::Covered,
-    budget::UNCOUNTED_BYTES_MAX,
     client::Credentials,
     detour::{Conditions, StandIn, messages},
     lease::{RenewalRelay, Renewed},
@@ -24,6 +23,8 @@ use crate::{types::LeaseId, wire::etcdserverpb as pb};
 const HEAD_START: Duration = Duration::from_millis(500);
 
 const RETRY_AFTER: Duration = Duration::from_millis(100);
+
+const RESPONSE_BYTES_MAX: usize = 1 << 10;
 
 struct Renewals {
     conditions: Conditions,
@@ -83,7 +84,7 @@ impl Renewals {
         let mut request = self.credentials.request(Body::new(Full::new(body)));
         *request.uri_mut() = http::Uri::from_static("/etcdserverpb.Lease/LeaseKeepAlive");
         let Ok(response) = stand_in.forward_urgently(request).await;
-        let renewed: Renewed = messages(response, UNCOUNTED_BYTES_MAX).collect().await;
+        let renewed: Renewed = messages(response, RESPONSE_BYTES_MAX).collect().await;
         let is_final = match renewed.last()? {
             Ok(_) => renewed.len() == ids.len(),
             Err(status) => matches!(

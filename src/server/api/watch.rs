@@ -19,6 +19,7 @@ use super::{
 };
 use crate::{
     error::Refusal,
+    knob::Knob,
     watch::{Frame, WatchRequest},
     wire::{
         etcdserverpb::{self as pb, watch_server::Watch},
@@ -27,7 +28,7 @@ use crate::{
 };
 
 /// How many frames are taken from the hub's queue at once.
-const FRAMES_MAX: usize = 64;
+const FRAMES_MAX: Knob<usize> = Knob::new("watch.frames_max", 64, 1..=4);
 
 #[tonic::async_trait]
 impl<M: MemberApi> Watch for Api<M> {
@@ -107,7 +108,7 @@ where
                 biased;
                 refusal = &mut cut => Step::Cut(refusal),
                 asked = asked, if asks => asked,
-                count = watches.frames.recv_many(&mut frames, FRAMES_MAX) => Step::Frames(count),
+                count = watches.frames.recv_many(&mut frames, FRAMES_MAX.get()) => Step::Frames(count),
             };
             match step {
                 Step::Cut(refusal) => break refusal.into(),

@@ -10,12 +10,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::budget::{Pace, Source};
 use crate::{
+    knob::Knob,
     sync::Mutex,
     watch::{Frame, StreamId, WatchRequest},
 };
 
 /// How many requests of one stream may wait for the hub. Beyond that, the client waits.
-const REQUESTS_MAX: usize = 64;
+const REQUESTS_MAX: Knob<usize> = Knob::new("watch_stream.requests_max", 64, 1..=4);
 
 /// Input from a stream to the hub.
 #[derive(Debug)]
@@ -65,7 +66,7 @@ impl WatchStream {
         send: impl Fn(WatchInput) + Send + Sync + 'static,
         frames: mpsc::UnboundedReceiver<Frame>,
     ) -> Self {
-        let requests = Arc::new(Semaphore::new(REQUESTS_MAX));
+        let requests = Arc::new(Semaphore::new(REQUESTS_MAX.get()));
         Self { id, send: Box::new(send), frames, requests, user: Arc::default(), client: Arc::default() }
     }
 

@@ -62,7 +62,10 @@ impl<R: Runtime> Applier<R> {
                 }
                 ApplyJob::Look(look) => {
                     self.guarded(|a| a.apply(&std::mem::take(&mut run)));
-                    look(&self.machine);
+                    // After a fault the machine may be in the middle of a run.
+                    if !self.failed {
+                        look(&self.machine);
+                    }
                 }
             }
         }

@@ -29,6 +29,7 @@ use super::{
 use crate::{
     auth::Who,
     error::{Advice, Fault},
+    knob::Knob,
     membership::Member,
     node::{Condition, Effect, Event, HashMismatch, Node, PendingLeases, Request},
     raft::{Body, Message, Payload, StepError},
@@ -40,7 +41,7 @@ use crate::{
 
 /// How many events of peers, and how many of clients, one round passes to the node before it carries out the
 /// effects.
-const EVENTS_MAX: usize = 4096;
+const EVENTS_MAX: Knob<usize> = Knob::new("driver.events_max", 4096, 1..=16);
 
 /// The node, and the channels that its effects go to.
 pub(crate) struct Core<R: Runtime> {
@@ -83,8 +84,8 @@ pub(crate) enum Way {
 impl Way {
     /// Chooses the way for a report that covers this many entries.
     pub fn of(entries: usize) -> Self {
-        const FEW: usize = 4;
-        if entries <= FEW { Self::Straight } else { Self::Task }
+        const FEW: Knob<usize> = Knob::new("driver.few", 4, 1..=64);
+        if entries <= FEW.get() { Self::Straight } else { Self::Task }
     }
 }
 
@@ -121,16 +122,16 @@ impl<R: Runtime> Driver<R> {
         mut peer_events: mpsc::Receiver<PeerEvent>,
         mut stop: oneshot::Receiver<()>,
     ) {
-        let mut events = Vec::with_capacity(EVENTS_MAX);
-        let mut heard = Vec::with_capacity(EVENTS_MAX);
+        let mut events = Vec::with_capacity(EVENTS_MAX.get());
+        let mut heard = Vec::with_capacity(EVENTS_MAX.get());
         let (mut next_tick, mut crowded) = (clock.now(), false);
         loop {
             let until_tick = Duration::from_millis(next_tick.since(clock.now()));
             tokio::select! {
                 biased;
                 _ = &mut stop => break,
-                n = peer_events.recv_many(&mut heard, EVENTS_MAX) => if n == 0 { return },
-                n = inbox.recv_many(&mut events, EVENTS_MAX) => if n == 0 { return },
+                n = peer_events.recv_many(&mut heard, EVENTS_MAX.get()) => if n == 0 { return },
+                n = inbox.recv_many(&mut events, EVENTS_MAX.get()) => if n == 0 { return },
                 () = self.reported.notified() => {}
                 () = clock.sleep(until_tick) => {}
             }
@@ -140,12 +141,12 @@ impl<R: Runtime> Driver<R> {
                 behind_others().await;
             }
             // Both queues are read, whichever woke the task: neither peers nor clients can keep the other waiting.
-            while heard.len() < EVENTS_MAX
+            while heard.len() < EVENTS_MAX.get()
                 && let Ok(event) = peer_events.try_recv()
             {
                 heard.push(event);
             }
-            while events.len() < EVENTS_MAX
+            while events.len() < EVENTS_MAX.get()
                 && let Ok(event) = inbox.try_recv()
             {
                 events.push(event);

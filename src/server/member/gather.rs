@@ -12,6 +12,7 @@ use futures_util::future::BoxFuture;
 use super::{context::Handle, deferred_reads::Reads, hooks::BackendView};
 use crate::{
     error::Refusal,
+    knob::Knob,
     mvcc::{self, CursorMemory, KvBytes, Places, RangeResponse},
     runtime::{Clock as _, Runtime},
     server::api::{Charge, Connection, Remainder, Source, observe::notes},
@@ -20,10 +21,10 @@ use crate::{
 
 /// How many chunks a response keeps. It is more without values, since those keys are in memory, and their rows are not.
 const KEPT_CHUNKS_MAX: usize = 4;
-const KEPT_CHUNKS_OF_KEYS_MAX: usize = 64;
+const KEPT_CHUNKS_OF_KEYS_MAX: Knob<usize> = Knob::new("gather.kept_chunks_of_keys_max", 64, 1..=4);
 
 /// One step ends so many ranges, if they are short.
-const STEP_RANGES_MAX: usize = 8;
+const STEP_RANGES_MAX: Knob<usize> = Knob::new("gather.step_ranges_max", 8, 1..=2);
 
 /// How long the ranges of a write wait for memory. They delay a compaction meanwhile.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -150,12 +151,12 @@ impl<R: Runtime> Gathering<R> {
 
     fn count(&mut self) -> Result<bool, mvcc::Error> {
         let uncounted = self.reads.cursors.range_mut(self.counted.len()..);
-        self.counted.extend(uncounted.take(STEP_RANGES_MAX).map_while(|(_, cursor)| cursor.memory()));
+        self.counted.extend(uncounted.take(STEP_RANGES_MAX.get()).map_while(|(_, cursor)| cursor.memory()));
         Ok(self.counted.len() == self.reads.cursors.len())
     }
 
     fn read(&mut self) -> Result<bool, mvcc::Error> {
-        for _ in 0..STEP_RANGES_MAX {
+        for _ in 0..STEP_RANGES_MAX.get() {
             if !self.read_chunk()? {
                 break;
             }
@@ -170,7 +171,7 @@ impl<R: Runtime> Gathering<R> {
         let chunk = cursor.next_chunk()?.expect("range cursor is read past its end");
         let (bytes, chunk_bytes) =
             (memory_of(&chunk.kvs), self.handle.shared.settings.tuning.chunk_bytes_max);
-        let chunks_max = if cursor.keys_only() { KEPT_CHUNKS_OF_KEYS_MAX } else { KEPT_CHUNKS_MAX };
+        let chunks_max = if cursor.keys_only() { KEPT_CHUNKS_OF_KEYS_MAX.get() } else { KEPT_CHUNKS_MAX };
         if self.source.is_none() && !self.charge.keep(bytes, chunk_bytes.saturating_mul(chunks_max)) {
             // All cursors that are left still pin their revisions, so the view has their rows.
             let view = Arc::new(self.reads.state.tables().snapshot()?);
@@ -196,7 +197,7 @@ impl<R: Runtime> Gathering<R> {
             RangeResponse { revision: tail.revision, kvs, more: tail.more, count: tail.count },
         ));
         self.reads.cursors.pop_front();
-        Ok(self.source.is_none() && bytes <= chunk_bytes / STEP_RANGES_MAX)
+        Ok(self.source.is_none() && bytes <= chunk_bytes / STEP_RANGES_MAX.get())
     }
 }
 

@@ -1,5 +1,7 @@
 //! A running member, as the API's handlers use it.
 
+#[cfg(feature = "internals")]
+mod audit;
 mod features;
 mod promotion;
 mod removal;
@@ -25,6 +27,7 @@ use super::{
 use crate::{
     auth::{AuthStore, Need, Who},
     error::Refusal,
+    knob::Knob,
     lease::Book,
     membership::{self, Change, Connectivity},
     mvcc::{self, RangeChunk, RangeRequest, RangeResponse, TxnRequest, TxnResponse},
@@ -545,7 +548,7 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
         self.shared.backups.send(BackupJob::Begin(reply)).map_err(|_| Refusal::Stopped)?;
         let backup = begun.await.map_err(|_| Refusal::Stopped)??;
         self.warn_of_v2_keys("the snapshot");
-        let (sender, pieces) = mpsc::channel(BACKUP_PIECES_MAX);
+        let (sender, pieces) = mpsc::channel(BACKUP_PIECES_MAX.get());
         let bytes = backup.bytes();
         self.shared.runtime.spawn(backups::hand_out(self.shared.clone(), backup, sender));
         Ok(SnapshotBody { bytes, pieces })
@@ -553,4 +556,4 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
 }
 
 /// How many pieces of a backup are read ahead of the client.
-const BACKUP_PIECES_MAX: usize = 4;
+const BACKUP_PIECES_MAX: Knob<usize> = Knob::new("handle.backup_pieces_max", 4, 1..=2);

@@ -201,7 +201,11 @@ impl<R: Runtime> MaintenanceWorker<R> {
         snapshot_body::check_room(&disk, &paths.backend)?;
         // The receiver opens the files as a start after a stop does.
         self.save_index(state, Occasion::Stop)?;
-        self.flush(state.tables())?;
+        // A failed flush is final, whatever it was for.
+        self.shared
+            .exits
+            .check(self.flush(state.tables()))
+            .ok_or_else(|| Fault::Refused("the member stops".into()))?;
         let Some(view) = snapshot_dir::build(&disk, paths, state.tables(), to)? else { return Ok(None) };
         let snapshot = snapshot_body::describe(&view)?;
         drop(view);

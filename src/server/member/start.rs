@@ -29,6 +29,7 @@ use super::{
 };
 use crate::{
     error::Fault,
+    knob::Knob,
     lease::ExpirerOptions,
     node::{CATCH_UP_SHARE, Event, Node, NodeOptions, Start},
     raft::{RaftOptions, Restored},
@@ -100,10 +101,10 @@ const PEER_EVENTS_MAX: usize = 16 * 1024;
 
 /// How many jobs a worker takes at once.
 const LOG_BATCH_MAX: usize = 1024;
-const APPLY_BATCH_MAX: usize = 1024;
+const APPLY_BATCH_MAX: Knob<usize> = Knob::new("start.apply_batch_max", 1024, 2..=16);
 const MAINTENANCE_BATCH_MAX: usize = 1;
 const BACKUP_BATCH_MAX: usize = 1;
-const HUB_BATCH_MAX: usize = 4096;
+const HUB_BATCH_MAX: Knob<usize> = Knob::new("start.hub_batch_max", 4096, 4..=64);
 
 /// Starts the workers of a member that has booted.
 pub(crate) fn start<R: Runtime>(
@@ -168,13 +169,13 @@ pub(crate) fn start<R: Runtime>(
     let mut log = log_worker(&shared, booted.wal, booted.end, booted.files, &driver);
     runtime.spawn_worker("log", log_rx, LOG_BATCH_MAX, move |jobs| log.work(jobs));
     let mut applier = applier(&shared, machine, &driver);
-    runtime.spawn_worker("applier", applier_rx, APPLY_BATCH_MAX, move |jobs| applier.work(jobs));
+    runtime.spawn_worker("applier", applier_rx, APPLY_BATCH_MAX.get(), move |jobs| applier.work(jobs));
     let mut maintenance = MaintenanceWorker { shared: shared.clone(), log: log_tx };
     runtime.spawn_worker("keeper", maintenance_rx, MAINTENANCE_BATCH_MAX, move |jobs| maintenance.work(jobs));
     let mut backups = Backups::new(shared.clone(), shared.settings.tuning.backup_piece_bytes_max);
     runtime.spawn_worker("backups", backups_rx, BACKUP_BATCH_MAX, move |jobs| backups.work(jobs));
     let mut hub = hub_worker(&shared);
-    runtime.spawn_worker("watch", hub_rx, HUB_BATCH_MAX, move |jobs: Vec<HubJob>| hub.work(jobs));
+    runtime.spawn_worker("watch", hub_rx, HUB_BATCH_MAX.get(), move |jobs: Vec<HubJob>| hub.work(jobs));
 
     let (stop, stopped) = oneshot::channel();
     let driven = drive(driver, shared.clone(), initial_member, has_log, (driver_rx, peer_rx), stopped);

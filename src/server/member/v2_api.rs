@@ -7,6 +7,7 @@ use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture};
 use super::{context::Handle, v2::DIVERGED};
 use crate::{
     error::Refusal,
+    knob::Knob,
     runtime::{Clock as _, Part, PeerNet as _, Runtime},
     server::api::{Asker, Connection, MemberApi, V2Api, V2Error, V2Header, V2Watch, quota, version::Version},
     state::AlarmKind,
@@ -17,7 +18,7 @@ use crate::{
 const EXPIRE_EVERY: Duration = Duration::from_millis(500);
 
 /// How many nodes a read lists without going to the readers' threads.
-const INLINE_NODES_MAX: usize = 1_000;
+const INLINE_NODES_MAX: Knob<usize> = Knob::new("v2_api.inline_nodes_max", 1_000, 1..=4);
 
 /// All clients of v2 have one user's share of the write window.
 const V2_USER: &str = "/v2";
@@ -86,7 +87,7 @@ impl<R: Runtime> Handle<R> {
             self.check_standing()?;
         }
         let (store, now) = (self.shared.state().v2().clone(), self.now());
-        let long = store.read().may_list_more_than(&request.path, INLINE_NODES_MAX);
+        let long = store.read().may_list_more_than(&request.path, INLINE_NODES_MAX.get());
         let read = move || store.read().get(&request, now);
         let result = match long {
             true => self.shared.readers.pieces.run(Asker::default(), move || Some(read())).await?,
@@ -176,7 +177,7 @@ impl<R: Runtime> V2Api for Handle<R> {
     }
 
     fn result_bytes(&self, request: &Request) -> usize {
-        self.shared.state().v2().read().result_bytes(request, INLINE_NODES_MAX)
+        self.shared.state().v2().read().result_bytes(request, INLINE_NODES_MAX.get())
     }
 
     fn v2_header(&self) -> V2Header {

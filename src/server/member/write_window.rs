@@ -6,12 +6,13 @@
 use std::sync::Arc;
 
 use crate::{
+    knob::Knob,
     server::api::{Pool, Resource},
     sync::{Mutex, lock},
     types::Instant,
 };
 
-const BYTES_MIN: usize = 512 << 10;
+const BYTES_MIN: Knob<usize> = Knob::new("write_window.bytes_min", 512 << 10, 4_096..=65_536);
 
 /// A write may take so much longer than one and a half times the baseline.
 const SLACK_MS: u64 = 2;
@@ -20,7 +21,7 @@ const SLACK_MS: u64 = 2;
 const BASELINE_WRITES_MAX: u64 = 3;
 
 /// After this time the baseline is measured again, because a full window hides how quick a write can be.
-const PERIOD_MS: u64 = 30_000;
+const PERIOD_MS: Knob<u64> = Knob::new("write_window.period_ms", 30_000, 100..=5_000);
 
 pub(super) struct WriteWindow {
     pub pool: Arc<Pool>,
@@ -53,8 +54,8 @@ impl Baseline {
 impl WriteWindow {
     pub fn new(bytes_max: usize) -> Self {
         Self {
-            pool: Pool::new(Resource::Writes, BYTES_MIN),
-            bytes_max: bytes_max.max(BYTES_MIN),
+            pool: Pool::new(Resource::Writes, BYTES_MIN.get()),
+            bytes_max: bytes_max.max(BYTES_MIN.get()),
             baseline: Mutex::new(Baseline::since(Instant(0))),
         }
     }
@@ -68,7 +69,7 @@ impl WriteWindow {
                     *millis = (BASELINE_WRITES_MAX * took).min(*millis);
                     return if is_full { (bytes + cost).min(self.bytes_max) } else { bytes };
                 }
-                Baseline::Known { until, .. } if now < *until && bytes > BYTES_MIN + cost / 2 => {
+                Baseline::Known { until, .. } if now < *until && bytes > BYTES_MIN.get() + cost / 2 => {
                     return bytes - cost / 2;
                 }
                 Baseline::Known { .. } => *baseline = Baseline::since(now),
@@ -79,11 +80,11 @@ impl WriteWindow {
                     (*millis, *writes) = (*millis + took, *writes + 1);
                     if proposed >= *first.get_or_insert(now) {
                         *baseline =
-                            Baseline::Known { millis: *millis / *writes, until: now.after(PERIOD_MS) };
+                            Baseline::Known { millis: *millis / *writes, until: now.after(PERIOD_MS.get()) };
                     }
                 }
             }
-            BYTES_MIN
+            BYTES_MIN.get()
         });
     }
 }

@@ -9,6 +9,7 @@ use super::{context::Handle, deferred_reads::Reads, gather::Gathering, stats::Du
 use crate::{
     auth::Who,
     error::Refusal,
+    knob::Knob,
     mvcc::{Compare, CompareTarget, Op, OpResponse, PutRequest, TxnRequest},
     node::{Answer, Request},
     runtime::{Clock as _, Runtime},
@@ -30,7 +31,7 @@ const KEY_COST: usize = 64;
 const VALUE_COST: usize = 8 << 10;
 
 /// If the branches of a transaction differ by more, it pays for the one that would run now.
-const BRANCH_COST_MIN: usize = 16 << 10;
+const BRANCH_COST_MIN: Knob<usize> = Knob::new("writes.branch_cost_min", 16 << 10, 1..=512);
 
 /// After this time a write gives up its place in the window: it may have been lost with a leader.
 const PLACE_MAX: Duration = Duration::from_secs(1);
@@ -268,7 +269,7 @@ impl<R: Runtime> Handle<R> {
         };
         let [success, failure] = [&txn.success, &txn.failure].map(|ops| ops.iter().map(cost).sum::<usize>());
         let succeeds =
-            (success.abs_diff(failure) > BRANCH_COST_MIN).then(|| self.would_succeed(txn)).flatten();
+            (success.abs_diff(failure) > BRANCH_COST_MIN.get()).then(|| self.would_succeed(txn)).flatten();
         let operations = match succeeds {
             Some(true) => success + bytes_of(&txn.failure),
             Some(false) => failure + bytes_of(&txn.success),

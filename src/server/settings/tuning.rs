@@ -1,7 +1,8 @@
 //! Limits that no flag sets: how much is read, sent, applied or kept at once.
 //!
 //! They change no answer, except that a client may be refused under load. The simulator makes them small. Then even
-//! short runs work in many pieces and with values that are not in memory. That is why all of them stand here.
+//! short runs work in many pieces and with values that are not in memory. [`Tuning`] is released, so a further limit
+//! becomes a `Knob` where it is used.
 
 use serde::{Deserialize, Serialize};
 

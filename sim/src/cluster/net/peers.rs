@@ -40,6 +40,11 @@ impl<H: Host> SimPeers<H> {
         lock(&self.peers)
     }
 
+    /// Sends and accepts snapshots as table files, if the run uses the transport.
+    pub(in crate::cluster) fn use_table_files(&self) {
+        self.links.iter().for_each(Links::use_table_files);
+    }
+
     /// Where a peer is, unless another port than the one known here is its own now.
     fn address(&self, id: NodeId) -> Option<Address> {
         let (address, port) = self.known().places.get(&id).copied()?;
@@ -89,6 +94,9 @@ impl<H: Host> PeerNet for SimPeers<H> {
 
     fn capabilities(&self, id: NodeId) -> PeerCapabilities {
         let mut capabilities = PeerCapabilities::KONTIKI;
+        if self.links.as_ref().is_some_and(|links| links.sends_table_files_to(id)) {
+            capabilities.snapshots = SnapshotForm::TableFiles;
+        }
         let inner = self.net.lock();
         capabilities.leader_priority = inner.leader_priorities.get(&id).copied().unwrap_or(0);
         if inner.etcd_snapshots {

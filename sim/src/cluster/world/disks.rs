@@ -15,7 +15,7 @@ use kontiki::{
     table::Tables,
 };
 
-use super::{DATA, End, Slot, World, name, notes, repairs};
+use super::{DATA, End, Slot, World, name, recovery, repairs};
 use crate::{
     base::{
         rng::Rng,
@@ -116,14 +116,14 @@ impl<H: Host> World<H> {
 
     /// Whether a member's disk says that it has never taken part in its cluster.
     pub(crate) fn is_unadmitted(&self, address: Address) -> bool {
-        self.disk(address).is_some_and(|disk| notes::has_bootstrap_marker(&disk))
+        self.disk(address).is_some_and(|disk| recovery::has_bootstrap_marker(&disk))
     }
 
     /// Whether a member takes part in its cluster or has done so, and no fault has damaged its data.
     pub(crate) fn has_sound_data(&self, address: Address) -> bool {
         let sound = |slot: &mut Slot<H>| {
-            let founds = notes::has_bootstrap_marker(&slot.disk);
-            let damaged = slot.excused || slot.health.damaged || repairs::is_under_repair(&slot.disk);
+            let founds = recovery::has_bootstrap_marker(&slot.disk);
+            let damaged = slot.excused || slot.health.damaged || recovery::is_under_repair(&slot.disk);
             slot.id.is_some() && !founds && !damaged
         };
         self.slot(address, sound).unwrap_or(false)
@@ -158,7 +158,7 @@ impl<H: Host> World<H> {
             slot.cluster = cluster;
             slot.existing = true;
             slot.ports = BTreeSet::from([PEER_PORT]);
-            slot.flags = None;
+            slot.flags = slot.flags.filter(|_| self.has(crate::plan::Extra::VariedFaults));
             slot.id = None;
             slot.incarnation = 0;
             slot.excused = false;

@@ -131,8 +131,9 @@ impl<H: Host> World<H> {
     /// What is left of a member's process goes; its disk and tables forget what they may.
     pub(super) fn clear(&self, address: Address, end: Option<End>) {
         let at = self.time();
-        let process =
-            self.slot(address, |slot| (slot.process.take(), slot.up.take(), slot.id, slot.incarnation));
+        let process = self.slot(address, |slot| {
+            (slot.process.take(), (slot.up.take(), slot.api.take()), slot.id, slot.incarnation)
+        });
         let Some((process, up, id, incarnation)) = process else { return };
         self.net.close(address);
         id.inspect(|id| self.observer.stopped(id.0));

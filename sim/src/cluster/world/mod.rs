@@ -6,12 +6,15 @@
 
 mod aftershocks;
 mod archives;
+mod audits;
 mod disks;
 mod ends;
 mod flags;
 mod ledger;
 mod notes;
+mod peer;
 mod promises;
+mod recovery;
 mod repairs;
 mod secrets;
 mod transport;
@@ -21,32 +24,29 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
-use bytes::Bytes;
 use kontiki::{
     internals::{self, StopReason},
-    membership::Member,
     raft::Message,
-    runtime::Question,
     server::{
         Exit, Handle,
-        api::{Api, Connection, MemberApi as _},
+        api::{Api, Connection, MemberApi as _, PerConnection as _},
         settings::MemberOptions,
     },
     storage::{MemBackend, MemDisk},
-    types::{ClusterId, NodeId, Revision},
+    types::NodeId,
 };
 
 use tokio::sync::oneshot;
 
 pub use self::ends::End;
-use self::secrets::Remembering;
+use self::{peer::Peer, secrets::Remembering};
 
 use super::{
     backend::SimBackend,
     bucket::Bucket,
     clock::{SimClock, TRUE_RATE},
     moments::Moments,
-    net::{Answering, Coming, Net, Served},
+    net::Net,
     observer::Observer,
     pace::Pace,
     probe::{Event, Probe},
@@ -131,6 +131,8 @@ struct Slot<H: Host> {
     incarnation: u32,
     process: Option<Process>,
     up: Option<SimHandle<H>>,
+    /// Its services, if all calls share their memory.
+    api: Option<Api<SimHandle<H>>>,
     /// The backup of its last process, and when that began to serve.
     backup: Option<(internals::Backup, Micros)>,
     /// A fault of its disk was injected: it may stop by itself, and refuse to start.
@@ -155,31 +157,6 @@ struct Slot<H: Host> {
 /// How a member's name is made from its address.
 pub fn name(address: Address) -> String {
     format!("m{address}")
-}
-
-struct Peer<H: Host>(SimHandle<H>);
-
-impl<H: Host> Served for Peer<H> {
-    fn answer(&self, question: Question) -> Answering {
-        let handle = self.0.clone();
-        Box::pin(async move { handle.answer_as_leader(&question).await })
-    }
-
-    fn cluster(&self) -> (ClusterId, Vec<Member>) {
-        (self.0.header().cluster, self.0.members_known())
-    }
-
-    fn call(&self, request: Bytes) -> Coming<Bytes> {
-        let handle = self.0.clone();
-        Box::pin(async move { Some(handle.answer_member(&request).await) })
-    }
-
-    fn hash_kv(&self, at: Revision) -> Coming<(u32, Revision)> {
-        let handle = self.0.clone();
-        Box::pin(async move {
-            handle.hash_kv(at, Connection::default()).await.ok().map(|hash| (hash.hash, hash.compacted))
-        })
-    }
 }
 
 /// What a member's process tells of itself; holds no lock of the world while the member's code runs.
@@ -285,6 +262,7 @@ impl<H: Host> World<H> {
             incarnation: 0,
             process: None,
             up: None,
+            api: None,
             backup: None,
             stop: None,
             excused: false,
@@ -348,8 +326,13 @@ impl<H: Host> World<H> {
 
     /// Its services. A server opens its client port only when the member takes part.
     pub fn api(&self, address: Address) -> Option<(Process, Api<SimHandle<H>>)> {
-        let up = |slot: &mut Slot<H>| slot.up.clone().filter(|_| !slot.unmounted);
-        self.slot(address, |slot| Some((slot.process?, Api::new(up(slot)?)))).flatten()
+        self.slot(address, |slot| {
+            let up = slot.up.clone().filter(|_| !slot.unmounted)?;
+            Some((
+                slot.process?,
+                slot.api.as_ref().map_or_else(|| Api::new(up), |api| api.over(&Connection::default())),
+            ))
+        })?
     }
 
     /// Whether a process runs at an address, serving or not.
@@ -483,6 +466,7 @@ impl<H: Host> World<H> {
                 slot.pace.clone(),
             )
             .noting(self.on_rows(address))
+            .with_files_on(self.has(Extra::TableFiles).then(|| slot.disk.clone()))
             .limited(self.has(Extra::SmallLimits).then_some(self.seed))
             .checked(self.integrity(), slot.health.flawed.clone());
             let runtime = SimRuntime {
@@ -529,6 +513,7 @@ impl<H: Host> World<H> {
         self.slot(address, |slot| {
             slot.id = Some(id);
             slot.up = Some(handle.clone());
+            slot.api = self.has(Extra::Knobs).then(|| Api::new(handle.clone()));
             slot.stop = Some(stop);
             slot.backup = internals::Backup::of(&running).map(|backup| (backup, self.host.now()));
         });
@@ -541,6 +526,7 @@ impl<H: Host> World<H> {
             self.host.serve(process, address, api);
         }
         self.host.spawn(process, Box::pin(async move { watching.watch_leader(address, handle).await }));
+        self.keep_auditing(address);
         let may_serve = running.may_serve();
         self.host.spawn(process, Box::pin(may_serve));
         let reason = tokio::select! {

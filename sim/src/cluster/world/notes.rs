@@ -2,28 +2,18 @@
 
 use std::sync::{Arc, Mutex};
 
-use kontiki::{
-    error::Fault,
-    server::api::MemberApi as _,
-    state,
-    storage::{
-        Disk as _, MemBackend, MemDisk, Paths, snapshot_file,
-        wal::{self, Wal, WalOptions},
-    },
-    types::{Index, NodeId},
-    wire::etcdserverpb as pb,
-};
+use kontiki::{server::api::MemberApi as _, state, types::NodeId, wire::etcdserverpb as pb};
 
-use super::{DATA, SimHandle, Slot, State, World, repairs};
+use super::{
+    SimHandle, Slot, State, World,
+    recovery::{holds_no_promise, recover},
+};
 use crate::{
     base::{lock::lock, units::Address},
     check,
-    cluster::{
-        backend::{Brought, Change, OnBatch},
-        observer::applied_index,
-    },
+    cluster::backend::{Brought, Change, OnBatch},
     drivers::host::Host,
-    history::{Applied, Boot, ConfigFact, Configuration, Fact, LogFact, MessageFact, Micros, Op},
+    history::{Applied, ConfigFact, Configuration, Fact, LogFact, MessageFact, Micros, Op},
     plan::Moment,
 };
 
@@ -51,6 +41,7 @@ impl<H: Host> World<H> {
                 Change::NotFlushed => return world.demand_stop(address),
                 Change::Replaced => {
                     world.note_install(address, incarnation);
+                    world.audit(address);
                     return world.moments.come(Moment::Installs, address);
                 }
             };
@@ -87,7 +78,7 @@ impl<H: Host> World<H> {
         })
     }
 
-    /// A member has replaced its backend by a snapshot. What a start or a repair installs is in its [`Boot`].
+    /// A member has replaced its backend by a snapshot. What a start or a repair installs is in its `Boot`.
     fn note_install(&self, address: Address, incarnation: u32) {
         let Some(NodeId(node)) = self.id(address) else { return };
         self.observer.installed(node);
@@ -154,37 +145,6 @@ impl<H: Host> World<H> {
             Err(_) => self.probe.count("recovery waived: the disk was damaged"),
         }
     }
-}
-
-/// Whether the disk is that of a founder that waits, or of a member under repair.
-fn holds_no_promise(disk: &MemDisk) -> bool {
-    has_bootstrap_marker(disk) || repairs::is_under_repair(disk)
-}
-
-/// Whether the disk is that of a founder that the others have not admitted yet. One without power may be.
-pub(super) fn has_bootstrap_marker(disk: &MemDisk) -> bool {
-    disk.exists(&Paths::new(DATA.as_ref(), None).founding).unwrap_or(true)
-}
-
-/// What a start would recover from a disk; none if it has no log that holds a promise.
-pub(super) fn recover(disk: MemDisk, tables: &MemBackend, segment_bytes: u64) -> Result<Option<Boot>, Fault> {
-    let paths = Paths::new(DATA.as_ref(), None);
-    if holds_no_promise(&disk) || !wal::exists(&disk, &paths.wal)? {
-        return Ok(None);
-    }
-    let applied = applied_index(tables);
-    // What lies before a snapshot that the tables have is not read, and may be damaged.
-    let snapshots = snapshot_file::list_snapshots(&disk, &paths.snap)?;
-    let from = snapshots.iter().map(|snapshot| snapshot.index).find(|Index(index)| *index <= applied);
-    let options = WalOptions { segment_bytes, from: from.unwrap_or_default(), ..WalOptions::default() };
-    let (_, recovered) = Wal::open(disk, &paths.wal, options)?;
-    let mut boot = Boot::new(Micros::default(), recovered.identity.node.0, 0).recovered(
-        &recovered.hard_state,
-        recovered.start.last,
-        &recovered.entries,
-    );
-    boot.applied = applied;
-    Ok(Some(boot))
 }
 
 /// A member campaigns: it must know by whom to count.

@@ -4,11 +4,14 @@ use std::{path::Path, time::Duration};
 
 use kontiki::{
     runtime::IntegrityOptions,
-    storage::{Backend as _, Disk as _, MemDisk},
+    storage::{Backend as _, MemDisk},
     table::{Batch, Table, Tables as _},
 };
 
-use super::{DATA, End, World, notes};
+use super::{
+    DATA, End, World,
+    recovery::{is_under_repair, recover},
+};
 use crate::{
     base::{rng::Rng, units::Address},
     cluster::{
@@ -31,11 +34,6 @@ pub(super) struct Health {
     repairs: u64,
     /// Whether the member has said, since its last repair, that it lacks entries which it had acknowledged.
     noticed_loss: bool,
-}
-
-/// Whether a repair has begun on this disk. Its files hold no promise then.
-pub(super) fn is_under_repair(disk: &MemDisk) -> bool {
-    disk.exists(&Path::new(DATA).join("member/repairing.json")).unwrap_or(false)
 }
 
 /// How many repairs a member has finished, by its own ledger.
@@ -100,7 +98,7 @@ impl<H: Host> World<H> {
         if needless {
             self.fail(format!("repair/needless: member {address} had sound data, and has replaced them"));
         }
-        let Ok(Some(mut boot)) = notes::recover(disk, &tables, self.knobs.segment_bytes) else {
+        let Ok(Some(mut boot)) = recover(disk, &tables, self.knobs.segment_bytes) else {
             return self.fail(format!(
                 "repair/promises: the log of member {address} can't be read after its repair"
             ));

@@ -24,7 +24,7 @@ use crate::{
     },
     plan::{Scenario, swarm::mutate},
     run::{Verdict, storm_with_history},
-    tools::explore::{Corpus, features},
+    tools::explore::{Corpus, cost, features},
 };
 
 /// Runs seeds, keeps the plans that reach something new, and runs mutants of them.
@@ -97,7 +97,6 @@ impl Explore {
         while let Some(scenario) = self.next(search, rng) {
             let own = scenario.clone();
             let verdict = super::run::on_own_thread(scenario.plan.seed, move || storm_with_history(&own))?;
-            let cost = (verdict.history.ops.len() + verdict.history.messages.len()) as u64;
             let reached = features(&verdict);
             let search = &mut *lock(search);
             search.runs += 1;
@@ -106,7 +105,7 @@ impl Explore {
                 search.failed += 1;
                 search.stopped |= !self.keep_going;
                 self.tell(&scenario, &verdict)?;
-            } else if search.corpus.add(&scenario, reached, cost)
+            } else if search.corpus.add(&scenario, reached, cost(&verdict))
                 && let Some(folder) = &self.corpus
             {
                 save(folder, "plan", &scenario)?;

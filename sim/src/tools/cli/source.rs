@@ -1,10 +1,21 @@
 //! Where a command's plan comes from: a seed of the swarm, or a file.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use anyhow::Context;
 
-use crate::plan::{Extra, Plan, Scenario, swarm::Swarm};
+use crate::{
+    base::rng::Rng,
+    plan::{
+        Extra, Plan, Scenario,
+        swarm::{Swarm, mutate},
+    },
+    run::storm_with_history,
+    tools::explore::{Corpus, cost, features},
+};
 
 /// What runs the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -18,7 +29,8 @@ pub enum Driver {
 /// Which worlds seeds stand for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Worlds {
-    /// A large one for every eighth seed, a disaster for every 32nd, a life for every 64th, and tiny ones for the others.
+    /// A large one for every eighth seed, a disaster for every 32nd, a life, managed membership and a short exploration for every 64th
+    /// each, and tiny ones for the others.
     Mixed,
     /// Long runs with many keys and features.
     Large,
@@ -36,8 +48,14 @@ const LARGE_EACH: u64 = 8;
 /// Of mixed worlds, one in so many is a disaster.
 const DISASTER_EACH: u64 = 32;
 
-/// Of mixed worlds, one in so many is the life of an archive.
-const LIFE_EACH: u64 = 64;
+/// Of so many mixed worlds, one is the life of an archive, one has managed membership, and one is explored.
+const RARE_EACH: u64 = 64;
+const LIFE: u64 = 61;
+const MANAGED: u64 = 29;
+const EXPLORED: u64 = 45;
+
+/// How many runs the exploration of a seed has.
+const EXPLORED_RUNS: usize = 12;
 
 /// What kind of runs.
 #[derive(Clone, Debug, PartialEq, Eq, clap::Args)]
@@ -81,16 +99,44 @@ impl SwarmArguments {
         self.driver
     }
 
-    /// What a seed means under them.
-    pub fn scenario(&self, seed: u64) -> Scenario {
-        let is_drawn = self.worlds == Worlds::Mixed && !self.fair_weather && self.members == 0;
-        if self.worlds == Worlds::Disasters || is_drawn && seed % DISASTER_EACH == DISASTER_EACH - 1 {
-            let plan = Plan { faults: Vec::new(), clients: Vec::new(), ..self.swarm().tiny(seed).plan };
-            return Scenario::new(plan, [Extra::Disaster]);
+    fn is_standard(&self) -> bool {
+        self.worlds == Worlds::Mixed && !self.fair_weather && self.members == 0
+    }
+
+    fn is_rare(&self, seed: u64, kind: u64) -> bool {
+        self.is_standard() && self.driver == Driver::Storm && seed % RARE_EACH == kind
+    }
+
+    /// What a seed means under them, and the CPU time that it took to find out. An explored seed means the first mutant of its
+    /// plan that fails, or else the last.
+    pub(super) fn explored(&self, seed: u64) -> anyhow::Result<(Scenario, Duration)> {
+        let (mut scenario, mut cpu) = (self.scenario(seed), Duration::ZERO);
+        let (mut corpus, rng) = (Corpus::default(), Rng::of(seed, "explore"));
+        for _ in (0..EXPLORED_RUNS).filter(|_| self.is_rare(seed, EXPLORED)) {
+            let own = scenario.clone();
+            let verdict = super::run::on_own_thread(seed, move || storm_with_history(&own))?;
+            cpu += verdict.took.0 + verdict.took.1;
+            if !verdict.is_clean() {
+                break;
+            }
+            corpus.add(&scenario, features(&verdict), cost(&verdict));
+            scenario = mutate(&rng, corpus.pick(&rng).unwrap_or(scenario));
         }
-        let is_life = is_drawn && self.driver == Driver::Storm && seed % LIFE_EACH == LIFE_EACH - 3;
-        if self.worlds == Worlds::Lives || is_life {
+        Ok((scenario, cpu))
+    }
+
+    /// The plan that a seed draws under them.
+    pub fn scenario(&self, seed: u64) -> Scenario {
+        let empty = || Plan { faults: Vec::new(), clients: Vec::new(), ..self.swarm().tiny(seed).plan };
+        if self.worlds == Worlds::Disasters || self.is_standard() && seed % DISASTER_EACH == DISASTER_EACH - 1
+        {
+            return Scenario::new(empty(), [Extra::VariedFaults, Extra::Disaster, Extra::Knobs]);
+        }
+        if self.worlds == Worlds::Lives || self.is_rare(seed, LIFE) {
             return self.swarm().archive_life(seed);
+        }
+        if self.is_rare(seed, MANAGED) {
+            return Scenario::new(empty(), [Extra::Managed]);
         }
         let large = match self.worlds {
             Worlds::Mixed => seed.is_multiple_of(LARGE_EACH),
@@ -165,7 +211,7 @@ impl Source {
     pub fn scenario(&self) -> anyhow::Result<Scenario> {
         match &self.plan {
             Some(path) => read_plan(path),
-            None => Ok(self.swarm.scenario(self.seed.unwrap_or_default())),
+            None => Ok(self.swarm.explored(self.seed.unwrap_or_default())?.0),
         }
     }
 

@@ -13,7 +13,7 @@ mod features;
 use std::collections::BTreeMap;
 
 pub(crate) use self::features::features;
-use crate::{base::rng::Rng, plan::Scenario};
+use crate::{base::rng::Rng, plan::Scenario, run::Verdict};
 
 /// How many plans are kept. Beyond it, the one goes that is the least rare.
 const CORPUS_MAX: usize = 2_000;
@@ -21,11 +21,15 @@ const CORPUS_MAX: usize = 2_000;
 /// Of so many drawn plans, the most promising is mutated.
 const CANDIDATES: usize = 8;
 
+/// How many calls and messages a run had: what a mutant of its plan will cost.
+pub(crate) fn cost(verdict: &Verdict) -> u64 {
+    (verdict.history.ops.len() + verdict.history.messages.len()) as u64
+}
+
 struct Entry {
     scenario: Scenario,
     /// What it was the first to reach.
     found: Vec<u64>,
-    /// How many calls and messages it had: what a mutant will cost.
     cost: u64,
     mutants: u64,
 }

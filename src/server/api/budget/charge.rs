@@ -93,7 +93,7 @@ impl Charge {
     fn add(&self, bytes: usize, acquire: impl FnOnce(&Budget, usize) -> Option<Permit>) -> bool {
         let (total, permits) = &mut *lock(&self.kept);
         if let Some(budget) =
-            self.budget.as_ref().filter(|_| bytes > 0 && *total + bytes > UNCOUNTED_BYTES_MAX)
+            self.budget.as_ref().filter(|_| bytes > 0 && *total + bytes > UNCOUNTED_BYTES_MAX.get())
         {
             let Some(permit) = acquire(budget, *total) else { return false };
             permits.push(permit);
@@ -137,7 +137,9 @@ impl Charge {
 
     /// Reserves `bytes` until the response ends, if that takes no waiting.
     pub(crate) fn try_reserve(&mut self, bytes: usize) -> bool {
-        let Some(budget) = self.budget.as_ref().filter(|_| bytes > UNCOUNTED_BYTES_MAX) else { return true };
+        let Some(budget) = self.budget.as_ref().filter(|_| bytes > UNCOUNTED_BYTES_MAX.get()) else {
+            return true;
+        };
         self.plan = budget.plans.try_acquire(&self.connection, bytes);
         self.plan.is_some()
     }
@@ -168,7 +170,7 @@ impl Charge {
     /// Makes a response that has the charge among its extensions.
     pub(in crate::server::api) fn attach<T>(self, message: T) -> Response<T> {
         let mut response = Response::new(message);
-        if self.bytes() > UNCOUNTED_BYTES_MAX || self.plan.is_some() || !self.remainders.is_empty() {
+        if self.bytes() > UNCOUNTED_BYTES_MAX.get() || self.plan.is_some() || !self.remainders.is_empty() {
             response.extensions_mut().insert(Arc::new(self));
         }
         response

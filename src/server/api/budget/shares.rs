@@ -10,11 +10,12 @@ use super::{
 };
 use crate::{
     error::Refusal,
+    knob::Knob,
     server::api::asker::{ALLOWANCE_BYTES, Connection, Resource},
 };
 
 /// A message of this size is not counted: its stream takes as much.
-pub(crate) const UNCOUNTED_BYTES_MAX: usize = 2 << 10;
+pub(crate) const UNCOUNTED_BYTES_MAX: Knob<usize> = Knob::new("shares.uncounted_bytes_max", 2 << 10, 1..=64);
 
 /// The memory of all requests and responses in flight.
 #[derive(Debug)]

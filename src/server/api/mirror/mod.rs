@@ -162,7 +162,7 @@ impl<M: MemberApi> Mirror<M> {
         if let Some(user) = self.client.user.get().and_then(|user| user.get()) {
             request.extensions_mut().insert(CommonName(user.as_str().into()));
         }
-        let bytes_max = RESPONSE_BYTES_MAX + 2 * self.api.member.limits().message_bytes_max();
+        let bytes_max = RESPONSE_BYTES_MAX.get() + 2 * self.api.member.limits().message_bytes_max();
         let responses = stand_in
             .clone()
             .forward(&self.api.connection, request)

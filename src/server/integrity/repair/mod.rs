@@ -45,6 +45,7 @@ use self::{
 use super::ledger::Ledger;
 use crate::{
     error::Fault,
+    knob::Knob,
     node::RepairEvent,
     raft::HardState,
     runtime::{Clock, Entropy, IntegrityOptions, Runtime},
@@ -70,7 +71,7 @@ const PAUSE_MS: (u64, u64) = (200, 2_000);
 const PAUSES_PER_WINDOW: u64 = 12;
 
 /// After how long without a snapshot the member's condition gets [`RepairEvent::NoSource`].
-const NO_SOURCE_MS: u64 = 30_000;
+const NO_SOURCE_MS: Knob<u64> = Knob::new("repair.no_source_ms", 30_000, 1_000..=10_000);
 
 /// After how long the wait is first logged, and how often then.
 const LOG_AFTER_MS: (u64, u64) = (5_000, 60_000);
@@ -186,7 +187,7 @@ async fn repair<R: Runtime>(
             }
         };
         let waited = clock.now().since(began);
-        if retry.is_none() || waited >= NO_SOURCE_MS {
+        if retry.is_none() || waited >= NO_SOURCE_MS.get() {
             damage.step(RepairEvent::NoSource, true);
         }
         if damage.condition.takes_part() {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 
 use crate::{
+    knob::Knob,
     membership::{Configuration, Member},
     node::Verdict,
     runtime::{Clock, PeerNet, Runtime},
@@ -25,10 +26,10 @@ use crate::{
 const POLL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
 /// How long a member is waited for that has not applied the check.
-const BEHIND_MS: u64 = 5_000;
+const BEHIND_MS: Knob<u64> = Knob::new("compare.behind_ms", 5_000, 500..=5_000);
 
 /// How long one is waited for that reads its tables: this, and this many times as long as this member would take.
-const PENDING_MS: u64 = 10_000;
+const PENDING_MS: Knob<u64> = Knob::new("compare.pending_ms", 10_000, 1_000..=10_000);
 const PENDING_FACTOR: u64 = 10;
 
 /// The result of comparing the members.
@@ -96,7 +97,7 @@ async fn digest_of<R: Runtime>(handle: &CheckedMember<R>, member: NodeId, index:
         handle.links().active_since(member)?;
         let patience = match handle.call(member, Call::Digest { index: index.0 }, QUICK).await {
             Ok(Response::Pending) => pending_ms,
-            Ok(Response::Behind) | Err(_) => BEHIND_MS,
+            Ok(Response::Behind) | Err(_) => BEHIND_MS.get(),
             Ok(response) => return Some(response),
         };
         if clock.now().since(began) > patience {
@@ -116,7 +117,7 @@ impl<R: Runtime> CheckedMember<R> {
     /// How long a member's digest is waited for.
     pub(super) fn pending_ms(&self) -> u64 {
         let pace = self.settings().integrity.scrub_bytes_per_second.clamp(1, 32 << 20);
-        PENDING_MS + PENDING_FACTOR * (self.db_size() * 1000 / pace)
+        PENDING_MS.get() + PENDING_FACTOR * (self.db_size() * 1000 / pace)
     }
 
     /// Whether a member is connected that runs etcd or an earlier release.

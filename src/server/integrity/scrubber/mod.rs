@@ -28,6 +28,7 @@ pub(super) use self::{alarm::act_on_state_hashes, hash_kv::after_compactions};
 use self::{damage::Treatment, pass::Pass};
 use super::{checked::CheckedMember, findings::Offer};
 use crate::{
+    knob::Knob,
     membership::Member,
     node::Verdict,
     runtime::{Clock, PeerNet, Runtime},
@@ -41,7 +42,7 @@ use crate::{
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// The pause after a check without `--corrupt-check-time`: at least this, and this many times as long as the check took.
-const PAUSE_MIN_MS: u64 = 60_000;
+const PAUSE_MIN_MS: Knob<u64> = Knob::new("scrubber.pause_min_ms", 60_000, 2_000..=20_000);
 const PAUSE_FACTOR: u64 = 19;
 
 /// The first pause after a check that could not be compared. It doubles up to the usual one.
@@ -49,10 +50,10 @@ const RETRY_MS: u64 = 2_000;
 
 /// How long after the start a member with data checks them, and how long it waits for a leader for that.
 const FIRST_MS: u64 = 500;
-const LEADER_MS: u64 = 10_000;
+const LEADER_MS: Knob<u64> = Knob::new("scrubber.leader_ms", 10_000, 2_000..=10_000);
 
 /// How long a member under repair may be silent before its offer is dropped.
-const OFFER_IDLE_MS: u64 = 120_000;
+const OFFER_IDLE_MS: Knob<u64> = Knob::new("scrubber.offer_idle_ms", 120_000, 5_000..=20_000);
 
 struct Scrubber<R: Runtime> {
     handle: CheckedMember<R>,
@@ -99,7 +100,7 @@ pub(super) async fn run<R: Runtime>(handle: CheckedMember<R>, is_new: bool) {
         }
         treatment.advance(&scrubber.handle).await;
         let now = clock.now();
-        let idle = |_: &_, (_, asked): &mut (Offer<R>, Instant)| now.since(*asked) > OFFER_IDLE_MS;
+        let idle = |_: &_, (_, asked): &mut (Offer<R>, Instant)| now.since(*asked) > OFFER_IDLE_MS.get();
         let expired: Vec<_> = integrity.findings().offers.extract_if(.., idle).collect();
         drop(expired);
     }
@@ -112,7 +113,7 @@ impl<R: Runtime> Scrubber<R> {
 
     fn usual_pause(&self, took_ms: u64) -> u64 {
         match self.handle.settings().integrity.check_interval {
-            Duration::ZERO => PAUSE_MIN_MS.max(PAUSE_FACTOR * took_ms),
+            Duration::ZERO => PAUSE_MIN_MS.get().max(PAUSE_FACTOR * took_ms),
             interval => (interval.as_millis() as u64).max(100),
         }
     }
@@ -140,7 +141,7 @@ impl<R: Runtime> Scrubber<R> {
         if !newly_accused && !is_overdue && self.now() < self.ended.after(pause) {
             return None;
         }
-        if !is_ready && self.now() < self.started.after(LEADER_MS) {
+        if !is_ready && self.now() < self.started.after(LEADER_MS.get()) {
             return None;
         }
         if is_ready && self.handle.compares_contents() {

@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 
 use crate::{
     error::Fault,
+    knob::Knob,
     node::{Condition, Verdict},
     runtime::{Clock, PeerNet, Runtime},
     server::{
@@ -23,7 +24,7 @@ use crate::{
 };
 
 /// The least that one response with rows holds, however small the frames of snapshots are.
-const ROWS_BYTES_MIN: usize = 16 << 10;
+const ROWS_BYTES_MIN: Knob<usize> = Knob::new("serve.rows_bytes_min", 16 << 10, 256..=4_096);
 
 /// Why a member that is no source refuses.
 const DAMAGED: &str = "its data is damaged";
@@ -145,7 +146,7 @@ impl<R: Runtime> CheckedMember<R> {
     async fn rows(&self, member: NodeId, index: Index, cursor: Cursor) -> Answered {
         let offered = self.offered(member)?.filter(|(offered, _)| *offered == index);
         let (_, view) = offered.ok_or("it no longer has that snapshot")?;
-        let bytes_max = (4 * self.settings().tuning.snapshot_frame_bytes_max).max(ROWS_BYTES_MIN);
+        let bytes_max = (4 * self.settings().tuning.snapshot_frame_bytes_max).max(ROWS_BYTES_MIN.get());
         let read = move || -> Result<_, Fault> {
             let (mut rows, mut out) = (Rows::new(&*view, bytes_max).resumed(cursor.clone()), BytesMut::new());
             state::encode_rows(&rows.next().transpose()?.unwrap_or_default(), &mut out);

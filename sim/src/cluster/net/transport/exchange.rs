@@ -89,7 +89,9 @@ impl<H: Host> transport::Connection for Client<H> {
         let (head, body) = request.into_parts();
         let uri = head.uri.clone();
         // Transfers are few and short, so the faults of a link seldom hit one.
-        if uri.path() == "/raft/snapshot" && self.site.net.rng.chance(400_000) {
+        if matches!(uri.path(), "/raft/snapshot" | "/kontiki/snapshot/offer")
+            && self.site.net.rng.chance(400_000)
+        {
             self.socket.set_fragile();
         }
         // A server may answer, and close, before it has read the body.
@@ -103,7 +105,11 @@ impl<H: Host> transport::Connection for Client<H> {
         match (head.status, uri.path(), stream_kind(uri.path())) {
             (StatusCode::OK, _, Some(kind)) => return Ok(Response::from_parts(head, self.stream(kind))),
             (StatusCode::NO_CONTENT, "/raft", _) => site.ledger().confirmed(site.process.0, server),
-            (StatusCode::NO_CONTENT, ..) => site.snapshot_confirmed(server),
+            (StatusCode::NO_CONTENT, "/raft/snapshot", _) => site.snapshot_confirmed(server),
+            (StatusCode::NO_CONTENT, "/kontiki/snapshot/finish", _) => {
+                site.net.probe.count("snapshot transferred as table files");
+                site.snapshot_confirmed(server);
+            }
             _ => {}
         }
         Ok(Response::from_parts(head, Body::Chunks(read_body(self.socket.clone()).boxed())))
@@ -231,6 +237,12 @@ async fn route<H: Host>(
     match request.uri.path() {
         "/raft" => transport.receive_message(headers, body).await?,
         "/raft/snapshot" => transport.receive_snapshot(headers, body).await?,
+        path if path.starts_with("/kontiki/snapshot/") => {
+            let json = transport.receive_table_files(request, body).await?;
+            if !json.is_empty() {
+                return Ok((StatusCode::OK, Body::Whole(json.into())));
+            }
+        }
         path => return Ok((StatusCode::OK, transport.open_stream(path, headers)?)),
     }
     Ok((StatusCode::NO_CONTENT, Body::default()))

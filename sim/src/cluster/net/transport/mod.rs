@@ -22,17 +22,16 @@ use std::{
 };
 
 use kontiki::{
-    raft::Message,
-    runtime::{Local, PeerEvent},
+    raft::{Body, Message},
+    runtime::{Local, PeerEvent, SnapshotForm},
     server::{
         settings::config::COMPAT_VERSION,
         transport::{Limits, Options, Transport},
     },
-    types::{Instant, NodeId},
+    types::{Index, Instant, NodeId},
 };
 use site::{Site, Surroundings};
 use tokio::sync::mpsc;
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Net, SimPeers};
 use crate::{
@@ -42,8 +41,11 @@ use crate::{
         units::{Address, Micros, address_of, peer_url_at},
     },
     check::transport::{Ledger, Snapshots},
-    cluster::observer::Observer,
-    drivers::host::{Host, Process},
+    cluster::{observer::Observer, table_files},
+    drivers::{
+        holds,
+        host::{Host, Process},
+    },
 };
 
 /// Nobody listens at this port.
@@ -218,7 +220,11 @@ impl<H: Host> Links<H> {
     pub fn send_snapshot(&self, to: NodeId, message: Message, body: PathBuf) {
         let (site, net) = (self.site(), &self.site().net);
         let number = site.address_of(to).map_or(0, |to| net.announce(site.address, to, &message));
-        let checksum = site.disk.contents(&body).ok().map(|bytes| xxh3_64(&bytes));
+        let Body::Snapshot(snapshot) = &message.body else { panic!("{message:?} is no snapshot") };
+        let dir = self.backend_dir().join(format!("transfer-to-{to}-{:016x}", snapshot.meta.last.index.0));
+        let checksum = holds::noted(|| {
+            [&body, &dir].into_iter().find_map(|body| table_files::checksum(&site.disk, body).ok())
+        });
         lock(&net.shared().snapshots).begin(
             site.process.0,
             net.host.now(),
@@ -227,6 +233,25 @@ impl<H: Host> Links<H> {
             checksum,
         );
         self.transport.send_snapshot(to, message, body);
+    }
+
+    fn backend_dir(&self) -> PathBuf {
+        self.site().snap_dir.with_file_name("kontiki")
+    }
+
+    pub fn use_table_files(&self) {
+        self.transport.use_table_files(self.backend_dir(), table_files::link, table_files::check);
+        let links = self.clone();
+        self.site().spawn(async move {
+            loop {
+                links.site().clock.timer(Duration::from_secs(1)).await;
+                links.transport.tend_transfers(Index(0));
+            }
+        });
+    }
+
+    pub fn sends_table_files_to(&self, id: NodeId) -> bool {
+        self.transport.snapshot_form(id) == SnapshotForm::TableFiles
     }
 
     pub fn set_origin(&self, origin: u64) {

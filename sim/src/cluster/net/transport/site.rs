@@ -19,7 +19,6 @@ use kontiki::{
     storage::MemDisk,
     types::{ClusterId, Instant, NodeId},
 };
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::exchange::Client;
 use crate::{
@@ -32,6 +31,7 @@ use crate::{
     cluster::{
         clock::SimClock,
         net::{Net, Peers, SimPeers},
+        table_files::checksum,
     },
     drivers::{
         holds,
@@ -181,11 +181,11 @@ impl<H: Host> Site<H> {
         let mut snapshots = lock(&self.net.shared().snapshots);
         let number = snapshots.arrived(message)?;
         // The member may just have discarded an earlier body of the same name.
-        if !self.disk.is_off() && self.disk.contents(body).is_ok() {
+        if !self.disk.is_off() && checksum(&self.disk, body).is_ok() {
             let disk = self.disk.fork();
             disk.crash(|_| 0);
             let like = |sent: &Message| index(sent) == index(message);
-            if !disk.contents(body).is_ok_and(|bytes| snapshots.has_body(like, xxh3_64(&bytes))) {
+            if !checksum(&disk, body).is_ok_and(|sum| snapshots.has_body(like, sum)) {
                 return Err(format!(
                     "transport/snapshot: {} is not durable, or not what was sent",
                     body.display()

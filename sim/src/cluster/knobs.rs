@@ -1,0 +1,51 @@
+//! Draws the constants that the shipped code declares as knobs, and the memory budget.
+
+use std::{cell::RefCell, collections::BTreeMap, ops::RangeInclusive};
+
+use kontiki::internals::{self, Settings};
+
+use super::probe::{Event, Probe};
+use crate::base::rng::Rng;
+
+struct Drawn {
+    seed: u64,
+    probe: Probe,
+    values: BTreeMap<&'static str, Option<u64>>,
+}
+
+thread_local! {
+    static DRAWN: RefCell<Option<Drawn>> = const { RefCell::new(None) };
+}
+
+/// From now on, about half of the knobs of this thread's run differ from production's.
+pub(crate) fn begin(seed: u64, probe: Probe) {
+    DRAWN.set(Some(Drawn { seed, probe, values: BTreeMap::new() }));
+    internals::draw_knobs(Some(draw));
+}
+
+pub(crate) fn end() {
+    internals::draw_knobs(None);
+    drop(DRAWN.take());
+}
+
+pub(super) fn draw_memory(settings: &mut Settings) {
+    if let Some(bytes) = draw("memory budget", 64 << 10..=4 << 20) {
+        internals::set_memory(settings, bytes);
+    }
+    if let Some(bytes) = draw("memory for responses", 4 << 10..=64 << 10) {
+        settings.options.limits.range_bytes_max = bytes as usize;
+    }
+}
+
+/// Each knob has its own generator, so a new one changes no other's value.
+fn draw(name: &'static str, range: RangeInclusive<u64>) -> Option<u64> {
+    DRAWN.with_borrow_mut(|drawn| {
+        let Drawn { seed, probe, values } = drawn.as_mut()?;
+        *values.entry(name).or_insert_with(|| {
+            let rng = Rng::of(*seed, name);
+            let value = rng.chance(500_000).then(|| rng.log_between(*range.start(), *range.end()))?;
+            probe.event(|| Event::Fault { member: 0, text: format!("knob {name} = {value}") });
+            Some(value)
+        })
+    })
+}

@@ -1,0 +1,40 @@
+//! What a member serves to its peers, besides Raft.
+
+use bytes::Bytes;
+use kontiki::{
+    membership::Member,
+    runtime::Question,
+    server::api::{Connection, MemberApi as _},
+    types::{ClusterId, Revision},
+};
+
+use super::SimHandle;
+use crate::{
+    cluster::net::{Answering, Coming, Served},
+    drivers::host::Host,
+};
+
+pub(super) struct Peer<H: Host>(pub SimHandle<H>);
+
+impl<H: Host> Served for Peer<H> {
+    fn answer(&self, question: Question) -> Answering {
+        let handle = self.0.clone();
+        Box::pin(async move { handle.answer_as_leader(&question).await })
+    }
+
+    fn cluster(&self) -> (ClusterId, Vec<Member>) {
+        (self.0.header().cluster, self.0.members_known())
+    }
+
+    fn call(&self, request: Bytes) -> Coming<Bytes> {
+        let handle = self.0.clone();
+        Box::pin(async move { Some(handle.answer_member(&request).await) })
+    }
+
+    fn hash_kv(&self, at: Revision) -> Coming<(u32, Revision)> {
+        let handle = self.0.clone();
+        Box::pin(async move {
+            handle.hash_kv(at, Connection::default()).await.ok().map(|hash| (hash.hash, hash.compacted))
+        })
+    }
+}

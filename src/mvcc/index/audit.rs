@@ -1,0 +1,83 @@
+//! Compares a store's index with one that was just loaded from the same rows.
+
+use std::sync::atomic::Ordering;
+
+use super::{Amount, Entry, KeyIndex, weight};
+use crate::{
+    error::Fault,
+    mvcc::Store,
+    table::{Table, Tables},
+    types::Revision,
+};
+
+/// At so many of the latest revisions the counts of keys are compared.
+const COUNTED_REVISIONS: usize = 16;
+
+impl<T: Tables> Store<T> {
+    /// Panics if this store differs from a `fresh` one. All that was written must be published.
+    pub(crate) fn audit(&self, fresh: &Store<impl Tables>) -> Result<(), Fault> {
+        let is_compacted = fresh.compaction_finished() == fresh.compacted();
+        assert_eq!(
+            (self.revision(), self.compacted()),
+            (fresh.revision(), fresh.compacted()),
+            "derived/revisions"
+        );
+        let (index, loaded) = (self.index(), fresh.index());
+        index.audit_entries(&loaded, is_compacted);
+        index.audit_sums(&loaded);
+        assert_eq!(self.has_quotas.load(Ordering::Relaxed), !loaded.quotas.0.is_empty(), "derived/quotas");
+        for entry in index.from(b"").filter(|entry| entry.bytes.is_some()) {
+            assert_eq!(
+                entry.bytes,
+                fresh.tables.get(Table::Rev, &entry.at().to_key(entry.tombstone))?,
+                "derived/value"
+            );
+        }
+        Ok(())
+    }
+}
+
+impl KeyIndex {
+    /// A compaction removes revisions from the index before their rows, so until it has finished only visible ones count.
+    fn audit_entries(&self, fresh: &Self, is_compacted: bool) {
+        let describe = |entry: &Entry| {
+            let visible: Vec<_> = entry.visible(fresh.compacted, fresh.published).collect();
+            let past = entry
+                .past
+                .iter()
+                .flat_map(|past| &past.0)
+                .filter(|_| is_compacted)
+                .copied()
+                .collect::<Vec<_>>();
+            let head = (entry.as_older(), entry.created, entry.version, entry.lease);
+            (is_compacted || !visible.is_empty())
+                .then(|| (entry.key.escape_ascii().to_string(), head, visible, past))
+        };
+        let [held, loaded] =
+            [self, fresh].map(|index| index.from(b"").filter_map(describe).map(Some).chain([None]));
+        held.zip(loaded).for_each(|(held, loaded)| assert_eq!(held, loaded, "derived/key"));
+        assert!(self.from(b"").all(|entry| self.get(&entry.key).is_some()), "derived/key: one is not found");
+    }
+
+    fn audit_sums(&self, fresh: &Self) {
+        assert_eq!(
+            self.held,
+            self.from(b"").map(|entry| weight(entry.bytes())).sum::<usize>(),
+            "derived/cached-bytes"
+        );
+        for revision in
+            (fresh.compacted.0.max(1)..=fresh.published.0).rev().take(COUNTED_REVISIONS).map(Revision)
+        {
+            self.root.audit_tallies(revision);
+        }
+        let mut quotas = fresh.quotas.0.clone();
+        for (prefix, quota) in &mut quotas {
+            quota.used = Amount::default();
+            for entry in self.from(prefix).take_while(|entry| entry.key.starts_with(prefix)) {
+                let (head, _, older) = entry.sizes();
+                quota.used += Amount { keys: (!entry.tombstone).into(), bytes: head + older };
+            }
+        }
+        assert_eq!(self.quotas.0, quotas, "derived/quotas");
+    }
+}
