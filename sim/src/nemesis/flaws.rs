@@ -9,6 +9,7 @@ use crate::{
     check::Excuse,
     cluster::{flaw::Flaw, world::End},
     drivers::host::Host,
+    plan::Extra,
 };
 
 impl<H: Host> Nemesis<H> {
@@ -20,7 +21,9 @@ impl<H: Host> Nemesis<H> {
         let damage = rot::rot(file, offset, mask);
         let flaw = match (offset >> 16) % 8 {
             3 => return self.lose_state_hash(member, down).await,
-            4 | 5 if is_checked => Some(Flaw::WrongRow),
+            4 | 5 if is_checked => {
+                Some(Flaw::WrongRow(if world.has(Extra::VariedFaults) { self.rng.bits() } else { 0 }))
+            }
             6 if is_checked => Some(Flaw::Unreadable),
             7 if is_checked => None,
             kind => {
@@ -36,7 +39,7 @@ impl<H: Host> Nemesis<H> {
         }
         match flaw {
             Some(flaw) => {
-                world.probe.count(if flaw == Flaw::WrongRow { "wrong row" } else { "unreadable tables" });
+                world.probe.count(if flaw == Flaw::Unreadable { "unreadable tables" } else { "wrong row" });
                 world.set_flaw(member, Some(flaw));
             }
             None if self.hit(member, damage) => world.probe.count("damage while its member runs"),

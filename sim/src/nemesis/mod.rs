@@ -370,7 +370,8 @@ impl<H: Host> Nemesis<H> {
             if world.host.now() >= self.calm_from || !world.living().contains(&member) {
                 return;
             }
-            world.crash(member, End::Kill);
+            let loses_power = world.has(Extra::VariedFaults) && self.rng.chance(400_000);
+            world.crash(member, if loses_power { End::Power } else { End::Kill });
             clock.jump_wall(began as i64 - clock.unix_millis() as i64);
             world.start(member);
             self.wait(up).await;

@@ -15,7 +15,7 @@ use crate::{
     cluster::world::End,
     drivers::host::Host,
     history::{Outcome, Reply},
-    plan::Flags,
+    plan::{Extra, Flags},
 };
 
 /// How often operators look whether there is room.
@@ -28,9 +28,14 @@ const STOP_MAX: Micros = 5_000_000;
 const START_MAX: Micros = 1_000_000;
 
 impl<H: Host> Nemesis<H> {
+    /// Some operators kill a member in the middle of its shutdown.
+    fn stop_timeout(&self) -> Micros {
+        if self.world.has(Extra::VariedFaults) { self.rng.log_between(1_000, STOP_MAX) } else { STOP_MAX }
+    }
+
     /// Stops a member and starts it with other flags.
     pub(super) async fn change_flags(&self, member: Address, flags: Flags, down: Micros) {
-        self.world.stop(member, STOP_MAX).await;
+        self.world.stop(member, self.stop_timeout()).await;
         self.wait(down).await;
         self.world.set_flags(member, flags);
         self.world.start(member);
@@ -54,7 +59,7 @@ impl<H: Host> Nemesis<H> {
         if matches!(told, Outcome::Refused { .. }) {
             return;
         }
-        self.world.stop(member, STOP_MAX).await;
+        self.world.stop(member, self.stop_timeout()).await;
         // Without an answer the others may be told later, or never. It listens at both then.
         self.world.listen(member, port, told.reply().is_some());
         self.wait(down).await;

@@ -257,6 +257,11 @@ impl Fault {
         }
     }
 
+    /// The fault that a trap carries out, or else this fault.
+    pub(crate) fn sprung(&self) -> &Self {
+        if let Self::Trap { what, .. } = self { what.sprung() } else { self }
+    }
+
     /// The one member that it hits; none if it is not one member's.
     pub const fn who(&self) -> Option<Who> {
         match self {

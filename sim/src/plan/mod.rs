@@ -50,7 +50,7 @@ impl Plan {
                     | Fault::LoseTables { .. }
             )
         };
-        self.faults.iter().any(|fault| changes(&fault.what))
+        self.faults.iter().any(|fault| changes(fault.what.sprung()))
     }
 }
 

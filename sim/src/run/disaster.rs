@@ -37,7 +37,7 @@ use crate::{
     },
     drivers::host::Host,
     history::{Op, Outcome, Reply},
-    plan::Plan,
+    plan::{Extra, Plan},
 };
 
 const SECOND: Micros = 1_000_000;
@@ -104,7 +104,9 @@ struct Disaster<'w, H: Host> {
 /// Takes the place of the plan's faults and clients.
 pub(super) async fn run<H: Host>(judged: &World<H>, plan: &Plan) {
     let rng = Rng::of(plan.seed, "disaster");
-    let world = judged.unobserved(*rng.pick(&[1, 3, 3, 3, 3, 5]));
+    let is_any = judged.has(Extra::VariedFaults) && rng.chance(300_000);
+    let world =
+        judged.unobserved(if is_any { rng.between(2, 7) as u32 } else { *rng.pick(&[1, 3, 3, 3, 3, 5]) });
     let faults: Vec<Fault> = (0..rng.between(1, 3)).map(|_| *rng.pick(&FAULTS)).collect();
     let mut disaster = Disaster {
         judged,
@@ -164,11 +166,19 @@ impl<H: Host> Disaster<'_, H> {
         Ok(())
     }
 
+    /// Whether a detail of a fault is not the usual one this time.
+    fn varies(&self) -> bool {
+        self.judged.has(Extra::VariedFaults) && self.rng.chance(400_000)
+    }
+
     /// One member or more, up to all.
     fn some(&self) -> Vec<Address> {
         let mut members = self.world.addresses();
         let all = members.len() as u64;
         members.rotate_left(self.rng.below(all) as usize);
+        if self.varies() {
+            members.sort_by_cached_key(|_| self.rng.bits());
+        }
         members.truncate(self.rng.log_between(1, all) as usize);
         members
     }
@@ -253,7 +263,9 @@ impl<H: Host> Disaster<'_, H> {
     async fn freeze_minority(&mut self) -> Result<bool, String> {
         let all = self.world.addresses().len();
         let is_whole = all > 2 && self.read().await?.len() == all;
-        for member in self.some().into_iter().take(all / 2).filter(|_| is_whole && self.rng.chance(700_000)) {
+        for member in
+            self.some().into_iter().take((all - 1) / 2).filter(|_| is_whole && self.rng.chance(700_000))
+        {
             self.note(member, "its disk freezes".into());
             self.judged.probe.count("disaster: disk frozen");
             self.world.pace(member).inspect(|pace| pace.stall(self.world.host.now() + 2 * PAUSE_MAX));
@@ -291,6 +303,10 @@ impl<H: Host> Disaster<'_, H> {
         };
         let masks = match fault {
             Fault::LogLosesItsEnd => bytes[from..=last].to_vec(),
+            _ if self.varies() => {
+                let length = self.rng.log_between(1, 512).min(vouched.saturating_sub(from as u64).max(1));
+                (0..length).map(|_| self.rng.between(1, 255) as u8).collect()
+            }
             _ => vec![1 << self.rng.below(8)],
         };
         for (at, mask) in (from as u64..).zip(masks) {

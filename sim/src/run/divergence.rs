@@ -27,7 +27,7 @@ use crate::{
     },
     drivers::host::Host,
     history::{Outcome, Reply},
-    plan::Plan,
+    plan::{Extra, Plan},
 };
 
 /// How long checks may take to raise or withdraw an alarm. A member that is down is waited for in three of them.
@@ -70,7 +70,8 @@ pub(super) async fn no_majority_agrees<H: Host>(world: &World<H>, plan: &Plan) {
     serve.rotate_left(first);
     serve.drain(2..).for_each(|third| world.crash(third, End::Kill));
     let client = Client::new(world.clone(), 905, PATIENCE).as_root();
-    for (flaw, demand) in [(Some(Flaw::WrongRow), "raised"), (None, "withdrawn")] {
+    let row = if world.has(Extra::VariedFaults) { rng.bits() } else { 0 };
+    for (flaw, demand) in [(Some(Flaw::WrongRow(row)), "raised"), (None, "withdrawn")] {
         world.set_flaw(serve[0], flaw);
         let due = world.host.now() + CHECKED_WITHIN;
         while accused(&client, &serve).await.is_none_or(|ids| ids.is_empty() == flaw.is_some()) {

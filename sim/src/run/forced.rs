@@ -98,10 +98,12 @@ pub(super) async fn force_new_cluster<H: Host>(world: &World<H>, plan: &Plan) {
 async fn choose<H: Host>(world: &World<H>, plan: &Plan, rng: &Rng) -> Option<Address> {
     let latest = rng.between(plan.calm_from / 2, plan.calm_from);
     world.until(rng.between(plan.calm_from / 8, latest)).await;
+    let is_any = world.has(Extra::VariedFaults) && rng.chance(400_000);
+    let moments: &[Moment] = if is_any { &Moment::ALL } else { &MOMENTS };
     let struck = tokio::select! {
         biased;
         () = world.until(latest) => None,
-        struck = world.moments.next(*rng.pick(&MOMENTS), 0) => struck.ok(),
+        struck = world.moments.next(*rng.pick(moments), 0) => struck.ok(),
     };
     world.host.sleep(rng.log_between(1, 20_000)).await;
     let mut sound = world.addresses();

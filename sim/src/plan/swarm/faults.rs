@@ -4,6 +4,7 @@
 //! alone or close upon each other, with clients that press on while they last or without; some wait for a moment of a
 //! member and come right behind it. In a *cluster* further faults hit the same member, while the first lasts or just as it
 //! ends. In a short fault phase pauses and faults shrink with it, so that members recover while others still fail.
+//! A fault of one member may *spread* to any number of the others, at once or in turn.
 
 use super::{MS, SECOND, echo_after};
 use crate::{
@@ -21,13 +22,16 @@ const FAULTS_MAX: usize = 120;
 const RUSHES_MAX: usize = 24;
 
 /// Kinds by weight: a kind's number stands for each of its shares.
-const KINDS: u64 = 38;
+const KINDS: u64 = 39;
 
 /// The kinds of members that join.
 const GROWTH: [u64; 2] = [28, 29];
 
 /// The kinds that follow another fault on the same member: crashes and disk errors above all.
 const FOLLOWING: [u64; 11] = [0, 0, 1, 1, 1, 3, 6, 7, 11, 12, 16];
+
+/// `EIO` and `ENOSPC` above all; also `EACCES`, `EMFILE`, `EROFS` and `EDQUOT`.
+const ERRNOS: [i32; 8] = [5, 5, 28, 28, 13, 24, 30, 122];
 
 /// A fault phase up to this length is a short one.
 const SHORT: Micros = 8 * SECOND;
@@ -140,12 +144,46 @@ pub fn faults(rng: &Rng, knobs: &Knobs, calm_from: Micros) -> Vec<Timed<Fault>> 
     faults
 }
 
+/// Repeats some faults of one member on others, up to all. The atlas still decides which damage is carried out.
+pub(super) fn spread(rng: &Rng, knobs: &Knobs, calm_from: Micros, faults: &mut Vec<Timed<Fault>>) {
+    let (rate, mut more) = (*rng.pick(&[0, 50_000, 200_000, 500_000]), Vec::new());
+    for Timed { at, what } in
+        faults.iter().filter(|fault| !matches!(fault.what, Fault::Rush { .. }) && rng.chance(rate))
+    {
+        let mut members: Vec<Address> =
+            (1..=knobs.members).filter(|at| what.who() != Some(Who::At(*at))).collect();
+        let gap = *rng.pick(&[0, rng.log_between(1, what.span()), what.span()]);
+        for turn in 1..=rng.between(1, members.len() as u64).min(members.len() as u64) {
+            let member = members.swap_remove(rng.below(members.len() as u64) as usize);
+            more.extend(aimed(what, Who::At(member)).map(|what| Timed { at: at + turn * gap, what }));
+        }
+    }
+    faults.extend(more.into_iter().filter(|fault| fault.at < calm_from).take(FAULTS_MAX / 2));
+}
+
+/// The same fault for another target. None if it is not one member's.
+fn aimed(fault: &Fault, who: Who) -> Option<Fault> {
+    let mut fields = serde_json::to_value(fault).ok()?;
+    let target = if matches!(fault, Fault::Trap { .. }) { "/what/who" } else { "/who" };
+    *fields.pointer_mut(target)? = serde_json::to_value(who).ok()?;
+    serde_json::from_value(fields).ok()
+}
+
+/// A fault of one of the `usual` kinds, or now and then of any.
+fn following(rng: &Rng, knobs: &Knobs, mood: &Mood, who: Who, usual: &[u64]) -> Fault {
+    let any = rng.chance(250_000).then(|| at_once(rng, knobs, mood, rng.below(KINDS)).pop()).flatten();
+    match any.filter(|fault| !matches!(fault, Fault::Trap { .. } | Fault::Rush { .. })) {
+        Some(fault) => aimed(&fault, who).unwrap_or(fault),
+        None => plain(rng, knobs, mood, who, *rng.pick(usual)),
+    }
+}
+
 /// Faults that follow `first` on the same member, each while the one before it lasts or right behind its end.
 fn cluster(rng: &Rng, knobs: &Knobs, mood: &Mood, first: &Timed<Fault>) -> Vec<Timed<Fault>> {
     let (mut at, mut span) = (first.at, first.what.span());
     let next = |_| {
         at += if rng.chance(300_000) { rng.below(span) } else { span } + rng.log_between(2, mood.election);
-        let what = plain(rng, knobs, mood, Who::Struck, *rng.pick(&FOLLOWING));
+        let what = following(rng, knobs, mood, Who::Struck, &FOLLOWING);
         span = what.span();
         Timed { at, what }
     };
@@ -221,12 +259,20 @@ fn at_once(rng: &Rng, knobs: &Knobs, mood: &Mood, kind: u64) -> Vec<Fault> {
         36 => vec![Fault::LoseTables { who: who(rng, knobs), down: mood.down(rng, 2 * SECOND) }],
         37 => {
             let (rounds, up) = (
-                rng.between(2, 6) as u8,
+                rng.log_between(2, 15) as u8,
                 mood.fit(rng, rng.log_between(mood.election / 8, 3 * mood.election)),
             );
             let fault = Fault::CrashLoop { who: who(rng, knobs), rounds, up };
             vec![rush_along(rng, mood, &fault), fault]
         }
+        // These bits of the offset mean a wrong row.
+        38 => vec![Fault::Rot {
+            who: who(rng, knobs),
+            file: 0,
+            offset: (4 << 16) + rng.below(1 << 16),
+            mask: 1,
+            down: mood.down(rng, 2 * SECOND),
+        }],
         _ => change(rng, knobs, mood, kind),
     }
 }
@@ -238,7 +284,13 @@ fn damage(rng: &Rng, knobs: &Knobs, mood: &Mood) -> Fault {
     if rng.chance(300_000) {
         return Fault::Misdirect { who, from: one, to: other, down };
     }
-    Fault::Rot { who, file: one, offset: other, mask: 1 << rng.below(8), down }
+    Fault::Rot {
+        who,
+        file: one,
+        offset: other,
+        mask: *rng.pick(&[1 << rng.below(8), rng.between(1, 255) as u8]),
+        down,
+    }
 }
 
 /// Inbound, outbound.
@@ -248,12 +300,15 @@ const WAYS: [(bool, bool); 3] = [(true, true), (true, false), (false, true)];
 fn plain(rng: &Rng, knobs: &Knobs, mood: &Mood, who: Who, kind: u64) -> Fault {
     let span = mood.span(rng);
     let down = mood.down(rng, 6 * SECOND);
-    let any = || rng.between(1, u64::from(knobs.members)) as Address;
+    // Members that join get the next addresses.
+    let last = knobs.members + if rng.chance(150_000) { 2 } else { 0 };
+    let any = || rng.between(1, u64::from(last)) as Address;
+    let operation = || rng.log_between(1, *rng.pick(&[60, 60, 1_000]));
     let ways = || *rng.pick(&WAYS);
     match kind {
         0 => Fault::Crash { who, power: false, down },
         1 | 2 => Fault::Crash { who, power: true, down },
-        3 | 4 => Fault::CrashInDisk { who, operation: rng.log_between(1, 60), down: down.max(300 * MS) },
+        3 | 4 => Fault::CrashInDisk { who, operation: operation(), down: down.max(300 * MS) },
         5 => Fault::CrashAll { power: rng.chance(700_000), down },
         // Also for as long as leases last.
         6 => Fault::Pause {
@@ -268,17 +323,20 @@ fn plain(rng: &Rng, knobs: &Knobs, mood: &Mood, who: Who, kind: u64) -> Fault {
             let (inbound, outbound) = ways();
             Fault::Isolate { who, inbound, outbound, span }
         }
-        8 => Fault::Split { side: (1..=knobs.members).filter(|_| rng.chance(500_000)).collect(), span },
+        8 => Fault::Split { side: (1..=last).filter(|_| rng.chance(500_000)).collect(), span },
         9 => Fault::CutLink { from: any(), to: any(), span },
         10 => Fault::Weather { link: weather(rng, knobs), span: span * 2 },
         11 => Fault::Stall { who, span },
         12 => Fault::DiskError {
             who,
-            operation: rng.log_between(1, 60),
-            errno: *rng.pick(&[5, 28]),
+            operation: operation(),
+            errno: *rng.pick(&ERRNOS),
             down: down.max(300 * MS),
         },
-        13 => Fault::SlowDisk { who, sync: (5 * MS, rng.log_between(10 * MS, 2 * SECOND)), span },
+        13 => {
+            let slowest = rng.log_between(10 * MS, 2 * SECOND);
+            Fault::SlowDisk { who, sync: (rng.log_between(MS, slowest), slowest), span }
+        }
         14 => Fault::MoveLeader { to: any() },
         15 => Fault::ClockRate {
             who,
@@ -362,7 +420,9 @@ fn asleep(rng: &Rng, mood: &Mood) -> Vec<Timed<Fault>> {
 fn hand_over(rng: &Rng, knobs: &Knobs, mood: &Mood) -> Vec<Fault> {
     let who = who(rng, knobs);
     if rng.chance(250_000) {
-        return vec![Fault::WallJump { who, by_ms: rng.below(200_000) as i64 - 100_000 }];
+        // From a step of NTP to a wrong month.
+        let by_ms = rng.log_between(100, *rng.pick(&[100_000, 30 * 86_400_000])) as i64;
+        return vec![Fault::WallJump { who, by_ms: by_ms * rng.pick(&[-1, 1]) }];
     }
     let mut faults = Vec::new();
     if rng.chance(650_000) {
@@ -422,15 +482,14 @@ fn trap(rng: &Rng, knobs: &Knobs, mood: &Mood) -> Fault {
 fn struck(rng: &Rng, knobs: &Knobs, mood: &Mood, on: Moment, skip: u64) -> Fault {
     let who = if rng.chance(600_000) { Who::Struck } else { who(rng, knobs) };
     // Crashes most of all; else what parts a member from the others.
-    let kind = *rng.pick(&[0, 1, 1, 1, 3, 6, 7, 7, 11, 16, 31]);
-    let what = Box::new(plain(rng, knobs, mood, who, kind));
+    let what = Box::new(following(rng, knobs, mood, who, &[0, 1, 1, 1, 3, 6, 7, 7, 11, 16, 31]));
     Fault::Trap { on, skip, after: rng.log_between(1, 200 * MS), what }
 }
 
 fn weather(rng: &Rng, knobs: &Knobs) -> Link {
     let rate = |odds: u32, max: u64| if rng.chance(odds) { rng.log_between(1_000, max) as u32 } else { 0 };
     Link {
-        loss: rate(500_000, 400_000),
+        loss: rate(500_000, 900_000),
         twice: rate(500_000, 500_000),
         delay: (50, rng.log_between(1_000, knobs.tick_ms * MS * 3)),
         late: rate(500_000, 200_000),

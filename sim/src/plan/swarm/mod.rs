@@ -55,6 +55,7 @@ impl Swarm {
             upkeep::knobs(&operators, &mut knobs);
             faults.extend(upkeep::work(&operators, &knobs, calm_from));
             knobs.two_client_urls = operators.chance(150_000);
+            faults::spread(&Rng::of(seed, "spread"), &knobs, calm_from, &mut faults);
             faults.sort_by_key(|fault| fault.at);
         }
         let clients = clients(&rng, &knobs, calm_from, self.steps_max);
@@ -98,6 +99,7 @@ impl Swarm {
         if !self.fair_weather && rng.chance(700_000) {
             plan.faults = faults::faults(&rng, &plan.knobs, plan.calm_from);
             plan.faults.extend(upkeep::work(&rng, &plan.knobs, plan.calm_from));
+            faults::spread(&rng, &plan.knobs, plan.calm_from, &mut plan.faults);
             plan.faults.sort_by_key(|fault| fault.at);
             scenario.extras.extend(Extra::drawn(seed));
         }
