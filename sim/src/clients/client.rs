@@ -28,6 +28,7 @@ use crate::{
     },
     drivers::{
         host::{Host, Process, Proof, connection_reset, with_proof},
+        reach::{Options, Rpc},
         storm::run_in,
         streams::{Opening, Part},
     },
@@ -152,7 +153,8 @@ impl<H: Host> Client<H> {
 
     /// A request without its message.
     pub(super) fn envelope(&self, proof: Option<Proof>) -> tonic::Request<()> {
-        let mut envelope = with_proof((), proof.as_ref());
+        let proof = proof.as_ref();
+        let mut envelope = self.unusual_envelope(proof).unwrap_or_else(|| with_proof((), proof));
         for (key, value) in self.metadata {
             envelope.metadata_mut().insert(*key, AsciiMetadataValue::from_static(value));
         }
@@ -167,6 +169,13 @@ impl<H: Host> Client<H> {
     /// From now on it is this user, or nobody, as soon as somebody asks.
     pub fn become_user(&self, user: Option<String>) {
         *self.session() = Session { user, token: None, again: 0 };
+    }
+
+    /// The same client, who is `user` by this token, or else by a certificate.
+    pub(super) fn showing(self, user: Option<String>, token: Option<String>) -> Self {
+        let certified = token.is_none();
+        *self.session() = Session { user, token, again: 0 };
+        self.certified(certified)
     }
 
     /// A client that is root as soon as somebody asks.
@@ -394,7 +403,8 @@ impl<H: Host> Client<H> {
         let (process, api) = self.reach(member).await?;
         let request = self.world.note_request(member, &call);
         let visit = Visit::begin(&self.world, member, Some(&call), self.wants_leader());
-        let answer = if self.metadata.is_empty() {
+        let rpc = Rpc::with_options(|| Options::of_envelope(&self.envelope(proof.clone())));
+        let answer = if self.metadata.is_empty() && self.unusual_envelope(proof.as_ref()).is_none() {
             self.world.host.call(process, member, api, call.clone(), proof).await
         } else {
             let (parts, mut coming) = mpsc::channel(1);
@@ -412,6 +422,7 @@ impl<H: Host> Client<H> {
                 Some(Ok(_)) | None => Err(connection_reset()),
             }
         };
+        rpc.answered(&answer);
         self.judge(member, visit, &call, answer.as_ref());
         answer.iter().for_each(|reply| self.world.observer.response(request, reply));
         self.world.moments.output(member, Output::Answer);
@@ -456,7 +467,7 @@ impl<H: Host> Client<H> {
     /// The way of a request to a member's services.
     pub(super) async fn reach(&self, member: Address) -> Result<(Process, Api<SimHandle<H>>), Status> {
         self.travel(CLIENTS, member).await;
-        self.world.api(member).ok_or_else(|| Status::unavailable("connection refused"))
+        self.world.api(member).ok_or_else(|| Status::unavailable(Outcome::UNDELIVERED))
     }
 
     /// A way over a link; without end if the link is cut or loses what travels.

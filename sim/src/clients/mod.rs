@@ -2,11 +2,13 @@
 
 pub(crate) mod api;
 pub mod client;
+mod envelope;
 mod manners;
 pub mod names;
 pub(crate) mod queues;
 pub(crate) mod quotas;
 mod retries;
+pub(crate) mod revisits;
 mod rude;
 pub mod rush;
 pub mod sessions;

@@ -6,6 +6,7 @@ use futures_util::{StreamExt as _, future::join_all};
 use kontiki::{
     runtime::Clock as _,
     server::api::{V2Api as _, V2Error},
+    table::{Table, Tables as _},
     v2::{Error, ErrorCode, Event, KEYS, Method, Request, Timestamp},
 };
 
@@ -22,15 +23,20 @@ use crate::{
         probe,
         world::{SimHandle, World},
     },
-    drivers::host::Host,
+    drivers::{
+        host::{Host, Process},
+        reach::{Options, Rpc},
+    },
     history::v2::{V2Op, V2Response},
-    plan::{Fault, Plan},
+    plan::{Extra, Fault, Plan},
 };
 
 /// The directory that holds all keys.
 const TOP: &str = "/1/t";
 /// Each may be a key or a directory, and some are below others.
 const PATHS: [&str; 6] = ["/1/t/a", "/1/t/b", "/1/t/d", "/1/t/d/a", "/1/t/d/b", "/1/t/d/b/a"];
+/// Hidden nodes, and a node below one.
+const HIDDEN: [&str; 3] = ["/1/t/_h", "/1/t/d/_h", "/1/t/d/_h/a"];
 const CLIENTS: u32 = 3;
 /// The number of the first client in traces.
 const FIRST_CLIENT: u32 = 800;
@@ -42,13 +48,20 @@ const READ_EVERY: Micros = 500_000;
 const READ_FOR: Micros = 15_000_000;
 
 /// Whether the run of a seed has v2 clients. The others show that the v2 store is idle when it is not used.
-pub(crate) fn are_in(seed: u64) -> bool {
-    seed % 7 == 3
+pub(crate) fn are_in<H: Host>(world: &World<H>, seed: u64) -> bool {
+    !world.has(Extra::EarlyEnd) && (seed % 7 == 3 || world.has(Extra::EveryOption) && seed % 3 == 2)
+}
+
+/// Starts the clients, if the run has them.
+pub(crate) fn start<H: Host>(world: &World<H>, plan: &Plan, end: Micros) {
+    if are_in(world, plan.seed) {
+        world.host.spawn(Process::WORLD, Box::pin(run(world.clone(), plan.clone(), end)));
+    }
 }
 
 /// Runs the clients until `end`, and reports what the oracle finds.
-pub(crate) async fn run<H: Host>(world: World<H>, plan: Plan, end: Micros) {
-    let jumps = plan.faults.iter().map(|fault| match fault.what {
+async fn run<H: Host>(world: World<H>, plan: Plan, end: Micros) {
+    let jumps = plan.faults.iter().map(|fault| match *fault.what.sprung() {
         Fault::WallJump { by_ms, .. } => by_ms.max(0),
         _ => 0,
     });
@@ -60,7 +73,7 @@ pub(crate) async fn run<H: Host>(world: World<H>, plan: Plan, end: Micros) {
     tokio::select! {
         biased;
         () = clients.world.until(end) => {}
-        _ = futures_util::future::join(work, clients.witness()) => {}
+        _ = futures_util::future::join3(work, clients.witness(), clients.read_stored_events()) => {}
     }
     let (violations, judged) = check::v2::check(&lock(&clients.ops));
     violations.iter().for_each(|violation| clients.world.fail(violation.to_string()));
@@ -84,7 +97,13 @@ impl<H: Host> Clients<'_, H> {
             if self.world.host.now() >= self.plan.calm_from {
                 return;
             }
-            let request = self.draw(&rng, format!("{number}.{step}"), last.as_ref());
+            let mut request = self.draw(&rng, format!("{number}.{step}"), last.as_ref());
+            if self.world.has(Extra::EveryOption) && rng.chance(500_000) {
+                self.vary(&rng, &mut request, format!("{number}.{step}"));
+            }
+            if self.world.has(Extra::Revisits) && rng.chance(50_000) {
+                self.revisit(number, &rng).await;
+            }
             last = self.call(number, &rng, request).await.and_then(Result::ok).or(last);
         }
     }
@@ -126,6 +145,74 @@ impl<H: Host> Clients<'_, H> {
         request
     }
 
+    /// Sets any options, also those that the request's method must ignore.
+    fn vary(&self, rng: &Rng, request: &mut Request, value: String) {
+        let Request { dir, recursive, sorted, hidden, quorum, stream, refresh, .. } = request;
+        for flag in [dir, recursive, sorted, hidden, quorum, stream, refresh] {
+            *flag |= rng.chance(300_000);
+        }
+        // A member keeps the value of a large event only in its backend.
+        request.value = value + &" ".repeat(if rng.chance(50_000) { 3_000 } else { 0 });
+        for option in (0..9).filter(|_| rng.chance(200_000)) {
+            match option {
+                0 => request.path = (*rng.pick(&[&PATHS[..], &[TOP]].concat())).into(),
+                1 => request.path = (*rng.pick(&HIDDEN)).into(),
+                2 => request.prev_exist = Some(rng.chance(700_000)),
+                3 => request.prev_value = "0.1".into(),
+                4 => request.prev_index = rng.log_between(1, 100),
+                5 => request.since = rng.below(2) * rng.log_between(1, 100),
+                6 => request.expiration = Some(self.wall(0).after_seconds(rng.below(5))),
+                7 => request.time = self.wall(3_600_000),
+                _ if !request.wait && rng.chance(200_000) => request.method = Method::Sync,
+                _ => {}
+            }
+        }
+        if request.wait && request.stream && rng.chance(700_000) {
+            request.since = 0;
+        }
+        // As a key, the top directory would make most other requests fail.
+        request.dir |= request.path == TOP;
+    }
+
+    /// Uses a node that was deleted, replaced or has expired, on every member.
+    async fn revisit(&self, number: u32, rng: &Rng) {
+        let previous = |op: &V2Op| op.response.as_ref()?.result.as_ref().ok()?.prev_node.clone();
+        let gone: Vec<_> = lock(&self.ops).iter().filter_map(previous).collect();
+        let Some(node) = gone.get(rng.below(gone.len() as u64) as usize) else { return };
+        let mut request = Request::new(*rng.pick(&[Method::Get, Method::Put, Method::Delete]), &node.key);
+        (request.prev_index, request.refresh, request.quorum) =
+            (node.modified_index, true, rng.chance(500_000));
+        join_all(
+            self.world.addresses().into_iter().map(|member| self.call_at(number, member, request.clone())),
+        )
+        .await;
+    }
+
+    /// Gives the oracle the events in members' backends: no watch sees refreshes, or all changes of hidden keys.
+    async fn read_stored_events(&self) {
+        let world = &self.world;
+        let mut request = Request::new(Method::Get, KEYS);
+        (request.wait, request.recursive, request.refresh, request.since) = (true, true, true, 1);
+        while world.has(Extra::EveryOption) {
+            world.host.sleep(READ_EVERY).await;
+            let index_of = |member| Some((world.handle(member)?.v2_header().etcd_index, member));
+            let newest = world.addresses().into_iter().filter_map(index_of).max();
+            let Some((newest, member)) = newest.filter(|(newest, _)| *newest >= request.since) else {
+                continue;
+            };
+            let Some(tables) = world.copy_of_tables(member) else { continue };
+            for index in request.since..=newest {
+                let key = [&b"kontiki_v2/event"[..], &index.to_be_bytes()].concat();
+                let Ok(Some(row)) = tables.get(Table::Meta, &key) else { continue };
+                let event = serde_json::from_slice(&row).expect("an event's row is JSON");
+                let mut op = V2Op::new(request.clone(), world.time());
+                op.response = Some(V2Response::new(world.time(), self.wall(self.ahead_ms), Ok(event)));
+                lock(&self.ops).push(op);
+                request.since = index + 1;
+            }
+        }
+    }
+
     /// Watches all keys, one event after the other, as etcd's v2 clients do.
     async fn witness(&self) {
         let rng = Rng::of(self.plan.seed, "v2 witness");
@@ -143,7 +230,7 @@ impl<H: Host> Clients<'_, H> {
     async fn read_and_empty(&self) {
         let rng = Rng::of(self.plan.seed, "v2 reader");
         let mut read = Request::new(Method::Get, TOP);
-        read.recursive = true;
+        (read.recursive, read.hidden) = (true, self.world.has(Extra::EveryOption));
         while self.world.host.now() < self.plan.calm_from + READ_FOR {
             for quorum in [true, false] {
                 read.quorum = quorum;
@@ -160,8 +247,11 @@ impl<H: Host> Clients<'_, H> {
 
     /// Sends a request to any member, and records it. None if the store did not respond.
     async fn call(&self, number: u32, rng: &Rng, request: Request) -> Option<Result<Event, Error>> {
+        self.call_at(number, self.world.anywhere(rng)?, request).await
+    }
+
+    async fn call_at(&self, number: u32, member: Address, request: Request) -> Option<Result<Event, Error>> {
         let (world, client) = (&self.world, FIRST_CLIENT + number);
-        let member: Address = world.anywhere(rng)?;
         let place = {
             let mut ops = lock(&self.ops);
             ops.push(V2Op::new(request.clone(), world.time()));
@@ -171,11 +261,14 @@ impl<H: Host> Clients<'_, H> {
         let trace = |text: String| probe::Event::Watch { client, text: format!("v2 at {member}: {text}") };
         world.probe.event(|| trace(format!("{request:?}")));
         let sender = Client::new(world.clone(), client, PATIENCE);
-        let result = sender.in_member(member, |handle| serve::<H>(handle, request)).await.flatten()?;
+        let rpc = Rpc::with_options(|| Options::of_v2(&request));
+        let served = sender.in_member(member, |handle| serve(world.host.clone(), handle, request));
+        let Served { result, start_index, further } = served.await.flatten()?;
+        rpc.ended(result.is_ok());
         world.probe.fold(format!("{result:?}").as_bytes());
         world.probe.event(|| trace(format!("{result:?}")));
         let mut response = V2Response::new(world.time(), self.wall(self.ahead_ms), result.clone());
-        response.wall_min = wall_min;
+        (response.wall_min, response.start_index, response.further) = (wall_min, start_index, further);
         lock(&self.ops)[place].response = Some(response);
         Some(result)
     }
@@ -191,18 +284,34 @@ impl<H: Host> Clients<'_, H> {
     }
 }
 
+/// The member's part of a [`V2Response`].
+struct Served {
+    result: Result<Event, Error>,
+    start_index: Option<u64>,
+    further: Vec<Event>,
+}
+
 /// The member's part of a call. None for an error that does not come from the store's contents.
-async fn serve<H: Host>(handle: SimHandle<H>, request: Request) -> Option<Result<Event, Error>> {
+async fn serve<H: Host>(host: H, handle: SimHandle<H>, request: Request) -> Option<Served> {
+    let (mut start_index, mut further, is_stream) = (None, Vec::new(), request.stream);
     let result = match request.wait {
         true => match handle.watch(request).await {
-            Ok(mut watch) => Ok(watch.events.next().await?),
+            Ok(mut watch) => {
+                let first = watch.events.next().await?;
+                start_index = Some(watch.start_index);
+                if is_stream {
+                    further = watch.events.take_until(host.sleep(PATIENCE / 3)).collect().await;
+                }
+                Ok(first)
+            }
             Err(error) => Err(error),
         },
         false => handle.request(request).await,
     };
-    match result {
-        Ok(event) => Some(Ok(event)),
-        Err(V2Error::Store(error)) if error.code != ErrorCode::RAFT_INTERNAL => Some(Err(error)),
-        Err(_) => None,
-    }
+    let result = match result {
+        Ok(event) => Ok(event),
+        Err(V2Error::Store(error)) if error.code != ErrorCode::RAFT_INTERNAL => Err(error),
+        Err(_) => return None,
+    };
+    Some(Served { result, start_index, further })
 }

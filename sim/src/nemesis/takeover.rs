@@ -33,7 +33,7 @@ use crate::{
         world::{DATA, End},
     },
     drivers::host::Host,
-    plan::{Extra, Plan},
+    plan::Plan,
 };
 
 /// How often a takeover is interrupted at most.
@@ -54,7 +54,7 @@ impl<H: Host> Nemesis<H> {
                 (rng.between(plan.calm_from / 4, plan.calm_from), rng.log_between(1_000, 500_000));
             let nemesis = Self { rng: Rng::of(rng.bits(), "takeover"), ..self.clone() };
             // Only etcd's snapshot files have the v2 keys.
-            let in_place = !v2::are_in(plan.seed) || self.world.has(Extra::EarlyEnd);
+            let in_place = !v2::are_in(&self.world, plan.seed);
             let work = async move {
                 nemesis.world.until(at).await;
                 let member = nemesis.anybody();

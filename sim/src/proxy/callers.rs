@@ -12,6 +12,7 @@ use crate::{
     clients::client::asks_who,
     drivers::host::Host,
     history::{Call, Outcome},
+    plan::Extra,
 };
 
 /// Takes steps, one after the other, for ever.
@@ -56,8 +57,17 @@ impl<H: Host> Caller<'_, H> {
     }
 
     async fn call(&self, call: impl Into<Call>) {
-        let logins = &self.site.logins;
-        let ended = self.instance.call(logins.metadata(self.identity), call.into()).await;
+        let Site { world, logins, rng, requests, .. } = self.site;
+        let (mut call, mut metadata) = (call.into(), logins.metadata(self.identity));
+        // Most reads stay as they are, so that they hit the cache.
+        let rate = if matches!(call, Call::Range(_)) { 150_000 } else { 500_000 };
+        if world.has(Extra::EveryOption) && rng.chance(rate) {
+            requests.vary(&mut call);
+        }
+        if world.has(Extra::Revisits) && rng.chance(100_000) {
+            metadata = logins.old_metadata(rng).unwrap_or(metadata);
+        }
+        let ended = self.instance.call(metadata, call).await;
         if let Some((Outcome::Refused { message, .. } | Outcome::Unknown(message), _)) = ended
             && asks_who(&message)
         {

@@ -22,6 +22,7 @@ use crate::{
     check::proxy::{Observer, Served, Who},
     drivers::{
         host::{Host, renewals},
+        reach::{Options, Rpc},
         storm::run_in,
     },
     history::{Call, Outcome, Reply},
@@ -68,6 +69,8 @@ impl<H: Host> Instance<H> {
         let this = self.clone();
         let handler = async move {
             let number = this.begin(&metadata, &call);
+            let rpc = Rpc::with_options(|| Options::of_proxied(&metadata));
+            rpc.sent_to_proxy(call.name(), || call.encode());
             let mut handler = pin!(this.dispatch(&metadata, call));
             let answer = poll_fn(|context| {
                 *lock(&this.upstream.during) = Some(number);
@@ -75,7 +78,9 @@ impl<H: Host> Instance<H> {
                 *lock(&this.upstream.during) = None;
                 polled
             });
-            Ok(this.end(number, answer.await))
+            let answer = answer.await;
+            rpc.answered(&answer);
+            Ok(this.end(number, answer))
         };
         run_in(&self.upstream.site.world.host, self.upstream.process, handler).await.ok()?
     }
@@ -87,8 +92,10 @@ impl<H: Host> Instance<H> {
             let begin =
                 |id: &i64| (*id, this.begin(&metadata, &pb::LeaseKeepAliveRequest { id: *id }.into()));
             let mut waiting: Vec<(i64, u64)> = leases.iter().map(begin).collect();
-            let mut renewed =
-                this.services.lease.keep_alive_over(request(&metadata, renewals(leases).map(Ok)));
+            let rpc = Rpc::of("LeaseKeepAlive");
+            let renewals = rpc.sending_to_proxy(renewals(leases)).map(Ok);
+            let renewed = this.services.lease.keep_alive_over(request(&metadata, renewals));
+            let mut renewed = renewed.inspect(|answer| rpc.answered(answer));
             while !waiting.is_empty() {
                 let answer =
                     renewed.next().await.unwrap_or_else(|| Err(Status::internal("the stream has ended")));

@@ -89,6 +89,13 @@ impl<H: Host> Logins<H> {
         metadata
     }
 
+    /// Metadata with any token that a member has ever given.
+    pub fn old_metadata(&self, rng: &Rng) -> Option<MetadataMap> {
+        let (clients, mut metadata) = (&lock(&self.state).clients, MetadataMap::new());
+        metadata.insert("token", clients.keys().nth(rng.below(clients.len() as u64) as usize)?.parse().ok()?);
+        Some(metadata)
+    }
+
     /// A client with a new number, which stands for a proxy.
     pub fn new_client(&self) -> Client<H> {
         let mut state = lock(&self.state);

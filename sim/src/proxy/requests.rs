@@ -116,6 +116,55 @@ impl Requests {
         }
     }
 
+    /// Sets the options that [`Self::call`] leaves out.
+    pub fn vary(&self, call: &mut Call) {
+        match call {
+            Call::Range(range) => self.vary_range(range),
+            Call::Put(put) => self.vary_put(put),
+            Call::Txn(txn) => self.vary_txn(txn),
+            Call::Compact(compact) => compact.physical = true,
+            Call::LeaseTimeToLive(lease) => lease.keys = false,
+            _ => {}
+        }
+    }
+
+    fn vary_range(&self, range: &mut pb::RangeRequest) {
+        (range.sort_order, range.sort_target) = (self.rng.below(3) as i32, self.rng.below(5) as i32);
+        for option in (0..9).filter(|_| self.rng.chance(200_000)) {
+            match option {
+                0 => range.revision = self.recent(),
+                1 => range.min_create_revision = self.recent(),
+                2 => range.serializable = true,
+                3 => range.limit = self.rng.between(1, 2) as i64,
+                4 => range.keys_only = true,
+                5 => range.count_only = true,
+                6 => range.min_mod_revision = self.recent(),
+                7 => range.max_mod_revision = self.recent(),
+                _ => range.max_create_revision = self.recent(),
+            }
+        }
+    }
+
+    fn vary_put(&self, put: &mut pb::PutRequest) {
+        if self.rng.chance(400_000) {
+            (put.ignore_value, put.value) = (true, Bytes::new());
+        }
+        if self.rng.chance(400_000) {
+            (put.ignore_lease, put.lease) = (true, 0);
+        }
+    }
+
+    fn vary_txn(&self, txn: &mut pb::TxnRequest) {
+        for op in txn.success.iter_mut().chain(&mut txn.failure).filter_map(|op| op.request.as_mut()) {
+            match op {
+                Request::RequestRange(range) => self.vary_range(range),
+                Request::RequestPut(put) => self.vary_put(put),
+                Request::RequestTxn(nested) => self.vary_txn(nested),
+                Request::RequestDeleteRange(_) => {}
+            }
+        }
+    }
+
     pub fn grant(&self) -> pb::LeaseGrantRequest {
         pb::LeaseGrantRequest {
             id: self.lease.fetch_add(1, Relaxed) + 1,

@@ -12,7 +12,8 @@ use super::{
 };
 use crate::{
     check::proxy::Who,
-    drivers::{host::Host, storm::run_in},
+    drivers::{host::Host, reach::Rpc, storm::run_in},
+    plan::Extra,
 };
 
 /// How many watches a stream has at most.
@@ -32,7 +33,9 @@ pub(super) async fn work<H: Host>(proxies: &Proxies<H>) {
 async fn watch<H: Host>(instance: Instance<H>, metadata: MetadataMap) {
     let site = instance.upstream.site.clone();
     let (requests, sent) = mpsc::unbounded_channel();
-    let sent = stream::unfold(sent, |mut sent| async { Some((Ok(sent.recv().await?), sent)) });
+    let sent = stream::unfold(sent, |mut sent| async { Some((sent.recv().await?, sent)) });
+    let rpc = Rpc::of("Watch");
+    let sent = rpc.sending_to_proxy(sent).map(Ok);
     // When the client has gone, the proxy may not see the end of its requests.
     let sent = if site.rng.chance(500_000) { sent.chain(stream::pending()).boxed() } else { sent.boxed() };
     let mut responses = instance.services.watch.watch_over(request(&metadata, sent));
@@ -60,6 +63,7 @@ async fn watch<H: Host>(instance: Instance<H>, metadata: MetadataMap) {
         if let Some(last) = next {
             return stream.cut(last.and_then(Result::err));
         }
+        rpc.ended(true);
         stream.read(waited);
         if site.strikes(slow) {
             site.hold(3 * SECOND).await;
@@ -87,7 +91,8 @@ impl<H: Host> Stream<H> {
             observer.cancel(self.number, watch_id, now);
             RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id })
         } else {
-            let create = site.requests.watch();
+            let fragment = site.world.has(Extra::EveryOption) && site.rng.chance(300_000);
+            let create = pb::WatchCreateRequest { fragment, ..site.requests.watch() };
             observer.create(self.number, self.upstream.client.number, &create, now);
             RequestUnion::CreateRequest(create)
         };

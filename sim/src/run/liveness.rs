@@ -12,7 +12,7 @@ use crate::{
     cluster::world::{End, World},
     drivers::host::{Host, Process},
     history::{Call, Micros as Time, Op, Outcome, Reply},
-    plan::Plan,
+    plan::{Extra, Plan},
 };
 
 /// How long those wait for an answer who prove that members are alive.
@@ -147,6 +147,13 @@ pub(super) async fn outlive_a_token<H: Host>(world: &World<H>, plan: &Plan) {
         world.host.sleep(pause).await;
         let outcome = client.call_once(member, get.clone().into()).await;
         world.fail_if(check::auth::authz::token_life(pause > life, &outcome));
+    }
+    // A signed token expires by the wall clock, which may be far behind on another member.
+    if world.has(Extra::Revisits) && !plan.knobs.signed_tokens {
+        for member in votes_and_serves(world) {
+            let outcome = client.call_once(member, get.clone().into()).await;
+            world.fail_if(check::auth::authz::token_life(true, &outcome));
+        }
     }
 }
 

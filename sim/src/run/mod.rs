@@ -41,11 +41,13 @@ use crate::{
         api,
         client::{Client, Passwords},
         quotas,
+        revisits::Revisits,
         stream::{Reading, Wanted, keep_watching},
         v2,
         worker::{Shared, Worker},
     },
     cluster::{
+        knobs,
         probe::{Event, Traced},
         world::{End, World},
     },
@@ -55,6 +57,7 @@ use crate::{
         storm::{Executor, Order},
     },
     history::History,
+    managed,
     nemesis::{Nemesis, OPERATOR_MAX},
     plan::{Extra, Plan, Scenario, link::Link},
     proxy,
@@ -127,6 +130,9 @@ pub(crate) fn storm_with_history(scenario: &Scenario) -> Verdict {
 }
 
 fn on_event_loop(Scenario { plan, extras }: &Scenario, keep_trace: bool, keep_history: bool) -> Verdict {
+    if extras.contains(&Extra::Managed) {
+        return of_managed(plan.seed);
+    }
     let began = cpu_time();
     Excuse::take_counts();
     let executor = Executor::new();
@@ -162,6 +168,20 @@ fn on_event_loop(Scenario { plan, extras }: &Scenario, keep_trace: bool, keep_hi
     world.end();
     executor.clear();
     verdict
+}
+
+fn of_managed(seed: u64) -> Verdict {
+    let (began, managed::Outcome { violations, counts, hash, .. }) = (cpu_time(), managed::run(seed));
+    Verdict {
+        violations: violations
+            .iter()
+            .map(|text| format!("{text} (see `sim managed --seed {seed} --log`)"))
+            .collect(),
+        counts: counts.into_iter().map(|(what, count)| (format!("managed: {what}"), count)).collect(),
+        hash,
+        took: (cpu_time().saturating_sub(began), Duration::ZERO),
+        ..Verdict::default()
+    }
 }
 
 /// Runs a plan on madsim, with the extras of its seed.
@@ -211,6 +231,9 @@ pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
     if world.has(Extra::ArchiveLife) {
         return world.fail("oracle/blind: an archive's clusters share addresses; use --driver storm".into());
     }
+    if world.has(Extra::Knobs) {
+        knobs::begin(plan.seed, world.probe.clone());
+    }
     if world.has(Extra::Disaster) {
         return disaster::run(world, plan).await;
     }
@@ -239,10 +262,8 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
     api::start(world, plan);
     quotas::start(world, plan, end);
     let proxies = proxy::begin(world, plan, &passwords);
-    if v2::are_in(plan.seed) && !world.has(Extra::EarlyEnd) {
-        let clients = v2::run(world.clone(), plan.clone(), plan.calm_from + SETTLE);
-        world.host.spawn(Process::WORLD, Box::pin(clients));
-    }
+    v2::start(world, plan, plan.calm_from + SETTLE);
+    let revisits = Revisits::start(world, plan, plan.calm_from + SETTLE - PATIENCE);
     let lost = Lost::draw(plan, !world.has(Extra::EarlyEnd));
     let all: Vec<Address> = (1..=plan.knobs.members).collect();
     world.until(lost.from).await;
@@ -260,6 +281,7 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
     heal(world);
     if world.has(Extra::EarlyEnd) {
         proxies.await;
+        revisits.last_round().await;
     }
     if world.has(Extra::EarlyEnd) && early_end::comes_to_rest(world, plan).await {
         if nemesis.is_done() && quiet::is_in_early(world, plan) {
@@ -452,6 +474,7 @@ fn cpu_time() -> Duration {
 
 fn judge<H: Host>(world: &World<H>, plan: &Plan, began: Duration, keep_history: bool) -> Verdict {
     holds::end();
+    knobs::end();
     let ran = cpu_time().saturating_sub(began);
     let simulated = Duration::from_micros(world.host.now());
     let history = world.take_history();

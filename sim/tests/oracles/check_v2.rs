@@ -95,6 +95,13 @@ fn wrong_histories_are_rejected() {
         ops.push(watch);
     };
     assert_eq!(first_rule(miss), Some("v2/watch"));
+    let repeat = |ops: &mut Vec<V2Op>| {
+        let stream = response(&mut ops[4]);
+        stream.further.extend(stream.result.clone());
+    };
+    assert_eq!(first_rule(repeat), Some("v2/watch"));
+    assert_eq!(first_rule(|ops| ops[1].request.refresh = true), Some("v2/unexplained"));
+    assert_eq!(first_rule(|ops| ops[2].request.method = Method::Sync), Some("v2/write"));
     let linger = |ops: &mut Vec<V2Op>| {
         response(&mut ops[3]).wall_min = Some(Timestamp(101));
         ops.extend(vec![ops[3].clone(); 12]);

@@ -14,6 +14,15 @@ const SEEDS_MAX: u64 = 1_000;
 
 const BATCH: u64 = 10;
 
+/// How much the report demands of each interface, at least.
+const KINDS: [(&str, u64); 5] = [
+    ("methods", 49),
+    ("proxy_options", 100),
+    ("v2_options", 81),
+    ("metadata_options", 7),
+    ("quota_options", 5),
+];
+
 /// The report of some cheap runs.
 fn reach(seeds: &str, arguments: &[&str]) -> serde_json::Value {
     let mut sim = Command::new(env!("CARGO_BIN_EXE_sim"));
@@ -40,7 +49,9 @@ fn each_method_field_and_enum_value_is_sent_and_answered() {
     let mut missing: Option<BTreeSet<String>> = None;
     for first in (0..SEEDS_MAX).step_by(BATCH as usize) {
         let report = reach(&format!("{first}..{}", first + BATCH), &[]);
-        assert!(report["methods"]["of"].as_u64() >= Some(49), "{report:#}");
+        for (kind, least) in KINDS {
+            assert!(report[kind]["of"].as_u64() >= Some(least), "{kind}: {report:#}");
+        }
         let gaps = ["never_sent", "never_answered"].map(|gap| report[gap].as_array().expect("a list"));
         let gaps: BTreeSet<String> = gaps.into_iter().flatten().map(ToString::to_string).collect();
         let missing = missing.get_or_insert_with(|| gaps.clone());

@@ -29,6 +29,12 @@ pub struct V2Response {
     pub wall_min: Option<Timestamp>,
     /// The event, or the store's error.
     pub result: Result<Event, Error>,
+    /// The store's index when a watch began, if that is known.
+    #[doc(hidden)]
+    pub start_index: Option<u64>,
+    /// The events of a stream after its first.
+    #[doc(hidden)]
+    pub further: Vec<Event>,
 }
 
 impl V2Op {
@@ -41,7 +47,7 @@ impl V2Op {
 impl V2Response {
     /// A response outside the liveness phase.
     pub fn new(end: Micros, wall_max: Timestamp, result: Result<Event, Error>) -> Self {
-        Self { end, wall_max, wall_min: None, result }
+        Self { end, wall_max, wall_min: None, result, start_index: None, further: Vec::new() }
     }
 
     /// The store's index at which the request was evaluated; for a write that succeeded, its own.

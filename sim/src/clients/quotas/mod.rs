@@ -15,7 +15,10 @@ use super::client::Client;
 use crate::{
     base::{lock::lock, rng::Rng, units::Micros},
     cluster::{probe::Event, truth::QuotaLimits, world::World},
-    drivers::host::{Host, Process},
+    drivers::{
+        host::{Host, Process},
+        reach::{Options, Rpc},
+    },
     plan::{Extra, Plan},
 };
 
@@ -103,7 +106,9 @@ impl<H: Host> Quotas<H> {
                 Some(handle.status().applied.0)
             }
         };
+        let rpc = Rpc::with_options(|| Options::of_quota(prefix, limits));
         let index = self.client.in_member(member, request).await??;
+        rpc.ended(true);
         lock(&self.record).changes[number].acknowledged = Some(Acknowledged { at: world.host.now(), index });
         world.probe.count(if limits == NO_LIMITS { "quota removed" } else { "quota set" });
         Some(())

@@ -1,12 +1,13 @@
-//! Which methods, request fields and enum values of `proto/` the clients send, and what becomes of them.
+//! Which methods, request fields and enum values the clients send to each interface, and what becomes of them.
 //!
 //! The drivers report each request that they carry. Nothing is counted before [`enable`], and from then on all runs of
 //! the process count together. No run reads the tally, so it changes none.
 
+mod others;
 mod schema;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     sync::{Arc, Mutex, OnceLock},
 };
@@ -15,6 +16,7 @@ use futures_util::{Stream, StreamExt as _};
 use serde::{Deserialize, Serialize};
 use tonic::Status;
 
+pub(crate) use self::others::Options;
 use self::schema::{Item, Kind, LEFT_OUT, Schema};
 use crate::{base::lock::lock, history::Outcome};
 
@@ -38,7 +40,9 @@ enum Level {
 pub(crate) fn enable() {
     TALLY.get_or_init(|| {
         let schema = Schema::new();
-        let reached = Mutex::new(schema.items().into_iter().map(|item| (item, Level::Unsent)).collect());
+        let proxied = schema.items().into_iter().filter_map(others::proxied);
+        let items = schema.items().into_iter().chain(proxied).chain(others::items());
+        let reached = Mutex::new(items.map(|item| (item, Level::Unsent)).collect());
         Tally { schema, reached }
     });
 }
@@ -84,22 +88,53 @@ impl Rpc {
         requests.inspect(move |request| rpc.sent(request))
     }
 
+    /// A call with these options is sent now.
+    pub fn with_options(options: impl FnOnce() -> Options) -> Self {
+        let rpc = Self::of("");
+        rpc.add(|_| options().sent().collect());
+        rpc
+    }
+
+    /// The call or stream sends an encoded request to the proxy.
+    pub fn sent_to_proxy(&self, method: &str, request: impl FnOnce() -> Vec<u8>) {
+        self.add(|schema| {
+            schema.items_of(method, &request()).into_iter().filter_map(others::proxied).collect()
+        });
+    }
+
+    /// Like [`Self::sending`], for a stream to the proxy.
+    pub fn sending_to_proxy<S: Stream<Item: prost::Message>>(
+        &self,
+        requests: S,
+    ) -> impl Stream<Item = S::Item> + use<S> {
+        let rpc = self.clone();
+        requests
+            .inspect(move |request| rpc.sent_to_proxy(rpc.method, || prost::Message::encode_to_vec(request)))
+    }
+
     fn sent(&self, request: &impl prost::Message) {
+        self.add(|schema| schema.items_of(self.method, &request.encode_to_vec()));
+    }
+
+    fn add(&self, items: impl FnOnce(&Schema) -> BTreeSet<Item>) {
         let (Some(unanswered), Some(tally)) = (&self.unanswered, TALLY.get()) else { return };
-        let items = tally.schema.items_of(self.method, &request.encode_to_vec());
+        let items = items(&tally.schema);
         lock(unanswered).extend(items.iter().cloned());
         raise(items.into_iter().map(|item| (item, Level::Sent)));
     }
 
     pub fn answered<T>(&self, answer: &Result<T, Status>) {
+        let is_open =
+            |status: &Status| Outcome::from_status(status.code() as i32, status.message()).is_unknown();
+        if self.unanswered.is_some() && !answer.as_ref().is_err_and(is_open) {
+            self.ended(answer.is_ok());
+        }
+    }
+
+    /// The requests so far were served, or else refused.
+    pub fn ended(&self, is_served: bool) {
         let Some(unanswered) = &self.unanswered else { return };
-        let level = match answer {
-            Ok(_) => Level::Served,
-            Err(status) if Outcome::from_status(status.code() as i32, status.message()).is_unknown() => {
-                return;
-            }
-            Err(_) => Level::Refused,
-        };
+        let level = if is_served { Level::Served } else { Level::Refused };
         raise(std::mem::take(&mut *lock(unanswered)).into_iter().map(|item| (item, level)));
     }
 }
@@ -120,13 +155,20 @@ impl Report {
     }
 
     /// Of each kind, how many were sent, and how many there are.
-    fn totals(&self) -> [(&'static str, usize, usize); 3] {
-        [("methods", Kind::Method), ("fields", Kind::Field), ("enum_values", Kind::Value)].map(
-            |(name, kind)| {
-                let all = self.0.iter().filter(|(item, _)| item.kind == kind);
-                (name, all.clone().filter(|(_, level)| *level > Level::Unsent).count(), all.count())
-            },
-        )
+    fn totals(&self) -> [(&'static str, usize, usize); 7] {
+        [
+            ("methods", Kind::Method),
+            ("fields", Kind::Field),
+            ("enum_values", Kind::Value),
+            ("proxy_options", Kind::Proxy),
+            ("v2_options", Kind::V2),
+            ("metadata_options", Kind::Metadata),
+            ("quota_options", Kind::Quota),
+        ]
+        .map(|(name, kind)| {
+            let all = self.0.iter().filter(|(item, _)| item.kind == kind);
+            (name, all.clone().filter(|(_, level)| *level > Level::Unsent).count(), all.count())
+        })
     }
 
     fn gaps(&self) -> [(&'static str, Vec<&str>); 3] {

@@ -28,6 +28,12 @@ pub(crate) enum Kind {
     Field,
     /// A value of an enum, in one field.
     Value,
+    /// A method, field or value in a request to the proxy.
+    Proxy,
+    /// A method of the v2 API, or an option with one method.
+    V2,
+    Metadata,
+    Quota,
 }
 
 /// Something that a client can send. A message that several methods take counts for each of them.

@@ -2,14 +2,15 @@
 //!
 //! Every response names an index of the store, so no search is needed. A witness, which watches all keys from index 1,
 //! supplies the events in order. They are replayed on a model, and each response is compared with the model at its index.
+//! No watch sees refreshes. A history that has those needs a witness with `refresh` set, which stands for the stored events.
 
 mod model;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki::v2::{Action, ErrorCode, Event, KEYS, Method, Node, Request};
+use kontiki::v2::{Action, ErrorCode, Event, KEYS, Method, Node};
 
-use self::model::{Entry, Model, is_below, is_deletion};
+use self::model::{Entry, Model, is_below, is_deletion, is_hidden, refreshes};
 use super::{Violation, violation::LISTED_MAX};
 use crate::{
     check::Excuse,
@@ -36,6 +37,10 @@ impl<'a> Answered<'a> {
         self.op.request.method != Method::Get
     }
 
+    fn is_quorum_read(self) -> bool {
+        self.op.request.quorum && !self.op.request.wait && !self.is_write()
+    }
+
     fn broke(self, rule: &'static str, expected: impl std::fmt::Display) -> Violation {
         let text = format!("{:?} got {:?}, but {expected}", self.op.request, self.response.result);
         Violation { rule, text, ops: Vec::new(), watches: Vec::new(), at: self.response.end }
@@ -58,10 +63,16 @@ impl Timeline<'_> {
 
 /// Judges the calls, and counts those that it could compare with the model. Written values must be unique.
 pub fn check(ops: &[V2Op]) -> (Vec<Violation>, usize) {
-    let answered: Vec<_> =
-        ops.iter().filter_map(|op| Some(Answered { op, response: op.response.as_ref()? })).collect();
-    let mut violations = Vec::new();
+    let answered = ops.iter().filter_map(|op| Some(Answered { op, response: op.response.as_ref()? }));
+    let (mut syncs, mut answered): (Vec<_>, Vec<_>) =
+        answered.partition(|call| call.op.request.method == Method::Sync);
+    syncs.retain(|call| {
+        !call.response.result.as_ref().is_err_and(|error| error.code == ErrorCode::INVALID_FIELD)
+    });
+    let mut violations =
+        Vec::from_iter(syncs.iter().map(|call| call.broke("v2/write", "only the leader expires keys")));
     let timeline = replay(ops, &answered, &mut violations);
+    answered.retain(|call| !is_stored(call.op));
     let compared: Vec<_> = answered.iter().filter_map(|call| compare(*call, &timeline)).collect();
     let judged = compared.len();
     (judged..answered.len()).for_each(|_| Excuse::UnwitnessedV2.count());
@@ -72,17 +83,22 @@ pub fn check(ops: &[V2Op]) -> (Vec<Violation>, usize) {
     (violations, judged)
 }
 
+fn is_stored(op: &V2Op) -> bool {
+    op.request.wait && op.request.refresh && op.request.path == KEYS
+}
+
 /// Follows the witness: the watches of all keys, each of which begins after the event of the one before.
 fn replay<'a>(ops: &[V2Op], answered: &[Answered<'a>], violations: &mut Vec<Violation>) -> Timeline<'a> {
     let mut model = Model::default();
     let mut timeline = Timeline { events: BTreeMap::new(), models: BTreeMap::from([(0, model.clone())]) };
     let (mut next, mut values) = (1, BTreeSet::new());
-    for call in answered {
+    let has_stored = ops.iter().any(is_stored);
+    for call in answered.iter().filter(|call| is_stored(call.op) == has_stored) {
         let request = &call.op.request;
         let witnesses = request.wait && request.recursive && request.path == KEYS && request.since == next;
         let Some((event, node)) = call.event().filter(|_| witnesses) else { continue };
         let index = node.modified_index;
-        let value = node.value.as_ref().filter(|_| !node.dir && !is_deletion(event));
+        let value = node.value.as_ref().filter(|_| !node.dir && !is_deletion(event) && !event.refresh);
         let wrong = if index < next {
             Some(call.broke("v2/watch", "that event is before the requested index"))
         } else if value.is_some_and(|value| !values.insert(value)) {
@@ -120,7 +136,8 @@ fn explain(
     let after = (!is_deletion(event)).then(|| Entry::of(node));
     let causes = |op: &V2Op| {
         let request = &op.request;
-        request.method != Method::Get
+        !matches!(request.method, Method::Get | Method::Sync)
+            && event.refresh == refreshes(request, event.action)
             && op.start <= seen.response.end
             && op
                 .response
@@ -141,11 +158,7 @@ fn compare(call: Answered, timeline: &Timeline) -> Option<Result<(), Violation>>
         |same: bool, rule, expected: String| if same { Ok(()) } else { Err(call.broke(rule, expected)) };
     let code = call.response.result.as_ref().err().map(|error| error.code);
     if request.wait {
-        let (event, node) = call.event()?;
-        timeline.model_at(node.modified_index)?;
-        let first = timeline.events.range(request.since..).find(|(_, seen)| concerns(request, **seen));
-        let same = first.is_some_and(|(_, first)| same_change(*first, (event, node)));
-        return Some(verdict(same, "v2/watch", format!("its first event is {first:?}")));
+        return compare_watch(call, timeline);
     }
     let model = timeline.model_at(index)?;
     Some(match call.event() {
@@ -162,6 +175,9 @@ fn compare(call: Answered, timeline: &Timeline) -> Option<Result<(), Violation>>
                 format!("the model has {expected:?}"),
             )
         }
+        Some((_, node)) if request.sorted && !is_sorted(node) => {
+            Err(call.broke("v2/read", "that is not sorted"))
+        }
         read => {
             let got = read.map(|(_, node)| flatten(node)).ok_or(code.unwrap_or(ErrorCode(0)));
             let expected = model.read(request);
@@ -170,9 +186,50 @@ fn compare(call: Answered, timeline: &Timeline) -> Option<Result<(), Violation>>
     })
 }
 
-/// Whether a watch gets an event. The clients delete no directory above a path while they watch it.
-fn concerns(watch: &Request, (_, node): (&Event, &Node)) -> bool {
-    node.key == watch.path || (watch.recursive && is_below(&node.key, &watch.path))
+/// Each event of a watch is the next one that concerns it.
+fn compare_watch(call: Answered, timeline: &Timeline) -> Option<Result<(), Violation>> {
+    let (request, response) = (&call.op.request, call.response);
+    let mut events: Vec<&Event> = [call.event()?.0].into_iter().chain(&response.further).collect();
+    // As in etcd, a stream gets the deletion of its own path twice.
+    events.dedup_by(|one, other| {
+        is_deletion(one)
+            && one.node == other.node
+            && one.node.as_ref().is_some_and(|node| node.key == request.path)
+    });
+    let since = if request.since == 0 { response.start_index? + 1 } else { request.since };
+    let mut due =
+        timeline.events.range(since..).map(|(_, seen)| *seen).filter(|seen| concerns(call, *seen, timeline));
+    for event in events {
+        let (node, next) = (event.node.as_ref()?, due.next());
+        timeline.model_at(node.modified_index)?;
+        if !next.is_some_and(|next| same_change(next, (event, node))) {
+            return Some(Err(
+                call.broke("v2/watch", format!("{next:?} is due in place of event {}", node.modified_index))
+            ));
+        }
+        if event.action == Action::Expire && event.prev_node.as_ref()?.expiration > Some(response.wall_max) {
+            return Some(Err(call.broke("v2/early", "no clock had reached its expiration")));
+        }
+    }
+    Some(Ok(()))
+}
+
+/// Whether a watch gets an event. As in etcd, past events also count if they are hidden, or delete a directory above a
+/// path that did not exist.
+fn concerns(call: Answered, (event, node): (&Event, &Node), timeline: &Timeline) -> bool {
+    let (watch, index) = (&call.op.request, node.modified_index);
+    let is_past = call.response.start_index.is_none_or(|start| index <= start);
+    let existed = || timeline.model_at(index - 1).is_some_and(|model| model.get(&watch.path).is_ok());
+    let is_inside = watch.recursive
+        && is_below(&node.key, &watch.path)
+        && (is_past || !is_hidden(&node.key, &watch.path));
+    let is_removed =
+        is_deletion(event) && node.dir && is_below(&watch.path, &node.key) && (is_past || existed());
+    !event.refresh && (node.key == watch.path || is_inside || is_removed)
+}
+
+fn is_sorted(node: &Node) -> bool {
+    node.nodes.is_sorted_by_key(|child| &child.key) && node.nodes.iter().all(is_sorted)
 }
 
 /// Leaves out the TTLs, which depend on the member's clock.
@@ -191,7 +248,7 @@ fn flatten(node: &Node) -> BTreeMap<String, Entry> {
 
 /// A write or a quorum read comes after every index that a client had seen when it began.
 fn real_time<'a>(answered: &'a [Answered]) -> impl Iterator<Item = Violation> + 'a {
-    answered.iter().filter(|call| call.is_write() || call.op.request.quorum).filter_map(|call| {
+    answered.iter().filter(|call| call.is_write() || call.is_quorum_read()).filter_map(|call| {
         let before = answered.iter().filter(|earlier| earlier.response.end < call.op.start);
         let seen = before.map(|earlier| earlier.response.index()).max()?;
         let least = seen + u64::from(call.is_write() && call.response.result.is_ok());
@@ -202,7 +259,7 @@ fn real_time<'a>(answered: &'a [Answered]) -> impl Iterator<Item = Violation> + 
 
 fn overdue(answered: &[Answered]) -> Option<Violation> {
     let mut reads: BTreeMap<(String, u64), usize> = BTreeMap::new();
-    for call in answered.iter().filter(|call| call.op.request.quorum) {
+    for call in answered.iter().filter(|call| call.is_quorum_read()) {
         let (Some(now), Some((_, node))) = (call.response.wall_min, call.event()) else { continue };
         for (path, entry) in flatten(node) {
             let count = reads.entry((path.clone(), entry.modified)).or_default();

@@ -1,4 +1,4 @@
-//! A model of the v2 store, written from etcd's documentation of the API. It has no hidden keys and no refresh.
+//! A model of the v2 store, written from etcd's documentation of the API.
 
 use std::collections::BTreeMap;
 
@@ -33,6 +33,16 @@ pub(super) fn is_below(path: &str, dir: &str) -> bool {
     path.strip_prefix(dir).is_some_and(|rest| rest.starts_with('/'))
 }
 
+/// Whether a path below `dir` is hidden from there.
+pub(super) fn is_hidden(path: &str, dir: &str) -> bool {
+    path[dir.len()..].contains("/_")
+}
+
+/// Whether a write keeps the value, and notifies no watcher.
+pub(super) fn refreshes(request: &Request, action: Action) -> bool {
+    request.refresh && matches!(action, Action::Set | Action::Update | Action::CompareAndSwap)
+}
+
 fn ancestors(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('/').map(|(at, _)| &path[..at]).filter(|dir| is_below(dir, KEYS))
 }
@@ -51,7 +61,8 @@ impl Model {
         self.get(root)?;
         let listed = |path: &str| {
             let child = || !path[root.len() + 1..].contains('/');
-            path == root || (is_below(path, root) && (request.recursive || child()))
+            let shown = || request.hidden || !is_hidden(path, root);
+            path == root || (is_below(path, root) && shown() && (request.recursive || child()))
         };
         Ok(self
             .0
@@ -77,7 +88,7 @@ impl Model {
             },
             (Method::Put, _) if compares => compare(found?, request).map(|()| Action::CompareAndSwap)?,
             (Method::Put, Some(true)) => value(found?).map(|_| Action::Update)?,
-            (Method::Put, None) if found == Err(ErrorCode::KEY_NOT_FOUND) => Action::Set,
+            (Method::Put, None) if found == Err(ErrorCode::KEY_NOT_FOUND) && !request.refresh => Action::Set,
             (Method::Put, None) => value(found?).map(|_| Action::Set)?,
             _ if compares => compare(found?, request).map(|()| Action::CompareAndDelete)?,
             _ => self.may_delete(found?, request).map(|()| Action::Delete)?,
@@ -104,7 +115,11 @@ impl Model {
             Action::Update | Action::CompareAndSwap => self.0.get(path)?.created,
             _ => return None,
         };
-        let value = (!request.dir).then(|| request.value.clone());
+        let value = match action {
+            Action::Set | Action::Create if request.dir => None,
+            _ if refreshes(request, action) => self.0.get(path)?.value.clone(),
+            _ => Some(request.value.clone()),
+        };
         Some(Entry { value, created, modified: index, expiration: request.expiration })
     }
 
