@@ -1,5 +1,7 @@
 //! The oracles that read the rows which members wrote.
 
+mod responses;
+
 use bytes::Bytes;
 use kontiki::{
     error::Refusal,
@@ -60,7 +62,7 @@ impl Run {
     }
 
     fn renew(&mut self, at: u64, ttl: i64) -> &mut Self {
-        let reply = pb::LeaseKeepAliveResponse { header: header(1), id: 7, ttl };
+        let reply = pb::LeaseKeepAliveResponse { header: None, id: 7, ttl };
         self.ok(at, pb::LeaseKeepAliveRequest { id: 7 }, reply, &[])
     }
 

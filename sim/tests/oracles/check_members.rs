@@ -514,10 +514,7 @@ fn members_are_what_was_asked_for_and_what_raft_counts_by() {
     let mut empty = tale.clone();
     list(&mut empty, &[]);
     right(&empty);
-    empty.history.ups.push(Up { at: Micros(0), member: 0, node: 1 });
-    applied(&mut empty, 28, 1, 1, 2);
-    applied(&mut empty, 29, 1, 1, 2);
-    wrong(&empty, "members/listed", "lists the voters {}");
+
     list(&mut tale, &[1, 2]);
     wrong(&tale, "members/listed", "lists the voters {1, 2}");
     let mut tale = elected();

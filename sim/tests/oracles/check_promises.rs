@@ -262,6 +262,15 @@ fn a_renewal_is_confirmed_and_honoured() {
 }
 
 #[test]
+fn a_lease_id_is_judged_again_after_its_revocation() {
+    let (mut cluster, revoke) = (Cluster::serving(), || Command::LeaseRevoke { id: LeaseId(7) });
+    assert_eq!(cluster.commit_command(3, 0, revoke()), Ok(()));
+    cluster.clock += 1;
+    assert_eq!(cluster.renew("again"), Ok(()));
+    breaks(cluster.commit_command(4, u64::MAX, revoke()), "lease/early");
+}
+
+#[test]
 fn a_learner_is_promoted_only_when_it_has_caught_up() {
     let promotes = |catches_up| {
         let mut cluster = Cluster::serving();

@@ -35,21 +35,6 @@ macro_rules! excuses {
 }
 
 excuses! {
-    // What the ledger could decide.
-    FloorBySight: "a linearizable call is bounded by what clients had seen, and members had written more",
-    UnseenRevision: "no client saw the revision, so it needs no cause",
-    AssumedLeaseEnd: "a deletion of all keys of a lease passes for the end of the lease",
-    UndeliveredCall: "a write whose connection was refused may explain a change",
-    UnansweredCompaction: "a compaction without a response may have happened from its start on",
-    ReadOfThePast: "a serializable read or a transaction may show a compacted revision",
-    TxnRefusal: "the branch that a refused transaction would take is not known",
-    MembersOfAnyTime: "a list of members may be that of any time",
-    AlarmsOfAnyTime: "alarms are known only in a quiet cluster",
-    HoldCutShort: "a call without a response may have deleted the key of a lock's holder",
-    MixedTtl: "the remaining and the granted TTL may be of two leases with one id",
-    ReusedLeaseId: "promises of a lease id are not judged after its first revocation",
-    SortTies: "etcd leaves the order of equal keys open",
-
     // Responses.
     NoLedger: "the ledger has a gap, so only the weaker rules for real processes apply",
     UncertainRevision: "the search for the revision's cause was given up, or found several",

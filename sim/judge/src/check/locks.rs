@@ -17,10 +17,7 @@ use super::{
     lease::precedes,
     violation::{LISTED_MAX, Violation, violation},
 };
-use crate::{
-    check::Excuse,
-    history::{Call, Held, History, Micros, Op, Outcome, Reply},
-};
+use crate::history::{Call, Held, History, Micros, Op, Outcome, Reply};
 
 /// The keys that wait for a name.
 pub(crate) fn queue(name: &[u8]) -> Span {
@@ -107,7 +104,6 @@ fn until(
     for (op, spans) in open {
         let was_before = precedes(op, if matches!(op.call, Call::Put(_)) { queued } else { held.from });
         if !was_before && spans.iter().any(|span| span.contains(held.key.as_bytes())) {
-            Excuse::HoldCutShort.applies(op.start < until && op.outcome.is_unknown());
             until = until.min(op.start);
         }
     }
@@ -120,7 +116,9 @@ fn open_deletions<'a>(history: &'a History, timeline: &Timeline) -> Vec<(&'a Op,
         let header = op.outcome.reply().and_then(Reply::header);
         header.is_some_and(|header| header.revision > timeline.sound_until)
     };
-    let open = history.ops.iter().filter(|op| op.outcome.is_unknown() || behind(op));
+    // The rows show each deletion, and the timeline has its cause.
+    let is_known = timeline.whole && timeline.seen.written().is_some();
+    let open = history.ops.iter().filter(|op| op.outcome.is_unknown() && !is_known || behind(op));
     let puts = history.ops.iter().filter_map(|op| match (&op.call, &op.outcome) {
         (Call::Put(put), Outcome::Ok(_) | Outcome::Unknown(_)) => {
             let mut held = history.held.iter().filter(|held| put.key == held.key.as_bytes());

@@ -5,13 +5,10 @@ use std::collections::BTreeSet;
 use kontiki::wire::etcdserverpb as pb;
 
 use super::violation::{LISTED_MAX, Violation, violation};
-use crate::{
-    check::Excuse,
-    history::{Applied, Call, History, Op, Outcome, Reply},
-};
+use crate::history::{Call, History, Op, Outcome, Reply};
 
 /// The members that an answer lists.
-fn listed(op: &Op) -> Option<&[pb::Member]> {
+pub(super) fn listed(op: &Op) -> Option<&[pb::Member]> {
     match &op.outcome {
         Outcome::Ok(Reply::MemberAdd(reply)) => Some(&reply.members),
         Outcome::Ok(Reply::MemberRemove(reply)) => Some(&reply.members),
@@ -55,15 +52,6 @@ pub fn removed(history: &History, member: u32, id: u64) -> Option<String> {
         .then(|| format!("member {member} stopped as removed, and nobody had removed it"))
 }
 
-/// Whether the member of a call may have applied nothing since its start. Its first batch is written before it shows.
-fn may_know_nobody(history: &History, op: &Op) -> bool {
-    let end = op.end.unwrap_or(op.start);
-    let Some(up) = history.ups.iter().rfind(|up| up.member == op.member && up.at <= end) else { return true };
-    let before =
-        |batch: &&Applied| batch.node == up.node && !batch.snapshot && (up.at..op.start).contains(&batch.at);
-    history.applied.iter().filter(before).nth(1).is_none()
-}
-
 /// Checks what is said of members.
 pub fn check(history: &History) -> Vec<Violation> {
     let ids = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<u64>>();
@@ -75,9 +63,9 @@ pub fn check(history: &History) -> Vec<Violation> {
     }
     for op in &history.ops {
         let Some(members) = listed(op) else { continue };
-        Excuse::MembersOfAnyTime.count();
-        // The simulator asks a member before the binary would serve clients.
-        if members.is_empty() && may_know_nobody(history, op) {
+
+        // The simulator asks a member before the binary would serve clients. The ledger judges that list.
+        if members.is_empty() {
             continue;
         }
         let of = |learner| {

@@ -15,7 +15,7 @@
 //! | [`lease`] | leases end, not early, and stay ended |
 //! | [`locks`] | one holds at a time, in turn |
 //! | [`authz`] | what is answered was permitted, and what is denied was not |
-//! | [`ledger`] | leases, locks and users change as requested, and answers describe them; it reads what members wrote |
+//! | [`ledger`] | each change has a cause, and each response fits a state of its time; it reads what members wrote |
 //! | [`revision`] | headers name one cluster, and never go back |
 //! | [`api`] | single answers and streams fit their requests and their member; it is asked while the run goes |
 //! | [`v2`] | the v2 API is linearizable, its watches are complete, and its keys expire; it reads calls of its own |
@@ -83,8 +83,8 @@ pub fn all(history: &History) -> Report {
 /// Like [`all`], for a cluster whose rows are known. They also tell what calls without an answer did to the keys.
 pub fn with_ledger(history: &History, ledger: &ledger::Ledger) -> Report {
     let mut exact = Report::default();
-    let written = ledger::check(history, ledger, &mut exact);
-    let mut report = all_knowing(history, written.as_ref());
+    let written = ledger::judge(history, ledger, &mut exact);
+    let mut report = all_knowing(history, written);
     report.violations.append(&mut exact.violations);
     report.undecided.append(&mut exact.undecided);
     report
@@ -92,10 +92,10 @@ pub fn with_ledger(history: &History, ledger: &ledger::Ledger) -> Report {
 
 /// What happened at each revision. The ledger spares the search for what calls without an answer did.
 pub fn timeline_with_ledger(history: &History, ledger: &ledger::Ledger) -> kv::claims::Timeline {
-    Excuse::uncounted(|| kv::linear::timeline_knowing(history, ledger::keys(history, ledger).as_ref()))
+    Excuse::uncounted(|| kv::linear::timeline_knowing(history, ledger::written(history, ledger)))
 }
 
-fn all_knowing(history: &History, written: Option<&kv::model::Model>) -> Report {
+fn all_knowing(history: &History, written: Option<kv::order::Written>) -> Report {
     let responses: usize = history.watches.iter().map(|watch| watch.responses.len()).sum();
     let looked_at = history.ops.len() + responses + history.messages.len() + history.applied.len();
     let timeline = kv::linear::timeline_knowing(history, written);
@@ -123,7 +123,6 @@ fn all_knowing(history: &History, written: Option<&kv::model::Model>) -> Report 
         {
             Excuse::UnansweredCause.count();
         }
-        Excuse::AssumedLeaseEnd.applies(matches!(owner, kv::claims::Owner::LeaseEnd(_)));
     }
     Report { violations, undecided: timeline.undecided, judged, looked_at }
 }

@@ -12,11 +12,11 @@ use crate::history::{Call, History, Micros, Op};
 /// Which start of `node` an answer at `at` came from; none if starts were not recorded, or one fell into the call.
 fn incarnation(history: &History, node: u64, op: &Op) -> Option<usize> {
     let end = op.end?;
-    let boots: Vec<Micros> =
-        history.boots.iter().filter(|boot| boot.node == node).map(|boot| boot.at).collect();
-    let (before, after) =
-        (boots.iter().filter(|at| **at <= op.start).count(), boots.iter().filter(|at| **at <= end).count());
-    (before > 0 && before == after).then_some(before)
+    let boots = |at: Micros| history.boots.iter().filter(|boot| boot.node == node && boot.at <= at).count();
+    // A start from a damaged WAL may have no record, but the crash before it has.
+    let crashes =
+        |at: Micros| history.crashes.iter().filter(|crash| crash.node == node && crash.at < at).count();
+    (boots(op.start) > 0 && boots(op.start) == boots(end)).then(|| boots(end) + crashes(op.start))
 }
 
 /// Answers whose header says less than they know: the cluster service's have no revision, and those of calls that are

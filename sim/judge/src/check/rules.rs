@@ -62,6 +62,10 @@ const WORDS: &[(&str, &str)] = &[
         "The links between members deliver only what was sent, once and to the right member, keep their limits, report \
          what they lose, and come back after a fault. Here they did not.",
     ),
+    (
+        "ledger/",
+        "A response is that of one state between the call and its return. Here no such state gives it.",
+    ),
     ("linear/write", "A write's response describes what the write did. Here it does not."),
     (
         "linear/",

@@ -27,6 +27,9 @@ impl Outcome {
     /// The words for a transaction that a member may make for a call of the lock or election service.
     pub const NOTE: &str = "done by the member";
 
+    /// The words for a simulated call that reached no member.
+    pub const UNDELIVERED: &str = "connection refused";
+
     /// What a failed call's status says. A code that etcd gives for time-outs, lost leaders and lost connections
     /// leaves it open, and so does a code or text that is not known here.
     pub fn from_status(code: i32, message: &str) -> Self {
@@ -68,6 +71,11 @@ impl Outcome {
     /// Whether what the call did is not known.
     pub const fn is_unknown(&self) -> bool {
         matches!(self, Self::Unknown(_))
+    }
+
+    /// Whether the outcome is unknown, and the request may have reached a member.
+    pub(crate) fn may_take_effect(&self) -> bool {
+        matches!(self, Self::Unknown(text) if text != Self::UNDELIVERED)
     }
 }
 

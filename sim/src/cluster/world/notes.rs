@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     base::{lock::lock, units::Address},
-    check,
+    check::{self, Excuse},
     cluster::backend::{Brought, Change, OnBatch},
     drivers::host::Host,
     history::{Applied, ConfigFact, Configuration, Fact, LogFact, MessageFact, Micros, Op},
@@ -126,7 +126,7 @@ impl<H: Host> World<H> {
         });
         let Some((disk, tables, incarnation, forgets, is_sound)) = found else { return };
         if disk.is_off() {
-            return self.probe.count("recovery waived: the power was off");
+            return Excuse::RecoveryPowerOff.count();
         }
         // Faults that are announced are for the member's own start.
         disk.heal();
@@ -142,7 +142,7 @@ impl<H: Host> World<H> {
             Err(fault) if is_sound => {
                 self.fail(format!("disk/restart: the WAL of member {address} can't be read: {fault}"));
             }
-            Err(_) => self.probe.count("recovery waived: the disk was damaged"),
+            Err(_) => Excuse::RecoveryDamaged.count(),
         }
     }
 }

@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     base::{rng::Rng, units::Address},
+    check::Excuse,
     cluster::{
         flaw::{self, Flaw, Flawed},
         probe::Event,
@@ -152,7 +153,9 @@ impl<H: Host> World<H> {
         match flaw {
             _ if flaw::has_spread_to(&tables) => Some("has copied another member's wrong row".into()),
             _ if !has_peers => None,
-            Some(flaw) if self.voters().len() > 2 => Some(format!("still has tables with a flaw: {flaw:?}")),
+            Some(flaw) if !Excuse::UnrepairableFlaw.applies(self.voters().len() < 3) => {
+                Some(format!("still has tables with a flaw: {flaw:?}"))
+            }
             Some(_) | None => (!has_hash).then(|| "still has no state hash".into()),
         }
     }

@@ -13,7 +13,7 @@ const CORRUPT: &str = "etcdserver: corrupt cluster";
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
 /// How a status lists an alarm: as Go prints the message.
-pub(super) fn text(member: u64, kind: AlarmType) -> String {
+pub(crate) fn text(member: u64, kind: AlarmType) -> String {
     let member = if member == 0 { String::new() } else { format!("memberID:{member} ") };
     format!("{member}alarm:{} ", kind.as_str_name())
 }

@@ -91,7 +91,7 @@ impl Claims {
         let mut claims = Self { writes: BTreeMap::new(), reads: Vec::new(), open: Vec::new() };
         let mut violations = Vec::new();
         for (at, op) in history.ops.iter().enumerate() {
-            if op.outcome.is_unknown() {
+            if op.outcome.may_take_effect() {
                 let writes = Writes::of(&op.call);
                 if !writes.is_empty() {
                     claims.open.push((at, writes));

@@ -13,10 +13,7 @@ use super::{
     request::{describe, txn_is_serializable},
 };
 use crate::{
-    check::{
-        Excuse,
-        violation::{LISTED_MAX, Violation, violation},
-    },
+    check::violation::{LISTED_MAX, Violation, violation},
     history::{Call, History, Micros, Op, Outcome},
 };
 
@@ -90,8 +87,7 @@ fn txn(request: &pb::TxnRequest, revisions: &mut Vec<i64>) {
 fn reads(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Option<Violation> {
     let (revisions, serializable) = asked(&op.call);
     let (oldest, newest) = (*revisions.iter().min()?, *revisions.iter().max()?);
-    Excuse::ReadOfThePast
-        .applies(op.outcome.reply().is_some() && (serializable || !matches!(op.call, Call::Range(_))));
+
     match &op.outcome {
         // A transaction is answered if the branch that it took asks for nothing that is gone.
         Outcome::Ok(_) if !serializable && matches!(op.call, Call::Range(_)) => {

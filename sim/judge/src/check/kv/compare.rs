@@ -14,7 +14,6 @@ use kontiki::wire::{
 };
 
 use super::types::{Kv, show_kv};
-use crate::check::Excuse;
 
 fn numbers(result: i32, ordering: Ordering) -> bool {
     match CompareResult::try_from(result) {
@@ -142,11 +141,13 @@ fn same_but_for_ties(
     cut(&expected) == cut(&seen)
 }
 
-/// How a range's answer differs from the one expected, but for the header.
+/// How a range's answer differs from the one expected, but for the header. With `exact`, ties must be in the order of their
+/// keys, as Kontiki has them.
 pub fn range(
     request: &pb::RangeRequest,
     expected: &pb::RangeResponse,
     seen: &pb::RangeResponse,
+    exact: bool,
 ) -> Option<String> {
     if expected.count != seen.count {
         return Some(format!("the count is {}, not {}", seen.count, expected.count));
@@ -154,9 +155,7 @@ pub fn range(
     if expected.more != seen.more {
         return Some(format!("more is {}, not {}", seen.more, expected.more));
     }
-    if expected.kvs == seen.kvs
-        || Excuse::SortTies.applies(same_but_for_ties(request, &expected.kvs, &seen.kvs, seen.more))
-    {
+    if expected.kvs == seen.kvs || !exact && same_but_for_ties(request, &expected.kvs, &seen.kvs, seen.more) {
         return None;
     }
     lists("what it found", &expected.kvs, &seen.kvs)
@@ -181,7 +180,12 @@ fn revision(header: Option<&pb::ResponseHeader>) -> i64 {
 }
 
 /// How a transaction's answer differs; the revisions of its operations count, its own does not.
-pub fn txn(request: &pb::TxnRequest, expected: &pb::TxnResponse, seen: &pb::TxnResponse) -> Option<String> {
+pub fn txn(
+    request: &pb::TxnRequest,
+    expected: &pb::TxnResponse,
+    seen: &pb::TxnResponse,
+    exact: bool,
+) -> Option<String> {
     if expected.succeeded != seen.succeeded {
         return Some(format!("its guards gave {}, not {}", seen.succeeded, expected.succeeded));
     }
@@ -192,20 +196,25 @@ pub fn txn(request: &pb::TxnRequest, expected: &pb::TxnResponse, seen: &pb::TxnR
     for (number, (op, (expected, seen))) in
         ops.iter().zip(expected.responses.iter().zip(&seen.responses)).enumerate()
     {
-        if let Some(text) = operation(op, expected, seen) {
+        if let Some(text) = operation(op, expected, seen, exact) {
             return Some(format!("in its operation {number}, {text}"));
         }
     }
     None
 }
 
-fn operation(op: &pb::RequestOp, expected: &pb::ResponseOp, seen: &pb::ResponseOp) -> Option<String> {
+fn operation(
+    op: &pb::RequestOp,
+    expected: &pb::ResponseOp,
+    seen: &pb::ResponseOp,
+    exact: bool,
+) -> Option<String> {
     let (expected_at, seen_at, differs) = match (&op.request, &expected.response, &seen.response) {
         (
             Some(Request::RequestRange(op)),
             Some(Response::ResponseRange(a)),
             Some(Response::ResponseRange(b)),
-        ) => (revision(a.header.as_ref()), revision(b.header.as_ref()), range(op, a, b)),
+        ) => (revision(a.header.as_ref()), revision(b.header.as_ref()), range(op, a, b, exact)),
         (_, Some(Response::ResponsePut(a)), Some(Response::ResponsePut(b))) => {
             (revision(a.header.as_ref()), revision(b.header.as_ref()), put(a, b))
         }
@@ -213,7 +222,7 @@ fn operation(op: &pb::RequestOp, expected: &pb::ResponseOp, seen: &pb::ResponseO
             (revision(a.header.as_ref()), revision(b.header.as_ref()), delete(a, b))
         }
         (Some(Request::RequestTxn(op)), Some(Response::ResponseTxn(a)), Some(Response::ResponseTxn(b))) => {
-            (0, 0, txn(op, a, b))
+            (0, 0, txn(op, a, b, exact))
         }
         _ => (0, 0, Some("the answer is of another kind than the request".to_owned())),
     };

@@ -4,7 +4,7 @@
 //! is known. Three things are left to check:
 //!
 //! 1. the claim agrees with real time: what starts after a revision was seen is not before it (a write is behind it);
-//! 2. replayed in that order through the [`Model`], each call has just the answer that it got;
+//! 2. replayed in that order through the [`super::model::Model`], each call has just the answer that it got;
 //! 3. every revision up to the newest seen has an owner: an answered write, a call whose outcome is unknown, or the
 //!    end of a lease ([`super::replay`] searches).
 //!
@@ -19,8 +19,7 @@
 use tonic::{Code, Status};
 
 use super::{
-    model::Model,
-    order::{By, Seen},
+    order::{By, Seen, Written},
     replay::Replay,
     request::{self, Validity},
 };
@@ -165,22 +164,35 @@ fn started_before(history: &History, timeline: &Timeline, revision: i64, at: cra
     }
 }
 
+/// The members wrote what the calls did, also where no client has looked.
+fn other_rows(timeline: &Timeline) -> Option<Violation> {
+    let written = timeline.seen.written()?;
+    let mut sound = written.revisions.iter().take_while(|(revision, _)| *revision <= timeline.sound_until);
+    sound.find_map(|&(revision, at)| {
+        let (found, due) = (written.keys.changes(revision), timeline.model.changes(revision));
+        let text =
+            (found != due).then(|| format!("revision {revision} has the rows {found:?}, not {due:?}"))?;
+        Some(Violation { rule: "linear/rows", text, ops: Vec::new(), watches: Vec::new(), at })
+    })
+}
+
 /// Replays the history.
 pub fn timeline(history: &History) -> Timeline {
     timeline_knowing(history, None)
 }
 
 /// Replays the history. `written` is what the members wrote at each revision, if that is known.
-pub(crate) fn timeline_knowing(history: &History, written: Option<&Model>) -> Timeline {
-    let seen = Seen::of(history);
+pub(crate) fn timeline_knowing(history: &History, written: Option<Written>) -> Timeline {
+    let seen = Seen::of(history).knowing(written);
     let (claims, mut violations) = Claims::of(history);
     violations.extend(real_time(history, &seen));
     violations.extend(well_formed(history));
-    let mut timeline = Replay::new(history, seen, claims, written).run();
+    let mut timeline = Replay::new(history, seen, claims).run();
     violations.append(&mut timeline.violations);
     timeline.violations = violations;
     let refused = absent_keys(history, &timeline);
     timeline.violations.extend(refused);
+    timeline.violations.extend(other_rows(&timeline));
     timeline
 }
 

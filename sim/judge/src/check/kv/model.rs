@@ -333,9 +333,10 @@ impl Model {
         pb::RangeResponse { header: None, kvs: kvs.iter().map(raw).collect(), more, count }
     }
 
-    fn holds(&self, compare: &pb::Compare) -> bool {
+    /// Whether a guard holds at revision `at`.
+    pub(crate) fn holds(&self, compare: &pb::Compare, at: i64) -> bool {
         let span = Span::new(&compare.key, &compare.range_end);
-        let mut kvs = self.scan(&span, i64::MAX).peekable();
+        let mut kvs = self.scan(&span, at).peekable();
         if kvs.peek().is_none() {
             return compare::holds_for_absent(compare);
         }
@@ -345,7 +346,7 @@ impl Model {
     /// Which branch each transaction takes, all decided before anything is changed: this one's, then those of the
     /// nested ones in the branch, in order.
     fn decide(&self, request: &pb::TxnRequest, taken: &mut Vec<bool>) {
-        let succeeded = request.compare.iter().all(|compare| self.holds(compare));
+        let succeeded = request.compare.iter().all(|compare| self.holds(compare, i64::MAX));
         taken.push(succeeded);
         for op in if succeeded { &request.success } else { &request.failure } {
             if let Some(Request::RequestTxn(nested)) = &op.request {

@@ -1,6 +1,21 @@
 //! Real time against revisions: what had been seen when.
 
+use std::{collections::BTreeMap, sync::Arc};
+
+use super::model::Model;
 use crate::history::{History, Micros, Op};
+
+/// What the ledger of a simulated cluster says of its keys.
+#[derive(Debug)]
+pub(crate) struct Written {
+    pub keys: Model,
+    /// Each revision, and when the first member wrote it.
+    pub revisions: Vec<(i64, Micros)>,
+    /// The same for compactions.
+    pub compactions: Vec<(i64, Micros)>,
+    /// The lease whose end made a revision, by revision.
+    pub lease_ends: BTreeMap<i64, i64>,
+}
 
 /// The newest revision that anyone had seen at each time. A revision that someone saw is committed, so nothing that
 /// starts later may be before it.
@@ -8,6 +23,7 @@ use crate::history::{History, Micros, Op};
 pub struct Seen {
     /// By time, each with a higher revision than those before, and the call or watch that saw it.
     steps: Vec<(Micros, i64, By)>,
+    written: Option<Arc<Written>>,
 }
 
 /// Who saw a revision.
@@ -42,7 +58,16 @@ impl Seen {
                 steps.push(step);
             }
         }
-        Self { steps }
+        Self { steps, written: None }
+    }
+
+    /// Adds what the members wrote, if that is known.
+    pub(super) fn knowing(self, written: Option<Written>) -> Self {
+        Self { written: written.map(Arc::new), ..self }
+    }
+
+    pub(crate) fn written(&self) -> Option<&Written> {
+        self.written.as_deref()
     }
 
     /// The newest revision that anyone saw before `at`, and who did; none if nobody had seen any.
@@ -51,9 +76,12 @@ impl Seen {
         self.steps[..end].last().map(|(_, revision, by)| (*revision, *by))
     }
 
-    /// The newest revision that anyone saw before `at`, or 0.
+    /// The newest revision that anyone saw, or is known to have written, before `at`; or 0.
     pub fn floor(&self, at: Micros) -> i64 {
-        self.before(at).map_or(0, |(revision, _)| revision)
+        let all = self.written().map_or(&[] as &[_], |written| &written.revisions);
+        let written =
+            all[..all.partition_point(|(_, then)| *then < at)].last().map_or(0, |(revision, _)| *revision);
+        self.before(at).map_or(0, |(revision, _)| revision).max(written)
     }
 
     /// When `revision`, or one after it, was first seen; none if it never was.

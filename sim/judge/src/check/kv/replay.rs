@@ -95,14 +95,15 @@ fn everything() -> Vec<Span> {
 }
 
 impl<'a> Replay<'a> {
-    pub fn new(history: &'a History, seen: Seen, claims: Claims, written: Option<&Model>) -> Self {
+    pub fn new(history: &'a History, seen: Seen, claims: Claims) -> Self {
+        let written = seen.written().map(|written| &written.keys);
         let first = history.settings.first_revision;
         let answered = claims.writes.len();
         let leases = history.ops.iter().filter(|op| matches!(op.call, Call::LeaseGrant(_))).count();
         let rewrites = REWRITES_MAX * history.ops.iter().filter(|op| is_rewrite(op)).count();
         let possible = first + (answered + claims.open.len() + leases + rewrites) as i64;
         // Behind what is possible at all, one gap is as good as many.
-        let last = seen.last().min(possible + 1);
+        let last = seen.last().max(written.map_or(0, Model::revision)).min(possible + 1);
         let gaps: Vec<i64> =
             (first + 1..=last).filter(|revision| !claims.writes.contains_key(revision)).collect();
         let evidence = Evidence::collect(history, &gaps).and_rows(written, &gaps);
@@ -160,6 +161,11 @@ impl<'a> Replay<'a> {
                 self.reserved.insert(*only, *gap);
             }
         }
+    }
+
+    /// Whether the rows of the members are known.
+    fn is_exact(&self) -> bool {
+        self.seen.written().is_some()
     }
 
     fn op(&self, claim: &Claim) -> &'a Op {
@@ -330,7 +336,7 @@ impl<'a> Replay<'a> {
             self.model.skip();
         }
         let differs = match done {
-            Some(Ok(expected)) if moved => differs(&op.call, &expected, op.outcome.reply()),
+            Some(Ok(expected)) if moved => differs(op, &expected, self.is_exact()),
             Some(Ok(_)) => Some("there was nothing for it to change".to_owned()),
             Some(Err(refused)) => Some(format!("it should have been refused ({refused:?})")),
             None => None,
@@ -361,7 +367,7 @@ impl<'a> Replay<'a> {
                 Some("it asks for a later one, and should have been refused".to_owned())
             } else {
                 let at = if request.revision > 0 { request.revision } else { claim.revision };
-                compare::range(request, &self.model.range(request, at), seen)
+                compare::range(request, &self.model.range(request, at), seen, self.is_exact())
             }
         } else {
             let done = self.execute(&op.call);
@@ -369,7 +375,7 @@ impl<'a> Replay<'a> {
             self.model.undo_to(now);
             match done {
                 Some(_) if moved => Some("it should have changed something".to_owned()),
-                Some(Ok(expected)) => differs(&op.call, &expected, op.outcome.reply()),
+                Some(Ok(expected)) => differs(op, &expected, self.is_exact()),
                 Some(Err(refused)) => Some(format!("it should have been refused ({refused:?})")),
                 None => None,
             }
@@ -438,7 +444,7 @@ impl<'a> Replay<'a> {
             }
             self.owners.push(cause);
             let left: Vec<Owner> = causes.collect();
-            let ambiguous = self.is_ambiguous(revision, cause, &left);
+            let ambiguous = !self.is_exact() && self.is_ambiguous(revision, cause, &left);
             let (spans, failed) = (spans.clone(), failed.clone());
             self.choices.push(Choice { revision, taken: cause, left, spans, failed, ambiguous });
             return true;
@@ -483,6 +489,10 @@ impl<'a> Replay<'a> {
 
     /// What could have made a revision, the likeliest first.
     fn causes(&self, revision: i64) -> Vec<Owner> {
+        let written = self.seen.written();
+        if let Some(lease) = written.and_then(|written| written.lease_ends.get(&revision)) {
+            return vec![Owner::LeaseEnd(*lease)];
+        }
         let open = |number: &usize| {
             let (op, _) = self.claims.open[*number];
             !self.used.contains(&op) && self.seen.floor(self.history.ops[op].start) < revision
@@ -497,7 +507,7 @@ impl<'a> Replay<'a> {
             numbers.sort_by_key(|number| (is_single(number), elsewhere(number)));
             return numbers.into_iter().map(owner).collect();
         }
-        let mut leases: Vec<i64> = self.model.leases().collect();
+        let mut leases: Vec<i64> = self.model.leases().filter(|_| written.is_none()).collect();
         let mut numbers: Vec<usize> = match self.evidence.a_deletion(revision) {
             Some(key) => {
                 leases.retain(|lease| self.model.leased(*lease).is_some_and(|keys| keys.contains(key)));
@@ -577,11 +587,11 @@ enum Settled {
 }
 
 /// How an answer differs from the one expected.
-fn differs(call: &Call, expected: &Reply, seen: Option<&Reply>) -> Option<String> {
-    match (call, expected, seen) {
+fn differs(op: &Op, expected: &Reply, exact: bool) -> Option<String> {
+    match (&op.call, expected, op.outcome.reply()) {
         (_, Reply::Put(a), Some(Reply::Put(b))) => compare::put(a, b),
         (_, Reply::DeleteRange(a), Some(Reply::DeleteRange(b))) => compare::delete(a, b),
-        (Call::Txn(request), Reply::Txn(a), Some(Reply::Txn(b))) => compare::txn(request, a, b),
+        (Call::Txn(request), Reply::Txn(a), Some(Reply::Txn(b))) => compare::txn(request, a, b, exact),
         _ => Some("it is of another kind than the request".to_owned()),
     }
 }

@@ -42,8 +42,11 @@ fn event(event: &kontiki::wire::mvccpb::Event) -> Option<Event> {
     Some(Event { kv, deletes, prev })
 }
 
-/// Compactions that may have been done: revision and start.
-fn compactions(history: &History) -> Vec<(i64, Micros)> {
+/// Compactions that may have been done: revision and earliest time.
+fn compactions(history: &History, seen: &Seen) -> Vec<(i64, Micros)> {
+    if let Some(written) = seen.written() {
+        return written.compactions.clone();
+    }
     let done = |outcome: &Outcome| !matches!(outcome, Outcome::Refused { .. });
     let ops = history.ops.iter().filter(|op| done(&op.outcome));
     ops.filter_map(|op| if let Call::Compact(c) = &op.call { Some((c.revision, op.start)) } else { None })
@@ -415,7 +418,7 @@ fn wanted(create: &pb::WatchCreateRequest, kv: &Kv) -> bool {
 
 /// Checks all watches.
 pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
-    let (compactions, ahead) = (compactions(history), ahead(history, &timeline.seen));
+    let (compactions, ahead) = (compactions(history, &timeline.seen), ahead(history, &timeline.seen));
     let mut violations = super::watch_frames::check(history);
     for log in &history.watches {
         let mut walk = Walk {

@@ -9,7 +9,6 @@ use super::states::{Generation, States, Window, end_of, failed_with, revision_of
 use crate::{
     check::{
         Excuse,
-        auth::{needed::judged_by, rights::Need},
         kv::request::describe,
         lease::{EXTENDED_MAX, led_since, seconds},
         matching::Matching,
@@ -218,18 +217,20 @@ impl<'a> Judge<'a> {
             return;
         }
         let present = self.present(asked.id, &window);
-        Excuse::MixedTtl.applies(present.len() > 1);
+
         Excuse::ExtendedTtl.applies(reply.ttl > reply.granted_ttl);
-        let granted = present.iter().filter(|generation| generation.ttl == reply.granted_ttl);
-        let mut moments = granted.flat_map(|generation| generation.within(&window)).peekable();
+
         let listed: BTreeSet<_> = reply.keys.iter().collect();
-        // The leader reads the remaining time first, and then the lease, whose id may have been granted again since.
+
         let fits = |generation: &&Generation| {
             let left = self.after(end_of(op), reply.ttl).after(ROUNDED_MAX);
-            reply.ttl <= generation.ttl + EXTENDED_MAX
+            generation.ttl == reply.granted_ttl
+                && reply.ttl <= generation.ttl + EXTENDED_MAX
                 && self.promised(generation, op.start).is_none_or(|(until, _)| until <= left)
         };
-        if moments.peek().is_none() || !present.iter().any(fits) {
+        let mut moments =
+            present.into_iter().filter(fits).flat_map(|generation| generation.within(&window)).peekable();
+        if moments.peek().is_none() {
             self.tell("lease/ttl", op, &format!("{said}, which the lease did not have"));
         } else if asked.keys
             && !moments.any(|state| states.keys_of(asked.id, state).eq(listed.iter().copied()))
@@ -238,12 +239,13 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// A member lists the leases that it has applied.
+    /// A member lists the leases that it has applied, at the revision of its header or later.
     fn list(&mut self, op: &Op, reply: &pb::LeaseLeasesResponse) {
         let listed: BTreeSet<i64> = reply.leases.iter().map(|lease| lease.id).collect();
         let fits = |state: usize| {
             self.states.all[state].leases == reply.leases.len()
-                && listed.iter().all(|id| !self.may_be_absent(*id, &(state..=state)))
+                && Some(self.states.all[state].revision) >= revision_of(op)
+                && listed.iter().all(|id| self.states.has_lease(*id, state))
         };
         Excuse::StaleLeaseList.applies(!self.states.window(op).any(fits));
         let shown = self.states.shown(op.member, op.start, end_of(op));
@@ -259,15 +261,14 @@ impl<'a> Judge<'a> {
                 self.tell("lease/phantom", op, "was refused because the lease exists, and it did not");
             }
         } else if failed_with(op, Refusal::LeaseNotFound) {
-            let leases = match &op.call {
-                Call::Lock(request) => vec![request.lease],
-                Call::Campaign(request) => vec![request.lease],
-                Call::Proclaim(request) => request.leader.iter().map(|leader| leader.lease).collect(),
-                call => {
-                    judged_by(call).iter().flat_map(|(_, all)| all).filter_map(Need::lease_to_write).collect()
-                }
+            let lease = match &op.call {
+                Call::Lock(request) => request.lease,
+                Call::Campaign(request) => request.lease,
+                Call::Proclaim(request) => request.leader.as_ref().map_or(0, |leader| leader.lease),
+                Call::LeaseKeepAlive(request) => request.id,
+                _ => return,
             };
-            if !leases.iter().any(|id| self.may_be_absent(*id, &window)) {
+            if !self.may_be_absent(lease, &window) {
                 self.tell("lease/absent", op, "found no lease, and the lease existed");
             }
         }

@@ -1,11 +1,14 @@
-//! The rows of keys, leases, users and roles that a cluster wrote, each once, in the order of the log.
+//! The rows of the replicated state that a cluster wrote, each once, in the order of the log.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kontiki::table::{Table, Write};
 
-use crate::history::Micros;
+use crate::{
+    check::{kv::types::show, violation::Violation},
+    history::Micros,
+};
 
 /// A row that was put or deleted.
 #[derive(Clone, Debug)]
@@ -32,6 +35,8 @@ pub struct Ledger {
     pub(super) passwords: BTreeMap<Bytes, String>,
     /// Why rows are missing, if so.
     pub(super) gap: Option<String>,
+    /// The first batch whose rows are not those that another member wrote for the same entries.
+    pub(super) conflict: Option<Violation>,
 }
 
 impl Ledger {
@@ -49,9 +54,33 @@ impl Ledger {
             if count == self.rows.len() {
                 self.rows.push(Row { table, key: key.clone(), value: value.cloned(), at, index });
             }
+            let row = &self.rows[count];
+            if (row.table, &row.key, row.value.as_ref()) != (table, key, value) {
+                let text = format!(
+                    "member {member} wrote {value:?} to {} of {table:?}, and another {row:?}",
+                    show(key)
+                );
+                self.note_conflict(at, text);
+            }
             count += 1;
         }
-        self.counts.entry(index).or_insert(count);
+        let due = *self.counts.entry(index).or_insert(count);
+        if count != due {
+            self.note_conflict(
+                at,
+                format!("member {member} has {count} rows at index {index}, and another {due}"),
+            );
+        }
+    }
+
+    fn note_conflict(&mut self, at: Micros, text: String) {
+        self.conflict.get_or_insert(Violation {
+            rule: "state/rows",
+            text,
+            ops: Vec::new(),
+            watches: Vec::new(),
+            at,
+        });
     }
 
     /// Notes the password that a hash was made of.
@@ -60,12 +89,15 @@ impl Ledger {
     }
 }
 
-/// The row of a write, unless it is of another table or a compaction's.
+/// The row of a write, unless no oracle reads it, or a compaction deletes it.
 fn kept(write: &Write) -> Option<(Table, &Bytes, Option<&Bytes>)> {
-    let wanted = |table| matches!(table, Table::Lease | Table::Auth | Table::AuthUsers | Table::AuthRoles);
+    let wanted = |table| !matches!(table, Table::Rev | Table::Meta | Table::Cluster | Table::MembersRemoved);
     match write {
         Write::Put(table, key, value) if wanted(*table) || *table == Table::Rev => {
             Some((*table, key, Some(value)))
+        }
+        Write::Put(Table::Meta, key, value) if key == "scheduledCompactRev" => {
+            Some((Table::Meta, key, Some(value)))
         }
         Write::Delete(table, key) if wanted(*table) => Some((*table, key, None)),
         Write::Put(..) | Write::Delete(..) | Write::DeleteRange(..) => None,

@@ -13,6 +13,7 @@ use kontiki::{
 use prost::Message;
 
 use super::{
+    cluster::Cluster,
     rows::{Ledger, Row},
     store::{Store, User, is_change},
 };
@@ -21,6 +22,7 @@ use crate::{
         kv::{
             claims::claim,
             model::Model,
+            order::Written,
             types::{Kv, show},
         },
         violation::Violation,
@@ -45,6 +47,10 @@ pub(super) struct State {
     pub store: usize,
     /// How many leases it has.
     pub leases: usize,
+    /// The revision that it is compacted to; -1 before the first compaction.
+    pub compacted: i64,
+    /// Its members and alarms, by their place in [`States::clusters`].
+    pub cluster: usize,
 }
 
 /// A lease from one grant of its id to the next end.
@@ -90,6 +96,8 @@ pub(super) struct States<'a> {
     pub leases: BTreeMap<i64, Vec<Generation>>,
     /// Each value that users and roles had, and the first state with it.
     pub stores: Vec<(usize, Store)>,
+    /// Each value that members and alarms had.
+    clusters: Vec<Cluster>,
     /// The keys that were ever on each lease.
     leased: BTreeMap<i64, BTreeSet<Bytes>>,
     /// For each member, the answers that show how far it had come: their ends, their starts and the states, by their ends.
@@ -123,16 +131,27 @@ impl<'a> States<'a> {
     /// Reads a ledger. Fails if its rows contradict each other.
     pub fn of(history: &'a History, ledger: &'a Ledger) -> Result<Self, Violation> {
         let revision = history.settings.first_revision;
-        let first = State { at: Micros(0), rows: 0, index: 0, revision, store: 0, leases: 0 };
+        let first = State {
+            at: Micros(0),
+            rows: 0,
+            index: 0,
+            revision,
+            store: 0,
+            leases: 0,
+            compacted: -1,
+            cluster: 0,
+        };
         let (leases, leased, barriers) = Default::default();
         let (all, keys, stores) = (vec![first], Model::new(revision), vec![(0, Store::default())]);
-        let mut states = Self { history, ledger, all, keys, leases, stores, leased, barriers };
+        let clusters = vec![Cluster::default()];
+        let mut states = Self { history, ledger, clusters, all, keys, leases, stores, leased, barriers };
         let mut state = first;
         while let Some(row) = ledger.rows.get(state.rows) {
             (state.at, state.index) = (row.at, row.index);
             let read = match row.table {
                 Table::Rev => states.read_revision(&mut state),
                 Table::Lease => states.read_lease(&mut state),
+                Table::Meta | Table::Members | Table::Alarm => states.read_cluster(&mut state),
                 _ => states.read_store(&mut state),
             };
             if let Err((rule, text)) = read {
@@ -253,6 +272,43 @@ impl<'a> States<'a> {
         Ok(())
     }
 
+    /// Reads a compaction, or a change of one member or alarm.
+    fn read_cluster(&mut self, state: &mut State) -> Result<(), Wrong> {
+        let row = &self.ledger.rows[state.rows];
+        state.rows += 1;
+        if row.table == Table::Meta {
+            state.compacted = number(row, row.value.as_deref().unwrap_or_default())?;
+        } else {
+            self.clusters.push(self.clusters[state.cluster].after(row).ok_or_else(|| unreadable(row))?);
+            state.cluster += 1;
+        }
+        Ok(())
+    }
+
+    /// What the oracles of keys and watches need.
+    pub fn into_written(self) -> Written {
+        let steps = |of: fn(&State) -> i64| {
+            let changes = self.all.windows(2).filter(|pair| of(&pair[0]) != of(&pair[1]));
+            changes.map(|pair| (of(&pair[1]), pair[1].at)).collect()
+        };
+        let mut lease_ends = BTreeMap::new();
+        for (id, generations) in &self.leases {
+            let ends = generations.iter().filter_map(|generation| generation.ended);
+            let with_keys = ends.filter(|ended| self.all[ended - 1].revision < self.all[*ended].revision);
+            lease_ends.extend(with_keys.map(|ended| (self.all[ended].revision, *id)));
+        }
+        let (revisions, compactions) = (steps(|state| state.revision), steps(|state| state.compacted));
+        Written { keys: self.keys, revisions, compactions, lease_ends }
+    }
+
+    pub fn cluster(&self, state: usize) -> &Cluster {
+        &self.clusters[self.all[state].cluster]
+    }
+
+    pub fn has_lease(&self, lease: i64, state: usize) -> bool {
+        self.generations(lease).iter().any(|generation| !generation.within(&(state..=state)).is_empty())
+    }
+
     pub fn generations(&self, lease: i64) -> &[Generation] {
         self.leases.get(&lease).map_or(&[], Vec::as_slice)
     }
@@ -314,7 +370,7 @@ impl<'a> States<'a> {
         let at = self.all[state].at;
         match op.outcome {
             Outcome::Ok(_) => op.start <= at && at <= end_of(op),
-            Outcome::Unknown(_) => op.start <= at,
+            Outcome::Unknown(_) => op.start <= at && op.outcome.may_take_effect(),
             Outcome::Refused { .. } => false,
         }
     }

@@ -9,7 +9,7 @@ use kontiki::{
 };
 
 use super::Kept;
-use crate::{check::Excuse, history::Micros};
+use crate::history::Micros;
 
 /// Members count whole milliseconds.
 const ROUNDING: u64 = 2_000;
@@ -29,8 +29,8 @@ struct Lease {
     extension: Micros,
     /// The seconds left by the newest committed checkpoint; 0 for all.
     checkpoint: i64,
-    /// Whether a revocation is committed. The id may mean another lease since, so nothing more is demanded.
-    ended: bool,
+    /// When the last revocation was committed. Responses to earlier requests may be of the revoked lease.
+    revoked: Option<Micros>,
 }
 
 impl Lease {
@@ -38,7 +38,7 @@ impl Lease {
     fn is_honoured(&self, now: Micros, id: i64) -> Kept {
         let end = now.after(seconds(self.checkpoint)).after(self.extension);
         demand!(
-            self.ended || self.checkpoint <= 0 || end >= self.promised,
+            self.checkpoint <= 0 || end >= self.promised,
             "lease/checkpoint",
             "lease {id:x} is promised until {}, and a new leader would end it at {end} by the checkpoint in the log",
             self.promised
@@ -58,10 +58,7 @@ impl Leases {
 
     /// Until when a lease is promised; none if no client has heard of it, or it may be gone.
     pub fn promised(&self, id: i64) -> Option<Micros> {
-        self.all
-            .get(&id)
-            .filter(|lease| !lease.ended && lease.promised > Micros(0))
-            .map(|lease| lease.promised)
+        self.all.get(&id).filter(|lease| lease.promised > Micros(0)).map(|lease| lease.promised)
     }
 
     /// A request has been committed.
@@ -76,7 +73,7 @@ impl Leases {
                     "lease/early",
                     "lease {id:x} has expired, and is promised until {promised}"
                 );
-                self.all.entry(id).or_default().ended = true;
+                self.all.insert(id, Lease { revoked: Some(now), ..Lease::default() });
             }
             Command::LeaseCheckpoint(left) => {
                 for (id, seconds) in left {
@@ -101,23 +98,27 @@ impl Leases {
     ) -> Kept {
         let lasts = ttl.unsigned_abs().saturating_mul(1_000_000u64.saturating_sub(self.drift_ppm));
         let lease = self.all.entry(id).or_default();
+        if lease.revoked >= Some(asked) {
+            return Ok(());
+        }
         lease.promised = lease.promised.max(asked.after(Micros(lasts.saturating_sub(ROUNDING))));
-        Excuse::ReusedLeaseId.applies(lease.ended);
+
         lease.extension = Micros::from_millis(options.tick_ms * options.election_ticks);
         lease.is_honoured(now, id)
     }
 
     /// A member says that a lease has `ttl` whole seconds left, or with -1 that it is gone. It was `promised` before the
-    /// request came.
+    /// request came, at `asked`.
     pub fn has_left(
         &self,
         now: Micros,
+        asked: Micros,
         id: i64,
         ttl: i64,
         promised: Micros,
         options: &MemberOptions,
     ) -> Kept {
-        if self.promised(id).is_none() {
+        if self.all.get(&id).is_none_or(|lease| lease.revoked >= Some(asked)) {
             return Ok(());
         }
         demand!(ttl >= 0, "lease/gone", "lease {id:x} is said to be gone, and no revocation is committed");

@@ -130,10 +130,10 @@ impl Promises {
                 self.leases.promise(now, at, *id, *ttl, options)
             }
             (Reply::LeaseKeepAlive(renewed), Basis::Lease(Some(promised))) => {
-                self.leases.has_left(now, renewed.id, -1, promised, options)
+                self.leases.has_left(now, at, renewed.id, -1, promised, options)
             }
             (Reply::LeaseTimeToLive(left), Basis::Lease(Some(promised))) => {
-                self.leases.has_left(now, left.id, left.ttl, promised, options)
+                self.leases.has_left(now, at, left.id, left.ttl, promised, options)
             }
             (Reply::Status(status), _) => self.has_true_status(node, status),
             _ => Ok(()),

@@ -1,0 +1,67 @@
+//! Members change, history is compacted and a NOSPACE alarm ends only on request.
+
+use kontiki::wire::etcdserverpb::{self as pb, AlarmType, alarm_request::AlarmAction};
+
+use super::states::States;
+use crate::{check::violation::Violation, history::Call};
+
+/// Whether `call` asks for this change of one member.
+fn asks_for(call: &Call, old: Option<&pb::Member>, new: Option<&pb::Member>) -> bool {
+    match (call, old, new) {
+        (Call::MemberAdd(add), None, Some(new)) => {
+            add.is_learner == new.is_learner && add.peer_ur_ls.iter().all(|url| new.peer_ur_ls.contains(url))
+        }
+        (Call::MemberRemove(remove), Some(old), None) => remove.id == old.id,
+        (Call::MemberPromote(promote), Some(old), Some(new)) => {
+            *new == pb::Member { id: promote.id, is_learner: false, ..old.clone() }
+        }
+        (Call::MemberUpdate(update), Some(old), Some(new)) => {
+            *new == pb::Member { id: update.id, peer_ur_ls: update.peer_ur_ls.clone(), ..old.clone() }
+        }
+        _ => false,
+    }
+}
+
+/// The rule that the change to `state` breaks, and the change.
+fn unrequested(states: &States<'_>, state: usize) -> Option<(&'static str, String)> {
+    let mut calls = states.history.ops.iter().filter(|op| states.may_make(op, state)).map(|op| &op.call);
+    let (previous, compacted) = (states.all[state - 1], states.all[state].compacted);
+    // With a retention, members compact by themselves: see `compaction/young`.
+    if compacted != previous.compacted && states.history.settings.retention.is_none() {
+        let is_asked = calls.any(|call| matches!(call, Call::Compact(asked) if asked.revision == compacted));
+        return (!is_asked).then(|| ("compaction/cause", format!("the compaction to {compacted}")));
+    }
+    if states.all[state].cluster == previous.cluster {
+        return None;
+    }
+    let (before, after) = (states.cluster(state - 1), states.cluster(state));
+    if let Some(&(member_id, kind @ AlarmType::Nospace)) = before.alarms.difference(&after.alarms).next() {
+        let disarm = Call::Alarm(pb::AlarmRequest {
+            action: AlarmAction::Deactivate.into(),
+            member_id,
+            alarm: kind.into(),
+        });
+        return calls
+            .all(|call| *call != disarm)
+            .then(|| ("api/alarm", format!("the end of NOSPACE of {member_id:x}")));
+    }
+    // Members publish their names and client URLs by themselves.
+    let place =
+        |member: Option<&pb::Member>| member.map(|member| (member.is_learner, member.peer_ur_ls.clone()));
+    let ids = before.members.keys().chain(after.members.keys());
+    let (old, new) = ids
+        .map(|id| (before.members.get(id), after.members.get(id)))
+        .find(|(old, new)| place(*old) != place(*new))?;
+    // The log begins with the initial members.
+    let is_initial = after.members.len() == state;
+    (!is_initial && !calls.any(|call| asks_for(call, old, new)))
+        .then(|| ("members/cause", format!("the change from {old:?} to {new:?}")))
+}
+
+pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
+    let judge = |state| {
+        let (rule, change) = unrequested(states, state)?;
+        Some(states.violation(rule, state, format!("no call explains {change}"), &[]))
+    };
+    (1..states.all.len()).filter_map(judge).collect()
+}

@@ -1,0 +1,238 @@
+//! A linearizable response is that of one state between its call and its return. Any other response is that of a state
+//! which its member may have had meanwhile.
+//!
+//! This file compares headers, refusals, members and alarms. The replay compares keys at the header's revision; leases,
+//! queues and users have files of their own.
+
+use std::collections::BTreeSet;
+
+use kontiki::{
+    error::Refusal,
+    wire::etcdserverpb::{self as pb, AlarmType, alarm_request::AlarmAction, request_op::Request},
+};
+
+use super::states::{States, Window, end_of, failed_with};
+use crate::{
+    check::{
+        Excuse,
+        api::alarms,
+        kv::{
+            claims::claim,
+            request::{Validity, Writes, describe, txn_is_serializable, validity},
+        },
+        members::listed,
+        violation::{Violation, violation},
+    },
+    history::{Call, Op, Reply},
+};
+
+/// The refusals that follow from the state.
+const REFUSALS: [Refusal; 8] = [
+    Refusal::Compacted,
+    Refusal::FutureRevision,
+    Refusal::KeyNotFound,
+    Refusal::LeaseNotFound,
+    Refusal::Corrupt,
+    Refusal::NoSpace,
+    Refusal::MemberNotFound,
+    Refusal::PeerUrlExists,
+];
+
+/// Whether the member responds from what it has applied, however old that is.
+fn is_local(op: &Op) -> bool {
+    match &op.call {
+        Call::Range(range) => range.serializable,
+        Call::Txn(txn) => txn_is_serializable(txn),
+        Call::MemberList(list) => !list.linearizable,
+        Call::Status(_) | Call::Hash(_) | Call::HashKv(_) | Call::LeaseLeases(_) => true,
+        // Only the header is local; `leases.rs` judges the rest.
+        Call::LeaseKeepAlive(_) | Call::LeaseTimeToLive(_) => true,
+        _ => false,
+    }
+}
+
+/// One state in which a call may have taken effect.
+struct Point<'a> {
+    states: &'a States<'a>,
+    state: usize,
+    /// All such states.
+    window: &'a Window,
+}
+
+impl Point<'_> {
+    /// Whether the state gives `call` this refusal. `None` for the calls that other files judge.
+    fn refuses(&self, call: &Call, refusal: Refusal) -> Option<bool> {
+        let (now, cluster) = (self.states.all[self.state], self.states.cluster(self.state));
+        let grows = || matches!(call, Call::LeaseGrant(_)) || !Writes::of(call).puts.is_empty();
+        let changes = || {
+            grows() || matches!(call, Call::Compact(_) | Call::LeaseRevoke(_)) || !Writes::of(call).is_empty()
+        };
+        Some(match (call, refusal) {
+            (
+                Call::Lock(_)
+                | Call::Unlock(_)
+                | Call::Campaign(_)
+                | Call::Proclaim(_)
+                | Call::Resign(_)
+                | Call::LeaseKeepAlive(_)
+                | Call::MemberPromote(_),
+                _,
+            ) => return None,
+            (_, Refusal::Corrupt) => cluster.has_alarm(AlarmType::Corrupt) && changes(),
+            (_, Refusal::NoSpace) => cluster.has_alarm(AlarmType::Nospace) && grows(),
+            (
+                Call::Range(pb::RangeRequest { revision, .. }) | Call::HashKv(pb::HashKvRequest { revision }),
+                _,
+            ) => *revision > 0 && self.refuses_read(*revision, refusal),
+            (Call::Put(put), _) => self.refuses_put(put, refusal),
+            (Call::Txn(txn), _) => self.refuses_txn(txn, refusal),
+            (Call::Compact(compact), Refusal::Compacted) => compact.revision <= now.compacted,
+            (Call::Compact(compact), Refusal::FutureRevision) => compact.revision > now.revision,
+            (Call::LeaseRevoke(revoke), Refusal::LeaseNotFound) => {
+                !self.states.has_lease(revoke.id, self.state)
+            }
+            (
+                Call::MemberRemove(pb::MemberRemoveRequest { id })
+                | Call::MemberUpdate(pb::MemberUpdateRequest { id, .. }),
+                Refusal::MemberNotFound,
+            ) => !cluster.members.contains_key(id),
+            (Call::MemberAdd(add), Refusal::PeerUrlExists) => cluster.has_url(&add.peer_ur_ls, 0),
+            (Call::MemberUpdate(update), Refusal::PeerUrlExists) => {
+                cluster.has_url(&update.peer_ur_ls, update.id)
+            }
+            _ => false,
+        })
+    }
+
+    fn refuses_read(&self, revision: i64, refusal: Refusal) -> bool {
+        let now = self.states.all[self.state];
+        match refusal {
+            Refusal::Compacted => revision < now.compacted,
+            Refusal::FutureRevision => revision > now.revision,
+            _ => false,
+        }
+    }
+
+    fn refuses_put(&self, put: &pb::PutRequest, refusal: Refusal) -> bool {
+        let is_absent = || self.states.keys.get(&put.key, self.states.all[self.state].revision).is_none();
+        match refusal {
+            Refusal::KeyNotFound => (put.ignore_value || put.ignore_lease) && is_absent(),
+            Refusal::LeaseNotFound => put.lease != 0 && !self.states.has_lease(put.lease, self.state),
+            _ => false,
+        }
+    }
+
+    /// Only the branches that the transaction takes count.
+    fn refuses_txn(&self, txn: &pb::TxnRequest, refusal: Refusal) -> bool {
+        let revision = self.states.all[self.state].revision;
+        let succeeds = txn.compare.iter().all(|guard| self.states.keys.holds(guard, revision));
+        let branch = if succeeds { &txn.success } else { &txn.failure };
+        branch.iter().any(|op| match &op.request {
+            Some(Request::RequestRange(range)) => {
+                range.revision != 0 && self.refuses_read(range.revision, refusal)
+            }
+            Some(Request::RequestPut(put)) => self.refuses_put(put, refusal),
+            Some(Request::RequestTxn(nested)) => self.refuses_txn(nested, refusal),
+            Some(Request::RequestDeleteRange(_)) | None => false,
+        })
+    }
+
+    /// Whether `call` may fail here with `refusal`.
+    fn explains(&self, call: &Call, refusal: Refusal) -> bool {
+        let all = &self.states.all;
+        match (call, refusal) {
+            // A compaction may overtake a stream of the revision that was current.
+            (Call::Range(range), Refusal::Compacted) if range.revision <= 0 => {
+                all[*self.window.start()].revision < all[self.state].compacted
+            }
+            // As in etcd, a transaction goes through the log if it nests another, even if it only reads.
+            (Call::Txn(_), Refusal::Corrupt) => self.states.cluster(self.state).has_alarm(AlarmType::Corrupt),
+            _ => self.refuses(call, refusal) != Some(false),
+        }
+    }
+
+    /// Whether `op` gets `reply` here. A call that changes something leads to the next state.
+    fn gives(&self, op: &Op, reply: &Reply) -> bool {
+        let (states, state) = (self.states, self.state);
+        let next = (state + 1).min(*self.window.end());
+        let (now, then, cluster) = (states.all[state], states.all[next], states.cluster(state));
+        if let Some(members) = listed(op) {
+            return cluster.members.values().eq(members);
+        }
+        let fits = match (claim(0, op), &op.call, reply) {
+            (Some(claim), ..) if claim.wrote => {
+                (now.revision + 1, then.revision) == (claim.revision, claim.revision)
+            }
+            (Some(claim), ..) => now.revision == claim.revision,
+            (_, Call::Compact(compact), _) => then.compacted == compact.revision,
+            (_, Call::Alarm(request), Reply::Alarm(reply)) => self.has_alarms(request, reply, next),
+            (.., Reply::HashKv(hash)) if self.may_remember(hash) => return true,
+            (.., Reply::HashKv(hash)) => now.compacted == hash.compact_revision,
+            (.., Reply::Status(status)) => self.has_status(status),
+            _ => true,
+        };
+        fits && REFUSALS.into_iter().all(|refusal| self.refuses(&op.call, refusal) != Some(true))
+    }
+
+    /// As in etcd, a member remembers the hashes from just before its compactions.
+    fn may_remember(&self, hash: &pb::HashKvResponse) -> bool {
+        let past = &self.states.all[..=self.state];
+        let was_compacted = |revision| past.binary_search_by_key(revision, |state| state.compacted).is_ok();
+        hash.compact_revision < hash.hash_revision
+            && was_compacted(&hash.compact_revision)
+            && was_compacted(&hash.hash_revision)
+    }
+
+    fn has_alarms(&self, request: &pb::AlarmRequest, reply: &pb::AlarmResponse, next: usize) -> bool {
+        let (now, then) = (&self.states.cluster(self.state).alarms, &self.states.cluster(next).alarms);
+        let (named, any) = ((request.member_id, request.alarm()), request.alarm() == AlarmType::None);
+        let mut listed: Vec<_> = reply.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm())).collect();
+        listed.sort_unstable();
+        match request.action() {
+            AlarmAction::Get => now.iter().filter(|(_, kind)| any || *kind == named.1).eq(&listed),
+            AlarmAction::Activate if !any => listed == [named] && now.contains(&named),
+            AlarmAction::Deactivate if now.contains(&named) => listed == [named] && !then.contains(&named),
+            AlarmAction::Activate | AlarmAction::Deactivate => listed.is_empty(),
+        }
+    }
+
+    fn has_status(&self, status: &pb::StatusResponse) -> bool {
+        let cluster = self.states.cluster(self.state);
+        let member = status.header.and_then(|header| cluster.members.get(&header.member_id));
+        let listed: BTreeSet<_> =
+            status.errors.iter().filter(|error| error.contains("alarm:")).cloned().collect();
+        status.is_learner == member.is_some_and(|member| member.is_learner)
+            && listed == cluster.alarms.iter().map(|(member, kind)| alarms::text(*member, *kind)).collect()
+    }
+}
+
+/// The rule that `op` breaks if it took effect in `window`.
+fn broken(states: &States<'_>, op: &Op, window: &Window) -> Option<&'static str> {
+    let mut points = window.clone().rev().map(|state| Point { states, state, window });
+    if let Some(reply) = op.outcome.reply() {
+        // The cluster service names no revision.
+        let header = reply.header().filter(|_| listed(op).is_none());
+        if header.is_some_and(|header| states.at_revision(window, header.revision).is_empty()) {
+            return Some("ledger/header");
+        }
+        return (!points.any(|point| point.gives(op, reply))).then_some("ledger/response");
+    }
+    let refusal = REFUSALS.into_iter().find(|refusal| failed_with(op, *refusal))?;
+    let is_right = validity(&op.call, states.history.settings.txn_ops_max) == Validity::Wrong(refusal)
+        || points.any(|point| point.explains(&op.call, refusal))
+        || Excuse::NoSpace.applies(refusal == Refusal::NoSpace);
+    (!is_right).then_some("ledger/refusal")
+}
+
+pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
+    let judge = |op: &Op| {
+        let window =
+            if is_local(op) { states.shown(op.member, op.start, end_of(op)) } else { states.window(op) };
+        let rule = broken(states, op, &window)?;
+        let (first, last) = (states.all[*window.start()], states.all[*window.end()]);
+        let text =
+            format!("{} got {:?}, which fits no state from {first:?} to {last:?}", describe(op), op.outcome);
+        Some(violation(rule, text, &[op]))
+    };
+    states.history.ops.iter().filter_map(judge).collect()
+}

@@ -1,0 +1,242 @@
+//! What a history alone has to excuse, and the ledger decides.
+
+use kontiki::wire::etcdserverpb::{AlarmType, alarm_request::AlarmAction, request_op::Request};
+use sim::{
+    check::{self, Excuse},
+    history::{Boot, Crash, Held, HeldKind},
+};
+
+use super::*;
+
+impl Run {
+    /// A call without a response, which writes at once.
+    fn unanswered(&mut self, at: u64, call: impl Into<Call>, writes: &[Write]) -> &mut Self {
+        self.tale.open(at, call);
+        self.wrote(at + 1, writes)
+    }
+
+    fn refused(&mut self, at: u64, call: impl Into<Call>, why: Refusal) -> &mut Self {
+        self.tale.refused((at, at + 10), call, why);
+        self
+    }
+
+    /// The run breaks `rule` when it goes on so, and only the ledger shows that.
+    #[track_caller]
+    fn hides(&self, rule: &str, goes_on: impl FnOnce(&mut Self) -> &mut Self) {
+        let found = |run: &Self| check::with_ledger(&run.tale.history, &run.ledger).violations;
+        assert_eq!(found(self), []);
+        let run = goes_on(&mut self.clone()).clone();
+        assert!(check::all(&run.tale.history).violations.iter().all(|violation| violation.rule != rule));
+        assert!(found(&run).iter().any(|violation| violation.rule == rule), "{}", text(&found(&run)));
+    }
+}
+
+/// Revisions 2 and 3 create "a" and "b". No client has seen revision 3.
+fn two_keys() -> Run {
+    let mut run = Run::default();
+    run.ok(0, put("a", ""), done_put(2), &[row("a", 2, Some(0))]).unanswered(
+        20,
+        put("b", ""),
+        &[row("b", 3, Some(0))],
+    );
+    run
+}
+
+fn txn(success: Vec<Request>, failure: Vec<Request>) -> pb::TxnRequest {
+    let ops =
+        |all: Vec<Request>| all.into_iter().map(|request| pb::RequestOp { request: Some(request) }).collect();
+    pb::TxnRequest { compare: Vec::new(), success: ops(success), failure: ops(failure) }
+}
+
+#[test]
+fn a_read_shows_a_write_that_no_client_has_seen() {
+    two_keys().breaks(&[], |run| run.ok(15, get("b"), found(2, vec![]), &[]));
+    two_keys().hides("ledger/header", |run| run.ok(30, get("b"), found(2, vec![]), &[]));
+}
+
+#[test]
+fn a_tie_at_the_limit_hides_no_invented_key() {
+    let sort_target = pb::range_request::SortTarget::Version.into();
+    let first = pb::RangeResponse { more: true, count: 2, ..found(3, vec![kv("x", "", (2, 2, 1))]) };
+    two_keys().hides("linear/read", |run| {
+        run.ok(30, pb::RangeRequest { limit: 1, sort_target, ..all() }, first, &[])
+    });
+}
+
+#[test]
+fn each_revision_has_a_call_that_had_reached_a_member() {
+    let (run, rows) = (two_keys(), [row("a", 4, None)]);
+    let rule = "linear/unexplained-revision";
+    run.hides(rule, |run| run.wrote(30, &rows));
+    run.hides(rule, |run| run.wrote(30, &rows).unanswered(40, delete("a"), &[]));
+    run.hides(rule, |run| {
+        run.unanswered(30, delete("a"), &rows).tale.history.ops[2].outcome =
+            Outcome::Unknown(Outcome::UNDELIVERED.into());
+        run
+    });
+    run.hides(rule, |run| {
+        run.grant(30, (7, 1), 3)
+            .ok(50, leased("c", "", 7), done_put(4), &[row("c", 4, Some(7))])
+            .wrote(2 * SECOND, &[row("c", 5, None)])
+            .ok(3 * SECOND, get("c"), found(5, vec![]), &[])
+    });
+}
+
+#[test]
+fn all_members_write_the_rows_of_the_call() {
+    two_keys().hides("linear/rows", |run| run.ok(30, put("c", "v"), done_put(4), &[row("c", 4, Some(0))]));
+    for rows in [vec![], vec![row("x", 2, Some(0))]] {
+        two_keys().hides("state/rows", |run| {
+            run.ledger.take(1, Micros(30), (0, 1), &rows);
+            run
+        });
+    }
+}
+
+#[test]
+fn an_unanswered_compaction_has_happened_or_not() {
+    let at = SubRevision { main: Revision(3), sub: 0 }.to_key(false);
+    let rows = [Write::Put(Table::Meta, bytes("scheduledCompactRev"), at.into())];
+    let compact = pb::CompactionRequest { revision: 3, physical: false };
+    let old = |serializable| pb::RangeRequest { revision: 2, serializable, ..get("b") };
+    let (mut done, mut lost) = (two_keys(), two_keys());
+    done.unanswered(30, compact, &rows).wrote(35, &[]);
+    lost.unanswered(30, compact, &[]);
+    for serializable in [false, true] {
+        done.breaks(&[], |run| run.refused(40, old(serializable), Refusal::Compacted));
+        done.hides("ledger/response", |run| run.ok(40, old(serializable), found(3, vec![]), &[]));
+        lost.hides("ledger/refusal", |run| run.refused(40, old(serializable), Refusal::Compacted));
+    }
+    let hash = pb::HashKvRequest { revision: 3 };
+    let hashed = |compact_revision| pb::HashKvResponse {
+        header: header(3),
+        hash: 0,
+        compact_revision,
+        hash_revision: 3,
+    };
+    done.breaks(&[], |run| run.ok(40, hash, hashed(3), &[]).ok(60, hash, hashed(-1), &[]));
+    lost.hides("ledger/response", |run| run.ok(40, hash, hashed(3), &[]));
+    lost.hides("watch/compacted", |run| {
+        let canceled = pb::WatchResponse { canceled: true, compact_revision: 3, ..events(3, vec![]) };
+        run.tale.watch(40, watch_all(2), vec![(41, created(3)), (42, canceled)]);
+        run
+    });
+    lost.hides("ledger/response", |run| {
+        run.ok(40, compact, pb::CompactionResponse { header: header(3) }, &[])
+    });
+    two_keys().hides("compaction/cause", |run| run.wrote(30, &rows));
+}
+
+#[test]
+fn a_transaction_is_refused_only_for_the_branch_that_it_takes() {
+    for (op, why) in [
+        (Request::RequestPut(leased("c", "", 7)), Refusal::LeaseNotFound),
+        (Request::RequestPut(pb::PutRequest { ignore_value: true, ..put("c", "") }), Refusal::KeyNotFound),
+        (Request::RequestRange(pb::RangeRequest { revision: 9, ..get("c") }), Refusal::FutureRevision),
+    ] {
+        two_keys().breaks(&[], |run| run.refused(30, txn(vec![op.clone()], vec![]), why));
+        two_keys().hides("ledger/refusal", |run| run.refused(30, txn(vec![], vec![op]), why));
+    }
+}
+
+#[test]
+fn members_are_those_of_the_time_of_the_call() {
+    let added = |id| Write::Put(Table::Members, bytes(id), bytes("{}"));
+    let removed = |id| [Write::Delete(Table::Members, bytes(id))];
+    let list = |linearizable| pb::MemberListRequest { linearizable };
+    let listed = |count| pb::MemberListResponse {
+        header: header(0),
+        members: (1..=count).map(|id| pb::Member { id, ..Default::default() }).collect(),
+    };
+    let mut run = Run::default();
+    run.wrote(0, &[added("1"), added("2")]).unanswered(10, pb::MemberRemoveRequest { id: 2 }, &removed("2"));
+    run.breaks(&[], |run| run.ok(20, list(false), listed(2), &[]).ok(40, list(true), listed(1), &[]));
+    run.hides("ledger/response", |run| run.ok(20, list(true), listed(2), &[]));
+    run.hides("ledger/response", |run| run.ok(20, list(false), listed(0), &[]));
+    run.hides("ledger/refusal", |run| {
+        run.refused(20, pb::MemberRemoveRequest { id: 1 }, Refusal::MemberNotFound)
+    });
+    run.hides("members/cause", |run| run.wrote(20, &removed("1")));
+    run.hides("members/cause", |run| run.wrote(20, &[added("3")]));
+}
+
+#[test]
+fn alarms_are_listed_and_block_writes_until_they_are_disarmed() {
+    let full = pb::AlarmMember { member_id: 1, alarm: AlarmType::Nospace.into() };
+    let ask =
+        |action: AlarmAction| pb::AlarmRequest { action: action.into(), member_id: 1, alarm: full.alarm };
+    let listed = |alarms| pb::AlarmResponse { header: header(3), alarms };
+    let gone = [Write::Delete(Table::Alarm, full.encode_to_vec().into())];
+    let mut run = two_keys();
+    run.wrote(30, &[Write::Put(Table::Alarm, full.encode_to_vec().into(), Bytes::new())]).wrote(35, &[]);
+    run.breaks(&[], |run| run.ok(40, ask(AlarmAction::Deactivate), listed(vec![full]), &gone));
+    run.hides("ledger/response", |run| run.ok(40, ask(AlarmAction::Deactivate), listed(vec![full]), &[]));
+    run.hides("ledger/response", |run| run.ok(40, ask(AlarmAction::Get), listed(vec![]), &[]));
+    run.hides("ledger/response", |run| run.ok(40, pb::StatusRequest {}, pb::StatusResponse::default(), &[]));
+    run.hides("ledger/response", |run| run.ok(40, put("c", ""), done_put(4), &[row("c", 4, Some(0))]));
+    run.hides("ledger/refusal", |run| run.refused(40, put("c", ""), Refusal::Corrupt));
+    run.hides("api/alarm", |run| run.wrote(40, &gone));
+}
+
+#[test]
+fn both_ttls_of_a_response_are_of_one_lease() {
+    for (granted_ttl, rules) in [(10, &[] as &[&str]), (3, &["lease/ttl"])] {
+        let reply =
+            pb::LeaseTimeToLiveResponse { header: header(2), id: 7, ttl: 9, granted_ttl, keys: vec![] };
+        granted_again().breaks(rules, |run| {
+            run.tale.ok((100, 3 * SECOND), pb::LeaseTimeToLiveRequest { id: 7, keys: false }, reply);
+            run
+        });
+    }
+}
+
+#[test]
+fn a_list_of_leases_is_not_older_than_its_header() {
+    let mut run = Run::default();
+    run.grant(10, (7, 9), 1).ok(30, put("a", ""), done_put(2), &[row("a", 2, Some(0))]);
+    run.hides("lease/list", |run| {
+        run.tale.ok(
+            (0, 50),
+            pb::LeaseLeasesRequest {},
+            pb::LeaseLeasesResponse { header: header(2), leases: vec![] },
+        );
+        run
+    });
+}
+
+#[test]
+fn a_deletion_that_did_nothing_excuses_no_second_holder() {
+    let held = |key: &str, created| Held {
+        kind: HeldKind::Lock,
+        name: "l/".into(),
+        key: key.into(),
+        created,
+        lease: 0,
+        client: 0,
+        from: Micros(50),
+        until: Some(Micros(90)),
+    };
+    two_keys().hides("locks/exclusive", |run| {
+        run.tale.history.held = vec![held("a", 2), held("b", 3)];
+        run.unanswered(30, delete("a"), &[])
+    });
+}
+
+#[test]
+fn an_excuse_is_counted_when_it_is_needed() {
+    let mut run = two_keys();
+    run.refused(30, put("c", ""), Refusal::NoSpace);
+    Excuse::take_counts();
+    assert!(Excuse::uncounted(|| run.report()).is_clean() && run.report().is_clean());
+    assert_eq!(Excuse::take_counts(), [(Excuse::NoSpace, 1)].into());
+}
+
+#[test]
+fn a_header_may_go_back_after_a_start_that_has_no_record() {
+    let mut tale = two_keys().tale;
+    tale.history.boots.push(Boot::new(Micros(0), 1, 0));
+    tale.ok((40, 50), pb::RangeRequest { serializable: true, ..get("a") }, found(1, vec![]));
+    wrong(&tale, "header/monotonic", "after revision 2");
+    tale.history.crashes.push(Crash { at: Micros(30), node: 1, incarnation: 0 });
+    right(&tale);
+}
