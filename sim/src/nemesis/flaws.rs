@@ -6,8 +6,10 @@ use std::time::Duration;
 use super::{Nemesis, rot};
 use crate::{
     base::units::{Address, Micros},
+    check::Excuse,
     cluster::{flaw::Flaw, world::End},
     drivers::host::Host,
+    plan::Extra,
 };
 
 impl<H: Host> Nemesis<H> {
@@ -19,17 +21,25 @@ impl<H: Host> Nemesis<H> {
         let damage = rot::rot(file, offset, mask);
         let flaw = match (offset >> 16) % 8 {
             3 => return self.lose_state_hash(member, down).await,
-            4 | 5 if is_checked => Some(Flaw::WrongRow),
+            4 | 5 if is_checked => {
+                Some(Flaw::WrongRow(if world.has(Extra::VariedFaults) { self.rng.bits() } else { 0 }))
+            }
             6 if is_checked => Some(Flaw::Unreadable),
             7 if is_checked => None,
-            _ => return self.damage(member, damage, down).await,
+            kind => {
+                Excuse::RareChecks.applies(kind > 3);
+                return self.damage(member, damage, down).await;
+            }
         };
-        if world.excused().contains(&member) || world.handle(member).is_none() || !self.may_lose(member) {
+        if Excuse::AlreadyDamaged.applies(world.excused().contains(&member))
+            || world.handle(member).is_none()
+            || !self.may_lose(member)
+        {
             return;
         }
         match flaw {
             Some(flaw) => {
-                world.probe.count(if flaw == Flaw::WrongRow { "wrong row" } else { "unreadable tables" });
+                world.probe.count(if flaw == Flaw::Unreadable { "unreadable tables" } else { "wrong row" });
                 world.set_flaw(member, Some(flaw));
             }
             None if self.hit(member, damage) => world.probe.count("damage while its member runs"),

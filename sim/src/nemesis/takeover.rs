@@ -25,6 +25,7 @@ use kontiki::{
 use super::Nemesis;
 use crate::{
     base::{rng::Rng, units::Address},
+    check::Excuse,
     clients::v2,
     cluster::{
         contents::{Contents, demand, same},
@@ -32,7 +33,7 @@ use crate::{
         world::{DATA, End},
     },
     drivers::host::Host,
-    plan::{Extra, Plan},
+    plan::Plan,
 };
 
 /// How often a takeover is interrupted at most.
@@ -53,7 +54,7 @@ impl<H: Host> Nemesis<H> {
                 (rng.between(plan.calm_from / 4, plan.calm_from), rng.log_between(1_000, 500_000));
             let nemesis = Self { rng: Rng::of(rng.bits(), "takeover"), ..self.clone() };
             // Only etcd's snapshot files have the v2 keys.
-            let in_place = !v2::are_in(plan.seed) || self.world.has(Extra::EarlyEnd);
+            let in_place = !v2::are_in(&self.world, plan.seed);
             let work = async move {
                 nemesis.world.until(at).await;
                 let member = nemesis.anybody();
@@ -91,7 +92,7 @@ impl<H: Host> Nemesis<H> {
         let stopped = match Stopped::read(disk, tables) {
             Ok(Some(stopped)) if world.has_sound_data(member) => stopped,
             Ok(_) => {
-                world.probe.count("takeover left out: etcd would not have left this directory");
+                Excuse::NoTakeover.count();
                 return true;
             }
             Err(fault) => {
@@ -103,7 +104,7 @@ impl<H: Host> Nemesis<H> {
         stopped.export_and_take_back().unwrap_or_else(|fault| judged("export", fault));
         // The database that stands for etcd's has no lease checkpoints, and a member must not lose any that the log gave it.
         let checkpointed = |leases: Book| leases.iter().any(|(_, lease)| lease.remaining > 0);
-        if in_place && !Book::load(&stopped.tables).is_ok_and(checkpointed) {
+        if !Excuse::NoTakeover.applies(!in_place || Book::load(&stopped.tables).is_ok_and(checkpointed)) {
             world.probe.count("takeover");
             world
                 .probe

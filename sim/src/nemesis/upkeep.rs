@@ -11,10 +11,11 @@ use kontiki::{
 use super::{Nemesis, OPERATOR_MAX};
 use crate::{
     base::units::{Address, Micros, peer_url_at},
+    check::Excuse,
     cluster::world::End,
     drivers::host::Host,
     history::{Outcome, Reply},
-    plan::Flags,
+    plan::{Extra, Flags},
 };
 
 /// How often operators look whether there is room.
@@ -27,9 +28,14 @@ const STOP_MAX: Micros = 5_000_000;
 const START_MAX: Micros = 1_000_000;
 
 impl<H: Host> Nemesis<H> {
+    /// Some operators kill a member in the middle of its shutdown.
+    fn stop_timeout(&self) -> Micros {
+        if self.world.has(Extra::VariedFaults) { self.rng.log_between(1_000, STOP_MAX) } else { STOP_MAX }
+    }
+
     /// Stops a member and starts it with other flags.
     pub(super) async fn change_flags(&self, member: Address, flags: Flags, down: Micros) {
-        self.world.stop(member, STOP_MAX).await;
+        self.world.stop(member, self.stop_timeout()).await;
         self.wait(down).await;
         self.world.set_flags(member, flags);
         self.world.start(member);
@@ -41,9 +47,9 @@ impl<H: Host> Nemesis<H> {
         // Whoever still waits for a place in the cluster knows the others from its flags alone.
         let waits = |other: &Address| self.world.id(*other).is_none() || self.world.waits(*other);
         // A damaged one does not listen, so it would not learn of the move.
-        if !self.world.excused().is_empty()
-            || !self.is_known_to_all(id)
-            || self.world.living().iter().any(waits)
+        if Excuse::AlreadyDamaged.applies(!self.world.excused().is_empty())
+            || Excuse::UnknownToPeers
+                .applies(!self.is_known_to_all(id) || self.world.living().iter().any(waits))
         {
             return;
         }
@@ -53,7 +59,7 @@ impl<H: Host> Nemesis<H> {
         if matches!(told, Outcome::Refused { .. }) {
             return;
         }
-        self.world.stop(member, STOP_MAX).await;
+        self.world.stop(member, self.stop_timeout()).await;
         // Without an answer the others may be told later, or never. It listens at both then.
         self.world.listen(member, port, told.reply().is_some());
         self.wait(down).await;

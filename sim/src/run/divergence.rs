@@ -18,7 +18,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    check,
+    check::{self, Excuse},
     clients::client::Client,
     cluster::{
         flaw::Flaw,
@@ -27,7 +27,7 @@ use crate::{
     },
     drivers::host::Host,
     history::{Outcome, Reply},
-    plan::Plan,
+    plan::{Extra, Plan},
 };
 
 /// How long checks may take to raise or withdraw an alarm. A member that is down is waited for in three of them.
@@ -70,7 +70,8 @@ pub(super) async fn no_majority_agrees<H: Host>(world: &World<H>, plan: &Plan) {
     serve.rotate_left(first);
     serve.drain(2..).for_each(|third| world.crash(third, End::Kill));
     let client = Client::new(world.clone(), 905, PATIENCE).as_root();
-    for (flaw, demand) in [(Some(Flaw::WrongRow), "raised"), (None, "withdrawn")] {
+    let row = if world.has(Extra::VariedFaults) { rng.bits() } else { 0 };
+    for (flaw, demand) in [(Some(Flaw::WrongRow(row)), "raised"), (None, "withdrawn")] {
         world.set_flaw(serve[0], flaw);
         let due = world.host.now() + CHECKED_WITHIN;
         while accused(&client, &serve).await.is_none_or(|ids| ids.is_empty() == flaw.is_some()) {
@@ -87,7 +88,7 @@ pub(super) async fn no_majority_agrees<H: Host>(world: &World<H>, plan: &Plan) {
 /// quorum. It is this one that repairs itself, or is accused if repairs are off; also if it leads.
 pub(super) async fn one_is_apart<H: Host>(world: &World<H>, plan: &Plan) {
     let serve = serving(world);
-    if serve.len() - serve.len().min(1) <= world.voters().len() / 2 {
+    if Excuse::KeepMajority.applies(serve.len() - serve.len().min(1) <= world.voters().len() / 2) {
         return;
     }
     let rng = Rng::of(plan.seed, "apart");
@@ -115,6 +116,7 @@ pub(super) async fn one_is_apart<H: Host>(world: &World<H>, plan: &Plan) {
         return world.fail_if(world.id(apart).and_then(|id| check::state_hash::blame(id.0, &repaired)));
     }
     let accused = accused(&client, &serve).await;
+    Excuse::UnfinishedCheck.applies(accused.is_none());
     world.fail_if(world.id(apart).zip(accused).and_then(|(id, all)| check::state_hash::blame(id.0, &all)));
 }
 

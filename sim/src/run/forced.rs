@@ -30,6 +30,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros, peer_url},
     },
+    check::Excuse,
     clients::client::Client,
     cluster::{
         contents::{Contents, demand, same},
@@ -97,10 +98,12 @@ pub(super) async fn force_new_cluster<H: Host>(world: &World<H>, plan: &Plan) {
 async fn choose<H: Host>(world: &World<H>, plan: &Plan, rng: &Rng) -> Option<Address> {
     let latest = rng.between(plan.calm_from / 2, plan.calm_from);
     world.until(rng.between(plan.calm_from / 8, latest)).await;
+    let is_any = world.has(Extra::VariedFaults) && rng.chance(400_000);
+    let moments: &[Moment] = if is_any { &Moment::ALL } else { &MOMENTS };
     let struck = tokio::select! {
         biased;
         () = world.until(latest) => None,
-        struck = world.moments.next(*rng.pick(&MOMENTS), 0) => struck.ok(),
+        struck = world.moments.next(*rng.pick(moments), 0) => struck.ok(),
     };
     world.host.sleep(rng.log_between(1, 20_000)).await;
     let mut sound = world.addresses();
@@ -152,7 +155,7 @@ impl<H: Host> Forced<'_, H> {
     async fn judge(&self, applied: MemBackend) -> Result<(), Fault> {
         let (new, paths) = (&self.new, Paths::new(DATA.as_ref(), None));
         // A power loss may bring back the marker of a bootstrap, which the member had not got beyond.
-        if new.is_unadmitted(COPY) {
+        if Excuse::NoForcedCopy.applies(new.is_unadmitted(COPY)) {
             return Ok(());
         }
         let log = self.log()?;
@@ -163,11 +166,14 @@ impl<H: Host> Forced<'_, H> {
             let file = paths.snap.join(snapshot_file::snapshot_name(start));
             // The file may have rotted: the member does without it.
             let snapshot = new.disk(COPY).and_then(|disk| snapshot_file::read_snapshot(&disk, &file).ok());
-            let Some(snapshot) = snapshot else { return Ok(()) };
+            let Some(snapshot) = snapshot else {
+                Excuse::NoForcedCopy.count();
+                return Ok(());
+            };
             (self.count)("force-new-cluster: before a snapshot was installed");
             Roster::from_snapshot(&snapshot.data).map_err(Fault::corrupt)?
         };
-        if roster.is_removed(me) {
+        if Excuse::NoForcedCopy.applies(roster.is_removed(me)) {
             // Its disk may know of that, or not.
             return Ok(());
         }

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use self::{
     coverage::Coverage,
     liveness::{
-        PATIENCE, census, doom, grant_expiring_leases, hand_to_the_lost, lead_in_turn, outlive_a_leader,
+        PATIENCE, census, grant_expiring_leases, hand_to_the_lost, is_doomed, lead_in_turn, outlive_a_leader,
         outlive_a_token, prove_alive, remember_the_removed, stir, stop_those_left_behind, votes_and_serves,
     },
 };
@@ -36,16 +36,18 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    check,
+    check::{self, Excuse},
     clients::{
         api,
         client::{Client, Passwords},
         quotas,
+        revisits::Revisits,
         stream::{Reading, Wanted, keep_watching},
         v2,
         worker::{Shared, Worker},
     },
     cluster::{
+        knobs,
         probe::{Event, Traced},
         world::{End, World},
     },
@@ -55,6 +57,7 @@ use crate::{
         storm::{Executor, Order},
     },
     history::History,
+    managed,
     nemesis::{Nemesis, OPERATOR_MAX},
     plan::{Extra, Plan, Scenario, link::Link},
     proxy,
@@ -90,7 +93,7 @@ pub struct Verdict {
     pub simulated: Duration,
     /// Processor time that the run took, and the oracles after it.
     pub took: (Duration, Duration),
-    /// What happened how often.
+    /// What happened how often, and each [`Excuse`] under its key.
     pub counts: BTreeMap<String, u64>,
     /// How calls ended: by method and end.
     pub outcomes: BTreeMap<String, u64>,
@@ -127,7 +130,11 @@ pub(crate) fn storm_with_history(scenario: &Scenario) -> Verdict {
 }
 
 fn on_event_loop(Scenario { plan, extras }: &Scenario, keep_trace: bool, keep_history: bool) -> Verdict {
+    if extras.contains(&Extra::Managed) {
+        return of_managed(plan.seed);
+    }
     let began = cpu_time();
+    Excuse::take_counts();
     let executor = Executor::new();
     let world =
         World::with_extras(executor.clone(), plan.knobs.clone(), plan.seed, extras.clone(), keep_trace);
@@ -163,6 +170,20 @@ fn on_event_loop(Scenario { plan, extras }: &Scenario, keep_trace: bool, keep_hi
     verdict
 }
 
+fn of_managed(seed: u64) -> Verdict {
+    let (began, managed::Outcome { violations, counts, hash, .. }) = (cpu_time(), managed::run(seed));
+    Verdict {
+        violations: violations
+            .iter()
+            .map(|text| format!("{text} (see `sim managed --seed {seed} --log`)"))
+            .collect(),
+        counts: counts.into_iter().map(|(what, count)| (format!("managed: {what}"), count)).collect(),
+        hash,
+        took: (cpu_time().saturating_sub(began), Duration::ZERO),
+        ..Verdict::default()
+    }
+}
+
 /// Runs a plan on madsim, with the extras of its seed.
 #[cfg(madsim)]
 pub fn whole(plan: &Plan, keep_trace: bool) -> Verdict {
@@ -173,6 +194,7 @@ pub fn whole(plan: &Plan, keep_trace: bool) -> Verdict {
 #[cfg(madsim)]
 pub fn whole_scenario(scenario: &Scenario, keep_trace: bool) -> Verdict {
     let began = cpu_time();
+    Excuse::take_counts();
     let Scenario { plan, extras } = scenario.clone();
     let verdict = std::sync::Mutex::new(Verdict::default());
     let panicked = crate::base::panics::caught(|| {
@@ -209,6 +231,9 @@ pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
     if world.has(Extra::ArchiveLife) {
         return world.fail("oracle/blind: an archive's clusters share addresses; use --driver storm".into());
     }
+    if world.has(Extra::Knobs) {
+        knobs::begin(plan.seed, world.probe.clone());
+    }
     if world.has(Extra::Disaster) {
         return disaster::run(world, plan).await;
     }
@@ -237,10 +262,8 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
     api::start(world, plan);
     quotas::start(world, plan, end);
     let proxies = proxy::begin(world, plan, &passwords);
-    if v2::are_in(plan.seed) && !world.has(Extra::EarlyEnd) {
-        let clients = v2::run(world.clone(), plan.clone(), plan.calm_from + SETTLE);
-        world.host.spawn(Process::WORLD, Box::pin(clients));
-    }
+    v2::start(world, plan, plan.calm_from + SETTLE);
+    let revisits = Revisits::start(world, plan, plan.calm_from + SETTLE - PATIENCE);
     let lost = Lost::draw(plan, !world.has(Extra::EarlyEnd));
     let all: Vec<Address> = (1..=plan.knobs.members).collect();
     world.until(lost.from).await;
@@ -258,6 +281,7 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
     heal(world);
     if world.has(Extra::EarlyEnd) {
         proxies.await;
+        revisits.last_round().await;
     }
     if world.has(Extra::EarlyEnd) && early_end::comes_to_rest(world, plan).await {
         if nemesis.is_done() && quiet::is_in_early(world, plan) {
@@ -302,7 +326,7 @@ fn start_clients<H: Host>(world: &World<H>, plan: &Plan) -> Passwords {
 
 /// The cluster has had its time to settle. Now it has to show what it can, until `end` at least.
 async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micros) {
-    let doomed = doom(world, plan).inspect(|why| world.probe.count(why)).is_some();
+    let doomed = is_doomed(world, plan);
     if let Some(member) = votes_and_serves(world).pop() {
         let client = Client::new(world.clone(), 901, PATIENCE).as_root();
         client.call(member, pb::LeaseLeasesRequest {}).await;
@@ -413,7 +437,7 @@ impl Lost {
     /// Whether somebody who hears nobody campaigns for ever, in higher and higher terms. Those who have a leader do not
     /// listen. But while the leadership is handed over there is none: then such a campaign may end the handover.
     fn disturbs_elections(&self, plan: &Plan) -> bool {
-        self.any && self.how == ONLY_SENDS && !plan.knobs.pre_vote
+        Excuse::DeafCampaigner.applies(self.any && self.how == ONLY_SENDS && !plan.knobs.pre_vote)
     }
 
     /// Some members are lost for good, but never so many that the others could not go on. Gives them.
@@ -428,7 +452,7 @@ impl Lost {
         let mut sound: Vec<Address> = world.living().into_iter().filter(sound).collect();
         let spare = sound.len().saturating_sub(voters.len() / 2 + 1);
         let mut gone = Vec::new();
-        if !self.any || spare == 0 {
+        if !self.any || Excuse::KeepMajority.applies(spare == 0) {
             return gone;
         }
         for _ in 0..self.rng.between(1, spare as u64) {
@@ -450,6 +474,7 @@ fn cpu_time() -> Duration {
 
 fn judge<H: Host>(world: &World<H>, plan: &Plan, began: Duration, keep_history: bool) -> Verdict {
     holds::end();
+    knobs::end();
     let ran = cpu_time().saturating_sub(began);
     let simulated = Duration::from_micros(world.host.now());
     let history = world.take_history();
@@ -470,7 +495,12 @@ fn judge<H: Host>(world: &World<H>, plan: &Plan, began: Duration, keep_history: 
         hash: world.probe.hash(),
         simulated,
         took: (ran, cpu_time().saturating_sub(began + ran)),
-        counts: world.probe.counts().into_iter().map(|(what, count)| (what.to_owned(), count)).collect(),
+        counts: world
+            .probe
+            .counts_with_excuses()
+            .into_iter()
+            .map(|(what, count)| (what.to_owned(), count))
+            .collect(),
         outcomes: world
             .probe
             .outcomes()

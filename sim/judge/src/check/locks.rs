@@ -116,7 +116,9 @@ fn open_deletions<'a>(history: &'a History, timeline: &Timeline) -> Vec<(&'a Op,
         let header = op.outcome.reply().and_then(Reply::header);
         header.is_some_and(|header| header.revision > timeline.sound_until)
     };
-    let open = history.ops.iter().filter(|op| op.outcome.is_unknown() || behind(op));
+    // The rows show each deletion, and the timeline has its cause.
+    let is_known = timeline.whole && timeline.seen.written().is_some();
+    let open = history.ops.iter().filter(|op| op.outcome.is_unknown() && !is_known || behind(op));
     let puts = history.ops.iter().filter_map(|op| match (&op.call, &op.outcome) {
         (Call::Put(put), Outcome::Ok(_) | Outcome::Unknown(_)) => {
             let mut held = history.held.iter().filter(|held| put.key == held.key.as_bytes());

@@ -15,7 +15,7 @@
 //! | [`lease`] | leases end, not early, and stay ended |
 //! | [`locks`] | one holds at a time, in turn |
 //! | [`authz`] | what is answered was permitted, and what is denied was not |
-//! | [`ledger`] | leases, locks and users change as requested, and answers describe them; it reads what members wrote |
+//! | [`ledger`] | each change has a cause, and each response fits a state of its time; it reads what members wrote |
 //! | [`revision`] | headers name one cluster, and never go back |
 //! | [`api`] | single answers and streams fit their requests and their member; it is asked while the run goes |
 //! | [`v2`] | the v2 API is linearizable, its watches are complete, and its keys expire; it reads calls of its own |
@@ -30,6 +30,7 @@
 pub mod api;
 pub mod auth;
 pub mod backup;
+mod excuses;
 pub mod kv;
 pub mod lease;
 pub mod ledger;
@@ -50,7 +51,7 @@ pub mod violation;
 
 use std::path::Path;
 
-pub use self::violation::Violation;
+pub use self::{excuses::Excuse, violation::Violation};
 pub use crate::deprecated::check::*;
 use crate::history::History;
 
@@ -82,8 +83,8 @@ pub fn all(history: &History) -> Report {
 /// Like [`all`], for a cluster whose rows are known. They also tell what calls without an answer did to the keys.
 pub fn with_ledger(history: &History, ledger: &ledger::Ledger) -> Report {
     let mut exact = Report::default();
-    let written = ledger::check(history, ledger, &mut exact);
-    let mut report = all_knowing(history, written.as_ref());
+    let written = ledger::judge(history, ledger, &mut exact);
+    let mut report = all_knowing(history, written);
     report.violations.append(&mut exact.violations);
     report.undecided.append(&mut exact.undecided);
     report
@@ -91,10 +92,10 @@ pub fn with_ledger(history: &History, ledger: &ledger::Ledger) -> Report {
 
 /// What happened at each revision. The ledger spares the search for what calls without an answer did.
 pub fn timeline_with_ledger(history: &History, ledger: &ledger::Ledger) -> kv::claims::Timeline {
-    kv::linear::timeline_knowing(history, ledger::keys(history, ledger).as_ref())
+    Excuse::uncounted(|| kv::linear::timeline_knowing(history, ledger::written(history, ledger)))
 }
 
-fn all_knowing(history: &History, written: Option<&kv::model::Model>) -> Report {
+fn all_knowing(history: &History, written: Option<kv::order::Written>) -> Report {
     let responses: usize = history.watches.iter().map(|watch| watch.responses.len()).sum();
     let looked_at = history.ops.len() + responses + history.messages.len() + history.applied.len();
     let timeline = kv::linear::timeline_knowing(history, written);
@@ -113,6 +114,16 @@ fn all_knowing(history: &History, written: Option<&kv::model::Model>) -> Report 
     let first = history.settings.first_revision;
     let all = timeline.owners.len() as u64;
     let judged = (((timeline.sound_until - first).max(0) as u64).min(all), all);
+    (judged.0..all).for_each(|_| Excuse::UncertainRevision.count());
+    for owner in &timeline.owners {
+        if let kv::claims::Owner::Op(op) = *owner
+            && let op = &history.ops[op]
+            && op.outcome.is_unknown()
+            && !Excuse::LockRewrite.applies(kv::request::is_rewrite(op))
+        {
+            Excuse::UnansweredCause.count();
+        }
+    }
     Report { violations, undecided: timeline.undecided, judged, looked_at }
 }
 

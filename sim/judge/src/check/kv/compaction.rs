@@ -87,6 +87,7 @@ fn txn(request: &pb::TxnRequest, revisions: &mut Vec<i64>) {
 fn reads(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Option<Violation> {
     let (revisions, serializable) = asked(&op.call);
     let (oldest, newest) = (*revisions.iter().min()?, *revisions.iter().max()?);
+
     match &op.outcome {
         // A transaction is answered if the branch that it took asks for nothing that is gone.
         Outcome::Ok(_) if !serializable && matches!(op.call, Call::Range(_)) => {

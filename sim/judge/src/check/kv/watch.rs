@@ -21,7 +21,10 @@ use super::{
     types::{Kv, Span, show, show_kv},
 };
 use crate::{
-    check::violation::{LISTED_MAX, Violation},
+    check::{
+        Excuse,
+        violation::{LISTED_MAX, Violation},
+    },
     history::{Call, History, Micros, Outcome, Settings, WatchLog},
 };
 
@@ -39,8 +42,11 @@ fn event(event: &kontiki::wire::mvccpb::Event) -> Option<Event> {
     Some(Event { kv, deletes, prev })
 }
 
-/// Compactions that may have been done: revision and start.
-fn compactions(history: &History) -> Vec<(i64, Micros)> {
+/// Compactions that may have been done: revision and earliest time.
+fn compactions(history: &History, seen: &Seen) -> Vec<(i64, Micros)> {
+    if let Some(written) = seen.written() {
+        return written.compactions.clone();
+    }
     let done = |outcome: &Outcome| !matches!(outcome, Outcome::Refused { .. });
     let ops = history.ops.iter().filter(|op| done(&op.outcome));
     ops.filter_map(|op| if let Call::Compact(c) = &op.call { Some((c.revision, op.start)) } else { None })
@@ -167,7 +173,8 @@ impl Walk<'_> {
         let versions = self.timeline.model.versions(&change.key).iter();
         let last = versions.rev().find(|kv| kv.mod_revision == revision);
         last.is_some_and(|last| last != change)
-            && self.compactions.iter().any(|(to, start)| *to >= revision && *start <= self.at)
+            && Excuse::CompactedEvent
+                .applies(self.compactions.iter().any(|(to, start)| *to >= revision && *start <= self.at))
     }
 
     fn told(&mut self, response: &pb::WatchResponse) {
@@ -288,7 +295,7 @@ impl Walk<'_> {
             // Its own transaction may have deleted the key first: then this put created it.
             let is_new = !kv.is_deletion() && kv.create_revision == kv.mod_revision;
             let due = if create.prev_kv && !is_new { prev.clone() } else { None };
-            if seen != due && !(seen.is_none() && compacted) {
+            if seen != due && !Excuse::CompactedEvent.applies(seen.is_none() && compacted) {
                 let or_nothing = |kv: &Option<Kv>| kv.as_ref().map_or("nothing".to_owned(), show_kv);
                 let (key, seen, due) = (show(&kv.key), or_nothing(&seen), or_nothing(&due));
                 let text = format!("got {seen} as what {key} was before revision {revision}, not {due}");
@@ -339,7 +346,9 @@ impl Walk<'_> {
         let last = last.map_or(self.log.start, |(at, _)| *at);
         // An earlier one may have been passed over for another watch of the stream that was behind.
         let asked = self.log.asked.iter().find(|asked| **asked >= calm && **asked > last && due(**asked));
-        if let (Some(asked), false) = (asked, ahead.contains(&self.log.stream)) {
+        if let Some(asked) = asked
+            && !Excuse::WatchAhead.applies(ahead.contains(&self.log.stream))
+        {
             let text = format!("asked for its progress at {asked}, and got none to the end");
             self.tell("watch/progress", text);
         }
@@ -409,7 +418,7 @@ fn wanted(create: &pb::WatchCreateRequest, kv: &Kv) -> bool {
 
 /// Checks all watches.
 pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
-    let (compactions, ahead) = (compactions(history), ahead(history, &timeline.seen));
+    let (compactions, ahead) = (compactions(history, &timeline.seen), ahead(history, &timeline.seen));
     let mut violations = super::watch_frames::check(history);
     for log in &history.watches {
         let mut walk = Walk {

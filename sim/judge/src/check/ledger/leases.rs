@@ -8,7 +8,7 @@ use kontiki::{error::Refusal, wire::etcdserverpb as pb};
 use super::states::{Generation, States, Window, end_of, failed_with, revision_of};
 use crate::{
     check::{
-        auth::{needed::judged_by, rights::Need},
+        Excuse,
         kv::request::describe,
         lease::{EXTENDED_MAX, led_since, seconds},
         matching::Matching,
@@ -186,7 +186,7 @@ impl<'a> Judge<'a> {
         match present[..] {
             [] => self.tell("lease/ttl", op, &format!("got {} s, which the lease did not have", reply.ttl)),
             [only] => self.promises.entry(only.granted).or_default().push((until, op)),
-            _ if present.iter().any(lasts) => {}
+            _ if Excuse::RenewalOfEither.applies(present.iter().any(lasts)) => {}
             _ => self.tell("lease/early", op, &format!("gave it time until {until}, and it expired before")),
         }
     }
@@ -217,16 +217,20 @@ impl<'a> Judge<'a> {
             return;
         }
         let present = self.present(asked.id, &window);
-        let granted = present.iter().filter(|generation| generation.ttl == reply.granted_ttl);
-        let mut moments = granted.flat_map(|generation| generation.within(&window)).peekable();
+
+        Excuse::ExtendedTtl.applies(reply.ttl > reply.granted_ttl);
+
         let listed: BTreeSet<_> = reply.keys.iter().collect();
-        // The leader reads the remaining time first, and then the lease, whose id may have been granted again since.
+
         let fits = |generation: &&Generation| {
             let left = self.after(end_of(op), reply.ttl).after(ROUNDED_MAX);
-            reply.ttl <= generation.ttl + EXTENDED_MAX
+            generation.ttl == reply.granted_ttl
+                && reply.ttl <= generation.ttl + EXTENDED_MAX
                 && self.promised(generation, op.start).is_none_or(|(until, _)| until <= left)
         };
-        if moments.peek().is_none() || !present.iter().any(fits) {
+        let mut moments =
+            present.into_iter().filter(fits).flat_map(|generation| generation.within(&window)).peekable();
+        if moments.peek().is_none() {
             self.tell("lease/ttl", op, &format!("{said}, which the lease did not have"));
         } else if asked.keys
             && !moments.any(|state| states.keys_of(asked.id, state).eq(listed.iter().copied()))
@@ -235,13 +239,15 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// A member lists the leases that it has applied.
+    /// A member lists the leases that it has applied, at the revision of its header or later.
     fn list(&mut self, op: &Op, reply: &pb::LeaseLeasesResponse) {
         let listed: BTreeSet<i64> = reply.leases.iter().map(|lease| lease.id).collect();
         let fits = |state: usize| {
             self.states.all[state].leases == reply.leases.len()
-                && listed.iter().all(|id| !self.may_be_absent(*id, &(state..=state)))
+                && Some(self.states.all[state].revision) >= revision_of(op)
+                && listed.iter().all(|id| self.states.has_lease(*id, state))
         };
+        Excuse::StaleLeaseList.applies(!self.states.window(op).any(fits));
         let shown = self.states.shown(op.member, op.start, end_of(op));
         if listed.len() < reply.leases.len() || !shown.rev().any(fits) {
             self.tell("lease/list", op, &format!("listed {listed:x?}, which its member never had meanwhile"));
@@ -255,15 +261,14 @@ impl<'a> Judge<'a> {
                 self.tell("lease/phantom", op, "was refused because the lease exists, and it did not");
             }
         } else if failed_with(op, Refusal::LeaseNotFound) {
-            let leases = match &op.call {
-                Call::Lock(request) => vec![request.lease],
-                Call::Campaign(request) => vec![request.lease],
-                Call::Proclaim(request) => request.leader.iter().map(|leader| leader.lease).collect(),
-                call => {
-                    judged_by(call).iter().flat_map(|(_, all)| all).filter_map(Need::lease_to_write).collect()
-                }
+            let lease = match &op.call {
+                Call::Lock(request) => request.lease,
+                Call::Campaign(request) => request.lease,
+                Call::Proclaim(request) => request.leader.as_ref().map_or(0, |leader| leader.lease),
+                Call::LeaseKeepAlive(request) => request.id,
+                _ => return,
             };
-            if !leases.iter().any(|id| self.may_be_absent(*id, &window)) {
+            if !self.may_be_absent(lease, &window) {
                 self.tell("lease/absent", op, "found no lease, and the lease existed");
             }
         }
