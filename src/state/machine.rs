@@ -1,6 +1,6 @@
 //! The state machine: it applies entries, and returns a batch and the results.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 
@@ -55,6 +55,8 @@ pub struct Machine<T: Tables> {
 struct Core {
     options: MachineOptions,
     leases: Book,
+    /// The index of each lease's grant; for a lease that was loaded, the index of the tables then.
+    grants: BTreeMap<LeaseId, Index>,
     roster: Roster,
     alarms: Alarms,
     auth: Arc<AuthStore>,
@@ -79,6 +81,7 @@ impl Core {
         let meta = Meta::load(tables)?;
         Ok(Self {
             options,
+            grants: leases.iter().map(|(id, _)| (id, meta.applied)).collect(),
             leases,
             roster: Roster::load(tables)?,
             alarms: Alarms::load(tables)?,
@@ -124,10 +127,22 @@ impl<T: Tables> Machine<T> {
     #[cfg(feature = "internals")]
     pub(crate) fn audit(&self, copy: impl Tables) -> Result<(), Fault> {
         let Machine { store, core: fresh, .. } = Machine::open(copy, self.options())?;
-        let Core { meta, leases, roster, alarms, auth, v2, options: _, v2_effects: _, check: _, deferred: _ } =
-            &self.core;
+        let Core {
+            meta,
+            leases,
+            grants,
+            roster,
+            alarms,
+            auth,
+            v2,
+            options: _,
+            v2_effects: _,
+            check: _,
+            deferred: _,
+        } = &self.core;
         assert_eq!(*meta, fresh.meta, "derived/meta");
         assert_eq!(*leases, fresh.leases, "derived/leases");
+        assert!(grants.keys().eq(fresh.grants.keys()), "derived/leases");
         assert_eq!(*roster, fresh.roster, "derived/members");
         assert_eq!(*alarms, fresh.alarms, "derived/alarms");
         assert_eq!(*auth, fresh.auth, "derived/users");
@@ -300,6 +315,11 @@ impl<T: Tables> Machine<T> {
         &self.core.leases
     }
 
+    /// Whether the lease that has this id now may have been granted after `index`.
+    pub(crate) fn is_granted_after(&self, id: LeaseId, index: Index) -> bool {
+        self.core.grants.get(&id).is_some_and(|granted| *granted > index)
+    }
+
     /// The members.
     pub fn roster(&self) -> &Roster {
         &self.core.roster
@@ -460,6 +480,7 @@ impl Core {
             },
             Command::LeaseGrant { id, ttl } => match leases.grant(*id, *ttl, batch) {
                 Ok(ttl) => {
+                    self.grants.insert(*id, index);
                     applied.leases.push(LeaseChange::Granted(*id, ttl));
                     Ok(Reply::LeaseGrant { id: *id, ttl })
                 }
@@ -535,6 +556,7 @@ impl Core {
             keys.len()
         );
         assert!(self.leases.get(id).is_none(), "lease {id} still exists after revocation");
+        self.grants.remove(&id);
         applied.leases.push(LeaseChange::Revoked(id));
         Ok(Reply::LeaseRevoke)
     }

@@ -203,19 +203,27 @@ impl<R: Runtime> Handle<R> {
         id: LeaseId,
         keys: bool,
     ) -> Result<Option<LeaseInfo>, Refusal> {
-        let left = match self.shared.ask(|waiter| Request::LeaseRemaining { lease: id, waiter }).await? {
-            Answer::Lease(left) => left,
-            _ => return Err(Refusal::Stopped),
-        };
-        let Some(ttl) = left else { return Ok(None) };
-        let _turn = if keys { Some(self.shared.readers.leased_keys.lock().await) } else { None };
-        let found = self.look(move |machine| {
-            let lease = machine.leases().get(id)?;
-            let keys = if keys { lease.keys().cloned().collect() } else { Vec::new() };
-            Some((lease.ttl, keys))
-        });
         let ttl_min = self.shared.settings.limits.lease_ttl_min;
-        Ok(found.await?.map(|(granted, keys)| LeaseInfo { ttl, granted: granted.max(ttl_min), keys }))
+        loop {
+            let begun = self.shared.facts.applied();
+            let ttl = match self.shared.ask(|waiter| Request::LeaseRemaining { lease: id, waiter }).await? {
+                Answer::Lease(Some(left)) => left,
+                Answer::Lease(None) => return Ok(None),
+                _ => return Err(Refusal::Stopped),
+            };
+            let _turn = if keys { Some(self.shared.readers.leased_keys.lock().await) } else { None };
+            let found = self.look(move |machine| {
+                let info = machine.leases().get(id).map(|lease| {
+                    let keys = if keys { lease.keys().cloned().collect() } else { Vec::new() };
+                    LeaseInfo { ttl, granted: lease.ttl.max(ttl_min), keys }
+                });
+                (info, machine.is_granted_after(id, begun))
+            });
+            // Otherwise `ttl` may be that of an earlier lease with this id.
+            if let (info, false) = found.await? {
+                return Ok(info);
+            }
+        }
     }
 
     async fn change(&self, change: Change) -> Result<Vec<membership::Member>, Refusal> {

@@ -20,9 +20,10 @@ pub(super) type Change = (i64, Event);
 /// The responses that carry `events`, which are all of a watch's up to the revision of `header`.
 pub(super) fn responses(header: ResponseHeader, events: Vec<Change>, fragment: bool) -> Vec<WatchResponse> {
     let mut responses = Vec::new();
-    let mut batches = runs(events, RESPONSE_BYTES_MAX.get(), |change| change.1.encoded_len(), |a, b| a.0 == b.0)
-        .into_iter()
-        .peekable();
+    let mut batches =
+        runs(events, RESPONSE_BYTES_MAX.get(), |change| change.1.encoded_len(), |a, b| a.0 == b.0)
+            .into_iter()
+            .peekable();
     while let Some(batch) = batches.next() {
         let revision = batches.peek().and(batch.last()).map_or(header.revision, |last| last.0);
         let response = WatchResponse {
