@@ -147,6 +147,10 @@ impl<H: Host> Clients<'_, H> {
 
     /// Sets any options, also those that the request's method must ignore.
     fn vary(&self, rng: &Rng, request: &mut Request, value: String) {
+        if rng.chance(200_000) {
+            *request = Request::new(Method::Get, TOP);
+            (request.wait, request.recursive, request.since) = (true, true, rng.below(2));
+        }
         let Request { dir, recursive, sorted, hidden, quorum, stream, refresh, .. } = request;
         for flag in [dir, recursive, sorted, hidden, quorum, stream, refresh] {
             *flag |= rng.chance(300_000);

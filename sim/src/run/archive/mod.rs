@@ -67,7 +67,9 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let lag = bucket.options.lag_max.as_micros() as Micros;
     let leader_uploads = world.leader().is_some_and(|leader| bucket.is_used_by(leader));
     let lags = if leader_uploads { 1 } else { 1 + world.addresses().len() as Micros };
-    let is_calm = plan.faults.is_empty() && !world.has(Extra::Holds) && world.living() == world.addresses();
+    // An operator kills the members to lift their quota.
+    let has_faults = !plan.faults.is_empty() || plan.knobs.quota_bytes > 0;
+    let is_calm = !has_faults && !world.has(Extra::Holds) && world.living() == world.addresses();
     let calm_since = if is_calm { 0 } else { world.host.now() };
     world.host.sleep(2 * lag).await;
     // The uploading member may apply the write later than the one that has acknowledged it.
