@@ -114,7 +114,6 @@ const MADSIM_FILES: &[&str] = &[
     "src/server/member/mod.rs",
     "src/server/mod.rs",
     "src/server/proxy/mod.rs",
-    "src/server/transport/snapshot/mod.rs",
     "src/storage/mod.rs",
     "src/wire/mod.rs",
 ];
