@@ -359,9 +359,10 @@ impl Run {
     }
 
     fn one(&self, seed: u64) -> anyhow::Result<Verdict> {
-        let scenario = self.swarm.scenario(seed);
+        let (scenario, explored) = self.swarm.explored(seed)?;
         let run = || once(self.swarm.driver(), &scenario);
         let mut verdict = run()?;
+        verdict.took.0 += explored;
         if self.twice {
             verdict.violations.extend(differ(verdict.hash, run()?.hash));
         }
