@@ -93,6 +93,18 @@ pub enum ClientError {
     },
 }
 
+/// A peer's answer or refusal; None if neither came.
+pub(super) fn answered<T>(id: NodeId, answer: Result<T, ClientError>) -> Option<Result<T, Refusal>> {
+    match answer {
+        Ok(answer) => Some(Ok(answer)),
+        Err(ClientError::Refused(refusal)) => Some(Err(refusal)),
+        Err(ClientError::Unreachable { url, error }) => {
+            tracing::debug!(%id, url, %error, "no response from peer");
+            None
+        }
+    }
+}
+
 /// A running cluster, as one of its members describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterView {
@@ -345,9 +357,8 @@ impl Renewer {
                 ("/kontiki/leases", internal::RenewRequest { ids }.encode_to_vec())
             }
         };
-        let answered = tokio::time::timeout(timeout, self.ask(url, path, body.into(), timeout)).await;
         let unreachable = |error| ClientError::Unreachable { url: url.into(), error };
-        let answer = answered.map_err(io::Error::from).flatten().map_err(unreachable)?;
+        let answer = self.ask(url, path, body.into(), timeout).await.map_err(unreachable)?;
         match lease_status(&answer) {
             Err(Refusal::LeaseNotFound) if ids.len() == 1 => return Ok(vec![None]),
             // A member of etcd knows no such request. It may have taken the place of one of Kontiki.
@@ -365,16 +376,22 @@ impl Renewer {
         keys: bool,
         timeout: Duration,
     ) -> Result<LeaseInfo, ClientError> {
-        let answered =
-            tokio::time::timeout(timeout, self.ask(url, LEASE_INFO_PATH, lease_question(id, keys), timeout))
-                .await;
         let unreachable = |error| ClientError::Unreachable { url: url.into(), error };
-        lease_info(&answered.map_err(io::Error::from).flatten().map_err(unreachable)?, id)?
-            .map_err(unreachable)
+        let answer =
+            self.ask(url, LEASE_INFO_PATH, lease_question(id, keys), timeout).await.map_err(unreachable)?;
+        lease_info(&answer, id)?.map_err(unreachable)
     }
 
     async fn ask(&mut self, url: &str, path: &str, body: Bytes, timeout: Duration) -> io::Result<Answer> {
-        let request = PeerRequest::post(path, body);
+        tokio::time::timeout(timeout, self.exchange(url, PeerRequest::post(path, body), timeout)).await?
+    }
+
+    async fn exchange(
+        &mut self,
+        url: &str,
+        request: PeerRequest<'_>,
+        timeout: Duration,
+    ) -> io::Result<Answer> {
         if let Some((to, mut connection)) = self.kept.take()
             && to == url
             // If the connection has been closed meanwhile, ask again: renewing twice does no harm.

@@ -4,7 +4,7 @@
 //! The other requests between members are here:
 //!
 //! ```text
-//!   renew.rs ──── POST /leases ───────────────────────▶ the leader's clock
+//!   leases.rs ─── POST /leases ───────────────────────▶ the leader's clock
 //!   client.rs ─── members, versions, promotions ──────▶ serve.rs
 //!   checks.rs ─── hashes, checks and repairs ─────────▶ serve.rs
 //! ```
@@ -12,9 +12,8 @@
 mod checks;
 mod client;
 mod dial;
-mod lease_reads;
+mod leases;
 mod relay_keys;
-mod renew;
 mod serve;
 mod sockets;
 #[cfg_attr(fuzzing, allow(dead_code))]
@@ -24,6 +23,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 #[cfg(not(fuzzing))]
 pub(crate) use checks::{CALL_PATH, call_member};
+use client::answered;
 #[cfg(not(fuzzing))]
 pub(crate) use client::post_to;
 #[allow(deprecated)]
@@ -31,7 +31,7 @@ pub use client::promote_on;
 pub use client::{ClientError, ClusterView, Renewer, cluster_members, lease_info_on, version_of};
 pub use serve::{HashKv, PeerService, peer_router};
 use sockets::Sockets;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 pub(crate) use traffic::Traffic;
 #[cfg(not(fuzzing))]
 pub(crate) use traffic::{FollowerStats, Rate};
@@ -233,38 +233,20 @@ impl PeerNet for HttpPeers {
         token: Option<&str>,
     ) -> Option<Result<PeerAnswer, Refusal>> {
         let (peer, tls) = (self.shared.peer(id)?, &self.shared.env.tls);
-        let answer = match question {
+        Some(match question {
             Question::RenewLease(lease) => {
-                let (waiter, renewed) = oneshot::channel();
-                peer.outer.renewals.get()?.try_send((lease, waiter)).ok()?;
-                let renewed = tokio::time::timeout(ASK_TIMEOUT, renewed).await.ok()?.ok()?;
-                return Some(renewed.map(PeerAnswer::Renewed));
+                peer.outer.leases.renew(&peer, lease).await?.map(PeerAnswer::Renewed)
             }
             Question::LeaseInfo(lease, keys) => {
-                match peer.outer.lease_reads.read(tls, &peer, lease, keys).await {
-                    Err(ClientError::Refused(Refusal::LeaseNotFound)) => Ok(PeerAnswer::Lease(None)),
-                    info => info.map(|info| PeerAnswer::Lease(Some(info))),
-                }
+                peer.outer.leases.read(&peer, lease, keys).await?.map(PeerAnswer::Lease)
             }
             Question::Promote(learner) => {
-                Box::pin(client::promote_with_token(tls, &peer.urls(), learner, token, ASK_TIMEOUT))
-                    .await
-                    .map(PeerAnswer::Members)
+                let promoted =
+                    Box::pin(client::promote_with_token(tls, &peer.urls(), learner, token, ASK_TIMEOUT))
+                        .await;
+                answered(id, promoted)?.map(PeerAnswer::Members)
             }
-        };
-        answered(id, answer)
-    }
-}
-
-/// A peer's answer or refusal; None if neither came.
-fn answered<T>(id: NodeId, answer: Result<T, ClientError>) -> Option<Result<T, Refusal>> {
-    match answer {
-        Ok(answer) => Some(Ok(answer)),
-        Err(ClientError::Refused(refusal)) => Some(Err(refusal)),
-        Err(ClientError::Unreachable { url, error }) => {
-            tracing::debug!(%id, url, %error, "no response from peer");
-            None
-        }
+        })
     }
 }
 

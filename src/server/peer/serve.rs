@@ -33,8 +33,9 @@ use crate::{
     },
 };
 
-/// How long a lease request waits for this member to apply what it has committed.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a lease request waits for this member to apply what it has committed. It is nearly as long as a follower waits,
+/// because a repeated request also waits for the entries that were committed meanwhile.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The answer of `/members/hashkv`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,14 +8,9 @@ use std::{
 
 use hyper::{HeaderMap, Method, StatusCode};
 use prometheus::IntCounter;
-use tokio::{runtime::Handle, sync::mpsc};
+use tokio::runtime::Handle;
 
-use super::{
-    dial::Connection,
-    lease_reads::LeaseReads,
-    renew::{self, Renewal},
-    traffic::Traffic,
-};
+use super::{dial::Connection, leases::LeaseClient, traffic::Traffic};
 use crate::{
     runtime::PeerEvent,
     server::{
@@ -42,7 +37,7 @@ pub(super) struct Sockets {
     pub traffic: OnceLock<Arc<Traffic>>,
 }
 
-/// A peer's counters in the metrics, and its queue of renewals.
+/// A peer's counters in the metrics, and the requests about leases.
 pub(super) struct PeerState {
     /// This member's id and the peer's.
     labels: [String; 2],
@@ -50,9 +45,7 @@ pub(super) struct PeerState {
     received_bytes: IntCounter,
     sent_failures: IntCounter,
     received_failures: IntCounter,
-    /// Leases that the peer is asked to renew while it is the leader. Set once it is in the member list.
-    pub renewals: OnceLock<mpsc::Sender<Renewal>>,
-    pub lease_reads: LeaseReads,
+    pub leases: LeaseClient,
 }
 
 impl Sockets {
@@ -152,8 +145,7 @@ impl Environment for Sockets {
             received_bytes: network.peer_received_bytes.with_label_values(&label),
             sent_failures: network.peer_sent_failures.with_label_values(&label),
             received_failures: network.peer_received_failures.with_label_values(&label),
-            renewals: OnceLock::new(),
-            lease_reads: LeaseReads::new(),
+            leases: LeaseClient::new(&self.tls),
         }
     }
 
@@ -199,7 +191,7 @@ impl Environment for Sockets {
 /// Starts what a member of the list has besides its links.
 pub(super) fn start(transport: &Arc<Transport<Sockets>>, peer: &Arc<Peer<Sockets>>) {
     let env = &transport.env;
-    peer.outer.renewals.get_or_init(|| renew::start(env, &env.tls, peer));
+    peer.outer.leases.start(env, peer);
     peer.spawn(env, probe(Arc::clone(transport), Arc::clone(peer)));
     env.metrics.network.known_peers.with_label_values(&peer.outer.labels).set(1);
 }

@@ -14,7 +14,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::node::{CLUSTER, Node, listen, raw, raw_bytes};
 
-const LIMIT: Duration = Duration::from_secs(5);
+const LIMIT: Duration = Duration::from_secs(15);
 
 /// A member of the cluster's headers, with one replaced.
 fn headers<'a>(name: &'a str, value: &'a str) -> Vec<(&'a str, &'a str)> {
@@ -236,4 +236,30 @@ async fn what_etcd_posts_is_taken() {
     assert_eq!(answer.status, 403);
     node.end().await;
     other.end().await;
+}
+
+#[tokio::test]
+async fn a_leader_that_runs_etcd_gets_many_renewals_at_once() {
+    const LEASES: i64 = 200;
+    let (listener, all) = (listen(0).await, Arc::new(tokio::sync::Barrier::new(LEASES as usize)));
+    let url = format!("http://{}", listener.local_addr().expect("it is bound"));
+    let renew = move || async move {
+        all.wait().await;
+        axum::http::StatusCode::NOT_FOUND
+    };
+    let router = axum::Router::new().route("/leases", axum::routing::post(renew));
+    tokio::spawn(kontiki::server::ports::listen::serve(
+        listener,
+        router,
+        Default::default(),
+        std::future::pending(),
+    ));
+    let dir = tempfile::tempdir().expect("a directory");
+    let follower = Node::start(2, CLUSTER, 0, dir.path()).await;
+    follower.peers.add_peer(NodeId(1), vec![url]);
+    let renewals = (1..=LEASES).map(|id| follower.peers.ask(NodeId(1), Question::RenewLease(LeaseId(id))));
+    for response in futures_util::future::join_all(renewals).await {
+        assert_eq!(response, Some(Ok(PeerAnswer::Renewed(None))));
+    }
+    follower.end().await;
 }
