@@ -3,9 +3,9 @@
 #[cfg(feature = "internals")]
 mod audit;
 mod features;
+mod leases;
 mod promotion;
 mod removal;
-mod renewals;
 mod stand_in;
 mod tokens;
 
@@ -181,48 +181,6 @@ impl<R: Runtime> Handle<R> {
             }
             Question::LeaseInfo(id, keys) => self.lease_info_here(*id, *keys).await.map(PeerAnswer::Lease),
             Question::Promote(id) => self.promote_here(*id).await.map(PeerAnswer::Members),
-        }
-    }
-
-    /// Renews leases as the leader. Returns the seconds that each has now, None for a lease that does not exist, and 0 for
-    /// one that is over and not revoked yet.
-    pub(crate) async fn renew_here(&self, leases: Vec<LeaseId>) -> Result<Vec<Option<i64>>, Refusal> {
-        match self.shared.ask(|waiter| Request::RenewLeases { leases, waiter }).await? {
-            Answer::Leases(seconds) => {
-                let renewed = seconds.iter().flatten().filter(|left| **left > 0);
-                self.shared.stats.leases_renewed.add(renewed.count() as u64);
-                Ok(seconds)
-            }
-            _ => Err(Refusal::Stopped),
-        }
-    }
-
-    /// Tells of a lease as the leader; None if it does not exist.
-    pub(crate) async fn lease_info_here(
-        &self,
-        id: LeaseId,
-        keys: bool,
-    ) -> Result<Option<LeaseInfo>, Refusal> {
-        let ttl_min = self.shared.settings.limits.lease_ttl_min;
-        loop {
-            let begun = self.shared.facts.applied();
-            let ttl = match self.shared.ask(|waiter| Request::LeaseRemaining { lease: id, waiter }).await? {
-                Answer::Lease(Some(left)) => left,
-                Answer::Lease(None) => return Ok(None),
-                _ => return Err(Refusal::Stopped),
-            };
-            let _turn = if keys { Some(self.shared.readers.leased_keys.lock().await) } else { None };
-            let found = self.look(move |machine| {
-                let info = machine.leases().get(id).map(|lease| {
-                    let keys = if keys { lease.keys().cloned().collect() } else { Vec::new() };
-                    LeaseInfo { ttl, granted: lease.ttl.max(ttl_min), keys }
-                });
-                (info, machine.is_granted_after(id, begun))
-            });
-            // Otherwise `ttl` may be that of an earlier lease with this id.
-            if let (info, false) = found.await? {
-                return Ok(info);
-            }
         }
     }
 
@@ -478,10 +436,7 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
     }
 
     async fn lease_info(&self, id: LeaseId, keys: bool) -> Result<Option<LeaseInfo>, Refusal> {
-        match self.ask_leader(Question::LeaseInfo(id, keys), None).await? {
-            PeerAnswer::Lease(info) => Ok(info),
-            PeerAnswer::Renewed(_) | PeerAnswer::Members(_) => Err(Refusal::Stopped),
-        }
+        self.read_lease(id, keys).await
     }
 
     async fn lease_list(&self) -> Result<Vec<LeaseId>, Refusal> {

@@ -95,6 +95,28 @@ async fn a_client_that_does_not_read_the_keys_of_a_lease_makes_way() {
 }
 
 #[tokio::test]
+async fn each_member_lists_the_keys_of_a_large_lease() {
+    let cluster = Cluster::new(2, |_, member| member.flag("--election-timeout=5000")).start().await;
+    drop(
+        send(
+            cluster[0].address().into(),
+            grpc("etcdserverpb.Lease/LeaseGrant", &json!({"ID": 7, "TTL": 600})),
+        )
+        .await,
+    );
+    fill(&cluster[0], &"k".repeat(60_000), 300, 0, 7).await;
+    for n in 0..2 {
+        let mut leases =
+            pb::lease_client::LeaseClient::new(cluster[n].channel()).max_decoding_message_size(usize::MAX);
+        let found = leases
+            .lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 7, keys: true })
+            .await
+            .expect("the lease");
+        assert_eq!((found.get_ref().granted_ttl, found.get_ref().keys.len()), (600, 300));
+    }
+}
+
+#[tokio::test]
 async fn watchers_that_do_not_read_make_way() {
     let server = small(Member::new()).start().await;
     let mut watchers = Vec::new();
