@@ -5,8 +5,8 @@
 
 use super::{
     Error, Leases,
-    index::Seen,
-    range::{Run, end_of},
+    index::{Seen, past_end},
+    range::Run,
     request::{
         Compare, CompareResult, CompareTarget, Op, OpResponse, PutRequest, RangeRequest, TxnRequest,
         TxnResponse,
@@ -138,30 +138,24 @@ impl<T: Tables> Store<T> {
 
     /// [`Self::holds`] for a range whose values don't matter. None if a key has changed after `now`, which the writer never finds.
     fn holds_by_index(&self, compare: &Compare, now: Revision) -> Option<bool> {
-        let mut start = compare.range.start.to_vec();
-        // With their number, the keys themselves need not be read, each of which would miss the cache.
-        let mut left = self.index().count(&start, end_of(&compare.range), now, usize::MAX).0;
-        if left == 0 {
-            return Some(holds_for_none(compare));
-        }
-        loop {
+        let (mut next, mut is_empty) = (Some(compare.range.start.to_vec()), true);
+        while let Some(start) = next {
             let index = self.index();
-            let mut entries = index.from(&start);
+            let mut entries = index.from(&start).take_while(|entry| !past_end(&compare.range, entry.key()));
             for seen in
                 entries.by_ref().take(self.options.chunk_keys_max.max(1)).filter_map(|entry| entry.seen(now))
             {
                 let Seen::Head(head) = seen else { return None };
                 let (created, modified, version, lease) =
                     (head.created(), head.at().main, head.version(), head.lease());
-                let holds =
-                    holds_for(compare, KvRef { created, modified, version, lease, ..KvRef::default() });
-                left -= 1;
-                if !holds || left == 0 {
-                    return Some(holds);
+                if !holds_for(compare, KvRef { created, modified, version, lease, ..KvRef::default() }) {
+                    return Some(false);
                 }
+                is_empty = false;
             }
-            start = entries.next()?.key().to_vec();
+            next = entries.next().map(|entry| entry.key().to_vec());
         }
+        Some(!is_empty || holds_for_none(compare))
     }
 
     /// Checks that the puts of the branches taken can be done in the state before the transaction.
