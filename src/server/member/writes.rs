@@ -3,6 +3,7 @@
 use std::{pin::pin, time::Duration};
 
 use bytes::Bytes;
+use futures_util::future::join;
 use tokio::sync::oneshot;
 
 use super::{context::Handle, deferred_reads::Reads, gather::Gathering, stats::During};
@@ -35,6 +36,10 @@ const BRANCH_COST_MIN: Knob<usize> = Knob::new("writes.branch_cost_min", 16 << 1
 
 /// After this time a write gives up its place in the window: it may have been lost with a leader.
 const PLACE_MAX: Duration = Duration::from_secs(1);
+
+/// A write that costs more keeps its place for a quarter longer than it took. A request that needs apply workers several times, as a
+/// renewal does at its member and at the leader, then waits for one such write, and not for one at each step.
+const LONG_COST_MIN: Knob<usize> = Knob::new("writes.long_cost_min", 16 << 20, 4_096..=65_536);
 
 /// What a write holds until it is applied.
 pub(super) struct Admitted {
@@ -231,12 +236,20 @@ impl<R: Runtime> Handle<R> {
             };
             let prompt =
                 tokio::select! { biased; answer = &mut submitted => Some(answer), _ = overdue => None };
-            let place = Some(place).filter(|_| prompt.is_some());
-            let answer = if let Some(answer) = prompt { answer } else { submitted.await };
-            if answer.is_ok() && is_pooled {
-                handle.shared.window.observe(cost, proposed, clock.now());
-            }
-            drop((place, quotas, reply.send(answer)));
+            let respond = async {
+                let answer = if let Some(answer) = prompt { answer } else { submitted.await };
+                if answer.is_ok() && is_pooled {
+                    handle.shared.window.observe(cost, proposed, clock.now());
+                }
+                drop((quotas, reply.send(answer)));
+            };
+            let release = async {
+                if cost > LONG_COST_MIN.get() {
+                    clock.sleep(PLACE_MAX.min(Duration::from_millis(clock.now().since(proposed) / 4))).await;
+                }
+                drop(place);
+            };
+            join(respond, release).await;
         });
         replied.await.map_err(|_| Refusal::Stopped)?
     }

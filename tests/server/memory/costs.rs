@@ -1,4 +1,4 @@
-//! Writes that only look expensive share their fsyncs, as small ones do.
+//! Writes that only look expensive share their fsyncs, as small ones do. Those that are expensive take turns.
 
 use futures_util::future::join_all;
 use kontiki::wire::etcdserverpb::{self as pb, kv_client::KvClient, request_op::Request};
@@ -35,4 +35,31 @@ async fn a_large_deletion_costs_little_if_it_would_not_run_or_its_keys_are_gone(
         );
         assert!(count(FSYNCS).await < fsyncs + WRITES, "each has had the window to itself: {txn:?}");
     }
+}
+
+#[tokio::test]
+async fn long_range_ends_and_names_count_as_values_do() {
+    let timeouts = ["--election-timeout=5000", "--election-timeout=50000"];
+    let cluster = Cluster::new(2, |n, member| member.flag(timeouts[n])).start().await;
+    let (leader, long) = (&cluster[0], "z".repeat(600 << 10));
+    let delete = pb::DeleteRangeRequest { key: "a".into(), range_end: long.clone().into(), prev_kv: false };
+    let heavy = async |n: usize| match n % 2 {
+        0 => drop(KvClient::new(leader.channel()).delete_range(delete.clone()).await),
+        _ => drop(
+            pb::auth_client::AuthClient::new(leader.channel())
+                .role_get(pb::AuthRoleGetRequest { role: long.clone() })
+                .await,
+        ),
+    };
+    let pending =
+        async || metric(leader.url(), "etcd_server_proposals_pending").await.expect("a gauge") as u64;
+    cluster[1].signal(Signal::STOP);
+    let begun = std::time::Instant::now();
+    let proposed = async {
+        // A write gives up its place after a second. The member may have proposals of its own.
+        until("several are proposed", async || pending().await >= 4).await;
+        assert!(begun.elapsed().as_secs() >= 1, "they did not wait for the window");
+    };
+    tokio::select! { _ = join_all((0..20).map(heavy)) => panic!("writes have ended without a quorum"), () = proposed => {} }
+    cluster[1].signal(Signal::CONT);
 }
