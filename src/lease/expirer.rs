@@ -260,6 +260,17 @@ impl Expirer {
         self.check();
     }
 
+    /// Panics unless just these leases, by id and with their granted seconds, have clocks, and the queues follow the clocks.
+    #[cfg(feature = "internals")]
+    pub(crate) fn audit(&self, leases: impl Iterator<Item = (LeaseId, i64)>) {
+        let (clocks, leases) =
+            (|| self.clocks.iter(), leases.map(|(id, ttl)| (id, ttl.max(self.options.ttl_min))));
+        assert!(clocks().map(|(id, clock)| (*id, clock.ttl)).eq(leases), "derived/expiry: {self:?}");
+        assert_eq!(self.wakes, clocks().map(|(id, clock)| (clock.wake, *id)).collect(), "derived/expiry");
+        let checkpoints = clocks().filter_map(|(id, clock)| Some((clock.checkpoint?, *id)));
+        assert_eq!(self.checkpoints, checkpoints.collect(), "derived/expiry");
+    }
+
     /// A lease that is not looked at would never end.
     fn check(&self) {
         assert!(self.wakes.len() == self.clocks.len(), "lease count differs from expiry queue length");

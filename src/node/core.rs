@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+#[cfg(feature = "internals")]
+mod audit;
 mod divergence;
 mod intake;
 mod mixed;

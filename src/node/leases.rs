@@ -59,6 +59,16 @@ impl<W> Leases<W> {
         Self { all: self.all, checkpointed: self.checkpointed, .. } = Self::new(all);
     }
 
+    /// Panics unless these are the leases that are known, and those that a leader lets expire.
+    #[cfg(feature = "internals")]
+    pub fn audit(&self, all: Vec<(LeaseId, i64, i64)>) {
+        let fresh = Self::new(all);
+        assert_eq!((&self.all, &self.checkpointed), (&fresh.all, &fresh.checkpointed), "derived/node-leases");
+        if let Some(expirer) = &self.expirer {
+            expirer.audit(self.all.iter().map(|(id, (ttl, _))| (*id, *ttl)));
+        }
+    }
+
     /// The leases that have a checkpoint.
     pub fn checkpointed(&self) -> impl Iterator<Item = LeaseId> {
         self.checkpointed.iter().copied()

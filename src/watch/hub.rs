@@ -1,5 +1,8 @@
 //! The hub: how requests, events and time change its streams. What it sends is in `catch_up`.
 
+#[cfg(feature = "internals")]
+mod audit;
+
 use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet, VecDeque},

@@ -53,7 +53,7 @@ pub(super) enum Queued {
 }
 
 impl Queued {
-    fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         match self {
             Self::Control(_) | Self::Progress { .. } => 0,
             Self::Events { events, .. } => bytes_of(events),

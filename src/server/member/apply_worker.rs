@@ -60,6 +60,12 @@ impl<R: Runtime> Applier<R> {
                     self.guarded(|a| a.apply(&std::mem::take(&mut run)));
                     self.guarded(|a| a.install(&snapshot));
                 }
+                #[cfg(feature = "internals")]
+                ApplyJob::AuditNode => {
+                    if !self.failed {
+                        self.driver.inspect(|node| node.audit(&self.machine));
+                    }
+                }
                 ApplyJob::Look(look) => {
                     self.guarded(|a| a.apply(&std::mem::take(&mut run)));
                     // After a fault the machine may be in the middle of a run.

@@ -90,6 +90,20 @@ impl Way {
 }
 
 impl<R: Runtime> Reports<R> {
+    /// Shows the node after it has handled all reports, unless another thread has locked it.
+    #[cfg(feature = "internals")]
+    pub fn inspect(&self, inspect: impl Fn(&Node<Waiter>)) {
+        let Some(driver) = self.0.upgrade() else { return };
+        driver.shared.turn(|core, reports| {
+            if !reports.is_empty() {
+                core.round([], reports);
+            }
+            if !core.is_out {
+                inspect(&core.node);
+            }
+        });
+    }
+
     pub fn send(&self, event: Event<Waiter>, way: Way) {
         let Some(driver) = self.0.upgrade() else { return };
         driver.shared.report(event);

@@ -47,6 +47,9 @@ pub(crate) enum ApplyJob<R: Runtime> {
     Install(Snapshot),
     /// Call this function with the state, between two runs of entries.
     Look(Look<R>),
+    /// Compare the node's copies with the state.
+    #[cfg(feature = "internals")]
+    AuditNode,
 }
 
 /// A function that reads the state machine.

@@ -5,7 +5,11 @@ use std::sync::Arc;
 use crate::{
     error::Fault,
     runtime::Runtime,
-    server::member::context::Handle,
+    server::member::{
+        context::Handle,
+        jobs::ApplyJob,
+        watch_worker::{HubJob, Look},
+    },
     state::{AlarmKind, Machine},
     table::Tables,
 };
@@ -24,6 +28,10 @@ impl<R: Runtime> Handle<R> {
         if machine.roster().members().next().is_some() {
             assert_eq!(facts.view().roster, *machine.roster(), "derived/shown");
         }
+        let revision = machine.store().revision();
+        // Sending fails while the member stops.
+        drop(self.shared.hub.send(HubJob::Look(Look(Box::new(move |hub| hub.audit(revision))))));
+        drop(self.shared.applier.send(ApplyJob::AuditNode));
         Ok(())
     }
 }

@@ -1,0 +1,20 @@
+//! Compares the node's copies of the replicated state with their source, for the simulator.
+
+use super::Node;
+use crate::{state::Machine, table::Tables};
+
+impl<W> Node<W> {
+    /// Panics if the leases or Raft's configuration differ from those of `machine`, all of whose reports the node has handled.
+    pub(crate) fn audit(&self, machine: &Machine<impl Tables>) {
+        self.leases.audit(machine.leases().seconds().collect());
+        // Raft takes the configuration of a snapshot before the machine has installed it.
+        if self.raft.first_index() <= machine.applied().next() {
+            let configuration = self.raft.configuration();
+            assert_eq!(
+                Vec::from_iter(configuration.members().map(|id| (id, configuration.is_learner(id)))),
+                Vec::from_iter(machine.roster().members().map(|member| (member.id, member.learner))),
+                "derived/configuration"
+            );
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Compares the hub's indices and sums with the streams that they are derived from, for the simulator.
+
+use std::collections::BTreeSet;
+
+use super::{Hub, Queued, Revision, WatchKey};
+
+impl Hub {
+    /// Panics if something derived is wrong, or if the hub has streams and is not yet at the store's `revision`.
+    pub(crate) fn audit(&self, revision: Revision) {
+        assert!(
+            self.streams.is_empty() || self.revision >= revision,
+            "derived/watches: revision {revision} was not reported"
+        );
+        let (mut behind, mut ready, mut lagging) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        let watch_of = |key: &WatchKey| self.streams.get(&key.stream).and_then(|stream| stream.watch(key.id));
+        for (&id, stream) in &self.streams {
+            let mut own = BTreeSet::new();
+            for key in stream.slots.keys().map(|&watch| WatchKey { stream: id, id: watch }) {
+                let Some(watch) = watch_of(&key) else { continue };
+                let mut is_indexed = false;
+                self.synced.matches(&watch.span.shown(usize::MAX).start, |found| {
+                    assert!(watch_of(&found).is_some(), "derived/watches: {found:?} has ended");
+                    is_indexed |= found == key;
+                });
+                assert_ne!(is_indexed, watch.behind, "derived/watches: {key:?}");
+                if watch.behind {
+                    own.insert(key.id);
+                    behind.insert((watch.next, key));
+                }
+            }
+            let bytes = stream.queue.iter().map(Queued::bytes).sum();
+            assert_eq!((&stream.behind, stream.queued_bytes), (&own, bytes), "derived/watches");
+            assert!(
+                !stream.is_parked || self.parked.iter().any(|lane| lane.contains(&id)),
+                "derived/watches: {id:?} is forgotten"
+            );
+            if stream.has_credit(&self.options) {
+                if !stream.queue.is_empty() {
+                    ready.insert(id);
+                } else if !own.is_empty() && !stream.is_parked {
+                    lagging.insert(id);
+                }
+            }
+        }
+        assert_eq!(
+            (&self.behind, &self.ready, &self.lagging),
+            (&behind, &ready, &lagging),
+            "derived/watches"
+        );
+        assert_eq!(
+            self.idle_due,
+            self.idle.iter().map(|(key, idle)| (idle.due, *key)).collect(),
+            "derived/watches"
+        );
+        assert!(
+            self.idle.keys().all(|key| watch_of(key).is_some()),
+            "derived/watches: an ended watch gets progress"
+        );
+    }
+}
