@@ -121,41 +121,6 @@ fn what_is_committed_stays() {
         "raft/committed",
         "index 1 was applied with an entry of term 2 by 1 and with one of term 1 by 3",
     );
-    let mut leader = elected();
-    said(&mut leader, vec![(30, 3, 2, 5, append(log(0, 0), &[(4, 1)]))]);
-    wrong(&leader, "raft/leader-completeness", "3 sent an entry of term 4 for index 1");
-    let mut prev = elected();
-    said(&mut prev, vec![(30, 3, 2, 5, append(log(4, 1), &[]))]);
-    wrong(&prev, "raft/leader-completeness", "term 4 for index 1");
-}
-
-#[test]
-fn a_quorum_holds_what_is_applied() {
-    let mut alone = elected();
-    said(&mut alone, vec![(20, 1, 2, 2, append(log(2, 1), &[(2, 9)]))]);
-    applied(&mut alone, 21, 1, 2, 2);
-    wrong(&alone, "raft/quorum", "1 applied index 2 before a quorum");
-    // Two of three were enough before the change in front of the entry, and two of four are not.
-    let mut late = elected();
-    for index in 1..5 {
-        config(&mut late, 40, 1, index, vec![1, 2, 3, 4], vec![]);
-    }
-    said(
-        &mut late,
-        vec![
-            (20, 1, 2, 2, append(log(2, 1), &[(2, 9), (2, 9), (2, 9), (2, 9), (2, 9)])),
-            (21, 2, 1, 2, Fact::AppendAccepted { matched: 6 }),
-        ],
-    );
-    applied(&mut late, 22, 1, 6, 2);
-    wrong(&late, "raft/quorum", "1 applied index 6 before a quorum");
-    // Two of four are not enough; of a joint configuration both halves count.
-    let mut four = elected();
-    four.history.configs[0].config.voters = vec![1, 2, 3, 4];
-    wrong(&four, "raft/quorum", "1 applied index 1");
-    let mut joint = elected();
-    joint.history.configs[0].config.outgoing = vec![1, 4, 5];
-    wrong(&joint, "raft/quorum", "1 applied index 1");
 }
 
 #[test]
@@ -346,123 +311,12 @@ fn change(prev: LogFact, term: u64, commit: u64) -> Fact {
 }
 
 #[test]
-fn a_leader_counts_only_for_entries_of_its_own_term() {
-    let mut tale = elected();
-    // 2 is elected with an entry of term 2 that nobody knows to be committed, and commits it before its own.
-    said(&mut tale, vec![(20, 2, 3, 3, append(log(2, 1), &[(2, 8), (3, 0)]))]);
-    right(&tale);
-    let mut own = tale.clone();
-    let snapshot = Fact::Snapshot { last: log(2, 2), config: None };
-    said(
-        &mut own,
-        vec![
-            (21, 3, 2, 3, Fact::AppendAccepted { matched: 3 }),
-            (22, 2, 3, 3, Fact::Heartbeat { commit: 3, state_hash: None }),
-            // Made before that was known, and sent behind it.
-            (23, 2, 1, 3, snapshot),
-        ],
-    );
-    right(&own);
-    // It may know of more than the peer holds.
-    let mut more = tale.clone();
-    let held = vec![
-        (21, 3, 2, 3, Fact::AppendAccepted { matched: 2 }),
-        (22, 2, 3, 3, Fact::Heartbeat { commit: 2, state_hash: None }),
-    ];
-    said(&mut more, held);
-    right(&more);
-    // What it inherited, and never sends to anybody, may be a change.
-    let mut unsent = elected();
-    said(&mut unsent, vec![(20, 2, 3, 3, Fact::Append { prev: log(3, 3), entries: Vec::new(), commit: 2 })]);
-    right(&unsent);
-    // It has committed a change of the members, and tells only of what lies before.
-    let mut before = elected();
-    let entries = vec![
-        EntryFact { term: 2, hash: 8, change: false },
-        EntryFact { term: 2, hash: 1, change: true },
-        EntryFact { term: 3, hash: 0, change: false },
-    ];
-    said(
-        &mut before,
-        vec![
-            (20, 2, 3, 3, Fact::Append { prev: log(2, 1), entries, commit: 1 }),
-            (22, 2, 3, 3, Fact::Append { prev: log(3, 4), entries: Vec::new(), commit: 2 }),
-        ],
-    );
-    right(&before);
-    let told = Fact::Append { prev: log(3, 3), entries: Vec::new(), commit: 2 };
-    said(&mut tale, vec![(22, 2, 3, 3, told)]);
-    wrong(&tale, "raft/own-term", "2 says as leader of term 3 that 2 is committed");
-}
-
-#[test]
 fn what_was_acknowledged_is_not_refused() {
     let mut tale = elected();
     said(&mut tale, vec![(20, 2, 1, 3, Fact::AppendRejected { prev: 1, hint: log(0, 0) })]);
     right(&tale);
     said(&mut tale, vec![(21, 2, 1, 2, Fact::AppendRejected { prev: 1, hint: log(0, 0) })]);
     wrong(&tale, "raft/keeps", "2 refuses what follows index 1 in term 2");
-}
-
-#[test]
-fn a_heartbeat_tells_of_what_was_acknowledged() {
-    let mut tale = elected();
-    let beat = |commit| Fact::Heartbeat { commit, state_hash: None };
-    said(
-        &mut tale,
-        vec![
-            (20, 3, 1, 2, Fact::AppendAccepted { matched: 2 }),
-            (21, 1, 3, 2, beat(1)),
-            (22, 2, 3, 3, append(log(2, 1), &[(3, 9)])),
-            (23, 2, 3, 3, beat(0)),
-        ],
-    );
-    right(&tale);
-    // What it said in another term is no acknowledgement in this one.
-    said(&mut tale, vec![(24, 2, 3, 3, beat(1))]);
-    wrong(&tale, "raft/told", "2 tells 3 in term 3 that 1 is committed, of which that has acknowledged 0");
-}
-
-#[test]
-fn an_acknowledgement_of_an_older_term_is_not_one_of_a_newer_entry() {
-    let mut tale = elected();
-    said(
-        &mut tale,
-        vec![
-            (20, 3, 1, 2, Fact::AppendAccepted { matched: 2 }),
-            (21, 2, 3, 3, Fact::Vote { pre: false, last: log(2, 1), transfer: false }),
-            (22, 2, 3, 3, append(log(2, 1), &[(3, 9)])),
-        ],
-    );
-    applied(&mut tale, 23, 2, 2, 3);
-    wrong(&tale, "raft/quorum", "2 applied index 2");
-}
-
-/// Behind a change, its own configuration counts: one voter and two learners, of which one is promoted at index 2.
-#[test]
-fn a_change_counts_behind_it() {
-    let mut tale = Tale::new();
-    config(&mut tale, 0, 1, 0, vec![1], vec![2, 3]);
-    said(
-        &mut tale,
-        vec![
-            (10, 1, 2, 2, append(log(0, 0), &[(2, 7)])),
-            (11, 1, 2, 2, change(log(2, 1), 2, 1)),
-            (12, 1, 2, 2, append(log(2, 2), &[(2, 8)])),
-        ],
-    );
-    applied(&mut tale, 13, 1, 1, 2);
-    applied(&mut tale, 14, 1, 2, 2);
-    config(&mut tale, 14, 1, 2, vec![1, 2], vec![3]);
-    let mut alone = tale.clone();
-    said(&mut tale, vec![(15, 2, 1, 2, Fact::AppendAccepted { matched: 3 })]);
-    for tale in [&mut tale, &mut alone] {
-        applied(tale, 16, 1, 3, 2);
-        // A follower applies more at once, and notes the change as of the last of that.
-        config(tale, 17, 2, 3, vec![1, 2], vec![3]);
-    }
-    right(&tale);
-    wrong(&alone, "raft/quorum", "1 applied index 3");
 }
 
 #[test]
@@ -513,8 +367,14 @@ fn members_are_what_was_asked_for_and_what_raft_counts_by() {
     right(&tale);
     let mut empty = tale.clone();
     list(&mut empty, &[]);
+    empty.history.ups.push(Up { at: Micros(20), member: 0, node: 1 });
     right(&empty);
-
+    applied(&mut empty, 28, 1, 1, 2);
+    applied(&mut empty, 29, 1, 1, 2);
+    wrong(&empty, "members/listed", "lists the voters {}");
+    let mut of_processes = Tale::new();
+    list(&mut of_processes, &[]);
+    wrong(&of_processes, "members/listed", "lists the voters {}");
     list(&mut tale, &[1, 2]);
     wrong(&tale, "members/listed", "lists the voters {1, 2}");
     let mut tale = elected();

@@ -96,6 +96,17 @@ impl Cluster {
         cluster
     }
 
+    /// The follower `node` is elected by the other follower in the next term, and sends a heartbeat.
+    fn succeed(&mut self, node: u64, last: LogId) -> Kept {
+        let (voter, term) = (if node == 2 { 3 } else { 2 }, TERM + 1);
+        self.clock += 1_000;
+        self.sync(node, state(term, Some(node)))?;
+        self.send(node, voter, term, asks(false, last))?;
+        self.sync(voter, state(term, Some(node)))?;
+        self.send(voter, node, term, grants(false))?;
+        self.send(node, voter, term, heartbeat(0, ""))
+    }
+
     fn now(&self) -> Micros {
         Micros::from_millis(self.clock)
     }
@@ -191,6 +202,35 @@ fn a_commit_needs_disks_and_acknowledgements_of_voters() {
     assert_eq!(commits(2, true), Ok(()));
     breaks(commits(2, false), "raft/counted");
     breaks(commits(LEARNER, true), "raft/quorum");
+}
+
+#[test]
+fn a_leader_counts_only_for_entries_of_its_own_term() {
+    let mut cluster = Cluster::elected();
+    let mut commits = || {
+        cluster.sync(2, Record::Entry(entry(TERM, 2)))?;
+        cluster.succeed(2, id(TERM, 2))?;
+        cluster.sync(3, Record::Entry(entry(TERM, 2)))?;
+        cluster.send(3, 2, TERM + 1, Body::AppendAccepted { matched: Index(2) })?;
+        cluster.send(2, 3, TERM + 1, heartbeat(2, ""))
+    };
+    breaks(commits(), "raft/counted");
+}
+
+#[test]
+fn a_new_leader_has_all_committed_entries() {
+    assert_eq!(Cluster::serving().succeed(2, id(TERM, 2)), Ok(()));
+    // Member 2 can't be blamed for its vote once a later leader may have replaced its entries.
+    let mut cluster = Cluster::serving();
+    let later = Message { from: NodeId(3), to: NodeId(2), term: Term(TERM + 1), body: heartbeat(0, "") };
+    cluster.promises.received(2, &later, cluster.clock);
+    breaks(cluster.succeed(3, id(1, 1)), "raft/leader-completeness");
+}
+
+#[test]
+fn a_heartbeat_commits_only_what_its_receiver_has_acknowledged() {
+    assert_eq!(Cluster::serving().send(LEADER, 2, TERM, heartbeat(2, "")), Ok(()));
+    breaks(Cluster::serving().send(LEADER, 3, TERM, heartbeat(2, "")), "raft/told");
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use kontiki::wire::etcdserverpb as pb;
 
 use super::violation::{LISTED_MAX, Violation, violation};
-use crate::history::{Call, History, Op, Outcome, Reply};
+use crate::history::{Applied, Call, History, Op, Outcome, Reply};
 
 /// The members that an answer lists.
 pub(super) fn listed(op: &Op) -> Option<&[pb::Member]> {
@@ -52,28 +52,41 @@ pub fn removed(history: &History, member: u32, id: u64) -> Option<String> {
         .then(|| format!("member {member} stopped as removed, and nobody had removed it"))
 }
 
+/// Whether the member of a call may have applied nothing since its start. Its first batch is written before it shows.
+/// Only the simulator calls a member that early, and only the simulator records `ups`.
+fn may_know_nobody(history: &History, op: &Op) -> bool {
+    let end = op.end.unwrap_or(op.start);
+    history.ups.iter().rfind(|up| up.member == op.member && up.at <= end).is_some_and(|up| {
+        let before = |batch: &&Applied| {
+            batch.node == up.node && !batch.snapshot && (up.at..op.start).contains(&batch.at)
+        };
+        history.applied.iter().filter(before).nth(1).is_none()
+    })
+}
+
 /// Checks what is said of members.
 pub fn check(history: &History) -> Vec<Violation> {
+    check_knowing(history, false)
+}
+
+/// Like [`check`]. A ledger shows exactly when a member may list nobody, so its oracle judges empty lists.
+pub(super) fn check_knowing(history: &History, has_ledger: bool) -> Vec<Violation> {
     let ids = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<u64>>();
     let known: BTreeSet<_> =
         history.configs.iter().map(|fact| (ids(&fact.config.voters), ids(&fact.config.learners))).collect();
     let mut violations: Vec<Violation> = history.ops.iter().filter_map(added).collect();
-    if known.is_empty() {
-        return violations;
-    }
     for op in &history.ops {
         let Some(members) = listed(op) else { continue };
-
-        // The simulator asks a member before the binary would serve clients. The ledger judges that list.
-        if members.is_empty() {
-            continue;
-        }
         let of = |learner| {
             let some = members.iter().filter(|member| member.is_learner == learner);
             some.map(|member| member.id).collect::<BTreeSet<u64>>()
         };
         let said = (of(false), of(true));
-        if !known.contains(&said) {
+        let is_right = match members {
+            [] => has_ledger || may_know_nobody(history, op),
+            _ => known.is_empty() || known.contains(&said),
+        };
+        if !is_right {
             let text = format!(
                 "member {} lists the voters {:x?} and the learners {:x?}, by which raft has never counted",
                 op.member, said.0, said.1

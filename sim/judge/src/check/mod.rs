@@ -98,10 +98,11 @@ pub fn timeline_with_ledger(history: &History, ledger: &ledger::Ledger) -> kv::c
 fn all_knowing(history: &History, written: Option<kv::order::Written>) -> Report {
     let responses: usize = history.watches.iter().map(|watch| watch.responses.len()).sum();
     let looked_at = history.ops.len() + responses + history.messages.len() + history.applied.len();
+    let has_ledger = written.is_some();
     let timeline = kv::linear::timeline_knowing(history, written);
     // What members do wrong shows to clients; not the other way round.
     let mut violations = raft::check(history);
-    violations.extend(members::check(history));
+    violations.extend(members::check_knowing(history, has_ledger));
     violations.extend(state_hash::check(history));
     violations.extend(timeline.violations.iter().cloned());
     violations.extend(kv::compaction::check_with(history, &timeline));

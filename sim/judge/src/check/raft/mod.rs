@@ -4,33 +4,28 @@
 //! - `one-vote`: in one term, a member votes for one candidate, also across restarts.
 //! - `log-matching`: entries of one index and term are the same entry behind the same entry (section 5.3).
 //! - `committed`: what is applied at an index is the same entry everywhere and for ever (section 5.4.3).
-//! - `leader-completeness`: a leader of a later term sends no other entry for an index that was applied before.
-//! - `quorum`: an entry is applied only after voters enough had said that they hold it (`quorum` says by which
-//!   configuration).
 //! - `monotonic`: a member's term and applied index never go back, but for what a restart replays.
 //! - `durable`: what a member acknowledged or voted before its process ended, it finds when it comes back, unless a later
 //!   leader may have cut it off.
 //! - `repaired`: a member that has replaced its log holds all that it acknowledged to the leader of its term, and has promised
 //!   nothing to a later leader.
-//! - `own-term`: a leader commits nothing by counting before an entry of its own term (section 5.4.2).
 //! - `keeps`: what a member has acknowledged to a leader it does not refuse that leader later.
-//! - `told`: a heartbeat tells nobody of more than it has acknowledged to that leader.
 //! - `one-change`: a leader proposes a change of the members only when the one before it is applied.
 //! - `early-change`: and only when something of its own term is committed.
 //! - `left-config`: nobody campaigns who knows by its log that the members have changed, and has not applied it.
 //! - `config`: members at one index have one configuration, and snapshots name it.
 //!
-//! Members are named by raft ids. Each rule is silent about facts that were not recorded.
+//! Members are named by raft ids. Each rule is silent about facts that were not recorded. Quorums, commit indices
+//! and leader completeness are judged by `promises`, which sees each disk and inbox.
 
 mod facts;
 mod leader;
-mod quorum;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::facts::{Found, entries, leads};
 use super::violation::Violation;
-use crate::history::{Applied, Boot, ConfigFact, Fact, History, LogFact, MessageFact, Micros};
+use crate::history::{Applied, Boot, ConfigFact, Fact, History, LogFact, MessageFact};
 
 fn one_leader(history: &History, found: &mut Found) {
     let mut leaders: BTreeMap<u64, u64> = BTreeMap::new();
@@ -96,8 +91,7 @@ fn log_matching(history: &History, found: &mut Found) {
     }
 }
 
-/// What each index was applied with first, by whom and when.
-fn applied_entries<'a>(history: &'a History, found: &mut Found) -> BTreeMap<u64, &'a Applied> {
+fn committed(history: &History, found: &mut Found) {
     let mut first: BTreeMap<u64, &Applied> = BTreeMap::new();
     for applied in &history.applied {
         let known = *first.entry(applied.index).or_insert(applied);
@@ -109,7 +103,6 @@ fn applied_entries<'a>(history: &'a History, found: &mut Found) -> BTreeMap<u64,
             found.tell("raft/committed", applied.at, text);
         }
     }
-    first
 }
 
 /// A checkpoint names the last entry that it holds, with the term that this entry was applied with.
@@ -118,42 +111,6 @@ pub fn misnamed(member: u32, LogFact { term, index }: LogFact, applied: &[Applie
     (known != term).then(|| {
         format!("raft/checkpoint: member {member} says that entry {index} is of term {term}, not {known}")
     })
-}
-
-/// The newest term that any member had sent in, by time.
-fn terms_by_time(history: &History) -> Vec<(Micros, u64)> {
-    let mut steps: Vec<(Micros, u64)> = Vec::new();
-    for message in &history.messages {
-        let asks = matches!(message.fact, Fact::Vote { pre: true, .. } | Fact::VoteReply { pre: true, .. });
-        if !asks && steps.last().is_none_or(|last| last.1 < message.term) {
-            steps.push((message.at, message.term));
-        }
-    }
-    steps
-}
-
-/// An entry that is applied was committed in a term that had begun; a leader of a later one has it.
-fn leader_completeness(history: &History, applied: &BTreeMap<u64, &Applied>, found: &mut Found) {
-    let terms = terms_by_time(history);
-    let begun = |at: Micros| {
-        let end = terms.partition_point(|step| step.0 <= at);
-        terms[..end].last().map_or(0, |step| step.1)
-    };
-    for message in &history.messages {
-        let Fact::Append { prev, entries: sent, .. } = &message.fact else { continue };
-        let own = entries(*prev, sent).map(|(_, this, _)| this);
-        for entry in std::iter::once(*prev).chain(own) {
-            let Some(known) = applied.get(&entry.index) else { continue };
-            if known.term != entry.term && known.at <= message.at && message.term > begun(known.at) {
-                let text = format!(
-                    "{:x} sent an entry of term {} for index {} as leader of term {}, and {:x} had applied one of \
-                     term {} there in a term before",
-                    message.from, entry.term, entry.index, message.term, known.node, known.term,
-                );
-                found.tell("raft/leader-completeness", message.at, text);
-            }
-        }
-    }
 }
 
 fn monotonic(history: &History, found: &mut Found) {
@@ -372,14 +329,10 @@ pub fn check(history: &History) -> Vec<Violation> {
     one_leader(history, &mut found);
     one_vote(history, &mut found);
     log_matching(history, &mut found);
-    let applied = applied_entries(history, &mut found);
-    leader_completeness(history, &applied, &mut found);
-    quorum::check(history, &applied, &mut found);
+    committed(history, &mut found);
     monotonic(history, &mut found);
     durable(history, &mut found);
-    leader::own_term(history, &mut found);
     leader::keeps(history, &mut found);
-    leader::told(history, &mut found);
     leader::campaigns(history, &mut found);
     leader::one_change(history, &mut found);
     leader::early_change(history, &mut found);
