@@ -17,7 +17,7 @@ use super::{Nemesis, PATIENCE};
 use crate::{
     base::units::{Address, Micros},
     check::{Excuse, backup},
-    clients::client::Client,
+    clients::client::{Client, ROOT},
     cluster::{truth::quota_rows, world::World},
     drivers::host::{Host, Process},
     history::{Call, Op, Outcome, Reply},
@@ -90,9 +90,10 @@ impl<H: Host> Nemesis<H> {
                     member_id: Op::NOBODY.into(),
                     ..seen
                 });
-                let (user, end) = (self.operator.shown().1, Some(world.time()));
+                // The backup was read from the member's handle: with root's rights, and without any client's token.
+                let (user, end) = (Some(ROOT.to_owned()), Some(world.time()));
                 world.record(|history| {
-                    let (id, client) = (history.ops.len() as u64, Op::OPERATOR);
+                    let (id, client) = (history.ops.len() as u64, Op::NOBODY);
                     let (call, outcome) = (range.into(), Outcome::Ok(state.into()));
                     history.ops.push(Op { id, client, member: 0, user, start, end, call, outcome });
                 });

@@ -219,15 +219,6 @@ impl<'a> Judge<'a> {
     }
 
     fn call(&mut self, op: &'a Op) {
-        // The contents of a backup are recorded as a read that no member has served.
-        if op
-            .outcome
-            .reply()
-            .and_then(Reply::header)
-            .is_some_and(|header| header.member_id == u64::from(Op::NOBODY))
-        {
-            return;
-        }
         let queued = || Some((By::Newest, queue_needs(&op.call)?));
         let Some((by, mut needs)) = judged_by(&op.call).or_else(queued) else { return };
         let caller = self.caller(op.client, op.user.as_deref(), op.start);
