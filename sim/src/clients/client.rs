@@ -153,12 +153,17 @@ impl<H: Host> Client<H> {
 
     /// A request without its message.
     pub(super) fn envelope(&self, proof: Option<Proof>) -> tonic::Request<()> {
-        let proof = proof.as_ref();
-        let mut envelope = self.unusual_envelope(proof).unwrap_or_else(|| with_proof((), proof));
+        self.special_envelope(proof.as_ref()).unwrap_or_else(|| with_proof((), proof.as_ref()))
+    }
+
+    /// Like [`Self::envelope`]; None if the request has only `proof`, in its usual form.
+    fn special_envelope(&self, proof: Option<&Proof>) -> Option<tonic::Request<()>> {
+        let usual = || (!self.metadata.is_empty()).then(|| with_proof((), proof));
+        let mut envelope = self.unusual_envelope(proof).or_else(usual)?;
         for (key, value) in self.metadata {
             envelope.metadata_mut().insert(*key, AsciiMetadataValue::from_static(value));
         }
-        envelope
+        Some(envelope)
     }
 
     /// Another client, who knows the same passwords and has not logged in.
@@ -403,24 +408,21 @@ impl<H: Host> Client<H> {
         let (process, api) = self.reach(member).await?;
         let request = self.world.note_request(member, &call);
         let visit = Visit::begin(&self.world, member, Some(&call), self.wants_leader());
-        let rpc = Rpc::with_options(|| Options::of_envelope(&self.envelope(proof.clone())));
-        let answer = if self.metadata.is_empty() && self.unusual_envelope(proof.as_ref()).is_none() {
-            self.world.host.call(process, member, api, call.clone(), proof).await
-        } else {
+        let special = self.special_envelope(proof.as_ref());
+        let rpc = Rpc::with_options(|| match &special {
+            Some(envelope) => Options::of_envelope(envelope),
+            None => Options::of_envelope(&with_proof((), proof.as_ref())),
+        });
+        let answer = if let Some(envelope) = special {
             let (parts, mut coming) = mpsc::channel(1);
-            self.world.host.open(
-                process,
-                member,
-                api,
-                Opening::Call(call.clone()),
-                self.envelope(proof),
-                parts,
-            );
+            self.world.host.open(process, member, api, Opening::Call(call.clone()), envelope, parts);
             match coming.recv().await {
                 Some(Ok(Part::Reply(reply))) => Ok(reply),
                 Some(Err(status)) => Err(status),
                 Some(Ok(_)) | None => Err(connection_reset()),
             }
+        } else {
+            self.world.host.call(process, member, api, call.clone(), proof).await
         };
         rpc.answered(&answer);
         self.judge(member, visit, &call, answer.as_ref());

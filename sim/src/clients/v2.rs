@@ -195,24 +195,23 @@ impl<H: Host> Clients<'_, H> {
     /// Gives the oracle the events in members' backends: no watch sees refreshes, or all changes of hidden keys.
     async fn read_stored_events(&self) {
         let world = &self.world;
-        let mut request = Request::new(Method::Get, KEYS);
-        (request.wait, request.recursive, request.refresh, request.since) = (true, true, true, 1);
+        let mut since = 1;
         while world.has(Extra::EveryOption) {
             world.host.sleep(READ_EVERY).await;
             let index_of = |member| Some((world.handle(member)?.v2_header().etcd_index, member));
             let newest = world.addresses().into_iter().filter_map(index_of).max();
-            let Some((newest, member)) = newest.filter(|(newest, _)| *newest >= request.since) else {
+            let Some((newest, member)) = newest.filter(|(newest, _)| *newest >= since) else {
                 continue;
             };
             let Some(tables) = world.copy_of_tables(member) else { continue };
-            for index in request.since..=newest {
+            let unread = since..=newest;
+            for index in unread {
                 let key = [&b"kontiki_v2/event"[..], &index.to_be_bytes()].concat();
                 let Ok(Some(row)) = tables.get(Table::Meta, &key) else { continue };
                 let event = serde_json::from_slice(&row).expect("an event's row is JSON");
-                let mut op = V2Op::new(request.clone(), world.time());
-                op.response = Some(V2Response::new(world.time(), self.wall(self.ahead_ms), Ok(event)));
-                lock(&self.ops).push(op);
-                request.since = index + 1;
+                let event = V2Response::new(world.time(), self.wall(self.ahead_ms), Ok(event));
+                lock(&self.ops).push(V2Op::stored(since, event));
+                since = index + 1;
             }
         }
     }

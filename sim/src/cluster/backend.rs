@@ -7,7 +7,7 @@ use kontiki::{
     archive::Archive,
     error::Fault,
     runtime::IntegrityOptions,
-    storage::{Backend, Disk as _, Done, MemBackend, MemDisk},
+    storage::{Backend, Disk as _, Done, MemBackend, MemDisk, Paths},
     table::{Batch, RowFn, Table, Tables, Write},
 };
 
@@ -145,7 +145,7 @@ impl SimBackend {
 
     /// The tables in `dir`: these, or those of a received snapshot.
     pub(super) fn read(&self, dir: &Path) -> Result<Self, Fault> {
-        match self.disk.as_ref().filter(|_| !dir.ends_with("member/kontiki")) {
+        match self.disk.as_ref().filter(|_| !dir.ends_with(Paths::new(Path::new(""), None).backend)) {
             Some(disk) => Ok(Self { tables: table_files::load(disk, dir)?, ..self.clone() }),
             None => Ok(self.clone()),
         }

@@ -63,7 +63,8 @@ pub(crate) fn applied_index(tables: &impl Tables) -> u64 {
 
 impl Machine {
     fn has_durable_table_files(&self, snapshot: u64) -> bool {
-        let (dir, durable) = (self.paths.backend.join(format!("transfer-{snapshot:016x}")), self.disk.fork());
+        let (dir, durable) =
+            (super::table_files::transfer_dir(&self.paths.backend, None, snapshot), self.disk.fork());
         durable.crash(|_| 0);
         super::table_files::load(&durable, &dir).is_ok_and(|tables| applied_index(&tables) == snapshot)
     }

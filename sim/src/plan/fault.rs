@@ -181,6 +181,44 @@ pub struct Flags {
     pub watch_queue_max: usize,
 }
 
+/// Borrows the field `who` of a fault, mutably if the fault is borrowed so.
+macro_rules! target {
+    ($fault:expr) => {
+        match $fault {
+            Self::Crash { who, .. }
+            | Self::CrashInDisk { who, .. }
+            | Self::CrashLoop { who, .. }
+            | Self::Pause { who, .. }
+            | Self::Isolate { who, .. }
+            | Self::Hold { who, .. }
+            | Self::Lag { who, .. }
+            | Self::Stall { who, .. }
+            | Self::DiskError { who, .. }
+            | Self::SlowDisk { who, .. }
+            | Self::Rot { who, .. }
+            | Self::Misdirect { who, .. }
+            | Self::LoseTables { who, .. }
+            | Self::ClockRate { who, .. }
+            | Self::WallJump { who, .. }
+            | Self::Replace { who, .. }
+            | Self::Leave { who, .. }
+            | Self::Update { who }
+            | Self::Move { who, .. }
+            | Self::Flags { who, .. }
+            | Self::Backup { who, .. }
+            | Self::Rush { who, .. } => Some(who),
+            Self::CrashAll { .. }
+            | Self::Split { .. }
+            | Self::Seesaw { .. }
+            | Self::CutLink { .. }
+            | Self::Weather { .. }
+            | Self::MoveLeader { .. }
+            | Self::Join { .. }
+            | Self::Trap { .. } => None,
+        }
+    };
+}
+
 impl Fault {
     /// Its name, for reports.
     pub const fn name(&self) -> &'static str {
@@ -264,37 +302,16 @@ impl Fault {
 
     /// The one member that it hits; none if it is not one member's.
     pub const fn who(&self) -> Option<Who> {
-        match self {
-            Self::Crash { who, .. }
-            | Self::CrashInDisk { who, .. }
-            | Self::CrashLoop { who, .. }
-            | Self::Pause { who, .. }
-            | Self::Isolate { who, .. }
-            | Self::Hold { who, .. }
-            | Self::Lag { who, .. }
-            | Self::Stall { who, .. }
-            | Self::DiskError { who, .. }
-            | Self::SlowDisk { who, .. }
-            | Self::Rot { who, .. }
-            | Self::Misdirect { who, .. }
-            | Self::LoseTables { who, .. }
-            | Self::ClockRate { who, .. }
-            | Self::WallJump { who, .. }
-            | Self::Replace { who, .. }
-            | Self::Leave { who, .. }
-            | Self::Update { who }
-            | Self::Move { who, .. }
-            | Self::Flags { who, .. }
-            | Self::Backup { who, .. }
-            | Self::Rush { who, .. } => Some(*who),
-            Self::CrashAll { .. }
-            | Self::Split { .. }
-            | Self::Seesaw { .. }
-            | Self::CutLink { .. }
-            | Self::Weather { .. }
-            | Self::MoveLeader { .. }
-            | Self::Join { .. }
-            | Self::Trap { .. } => None,
+        target!(self).copied()
+    }
+
+    /// The same fault or trap for another member. None if the fault is not one member's.
+    pub(crate) fn aimed_at(&self, who: Who) -> Option<Self> {
+        let mut aimed = self.clone();
+        match &mut aimed {
+            Self::Trap { what, .. } => **what = what.aimed_at(who)?,
+            fault => *target!(fault)? = who,
         }
+        Some(aimed)
     }
 }

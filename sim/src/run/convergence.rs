@@ -77,7 +77,7 @@ fn uncompacted<H: Host>(world: &World<H>, handle: &SimHandle<H>, written: Revisi
 
 /// What would fill a disk in time: a log without checkpoints, and bodies of snapshots that were sent.
 fn untidy<H: Host>(world: &World<H>, member: Address, handle: &SimHandle<H>) -> Option<String> {
-    let (disk, dir) = (world.disk(member)?, Paths::new(DATA.as_ref(), None).snap);
+    let (disk, Paths { snap: dir, backend, .. }) = (world.disk(member)?, Paths::new(DATA.as_ref(), None));
     let (Ok(snapshots), Ok(files)) = (list_snapshots(&disk, &dir), disk.list(&dir)) else {
         return Some(format!("has no readable {}", dir.display()));
     };
@@ -90,7 +90,7 @@ fn untidy<H: Host>(world: &World<H>, member: Address, handle: &SimHandle<H>) -> 
     let served: Vec<String> = served.map(|id| id.to_string()).collect();
     let body = files
         .into_iter()
-        .chain(disk.list(&dir.with_file_name("kontiki")).unwrap_or_default())
+        .chain(disk.list(&backend).unwrap_or_default())
         .find(|file| served.iter().any(|id| file.contains(id)))?;
     Some(format!("keeps the snapshot file {body}, which its peer no longer needs"))
 }

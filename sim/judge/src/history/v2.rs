@@ -1,7 +1,7 @@
 //! What clients of the v2 API observed. It stands beside a [`History`](super::History), since the v2 store shares no
 //! state with v3.
 
-use kontiki::v2::{Error, Event, Request, Timestamp};
+use kontiki::v2::{Error, Event, KEYS, Method, Request, Timestamp};
 
 use super::Micros;
 
@@ -15,6 +15,8 @@ pub struct V2Op {
     pub start: Micros,
     /// The store's response. None after a timeout or a member's error: a write may still take effect.
     pub response: Option<V2Response>,
+    /// Whether the event was read from a member's backend, and no call was made.
+    pub(crate) is_stored: bool,
 }
 
 /// A response of the store.
@@ -40,7 +42,15 @@ pub struct V2Response {
 impl V2Op {
     /// A call without a response.
     pub fn new(request: Request, start: Micros) -> Self {
-        Self { request, start, response: None }
+        Self { request, start, response: None, is_stored: false }
+    }
+
+    /// The first event from index `since` on in a member's backend.
+    #[doc(hidden)]
+    pub fn stored(since: u64, event: V2Response) -> Self {
+        let mut request = Request::new(Method::Get, KEYS);
+        request.since = since;
+        Self { request, start: event.end, response: Some(event), is_stored: true }
     }
 }
 

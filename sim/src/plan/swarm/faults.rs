@@ -155,25 +155,17 @@ pub(super) fn spread(rng: &Rng, knobs: &Knobs, calm_from: Micros, faults: &mut V
         let gap = *rng.pick(&[0, rng.log_between(1, what.span()), what.span()]);
         for turn in 1..=rng.between(1, members.len() as u64).min(members.len() as u64) {
             let member = members.swap_remove(rng.below(members.len() as u64) as usize);
-            more.extend(aimed(what, Who::At(member)).map(|what| Timed { at: at + turn * gap, what }));
+            more.extend(what.aimed_at(Who::At(member)).map(|what| Timed { at: at + turn * gap, what }));
         }
     }
     faults.extend(more.into_iter().filter(|fault| fault.at < calm_from).take(FAULTS_MAX / 2));
-}
-
-/// The same fault for another target. None if it is not one member's.
-fn aimed(fault: &Fault, who: Who) -> Option<Fault> {
-    let mut fields = serde_json::to_value(fault).ok()?;
-    let target = if matches!(fault, Fault::Trap { .. }) { "/what/who" } else { "/who" };
-    *fields.pointer_mut(target)? = serde_json::to_value(who).ok()?;
-    serde_json::from_value(fields).ok()
 }
 
 /// A fault of one of the `usual` kinds, or now and then of any.
 fn following(rng: &Rng, knobs: &Knobs, mood: &Mood, who: Who, usual: &[u64]) -> Fault {
     let any = rng.chance(250_000).then(|| at_once(rng, knobs, mood, rng.below(KINDS)).pop()).flatten();
     match any.filter(|fault| !matches!(fault, Fault::Trap { .. } | Fault::Rush { .. })) {
-        Some(fault) => aimed(&fault, who).unwrap_or(fault),
+        Some(fault) => fault.aimed_at(who).unwrap_or(fault),
         None => plain(rng, knobs, mood, who, *rng.pick(usual)),
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Every response names an index of the store, so no search is needed. A witness, which watches all keys from index 1,
 //! supplies the events in order. They are replayed on a model, and each response is compared with the model at its index.
-//! No watch sees refreshes. A history that has those needs a witness with `refresh` set, which stands for the stored events.
+//! No watch sees refreshes. A history that has those needs the events from members' backends, which replace the witness.
 
 mod model;
 
@@ -72,7 +72,7 @@ pub fn check(ops: &[V2Op]) -> (Vec<Violation>, usize) {
     let mut violations =
         Vec::from_iter(syncs.iter().map(|call| call.broke("v2/write", "only the leader expires keys")));
     let timeline = replay(ops, &answered, &mut violations);
-    answered.retain(|call| !is_stored(call.op));
+    answered.retain(|call| !call.op.is_stored);
     let compared: Vec<_> = answered.iter().filter_map(|call| compare(*call, &timeline)).collect();
     let judged = compared.len();
     (judged..answered.len()).for_each(|_| Excuse::UnwitnessedV2.count());
@@ -83,19 +83,16 @@ pub fn check(ops: &[V2Op]) -> (Vec<Violation>, usize) {
     (violations, judged)
 }
 
-fn is_stored(op: &V2Op) -> bool {
-    op.request.wait && op.request.refresh && op.request.path == KEYS
-}
-
 /// Follows the witness: the watches of all keys, each of which begins after the event of the one before.
 fn replay<'a>(ops: &[V2Op], answered: &[Answered<'a>], violations: &mut Vec<Violation>) -> Timeline<'a> {
     let mut model = Model::default();
     let mut timeline = Timeline { events: BTreeMap::new(), models: BTreeMap::from([(0, model.clone())]) };
     let (mut next, mut values) = (1, BTreeSet::new());
-    let has_stored = ops.iter().any(is_stored);
-    for call in answered.iter().filter(|call| is_stored(call.op) == has_stored) {
+    let has_stored = ops.iter().any(|op| op.is_stored);
+    for call in answered.iter().filter(|call| call.op.is_stored == has_stored) {
         let request = &call.op.request;
-        let witnesses = request.wait && request.recursive && request.path == KEYS && request.since == next;
+        let sees_all = has_stored || request.wait && request.recursive && request.path == KEYS;
+        let witnesses = sees_all && request.since == next;
         let Some((event, node)) = call.event().filter(|_| witnesses) else { continue };
         let index = node.modified_index;
         let value = node.value.as_ref().filter(|_| !node.dir && !is_deletion(event) && !event.refresh);

@@ -221,7 +221,7 @@ impl<H: Host> Links<H> {
         let (site, net) = (self.site(), &self.site().net);
         let number = site.address_of(to).map_or(0, |to| net.announce(site.address, to, &message));
         let Body::Snapshot(snapshot) = &message.body else { panic!("{message:?} is no snapshot") };
-        let dir = self.backend_dir().join(format!("transfer-to-{to}-{:016x}", snapshot.meta.last.index.0));
+        let dir = table_files::transfer_dir(&self.backend_dir(), Some(to), snapshot.meta.last.index.0);
         let checksum = holds::noted(|| {
             [&body, &dir].into_iter().find_map(|body| table_files::checksum(&site.disk, body).ok())
         });
@@ -236,7 +236,7 @@ impl<H: Host> Links<H> {
     }
 
     fn backend_dir(&self) -> PathBuf {
-        self.site().snap_dir.with_file_name("kontiki")
+        table_files::home(&self.site().snap_dir)
     }
 
     pub fn use_table_files(&self) {
