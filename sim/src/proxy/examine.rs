@@ -117,7 +117,7 @@ async fn watches<H: Host>(proxies: &Proxies<H>, leader: Address) -> Option<()> {
     let put = |key| Request::RequestPut(pb::PutRequest { key, ..Default::default() });
     let delete = |key| Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() });
     let (put, deleted) = (write_all(site, leader, put).await?, write_all(site, leader, delete).await?);
-    let progress = site.world.knobs.watch_progress_ms <= PROGRESS_MS_MAX;
+    let progress = !Excuse::ProxyRareProgress.applies(site.world.knobs.watch_progress_ms > PROGRESS_MS_MAX);
     for (Instance { upstream, .. }, before) in instances.iter().zip(before) {
         let wrong = || {
             let observer = upstream.observer();
@@ -154,7 +154,9 @@ async fn calls<H: Host>(site: &Site<H>, instance: &Instance<H>) -> Option<()> {
         in_time(site, "a renewal", instance.renew(site.logins.metadata(identity), leases)).await?;
     }
     // Without a user, a holder can't give up its keys; and a slow member takes long to tell it to.
-    if !site.has_leasing() || !(site.world.knobs.auth || site.world.knobs.read > 0) {
+    if !Excuse::ProxyHeldKey
+        .applies(site.has_leasing() && (site.world.knobs.auth || site.world.knobs.read > 0))
+    {
         for key in &site.requests.keys {
             let put = pb::PutRequest { lease: 0, ..site.requests.put(key.clone()) };
             in_time(site, "a put", instance.call(site.logins.metadata(0), put.into())).await?;
@@ -181,11 +183,13 @@ async fn caches<H: Host>(site: &Site<H>, instance: &Instance<H>) -> Option<()> {
     for key in keys {
         // A user may not be permitted to read.
         let Some((first, _)) = read(instance, key, false).await else {
-            return world.knobs.auth.then_some(());
+            return Excuse::UnfinishedCheck.applies(world.knobs.auth).then_some(());
         };
         let (second, served) = read(instance, key, true).await?;
         // With ordering, a newer response in between outdates the first.
-        if served != Served::Cached && first.header == second.header && !site.setup.ordering {
+        if served != Served::Cached
+            && !Excuse::ProxyOutdatedCache.applies(first.header != second.header || site.setup.ordering)
+        {
             world.fail(format!("proxy/cache: the response for {key:?} was not kept"));
         }
     }

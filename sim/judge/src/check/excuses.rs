@@ -54,9 +54,9 @@ excuses! {
     CompactedEvent: "a compaction keeps only a key's last change of a revision, and no previous value",
     CompactedLeader: "an observer skips the leaders that were compacted before it read them",
     ChangingStatus: "the backend changed during a Status call, so its size has no single value",
+    ChangingUse: "while entries are applied, the use of a quota is ahead of the rows",
     ChangingLeader: "the leader changed during a call with hasleader, so either outcome is right",
     EndedProcess: "the member stopped during the call, so only the history judges the response",
-    BypassedProxy: "a leasing proxy promises nothing for a key that was written around it",
     UnwitnessedV2: "the v2 store has no rows, and its witness did not reach the response's index",
 
     // Members and their disks.
@@ -71,11 +71,29 @@ excuses! {
     RecoveryDamaged: "injected damage may make a WAL unreadable",
     PowerLossUntried: "a trial recovery costs hundreds of messages, so the moments are sampled",
     ForgetfulMember: "a member that starts after injected damage counts as holding what it acknowledged",
-    SilentCommit: "a leader may have committed an entry in an earlier term without sending that",
-    StagedSnapshot: "a failing disk may keep the file of a broken transfer",
     UnobservedWorld: "promises assume one cluster with an intact majority; disasters and lives lack that",
     UnnoticedLoss: "a member that can't notice the lost end of its WAL may elect a leader without it",
+    ForcedAgain: "a restart with --force-new-cluster splits the cluster, and accepts the damage of its log",
     LostDisk: "beyond the tolerance, an acknowledged write may have been only on disks that are lost",
+
+    // The peer transport.
+    EstimatedQueue: "the oracle knows the bytes in a queue only within a bound for each message",
+    ReportedGone: "a peer whose streams were up may be reported as unreachable once without a loss",
+    DisturbedLink: "a link need not be back if its peer is lost or has moved, or a clock drifts by over 10 %",
+    PausedDialer: "the dials of a paused process are counted over more than a second",
+    OverlappingTransfers: "a report does not name its snapshot, so it may be that of either transfer",
+    DiscardedSnapshot: "a snapshot can't be compared if its disk has no power, or the member has discarded it",
+    StagedSnapshot: "a failing disk may keep the file of a broken transfer",
+
+    // The gRPC proxy.
+    BypassedProxy: "a leasing proxy promises nothing for a key that was written around it",
+    ProxyBehind: "with ordering, a call may fail after five attempts, whatever their revisions",
+    ProxyBacklog: "the oracle has only an upper bound for the unread responses of a canceled stream",
+    ProxyRefusedWatch: "a watch that the cluster refused keeps its id, so its cancellation gets a response, too",
+    ProxyLeasingWatch: "a proxy watches leasing keys for itself, so no client's watch explains that",
+    ProxyRareProgress: "members send progress notifications less often than the check can wait",
+    ProxyHeldKey: "a put may wait for a holder that has no user or a slow member",
+    ProxyOutdatedCache: "a newer response may have outdated the cached one",
 
     // Liveness.
     NoQuorum: "concurrent operators or a disaster left no quorum",
@@ -99,6 +117,9 @@ excuses! {
     ArchiveRivals: "two members that begin an archive at once leave a gap",
     ArchiveLogGone: "the entries of a gap were no longer in the WAL",
     ArchiveDestroyed: "injected damage has destroyed the objects of a gap",
+    ArchiveHarmed: "after injected damage, ages may be too low, and retention is not to blame for a loss",
+    ArchiveCopies: "copies of a cluster share a timeline, so ages, undo and retention are not judged",
+    UnrecordedClock: "the archive has no record of a clock's error that is small, or began or ended unseen",
     RestoreWarnsOfClock: "a restore to a time warns of a clock that was wrong",
     RestoreWarnsOfGap: "a restore to a time warns that it lacks writes",
     RestoreRefused: "the target is outside of the intact chains, or is a time with faults",

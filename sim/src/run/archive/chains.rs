@@ -57,7 +57,10 @@ pub(super) async fn watch_removals<H: Host>(world: World<H>, bucket: Bucket<H>) 
         let before = (removals, harms);
         removals = bucket.notes().removals;
         harms = bucket.notes().harmed.len();
-        if removals == before.0 || harms != before.1 || bucket.notes().has_copies {
+        if removals == before.0
+            || Excuse::ArchiveHarmed.applies(harms != before.1)
+            || bucket.notes().has_copies
+        {
             continue;
         }
         note_clocks(&world);

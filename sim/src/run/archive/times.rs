@@ -76,9 +76,10 @@ pub(super) fn judge(
     let lag_ms = APPLY_LAG_MS * TRUE_RATE / (TRUE_RATE - drift_ppm);
     let next =
         truth.written_after(at.revision).into_iter().chain(truth.changed_after(at.index.0, rest)).min();
+    let next = next.filter(|next| true_time(*next).0 + lag_ms < time.0);
     let Some(missing) = next.filter(|next| true_time(*next).0 + lag_ms + errors(record, *next).1 < time.0)
     else {
-        return Ok(None);
+        return Ok((next.is_some() || true_time(applied) > time).then_some(Excuse::UnrecordedClock));
     };
     if caveats.iter().any(|caveat| matches!(caveat, Caveat::AfterEnd(..) | Caveat::Between(..))) {
         return Ok(Some(Excuse::RestoreWarnsOfGap));

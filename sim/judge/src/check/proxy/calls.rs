@@ -8,9 +8,12 @@ use super::{
     observer::{Exchange, HeldRead, Observer, Pending, Who},
 };
 use crate::{
-    check::kv::{
-        request::Writes,
-        types::{Span, show},
+    check::{
+        Excuse,
+        kv::{
+            request::Writes,
+            types::{Span, show},
+        },
     },
     history::{Call, Micros, Outcome, Reply},
 };
@@ -170,7 +173,9 @@ impl Observer {
             let is_shared = matches!(call, Call::LeaseKeepAlive(_)) || self.leases_keys();
             let is_behind = self.setup.ordering && exchanges.len() >= ROUNDS && outcome.is_unknown();
             let is_invalid = spans(call).iter().any(|span| span.key.is_empty()) && !outcome.is_unknown();
-            let has_cause = is_behind || is_invalid || (is_shared && self.was_told(who, text, number));
+            let has_cause = is_invalid
+                || (is_shared && self.was_told(who, text, number))
+                || Excuse::ProxyBehind.applies(is_behind);
             return if has_cause { Ok(Served::Failed) } else { Err(unexplained()) };
         }
         let may_be_held = self.leases_keys() && who.token().is_none();

@@ -14,10 +14,13 @@ use super::{
     observer::{Observer, Shared, Stream, Who},
 };
 use crate::{
-    check::kv::{
-        claims::Timeline,
-        types::{Kv, Span},
-        watch,
+    check::{
+        Excuse,
+        kv::{
+            claims::Timeline,
+            types::{Kv, Span},
+            watch,
+        },
     },
     history::{Call, History, Micros, WatchLog},
 };
@@ -205,8 +208,8 @@ impl Observer {
             if status.code() == Code::Cancelled {
                 // Each response of the cluster may have been for each of its watches.
                 let each = (self.deliveries - stream.drained + 1) as usize;
-                return each * (stream.ids.len() + stream.asked.len()) + stream.progress_requests
-                    > self.setup.unread_max;
+                let unread = each * (stream.ids.len() + stream.asked.len()) + stream.progress_requests;
+                return Excuse::ProxyBacklog.applies(unread > self.setup.unread_max);
             }
             let lasting =
                 [Refusal::NoLeader, Refusal::InvalidAuthToken, Refusal::UserEmpty, Refusal::AuthOldRevision];
@@ -226,6 +229,7 @@ impl Observer {
     pub fn watches(&mut self, who: &Who, create: &pb::WatchCreateRequest) -> Result<u64, String> {
         let (number, topic) = (self.tick(), (who.clone(), Span::new(&create.key, &create.range_end)));
         if self.leases_keys() && create.key.starts_with(&self.leasing_key(b"")) {
+            Excuse::ProxyLeasingWatch.count();
             return Ok(number);
         }
         if !self.told.contains_key(&topic) {
@@ -331,7 +335,12 @@ impl Observer {
                 .any(|(_, response)| !response.created && !response.cancel_reason.is_empty())
         };
         violations.retain(|violation| {
-            !(violation.rule.contains("cancel") && violation.watches.iter().any(is_refused))
+            let is_refused = violation.watches.iter().any(is_refused);
+            match violation.rule {
+                "watch/canceled" => !is_refused,
+                "watch/after-cancel" => !Excuse::ProxyRefusedWatch.applies(is_refused),
+                _ => true,
+            }
         });
         let violations = violations.iter().map(|violation| format!("proxy/{violation}"));
         violations.chain(self.check_held(history, timeline, is_proxy)).collect()

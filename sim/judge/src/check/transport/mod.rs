@@ -23,6 +23,8 @@ use kontiki::{
 };
 pub use snapshots::Snapshots;
 
+use super::Excuse;
+
 /// The most POSTs to one peer that run at once.
 const POSTS_MAX: usize = 4;
 
@@ -82,6 +84,8 @@ struct Peer {
 struct Stream {
     queue: VecDeque<Numbered>,
     in_flight: VecDeque<Numbered>,
+    /// How many of the newest messages in flight have not been given to the connection yet.
+    unwritten: usize,
     unread_bytes: usize,
 }
 
@@ -199,7 +203,8 @@ impl Ledger {
         let (number, message) =
             member.offered.take().ok_or("transport/invented: a message is dropped twice")?;
         member.owed.insert(message.to);
-        match self.is_full(process, &message).1 {
+        let (must_be_full, may_be_full) = self.is_full(process, &message);
+        match must_be_full || Excuse::EstimatedQueue.applies(may_be_full) {
             true => Ok(number),
             false => Err(format!("transport/queue: {message:?} is dropped by a queue that has room")),
         }
@@ -231,6 +236,7 @@ impl Ledger {
     pub fn dequeued(&mut self, process: u32, stream: Option<u64>, message: &Message) -> Judged {
         if let Some(stream) = stream {
             let stream = self.streams.entry(stream).or_default();
+            stream.unwritten += 1;
             return take_next(&mut stream.queue, message).map(|next| stream.in_flight.push_back(next));
         }
         let peer = self.peer(process, message.to);
@@ -277,7 +283,11 @@ impl Ledger {
             return Ok(());
         }
         let peer = self.peer(process, id);
-        let causes = if peer.posts > 0 { &mut peer.posts } else { &mut peer.departures };
+        let causes = if Excuse::ReportedGone.applies(peer.posts == 0) {
+            &mut peer.departures
+        } else {
+            &mut peer.posts
+        };
         *causes = causes
             .checked_sub(1)
             .ok_or_else(|| format!("transport/unreachable: {id} is reported without cause"))?;
@@ -302,6 +312,7 @@ impl Ledger {
     pub fn wrote(&mut self, stream: u64, bytes: usize) -> Judged {
         let stream = self.streams.entry(stream).or_default();
         stream.unread_bytes += bytes;
+        stream.unwritten = 0;
         match stream.queue.front().filter(|_| bytes == 0) {
             Some((_, message)) => {
                 Err(format!("transport/lost: {message:?} is left in the queue of an idle stream"))
@@ -310,7 +321,15 @@ impl Ledger {
         }
     }
 
-    /// The stream is about to end. Returns the numbers of the messages that still wait for it.
+    /// A member closes a stream, as it does to a peer of another history. The newest stream to a peer may leave messages
+    /// unwritten, since its end must be reported.
+    #[doc(hidden)]
+    pub fn closes(&mut self, process: u32, to: NodeId, stream: u64) -> Judged {
+        let is_newest = self.peer(process, to).writing.values().any(|newest| *newest == stream);
+        if is_newest { Ok(()) } else { self.wrote(stream, 0) }
+    }
+
+    /// The stream is about to end. Returns the numbers of the messages that it has not written.
     /// [`Ledger::has_reported`] follows.
     pub fn end_writing(&mut self, process: u32, to: NodeId, kind: StreamKind, stream: u64) -> Vec<u64> {
         let peer = self.peer(process, to);
@@ -319,7 +338,9 @@ impl Ledger {
             peer.writing.remove(&kind);
             self.member(process).owed.insert(to);
         }
-        self.streams.entry(stream).or_default().queue.drain(..).map(|(number, _)| number).collect()
+        let stream = self.streams.entry(stream).or_default();
+        let written = stream.in_flight.len().saturating_sub(std::mem::take(&mut stream.unwritten));
+        stream.in_flight.drain(written..).chain(stream.queue.drain(..)).map(|(number, _)| number).collect()
     }
 
     /// A member's request for a stream from a peer was accepted.
@@ -333,7 +354,8 @@ impl Ledger {
     pub fn read(&mut self, stream: u64, bytes: usize) -> Judged {
         let stream = self.streams.entry(stream).or_default();
         stream.unread_bytes -= bytes;
-        match stream.in_flight.front().filter(|_| bytes == 0 && stream.unread_bytes == 0) {
+        let is_due = bytes == 0 && stream.unread_bytes == 0 && stream.in_flight.len() > stream.unwritten;
+        match stream.in_flight.front().filter(|_| is_due) {
             Some((_, message)) => Err(format!("transport/lost: {message:?} was read, and is not delivered")),
             None => Ok(()),
         }

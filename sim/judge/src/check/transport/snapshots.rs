@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kontiki::{raft::Message, types::NodeId};
 
-use super::Judged;
+use super::{Excuse, Judged};
 
 /// All transfers of a run. A sender is named by the number of its process, a body by its checksum.
 #[derive(Debug, Default)]
@@ -77,7 +77,7 @@ impl Snapshots {
         if open.confirmed > open.unreported {
             return Err(wrong("was confirmed, and is reported as failed"));
         }
-        if open.unreported == 0 {
+        if !Excuse::OverlappingTransfers.applies(open.unreported > 0) {
             self.open.remove(&(sender, to));
         }
         Ok(())

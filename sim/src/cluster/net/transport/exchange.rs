@@ -210,7 +210,11 @@ async fn serve<H: Host>(links: Links<H>, socket: Socket<H>, client: Arc<Site<H>>
         let answer = tokio::select! { biased; answer = route(&links, &request, body) => answer, () = socket.over() => break };
         let (status, body) =
             answer.unwrap_or_else(|(status, text)| (status, Body::Whole((text + "\n").into())));
-        site.fail_if(misjudged(site, &client, &request, foreign, removed, status));
+        // A peer of another history is refused like one of another cluster, even if a removed member had its id.
+        let is_other_history = removed
+            && status == StatusCode::PRECONDITION_FAILED
+            && links.foreign_peers().contains(&client.id);
+        site.fail_if(misjudged(site, &client, &request, foreign || is_other_history, removed, status));
         let (mut head, ()) = Response::new(()).into_parts();
         head.status = status;
         links.transport.mark(&mut head.headers);
@@ -285,7 +289,10 @@ async fn write_stream<H: Host>(
         site.polled_stream.store(number, Relaxed);
         let polled = body.poll_next_unpin(context);
         let bytes = if let Poll::Ready(Some(Ok(bytes))) = &polled { bytes.len() } else { 0 };
-        site.judge(|ledger, _| ledger.wrote(number, bytes));
+        site.judge(|ledger, process| match polled {
+            Poll::Ready(None) => ledger.closes(process, to, number),
+            _ => ledger.wrote(number, bytes),
+        });
         polled
     });
     let written = write_chunks(site, socket, head, tapped, WRITE_TIMEOUT).await;

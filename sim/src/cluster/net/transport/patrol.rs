@@ -13,6 +13,7 @@ use crate::{
         lock::lock,
         units::{Micros, place_of},
     },
+    check::Excuse,
     drivers::host::Host,
 };
 
@@ -41,7 +42,9 @@ pub(super) async fn run<H: Host>(links: Links<H>) {
         let tidy = notes.file_tasks == 0 && !site.disk.is_off() && std::mem::take(&mut notes.touched_files);
         let peers: Vec<NodeId> = notes.peers.keys().copied().collect();
         drop(notes);
-        let eager = failures.into_iter().find(|(_, count)| !paused && *count > FAILURES_A_ROUND_MAX);
+        let eager = failures
+            .into_iter()
+            .find(|(_, count)| *count > FAILURES_A_ROUND_MAX && !Excuse::PausedDialer.applies(paused));
         site.fail_if(
             eager.map(|(id, count)| format!("transport/dial: {id} is dialled {count} times in a second")),
         );
@@ -80,7 +83,10 @@ fn judge_link<H: Host>(links: &Links<H>, id: NodeId) -> Option<String> {
     {
         return Some(format!("transport/version: {id} is taken for etcd or an older release"));
     }
-    let (peer, since) = undisturbed(site, id)?;
+    let Some((peer, since)) = undisturbed(site, id) else {
+        Excuse::DisturbedLink.applies(site.net.is_calm());
+        return None;
+    };
     let (now, due) = (site.net.host.now(), since + BACK_WITHIN);
     if now < due {
         return None;

@@ -27,7 +27,10 @@ use crate::{
         lock::lock,
         units::{Address, Micros, PEER_PORT, place_of},
     },
-    check::transport::{Judged, Ledger},
+    check::{
+        Excuse,
+        transport::{Judged, Ledger},
+    },
     cluster::{
         clock::SimClock,
         net::{Net, Peers, SimPeers},
@@ -181,7 +184,7 @@ impl<H: Host> Site<H> {
         let mut snapshots = lock(&self.net.shared().snapshots);
         let number = snapshots.arrived(message)?;
         // The member may just have discarded an earlier body of the same name.
-        if !self.disk.is_off() && checksum(&self.disk, body).is_ok() {
+        if !Excuse::DiscardedSnapshot.applies(self.disk.is_off() || checksum(&self.disk, body).is_err()) {
             let disk = self.disk.fork();
             disk.crash(|_| 0);
             let like = |sent: &Message| index(sent) == index(message);

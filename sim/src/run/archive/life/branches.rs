@@ -5,6 +5,7 @@ use kontiki::archive::Target;
 use super::{Judged, Life, site::Site};
 use crate::{
     base::units::Address,
+    check::Excuse,
     cluster::{observer::applied_index, truth, world::End},
     run::archive::{
         chains::{catalog, intact},
@@ -52,7 +53,8 @@ impl Life {
         let revision = self.production.revision();
         self.production.stop_members().await;
         let archived = self.production.archived();
-        if archived < revision && self.production.bucket.record(|record| record.lost.is_empty()) {
+        let has_lost = self.production.bucket.record(|record| !record.lost.is_empty());
+        if archived < revision && !Excuse::ArchiveLogGone.applies(has_lost) {
             return Err(format!(
                 "archive/lag: after a clean stop at revision {revision} the archive ends at {archived}"
             ));

@@ -8,6 +8,7 @@ use kontiki::{
 use super::{Judged, Life, SECOND, site::Site};
 use crate::{
     base::units::Micros,
+    check::Excuse,
     cluster::clock::true_time,
     run::archive::{
         chains::{catalog, intact_chains},
@@ -149,10 +150,11 @@ impl Life {
         let has_wrong_clocks = |timeline: &Timeline| {
             !self.bucket.notes().owner(timeline.id).wrong_clocks.iter().all(is_recorded)
         };
+        let is_home = self.owner(chosen).bucket.cluster == self.owner(home).bucket.cluster;
         let is_the_point = match target {
             Target::Revision(revision) => at.revision == revision,
-            Target::Time(_) if has_wrong_clocks(chosen) => true,
-            _ => self.owner(chosen).bucket.cluster == self.owner(home).bucket.cluster,
+            Target::Time(_) => is_home || Excuse::UnrecordedClock.applies(has_wrong_clocks(chosen)),
+            _ => is_home,
         };
         if !is_the_point || !self.share_history(named, chosen, at.revision) {
             return Err(format!(

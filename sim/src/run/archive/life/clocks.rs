@@ -3,6 +3,7 @@
 use super::{Judged, Life, SECOND};
 use crate::{
     base::units::{Address, Micros},
+    check::Excuse,
     cluster::{
         bucket::{Trouble, WrongClock},
         world::End,
@@ -40,7 +41,7 @@ impl Life {
             self.pause(2, 4).await;
             self.extend_wrong_clock(self.now());
         }
-        if start_is_seen {
+        if !Excuse::UnrecordedClock.applies(!start_is_seen) {
             self.audit()?;
         }
         self.correct_clocks(&members, -by_ms).await

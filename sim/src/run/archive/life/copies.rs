@@ -10,6 +10,7 @@ use kontiki::{
 
 use super::{Judged, Life, SECOND, health, site::Site};
 use crate::{
+    check::Excuse,
     cluster::bucket::Trouble,
     run::archive::{chains::catalog, restores::Restoration},
 };
@@ -19,6 +20,7 @@ impl Life {
         self.note("life: copy runs beside the original");
         self.others().for_each(|other| other.world.end());
         self.bucket.notes().has_copies = true;
+        Excuse::ArchiveCopies.count();
         let (shared, copy) = (self.production.revision(), self.copy(&self.production.world.addresses())?);
         let slow_until = self.now() + self.rng.pick(&[0, 10, 30]) * SECOND;
         self.bucket.begin_outage(Trouble::Slow, slow_until);
@@ -82,6 +84,8 @@ impl Life {
                 judge(&restored).map_err(|wrong| {
                     format!("archive/copies: {target} of {}: {wrong}", restored.timeline.id)
                 })?;
+            } else {
+                Excuse::RestoreRefused.count();
             }
         }
         let is_mixed = |timeline| {

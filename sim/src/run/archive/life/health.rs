@@ -5,6 +5,7 @@ use kontiki::{archive::TimelineId, internals::Backup, runtime::Clock as _, types
 use super::{Judged, SECOND, site::Site};
 use crate::{
     base::units::{Address, Micros},
+    check::Excuse,
     drivers::host::Host as _,
     run::archive::chains::catalog,
 };
@@ -53,7 +54,8 @@ pub(super) async fn monitor(site: Site) {
 fn judge_ages(site: &Site) -> Judged {
     let (archived, now) = (site.archived(), site.world.host.now());
     let missing = site.bucket.record(|record| record.truth.written_after(archived));
-    let Some(since) = missing.filter(|since| since + AGE_SLACK < now && !site.state().is_harmed) else {
+    let is_excused = || Excuse::ArchiveHarmed.applies(site.state().is_harmed);
+    let Some(since) = missing.filter(|since| since + AGE_SLACK < now && !is_excused()) else {
         return Ok(());
     };
     site.world.probe.count("life: age of a lagging backup judged");

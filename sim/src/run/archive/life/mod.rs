@@ -31,12 +31,12 @@ use self::site::Site;
 use super::chains::{judge_continuity, watch_removals};
 use crate::{
     base::{rng::Rng, units::Micros},
-    cluster::{bucket::Bucket, probe::Event, truth::Truth, world::World},
+    cluster::{bucket::Bucket, knobs, probe::Event, truth::Truth, world::World},
     drivers::{
         host::{Host as _, Process},
         storm::Executor,
     },
-    plan::{Knobs, Plan},
+    plan::{Extra, Knobs, Plan},
 };
 
 const SECOND: Micros = 1_000_000;
@@ -56,6 +56,9 @@ struct Life {
 
 /// Runs the life of the plan's seed.
 pub(in crate::run) async fn run(world: &World<Executor>, plan: &Plan) {
+    if world.has(Extra::Knobs) {
+        knobs::begin(plan.seed, world.probe.clone());
+    }
     let rng = Rng::of(plan.seed, "life");
     let bucket =
         Bucket::new(world.host.clone(), world.probe.clone(), Rng::of(plan.seed, "store"), options(&rng));
