@@ -20,7 +20,7 @@ thread_local! {
 /// From now on, about half of the knobs of this thread's run differ from production's.
 pub(crate) fn begin(seed: u64, probe: Probe) {
     DRAWN.set(Some(Drawn { seed, probe, values: BTreeMap::new() }));
-    internals::draw_knobs(Some(draw));
+    internals::draw_knobs(Some(|name, range| draw("knob of the server drawn", name, range)));
 }
 
 pub(crate) fn end() {
@@ -29,21 +29,22 @@ pub(crate) fn end() {
 }
 
 pub(super) fn draw_memory(settings: &mut Settings) {
-    if let Some(bytes) = draw("memory budget", 64 << 10..=4 << 20) {
+    if let Some(bytes) = draw("memory limit drawn", "memory budget", 64 << 10..=4 << 20) {
         internals::set_memory(settings, bytes);
     }
-    if let Some(bytes) = draw("memory for responses", 4 << 10..=64 << 10) {
+    if let Some(bytes) = draw("memory limit drawn", "memory for responses", 4 << 10..=64 << 10) {
         settings.options.limits.range_bytes_max = bytes as usize;
     }
 }
 
 /// Each knob has its own generator, so a new one changes no other's value.
-fn draw(name: &'static str, range: RangeInclusive<u64>) -> Option<u64> {
+fn draw(counter: &'static str, name: &'static str, range: RangeInclusive<u64>) -> Option<u64> {
     DRAWN.with_borrow_mut(|drawn| {
         let Drawn { seed, probe, values } = drawn.as_mut()?;
         *values.entry(name).or_insert_with(|| {
             let rng = Rng::of(*seed, name);
             let value = rng.chance(500_000).then(|| rng.log_between(*range.start(), *range.end()))?;
+            probe.count(counter);
             probe.event(|| Event::Fault { member: 0, text: format!("knob {name} = {value}") });
             Some(value)
         })

@@ -108,8 +108,8 @@ fn a_newcomer_whose_log_has_lost_its_id_repairs_itself_before_it_has_a_name() {
     });
 }
 
-/// What happens in some short runs of three members with an extra, of which one is down for long and another restarts.
-fn counts_with(extra: Extra, seeds: u64) -> BTreeMap<String, u64> {
+/// What happens in some short runs of three members with extras, of which one is down for long and another restarts.
+fn counts_with(extras: &[Extra], seeds: u64) -> BTreeMap<String, u64> {
     let mut all = BTreeMap::new();
     for seed in 0..seeds {
         let swarm = Swarm { members: 3, fair_weather: true, steps_max: 60, stormy: 6 * SECOND };
@@ -123,7 +123,7 @@ fn counts_with(extra: Extra, seeds: u64) -> BTreeMap<String, u64> {
             Timed { at: 2 * SECOND, what: rush },
             Timed { at: 5 * SECOND, what: crash(Who::Leader, 1_000) },
         ];
-        let verdict = run::storm_scenario(&Scenario::new(plan, [extra, Extra::EarlyEnd]), false);
+        let verdict = run::storm_scenario(&Scenario::new(plan, [extras, &[Extra::EarlyEnd]].concat()), false);
         assert!(verdict.is_clean(), "seed {seed}: {:?}", verdict.violations);
         verdict.counts.into_iter().for_each(|(what, count)| *all.entry(what).or_default() += count);
     }
@@ -131,35 +131,59 @@ fn counts_with(extra: Extra, seeds: u64) -> BTreeMap<String, u64> {
 }
 
 #[track_caller]
-fn assert_seen(extra: Extra, seeds: u64, expected: &[&str]) {
-    let all = counts_with(extra, seeds);
+fn assert_seen(extras: &[Extra], seeds: u64, expected: &[&str]) {
+    let all = counts_with(extras, seeds);
     assert!(expected.iter().all(|what| all.contains_key(*what)), "{expected:?}: {all:?}");
 }
 
 #[test]
 fn members_fail_again_as_they_recover() {
-    assert_seen(Extra::Aftershocks, 8, &["aftershock: during a start", "aftershock: after a start"]);
+    assert_seen(&[Extra::Aftershocks], 8, &["aftershock: during a start", "aftershock: after a start"]);
 }
 
 #[test]
 fn members_that_are_taken_over_rejoin() {
-    assert_seen(Extra::Takeovers, 5, &["takeover", "takeover interrupted", "takeover of an export"]);
+    assert_seen(&[Extra::Takeovers], 5, &["takeover", "takeover interrupted", "takeover of an export"]);
 }
 
 #[test]
 fn snapshots_of_etcd_are_converted() {
-    assert_seen(Extra::EtcdSnapshots, 3, &["snapshot received as etcd's database"]);
+    assert_seen(&[Extra::EtcdSnapshots], 3, &["snapshot received as etcd's database"]);
+}
+
+#[test]
+fn snapshots_travel_as_table_files() {
+    assert_seen(&[Extra::Transport, Extra::TableFiles], 4, &["snapshot transferred as table files"]);
+}
+
+#[test]
+fn members_with_drawn_constants_are_audited() {
+    assert_seen(&[Extra::Knobs, Extra::Audits], 2, &["knob of the server drawn", "memory audited"]);
+}
+
+#[test]
+fn tiny_worlds_have_extras_with_and_without_faults() {
+    let worlds: Vec<_> = (0..100).map(|seed| Swarm::default().tiny(seed)).collect();
+    for extra in [Extra::Knobs, Extra::Audits, Extra::TableFiles, Extra::Revisits, Extra::EveryOption] {
+        let mut with = worlds.iter().filter(|world| world.extras.contains(&extra));
+        assert!(with.clone().any(|world| world.plan.faults.is_empty()), "{extra:?}");
+        assert!(with.any(|world| !world.plan.faults.is_empty()), "{extra:?}");
+    }
 }
 
 #[test]
 fn writes_meet_quotas_that_outlast_restarts() {
-    assert_seen(Extra::Quotas, 4, &["quota set", "quota removed", "quota: write refused"]);
+    assert_seen(
+        &[Extra::Quotas],
+        4,
+        &["quota set", "quota removed", "quota: write refused", "quota: use compared"],
+    );
 }
 
 #[test]
 fn a_forced_member_serves_alone() {
     assert_seen(
-        Extra::ForceNewCluster,
+        &[Extra::ForceNewCluster],
         6,
         &["force-new-cluster: served alone", "force-new-cluster: forced again"],
     );

@@ -3,6 +3,7 @@
 //! | rule | demands |
 //! |---|---|
 //! | `quota/kept` | a backend has the quotas that were acknowledged up to its index, or later ones |
+//! | `quota/used` | a member's limits and use are what its backend's rows give |
 //! | `quota/refusal` | a refusal names a limit that was in force during the call, over one of the call's puts |
 //! | `quota/exceeded` | acknowledged writes exceed a steady quota by at most 5 %, or one write per member |
 
@@ -11,6 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use kontiki::{
     error::{Code, Fault},
+    internals,
+    server::api::MemberApi as _,
     storage::MemBackend,
     table::{Scan, Table, Tables as _},
 };
@@ -23,6 +26,7 @@ use crate::{
         units::{Address, Micros},
     },
     check::{
+        Excuse,
         api::refusals::OVER_QUOTA,
         kv::{request::Writes, types::Kv},
     },
@@ -32,6 +36,7 @@ use crate::{
     },
     drivers::host::Host,
     history::{Op, Outcome},
+    plan::Extra,
 };
 
 /// The keys and bytes that one write under [`STEADY`] adds at most.
@@ -143,7 +148,7 @@ impl<H: Host> Quotas<H> {
 
     fn judge_member(&self, member: Address) -> Result<(), Fault> {
         let (world, record, now) = (&self.world, lock(&self.record), self.world.host.now());
-        let Some(tables) = world.handle(member).and_then(|_| world.copy_of_tables(member)) else {
+        let Some((handle, tables)) = world.handle(member).zip(world.copy_of_tables(member)) else {
             return Ok(());
         };
         let (index, stored) = (applied_index(&tables), quota_rows(&tables)?);
@@ -173,6 +178,21 @@ impl<H: Host> Quotas<H> {
         for ((limit, used), write) in limits_of(STEADY).into_iter().zip(admitted).zip(WRITE_MAX) {
             if let Some(limit) = limit.filter(|limit| used > limit + members * write.max(limit / parts)) {
                 fail("exceeded", format!("{used} of {limit} are used under {STEADY:?}"));
+            }
+        }
+        // While entries are applied, the counts are ahead of the rows.
+        let (status, may_be_held) = (handle.status(), world.has(Extra::Holds) && now <= self.calm_from);
+        if !Excuse::ChangingUse
+            .applies(may_be_held || status.applied.0 != index || status.committed.0 > index)
+        {
+            let with_use = |(prefix, limits): (&Bytes, &QuotaLimits)| {
+                (prefix.clone(), *limits, sum(&keys, |key| key.starts_with(prefix)))
+            };
+            let (found, expected) = (internals::quotas(&handle), Vec::from_iter(stored.iter().map(with_use)));
+            if found != expected {
+                fail("used", format!("it counts {found:?}, and its rows give {expected:?}"));
+            } else if !found.is_empty() {
+                world.probe.count("quota: use compared");
             }
         }
         Ok(())

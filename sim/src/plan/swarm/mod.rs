@@ -101,6 +101,7 @@ impl Swarm {
             plan.faults.extend(upkeep::work(&rng, &plan.knobs, plan.calm_from));
             faults::spread(&rng, &plan.knobs, plan.calm_from, &mut plan.faults);
             plan.faults.sort_by_key(|fault| fault.at);
+            // It has its other extras already; this adds those that are faults.
             scenario.extras.extend(Extra::drawn(seed));
         }
         tiny::set_up_users_first(plan, self.stormy);
