@@ -89,12 +89,18 @@ struct Disaster<'w, H: Host> {
     rng: Rng,
     writes: u64,
     backup: Option<MemBackend>,
-    /// None once a disk was lost.
+    /// None once a disk was lost, or the cluster was split.
     acknowledged: Option<Keys>,
     /// What each member has served from its disk.
     held: BTreeMap<Address, Keys>,
     /// The members that may need others to get their data back.
     hurt: BTreeSet<Address>,
+    /// The member that has `--force-new-cluster`.
+    forced: Option<Address>,
+    /// Whether the operator has restarted that member with the flag, which removes all others again.
+    is_split: bool,
+    /// The members that had exited as removed before the cluster was last forced, and were not added since.
+    removed: BTreeSet<Address>,
     /// The members that have lost the end of their log, and may not know.
     unaware: BTreeSet<Address>,
     /// Whether such a member may have voted. Nothing keeps a write safe then.
@@ -118,12 +124,18 @@ pub(super) async fn run<H: Host>(judged: &World<H>, plan: &Plan) {
         acknowledged: Some(Keys::new()),
         held: BTreeMap::new(),
         hurt: BTreeSet::new(),
+        forced: None,
+        is_split: false,
+        removed: BTreeSet::new(),
         unaware: BTreeSet::new(),
         is_forgetful: false,
     };
     if let Err(violation) = disaster.rounds(&faults).await {
         judged.fail(violation);
     }
+    // Members may exit and repair themselves here, but their memory and their transport are judged as in any world.
+    let applies = |failure: &String| ["derived/", "transport/"].iter().any(|rule| failure.starts_with(rule));
+    world.take_failures().into_iter().filter(applies).for_each(|failure| judged.fail(failure));
     world.end();
 }
 
@@ -188,12 +200,26 @@ impl<H: Host> Disaster<'_, H> {
         self.judged.probe.event(|| Event::Fault { member, text });
     }
 
-    /// The operator starts a member, without `--force-new-cluster`.
-    fn start(&self, member: Address) {
-        if !self.world.runs(member) {
-            self.world.set_forced(member, false);
-            self.world.start(member);
+    /// The operator starts a member, and may forget to remove its `--force-new-cluster`.
+    fn start(&mut self, member: Address) {
+        if self.world.runs(member) {
+            return;
         }
+        if self.forced == Some(member) && self.varies() {
+            self.note(member, "it restarts with --force-new-cluster".into());
+            self.judged.probe.count("disaster: restart with the flag");
+            let is_hurt = self.hurt.contains(&member);
+            if Excuse::ForcedAgain.applies(is_hurt || self.world.addresses().len() > 1) {
+                (self.is_split, self.acknowledged) = (true, None);
+            }
+            if is_hurt {
+                self.held.remove(&member);
+            }
+        } else {
+            self.forced.take_if(|forced| *forced == member);
+            self.world.set_forced(member, false);
+        }
+        self.world.start(member);
     }
 
     async fn stop(&self, member: Address) {
@@ -262,7 +288,7 @@ impl<H: Host> Disaster<'_, H> {
     /// May freeze the disks of a minority, if all of three or more members serve. Returns whether they all do.
     async fn freeze_minority(&mut self) -> Result<bool, String> {
         let all = self.world.addresses().len();
-        let is_whole = all > 2 && self.read().await?.len() == all;
+        let is_whole = all > 2 && !self.is_split && self.read().await?.len() == all;
         for member in
             self.some().into_iter().take((all - 1) / 2).filter(|_| is_whole && self.rng.chance(700_000))
         {
@@ -328,6 +354,9 @@ impl<H: Host> Disaster<'_, H> {
         world.addresses().into_iter().for_each(|member| world.crash(member, End::Kill));
         self.held.retain(|member, _| *member == survivor);
         (self.acknowledged, self.hurt) = (Some(Keys::new()), BTreeSet::new());
+        (self.forced, self.is_split) = (Some(survivor), false);
+        self.removed =
+            world.addresses().into_iter().filter(|member| !world.living().contains(member)).collect();
         world.set_forced(survivor, true);
         world.start(survivor);
         let mut cluster = BTreeMap::from([(name(survivor), vec![peer_url(survivor)])]);
@@ -335,6 +364,7 @@ impl<H: Host> Disaster<'_, H> {
             let until = world.host.now() + SERVES_WITHIN;
             cluster.insert(name(member), vec![peer_url(member)]);
             world.wipe(member, cluster.clone());
+            self.removed.remove(&member);
             while !self.read().await?.contains(&member) {
                 if world.host.now() > until {
                     return Err(format!("disaster/available: member {member} can't join a forced cluster"));
@@ -357,10 +387,15 @@ impl<H: Host> Disaster<'_, H> {
         }
     }
 
+    /// Whether a majority has lost nothing. A split may leave either side as the whole cluster.
+    fn has_majority(&self) -> bool {
+        self.hurt.is_empty() || !self.is_split && 2 * self.hurt.len() < self.world.addresses().len()
+    }
+
     /// Starts all members. Returns whether the cluster serves; it has to if a majority has lost nothing.
     async fn recover(&mut self) -> Result<bool, String> {
         let members = self.world.addresses();
-        let must = 2 * self.hurt.len() < members.len();
+        let must = self.has_majority();
         let until = self.world.host.now() + if must { SERVES_WITHIN } else { 10 * SECOND };
         while self.world.host.now() < until {
             if must {
@@ -374,7 +409,7 @@ impl<H: Host> Disaster<'_, H> {
             }
         }
         self.judged.probe.count("disaster: cluster stopped");
-        if must && !self.is_forgetful {
+        if self.has_majority() && !self.is_forgetful {
             return Err(format!(
                 "disaster/available: no write succeeds; only {:?} have lost data",
                 self.hurt
@@ -425,7 +460,10 @@ impl<H: Host> Disaster<'_, H> {
         let all = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
         let outcomes = join_all(members.iter().map(|member| self.client.call(*member, all.clone()))).await;
         for (member, outcome) in members.into_iter().zip(outcomes) {
-            if !self.world.living().contains(&member) && self.acknowledged.is_some() {
+            if !self.world.living().contains(&member)
+                && !self.removed.contains(&member)
+                && self.acknowledged.is_some()
+            {
                 return Err(format!("disaster/removed: member {member} has exited as removed"));
             }
             if self.world.has_noticed_loss(member) && self.world.handle(member).is_some() {

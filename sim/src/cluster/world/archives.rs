@@ -27,7 +27,7 @@ impl<H: Host> World<H> {
 
     /// Another cluster on the same host, with this world's trace. Its members' promises are not judged.
     pub(crate) fn sibling(&self, knobs: Knobs, seed: u64) -> Self {
-        let world = Self::new(self.host.clone(), knobs, seed, false);
+        let world = self.with_same_checks(knobs, seed, None);
         world.observer.look_away();
         Self { probe: self.probe.clone(), ..world }
     }

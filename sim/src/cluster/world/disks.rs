@@ -49,7 +49,7 @@ impl<H: Host> World<H> {
         };
         // Its members must not draw the request ids that their logs have already.
         let rng = Rng::of(self.seed ^ self.host.now(), "beside");
-        Self { hasher: self.hasher.clone(), rng, ..Self::new(self.host.clone(), knobs, self.seed, false) }
+        Self { hasher: self.hasher.clone(), rng, ..self.with_same_checks(knobs, self.seed, None) }
     }
 
     /// Another world on the same host, with this one's trace, whose `members` use the shipped transport. Their promises
@@ -57,9 +57,15 @@ impl<H: Host> World<H> {
     pub(crate) fn unobserved(&self, members: u32) -> Self {
         let calm = (*self.beside().knobs).clone();
         let knobs = Knobs { members, tick_ms: 100, election_ticks: 10, auth: false, stops: (0, 0), ..calm };
-        let world = Self::with_extras(self.host.clone(), knobs, self.seed, [Extra::Transport].into(), false);
+        let world = self.with_same_checks(knobs, self.seed, Some(Extra::Transport));
         world.observer.look_away();
         Self { probe: self.probe.clone(), ..world }
+    }
+
+    /// Another world on the same host, with `extra`, and with audits and table files if this world has them.
+    pub(super) fn with_same_checks(&self, knobs: Knobs, seed: u64, extra: Option<Extra>) -> Self {
+        let kept = [Extra::Audits, Extra::TableFiles].into_iter().filter(|extra| self.has(*extra));
+        Self::with_extras(self.host.clone(), knobs, seed, kept.chain(extra).collect(), false)
     }
 
     /// Gives a member that is down an empty disk. Its flags stay.

@@ -67,6 +67,30 @@ struct Search {
     stopped: bool,
 }
 
+/// One run of an exploration.
+pub(super) struct Trial<'a> {
+    scenario: &'a Scenario,
+    pub verdict: Verdict,
+    reached: Vec<u64>,
+}
+
+impl<'a> Trial<'a> {
+    pub fn of(scenario: &'a Scenario) -> anyhow::Result<Self> {
+        let own = scenario.clone();
+        let verdict = super::run::on_own_thread(scenario.plan.seed, move || storm_with_history(&own))?;
+        Ok(Self { scenario, reached: Vec::from_iter(features(&verdict)), verdict })
+    }
+
+    pub fn cpu(&self) -> Duration {
+        self.verdict.took.0 + self.verdict.took.1
+    }
+
+    /// Returns whether `corpus` keeps the plan.
+    pub fn add_to(self, corpus: &mut Corpus) -> bool {
+        corpus.add(self.scenario, self.reached, cost(&self.verdict))
+    }
+}
+
 impl Explore {
     /// Does it.
     pub fn execute(self) -> anyhow::Result<ExitCode> {
@@ -95,17 +119,15 @@ impl Explore {
 
     fn work(&self, search: &Mutex<Search>, rng: &Rng) -> anyhow::Result<()> {
         while let Some(scenario) = self.next(search, rng) {
-            let own = scenario.clone();
-            let verdict = super::run::on_own_thread(scenario.plan.seed, move || storm_with_history(&own))?;
-            let reached = features(&verdict);
+            let trial = Trial::of(&scenario)?;
             let search = &mut *lock(search);
             search.runs += 1;
-            search.cpu += verdict.took.0 + verdict.took.1;
-            if !verdict.is_clean() {
+            search.cpu += trial.cpu();
+            if !trial.verdict.is_clean() {
                 search.failed += 1;
                 search.stopped |= !self.keep_going;
-                self.tell(&scenario, &verdict)?;
-            } else if search.corpus.add(&scenario, reached, cost(&verdict))
+                self.tell(&scenario, &trial.verdict)?;
+            } else if trial.add_to(&mut search.corpus)
                 && let Some(folder) = &self.corpus
             {
                 save(folder, "plan", &scenario)?;

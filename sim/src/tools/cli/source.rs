@@ -7,14 +7,14 @@ use std::{
 
 use anyhow::Context;
 
+use super::explore::Trial;
 use crate::{
     base::rng::Rng,
     plan::{
         Extra, Plan, Scenario,
         swarm::{Swarm, mutate},
     },
-    run::storm_with_history,
-    tools::explore::{Corpus, cost, features},
+    tools::explore::Corpus,
 };
 
 /// What runs the server.
@@ -113,13 +113,12 @@ impl SwarmArguments {
         let (mut scenario, mut cpu) = (self.scenario(seed), Duration::ZERO);
         let (mut corpus, rng) = (Corpus::default(), Rng::of(seed, "explore"));
         for _ in (0..EXPLORED_RUNS).filter(|_| self.is_rare(seed, EXPLORED)) {
-            let own = scenario.clone();
-            let verdict = super::run::on_own_thread(seed, move || storm_with_history(&own))?;
-            cpu += verdict.took.0 + verdict.took.1;
-            if !verdict.is_clean() {
+            let trial = Trial::of(&scenario)?;
+            cpu += trial.cpu();
+            if !trial.verdict.is_clean() {
                 break;
             }
-            corpus.add(&scenario, features(&verdict), cost(&verdict));
+            trial.add_to(&mut corpus);
             scenario = mutate(&rng, corpus.pick(&rng).unwrap_or(scenario));
         }
         Ok((scenario, cpu))
@@ -130,10 +129,17 @@ impl SwarmArguments {
         let empty = || Plan { faults: Vec::new(), clients: Vec::new(), ..self.swarm().tiny(seed).plan };
         if self.worlds == Worlds::Disasters || self.is_standard() && seed % DISASTER_EACH == DISASTER_EACH - 1
         {
-            return Scenario::new(empty(), [Extra::VariedFaults, Extra::Disaster, Extra::Knobs]);
+            let always = [Extra::VariedFaults, Extra::Disaster, Extra::Knobs, Extra::Audits];
+            return Scenario::new(
+                empty(),
+                always.into_iter().chain(Extra::drawn(seed).take(&Extra::TableFiles)),
+            );
         }
         if self.worlds == Worlds::Lives || self.is_rare(seed, LIFE) {
-            return self.swarm().archive_life(seed);
+            let mut life = self.swarm().archive_life(seed);
+            life.extras.insert(Extra::Audits);
+            life.extras.extend(Extra::drawn(seed).take(&Extra::Knobs));
+            return life;
         }
         if self.is_rare(seed, MANAGED) {
             return Scenario::new(empty(), [Extra::Managed]);
