@@ -434,6 +434,10 @@ impl<W> Node<W> {
                 self.led_since = Some(self.now);
             }
         }
+        // Their clients must get to the next leader in time, also if this member's disk hangs.
+        for reader in self.reads.deposed(self.leads().then_some(lead.term)) {
+            self.effects.push(Effect::Answer(reader.waiter, Err(Refusal::NotLeader)));
+        }
         self.lead = lead;
         self.effects.push(Effect::Lead(lead));
         // Term and leader have changed. So if this member leads, it has just begun to.

@@ -218,9 +218,21 @@ impl<W> Reads<W> {
 
     /// Takes those whose time is up.
     pub fn expire(&mut self, now: Instant) -> Vec<Reader<W>> {
+        self.take_if(|reader| reader.deadline <= now)
+    }
+
+    /// Takes the readers that need a leader, unless they came in the term in which this member is `leading`.
+    pub fn deposed(&mut self, leading: Option<Term>) -> Vec<Reader<W>> {
+        self.take_if(|reader| match reader.purpose {
+            Purpose::Read => false,
+            Purpose::Renew(_, term) | Purpose::Remaining(_, term) => Some(term) != leading,
+        })
+    }
+
+    fn take_if(&mut self, is_taken: impl Fn(&Reader<W>) -> bool) -> Vec<Reader<W>> {
         let mut out = Vec::new();
         let mut sift = |readers: &mut Vec<Reader<W>>| {
-            out.extend(readers.extract_if(.., |r| r.deadline <= now));
+            out.extend(readers.extract_if(.., |reader| is_taken(reader)));
         };
         sift(&mut self.next);
         if let Some(round) = &mut self.round {
