@@ -3,7 +3,10 @@
 //! A leader that runs Kontiki renews many leases in one request: renewals that arrive during one request form the
 //! next. A leader that runs etcd takes one lease in each, so many requests run at the same time.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
@@ -26,6 +29,8 @@ use crate::{
 const RENEWALS_MAX: usize = 64 * 1024;
 /// The most renewals in one request.
 const BATCH_MAX: usize = 4096;
+/// A batch waits no longer for the one before it: only a renewal that waits at the leader keeps its lease.
+const NEXT_BATCH_AFTER: Duration = Duration::from_millis(200);
 
 const RENEWAL_CONNECTIONS_MAX: usize = 256;
 const READ_CONNECTIONS_MAX: usize = 64;
@@ -98,11 +103,15 @@ async fn send_batches<E: Environment>(
     let mut batch = Vec::new();
     while queue.recv_many(&mut batch, BATCH_MAX).await > 0 {
         let (ids, waiters): (Vec<_>, Vec<_>) = batch.drain(..).unzip();
-        let Some(renewed) = connections.renew(&peer, &ids).await else { continue };
-        for (at, waiter) in waiters.into_iter().enumerate() {
-            // Sending fails if the client has disconnected.
-            let _ = waiter.send(renewed.as_ref().map(|renewed| renewed[at]).map_err(|refusal| *refusal));
-        }
+        let (peer, connections) = (peer.clone(), connections.clone());
+        let request = tokio::spawn(async move {
+            let Some(renewed) = connections.renew(&peer, &ids).await else { return };
+            for (at, waiter) in waiters.into_iter().enumerate() {
+                // Sending fails if the client has disconnected.
+                let _ = waiter.send(renewed.as_ref().map(|renewed| renewed[at]).map_err(|refusal| *refusal));
+            }
+        });
+        drop(tokio::time::timeout(NEXT_BATCH_AFTER, request).await);
     }
 }
 

@@ -204,6 +204,17 @@ async fn leases_are_renewed_one_by_one_and_together() {
         assert!(answer == Some(Ok(PeerAnswer::Renewed(seconds))) || answer == timeout, "{id}: {answer:?}");
     }
     assert_eq!(ask(-9).await, Some(Ok(PeerAnswer::Renewed(Some(81)))), "after its connection broke");
+    one.peers.add_peer(NodeId(2), vec![two.url()]);
+    two.connected(1).await;
+    let later = async {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        ask(-9).await
+    };
+    tokio::select! {
+        biased;
+        _ = ask(6) => panic!("a renewal has waited for an earlier one that the leader holds"),
+        renewed = later => assert_eq!(renewed, Some(Ok(PeerAnswer::Renewed(Some(81))))),
+    }
     two.end().await;
     one.end().await;
 }
