@@ -7,6 +7,7 @@ use kontiki::wire::{
         self as pb, kv_client::KvClient, lease_client::LeaseClient, request_op::Request as Op,
         response_op::Response as Done, watch_client::WatchClient, watch_request::RequestUnion,
     },
+    v3electionpb::{LeaderRequest, election_client::ElectionClient},
     v3lockpb::{LockRequest, lock_client::LockClient},
 };
 use support::{
@@ -150,7 +151,17 @@ async fn reads_watches_leases_and_locks_go_on_and_health_tells_the_truth() {
     linked.cut();
     leader.ctl().line("put late 1").succeed().await;
     let get = pb::RangeRequest { key: "late".into(), ..Default::default() };
-    assert_eq!(KvClient::new(sick.channel()).range(get).await.expect("it is repeated").get_ref().count, 1);
+    let (mut kv, mut election) = (KvClient::new(sick.channel()), ElectionClient::new(sick.channel()));
+    let (got, lease, holder) = tokio::try_join!(
+        kv.range(get),
+        leases.lease_time_to_live(pb::LeaseTimeToLiveRequest { id: 1, keys: true }),
+        election.leader(LeaderRequest { name: "l".into() })
+    )
+    .expect("reads are repeated");
+    assert_eq!(
+        (got.get_ref().count, lease.get_ref().keys.len(), holder.get_ref().kv.is_some()),
+        (1, 1, true)
+    );
     renew(pb::LeaseKeepAliveRequest { id: 2 });
     assert_eq!(renewals.message().await.expect("a renewal").map(|renewed| renewed.ttl), Some(600));
     sick.ctl().line("del l/1").succeed().await;

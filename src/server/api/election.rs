@@ -5,6 +5,7 @@ use std::pin::pin;
 
 use async_stream::try_stream;
 use futures_util::stream::{BoxStream, StreamExt};
+use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use super::{
@@ -72,8 +73,13 @@ impl<M: MemberApi> Election for Api<M> {
         request: Request<pb::LeaderRequest>,
     ) -> Result<Response<pb::LeaderResponse>, Status> {
         let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
-        let name = request.into_inner().name;
-        match wait_queue::first_of(&client, &name).await.map_err(error::without_code)? {
+        let asked = request.get_ref();
+        let first = async { Ok(wait_queue::first_of(&client, &asked.name).await) };
+        match self
+            .unless_stuck(&client, || asked.encode_to_vec(), first)
+            .await?
+            .map_err(error::without_code)?
+        {
             (Some(kv), header) => Ok(Response::new(leader_response(header, RawKeyValue::encode(&kv)))),
             (None, _) => Err(error::without_code(Refusal::NobodyElected)),
         }

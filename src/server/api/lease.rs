@@ -8,6 +8,7 @@ use futures_util::{
     future::BoxFuture,
     stream::{BoxStream, StreamExt},
 };
+use prost::Message as _;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
@@ -73,7 +74,7 @@ impl<M: MemberApi> Lease for Api<M> {
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
         let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
-        let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
+        let asked @ pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         client.need(&[Need::User]).await?;
         // Take the header before the read. A client that watches the keys from that revision on then misses
         // nothing.
@@ -81,7 +82,7 @@ impl<M: MemberApi> Lease for Api<M> {
         let info = self.member.lease_info(LeaseId(id), keys);
         // Reading a lease's time to live needs no permission. Reading its keys does.
         let needs = || if keys { vec![Need::ReadLeased(LeaseId(id))] } else { Vec::new() };
-        let info = client.read(needs, info).await?;
+        let info = self.unless_stuck(&client, || asked.encode_to_vec(), client.read(needs, info)).await?;
         // Keys may have been attached since the check, so check again. etcd shows them.
         if let (Some(info), Some(_)) = (&info, self.member.auth_revision()) {
             let shown = info.keys.iter().map(|key| Need::Read(KeyRange::single(key.clone())));
