@@ -160,6 +160,11 @@ impl<R: Runtime> Handle<R> {
                         api::MemberApi::read_barrier(self).await?;
                         return Ok(PeerAnswer::Members(api::MemberApi::members(self)));
                     }
+                    // A refusal would say that nothing was done, and an earlier try may still be committed.
+                    Some(Err(refusal))
+                        if unsure
+                            && matches!(question, Question::Promote(_))
+                            && !matches!(refusal, Refusal::UserEmpty | Refusal::Stopped) => {}
                     Some(answer) => return answer,
                 }
                 tokio::select! { biased; _ = leader.changed() => {}, () = sleep(LEADER_RETRY_MS) => {} }
