@@ -5,14 +5,29 @@ use std::{path::Path, process::Command};
 
 use sim::{
     base::units::Micros,
-    plan::{Action, Fault, Plan, PutStep, RangeStep, Rev, Span, Step, Timed, Who, swarm::Swarm},
+    plan::{
+        Action, Fault, Knobs, Plan, PutStep, RangeStep, Rev, Scenario, Span, Step, Timed, USUAL_DISK, Who,
+        link::Link, swarm::Swarm,
+    },
     run,
     tools::report::{self, EVENTS_MAX},
 };
 
 /// Three members, two clients, one crash of the leader.
 fn plan() -> Plan {
-    let mut plan = Swarm { members: 3, ..Swarm::default() }.plan(1);
+    let mut plan = Swarm { members: 3, fair_weather: true, ..Swarm::default() }.plan(1);
+    plan.knobs = Knobs {
+        tick_ms: 20,
+        election_ticks: 10,
+        auth: false,
+        certified: 0,
+        link: Link::default(),
+        sync: USUAL_DISK,
+        keeper: USUAL_DISK,
+        lag: (0, 0),
+        drift_ppm: 0,
+        ..plan.knobs
+    };
     let step = |wait: Micros, action| Step { wait, action };
     let put =
         PutStep { key: 1, size: 3, lease: None, prev_kv: false, ignore_value: false, ignore_lease: false };
@@ -36,9 +51,14 @@ fn plan() -> Plan {
     plan
 }
 
+/// Runs the plan without extras: their faults and calls would push the crash out of the page's last events.
+fn verdict() -> run::Verdict {
+    run::storm_scenario(&Scenario::new(plan(), []), true)
+}
+
 /// The page of the plan, with a made-up violation of the first call.
 fn page() -> String {
-    let mut verdict = run::storm(&plan(), true);
+    let mut verdict = verdict();
     // The violation is placed at the end of the trace, and the page tells only the last events before it.
     verdict.trace.retain(|traced| traced.at < plan().calm_from);
     verdict
@@ -58,7 +78,7 @@ fn a_page_holds_the_run_and_its_rule() {
 
 #[test]
 fn a_page_has_a_limit_and_says_what_is_missing() {
-    let verdict = run::storm(&plan(), true);
+    let verdict = verdict();
     let whole = report::page(&plan(), &verdict, "1", EVENTS_MAX).expect("it can be written");
     let small = report::page(&plan(), &verdict, "1", 300).expect("it can be written");
     assert!(whole.contains("\"left_out\":[]"));
