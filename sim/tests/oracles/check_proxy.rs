@@ -63,6 +63,24 @@ fn the_cache_serves_one_token_its_serializable_reads_until_a_write() {
 }
 
 #[test]
+fn a_linearizable_read_outdates_only_what_was_cached_for_the_same_metadata() {
+    let (proxy, mut metadata) = (&mut observer(|_| {}), MetadataMap::new());
+    metadata.insert("authorization", "secret".parse().expect("a header"));
+    let outdated = Err("proxy/cache".into());
+    for (who, revision, due) in [
+        (with_token(), 1, Ok(Served::Cached)),
+        (Who::of(&metadata), 2, Ok(Served::Cached)),
+        (with_token(), 3, outdated),
+    ] {
+        let (call, outcome) = (Call::from(get("a")), Outcome::Ok(found(revision, vec![]).into()));
+        let number = proxy.begin(who.clone(), &call, Micros(0));
+        proxy.exchanged(Some(number), who, call, outcome.clone());
+        assert_eq!(proxy.end(number, outcome), Ok(Served::Relayed));
+        assert_eq!(alone(proxy, with_token(), serializable("a"), found(1, vec![])), due);
+    }
+}
+
+#[test]
 fn ordering_and_the_namespace_hold() {
     let proxy = &mut observer(|setup| setup.ordering = true);
     assert_eq!(relay(proxy, put("a", "1"), done_put(3)), Ok(Served::Relayed));

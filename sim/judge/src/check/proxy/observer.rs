@@ -30,6 +30,8 @@ pub struct Setup {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Who {
     token: Option<String>,
+    /// The proxy passes metadata on unread, so one token under two keys is two callers.
+    in_authorization: bool,
     wants_leader: bool,
 }
 
@@ -38,7 +40,8 @@ impl Who {
     pub fn of(metadata: &MetadataMap) -> Self {
         let text = |name| Some(metadata.get(name)?.to_str().ok()?.to_owned());
         let token = text("token").or_else(|| text("authorization"));
-        Self { token, wants_leader: text("hasleader").is_some() }
+        let in_authorization = text("authorization").is_some();
+        Self { token, in_authorization, wants_leader: text("hasleader").is_some() }
     }
 
     /// Its token.
