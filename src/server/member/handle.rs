@@ -124,56 +124,54 @@ impl<R: Runtime> Handle<R> {
         receiver.await.map_err(|_| Refusal::Stopped)
     }
 
-    /// Asks the leader, whichever member that is. If it does not answer, or there is none yet, asks again until the
-    /// request's time is up.
-    async fn ask_leader(&self, question: Question, token: Option<&str>) -> Result<PeerAnswer, Refusal> {
-        let sleep = |ms| api::MemberApi::sleep(self, Duration::from_millis(ms));
-        let timeout = sleep(self.shared.settings.request_timeout_ms());
-        let asked = async {
-            // A leader may have done what it did not answer.
-            let mut unsure = false;
-            let mut leader = self.shared.facts.leader.subscribe();
-            loop {
-                let known = *leader.borrow_and_update();
-                let Some(known) = known else {
-                    leader.changed().await.map_err(|_| Refusal::Stopped)?;
-                    continue;
-                };
-                let answer = if known == self.shared.me {
-                    Some(self.answer_as_leader(&question).await)
-                } else {
-                    // A frozen leader would hold the question for longer than a short lease lasts.
-                    let mut next = leader.clone();
-                    tokio::select! {
-                        biased;
-                        answer = self.shared.peers.ask_with_token(known, question.clone(), token) => answer,
-                        _ = next.wait_for(|leader| *leader != Some(known)) => None,
-                    }
-                };
-                match answer {
-                    None | Some(Err(Refusal::Timeout)) => unsure = true,
-                    Some(Err(Refusal::NotLeader | Refusal::NoLeader)) => {}
-                    // The lease is over, and still there.
-                    Some(Ok(PeerAnswer::Renewed(Some(0)))) => {}
-                    // The learner is a voter already, by an earlier try.
-                    Some(Err(Refusal::MemberNotLearner)) if unsure => {
-                        api::MemberApi::read_barrier(self).await?;
-                        return Ok(PeerAnswer::Members(api::MemberApi::members(self)));
-                    }
-                    // A refusal would say that nothing was done, and an earlier try may still be committed.
-                    Some(Err(refusal))
-                        if unsure
-                            && matches!(question, Question::Promote(_))
-                            && !matches!(refusal, Refusal::UserEmpty | Refusal::Stopped) => {}
-                    Some(answer) => return answer,
+    /// Asks the leader, whichever member that is, until `is_final` accepts a response. Its second argument is whether an
+    /// earlier try got no response, and so may have had an effect.
+    async fn ask_leader(
+        &self,
+        question: Question,
+        token: Option<&str>,
+        mut is_final: impl FnMut(&Result<PeerAnswer, Refusal>, bool) -> bool,
+    ) -> Result<PeerAnswer, Refusal> {
+        let mut is_repeated = false;
+        let mut leader = self.shared.facts.leader.subscribe();
+        loop {
+            let known = *leader.borrow_and_update();
+            let Some(known) = known else {
+                leader.changed().await.map_err(|_| Refusal::Stopped)?;
+                continue;
+            };
+            let answer = if known == self.shared.me {
+                Some(self.answer_as_leader(&question).await)
+            } else {
+                // A frozen leader would hold the question for longer than a short lease lasts.
+                let mut next = leader.clone();
+                tokio::select! {
+                    biased;
+                    answer = self.shared.peers.ask_with_token(known, question.clone(), token) => answer,
+                    _ = next.wait_for(|leader| *leader != Some(known)) => None,
                 }
-                tokio::select! { biased; _ = leader.changed() => {}, () = sleep(LEADER_RETRY_MS) => {} }
+            };
+            match answer {
+                None | Some(Err(Refusal::Timeout)) => is_repeated = true,
+                Some(Err(Refusal::NotLeader | Refusal::NoLeader)) => {}
+                Some(answer) if is_final(&answer, is_repeated) => return answer,
+                Some(_) => {}
             }
-        };
+            let pause = api::MemberApi::sleep(self, Duration::from_millis(LEADER_RETRY_MS));
+            tokio::select! { biased; _ = leader.changed() => {}, () = pause => {} }
+        }
+    }
+
+    /// Fails `request` when the request timeout has passed.
+    async fn within_timeout<T>(
+        &self,
+        request: impl Future<Output = Result<T, Refusal>>,
+    ) -> Result<T, Refusal> {
+        let timeout = Duration::from_millis(self.shared.settings.request_timeout_ms());
         tokio::select! {
             biased;
-            answer = asked => answer,
-            () = timeout => Err(self.shared.facts.leader.borrow().map_or(Refusal::NoLeader, |_| Refusal::Timeout)),
+            response = request => response,
+            () = api::MemberApi::sleep(self, timeout) => Err(self.known_leader().map_or(Refusal::NoLeader, |_| Refusal::Timeout)),
         }
     }
 

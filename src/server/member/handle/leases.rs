@@ -6,12 +6,12 @@ use crate::{
     error::Refusal,
     knob::Knob,
     node::{Answer, Request},
-    runtime::{PeerAnswer, Question, Runtime},
+    runtime::{Clock as _, PeerAnswer, Question, Runtime},
     server::{
         api::{LeaseInfo, MemberApi as _},
         member::context::Handle,
     },
-    types::{Index, LeaseId},
+    types::LeaseId,
 };
 
 /// Longer lists of a lease's keys take turns.
@@ -27,8 +27,10 @@ impl<R: Runtime> Handle<R> {
                 renewed => return Ok(renewed?.into_iter().map(|ttl| ttl.unwrap_or(0)).collect()),
             }
         }
-        let asked = ids.iter().map(|&id| self.ask_leader(Question::RenewLease(id), None));
-        let answers = try_join_all(asked).await?;
+        // A lease with 0 seconds is over, and about to be revoked.
+        let is_final = |answer: &_, _| !matches!(answer, Ok(PeerAnswer::Renewed(Some(0))));
+        let asked = ids.iter().map(|&id| self.ask_leader(Question::RenewLease(id), None, is_final));
+        let answers = self.within_timeout(try_join_all(asked)).await?;
         let seconds = answers.into_iter().map(|answer| match answer {
             PeerAnswer::Renewed(ttl) => Ok(ttl.unwrap_or(0)),
             PeerAnswer::Lease(_) | PeerAnswer::Members(_) => Err(Refusal::Stopped),
@@ -51,18 +53,30 @@ impl<R: Runtime> Handle<R> {
 
     /// Reads a lease for a client of this member; None if the lease does not exist.
     pub(super) async fn read_lease(&self, id: LeaseId, keys: bool) -> Result<Option<LeaseInfo>, Refusal> {
-        loop {
-            let begun = self.shared.facts.applied();
-            let ttl = match self.ask_leader(Question::LeaseInfo(id, false), None).await? {
-                PeerAnswer::Lease(Some(info)) if keys => info.ttl,
-                PeerAnswer::Lease(info) => return Ok(info),
-                PeerAnswer::Renewed(_) | PeerAnswer::Members(_) => return Err(Refusal::Stopped),
-            };
-            self.read_barrier().await?;
-            if let Some(info) = self.describe_lease(id, begun, ttl, keys).await? {
-                return Ok(Some(info));
+        if keys && self.known_leader() == Some(self.shared.me) {
+            match self.lease_info_here(id, keys).await {
+                Err(Refusal::NotLeader | Refusal::NoLeader) => {}
+                info => return info,
             }
         }
+        let at_leader = || async {
+            match self
+                .within_timeout(self.ask_leader(Question::LeaseInfo(id, false), None, |_, _| true))
+                .await?
+            {
+                PeerAnswer::Lease(info) => Ok(info),
+                PeerAnswer::Renewed(_) | PeerAnswer::Members(_) => Err(Refusal::Stopped),
+            }
+        };
+        if !keys {
+            return at_leader().await;
+        }
+        self.describe_lease(id, keys, || async {
+            let Some(info) = at_leader().await? else { return Ok(None) };
+            self.read_barrier().await?;
+            Ok(Some(info.ttl))
+        })
+        .await
     }
 
     /// Reads a lease as the leader; None if the lease does not exist.
@@ -71,36 +85,41 @@ impl<R: Runtime> Handle<R> {
         id: LeaseId,
         keys: bool,
     ) -> Result<Option<LeaseInfo>, Refusal> {
-        loop {
+        self.describe_lease(id, keys, || async {
+            match self.shared.ask(|waiter| Request::LeaseRemaining { lease: id, waiter }).await? {
+                Answer::Lease(left) => Ok(left),
+                _ => Err(Refusal::Stopped),
+            }
+        })
+        .await
+    }
+
+    /// Completes the seconds that `read_ttl` returns. Reads them again if the lease was revoked or granted meanwhile, until
+    /// the request timeout. The turn of a long list of keys may come later than that.
+    async fn describe_lease<F: Future<Output = Result<Option<i64>, Refusal>>>(
+        &self,
+        id: LeaseId,
+        keys: bool,
+        read_ttl: impl Fn() -> F,
+    ) -> Result<Option<LeaseInfo>, Refusal> {
+        let (clock, settings) = (self.shared.runtime.clock(), &self.shared.settings);
+        let (started, ttl_min) = (clock.now(), settings.limits.lease_ttl_min);
+        while clock.now().since(started) < settings.request_timeout_ms() {
             let begun = self.shared.facts.applied();
-            let ttl = match self.shared.ask(|waiter| Request::LeaseRemaining { lease: id, waiter }).await? {
-                Answer::Lease(Some(left)) => left,
-                Answer::Lease(None) => return Ok(None),
-                _ => return Err(Refusal::Stopped),
-            };
-            if let Some(info) = self.describe_lease(id, begun, ttl, keys).await? {
+            let Some(ttl) = read_ttl().await? else { return Ok(None) };
+            let count =
+                self.look(move |machine| machine.leases().get(id).map_or(0, |lease| lease.key_count()));
+            let is_long = keys && count.await? > KEYS_AT_ONCE_MAX.get();
+            let _turn = if is_long { Some(self.shared.readers.leased_keys.lock().await) } else { None };
+            let info = self.look(move |machine| {
+                let lease = machine.leases().get(id).filter(|_| !machine.is_granted_after(id, begun))?;
+                let keys = if keys { lease.keys().cloned().collect() } else { Vec::new() };
+                Some(LeaseInfo { ttl, granted: lease.ttl.max(ttl_min), keys })
+            });
+            if let Some(info) = info.await? {
                 return Ok(Some(info));
             }
         }
-    }
-
-    /// Completes a `ttl` that was read after the index `begun`. None unless the id has meant one lease since then.
-    async fn describe_lease(
-        &self,
-        id: LeaseId,
-        begun: Index,
-        ttl: i64,
-        keys: bool,
-    ) -> Result<Option<LeaseInfo>, Refusal> {
-        let count = self.look(move |machine| machine.leases().get(id).map_or(0, |lease| lease.key_count()));
-        let is_long = keys && count.await? > KEYS_AT_ONCE_MAX.get();
-        let _turn = if is_long { Some(self.shared.readers.leased_keys.lock().await) } else { None };
-        let ttl_min = self.shared.settings.limits.lease_ttl_min;
-        self.look(move |machine| {
-            let lease = machine.leases().get(id).filter(|_| !machine.is_granted_after(id, begun))?;
-            let keys = if keys { lease.keys().cloned().collect() } else { Vec::new() };
-            Some(LeaseInfo { ttl, granted: lease.ttl.max(ttl_min), keys })
-        })
-        .await
+        Err(Refusal::Timeout)
     }
 }

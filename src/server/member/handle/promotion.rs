@@ -32,9 +32,7 @@ impl<R: Runtime> Handle<R> {
             );
             return Err(Refusal::NotLeader);
         }
-        match self.ask_leader(Question::Promote(id), token).await {
-            Ok(PeerAnswer::Members(members)) => Ok(members),
-            Ok(PeerAnswer::Renewed(_) | PeerAnswer::Lease(_)) => Err(Refusal::Stopped),
+        match self.promote_at_leader(id, token).await {
             Err(Refusal::UserEmpty) if by_certificate => {
                 let leader = self.known_leader().ok_or(Refusal::NoLeader)?;
                 match self.shared.peers.check_promotion(leader, id).await {
@@ -42,6 +40,28 @@ impl<R: Runtime> Handle<R> {
                     None | Some(Err(Refusal::NotLeader)) => Err(Refusal::LeaderChanged),
                     Some(Err(refusal)) => Err(refusal),
                 }
+            }
+            promoted => promoted,
+        }
+    }
+
+    /// A try without a response may still be committed. A refusal after that would falsely say that nothing was done, so the
+    /// request is repeated until the learner is a voter, or times out.
+    async fn promote_at_leader(&self, id: NodeId, token: Option<&str>) -> Result<Vec<Member>, Refusal> {
+        let mut was_repeated = false;
+        let asked = self.ask_leader(Question::Promote(id), token, |answer, is_repeated| {
+            was_repeated = is_repeated;
+            !is_repeated
+                || matches!(
+                    answer,
+                    Ok(_) | Err(Refusal::MemberNotLearner | Refusal::UserEmpty | Refusal::Stopped)
+                )
+        });
+        match self.within_timeout(asked).await {
+            Ok(PeerAnswer::Members(members)) => Ok(members),
+            Ok(PeerAnswer::Renewed(_) | PeerAnswer::Lease(_)) => Err(Refusal::Stopped),
+            Err(Refusal::MemberNotLearner) if was_repeated => {
+                self.read_barrier().await.map(|_| self.members())
             }
             Err(refusal) => Err(refusal),
         }
