@@ -8,7 +8,10 @@ use std::{
     time::Duration,
 };
 
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::{
+    sync::{Semaphore, mpsc, oneshot},
+    task::JoinSet,
+};
 
 use super::{
     ASK_TIMEOUT,
@@ -85,10 +88,10 @@ impl LeaseClient {
         id: LeaseId,
         keys: bool,
     ) -> Response<Option<LeaseInfo>> {
-        let _turn = self.reads.turns.acquire().await;
-        let mut client = self.reads.take();
-        let info = Box::pin(client.lease_info(&peer.url(), id, keys, ASK_TIMEOUT)).await;
-        match self.reads.finish(peer, client, info)? {
+        let read = self.reads.request(peer, |mut client| async move {
+            (client.lease_info(&peer.url(), id, keys, ASK_TIMEOUT).await, client)
+        });
+        match read.await? {
             Err(Refusal::LeaseNotFound) => Some(Ok(None)),
             info => Some(info.map(Some)),
         }
@@ -101,17 +104,20 @@ async fn send_batches<E: Environment>(
     mut queue: mpsc::Receiver<Renewal>,
 ) {
     let mut batch = Vec::new();
+    // The requests end with this task, which ends with the peer.
+    let mut requests = JoinSet::new();
     while queue.recv_many(&mut batch, BATCH_MAX).await > 0 {
         let (ids, waiters): (Vec<_>, Vec<_>) = batch.drain(..).unzip();
         let (peer, connections) = (peer.clone(), connections.clone());
-        let request = tokio::spawn(async move {
+        let request = requests.spawn(async move {
             let Some(renewed) = connections.renew(&peer, &ids).await else { return };
             for (at, waiter) in waiters.into_iter().enumerate() {
                 // Sending fails if the client has disconnected.
                 let _ = waiter.send(renewed.as_ref().map(|renewed| renewed[at]).map_err(|refusal| *refusal));
             }
         });
-        drop(tokio::time::timeout(NEXT_BATCH_AFTER, request).await);
+        let ended = async { while requests.join_next().await.is_some() && !request.is_finished() {} };
+        drop(tokio::time::timeout(NEXT_BATCH_AFTER, ended).await);
     }
 }
 
@@ -124,22 +130,22 @@ struct Connections {
 
 impl Connections {
     async fn renew(&self, peer: &Peer<impl Environment>, ids: &[LeaseId]) -> Response<Vec<Option<i64>>> {
-        let _turn = self.turns.acquire().await;
-        let mut client = self.take();
-        let renewed = Box::pin(client.renew(&peer.url(), ids, ASK_TIMEOUT)).await;
-        self.finish(peer, client, renewed)
+        self.request(
+            peer,
+            |mut client| async move { (client.renew(&peer.url(), ids, ASK_TIMEOUT).await, client) },
+        )
+        .await
     }
 
-    fn take(&self) -> Renewer {
-        lock(&self.idle).pop().unwrap_or_else(|| Renewer::new(self.tls.clone()))
-    }
-
-    fn finish<T>(
+    /// Lends `send` a connection when its turn has come.
+    async fn request<T, F: Future<Output = (Result<T, ClientError>, Renewer)>>(
         &self,
         peer: &Peer<impl Environment>,
-        client: Renewer,
-        result: Result<T, ClientError>,
+        send: impl FnOnce(Renewer) -> F,
     ) -> Response<T> {
+        let _turn = self.turns.acquire().await;
+        let client = lock(&self.idle).pop().unwrap_or_else(|| Renewer::new(self.tls.clone()));
+        let (result, client) = Box::pin(send(client)).await;
         if let Err(ClientError::Unreachable { url, .. }) = &result {
             peer.url_failed(url);
             // The others may be as dead, and each would cost a timeout.
