@@ -4,6 +4,7 @@
 pub use crate::knob::draw_knobs;
 pub use crate::runtime::task::{behind_others, work_in_batches};
 pub use crate::server::{member::stop_reason::StopReason, settings::member::Settings};
+pub use crate::storage::snapshot_dir::{outgoing as outgoing_snapshot, received as received_snapshot};
 use crate::{
     archive::{Catalog, Point, Timeline, UnixMillis},
     error::{Fault, Refusal},
@@ -39,6 +40,10 @@ pub async fn audit<R: Runtime>(
 ) -> Result<(), Refusal> {
     let audited = member.clone();
     member.look(move |machine| run(&|copy| audited.audit(machine, copy))).await
+}
+
+pub async fn audit_node<R: Runtime>(member: &Handle<R>) -> Result<bool, Refusal> {
+    member.audit_node().await
 }
 
 pub fn starts_over<R: Runtime, T: Transport>(

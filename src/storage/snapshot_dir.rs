@@ -30,12 +30,12 @@ pub(super) const PREFIX: &str = "transfer-";
 pub(super) const KEY_INDEX: &str = "index-";
 
 /// Where the body for the peer `to` lies while it is sent. `home` is [`Paths::backend`].
-pub(crate) fn outgoing(home: &Path, to: NodeId, index: Index) -> PathBuf {
+pub fn outgoing(home: &Path, to: NodeId, index: Index) -> PathBuf {
     home.join(format!("{PREFIX}to-{to}-{:016x}", index.0))
 }
 
 /// Where a received body lies until it is installed.
-pub(crate) fn received(home: &Path, index: Index) -> PathBuf {
+pub fn received(home: &Path, index: Index) -> PathBuf {
     home.join(format!("{PREFIX}{:016x}", index.0))
 }
 

@@ -63,8 +63,10 @@ pub(crate) fn applied_index(tables: &impl Tables) -> u64 {
 
 impl Machine {
     fn has_durable_table_files(&self, snapshot: u64) -> bool {
-        let (dir, durable) =
-            (super::table_files::transfer_dir(&self.paths.backend, None, snapshot), self.disk.fork());
+        let (dir, durable) = (
+            kontiki::internals::received_snapshot(&self.paths.backend, kontiki::types::Index(snapshot)),
+            self.disk.fork(),
+        );
         durable.crash(|_| 0);
         super::table_files::load(&durable, &dir).is_ok_and(|tables| applied_index(&tables) == snapshot)
     }

@@ -12,18 +12,12 @@ use kontiki::{
     state,
     storage::{Backend as _, Disk as _, DiskFile as _, MemBackend, MemDisk, OpenMode, Paths},
     table::{Batch, Scan, Table, Tables},
-    types::NodeId,
 };
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// The backend's directory of the member that keeps its snapshots in `snap_dir`.
 pub(super) fn home(snap_dir: &Path) -> PathBuf {
     Paths::new(snap_dir.ancestors().nth(2).expect("snapshots are in a data directory"), None).backend
-}
-
-/// Where the snapshot at `index` is while it is sent `to` a peer, or else after it was received.
-pub(super) fn transfer_dir(home: &Path, to: Option<NodeId>, index: u64) -> PathBuf {
-    home.join(format!("transfer-{}{index:016x}", to.map(|to| format!("to-{to}-")).unwrap_or_default()))
 }
 
 pub(super) fn failed(error: io::Error) -> Fault {

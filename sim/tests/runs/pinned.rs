@@ -45,6 +45,16 @@ fn what_was_mended_on_madsim_stays_so() {
     stay_clean("pinned/whole", |plan| run::whole_scenario(plan, false).violations);
 }
 
+/// A disaster draws its faults as it runs, so its seed is all its plan. The oracles raised false alarms in these.
+#[test]
+fn pinned_disasters_stay_clean() {
+    for seed in ["300013", "300038", "300551"] {
+        let mut sim = std::process::Command::new(env!("CARGO_BIN_EXE_sim"));
+        let output = sim.args(["run", "--worlds", "disasters", "--seed", seed]).output().expect("sim runs");
+        assert!(output.status.success(), "seed {seed}: {}", String::from_utf8_lossy(&output.stdout));
+    }
+}
+
 /// Runs a plan of managed membership with several timings, from its own on. Each has to reach `episode`.
 fn managed_stays_clean(file: &str, timings: u64, episode: &str) {
     let mut plan: managed::Plan = read(&fixtures("pinned/managed").join(file));

@@ -61,10 +61,15 @@ impl<R: Runtime> Applier<R> {
                     self.guarded(|a| a.install(&snapshot));
                 }
                 #[cfg(feature = "internals")]
-                ApplyJob::AuditNode => {
+                ApplyJob::AuditNode(done) => {
+                    let mut was_audited = false;
                     if !self.failed {
-                        self.driver.inspect(|node| node.audit(&self.machine));
+                        self.driver.inspect(|node| {
+                            node.audit(&self.machine);
+                            was_audited = true;
+                        });
                     }
+                    let _ = done.send(was_audited);
                 }
                 ApplyJob::Look(look) => {
                     self.guarded(|a| a.apply(&std::mem::take(&mut run)));

@@ -92,7 +92,7 @@ impl Way {
 impl<R: Runtime> Reports<R> {
     /// Shows the node after it has handled all reports, unless another thread has locked it.
     #[cfg(feature = "internals")]
-    pub fn inspect(&self, inspect: impl Fn(&Node<Waiter>)) {
+    pub fn inspect(&self, mut inspect: impl FnMut(&Node<Waiter>)) {
         let Some(driver) = self.0.upgrade() else { return };
         driver.shared.turn(|core, reports| {
             if !reports.is_empty() {

@@ -49,7 +49,7 @@ pub(crate) enum ApplyJob<R: Runtime> {
     Look(Look<R>),
     /// Compare the node's copies with the state.
     #[cfg(feature = "internals")]
-    AuditNode,
+    AuditNode(oneshot::Sender<bool>),
 }
 
 /// A function that reads the state machine.

@@ -79,6 +79,7 @@ excuses! {
     // The peer transport.
     EstimatedQueue: "the oracle knows the bytes in a queue only within a bound for each message",
     ReportedGone: "a peer whose streams were up may be reported as unreachable once without a loss",
+    ClosedStream: "a member may close a stream with messages in its queue, if it reports the peer as unreachable",
     DisturbedLink: "a link need not be back if its peer is lost or has moved, or a clock drifts by over 10 %",
     PausedDialer: "the dials of a paused process are counted over more than a second",
     OverlappingTransfers: "a report does not name its snapshot, so it may be that of either transfer",
@@ -105,6 +106,7 @@ excuses! {
     WatchAhead: "a stream gets no progress while one of its watches waits for a future revision",
     UnsteadyCluster: "loss, delay or drift can depose a leader without a bug",
     DeafCampaigner: "without pre-vote, a lost member that still sends can end any election",
+    LockedNode: "a node is not audited while a held thread has locked it, or while its member stops",
     StreamsDown: "a failover is quick only if all peer streams are back",
     SlowCompaction: "the compaction's pauses or reads outlast any timeout",
     UnrepairableFlaw: "two voters can't tell whose data are right",

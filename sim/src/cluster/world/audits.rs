@@ -9,6 +9,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
+    check::Excuse,
     drivers::host::Host,
     plan::Extra,
 };
@@ -46,6 +47,7 @@ impl<H: Host> World<H> {
                 }
             })
             .await;
+            Excuse::LockedNode.applies(internals::audit_node(&handle).await == Ok(false));
         };
         self.host.spawn(process, Box::pin(audit));
     }

@@ -2,8 +2,10 @@
 
 use std::sync::Arc;
 
+use tokio::sync::oneshot;
+
 use crate::{
-    error::Fault,
+    error::{Fault, Refusal},
     runtime::Runtime,
     server::member::{
         context::Handle,
@@ -31,7 +33,13 @@ impl<R: Runtime> Handle<R> {
         let revision = machine.store().revision();
         // Sending fails while the member stops.
         drop(self.shared.hub.send(HubJob::Look(Look(Box::new(move |hub| hub.audit(revision))))));
-        drop(self.shared.applier.send(ApplyJob::AuditNode));
         Ok(())
+    }
+
+    /// Panics if the node differs from the state machine. Returns false if the node was locked, and so not audited.
+    pub(crate) async fn audit_node(&self) -> Result<bool, Refusal> {
+        let (done, audited) = oneshot::channel();
+        self.shared.applier.send(ApplyJob::AuditNode(done)).map_err(|_| Refusal::Stopped)?;
+        audited.await.map_err(|_| Refusal::Stopped)
     }
 }

@@ -326,7 +326,8 @@ impl Ledger {
     #[doc(hidden)]
     pub fn closes(&mut self, process: u32, to: NodeId, stream: u64) -> Judged {
         let is_newest = self.peer(process, to).writing.values().any(|newest| *newest == stream);
-        if is_newest { Ok(()) } else { self.wrote(stream, 0) }
+        self.wrote(stream, 0)
+            .or_else(|lost| if Excuse::ClosedStream.applies(is_newest) { Ok(()) } else { Err(lost) })
     }
 
     /// The stream is about to end. Returns the numbers of the messages that it has not written.

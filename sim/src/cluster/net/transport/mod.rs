@@ -221,7 +221,7 @@ impl<H: Host> Links<H> {
         let (site, net) = (self.site(), &self.site().net);
         let number = site.address_of(to).map_or(0, |to| net.announce(site.address, to, &message));
         let Body::Snapshot(snapshot) = &message.body else { panic!("{message:?} is no snapshot") };
-        let dir = table_files::transfer_dir(&self.backend_dir(), Some(to), snapshot.meta.last.index.0);
+        let dir = kontiki::internals::outgoing_snapshot(&self.backend_dir(), to, snapshot.meta.last.index);
         let checksum = holds::noted(|| {
             [&body, &dir].into_iter().find_map(|body| table_files::checksum(&site.disk, body).ok())
         });
