@@ -8,6 +8,7 @@ OPTIMIZED = $(SETUP); RUSTFLAGS="$${RUSTFLAGS:-} -Cembed-bitcode=yes" cargo rust
 QUICK = $(OPTIMIZED)
 RELEASE = $(OPTIMIZED) --config tools/release.toml -- -Clto=thin; install -D "$$CARGO_TARGET_DIR"/{quick,release}/kontiki
 DATA ?= default.etcd
+DIST ?= target/dist
 SEEDS ?= 0..
 NODE_MODULES = console/node_modules/.package-lock.json
 # In a target directory of its own: with madsim nearly every crate is another.
@@ -18,7 +19,7 @@ export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc) + 2)))
 # What a recipe prints may be read by a script: `$(make build)`.
 .SILENT:
 .PHONY: help run build test test-build test-ignored test-deploy test-upgrade lint check semver reference fmt sim sim-build sim-test-build
-.PHONY: quick quick-check seed
+.PHONY: quick quick-check seed dist test-dist
 .PHONY: console test-console storm sim-coverage zoo demo bench fuzz mutants chaos upgrade conformance judges clients
 help: ## List the targets
 	grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -30,6 +31,9 @@ run: ## Build and serve on 127.0.0.1:2379 (data in ./default.etcd)
 
 build: ## Build the release binary with the cached RocksDB, and print its path
 	$(RELEASE); echo "$$CARGO_TARGET_DIR/release/kontiki"
+
+dist: ## Pack the binary of `make build` as an archive, a Debian package and an image: make dist [DIST=target/dist] [BINARY=FILE]
+	tools/dist --check; $(if $(BINARY),,$(RELEASE);) tools/dist "$(or $(BINARY),$$CARGO_TARGET_DIR/release/kontiki)" "$(DIST)"
 
 quick: ## Build the binary of `make run`, which is optimized but quick to rebuild, and print its path
 	$(QUICK); echo "$$CARGO_TARGET_DIR/quick/kontiki"
@@ -57,6 +61,10 @@ test-build:
 
 test-deploy: test-build ## The Debian package and the playbooks, in containers; as root, after tools/install-test-deps
 	$(SETUP); deploy/test "$$CARGO_TARGET_DIR/debug/kontiki"
+
+test-dist: test-build ## Pack the debug binary as `make dist` does, and start each part; as root, after tools/install-test-deps
+	$(SETUP); work="$$(mktemp -d)"; trap 'rm -rf "$$work"' EXIT; strip -o "$$work/kontiki" "$$CARGO_TARGET_DIR/debug/kontiki"; \
+	DPKG_DEB_COMPRESSOR_TYPE=none tools/dist "$$work/kontiki" "$$work" >/dev/null; deploy/dist-test "$$work"
 
 test-console: test-build $(NODE_MODULES) ## The console in Chromium, with real members; after tools/install-test-deps
 	$(SETUP); ASSETS=binary KONTIKI_BIN="$$(realpath "$$CARGO_TARGET_DIR/debug/kontiki")" npm --prefix console test
@@ -94,7 +102,7 @@ check: ## rustfmt; clippy, also without default features and under madsim; wheth
 	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-fuzz" RUSTFLAGS="--cfg fuzzing" cargo check --locked --manifest-path fuzz/Cargo.toml; \
 	fuzz/mutants --check --scratch "$$CARGO_TARGET_DIR-mutants"; sim/zoo/check.sh --apply
 
-lint: $(NODE_MODULES) ## shellcheck, ruff, mypy, gofmt, go vet, cargo deny, and the console's checks; after tools/install-test-deps
+lint: $(NODE_MODULES) ## shellcheck, actionlint, ruff, mypy, gofmt, go vet, cargo deny, and the console's checks; after tools/install-test-deps
 	tools/lint
 
 console: $(NODE_MODULES) ## Bundle console/ into src/server/console/assets; with Node

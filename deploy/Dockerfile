@@ -6,6 +6,7 @@ COPY . .
 RUN cargo build --locked --release && deploy/image target/release/kontiki /image
 
 # As in etcd's image, the command is the program with its flags, and root runs it unless another user is asked for.
+# deploy/oci has the same settings.
 FROM scratch
 COPY --from=build /image /
 # Data is in /data/NAME.etcd unless --data-dir says otherwise.

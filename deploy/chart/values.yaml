@@ -1,4 +1,4 @@
-# An image of deploy/Dockerfile.
+# An image of `make dist` or deploy/Dockerfile.
 image: kontiki:latest
 
 # Members: 3 go on when one is lost, 5 when two are.
