@@ -71,6 +71,10 @@ fn write_to<T: Tables>(
     cut: &mut Cut,
 ) -> Result<SavedIndexName, NotWritten> {
     let synced = |path: &Path, e| Fault::io(format!("sync {}", path.display()), e);
+    // A data directory that was deleted must not come back.
+    if dir.parent().is_some_and(|member| disk.exists(member).is_ok_and(|exists| !exists)) {
+        return Err(Fault::io(format!("create {}", dir.display()), io::ErrorKind::NotFound.into()).into());
+    }
     disk.create_dir_all(dir).map_err(|e| Fault::io(format!("create {}", dir.display()), e))?;
     let mut out = FramesWriter::create(disk, path, MAGIC)?;
     while let Some(piece) = cut.piece(store).map_err(|Overtaken| NotWritten::Overtaken)? {
@@ -165,6 +169,7 @@ mod tests {
     #[test]
     fn a_file_counts_if_it_is_the_one_that_is_named() {
         let (disk, paths) = (MemDisk::new(), Paths::new(Path::new("/data"), None));
+        disk.create_dir_all(&paths.member).expect("no fault");
         let (backend, store) = filled();
         let mut cut = store.cut().expect("no fault").expect("no compaction is under way");
         let Ok(name) = write(&disk, &paths, &store, &mut cut) else { panic!("memory has no faults") };

@@ -234,3 +234,12 @@ async fn a_founder_that_waits_says_for_whom() {
     .await;
     assert!(waits.contains(&format!(r#""silent":"{}""#, silent.0.peer_url)), "{waits}");
 }
+
+#[tokio::test]
+async fn a_stop_does_not_bring_a_deleted_data_directory_back() {
+    let member = Member::new();
+    let server = member.start().await;
+    std::fs::remove_dir_all(member.dir()).unwrap();
+    server.stop().await;
+    assert!(!member.dir().exists());
+}

@@ -45,6 +45,9 @@ use crate::{
 const GRACE: Duration = Duration::from_secs(5);
 /// Then it may take this long to flush its backend and save its index, which makes the next start fast.
 const CLOSE_MAX: Duration = Duration::from_secs(30);
+/// The pause before that. etcd creates no file when it stops, so test harnesses delete the data directory right after
+/// their signal, which fails if files appear meanwhile.
+const CLOSE_DELAY: Duration = Duration::from_millis(50);
 
 /// What managed membership adds to a server.
 pub(crate) trait Hooks: Send + Sync {
@@ -252,6 +255,7 @@ impl Server {
         let handle = self.running.handle.clone();
         self.running.stop().await;
         if ended.is_ok() {
+            tokio::time::sleep(CLOSE_DELAY).await;
             let _ = tokio::time::timeout(CLOSE_MAX, handle.close()).await;
         }
         tracing::info!("closed etcd server");
