@@ -25,7 +25,7 @@ use super::{
 };
 use crate::server::settings::{
     Config, Extensions,
-    config::{COMPAT_VERSION, ConfigError, VERSION},
+    config::{ConfigError, VERSION},
 };
 
 /// Prefix of the environment's variables.
@@ -138,7 +138,11 @@ pub fn parse_extended(args: &[String], env: &BTreeMap<String, String>) -> Result
         return Err(refuse(Vec::new(), format!("'{word}' is not a valid flag")));
     }
     if version {
-        return Err(Stop::Say(version_text()));
+        // Of the environment only this variable counts, and as in etcd, no mistake there is an error.
+        let mut env = env.clone();
+        env.retain(|key, _| *key == variable("reported-version"));
+        let _ = read_env(&mut settings, &env);
+        return Err(Stop::Say(version_text(settings.extensions.reported_version.as_str())));
     }
     let notes = match config_path(&file, env) {
         None => read_env(&mut settings, env)?,
@@ -356,14 +360,14 @@ fn idle_notes(config: &Config) -> Vec<Note> {
 }
 
 /// The lines that tools read etcd's version from, and our own behind them.
-fn version_text() -> String {
+fn version_text(etcd: &str) -> String {
     let arch = match ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",
         other => other,
     };
     format!(
-        "etcd Version: {COMPAT_VERSION}\nGit SHA: kontiki-{VERSION}\nGo Version: none (Rust)\n\
+        "etcd Version: {etcd}\nGit SHA: kontiki-{VERSION}\nGo Version: none (Rust)\n\
          Go OS/Arch: {OS}/{arch}\nKontiki Version: {VERSION}\n"
     )
 }

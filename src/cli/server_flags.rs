@@ -14,7 +14,7 @@ use super::{
     flags::{Flag, Value},
     words::path,
 };
-use crate::server::settings::{Config, Extensions, config::InitialState};
+use crate::server::settings::{Config, Extensions, ReportedVersion, config::InitialState};
 
 /// What the flags fill.
 #[derive(Debug, Default, PartialEq)]
@@ -278,6 +278,14 @@ static SERVING: &[F] = &[
         "enable the gRPC gateway, which serves the API as JSON",
     )
     .by_default("true"),
+    flag(
+        "reported-version",
+        Value::Choice(&["3.7", "3.5"], |s, v| {
+            s.extensions.reported_version = if v == "3.5" { ReportedVersion::V3_5 } else { ReportedVersion::V3_7 };
+        }),
+        "the version of etcd that clients see: 3.7 or 3.5. Peers see 3.5 either way",
+    )
+    .by_default("3.7"),
     flag(
         "enable-console",
         Value::Bool(|s, v| s.extensions.enable_console = v),

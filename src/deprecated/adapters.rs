@@ -30,6 +30,8 @@ const NOT_ADMITTED: [&str; 4] = [
 pub async fn start<R: Runtime>(runtime: R, options: MemberOptions) -> Result<Running<R>, Fault> {
     let limits = runtime.clone();
     let settings = Settings {
+        on_trial: false,
+        reported_version: Default::default(),
         leader_priority: 0,
         options,
         memory: runtime.memory(),

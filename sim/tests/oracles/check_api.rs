@@ -2,7 +2,7 @@
 
 use kontiki::{
     error::Refusal,
-    server::{api, settings::config::COMPAT_VERSION},
+    server::{api, settings::ReportedVersion},
     types::{ClusterId, Index, NodeId, Revision, Term},
     wire::{etcdserverpb as pb, v3electionpb::LeaderResponse},
 };
@@ -87,7 +87,7 @@ fn maintenance_calls_do_what_they_were_asked() {
     (served.before.status, served.after.status) = (Some(status.clone()), Some(status));
     let right = pb::StatusResponse {
         header: header(5),
-        version: COMPAT_VERSION.into(),
+        version: ReportedVersion::default().as_str().into(),
         storage_version: "3.5.0".into(),
         leader: 2,
         raft_index: 9,

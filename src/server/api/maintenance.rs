@@ -20,7 +20,6 @@ use super::{
 use crate::{
     auth::Need,
     error::Refusal,
-    server::settings::config::COMPAT_VERSION,
     state::{Alarm, AlarmAction, AlarmKind, Command, Reply},
     storage::Sha256,
     types::{NodeId, Revision},
@@ -75,7 +74,7 @@ impl<M: MemberApi> Maintenance for Api<M> {
         let (status, downgrade) = (self.member.status(), self.member.downgrade_target());
         Ok(Response::new(pb::StatusResponse {
             header: convert::now(&self.member),
-            version: COMPAT_VERSION.to_owned(),
+            version: self.member.reported_version().as_str().to_owned(),
             db_size: i64::try_from(status.db_size).unwrap_or(i64::MAX),
             leader: status.leader.unwrap_or_default().0,
             raft_index: status.committed.0,

@@ -12,7 +12,7 @@ use crate::{
     error::Refusal,
     membership,
     mvcc::{self, RangeChunk, RangeRequest, RangeResponse, TxnRequest, TxnResponse},
-    server::settings::Limits,
+    server::settings::{Limits, ReportedVersion},
     state::{Command, Reply},
     types::{LeaseId, NodeId, Revision},
 };
@@ -81,6 +81,11 @@ pub trait MemberApi: Clone + Send + Sync + 'static {
 
     /// The limits for requests.
     fn limits(&self) -> &Limits;
+
+    /// The version of etcd that clients see.
+    fn reported_version(&self) -> ReportedVersion {
+        ReportedVersion::default()
+    }
 
     /// The member's status.
     fn status(&self) -> Status;

@@ -38,7 +38,7 @@ use crate::{
             self, Asker, Charge, ChargedChunks, Connection, Header, LeaseInfo, MembersReply, SnapshotBody,
             Stage, Status, Timer, WatchStream, Work, WriteError, observe::notes,
         },
-        settings::Limits,
+        settings::{Limits, ReportedVersion},
     },
     state::{Command, Machine, Reply},
     storage::Backend,
@@ -228,6 +228,10 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
 
     fn limits(&self) -> &Limits {
         &self.shared.settings.limits
+    }
+
+    fn reported_version(&self) -> ReportedVersion {
+        self.shared.settings.reported_version
     }
 
     fn status(&self) -> Status {

@@ -104,6 +104,9 @@ impl<R: Runtime> Handle<R> {
         command: Command,
         charge: &mut Charge,
     ) -> Result<(Reply, Header), WriteError> {
+        if self.shared.settings.on_trial && !matches!(command, Command::SetMemberAttributes { .. }) {
+            return Err(Refusal::NotSupportedForLearner.into());
+        }
         if let Attempt::Repeat(id) = charge.attempt {
             return Ok(Box::pin(self.repeat(id, command, charge)).await?);
         }

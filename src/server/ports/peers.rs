@@ -22,7 +22,7 @@ use crate::server::{
         http2::{Received, Respond},
         origin,
     },
-    settings::Config,
+    settings::{Config, Extensions},
 };
 
 /// The service of the peer port. `C` is the service of the client port.
@@ -38,8 +38,15 @@ pub(crate) struct PeerPort<C> {
 pub(crate) type Admit = Arc<dyn Fn(&mut Request<Received>) + Send + Sync>;
 
 impl<C: Clone> PeerPort<C> {
-    pub(crate) fn new(config: &Config, members: Router, clients: &C, admit: Admit) -> Self {
-        let serves_clients = !config.peer_tls.is_given() && !config.client_tls.asks_for_certificates();
+    pub(crate) fn new(
+        config: &Config,
+        extensions: &Extensions,
+        members: Router,
+        clients: &C,
+        admit: Admit,
+    ) -> Self {
+        let serves_clients =
+            !config.peer_tls.is_given() && !config.client_tls.asks_for_certificates() && !extensions.on_trial;
         Self { members, clients: clients.clone(), serves_clients, admit }
     }
 }

@@ -63,8 +63,16 @@ pub(super) fn settings(
     archive: Option<Archive>,
 ) -> Result<Settings, Fault> {
     let integrity = integrity_options(config, extensions);
-    let leader_priority = extensions.leader_priority;
-    Ok(Settings { leader_priority, memory, integrity, archive, ..member_options(config, memory)?.into() })
+    let Extensions { leader_priority, reported_version, on_trial, .. } = *extensions;
+    Ok(Settings {
+        leader_priority,
+        reported_version,
+        on_trial,
+        memory,
+        integrity,
+        archive,
+        ..member_options(config, memory)?.into()
+    })
 }
 
 fn member_options(config: &Config, memory: MemoryBudget) -> Result<MemberOptions, Fault> {

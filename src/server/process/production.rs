@@ -25,7 +25,7 @@ use crate::{
         metrics::Metrics,
         net::Tls,
         peer::{self, HttpPeers},
-        settings::config::COMPAT_VERSION,
+        settings::{ReportedVersion, config::COMPAT_VERSION},
     },
     storage::{OsDisk, Paths, RocksBackend, RocksOptions, SyncOption},
     types::{ClusterId, Instant, NodeId},
@@ -40,6 +40,7 @@ pub struct Production {
     peer_tls: Arc<Tls>,
     disk: SyncOption<OsDisk>,
     memory: MemoryBudget,
+    reported_version: ReportedVersion,
     metrics: Arc<OnceLock<Arc<Metrics>>>,
     pub(super) threads: Arc<Threads>,
 }
@@ -62,6 +63,7 @@ impl Production {
             peer_tls,
             disk,
             memory: MemoryBudget::default(),
+            reported_version: ReportedVersion::default(),
             metrics: Arc::default(),
             threads: Arc::default(),
         }
@@ -76,6 +78,10 @@ impl Production {
         Self { memory, ..self }
     }
 
+    pub(super) fn with_reported_version(self, reported_version: ReportedVersion) -> Self {
+        Self { reported_version, ..self }
+    }
+
     fn rocks_options(&self) -> RocksOptions {
         // Larger memtables make nothing faster, and take longer to flush.
         const WRITE_BUFFER_MAX: usize = 64 << 20;
@@ -88,7 +94,7 @@ impl Production {
 
     /// The metrics of the member `id`. Every call returns the same ones.
     pub fn metrics(&self, id: NodeId) -> Arc<Metrics> {
-        let new = || Arc::new(Metrics::new(id, COMPAT_VERSION, self.extensive_metrics));
+        let new = || Arc::new(Metrics::new(id, self.reported_version.as_str(), self.extensive_metrics));
         self.metrics.get_or_init(new).clone()
     }
 }

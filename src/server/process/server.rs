@@ -138,6 +138,7 @@ impl Server {
             router(grpc.clone(), endpoints(false)).with_v2(v2.clone()).with_console(console.clone(), origins);
         let peers = peer_port(
             config,
+            &extensions,
             peer_routes(&handle, hooks)?.merge(inspector.peer_routes()),
             &all,
             relay.clone(),
@@ -285,7 +286,8 @@ async fn prepare(
     let (disk, memory) = (SyncOption::new(OsDisk, !config.unsafe_no_fsync), memory_budget(extensions));
     let runtime = Production::new(election, config.extensive_metrics, Arc::clone(&tls.peers), disk)
         .with_threads(threads)
-        .with_memory(memory);
+        .with_memory(memory)
+        .with_reported_version(extensions.reported_version);
     let archive = store::of_member(config, extensions)?;
     find_initial_members(config, &disk, &tls.peers).await?;
     let settings = settings(config, extensions, memory, archive)?;
@@ -324,12 +326,14 @@ fn relay(
 
 fn peer_port<C: Clone>(
     config: &Config,
+    extensions: &Extensions,
     routes: Router,
     clients: &C,
     relay: Arc<Relay<Production>>,
 ) -> PeerPort<C> {
     PeerPort::new(
         config,
+        extensions,
         routes.merge(relay.peer_routes()),
         clients,
         Arc::new(move |request| relay.admit(request)),

@@ -40,16 +40,16 @@ impl Handle<Production> {
         self.runtime().metrics(self.id())
     }
 
-    fn told_versions(&self) -> Versions {
+    fn versions_as(&self, server: &str) -> Versions {
         let cluster = self.view().roster.version().map(str::to_owned);
-        Versions { server: COMPAT_VERSION.to_owned(), cluster, storage: None }
+        Versions { server: server.to_owned(), cluster, storage: None }
     }
 }
 
 #[tonic::async_trait]
 impl HttpService for Handle<Production> {
     fn versions(&self) -> Versions {
-        self.told_versions()
+        self.versions_as(self.reported_version().as_str())
     }
 
     fn alarms(&self) -> Vec<Alarm> {
@@ -111,7 +111,7 @@ impl HttpService for Handle<Production> {
 #[tonic::async_trait]
 impl PeerService for Handle<Production> {
     fn versions(&self) -> Versions {
-        self.told_versions()
+        self.versions_as(COMPAT_VERSION)
     }
 
     fn members(&self) -> Vec<Member> {
@@ -143,6 +143,9 @@ impl PeerService for Handle<Production> {
     }
 
     async fn hash_kv(&self, revision: Revision) -> Result<HashKv, Refusal> {
+        if self.settings().on_trial {
+            return Err(Refusal::NotSupportedForLearner);
+        }
         let hash = api::MemberApi::hash_kv(self, revision, Connection::default()).await?;
         Ok(HashKv { revision: self.header().revision, hash: hash.hash, compact_revision: hash.compacted })
     }

@@ -11,10 +11,7 @@ use crate::{
         backup::store,
         console,
         member::Handle,
-        settings::{
-            Config, Extensions,
-            config::{COMPAT_VERSION, VERSION},
-        },
+        settings::{Config, Extensions, config::VERSION},
     },
 };
 
@@ -23,7 +20,7 @@ pub(super) fn settings(config: &Config, extensions: &Extensions) {
     let duration = |millis| go::format_duration(Duration::from_millis(millis));
     tracing::info!(
         version = VERSION,
-        etcd_version = COMPAT_VERSION,
+        etcd_version = extensions.reported_version.as_str(),
         name = config.name,
         heartbeat_interval = duration(config.heartbeat_ms),
         election_timeout = duration(config.election_ms),

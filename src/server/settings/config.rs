@@ -34,7 +34,7 @@ use crate::{
     wire::accept::PAYLOAD_BYTES_MAX,
 };
 
-/// The version of etcd that is reported to clients and peers.
+/// The version of etcd that peers see, and clients with `--reported-version=3.5`.
 pub const COMPAT_VERSION: &str = "3.5.33";
 /// Kontiki's own version.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");

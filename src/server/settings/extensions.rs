@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-use super::{ArchiveUrl, Config, V2Deprecation, V2Options, V2ProxyOptions};
+use super::{ArchiveUrl, Config, ReportedVersion, V2Deprecation, V2Options, V2ProxyOptions};
 use crate::{
     archive::ArchiveOptions,
     go,
@@ -40,6 +40,10 @@ pub struct Extensions {
     pub metrics_prefixes: Option<usize>,
     /// Leadership moves to the voter with the highest priority (`--leader-priority`).
     pub leader_priority: i64,
+    /// The version of etcd that clients see (`--reported-version`).
+    pub reported_version: ReportedVersion,
+    /// Whether this is the learner of `ctl trial`.
+    pub(crate) on_trial: bool,
 }
 
 /// Why the [`Extensions`] can't be used, in etcd's words.

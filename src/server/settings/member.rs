@@ -2,7 +2,7 @@
 
 use std::{ops::Deref, sync::Arc};
 
-use super::MemberOptions;
+use super::{MemberOptions, ReportedVersion};
 use crate::{
     archive::Archive,
     node::NodeOptions,
@@ -23,6 +23,11 @@ pub struct Settings {
     pub archive: Option<Archive>,
     /// Leadership moves to the voter with the highest priority.
     pub leader_priority: i64,
+    /// The version of etcd that clients see.
+    pub reported_version: ReportedVersion,
+    /// Whether this is the learner of `ctl trial`. It proposes nothing but its name, and gives peers no `HashKV`, so that a
+    /// difference in its data raises no CORRUPT alarm. Its peer port serves no clients.
+    pub(crate) on_trial: bool,
     /// Lowers limits of the node that no flag sets, so that simulated runs reach them.
     pub lower_limits: Arc<dyn Fn(NodeOptions) -> NodeOptions + Send + Sync>,
 }
@@ -36,6 +41,8 @@ impl From<MemberOptions> for Settings {
             integrity: IntegrityOptions::default(),
             archive: None,
             leader_priority: 0,
+            reported_version: ReportedVersion::default(),
+            on_trial: false,
             lower_limits: Arc::new(|node| node),
         }
     }

@@ -18,6 +18,7 @@ mod tracing;
 mod tuning;
 mod unset;
 mod v2;
+mod version;
 
 pub(crate) use archive_url::{ArchiveUrl, Service};
 pub use config::Config;
@@ -33,3 +34,4 @@ pub use tls::{TlsError, TlsFiles, TlsRules, TlsVersion};
 pub use tracing::{Tracing, TracingError};
 pub use tuning::Tuning;
 pub use v2::{V2Deprecation, V2Options, V2ProxyMode, V2ProxyOptions};
+pub use version::ReportedVersion;

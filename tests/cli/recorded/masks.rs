@@ -18,13 +18,13 @@ static RULES: LazyLock<Vec<(Regex, &'static str)>> = LazyLock::new(|| {
         (r"^(Leadership transferred from).*", "$1"),
         (r#""(raft_?[tT]erm|raftIndex|raftAppliedIndex|dbSize|dbSizeInUse|hash|ttl)":\d+"#, r#""$1":N"#),
         (r#""(RaftTerm|RaftIndex|RaftAppliedIndex|DBSize|Hash)" : [1-9]\d*"#, r#""$1" : N"#),
-        (r#"("[vV]ersion" ?: ?)"3\.5\.\d+""#, r#"$1"3.5.N""#),
+        (r#"("[vV]ersion" ?: ?)"3\.[57]\.\d+""#, r#"$1"3.5.N""#),
         (
-            r"ID, 3\.5\.\d+, [0-9.]+ [kMG]?B, (\w+), (\w+), \d+, \d+, \d+",
+            r"ID, 3\.[57]\.\d+, [0-9.]+ [kMG]?B, (\w+), (\w+), \d+, \d+, \d+",
             "ID, 3.5.N, SIZE, $1, $2, TERM, INDEX, INDEX",
         ),
         (
-            r"\| +3\.5\.\d+ \| +[0-9.]+ [kMG]?B( \|.*?\|.*?\|) +\d+ \| +\d+ \| +\d+ \|",
+            r"\| +3\.[57]\.\d+ \| +[0-9.]+ [kMG]?B( \|.*?\|.*?\|) +\d+ \| +\d+ \| +\d+ \|",
             "| 3.5.N | SIZE$1 TERM | INDEX | INDEX |",
         ),
         (r"(127\.0\.0\.1:\d+)(, | \| +)\d{5,10}\b", "$1$2 HASH"),

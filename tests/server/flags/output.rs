@@ -34,7 +34,13 @@ fn version_and_help_end_well() {
     let Stop::Say(text) = stop else { unreachable!() };
     let keys: Vec<_> = text.lines().map(|line| line.split_once(": ").unwrap().0).collect();
     assert_eq!(keys, ["etcd Version", "Git SHA", "Go Version", "Go OS/Arch", "Kontiki Version"]);
-    assert!(text.starts_with("etcd Version: 3.5.33\n"), "{text}");
+    assert!(text.starts_with("etcd Version: 3.7.4\n"), "{text}");
+    for line in ["--version --reported-version=3.5", "ETCD_REPORTED_VERSION=3.5 --version"] {
+        assert!(
+            matches!(run(line), Err(Stop::Say(text)) if text.starts_with("etcd Version: 3.5.33\n")),
+            "{line}"
+        );
+    }
     assert!(run("--version=false").is_ok());
     for line in ["-h", "--help", "--name x -help"] {
         let Err(Stop::Say(text)) = run(line) else { panic!("{line}") };

@@ -113,10 +113,11 @@ fn each_extension_has_an_effect_test() {
         ),
         ("integrity.repair", "repair::damage::with_repairs_off_a_damaged_member_stops_and_changes_nothing"),
         ("leader_priority", "failover::leadership_moves_to_the_highest_priority"),
+        ("reported_version", "flags::effects::requests::only_clients_see_the_reported_version"),
         ("enable_console", "access::console::files_have_their_types_and_are_revalidated"),
         ("metrics_prefixes", "usage::sizes::the_largest_prefixes_are_metrics_unless_auth_hides_them"),
     ];
-    let without_flag = ["backup.backlog_bytes_max", "integrity.repair_window"];
+    let without_flag = ["backup.backlog_bytes_max", "integrity.repair_window", "on_trial"];
     let listed = tests.iter().flat_map(|(fields, _)| fields.split(' ')).chain(without_flag);
     assert_eq!(listed.map(String::from).collect::<BTreeSet<_>>(), extension_fields());
     assert_all_run(&tests);

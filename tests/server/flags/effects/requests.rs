@@ -8,6 +8,7 @@ use kontiki::wire::etcdserverpb::{
 };
 use support::{
     http,
+    ports::free_url,
     server::{Member, READY, Server},
     wait::{eventually, until, within},
 };
@@ -111,4 +112,21 @@ async fn a_slow_apply_is_logged_where_and_how_the_flags_say() {
     assert!(line.contains("\twarn\t") && !line.starts_with('{'), "{line}");
     assert!(!fs::read_to_string(&file).unwrap().contains(READY), "a line of the level info is logged");
     assert_eq!(server.log(), "");
+}
+
+#[tokio::test]
+async fn only_clients_see_the_reported_version() {
+    for (flag, version) in [("", "3.7.4"), ("--reported-version=3.5", "3.5.33")] {
+        let peer_url = free_url("http");
+        let server = Member::new().peer_url(&peer_url).line(flag).start().await;
+        for (url, version) in [(server.url(), version), (&peer_url, "3.5.33")] {
+            let wanted = format!(r#"{{"etcdserver":"{version}","etcdcluster":"3.5.0"}}"#);
+            until(&wanted, async || http::get(url, "/version").await.contains(&wanted)).await;
+        }
+        let status = server.ctl().line("endpoint status -w json").succeed().await;
+        assert!(status.contains(&format!(r#""version":"{version}""#)), "{status}");
+        assert!(status.contains(r#""storageVersion":"3.5.0""#), "{status}");
+        let metric = format!(r#"etcd_server_version{{server_version="{version}"}} 1"#);
+        assert!(http::get(server.url(), "/metrics").await.contains(&metric));
+    }
 }

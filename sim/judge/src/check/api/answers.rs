@@ -6,7 +6,7 @@ use kontiki::{
     membership::Member,
     server::{
         api::{self, Header},
-        settings::config::COMPAT_VERSION,
+        settings::ReportedVersion,
     },
     state::AlarmKind,
     types::NodeId,
@@ -290,7 +290,7 @@ impl Served {
         });
         let errors: Vec<String> = no_leader.into_iter().chain(alarms).collect();
         let fields = [
-            ("version", told.version == COMPAT_VERSION),
+            ("version", told.version == ReportedVersion::default().as_str()),
             ("storageVersion", told.storage_version == "3.5.0"),
             ("raftTerm", (before.term.0..=after.term.0).contains(&told.raft_term)),
             ("raftIndex", (before.committed.0..=after.committed.0).contains(&told.raft_index)),
