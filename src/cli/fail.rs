@@ -46,6 +46,11 @@ impl Failure {
         Self { exit, text: Some(text.into()), program: None, is_corrupt: false }
     }
 
+    /// A failure with exit code 1.
+    pub fn error(text: impl Into<String>) -> Self {
+        Self::new(Exit::Error, text)
+    }
+
     /// Wrong arguments: exit code 128.
     pub fn args(text: impl Into<String>) -> Self {
         Self::new(Exit::BadArgs, text)

@@ -1,4 +1,4 @@
-//! Directories for the files of a restore, which are a copy of all keys.
+//! Directories for the files of a restore or a trial, which are a copy of all keys.
 //!
 //! Each has a lock file, which is created first and removed last. The kernel releases the lock of a process that is
 //! killed, so the next run can tell what is abandoned.
@@ -18,6 +18,7 @@ use crate::{
 };
 
 const PREFIX: &str = "kontiki-archive-";
+const TRIAL_PREFIX: &str = "kontiki-trial-";
 const SUFFIX: &str = ".archive.part";
 const LOCK: &str = "kontiki-scratch.lock";
 
@@ -27,8 +28,17 @@ pub struct Scratch(PathBuf, Option<File>);
 impl Scratch {
     /// Creates a scratch directory with a unique name in `dir`, and removes the abandoned ones there.
     pub fn within(dir: &Path) -> Result<Self, Failure> {
+        Self::unique(dir, PREFIX)
+    }
+
+    /// As [`Self::within`], for the learner of a trial.
+    pub fn for_trial(dir: &Path) -> Result<Self, Failure> {
+        Self::unique(dir, TRIAL_PREFIX)
+    }
+
+    fn unique(dir: &Path, prefix: &str) -> Result<Self, Failure> {
         remove_abandoned(dir);
-        let create = || Self::create(&dir.join(format!("{PREFIX}{:016x}", rand::random::<u64>())));
+        let create = || Self::create(&dir.join(format!("{prefix}{:016x}", rand::random::<u64>())));
         // Another run may take a directory for abandoned just before it is locked.
         create().or_else(|_| create())
     }
@@ -87,9 +97,11 @@ impl Drop for Scratch {
     }
 }
 
-fn remove_abandoned(dir: &Path) {
+/// Removes the scratch directories in `dir` whose processes have ended.
+pub fn remove_abandoned(dir: &Path) {
     for name in OsDisk.list(&dir.join(".")).iter().flatten() {
-        let is_unique = name.strip_prefix(PREFIX).is_some_and(|id| u64::from_str_radix(id, 16).is_ok());
+        let id = name.strip_prefix(PREFIX).or(name.strip_prefix(TRIAL_PREFIX));
+        let is_unique = id.is_some_and(|id| u64::from_str_radix(id, 16).is_ok());
         if (is_unique || name.ends_with(SUFFIX)) && is_own_directory(&dir.join(name)) {
             drop(Scratch::abandoned(dir.join(name)));
         }

@@ -16,7 +16,7 @@ pub const VERSION: &str = "3.5.1";
 pub const API_VERSION: &str = "3.5";
 
 /// Commands that etcd lacks. They never make an abbreviation of another one ambiguous.
-const ADDED: [&str; 3] = ["copy-v2", "top", "undo"];
+const ADDED: [&str; 4] = ["copy-v2", "top", "trial", "undo"];
 
 /// A command or a group of commands. `A` names what commands do.
 #[derive(Debug)]

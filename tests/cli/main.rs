@@ -8,6 +8,7 @@ mod ctl2;
 mod ctl_cli;
 mod ctl_lock;
 mod ctl_top;
+mod ctl_trial;
 mod ctl_undo;
 mod guides;
 mod recorded;

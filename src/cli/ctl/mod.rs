@@ -36,6 +36,7 @@ mod snapshot;
 mod status;
 mod top;
 mod tree;
+mod trial;
 mod txn;
 mod undo;
 mod user;
@@ -119,6 +120,7 @@ fn act(action: Action, context: Context) -> Pin<Box<dyn Future<Output = Outcome>
         Action::QuotaRemove => Box::pin(quota::remove(context)),
         Action::ArchiveSnapshot => Box::pin(archive::snapshot(context)),
         Action::Top => Box::pin(top::top(context)),
+        Action::Trial => Box::pin(trial::trial(context)),
         Action::Txn => Box::pin(txn::txn(context)),
         Action::Compaction => Box::pin(kv::compaction(context)),
         Action::Watch => Box::pin(watch::watch(context)),

@@ -15,6 +15,8 @@ mod services;
 mod startup_log;
 mod storage_watch;
 mod threads;
+#[cfg(feature = "cli")]
+pub(crate) mod trial;
 mod v2;
 mod v2_deprecation;
 

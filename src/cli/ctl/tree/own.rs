@@ -1,4 +1,4 @@
-//! `archive` and `quota`, which etcd does not have.
+//! `archive`, `quota` and `trial`, which etcd does not have.
 
 use super::{Action, Command, group, leaf};
 use crate::cli::gnu_flags::{Flag, Kind};
@@ -36,3 +36,26 @@ pub(super) const QUOTA: Command = group(
         leaf("remove", "<prefix>", "Removes the quota of a prefix", &[], Action::QuotaRemove),
     ],
 );
+
+const TRIAL_FLAGS: &[Flag] = &[
+    Flag::new("peer-url", Kind::Text, "", "URL on this machine at which the members reach the learner"),
+    Flag::new("dir", Kind::Text, ".", "directory in which the learner's temporary data directory is created"),
+    Flag::new("duration", Kind::Duration, "1m0s", "how long to measure after the learner has caught up"),
+    Flag::new("join-timeout", Kind::Duration, "10m0s", "how long the learner may take to catch up"),
+    Flag::switch("dry-run", "check the cluster, show the cost, and change nothing"),
+    Flag::switch("yes", "add the learner without asking").short('y'),
+];
+
+pub(super) const TRIAL: Command = Command {
+    more: "Shows what the join costs the leader, and asks before it adds the learner.\n\
+           Reports whether the hashes agree, the learner's lag, and each member's memory and CPU.\n\
+           Then it removes the learner and its data, also after Ctrl-C or a failure.\n\
+           The server's flags for the learner, such as --peer-cert-file, follow --.",
+    ..leaf(
+        "trial",
+        "--peer-url <url> [options] [-- server flags]",
+        "Tries Kontiki as a temporary learner of an etcd cluster",
+        TRIAL_FLAGS,
+        Action::Trial,
+    )
+};

@@ -1,0 +1,86 @@
+//! The process that runs the learner. It cleans up only if the command has died.
+
+use std::{env, io, os::unix::process::CommandExt as _, path::PathBuf, process::Command};
+
+use serde::{Deserialize, Serialize};
+use tokio::{sync::mpsc, task::spawn_blocking};
+
+use super::{measure::Trial, membership, options::Options, plan::Voter};
+use crate::{
+    cli::{
+        ctl::Session,
+        emit,
+        fail::{Failure, Outcome},
+        logging, scratch,
+    },
+    server::{Exit, process::trial},
+};
+
+const JOB: &str = "KONTIKI_TRIAL_JOB";
+
+/// What the child needs beside the command line.
+#[derive(Deserialize, Serialize)]
+pub struct Job {
+    /// The learner's id.
+    pub id: u64,
+    pub initial_cluster: String,
+    pub voters: Vec<Voter>,
+    pub dir: PathBuf,
+    /// Whether the command has died, so that only the clean-up is left.
+    pub orphaned: bool,
+}
+
+impl Job {
+    /// The job of this process, if it is a child.
+    pub fn inherited() -> Result<Option<Self>, Failure> {
+        let job = env::var(JOB).ok().map(|json| serde_json::from_str(&json)).transpose();
+        job.map_err(|_| Failure::args(format!("{JOB} is for the command's own use: unset it")))
+    }
+
+    /// This process's command line, with this job.
+    pub fn command(&self) -> io::Result<Command> {
+        let (mut command, mut args) = (Command::new(env::current_exe()?), env::args_os());
+        command.arg0(args.next().unwrap_or_default()).args(args).env(JOB, serde_json::to_string(self)?);
+        Ok(command)
+    }
+}
+
+pub async fn run(mut job: Job, options: &Options, session: Session) -> Outcome {
+    if !job.orphaned {
+        tokio::select! {
+            biased;
+            _ = spawn_blocking(|| io::copy(&mut io::stdin(), &mut io::sink())) => job.orphaned = true,
+            outcome = serve_and_measure(&job, options, &session) => return outcome,
+        }
+        // This ends the learner's threads at once. If it fails, the learner stops at its removal.
+        let _ = job.command().map(|mut command| command.exec());
+    }
+    let removed = membership::remove(&session, &job.voters, job.id).await;
+    scratch::remove_abandoned(&options.dir);
+    removed
+}
+
+async fn serve_and_measure(job: &Job, options: &Options, session: &Session) -> Outcome {
+    let (mut config, extensions) = options.learner(&job.dir)?;
+    config.initial_cluster.clone_from(&job.initial_cluster);
+    let set_level = logging::start(&config.logging)
+        .map_err(|error| Failure::error(format!("failed to open the log: {error}")))?;
+    let (sender, mut started) = mpsc::unbounded_channel();
+    let learner = spawn_blocking(move || trial::run(config, extensions, set_level, sender));
+    let measure = async {
+        let Some(learner) = started.recv().await else { return std::future::pending().await };
+        Trial::new(session, &job.voters, options, learner).run().await
+    };
+    let report = tokio::select! {
+        biased;
+        exit = learner => Err(Failure::error(match exit {
+            Ok(Exit::Fault(fault)) => format!("the learner failed: {fault}"),
+            Ok(Exit::Removed) => "the learner was removed from the cluster before the trial's end".into(),
+            Ok(Exit::Stopped) => "the learner was stopped by a signal".into(),
+            Err(error) => format!("the learner failed: {error}"),
+        })),
+        report = measure => report,
+    }?;
+    emit(report.text(session.printer.format()).into())?;
+    report.verdict()
+}

@@ -1,0 +1,228 @@
+//! Measures the learner beside the voters: the join, the lag, memory and CPU, and at last the hashes.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Code;
+
+use super::{
+    membership,
+    options::{NAME, Options},
+    plan::Voter,
+    report::{Hashes, Lag, Report, Usage},
+};
+use crate::{
+    cli::{
+        ctl::{
+            Session,
+            client::{CallError, Client, Retry},
+        },
+        fail::Failure,
+        unary::Unary,
+    },
+    error::Refusal,
+    go,
+    server::{
+        Handle,
+        api::{Connection, MemberApi as _},
+        process::Production,
+    },
+    types::Revision,
+    wire::etcdserverpb as pb,
+};
+
+const SAMPLE_PAUSE: Duration = Duration::from_secs(1);
+const PROGRESS_PAUSE: Duration = Duration::from_secs(15);
+/// A compaction between the two hashes makes them incomparable. Each attempt costs a voter a read of all its data.
+const HASH_ATTEMPTS: usize = 3;
+
+pub struct Trial<'a> {
+    session: &'a Session,
+    voters: &'a [Voter],
+    /// A client of each voter.
+    clients: Vec<Client>,
+    options: &'a Options,
+    learner: Handle<Production>,
+}
+
+impl<'a> Trial<'a> {
+    pub fn new(
+        session: &'a Session,
+        voters: &'a [Voter],
+        options: &'a Options,
+        learner: Handle<Production>,
+    ) -> Self {
+        let clients = voters.iter().map(|voter| session.client.only(&voter.endpoint)).collect();
+        Self { session, voters, clients, options, learner }
+    }
+
+    pub async fn run(&self) -> Result<Report, Failure> {
+        tokio::select! {
+            biased;
+            () = self.promoted() => {}
+            report = self.measure() => return report,
+        }
+        // The removal may need this member's vote, so it can't wait for the process to end.
+        tell!("Somebody has promoted the learner to a voter; removing it.");
+        membership::remove(self.session, self.voters, self.learner.id().0).await?;
+        Err(Failure::error(
+            "the learner was promoted: pause what manages the cluster's members, and try again",
+        ))
+    }
+
+    async fn promoted(&self) {
+        while self.learner.view().roster.member(self.learner.id()).is_none_or(|member| member.learner) {
+            sleep(SAMPLE_PAUSE / 4).await;
+        }
+    }
+
+    async fn measure(&self) -> Result<Report, Failure> {
+        let began = Instant::now();
+        self.session.client.log_in().await?;
+        let term = self.status().await?.raft_term;
+        // The second round takes in what was written during the snapshot.
+        self.catch_up().await?;
+        self.catch_up().await?;
+        let join_seconds = began.elapsed().as_secs_f64();
+        tell!("The learner has caught up. Measuring for {}.", go::format_duration(self.options.duration));
+
+        let (before, began, first) = (self.scrape().await, Instant::now(), self.learner.applied());
+        let mut lags = Vec::new();
+        while lags.is_empty() || began.elapsed() < self.options.duration {
+            sleep(SAMPLE_PAUSE).await;
+            lags.push(self.catch_up().await?);
+        }
+        let (after, seconds) = (self.scrape().await, began.elapsed().as_secs_f64());
+        let entries = self.learner.applied().0 - first.0;
+        let role = |voter| if self.leads(voter) { "leader" } else { "follower" };
+        let names =
+            self.voters.iter().map(|voter| (voter.name.as_str(), role(voter))).chain([(NAME, "learner")]);
+        let members = names.zip(before.iter().zip(&after));
+        let members = members
+            .map(|((name, role), (before, after))| Usage::of(name, role, before, after, seconds))
+            .collect();
+        let hashes = self
+            .hashes()
+            .await
+            .inspect_err(|failure| {
+                failure.text.iter().for_each(|text| tell!("Failed to compare the hashes: {text}"))
+            })
+            .ok();
+        let elections = self.learner.status().term.0.saturating_sub(term);
+        Ok(Report { hashes, join_seconds, seconds, entries, elections, lag: Lag::of(lags), members })
+    }
+
+    fn leads(&self, voter: &Voter) -> bool {
+        self.learner.known_leader().is_some_and(|leader| leader.0 == voter.id)
+    }
+
+    /// The voters with their clients; the leader is the first or the last.
+    fn in_order(&self, leader_first: bool) -> Vec<(&Voter, &Client)> {
+        let mut voters: Vec<_> = self.voters.iter().zip(&self.clients).collect();
+        voters.sort_by_cached_key(|(voter, _)| self.leads(voter) != leader_first);
+        voters
+    }
+
+    /// The first of `voters` that responds, with its status.
+    async fn responding<'v>(
+        &self,
+        voters: Vec<(&'v Voter, &'v Client)>,
+    ) -> Result<(&'v Voter, &'v Client, pb::StatusResponse), Failure> {
+        let (limit, mut cause) = (self.session.settings.command_timeout, String::new());
+        for (voter, client) in voters {
+            match call(client, limit, pb::StatusRequest {}).await {
+                Ok(status) => return Ok((voter, client, status)),
+                Err(error) => cause = error.to_string(),
+            }
+        }
+        Err(Failure::error(format!("no voter responds: {cause}")))
+    }
+
+    async fn status(&self) -> Result<pb::StatusResponse, Failure> {
+        Ok(self.responding(self.in_order(true)).await?.2)
+    }
+
+    /// Waits until the learner has applied what is committed now. Returns how long that took.
+    async fn catch_up(&self) -> Result<Duration, Failure> {
+        let (committed, began) = (self.status().await?.raft_index, Instant::now());
+        let mut reported = began;
+        while self.learner.applied().0 < committed {
+            if reported.elapsed() > PROGRESS_PAUSE {
+                reported = Instant::now();
+                let (applied, url) = (self.learner.applied(), &self.options.peer_url);
+                tell!(
+                    "The learner is at index {applied} of {committed}. The leader's log says whether its snapshot reaches {url}."
+                );
+            }
+            if began.elapsed() > self.options.join_timeout {
+                return Err(Failure::error(format!(
+                    "the learner is at index {} of {committed} after --join-timeout. Check in the leader's log that it \
+                     reaches {} and accepts the certificate there; a large database may need a longer timeout",
+                    self.learner.applied(),
+                    self.options.peer_url
+                )));
+            }
+            sleep((began.elapsed() / 20).max(Duration::from_micros(100))).await;
+        }
+        Ok(began.elapsed())
+    }
+
+    /// The metrics of each voter, and then the learner's. They are empty for a voter that serves none.
+    async fn scrape(&self) -> Vec<String> {
+        let settings = &self.session.settings;
+        let get = async |voter: &Voter| {
+            let page =
+                timeout(settings.command_timeout, settings.security.get(&voter.endpoint, "/metrics")).await;
+            page.ok().and_then(Result::ok).unwrap_or_default()
+        };
+        let mut pages = join_all(self.voters.iter().map(get)).await;
+        pages.push(String::from_utf8_lossy(&self.learner.metrics().render()).into_owned());
+        pages
+    }
+
+    async fn hashes(&self) -> Result<Hashes, Failure> {
+        for _ in 0..HASH_ATTEMPTS {
+            let (voter, client, _) = self.responding(self.in_order(false)).await?;
+            let theirs = call(client, self.options.join_timeout, pb::HashKvRequest { revision: 0 }).await?;
+            // etcd 3.5 has the hashed revision in the header only.
+            let revision = match theirs.hash_revision {
+                0 => theirs.header.map_or(0, |header| header.revision),
+                revision => revision,
+            };
+            self.catch_up().await?;
+            // By its number, a compaction's revision would give the hash from before that compaction.
+            let at = if revision == theirs.compact_revision { 0 } else { revision };
+            match self.learner.hash_kv(Revision(at), Connection::default()).await {
+                Ok(own) if (own.revision.0, own.compacted.0) == (revision, theirs.compact_revision) => {
+                    let (agree, member) = (own.hash == theirs.hash, voter.name.clone());
+                    return Ok(Hashes {
+                        agree,
+                        revision,
+                        member,
+                        member_hash: theirs.hash,
+                        learner_hash: own.hash,
+                    });
+                }
+                Ok(_) | Err(Refusal::Compacted) => sleep(SAMPLE_PAUSE).await,
+                Err(refusal) => {
+                    return Err(Failure::error(format!(
+                        "the learner has no hash of revision {revision}: {refusal}"
+                    )));
+                }
+            }
+        }
+        Err(Failure::error("the learner and the voter had compacted to different revisions at each attempt"))
+    }
+}
+
+/// Logs in again after an error without a code, which is what etcd 3.5's maintenance service gives an expired token.
+async fn call<M: Unary + Copy>(client: &Client, limit: Duration, request: M) -> Result<M::Answer, CallError> {
+    match client.call(Some(limit), Retry::Once, request).await {
+        Err(error) if error.code() == Code::Unknown => {
+            client.log_in().await?;
+            client.call(Some(limit), Retry::Once, request).await
+        }
+        result => result,
+    }
+}

@@ -1,0 +1,103 @@
+//! Adds the learner to the cluster, and removes it.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tonic::Code;
+
+use super::{options::NAME, plan::Voter};
+use crate::{
+    cli::{
+        ctl::{
+            Session,
+            client::{CallError, Retry},
+        },
+        fail::{Failure, Outcome},
+    },
+    error::Refusal,
+    membership::urls::Url,
+    types::NodeId,
+    wire::etcdserverpb as pb,
+};
+
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// etcd adds no member until its peers have been connected for 5 s.
+const ADD_TIMEOUT: Duration = Duration::from_secs(8);
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Returns the learner's id and its `--initial-cluster`.
+pub async fn add(session: &Session, voters: &[Voter], url: &Url) -> Result<(u64, String), Failure> {
+    let (urls, began) = (vec![url.to_string()], Instant::now());
+    let error = loop {
+        match session
+            .call(Retry::Once, pb::MemberAddRequest { peer_ur_ls: urls.clone(), is_learner: true })
+            .await
+        {
+            Ok(response) => {
+                let id = response.member.map_or(0, |member| member.id);
+                return Ok((id, initial_cluster(id, &response.members)));
+            }
+            Err(error) if error.says(Refusal::Unhealthy) && began.elapsed() < ADD_TIMEOUT => {
+                sleep(RETRY_PAUSE).await
+            }
+            Err(error) => break error,
+        }
+    };
+    let mut text = format!("failed to add the learner: {error}");
+    if error.code() == Code::PermissionDenied || error.says(Refusal::UserEmpty) {
+        text += "; a trial needs a --user with the role root";
+    } else if may_have_applied(&error) {
+        let members = session.member_list(true).await.map(|list| list.members).unwrap_or_default();
+        match members.iter().find(|member| member.is_learner && member.peer_ur_ls == urls) {
+            Some(learner) => remove(session, voters, learner.id).await?,
+            None => {
+                text += &format!(
+                    ". The request may still commit: if `member list` shows {url} later, remove that member"
+                )
+            }
+        }
+    }
+    Err(Failure::error(text))
+}
+
+fn may_have_applied(error: &CallError) -> bool {
+    !error.says(Refusal::Unhealthy)
+        && !matches!(error.code(), Code::FailedPrecondition | Code::InvalidArgument | Code::Unauthenticated)
+}
+
+/// The other members are named by their ids, because names need not be unique and may contain commas.
+fn initial_cluster(learner: u64, members: &[pb::Member]) -> String {
+    let pairs = members.iter().flat_map(|member| {
+        let name = if member.id == learner { NAME.into() } else { NodeId(member.id).to_string() };
+        member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
+    });
+    pairs.collect::<Vec<_>>().join(",")
+}
+
+/// Tries the voters in turn until the learner is gone.
+pub async fn remove(session: &Session, voters: &[Voter], id: u64) -> Outcome {
+    let began = Instant::now();
+    for voter in voters.iter().cycle() {
+        match remove_at(session, voter, id).await {
+            Ok(()) => break,
+            Err(_) if began.elapsed() < REMOVE_TIMEOUT => sleep(RETRY_PAUSE).await,
+            Err(error) => {
+                return Err(Failure::error(format!(
+                    "failed to remove the learner ({error}): run `member remove {id:x}` once the cluster responds"
+                )));
+            }
+        }
+    }
+    tell!("Removed learner {id:x}.");
+    Ok(())
+}
+
+async fn remove_at(session: &Session, voter: &Voter, id: u64) -> Result<(), CallError> {
+    let (client, timeout) = (session.client.only(&voter.endpoint), Some(session.settings.command_timeout));
+    client.log_in().await?;
+    let list = client.call(timeout, Retry::Once, pb::MemberListRequest { linearizable: true }).await?;
+    if list.members.iter().any(|member| member.id == id) {
+        client.call(timeout, Retry::Once, pb::MemberRemoveRequest { id }).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,145 @@
+//! `trial`: a learner joins a running cluster, is compared with its members, and leaves.
+//!
+//! ```text
+//!  the command    plan ── confirmation ── member add ──┬── waits ─────────────────────┬── member remove, delete the data
+//!  its child                                           └── joins, measures, reports ──┘
+//! ```
+//!
+//! There are two processes, so that each can clean up if the other is killed. The child runs the same command line,
+//! with a [`Job`] in its environment. Its standard input is a pipe, which ends when the command dies.
+
+mod child;
+mod measure;
+mod membership;
+mod options;
+mod plan;
+mod report;
+
+use std::{
+    io::IsTerminal as _, os::unix::process::CommandExt as _, path::Path, pin::pin, process::Stdio,
+    time::Duration,
+};
+
+use self::{child::Job, options::Options};
+use super::{Context, Session, client::Client, globals, log::Logger};
+use crate::{
+    cli::{
+        fail::{Exit, Failure, Outcome},
+        gnu_flags::Flags,
+        output::Format,
+        prompt,
+        scratch::Scratch,
+    },
+    go,
+    server::process::signals,
+    storage::{Disk as _, OsDisk},
+};
+
+/// With less free space the trial ends, because etcd may use the same disk.
+const FREE_BYTES_MIN: u64 = 256_000_000;
+
+pub async fn trial(Context { mut flags }: Context) -> Outcome {
+    let options = Options::of(&flags)?;
+    let (settings, printer) = globals::settle(&mut flags, &[]).await?;
+    if !matches!(printer.format(), Format::Simple | Format::Table | Format::Json) {
+        return Err(Failure::new(Exit::BadFeature, "trial has the output formats simple, table and json"));
+    }
+    if settings.token.is_some() {
+        return Err(Failure::args(
+            "--auth-jwt-token may expire before the learner is removed: use --user or --cert",
+        ));
+    }
+    if let Some(job) = Job::inherited()? {
+        let client = Client::open(&settings, Logger::Command);
+        return child::run(job, &options, Session { client, settings, printer }).await;
+    }
+    let session = Session::connect(settings, printer).await?;
+    let mut interrupted = pin!(async {
+        signals().await;
+        Failure::new(Exit::Interrupted, "the trial was interrupted")
+    });
+    let prepare = async {
+        let scratch = Scratch::for_trial(&options.dir)?;
+        let plan = plan::make(&session, &options, scratch.path()).await?;
+        tell!("{}", plan.text(&options));
+        confirm(&flags).await.map(|()| (scratch, plan))
+    };
+    let (scratch, plan) = tokio::select! {
+        biased;
+        failure = &mut interrupted => return Err(failure),
+        prepared = prepare => prepared?,
+    };
+    if flags.on("dry-run") {
+        tell!("Dry run: nothing was changed.");
+        return Ok(());
+    }
+    // From here on, a signal cancels nothing but the wait for the child.
+    let (id, initial_cluster) = membership::add(&session, &plan.voters, &options.peer_url).await?;
+    tell!("Added learner {id:x}, with its data in {}.", scratch.path().display());
+    let job = Job { id, initial_cluster, voters: plan.voters, dir: scratch.path().into(), orphaned: false };
+    let outcome = supervise(&job, typed_password(&flags, &session), interrupted).await;
+    drop(scratch);
+    let removed = membership::remove(&session, &job.voters, id).await;
+    if let (Err(_), Err(Failure { text: Some(text), .. })) = (&removed, &outcome) {
+        tell!("Error: {text}");
+    }
+    removed.and(outcome)
+}
+
+async fn confirm(flags: &Flags) -> Outcome {
+    if flags.on("yes") || flags.on("dry-run") {
+        return Ok(());
+    }
+    if !std::io::stdin().is_terminal() {
+        return Err(Failure::error(
+            "nothing was changed: there is no terminal to confirm the plan on, so add --yes or --dry-run",
+        ));
+    }
+    match tokio::task::spawn_blocking(|| prompt::confirm("Add the learner?")).await {
+        Ok(true) => Ok(()),
+        Ok(false) | Err(_) => Err(Failure::error("the plan was not confirmed, and nothing was changed")),
+    }
+}
+
+/// The password that came from the prompt, if any. The child can't prompt for it.
+fn typed_password<'s>(flags: &Flags, session: &'s Session) -> Option<&'s str> {
+    let (_, password) = session.settings.user.as_ref()?;
+    (flags.text("password").is_empty() && !flags.text("user").contains(':')).then_some(password)
+}
+
+/// Runs the child. It has exited when this returns.
+async fn supervise(job: &Job, password: Option<&str>, interrupted: impl Future<Output = Failure>) -> Outcome {
+    let failed = |error| Failure::error(format!("failed to run the learner: {}", go::io_text(&error)));
+    let mut command = job.command().map_err(failed)?;
+    // In a group of its own, the child outlives a signal to the shell's job.
+    command
+        .process_group(0)
+        .stdin(Stdio::piped())
+        .envs(password.map(|password| ("ETCDCTL_PASSWORD", password)));
+    let mut child = tokio::process::Command::from(command).spawn().map_err(failed)?;
+    let _pipe = child.stdin.take();
+    let failure = tokio::select! {
+        biased;
+        failure = interrupted => failure,
+        failure = disk_full(&job.dir) => failure,
+        status = child.wait() => match status {
+            Ok(status) if status.success() => return Ok(()),
+            Ok(status) if status.code().is_some() => Failure::silent(Exit::Error),
+            Ok(status) => Failure::error(format!("the learner was ended by {status}")),
+            Err(error) => failed(error),
+        },
+    };
+    // The child may have exited already.
+    let _ = child.kill().await;
+    Err(failure)
+}
+
+async fn disk_full(dir: &Path) -> Failure {
+    while !OsDisk.room(dir).is_ok_and(|free| free < FREE_BYTES_MIN) {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    Failure::error(format!(
+        "less than {} are free on the learner's disk: give another --dir",
+        go::human_size(FREE_BYTES_MIN)
+    ))
+}

@@ -1,0 +1,128 @@
+//! The command line of a trial, and the learner's configuration.
+
+use std::{
+    collections::BTreeMap,
+    net::IpAddr,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use crate::{
+    cli::{
+        fail::Failure,
+        gnu_flags::Flags,
+        server::{self, Stop},
+    },
+    membership::urls::Url,
+    server::settings::{Config, Extensions},
+};
+
+/// The learner's name in the member list.
+pub const NAME: &str = "kontiki-trial";
+
+/// The server's flags that may follow `--`. Others could serve the data, or write outside the learner's directory.
+const SERVER_FLAGS: [&str; 11] = [
+    "peer-*",
+    "tls-*",
+    "cipher-suites",
+    "listen-peer-urls",
+    "heartbeat-interval",
+    "election-timeout",
+    "max-learners",
+    "max-request-bytes",
+    "memory-budget-bytes",
+    "feature-gates",
+    "log-level",
+];
+
+pub struct Options {
+    pub peer_url: Url,
+    pub dir: PathBuf,
+    pub duration: Duration,
+    pub join_timeout: Duration,
+    server_flags: Vec<String>,
+}
+
+impl Options {
+    pub fn of(flags: &Flags) -> Result<Self, Failure> {
+        if flags.before_dash.unwrap_or(flags.args.len()) > 0 {
+            return Err(Failure::args("trial takes no arguments; flags for the learner follow --"));
+        }
+        flags.args.iter().try_for_each(|word| check_server_flag(word))?;
+        let peer_url = match flags.text("peer-url") {
+            "" => {
+                Err("give a URL of this machine that the members can reach, such as https://10.0.0.9:2390"
+                    .into())
+            }
+            text => Url::parse(text).map_err(|why| why.to_string()),
+        };
+        let peer_url = peer_url.map_err(|why| Failure::args(format!("--peer-url: {why}")))?;
+        if peer_url.scheme().is_unix()
+            || peer_url.port() == "0"
+            || address(&peer_url).is_some_and(|ip| ip.is_unspecified())
+        {
+            return Err(Failure::args(
+                "--peer-url: give the host and the TCP port that the members are to connect to",
+            ));
+        }
+        let duration = |name| match flags.duration(name) {
+            given if given < Duration::from_secs(1) => {
+                Err(Failure::args(format!("--{name} must be at least 1s")))
+            }
+            given => Ok(given),
+        };
+        Ok(Self {
+            peer_url,
+            dir: flags.text("dir").into(),
+            duration: duration("duration")?,
+            join_timeout: duration("join-timeout")?,
+            server_flags: flags.args.clone(),
+        })
+    }
+
+    /// The configuration of a learner with its data below `dir`. `ETCD_` variables are ignored: they may be a real member's.
+    pub fn learner(&self, dir: &Path) -> Result<(Config, Extensions), Failure> {
+        let url = &self.peer_url;
+        let listen = match address(url).is_some() || url.host() == "localhost" {
+            true => url.to_string(),
+            false => format!("{}://0.0.0.0:{}", url.scheme().name(), url.port()),
+        };
+        let mut args = vec![
+            format!("--name={NAME}"),
+            format!("--initial-advertise-peer-urls={url}"),
+            format!("--listen-peer-urls={listen}"),
+            "--initial-cluster-state=existing".into(),
+            "--quota-backend-bytes=-1".into(),
+            "--log-level=warn".into(),
+        ];
+        args.extend_from_slice(&self.server_flags);
+        let (start, extensions) = server::parse_extended(&args, &BTreeMap::new()).map_err(|stop| {
+            Failure::args(format!("the learner's flags, which follow --: {}", cause(&stop)))
+        })?;
+        Ok((Config { data_dir: dir.join("data"), listen_client: Vec::new(), ..start.config }, extensions))
+    }
+}
+
+fn address(url: &Url) -> Option<IpAddr> {
+    url.host().trim_matches(['[', ']']).parse().ok()
+}
+
+fn check_server_flag(word: &str) -> Result<(), Failure> {
+    let name = word.trim_start_matches('-').split('=').next().unwrap_or_default();
+    let matches = |flag: &str| flag.strip_suffix('*').map_or(flag == name, |prefix| name.starts_with(prefix));
+    if !word.starts_with('-') || SERVER_FLAGS.into_iter().any(matches) {
+        return Ok(());
+    }
+    Err(Failure::args(format!(
+        "the learner does not take --{name}; after -- it takes --{}",
+        SERVER_FLAGS.join(", --")
+    )))
+}
+
+fn cause(stop: &Stop) -> &str {
+    let cause = match stop {
+        Stop::Say(text) | Stop::Usage(text) => text.lines().next(),
+        Stop::Refuse(notes) => notes.last().and_then(|note| note.fields.first()?.1.as_str()),
+    };
+    cause.unwrap_or_default()
+}

@@ -1,0 +1,188 @@
+//! Checks that a cluster is fit for a trial, and says what the trial costs. It changes nothing in the cluster.
+
+use std::{collections::BTreeMap, path::Path, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use super::options::{NAME, Options};
+use crate::{
+    cli::{
+        ctl::{Session, ask::status_of},
+        fail::{Failure, Outcome},
+    },
+    go,
+    server::{api::version::Version, net::Tls, peer::version_of, process::trial, settings::ReportedVersion},
+    storage::{Disk as _, OsDisk},
+    wire::etcdserverpb as pb,
+};
+
+/// The free space for the learner's WAL, and to spare.
+const SPARE_BYTES: u64 = 700_000_000;
+/// For a while the learner has etcd's file, its rows, and the backend that is made of them.
+const COPIES: u64 = 3;
+
+#[derive(Deserialize, Serialize)]
+pub struct Voter {
+    pub id: u64,
+    pub name: String,
+    /// A client URL that has responded as this member.
+    pub endpoint: String,
+}
+
+pub struct Plan {
+    /// The leader is the first.
+    pub voters: Vec<Voter>,
+    leader: pb::StatusResponse,
+    /// How many members there are, with learners.
+    members: usize,
+    disk_bytes: u64,
+}
+
+pub async fn make(session: &Session, options: &Options, dir: &Path) -> Result<Plan, Failure> {
+    let (config, _) = options.learner(dir)?;
+    let members = session.member_list(true).await;
+    let members =
+        members.map_err(|error| Failure::error(format!("failed to list the members: {error}")))?.members;
+    check_members(&members, options, config.learners_max)?;
+    let tls = trial::check(&config)
+        .await
+        .map_err(|fault| Failure::error(format!("the learner can't start: {fault}")))?;
+    let mut found = BTreeMap::new();
+    for endpoint in &session.settings.endpoints {
+        // The member may still respond at its own client URLs.
+        let _ = probe(session, endpoint, &mut found).await;
+    }
+    let (mut voters, mut leader) = (Vec::new(), None);
+    for member in members.iter().filter(|member| !member.is_learner) {
+        let (endpoint, status) = healthy_status(session, member, &mut found).await?;
+        check_peer(session, &tls, member).await?;
+        voters.push(Voter { id: member.id, name: member.name.escape_debug().to_string(), endpoint });
+        leader = leader.or((status.leader == member.id).then_some(status));
+    }
+    let leader = leader.ok_or_else(|| Failure::error("the leader has just changed: try again"))?;
+    voters.sort_by_key(|voter| (voter.id != leader.leader, voter.name.clone()));
+    let disk_bytes = leader.db_size.unsigned_abs().saturating_mul(COPIES).saturating_add(SPARE_BYTES);
+    let place = options.dir.display();
+    let free = OsDisk
+        .room(dir)
+        .map_err(|error| Failure::error(format!("statfs {place}: {}", go::io_text(&error))))?;
+    if free < disk_bytes {
+        let [needed, free] = [disk_bytes, free].map(go::human_size);
+        return Err(Failure::error(format!(
+            "the learner needs up to {needed}, and {place} has {free} free: give another --dir"
+        )));
+    }
+    Ok(Plan { voters, leader, members: members.len(), disk_bytes })
+}
+
+fn check_members(members: &[pb::Member], options: &Options, learners_max: usize) -> Outcome {
+    let url = options.peer_url.to_string();
+    for member in members {
+        let (id, has_url) = (member.id, member.peer_ur_ls.contains(&url));
+        let problem = if member.is_learner && (member.name == NAME || member.name.is_empty() && has_url) {
+            format!(
+                "learner {id:x} belongs to another trial; unless that still runs, run `member remove {id:x}`"
+            )
+        } else if has_url {
+            format!("{url} is the peer URL of member {id:x}: give another --peer-url")
+        } else if member.name.is_empty() {
+            format!("member {id:x} was added and has not started: start it or remove it first")
+        } else if !options.peer_url.scheme().is_tls()
+            && member.peer_ur_ls.iter().all(|url| url.starts_with("https:"))
+        {
+            format!(
+                "the members use TLS, and would send all data to {url} without it: give an https --peer-url"
+            )
+        } else {
+            continue;
+        };
+        return Err(Failure::error(problem));
+    }
+    if members.iter().filter(|member| member.is_learner).count() >= learners_max {
+        return Err(Failure::error(format!(
+            "the cluster has reached --max-learners={learners_max}: promote or remove a learner first. If the members have a \
+             higher limit, give the same one after --"
+        )));
+    }
+    Ok(())
+}
+
+/// An endpoint and the status of each member that has responded, by its id.
+type Found = BTreeMap<u64, (String, pb::StatusResponse)>;
+
+async fn probe(session: &Session, endpoint: &str, found: &mut Found) -> Outcome {
+    let status = status_of(session, &session.client.only(endpoint)).await?;
+    found.insert(status.header.map_or(0, |header| header.member_id), (endpoint.into(), status));
+    Ok(())
+}
+
+async fn healthy_status(
+    session: &Session,
+    member: &pb::Member,
+    found: &mut Found,
+) -> Result<(String, pb::StatusResponse), Failure> {
+    let (name, mut cause) = (member.name.escape_debug(), None);
+    // A member's own URLs are preferred: a given endpoint may be a load balancer.
+    for url in &member.client_ur_ls {
+        cause = probe(session, url, found).await.err().and_then(|failure| failure.text);
+    }
+    match found.remove(&member.id) {
+        Some((endpoint, status)) if status.errors.is_empty() => Ok((endpoint, status)),
+        Some((_, status)) => Err(Failure::error(format!(
+            "a trial needs a healthy cluster, and member {name} reports: {}",
+            status.errors.join(", ").trim()
+        ))),
+        None => Err(Failure::error(format!(
+            "member {name} gives no status at its client URLs ({}): a trial needs all voters; if this one has another \
+             address, add that to --endpoints",
+            cause.as_deref().unwrap_or("another member responds there")
+        ))),
+    }
+}
+
+/// Connects to a member as the learner will, and checks its versions.
+async fn check_peer(session: &Session, tls: &Arc<Tls>, member: &pb::Member) -> Outcome {
+    let name = member.name.escape_debug();
+    let versions = version_of(tls, &member.peer_ur_ls, session.settings.command_timeout).await.map_err(|error| {
+        Failure::error(format!(
+            "the learner can't reach member {name} at {error}. Check the firewall and, with TLS, the --peer- flags after --"
+        ))
+    })?;
+    let (server, text) = (Version::of_target(&versions.server), versions.server.escape_debug());
+    if server < Some(Version::OLDEST) || server > Version::of_target(ReportedVersion::V3_7.as_str()) {
+        return Err(Failure::error(format!(
+            "member {name} runs etcd {text}, and Kontiki joins only 3.5 to 3.7"
+        )));
+    }
+    if server > versions.cluster.as_deref().and_then(Version::of_target) {
+        return Err(Failure::error(format!(
+            "member {name} runs etcd {text}, and the cluster's version is lower: wait until its bootstrap, upgrade or \
+             downgrade is complete"
+        )));
+    }
+    Ok(())
+}
+
+impl Plan {
+    pub fn text(&self, options: &Options) -> String {
+        let (leader, version, url) =
+            (&self.voters[0].name, self.leader.version.escape_debug(), &options.peer_url);
+        let [size, used, disk] =
+            [self.leader.db_size.unsigned_abs(), self.leader.db_size_in_use.unsigned_abs(), self.disk_bytes]
+                .map(go::human_size);
+        let seconds = self.leader.db_size.unsigned_abs().div_ceil(125_000_000);
+        let (duration, members, others) =
+            (go::format_duration(options.duration), self.members, self.members - 1);
+        let hasher =
+            if self.voters.len() == 1 { "the leader, which is the only voter," } else { "one follower" };
+        format!(
+            "A learner joins at {url} for {duration}. It has no vote and serves no clients.\n\
+             The cost to the leader, {leader} (etcd {version}):\n\
+             - It sends its database of {size} once, at full speed (about {seconds}s at 1 Gbit/s), or its log if it has all of that.\n\
+             - Meanwhile it reuses no freed pages and trims no log, so its file and memory grow with the writes.\n\
+             - Then it sends each write to one more member: {members} instead of {others}.\n\
+             At the end, {hasher} reads {used} for HashKV, and may apply no writes until it is done.\n\
+             This machine needs up to {disk} of disk, for a copy of all data."
+        )
+    }
+}

@@ -1,0 +1,64 @@
+//! Runs the learner of `ctl trial`, which must not affect its cluster. `Settings::on_trial` says how it differs.
+
+use std::sync::Arc;
+
+use axum::Router;
+use futures_util::{FutureExt as _, future::BoxFuture};
+use tokio::sync::mpsc::UnboundedSender;
+
+use super::{production::Production, serve::serve_with, server::Hooks};
+use crate::{
+    error::Fault,
+    server::{
+        member::{Exit, Handle},
+        net::Tls,
+        ports::open::{Sockets, Transport},
+        settings::{Config, Extensions, SetLevel},
+    },
+};
+
+/// Checks that the ports can be opened and the certificates read. Returns the TLS for peers.
+pub(crate) async fn check(config: &Config) -> Result<Arc<Tls>, Fault> {
+    Sockets::bind(config).await?;
+    Ok(Transport::prepare(config)?.peers)
+}
+
+/// Blocks until the learner stops. `started` gets the learner's handle.
+pub(crate) fn run(
+    mut config: Config,
+    mut extensions: Extensions,
+    set_level: SetLevel,
+    started: UnboundedSender<Handle<Production>>,
+) -> Exit {
+    extensions.on_trial = true;
+    // A repair would hide what the trial is to find.
+    extensions.integrity.repair = false;
+    // Older clients take the client URLs of learners, too, when they sync their endpoints.
+    config.advertise_client.clear();
+    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return Exit::Fault(Fault::io("start the runtime", error)),
+    };
+    let hooks = SendHandle(started);
+    let ended = runtime.block_on(serve_with(config, extensions, set_level, Some(&hooks)).boxed_local());
+    runtime.shutdown_background();
+    ended.err().map_or(Exit::Stopped, Exit::from)
+}
+
+struct SendHandle(UnboundedSender<Handle<Production>>);
+
+impl Hooks for SendHandle {
+    fn started(&self, handle: &Handle<Production>) -> Result<Router, Fault> {
+        // Without a receiver, the trial has ended.
+        let _ = self.0.send(handle.clone());
+        Ok(Router::new())
+    }
+
+    fn before_serving(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
+    fn before_stopping(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+}
