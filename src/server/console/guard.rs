@@ -61,9 +61,11 @@ pub(super) fn check_caller(request: &Request<Body>) -> Result<(), &'static str> 
     // The first is right behind a reverse proxy, too. Browsers send it only over TLS and to loopback.
     let is_own = match (header("sec-fetch-site"), header("origin")) {
         (Some(site), _) => site == "same-origin",
-        (None, Some(origin)) => {
-            origin.split_once("://").is_some_and(|(_, host)| host.eq_ignore_ascii_case(authority_of(request)))
-        }
+        (None, Some(origin)) => origin.split_once("://").is_some_and(|(_, authority)| {
+            // nginx's `Host $host` drops the port. A page on another port still fails on the preflight request.
+            let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
+            [authority, host].iter().any(|name| name.eq_ignore_ascii_case(authority_of(request)))
+        }),
         (None, None) => true,
     };
     if !is_own {
@@ -85,6 +87,8 @@ pub(super) fn protect(mut response: Response<Body>) -> Response<Body> {
         ("cross-origin-opener-policy", "same-origin"),
         ("cross-origin-resource-policy", "same-origin"),
         ("referrer-policy", "no-referrer"),
+        // nginx would hold back the events of a watch.
+        ("x-accel-buffering", "no"),
         ("x-content-type-options", "nosniff"),
         ("x-frame-options", "DENY"),
     ] {

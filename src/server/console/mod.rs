@@ -25,13 +25,19 @@ use super::{
     api::{Grpc, MemberApi},
     gateway,
     metrics::Metrics,
-    net::answers::{TEXT, answer, go_error},
+    net::{
+        answers::{TEXT, answer, go_error},
+        gate::Gate,
+    },
     settings::{Config, Extensions},
 };
 use guard::Hosts;
 
 const FILES: &str = "/console/";
 const API: &str = "/console/api/";
+
+const STARTING: &str = "this member is starting: it is catching up, or it is new and waits for a quorum. If this lasts, start \
+    the other members, check the network to their peer URLs, and read this member's log";
 
 /// The routes of `/console` and all below it. If the console is off, they say so.
 pub(super) fn router<M: MemberApi>(
@@ -40,6 +46,7 @@ pub(super) fn router<M: MemberApi>(
     member: &M,
     grpc: &Grpc<M>,
     metrics: Arc<Metrics>,
+    gate: Gate,
 ) -> Router {
     if !extensions.enable_console {
         let text = "the console is off: start this member with --enable-console, or ETCD_ENABLE_CONSOLE=true";
@@ -47,7 +54,7 @@ pub(super) fn router<M: MemberApi>(
     }
     let hosts = Arc::new(Hosts::of(config));
     let api = gateway::router_with_certificates(API, member.clone(), grpc.clone(), metrics);
-    Router::new().fallback(async move |request| guard::protect(respond(&hosts, api, request).await))
+    Router::new().fallback(async move |request| guard::protect(respond(&hosts, &gate, api, request).await))
 }
 
 /// Where a browser finds the console.
@@ -60,7 +67,7 @@ pub(super) fn addresses(config: &Config) -> impl Iterator<Item = String> {
     urls.iter().filter(|url| !url.scheme().is_unix()).map(|url| format!("{url}{FILES}"))
 }
 
-async fn respond(hosts: &Hosts, mut api: Router, mut request: Request<Body>) -> Response<Body> {
+async fn respond(hosts: &Hosts, gate: &Gate, mut api: Router, mut request: Request<Body>) -> Response<Body> {
     if let Err(text) = hosts.check(&request) {
         return go_error(StatusCode::MISDIRECTED_REQUEST, &text);
     }
@@ -70,6 +77,14 @@ async fn respond(hosts: &Hosts, mut api: Router, mut request: Request<Body>) -> 
     }
     if let Err(text) = guard::check_caller(&request) {
         return go_error(StatusCode::FORBIDDEN, text);
+    }
+    if !gate.admits_operators() {
+        let status = serde_json::json!({ "code": tonic::Code::Unavailable as i32, "message": STARTING });
+        return answer(StatusCode::SERVICE_UNAVAILABLE, "application/json", status.to_string());
+    }
+    // Credentials with a scheme, such as `Basic`, are a reverse proxy's. The page sends its token as `Grpc-Metadata-Token`.
+    if request.headers().get(header::AUTHORIZATION).is_some_and(|value| value.as_bytes().contains(&b' ')) {
+        request.headers_mut().remove(header::AUTHORIZATION);
     }
     // So that the console's own load is recognized among the clients.
     request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static("kontiki-console"));

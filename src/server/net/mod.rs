@@ -9,6 +9,7 @@ pub mod answers;
 mod certificates;
 mod endpoint;
 mod explain;
+pub(crate) mod gate;
 mod greeting;
 pub(crate) mod host;
 pub(crate) mod http2;

@@ -30,6 +30,9 @@ const KEEPALIVE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(20);
 /// How long a server may take to greet; gRPC's limit.
 const GREETING_MAX: Duration = Duration::from_secs(20);
 
+/// How long an eager pool waits for the greeting.
+const GREETING_EAGER: Duration = Duration::from_millis(500);
+
 /// Where a cluster serves clients, and how it is connected to.
 #[derive(Clone, Debug)]
 pub struct Reach {
@@ -51,6 +54,7 @@ pub struct Reach {
 #[derive(Debug)]
 pub struct Pool {
     reach: Reach,
+    is_eager: bool,
     state: Mutex<State>,
     ready: Notify,
 }
@@ -81,9 +85,19 @@ pub struct Picked {
 impl Pool {
     /// Starts to connect to all endpoints. Must run inside a runtime.
     pub fn open(reach: Reach) -> Arc<Self> {
+        Self::start(reach, false)
+    }
+
+    /// As [`Self::open`], but also uses a server that has not greeted, as a member behind its [gate](super::gate).
+    #[cfg(feature = "cli")]
+    pub(crate) fn open_eager(reach: Reach) -> Arc<Self> {
+        Self::start(reach, true)
+    }
+
+    fn start(reach: Reach, is_eager: bool) -> Arc<Self> {
         let count = reach.endpoints.len();
         let state = State { channels: vec![None; count], next: 0, connections: 0, error: String::new() };
-        let pool = Arc::new(Self { reach, state: Mutex::new(state), ready: Notify::new() });
+        let pool = Arc::new(Self { reach, is_eager, state: Mutex::new(state), ready: Notify::new() });
         (0..count).for_each(|index| pool.connect(index));
         pool
     }
@@ -145,14 +159,14 @@ impl Pool {
 
     /// Connects to an endpoint, and tries again until it works or nobody needs the pool.
     fn connect(self: &Arc<Self>, index: usize) {
-        tokio::spawn(connect(Arc::downgrade(self), self.reach.clone(), index));
+        tokio::spawn(connect(Arc::downgrade(self), self.reach.clone(), index, self.is_eager));
     }
 }
 
-async fn connect(pool: Weak<Pool>, reach: Reach, index: usize) {
+async fn connect(pool: Weak<Pool>, reach: Reach, index: usize, is_eager: bool) {
     let mut pause = CONNECT_PAUSE.0;
     loop {
-        let dialled = reach.dial(&reach.endpoints[index]).await;
+        let dialled = reach.connect(&reach.endpoints[index], is_eager).await;
         let Some(pool) = pool.upgrade() else { return };
         match dialled {
             Ok(channel) => {
@@ -182,6 +196,10 @@ const WINDOW_MAX: u32 = (1 << 31) - 1;
 impl Reach {
     /// Connects to one endpoint. An error is the text of Go's gRPC.
     pub async fn dial(&self, endpoint: &str) -> Result<Channel, String> {
+        self.connect(endpoint, false).await
+    }
+
+    async fn connect(&self, endpoint: &str, is_eager: bool) -> Result<Channel, String> {
         if endpoint.starts_with("http://") || endpoint.starts_with("https://") {
             url::parse(endpoint.trim())
                 .map_err(|why| format!("parse {}: {why}", quote(endpoint.as_bytes())))?;
@@ -201,11 +219,13 @@ impl Reach {
         let connected = self.security.connect(endpoint, limited).await;
         let (channel, greeted) =
             connected.map_err(|error| dial_failed(&self.security.address(endpoint), &error))?;
-        let greeting = tokio::time::timeout(GREETING_MAX, greeted).await;
+        let greeting =
+            tokio::time::timeout(if is_eager { GREETING_EAGER } else { GREETING_MAX }, greeted).await;
         let why = match greeting {
             Ok(Ok(Ok(()))) => return Ok(channel),
             Ok(Ok(Err(error))) => error.to_string(),
             Ok(Err(_)) => "the connection was closed".into(),
+            Err(_) if is_eager => return Ok(channel),
             Err(_) => "the server did not respond".into(),
         };
         Err(format!("error reading server preface: {why}"))

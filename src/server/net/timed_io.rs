@@ -69,6 +69,11 @@ impl TimedIo {
         self.io.inner_mut().is_http2().await
     }
 
+    /// Waits until a client that speaks HTTP/2 begins a request.
+    pub(crate) async fn first_request(&mut self) -> io::Result<()> {
+        self.io.inner_mut().first_request().await
+    }
+
     /// Writes the held bytes, then `more`. Returns how many bytes of `more` were written; 0 only if `more` is
     /// empty.
     fn write_on(&mut self, context: &mut Context<'_>, more: &[u8]) -> Poll<io::Result<usize>> {

@@ -18,7 +18,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{
     FutureExt as _, StreamExt as _,
-    future::BoxFuture,
+    future::{BoxFuture, Either},
     stream::{self, BoxStream},
 };
 use hyper::{
@@ -41,6 +41,7 @@ use crate::server::{
     api::{CommonName, Connection, PerConnection},
     net::{
         Listener, Secure, Socket, Stream,
+        gate::Gate,
         http2::{self, CONNECTION_WINDOW_BYTES, GIVEN_UP_MAX, Received, Respond, STREAM_WINDOW_BYTES},
         timed_io::TimedIo,
     },
@@ -148,6 +149,27 @@ pub(crate) async fn serve_grpc(
     serve_sockets(sockets, opener, service, Some(serve_http2), options, shutdown).await;
 }
 
+/// As [`serve_grpc`], for a member's client port, whose requests wait at `gate`.
+#[cfg_attr(fuzzing, allow(dead_code))]
+pub(crate) async fn serve_gated(
+    port: Port,
+    gate: Gate,
+    service: impl HyperService + Respond,
+    options: ServeOptions,
+    shutdown: impl Future<Output = ()>,
+) {
+    let (sockets, opener) = port.open(&options);
+    serve_sockets(
+        sockets,
+        Opener { gate: Some(gate), ..opener },
+        service,
+        Some(serve_http2),
+        options,
+        shutdown,
+    )
+    .await;
+}
+
 /// The server's ends of socket pairs, whose other ends are in this process, too.
 #[cfg_attr(fuzzing, allow(dead_code))]
 pub(crate) type InProcess = mpsc::UnboundedReceiver<std::os::unix::net::UnixStream>;
@@ -195,7 +217,7 @@ type ServeHttp2<S> = fn(
     watch::Receiver<bool>,
 ) -> BoxFuture<'static, Result<(), h2::Error>>;
 
-fn serve_http2<S: Respond>(
+fn serve_http2<S: Respond + Clone>(
     io: TimedIo,
     options: http2::Options,
     service: Proved<S>,
@@ -239,6 +261,10 @@ async fn serve_sockets<S: HyperService>(
         connections.spawn(connection.boxed());
     }
     drop(sockets);
+    if opener.gate.as_ref().is_some_and(|gate| !gate.is_open()) {
+        // The requests that wait would never finish.
+        return connections.shutdown().await;
+    }
     stop.send_replace(true);
     let ended = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(options.grace, ended).await.is_err() {
@@ -287,6 +313,7 @@ fn builder(options: &ServeOptions) -> auto::Builder<TokioExecutor> {
 
 /// What all connections of a port have in common.
 struct Opener {
+    gate: Option<Gate>,
     secure: Option<Arc<Secure>>,
     plain: bool,
     names_are_users: bool,
@@ -297,6 +324,7 @@ struct Opener {
 impl Opener {
     fn plain(options: &ServeOptions) -> Self {
         Self {
+            gate: None,
             secure: None,
             plain: true,
             names_are_users: false,
@@ -330,7 +358,8 @@ impl Opener {
             () = until(&mut stopped) => None,
         };
         let Some((stream, proof)) = opened else { return };
-        let service = Proved { service: service.over(&connection), proof };
+        let gate = self.gate.as_ref().filter(|gate| !gate.is_open());
+        let service = Proved { service: service.over(&connection), proof, gate: gate.cloned() };
         let mut io = TimedIo::new(stream, self.options.write_timeout);
         if let Some(time_min) = self.options.ping_time_min {
             io = io.with_pings(time_min);
@@ -340,6 +369,14 @@ impl Opener {
             first = tokio::time::timeout(self.options.head_max, io.is_http2()) => first,
             () = until(&mut stopped) => return,
         };
+        if let (Some(gate), Ok(Ok(true))) = (gate, &is_http2) {
+            tokio::select! {
+                biased;
+                () = gate.opened() => {}
+                begun = io.first_request() => if begun.is_err() { return },
+                () = until(&mut stopped) => return,
+            }
+        }
         let served = match (is_http2, http2) {
             (Ok(Ok(true)), Some(serve)) => {
                 let (stream_bytes, parked) = connection.open_windows(STREAM_WINDOW_BYTES);
@@ -415,26 +452,48 @@ impl Proof {
 struct Proved<S> {
     service: S,
     proof: Proof,
+    /// Set if the connection came before the member was ready.
+    gate: Option<Gate>,
 }
 
-impl<S: Service<Request<Incoming>>> Service<Request<Incoming>> for Proved<S> {
+impl<S: Clone> Proved<S> {
+    /// If a request for `path` has to wait: a future that gives the service once the gate is open.
+    fn held(&self, path: &str) -> Option<impl Future<Output = S> + use<S>> {
+        let gate = self.gate.as_ref().filter(|gate| gate.holds(path))?.clone();
+        let service = self.service.clone();
+        Some(async move {
+            gate.opened().await;
+            service
+        })
+    }
+}
+
+impl<S: HyperService> Service<Request<Incoming>> for Proved<S> {
     type Response = S::Response;
     type Error = S::Error;
-    type Future = S::Future;
+    type Future = Either<S::Future, BoxFuture<'static, Result<S::Response, S::Error>>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
         self.service.poll_ready(context)
     }
 
-    fn call(&mut self, request: Request<Incoming>) -> S::Future {
-        self.service.call(self.proof.attach(request))
+    fn call(&mut self, request: Request<Incoming>) -> Self::Future {
+        let request = self.proof.attach(request);
+        match self.held(request.uri().path()) {
+            None => Either::Left(self.service.call(request)),
+            Some(held) => Either::Right(held.then(|mut service| service.call(request)).boxed()),
+        }
     }
 }
 
-impl<S: Respond> Respond for Proved<S> {
+impl<S: Respond + Clone> Respond for Proved<S> {
     type Body = S::Body;
 
     fn respond(&mut self, request: Request<Received>) -> BoxFuture<'static, Response<S::Body>> {
-        self.service.respond(self.proof.attach(request))
+        let request = self.proof.attach(request);
+        match self.held(request.uri().path()) {
+            None => self.service.respond(request),
+            Some(held) => held.then(|mut service| service.respond(request)).boxed(),
+        }
     }
 }

@@ -162,18 +162,21 @@ impl Bound {
         self.secure
     }
 
-    /// Logs that clients are served here from now on. `traffic` is `grpc`, `http` or `grpc+http`.
-    pub(crate) fn log_serving(&self, traffic: &str) {
-        let address = self.address.as_str();
-        if self.plain {
-            tracing::info!(
-                traffic,
-                address,
-                "serving client traffic insecurely; this is strongly discouraged!"
-            );
-        }
-        if self.secure {
-            tracing::info!(traffic, address, "serving client traffic securely");
+    /// Returns what logs that clients are served here from now on. `traffic` is `grpc`, `http` or `grpc+http`.
+    pub(crate) fn serving_log(&self, traffic: &'static str) -> impl FnOnce() + use<> {
+        let (address, plain, secure) = (self.address.clone(), self.plain, self.secure);
+        move || {
+            let address = address.as_str();
+            if plain {
+                tracing::info!(
+                    traffic,
+                    address,
+                    "serving client traffic insecurely; this is strongly discouraged!"
+                );
+            }
+            if secure {
+                tracing::info!(traffic, address, "serving client traffic securely");
+            }
         }
     }
 

@@ -18,19 +18,19 @@ use crate::{
     membership::urls::Url,
     runtime::Runtime as _,
     server::{
-        api::{Grpc, Spans},
+        api::{Grpc, MemberApi as _, Spans},
         backup::{snap_db::Refresher, store},
         console, discovery, gateway,
         inspect::{Inspector, UsageState},
         member::{Handle, StopReason},
-        net::{Secure, Tls, http2::Respond},
+        net::{Secure, Tls, gate::Gate, http2::Respond},
         peer,
         ports::{
             files::Connections,
             http::{self, Access, Endpoints},
             limits::{client_options, http_options, peer_options},
             listen::{self, HyperService, Port, ServeOptions},
-            open::{Sockets, Transport},
+            open::{Bound, Sockets, Transport},
             peers::PeerPort,
         },
         relay::Relay,
@@ -130,19 +130,15 @@ impl Server {
         handle.feed_memory_metrics(&grpc.budget());
         let endpoints = endpoints(config, &handle, &grpc, set_level);
         let v2 = v2::routes(config, &extensions.v2, &handle, &grpc, &stopped);
-        let console = console::router(config, &extensions, &handle, &grpc, handle.metrics());
+        let gate = gate(handle.clone());
+        let console = console::router(config, &extensions, &handle, &grpc, handle.metrics(), gate.clone());
         let origins = http::Origins::of(config, extensions.enable_console);
         let router =
             if config.listen_client_http.is_empty() { http::client_router } else { http::grpc_router };
         let all =
             router(grpc.clone(), endpoints(false)).with_v2(v2.clone()).with_console(console.clone(), origins);
-        let peers = peer_port(
-            config,
-            &extensions,
-            peer_routes(&handle, hooks)?.merge(inspector.peer_routes()),
-            &all,
-            relay.clone(),
-        );
+        let routes = peer_routes(&handle, hooks)?.merge(inspector.peer_routes());
+        let peers = peer_port(config, &extensions, routes, &all, relay.clone());
         let secure = Arc::new(Secure::new(tls.peers, "peer", !config.peer_tls.skip_client_san));
         for bound in sockets.peers {
             server.listen(bound.port(&secure, false), peers.clone(), peer_options(connections), &stopped);
@@ -154,28 +150,52 @@ impl Server {
             let metrics = http::http_router::<Grpc<Handle<Production>>>(endpoints(true));
             server.listen(bound.port(&secure, false), metrics, as_http, &stopped);
         }
-        // As in etcd, clients that connect too early wait in the queue of the listener.
         let http_only = http::http_router::<Grpc<Handle<Production>>>(endpoints(false));
         let http_only = http_only.with_v2(v2).with_console(console, origins);
         let secure = Arc::new(Secure::new(tls.clients, "client", false));
-        let names_are_users = config.client_tls.client_cert_auth;
+        let port = |bound: Bound| bound.port(&secure, config.client_tls.client_cert_auth);
+        let has_http = sockets.clients_http.is_empty();
+        let grpc_ports = sockets.clients.into_iter().map(|bound| {
+            let options = if bound.has_tls() && has_http { as_http } else { options };
+            (bound, if has_http { "grpc+http" } else { "grpc" }, all.clone(), options)
+        });
+        let http_ports =
+            sockets.clients_http.into_iter().map(|bound| (bound, "http", http_only.clone(), as_http));
+        let ports = grpc_ports.chain(http_ports);
+        let open = server.listen_gated(ports, port, gate, extensions.enable_console);
         server.clients = Some(Box::new(move |server| {
             server.listeners.spawn(relay.monitor_until(until(stopped.clone())));
-            for bound in sockets.clients {
-                bound.log_serving(if sockets.clients_http.is_empty() { "grpc+http" } else { "grpc" });
-                let options =
-                    if bound.has_tls() && sockets.clients_http.is_empty() { as_http } else { options };
-                server.listen(bound.port(&secure, names_are_users), all.clone(), options, &stopped);
-            }
-            for bound in sockets.clients_http {
-                bound.log_serving("http");
-                server.listen(bound.port(&secure, names_are_users), http_only.clone(), as_http, &stopped);
-            }
+            open(server);
             if let Some(sockets) = sockets.in_process {
                 server.listeners.spawn(listen::serve_in_process(sockets, all, options, until(stopped)));
             }
         }));
         Ok(server)
+    }
+
+    /// Prepares the client ports, each with the name of its traffic for the log. Returns what opens them. Until then, clients
+    /// wait at the gate if `accept_now` is set, and otherwise in the listener's queue, as with etcd.
+    fn listen_gated(
+        &mut self,
+        ports: impl Iterator<Item = (Bound, &'static str, impl HyperService + Respond, ServeOptions)>,
+        port: impl Fn(Bound) -> Port,
+        gate: Gate,
+        accept_now: bool,
+    ) -> ServeClients {
+        let (mut logs, mut listeners) = (Vec::new(), Vec::new());
+        for (bound, traffic, service, options) in ports {
+            logs.push(bound.serving_log(traffic));
+            let stopped = until(self.stop.subscribe());
+            listeners.push(listen::serve_gated(port(bound), gate.clone(), service, options, stopped));
+        }
+        if accept_now {
+            self.listeners.extend(listeners.drain(..));
+        }
+        Box::new(move |server| {
+            logs.into_iter().for_each(|log| log());
+            gate.open();
+            server.listeners.extend(listeners);
+        })
     }
 
     fn listen(
@@ -293,6 +313,17 @@ async fn prepare(
     let settings = settings(config, extensions, memory, archive)?;
     convert::if_asked(config, extensions, &tls.peers).await?;
     Ok((runtime, settings))
+}
+
+/// A member that has served before, and has applied its log again, knows as much as one that lost its quorum while it ran. Any
+/// other may not know yet that authentication is on.
+fn gate(handle: Handle<Production>) -> Gate {
+    Gate::closed(move || {
+        let (status, view) = (handle.status(), handle.view());
+        let has_served = view.roster.member(handle.id()).is_some_and(|me| !me.client_urls.is_empty());
+        // The commit index is 0 until the node has run.
+        has_served && status.leader.is_none() && (1..=status.applied.0).contains(&status.committed.0)
+    })
 }
 
 fn inspector(

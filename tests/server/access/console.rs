@@ -96,6 +96,13 @@ async fn only_its_own_page_can_call_its_api() {
         assert!(status(&response) == "200" && response.contains("no-store"), "{response}");
         assert!(!response.contains("access-control-"), "{response}");
     }
+    // nginx's `Host $host` has no port.
+    for (origin, expected) in [("http://127.0.0.1:8080", "200"), ("http://127.0.0.2:8080", "403")] {
+        assert_eq!(
+            status(&send(&server, PUT, &[MARK, ("Host", "127.0.0.1"), ("Origin", origin)]).await),
+            expected
+        );
+    }
     assert_eq!(status(&send(&server, "POST /v3/kv/put", &[]).await), "404");
 }
 

@@ -12,7 +12,7 @@ use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 
 use super::{
-    frames::{Frames, PREFACE},
+    frames::{Frames, HEADERS, PAYLOAD_BYTES_MAX, PREFACE},
     inbound::Inbound,
     pings::Pings,
 };
@@ -61,6 +61,26 @@ impl<T: AsyncRead + Unpin> Repaired<T> {
         }
         self.ready = [&seen[..], &self.ready].concat().into();
         Ok(self.inbound.is_http2())
+    }
+
+    /// After [`Self::is_http2`], waits until the client begins a request. No bytes are lost, also if this is cancelled.
+    pub async fn first_request(&mut self) -> io::Result<()> {
+        let mut piece = vec![0; 1024];
+        loop {
+            let (mut frames, mut seen) =
+                (Frames::default(), self.ready.get(PREFACE.len()..).unwrap_or_default());
+            if seen.len() > PAYLOAD_BYTES_MAX
+                || std::iter::from_fn(|| frames.next(&mut seen)).any(|frame| frame.kind == HEADERS)
+            {
+                return Ok(());
+            }
+            let read @ 1.. = self.io.read(&mut piece).await? else {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            };
+            let mut rest = Vec::new();
+            let in_place = self.inbound.pass(&piece[..read], &mut rest);
+            self.ready = [&self.ready[..], &piece[..in_place], &rest].concat().into();
+        }
     }
 }
 
