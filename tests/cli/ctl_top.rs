@@ -185,3 +185,20 @@ async fn the_live_view_outlives_members() {
     terminal.press("q");
     assert_restored(&mut terminal, 0).await;
 }
+
+#[tokio::test]
+async fn flat_keys_have_a_row_and_long_names_differ_in_a_narrow_terminal() {
+    let server = Server::start().await;
+    let (ctl, long) = (server.ctl(), "a-long-name-".repeat(6));
+    for n in 0..4 {
+        let flat = format!("put user_{n} {}", "v".repeat(8000));
+        run_all(&ctl, &[&flat, &format!("put /app/{long}{n}x{long} {}", "v".repeat(1850))]).await;
+    }
+    let text = ctl.clone().line("top --once").succeed().await;
+    assert!(text.lines().any(|line| line.contains(" 80% ") && line.ends_with(" (other keys)")), "{text}");
+    let terminal = live(&ctl);
+    terminal.shows(&["SIZE BY PREFIX"]).await;
+    terminal.resize(80, 24);
+    terminal.press("2");
+    terminal.shows(&["[2 Sizes]", "-0x", "-1x", "-2x", "-3x"]).await;
+}

@@ -167,6 +167,12 @@ impl Client {
         Self { pool: Pool::open(reach), ..self.clone() }
     }
 
+    /// As [`Self::only`], and also calls a member that is not ready.
+    pub fn only_eager(&self, endpoint: &str) -> Self {
+        let reach = Reach { endpoints: vec![endpoint.into()], ..self.pool.reach().clone() };
+        Self { pool: Pool::open_eager(reach), ..self.clone() }
+    }
+
     /// A client of the same endpoints with connections of its own, and with the same token.
     pub fn apart(&self) -> Self {
         Self { pool: Pool::open(self.pool.reach().clone()), ..self.clone() }

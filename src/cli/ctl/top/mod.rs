@@ -10,6 +10,7 @@
 
 mod json;
 mod live;
+mod prefixes;
 mod screen;
 mod source;
 mod table;

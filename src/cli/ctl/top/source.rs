@@ -89,7 +89,7 @@ impl Source {
     pub fn open(settings: &Settings, prefix: Bytes) -> Self {
         // Log lines would be written across the view.
         let all = Client::open(settings, Logger::Silent);
-        let endpoints = settings.endpoints.iter().map(|name| (name.clone(), all.only(name))).collect();
+        let endpoints = settings.endpoints.iter().map(|name| (name.clone(), all.only_eager(name))).collect();
         Self { endpoints, prefix, timeout: settings.command_timeout, logged_in: false }
     }
 
@@ -184,7 +184,10 @@ impl Source {
                 Some(why) => format!("{endpoint} is unreachable ({why})"),
                 None => {
                     let timeout = go::format_duration(self.timeout);
-                    format!("{endpoint} did not respond within {timeout} (--command-timeout)")
+                    format!(
+                        "{endpoint} did not respond within {timeout} (--command-timeout): it hangs, or it has \
+                         started and waits for a quorum, which its log would say"
+                    )
                 }
             },
             _ => format!("{endpoint} failed ({error})"),

@@ -5,7 +5,7 @@ use console::{Alignment, measure_text_width, pad_str};
 use super::text::{self, Line, Tone};
 use crate::go;
 
-/// Columns are left out until the names have so much room.
+/// Columns are left out until the names have so much room; long names get up to half of a line.
 const NAME_WIDTH_MIN: usize = 24;
 /// The widest column besides the names.
 const COLUMN_WIDTH_MAX: usize = 30;
@@ -57,7 +57,7 @@ pub struct Row {
     pub cells: Vec<Cell>,
     /// It comes last, and takes the room that is left.
     pub name: String,
-    /// The earlier row that includes this one.
+    /// The row that includes this one.
     pub parent: Option<usize>,
     /// Sentences below it, where there is room.
     pub details: Vec<String>,
@@ -106,7 +106,18 @@ impl Table {
         let titles: Vec<String> = (self.columns.iter().enumerate())
             .map(|(at, column)| format!("{}{}", if self.sort == Some(at) { "↓" } else { "" }, column.0))
             .collect();
-        let widths = self.widths(&titles, &shown, layout.width);
+        let indent = |depth: usize| GAP.repeat(depth.min(DEPTH_MAX));
+        let longest = shown
+            .iter()
+            .map(|(at, depth)| indent(*depth).len() + measure_text_width(&self.rows[*at].name))
+            .max();
+        let reserved = longest.unwrap_or(0).min(layout.width / 2).max(NAME_WIDTH_MIN);
+        let widths = self.widths(&titles, &shown, layout.width.saturating_sub(reserved));
+        let room = layout.width.saturating_sub(widths.iter().map(|(_, width)| width + GAP.len()).sum());
+        let names =
+            text::abbreviate(shown.iter().map(|(at, depth)| {
+                (self.rows[*at].name.as_str(), room.saturating_sub(indent(*depth).len()))
+            }));
         let line = |tone, texts: Vec<&str>, name: &str| {
             let cells = widths.iter().map(|&(at, width)| {
                 let is_figure = self.rows[0].cells[at].value.is_some();
@@ -120,9 +131,9 @@ impl Table {
             title = format!("{title} ({} of {})", shown.len(), self.rows.len());
         }
         let mut lines = vec![line(Tone::Header, titles.iter().map(String::as_str).collect(), &title)];
-        for (at, depth) in shown {
+        for ((at, depth), name) in shown.into_iter().zip(names) {
             let row = &self.rows[at];
-            let name = format!("{}{}", GAP.repeat(depth.min(DEPTH_MAX)), row.name);
+            let name = indent(depth) + &name;
             lines.push(line(row.tone, row.cells.iter().map(|cell| cell.text.as_str()).collect(), &name));
             for detail in row.details.iter().filter(|_| layout.details) {
                 lines.extend(Line::wrapped(Tone::Faint, 4, detail, layout.width));
@@ -162,7 +173,7 @@ impl Table {
             texts.chain([&titles[column]]).map(|text| measure_text_width(text)).max().unwrap_or(0)
         };
         let mut widths: Vec<_> = (0..titles.len()).map(|column| (column, widest(column))).collect();
-        while widths.iter().map(|(_, width)| width + GAP.len()).sum::<usize>() + NAME_WIDTH_MIN > room {
+        while widths.iter().map(|(_, width)| width + GAP.len()).sum::<usize>() > room {
             let optional = widths.iter().map(|(column, _)| *column);
             let optional = optional.filter(|at| self.columns[*at].1 > 0 && self.sort != Some(*at));
             let Some(least) = optional.max_by_key(|at| self.columns[*at].1) else { break };

@@ -1,6 +1,7 @@
 //! The tables of a sample: their columns, and what each row says.
 
 use super::{
+    prefixes::{self, Node},
     source::Sample,
     table::{Cell, Column, Row, Table},
     text::{self, Tone},
@@ -79,26 +80,27 @@ pub fn sizes(sample: &Sample, hex: bool) -> Table {
         Ok(sizes) => (&sizes.prefixes[..], "No keys.".into()),
         Err(why) => (&[][..], format!("Error: {why}")),
     };
-    let total = |size: &pb::PrefixSize| size.bytes + size.history_bytes;
-    let whole = prefixes.first().map_or(0, total) as f64;
+    let whole = prefixes.first().map_or(0, |size| size.bytes + size.history_bytes) as f64;
     let nodes = prefixes.iter().map(|size| Node {
         prefix: &size.prefix,
         is_key: size.is_key,
-        weight: total(size) as f64,
-        cells: vec![
-            Cell::size(total(size)),
-            Cell::figure(text::percent(total(size) as f64, whole), total(size) as f64),
-            Cell::size(size.bytes),
-            Cell::count(size.keys),
-            Cell::size(size.history_bytes),
-            Cell::count(size.history_revisions),
-        ],
+        figures: [size.bytes, size.keys, size.history_bytes, size.history_revisions].map(|n| n as f64),
     });
+    let cells = |[live, keys, history, revisions]: [f64; 4]| {
+        vec![
+            Cell::size((live + history) as u64),
+            Cell::figure(text::percent(live + history, whole), live + history),
+            Cell::size(live as u64),
+            Cell::count(keys as u64),
+            Cell::size(history as u64),
+            Cell::count(revisions as u64),
+        ]
+    };
     let title = match sample.sizes.as_ref().map_or(0.0, |sizes| sizes.age_seconds) {
         ..10.0 => "SIZE BY PREFIX".into(),
         age => format!("SIZE {} AGO", text::seconds(age)),
     };
-    Table { columns: COLUMNS, title, rows: tree(nodes, hex), sort: Some(0), empty }
+    Table { columns: COLUMNS, title, rows: prefixes::rows(nodes, cells, hex), sort: Some(0), empty }
 }
 
 pub fn quotas(sample: &Sample, hex: bool) -> Table {
@@ -128,12 +130,13 @@ pub fn quotas(sample: &Sample, hex: bool) -> Table {
 }
 
 pub fn prefixes(sample: &Sample, hex: bool) -> Table {
-    let nodes = sample.load.prefixes.iter().map(|load| {
-        let rates = load.rates.unwrap_or_default();
-        let weight = requests(&rates) + rates.sent_bytes;
-        Node { prefix: &load.prefix, is_key: load.is_key, weight, cells: rate_cells(&rates) }
+    let nodes = sample.load.prefixes.iter().map(|load| Node {
+        prefix: &load.prefix,
+        is_key: load.is_key,
+        figures: rate_figures(load.rates),
     });
-    let rows = tree(nodes.filter(|node| node.weight > 0.0), hex);
+    let rows =
+        prefixes::rows(nodes.filter(|node| node.figures.iter().any(|rate| *rate > 0.0)), rate_cells, hex);
     load_table("LOAD BY PREFIX", rows, "No requests for keys.")
 }
 
@@ -157,7 +160,7 @@ fn load_table(title: &str, rows: Vec<Row>, empty: &str) -> Table {
 fn caller_rows(loads: &[pb::CallerLoad], name: impl Fn(&pb::Caller) -> String) -> Vec<Row> {
     let row = |load: &pb::CallerLoad| {
         let name = load.caller.as_ref().map_or_else(|| "(all others)".into(), &name);
-        Row::new(rate_cells(&load.rates.unwrap_or_default()), name)
+        Row::new(rate_cells(rate_figures(load.rates)), name)
     };
     loads.iter().map(row).collect()
 }
@@ -166,43 +169,15 @@ pub fn requests(rates: &pb::Rates) -> f64 {
     rates.reads + rates.writes + rates.others
 }
 
-fn rate_cells(rates: &pb::Rates) -> Vec<Cell> {
-    let counts = [requests(rates), rates.reads, rates.writes, rates.errors].map(Cell::rate);
-    let bytes = [rates.received_bytes, rates.sent_bytes].map(|rate| Cell::size(rate.round() as u64));
-    counts.into_iter().chain(bytes).collect()
+/// In the order of [`RATES`].
+fn rate_figures(rates: Option<pb::Rates>) -> [f64; 6] {
+    let rates = rates.unwrap_or_default();
+    [requests(&rates), rates.reads, rates.writes, rates.errors, rates.received_bytes, rates.sent_bytes]
 }
 
-/// A prefix with its figures.
-struct Node<'s> {
-    prefix: &'s [u8],
-    is_key: bool,
-    /// Equal to its parent's only if it has all that the parent has.
-    weight: f64,
-    cells: Vec<Cell>,
-}
-
-/// The rows of prefixes in their order. One that has nothing but a longer prefix gives its row to that, unless it is the root.
-fn tree<'s>(nodes: impl Iterator<Item = Node<'s>>, hex: bool) -> Vec<Row> {
-    let mut rows: Vec<Row> = Vec::new();
-    // The prefixes that include the last one, with their weights and rows.
-    let mut path: Vec<(&[u8], f64, usize)> = Vec::new();
-    // Most keys begin with "/", so a row for it would say nothing.
-    for (_, node) in nodes.enumerate().filter(|(at, node)| *at == 0 || node.is_key || node.prefix != b"/") {
-        while path.pop_if(|(prefix, ..)| !node.prefix.starts_with(prefix)).is_some() {}
-        let name = if node.prefix.is_empty() { "(all keys)".into() } else { text::key(node.prefix, hex) };
-        let mut parent = path.last().map(|(.., at)| *at);
-        let same = |(_, weight, at): &mut (&[u8], f64, usize)| {
-            *at > 0 && at.saturating_add(1) == rows.len() && (*weight - node.weight).abs() <= *weight * 1e-12
-        };
-        if path.pop_if(same).is_some() {
-            parent = rows.pop().and_then(|row| row.parent);
-        }
-        if !node.is_key {
-            path.push((node.prefix, node.weight, rows.len()));
-        }
-        rows.push(Row { parent, ..Row::new(node.cells, name) });
-    }
-    rows
+fn rate_cells([counts @ .., received, sent]: [f64; 6]) -> Vec<Cell> {
+    let bytes = [received, sent].map(|rate| Cell::size(rate.round() as u64));
+    counts.map(Cell::rate).into_iter().chain(bytes).collect()
 }
 
 pub fn slow(sample: &Sample) -> Table {

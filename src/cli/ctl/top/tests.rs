@@ -143,6 +143,7 @@ unreachable    -       -      -          -      -           app
 ↓REQ/S  READ/S  WRITE/S  ERR/S    IN/S   OUT/S  LOAD BY PREFIX
  1,503   1,500      2.5      0  2.5 kB  3.0 MB  (all keys)
  1,500   1,500        0      0     0 B  3.0 MB    /registry/
+   2.5       0      2.5      0  2.5 kB     0 B    (other keys)
 
 ↓REQ/S  READ/S  WRITE/S  ERR/S    IN/S   OUT/S  LOAD BY USER
  1,503   1,500      2.5      0  2.5 kB  3.0 MB  app

@@ -1,6 +1,6 @@
 //! Figures and names as short texts, and lines that are safe to show on a terminal.
 
-use std::fmt::Write as _;
+use std::{collections::BTreeMap, fmt::Write as _};
 
 use console::measure_text_width;
 
@@ -69,6 +69,40 @@ pub fn escape(text: &str) -> String {
 /// At most `width` columns of an escaped text.
 pub fn cut(text: &str, width: usize) -> String {
     if width == 0 { String::new() } else { console::truncate_str(text, width, "…").into_owned() }
+}
+
+/// Escapes each name, and shortens it in the middle to its width. Names that would then look alike lose their common start.
+pub fn abbreviate<'n>(names: impl Iterator<Item = (&'n str, usize)>) -> Vec<String> {
+    /// Each round splits the groups of names that look alike.
+    const ROUNDS_MAX: usize = 8;
+    let (names, widths): (Vec<String>, Vec<usize>) = names.map(|(name, width)| (escape(name), width)).unzip();
+    let mut short: Vec<String> =
+        names.iter().zip(&widths).map(|(name, width)| cut_middle(name, *width)).collect();
+    for _ in 0..ROUNDS_MAX {
+        let mut alike = BTreeMap::<String, Vec<usize>>::new();
+        short.iter().enumerate().for_each(|(at, text)| alike.entry(text.clone()).or_default().push(at));
+        for group in alike.into_values() {
+            let first = &names[group[0]];
+            let others = group.iter().map(|at| &names[*at]).filter(|name| *name != first);
+            let common =
+                others.map(|name| name.chars().zip(first.chars()).take_while(|(a, b)| a == b).count());
+            let Some(common) = common.min() else { continue };
+            for at in group {
+                let rest: String = names[at].chars().skip(common.saturating_sub(widths[at] / 8)).collect();
+                short[at] = cut_middle(&format!("…{rest}"), widths[at]);
+            }
+        }
+    }
+    short
+}
+
+fn cut_middle(text: &str, width: usize) -> String {
+    if measure_text_width(text) <= width {
+        return text.into();
+    }
+    let backwards: String = text.chars().rev().collect();
+    let tail = console::truncate_str(&backwards, width / 2, "");
+    cut(text, width - width / 2).chars().chain(tail.chars().rev()).collect()
 }
 
 /// A key as in a Go string, without the quotes. No two keys have the same text.
