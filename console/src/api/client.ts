@@ -20,11 +20,18 @@ function post(
 ): Promise<Response> {
   // Another site can't send this header without a permission that the member never gives.
   const headers = new Headers({ "Content-Type": "application/json", "Kontiki-Console": "1" });
-  if (sent !== undefined) headers.set("Authorization", sent);
+  // `Authorization` is left to a reverse proxy's own sign-in.
+  if (sent !== undefined) headers.set("Grpc-Metadata-Token", sent);
   // A list stands for the messages of a stream.
-  const messages = [request].flat().map((message) => JSON.stringify(message));
+  const messages = [request]
+    .flat()
+    .map((message) =>
+      JSON.stringify(message, (_, value: unknown) => (typeof value === "bigint" ? String(value) : value)),
+    );
+  // Without the user and password that the page's address may have, which `fetch` refuses.
+  const url = new URL(`api/${path}`, location.origin + location.pathname);
   // Under the page's policy, some browsers would send the origin as "null".
-  return fetch(`api/${path}`, {
+  return fetch(url, {
     method: "POST",
     headers,
     body: messages.join("\n"),
@@ -48,6 +55,13 @@ async function failure(response: Response): Promise<ApiError> {
   }
   // These come from a proxy in front of the member.
   if ([502, 503, 504].includes(response.status)) return unreachable();
+  if (response.status === 401)
+    return refusal(2, "the reverse proxy wants a sign-in of its own: reload the page");
+  if (response.status === 413)
+    return refusal(
+      2,
+      "the request is too large for the reverse proxy: raise its limit, in nginx client_max_body_size",
+    );
   return refusal(2, `the member responded with status ${response.status}: ${text.slice(0, 400)}`);
 }
 

@@ -55,7 +55,7 @@ const KNOWN: Record<string, [ErrorKind, string]> = {
   "corrupt cluster": ["refused", "A CORRUPT alarm is active. The Cluster page says what to do."],
   "mvcc: database space exceeded": [
     "refused",
-    "The store has reached its quota, so it takes no writes. The Cluster page says what to do.",
+    "The store or this prefix has reached its quota, or the alarm NOSPACE is still raised. The Cluster page says what to do.",
   ],
   "mvcc: required revision has been compacted": [
     "refused",

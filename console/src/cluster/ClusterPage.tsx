@@ -8,6 +8,7 @@ import { href } from "../lib/route";
 import { Card, Loaded, Notice, Page, Table } from "../ui";
 import { Activity } from "./Activity";
 import { COLUMNS } from "./columns";
+import { Maintenance } from "./Maintenance";
 import { getOverview, type Overview, POLL_MILLIS, type Problem } from "./overview";
 import { Quotas } from "./Quotas";
 import { merge, type Samples, secondsMissing } from "./series";
@@ -45,7 +46,7 @@ function useOverview(): Polled<{ overview: Overview; samples: Samples }> {
 /** Sets commands and flags as code. */
 function Advice({ text }: { text: string }) {
   const code =
-    /(--[a-z][a-z-]+(?: existing)?|kontiki ctl (?:top|quota \w+|alarm disarm|compaction \w+|member promote \w+))/;
+    /(--[a-z][a-z-]+(?: existing)?|kontiki ctl (?:top|quota \w+|alarm disarm|endpoint status -w json|compaction --physical \w+|member \w+ \w+))/;
   const parts = escapeText(text).split(code);
   return <>{parts.map((part, index) => (index % 2 ? <code key={index}>{part}</code> : part))}</>;
 }
@@ -97,8 +98,14 @@ function summaryOf({ header, members = [], restricted }: Overview): string {
 
 export function ClusterPage() {
   const polled = useOverview();
+  const overview = polled.data?.overview;
+  const { isRoot } = useSession();
   return (
-    <Page title="Cluster" summary={polled.data && summaryOf(polled.data.overview)}>
+    <Page
+      title="Cluster"
+      summary={overview && summaryOf(overview)}
+      actions={overview && isRoot && <Maintenance overview={overview} onDone={polled.reload} />}
+    >
       <Loaded from={polled} what="the cluster's state">
         {({ overview, samples }) => (
           <>

@@ -17,6 +17,7 @@ import { type Staleness, useStaleness } from "./staleness";
 import { ExportDialog } from "./transfer/ExportDialog";
 import { ImportDialog } from "./transfer/ImportDialog";
 import { Browser } from "./tree/Browser";
+import { FindDialog } from "./tree/FindDialog";
 import { Tree } from "./tree/tree";
 
 const SPANS_SHOWN = 3;
@@ -72,7 +73,7 @@ function newKeyStart(prefix: Key, key: Key | undefined, { write }: Rights): Key 
     : ((intersect(write, prefixSpan(start))[0] ?? write[0])?.start ?? "");
 }
 
-type DialogName = "export" | "import" | "delete";
+type DialogName = "find" | "export" | "import" | "delete";
 
 interface ActionsProps {
   hasKeys: boolean;
@@ -84,6 +85,9 @@ function Actions({ hasKeys, mayWrite, open }: ActionsProps) {
   const create = () => navigate(hrefWith({ view: "new", revision: undefined }));
   return (
     <>
+      <Button icon="search" onClick={() => open("find")}>
+        Find by name
+      </Button>
       <Button disabled={!hasKeys} onClick={() => open("export")}>
         Export
       </Button>
@@ -144,6 +148,7 @@ function Keys({ rights }: { rights: Rights }) {
           {scope.length > 0 && stale !== "learner" && <Changes live={live} prefix={prefix} />}
         </div>
       </div>
+      {dialog === "find" && <FindDialog {...shared} hasKeys={total > 0} readable={rights.read} />}
       {dialog === "export" && <ExportDialog {...shared} scope={scope} total={total} stale={stale !== null} />}
       {dialog === "import" && <ImportDialog {...shared} rights={rights} onWritten={refresh} />}
       {dialog === "delete" && <DeletePrefixDialog key={prefix} {...shared} onDone={refresh} />}

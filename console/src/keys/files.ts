@@ -10,7 +10,7 @@ export function fileName(key: Key, extension: string): string {
   return `${name || "keys"}.${extension}`;
 }
 
-export function download(name: string, parts: readonly (string | Uint8Array)[]): void {
+export function download(name: string, parts: readonly (string | Uint8Array | Blob)[]): void {
   const link = document.createElement("a");
   // With this type no browser shows the contents as a page.
   link.href = URL.createObjectURL(new Blob(parts as BlobPart[], { type: "application/octet-stream" }));

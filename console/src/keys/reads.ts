@@ -27,7 +27,7 @@ export interface KeyEvent {
 
 export interface RangeOptions {
   limit?: number;
-  revision?: number;
+  revision?: bigint;
   keys_only?: boolean;
   count_only?: boolean;
   serializable?: boolean;
@@ -36,8 +36,8 @@ export interface RangeOptions {
 /** A key's value at one revision. */
 export interface Stored {
   value: Uint8Array;
-  revision: number;
-  created: number;
+  revision: bigint;
+  created: bigint;
   version: number;
   lease: Int64 | undefined;
 }
@@ -53,13 +53,14 @@ export function hasReason(error: unknown, ...reasons: string[]): boolean {
   return error instanceof ApiError && reasons.includes(error.reason);
 }
 
-export const revisionOf = (response: { header?: Header }) => Number(response.header?.revision ?? 0);
+/** Revisions are bigints: after a restore with --bump-revision they can exceed 2^53, where numbers are rounded. */
+export const revisionOf = (response: { header?: Header }) => BigInt(response.header?.revision ?? 0);
 
 export function storedOf(kv: KeyValue): Stored {
   return {
     value: fromBase64(kv.value),
-    revision: Number(kv.mod_revision),
-    created: Number(kv.create_revision),
+    revision: BigInt(kv.mod_revision ?? 0),
+    created: BigInt(kv.create_revision ?? 0),
     version: Number(kv.version),
     lease: kv.lease,
   };
@@ -103,15 +104,15 @@ export async function readKey(key: Key, options: RangeOptions, signal?: AbortSig
 
 export interface History {
   /** The newest first. `stored` is null for a deletion. */
-  revisions: { revision: number; stored: Stored | null }[];
+  revisions: { revision: bigint; stored: Stored | null }[];
   more: boolean;
-  compacted: number;
+  compacted: bigint;
 }
 
 /** The revisions of a key below `before`; with 0, the newest. */
 export async function readHistory(
   key: Key,
-  before: number,
+  before: bigint,
   limit: number,
   signal: AbortSignal,
 ): Promise<History> {
@@ -121,8 +122,8 @@ export async function readHistory(
     { signal },
   );
   const revisions = (response.events ?? []).map(({ type, kv }) => ({
-    revision: Number(kv.mod_revision),
+    revision: BigInt(kv.mod_revision ?? 0),
     stored: type === "DELETE" ? null : storedOf(kv),
   }));
-  return { revisions, more: response.more ?? false, compacted: Number(response.compact_revision ?? 0) };
+  return { revisions, more: response.more ?? false, compacted: BigInt(response.compact_revision ?? 0) };
 }

@@ -81,9 +81,11 @@ export function escapeBytes(bytes: Uint8Array, options: EscapeOptions = {}): str
   return text;
 }
 
+export const ESCAPE = /(\\(?:[\\nrt]|x[\da-fA-F]{2}|u\{(?:10|[\da-fA-F])?[\da-fA-F]{1,4}\}))/;
+
 /** The bytes of what a user typed. A backslash that begins no escape stands for itself. */
 export function unescapeBytes(text: string): Uint8Array {
-  const parts = text.split(/(\\(?:[\\nrt]|x[\da-fA-F]{2}|u\{(?:10|[\da-fA-F])?[\da-fA-F]{1,4}\}))/);
+  const parts = text.split(ESCAPE);
   const decode = (part: string, index: number) => {
     if (index % 2 === 0) return utf8(part);
     if (part[1] === "u") return utf8(String.fromCodePoint(parseInt(part.slice(3), 16)));

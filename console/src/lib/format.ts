@@ -7,7 +7,9 @@ const threeDigits = (value: number) =>
 
 /** "1,234,567". */
 export function formatCount(count: Numeric): string {
-  return Number(count ?? 0).toLocaleString("en-US", { maximumFractionDigits: 0 });
+  return (typeof count === "string" ? BigInt(count) : (count ?? 0)).toLocaleString("en-US", {
+    maximumFractionDigits: 0,
+  });
 }
 
 /** "1 key", "1,200 keys". */

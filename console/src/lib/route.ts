@@ -8,7 +8,7 @@ export interface Route {
 }
 
 /** Bytes go into a parameter with `escapeBytes`. Undefined and empty values are left out. */
-export type Params = Record<string, string | number | undefined>;
+export type Params = Record<string, string | number | bigint | undefined>;
 
 export function parseRoute(hash: string): Route {
   const [, page = "", query = ""] = /^#?\/?([^?]*)\??(.*)$/s.exec(hash) ?? [];

@@ -9,6 +9,7 @@ import { useStore } from "../lib/store";
 import { PAGES, type PageEntry } from "../pages";
 import { Empty, Failed, Loading, toast } from "../ui";
 import { Toasts } from "../ui/toasts";
+import { Alarms } from "./Alarms";
 import { isGone, useMembers, useWhoAmI } from "./connection";
 import { MemberGone } from "./MemberGone";
 import { Sidebar } from "./Sidebar";
@@ -81,6 +82,7 @@ export function App() {
       <Sidebar member={member} />
       <main ref={main} tabIndex={-1}>
         {who.data && isGone(who.error) && <MemberGone members={members} memberId={session.memberId} />}
+        {who.data && page !== "cluster" && <Alarms />}
         {who.data && <Content entry={entry} />}
         {!who.data && !failed && <Loading what="the console" />}
         {!who.data && failed && who.error && (

@@ -15,6 +15,8 @@ export interface Node<T> {
 /** Sums of rates are not exact. */
 const EPSILON = 1e-9;
 const DOMINANT = 0.85;
+/** Of the single keys in a prefix, only so many below 1 % are listed. More would bury the row that sums up the others. */
+const KEYS_MAX = 10;
 
 /**
  * The tree of the entries that begin with `prefix`; they are sorted by prefix. A prefix that has only one part, or
@@ -64,7 +66,11 @@ function complete<T>(node: Node<T>): void {
   const isOpened = (child: Node<T>) =>
     child.children.length === 1 || (child.value >= DOMINANT * node.value && listedShare(child) > 0.5);
   const parts = node.children.flatMap((child) => (isOpened(child) ? child.children : [child]));
-  const listed = parts.filter(({ entry }) => entry).sort((a, b) => b.value - a.value);
+  const sorted = parts.filter(({ entry }) => entry).sort((a, b) => b.value - a.value);
+  let keys = 0;
+  const listed = sorted.filter(
+    ({ isKey, value }) => !isKey || ++keys <= KEYS_MAX || value >= node.value / 100,
+  );
   node.children = listed.length > 0 ? withRest(node, listed) : [];
 }
 

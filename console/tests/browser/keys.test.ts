@@ -330,3 +330,92 @@ test("a hidden tab holds no stream, and catches up after a compaction", async ({
   await expect(changes(page)).toContainText("they were compacted");
   await expect(rows(page)).toHaveText(["new"]);
 });
+
+test("revisions above 2^53 stay exact, and plain text in an export is not imported unasked", async ({
+  page,
+  start,
+}, info) => {
+  const cluster = await start();
+  await cluster.ctl("snapshot", "save", info.outputPath("db"));
+  await cluster.member(0).restore(info.outputPath("db"), `--bump-revision=${2n ** 60n}`, "--mark-compacted");
+  for (const text of ["old", "older"]) await cluster.put("flag", text);
+  await page.goto(cluster.console("#/keys?key=flag"));
+  await live(page);
+  await edit(page, "false");
+  await confirm(page, "Save");
+  await changes(page).getByRole("link").click();
+  await expect(
+    page.getByRole("heading", { name: `Revision ${(await stored(cluster, "flag"))[0]?.mod_revision}` }),
+  ).toBeVisible();
+  await button(page, "Export").click();
+  const download = page.waitForEvent("download");
+  await confirm(page, "Export");
+  const exported = await readFile(await (await download).path(), "utf8");
+  expect(exported).toContain(b64("false"));
+
+  await button(page, "Import").click();
+  const choose = (field: string) =>
+    dialog(page)
+      .locator("input[type=file]")
+      .setInputFiles({
+        name: "keys.json",
+        mimeType: "application/json",
+        buffer: Buffer.from(exported.replace(b64("false"), field)),
+      });
+  await choose("true");
+  await expect(dialog(page)).toContainText(String.raw`“true” is written as \xb6\xbb\x9e`);
+  await expect(button(page, "Write 1 key")).toBeDisabled();
+  await screenshots(page, "keys-doubts");
+  await page.getByLabel("They are base64").check();
+  await expect(button(page, "Write 1 key")).toBeEnabled();
+  await choose(b64("true"));
+  await button(page, "Write 1 key").click();
+  await expect(dialog(page)).toContainText("Wrote 1 of 1 key");
+  expect(await cluster.get("flag")).toEqual(utf8("true"));
+});
+
+test("pasted text keeps its backslashes, and gets the value's line endings", async ({
+  page,
+  context,
+  start,
+}) => {
+  const cluster = await start();
+  await context.grantPermissions(["clipboard-write"]);
+  const values = { text: utf8("\ufeffa\u3000\u00a0\u2028\x1bb\r\n"), latin1: Uint8Array.of(0xe4, 13, 10) };
+  for (const [key, before] of Object.entries(values)) {
+    await cluster.put(key, before);
+    await page.goto(cluster.console(`#/keys?key=${key}`));
+    await button(page, "Edit").click();
+    for (const keys of ["Control+a", "Control+x", "Control+v"]) await editor(page).press(keys);
+    await page.evaluate(() => navigator.clipboard.writeText("\\\\host\\new\\table\nb"));
+    for (const keys of ["Control+v", "Enter", "Control+Enter"]) await editor(page).press(keys);
+    await confirm(page, "Save");
+    expect(await cluster.get(key)).toEqual(concat([before, utf8("\\\\host\\new\\table\r\nb\r\n")]));
+  }
+});
+
+test("keys are found by a part of their name, and a busy prefix is deleted", async ({ page, start }) => {
+  const cluster = await start();
+  await putMany(cluster, "/a/", 2100);
+  await putMany(cluster, "/b/Über-", 101);
+  await page.goto(cluster.console("#/keys?prefix=über"));
+  await button(page, "Find by name").click();
+  await button(page, "Find").click();
+  await expect(dialog(page)).toContainText("100 matches in 2,200 keys");
+  await screenshots(page, "keys-find");
+  await button(page, "Search on").click();
+  await dialog(page).getByRole("link", { name: "/b/Über-100" }).click();
+  await expect(value(page)).toHaveText("100");
+
+  await page.goto(cluster.console("#/keys?prefix=/b/"));
+  await page.route("**/api/kv/txn", async (route) => {
+    if (route.request().postData()?.includes("delete")) await cluster.put("/b/busy", "");
+    await route.continue();
+  });
+  await button(page, "Delete all").click();
+  await page.getByLabel("Type the prefix").fill("/b/");
+  await button(page, "Delete 101 keys").click();
+  await page.getByLabel("Also delete the keys that are written meanwhile").check();
+  await confirm(page, "Delete");
+  expect(await stored(cluster, "/b/")).toEqual([]);
+});

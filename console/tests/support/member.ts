@@ -1,8 +1,8 @@
 // A real member, as a process on loopback.
-import { type ChildProcess, spawn } from "node:child_process";
+import { type ChildProcess, execFileSync, spawn } from "node:child_process";
 import { randomInt } from "node:crypto";
 import { once } from "node:events";
-import { existsSync } from "node:fs";
+import { existsSync, rmSync } from "node:fs";
 import { createServer } from "node:net";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -79,8 +79,8 @@ export class Member {
     return this.process !== undefined && children.has(this.process);
   }
 
-  /** Starts it, also after `kill`, and waits until it responds. */
-  async start(): Promise<void> {
+  /** Starts it, also after `kill`, and waits until it responds at `path`. */
+  async start(path = "/version"): Promise<void> {
     const own = [
       `--name=${this.name}`,
       `--data-dir=${this.dataDir}`,
@@ -92,20 +92,34 @@ export class Member {
       "--enable-console",
     ];
     this.process = launch([...own, ...this.flags], (text) => (this.log = (this.log + text).slice(-100_000)));
-    while (!(await this.responds())) {
+    while (!(await this.responds(path))) {
       if (!this.running) throw new Error(`${this.name} has exited:\n${this.log}`);
       await sleep(50);
     }
   }
 
-  private responds(): Promise<boolean> {
-    const version = fetch(`${this.url}/version`, { signal: AbortSignal.timeout(2000) });
+  private responds(path: string): Promise<boolean> {
+    const version = fetch(`${this.url}${path}`, { signal: AbortSignal.timeout(2000) });
     return version
       .then((response) => response.text())
       .then(
         () => true,
         () => false,
       );
+  }
+
+  /** Replaces its data by a snapshot's, and starts it as a cluster of one. */
+  async restore(file: string, ...flags: string[]): Promise<void> {
+    await this.kill();
+    rmSync(this.dataDir, { recursive: true });
+    const own = [
+      `--name=${this.name}`,
+      `--data-dir=${this.dataDir}`,
+      `--initial-cluster=${this.name}=${this.peerUrl}`,
+      `--initial-advertise-peer-urls=${this.peerUrl}`,
+    ];
+    execFileSync(binary(), ["utl", "snapshot", "restore", file, ...own, ...flags], { stdio: "pipe" });
+    await this.start();
   }
 
   kill(signal?: NodeJS.Signals): Promise<void> {

@@ -56,3 +56,10 @@ test("a stage dominates only with more than half of the time", () => {
   expect(dominantStage(stages)).toMatchObject({ stage: "commit", share: 0.75 });
   expect(dominantStage([...stages, { stage: "answer", seconds: 2 }])).toBeUndefined();
 });
+
+test("many flat keys are summed up in one row", () => {
+  const keys = Array.from({ length: 400 }, (_, n) => ({ prefix: btoa(`user_${n}`), is_key: true, size: 1 }));
+  const entries = [{ prefix: "", size: 1000 }, { prefix: btoa("/app/"), size: 200 }, ...keys];
+  const { children } = buildTree(entries, new Uint8Array(), ({ size }) => size);
+  expect([children.length, children.at(-1)?.value]).toEqual([12, 790]);
+});

@@ -30,19 +30,19 @@ interface Props {
 }
 
 /** A revision and the one before it, as far as they are kept. */
-async function readStep(key: Key, revision: number, signal: AbortSignal) {
+async function readStep(key: Key, revision: bigint, signal: AbortSignal) {
   const {
     revisions: [step, second],
     more,
     compacted,
-  } = await readHistory(key, revision + 1, 2, signal);
+  } = await readHistory(key, revision + 1n, 2, signal);
   if (step?.revision !== revision) return { compacted };
   // A response with a large value ends early.
   const previous = second ?? (more ? (await readHistory(key, revision, 1, signal)).revisions[0] : undefined);
   return { compacted, step, previous: previous?.stored ?? undefined };
 }
 
-function Revision({ of, current, writable, onWritten, revision }: Props & { revision: number }) {
+function Revision({ of, current, writable, onWritten, revision }: Props & { revision: bigint }) {
   const loaded = usePoll((signal) => readStep(of, revision, signal), [of, revision]);
   const [view, setView] = useState<(typeof VIEWS)[number]["value"]>("change");
   const [restoring, setRestoring] = useState<Stored>();
@@ -113,7 +113,7 @@ function Revision({ of, current, writable, onWritten, revision }: Props & { revi
   );
 }
 
-function Revisions(props: { history: History; selected: number; current: Stored | null }) {
+function Revisions(props: { history: History; selected: bigint; current: Stored | null }) {
   const { history, selected, current } = props;
   return (
     <ol class="revisions" aria-label="Revisions">
@@ -134,32 +134,32 @@ function Revisions(props: { history: History; selected: number; current: Stored 
 export function HistoryView(props: Props) {
   const { of, current, changes } = props;
   /** The revision below which each page after the first begins. */
-  const [pages, setPages] = useState<number[]>([]);
-  const before = pages.at(-1) ?? 0;
+  const [pages, setPages] = useState<bigint[]>([]);
+  const before = pages.at(-1) ?? 0n;
   const load = (signal: AbortSignal) => readHistory(of, before, PAGE_REVISIONS, signal);
-  const history = useRefreshed(load, [of, before], before === 0 ? changes : 0);
-  const named = Number(/^\d{1,15}$/.exec(useRoute().params.get("revision") ?? "")?.[0]);
+  const history = useRefreshed(load, [of, before], before === 0n ? changes : 0);
+  const named = BigInt(/^\d{1,19}$/.exec(useRoute().params.get("revision") ?? "")?.[0] ?? 0);
   const show = (data: History) => {
     const [newest, oldest] = [data.revisions[0], data.revisions.at(-1)];
     const compacted =
       data.compacted > 0 &&
       `What was replaced or deleted before revision ${data.compacted} has been compacted.`;
-    if (!newest && before === 0)
+    if (!newest && before === 0n)
       return (
         <Empty icon="clock" title="This key has no history">
           {compacted || "It has never existed."}
         </Empty>
       );
-    const selected = named || (newest?.revision ?? 0);
+    const selected = named || (newest?.revision ?? 0n);
     return (
       <>
         <Revisions history={data} selected={selected} current={current} />
         {(data.more || before > 0) && (
           <div class="row">
-            <Button small disabled={before === 0} onClick={() => setPages(pages.slice(0, -1))}>
+            <Button small disabled={before === 0n} onClick={() => setPages(pages.slice(0, -1))}>
               Newer
             </Button>
-            <Button small disabled={!data.more} onClick={() => setPages([...pages, oldest?.revision ?? 0])}>
+            <Button small disabled={!data.more} onClick={() => setPages([...pages, oldest?.revision ?? 0n])}>
               Older
             </Button>
           </div>

@@ -2,7 +2,7 @@
 import { useState } from "preact/hooks";
 import { plural } from "../../lib/format";
 import { usePoll } from "../../lib/poll";
-import { Bytes, ConfirmDialog, Loaded, Notice, TextField, toast } from "../../ui";
+import { Bytes, Checkbox, ConfirmDialog, Loaded, Notice, TextField, toast } from "../../ui";
 import { bytesOf, type Key, parseKey } from "../key";
 import { KeyList } from "../KeyList";
 import { readRange, revisionOf, totalCount } from "../reads";
@@ -10,8 +10,7 @@ import { prefixSpan } from "../spans";
 import { deletePrefix, outcomeUnknown } from "./write";
 
 const KEYS_SHOWN = 8;
-const UNKNOWN =
-  "The cluster did not respond, so it is not known whether the keys were deleted. Trying again is safe.";
+const UNKNOWN = "The cluster did not respond, so it is not known whether the keys were deleted.";
 
 interface Props {
   prefix: Key;
@@ -19,7 +18,7 @@ interface Props {
   onClose: () => void;
 }
 
-async function preview(prefix: Key, revision: number | undefined, signal: AbortSignal) {
+async function preview(prefix: Key, revision: bigint | undefined, signal: AbortSignal) {
   const response = await readRange(
     prefixSpan(prefix),
     { keys_only: true, limit: KEYS_SHOWN, revision },
@@ -32,8 +31,9 @@ async function preview(prefix: Key, revision: number | undefined, signal: AbortS
 export function DeletePrefixDialog({ prefix, onDone, onClose }: Props) {
   const [round, setRound] = useState(0);
   const [typed, setTyped] = useState("");
+  const [withLater, setWithLater] = useState(false);
   // The user confirms the keys of one revision, also after a return to the tab.
-  const [pinned, setPinned] = useState<number>();
+  const [pinned, setPinned] = useState<bigint>();
   const load = async (signal: AbortSignal) => {
     const found = await preview(prefix, pinned, signal);
     setPinned(found.revision);
@@ -42,9 +42,13 @@ export function DeletePrefixDialog({ prefix, onDone, onClose }: Props) {
   const keys = usePoll(load, [round]);
   const confirm = async () => {
     if (!keys.data) return false;
-    const deleted = await deletePrefix(prefix, keys.data.revision).catch((error: unknown) => {
-      throw outcomeUnknown(error) ? new Error(UNKNOWN) : error;
-    });
+    const deleted = await deletePrefix(prefix, withLater ? undefined : keys.data.revision).catch(
+      (error: unknown) => {
+        throw outcomeUnknown(error)
+          ? new Error(withLater ? UNKNOWN : `${UNKNOWN} Trying again is safe.`)
+          : error;
+      },
+    );
     if (deleted) {
       toast("Deleted the keys.");
       onDone();
@@ -61,7 +65,7 @@ export function DeletePrefixDialog({ prefix, onDone, onClose }: Props) {
           Delete all keys that begin with <Bytes value={bytesOf(prefix)} />?
         </>
       }
-      action={keys.data ? `Delete ${plural(keys.data.count, "key")}` : "Delete"}
+      action={keys.data && !withLater ? `Delete ${plural(keys.data.count, "key")}` : "Delete"}
       danger
       disabled={!keys.data?.count || parseKey(typed) !== prefix}
       onConfirm={confirm}
@@ -87,6 +91,13 @@ export function DeletePrefixDialog({ prefix, onDone, onClose }: Props) {
           )
         }
       </Loaded>
+      {round > 0 && (
+        <Checkbox
+          label="Also delete the keys that are written meanwhile, which I have not seen"
+          value={withLater}
+          onChange={setWithLater}
+        />
+      )}
       <TextField label="Type the prefix to confirm" mono value={typed} onChange={setTyped} />
     </ConfirmDialog>
   );

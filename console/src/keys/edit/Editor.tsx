@@ -9,7 +9,7 @@ import { contentOf } from "../value/formats";
 import { jsonProblem } from "../value/json";
 import { yamlProblem } from "../value/yaml";
 import type { Draft } from "./drafts";
-import { valueOf } from "./editable";
+import { lineEndings, valueOf } from "./editable";
 import { SwapDialog } from "./SwapDialog";
 import { ValueField } from "./ValueField";
 
@@ -35,6 +35,8 @@ function warningFor(before: Uint8Array | undefined, after: Uint8Array): string |
   if (was === "kubernetes" || was === "encrypted") {
     return "This is Kubernetes' own encoding. If the bytes no longer fit it, the API server can't list these objects. Prefer kubectl.";
   }
+  if (lineEndings(after) === "mixed" && decodeUtf8(after) !== undefined)
+    return "Some lines of the value end with CRLF, and others with LF.";
   if (was !== "json" && was !== "yaml") return undefined;
   const text = decodeUtf8(after);
   const problem = text === undefined ? "it is not UTF-8" : (was === "json" ? jsonProblem : yamlProblem)(text);

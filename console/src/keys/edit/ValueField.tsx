@@ -4,16 +4,40 @@ import { asError } from "../../api/errors";
 import { escapeText } from "../../lib/bytes";
 import { formatBytes } from "../../lib/format";
 import { Button, Notice, SelectField, TextField } from "../../ui";
+import { HIDDEN } from "../value/hidden";
 import { compactJson, indentJson, jsonProblem } from "../value/json";
-import { convert, type Editable, editableOf, type Notation, NOTATIONS } from "./editable";
+import { convert, type Editable, editableOf, hasEscapes, type Notation, NOTATIONS } from "./editable";
 
 /** Well above what a member should be set to accept. */
 const FILE_BYTES_MAX = 32 << 20;
 
-const HINTS: Partial<Record<Notation, string>> = {
-  crlf: "Lines are saved with CRLF at their ends.",
-  escaped: String.raw`\xff is a byte, \r a carriage return, \u{202e} a character, and \\ a backslash.`,
-};
+const CRLF = "Lines are saved with CRLF at their ends.";
+const ESCAPES = String.raw`\xff is a byte, \r a carriage return, \u{202e} a character, and \\ a backslash. Text that is pasted from elsewhere gets its backslashes doubled.`;
+const HINTS = { text: "", crlf: CRLF, escaped: ESCAPES, escapedCrlf: `${ESCAPES} ${CRLF}`, hex: "" };
+
+function hintFor(notation: Notation, text: string): string {
+  const hidden = HIDDEN.exec(text)?.[0];
+  if (!hidden) return HINTS[notation];
+  return `${HINTS[notation]} The text has invisible characters, such as ${escapeText(hidden)}. They are kept, and the review shows them.`;
+}
+
+/** What was last copied from an editor with escapes, and so has them already. */
+let copied = "";
+
+function noteCopy({ target }: ClipboardEvent): void {
+  if (target instanceof HTMLTextAreaElement)
+    copied = target.value.slice(target.selectionStart, target.selectionEnd);
+}
+
+function pasteLiterally(event: ClipboardEvent): void {
+  const text = event.clipboardData?.getData("text/plain").replaceAll("\r\n", "\n") ?? "";
+  if (!(event.target instanceof HTMLTextAreaElement) || text === copied || !text.includes("\\")) return;
+  event.preventDefault();
+  // Nothing else inserts text so that it can be undone.
+  document.execCommand("insertText", false, text.replaceAll("\\", "\\\\"));
+}
+
+const CLIPBOARD = { onCopy: noteCopy, onCut: noteCopy, onPaste: pasteLiterally };
 
 const OPTIONS = (Object.keys(NOTATIONS) as Notation[]).map((name) => ({
   value: name,
@@ -70,13 +94,13 @@ export function ValueField({ value, error, onChange, onError }: Props) {
       return { notation, text: format(text) };
     });
   return (
-    <div class="value-field">
+    <div class="value-field" {...(hasEscapes(notation) && CLIPBOARD)}>
       <TextField
         label="Value"
         mono
         rows={16}
         value={text}
-        hint={HINTS[notation]}
+        hint={hintFor(notation, text)}
         error={error}
         onChange={(typed) => onChange({ notation, text: typed })}
       />

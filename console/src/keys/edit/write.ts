@@ -8,7 +8,7 @@ import { type Stored, storedOf, type TxnResponse } from "../reads";
 import { prefixSpan, rangeOf } from "../spans";
 
 /** The comparison that a key was last changed at a revision; with 0, that it does not exist. */
-export const unchanged = (key: Key, revision: number) => ({
+export const unchanged = (key: Key, revision: bigint) => ({
   key: btoa(key),
   target: "MOD",
   mod_revision: revision,
@@ -39,7 +39,7 @@ export async function swap(
 ): Promise<Outcome> {
   const lease = ttl && !base ? (await call<{ ID: Int64 }>("lease/grant", { TTL: ttl })).ID : undefined;
   const { succeeded, responses } = await call<TxnResponse>("kv/txn", {
-    compare: [unchanged(key, base?.revision ?? 0)],
+    compare: [unchanged(key, base?.revision ?? 0n)],
     success: [
       value
         ? putOp(key, toBase64(value), base !== null, lease)
@@ -54,11 +54,14 @@ export async function swap(
   return { done: false, found: kv ? storedOf(kv) : null };
 }
 
-/** Deletes all keys with a prefix, unless one was created or changed after a revision. */
-export async function deletePrefix(prefix: Key, revision: number): Promise<boolean> {
+/** Deletes all keys with a prefix, unless one was created or changed after `revision`, if that is given. */
+export async function deletePrefix(prefix: Key, revision: bigint | undefined): Promise<boolean> {
   const range = rangeOf(prefixSpan(prefix));
   const { succeeded = false } = await call<TxnResponse>("kv/txn", {
-    compare: [{ ...range, target: "MOD", result: "LESS", mod_revision: revision + 1 }],
+    compare:
+      revision === undefined
+        ? []
+        : [{ ...range, target: "MOD", result: "LESS", mod_revision: revision + 1n }],
     success: [{ request_delete_range: range }],
   });
   return succeeded;

@@ -16,7 +16,7 @@ export interface WatchResponse {
 
 export interface Change {
   key: Key;
-  revision: number;
+  revision: bigint;
   kind: "created" | "changed" | "deleted";
   bytes: number;
 }
@@ -26,7 +26,7 @@ export type Gap = "compacted" | "flood" | "rewound";
 
 export type Report =
   /** `from` is the revision after which changes follow, unless they follow those reported before. */
-  | { type: "connected"; from?: number }
+  | { type: "connected"; from?: bigint }
   | { type: "changes"; changes: Change[] }
   | { type: "gap"; gap: Gap }
   | { type: "broken"; error?: Error };
@@ -44,7 +44,7 @@ function changeOf({ type, kv }: KeyEvent): Change {
   const padding = value.endsWith("==") ? 2 : value.endsWith("=") ? 1 : 0;
   return {
     key: atob(kv.key ?? ""),
-    revision: Number(kv.mod_revision),
+    revision: BigInt(kv.mod_revision ?? 0),
     kind: type === "DELETE" ? "deleted" : kv.version === "1" ? "created" : "changed",
     bytes: (value.length / 4) * 3 - padding,
   };
@@ -52,7 +52,7 @@ function changeOf({ type, kv }: KeyEvent): Change {
 
 export class Feed {
   /** For each span, the revision up to which its changes are reported. */
-  private readonly seen = new Map<number, number>();
+  private readonly seen = new Map<number, bigint>();
   private behind = 0;
 
   constructor(
@@ -78,7 +78,7 @@ export class Feed {
   private async follow(signal: AbortSignal): Promise<Gap | undefined> {
     const requests = this.spans.map((span, index) => {
       const seen = this.seen.get(index + 1);
-      const start_revision = seen === undefined ? 0 : seen + 1;
+      const start_revision = seen === undefined ? 0n : seen + 1n;
       return {
         create_request: { ...rangeOf(span), watch_id: index + 1, start_revision, progress_notify: true },
       };
@@ -98,7 +98,7 @@ export class Feed {
       }
       const changes = (response.events ?? []).map(changeOf);
       // A response without events says that there are none up to its revision.
-      this.seen.set(id, changes.at(-1)?.revision ?? Math.max(seen ?? 0, revision));
+      this.seen.set(id, changes.at(-1)?.revision ?? (seen && seen > revision ? seen : revision));
       this.report({ type: "changes", changes });
 
       if (Date.now() - load.since > FLOOD.millis) load = { since: Date.now(), events: 0, bytes: 0 };

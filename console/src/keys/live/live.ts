@@ -44,7 +44,9 @@ export function useLive(tree: Tree, scope: readonly Span[], key: Key | undefined
     const added = inScope.slice(-CHANGES_MAX).map((change) => ({ ...change, at: Date.now() }));
     setState((old) => ({
       ...old,
-      changes: [...added, ...old.changes].sort((a, b) => b.revision - a.revision).slice(0, CHANGES_MAX),
+      changes: [...added, ...old.changes]
+        .sort((a, b) => Number(b.revision - a.revision))
+        .slice(0, CHANGES_MAX),
       keyChanges: old.keyChanges + Number(all.some((change) => change.key === key)),
     }));
   };

@@ -5,7 +5,7 @@ import { bytesOf, type Key } from "../key";
 import type { Rights } from "../spans";
 import { FILE_BYTES_MAX, FILE_LIMITS, type KeyFile, parseKeyFile } from "./file";
 import { checkScope, planImport, type Result, runImport, type Step } from "./import";
-import { ImportPlan, ImportResult } from "./ImportPlan";
+import { Doubts, ImportPlan, ImportResult } from "./ImportPlan";
 import { TaskStatus, useTask } from "./task";
 
 interface Props {
@@ -45,6 +45,15 @@ const EFFECT =
   "Nothing is deleted. New keys get no lease, and changed ones keep theirs. The keys are written in batches, " +
   "so clients may see a part of them. A key that changes meanwhile is left alone.";
 
+const titleFor = (prefix: Key) =>
+  prefix ? (
+    <>
+      Import into <Bytes value={bytesOf(prefix)} />
+    </>
+  ) : (
+    "Import keys"
+  );
+
 export function ImportDialog({ prefix, rights, onWritten, onClose }: Props) {
   const task = useTask();
   const [{ file, plan, result }, setState] = useState<{ file?: KeyFile; plan?: Step[]; result?: Result }>({});
@@ -54,12 +63,15 @@ export function ImportDialog({ prefix, rights, onWritten, onClose }: Props) {
     [plan, withLeased],
   );
   const writes = steps.filter(({ kind }) => kind !== "same");
+  const doubts = writes.filter(({ doubtful }) => doubtful);
+  const [meant, setMeant] = useState(false);
   const leased = plan?.filter(losesLease).length ?? 0;
   const busy = Boolean(task.running);
 
   const compare = (source: File | KeyFile) =>
     task.run("Comparing", async (progress, signal) => {
       setState({});
+      setMeant(false);
       const read = source instanceof File ? await readFile(source) : source;
       checkScope(read.items, prefix, rights.write);
       setState({ file: read, plan: await planImport(read.items, progress, signal) });
@@ -70,20 +82,7 @@ export function ImportDialog({ prefix, rights, onWritten, onClose }: Props) {
       onWritten();
     });
   return (
-    <Dialog
-      wide
-      busy={busy}
-      title={
-        prefix ? (
-          <>
-            Import into <Bytes value={bytesOf(prefix)} />
-          </>
-        ) : (
-          "Import keys"
-        )
-      }
-      onClose={onClose}
-    >
+    <Dialog wide busy={busy} title={titleFor(prefix)} onClose={onClose}>
       <FilePicker disabled={busy} onPick={compare} />
       {result && <ImportResult result={result} total={writes.length} />}
       {plan && !result && !busy && (
@@ -94,6 +93,7 @@ export function ImportDialog({ prefix, rights, onWritten, onClose }: Props) {
             </Notice>
           ))}
           <ImportPlan steps={steps} />
+          {doubts.length > 0 && <Doubts steps={doubts} value={meant} onChange={setMeant} />}
           {leased > 0 && (
             <Checkbox
               value={withLeased}
@@ -111,7 +111,11 @@ export function ImportDialog({ prefix, rights, onWritten, onClose }: Props) {
           <Button onClick={() => compare(file)}>Compare again</Button>
         )}
         {plan && !result && (
-          <Button kind="primary" disabled={busy || writes.length === 0} onClick={write}>
+          <Button
+            kind="primary"
+            disabled={busy || writes.length === 0 || (doubts.length > 0 && !meant)}
+            onClick={write}
+          >
             {writes.length > 0 ? `Write ${plural(writes.length, "key")}` : "Nothing to write"}
           </Button>
         )}

@@ -3,12 +3,13 @@ import { useState } from "preact/hooks";
 import { fromBase64 } from "../../lib/bytes";
 import { formatCount, plural } from "../../lib/format";
 import { usePoll } from "../../lib/poll";
-import { Bytes, Loaded, Notice, Stats } from "../../ui";
+import { Bytes, Checkbox, Loaded, Notice, Stats } from "../../ui";
 import { outcomeUnknown } from "../edit/write";
 import { bytesOf, type Key } from "../key";
 import { KeyList } from "../KeyList";
 import { readKey } from "../reads";
 import { DiffView } from "../value/DiffView";
+import { ENCODE } from "./file";
 import type { Result, Step } from "./import";
 
 function StepDiff({ step: { key, value, revision } }: { step: Step }) {
@@ -62,6 +63,40 @@ export function ImportPlan({ steps }: { steps: readonly Step[] }) {
           ),
       )}
     </>
+  );
+}
+
+/** Shows the fields that may be plain text, the shortest first, and asks whether their decoded bytes are meant. */
+export function Doubts({
+  steps,
+  ...choice
+}: {
+  steps: readonly Step[];
+  value: boolean;
+  onChange: (value: boolean) => void;
+}) {
+  const pairs = steps.map(({ key, doubtful = "" }) => [key, doubtful] as const);
+  const fields = new Map(pairs.sort(([, a], [, b]) => a.length - b.length));
+  const item = (key: Key) => {
+    const start = fields.get(key)?.slice(0, 24);
+    const more = start !== fields.get(key) && "…";
+    return (
+      <>
+        <Bytes value={bytesOf(key)} />: “{start}
+        {more}” is written as <Bytes value={fromBase64(start)} />
+        {more}
+      </>
+    );
+  };
+  return (
+    <Notice
+      tone="warning"
+      title={`${plural(steps.length, "entry", "entries")} may have plain text in place of base64.`}
+    >
+      {ENCODE} If you typed these, correct the file and choose it again.
+      <KeyList keys={[...fields.keys()]} item={item} />
+      <Checkbox label="They are base64: write these bytes" {...choice} />
+    </Notice>
   );
 }
 

@@ -1,9 +1,10 @@
 // The file of an export. It has the form of `etcdctl get --prefix -w json`: keys and values in base64, and 64-bit
 // integers as numbers.
 import type { Header, KeyValue } from "../../api/types";
-import { type Base64, escapeText } from "../../lib/bytes";
+import { type Base64, decodeUtf8, escapeText, fromBase64 } from "../../lib/bytes";
 import { formatBytes, formatCount, plural } from "../../lib/format";
 import { type Key, keyText } from "../key";
+import { contentOf } from "../value/formats";
 
 /** A browser holds all of it in memory. */
 export const FILE_KEYS_MAX = 100_000;
@@ -32,6 +33,19 @@ export interface KeyFile {
 const SHAPE =
   'It should be an export, or the output of "etcdctl get --prefix -w json": {"kvs": [{"key": …, "value": …}]}.';
 
+export const ENCODE = "Keys and values are in base64, which “printf %s TEXT | base64 -w0” writes.";
+
+/** Whether a field may be text that nobody encoded. "true", "8080" and "/app/url" are valid base64, of other bytes. */
+export function mayBePlain(field: Base64): boolean {
+  if (field.endsWith("=")) return false;
+  if (/^([a-z]+|\d+)$/.test(field)) return true;
+  const bytes = fromBase64(field);
+  const text = decodeUtf8(bytes);
+  // A short word can give UTF-8 by chance.
+  const odd = field.length <= 8 ? /[^ -~\n]/ : /(?![\t\r\n])\p{Cc}/u;
+  return (text === undefined || odd.test(text)) && !["kubernetes", "encrypted"].includes(contentOf(bytes));
+}
+
 const isObject = (data: unknown): data is Record<string, unknown> =>
   typeof data === "object" && data !== null && !Array.isArray(data);
 
@@ -51,8 +65,8 @@ function decodeField(entry: Record<string, unknown>, name: string, place: string
   const text = entry[name] ?? "";
   if (typeof text !== "string")
     throw new Error(`The ${name} of ${place} is not a string. It should be base64.`);
-  if (text.length % 4 !== 0 || !/^[A-Za-z\d+/]*={0,2}$/.test(text)) {
-    throw new Error(`The ${name} of ${place} is not base64: “${escapeText(text.slice(0, 40))}”.`);
+  if (text.length % 4 !== 0 || !/^[A-Za-z\d+/]*={0,2}$/.test(text) || btoa(atob(text)) !== text) {
+    throw new Error(`The ${name} of ${place} is not base64: “${escapeText(text.slice(0, 40))}”. ${ENCODE}`);
   }
   return atob(text);
 }

@@ -7,7 +7,7 @@ import { type Key, keyText } from "../key";
 import { hasReason, readRanges, TOO_MANY_OPS, TXN_OPS_MAX, type TxnResponse } from "../reads";
 import { covers, keySpan, type Span } from "../spans";
 import type { Progress } from "./export";
-import type { Item } from "./file";
+import { type Item, mayBePlain } from "./file";
 
 /** In base64; half of the default of --max-request-bytes. */
 const BATCH_BYTES = 1 << 20;
@@ -15,7 +15,9 @@ const BATCH_BYTES = 1 << 20;
 export interface Step extends Item {
   kind: "new" | "changed" | "same";
   /** When the key was last changed, as of the plan; 0 for a new one. */
-  revision: number;
+  revision: bigint;
+  /** A field that would be written, and may not be meant as base64. */
+  doubtful: string | undefined;
 }
 
 export interface Result {
@@ -75,7 +77,13 @@ export async function planImport(
     batch.forEach((item, index) => {
       const kv = responses[index]?.kvs?.[0];
       const kind = !kv ? "new" : (kv.value ?? "") === item.value ? "same" : "changed";
-      steps.push({ ...item, kind, revision: Number(kv?.mod_revision ?? 0) });
+      const written = { new: [btoa(item.key), item.value], changed: [item.value], same: [] }[kind];
+      steps.push({
+        ...item,
+        kind,
+        doubtful: written.find(mayBePlain),
+        revision: BigInt(kv?.mod_revision ?? 0),
+      });
     });
     progress(steps.length, items.length);
   }
@@ -105,9 +113,11 @@ async function writeBatch(steps: Step[], result: Result): Promise<void> {
   const rest: Step[] = [];
   for (const [index, step] of steps.entries()) {
     const found = response.responses?.[index]?.response_range?.kvs?.[0];
-    if (Number(found?.mod_revision ?? 0) === step.revision) rest.push(step);
+    if (BigInt(found?.mod_revision ?? 0) === step.revision) rest.push(step);
     else result.conflicts.push(step.key);
   }
+  if (rest.length === steps.length)
+    throw new Error("The member refused a batch in which no key has changed. Compare again.");
   return writeBatch(rest, result);
 }
 

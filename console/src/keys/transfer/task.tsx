@@ -27,7 +27,7 @@ export function useTask() {
   return { ...state, run, stop };
 }
 
-export function TaskStatus({ running, error }: State) {
+export function TaskStatus({ running, error, format }: State & { format?: (amount: number) => string }) {
   if (error) return <Notice tone="danger">{error.message}</Notice>;
   if (!running) return null;
   const { label, done, total } = running;
@@ -35,7 +35,7 @@ export function TaskStatus({ running, error }: State) {
     <div class="field">
       <p>
         {label}
-        {total > 0 ? `: ${formatCount(done)} of ${plural(total, "key")}` : "…"}
+        {total > 0 ? `: ${(format ?? formatCount)(done)} of ${format?.(total) ?? plural(total, "key")}` : "…"}
       </p>
       <Meter label={label} share={done / total} />
     </div>

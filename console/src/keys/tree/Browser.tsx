@@ -83,7 +83,8 @@ function Found({ tree, prefix, selected, readable, onNarrow }: Props & { onNarro
   if (rows.length === 0) {
     return prefix ? (
       <Empty icon="search" title="No key has this prefix">
-        The search is for the start of a key, and tells upper from lower case.
+        The search is for the start of a key, and tells upper from lower case. “Find by name” looks for any
+        part.
       </Empty>
     ) : (
       <Empty title="There are no keys yet">Keys appear here as soon as they are written.</Empty>

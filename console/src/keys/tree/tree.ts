@@ -79,8 +79,8 @@ export class Tree {
   private total: number | undefined;
   private totalMarked = true;
   /** The revision of the oldest listing, and the one after which all changes are reported. */
-  private listedAt = Infinity;
-  private followedFrom = 0;
+  private listedAt: bigint | number = Infinity;
+  private followedFrom = 0n;
   private relist = false;
   private working = false;
   private stopped = false;
@@ -143,7 +143,7 @@ export class Tree {
   }
 
   /** Notes that `touch` gets all changes after a revision, and none before. */
-  followFrom(revision: number): void {
+  followFrom(revision: bigint): void {
     this.followedFrom = revision;
     void this.work();
   }
@@ -193,7 +193,7 @@ export class Tree {
   private nextStep(): Promise<void> | undefined {
     const relist = this.relist || this.listedAt < this.followedFrom;
     if (relist)
-      [this.relist, this.listedAt, this.followedFrom, this.totalMarked] = [false, Infinity, 0, true];
+      [this.relist, this.listedAt, this.followedFrom, this.totalMarked] = [false, Infinity, 0n, true];
     for (const folder of this.folders.values()) {
       if (!relist && folder.marked.size <= MARKED_MAX) continue;
       folder.next = "";
@@ -215,7 +215,7 @@ export class Tree {
     });
     const span = spans[0];
     const [response = {}] = span ? await this.read([span], { keys_only: true, limit: folder.limit }) : [];
-    if (span) this.listedAt = Math.min(this.listedAt, revisionOf(response));
+    if (span && revisionOf(response) < this.listedAt) this.listedAt = revisionOf(response);
 
     const counts = new Map(folder.entries.map(({ key, count }) => [key, count]));
     const found: Entry[] = [];

@@ -15,8 +15,8 @@ async function play(...streams: WatchResponse[][]) {
   const starts: number[][] = [];
   async function* open(requests: object[]) {
     starts.push(
-      (requests as { create_request: { start_revision: number } }[]).map(
-        (request) => request.create_request.start_revision,
+      (requests as { create_request: { start_revision: bigint } }[]).map((request) =>
+        Number(request.create_request.start_revision),
       ),
     );
     if (streams.length === 0) abort.abort();
@@ -41,11 +41,11 @@ test("each watch resumes after the last change that it brought", async () => {
   ]);
   expect(reports).toContainEqual({
     type: "changes",
-    changes: [{ key: "a", revision: 7, kind: "changed", bytes: 4 }],
+    changes: [{ key: "a", revision: 7n, kind: "changed", bytes: 4 }],
   });
   expect(reports.flatMap((report) => (report.type === "connected" ? [report.from] : []))).toEqual([
-    5,
-    5,
+    5n,
+    5n,
     undefined,
     undefined,
   ]);

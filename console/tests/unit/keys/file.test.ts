@@ -1,6 +1,6 @@
 import { expect, test } from "@playwright/test";
 import { prefixSpan } from "../../../src/keys/spans";
-import { fileHead, fileLine, fileTail, parseKeyFile } from "../../../src/keys/transfer/file";
+import { fileHead, fileLine, fileTail, mayBePlain, parseKeyFile } from "../../../src/keys/transfer/file";
 import { checkScope } from "../../../src/keys/transfer/import";
 import { utf8 } from "../../../src/lib/bytes";
 
@@ -55,4 +55,11 @@ test("keys outside the prefix or the permissions are refused", () => {
   expect(() => checkScope(items, "", [prefixSpan("/b/")])).toThrow(
     "1 key, such as /a/1, that your roles do not permit",
   );
+});
+
+test("words that happen to be base64 are doubted, and encoded text is not", () => {
+  const words = ["true", "TRUE", "null", "None", "8080", "2400", "disabled", "/app/url", "Password1234"];
+  expect(words.filter(mayBePlain)).toEqual(words);
+  const texts = [...words, "", "100", "yes", '{"a":1}\r\n', "日本語"];
+  expect(texts.filter((text) => mayBePlain(Buffer.from(text).toString("base64")))).toEqual([]);
 });

@@ -180,13 +180,13 @@ test("it lists again if the watch began after the listing, and after an error", 
   const store = new Keys(["a", "b"]);
   const tree = await store.tree();
   store.keys = ["b", "c"];
-  tree.followFrom(1);
+  tree.followFrom(1n);
   expect(await lines(tree)).toEqual(["a", "b"]);
   store.meanwhile = () => {
     store.meanwhile = () => undefined;
     throw unreachable();
   };
-  tree.followFrom(2);
+  tree.followFrom(2n);
   await expect.poll(() => tree.view.value.rows.map(({ key }) => key)).toEqual(["b", "c"]);
 });
 

@@ -111,6 +111,7 @@ test("different bytes always show a difference", () => {
   expect(diffValues(utf8("\\xff"), Uint8Array.of(0xff)).format).toBe("hex");
   expect(diffValues(utf8("a"), utf8("a\n")).rows).toContainEqual({ kind: "added", parts: ["", "", ""] });
   expect(diffValues(utf8("a"), utf8("a")).rows).toEqual([]);
+  expect(() => valueOf({ notation: "escaped", text: "\nC:\\dir\\new" })).toThrow("Line 2 has a backslash");
   const large = new Uint8Array(1 << 20);
   expect(diffValues(large, large).rows).toEqual([]);
   expect(diffValues(large, large.with(0xf0000, 1)).rows).toContainEqual({
@@ -124,8 +125,10 @@ test("each value survives a text area", () => {
     [utf8("a\\n\n\tü"), "text"],
     [utf8("a\r\nb\r\n"), "crlf"],
     [utf8("a\r\nb\n"), "escaped"],
-    [utf8("a\r\r\n"), "escaped"],
-    [utf8("\ufeffa\u202e\\x41"), "escaped"],
+    [utf8("a\r\r\n"), "escapedCrlf"],
+    [utf8("\ufeffa\u202e\\x41"), "text"],
+    [utf8("\ufeffa\u3000\x1b[0m\r\n"), "crlf"],
+    [Uint8Array.of(0xe4, 13, 13, 10, 92, 13, 10), "escapedCrlf"],
     [Uint8Array.from({ length: 256 }, (_, byte) => byte), "escaped"],
   ];
   for (const [bytes, notation] of cases) {
@@ -137,6 +140,7 @@ test("each value survives a text area", () => {
       expect(valueOf(editable)).toEqual(bytes);
     }
   }
+  expect(() => valueOf({ notation: "escaped", text: "\nC:\\dir\\new" })).toThrow("Line 2 has a backslash");
   const large = new Uint8Array(1 << 20);
   expect(editableOf(large).notation).toBe("none");
   expect(() => convert({ notation: "hex", text: "ff" }, "text")).toThrow("would lose");

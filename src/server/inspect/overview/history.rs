@@ -70,7 +70,10 @@ pub(super) struct Totals {
     pub millis: u64,
     pub reads: u64,
     pub writes: u64,
+    /// Failed reads and proposals, also those of the v2 API.
     pub failures: u64,
+    /// Failed gRPC calls, also those that were refused before a proposal, as at a quota.
+    pub errors: u64,
     pub requests: Buckets,
     pub fsyncs: Buckets,
     pub leader_changes: u64,
@@ -91,7 +94,7 @@ impl Totals {
             unix_seconds: self.period(),
             reads: rate(self.reads, earlier.reads),
             writes: rate(self.writes, earlier.writes),
-            failures: rate(self.failures, earlier.failures),
+            failures: rate(self.failures, earlier.failures).max(rate(self.errors, earlier.errors)),
             requests: self.requests.latency_since(&earlier.requests),
             fsync: self.fsyncs.latency_since(&earlier.fsyncs),
         }

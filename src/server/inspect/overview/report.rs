@@ -67,7 +67,8 @@ impl<R: Runtime> Inspector<R> {
         let sample = async {
             loop {
                 clock.sleep(Duration::from_millis(period - clock.unix_millis() % period)).await;
-                let now = self.reporter.totals(&self.metrics);
+                let now =
+                    Totals { errors: self.usage.accounts.errors(), ..self.reporter.totals(&self.metrics) };
                 self.reporter.history().push(now);
             }
         };

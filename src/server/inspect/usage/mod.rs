@@ -47,7 +47,7 @@ const TICK: Duration = Duration::from_secs(1);
 
 /// What a member keeps for the service.
 pub(crate) struct UsageState {
-    accounts: Arc<Accounts>,
+    pub(super) accounts: Arc<Accounts>,
     sizes: Surveys<Largest>,
     locks: Surveys<Queues>,
     timeline: Mutex<Timeline>,

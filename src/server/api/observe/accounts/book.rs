@@ -44,6 +44,8 @@ struct Windows {
     /// When it began.
     since: Instant,
     previous: Option<Window>,
+    /// The failed requests of all windows so far.
+    errors: u64,
 }
 
 impl Windows {
@@ -60,14 +62,25 @@ impl Windows {
 
 impl Accounts {
     pub(in crate::server::api) fn new() -> Self {
-        let load = Mutex::new(Windows { current: Window::default(), since: Instant::now(), previous: None });
+        let load = Mutex::new(Windows {
+            current: Window::default(),
+            since: Instant::now(),
+            previous: None,
+            errors: 0,
+        });
         Self { load, slow: Mutex::default(), holders: Mutex::default(), streams: Mutex::default() }
     }
 
     pub(super) fn add(&self, now: Instant, caller: &Arc<Caller>, subject: Option<&Subject>, counts: Counts) {
         let mut load = lock(&self.load);
         load.advance(now);
+        load.errors += counts.errors;
         load.current.add(caller, subject, counts);
+    }
+
+    /// How many requests have failed since the start.
+    pub fn errors(&self) -> u64 {
+        lock(&self.load).errors
     }
 
     /// The load of the last windows, and how long they have lasted.

@@ -13,8 +13,9 @@ const QUOTA_PERCENT_MAX: u64 = 80;
 /// How many prefixes one problem names.
 const PREFIXES_MAX: usize = 3;
 
-const MAKE_ROOM: &str = "Find the largest prefixes with kontiki ctl top. Compact the history with kontiki ctl compaction \
-    REVISION, delete keys, or raise --quota-backend-bytes.";
+const MAKE_ROOM: &str = "Find the largest prefixes with kontiki ctl top, and delete the keys that can go. Their space is freed \
+    only by a later compaction: get the revision from kontiki ctl endpoint status -w json, and run kontiki ctl compaction \
+    --physical REVISION. Or restart each member with a higher --quota-backend-bytes.";
 
 fn percent_used(report: &MemberReport) -> u64 {
     report.used_bytes.saturating_mul(100).checked_div(report.quota_bytes).unwrap_or(0)
@@ -31,11 +32,18 @@ impl Findings<'_> {
             self.add(Severity::Critical, "corrupt", id, summary, advice);
         }
         if let Some((id, names)) = self.alarmed(alarms, AlarmKind::NoSpace) {
-            let summary = format!(
-                "The alarm NOSPACE is raised{names}: the store has reached its quota. Only reads and deletions are \
-                 served."
+            let limited = self.reports().filter(|(_, report)| report.quota_bytes > 0);
+            let usage = limited.max_by_key(|(_, report)| percent_used(report)).map_or_else(
+                String::new,
+                |(member, report)| {
+                    format!(" Member {} now uses {}% of its quota.", label(member), percent_used(report))
+                },
             );
-            let advice = format!("{MAKE_ROOM} Then run kontiki ctl alarm disarm.");
+            let summary = format!(
+                "The alarm NOSPACE is raised{names}: a write did not fit into the quota. Only reads and deletions are \
+                 served until it is disarmed.{usage}"
+            );
+            let advice = format!("{MAKE_ROOM} Once there is free space, run kontiki ctl alarm disarm.");
             self.add(Severity::Critical, "no_space", id, summary, &advice);
         }
     }
@@ -82,7 +90,7 @@ impl Findings<'_> {
                 "Most of the quota is used under {}. At its quota, writes that add to a prefix are refused.",
                 listed(named.chain(others))
             );
-            let advice = "Find who writes there with kontiki ctl top. Delete keys and compact the history, or raise the \
+            let advice = "Find who writes there with kontiki ctl top. Delete keys and then compact the history, or raise the \
                 quota with kontiki ctl quota set.";
             self.add(Severity::Warning, "near_prefix_quota", 0, summary, advice);
         }

@@ -12,7 +12,7 @@ const LAG_ENTRIES_MAX: u64 = 5000;
 const FIND_LEADER_SECONDS: u64 = 10;
 
 const NO_QUORUM_ADVICE: &str = "Start the members that are down, or repair the network between them. If the other members \
-    still serve clients, only this one is cut off. If most disks are lost for good, restart a surviving member with \
+    still serve clients, only this one is cut off. If most disks are lost for good, stop all members and start one survivor once with \
     --force-new-cluster, or restore a backup.";
 
 const ELECTION_ADVICE: &str = "An election takes a few seconds. If this lasts, read the members' logs, and check their \
@@ -97,13 +97,19 @@ impl Findings<'_> {
         if member.client_urls.is_empty() && !self.cluster.restricted {
             let urls = member.peer_urls.join(", ");
             let summary = format!("Member {name} at {urls} has never started.{effect}");
-            let advice = if member.name.is_empty() {
-                "Start it with an empty data directory and --initial-cluster-state existing, or remove it."
+            let start = if member.name.is_empty() {
+                "Start it with an empty data directory, all members in --initial-cluster, and --initial-cluster-state existing"
             } else {
-                "Start it with the same --initial-cluster as the others, or remove it."
+                "Start it with the same --initial-cluster as the others"
+            };
+            // A removal takes a quorum.
+            let advice = if self.lacks_quorum() {
+                format!("{start}.")
+            } else {
+                format!("{start}, or remove it with kontiki ctl member remove {}.", NodeId(member.id))
             };
             let severity = if member.is_learner { Severity::Notice } else { severity };
-            return self.add(severity, "never_started", member.id, summary, advice);
+            return self.add(severity, "never_started", member.id, summary, &advice);
         }
         let summary = format!("Member {name} cannot be reached ({}).{effect}", member.reason);
         let mut advice = "Start it, or read its log and check the network to its peer URL.".to_owned();

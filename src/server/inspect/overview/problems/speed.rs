@@ -29,7 +29,7 @@ impl Findings<'_> {
             let Some(how) = too_slow(report.fsync.as_ref(), FSYNC_MAX) else { continue };
             let summary = format!("The disk of member {} syncs slowly: {how}.", label(member));
             let advice = "Writes wait for it, and it can cause elections. Find out what else uses that disk, or give the \
-                WAL one of its own with --wal-dir.";
+                WAL one of its own: stop the member, move member/wal there from its data directory, and name it in --wal-dir.";
             self.add(Severity::Warning, "slow_fsync", member.id, summary, advice);
         }
         let changes = self.reports().map(|(_, report)| report.leader_changes).max().unwrap_or(0);
