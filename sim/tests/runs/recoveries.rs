@@ -61,6 +61,29 @@ fn a_member_that_lags_and_removes_itself_lists_the_members_that_are_left() {
     });
 }
 
+#[test]
+fn a_new_leader_waits_for_a_learner_before_it_judges_a_promotion() {
+    play(3, |world| async move {
+        world.addresses().into_iter().for_each(|member| world.start(member));
+        world.until(3 * SECOND).await;
+        let (leader, client) = (world.leader().expect("a leader"), Client::new(world.clone(), 1, 5 * SECOND));
+        let add = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(4)], is_learner: true };
+        assert!(client.call(leader, add).await.reply().is_some());
+        for _ in 0..30 {
+            client.call(leader, pb::PutRequest { key: "k".into(), ..Default::default() }).await;
+        }
+        world.add_slot(4, (1..=4).map(|member| (name(member), vec![peer_url(member)])).collect(), true);
+        world.start(4);
+        world.until(8 * SECOND).await;
+        world.pace(4).expect("its disk").stall(8 * SECOND + SECOND / 2);
+        let next = leader % 3 + 1;
+        let [target_id, id] = [next, 4].map(|member| world.id(member).expect("it is up").0);
+        assert!(client.call(leader, pb::MoveLeaderRequest { target_id }).await.reply().is_some());
+        let promoted = client.call(next, pb::MemberPromoteRequest { id }).await;
+        assert!(promoted.reply().is_some(), "{promoted:?}");
+    });
+}
+
 /// Such as the removal of the bootstrap marker, if the member stopped before it had synced that.
 #[test]
 fn a_power_loss_takes_back_nothing_that_a_start_has_acted_on() {

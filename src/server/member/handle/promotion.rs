@@ -4,14 +4,20 @@
 //! A user by certificate has no token. For such a user the follower only asks the leader whether the learner is ready,
 //! and proposes the change itself, as it does any other change of the members.
 
+use std::{collections::BTreeMap, time::Duration};
+
 use crate::{
     error::Refusal,
     membership::{self, Member},
     node::{Answer, Request},
     runtime::{PeerAnswer, PeerNet, Question, Runtime},
     server::{api::MemberApi as _, member::context::Handle},
-    types::NodeId,
+    types::{Index, NodeId},
 };
+
+/// How long a leader waits for a learner's first response: so many pauses.
+const FIRST_RESPONSE_PAUSES: u32 = 20;
+const FIRST_RESPONSE_PAUSE: Duration = Duration::from_millis(50);
 
 impl<R: Runtime> Handle<R> {
     /// Promotes a learner for a client that was found to be root, whichever member leads.
@@ -48,10 +54,11 @@ impl<R: Runtime> Handle<R> {
     /// A try without a response may still be committed. A refusal after that would falsely say that nothing was done, so the
     /// request is repeated until the learner is a voter, or times out.
     async fn promote_at_leader(&self, id: NodeId, token: Option<&str>) -> Result<Vec<Member>, Refusal> {
+        let was_voter = self.shared.facts.view().roster.member(id).is_some_and(|member| !member.learner);
         let mut was_repeated = false;
         let asked = self.ask_leader(Question::Promote(id), token, |answer, is_repeated| {
-            was_repeated = is_repeated;
-            !is_repeated
+            was_repeated = is_repeated && !was_voter;
+            !was_repeated
                 || matches!(
                     answer,
                     Ok(_) | Err(Refusal::MemberNotLearner | Refusal::UserEmpty | Refusal::Stopped)
@@ -83,9 +90,7 @@ impl<R: Runtime> Handle<R> {
 
     /// Checks as the leader that a learner is ready to be promoted.
     pub(crate) async fn check_promotion_here(&self, id: NodeId) -> Result<(), Refusal> {
-        let Answer::Progress(matched) = self.shared.ask(|waiter| Request::Progress { waiter }).await? else {
-            return Err(Refusal::Stopped);
-        };
+        let matched = self.progress_of(id).await?;
         let roster = &self.shared.facts.view().roster;
         // The change is not proposed, so it needs no request id.
         roster.check(&membership::promotion(0, id), self.shared.settings.learners_max)?;
@@ -96,6 +101,23 @@ impl<R: Runtime> Handle<R> {
             roster.may_promote()?;
         }
         Ok(())
+    }
+
+    /// How far each member's log reaches. A new leader knows that of a connected `learner` only after its first response.
+    async fn progress_of(&self, learner: NodeId) -> Result<BTreeMap<NodeId, Index>, Refusal> {
+        let mut pauses = 0..FIRST_RESPONSE_PAUSES;
+        loop {
+            let Answer::Progress(matched) = self.shared.ask(|waiter| Request::Progress { waiter }).await?
+            else {
+                return Err(Refusal::Stopped);
+            };
+            let is_awaited =
+                matched.get(&learner) == Some(&Index(0)) && self.shared.peers.active_since(learner).is_some();
+            if !is_awaited || pauses.next().is_none() {
+                return Ok(matched);
+            }
+            self.sleep(FIRST_RESPONSE_PAUSE).await;
+        }
     }
 
     async fn propose_promotion(&self, id: NodeId) -> Result<Vec<Member>, Refusal> {
