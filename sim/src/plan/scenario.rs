@@ -60,6 +60,8 @@ pub enum Extra {
     TableFiles,
     /// The seed's run of managed membership takes the place of the plan.
     Managed,
+    /// A disaster's writes also overwrite and delete, and all values and revisions are judged.
+    Overwrites,
 }
 
 /// In how many of a million seeds each extra is drawn.

@@ -7,7 +7,11 @@ use std::{
 };
 
 use serde::de::DeserializeOwned;
-use sim::{managed, run};
+use sim::{
+    managed,
+    plan::{Extra, Plan, Scenario, swarm::Swarm},
+    run,
+};
 
 fn fixtures(folder: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(folder)
@@ -48,10 +52,14 @@ fn what_was_mended_on_madsim_stays_so() {
 /// A disaster draws its faults as it runs, so its seed is all its plan. The oracles raised false alarms in these.
 #[test]
 fn pinned_disasters_stay_clean() {
-    for seed in ["300013", "300038", "300551"] {
-        let mut sim = std::process::Command::new(env!("CARGO_BIN_EXE_sim"));
-        let output = sim.args(["run", "--worlds", "disasters", "--seed", seed]).output().expect("sim runs");
-        assert!(output.status.success(), "seed {seed}: {}", String::from_utf8_lossy(&output.stdout));
+    let plain = [300_013, 300_038, 300_551].map(|seed| (seed, None));
+    for (seed, more) in plain.into_iter().chain([59, 96].map(|seed| (seed, Some(Extra::Overwrites)))) {
+        let plan = Plan { faults: Vec::new(), clients: Vec::new(), ..Swarm::default().tiny(seed).plan };
+        let drawn = Scenario::drawn(plan.clone()).extras.take(&Extra::TableFiles);
+        let extras =
+            [Extra::VariedFaults, Extra::Disaster, Extra::Knobs, Extra::Audits].into_iter().chain(drawn);
+        let verdict = run::storm_scenario(&Scenario::new(plan, extras.chain(more)), false);
+        assert!(verdict.is_clean(), "seed {seed}: {:?}", verdict.violations);
     }
 }
 

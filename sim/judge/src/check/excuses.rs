@@ -80,7 +80,7 @@ excuses! {
     EstimatedQueue: "the oracle knows the bytes in a queue only within a bound for each message",
     ReportedGone: "a peer whose streams were up may be reported as unreachable once without a loss",
     ClosedStream: "a member may close a stream with messages in its queue, if it reports the peer as unreachable",
-    DisturbedLink: "a link need not be back if its peer is lost or has moved, or a clock drifts by over 10 %",
+    DisturbedLink: "a link need not be back if its peer is lost, has moved or has another history, or a clock drifts by over 10 %",
     PausedDialer: "the dials of a paused process are counted over more than a second",
     OverlappingTransfers: "a report does not name its snapshot, so it may be that of either transfer",
     DiscardedSnapshot: "a snapshot can't be compared if its disk has no power, or the member has discarded it",

@@ -68,6 +68,11 @@ impl<H: Host> World<H> {
         Self::with_extras(self.host.clone(), knobs, seed, kept.chain(extra).collect(), false)
     }
 
+    /// A member may exit, although its disk is sound.
+    pub(crate) fn allow_exits(&self, address: Address) {
+        self.slot(address, |slot| slot.excused = true);
+    }
+
     /// Gives a member that is down an empty disk. Its flags stay.
     pub(crate) fn lose_disk(&self, address: Address) {
         self.slot(address, |slot| (slot.disk, slot.tables, slot.health) = Default::default());

@@ -110,6 +110,15 @@ impl SwarmArguments {
     /// What a seed means under them, and the CPU time that it took to find out. An explored seed means the first mutant of its
     /// plan that fails, or else the last.
     pub(super) fn explored(&self, seed: u64) -> anyhow::Result<(Scenario, Duration)> {
+        let is_fixed = self.fair_weather || self.members > 0;
+        anyhow::ensure!(
+            !is_fixed || self.worlds != Worlds::Disasters,
+            "a disaster draws its members and faults: omit --members and --fair-weather"
+        );
+        anyhow::ensure!(
+            self.driver == Driver::Storm || self.worlds != Worlds::Lives,
+            "lives run only on --driver storm"
+        );
         let (mut scenario, mut cpu) = (self.scenario(seed), Duration::ZERO);
         let (mut corpus, rng) = (Corpus::default(), Rng::of(seed, "explore"));
         for _ in (0..EXPLORED_RUNS).filter(|_| self.is_rare(seed, EXPLORED)) {
@@ -129,7 +138,8 @@ impl SwarmArguments {
         let empty = || Plan { faults: Vec::new(), clients: Vec::new(), ..self.swarm().tiny(seed).plan };
         if self.worlds == Worlds::Disasters || self.is_standard() && seed % DISASTER_EACH == DISASTER_EACH - 1
         {
-            let always = [Extra::VariedFaults, Extra::Disaster, Extra::Knobs, Extra::Audits];
+            let always =
+                [Extra::VariedFaults, Extra::Disaster, Extra::Overwrites, Extra::Knobs, Extra::Audits];
             return Scenario::new(
                 empty(),
                 always.into_iter().chain(Extra::drawn(seed).take(&Extra::TableFiles)),
@@ -201,7 +211,7 @@ impl SwarmArguments {
 pub struct Source {
     /// The seed.
     #[arg(required_unless_present = "plan", conflicts_with = "plan")]
-    seed: Option<u64>,
+    pub(super) seed: Option<u64>,
     /// Read the plan from a JSON file instead of generating it from a seed.
     #[arg(long)]
     plan: Option<PathBuf>,

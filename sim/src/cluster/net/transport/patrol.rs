@@ -112,7 +112,7 @@ fn undisturbed<H: Host>(site: &Site<H>, id: NodeId) -> Option<(Links<H>, Micros)
     let (address, port) = site.notes().peers.get(&id)?.0.iter().find_map(|url| place_of(url))?;
     let links = net.links_at(address).filter(|_| net.listens(address, port))?;
     let peer: &Site<H> = links.site();
-    if (peer.id, peer.cluster) != (id, site.cluster) {
+    if (peer.id, peer.cluster) != (id, site.cluster) || links.foreign_peers().contains(&site.id) {
         return None;
     }
     for (one, other) in [(site, peer), (peer, site)] {

@@ -3,12 +3,15 @@
 //!
 //! | rule | fails if |
 //! |---|---|
+//! | `disaster/contents` | what a member serves is not the result of any sequence of the writes |
 //! | `disaster/copy` | a member serves without a write that it has served from the same disk before |
 //! | `disaster/durable` | a read lacks an acknowledged write, although no disk was lost, and each lost end of a log was noticed |
 //! | `disaster/amnesia` | a member has said that it lost acknowledged entries, and takes part again without a repair |
-//! | `disaster/removed` | a member exits as removed, and no operator has asked for that |
+//! | `disaster/removed` | a member exits as removed, and no operator has asked for that; not after a lost disk or a split |
 //! | `disaster/available` | all members are started, a majority has lost nothing, and no write succeeds |
 //! | `disaster/pause` | writes stop for damage that no request has met, while a majority of the disks works |
+
+mod contents;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -105,6 +108,8 @@ struct Disaster<'w, H: Host> {
     unaware: BTreeSet<Address>,
     /// Whether such a member may have voted. Nothing keeps a write safe then.
     is_forgetful: bool,
+    /// Whether there may ever have been two histories.
+    has_forked: bool,
 }
 
 /// Takes the place of the plan's faults and clients.
@@ -129,12 +134,18 @@ pub(super) async fn run<H: Host>(judged: &World<H>, plan: &Plan) {
         removed: BTreeSet::new(),
         unaware: BTreeSet::new(),
         is_forgetful: false,
+        has_forked: false,
     };
     if let Err(violation) = disaster.rounds(&faults).await {
         judged.fail(violation);
     }
-    // Members may exit and repair themselves here, but their memory and their transport are judged as in any world.
-    let applies = |failure: &String| ["derived/", "transport/"].iter().any(|rule| failure.starts_with(rule));
+    let may_differ = disaster.has_forked || disaster.is_forgetful || !disaster.unaware.is_empty();
+    // A forced member removes the others without a call, so `disaster/removed` takes the place of the first rule. The second
+    // compares a revision with those of the other members.
+    let applies = |failure: &String| {
+        !failure.ends_with("stopped as removed, and nobody had removed it")
+            && !Excuse::LostDisk.applies(may_differ && failure.starts_with("api/header"))
+    };
     world.take_failures().into_iter().filter(applies).for_each(|failure| judged.fail(failure));
     world.end();
 }
@@ -210,7 +221,8 @@ impl<H: Host> Disaster<'_, H> {
             self.judged.probe.count("disaster: restart with the flag");
             let is_hurt = self.hurt.contains(&member);
             if Excuse::ForcedAgain.applies(is_hurt || self.world.addresses().len() > 1) {
-                (self.is_split, self.acknowledged) = (true, None);
+                self.is_split = true;
+                self.forget_acknowledged();
             }
             if is_hurt {
                 self.held.remove(&member);
@@ -220,6 +232,12 @@ impl<H: Host> Disaster<'_, H> {
             self.world.set_forced(member, false);
         }
         self.world.start(member);
+    }
+
+    /// From now on there may be two histories, and a member of either may refuse to run.
+    fn forget_acknowledged(&mut self) {
+        (self.acknowledged, self.has_forked) = (None, true);
+        self.world.addresses().into_iter().for_each(|member| self.world.allow_exits(member));
     }
 
     async fn stop(&self, member: Address) {
@@ -271,9 +289,10 @@ impl<H: Host> Disaster<'_, H> {
                         restored.map_err(|fault| format!("disaster/restore: {fault}"))?;
                     }
                     self.held.remove(&member);
-                    self.acknowledged = None;
+                    self.forget_acknowledged();
                 }
             }
+            world.excuse_from_starting(member);
             self.start(member);
         }
         if fault == Fault::AppliedLogRots {
@@ -446,8 +465,13 @@ impl<H: Host> Disaster<'_, H> {
         }
         self.writes += 1;
         let key = Bytes::from(format!("k{}", self.writes));
-        let put = pb::PutRequest { key: key.clone(), ..Default::default() };
-        let done = matches!(self.client.call(*self.rng.pick(&up), put).await, Outcome::Ok(_));
+        let member = *self.rng.pick(&up);
+        let outcome = if self.judged.has(Extra::Overwrites) {
+            self.client.call(member, contents::write(self.writes)).await
+        } else {
+            self.client.call(member, pb::PutRequest { key: key.clone(), ..Default::default() }).await
+        };
+        let done = matches!(outcome, Outcome::Ok(_));
         if let Some(acknowledged) = self.acknowledged.as_mut().filter(|_| done) {
             acknowledged.insert(key);
         }
@@ -457,12 +481,12 @@ impl<H: Host> Disaster<'_, H> {
     /// Judges all members, and returns those that serve a linearizable read.
     async fn read(&mut self) -> Result<Vec<Address>, String> {
         let (members, mut serving) = (self.world.addresses(), Vec::new());
-        let all = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
+        let all = pb::RangeRequest { key: "k".into(), range_end: "z".into(), ..Default::default() };
         let outcomes = join_all(members.iter().map(|member| self.client.call(*member, all.clone()))).await;
         for (member, outcome) in members.into_iter().zip(outcomes) {
             if !self.world.living().contains(&member)
                 && !self.removed.contains(&member)
-                && self.acknowledged.is_some()
+                && !Excuse::LostDisk.applies(self.acknowledged.is_none())
             {
                 return Err(format!("disaster/removed: member {member} has exited as removed"));
             }
@@ -470,7 +494,14 @@ impl<H: Host> Disaster<'_, H> {
                 return Err(format!("disaster/amnesia: member {member} takes part without a repair"));
             }
             let Outcome::Ok(Reply::Range(found)) = outcome else { continue };
-            let keys: Keys = found.kvs.iter().filter_map(|kv| Some(kv.decode_kv().ok()?.key)).collect();
+            let kvs: Vec<_> = found.kvs.iter().filter_map(|kv| kv.decode_kv().ok()).collect();
+            if self.judged.has(Extra::Overwrites)
+                && let Some(wrong) =
+                    contents::misfit(&kvs, found.header.unwrap_or_default().revision, self.writes)
+            {
+                return Err(format!("disaster/contents: member {member} serves {wrong}"));
+            }
+            let keys: Keys = kvs.into_iter().map(|kv| kv.key).filter(|key| key.starts_with(b"k")).collect();
             let is_judged = !self.is_forgetful && self.unaware.is_empty();
             for (rule, due) in [("copy", self.held.get(&member)), ("durable", self.acknowledged.as_ref())] {
                 if let Some(key) = due.filter(|_| is_judged).and_then(|due| due.difference(&keys).next()) {

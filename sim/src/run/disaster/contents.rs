@@ -1,0 +1,86 @@
+//! Writes whose effects can be checked in any history, whichever of them it has lost.
+//!
+//! Write `n` creates `k{n}`, overwrites `m`, and replaces all older keys below `t` by one of its own. So the keys below `k`
+//! tell which writes a member has applied, and in which order. All its other keys, values and revisions follow from that.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use kontiki::{
+    types::{KeyValue, Revision},
+    wire::etcdserverpb::{self as pb, request_op::Request},
+};
+
+fn keys_of(n: u64) -> [Bytes; 3] {
+    [format!("k{n}").into(), "m".into(), format!("t{n:08}").into()]
+}
+
+fn value_of(n: u64) -> Bytes {
+    format!("v{n}").into()
+}
+
+pub(super) fn write(n: u64) -> pb::TxnRequest {
+    let [.., range_end] = keys_of(n);
+    let delete =
+        Request::RequestDeleteRange(pb::DeleteRangeRequest { key: "t".into(), range_end, prev_kv: false });
+    let puts = keys_of(n)
+        .map(|key| Request::RequestPut(pb::PutRequest { key, value: value_of(n), ..Default::default() }));
+    let success =
+        [delete].into_iter().chain(puts).map(|request| pb::RequestOp { request: Some(request) }).collect();
+    pb::TxnRequest { success, ..Default::default() }
+}
+
+/// What is wrong with all keys of a member at `revision`, after so many `writes` were sent.
+pub(super) fn misfit(found: &[KeyValue], revision: i64, writes: u64) -> Option<String> {
+    let number = |kv: &KeyValue| {
+        str::from_utf8(kv.key.strip_prefix(b"k")?).ok()?.parse().ok().filter(|n| *n <= writes)
+    };
+    let applied: BTreeMap<i64, u64> =
+        found.iter().filter_map(|kv| Some((kv.modified.0, number(kv)?))).collect();
+    if !applied.keys().copied().eq(2..=revision) {
+        return Some(format!("{} writes at revision {revision}", applied.len()));
+    }
+    let mut model: BTreeMap<Bytes, KeyValue> = BTreeMap::new();
+    for (at, n) in applied {
+        let keys = keys_of(n);
+        model.extract_if(Bytes::from("t")..keys[2].clone(), |_, _| true).for_each(drop);
+        for key in keys {
+            let kv = model.entry(key.clone()).or_insert(KeyValue {
+                key,
+                created: Revision(at),
+                ..KeyValue::default()
+            });
+            (kv.modified.0, kv.version, kv.value) = (at, kv.version + 1, value_of(n));
+        }
+    }
+    let mut pairs = found.iter().map(Some).chain([None]).zip(model.values().map(Some).chain([None]));
+    pairs.find(|(found, due)| found != due).map(|(found, due)| format!("{found:?} in place of {due:?}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wrong_value_a_lost_write_and_a_deleted_key_are_found() {
+        let kv = |key: &'static str, n, created, modified, version| KeyValue {
+            key: key.into(),
+            value: value_of(n),
+            created: Revision(created),
+            modified: Revision(modified),
+            version,
+            ..KeyValue::default()
+        };
+        let right = vec![
+            kv("k1", 1, 2, 2, 1),
+            kv("k3", 3, 3, 3, 1),
+            kv("m", 3, 2, 3, 2),
+            kv("t00000003", 3, 3, 3, 1),
+        ];
+        assert_eq!(misfit(&right, 3, 3), None);
+        let [mut stale, mut undeleted] = [right.clone(), right.clone()];
+        stale[2].value = value_of(1);
+        undeleted.insert(3, kv("t00000001", 1, 2, 2, 1));
+        assert!([&stale, &undeleted, &right[1..]].iter().all(|wrong| misfit(wrong, 3, 3).is_some()));
+    }
+}
