@@ -46,6 +46,19 @@ async fn interrupt(mut child: Child) -> Option<i32> {
 }
 
 #[tokio::test]
+async fn a_holder_closes_the_streams_that_it_replaces() {
+    let server = Server::start().await;
+    let _holder = hold(&server, &["lock", "a", "--ttl=9"], 2).await;
+    for method in ["Watch", "LeaseKeepAlive"].map(|name| format!(r#"grpc_method="{name}""#)) {
+        let has_ended = |line: &str| {
+            line.starts_with("grpc_server_handled_total") && line.contains(&method) && !line.ends_with(" 0")
+        };
+        until("a stream ends", async || http::get(server.url(), "/metrics").await.lines().any(has_ended))
+            .await;
+    }
+}
+
+#[tokio::test]
 async fn places_are_held_and_given_back() {
     let server = Server::start().await;
     let command = ["lock", "a", "--", "sh", "-c", "echo $ETCD_LOCK_KEY; exit 17"];

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tokio_stream::StreamExt as _;
 use tonic::Status;
 
 use super::{
     Context, Session,
-    client::{CallError, Client, Retry},
+    client::{CallError, Client, Retry, held_open},
     fail::{Exit, Failure, Outcome},
     output::Reply,
 };
@@ -105,8 +104,7 @@ type Renewal = (Instant, pb::LeaseKeepAliveResponse);
 /// Renews a lease once, at whichever endpoint responds.
 async fn renew_once(client: &Client, id: i64) -> Result<Renewal, CallError> {
     let renew = async |picked: Picked| {
-        // A proxy ends the stream when its requests end.
-        let once = tokio_stream::once(pb::LeaseKeepAliveRequest { id }).chain(tokio_stream::pending());
+        let (once, _guard) = held_open(pb::LeaseKeepAliveRequest { id });
         let sent = Instant::now();
         let answer =
             match LeaseClient::new(picked.channel.clone()).lease_keep_alive(client.request(once)).await {

@@ -13,12 +13,11 @@ use std::{
 
 use bytes::Bytes;
 use tokio::time::sleep;
-use tokio_stream::StreamExt as _;
 use tonic::metadata::AsciiMetadataValue;
 
 use super::{
     Context, Session,
-    client::{Client, Retry},
+    client::{Client, Retry, held_open},
     fail::{Exit, Failure, Outcome},
     globals,
     log::Logger,
@@ -163,8 +162,7 @@ impl Mirror {
         let create = WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
         let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let picked = self.source.client.pick().await;
-        // A proxy ends the stream when its requests end.
-        let once = tokio_stream::once(create).chain(tokio_stream::pending());
+        let (once, _guard) = held_open(create);
         let mut request = self.source.client.stream_request(&picked, once).await;
         request.metadata_mut().insert("hasleader", AsciiMetadataValue::from_static("true"));
         let mut client = WatchClient::new(picked.channel.clone()).max_decoding_message_size(usize::MAX);

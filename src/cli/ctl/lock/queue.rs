@@ -7,12 +7,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio_stream::StreamExt as _;
 use tonic::Status;
 
 use crate::{
     cli::ctl::{
-        client::{CallError, Client},
+        client::{CallError, Client, held_open},
         lease::REOPEN_PAUSE,
     },
     server::{api::key_of, net::Picked},
@@ -74,12 +73,11 @@ async fn watch(client: &Client, key: &Bytes, seen: i64) -> Option<()> {
             ..Default::default()
         };
         let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        // A proxy ends the stream when its requests end.
-        let requests = client.request(tokio_stream::once(create).chain(tokio_stream::pending()));
-        let opened = WatchClient::new(picked.channel.clone()).watch(requests).await;
-        opened.map_err(|status| client.failed(&picked, status))
+        let (requests, guard) = held_open(create);
+        let opened = WatchClient::new(picked.channel.clone()).watch(client.request(requests)).await;
+        opened.map(|stream| (stream.into_inner(), guard)).map_err(|status| client.failed(&picked, status))
     };
-    let mut stream = client.hedged(open).await.ok()?.into_inner();
+    let (mut stream, _guard) = client.hedged(open).await.ok()?;
     loop {
         let response = stream.message().await.ok()?.filter(|response| !response.canceled)?;
         if !response.events.is_empty() {
