@@ -43,6 +43,8 @@ pub mod lease {
 }
 
 pub mod mvcc {
+    use crate::types::Revision;
+
     aliases! {
         CheckpointName = mvcc::SavedIndexName;
         Config = mvcc::StoreOptions;
@@ -51,6 +53,28 @@ pub mod mvcc {
     /// An old name of [`crate::mvcc::SAVED_INDEX_KEY`].
     #[deprecated = "use `mvcc::SAVED_INDEX_KEY`"]
     pub const CHECKPOINT_KEY: &[u8] = crate::mvcc::SAVED_INDEX_KEY;
+
+    /// How much a store has changed since its key index was saved.
+    #[deprecated = "a member counts the changes of its keys by itself"]
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub struct Changed {
+        /// The revision at which the index was saved last; None if there is no saved index.
+        pub saved: Option<Revision>,
+        /// The revision now.
+        pub now: Revision,
+        /// The revision up to which the store is compacted.
+        pub compacted: Revision,
+        /// How many keys there are.
+        pub keys: u64,
+    }
+
+    #[allow(deprecated)]
+    impl Changed {
+        /// Whether the index is to be saved now.
+        pub fn is_enough(self, occasion: crate::mvcc::Occasion) -> bool {
+            self.saved.is_none_or(|saved| occasion.is_due(self.now.0.abs_diff(saved.0), self.keys))
+        }
+    }
 }
 
 pub mod node {

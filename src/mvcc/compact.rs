@@ -4,13 +4,26 @@
 //! which changes nothing that anyone can read. It may stop anywhere. The next start goes on, because it finds in
 //! the tables that a compaction was scheduled and not finished.
 
-use super::{rows::FINISHED, store::Store};
+use super::{index::Removed, rows::FINISHED, store::Store, tombstones};
 use crate::{
     error::Fault,
+    knob::Knob,
     sync::lock,
     table::{Batch, Table, Tables},
     types::{Revision, SubRevision},
 };
+
+/// A hash is cheap in a store of up to this many keys, and [`KEYS_PER_REVISION`] more for each compacted revision.
+const CHEAP_KEYS_MAX: Knob<u64> = Knob::new("compact.cheap_keys_max", 10_000, 0..=4);
+const KEYS_PER_REVISION: u64 = 2;
+
+/// Which compactions first hash the whole history, as all of etcd's do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Hashing {
+    Always,
+    /// Only if that costs about as much as the compaction itself.
+    IfCheap,
+}
 
 impl<T: Tables> Store<T> {
     /// The next deletions of the published compaction, at most `revisions_max`. The caller writes them before it calls
@@ -21,8 +34,16 @@ impl<T: Tables> Store<T> {
     /// [`Store::compaction_finished`] is below [`Store::compacted`], and [`Store::poll_compactable`] tells when to go
     /// on.
     pub fn compact_step(&self, revisions_max: usize) -> Result<Option<Batch>, Fault> {
+        self.compact_step_with(revisions_max, Hashing::Always)
+    }
+
+    pub(crate) fn compact_step_with(
+        &self,
+        revisions_max: usize,
+        hashing: Hashing,
+    ) -> Result<Option<Batch>, Fault> {
         let mut compaction = lock(&self.compaction);
-        let mut gone = Vec::new();
+        let mut gone = Removed::default();
         loop {
             if let Some(hasher) = &mut compaction.hasher {
                 if !self.hash_step(hasher)? {
@@ -33,24 +54,31 @@ impl<T: Tables> Store<T> {
             let mut index = self.index_mut();
             let target = index.compacted;
             if compaction.finished >= target || self.lowest_pin().is_some_and(|pin| pin < target) {
-                return Ok((!gone.is_empty()).then(|| batch_of(&gone, target)));
+                drop(index);
+                return (!gone.rows.is_empty()).then(|| self.batch_of(gone, target)).transpose();
             }
             if compaction.target != target {
                 // This compaction was accepted while another was running. Begin again at the first key; less is left to
                 // remove.
                 compaction.target = target;
                 compaction.next = Box::default();
-                if std::mem::take(&mut compaction.intact) {
+                let revisions = target.0.abs_diff(compaction.finished.0);
+                let is_cheap = (index.keys() as u64).saturating_sub(CHEAP_KEYS_MAX.get()) / KEYS_PER_REVISION
+                    <= revisions;
+                if std::mem::take(&mut compaction.intact) && (is_cheap || hashing == Hashing::Always) {
                     drop(index);
                     compaction.hasher = self.hasher_before(compaction.finished, target);
                     continue;
                 }
             }
             let visits_max = self.options.chunk_keys_max;
-            match index.compact(&compaction.next, target, revisions_max.max(1), visits_max, &mut gone) {
+            let next = index.compact(&compaction.next, target, revisions_max.max(1), visits_max, &mut gone);
+            // Writers and readers may take the lock between two chunks.
+            drop(index);
+            match next {
                 Some(next) => compaction.next = next,
                 None => {
-                    let mut batch = batch_of(&gone, target);
+                    let mut batch = self.batch_of(gone, target)?;
                     batch.put(Table::Meta, FINISHED, SubRevision { main: target, sub: 0 }.to_key(false));
                     assert!(target > compaction.finished, "compaction is already finished");
                     compaction.finished = target;
@@ -58,11 +86,9 @@ impl<T: Tables> Store<T> {
                     return Ok(Some(batch));
                 }
             }
-            if gone.len() >= revisions_max.max(1) {
-                return Ok(Some(batch_of(&gone, target)));
+            if gone.rows.len() >= revisions_max.max(1) {
+                return self.batch_of(gone, target).map(Some);
             }
-            // Writers and readers may take the lock between two chunks.
-            drop(index);
         }
     }
 
@@ -71,14 +97,19 @@ impl<T: Tables> Store<T> {
     pub fn compaction_finished(&self) -> Revision {
         lock(&self.compaction).finished
     }
-}
 
-/// The batch that removes the revisions `gone` for a compaction to `target`.
-fn batch_of(gone: &[(SubRevision, bool)], target: Revision) -> Batch {
-    let mut batch = Batch::default();
-    for (at, tombstone) in gone {
-        assert!(at.main <= target, "deleting revision {} beyond compact revision {target}", at.main);
-        batch.delete(Table::Rev, at.to_key(*tombstone));
+    /// The batch that removes the revisions `gone` for a compaction to `target`.
+    fn batch_of(&self, gone: Removed, target: Revision) -> Result<Batch, Fault> {
+        let mut batch = Batch::default();
+        for (at, tombstone) in gone.rows {
+            assert!(at.main <= target, "deleting revision {} beyond compact revision {target}", at.main);
+            batch.delete(Table::Rev, at.to_key(tombstone));
+        }
+        if let Some(saved) = self.records_tombstones_after()? {
+            for (at, key) in gone.keys.into_iter().filter(|(at, _)| at.main > saved) {
+                tombstones::record(&mut batch, at, key);
+            }
+        }
+        Ok(batch)
     }
-    batch
 }

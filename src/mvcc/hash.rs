@@ -1,7 +1,7 @@
 //! etcd's `HashKV`: members with equal data up to a revision return the same number, however far each has compacted.
 //!
-//! Before a compaction removes anything, the history up to its revision is hashed. As in etcd, the store remembers the
-//! newest of these hashes until it is closed, and returns them for their revisions.
+//! Before a compaction removes anything, the history up to its revision may be hashed. As in etcd, the store remembers
+//! the newest of these hashes until it is closed, and returns them for their revisions.
 
 use super::{
     Error,
@@ -79,18 +79,7 @@ impl<T: Tables> Store<T> {
     /// The revisions that are current at `at`, sorted. The caller keeps compactions from changing them between two
     /// chunks: it has pinned the revision compacted to, or is the compaction.
     fn keep(&self, at: Revision) -> Vec<SubRevision> {
-        let mut keep = Vec::new();
-        let mut next = Some(Vec::new());
-        while let Some(start) = next.take() {
-            let index = self.index();
-            for (visited, entry) in index.from(&start).enumerate() {
-                if visited == self.options.chunk_keys_max {
-                    next = Some(entry.key().to_vec());
-                    break;
-                }
-                keep.extend(entry.seen(at).as_ref().map(Seen::at));
-            }
-        }
+        let mut keep = self.collect(|entry, keep| keep.extend(entry.seen(at).as_ref().map(Seen::at)));
         keep.sort_unstable();
         keep
     }

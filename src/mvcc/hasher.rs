@@ -44,6 +44,10 @@ impl Hasher {
         let (start, end) =
             (std::mem::take(next), SubRevision { main: revision.next(), sub: 0 }.to_key(false));
         let mut read = 0;
+        // Rows come in order, so what they have passed is not searched again.
+        let passed =
+            SubRevision::from_key(&start).map_or(0, |(at, _)| keep.partition_point(|kept| *kept < at));
+        let mut keep = &keep[passed..];
         tables.scan(Table::Rev, &start, Some(&end), &mut |row, bytes| {
             if read > bytes_max {
                 *next = row.to_vec();
@@ -51,9 +55,10 @@ impl Hasher {
             }
             read += row.len() + bytes.len();
             let Some((at, tombstone)) = SubRevision::from_key(row) else { return Ok(Scan::Continue) };
+            keep = &keep[keep.iter().take_while(|kept| **kept < at).count()..];
             // etcd before 3.5.16 removed a tombstone at the revision compacted to. Leave it out, so that hashes are
             // equal.
-            if at.main > *compacted || (!tombstone && keep.binary_search(&at).is_ok()) {
+            if at.main > *compacted || (!tombstone && keep.first() == Some(&at)) {
                 *hash = crc32c::crc32c_append(crc32c::crc32c_append(*hash, row), bytes);
             }
             Ok(Scan::Continue)

@@ -28,6 +28,7 @@
 //! Not here: permissions (`auth`), lease lifetimes (`lease`), the delivery of events (`watch`), when to compact, and
 //! the enforcement of quotas.
 
+mod blank;
 mod check;
 mod compact;
 mod cursor;
@@ -48,6 +49,7 @@ mod saving;
 mod sort;
 mod store;
 mod survey;
+mod tombstones;
 mod txn;
 mod values;
 mod write;
@@ -60,6 +62,7 @@ use crate::{
 };
 
 pub use check::{check_delete, check_put, check_range, check_range_stream, check_txn};
+pub(crate) use compact::Hashing;
 pub use cursor::RangeCursor;
 pub(crate) use cursor::{CursorMemory, DeferredRead};
 pub use hasher::Hash;
@@ -72,7 +75,7 @@ pub use range::{RangeChunk, RangeTail};
 pub use request::*;
 pub(crate) use rows::{FINISHED, SCHEDULED, compaction_revision};
 pub use saved_index::{Cut, Overtaken, SAVED_INDEX_KEY, SavedIndexName, Unusable};
-pub use saving::{Changed, Occasion};
+pub use saving::Occasion;
 pub use store::{Store, StoreOptions};
 pub(crate) use survey::{DEPTH_MAX, KEY_BYTES_MAX, KeyFacts, Sizes, Walk, prefix_ends};
 pub use txn::check_revision;

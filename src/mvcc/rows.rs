@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::{
     index::{Head, KeyIndex, NotNewer, Size},
+    tombstones::Tombstones,
     values::KvRef,
 };
 use crate::{
@@ -45,23 +46,32 @@ pub(super) fn load<T: Tables>(tables: &T, unread_max: usize) -> Result<(KeyIndex
     let (scheduled, finished) =
         (compaction_revision(tables, SCHEDULED)?, compaction_revision(tables, FINISHED)?);
     let mut index = KeyIndex::new(unread_max);
-    scan(tables, &[], &mut index)?;
+    scan(tables, &[], Tombstones::default(), &mut index)?;
     index.compacted = scheduled.max(finished);
     // A compaction may have removed the newest revisions. The store's revision must not go back all the same.
     index.published = index.published.max(index.compacted);
     Ok((index, finished))
 }
 
-/// Adds the revisions from the row `start` on to the index.
-pub(super) fn scan<T: Tables>(tables: &T, start: &[u8], index: &mut KeyIndex) -> Result<(), Fault> {
-    tables.scan(Table::Rev, start, None, &mut |row, bytes| add(index, row, bytes).map(|()| Scan::Continue))
+/// Adds the revisions from the row `start` on to the index, and the `removed` tombstones among them.
+pub(super) fn scan<T: Tables>(
+    tables: &T,
+    start: &[u8],
+    mut removed: Tombstones,
+    index: &mut KeyIndex,
+) -> Result<(), Fault> {
+    tables.scan(Table::Rev, start, None, &mut |row, bytes| {
+        add(index, &mut removed, row, bytes).map(|()| Scan::Continue)
+    })?;
+    removed.replay(None, index)
 }
 
-fn add(index: &mut KeyIndex, row: &[u8], bytes: &[u8]) -> Result<(), Fault> {
+fn add(index: &mut KeyIndex, removed: &mut Tombstones, row: &[u8], bytes: &[u8]) -> Result<(), Fault> {
     let strange = || Fault::corrupt(format!("the key bucket has an invalid revision: {row:02x?}"));
     let (at, tombstone) = SubRevision::from_key(row).ok_or_else(strange)?;
     let sub = u32::try_from(at.sub).map_err(|_| strange())?;
     let kv = decode(bytes, at)?;
+    removed.replay(Some(at), index)?;
     index.published = index.published.max(at.main);
     let keep = !tombstone && index.has_room(bytes.len());
     let head = Head {

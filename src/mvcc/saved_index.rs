@@ -10,32 +10,39 @@
 //! name is put into the tables ([`SAVED_INDEX_KEY`]). After a crash the tables are a prefix of what was written to
 //! them. So tables that have the name also have the revisions and the compaction that the saved index is based on.
 //!
-//! Revisions after the saved index are read from the tables. Only a compaction to a newer revision makes it
-//! useless: that may have removed a key's last revision together with the tombstone that tells of its
-//! deletion.
+//! Revisions after the saved index are read from the tables. Of those that a compaction has removed, only the `tombstones`
+//! matter, and these are recorded.
 //!
 //! If a saved index can't be used, the start takes longer, but no answer changes: the index is read from the tables.
+
+use std::sync::atomic::Ordering::SeqCst;
 
 use bytes::{Bytes, BytesMut};
 
 use super::{
-    index::{Head, KeyIndex, Loader, Size},
+    index::{Head, KeyIndex, Loader, Removed, Size},
     rows::{FINISHED, SCHEDULED, compaction_revision, decode, load, scan},
+    saving::Occasion,
     store::{Store, StoreOptions},
+    tombstones::{self, Tombstones},
     values::{Malformed, take_varint},
 };
 use crate::{
     error::Fault,
     table::{Batch, Table, Tables},
-    types::{LeaseId, Revision, SubRevision},
+    types::{Revision, SubRevision},
     varint::put_varint,
 };
 
-/// The row of [`Table::Meta`] that names the saved index. It belongs to this member alone and goes into no snapshot.
+/// The row of [`Table::Meta`] that names the saved index. The rows that begin so belong to this member alone, and go into
+/// no snapshot of rows.
 pub const SAVED_INDEX_KEY: &[u8] = b"kontiki_index";
 
-/// The encoding of the entries. The first had no number, and no sizes.
-const FORMAT: u64 = 2;
+/// The encoding of the entries. The first had no number, and no sizes. A release that records no tombstones does not know this
+/// number, and so removes the index's name before it compacts.
+const FORMAT: u64 = 3;
+/// The same encoding, from a release that records no tombstones.
+const FORMAT_WITHOUT_TOMBSTONES: u64 = 2;
 
 /// The name of a saved index, as the tables have it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +75,7 @@ impl SavedIndexName {
         let mut batch = Batch::default();
         let row = [self.at.0.to_be_bytes().as_slice(), &self.checksum.to_be_bytes()].concat();
         batch.put(Table::Meta, SAVED_INDEX_KEY, row);
+        tombstones::forget_up_to(&mut batch, self.at);
         batch
     }
 }
@@ -94,6 +102,8 @@ impl From<Fault> for Unusable {
 pub struct Cut {
     at: Revision,
     compacted: Revision,
+    /// [`KeyIndex::changes`] at the beginning.
+    changes: u64,
     started: bool,
     /// The key to go on with; None at the end.
     next: Option<Box<[u8]>>,
@@ -162,14 +172,34 @@ impl<T: Tables> Store<T> {
 
     /// Begins to save the index of what is published. None while a compaction is running.
     pub fn cut(&self) -> Result<Option<Cut>, Fault> {
-        let (at, compacted) = {
+        self.has_cut.store(true, SeqCst);
+        let (at, compacted, changes) = {
             let index = self.index();
-            (index.published, index.compacted)
+            (index.published, index.compacted, index.changes)
         };
         // The last step of a compaction changes the index before the tables. So the tables tell whether it has
         // finished.
         let idle = compaction_revision(&self.tables, FINISHED)? == compacted;
-        Ok(idle.then(|| Cut { at, compacted, started: false, next: Some(Box::default()) }))
+        Ok(idle.then(|| Cut { at, compacted, changes, started: false, next: Some(Box::default()) }))
+    }
+
+    /// Notes that the tables name the saved index of `cut`.
+    pub(crate) fn note_saved(&self, cut: &Cut) {
+        self.saved_changes.store(cut.changes, SeqCst);
+    }
+
+    /// Whether the index is to be saved now.
+    pub(crate) fn is_due_for_saving(&self, occasion: Occasion) -> Result<bool, Fault> {
+        let Some(saved) = SavedIndexName::load(&self.tables)? else { return Ok(true) };
+        let index = self.index();
+        let unsaved = index.changes - self.saved_changes.load(SeqCst);
+        Ok(saved.at != index.published && occasion.is_due(unsaved, index.keys() as u64))
+    }
+
+    /// The revision after which removed tombstones must be recorded; None if no index is saved, or about to be.
+    pub(super) fn records_tombstones_after(&self) -> Result<Option<Revision>, Fault> {
+        let saved = SavedIndexName::load(&self.tables)?.map(|name| name.at);
+        Ok(saved.or(self.has_cut.load(SeqCst).then_some(Revision(0))))
     }
 }
 
@@ -186,24 +216,31 @@ fn load_from<T: Tables>(
     let mut first = &first[..];
     let at = Revision(i64::try_from(take_varint(&mut first)?).map_err(|_| Malformed)?);
     let compacted = Revision((take_varint(&mut first)? as i64).wrapping_sub(1));
-    if take_varint(&mut first).ok() != Some(FORMAT) {
-        return Err(Unusable("another release has saved it".into()));
-    }
+    let has_tombstones = match take_varint(&mut first) {
+        Ok(FORMAT) => true,
+        Ok(FORMAT_WITHOUT_TOMBSTONES) => false,
+        _ => return Err(Unusable("another release has saved it".into())),
+    };
     let newest = scheduled.max(finished);
-    if !(compacted <= finished && newest <= at.max(compacted)) {
+    let is_overtaken = newest > at.max(compacted);
+    if compacted > finished || is_overtaken && !has_tombstones {
         return Err(Unusable(format!(
             "saved at revision {at} with compact revision {compacted}, but the backend has since been \
              compacted to {newest}"
         )));
     }
-    let mut loader = Loader::new(at, |main, sub, tombstone| head(tables, main, sub, tombstone));
+    let mut loader = Loader::new(at, |main, sub, tombstone| head(tables, main, sub, tombstone, is_overtaken));
     for piece in pieces {
         loader.piece(&piece?)?;
     }
     let mut index = loader.finish(unread_max);
     index.published = at;
     let behind = SubRevision { main: Revision(at.0.saturating_add(1)), sub: 0 }.to_key(false);
-    scan(tables, &behind, &mut index)?;
+    scan(tables, &behind, Tombstones::after(tables, at)?, &mut index)?;
+    if !has_tombstones {
+        // The next compaction makes the file useless, so it is replaced at the first occasion.
+        index.changes += index.keys() as u64;
+    }
     if finished > compacted {
         compact(&mut index, finished);
     }
@@ -216,32 +253,29 @@ fn load_from<T: Tables>(
 fn compact(index: &mut KeyIndex, to: Revision) {
     let mut next = Some(Box::default());
     while let Some(start) = next {
-        next = index.compact(&start, to, usize::MAX, usize::MAX, &mut Vec::new());
+        next = index.compact(&start, to, usize::MAX, 1, &mut Removed::default());
     }
 }
 
 /// The details of a head that had a newer one when the saved index was made. They are read from its row; its size was saved.
-fn head<T: Tables>(tables: &T, main: Revision, sub: u32, tombstone: bool) -> Result<Head, Unusable> {
-    if tombstone {
-        // A compaction may have removed the row since.
-        let (created, version, lease) = (Revision(0), 0, LeaseId(0));
-        return Ok(Head {
-            main,
-            sub,
-            tombstone,
-            created,
-            version,
-            lease,
-            size: Size::default(),
-            bytes: None,
-        });
-    }
+/// A compaction that has overtaken the saved index may have removed the row, and then the details are not needed.
+fn head<T: Tables>(
+    tables: &T,
+    main: Revision,
+    sub: u32,
+    tombstone: bool,
+    is_overtaken: bool,
+) -> Result<Head, Unusable> {
+    let bare = Head { tombstone, ..Head::tombstone(main, sub, Size::default()) };
     let at = SubRevision { main, sub: i64::from(sub) };
-    let row = tables.get(Table::Rev, &at.to_key(false))?;
-    let row = row.ok_or_else(|| Unusable(format!("revision {main}.{sub} is not in the backend")))?;
-    let kv = decode(&row, at)?;
-    let (created, version, lease) = (kv.created, kv.version, kv.lease);
-    Ok(Head { main, sub, tombstone, created, version, lease, size: Size::default(), bytes: None })
+    match tables.get(Table::Rev, &at.to_key(false))? {
+        Some(row) => {
+            let kv = decode(&row, at)?;
+            Ok(Head { created: kv.created, version: kv.version, lease: kv.lease, ..bare })
+        }
+        None if tombstone || is_overtaken => Ok(bare),
+        None => Err(Unusable(format!("revision {main}.{sub} is not in the backend"))),
+    }
 }
 
 /// Loads the index from the saved index if it can be used, else from the tables. Also returns why the saved index

@@ -13,7 +13,7 @@ use crate::{
     types::{KeyRange, LeaseId},
 };
 use crate::{
-    mvcc::{RangeRequest, Sizes, Walk},
+    mvcc::{Hashing, RangeRequest, Sizes, Walk},
     table::Scan,
 };
 
@@ -122,7 +122,10 @@ impl Member {
             Step::Open => {
                 self.publish();
                 (self.removal, self.cut) = (None, None);
-                self.store = Store::open(self.tables.clone(), CONFIG).expect("memory has no faults");
+                let mut pieces = self.named.iter().flatten().cloned().map(Ok);
+                self.store = Store::open_from(self.tables.clone(), CONFIG, Some(&mut pieces))
+                    .expect("memory has no faults")
+                    .0;
             }
         }
     }
@@ -169,10 +172,7 @@ impl Member {
                 let bounds = |index: &KeyIndex| (index.published, index.compacted);
                 assert_eq!((bounds(&loaded), loaded_finished), (bounds(&scanned), finished));
             }
-            Err(unusable) => {
-                let (at, ..) = head_of(pieces);
-                assert!(self.store.compacted() > at, "{unusable}");
-            }
+            Err(unusable) => panic!("{unusable}"),
         }
     }
 }
@@ -185,7 +185,7 @@ fn head_of(pieces: &[Bytes]) -> (Revision, Revision) {
 
 /// Every revision of the index, with its key.
 fn revisions(index: &KeyIndex) -> impl Iterator<Item = (Vec<u8>, SubRevision)> {
-    index.from(b"").flat_map(|entry| entry.places().map(|at| (entry.key().to_vec(), at)))
+    index.from(b"").flat_map(|entry| entry.revisions().map(|row| (entry.key().to_vec(), row.at())))
 }
 
 fn dump(index: &KeyIndex) -> String {
@@ -229,6 +229,35 @@ proptest! {
             let history = store.key_history(&key, Revision(i64::MAX), 1000, usize::MAX)?;
             let puts: Vec<_> = history.events.into_iter().filter(|event| !event.deleted).map(|event| event.kv).collect();
             prop_assert_eq!(puts, seen);
+        }
+    }
+
+    #[test]
+    fn a_saved_index_outlives_compactions(before in steps(), after in steps()) {
+        let mut member = Member::new();
+        before.iter().for_each(|step| member.step(step));
+        for step in &after {
+            member.step(if matches!(step, Step::Piece) { &Step::Remove(2) } else { step });
+            member.check();
+        }
+    }
+
+    #[test]
+    fn a_blank_view_has_the_lengths_of_the_rows(before in steps(), after in steps()) {
+        let mut member = Member::new();
+        before.iter().for_each(|step| member.step(step));
+        let view = member.tables.snapshot()?;
+        after.iter().take(10).for_each(|step| member.step(step));
+        let lengths = |tables: &dyn Tables| {
+            let mut rows = Vec::new();
+            tables.scan(Table::Rev, &[], None, &mut |key, row| {
+                rows.push((key.to_vec(), row.len()));
+                Ok(Scan::Continue)
+            }).map(|()| rows)
+        };
+        match member.store.blank(&view)? {
+            Some(blank) => prop_assert_eq!(lengths(&blank)?, lengths(&view)?),
+            None => prop_assert!(compaction_revision(&view, FINISHED)? < member.store.compacted()),
         }
     }
 
@@ -326,4 +355,56 @@ fn an_index_without_sizes_is_not_used() {
     let pieces = [&[2, 0][..], &[0, 1, b'k', 0, 1, 2, 0, 2, 1, 0]].map(Bytes::from_static);
     let unusable = load_from(&MemBackend::new(), &mut pieces.into_iter().map(Ok), 0).expect_err("it is used");
     assert_eq!(unusable.to_string(), "another release has saved it");
+}
+
+#[test]
+fn an_index_from_a_release_without_recorded_tombstones_is_used_until_a_compaction_passes_it() {
+    let mut member = Member::new();
+    [Step::Put(0, 0), Step::Publish].iter().for_each(|step| member.step(step));
+    while member.named.is_none() {
+        member.step(&Step::Piece);
+    }
+    let mut pieces = member.named.clone().expect("it is named");
+    pieces[0] = Bytes::from_static(&[2, 0, 2]);
+    let is_used = |tables: &MemBackend| load_from(tables, &mut pieces.iter().cloned().map(Ok), 0).is_ok();
+    assert!(is_used(&member.tables));
+    [Step::Delete(0, 1), Step::Put(1, 0), Step::Compact(10), Step::Publish]
+        .iter()
+        .for_each(|step| member.step(step));
+    assert!(!is_used(&member.tables));
+
+    let meta_rows = |member: &Member| {
+        let mut rows = 0;
+        let mut count = |row: &[u8], _: &[u8]| {
+            rows += usize::from(row.starts_with(SAVED_INDEX_KEY));
+            Ok(Scan::Continue)
+        };
+        member.tables.scan(Table::Meta, &[], None, &mut count).map(|()| rows).expect("no fault")
+    };
+    (0..20).for_each(|_| member.step(&Step::Remove(9)));
+    assert_eq!(meta_rows(&member), 2, "the name, and one tombstone");
+    (0..9).for_each(|_| member.step(&Step::Piece));
+    assert_eq!(meta_rows(&member), 1, "a new index needs no record");
+}
+
+#[test]
+fn a_small_compaction_of_a_large_store_hashes_only_if_it_must() {
+    for (hashing, is_remembered) in [(Hashing::Always, true), (Hashing::IfCheap, false)] {
+        let mut member = Member::with(StoreOptions::default());
+        for key in 0..10_100 {
+            let request = PutRequest { key: key.to_string().into(), ..PutRequest::default() };
+            member
+                .store
+                .writer()
+                .put(&request, &mut AllLeases, &mut member.batch, &mut Vec::new())
+                .expect("a put");
+        }
+        member.store.writer().compact(Revision(9), &mut member.batch).expect("a compaction");
+        member.publish();
+        while let Some(batch) = member.store.compact_step_with(100, hashing).expect("no fault") {
+            member.tables.write(batch).expect("no fault");
+        }
+        let hash = member.store.hash_kv(Revision(9)).expect("a hash");
+        assert_eq!(hash.compacted, Revision(if is_remembered { -1 } else { 9 }));
+    }
 }

@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicI64, Ordering},
+        atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering},
     },
     task::{Context, Poll, Waker},
 };
@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::{
     Error,
     hasher::{Hash, Hasher},
-    index::{KeyIndex, Seen},
+    index::{Entry, KeyIndex, Seen},
     request::KvBytes,
     rows::decode,
 };
@@ -72,6 +72,9 @@ pub struct Store<T: Tables> {
     published: AtomicI64,
     compacted: AtomicI64,
     pub(super) has_quotas: AtomicBool,
+    /// Whether [`Store::cut`] was called, and how many of the index's changes are saved.
+    pub(super) has_cut: AtomicBool,
+    pub(super) saved_changes: AtomicU64,
 }
 
 /// What the writer has done and not published yet.
@@ -165,7 +168,7 @@ fn unpin(pins: &Mutex<Pins>, revision: Revision) {
     }
 }
 
-fn missing(SubRevision { main, sub }: SubRevision) -> Fault {
+pub(super) fn missing(SubRevision { main, sub }: SubRevision) -> Fault {
     Fault::corrupt(format!("revision {main}.{sub} is in the key index but not in the backend"))
 }
 
@@ -199,6 +202,8 @@ impl<T: Tables> Store<T> {
             published: AtomicI64::new(published.0),
             compacted: AtomicI64::new(compacted.0),
             has_quotas: AtomicBool::new(false),
+            has_cut: AtomicBool::new(false),
+            saved_changes: AtomicU64::new(0),
         }
     }
 
@@ -227,6 +232,21 @@ impl<T: Tables> Store<T> {
                 each(head.lease(), Bytes::copy_from_slice(head.key()));
             }
         }
+    }
+
+    /// Collects what `add` takes of each entry. The index is locked for one chunk at a time.
+    pub(super) fn collect<I>(&self, add: impl Fn(&Entry, &mut Vec<I>)) -> Vec<I> {
+        let (mut all, mut next) = (Vec::new(), Some(Vec::new()));
+        // Growing would copy hundreds of megabytes while the index is locked. Pages that stay empty take no memory.
+        let keys = self.index().keys();
+        all.reserve(2 * keys);
+        while let Some(start) = next {
+            let index = self.index();
+            let mut entries = index.from(&start);
+            entries.by_ref().take(self.options.chunk_keys_max).for_each(|entry| add(entry, &mut all));
+            next = entries.next().map(|entry| entry.key().to_vec());
+        }
+        all
     }
 
     /// Shows readers all that the writer has done. The caller has written the batches to the tables.

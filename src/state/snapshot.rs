@@ -87,7 +87,7 @@ impl<'t, T: Tables> Rows<'t, T> {
                 rest = Some(key.to_vec());
                 return Ok(Scan::Stop);
             }
-            if table != Table::Meta || ![INDEX_KEY, SAVED_INDEX_KEY].contains(&key) {
+            if table != Table::Meta || key != INDEX_KEY && !key.starts_with(SAVED_INDEX_KEY) {
                 bytes += key.len() + value.len();
                 batch.put(table, Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
             }

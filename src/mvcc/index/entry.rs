@@ -9,11 +9,17 @@ use crate::types::{LeaseId, Revision, SubRevision};
 
 /// A revision of a key that is not its newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Older {
+pub(in crate::mvcc) struct Older {
     pub main: i64,
     pub sub: u32,
     pub tombstone: bool,
     pub size: Size,
+}
+
+impl Older {
+    pub fn at(&self) -> SubRevision {
+        SubRevision { main: Revision(self.main), sub: self.sub.into() }
+    }
 }
 
 /// The older revisions of a key. The list is boxed as a whole, so that a key without any pays for one pointer only.
@@ -49,6 +55,30 @@ pub(in crate::mvcc) struct Head {
     pub size: Size,
     /// The stored bytes, if the index may keep them.
     pub bytes: Option<Bytes>,
+}
+
+impl Head {
+    pub fn tombstone(main: Revision, sub: u32, size: Size) -> Self {
+        Self {
+            main,
+            sub,
+            tombstone: true,
+            created: Revision(0),
+            version: 0,
+            lease: LeaseId(0),
+            size,
+            bytes: None,
+        }
+    }
+}
+
+/// What a compaction has removed from the index.
+#[derive(Default)]
+pub(in crate::mvcc) struct Removed {
+    /// Each revision, and whether it is a tombstone.
+    pub rows: Vec<(SubRevision, bool)>,
+    /// The keys that have no revision left up to the compaction's, each with the tombstone that was its last.
+    pub keys: Vec<(SubRevision, Box<[u8]>)>,
 }
 
 /// The key has this revision already, or a newer one.
@@ -142,8 +172,7 @@ impl Entry {
         let first = if self.main <= compacted.0 { older.len() } else { up_to(compacted).saturating_sub(1) };
         let head = Some(self.as_older()).filter(|head| head.main <= now.0);
         let kept = head.into_iter().chain(older[first..up_to(now).max(first)].iter().rev().copied());
-        kept.filter(move |old| !old.tombstone || old.main >= compacted.0)
-            .map(|old| (SubRevision { main: Revision(old.main), sub: old.sub.into() }, old.tombstone))
+        kept.filter(move |old| !old.tombstone || old.main >= compacted.0).map(|old| (old.at(), old.tombstone))
     }
 
     /// The stored bytes of the newest state, and the number and the stored bytes of the revisions before it.
@@ -200,11 +229,13 @@ impl Entry {
     }
 
     /// All revisions of the key, in order.
-    #[cfg(test)]
-    pub(in crate::mvcc) fn places(&self) -> impl Iterator<Item = SubRevision> {
-        let older = self.past.iter().flat_map(|past| &past.0);
-        let place = |main, sub| SubRevision { main: Revision(main), sub: i64::from(sub) };
-        older.map(move |old| place(old.main, old.sub)).chain([self.at()])
+    pub(in crate::mvcc) fn revisions(&self) -> impl Iterator<Item = Older> {
+        self.past.iter().flat_map(|past| &past.0).copied().chain([self.as_older()])
+    }
+
+    /// Whether a compaction may find something to remove.
+    pub(super) fn has_history(&self) -> bool {
+        self.tombstone || self.past.is_some()
     }
 
     /// Removes what no reader at `at` or later can see, at most `max` revisions, and adds them to `gone` and their bytes to `freed`.
@@ -215,7 +246,7 @@ impl Entry {
         &mut self,
         at: Revision,
         max: usize,
-        gone: &mut Vec<(SubRevision, bool)>,
+        Removed { rows: gone, keys }: &mut Removed,
         freed: &mut u64,
     ) -> Compacted {
         let older = self.past.as_ref().map_or(&[][..], |past| &past.0);
@@ -232,7 +263,7 @@ impl Entry {
         };
         let mut name = |old: &Older| {
             *freed += old.size.bytes();
-            (SubRevision { main: Revision(old.main), sub: i64::from(old.sub) }, old.tombstone)
+            (old.at(), old.tombstone)
         };
         let mut left = max;
         if let Some(past) = &mut self.past {
@@ -250,10 +281,12 @@ impl Entry {
             }
             if !head_kept {
                 gone.push(name(&self.as_older()));
+                keys.push((self.at(), self.key.clone()));
                 return Compacted::Gone;
             }
             // The revisions before the tombstone are removed already, so it is the first in the list.
             if let Some(past) = &mut self.past {
+                keys.push((past.0[0].at(), self.key.clone()));
                 gone.push(name(&past.0.remove(0)));
             }
         }

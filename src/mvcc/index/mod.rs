@@ -31,9 +31,9 @@ use self::{
     quotas::Quotas,
     tree::{Counting, Entries, Node},
 };
-use crate::types::{KeyRange, LeaseId, RangeEnd, Revision, SubRevision};
+use crate::types::{KeyRange, RangeEnd, Revision, SubRevision};
 
-pub(super) use entry::{Entry, Head, NotNewer, Seen};
+pub(super) use entry::{Entry, Head, NotNewer, Older, Removed, Seen};
 pub(crate) use quotas::{Amount, Quota, QuotaLimits};
 pub(super) use saved::Loader;
 pub(super) use size::Size;
@@ -53,6 +53,8 @@ pub(super) struct KeyIndex {
     /// The compaction that readers see; -1 for none.
     pub(super) compacted: Revision,
     pub(super) quotas: Quotas,
+    /// How many revisions of keys were added, apart from those of a saved index.
+    pub(super) changes: u64,
 }
 
 /// What a value takes in memory. The allocator rounds its size up, and `Bytes` allocates a counter.
@@ -70,6 +72,7 @@ impl KeyIndex {
             published: Revision(1),
             compacted: Revision(-1),
             quotas: Quotas::default(),
+            changes: 0,
         }
     }
 
@@ -85,6 +88,11 @@ impl KeyIndex {
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&Entry> {
         self.root.get(key)
+    }
+
+    /// How many keys exist, published or not.
+    pub(super) fn keys(&self) -> usize {
+        self.root.keys()
     }
 
     /// The entries from `start` on, in order.
@@ -113,6 +121,7 @@ impl KeyIndex {
     /// client that writes much that nobody reads does not fill the memory.
     pub(super) fn push(&mut self, key: &[u8], head: Head) -> Result<(), NotNewer> {
         let room = self.has_room(weight(head.bytes.as_ref()));
+        self.changes += 1;
         let (held, quotas) = (&mut self.held, &mut self.quotas);
         self.root.push(key, head, |before, head| {
             let replaced = Amount { keys: before.is_some_and(|entry| !entry.tombstone).into(), bytes: 0 };
@@ -147,16 +156,8 @@ impl KeyIndex {
                     Amount { keys: 1, bytes: 0 },
                     Amount { keys: 0, bytes: size.bytes() },
                 );
-                entry.push(Head {
-                    main,
-                    sub,
-                    tombstone: true,
-                    created: Revision(0),
-                    version: 0,
-                    lease: LeaseId(0),
-                    size,
-                    bytes: None,
-                });
+                entry.push(Head::tombstone(main, sub, size));
+                self.changes += 1;
                 deleted += 1;
             }
             deleted
@@ -201,19 +202,20 @@ impl KeyIndex {
         at: Revision,
         max: usize,
         visits: usize,
-        gone: &mut Vec<(SubRevision, bool)>,
+        gone: &mut Removed,
     ) -> Option<Box<[u8]>> {
         let mut next: Box<[u8]> = start.into();
         let mut visited = 0;
         loop {
             let mut stopped = None;
             let mut keep = |entry: &mut Entry| {
-                if stopped.is_some() || entry.key < next {
+                visited += 1;
+                // To compare a key costs a cache miss, and most have no history.
+                if !entry.has_history() || stopped.is_some() || entry.key < next {
                     return true;
                 }
-                visited += 1;
                 let mut freed = Amount::default();
-                let compacted = entry.compact(at, max - gone.len(), gone, &mut freed.bytes);
+                let compacted = entry.compact(at, max - gone.rows.len(), gone, &mut freed.bytes);
                 if freed.bytes > 0 {
                     self.quotas.count(&entry.key, freed, Amount::default());
                 }
@@ -234,7 +236,7 @@ impl KeyIndex {
                 return stopped;
             }
             next = following?;
-            if visited >= visits || gone.len() >= max {
+            if visited >= visits || gone.rows.len() >= max {
                 return Some(next);
             }
         }

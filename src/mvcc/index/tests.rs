@@ -63,13 +63,13 @@ fn leaves_shrink_with_their_keys() {
         }
     }
     let full = leaves(&index);
-    let (mut gone, mut next) = (Vec::new(), Some(Box::default()));
+    let (mut gone, mut next) = (Removed::default(), Some(Box::default()));
     while let Some(start) = next {
-        let before = gone.len();
+        let before = gone.rows.len();
         next = index.compact(&start, Revision(3000), before + 7, 50, &mut gone);
-        assert!(gone.len() - before <= 7);
+        assert!(gone.rows.len() - before <= 7);
     }
-    assert_eq!(gone.len(), 1800);
+    assert_eq!(gone.rows.len(), 1800);
     assert_eq!(index.from(b"").count(), 100);
     assert!(leaves(&index) * 4 <= full, "{} leaves of {full}", leaves(&index));
 }
@@ -173,7 +173,7 @@ proptest! {
             }
             if kind == 3 {
                 (now, compacted) = (now + 1, now + 1);
-                index.compact(b"", Revision(compacted), usize::MAX, usize::MAX, &mut Vec::new());
+                index.compact(b"", Revision(compacted), usize::MAX, usize::MAX, &mut Removed::default());
                 exists.retain(|_, exists| *exists);
             }
             prop_assert!(index.from(b"").map(Entry::key).eq(exists.keys().map(|key| key.to_be_bytes())));

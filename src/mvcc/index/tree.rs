@@ -84,6 +84,10 @@ impl Node {
         Self { first, tally: children.tally(), children }
     }
 
+    pub fn keys(&self) -> usize {
+        self.tally.latest().0
+    }
+
     pub fn get(&self, key: &[u8]) -> Option<&Entry> {
         match &self.children {
             Children::Entries(entries) => search(entries, key).ok().map(|at| &entries[at]),

@@ -13,6 +13,7 @@ use crate::{
     auth::Who,
     error::Fault,
     membership::Roster,
+    mvcc::Hashing,
     node::{Compactor, Retention},
     runtime::{Clock, PeerNet, Runtime},
     server::api::{
@@ -194,7 +195,8 @@ enum Progress {
 fn compact_step<R: Runtime>(shared: &Shared<R>, state: &State<R::Backend>) -> Result<Progress, Fault> {
     let clock = shared.runtime.clock();
     let start = clock.micros();
-    match state.store().compact_step(shared.settings.compaction_batch)? {
+    let hashing = if shared.settings.integrity.compact_check { Hashing::Always } else { Hashing::IfCheap };
+    match state.store().compact_step_with(shared.settings.compaction_batch, hashing)? {
         None => Ok(Progress::Idle),
         Some(batch) if batch.is_empty() => Ok(Progress::Hashed),
         Some(batch) => {

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     error::Fault,
     interchange::{self, ForEtcd},
-    mvcc::{Changed, Occasion, SavedIndexName},
+    mvcc::{Occasion, SavedIndexName},
     node::Event,
     raft::Snapshot,
     runtime::{PeerNet as _, Runtime, SnapshotForm},
@@ -93,19 +93,14 @@ impl<R: Runtime> MaintenanceWorker<R> {
     fn save_index(&self, state: &State<R::Backend>, occasion: Occasion) -> Result<(), Fault> {
         let Shared { runtime, paths, .. } = &*self.shared;
         let (store, backend) = (state.store(), state.tables());
-        let changed = Changed {
-            saved: SavedIndexName::load(backend)?.map(|name| name.at),
-            now: store.revision(),
-            compacted: store.compacted(),
-            keys: self.shared.stats.keys.get(),
-        };
-        if !changed.is_enough(occasion) {
+        if !store.is_due_for_saving(occasion)? {
             return Ok(());
         }
         let Some(mut cut) = store.cut()? else { return Ok(()) };
         match index_file::write(&runtime.disk(), paths, store, &mut cut) {
             Ok(name) => {
                 backend.write(name.batch())?;
+                store.note_saved(&cut);
                 assert!(
                     SavedIndexName::load(backend)? == Some(name),
                     "backend does not reference the key index file that was just saved"

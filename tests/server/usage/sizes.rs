@@ -55,6 +55,24 @@ async fn sizes_follow_writes_restarts_and_compactions() {
 }
 
 #[tokio::test]
+async fn a_key_that_was_compacted_after_the_index_was_saved_stays_deleted() {
+    let mut server = Server::start().await;
+    let client = Client::of(&server);
+    for key in 0..200 {
+        client.put(&format!("k{key}/"), "").await;
+    }
+    server.restart().await;
+    for line in ["del k7/", "put k8/ v", "compact --physical 203"] {
+        server.ctl().line(line).succeed().await;
+    }
+    // So few changes do not save the index again.
+    server.restart().await;
+    assert!(server.member.data_dir.join(format!("member/kontiki-index/{:016x}", 201)).exists());
+    assert!(!server.log().contains("failed to load the saved key index"));
+    expect(&client, "k7/", &["k7/ 0 0k 0 0k"]).await;
+}
+
+#[tokio::test]
 async fn the_largest_prefixes_are_metrics_unless_auth_hides_them() {
     let (server, shown) = tokio::join!(Server::start(), Server::start_with(&["--metrics-prefixes=2"]));
     for server in [&server, &shown] {

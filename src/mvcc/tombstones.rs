@@ -1,0 +1,64 @@
+//! The tombstones that compactions have removed since the key index was saved.
+//!
+//! A compaction removes all rows of a deleted key, while the saved index may still have that key. So the batch that removes
+//! such a tombstone also records it in the meta table, and a start replays the records among the revisions. The next saved
+//! index makes them needless.
+
+use std::collections::VecDeque;
+
+use super::index::{Head, KeyIndex, Size};
+use crate::{
+    error::Fault,
+    table::{Batch, Scan, Table, Tables, Write},
+    types::{Revision, SubRevision},
+};
+
+/// A record's row is this and the tombstone's revision. Its value is the deleted key.
+const PREFIX: &[u8] = b"kontiki_index/";
+
+fn row_of(at: SubRevision) -> Vec<u8> {
+    [PREFIX, &at.to_key(false)].concat()
+}
+
+fn first_row_after(revision: Revision) -> Vec<u8> {
+    row_of(SubRevision { main: Revision(revision.0.saturating_add(1)), sub: 0 })
+}
+
+pub(super) fn record(batch: &mut Batch, at: SubRevision, key: Box<[u8]>) {
+    batch.put(Table::Meta, row_of(at), key);
+}
+
+/// Removes the records that an index saved at `revision` does not need.
+pub(super) fn forget_up_to(batch: &mut Batch, revision: Revision) {
+    let end = first_row_after(revision);
+    batch.writes.push(Write::DeleteRange(Table::Meta, PREFIX.into(), end.into()));
+}
+
+/// Recorded tombstones with their keys, the oldest first.
+#[derive(Default)]
+pub(super) struct Tombstones(VecDeque<(SubRevision, Box<[u8]>)>);
+
+impl Tombstones {
+    pub fn after(tables: &impl Tables, revision: Revision) -> Result<Self, Fault> {
+        let mut found = VecDeque::new();
+        tables.scan(Table::Meta, &first_row_after(revision), None, &mut |row, key| {
+            let Some(at) = row.strip_prefix(PREFIX) else { return Ok(Scan::Stop) };
+            let (at, _) =
+                SubRevision::from_key(at).ok_or_else(|| Table::Meta.unreadable(row, "invalid revision"))?;
+            found.push_back((at, key.into()));
+            Ok(Scan::Continue)
+        })?;
+        Ok(Self(found))
+    }
+
+    /// Moves the tombstones before the revision `end` into `index`; all of them without an end.
+    pub fn replay(&mut self, end: Option<SubRevision>, index: &mut KeyIndex) -> Result<(), Fault> {
+        while let Some((at, key)) = self.0.pop_front_if(|(at, _)| end.is_none_or(|end| *at < end)) {
+            let head = u32::try_from(at.sub).ok().map(|sub| Head::tombstone(at.main, sub, Size::default()));
+            head.and_then(|head| index.push(&key, head).ok()).ok_or_else(|| {
+                Table::Meta.unreadable(&row_of(at), "it does not follow its key's revisions")
+            })?;
+        }
+        Ok(())
+    }
+}
