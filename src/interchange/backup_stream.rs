@@ -1,8 +1,8 @@
 //! etcd's database at one moment, made piece by piece as it is asked for. It takes no space on the disk, and little
 //! memory.
 //!
-//! A bbolt file begins with facts that are known only at its end: its length, and where its root is. So the tables are
-//! read twice: first to find these out, then to make the file. Both reads must have the same result.
+//! A bbolt file begins with facts that are known only at its end: its length, and where its root is. So its pages
+//! are counted first, with the lengths of the rows: from the key index if that has them, or else by reading all rows.
 
 use std::{io, sync::Arc};
 
@@ -11,6 +11,7 @@ use bytes::Bytes;
 use super::{ForEtcd, OWN_META_PREFIX, bbolt::Writer};
 use crate::{
     error::Fault,
+    mvcc::Store,
     storage::DiskFile,
     sync::{Mutex, MutexGuard, lock},
     table::{OneMoment, Scan, Table, Tables},
@@ -19,8 +20,8 @@ use crate::{
 /// The first pages of the file, which a [`Writer`] writes last: two metas and the free list.
 const OPENING_BYTES: u64 = 3 * 4096;
 
-/// How many bytes are made at a time to find out the length.
-const ROUND_BYTES: usize = 1 << 20;
+/// A larger piece grows as it is filled.
+const RESERVED_BYTES_MAX: usize = 4 << 20;
 
 /// The first pages and the length of a database file. Any number of [`Sweep`]s can use it.
 pub struct Plan<V> {
@@ -32,11 +33,16 @@ pub struct Plan<V> {
 impl<V: OneMoment> Plan<V> {
     /// Reads all tables once.
     pub fn new(view: V) -> Result<Self, Fault> {
-        let mut pages = Reader::new();
-        while !pages.ended() {
-            drop(pages.read(&view, ROUND_BYTES)?);
-        }
-        let (opening, bytes) = pages.sum();
+        let (opening, bytes) = measure(&view)?;
+        Ok(Self { view, opening, bytes })
+    }
+
+    /// Like [`Plan::new`], for a `view` of the tables of `store`. Outside compactions it reads only the largest revisions.
+    pub(crate) fn of_store(view: V, store: &Store<impl Tables>) -> Result<Self, Fault> {
+        let (opening, bytes) = match store.blank(&view)? {
+            Some(blank) => measure(&blank)?,
+            None => measure(&view)?,
+        };
         Ok(Self { view, opening, bytes })
     }
 
@@ -46,17 +52,26 @@ impl<V: OneMoment> Plan<V> {
     }
 }
 
+/// The first pages and the length of the file that has the rows of `tables`.
+fn measure(tables: &impl Tables) -> Result<(Bytes, u64), Fault> {
+    let (out, fault) = (Out::default(), |error| Fault::io("create a backup", error));
+    let mut writer = Writer::new(out.clone()).map_err(fault)?.dry();
+    Rows::default().put(tables, &mut writer, &mut || false)?;
+    let bytes = writer.finish().map_err(fault)?;
+    Ok((std::mem::take(&mut out.lock().opening).into(), bytes))
+}
+
 /// Makes the database file once, piece by piece.
 pub struct Sweep<V> {
     plan: Arc<Plan<V>>,
-    pages: Reader,
+    pages: Box<Reader>,
     begun: bool,
 }
 
 impl<V: OneMoment> Sweep<V> {
     /// Begins at the start of the file.
     pub fn new(plan: Arc<Plan<V>>) -> Self {
-        Self { plan, pages: Reader::new(), begun: false }
+        Self { plan, pages: Box::new(Reader::new()), begun: false }
     }
 
     /// The length of the file.
@@ -73,10 +88,12 @@ impl<V: OneMoment> Sweep<V> {
             return Ok(None);
         }
         let piece = self.pages.read(&self.plan.view, bytes_max)?;
-        if self.pages.ended() && self.pages.sum() != (self.plan.opening.clone(), self.plan.bytes) {
+        // A client takes the planned length for the end, so that must not be reached early.
+        let is_last = self.pages.ended() || self.pages.sum().1 >= self.plan.bytes;
+        if is_last && self.pages.sum() != (self.plan.opening.clone(), self.plan.bytes) {
             return Err(Fault::corrupt(
-                "two reads of the same backend view returned different data: this machine's disk or memory \
-                 is faulty",
+                "the backend's rows have other lengths than the key index or an earlier read has found: this machine's \
+                 disk or memory is faulty",
             ));
         }
         Ok(Some(piece))
@@ -105,6 +122,8 @@ impl Reader {
     fn read(&mut self, view: &impl Tables, bytes_max: usize) -> Result<Bytes, Fault> {
         if let Some(mut writer) = self.writer.take() {
             let out = &self.out;
+            // With room for the page that crosses the limit.
+            out.lock().pages.reserve(bytes_max.min(RESERVED_BYTES_MAX) / 8 * 9);
             let more = self.rows.put(view, &mut writer, &mut || out.lock().pages.len() >= bytes_max)?;
             if more {
                 self.writer = Some(writer);

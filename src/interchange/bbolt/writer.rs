@@ -3,7 +3,7 @@
 //! ```text
 //! page 0, 1   meta: magic, version, page size, root bucket, free list, high water mark, txid, FNV-1a checksum
 //! page 2      free list, empty
-//! page 3 ...  each bucket: its leaves in order, then its branches, level by level; its root is the last one
+//! page 3 ...  each bucket: its leaves in order, each branch after its children; its root is the last one
 //! last        the leaf of the root bucket: bucket names to their roots
 //! ```
 //!
@@ -18,41 +18,78 @@ use crate::storage::DiskFile;
 
 /// Writes one bbolt file. Buckets must come in the order of their names, and keys in ascending order.
 pub struct Writer<F> {
-    file: F,
-    next_page: u64,
-    bucket: Option<Bucket>,
+    pages: Pages<F>,
+    /// The name of the open bucket.
+    bucket: Option<String>,
+    leaf: Page,
+    /// The pages of the open bucket that have no parent yet, by level from the leaves up: the first key and number of each.
+    levels: Vec<Page>,
     roots: Vec<(String, u64)>,
 }
 
-struct Bucket {
-    name: String,
-    leaf: Page,
-    /// First key and number of each leaf written.
-    leaves: Vec<(Vec<u8>, u64)>,
+/// Appends pages to a file.
+struct Pages<F> {
+    file: F,
+    next: u64,
+    /// Whether the pages are only counted.
+    is_dry: bool,
+    buffer: Vec<u8>,
 }
 
 /// The elements of a page that is being made.
 #[derive(Default)]
 struct Page {
     elements: Vec<Element>,
+    /// Their keys and values, one after the other.
+    data: Vec<u8>,
     bytes: usize,
 }
 
+#[derive(Default)]
 struct Element {
     flags: u32,
-    key: Vec<u8>,
-    value: Vec<u8>,
+    /// The lengths of the key and the value.
+    key: usize,
+    value: usize,
     child: u64,
 }
 
 impl Page {
-    fn push(&mut self, element: Element) {
-        self.bytes += ELEMENT + element.key.len() + element.value.len();
+    fn push(&mut self, element: Element, key: &[u8], value: &[u8]) {
+        self.bytes += ELEMENT + element.key + element.value;
         self.elements.push(element);
+        self.data.extend_from_slice(key);
+        self.data.extend_from_slice(value);
     }
 
-    fn fits(&self, key: usize, value: usize) -> bool {
-        self.elements.is_empty() || PAGE_HEADER + self.bytes + ELEMENT + key + value <= PAGE
+    fn first_key(&self) -> &[u8] {
+        &self.data[..self.elements.first().map_or(0, |first| first.key)]
+    }
+
+    fn clear(&mut self) {
+        self.elements.clear();
+        self.data.clear();
+        self.bytes = 0;
+    }
+
+    /// Splits off the last two children of a branch that overflows.
+    ///
+    /// bbolt panics when it rebalances below a branch with one child. So a branch with fewer than four children stays
+    /// whole, and overflows into the next page.
+    fn split_branch(&mut self) -> Option<Self> {
+        if PAGE_HEADER + self.bytes <= PAGE || self.elements.len() < 4 {
+            return None;
+        }
+        let elements = self.elements.split_off(self.elements.len() - 2);
+        let data = self.data.split_off(self.data.len() - elements[0].key - elements[1].key);
+        let bytes = 2 * ELEMENT + data.len();
+        self.bytes -= bytes;
+        Some(Self { elements, data, bytes })
+    }
+
+    /// How many pages it takes.
+    fn pages(&self) -> usize {
+        (PAGE_HEADER + self.bytes).div_ceil(PAGE)
     }
 
     /// Whether a leaf is to end before an element. It overflows into further pages as long as more than an eighth of it
@@ -63,33 +100,53 @@ impl Page {
         ELEMENT + key + value > empty && empty * 8 <= taken
     }
 
-    fn encode(&self, id: u64, flags: u16) -> Vec<u8> {
-        let len = PAGE_HEADER + self.bytes;
-        let pages = len.div_ceil(PAGE).max(1);
-        let mut out = Vec::with_capacity(pages * PAGE);
-        page_header(&mut out, id, flags, self.elements.len() as u16, (pages - 1) as u32);
+    fn encode(&self, id: u64, flags: u16, out: &mut Vec<u8>) {
+        out.clear();
+        page_header(out, id, flags, self.elements.len() as u16, (self.pages() - 1) as u32);
         let mut data = ELEMENT * self.elements.len();
         for (i, element) in self.elements.iter().enumerate() {
             // Positions are counted from the element's own start.
             let pos = (data - ELEMENT * i) as u32;
             if flags == BRANCH {
                 out.extend(pos.to_le_bytes());
-                out.extend((element.key.len() as u32).to_le_bytes());
+                out.extend((element.key as u32).to_le_bytes());
                 out.extend(element.child.to_le_bytes());
             } else {
                 out.extend(element.flags.to_le_bytes());
                 out.extend(pos.to_le_bytes());
-                out.extend((element.key.len() as u32).to_le_bytes());
-                out.extend((element.value.len() as u32).to_le_bytes());
+                out.extend((element.key as u32).to_le_bytes());
+                out.extend((element.value as u32).to_le_bytes());
             }
-            data += element.key.len() + element.value.len();
+            data += element.key + element.value;
         }
-        for element in &self.elements {
-            out.extend(&element.key);
-            out.extend(&element.value);
+        out.extend_from_slice(&self.data);
+        out.resize(self.pages() * PAGE, 0);
+    }
+}
+
+impl<F: DiskFile> Pages<F> {
+    /// Returns the page's number.
+    fn append(&mut self, page: &Page, flags: u16) -> io::Result<u64> {
+        assert!(flags != BRANCH || page.elements.len() >= 2, "a branch page has fewer than two children");
+        let id = self.next;
+        if !self.is_dry {
+            page.encode(id, flags, &mut self.buffer);
+            self.file.write_at(id * PAGE as u64, &self.buffer)?;
         }
-        out.resize(pages * PAGE, 0);
-        out
+        self.next += page.pages() as u64;
+        Ok(id)
+    }
+
+    /// Appends a page of the `level`, which is 0 for leaves, and enters it into its parent.
+    fn append_child(&mut self, page: &Page, level: usize, levels: &mut Vec<Page>) -> io::Result<()> {
+        let (child, key) = (self.append(page, if level == 0 { LEAF } else { BRANCH })?, page.first_key());
+        levels.resize_with(levels.len().max(level + 1), Page::default);
+        let parent = &mut levels[level];
+        parent.push(Element { key: key.len(), child, ..Element::default() }, key, &[]);
+        match parent.split_branch() {
+            Some(rest) => self.append_child(&std::mem::replace(parent, rest), level + 1, levels),
+            None => Ok(()),
+        }
     }
 }
 
@@ -103,83 +160,54 @@ fn page_header(out: &mut Vec<u8>, id: u64, flags: u16, count: u16, overflow: u32
 impl<F: DiskFile> Writer<F> {
     /// Starts a file, which must be empty.
     pub fn new(file: F) -> io::Result<Self> {
-        Ok(Self { file, next_page: 3, bucket: None, roots: Vec::new() })
+        let pages = Pages { file, next: 3, is_dry: false, buffer: Vec::new() };
+        Ok(Self { pages, bucket: None, leaf: Page::default(), levels: Vec::new(), roots: Vec::new() })
+    }
+
+    /// Writes only the first three pages, and counts the others.
+    pub(crate) fn dry(mut self) -> Self {
+        self.pages.is_dry = true;
+        self
     }
 
     /// Starts a bucket. Its name must be above the names before it.
     pub fn begin_bucket(&mut self, name: &str) {
         assert!(self.bucket.is_none(), "a bucket is still open");
         assert!(self.roots.last().is_none_or(|(last, _)| last.as_str() < name), "buckets are out of order");
-        self.bucket = Some(Bucket { name: name.to_owned(), leaf: Page::default(), leaves: Vec::new() });
+        self.bucket = Some(name.to_owned());
     }
 
     /// Adds a key to the open bucket. It must be above the keys before it.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
-        let bucket = self.bucket.as_mut().expect("put without an open bucket");
+        assert!(self.bucket.is_some(), "put without an open bucket");
         // Counts have 16 bits. A leaf has far fewer elements: they fill eight pages, and the rest of a large one's last page.
-        if bucket.leaf.ends_before(key.len(), value.len()) {
+        if self.leaf.ends_before(key.len(), value.len()) {
             self.flush_leaf()?;
         }
-        let bucket = self.bucket.as_mut().expect("bucket was closed by a flush");
-        bucket.leaf.push(Element { flags: 0, key: key.to_vec(), value: value.to_vec(), child: 0 });
+        let element = Element { key: key.len(), value: value.len(), ..Element::default() };
+        self.leaf.push(element, key, if self.pages.is_dry { &[] } else { value });
         Ok(())
     }
 
     fn flush_leaf(&mut self) -> io::Result<()> {
-        let Some(bucket) = &mut self.bucket else { return Ok(()) };
-        let page = std::mem::take(&mut bucket.leaf);
-        let first = page.elements.first().map(|e| e.key.clone()).unwrap_or_default();
-        let id = self.write_page(&page, LEAF)?;
-        if let Some(bucket) = &mut self.bucket {
-            bucket.leaves.push((first, id));
-        }
+        self.pages.append_child(&self.leaf, 0, &mut self.levels)?;
+        self.leaf.clear();
         Ok(())
     }
 
     /// Ends the bucket: writes its last leaf and the branches above it.
     pub fn end_bucket(&mut self) -> io::Result<()> {
-        let open = self.bucket.as_ref().expect("no bucket is open");
-        if !open.leaf.elements.is_empty() || open.leaves.is_empty() {
-            self.flush_leaf()?;
+        let name = self.bucket.take().expect("no bucket is open");
+        self.flush_leaf()?;
+        let (mut levels, mut level) = (std::mem::take(&mut self.levels), 0);
+        // A split leaves two children, so only the highest level can have one.
+        while levels[level].elements.len() > 1 {
+            let branch = std::mem::take(&mut levels[level]);
+            level += 1;
+            self.pages.append_child(&branch, level, &mut levels)?;
         }
-        let Some(bucket) = self.bucket.take() else { return Ok(()) };
-        let mut level = bucket.leaves;
-        while level.len() > 1 {
-            level = self.write_branches(level)?;
-        }
-        let (_, root) = level.into_iter().next().expect("bucket has no leaf page");
-        self.roots.push((bucket.name, root));
+        self.roots.push((name, levels[level].elements[0].child));
         Ok(())
-    }
-
-    fn write_branches(&mut self, children: Vec<(Vec<u8>, u64)>) -> io::Result<Vec<(Vec<u8>, u64)>> {
-        let mut level = Vec::new();
-        let mut page = Page::default();
-        let mut first = Vec::new();
-        let last = children.len() - 1;
-        for (at, (key, child)) in children.into_iter().enumerate() {
-            // bbolt panics when it rebalances below a branch with one child. So a branch takes its first two children
-            // and the last one of the level whatever their size, and overflows into the next page if it must.
-            if page.elements.len() >= 2 && at < last && !page.fits(key.len(), 0) {
-                level
-                    .push((std::mem::take(&mut first), self.write_page(&std::mem::take(&mut page), BRANCH)?));
-            }
-            if page.elements.is_empty() {
-                first.clone_from(&key);
-            }
-            page.push(Element { flags: 0, key, value: Vec::new(), child });
-        }
-        level.push((first, self.write_page(&page, BRANCH)?));
-        Ok(level)
-    }
-
-    fn write_page(&mut self, page: &Page, flags: u16) -> io::Result<u64> {
-        assert!(flags != BRANCH || page.elements.len() >= 2, "a branch page has fewer than two children");
-        let id = self.next_page;
-        let bytes = page.encode(id, flags);
-        self.file.write_at(id * PAGE as u64, &bytes)?;
-        self.next_page += (bytes.len() / PAGE) as u64;
-        Ok(id)
     }
 
     /// Ends the file: the root bucket, the free list, both metas. Returns its length in bytes, synced.
@@ -189,19 +217,21 @@ impl<F: DiskFile> Writer<F> {
         for (name, page) in std::mem::take(&mut self.roots) {
             let mut header = page.to_le_bytes().to_vec();
             header.extend(0_u64.to_le_bytes());
-            root.push(Element { flags: BUCKET_ELEMENT, key: name.into_bytes(), value: header, child: 0 });
+            let element = Element { flags: BUCKET_ELEMENT, key: name.len(), value: header.len(), child: 0 };
+            root.push(element, name.as_bytes(), &header);
         }
-        let root = self.write_page(&root, LEAF)?;
+        let root = self.pages.append(&root, LEAF)?;
+        let Pages { mut file, next, .. } = self.pages;
         let mut freelist = Vec::with_capacity(PAGE);
         page_header(&mut freelist, 2, FREELIST, 0, 0);
         freelist.resize(PAGE, 0);
-        self.file.write_at(2 * PAGE as u64, &freelist)?;
+        file.write_at(2 * PAGE as u64, &freelist)?;
         for txid in 0..2 {
-            let meta = meta_page(txid, root, self.next_page);
-            self.file.write_at(txid * PAGE as u64, &meta)?;
+            let meta = meta_page(txid, root, next);
+            file.write_at(txid * PAGE as u64, &meta)?;
         }
-        self.file.sync()?;
-        Ok(self.next_page * PAGE as u64)
+        file.sync()?;
+        Ok(next * PAGE as u64)
     }
 }
 

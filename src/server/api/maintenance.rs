@@ -3,7 +3,7 @@
 use std::fmt::Write;
 
 use async_stream::stream;
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use futures_util::{
     Stream,
     stream::{BoxStream, StreamExt},
@@ -245,18 +245,24 @@ fn blobs(body: SnapshotBody) -> impl Stream<Item = Result<pb::SnapshotResponse, 
         |remaining_bytes, blob| pb::SnapshotResponse { remaining_bytes, blob, ..Default::default() };
     stream! {
         let mut hash = Sha256::new();
-        let mut held = BytesMut::new();
+        // A blob is copied only if it has parts of two pieces.
+        let (mut begun, mut piece) = (BytesMut::new(), Bytes::new());
         while remaining_bytes > 0 {
             let blob_bytes = BLOB_BYTES.min(usize::try_from(remaining_bytes).unwrap_or(BLOB_BYTES));
-            if held.len() < blob_bytes {
-                let Some(piece) = pieces.recv().await else {
+            if begun.len() + piece.len() < blob_bytes {
+                begun.extend_from_slice(&piece);
+                let Some(next) = pieces.recv().await else {
                     yield Err(error::internal("snapshot stream ended unexpectedly"));
                     return;
                 };
-                held.extend_from_slice(&piece);
+                piece = next;
                 continue;
             }
-            let blob = held.split_to(blob_bytes).freeze();
+            let mut blob = piece.split_to(blob_bytes - begun.len());
+            if !begun.is_empty() {
+                begun.extend_from_slice(&blob);
+                blob = begun.split().freeze();
+            }
             hash.update(&blob);
             remaining_bytes -= blob_bytes as u64;
             yield Ok(message(remaining_bytes, blob));

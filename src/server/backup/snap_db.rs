@@ -114,7 +114,8 @@ impl<R: Runtime> Refresher<R> {
             return Err(Fault::Refused("the alarm CORRUPT is raised for this member".into()));
         }
         self.has_warned_of_v2 = self.has_warned_of_v2 || handle.warn_of_v2_keys("member/snap/db");
-        let view = handle.state().tables().snapshot()?;
+        let state = handle.state();
+        let view = state.tables().snapshot()?;
         drop(handle);
         let index = snapshot_body::applied_index(&view)?;
         let refreshed = match self.saved_index() {
@@ -123,7 +124,7 @@ impl<R: Runtime> Refresher<R> {
                 "it is of index {saved}, and this member has only applied {index} so far. If it is from another cluster, \
                  move it away"
             ))),
-            Some(_) | None => self.write(view, index, sleep),
+            Some(_) | None => self.write(Plan::of_store(view, state.store())?, index, sleep),
         };
         self.is_checked |= refreshed.is_ok();
         refreshed
@@ -141,10 +142,10 @@ impl<R: Runtime> Refresher<R> {
         snapshot_body::applied_index(&Database::open(file, SnapDb::NAME).ok()?).ok()
     }
 
-    fn write(&self, view: impl OneMoment, index: Index, sleep: Sleep) -> Result<Refresh, Fault> {
+    fn write(&self, plan: Plan<impl OneMoment>, index: Index, sleep: Sleep) -> Result<Refresh, Fault> {
         let dir = &self.paths.snap;
         let fault = |error| Fault::io(format!("write to {}", dir.display()), error);
-        let mut sweep = Sweep::new(Arc::new(Plan::new(view)?));
+        let mut sweep = Sweep::new(Arc::new(plan));
         let (bytes, room) = (sweep.bytes(), OsDisk.room(dir).map_err(fault)?);
         if room < bytes + ROOM_MIN {
             let [room, bytes, reserve] = [room, bytes, ROOM_MIN].map(go::human_size);

@@ -64,14 +64,16 @@ impl<R: Runtime> Backups<R> {
 
     fn begin(&mut self) -> Result<Arc<Planned<R>>, Fault> {
         let Shared { stats, runtime, .. } = &*self.shared;
-        let view = self.shared.state().tables().snapshot()?;
+        let state = self.shared.state();
+        let view = state.tables().snapshot()?;
         let at = snapshot_body::applied_index(&view)?;
         if let (last, Some(plan)) = (self.last.0, self.last.1.upgrade())
             && last == at
         {
             return Ok(plan);
         }
-        let plan = stats.backend_snapshot_time.time(&runtime.clock(), || Plan::new(view))?;
+        let plan =
+            stats.backend_snapshot_time.time(&runtime.clock(), || Plan::of_store(view, state.store()))?;
         let plan = Arc::new(plan);
         self.last = (at, Arc::downgrade(&plan));
         Ok(plan)
