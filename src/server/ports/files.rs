@@ -8,6 +8,22 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// The files that are kept for the tables, the log and snapshots.
 const RESERVED_MAX: usize = 1_024;
 
+fn limit() -> usize {
+    getrlimit(Resource::Nofile)
+        .current
+        .map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX))
+}
+
+/// Peers need only a part of their share of many files. A large backend may keep so many more of its files open.
+fn spare(files: usize) -> usize {
+    (files.saturating_sub(16_384) / 12).min(16_384)
+}
+
+/// How many table files the backend may keep open.
+pub(crate) fn table_files_max() -> i32 {
+    (RESERVED_MAX / 2 + spare(limit())) as i32
+}
+
 /// How many connections the server accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Connections {
@@ -28,13 +44,12 @@ impl Connections {
 
     /// Divides the files that the process may open now.
     pub fn within_limit() -> Self {
-        let limit = getrlimit(Resource::Nofile);
-        Self::of(limit.current.map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX)))
+        Self::of(limit())
     }
 
     fn of(files: usize) -> Self {
         let (reserved, peers_max) = (RESERVED_MAX.min(files / 3), files / 6);
-        Self { clients_max: files - reserved - peers_max, peers_max }
+        Self { clients_max: files - reserved - peers_max, peers_max: peers_max - spare(files) }
     }
 }
 
@@ -45,6 +60,6 @@ mod tests {
     #[test]
     fn connections_leave_a_third_of_few_files_and_a_thousand_of_many() {
         assert_eq!(Connections::of(200), Connections { clients_max: 101, peers_max: 33 });
-        assert_eq!(Connections::of(65_536), Connections { clients_max: 53_590, peers_max: 10_922 });
+        assert_eq!(Connections::of(65_536), Connections { clients_max: 53_590, peers_max: 6_826 });
     }
 }

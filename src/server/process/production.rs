@@ -25,6 +25,7 @@ use crate::{
         metrics::Metrics,
         net::Tls,
         peer::{self, HttpPeers},
+        ports::files::table_files_max,
         settings::{ReportedVersion, config::COMPAT_VERSION},
     },
     storage::{OsDisk, Paths, RocksBackend, RocksOptions, SyncOption},
@@ -88,6 +89,7 @@ impl Production {
         RocksOptions {
             block_cache_max: self.memory.share(Part::BlockCache),
             write_buffer_max: WRITE_BUFFER_MAX.min(self.memory.share(Part::Memtables) / 3),
+            open_files_max: table_files_max(),
             ..RocksOptions::default()
         }
     }

@@ -286,6 +286,8 @@ fn family_options(table: Table, options: &RocksOptions, cache: &Cache) -> Option
     if table == Table::Rev {
         // The store caches the values that are read often, and the system caches the files.
         blocks.disable_cache();
+        // Files with a compaction's deletions span all older revisions. Without a filter, each read would take a block of each.
+        blocks.set_bloom_filter(8.0, false);
     } else {
         blocks.set_block_cache(cache);
     }
@@ -294,7 +296,6 @@ fn family_options(table: Table, options: &RocksOptions, cache: &Cache) -> Option
     blocks.set_format_version(5);
     // The indexes of open files stay in memory, outside the cache. So encoded, they take about eight bytes a block.
     blocks.set_index_block_restart_interval(16);
-    // No bloom filters: the index in memory asks only for revisions that exist.
     let mut family = Options::default();
     family.set_block_based_table_factory(&blocks);
     family.set_compression_type(DBCompressionType::Lz4);
@@ -305,6 +306,10 @@ fn family_options(table: Table, options: &RocksOptions, cache: &Cache) -> Option
             family.set_max_write_buffer_number(3);
             family.set_target_file_size_base(64 << 20);
             family.set_max_bytes_for_level_base(256 << 20);
+            // Deletions that reach the last level have its files rewritten. With a large level above it, many go there together.
+            family.set_max_bytes_for_level_multiplier(3.0);
+            // The key index asks only for revisions that exist, so the last level needs no filter.
+            family.set_optimize_filters_for_hits(true);
         }
         Table::Alarm
         | Table::Auth

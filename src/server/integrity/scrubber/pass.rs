@@ -13,7 +13,7 @@ use crate::{
     types::Revision,
 };
 
-/// How much is read at once. The WAL's pieces are read between two of its writes.
+/// How much of a file is read at once. The WAL's pieces are read between two of its writes.
 const STEP_BYTES: usize = 256 << 10;
 
 pub(super) struct Pass<'m, R: Runtime> {
@@ -41,7 +41,7 @@ impl<'m, R: Runtime> Pass<'m, R> {
             Ok((kept.is_some(), Digest::new(compacted, kept.unwrap_or_default())))
         };
         let (is_comparable, mut digest) = self.blocking(begin).await?;
-        let step = self.handle.settings().tuning.chunk_bytes_max.min(STEP_BYTES);
+        let step = self.handle.settings().tuning.chunk_bytes_max;
         while digest.result().is_none() {
             let view = moment.view.clone();
             let read;
