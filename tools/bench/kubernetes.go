@@ -40,6 +40,8 @@ var servingPhases = []phase{
 	{"update", (*store).update},
 	{"watch", (*store).catchUp},
 	{"compact", (*store).compact},
+	{"compact-updates", (*store).compactUpdates},
+	{"idle", (*store).idle},
 	{"hashkv", (*store).hashKV},
 	{"backup", (*store).backup},
 }

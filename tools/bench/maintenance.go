@@ -16,12 +16,33 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-func (s *store) compact(ctx context.Context) error {
+const idleTime = 30 * time.Second
+
+func (s *store) compact(ctx context.Context) error { return s.timeCompaction(ctx, "compact") }
+
+func (s *store) timeCompaction(ctx context.Context, row string) error {
 	last := s.lastRevision()
-	return s.timedWithWriter(ctx, "compact", func() error {
+	return s.timedWithWriter(ctx, row, func() error {
 		_, err := s.apis[0].Compact(ctx, last, clientv3.WithCompactPhysical())
 		return err
 	})
+}
+
+// compactUpdates compacts exactly as many revisions as there are updates. No watcher or compaction runs beside those.
+func (s *store) compactUpdates(ctx context.Context) error {
+	_, err := s.apis[0].Compact(ctx, s.lastRevision(), clientv3.WithCompactPhysical())
+	if err != nil && !errors.Is(err, rpctypes.ErrCompacted) {
+		return err
+	}
+	err = s.timed("update alone", func(f figures) error { return s.concurrently(ctx, s.Updates, f, s.updateRandom) })
+	if err != nil {
+		return err
+	}
+	return s.timeCompaction(ctx, "compact those updates")
+}
+
+func (s *store) idle(ctx context.Context) error {
+	return s.timed("idle", func(figures) error { return sleep(ctx, idleTime) })
 }
 
 func (s *store) hashKV(ctx context.Context) error {

@@ -73,7 +73,28 @@ func (s *store) write(ctx context.Context, api *clientv3.Client, object int) err
 	return nil
 }
 
+// writeBatch creates the objects of one batch, which fills a large store sooner.
+func (s *store) writeBatch(ctx context.Context, api *clientv3.Client, batch int) error {
+	first := batch * s.Batch
+	puts := make([]clientv3.Op, min(s.Batch, s.Objects-first))
+	for i := range puts {
+		puts[i] = clientv3.OpPut(objectKey(first+i), objectValue(s.Size))
+	}
+	response, err := api.Txn(ctx).Then(puts...).Commit()
+	if err != nil {
+		return err
+	}
+	for i := range puts {
+		s.revisions[first+i] = response.Header.Revision
+	}
+	return nil
+}
+
 func (s *store) create(ctx context.Context) error {
+	if s.Batch > 0 {
+		batches := (s.Objects + s.Batch - 1) / s.Batch
+		return s.timed(fmt.Sprint("create by ", s.Batch), func(f figures) error { return s.concurrently(ctx, batches, f, s.writeBatch) })
+	}
 	return s.timed("create", func(f figures) error { return s.concurrently(ctx, s.Objects, f, s.write) })
 }
 

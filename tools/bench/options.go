@@ -34,6 +34,7 @@ type options struct {
 	members                 []int
 	rounds, port            int
 	objects, size, updates  int
+	batch                   int
 	neighbourKeys           int
 	duration, timeout       time.Duration
 	etcdFlags, kontikiFlags string
@@ -73,6 +74,7 @@ func parseOptions(args []string) (*options, error) {
 	phases := flags.String("phases", strings.Join(phaseNames(), ","), "kubernetes: `list` of phases; create always runs")
 	flags.IntVar(&o.objects, "objects", 30_000, "kubernetes: number of objects")
 	flags.IntVar(&o.size, "size", 4096, "kubernetes: bytes of an object")
+	flags.IntVar(&o.batch, "batch", 0, "kubernetes: create so many objects in each transaction, up to 128; 0 for compare-and-swap")
 	flags.IntVar(&o.updates, "updates", 60_000, "kubernetes: number of updates")
 	flags.IntVar(&o.neighbourKeys, "keys", 200_000, "neighbour: number of keys that are listed and deleted")
 	scenarios := flags.String("scenarios", "all",
@@ -178,7 +180,7 @@ func (o *options) setup(load string, members int) setup {
 	s := setup{Members: members, Size: valueSize, EtcdFlags: o.etcdFlags, KontikiFlags: o.kontikiFlags}
 	switch load {
 	case kubernetesLoad:
-		s.Objects, s.Size, s.Updates = o.objects, o.size, o.updates
+		s.Objects, s.Size, s.Updates, s.Batch = o.objects, o.size, o.updates, o.batch
 	case neighbourLoad:
 		s.NeighbourKeys = o.neighbourKeys
 	case faultsLoad:

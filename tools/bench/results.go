@@ -57,6 +57,7 @@ type setup struct {
 	NeighbourKeys int    `json:"neighbour_keys,omitempty"`
 	Faults        bool   `json:"faults,omitempty"`
 	Updates       int    `json:"updates,omitempty"`
+	Batch         int    `json:"batch,omitempty"`
 	EtcdFlags     string `json:"etcd_flags,omitempty"`
 	KontikiFlags  string `json:"kontiki_flags,omitempty"`
 }
