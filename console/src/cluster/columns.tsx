@@ -52,7 +52,7 @@ function Version({ member: { runs_etcd, etcd_version, kontiki_version, report } 
     <div class="two-lines">
       <Name value={`Kontiki ${kontiki_version ?? (report ? "" : "(earlier release)")}`} />
       <small>
-        <Name value={`as etcd ${etcd_version}`} />
+        <Name value={`to peers ${etcd_version}`} />
       </small>
     </div>
   );
