@@ -62,6 +62,19 @@ async fn every_ending_cleans_up(server: Server) {
 }
 
 #[tokio::test]
+async fn a_promoted_learner_runs_until_it_is_removed() {
+    for signal in [Signal::INT, Signal::KILL] {
+        let (server, dir, url) = (Server::start().await, tempfile::tempdir().unwrap(), free_url("http"));
+        let (command, _, fields) = running(&server, dir.path(), &url).await;
+        let promote = server.ctl().line("member promote").arg(&fields[0]);
+        eventually("the promotion", async || promote.run().await.result()).await;
+        command.signal(signal);
+        until("the clean-up", async || is_clean(server.ctl(), dir.path(), 1).await).await;
+        server.ctl().line("put k v").succeed().await;
+    }
+}
+
+#[tokio::test]
 async fn nothing_is_left_behind() {
     every_ending_cleans_up(Server::start().await).await;
 }

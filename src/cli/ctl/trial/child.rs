@@ -1,11 +1,22 @@
-//! The process that runs the learner. It cleans up only if the command has died.
+//! The process that runs the learner. It leaves the cluster before it stops, since the learner may have become a voter.
 
-use std::{env, io, os::unix::process::CommandExt as _, path::PathBuf, process::Command};
+use std::{
+    env,
+    io::{self, Read as _},
+    os::unix::process::CommandExt as _,
+    path::PathBuf,
+    process::Command,
+};
 
 use serde::{Deserialize, Serialize};
 use tokio::{sync::mpsc, task::spawn_blocking};
 
-use super::{measure::Trial, membership, options::Options, plan::Voter};
+use super::{
+    measure::{Trial, is_voter},
+    membership,
+    options::Options,
+    plan::Voter,
+};
 use crate::{
     cli::{
         ctl::Session,
@@ -47,11 +58,10 @@ impl Job {
 
 pub async fn run(mut job: Job, options: &Options, session: Session) -> Outcome {
     if !job.orphaned {
-        tokio::select! {
-            biased;
-            _ = spawn_blocking(|| io::copy(&mut io::stdin(), &mut io::sink())) => job.orphaned = true,
-            outcome = serve_and_measure(&job, options, &session) => return outcome,
+        if let Some(outcome) = serve(&job, options, &session).await.transpose() {
+            return outcome;
         }
+        job.orphaned = true;
         // This ends the learner's threads at once. If it fails, the learner stops at its removal.
         let _ = job.command().map(|mut command| command.exec());
     }
@@ -60,27 +70,34 @@ pub async fn run(mut job: Job, options: &Options, session: Session) -> Outcome {
     removed
 }
 
-async fn serve_and_measure(job: &Job, options: &Options, session: &Session) -> Outcome {
+/// Runs the learner until the trial is over. Returns None if the command has died.
+async fn serve(job: &Job, options: &Options, session: &Session) -> Result<Option<()>, Failure> {
     let (mut config, extensions) = options.learner(&job.dir)?;
     config.initial_cluster.clone_from(&job.initial_cluster);
     let set_level = logging::start(&config.logging)
         .map_err(|error| Failure::error(format!("failed to open the log: {error}")))?;
     let (sender, mut started) = mpsc::unbounded_channel();
-    let learner = spawn_blocking(move || trial::run(config, extensions, set_level, sender));
+    let mut learner = spawn_blocking(move || trial::run(config, extensions, set_level, sender));
+    let mut handle = None;
     let measure = async {
-        let Some(learner) = started.recv().await else { return std::future::pending().await };
-        Trial::new(session, &job.voters, options, learner).run().await
+        handle = started.recv().await;
+        let Some(handle) = handle.clone() else { return std::future::pending().await };
+        let report = Trial::new(session, &job.voters, options, handle).run().await?;
+        emit(report.text(session.printer.format()).into())?;
+        report.verdict()
     };
-    let report = tokio::select! {
+    let outcome = tokio::select! {
         biased;
-        exit = learner => Err(Failure::error(match exit {
+        asked = spawn_blocking(|| io::stdin().read_exact(&mut [0]).ok()) => Ok(asked.ok().flatten()),
+        exit = &mut learner => return Err(Failure::error(match exit {
             Ok(Exit::Fault(fault)) => format!("the learner failed: {fault}"),
             Ok(Exit::Removed) => "the learner was removed from the cluster before the trial's end".into(),
             Ok(Exit::Stopped) => "the learner was stopped by a signal".into(),
             Err(error) => format!("the learner failed: {error}"),
         })),
-        report = measure => report,
-    }?;
-    emit(report.text(session.printer.format()).into())?;
-    report.verdict()
+        outcome = measure => outcome.map(Some),
+    };
+    let is_voting = || !learner.is_finished() && handle.as_ref().is_some_and(is_voter);
+    membership::leave(session, &job.voters, job.id, is_voting).await;
+    outcome
 }

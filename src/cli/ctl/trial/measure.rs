@@ -7,7 +7,6 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 
 use super::{
-    membership,
     options::{NAME, Options},
     plan::Voter,
     report::{Hashes, Lag, Report, Usage},
@@ -63,16 +62,14 @@ impl<'a> Trial<'a> {
             () = self.promoted() => {}
             report = self.measure() => return report,
         }
-        // The removal may need this member's vote, so it can't wait for the process to end.
-        tell!("Somebody has promoted the learner to a voter; removing it.");
-        membership::remove(self.session, self.voters, self.learner.id().0).await?;
+        tell!("Somebody has promoted the learner to a voter; removing it. It runs until that is done.");
         Err(Failure::error(
             "the learner was promoted: pause what manages the cluster's members, and try again",
         ))
     }
 
     async fn promoted(&self) {
-        while self.learner.view().roster.member(self.learner.id()).is_none_or(|member| member.learner) {
+        while !is_voter(&self.learner) {
             sleep(SAMPLE_PAUSE / 4).await;
         }
     }
@@ -214,6 +211,10 @@ impl<'a> Trial<'a> {
         }
         Err(Failure::error("the learner and the voter had compacted to different revisions at each attempt"))
     }
+}
+
+pub fn is_voter(member: &Handle<Production>) -> bool {
+    member.view().roster.member(member.id()).is_some_and(|member| !member.learner)
 }
 
 /// Logs in again after an error without a code, which is what etcd 3.5's maintenance service gives an expired token.

@@ -37,9 +37,7 @@ pub async fn add(session: &Session, voters: &[Voter], url: &Url) -> Result<(u64,
                 let id = response.member.map_or(0, |member| member.id);
                 return Ok((id, initial_cluster(id, &response.members)));
             }
-            Err(error) if error.says(Refusal::Unhealthy) && began.elapsed() < ADD_TIMEOUT => {
-                sleep(RETRY_PAUSE).await
-            }
+            Err(error) if is_too_early(&error) && began.elapsed() < ADD_TIMEOUT => sleep(RETRY_PAUSE).await,
             Err(error) => break error,
         }
     };
@@ -60,8 +58,13 @@ pub async fn add(session: &Session, voters: &[Voter], url: &Url) -> Result<(u64,
     Err(Failure::error(text))
 }
 
+/// An id is made of the URL and the current second, and that of a removed member is "not found".
+fn is_too_early(error: &CallError) -> bool {
+    error.says(Refusal::Unhealthy) || error.says(Refusal::MemberNotFound)
+}
+
 fn may_have_applied(error: &CallError) -> bool {
-    !error.says(Refusal::Unhealthy)
+    !is_too_early(error)
         && !matches!(error.code(), Code::FailedPrecondition | Code::InvalidArgument | Code::Unauthenticated)
 }
 
@@ -90,6 +93,16 @@ pub async fn remove(session: &Session, voters: &[Voter], id: u64) -> Outcome {
     }
     tell!("Removed learner {id:x}.");
     Ok(())
+}
+
+/// Tries to remove a member that still runs: once, and for as long as it `is_voting`, since the quorum may need it.
+pub async fn leave(session: &Session, voters: &[Voter], id: u64, is_voting: impl Fn() -> bool) {
+    for voter in voters.iter().cycle() {
+        if remove_at(session, voter, id).await.is_ok() || !is_voting() {
+            return;
+        }
+        sleep(RETRY_PAUSE).await;
+    }
 }
 
 async fn remove_at(session: &Session, voter: &Voter, id: u64) -> Result<(), CallError> {

@@ -6,7 +6,8 @@
 //! ```
 //!
 //! There are two processes, so that each can clean up if the other is killed. The child runs the same command line,
-//! with a [`Job`] in its environment. Its standard input is a pipe, which ends when the command dies.
+//! with a [`Job`] in its environment. Its standard input is a pipe, which ends when the command dies. A byte there
+//! asks the child to leave.
 
 mod child;
 mod measure;
@@ -19,6 +20,8 @@ use std::{
     io::IsTerminal as _, os::unix::process::CommandExt as _, path::Path, pin::pin, process::Stdio,
     time::Duration,
 };
+
+use tokio::io::AsyncWriteExt as _;
 
 use self::{child::Job, options::Options};
 use super::{Context, Session, client::Client, globals, log::Logger};
@@ -117,7 +120,7 @@ async fn supervise(job: &Job, password: Option<&str>, interrupted: impl Future<O
         .stdin(Stdio::piped())
         .envs(password.map(|password| ("ETCDCTL_PASSWORD", password)));
     let mut child = tokio::process::Command::from(command).spawn().map_err(failed)?;
-    let _pipe = child.stdin.take();
+    let mut pipe = child.stdin.take().expect("the child has no pipe");
     let failure = tokio::select! {
         biased;
         failure = interrupted => failure,
@@ -130,7 +133,8 @@ async fn supervise(job: &Job, password: Option<&str>, interrupted: impl Future<O
         },
     };
     // The child may have exited already.
-    let _ = child.kill().await;
+    let _ = pipe.write_all(&[0]).await;
+    let _ = child.wait().await;
     Err(failure)
 }
 
