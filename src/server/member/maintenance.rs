@@ -67,7 +67,14 @@ impl<R: Runtime> MaintenanceWorker<R> {
     }
 
     fn compacted(&self) -> Result<(), Fault> {
-        self.save_index(&self.shared.state(), Occasion::Compaction)
+        let state = self.shared.state();
+        let before = SavedIndexName::load(state.tables())?;
+        self.save_index(&state, Occasion::Compaction)?;
+        // Only a flush removes the file that was replaced.
+        if before.is_some() && SavedIndexName::load(state.tables())? != before {
+            self.flush(state.tables())?;
+        }
+        Ok(())
     }
 
     fn close(&self) -> Result<(), Fault> {

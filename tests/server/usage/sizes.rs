@@ -45,6 +45,7 @@ async fn sizes_follow_writes_restarts_and_compactions() {
     expect(&client, "none", &["none 0 0k 0 0k"]).await;
 
     // The sizes come from the saved index now.
+    server.stop().await;
     server.restart().await;
     expect(&client, "", &lines).await;
     assert!(!server.log().contains("failed to load the saved key index"));
@@ -61,15 +62,23 @@ async fn a_key_that_was_compacted_after_the_index_was_saved_stays_deleted() {
     for key in 0..200 {
         client.put(&format!("k{key}/"), "").await;
     }
+    server.stop().await;
     server.restart().await;
     for line in ["del k7/", "put k8/ v", "compact --physical 203"] {
         server.ctl().line(line).succeed().await;
     }
     // So few changes do not save the index again.
+    server.stop().await;
     server.restart().await;
     assert!(server.member.data_dir.join(format!("member/kontiki-index/{:016x}", 201)).exists());
     assert!(!server.log().contains("failed to load the saved key index"));
     expect(&client, "k7/", &["k7/ 0 0k 0 0k"]).await;
+
+    for line in ["del --prefix k", "compact --physical 204"] {
+        server.ctl().line(line).succeed().await;
+    }
+    let replaced = server.member.data_dir.join(format!("member/kontiki-index/{:016x}", 201));
+    until("the next saved index takes its place", async || !replaced.exists()).await;
 }
 
 #[tokio::test]
