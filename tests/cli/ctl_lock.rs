@@ -250,7 +250,7 @@ async fn who_waits_goes_on_when_the_connection_breaks() {
             .expect("it goes on")
     };
     assert!(see().await.starts_with("e/") && see().await == "one");
-    let (lock, elect) = (waits(&["lock", "a", "--", "echo", "mine"]), waits(&["elect", "e", "two"]));
+    let (lock, mut elect) = (waits(&["lock", "a", "--", "echo", "mine"]), waits(&["elect", "e", "two"]));
     let keys = ["get", "", "--prefix", "--keys-only"];
     until("both are in their queues", async || run(&server, &keys).await.1.split_whitespace().count() >= 4)
         .await;
@@ -260,6 +260,9 @@ async fn who_waits_goes_on_when_the_connection_breaks() {
     let locked = timeout(PATIENCE, lock.wait_with_output()).await.expect("in time").expect("it runs");
     assert_eq!(String::from_utf8_lossy(&locked.stdout), "mine\n", "{locked:?}");
     assert!(see().await.starts_with("e/") && see().await == "two", "it shows each leader once");
+    // The observer may know it first, and a candidate that is interrupted while it waits exits with 1.
+    let mut said = BufReader::new(elect.stdout.take().expect("it is piped")).lines();
+    assert!(matches!(timeout(PATIENCE, said.next_line()).await, Ok(Ok(Some(_)))), "it is elected");
     assert_eq!((interrupt(observer).await, interrupt(elect).await), (Some(0), Some(0)));
 }
 

@@ -20,7 +20,7 @@ fn trial(ctl: Program, dir: &Path, url: &str) -> Program {
 
 async fn is_clean(ctl: Program, dir: &Path, voters: usize) -> bool {
     ctl.line("member list").succeed().await.lines().count() == voters
-        && fs::read_dir(dir).unwrap().count() == 0
+        && fs::read_dir(dir).expect("the directory").count() == 0
 }
 
 /// Waits until the cluster has decided its version.
@@ -34,17 +34,18 @@ async fn running(server: &Server, dir: &Path, url: &str) -> (Process, u32, Vec<S
     settled(trial(server.ctl(), dir, url)).await;
     let command = trial(server.ctl(), dir, url).line("--yes --duration 1h").spawn();
     command.logged("caught up").await;
-    let child = fs::read_to_string(format!("/proc/{0}/task/{0}/children", command.pid())).unwrap();
+    let child =
+        fs::read_to_string(format!("/proc/{0}/task/{0}/children", command.pid())).expect("its children");
     let fields = eventually("the learner's name", async || {
         let list = server.ctl().line("member list").succeed().await;
         let line = list.lines().find(|line| line.contains("kontiki-trial"));
         line.map(|line| line.split(", ").map(String::from).collect()).ok_or(list.clone())
     });
-    (command, child.trim().parse().unwrap(), fields.await)
+    (command, child.trim().parse().expect("one child"), fields.await)
 }
 
 async fn every_ending_cleans_up(server: Server) {
-    let (dir, url) = (tempfile::tempdir().unwrap(), free_url("http"));
+    let (dir, url) = (tempfile::tempdir().expect("a directory"), free_url("http"));
     for ending in ["interrupted", "ended by signal", "promoted", "Removed learner"] {
         let (command, child, fields) = running(&server, dir.path(), &url).await;
         assert_eq!(fields[4..], ["", "true"], "a learner without client URLs");
