@@ -43,7 +43,7 @@ pub mod lease {
 }
 
 pub mod mvcc {
-    use crate::types::Revision;
+    use crate::{mvcc::Occasion, types::Revision};
 
     aliases! {
         CheckpointName = mvcc::SavedIndexName;
@@ -71,8 +71,16 @@ pub mod mvcc {
     #[allow(deprecated)]
     impl Changed {
         /// Whether the index is to be saved now.
-        pub fn is_enough(self, occasion: crate::mvcc::Occasion) -> bool {
-            self.saved.is_none_or(|saved| occasion.is_due(self.now.0.abs_diff(saved.0), self.keys))
+        pub fn is_enough(self, occasion: Occasion) -> bool {
+            let Some(saved) = self.saved else { return true };
+            let changes = self.now.0.abs_diff(saved.0);
+            let is_share = |part: u64| changes > 0 && changes.saturating_mul(part) >= self.keys;
+            let useless = self.compacted > saved;
+            match occasion {
+                Occasion::Checkpoint => is_share(if useless { 16 } else { 4 }),
+                Occasion::Compaction => useless && is_share(16),
+                Occasion::Stop => is_share(if useless { u64::MAX } else { 64 }),
+            }
         }
     }
 }
