@@ -50,6 +50,8 @@ test("a member that starts without a quorum serves operators, and makes clients 
   const cluster = await start({ members: 2 });
   const [member, other] = [cluster.member(0), cluster.member(1)];
   await cluster.put("key", "value");
+  // Without a quorum, a member applies only what it knows to be committed. The next entry takes that to the disk.
+  await cluster.put("next", "value");
   const { origin, options } = await addTls(member, "root");
   await Promise.all([member.kill(), other.kill()]);
   await member.start("/console/");
