@@ -162,17 +162,19 @@ impl<R: Runtime> Handle<R> {
         }
     }
 
+    /// None if the request timeout passes first.
+    pub(super) async fn timeout<T>(&self, wait: impl Future<Output = T>) -> Option<T> {
+        let timeout = Duration::from_millis(self.shared.settings.request_timeout_ms());
+        tokio::select! { biased; done = wait => Some(done), () = api::MemberApi::sleep(self, timeout) => None }
+    }
+
     /// Fails `request` when the request timeout has passed.
     async fn within_timeout<T>(
         &self,
         request: impl Future<Output = Result<T, Refusal>>,
     ) -> Result<T, Refusal> {
-        let timeout = Duration::from_millis(self.shared.settings.request_timeout_ms());
-        tokio::select! {
-            biased;
-            response = request => response,
-            () = api::MemberApi::sleep(self, timeout) => Err(self.known_leader().map_or(Refusal::NoLeader, |_| Refusal::Timeout)),
-        }
+        let late = || self.known_leader().map_or(Refusal::NoLeader, |_| Refusal::Timeout);
+        self.timeout(request).await.ok_or_else(late)?
     }
 
     /// Answers a question that only the leader can answer. A client may have asked any member.

@@ -207,14 +207,8 @@ impl<R: Runtime> Handle<R> {
 
     /// Gives up on a write that could not be proposed within the request timeout.
     async fn in_time<T>(&self, wait: impl Future<Output = T>) -> Result<T, Refusal> {
-        let (clock, timeout) = (self.shared.runtime.clock(), self.shared.settings.request_timeout_ms());
-        tokio::select! {
-            biased;
-            done = wait => Ok(done),
-            () = clock.sleep(Duration::from_millis(timeout)) => {
-                Err(self.known_leader().map_or(Refusal::DeadlineExceeded, |_| Refusal::TooManyRequests))
-            }
-        }
+        let late = || self.known_leader().map_or(Refusal::DeadlineExceeded, |_| Refusal::TooManyRequests);
+        self.timeout(wait).await.ok_or_else(late)
     }
 
     /// [`Self::submit`], in a task if others wait for what the write holds: a client that leaves takes nothing out of the log.
