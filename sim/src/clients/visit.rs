@@ -11,7 +11,10 @@ use tokio::sync::watch;
 
 use crate::{
     base::units::Address,
-    check::api::answers::{Served, State, is_linearizable},
+    check::{
+        Excuse,
+        api::answers::{Served, State, is_linearizable},
+    },
     cluster::world::{SimHandle, World},
     drivers::host::{Host, Process},
     history::Call,
@@ -75,6 +78,9 @@ impl Visit {
         served.after = state(&handle, call);
         // A member that stops closes the channel.
         served.leader_changed = self.leader.has_changed().unwrap_or(true);
+        if Excuse::LostDisk.applies(world.may_fork() && served.committed > served.before.header.revision.0) {
+            served.committed = 0;
+        }
         // A restored cluster has compactions behind it that its world has not seen.
         served.compacted = if world.knobs.members == 0 { i64::MAX } else { world.compacted() };
         Some(served)

@@ -9,7 +9,7 @@ use std::{
 use serde::de::DeserializeOwned;
 use sim::{
     managed,
-    plan::{Extra, Plan, Scenario, swarm::Swarm},
+    plan::{Extra, Scenario, swarm::Swarm},
     run,
 };
 
@@ -52,13 +52,13 @@ fn what_was_mended_on_madsim_stays_so() {
 /// A disaster draws its faults as it runs, so its seed is all its plan. The oracles raised false alarms in these.
 #[test]
 fn pinned_disasters_stay_clean() {
-    let plain = [300_013, 300_038, 300_551].map(|seed| (seed, None));
-    for (seed, more) in plain.into_iter().chain([59, 96].map(|seed| (seed, Some(Extra::Overwrites)))) {
-        let plan = Plan { faults: Vec::new(), clients: Vec::new(), ..Swarm::default().tiny(seed).plan };
-        let drawn = Scenario::drawn(plan.clone()).extras.take(&Extra::TableFiles);
-        let extras =
-            [Extra::VariedFaults, Extra::Disaster, Extra::Knobs, Extra::Audits].into_iter().chain(drawn);
-        let verdict = run::storm_scenario(&Scenario::new(plan, extras.chain(more)), false);
+    let plain = [300_013, 300_038, 300_551];
+    for seed in plain.into_iter().chain([50, 59, 96]) {
+        let mut scenario = Swarm::default().disaster(seed);
+        if plain.contains(&seed) {
+            scenario.extras.remove(&Extra::Overwrites);
+        }
+        let verdict = run::storm_scenario(&scenario, false);
         assert!(verdict.is_clean(), "seed {seed}: {:?}", verdict.violations);
     }
 }

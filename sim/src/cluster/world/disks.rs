@@ -73,6 +73,15 @@ impl<H: Host> World<H> {
         self.slot(address, |slot| slot.excused = true);
     }
 
+    /// From now on, members of one cluster id may have different histories.
+    pub(crate) fn allow_fork(&self) {
+        self.lock().may_fork = true;
+    }
+
+    pub(crate) fn may_fork(&self) -> bool {
+        self.lock().may_fork
+    }
+
     /// Gives a member that is down an empty disk. Its flags stay.
     pub(crate) fn lose_disk(&self, address: Address) {
         self.slot(address, |slot| (slot.disk, slot.tables, slot.health) = Default::default());

@@ -107,6 +107,7 @@ struct State<H: Host> {
     compacted: BTreeSet<i64>,
     /// Whether members that start now may grow as large as they want to.
     roomy: bool,
+    may_fork: bool,
     /// The store of the continuous backup, if there is one.
     bucket: Option<Bucket<H>>,
     aftershocks: Option<aftershocks::Aftershocks>,
@@ -183,6 +184,7 @@ impl<H: Host> World<H> {
             failures: Vec::new(),
             compacted: BTreeSet::new(),
             roomy: false,
+            may_fork: false,
             bucket: None,
             aftershocks: None,
         };

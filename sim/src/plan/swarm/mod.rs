@@ -66,6 +66,17 @@ impl Swarm {
         Plan { seed, knobs, faults, clients, calm_from }
     }
 
+    /// The knobs of a tiny world, for runs that bring their own faults and clients.
+    pub(crate) fn empty(&self, seed: u64) -> Plan {
+        Plan { faults: Vec::new(), clients: Vec::new(), ..self.tiny(seed).plan }
+    }
+
+    /// A world beyond the cluster's tolerance. It draws its faults as it runs.
+    pub fn disaster(&self, seed: u64) -> Scenario {
+        let always = [Extra::VariedFaults, Extra::Disaster, Extra::Overwrites, Extra::Knobs, Extra::Audits];
+        Scenario::new(self.empty(seed), always.into_iter().chain(Extra::drawn(seed).take(&Extra::TableFiles)))
+    }
+
     /// The life of an archive. Its clusters have fast disks and links, and WALs that are purged soon.
     pub fn archive_life(&self, seed: u64) -> Scenario {
         let rng = Rng::of(seed, "life's knobs");

@@ -108,8 +108,6 @@ struct Disaster<'w, H: Host> {
     unaware: BTreeSet<Address>,
     /// Whether such a member may have voted. Nothing keeps a write safe then.
     is_forgetful: bool,
-    /// Whether there may ever have been two histories.
-    has_forked: bool,
 }
 
 /// Takes the place of the plan's faults and clients.
@@ -134,18 +132,12 @@ pub(super) async fn run<H: Host>(judged: &World<H>, plan: &Plan) {
         removed: BTreeSet::new(),
         unaware: BTreeSet::new(),
         is_forgetful: false,
-        has_forked: false,
     };
     if let Err(violation) = disaster.rounds(&faults).await {
         judged.fail(violation);
     }
-    let may_differ = disaster.has_forked || disaster.is_forgetful || !disaster.unaware.is_empty();
-    // A forced member removes the others without a call, so `disaster/removed` takes the place of the first rule. The second
-    // compares a revision with those of the other members.
-    let applies = |failure: &String| {
-        !failure.ends_with("stopped as removed, and nobody had removed it")
-            && !Excuse::LostDisk.applies(may_differ && failure.starts_with("api/header"))
-    };
+    // A forced member removes the others without a call, so `disaster/removed` takes the place of this rule.
+    let applies = |failure: &String| !failure.ends_with("stopped as removed, and nobody had removed it");
     world.take_failures().into_iter().filter(applies).for_each(|failure| judged.fail(failure));
     world.end();
 }
@@ -236,7 +228,8 @@ impl<H: Host> Disaster<'_, H> {
 
     /// From now on there may be two histories, and a member of either may refuse to run.
     fn forget_acknowledged(&mut self) {
-        (self.acknowledged, self.has_forked) = (None, true);
+        self.acknowledged = None;
+        self.world.allow_fork();
         self.world.addresses().into_iter().for_each(|member| self.world.allow_exits(member));
     }
 
@@ -361,6 +354,7 @@ impl<H: Host> Disaster<'_, H> {
         let is_marked = marked(&disk, &tail).is_some_and(|durable| (changed as u64) < durable);
         if !is_marked && (fault == Fault::LogLosesItsEnd || from as u64 >= vouched) {
             self.unaware.insert(member);
+            self.world.allow_fork();
         }
     }
 

@@ -11,7 +11,7 @@ use super::explore::Trial;
 use crate::{
     base::rng::Rng,
     plan::{
-        Extra, Plan, Scenario,
+        Extra, Scenario,
         swarm::{Swarm, mutate},
     },
     tools::explore::Corpus,
@@ -135,15 +135,9 @@ impl SwarmArguments {
 
     /// The plan that a seed draws under them.
     pub fn scenario(&self, seed: u64) -> Scenario {
-        let empty = || Plan { faults: Vec::new(), clients: Vec::new(), ..self.swarm().tiny(seed).plan };
         if self.worlds == Worlds::Disasters || self.is_standard() && seed % DISASTER_EACH == DISASTER_EACH - 1
         {
-            let always =
-                [Extra::VariedFaults, Extra::Disaster, Extra::Overwrites, Extra::Knobs, Extra::Audits];
-            return Scenario::new(
-                empty(),
-                always.into_iter().chain(Extra::drawn(seed).take(&Extra::TableFiles)),
-            );
+            return self.swarm().disaster(seed);
         }
         if self.worlds == Worlds::Lives || self.is_rare(seed, LIFE) {
             let mut life = self.swarm().archive_life(seed);
@@ -152,7 +146,7 @@ impl SwarmArguments {
             return life;
         }
         if self.is_rare(seed, MANAGED) {
-            return Scenario::new(empty(), [Extra::Managed]);
+            return Scenario::new(self.swarm().empty(seed), [Extra::Managed]);
         }
         let large = match self.worlds {
             Worlds::Mixed => seed.is_multiple_of(LARGE_EACH),
