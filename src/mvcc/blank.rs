@@ -30,10 +30,10 @@ fn key_of(row: &Older) -> Vec<u8> {
 impl<T: Tables> Store<T> {
     /// Blanks a `view` of this store's tables. None if a compaction was running in it, or has begun since.
     pub(crate) fn blank<'v, V: OneMoment>(&self, view: &'v V) -> Result<Option<Blank<'v, V>>, Fault> {
-        let mut rows = self.collect(|entry, rows| rows.extend(entry.revisions()));
-        if compaction_revision(view, FINISHED)? != self.compacted() {
-            return Ok(None);
-        }
+        let finished = compaction_revision(view, FINISHED)?;
+        let is_whole = || finished == self.compacted();
+        let rows = is_whole().then(|| self.collect(|entry, rows| rows.extend(entry.revisions())));
+        let Some(mut rows) = rows.filter(|_| is_whole()) else { return Ok(None) };
         rows.sort_unstable_by_key(|row| (row.main, row.sub));
         // The index also has what was written after the view.
         while let Some(last) = rows.last()

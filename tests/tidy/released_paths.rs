@@ -172,3 +172,18 @@ fn the_pure_modules_and_the_wal_take_the_old_names() {
     let snapshot = raft::SnapshotMeta { config, ..raft::SnapshotMeta::default() };
     wal.expect("a new WAL").save_snapshot_mark(&snapshot, None).expect("the record is written");
 }
+
+#[test]
+fn changed_says_when_to_save_the_index() {
+    use mvcc::Occasion::{Checkpoint, Compaction, Stop};
+    let due = |saved: Option<i64>, now, compacted| {
+        let (saved, now, compacted) = (saved.map(Revision), Revision(now), Revision(compacted));
+        let changed = mvcc::Changed { saved, now, compacted, keys: 640 };
+        [Checkpoint, Compaction, Stop].map(|occasion| changed.is_enough(occasion))
+    };
+    assert_eq!(due(None, 1, 0), [true; 3]);
+    assert_eq!(due(Some(1), 10, 0), [false; 3]);
+    assert_eq!(due(Some(1), 2, 2), [false, false, true]);
+    assert_eq!(due(Some(1), 161, 0), [true, false, true]);
+    assert_eq!(due(Some(1), 41, 2), [true; 3]);
+}

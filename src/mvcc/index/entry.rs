@@ -142,8 +142,7 @@ impl Entry {
         }
         let past = &self.past.as_ref()?.0;
         let older = past[..past.partition_point(|old| old.main <= revision.0)].last()?;
-        let at = SubRevision { main: Revision(older.main), sub: i64::from(older.sub) };
-        (!older.tombstone).then_some(Seen::Older(at, older.size))
+        (!older.tombstone).then_some(Seen::Older(older.at(), older.size))
     }
 
     /// The state just before the change `sub` of `revision`.
@@ -153,8 +152,7 @@ impl Entry {
         }
         let past = &self.past.as_ref()?.0;
         let older = past[..past.partition_point(|old| (old.main, old.sub) < (revision.0, sub))].last()?;
-        let at = SubRevision { main: Revision(older.main), sub: older.sub.into() };
-        (!older.tombstone).then_some(Seen::Older(at, older.size))
+        (!older.tombstone).then_some(Seen::Older(older.at(), older.size))
     }
 
     pub(in crate::mvcc) fn size(&self) -> Size {

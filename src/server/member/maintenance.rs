@@ -68,10 +68,9 @@ impl<R: Runtime> MaintenanceWorker<R> {
 
     fn compacted(&self) -> Result<(), Fault> {
         let state = self.shared.state();
-        let before = SavedIndexName::load(state.tables())?;
-        self.save_index(&state, Occasion::Compaction)?;
+        let had_one = SavedIndexName::load(state.tables())?.is_some();
         // Only a flush removes the file that was replaced.
-        if before.is_some() && SavedIndexName::load(state.tables())? != before {
+        if self.save_index(&state, Occasion::Compaction)? && had_one {
             self.flush(state.tables())?;
         }
         Ok(())
@@ -96,14 +95,15 @@ impl<R: Runtime> MaintenanceWorker<R> {
         Ok(())
     }
 
-    /// Saves the key index if enough has changed. A failure does not stop the member: its next start takes longer.
-    fn save_index(&self, state: &State<R::Backend>, occasion: Occasion) -> Result<(), Fault> {
+    /// Saves the key index if enough has changed, and returns whether it did. A failure does not stop the member: its next
+    /// start takes longer.
+    fn save_index(&self, state: &State<R::Backend>, occasion: Occasion) -> Result<bool, Fault> {
         let Shared { runtime, paths, .. } = &*self.shared;
         let (store, backend) = (state.store(), state.tables());
         if !store.is_due_for_saving(occasion)? {
-            return Ok(());
+            return Ok(false);
         }
-        let Some(mut cut) = store.cut()? else { return Ok(()) };
+        let Some(mut cut) = store.cut()? else { return Ok(false) };
         match index_file::write(&runtime.disk(), paths, store, &mut cut) {
             Ok(name) => {
                 backend.write(name.batch())?;
@@ -112,12 +112,12 @@ impl<R: Runtime> MaintenanceWorker<R> {
                     SavedIndexName::load(backend)? == Some(name),
                     "backend does not reference the key index file that was just saved"
                 );
-                Ok(())
+                Ok(true)
             }
-            Err(NotWritten::Overtaken) => Ok(()),
+            Err(NotWritten::Overtaken) => Ok(false),
             Err(NotWritten::Failed(error)) => {
                 tracing::warn!(%error, "failed to save the key index; the next start will take longer");
-                Ok(())
+                Ok(false)
             }
         }
     }
