@@ -13,9 +13,7 @@ use std::{fmt, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use prost::Message;
-use tokio::sync::oneshot;
 use tokio::time::Instant;
-use tokio_stream::Stream;
 use tonic::{Code, Request, Status, metadata::AsciiMetadataValue};
 
 use super::{
@@ -475,17 +473,6 @@ impl Client {
 
 fn decoded<A: Message + Default>(answer: Bytes) -> Result<A, CallError> {
     A::decode(answer).map_err(|error| Status::internal(error.to_string()).into())
-}
-
-/// The requests of a stream: one `message`, and the end when the second result is dropped. A proxy would end the call at an
-/// earlier end, and without any, hyper would keep the stream open after its responses are dropped.
-pub fn held_open<M: Send>(message: M) -> (impl Stream<Item = M> + Send, oneshot::Sender<()>) {
-    let (guard, dropped) = oneshot::channel();
-    let requests = async_stream::stream! {
-        yield message;
-        let _ = dropped.await;
-    };
-    (requests, guard)
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use tonic::Status;
 
 use super::{
     Context, Session,
-    client::{CallError, Client, Retry, held_open},
+    client::{CallError, Client, Retry},
     fail::{Exit, Failure, Outcome},
     output::Reply,
 };
@@ -15,6 +15,7 @@ use crate::{
     error::Refusal,
     go,
     server::net::Picked,
+    server::net::requests::held_open,
     wire::etcdserverpb::{self as pb, lease_client::LeaseClient},
 };
 

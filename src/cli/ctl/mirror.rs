@@ -17,7 +17,7 @@ use tonic::metadata::AsciiMetadataValue;
 
 use super::{
     Context, Session,
-    client::{Client, Retry, held_open},
+    client::{Client, Retry},
     fail::{Exit, Failure, Outcome},
     globals,
     log::Logger,
@@ -27,6 +27,7 @@ use crate::{
     cli::emit,
     error::Refusal,
     server::net::Security,
+    server::net::requests::held_open,
     types::prefix_end,
     wire::{
         etcdserverpb::{

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     server::{
-        net::{Picked, Pool, Reach, Security},
+        net::{Picked, Pool, Reach, Security, requests::held_open},
         settings,
     },
     types::prefix_end,
@@ -160,11 +160,10 @@ impl Service for Cluster {
             let create =
                 WatchCreateRequest { key, range_end, start_revision: since + 1, ..Default::default() };
             let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-            // The stream of requests stays open for as long as the watch is wanted.
-            let requests = tokio_stream::once(create).chain(tokio_stream::pending());
-            WatchClient::new(channel).watch(this.request(requests)).await
+            let (requests, guard) = held_open(create);
+            Ok((WatchClient::new(channel).watch(this.request(requests)).await?.into_inner(), guard))
         });
-        let mut answers = opened.await?.into_inner();
+        let (mut answers, _guard) = opened.await?;
         while let Some(answer) = answers.next().await {
             let answer = answer?;
             if answer.canceled || !answer.events.is_empty() {

@@ -11,9 +11,10 @@ use tonic::Status;
 
 use crate::{
     cli::ctl::{
-        client::{CallError, Client, held_open},
+        client::{CallError, Client},
         lease::REOPEN_PAUSE,
     },
+    server::net::requests::held_open,
     server::{api::key_of, net::Picked},
     types::{KeyValue, LeaseId},
     wire::etcdserverpb::{
