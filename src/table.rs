@@ -113,6 +113,9 @@ impl Batch {
     }
 }
 
+/// The lengths of values in [`Table::Rev`], by the keys of their rows.
+pub type Lengths = std::collections::BTreeMap<Bytes, u64>;
+
 /// Whether a scan goes on after a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scan {

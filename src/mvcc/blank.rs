@@ -23,10 +23,6 @@ pub(crate) struct Blank<'v, V> {
     rows: Vec<Older>,
 }
 
-fn key_of(row: &Older) -> Vec<u8> {
-    row.at().to_key(row.tombstone)
-}
-
 impl<T: Tables> Store<T> {
     /// Blanks a `view` of this store's tables. None if a compaction was running in it, or has begun since.
     pub(crate) fn blank<'v, V: OneMoment>(&self, view: &'v V) -> Result<Option<Blank<'v, V>>, Fault> {
@@ -37,7 +33,7 @@ impl<T: Tables> Store<T> {
         rows.sort_unstable_by_key(|row| (row.main, row.sub));
         // The index also has what was written after the view.
         while let Some(last) = rows.last()
-            && view.get(Table::Rev, &key_of(last))?.is_none()
+            && view.get(Table::Rev, &last.key())?.is_none()
         {
             rows.pop();
         }
@@ -60,9 +56,9 @@ impl<V: Tables> Tables for Blank<'_, V> {
         if table != Table::Rev {
             return self.view.scan(table, start, end, take);
         }
-        let position = |key: &[u8]| self.rows.partition_point(|row| *key_of(row) < *key);
+        let position = |key: &[u8]| self.rows.partition_point(|row| *row.key() < *key);
         for row in self.rows.iter().take(end.map_or(usize::MAX, position)).skip(position(start)) {
-            let key = key_of(row);
+            let key = row.key();
             let value = if row.size.is_exact() {
                 Bytes::from_static(&ZEROS[..row.size.bytes() as usize])
             } else {

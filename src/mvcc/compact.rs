@@ -4,12 +4,14 @@
 //! which changes nothing that anyone can read. It may stop anywhere. The next start goes on, because it finds in
 //! the tables that a compaction was scheduled and not finished.
 
+use bytes::Bytes;
+
 use super::{index::Removed, rows::FINISHED, store::Store, tombstones};
 use crate::{
     error::Fault,
     knob::Knob,
     sync::lock,
-    table::{Batch, Table, Tables},
+    table::{Batch, Lengths, Table, Tables},
     types::{Revision, SubRevision},
 };
 
@@ -34,20 +36,21 @@ impl<T: Tables> Store<T> {
     /// [`Store::compaction_finished`] is below [`Store::compacted`], and [`Store::poll_compactable`] tells when to go
     /// on.
     pub fn compact_step(&self, revisions_max: usize) -> Result<Option<Batch>, Fault> {
-        self.compact_step_with(revisions_max, Hashing::Always)
+        Ok(self.compact_step_with(revisions_max, Hashing::Always)?.map(|(batch, _)| batch))
     }
 
+    /// Also returns the lengths of the deleted rows, as far as the index knows them.
     pub(crate) fn compact_step_with(
         &self,
         revisions_max: usize,
         hashing: Hashing,
-    ) -> Result<Option<Batch>, Fault> {
+    ) -> Result<Option<(Batch, Lengths)>, Fault> {
         let mut compaction = lock(&self.compaction);
         let mut gone = Removed::default();
         loop {
             if let Some(hasher) = &mut compaction.hasher {
                 if !self.hash_step(hasher)? {
-                    return Ok(Some(Batch::default()));
+                    return Ok(Some(Default::default()));
                 }
                 compaction.hasher = None;
             }
@@ -55,7 +58,9 @@ impl<T: Tables> Store<T> {
             let target = index.compacted;
             if compaction.finished >= target || self.lowest_pin().is_some_and(|pin| pin < target) {
                 drop(index);
-                return (!gone.rows.is_empty()).then(|| self.batch_of(gone, target)).transpose();
+                return (!gone.rows.is_empty())
+                    .then(|| self.batch_of(gone, target, compaction.resumed))
+                    .transpose();
             }
             if compaction.target != target {
                 // This compaction was accepted while another was running. Begin again at the first key; less is left to
@@ -78,16 +83,17 @@ impl<T: Tables> Store<T> {
             match next {
                 Some(next) => compaction.next = next,
                 None => {
-                    let mut batch = self.batch_of(gone, target)?;
+                    let (mut batch, lengths) = self.batch_of(gone, target, compaction.resumed)?;
                     batch.put(Table::Meta, FINISHED, SubRevision { main: target, sub: 0 }.to_key(false));
                     assert!(target > compaction.finished, "compaction is already finished");
                     compaction.finished = target;
                     compaction.intact = true;
-                    return Ok(Some(batch));
+                    compaction.resumed = false;
+                    return Ok(Some((batch, lengths)));
                 }
             }
             if gone.rows.len() >= revisions_max.max(1) {
-                return self.batch_of(gone, target).map(Some);
+                return self.batch_of(gone, target, compaction.resumed).map(Some);
             }
         }
     }
@@ -99,17 +105,21 @@ impl<T: Tables> Store<T> {
     }
 
     /// The batch that removes the revisions `gone` for a compaction to `target`.
-    fn batch_of(&self, gone: Removed, target: Revision) -> Result<Batch, Fault> {
-        let mut batch = Batch::default();
-        for (at, tombstone) in gone.rows {
-            assert!(at.main <= target, "deleting revision {} beyond compact revision {target}", at.main);
-            batch.delete(Table::Rev, at.to_key(tombstone));
+    fn batch_of(&self, gone: Removed, target: Revision, resumed: bool) -> Result<(Batch, Lengths), Fault> {
+        let (mut batch, mut lengths) = (Batch::default(), Lengths::new());
+        for row in gone.rows {
+            assert!(row.main <= target.0, "deleting revision {} beyond compact revision {target}", row.main);
+            let key = Bytes::from(row.key());
+            if row.size.is_exact() && !resumed {
+                lengths.insert(key.clone(), row.size.bytes());
+            }
+            batch.delete(Table::Rev, key);
         }
         if let Some(saved) = self.records_tombstones_after()? {
             for (at, key) in gone.keys.into_iter().filter(|(at, _)| at.main > saved) {
                 tombstones::record(&mut batch, at, key);
             }
         }
-        Ok(batch)
+        Ok((batch, lengths))
     }
 }

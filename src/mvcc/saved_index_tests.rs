@@ -116,7 +116,7 @@ impl Member {
             Step::Publish => self.publish(),
             Step::Remove(max) => match self.removal.take() {
                 Some(batch) => self.tables.write(batch).expect("memory has no faults"),
-                None => self.removal = self.store.compact_step(max.into()).expect("memory has no faults"),
+                None => self.removal = self.compact_step(max.into()),
             },
             Step::Piece => self.piece(),
             Step::Open => {
@@ -128,6 +128,15 @@ impl Member {
                     .0;
             }
         }
+    }
+
+    fn compact_step(&self, max: usize) -> Option<Batch> {
+        let (batch, lengths) = self.store.compact_step_with(max, Hashing::Always).expect("no fault")?;
+        for (key, length) in lengths {
+            let row = self.tables.get(Table::Rev, &key).expect("no fault");
+            assert_eq!(row.map(|row| row.len() as u64), Some(length));
+        }
+        Some(batch)
     }
 
     fn publish(&mut self) {
@@ -401,10 +410,23 @@ fn a_small_compaction_of_a_large_store_hashes_only_if_it_must() {
         }
         member.store.writer().compact(Revision(9), &mut member.batch).expect("a compaction");
         member.publish();
-        while let Some(batch) = member.store.compact_step_with(100, hashing).expect("no fault") {
+        while let Some((batch, _)) = member.store.compact_step_with(100, hashing).expect("no fault") {
             member.tables.write(batch).expect("no fault");
         }
         let hash = member.store.hash_kv(Revision(9)).expect("a hash");
         assert_eq!(hash.compacted, Revision(if is_remembered { -1 } else { 9 }));
+    }
+}
+
+#[test]
+fn a_resumed_compaction_gives_no_length_of_a_row_that_is_gone() {
+    use Step::{Compact, Open, Piece, Publish, Put, Remove};
+    for steps in 0..30 {
+        let mut member = Member::new();
+        let saved = [(Put(0, 0), 6), (Publish, 1), (Piece, 9), (Compact(10), 1), (Publish, 1)];
+        for (step, times) in saved.into_iter().chain([(Remove(1), steps), (Open, 1), (Remove(1), 40)]) {
+            (0..times).for_each(|_| member.step(&step));
+        }
+        assert!(member.named.is_some() && member.store.compaction_finished() == Revision(7));
     }
 }

@@ -95,6 +95,8 @@ pub(super) struct Compaction {
     pub(super) next: Box<[u8]>,
     /// Whether no compaction has begun since `finished`, so that the history after it is whole.
     pub(super) intact: bool,
+    /// Whether an earlier process has begun it. A saved index may then have revisions whose rows are gone.
+    pub(super) resumed: bool,
     /// The hash that must be complete before anything is removed.
     pub(super) hasher: Option<Hasher>,
 }
@@ -195,6 +197,7 @@ impl<T: Tables> Store<T> {
                 target: finished,
                 next: Box::default(),
                 intact: finished == compacted,
+                resumed: finished != compacted,
                 hasher: None,
             }),
             hashes: Mutex::default(),

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use crate::{
     error::Fault,
-    table::{Batch, OneMoment, Tables},
+    table::{Batch, Lengths, OneMoment, Tables},
 };
 
 /// What the quota counts for an empty store: a new member of etcd has a file of five or six pages. This stands for the
@@ -31,6 +31,12 @@ pub trait Backend: Tables + Clone + 'static {
 
     /// Applies a batch; reads see it when this returns. It is durable only after a flush.
     fn write(&self, batch: Batch) -> Result<(), Fault>;
+
+    /// Like [`Backend::write`], with the exact lengths of some revisions that the batch deletes. A backend that counts its
+    /// bytes need not read those.
+    fn write_with_lengths(&self, batch: Batch, _deleted: &Lengths) -> Result<(), Fault> {
+        self.write(batch)
+    }
 
     /// Makes all batches written before the call durable. Writes may go on meanwhile.
     fn flush(&self) -> Result<(), Fault>;

@@ -20,6 +20,11 @@ impl Older {
     pub fn at(&self) -> SubRevision {
         SubRevision { main: Revision(self.main), sub: self.sub.into() }
     }
+
+    /// The key of its row.
+    pub fn key(&self) -> Vec<u8> {
+        self.at().to_key(self.tombstone)
+    }
 }
 
 /// The older revisions of a key. The list is boxed as a whole, so that a key without any pays for one pointer only.
@@ -75,8 +80,7 @@ impl Head {
 /// What a compaction has removed from the index.
 #[derive(Default)]
 pub(in crate::mvcc) struct Removed {
-    /// Each revision, and whether it is a tombstone.
-    pub rows: Vec<(SubRevision, bool)>,
+    pub rows: Vec<Older>,
     /// The keys that have no revision left up to the compaction's, each with the tombstone that was its last.
     pub keys: Vec<(SubRevision, Box<[u8]>)>,
 }
@@ -259,15 +263,15 @@ impl Entry {
         } else {
             (self.main, self.tombstone)
         };
-        let mut name = |old: &Older| {
+        let mut free = |old: &Older| {
             *freed += old.size.bytes();
-            (old.at(), old.tombstone)
+            *old
         };
         let mut left = max;
         if let Some(past) = &mut self.past {
             let hidden = newest.min(left);
             left -= hidden;
-            gone.extend(past.0[newest - hidden..newest].iter().map(&mut name));
+            gone.extend(past.0[newest - hidden..newest].iter().map(&mut free));
             past.0.drain(newest - hidden..newest);
             if hidden < newest {
                 return Compacted::Partly;
@@ -278,14 +282,14 @@ impl Entry {
                 return Compacted::Partly;
             }
             if !head_kept {
-                gone.push(name(&self.as_older()));
+                gone.push(free(&self.as_older()));
                 keys.push((self.at(), self.key.clone()));
                 return Compacted::Gone;
             }
             // The revisions before the tombstone are removed already, so it is the first in the list.
             if let Some(past) = &mut self.past {
                 keys.push((past.0[0].at(), self.key.clone()));
-                gone.push(name(&past.0.remove(0)));
+                gone.push(free(&past.0.remove(0)));
             }
         }
         match &mut self.past {

@@ -198,11 +198,11 @@ fn compact_step<R: Runtime>(shared: &Shared<R>, state: &State<R::Backend>) -> Re
     let hashing = if shared.settings.integrity.compact_check { Hashing::Always } else { Hashing::IfCheap };
     match state.store().compact_step_with(shared.settings.compaction_batch, hashing)? {
         None => Ok(Progress::Idle),
-        Some(batch) if batch.is_empty() => Ok(Progress::Hashed),
-        Some(batch) => {
+        Some((batch, _)) if batch.is_empty() => Ok(Progress::Hashed),
+        Some((batch, lengths)) => {
             shared.stats.index_compaction_time.observe(clock.micros().saturating_sub(start) as f64);
             shared.stats.compaction_keys.add(batch.deletes());
-            state.tables().write(batch).map(|()| Progress::Removed)
+            state.tables().write_with_lengths(batch, &lengths).map(|()| Progress::Removed)
         }
     }
 }

@@ -38,7 +38,7 @@ use super::{Backend, Done, OsDisk, tables_dir::TablesDir};
 use crate::{
     error::Fault,
     sync::Mutex,
-    table::{Batch, OneMoment, RowFn, Table, Tables},
+    table::{Batch, Lengths, OneMoment, RowFn, Table, Tables},
 };
 
 /// Tables in a directory of RocksDB. Clones share it; it is closed when the last one is dropped.
@@ -207,7 +207,7 @@ impl Inner {
         let database = Database::create(path, &self.shared)?;
         let usage = Usage::open(&database)?;
         for batch in batches {
-            usage.write(&database, &batch?)?;
+            usage.write(&database, &batch?, &Lengths::new())?;
         }
         usage.set_upgraded(&database, usage::is_upgraded(self.database())?)?;
         database.flush()
@@ -289,7 +289,11 @@ impl Backend for RocksBackend {
     type View = RocksView;
 
     fn write(&self, batch: Batch) -> Result<(), Fault> {
-        self.inner.usage()?.write(self.inner.database(), &batch)
+        self.write_with_lengths(batch, &Lengths::new())
+    }
+
+    fn write_with_lengths(&self, batch: Batch, deleted: &Lengths) -> Result<(), Fault> {
+        self.inner.usage()?.write(self.inner.database(), &batch, deleted)
     }
 
     fn flush(&self) -> Result<(), Fault> {

@@ -17,7 +17,7 @@ use crate::{
     state::{self, meta::INDEX_KEY},
     storage::{EMPTY_BYTES, row_bytes},
     sync::{Mutex, lock},
-    table::{Batch, Scan, Table, Write},
+    table::{Batch, Lengths, Scan, Table, Write},
 };
 
 const KEY: &[u8] = b"usage";
@@ -131,7 +131,7 @@ impl Usage {
     }
 
     /// Writes a batch with the new count. Batches that are written at the same time must not change the same row.
-    pub fn write(&self, database: &Database, batch: &Batch) -> Result<(), Fault> {
+    pub fn write(&self, database: &Database, batch: &Batch, known: &Lengths) -> Result<(), Fault> {
         let (mut added, mut removed, mut deleted) = (0, 0, 0);
         let appended = self.appended(batch);
         added += appended.unwrap_or(0);
@@ -140,9 +140,14 @@ impl Usage {
             if table == Table::Rev && self.is_new_revision(&key) {
                 continue;
             }
-            let before = database.db.get_pinned_cf(database.family(table), &key);
-            let before = before.map_err(|error| database.fault("read", error))?;
-            let before = before.map_or(0, |value| row_bytes(&key, &value));
+            let before = if let Some(length) = known.get(&key).filter(|_| table == Table::Rev) {
+                row_bytes(&key, &[]) + length
+            } else {
+                let value = database.db.get_pinned_cf(database.family(table), &key);
+                value
+                    .map_err(|error| database.fault("read", error))?
+                    .map_or(0, |value| row_bytes(&key, &value))
+            };
             removed += before;
             deleted += if table == Table::Rev { before } else { 0 };
         }
@@ -224,4 +229,26 @@ fn sizes_after(
         }
     }
     Ok(sizes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::{Backend as _, RocksBackend};
+
+    #[test]
+    fn a_deleted_row_counts_the_same_whether_its_length_is_known_or_read() -> Result<(), Fault> {
+        let dir = tempfile::tempdir().expect("a directory");
+        let backend = RocksBackend::open(dir.path(), &Default::default())?;
+        let (mut puts, mut deletes) = (Batch::default(), Batch::default());
+        for key in ["known", "read"] {
+            puts.put(Table::Rev, key, "value");
+            deletes.delete(Table::Rev, key);
+        }
+        puts.put(Table::Rev, "stays", "value");
+        backend.write(puts)?;
+        backend.write_with_lengths(deletes, &[("known".into(), 5)].into())?;
+        assert_eq!(backend.size_in_use()?, EMPTY_BYTES + row_bytes(b"stays", b"value"));
+        Ok(())
+    }
 }
