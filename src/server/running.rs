@@ -46,12 +46,13 @@ impl<R: Runtime> Running<R> {
         Ok(Self { handle, checked, backup, workers, archiver })
     }
 
-    /// Waits until clients may be served: the member is [ready](Handle::ready), and has passed the initial corruption check
-    /// if that is on.
+    /// Waits until clients may be served: the member is [ready](Handle::ready), has caught up, and has passed the initial
+    /// corruption check if that is on.
     pub fn may_serve(&self) -> impl Future<Output = ()> + Send + use<R> {
         let checked = self.checked.clone();
         async move {
             checked.ready().await;
+            checked.caught_up().await;
             integrity::before_serving(&checked).await;
         }
     }

@@ -180,6 +180,22 @@ async fn a_broken_transfer_resumes_after_a_restart_and_a_later_snapshot_reuses_t
 }
 
 #[tokio::test]
+async fn a_restarted_member_is_not_ready_until_it_has_caught_up() {
+    let mut pair = Pair::new().await;
+    pair.learner.start().await.stop().await;
+    pair.leader.restart().await;
+    pair.fill(KEYS, VALUE_BYTES).await;
+    let stall_at = pair.link.bytes.load(SeqCst) + STORE_BYTES / 2;
+    pair.link.stall_at.store(stall_at, SeqCst);
+    let learner = pair.learner.spawn();
+    until("the transfer stalls", async || pair.link.bytes.load(SeqCst) >= stall_at).await;
+    assert!(!learner.log().contains("ready to serve"), "{}", learner.log());
+    pair.link.stall_at.store(0, SeqCst);
+    pair.link.repaired.notify_one();
+    learner.logged("ready to serve").await;
+}
+
+#[tokio::test]
 async fn a_damaged_file_is_sent_again_and_a_start_finishes_an_install() {
     let pair = Pair::new().await;
     pair.link.flip_at.store(STORE_BYTES / 2, SeqCst);

@@ -58,6 +58,13 @@ impl<R: Runtime> Handle<R> {
             .await;
     }
 
+    /// Waits until this member has applied what is committed now, however long that takes.
+    pub(crate) async fn caught_up(&self) {
+        while self.catch_up().await.is_err() {
+            api::MemberApi::sleep(self, Duration::from_millis(LEADER_RETRY_MS)).await;
+        }
+    }
+
     /// Commits this member's name and client URLs, and returns whether that succeeded. Once they are published, this is
     /// an entry that changes nothing and that etcd can apply.
     pub(crate) async fn announce(&self) -> bool {
