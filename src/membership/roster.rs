@@ -446,18 +446,18 @@ enum Action {
 
 /// What the leader asks before it proposes a change, while `--strict-reconfig-check` is on.
 impl Roster {
-    /// Whether a member may be added: enough voters must have started for a quorum of the grown cluster, and
-    /// all voters must be reachable.
+    /// Whether a member may be added: enough voters must have started, and be reachable, for a quorum of the grown
+    /// cluster.
     pub fn may_add(&self, learner: bool, connectivity: &Connectivity) -> Result<(), Refusal> {
+        let (voters, started) = self.count_voters(None);
         if !learner {
-            let (voters, started) = self.count_voters(None);
             // One that grows to two is let through, or a restored cluster could never grow.
             let lone = voters == 1 && started == 1;
             if !lone && started < majority(voters + 1) {
                 return Err(Refusal::NotEnoughStartedMembers);
             }
         }
-        if connectivity.healthy_among(self.voters()) < self.voters().count() {
+        if connectivity.healthy_among(self.voters()) < majority(voters + 1).min(voters) {
             return Err(Refusal::Unhealthy);
         }
         Ok(())

@@ -345,6 +345,9 @@ fn additions_must_keep_a_quorum() {
         ("a b+ -c+", false, Err(TooFew)),
         ("a b+ c", false, Err(Unhealthy)),
         ("a b+ c+ -d+", false, Ok(())),
+        ("a b+ c+ d", false, Ok(())),
+        ("a b+ c+ d+ e", true, Ok(())),
+        ("a b+ c+ d~ e", true, Err(Unhealthy)),
         // Learners count for nothing, and are added by reachability alone.
         ("a b+ -c+ d*+", false, Err(TooFew)),
         ("a b+ c+ -d*", false, Ok(())),
