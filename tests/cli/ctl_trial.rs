@@ -76,6 +76,27 @@ async fn a_promoted_learner_runs_until_it_is_removed() {
 }
 
 #[tokio::test]
+async fn a_frozen_learner_does_not_hold_the_command() {
+    let (server, dir, url) = (Server::start().await, tempfile::tempdir().unwrap(), free_url("http"));
+    let (command, child, _) = running(&server, dir.path(), &url).await;
+    send_signal(child, Signal::STOP);
+    command.signal(Signal::INT);
+    command.exited().await;
+    assert!(is_clean(server.ctl(), dir.path(), 1).await);
+}
+
+#[tokio::test]
+#[ignore = "needs a real etcd"]
+async fn a_missing_user_is_named_as_the_cause() {
+    let (server, dir) = (Member::new().binary(etcd("etcd")).start().await, tempfile::tempdir().unwrap());
+    for line in ["user add root:pw", "user grant-role root root", "auth enable"] {
+        server.ctl().line(line).succeed().await;
+    }
+    let refused = trial(server.ctl(), dir.path(), &free_url("http")).arg("-y").run().await.err;
+    assert!(refused.contains("needs a --user"), "{refused}");
+}
+
+#[tokio::test]
 async fn nothing_is_left_behind() {
     every_ending_cleans_up(Server::start().await).await;
 }

@@ -20,7 +20,6 @@ pub mod pki;
 mod pool;
 mod proxy;
 mod reload;
-#[cfg(not(fuzzing))]
 pub(crate) mod requests;
 pub(crate) mod resolver;
 mod self_signed;

@@ -5,7 +5,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-use super::{options::NAME, plan::Voter};
+use super::{
+    options::NAME,
+    plan::{Voter, explain},
+};
 use crate::{
     cli::{
         ctl::{
@@ -41,10 +44,8 @@ pub async fn add(session: &Session, voters: &[Voter], url: &Url) -> Result<(u64,
             Err(error) => break error,
         }
     };
-    let mut text = format!("failed to add the learner: {error}");
-    if error.code() == Code::PermissionDenied || error.says(Refusal::UserEmpty) {
-        text += "; a trial needs a --user with the role root";
-    } else if may_have_applied(&error) {
+    let mut text = format!("failed to add the learner: {}", explain(&error));
+    if may_have_applied(&error) {
         let members = session.member_list(true).await.map(|list| list.members).unwrap_or_default();
         match members.iter().find(|member| member.is_learner && member.peer_ur_ls == urls) {
             Some(learner) => remove(session, voters, learner.id).await?,
@@ -65,7 +66,10 @@ fn is_too_early(error: &CallError) -> bool {
 
 fn may_have_applied(error: &CallError) -> bool {
     !is_too_early(error)
-        && !matches!(error.code(), Code::FailedPrecondition | Code::InvalidArgument | Code::Unauthenticated)
+        && !matches!(
+            error.code(),
+            Code::FailedPrecondition | Code::InvalidArgument | Code::Unauthenticated | Code::PermissionDenied
+        )
 }
 
 /// The other members are named by their ids, because names need not be unique and may contain commas.

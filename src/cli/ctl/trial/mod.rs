@@ -41,6 +41,9 @@ use crate::{
 /// With less free space the trial ends, because etcd may use the same disk.
 const FREE_BYTES_MIN: u64 = 256_000_000;
 
+/// A child that takes longer to leave is removed from the cluster, and then killed.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
+
 pub async fn trial(Context { mut flags }: Context) -> Outcome {
     let options = Options::of(&flags)?;
     let (settings, printer) = globals::settle(&mut flags, &[]).await?;
@@ -80,7 +83,7 @@ pub async fn trial(Context { mut flags }: Context) -> Outcome {
     let (id, initial_cluster) = membership::add(&session, &plan.voters, &options.peer_url).await?;
     tell!("Added learner {id:x}, with its data in {}.", scratch.path().display());
     let job = Job { id, initial_cluster, voters: plan.voters, dir: scratch.path().into(), orphaned: false };
-    let outcome = supervise(&job, typed_password(&flags, &session), interrupted).await;
+    let outcome = supervise(&session, &job, typed_password(&flags, &session), interrupted).await;
     drop(scratch);
     let removed = membership::remove(&session, &job.voters, id).await;
     if let (Err(_), Err(Failure { text: Some(text), .. })) = (&removed, &outcome) {
@@ -111,7 +114,12 @@ fn typed_password<'s>(flags: &Flags, session: &'s Session) -> Option<&'s str> {
 }
 
 /// Runs the child. It has exited when this returns.
-async fn supervise(job: &Job, password: Option<&str>, interrupted: impl Future<Output = Failure>) -> Outcome {
+async fn supervise(
+    session: &Session,
+    job: &Job,
+    password: Option<&str>,
+    interrupted: impl Future<Output = Failure>,
+) -> Outcome {
     let failed = |error| Failure::error(format!("failed to run the learner: {}", go::io_text(&error)));
     let mut command = job.command().map_err(failed)?;
     // In a group of its own, the child outlives a signal to the shell's job.
@@ -134,7 +142,11 @@ async fn supervise(job: &Job, password: Option<&str>, interrupted: impl Future<O
     };
     // The child may have exited already.
     let _ = pipe.write_all(&[0]).await;
-    let _ = child.wait().await;
+    let evict = async {
+        tokio::time::sleep(LEAVE_TIMEOUT).await;
+        membership::leave(session, &job.voters, job.id, || true).await;
+    };
+    tokio::select! { biased; _ = child.wait() => {}, () = evict => drop(child.kill().await) }
     Err(failure)
 }
 

@@ -3,13 +3,15 @@
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use serde::{Deserialize, Serialize};
+use tonic::Code;
 
 use super::options::{NAME, Options};
 use crate::{
     cli::{
-        ctl::{Session, ask::status_of},
+        ctl::{Session, ask::status_of, client::CallError},
         fail::{Failure, Outcome},
     },
+    error::Refusal,
     go,
     server::{api::version::Version, net::Tls, peer::version_of, process::trial, settings::ReportedVersion},
     storage::{Disk as _, OsDisk},
@@ -40,9 +42,8 @@ pub struct Plan {
 
 pub async fn make(session: &Session, options: &Options, dir: &Path) -> Result<Plan, Failure> {
     let (config, _) = options.learner(dir)?;
-    let members = session.member_list(true).await;
-    let members =
-        members.map_err(|error| Failure::error(format!("failed to list the members: {error}")))?.members;
+    let failed = |error| Failure::error(format!("failed to list the members: {}", explain(&error)));
+    let members = session.member_list(true).await.map_err(failed)?.members;
     check_members(&members, options, config.learners_max)?;
     let tls = trial::check(&config)
         .await
@@ -73,6 +74,12 @@ pub async fn make(session: &Session, options: &Options, dir: &Path) -> Result<Pl
         )));
     }
     Ok(Plan { voters, leader, members: members.len(), disk_bytes })
+}
+
+/// An error's text, with advice if it is about the user.
+pub fn explain(error: &CallError) -> String {
+    let is_denied = error.code() == Code::PermissionDenied || error.says(Refusal::UserEmpty);
+    format!("{error}{}", if is_denied { "; a trial needs a --user with the role root" } else { "" })
 }
 
 fn check_members(members: &[pb::Member], options: &Options, learners_max: usize) -> Outcome {
