@@ -23,6 +23,9 @@ type results map[string]verdict
 
 var verdictLine = regexp.MustCompile(`--- (PASS|FAIL|SKIP): (\S+) \(`)
 
+// A test that times out prints no verdicts, but lists the parts that still run.
+var runningLine = regexp.MustCompile(`(?m)^\t\t(Test\S+) \(`)
+
 // read finds the verdicts in what a test printed. A test that ended without one has failed.
 func read(said []byte, name string) results {
 	got := results{}
@@ -31,6 +34,9 @@ func read(said []byte, name string) results {
 	}
 	if _, ended := got[name]; !ended {
 		got[name] = failed
+		for _, found := range runningLine.FindAllSubmatch(said, -1) {
+			got.put(string(found[1]), failed)
+		}
 	}
 	return got
 }

@@ -9,7 +9,7 @@ use std::{
 use serde::de::DeserializeOwned;
 use sim::{
     managed,
-    plan::{Extra, Scenario, swarm::Swarm},
+    plan::{Extra, swarm::Swarm},
     run,
 };
 
