@@ -67,7 +67,8 @@ test-dist: test-build ## Pack the debug binary as `make dist` does, and start ea
 	DPKG_DEB_COMPRESSOR_TYPE=none tools/dist "$$work/kontiki" "$$work" >/dev/null; deploy/dist-test "$$work"
 
 test-console: test-build $(NODE_MODULES) ## The console in Chromium, with real members; after tools/install-test-deps
-	$(SETUP); ASSETS=binary KONTIKI_BIN="$$(realpath "$$CARGO_TARGET_DIR/debug/kontiki")" npm --prefix console test
+	$(SETUP); before="$$(tools/build-previous)"; \
+	ASSETS=binary KONTIKI_BIN_BEFORE="$$before" KONTIKI_BIN="$$(realpath "$$CARGO_TARGET_DIR/debug/kontiki")" npm --prefix console test
 
 sim: ## The simulator's tests, and the example that uses madsim
 	$(SETUP); $(SIM) cargo test --locked --profile sim-test -p sim --test oracles --test runs; \

@@ -36,7 +36,13 @@ function SnapshotDialog({ overview, onClose }: Props) {
       <p>
         The file has this member's keys, history, leases and users, and is not encrypted.{" "}
         <code>kontiki utl snapshot restore</code> makes a cluster of it. The browser holds it until it is
-        complete, so for gigabytes prefer <code>kontiki ctl snapshot save</code>.
+        complete.
+        {overview.leader_id && (
+          <>
+            {" "}
+            For gigabytes, prefer <code>kontiki ctl snapshot save</code>.
+          </>
+        )}
       </p>
       {!overview.leader_id && (
         <Notice tone="warning">This member has no leader, and may lack the last writes.</Notice>

@@ -5,7 +5,8 @@ import { rename, rm, writeFile } from "node:fs/promises";
 import { dirname, join } from "node:path";
 import type { Overview } from "../../src/cluster/overview";
 import { utf8 } from "../../src/lib/bytes";
-import { type Cluster, expect, type Member, test } from "../support";
+import { b64, type Cluster, expect, type Member, test } from "../support";
+import { freePort } from "../support/member";
 import { addTls } from "../support/tls";
 
 /** Waits for a problem whose advice matches, calls `steps` with the pattern's groups, and waits for the problem's end. */
@@ -156,4 +157,55 @@ test("for an expired certificate, and the steps for a slow disk", async ({ start
   await rename(join(member.dataDir, "member/wal"), join(cwd, "wal"));
   await restart(member, `--wal-dir=${join(cwd, "wal")}`);
   expect(await cluster.get("key")).toEqual(utf8("value"));
+});
+
+test("for a certificate that the member has made", async ({ start }) => {
+  const cluster = await start();
+  const member = cluster.member(0);
+  await restart(
+    member,
+    "--auto-tls",
+    `--listen-client-urls=${member.url},https://127.0.0.1:${await freePort()}`,
+  );
+  const cwd = join(member.dataDir, "fixtures/client");
+  const expire = () =>
+    writeFile(
+      join(cwd, "cert.pem"),
+      execFileSync("openssl", "x509 -in cert.pem -key key.pem -days 0".split(" "), { cwd }),
+    );
+  await expire();
+  await follow(cluster, "certificate_expired", /^Restart the member/, () => restart(member));
+  await expire();
+  await follow(cluster, "certificate_expired", /move the directory (\w+)/, async (name) => {
+    await rename(join(member.dataDir, name), `${member.dataDir}.${name}`);
+    await restart(member);
+  });
+});
+
+test("for a member that has run a release without quotas", async ({ start }) => {
+  const before = process.env.KONTIKI_BIN_BEFORE;
+  expect(before, "KONTIKI_BIN_BEFORE names the binary of tools/build-previous").toBeTruthy();
+  const cluster = await start({ members: 3 });
+  const member = cluster.member(2);
+  await run(cluster, "quota set /a/ --keys=5");
+  await member.kill("SIGTERM");
+  await run(cluster, "quota remove /a/");
+  member.release = before;
+  await member.start();
+  await expect(() => member.call("kv/range", { key: b64("x") })).toPass();
+  member.release = undefined;
+  await follow(cluster, "mixed_versions", /Finish it/, () => restart(member));
+  await follow(cluster, "quotas_differ", /set or remove the quotas again/, () =>
+    run(cluster, "quota set /a/ --keys=6"),
+  );
+});
+
+test("the steps for frequent elections, and for an overdue check", async ({ start }) => {
+  const cluster = await start({ members: 3 });
+  for (const member of cluster.members)
+    await restart(member, "--election-timeout=3000", "--scrub-bytes-per-second=99000000");
+  await cluster.put("key", "value");
+  const read = async () =>
+    (await cluster.call<Overview>("kontiki/overview/get")).members?.[0]?.report?.scrub?.read_at;
+  await expect.poll(read).toBeDefined();
 });

@@ -66,7 +66,9 @@ test("a member that starts without a quorum serves operators, and makes clients 
     await expect(problems(page)).toContainText("There is no quorum");
   }
   const download = page.waitForEvent("download");
-  await act(page, "Save a snapshot", "Save");
+  await act(page, "Save a snapshot", "Save", () =>
+    expect(page.getByRole("dialog")).toContainText(/complete\.This member has no leader/),
+  );
   const read = member.call("kv/range", { key: b64("key"), serializable: true });
   expect(await Promise.race([greeted, read, cluster.ctl("top", "--once")])).toContain("There is no quorum");
 

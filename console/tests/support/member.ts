@@ -37,11 +37,11 @@ const children = new Set<ChildProcess>();
 process.on("exit", () => children.forEach((child) => child.kill("SIGKILL")));
 
 /** Runs the binary, at most for as long as this process. */
-export function launch(args: string[], output: (text: string) => void): ChildProcess {
+export function launch(args: string[], output: (text: string) => void, program = binary()): ChildProcess {
   const env = Object.fromEntries(
     Object.entries(process.env).filter(([name]) => !/^(ETCD|ETCDCTL|KONTIKI)_/.test(name)),
   );
-  const child = spawn(binary(), args, { env, stdio: ["ignore", "pipe", "pipe"] });
+  const child = spawn(program, args, { env, stdio: ["ignore", "pipe", "pipe"] });
   for (const pipe of [child.stdout, child.stderr]) pipe.setEncoding("utf8").on("data", output);
   children.add(child);
   return child.on("exit", () => children.delete(child));
@@ -61,6 +61,8 @@ export class Member {
   id = "";
   log = "";
   flags: string[] = [];
+  /** The binary of an earlier release, if it runs that. */
+  release: string | undefined;
   private process: ChildProcess | undefined;
 
   constructor(
@@ -89,9 +91,13 @@ export class Member {
       `--initial-advertise-peer-urls=${this.peerUrl}`,
       `--listen-client-urls=${this.url}`,
       "--bcrypt-cost=4",
-      "--enable-console",
+      ...(this.release ? [] : ["--enable-console"]),
     ];
-    this.process = launch([...own, ...this.flags], (text) => (this.log = (this.log + text).slice(-100_000)));
+    this.process = launch(
+      [...own, ...this.flags],
+      (text) => (this.log = (this.log + text).slice(-100_000)),
+      this.release,
+    );
     while (!(await this.responds(path))) {
       if (!this.running) throw new Error(`${this.name} has exited:\n${this.log}`);
       await sleep(50);

@@ -38,7 +38,7 @@ export const ENCODE = "Keys and values are in base64, which “printf %s TEXT | 
 /** Whether a field may be text that nobody encoded. "true", "8080" and "/app/url" are valid base64, of other bytes. */
 export function mayBePlain(field: Base64): boolean {
   if (field.endsWith("=")) return false;
-  if (/^([a-z]+|\d+)$/.test(field)) return true;
+  if (/^([A-Z]?[a-z]+|[A-Z]+|\d)\d*$/.test(field)) return true;
   const bytes = fromBase64(field);
   const text = decodeUtf8(bytes);
   // A short word can give UTF-8 by chance.

@@ -58,7 +58,18 @@ test("keys outside the prefix or the permissions are refused", () => {
 });
 
 test("words that happen to be base64 are doubted, and encoded text is not", () => {
-  const words = ["true", "TRUE", "null", "None", "8080", "2400", "disabled", "/app/url", "Password1234"];
+  const words = [
+    "true",
+    "TRUE",
+    "UTF8",
+    "null",
+    "None",
+    "8080",
+    "2400",
+    "disabled",
+    "/app/url",
+    "Password1234",
+  ];
   expect(words.filter(mayBePlain)).toEqual(words);
   const texts = [...words, "", "100", "yes", '{"a":1}\r\n', "日本語"];
   expect(texts.filter((text) => mayBePlain(Buffer.from(text).toString("base64")))).toEqual([]);
