@@ -189,6 +189,7 @@ async fn a_restarted_member_is_not_ready_until_it_has_caught_up() {
     pair.link.stall_at.store(stall_at, SeqCst);
     let learner = pair.learner.spawn();
     until("the transfer stalls", async || pair.link.bytes.load(SeqCst) >= stall_at).await;
+    learner.logged("failed to catch up in time").await;
     assert!(!learner.log().contains("ready to serve"), "{}", learner.log());
     pair.link.stall_at.store(0, SeqCst);
     pair.link.repaired.notify_one();

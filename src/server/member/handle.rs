@@ -60,7 +60,14 @@ impl<R: Runtime> Handle<R> {
 
     /// Waits until this member has applied what is committed now, however long that takes.
     pub(crate) async fn caught_up(&self) {
-        while self.catch_up().await.is_err() {
+        while let Err(error) = self.catch_up().await {
+            if error == Refusal::Timeout {
+                tracing::warn!(
+                    "applied-index" = self.applied().0,
+                    "not ready: failed to catch up in time. If this lasts, the leader's log says whether it reaches this \
+                     member's peer URL"
+                );
+            }
             api::MemberApi::sleep(self, Duration::from_millis(LEADER_RETRY_MS)).await;
         }
     }

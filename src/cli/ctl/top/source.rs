@@ -186,7 +186,7 @@ impl Source {
                     let timeout = go::format_duration(self.timeout);
                     format!(
                         "{endpoint} did not respond within {timeout} (--command-timeout): it hangs, or it has \
-                         started and waits for a quorum, which its log would say"
+                         started and catches up or waits for a quorum, which its log would say"
                     )
                 }
             },
