@@ -64,11 +64,14 @@ async fn every_ending_cleans_up(server: Server) {
 
 #[tokio::test]
 async fn a_promoted_learner_runs_until_it_is_removed() {
-    for signal in [Signal::INT, Signal::KILL] {
+    for signal in [Signal::INT, Signal::KILL, Signal::TERM, Signal::HUP] {
         let (server, dir, url) = (Server::start().await, tempfile::tempdir().unwrap(), free_url("http"));
-        let (command, _, fields) = running(&server, dir.path(), &url).await;
+        let (command, child, fields) = running(&server, dir.path(), &url).await;
         let promote = server.ctl().line("member promote").arg(&fields[0]);
         eventually("the promotion", async || promote.run().await.result()).await;
+        if [Signal::TERM, Signal::HUP].contains(&signal) {
+            send_signal(child, signal);
+        }
         command.signal(signal);
         until("the clean-up", async || is_clean(server.ctl(), dir.path(), 1).await).await;
         server.ctl().line("put k v").succeed().await;
@@ -87,13 +90,15 @@ async fn a_frozen_learner_does_not_hold_the_command() {
 
 #[tokio::test]
 #[ignore = "needs a real etcd"]
-async fn a_missing_user_is_named_as_the_cause() {
+async fn a_dry_run_refuses_all_users_but_root() {
     let (server, dir) = (Member::new().binary(etcd("etcd")).start().await, tempfile::tempdir().unwrap());
-    for line in ["user add root:pw", "user grant-role root root", "auth enable"] {
+    for line in ["user add root:pw", "user grant-role root root", "user add ann:pw", "auth enable"] {
         server.ctl().line(line).succeed().await;
     }
-    let refused = trial(server.ctl(), dir.path(), &free_url("http")).arg("-y").run().await.err;
-    assert!(refused.contains("needs a --user"), "{refused}");
+    for line in ["--dry-run", "--dry-run --user ann:pw"] {
+        let refused = trial(server.ctl(), dir.path(), &free_url("http")).line(line).run().await.err;
+        assert!(refused.contains("needs a --user"), "{refused}");
+    }
 }
 
 #[tokio::test]

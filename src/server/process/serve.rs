@@ -59,7 +59,7 @@ pub(crate) async fn serve_with(
     server.run(signals, hooks, report).await
 }
 
-async fn start(
+pub(super) async fn start(
     config: Config,
     extensions: Extensions,
     set_level: SetLevel,

@@ -6,7 +6,7 @@ use axum::Router;
 use futures_util::{FutureExt as _, future::BoxFuture};
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::{production::Production, serve::serve_with, server::Hooks};
+use super::{production::Production, serve::start, server::Hooks};
 use crate::{
     error::Fault,
     server::{
@@ -23,7 +23,7 @@ pub(crate) async fn check(config: &Config) -> Result<Arc<Tls>, Fault> {
     Ok(Transport::prepare(config)?.peers)
 }
 
-/// Blocks until the learner stops. `started` gets the learner's handle.
+/// Blocks until the learner stops by itself; it hears no signals. `started` gets the learner's handle.
 pub(crate) fn run(
     mut config: Config,
     mut extensions: Extensions,
@@ -40,7 +40,11 @@ pub(crate) fn run(
         Err(error) => return Exit::Fault(Fault::io("start the runtime", error)),
     };
     let hooks = SendHandle(started);
-    let ended = runtime.block_on(serve_with(config, extensions, set_level, Some(&hooks)).boxed_local());
+    let serve = async {
+        let server = start(config, extensions, set_level, Some(&hooks)).await?;
+        server.run(std::future::pending::<()>(), Some(&hooks), drop).await
+    };
+    let ended = runtime.block_on(serve.boxed_local());
     runtime.shutdown_background();
     ended.err().map_or(Exit::Stopped, Exit::from)
 }

@@ -9,7 +9,11 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
-use tokio::{sync::mpsc, task::spawn_blocking};
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    sync::mpsc,
+    task::spawn_blocking,
+};
 
 use super::{
     measure::{Trial, is_voter},
@@ -56,7 +60,15 @@ impl Job {
     }
 }
 
+/// From now on, this signal does not end the process.
+pub fn ignore(kind: SignalKind) {
+    // Tokio's handler stays installed. This fails only for signals that can't be caught.
+    let _ = signal(kind);
+}
+
 pub async fn run(mut job: Job, options: &Options, session: Session) -> Outcome {
+    // A service manager signals both processes. The command then asks this one to leave, or dies.
+    [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()].into_iter().for_each(ignore);
     if !job.orphaned {
         if let Some(outcome) = serve(&job, options, &session).await.transpose() {
             return outcome;
@@ -92,7 +104,7 @@ async fn serve(job: &Job, options: &Options, session: &Session) -> Result<Option
         exit = &mut learner => return Err(Failure::error(match exit {
             Ok(Exit::Fault(fault)) => format!("the learner failed: {fault}"),
             Ok(Exit::Removed) => "the learner was removed from the cluster before the trial's end".into(),
-            Ok(Exit::Stopped) => "the learner was stopped by a signal".into(),
+            Ok(Exit::Stopped) => "the learner has stopped".into(),
             Err(error) => format!("the learner failed: {error}"),
         })),
         outcome = measure => outcome.map(Some),

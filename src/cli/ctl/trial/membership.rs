@@ -5,10 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-use super::{
-    options::NAME,
-    plan::{Voter, explain},
-};
+use super::{options::NAME, plan::Voter};
 use crate::{
     cli::{
         ctl::{
@@ -44,7 +41,7 @@ pub async fn add(session: &Session, voters: &[Voter], url: &Url) -> Result<(u64,
             Err(error) => break error,
         }
     };
-    let mut text = format!("failed to add the learner: {}", explain(&error));
+    let mut text = format!("failed to add the learner: {error}");
     if may_have_applied(&error) {
         let members = session.member_list(true).await.map(|list| list.members).unwrap_or_default();
         match members.iter().find(|member| member.is_learner && member.peer_ur_ls == urls) {

@@ -21,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::io::AsyncWriteExt as _;
+use tokio::{io::AsyncWriteExt as _, signal::unix::SignalKind};
 
 use self::{child::Job, options::Options};
 use super::{Context, Session, client::Client, globals, log::Logger};
@@ -140,6 +140,8 @@ async fn supervise(
             Err(error) => failed(error),
         },
     };
+    // A child that is asked to leave relies on this process to delete the data.
+    child::ignore(SignalKind::hangup());
     // The child may have exited already.
     let _ = pipe.write_all(&[0]).await;
     let evict = async {

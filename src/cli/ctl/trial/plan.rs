@@ -8,7 +8,7 @@ use tonic::Code;
 use super::options::{NAME, Options};
 use crate::{
     cli::{
-        ctl::{Session, ask::status_of, client::CallError},
+        ctl::{Session, ask::status_of, client::Retry},
         fail::{Failure, Outcome},
     },
     error::Refusal,
@@ -42,7 +42,8 @@ pub struct Plan {
 
 pub async fn make(session: &Session, options: &Options, dir: &Path) -> Result<Plan, Failure> {
     let (config, _) = options.learner(dir)?;
-    let failed = |error| Failure::error(format!("failed to list the members: {}", explain(&error)));
+    check_user(session).await?;
+    let failed = |error| Failure::error(format!("failed to list the members: {error}"));
     let members = session.member_list(true).await.map_err(failed)?.members;
     check_members(&members, options, config.learners_max)?;
     let tls = trial::check(&config)
@@ -76,10 +77,14 @@ pub async fn make(session: &Session, options: &Options, dir: &Path) -> Result<Pl
     Ok(Plan { voters, leader, members: members.len(), disk_bytes })
 }
 
-/// An error's text, with advice if it is about the user.
-pub fn explain(error: &CallError) -> String {
-    let is_denied = error.code() == Code::PermissionDenied || error.says(Refusal::UserEmpty);
-    format!("{error}{}", if is_denied { "; a trial needs a --user with the role root" } else { "" })
+/// Like a change of members, the list of roles is for root alone. Later checks explain its other errors.
+async fn check_user(session: &Session) -> Outcome {
+    match session.call(Retry::Once, pb::AuthRoleListRequest {}).await {
+        Err(error) if error.code() == Code::PermissionDenied || error.says(Refusal::UserEmpty) => {
+            Err(Failure::error(format!("{error}; a trial needs a --user with the role root")))
+        }
+        Ok(_) | Err(_) => Ok(()),
+    }
 }
 
 fn check_members(members: &[pb::Member], options: &Options, learners_max: usize) -> Outcome {
