@@ -38,9 +38,11 @@ export const ENCODE = "Keys and values are in base64, which “printf %s TEXT | 
 /** Whether a field may be text that nobody encoded. "true", "8080" and "/app/url" are valid base64, of other bytes. */
 export function mayBePlain(field: Base64): boolean {
   if (field.endsWith("=")) return false;
-  if (/^([A-Z]?[a-z]+|[A-Z]+|\d)\d*$/.test(field)) return true;
+  if (/^([a-z]+|\d+)$/.test(field)) return true;
   const bytes = fromBase64(field);
   const text = decodeUtf8(bytes);
+  // "UTF8" gives "Q1|", but "MTA0" is how 104 is encoded.
+  if (/^([A-Z]?[a-z]+|[A-Z]+)\d*$/.test(field) && !/^[\w ./:-]+$/.test(text ?? "")) return true;
   // A short word can give UTF-8 by chance.
   const odd = field.length <= 8 ? /[^ -~\n]/ : /(?![\t\r\n])\p{Cc}/u;
   return (text === undefined || odd.test(text)) && !["kubernetes", "encrypted"].includes(contentOf(bytes));

@@ -71,6 +71,6 @@ test("words that happen to be base64 are doubted, and encoded text is not", () =
     "Password1234",
   ];
   expect(words.filter(mayBePlain)).toEqual(words);
-  const texts = [...words, "", "100", "yes", '{"a":1}\r\n', "日本語"];
+  const texts = [...words, "", "100", "104", "yes", '{"a":1}\r\n', "日本語"];
   expect(texts.filter((text) => mayBePlain(Buffer.from(text).toString("base64")))).toEqual([]);
 });

@@ -1227,17 +1227,18 @@ ot(r,"timeout")||Tn(r,"no leader")?"no quorum":null}},[e],zg).data??null}var di=
 ${Qg(e)}`,Zg=e=>`
 ],"count":${e}}
 `,Su='It should be an export, or the output of "etcdctl get --prefix -w json": {"kvs": [{"key": \u2026, "value": \u2026}]}.',wu="Keys and values are in base64, which \u201Cprintf %s TEXT | base64 -w0\u201D writ\
-es.";function eh(e){if(e.endsWith("="))return!1;if(/^([A-Z]?[a-z]+|[A-Z]+|\d)\d*$/.test(e))return!0;let t=it(e),n=nn(t),r=e.length<=8?/[^ -~\n]/:/(?![\t\r\n])\p{Cc}/u;return(n===void 0||r.test(n))&&![
-"kubernetes","encrypted"].includes(Ir(t))}var th=e=>typeof e=="object"&&e!==null&&!Array.isArray(e);function pk(e){let t={"255,254":"utf-16le","254,255":"utf-16be"}[e.subarray(0,2).join()]??"utf-8",n=new TextDecoder(
-t).decode(e);if(!/\S/.test(n))throw new Error("The file is empty.");try{return JSON.parse(n)}catch(r){throw new Error(`The file is not JSON: ${G(r.message)}.`,{cause:r})}}function Yg(e,t,n){let r=e[t]??
-"";if(typeof r!="string")throw new Error(`The ${t} of ${n} is not a string. It should be base64.`);if(r.length%4!==0||!/^[A-Za-z\d+/]*={0,2}$/.test(r)||btoa(atob(r))!==r)throw new Error(`The ${t} of ${n}\
- is not base64: \u201C${G(r.slice(0,40))}\u201D. ${wu}`);return atob(r)}function mk(e,t){let n=`entry ${t+1} in "kvs"`;if(!th(e))throw new Error(`The file's ${n} is not an object. ${Su}`);let r=Yg(e,"\
-key",n);if(r==="")throw new Error(`The file's ${n} has no key.`);let o=["key","value","lease","version","create_revision","mod_revision"],s=Object.keys(e).find(a=>!o.includes(a));if(s!==void 0&&e.value===
-void 0)throw new Error(`The file's ${n} has \u201C${G(s)}\u201D, but no "value".`);return{key:r,value:btoa(Yg(e,"value",n)),leased:!!e.lease&&e.lease!=="0"}}function nh(e){let t=pk(e);if(!th(t)||t.kvs===
-void 0&&t.header===void 0)throw new Error(`The file has no "kvs". ${Su}`);let n=t.kvs??[];if(!Array.isArray(n))throw new Error(`The file's "kvs" is not a list. ${Su}`);if(n.length===0)throw new Error(
-"The file has no keys.");if(n.length>di)throw new Error(`The file has ${J(n.length,"key")}. An import takes at most ${Or}.`);let r=n.map(mk),o=new Map;r.forEach(({key:a},l)=>{let c=o.get(a);if(c!==void 0)
-throw new Error(`The key ${$e(a)} is in the file twice, as entries ${c} and ${l+1}. Remove one.`);o.set(a,l+1)});let s=[];return t.more===!0&&s.push("The file is incomplete: it was written with a limi\
-t, and more keys had its prefix."),r.every(({value:a})=>a==="")&&s.push("All values in the file are empty, as after --keys-only. Keys that exist would be emptied."),{items:r,warnings:s}}var gk=4<<20,hk=500,qa=e=>`${e}, and an export holds at most ${Or}. Choose a longer prefix, or use "kontiki ctl get --prefix -w json" or a snapshot.`;async function rh(e,t,n,r){let o=await Pr(e,{count_only:!0,
+es.";function eh(e){if(e.endsWith("="))return!1;if(/^([a-z]+|\d+)$/.test(e))return!0;let t=it(e),n=nn(t);if(/^([A-Z]?[a-z]+|[A-Z]+)\d*$/.test(e)&&!/^[\w ./:-]+$/.test(n??""))return!0;let r=e.length<=8?
+/[^ -~\n]/:/(?![\t\r\n])\p{Cc}/u;return(n===void 0||r.test(n))&&!["kubernetes","encrypted"].includes(Ir(t))}var th=e=>typeof e=="object"&&e!==null&&!Array.isArray(e);function pk(e){let t={"255,254":"u\
+tf-16le","254,255":"utf-16be"}[e.subarray(0,2).join()]??"utf-8",n=new TextDecoder(t).decode(e);if(!/\S/.test(n))throw new Error("The file is empty.");try{return JSON.parse(n)}catch(r){throw new Error(
+`The file is not JSON: ${G(r.message)}.`,{cause:r})}}function Yg(e,t,n){let r=e[t]??"";if(typeof r!="string")throw new Error(`The ${t} of ${n} is not a string. It should be base64.`);if(r.length%4!==0||
+!/^[A-Za-z\d+/]*={0,2}$/.test(r)||btoa(atob(r))!==r)throw new Error(`The ${t} of ${n} is not base64: \u201C${G(r.slice(0,40))}\u201D. ${wu}`);return atob(r)}function mk(e,t){let n=`entry ${t+1} in "kv\
+s"`;if(!th(e))throw new Error(`The file's ${n} is not an object. ${Su}`);let r=Yg(e,"key",n);if(r==="")throw new Error(`The file's ${n} has no key.`);let o=["key","value","lease","version","create_rev\
+ision","mod_revision"],s=Object.keys(e).find(a=>!o.includes(a));if(s!==void 0&&e.value===void 0)throw new Error(`The file's ${n} has \u201C${G(s)}\u201D, but no "value".`);return{key:r,value:btoa(Yg(e,
+"value",n)),leased:!!e.lease&&e.lease!=="0"}}function nh(e){let t=pk(e);if(!th(t)||t.kvs===void 0&&t.header===void 0)throw new Error(`The file has no "kvs". ${Su}`);let n=t.kvs??[];if(!Array.isArray(n))
+throw new Error(`The file's "kvs" is not a list. ${Su}`);if(n.length===0)throw new Error("The file has no keys.");if(n.length>di)throw new Error(`The file has ${J(n.length,"key")}. An import takes at \
+most ${Or}.`);let r=n.map(mk),o=new Map;r.forEach(({key:a},l)=>{let c=o.get(a);if(c!==void 0)throw new Error(`The key ${$e(a)} is in the file twice, as entries ${c} and ${l+1}. Remove one.`);o.set(a,l+
+1)});let s=[];return t.more===!0&&s.push("The file is incomplete: it was written with a limit, and more keys had its prefix."),r.every(({value:a})=>a==="")&&s.push("All values in the file are empty, a\
+s after --keys-only. Keys that exist would be emptied."),{items:r,warnings:s}}var gk=4<<20,hk=500,qa=e=>`${e}, and an export holds at most ${Or}. Choose a longer prefix, or use "kontiki ctl get --prefix -w json" or a snapshot.`;async function rh(e,t,n,r){let o=await Pr(e,{count_only:!0,
 serializable:t},r),[s,a]=[so(o),fr(o[0]??{})];if(s>di)throw new Error(qa(`There are ${J(s,"key")}`));let l=[Jg(o[0]?.header??{})],[c,u,f]=[0,0,8];for(let m of e)for(let p=m.start;p!==void 0;){let h=Ar(
 {start:p,end:m.end},{revision:a,limit:f},r),{kvs:y=[],more:S}=await h.catch(k=>{throw Tn(k,ei)?new Error(`Revision ${a} was compacted during the export. Nothing was saved; try again.`):k}),x=y.map(k=>Xg(
 k,c++)).join("");if(l.push(x),u+=x.length,u+1024>os)throw new Error(qa(`The first ${J(c,"key")} take ${he(u)}`));n(c,s),f=Math.min(f*4,hk,Math.ceil(f*gk/(x.length+1))),p=S?dt(atob(y.at(-1)?.key??"")).
