@@ -308,6 +308,7 @@ fn three_members() {
     let different = &[
         ("032", "a matter of time: the members have just started"),
         ("085-087", "the recorder added members so fast that one got the id of another"),
+        ("089", "as in etcd 3.7, three running voters of four may add a fifth"),
         ("097", DEADLINE),
         ("100", DEADLINE),
         ("103", "it takes 20 seconds"),
