@@ -172,7 +172,9 @@ async fn hashes_agree_with_etcd_over_tls_with_auth() {
         });
         let cluster = cluster.start().await;
         let ctl = || {
-            support::process::ctl(&cluster.endpoints()).args(certs.client("member")).line("--user root:pw")
+            support::process::ctl(&cluster.endpoints())
+                .args(certs.client("member"))
+                .line("--user root:pw --dial-timeout=30s")
         };
         for line in [
             "put a 1",
