@@ -30,6 +30,11 @@ const RESPONSES_MAX: usize = 8;
 /// How many may be on their way.
 const COMING_MAX: usize = 8;
 
+/// With so many progress requests unanswered, a client pauses between the next ones. Requests are served in order, so its
+/// other ones would wait behind a backlog without bound.
+const UNANSWERED_MAX: u64 = 32;
+const BACKOFF: Micros = 250_000;
+
 /// How a stream is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reading {
@@ -207,7 +212,8 @@ impl<'a, H: Host> Stream<'a, H> {
                 let _ = requests.send(pb::WatchRequest { request_union: Some(request) });
             }
             if reading.ask_progress > 0 && ask_next <= now {
-                ask_next = now + reading.ask_progress;
+                let pause = if self.progress_asked < UNANSWERED_MAX { 0 } else { BACKOFF };
+                ask_next = now + reading.ask_progress.max(pause);
                 self.ask_progress();
                 let ask = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
                 let _ = requests.send(pb::WatchRequest { request_union: Some(ask) });
