@@ -40,7 +40,8 @@ impl Stamp {
     pub fn ahead_of(self, other: UnixMillis) -> Option<i64> {
         let distance = self.earliest.0.saturating_sub(other.0).max(other.0.saturating_sub(self.time.0));
         match distance {
-            _ if self.time.0 > self.earliest.0 + SKEW_MS => None,
+            // The mark of an installed snapshot has no time.
+            _ if self.time.0 == 0 || self.time.0 > self.earliest.0 + SKEW_MS => None,
             ..=SKEW_MS => (distance <= SKEW_MS / 2).then_some(0),
             _ => Some(self.time.0 as i64 - other.0 as i64),
         }
@@ -392,6 +393,15 @@ mod tests {
     fn delta(backlog: &Backlog, after: u64) -> Option<Vec<(u64, u64)>> {
         let runs = backlog.delta(Index(after), Index(u64::MAX))?;
         Some(runs.iter().map(|mark| (mark.last.index.0, mark.stamp.time.0)).collect())
+    }
+
+    #[test]
+    fn an_installed_snapshot_says_nothing_about_clocks() {
+        let mut backlog = start(3, Vec::new(), 1 << 20);
+        backlog.install(Index(9), Instant(0));
+        push(&mut backlog, 10, true);
+        let ahead = |index| backlog.run_of(Index(index)).unwrap().stamp.ahead_of(UnixMillis(60_010));
+        assert_eq!([5, 9, 10].map(ahead), [None, None, Some(-60_000)]);
     }
 
     #[test]
