@@ -206,6 +206,10 @@ fn restart<R: Runtime>(
     let read =
         |start| Wal::lock(disk.clone(), &paths.wal, WalOptions { from, start, ..wal_options(options) });
     let (locked, recovered) = stored::read_log(&disk, paths, applied, read)?;
+    if applied == Index(0) {
+        // A killed process may have left the WAL's name unsynced, and a backend must not become durable without it.
+        disk.sync_dir(&paths.wal).map_err(|e| Fault::io(format!("sync {}", paths.wal.display()), e))?;
+    }
     let base = recovered.start.last.index;
     let machine = if applied < base {
         check_received(runtime, paths, base).map_err(StopReason::unchanged)?;
