@@ -107,6 +107,20 @@ async fn without_a_majority_a_damaged_member_changes_nothing_and_waits() {
 }
 
 #[tokio::test]
+async fn a_member_without_its_id_names_the_flags_that_identify_it() {
+    let mut cluster = three(|_, member| member).await;
+    cluster[2].kill();
+    flip_log(&cluster.members[2], 45);
+    let waiting = cluster.spawn_with(2, |member| member.line("--name=other"));
+    waiting.logged_all(&["lists no member with this one's --name", "If it was removed, stop it"]).await;
+    waiting.kill();
+
+    cluster.spawn(2);
+    repaired(&cluster, 2, 1).await;
+    assert_eq!(value(&cluster, 2).await, SOUND);
+}
+
+#[tokio::test]
 async fn with_repairs_off_a_damaged_member_stops_and_changes_nothing() {
     let mut cluster = three(|_, member| member.line("--corrupt-check-time=200ms --auto-repair=false")).await;
     flip_log(&cluster.members[1], 300);

@@ -51,6 +51,8 @@ pub(super) enum Failure {
     Wasted(String),
     /// This member's disk does not take the snapshot.
     Local(Fault),
+    /// Its id is lost, and no member has its name and peer URLs. Those who responded may lag.
+    Unlisted,
     /// The other voters are not a majority.
     Hopeless,
     Never(StopReason),
@@ -112,11 +114,10 @@ async fn find_members<R: Runtime>(
         Some(Identity { node: members.iter().find(is_me)?.id, cluster: *cluster })
     });
     let silence = || Failure::Later("no member of its cluster responds".into());
-    let unlisted = || later("its id is lost, and no member is listed with its --name and its peer URLs");
     let identity = damage
         .identity()
         .or(by_flags)
-        .ok_or_else(|| if heard.is_empty() { silence() } else { unlisted() })?;
+        .ok_or_else(|| if heard.is_empty() { silence() } else { Failure::Unlisted })?;
     damage.set_identity(identity);
     let lists: Vec<_> = heard.values().filter(|(cluster, _)| *cluster == identity.cluster).collect();
     let members =

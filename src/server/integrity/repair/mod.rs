@@ -82,6 +82,8 @@ const WAITS: &str = "the repair waits for a majority of the voters that are up w
      what is left as a backup.";
 const NO_SNAPSHOT: &str =
     "the other members are up, but none has given a snapshot for the repair. See their logs.";
+const UNLISTED: &str = "the cluster lists no member with this one's --name and --initial-advertise-peer-urls. If it \
+     was removed, stop it. Otherwise restart it with the values that `member list` shows.";
 const TOO_OFTEN: &str = "this member has just been repaired several times, so its disk or memory is probably faulty; it \
      waits before the next repair. Move it to another machine.";
 const NO_DISK: &str =
@@ -182,6 +184,7 @@ async fn repair<R: Runtime>(
                 Err(Failure::Later(why)) => (why, Some((WAITS, PAUSE_MS.1))),
                 Err(Failure::Wasted(why)) => (why, Some((NO_SNAPSHOT, long_pause))),
                 Err(Failure::Local(fault)) => (fault.to_string(), Some((NO_DISK, long_pause))),
+                Err(Failure::Unlisted) => ("its id is lost".into(), Some((UNLISTED, PAUSE_MS.1))),
                 Err(Failure::Hopeless) => ("the other voters are not a majority".into(), None),
                 Err(Failure::Never(reason)) => return Err(reason),
             }
