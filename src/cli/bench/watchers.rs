@@ -7,12 +7,15 @@ use std::{
 };
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use tokio::time::Instant;
+use tokio::{sync::oneshot, time::Instant};
 use tonic::{Status, transport::Channel};
 
 use super::{clients::Shared, report::Tally};
-use crate::wire::etcdserverpb::{
-    self as pb, kv_client::KvClient, watch_client::WatchClient, watch_request::RequestUnion,
+use crate::{
+    server::net::requests::held_open,
+    wire::etcdserverpb::{
+        self as pb, kv_client::KvClient, watch_client::WatchClient, watch_request::RequestUnion,
+    },
 };
 
 /// How long watches wait for events after the last write.
@@ -42,19 +45,18 @@ pub async fn write_watched(shared: Arc<Shared>, channel: Channel) -> (u64, Tally
     (written, tally)
 }
 
-/// A watch that stands, before the first write.
-pub type Standing = tonic::Streaming<pb::WatchResponse>;
+/// A watch that stands, before the first write, and what keeps its requests open.
+pub type Standing = (tonic::Streaming<pb::WatchResponse>, oneshot::Sender<()>);
 
 /// Opens a watch and waits until it stands.
 pub async fn open_watch(shared: &Shared, channel: Channel) -> Result<Standing, Status> {
     let create = pb::WatchCreateRequest { key: watched(shared), ..Default::default() };
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    // The stream lives as long as its requests, so they never end.
-    let requests = tokio_stream::StreamExt::chain(tokio_stream::once(request), tokio_stream::pending());
+    let (requests, guard) = held_open(request);
     let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
     let mut stream = client.watch(requests).await?.into_inner();
     match stream.message().await? {
-        Some(response) if response.created && !response.canceled => Ok(stream),
+        Some(response) if response.created && !response.canceled => Ok((stream, guard)),
         _ => Err(Status::unavailable("the watch was not created")),
     }
 }
@@ -62,7 +64,7 @@ pub async fn open_watch(shared: &Shared, channel: Channel) -> Result<Standing, S
 /// Counts events until `expect` of them came, which is known only once the writer is done.
 pub async fn count_events(
     shared: Arc<Shared>,
-    mut stream: Standing,
+    (mut stream, _guard): Standing,
     mut expect: tokio::sync::watch::Receiver<Option<u64>>,
 ) -> Tally {
     let mut tally = Tally::new();
