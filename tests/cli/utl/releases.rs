@@ -1,9 +1,10 @@
 //! This build reads what each release has written. `tests/fixtures/releases` has an archive for each: a data directory
 //! as `kill -9` left it, a backup, and what that release answered. From `format-3` on there is a continuous backup too.
 //! `format-3-v2`, also written by `6af470c`, adds v2 data and the answers at an earlier revision.
+//! `format-4` has a quota, and a saved key index with a key whose tombstone a compaction has removed since.
 //!
 //! A new version gets its archive from `KONTIKI_RECORD=1 cargo test --test cli utl::releases`. With
-//! `KONTIKI_RECORD_AS=format-4` the archive has that name, and `KONTIKI_BIN` selects the release that writes it.
+//! `KONTIKI_RECORD_AS=format-5` the archive has that name, and `KONTIKI_BIN` selects the release that writes it.
 //! An archive never changes.
 
 use std::{
@@ -170,6 +171,21 @@ fn a_member_of_format_3_goes_on_in_its_archive() {
     let done = process::utl(["archive", "verify", text(&continuous)]).run_blocking();
     assert!(done.out.lines().count() == 1 && done.out.contains("from revision 6 "), "{done:?}");
     assert!(done.err.contains("keys of the v2 API"), "{done:?}");
+}
+
+#[test]
+fn the_quota_and_the_saved_index_of_format_4_are_read() {
+    let dir = unpack(&archives().join("format-4.tar.gz"));
+    let [data, backup, restored] = ["data", "backup.db", "restored"].map(|name| dir.path().join(name));
+    utl(&["snapshot", "restore", text(&backup), "--data-dir", text(&restored)]);
+    for data in [data, restored] {
+        let server = Server::start(&kontiki(), &data, &[]);
+        ctl(&server, &format!("{ROOT} auth disable"));
+        assert_eq!(ctl(&server, "get gone --keys-only"), "");
+        assert!(!server.log().contains("failed to load the saved key index"), "{}", server.log());
+        let refused = server.try_ctl(&["put", "another", "1"]);
+        assert!(refused.err.contains("quota of prefix"), "{refused:?}");
+    }
 }
 
 fn unpack(archive: &Path) -> tempfile::TempDir {
