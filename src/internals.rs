@@ -15,7 +15,7 @@ use crate::{
         managed::{Manager, Transport},
     },
     state::QuotaChange,
-    storage::{Disk, MemBackend, Paths},
+    storage::{Disk, MemBackend, Paths, wal},
 };
 
 pub async fn start<R: Runtime>(runtime: R, settings: Settings) -> Result<Running<R>, StopReason> {
@@ -51,6 +51,10 @@ pub fn starts_over<R: Runtime, T: Transport>(
     reason: &StopReason,
 ) -> Result<bool, Fault> {
     manager.starts_over(reason)
+}
+
+pub fn wal_identity(disk: &impl Disk, dir: &std::path::Path) -> Option<wal::Identity> {
+    wal::identity(disk, dir)
 }
 
 /// What `archive restore` adds to the directory of a member that it has restored from `timeline`.

@@ -166,6 +166,8 @@ struct Stream<'a, H: Host> {
     stray: Option<i64>,
     /// How many requests for the progress are not answered. Several may get one answer.
     progress_asked: u64,
+    /// The same, but never above [`UNANSWERED_MAX`], so that any answer ends a backoff.
+    backlog: u64,
 }
 
 impl<'a, H: Host> Stream<'a, H> {
@@ -187,6 +189,7 @@ impl<'a, H: Host> Stream<'a, H> {
             asks_who,
             stray: None,
             progress_asked: 0,
+            backlog: 0,
         }
     }
 
@@ -212,7 +215,7 @@ impl<'a, H: Host> Stream<'a, H> {
                 let _ = requests.send(pb::WatchRequest { request_union: Some(request) });
             }
             if reading.ask_progress > 0 && ask_next <= now {
-                let pause = if self.progress_asked < UNANSWERED_MAX { 0 } else { BACKOFF };
+                let pause = if self.backlog < UNANSWERED_MAX { 0 } else { BACKOFF };
                 ask_next = now + reading.ask_progress.max(pause);
                 self.ask_progress();
                 let ask = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
@@ -331,6 +334,7 @@ impl<'a, H: Host> Stream<'a, H> {
 
     fn ask_progress(&mut self) {
         self.progress_asked += 1;
+        self.backlog = UNANSWERED_MAX.min(self.backlog + 1);
         let at = self.world.time();
         let live: Vec<u64> = self.wanted.iter().filter_map(Wanted::log).collect();
         self.world.record(|history| {
@@ -350,6 +354,7 @@ impl<'a, H: Host> Stream<'a, H> {
             self.created(&response)
         } else if response.watch_id == -1 && !response.canceled {
             // A progress request is answered for the whole stream.
+            self.backlog = self.backlog.saturating_sub(1);
             match self.progress_asked.checked_sub(1) {
                 Some(left) => self.progress_asked = left,
                 None => world.fail(format!(

@@ -7,6 +7,9 @@ use kontiki::internals::{self, Settings};
 use super::probe::{Event, Probe};
 use crate::base::rng::Rng;
 
+const MEMORY: &str = "memory budget";
+const RESPONSE_MEMORY: &str = "memory for responses";
+
 struct Drawn {
     seed: u64,
     probe: Probe,
@@ -29,12 +32,18 @@ pub(crate) fn end() {
 }
 
 pub(super) fn draw_memory(settings: &mut Settings) {
-    if let Some(bytes) = draw("memory limit drawn", "memory budget", 64 << 10..=4 << 20) {
+    if let Some(bytes) = draw("memory limit drawn", MEMORY, 64 << 10..=4 << 20) {
         internals::set_memory(settings, bytes);
     }
-    if let Some(bytes) = draw("memory limit drawn", "memory for responses", 4 << 10..=64 << 10) {
+    if let Some(bytes) = draw("memory limit drawn", RESPONSE_MEMORY, 4 << 10..=64 << 10) {
         settings.options.limits.range_bytes_max = bytes as usize;
     }
+}
+
+/// Whether a read of a few keys needs a share of a budget that one long read can exhaust.
+pub(crate) fn is_memory_scarce() -> bool {
+    let is_drawn = |name| DRAWN.with_borrow(|drawn| *drawn.as_ref()?.values.get(name)?).is_some();
+    is_drawn("shares.uncounted_bytes_max") && (is_drawn(MEMORY) || is_drawn(RESPONSE_MEMORY))
 }
 
 /// Each knob has its own generator, so a new one changes no other's value.

@@ -39,13 +39,13 @@ impl<H: Host> Nemesis<H> {
         !Excuse::KeepMajority.applies(!is_spare)
     }
 
-    /// Whether a member is counted on: it runs on a sound disk, and nobody has asked for its removal.
+    /// Whether a member is counted on: it has been admitted, runs on a sound disk, and nobody has asked for its removal.
     fn is_sound(&self, member: Address) -> bool {
         let leaving = lock(&self.leaving).clone();
         self.world.runs(member)
             && !self.world.waits(member)
             && self.world.living().contains(&member)
             && !self.world.excused().contains(&member)
-            && self.world.id(member).is_none_or(|id| !leaving.contains(&id))
+            && self.world.id(member).is_some_and(|id| !leaving.contains(&id))
     }
 }

@@ -89,9 +89,11 @@ impl<H: Host> Nemesis<H> {
             let member = leader.unwrap_or_else(|| self.anybody());
             let outcome = self.operator.call(member, call.clone()).await;
             let refused = |texts: &[&str]| matches!(&outcome, Outcome::Refused { message, .. } if texts.iter().any(|text| message.contains(text)));
+            // In another second, the new member gets another id.
+            let has_removed_id = matches!(call, Call::MemberAdd(_)) && refused(&["not found"]);
             if outcome.is_unknown() {
                 open = true;
-            } else if !refused(&RETRIED) {
+            } else if !refused(&RETRIED) && !has_removed_id {
                 let says = outcome.reply().is_some() || !open || refused(&TELLING);
                 return says.then_some(outcome);
             }

@@ -17,7 +17,7 @@ use crate::{
     },
     check::{Excuse, liveness},
     clients::client::Client,
-    cluster::world::World,
+    cluster::{knobs::is_memory_scarce, world::World},
     drivers::host::{Host, Process},
     history::{Micros as Time, Outcome, Reply},
     plan::{Knobs, Plan},
@@ -120,7 +120,11 @@ async fn read_little<H: Host>(world: &World<H>, client: &Client<H>, member: Addr
         world.host.sleep(election(knobs)).await;
         let began = world.time();
         client.call_once(member, range.clone().into()).await;
-        world.fail_if(liveness::takes_turns(world.time().since(began), long_read));
+        let took = world.time().since(began);
+        // Even then, each reader is ahead of it at most once.
+        let is_queued = took > long_read && Excuse::ScarceMemory.applies(is_memory_scarce());
+        let reads = if is_queued { READERS as Micros + 1 } else { 1 };
+        world.fail_if(liveness::takes_turns(took, Time(reads * long_read.0)));
     }
 }
 

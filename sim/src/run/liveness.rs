@@ -1,6 +1,11 @@
 //! The liveness phase: what a cluster must be able to do once all faults have ended.
 
-use kontiki::{types::NodeId, wire::etcdserverpb as pb};
+use kontiki::{
+    server::api::MemberApi as _,
+    state::{Alarm, AlarmKind},
+    types::NodeId,
+    wire::etcdserverpb::{self as pb, alarm_request::AlarmAction},
+};
 
 use crate::{
     base::{
@@ -26,6 +31,9 @@ const ELECTIONS_MAX: Micros = 4;
 
 /// How often it is looked for one.
 const LOOK_EVERY: Micros = 10_000;
+
+/// How often the operator looks at the alarms.
+const ALARMS_EVERY: Micros = 1_000_000;
 
 /// Checkpoints of leases that are rarer than this are not waited for.
 pub(super) const CHECKPOINT_SHOWN_MAX: Micros = 3_000_000;
@@ -166,15 +174,39 @@ fn removed<H: Host>(world: &World<H>) -> Vec<NodeId> {
     world.record(|history| history.ops.iter().filter_map(removal).collect())
 }
 
-/// A removed member stops when the others turn it away. If they have moved, it may not find them: its operator stops it.
+/// A removed member stops when the others turn it away. If they have moved, it may not find them, and if it has lost its id,
+/// they can't tell who it is: its operator stops it.
 pub(super) fn stop_those_left_behind<H: Host>(world: &World<H>) {
-    let (removed, living) = (removed(world), world.living());
-    for member in living.iter().filter(|member| world.id(**member).is_some_and(|id| removed.contains(&id))) {
-        if living.iter().any(|other| other != member && world.port(*other) != PEER_PORT) {
+    let living = world.living();
+    for member in living.iter().copied() {
+        let Some(id) = world.id(member) else { continue };
+        let mut others = living.iter().copied().filter(|other| *other != member);
+        // The removal may have got no response.
+        let is_out = world
+            .record(|history| check::members::asked_to_leave(history).any(|asked| asked == id.0))
+            && others.clone().any(|other| world.net.turns_away(other, id));
+        if is_out && (others.any(|other| world.port(other) != PEER_PORT) || world.has_lost_its_id(member)) {
             Excuse::LeftBehind.count();
-            world.give_up(*member);
-            world.crash(*member, End::Kill);
+            world.give_up(member);
+            world.crash(member, End::Kill);
         }
+    }
+}
+
+/// As in etcd, a CORRUPT alarm outlives its member. Only that member would withdraw it, so the operator disarms it.
+pub(super) async fn disarm_orphaned_alarms<H: Host>(world: World<H>, until: Micros) {
+    while world.host.now() < until {
+        let leader = world.leader().unwrap_or_default();
+        let living: Vec<_> = world.living().into_iter().filter_map(|member| world.id(member)).collect();
+        let alarms = world.handle(leader).map(|handle| handle.status().alarms).unwrap_or_default();
+        for Alarm { member, kind } in alarms {
+            if Excuse::OrphanedAlarm.applies(kind == AlarmKind::Corrupt && !living.contains(&member)) {
+                let client = Client::new(world.clone(), Op::OPERATOR, ALARMS_EVERY).as_root();
+                let (action, alarm) = (AlarmAction::Deactivate.into(), pb::AlarmType::Corrupt.into());
+                client.call(leader, pb::AlarmRequest { action, member_id: member.0, alarm }).await;
+            }
+        }
+        world.host.sleep(ALARMS_EVERY).await;
     }
 }
 

@@ -27,8 +27,9 @@ use serde::{Deserialize, Serialize};
 use self::{
     coverage::Coverage,
     liveness::{
-        PATIENCE, census, grant_expiring_leases, hand_to_the_lost, is_doomed, lead_in_turn, outlive_a_leader,
-        outlive_a_token, prove_alive, remember_the_removed, stir, stop_those_left_behind, votes_and_serves,
+        PATIENCE, census, disarm_orphaned_alarms, grant_expiring_leases, hand_to_the_lost, is_doomed,
+        lead_in_turn, outlive_a_leader, outlive_a_token, prove_alive, remember_the_removed, stir,
+        stop_those_left_behind, votes_and_serves,
     },
 };
 use crate::{
@@ -293,6 +294,8 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
         }
         return;
     }
+    let disarming = disarm_orphaned_alarms(world.clone(), plan.calm_from + SETTLE - PATIENCE);
+    world.host.spawn(Process::WORLD, Box::pin(disarming));
     if plan.changes_members() {
         world.until(plan.calm_from + 2 * OPERATOR_MAX).await;
         lost.go(world, &world.voters());

@@ -9,7 +9,7 @@ use std::{
 use serde::de::DeserializeOwned;
 use sim::{
     managed,
-    plan::{Extra, swarm::Swarm},
+    plan::{Extra, Scenario, swarm::Swarm},
     run,
 };
 
@@ -47,6 +47,19 @@ fn what_was_mended_stays_so() {
 #[test]
 fn what_was_mended_on_madsim_stays_so() {
     stay_clean("pinned/whole", |plan| run::whole_scenario(plan, false).violations);
+}
+
+/// These plans don't shrink. The oracles raised false alarms in them.
+#[test]
+fn pinned_large_worlds_stay_clean() {
+    for (seed, what) in [
+        (830_760, "a member is replaced after it has raised CORRUPT"),
+        (831_160, "a new member gets a removed one's id"),
+        (900_144, "the target of a leadership transfer needs a snapshot"),
+    ] {
+        let verdict = run::storm_scenario(&Scenario::drawn(Swarm::default().plan(seed)), false);
+        assert!(verdict.is_clean(), "{what}: {:?}", verdict.violations);
+    }
 }
 
 /// A disaster draws its faults as it runs, so its seed is all its plan. The oracles raised false alarms in these.

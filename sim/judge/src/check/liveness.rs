@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     check::Excuse,
-    history::{Fact, History, Micros, Op, Outcome},
+    history::{Call, Fact, History, Micros, Op, Outcome},
 };
 use kontiki::error::Refusal;
 
@@ -63,6 +63,19 @@ pub fn gets_snapshot(history: &History, member: u32, from: Micros, to: Micros) -
         .applies(during.any(|sent| matches!(sent.fact, Fact::Snapshot { .. }) && at(sent.to)))
 }
 
+/// Whether a leadership transfer has timed out whose target had to catch up first.
+fn has_lagging_target(history: &History, op: &Op) -> bool {
+    let (Call::MoveLeader(transfer), Outcome::Unknown(text)) = (&op.call, &op.outcome) else { return false };
+    let since = &history.messages[history.messages.partition_point(|sent| sent.at < op.start)..];
+    let mut during = since.iter().take_while(|sent| Some(sent.at) <= op.end);
+    let lags = during.any(|sent| match sent.fact {
+        Fact::AppendRejected { .. } => sent.from == transfer.target_id,
+        Fact::Snapshot { .. } => sent.to == transfer.target_id,
+        _ => false,
+    });
+    Excuse::LaggingTransferee.applies(lags && *text == Refusal::LeaderTransferTimeout.to_string())
+}
+
 fn refused_by_learner(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Unknown(text) if *text == Refusal::NotSupportedForLearner.to_string())
 }
@@ -102,6 +115,7 @@ fn calls(history: &History) -> Vec<Violation> {
             {
                 continue;
             }
+            Some(_) if has_lagging_target(history, op) => continue,
             Some(took) if op.outcome.is_unknown() => format!("failed after {took}: {:?}", op.outcome),
             Some(took) if took > settings.calm_op_max => format!("took {took}"),
             Some(_) => continue,

@@ -73,9 +73,9 @@ impl<H: Host> World<H> {
         self.slot(address, |slot| slot.excused = true);
     }
 
-    /// From now on, members of one cluster id may have different histories.
-    pub(crate) fn allow_fork(&self) {
-        self.lock().may_fork = true;
+    /// Whether members of one cluster id may have different histories from now on.
+    pub(crate) fn allow_fork(&self, allowed: bool) {
+        self.lock().may_fork = allowed;
     }
 
     pub(crate) fn may_fork(&self) -> bool {

@@ -3,6 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use kontiki::{
+    internals,
     runtime::IntegrityOptions,
     storage::{Backend as _, MemDisk},
     table::{Batch, Table, Tables as _},
@@ -121,6 +122,14 @@ impl<H: Host> World<H> {
 
     pub(crate) fn has_noticed_loss(&self, address: Address) -> bool {
         self.slot(address, |slot| slot.health.noticed_loss) == Some(true)
+    }
+
+    /// Whether the member at an address waits for a repair, and its WAL does not say whose it is.
+    pub(crate) fn has_lost_its_id(&self, address: Address) -> bool {
+        let wal = Path::new(DATA).join("member/wal");
+        self.runs(address)
+            && self.handle(address).is_none()
+            && self.disk(address).is_some_and(|disk| internals::wal_identity(&disk.fork(), &wal).is_none())
     }
 
     /// How often the member at an address has repaired itself.

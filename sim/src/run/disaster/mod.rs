@@ -108,6 +108,8 @@ struct Disaster<'w, H: Host> {
     unaware: BTreeSet<Address>,
     /// Whether such a member may have voted. Nothing keeps a write safe then.
     is_forgetful: bool,
+    /// Whether a disk was ever lost, or the cluster split.
+    may_have_forked: bool,
 }
 
 /// Takes the place of the plan's faults and clients.
@@ -132,6 +134,7 @@ pub(super) async fn run<H: Host>(judged: &World<H>, plan: &Plan) {
         removed: BTreeSet::new(),
         unaware: BTreeSet::new(),
         is_forgetful: false,
+        may_have_forked: false,
     };
     if let Err(violation) = disaster.rounds(&faults).await {
         judged.fail(violation);
@@ -171,6 +174,7 @@ impl<H: Host> Disaster<'_, H> {
             self.work(self.rng.between(SECOND, 8 * SECOND)).await?;
             self.unaware.retain(|member| !self.world.has_noticed_loss(*member));
             self.is_forgetful |= !self.unaware.is_empty();
+            self.world.allow_fork(self.is_forgetful || self.may_have_forked);
             self.stop_some().await;
             self.some().into_iter().for_each(|member| self.start(member));
             self.work(self.rng.log_between(SECOND, OUTAGE_MAX)).await?;
@@ -228,8 +232,8 @@ impl<H: Host> Disaster<'_, H> {
 
     /// From now on there may be two histories, and a member of either may refuse to run.
     fn forget_acknowledged(&mut self) {
-        self.acknowledged = None;
-        self.world.allow_fork();
+        (self.acknowledged, self.may_have_forked) = (None, true);
+        self.world.allow_fork(true);
         self.world.addresses().into_iter().for_each(|member| self.world.allow_exits(member));
     }
 
@@ -354,7 +358,7 @@ impl<H: Host> Disaster<'_, H> {
         let is_marked = marked(&disk, &tail).is_some_and(|durable| (changed as u64) < durable);
         if !is_marked && (fault == Fault::LogLosesItsEnd || from as u64 >= vouched) {
             self.unaware.insert(member);
-            self.world.allow_fork();
+            self.world.allow_fork(true);
         }
     }
 

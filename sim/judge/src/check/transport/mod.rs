@@ -327,14 +327,12 @@ impl Ledger {
     pub fn closes(&mut self, process: u32, to: NodeId, stream: u64) -> Judged {
         let is_newest = self.peer(process, to).writing.values().any(|newest| *newest == stream);
         let stream = self.streams.entry(stream).or_default();
-        // The last chunk is dropped, so its messages stay unwritten.
-        Excuse::ClosedStream.applies(stream.unwritten > 0);
-        match stream.queue.front().filter(|_| !Excuse::ClosedStream.applies(is_newest)) {
-            Some((_, message)) => {
-                Err(format!("transport/lost: {message:?} is left in the queue of a closed stream"))
-            }
-            None => Ok(()),
+        if let Some((_, message)) = stream.queue.front().filter(|_| !is_newest) {
+            return Err(format!("transport/lost: {message:?} is left in the queue of a closed stream"));
         }
+        // The last chunk is dropped, so its messages stay unwritten.
+        Excuse::ClosedStream.applies(stream.unwritten > 0 || !stream.queue.is_empty());
+        Ok(())
     }
 
     /// The stream is about to end. Returns the numbers of the messages that it has not written.
