@@ -56,6 +56,7 @@ fn pinned_large_worlds_stay_clean() {
         (830_760, "a member is replaced after it has raised CORRUPT"),
         (831_160, "a new member gets a removed one's id"),
         (900_144, "the target of a leadership transfer needs a snapshot"),
+        (1_106_744, "a member is killed before the end of its repair is durable"),
     ] {
         let verdict = run::storm_scenario(&Scenario::drawn(Swarm::default().plan(seed)), false);
         assert!(verdict.is_clean(), "{what}: {:?}", verdict.violations);

@@ -120,6 +120,10 @@ impl<H: Host> World<H> {
 
     /// Notes what the log of a member that starts now recovers, read from a copy of its disk.
     pub(super) fn note_boot(&self, address: Address) {
+        if self.has_unnoted_repair(address) {
+            // This start makes the repair durable, and `note_repair` then records its log.
+            return;
+        }
         let found = self.slot(address, |slot| {
             let is_sound = !slot.health.damaged && !slot.excused;
             (slot.disk.fork(), slot.tables.clone(), slot.incarnation, slot.forgets, is_sound)

@@ -76,6 +76,11 @@ impl<H: Host> World<H> {
         self.start(address);
     }
 
+    /// Whether the member was killed just before the end of its repair was durable.
+    pub(super) fn has_unnoted_repair(&self, address: Address) -> bool {
+        self.slot(address, |slot| finished(&slot.disk) > Some(slot.health.repairs)) == Some(true)
+    }
+
     /// Notes what a repair has left, if the member has finished one since the last call.
     pub(super) fn note_repair(&self, address: Address) {
         let repaired = self.slot(address, |slot| {
