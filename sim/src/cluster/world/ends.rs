@@ -65,6 +65,8 @@ impl<H: Host> World<H> {
         let mistaken = self.names_a_removed_one(&why, "has already been bootstrapped");
         let removed = ["has been removed from the cluster", "was removed from the cluster before"];
         let removed = removed.iter().any(|what| self.names_a_removed_one(&why, what));
+        // It keeps committed entries that its leader has lost.
+        let has_forked = self.may_fork() && why.contains("the raft logs of the two members have diverged");
         let excuse = |slot: &mut Slot<H>| {
             let joins = slot.id.is_none() && slot.existing;
             if slot.disk.is_off() {
@@ -75,6 +77,8 @@ impl<H: Host> World<H> {
                 Some(Excuse::ExitNotAdmitted)
             } else if joins && mistaken {
                 Some(Excuse::ExitMistaken)
+            } else if has_forked {
+                Some(Excuse::UnnoticedLoss)
             } else if removed {
                 slot.given_up = true;
                 Some(Excuse::ExitRemoved)
