@@ -57,6 +57,7 @@ fn pinned_large_worlds_stay_clean() {
         (831_160, "a new member gets a removed one's id"),
         (900_144, "the target of a leadership transfer needs a snapshot"),
         (1_106_744, "a member is killed before the end of its repair is durable"),
+        (1_316_384, "the heartbeats of a transfer's target wait in the inbox before the request"),
     ] {
         let verdict = run::storm_scenario(&Scenario::drawn(Swarm::default().plan(seed)), false);
         assert!(verdict.is_clean(), "{what}: {:?}", verdict.violations);

@@ -140,7 +140,7 @@ impl Promises {
         }
     }
 
-    fn has_basis(&self, &Request { node, arrival, basis, .. }: &Request, name: &str) -> Kept {
+    fn has_basis(&self, &Request { node, arrival, term, basis, .. }: &Request, name: &str) -> Kept {
         let member = &self.members[&node];
         let mut configs = self.committed.configs(arrival.committed.saturating_sub(1), u64::MAX);
         match basis {
@@ -190,11 +190,16 @@ impl Promises {
                     "{node:x} acknowledges the promotion of {id:x}, which has never caught up with a leader"
                 );
             }
-            Basis::Leader(id) => demand!(
-                id == node || member.leaders.get(&id) > Some(&arrival.step),
-                "response/leader",
-                "{node:x} acknowledges a transfer to {id:x}, and has not heard it as the leader since"
-            ),
+            Basis::Leader(id) => {
+                // Messages of a later term may have waited in its inbox when the request came.
+                let leads_later = self.leaderships.range(term + 1..).any(|(_, it)| it.leader == id);
+                demand!(
+                    id == node
+                        || member.leaders.get(&id).is_some_and(|step| *step > arrival.step || leads_later),
+                    "response/leader",
+                    "{node:x} acknowledges a transfer to {id:x}, and has not heard it as the leader since"
+                );
+            }
         }
         Ok(())
     }
