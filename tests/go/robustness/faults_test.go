@@ -99,7 +99,7 @@ func (r trial) history(t *testing.T) []report.ClientReport {
 	all.Go(func() error {
 		defer close(injected)
 		time.Sleep(calm)
-		happened, err := failpoint.Inject(ctx, t, r.log, r.cluster, r.fault, began, ids)
+		happened, err := failpoint.Inject(ctx, t, r.log, r.cluster, recovering{r.fault}, began, ids)
 		if err != nil {
 			cancel()
 			return err
