@@ -9,7 +9,7 @@ use std::{
 use serde::de::DeserializeOwned;
 use sim::{
     managed,
-    plan::{Extra, Scenario, swarm::Swarm},
+    plan::{Extra, swarm::Swarm},
     run,
 };
 
@@ -49,7 +49,8 @@ fn what_was_mended_on_madsim_stays_so() {
     stay_clean("pinned/whole", |plan| run::whole_scenario(plan, false).violations);
 }
 
-/// These plans don't shrink. The oracles raised false alarms in them.
+/// The oracles raised false alarms in these. Their plans are too large to keep, and too slow without optimization.
+#[cfg(madsim)]
 #[test]
 fn pinned_large_worlds_stay_clean() {
     for (seed, what) in [
@@ -59,7 +60,7 @@ fn pinned_large_worlds_stay_clean() {
         (1_106_744, "a member is killed before the end of its repair is durable"),
         (1_316_384, "the heartbeats of a transfer's target wait in the inbox before the request"),
     ] {
-        let verdict = run::storm_scenario(&Scenario::drawn(Swarm::default().plan(seed)), false);
+        let verdict = run::storm_scenario(&sim::plan::Scenario::drawn(Swarm::default().plan(seed)), false);
         assert!(verdict.is_clean(), "{what}: {:?}", verdict.violations);
     }
 }
