@@ -1,7 +1,8 @@
 //! This build reads what each release has written. `tests/fixtures/releases` has an archive for each: a data directory
 //! as `kill -9` left it, a backup, and what that release answered. From `format-3` on there is a continuous backup too.
 //! `format-3-v2`, also written by `6af470c`, adds v2 data and the answers at an earlier revision.
-//! `format-4` has a quota, and a saved key index with a key whose tombstone a compaction has removed since.
+//! `format-4` has a quota, and a saved key index with a key whose tombstone a compaction has removed since. Its
+//! release's continuous backup is in `0.4.0`.
 //!
 //! A new version gets its archive from `KONTIKI_RECORD=1 cargo test --test cli utl::releases`. With
 //! `KONTIKI_RECORD_AS=format-5` the archive has that name, and `KONTIKI_BIN` selects the release that writes it.
