@@ -68,7 +68,7 @@ pub(crate) async fn boot<R: Runtime>(
     wal::check_unused(&disk, &paths.wal)?;
     let contents = look(&disk, paths)?;
     let begin = directory::begin(contents).map_err(|unfit| unfit.explain(paths))?;
-    prepare_dirs(&disk, paths)?;
+    prepare_dirs(&disk, paths, contents)?;
     if begin == Begin::Again && !(contents.bootstrapping && is_only_bootstrapped(&disk, options, paths)?) {
         return restart(runtime, options, paths, contents.bootstrapping);
     }
@@ -133,7 +133,7 @@ pub(crate) fn wal_options(options: &MemberOptions) -> WalOptions {
 
 /// Creates the directories, and checks that they are writable. It syncs them, too: a process that was killed may have left
 /// changes there that this start acts on, and that a power loss would take back.
-fn prepare_dirs(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
+fn prepare_dirs(disk: &impl Disk, paths: &Paths, contents: Contents) -> Result<(), Fault> {
     // This comes first, because leftovers may be what fills the disk.
     snapshot_file::remove_leftovers(disk, &paths.snap)?;
     snapshot_dir::remove_all_outgoing(disk, paths)?;
@@ -144,6 +144,9 @@ fn prepare_dirs(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
         drop(disk.open(&touch, OpenMode::Truncate).map_err(fault)?);
         disk.remove_file(&touch).map_err(fault)?;
         disk.sync_dir(dir).map_err(fault)?;
+    }
+    if contents.log {
+        disk.sync_dir(&paths.wal).map_err(|e| Fault::io(format!("sync {}", paths.wal.display()), e))?;
     }
     Ok(())
 }
@@ -206,10 +209,6 @@ fn restart<R: Runtime>(
     let read =
         |start| Wal::lock(disk.clone(), &paths.wal, WalOptions { from, start, ..wal_options(options) });
     let (locked, recovered) = stored::read_log(&disk, paths, applied, read)?;
-    if applied == Index(0) {
-        // A killed process may have left the WAL's name unsynced, and a backend must not become durable without it.
-        disk.sync_dir(&paths.wal).map_err(|e| Fault::io(format!("sync {}", paths.wal.display()), e))?;
-    }
     let base = recovered.start.last.index;
     let machine = if applied < base {
         check_received(runtime, paths, base).map_err(StopReason::unchanged)?;
