@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use super::{Nemesis, PATIENCE};
 use crate::{
     base::units::{Address, Micros},
-    check::{Excuse, backup},
+    check::{Excuse, api::alarms::disarm_request, backup},
     clients::client::{Client, ROOT},
     cluster::{truth::quota_rows, world::World},
     drivers::host::{Host, Process},
@@ -129,12 +129,7 @@ impl<H: Host> Nemesis<H> {
 async fn disarm_corrupt<H: Host>(world: &World<H>, client: &Client<H>, member: Address) {
     let kept = world.copy_of_tables(member).and_then(|tables| Alarms::load(&tables).ok());
     for alarm in kept.map(|alarms| alarms.get(AlarmKind::Corrupt)).unwrap_or_default() {
-        let disarm = pb::AlarmRequest {
-            action: pb::alarm_request::AlarmAction::Deactivate.into(),
-            member_id: alarm.member.0,
-            alarm: pb::AlarmType::Corrupt.into(),
-        };
-        ask(world, client, member, disarm).await;
+        ask(world, client, member, disarm_request(alarm.member.0, pb::AlarmType::Corrupt)).await;
     }
 }
 

@@ -1,17 +1,12 @@
 //! What operators do to keep a cluster going: they move members, start them with other flags, and make room where the
 //! store is full.
 
-use kontiki::{
-    server::api::MemberApi as _,
-    state::AlarmKind,
-    types::NodeId,
-    wire::etcdserverpb::{self as pb, alarm_request::AlarmAction},
-};
+use kontiki::{server::api::MemberApi as _, state::AlarmKind, types::NodeId, wire::etcdserverpb as pb};
 
 use super::{Nemesis, OPERATOR_MAX};
 use crate::{
     base::units::{Address, Micros, peer_url_at},
-    check::Excuse,
+    check::{Excuse, api::alarms::disarm_request},
     cluster::world::End,
     drivers::host::Host,
     history::{Outcome, Reply},
@@ -131,9 +126,8 @@ impl<H: Host> Nemesis<H> {
 
     async fn disarm(&self) {
         for NodeId(member_id) in self.full() {
-            let (action, alarm) = (AlarmAction::Deactivate.into(), pb::AlarmType::Nospace.into());
             let asked = self.world.leader().unwrap_or_else(|| self.anybody());
-            self.operator.call(asked, pb::AlarmRequest { action, member_id, alarm }).await;
+            self.operator.call(asked, disarm_request(member_id, pb::AlarmType::Nospace)).await;
         }
         self.world.host.sleep(LOOKED_EVERY / 2).await;
     }

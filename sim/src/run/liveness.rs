@@ -4,7 +4,7 @@ use kontiki::{
     server::api::MemberApi as _,
     state::{Alarm, AlarmKind},
     types::NodeId,
-    wire::etcdserverpb::{self as pb, alarm_request::AlarmAction},
+    wire::etcdserverpb as pb,
 };
 
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros, PEER_PORT},
     },
-    check::{self, Excuse},
+    check::{self, Excuse, api::alarms::disarm_request},
     clients::client::Client,
     cluster::world::{End, World},
     drivers::host::{Host, Process},
@@ -200,10 +200,10 @@ pub(super) async fn disarm_orphaned_alarms<H: Host>(world: World<H>, until: Micr
         let living: Vec<_> = world.living().into_iter().filter_map(|member| world.id(member)).collect();
         let alarms = world.handle(leader).map(|handle| handle.status().alarms).unwrap_or_default();
         for Alarm { member, kind } in alarms {
-            if Excuse::OrphanedAlarm.applies(kind == AlarmKind::Corrupt && !living.contains(&member)) {
+            let is_orphaned = kind == AlarmKind::Corrupt && !living.contains(&member);
+            if Excuse::OrphanedAlarm.applies(is_orphaned && world.has_had_flaw()) {
                 let client = Client::new(world.clone(), Op::OPERATOR, ALARMS_EVERY).as_root();
-                let (action, alarm) = (AlarmAction::Deactivate.into(), pb::AlarmType::Corrupt.into());
-                client.call(leader, pb::AlarmRequest { action, member_id: member.0, alarm }).await;
+                client.call(leader, disarm_request(member.0, pb::AlarmType::Corrupt)).await;
             }
         }
         world.host.sleep(ALARMS_EVERY).await;

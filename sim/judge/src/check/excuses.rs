@@ -56,6 +56,8 @@ excuses! {
     ChangingStatus: "the backend changed during a Status call, so its size has no single value",
     ChangingUse: "while entries are applied, the use of a quota is ahead of the rows",
     ChangingLeader: "the leader changed during a call with hasleader, so either outcome is right",
+    QueuedHeartbeat: "messages of a transfer's target may have waited in the inbox when the request came",
+    RemovedId: "as in etcd, the URLs and the wall clock's second make an id, so a removed member may have had it",
     EndedProcess: "the member stopped during the call, so only the history judges the response",
     UnwitnessedV2: "the v2 store has no rows, and its witness did not reach the response's index",
 

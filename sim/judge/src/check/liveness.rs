@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     check::Excuse,
-    history::{Call, Fact, History, Micros, Op, Outcome},
+    history::{Call, Fact, History, MessageFact, Micros, Op, Outcome},
 };
 use kontiki::error::Refusal;
 
@@ -53,22 +53,27 @@ pub fn takes_turns(took: Micros, long_read: Micros) -> Option<String> {
         .then(|| format!("liveness/fair: a short read took {took}, and a long one alone takes {long_read}"))
 }
 
+fn sent_between(history: &History, from: Micros, to: Micros) -> impl Iterator<Item = &MessageFact> {
+    let since = &history.messages[history.messages.partition_point(|sent| sent.at < from)..];
+    since.iter().take_while(move |sent| sent.at <= to)
+}
+
 /// Whether a snapshot was sent to a member between two moments. As in etcd, it does not respond to a proposal whose entry it
 /// gets that way.
 pub fn gets_snapshot(history: &History, member: u32, from: Micros, to: Micros) -> bool {
     let at = |node: u64| history.ups.iter().any(|up| (up.node, up.member) == (node, member));
-    let since = &history.messages[history.messages.partition_point(|sent| sent.at < from)..];
-    let mut during = since.iter().take_while(|sent| sent.at <= to);
+    let mut during = sent_between(history, from, to);
     Excuse::EntryInSnapshot
         .applies(during.any(|sent| matches!(sent.fact, Fact::Snapshot { .. }) && at(sent.to)))
 }
 
 /// Whether a leadership transfer has timed out whose target had to catch up first.
 fn has_lagging_target(history: &History, op: &Op) -> bool {
-    let (Call::MoveLeader(transfer), Outcome::Unknown(text)) = (&op.call, &op.outcome) else { return false };
-    let since = &history.messages[history.messages.partition_point(|sent| sent.at < op.start)..];
-    let mut during = since.iter().take_while(|sent| Some(sent.at) <= op.end);
-    let lags = during.any(|sent| match sent.fact {
+    let (Call::MoveLeader(transfer), Outcome::Unknown(text), Some(end)) = (&op.call, &op.outcome, op.end)
+    else {
+        return false;
+    };
+    let lags = sent_between(history, op.start, end).any(|sent| match sent.fact {
         Fact::AppendRejected { .. } => sent.from == transfer.target_id,
         Fact::Snapshot { .. } => sent.to == transfer.target_id,
         _ => false,

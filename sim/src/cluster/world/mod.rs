@@ -108,6 +108,7 @@ struct State<H: Host> {
     /// Whether members that start now may grow as large as they want to.
     roomy: bool,
     may_fork: bool,
+    has_had_flaw: bool,
     /// The store of the continuous backup, if there is one.
     bucket: Option<Bucket<H>>,
     aftershocks: Option<aftershocks::Aftershocks>,
@@ -185,6 +186,7 @@ impl<H: Host> World<H> {
             compacted: BTreeSet::new(),
             roomy: false,
             may_fork: false,
+            has_had_flaw: false,
             bucket: None,
             aftershocks: None,
         };

@@ -149,6 +149,12 @@ impl<H: Host> World<H> {
 
     pub(crate) fn set_flaw(&self, address: Address, flaw: Option<Flaw>) {
         self.slot(address, |slot| slot.health.flawed.set(flaw));
+        self.lock().has_had_flaw |= flaw.is_some();
+    }
+
+    /// Whether a flaw was ever injected. Without one, no member has a reason to raise CORRUPT.
+    pub(crate) fn has_had_flaw(&self) -> bool {
+        self.lock().has_had_flaw
     }
 
     /// Leaves the tables of a member that is down as a takeover of etcd's does: without a state hash.

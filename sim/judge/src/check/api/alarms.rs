@@ -12,6 +12,11 @@ use crate::{
 const CORRUPT: &str = "etcdserver: corrupt cluster";
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
+/// The request that withdraws an alarm.
+pub fn disarm_request(member_id: u64, kind: AlarmType) -> pb::AlarmRequest {
+    pb::AlarmRequest { action: AlarmAction::Deactivate.into(), member_id, alarm: kind.into() }
+}
+
 /// How a status lists an alarm: as Go prints the message.
 pub(crate) fn text(member: u64, kind: AlarmType) -> String {
     let member = if member == 0 { String::new() } else { format!("memberID:{member} ") };
@@ -87,10 +92,6 @@ impl Alarms {
 
     /// The requests that take all alarms away.
     pub fn disarming(&self) -> Vec<pb::AlarmRequest> {
-        let action = AlarmAction::Deactivate.into();
-        self.0
-            .iter()
-            .map(|&(member_id, kind)| pb::AlarmRequest { action, member_id, alarm: kind.into() })
-            .collect()
+        self.0.iter().map(|&(member_id, kind)| disarm_request(member_id, kind)).collect()
     }
 }

@@ -1,9 +1,12 @@
 //! Members change, history is compacted and a NOSPACE alarm ends only on request.
 
-use kontiki::wire::etcdserverpb::{self as pb, AlarmType, alarm_request::AlarmAction};
+use kontiki::wire::etcdserverpb::{self as pb, AlarmType};
 
 use super::states::States;
-use crate::{check::violation::Violation, history::Call};
+use crate::{
+    check::{api::alarms::disarm_request, violation::Violation},
+    history::Call,
+};
 
 /// Whether `call` asks for this change of one member.
 fn asks_for(call: &Call, old: Option<&pb::Member>, new: Option<&pb::Member>) -> bool {
@@ -36,11 +39,7 @@ fn unrequested(states: &States<'_>, state: usize) -> Option<(&'static str, Strin
     }
     let (before, after) = (states.cluster(state - 1), states.cluster(state));
     if let Some(&(member_id, kind @ AlarmType::Nospace)) = before.alarms.difference(&after.alarms).next() {
-        let disarm = Call::Alarm(pb::AlarmRequest {
-            action: AlarmAction::Deactivate.into(),
-            member_id,
-            alarm: kind.into(),
-        });
+        let disarm = Call::Alarm(disarm_request(member_id, kind));
         return calls
             .all(|call| *call != disarm)
             .then(|| ("api/alarm", format!("the end of NOSPACE of {member_id:x}")));

@@ -96,11 +96,10 @@ impl Point<'_> {
                 | Call::MemberUpdate(pb::MemberUpdateRequest { id, .. }),
                 Refusal::MemberNotFound,
             ) => !cluster.members.contains_key(id),
-            // As in etcd, the URLs and the wall clock's second make the id, so it may be that of a removed member.
-            (Call::MemberAdd(add), Refusal::MemberNotFound) => (1..=self.state).any(|state| {
+            (Call::MemberAdd(add), Refusal::MemberNotFound) => {
                 let has_url = |state| self.states.cluster(state).has_url(&add.peer_ur_ls, 0);
-                has_url(state - 1) && !has_url(state)
-            }),
+                Excuse::RemovedId.applies((1..=self.state).any(|state| has_url(state - 1) && !has_url(state)))
+            }
             (Call::MemberAdd(add), Refusal::PeerUrlExists) => cluster.has_url(&add.peer_ur_ls, 0),
             (Call::MemberUpdate(update), Refusal::PeerUrlExists) => {
                 cluster.has_url(&update.peer_ur_ls, update.id)

@@ -8,7 +8,10 @@ use super::{
     is_voter,
     reads::Arrival,
 };
-use crate::history::{Call, Micros, Reply};
+use crate::{
+    check::Excuse,
+    history::{Call, Micros, Reply},
+};
 
 /// What a successful response rests on.
 #[derive(Clone, Copy, Debug)]
@@ -191,11 +194,11 @@ impl Promises {
                 );
             }
             Basis::Leader(id) => {
-                // Messages of a later term may have waited in its inbox when the request came.
                 let leads_later = self.leaderships.range(term + 1..).any(|(_, it)| it.leader == id);
+                let is_fresh =
+                    |step: &_| *step > arrival.step || Excuse::QueuedHeartbeat.applies(leads_later);
                 demand!(
-                    id == node
-                        || member.leaders.get(&id).is_some_and(|step| *step > arrival.step || leads_later),
+                    id == node || member.leaders.get(&id).is_some_and(is_fresh),
                     "response/leader",
                     "{node:x} acknowledges a transfer to {id:x}, and has not heard it as the leader since"
                 );
