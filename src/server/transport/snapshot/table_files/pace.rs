@@ -22,11 +22,20 @@ pub(super) struct Pace {
     piece_bytes: usize,
     /// The shortest time that a piece took. It stands for the round trip, during which the link is free.
     fastest: Duration,
+    /// The mean difference in time between consecutive pieces of equal size. Smaller pieces would not avoid that delay.
+    jitter: Duration,
+    /// The size and the time of the last piece.
+    last: (usize, Duration),
 }
 
 impl Pace {
     pub fn new() -> Self {
-        Self { piece_bytes: PIECE_BYTES_MIN.get(), fastest: Duration::MAX }
+        Self {
+            piece_bytes: PIECE_BYTES_MIN.get(),
+            fastest: Duration::MAX,
+            jitter: Duration::ZERO,
+            last: (0, Duration::ZERO),
+        }
     }
 
     pub fn piece_bytes(&self) -> usize {
@@ -35,11 +44,21 @@ impl Pace {
 
     /// Notes how long it took until a piece of `bytes` was confirmed.
     pub fn sent(&mut self, bytes: usize, took: Duration) {
+        // Four deviations, as in TCP's retransmission timeout.
+        let allowed = PIECE_TIME_MAX + 4 * self.jitter;
+        let (last_bytes, last_took) = std::mem::replace(&mut self.last, (bytes, took));
+        if bytes == last_bytes {
+            // The cap keeps a single stall from counting for much.
+            self.jitter = (7 * self.jitter + took.abs_diff(last_took).min(allowed)) / 8;
+        }
         self.fastest = self.fastest.min(took);
         let occupied = took - self.fastest;
-        if occupied > PIECE_TIME_MAX {
+        if occupied >= allowed / 2 && bytes <= PIECE_BYTES_MIN.get() {
+            // Its size is not the cause, so the round trip has become longer.
+            self.fastest = took;
+        } else if occupied > allowed {
             self.piece_bytes = (self.piece_bytes / 2).max(PIECE_BYTES_MIN.get());
-        } else if occupied < PIECE_TIME_MAX / 2 && bytes >= self.piece_bytes {
+        } else if occupied < allowed / 2 && bytes >= self.piece_bytes {
             self.piece_bytes = (self.piece_bytes * 2).min(PIECE_BYTES_MAX);
         }
     }
@@ -55,16 +74,45 @@ pub(super) fn pause(took: Duration, load: u64) -> Duration {
 mod tests {
     use super::*;
 
+    /// The sizes of the first 100 pieces. As in the sender, each is read before the one before it is confirmed.
+    fn sizes(bytes_per_second: f64, round_trip_ms: impl Fn(u64) -> u64) -> Vec<usize> {
+        let mut pace = Pace::new();
+        let mut next = pace.piece_bytes();
+        let send = |number| {
+            let bytes = std::mem::replace(&mut next, pace.piece_bytes());
+            let busy = Duration::from_secs_f64(bytes as f64 / bytes_per_second);
+            pace.sent(bytes, busy + Duration::from_millis(round_trip_ms(number)));
+            bytes
+        };
+        (0..100).map(send).collect()
+    }
+
+    #[test]
+    fn jitter_does_not_keep_the_pieces_small() {
+        for spread_ms in [100, 200, 400] {
+            let sizes =
+                sizes(1e9, |number| (number * number * 7_919 + number * 31) % 1_009 * spread_ms / 1_009);
+            let mean = sizes.iter().sum::<usize>() / sizes.len();
+            assert!(mean > PIECE_BYTES_MAX / 2, "{mean} bytes with {spread_ms} ms");
+        }
+    }
+
+    #[test]
+    fn pieces_grow_again_after_the_round_trip_has_become_longer() {
+        assert_eq!(sizes(1e9, |number| if number < 20 { 1 } else { 200 })[99], PIECE_BYTES_MAX);
+    }
+
+    #[test]
+    fn a_stall_does_not_let_the_pieces_outgrow_the_bandwidth() {
+        for stalled in 0..30 {
+            let sizes = sizes(1e7, |number| if number == stalled { 10_000 } else { 1 });
+            assert!(sizes.iter().all(|bytes| *bytes <= 1 << 20), "{sizes:?}");
+        }
+    }
+
     #[test]
     fn pieces_fit_the_bandwidth_whatever_the_round_trip() {
-        let settled = |bytes_per_second: f64, round_trip_ms| {
-            let mut pace = Pace::new();
-            for _ in 0..20 {
-                let busy = Duration::from_secs_f64(pace.piece_bytes() as f64 / bytes_per_second);
-                pace.sent(pace.piece_bytes(), busy + Duration::from_millis(round_trip_ms));
-            }
-            pace.piece_bytes()
-        };
+        let settled = |bytes_per_second, round_trip_ms| sizes(bytes_per_second, |_| round_trip_ms)[99];
         for round_trip_ms in [0, 200] {
             assert_eq!(settled(1e9, round_trip_ms), PIECE_BYTES_MAX);
             assert_eq!(settled(1e7, round_trip_ms), 512 << 10);
