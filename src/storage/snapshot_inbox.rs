@@ -36,6 +36,8 @@ pub(crate) const FILES_MAX: usize = 50_000;
 /// At most about so many bytes are not synced. An fsync of the WAL may have to wait for them.
 const UNSYNCED_MAX: Knob<u64> = Knob::new("snapshot_inbox.unsynced_max", 16 << 20, 256..=8_192);
 const READ_BYTES: usize = 256 << 10;
+/// A file has this name until it is synced. After a failed sync it may read well, and no later sync makes it durable.
+const PARTIAL: &str = "partial";
 
 /// Whether a snapshot may have a file of this name. None of them leads out of a directory.
 fn is_part(name: &str) -> bool {
@@ -149,7 +151,7 @@ impl<D: Disk> Inbox<D> {
         Ok(())
     }
 
-    /// Reads and syncs a file, which an earlier process may have written. None if it has another size.
+    /// Reads and syncs a file, which an earlier release may have left unsynced. None if it has another size.
     fn checksum(&self, path: &Path, size: u64) -> io::Result<Option<u128>> {
         let mut file = self.disk.open(path, OpenMode::Write)?;
         if file.len()? != size {
@@ -186,24 +188,20 @@ impl<D: Disk> Inbox<D> {
         let unfit = |why| invalid(format!("{length} bytes at offset {offset} of {name:.64?} {why}"));
         let size = size.ok_or_else(|| unfit("were not offered"))?;
         self.check_room(length)?;
-        let path = self.dir.join(name);
+        let (path, staged) = (self.dir.join(name), self.dir.join(PARTIAL));
         let mut partial = if offset == 0 {
             self.whole.remove(name);
-            // It may be a link to a file that is in use, so it must not be overwritten.
+            self.partial = None;
             found(self.disk.remove_file(&path))?;
-            let file = self.disk.open(&path, OpenMode::Truncate)?;
+            let file = self.disk.open(&staged, OpenMode::Truncate)?;
             Partial { name: name.to_owned(), file, written: 0, synced: 0, hasher: Xxh3::new() }
         } else {
             let next = self.partial.take_if(|partial| partial.name == name && partial.written == offset);
             next.ok_or_else(|| unfit("do not follow the last piece"))?
         };
-        self.partial = None;
-        if let Err(error) = partial.append(piece, size) {
-            // After a failed sync, the file may read well and still not be durable.
-            let _ = self.disk.remove_file(&path);
-            return Err(error);
-        }
+        partial.append(piece, size)?;
         if partial.written == size {
+            self.disk.rename(&staged, &path)?;
             self.whole.insert(partial.name, partial.hasher.digest128());
         } else {
             self.partial = Some(partial);
@@ -224,7 +222,9 @@ impl<D: Disk> Inbox<D> {
 
     /// Makes the verified files the received body of the snapshot at `index`, durably. Returns its path.
     pub fn commit(&mut self, index: Index) -> io::Result<PathBuf> {
-        assert!(self.whole.keys().eq(self.offered.keys()), "snapshot committed before all files arrived");
+        // Even if this fails, the files may have left, and the next offer may link others under their names.
+        let whole = std::mem::take(&mut self.whole);
+        assert!(whole.keys().eq(self.offered.keys()), "snapshot committed before all files arrived");
         let body = snapshot_dir::received(&self.home, index);
         // The WAL may name a body that is there already, so that one stays.
         if !self.disk.exists(&body)? {

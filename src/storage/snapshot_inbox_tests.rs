@@ -114,6 +114,32 @@ fn after_a_crash_a_body_is_whole_or_missing_and_the_next_try_resumes() {
 }
 
 #[test]
+fn after_disk_errors_the_next_try_reuses_only_files_that_are_right_and_durable() {
+    let (files, earlier) = (files(1), files(11));
+    let (first, second) = (AT.next(), AT.next().next());
+    let received = disk();
+    transfer(&mut inbox(&received), &earlier, AT).expect("no fault");
+    // The second error hits the cleanup after the first.
+    for errors in [1, 2] {
+        for step in 0.. {
+            let disk = received.fork();
+            let (mut inbox, failing) = (inbox(&disk), disk.operations() + step);
+            (failing..failing + errors).for_each(|operation| disk.fail_at(operation, EIO));
+            if transfer(&mut inbox, &files, first).is_ok() && disk.operations() <= failing {
+                assert!(step > 20, "it writes and syncs four files");
+                break;
+            }
+            disk.heal();
+            transfer(&mut inbox, &files, second).expect("no fault");
+            for disk in crashes(&disk) {
+                let held = held(&disk, &snapshot_dir::received(home(), second));
+                assert!(held.as_ref() == Some(&files), "{errors} errors at step {step}");
+            }
+        }
+    }
+}
+
+#[test]
 fn after_a_crash_in_an_install_the_new_tables_are_in_use_or_can_be_installed() {
     let (files, received) = (files(1), disk());
     transfer(&mut inbox(&received), &files, AT).expect("no fault");
