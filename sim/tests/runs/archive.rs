@@ -116,6 +116,11 @@ fn neither_a_clock_that_has_returned_nor_a_late_snapshot_casts_doubt_on_later_ti
 }
 
 #[test]
+fn a_power_loss_does_not_bring_back_a_step_of_a_clock_that_was_recorded() {
+    assert_reached(&lives([1_820_318]), &["clock set forward", "archive vanished", "power loss"]);
+}
+
+#[test]
 fn a_copy_shows_even_if_it_differs_only_by_its_election() {
     assert_reached(&lives([459]), &["copies have written to one timeline"]);
 }

@@ -17,11 +17,15 @@ pub(super) fn read(disk: &impl Disk, paths: &Paths) -> VecDeque<ClockStep> {
     String::from_utf8_lossy(&bytes.unwrap_or_default()).lines().filter_map(step).collect()
 }
 
-/// Without steps, it removes the file.
+/// Without steps, it removes the file. Durable on return, or a power loss would bring old steps into a later archive.
 pub(super) fn write(disk: &impl Disk, paths: &Paths, steps: &VecDeque<ClockStep>) -> io::Result<()> {
     if steps.is_empty() {
         let path = paths.member.join(NAME);
-        return if disk.exists(&path)? { disk.remove_file(&path) } else { Ok(()) };
+        if disk.exists(&path)? {
+            disk.remove_file(&path)?;
+            disk.sync_dir(&paths.member)?;
+        }
+        return Ok(());
     }
     let lines: String = steps.iter().map(|step| format!("{}\n", Fact::Step(*step))).collect();
     StagedFile::replace(disk, &paths.member, NAME, lines.as_bytes())
