@@ -52,7 +52,9 @@ struct Ring {
 impl Store {
     /// The whole store, with the members of `roster`.
     pub fn to_snapshot(&self, roster: &Roster) -> Vec<u8> {
-        self.json(roster, &format!(r#","WatcherHub":{}"#, go::json(&self.hub())))
+        // A failed write leaves no node and no event, yet it has settled the index. etcd ignores the field.
+        let written = if self.is_written() { r#","KontikiWritten":true"# } else { "" };
+        self.json(roster, &format!(r#"{written},"WatcherHub":{}"#, go::json(&self.hub())))
     }
 
     /// The members and the index alone, for readers that have the rest from elsewhere.
@@ -102,13 +104,14 @@ impl Store {
     /// The store of a snapshot; an error says what is wrong with it.
     pub fn from_snapshot(json: &[u8]) -> Result<Self, String> {
         let (mut store, mut hub, mut nodes) = (Self::default(), Hub::default(), Vec::new());
-        let mut reader = Reader(json);
+        let (mut reader, mut is_written) = (Reader(json), false);
         reader.expect(b'{')?;
         while let Some(field) = reader.field()? {
             match field.as_str() {
                 "Root" => nodes = reader.tree()?,
                 "WatcherHub" => hub = reader.value::<Option<Hub>>()?.unwrap_or_default(),
                 "CurrentIndex" => store.index = reader.value()?,
+                "KontikiWritten" => is_written = reader.value()?,
                 _ => reader.skip()?,
             }
         }
@@ -121,7 +124,7 @@ impl Store {
         let mut events: Vec<Event> = queue.events.into_iter().flatten().collect();
         events.retain(|event| !is_within(event.key(), CLUSTER));
         events.sort_by_key(Event::index);
-        if !events.is_empty() || store.tree.count() > 0 {
+        if is_written || !events.is_empty() || store.tree.count() > 0 {
             store.standing = Standing::Written;
         }
         events.into_iter().for_each(|event| store.history.push(event));

@@ -150,7 +150,22 @@ fn assert_snapshot_keeps(store: &Store) {
     let json = store.to_snapshot(&Roster::default());
     assert_eq!(Roster::from_snapshot(&json), Ok(Roster::default()));
     let read = Store::from_snapshot(&json).expect("it was just written");
+    assert_eq!(read.is_written(), store.is_written());
     assert_eq!(&Store { standing: store.standing, ..read }, store);
+}
+
+#[test]
+fn a_snapshot_keeps_the_index_that_a_failed_write_has_settled() {
+    let request = Request::new(Method::Delete, format!("{KEYS}/missing"));
+    let entry = Entry { id: 1, request, base: Base::First { index: 0, applied: 0 } };
+    let mut sender = Store::default();
+    sender.apply(3, &entry, &mut Effects::default());
+    let mut receiver =
+        Store::from_snapshot(&sender.to_snapshot(&Roster::default())).expect("it was just written");
+    for store in [&mut sender, &mut receiver] {
+        store.apply(9, &entry, &mut Effects::default());
+    }
+    assert_eq!(receiver, sender);
 }
 
 impl goldenscript::Runner for Runner {

@@ -49,7 +49,7 @@ fn what_was_mended_on_madsim_stays_so() {
     stay_clean("pinned/whole", |plan| run::whole_scenario(plan, false).violations);
 }
 
-/// The oracles raised false alarms in these. Their plans are too large to keep, and too slow without optimization.
+/// These have failed. Their plans are too large to keep, and too slow without optimization.
 #[cfg(madsim)]
 #[test]
 fn pinned_large_worlds_stay_clean() {
@@ -59,6 +59,8 @@ fn pinned_large_worlds_stay_clean() {
         (900_144, "the target of a leadership transfer needs a snapshot"),
         (1_106_744, "a member is killed before the end of its repair is durable"),
         (1_316_384, "the heartbeats of a transfer's target wait in the inbox before the request"),
+        (1_900_188, "a member forgets an unsynced term, and repairs its WAL by a checkpoint"),
+        (1_714_175, "a snapshot in etcd's form comes between the first two v2 writes, which fail"),
     ] {
         let verdict = run::storm_scenario(&sim::plan::Scenario::drawn(Swarm::default().plan(seed)), false);
         assert!(verdict.is_clean(), "{what}: {:?}", verdict.violations);
