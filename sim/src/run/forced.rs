@@ -24,7 +24,7 @@ use kontiki::{
     wire::{command, etcdserverpb as pb},
 };
 
-use super::liveness::PATIENCE;
+use super::liveness::{PATIENCE, disarm_corrupt_except};
 use crate::{
     base::{
         rng::Rng,
@@ -79,7 +79,13 @@ pub(super) async fn force_new_cluster<H: Host>(world: &World<H>, plan: &Plan) {
         .probe
         .event(|| Event::Fault { member, text: "a copy of it is started with --force-new-cluster".into() });
     let client = Client::new(new.clone(), Op::OPERATOR, PATIENCE).as_root();
-    let forced = Forced { new: new.clone(), client, rng, count: &|what| world.probe.count(what) };
+    let forced = Forced {
+        new: new.clone(),
+        client,
+        rng,
+        may_inherit_alarms: world.has_had_flaw(),
+        count: &|what| world.probe.count(what),
+    };
     let judged = tokio::select! {
         biased;
         judged = forced.judge(applied) => judged,
@@ -117,6 +123,8 @@ struct Forced<'a, H: Host> {
     new: World<H>,
     client: Client<H>,
     rng: Rng,
+    /// As in etcd, CORRUPT alarms of the old cluster stay until the operator disarms them.
+    may_inherit_alarms: bool,
     count: &'a (dyn Fn(&'static str) + Sync),
 }
 
@@ -216,6 +224,9 @@ impl<H: Host> Forced<'_, H> {
             demand(self.new.runs(COPY), || "it has stopped".into())?;
             if let Outcome::Ok(reply) = self.client.call(COPY, call.clone()).await {
                 return Ok(reply);
+            }
+            if self.may_inherit_alarms {
+                disarm_corrupt_except(&self.new, COPY, &[]).await;
             }
             self.new.host.sleep(5 * LOOK_EVERY).await;
         }

@@ -196,17 +196,22 @@ pub(super) fn stop_those_left_behind<H: Host>(world: &World<H>) {
 /// As in etcd, a CORRUPT alarm outlives its member. Only that member would withdraw it, so the operator disarms it.
 pub(super) async fn disarm_orphaned_alarms<H: Host>(world: World<H>, until: Micros) {
     while world.host.now() < until {
-        let leader = world.leader().unwrap_or_default();
-        let living: Vec<_> = world.living().into_iter().filter_map(|member| world.id(member)).collect();
-        let alarms = world.handle(leader).map(|handle| handle.status().alarms).unwrap_or_default();
-        for Alarm { member, kind } in alarms {
-            let is_orphaned = kind == AlarmKind::Corrupt && !living.contains(&member);
-            if Excuse::OrphanedAlarm.applies(is_orphaned && world.has_had_flaw()) {
-                let client = Client::new(world.clone(), Op::OPERATOR, ALARMS_EVERY).as_root();
-                client.call(leader, disarm_request(member.0, pb::AlarmType::Corrupt)).await;
-            }
+        if world.has_had_flaw() {
+            let living: Vec<_> = world.living().into_iter().filter_map(|member| world.id(member)).collect();
+            disarm_corrupt_except(&world, world.leader().unwrap_or_default(), &living).await;
         }
         world.host.sleep(ALARMS_EVERY).await;
+    }
+}
+
+/// Has `asked` disarm the CORRUPT alarms of all members but the `spared` ones.
+pub(super) async fn disarm_corrupt_except<H: Host>(world: &World<H>, asked: Address, spared: &[NodeId]) {
+    for Alarm { member, kind } in world.handle(asked).map(|handle| handle.status().alarms).unwrap_or_default()
+    {
+        if Excuse::OrphanedAlarm.applies(kind == AlarmKind::Corrupt && !spared.contains(&member)) {
+            let client = Client::new(world.clone(), Op::OPERATOR, ALARMS_EVERY).as_root();
+            client.call(asked, disarm_request(member.0, pb::AlarmType::Corrupt)).await;
+        }
     }
 }
 

@@ -510,6 +510,7 @@ impl<H: Host> World<H> {
         let handle = running.handle.clone();
         let id = handle.header().member;
         self.note_repair(address);
+        self.note_boot_after_damage(address, id);
         self.note_founders(address, &handle);
         self.observe(address, &handle);
         self.net.serve(address, Arc::new(Peer(handle.clone())));

@@ -118,6 +118,20 @@ impl<H: Host> World<H> {
         serde_json::from_slice(row).inspect_err(blind).ok()
     }
 
+    /// A log that was unreadable at the start is noted now: the member has replaced it by a checkpoint, and its promises stand.
+    pub(super) fn note_boot_after_damage(&self, address: Address, id: NodeId) {
+        let Some((true, incarnation)) = self.slot(address, |slot| (slot.health.damaged, slot.incarnation))
+        else {
+            return;
+        };
+        let is_noted = self.record(|history| {
+            history.boots.iter().any(|boot| (boot.node, boot.incarnation) == (id.0, incarnation))
+        });
+        if !is_noted {
+            self.note_boot(address);
+        }
+    }
+
     /// Notes what the log of a member that starts now recovers, read from a copy of its disk.
     pub(super) fn note_boot(&self, address: Address) {
         if self.has_unnoted_repair(address) {
