@@ -61,6 +61,7 @@ fn pinned_large_worlds_stay_clean() {
         (1_316_384, "the heartbeats of a transfer's target wait in the inbox before the request"),
         (1_900_188, "a member forgets an unsynced term, and repairs its WAL by a checkpoint"),
         (1_714_175, "a snapshot in etcd's form comes between the first two v2 writes, which fail"),
+        (2_006_123, "a peer that lags lists a new member's predecessor as unstarted"),
     ] {
         let verdict = run::storm_scenario(&sim::plan::Scenario::drawn(Swarm::default().plan(seed)), false);
         assert!(verdict.is_clean(), "{what}: {:?}", verdict.violations);

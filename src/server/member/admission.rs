@@ -24,6 +24,7 @@
 //! | `new`, after the disk of the only initial member was lost and others had joined | everything | **nothing**: its flags name no other member to ask |
 //! | `existing`, after the disk was lost | votes and entries | as for `new` |
 //! | `existing`, a member that was removed | | it is not in the list: refused |
+//! | `existing`, while one that lags lists its predecessor as unstarted | the predecessor's votes and entries | answers that name another id do not count |
 //! | none of the others can be reached | anything | `new` waits, `existing` is refused |
 //! | a directory whose WAL or backend is gone | votes and entries | refused (`directory`, `recovery`) |
 //! | a directory that another member uses, or etcd | | the lock of the log's segments: refused |
@@ -169,18 +170,33 @@ pub(super) fn join(
         if heard.values().flat_map(|(_, list)| list).any(|member| member.id == me && member.is_started()) {
             return Err(already_bootstrapped(me));
         }
-        let missing = missing(me, members, |urls| heard.contains_key(urls));
+        let rival = |urls: &Urls| rival(me, members, &heard.get(urls)?.1);
+        let missing = missing(me, members, |urls| heard.contains_key(urls) && rival(urls).is_none());
         if missing == 0 {
             let others = members.iter().filter(|member| member.id != me).cloned().collect();
             return Ok(Joined { id: me, cluster: *id, others });
         }
-        refused = Some(format!(
-            "cannot fetch cluster info from peer urls: {missing} more of the other members must respond to \
-             confirm that member {me} has not run before with another data directory: start them first"
-        ));
+        refused = Some(match heard.keys().find_map(rival) {
+            Some(rival) => format!(
+                "error validating peerURLs: the other members disagree whether this is member {me} or {rival}, \
+                 because some of them lag behind: start it again when they have caught up"
+            ),
+            None => format!(
+                "cannot fetch cluster info from peer urls: {missing} more of the other members must respond to \
+                 confirm that member {me} has not run before with another data directory: start them first"
+            ),
+        });
     }
     let silence = "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs";
     Err(refused.unwrap_or_else(|| silence.into()))
+}
+
+/// Another unstarted member that an `answer` has at the URLs of `me`. It may have replaced `me`, and then the answer no longer
+/// tells whether `me` has run.
+fn rival(me: NodeId, members: &[Member], answer: &[Member]) -> Option<NodeId> {
+    let urls = sorted(&members.iter().find(|member| member.id == me)?.peer_urls);
+    let listed = answer.iter().find(|member| sorted(&member.peer_urls) == urls)?;
+    (listed.id != me && !listed.is_started()).then_some(listed.id)
 }
 
 /// Returns this member's id in a peer's member list, if that list matches the flags.
@@ -220,10 +236,11 @@ mod tests {
     /// join ID MEMBERS [ID=MEMBERS]...                    who joins with this --initial-cluster
     /// ```
     /// `ID=` is what that member answers. MEMBERS are numbers with a comma between: `1*` has started, `2~` learns.
+    /// A member's last digit is its URL.
     struct Runner;
 
     fn url(number: u64) -> Urls {
-        vec![format!("http://{number}")]
+        vec![format!("http://{}", number % 10)]
     }
 
     fn members(text: &str) -> Result<Vec<Member>, Box<dyn Error>> {
