@@ -152,9 +152,11 @@ impl Common {
         }
         self.elapsed += 1;
         // Votes take an fsync. The jitter grows, too: candidates that are less than an fsync apart split the vote again.
-        let campaigned = self.vote == Some(self.id()) && self.log.last().term < self.term;
+        // Without pre-vote all members wait so, or one that can't win would end each term and leave the others in step.
+        let is_electing = self.log.last().term < self.term;
+        let stretched = is_electing && (self.vote == Some(self.id()) || !self.options.pre_vote);
         let election = self.options.election_ticks;
-        self.elapsed >= if campaigned { self.timeout * self.sync_timeout() / election } else { self.timeout }
+        self.elapsed >= if stretched { self.timeout * self.sync_timeout() / election } else { self.timeout }
     }
 
     /// How many ticks to wait for peers that sync before they respond: an election timeout, or more if this member's

@@ -115,6 +115,21 @@ fn equal_disks_elect_a_leader_without_pre_vote() {
 }
 
 #[test]
+fn a_voter_with_an_old_log_does_not_keep_the_others_split() {
+    let shapes = cases(50).filter(|(shape, ..)| ["sss", "ssss", "sssss"].contains(shape));
+    for (case @ (shape, sync, seed), pre_vote) in shapes.flat_map(|case| [(case, false), (case, true)]) {
+        let (mut timed, leader) = (Timed::new(shape, seed, pre_vote), NodeId(1));
+        timed.cluster.input(leader, Input::Campaign).expect("taken");
+        timed.tick();
+        timed.cluster.cut.insert((leader, NodeId(2)));
+        assert!(timed.commits_within(5));
+        timed.cluster.node(leader).raft = None;
+        timed.slow_down(sync);
+        assert!(timed.commits_within(100 * sync), "{case:?}, pre-vote: {pre_vote}");
+    }
+}
+
+#[test]
 fn leadership_moves_at_most_once_and_only_to_a_fast_disk() {
     for case @ (shape, sync, seed) in cases(3) {
         let mut timed = Timed::new(shape, seed, true);
