@@ -402,6 +402,9 @@ fn nobody_campaigns_in_a_configuration_that_was_left() {
     tale.history.boots.push(Boot { commit: 1, applied: 1, ..back.clone() });
     said(&mut tale, vec![(40, 2, 3, 3, ask)]);
     wrong(&tale, "raft/left-config", "2 asks for votes and has not applied");
+    let mut killed_at_once = tale.clone();
+    killed_at_once.history.boots[0].at = Micros(40);
+    right(&killed_at_once);
     let mut knows = tale.clone();
     knows.history.boots[0].commit = 2;
     right(&knows);

@@ -1,8 +1,13 @@
 //! What several rules of raft read from messages, and how they tell what they found.
 
+use std::collections::BTreeSet;
+
 use crate::{
-    check::violation::{LISTED_MAX, Violation},
-    history::{EntryFact, Fact, LogFact, Micros},
+    check::{
+        Excuse,
+        violation::{LISTED_MAX, Violation},
+    },
+    history::{EntryFact, Fact, History, LogFact, MessageFact, Micros},
 };
 
 /// What was found, some of each rule.
@@ -15,6 +20,15 @@ impl Found {
             self.0.push(Violation { rule, text, ops: Vec::new(), watches: Vec::new(), at });
         }
     }
+}
+
+/// The messages whose time tells which process of their member has sent them.
+pub(super) fn attributable(history: &History) -> impl Iterator<Item = &MessageFact> {
+    let boots: BTreeSet<_> = history.boots.iter().map(|boot| (boot.node, boot.at)).collect();
+    history
+        .messages
+        .iter()
+        .filter(move |sent| !Excuse::SentAtStart.applies(boots.contains(&(sent.from, sent.at))))
 }
 
 /// Whether the message is one that only a leader sends.

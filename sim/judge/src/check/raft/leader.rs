@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::facts::{Found, entries};
+use super::facts::{Found, attributable, entries};
 use crate::history::{Boot, ConfigFact, Fact, History};
 
 /// Of the changes in a log beyond what it says to be committed, the last but one: it was applied before the last was
@@ -21,7 +21,7 @@ pub(super) fn campaigns(history: &History, found: &mut Found) {
     // What each has to apply first.
     let mut due: BTreeMap<u64, u64> = BTreeMap::new();
     let mut boots = history.boots.iter().peekable();
-    for message in &history.messages {
+    for message in attributable(history) {
         while let Some(boot) = boots.next_if(|boot| boot.at <= message.at) {
             due.remove(&boot.node);
             due.extend(implied(&changes, boot).map(|index| (boot.node, index)));

@@ -23,7 +23,7 @@ mod leader;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use self::facts::{Found, entries, leads};
+use self::facts::{Found, attributable, entries, leads};
 use super::violation::Violation;
 use crate::history::{Applied, Boot, ConfigFact, Fact, History, LogFact, MessageFact};
 
@@ -130,7 +130,7 @@ fn monotonic(history: &History, found: &mut Found) {
     let mut terms: BTreeMap<u64, u64> = BTreeMap::new();
     // A restart may forget a term in which nothing was promised.
     let mut boots = history.boots.iter().peekable();
-    for message in &history.messages {
+    for message in attributable(history) {
         while let Some(boot) = boots.next_if(|boot| boot.at <= message.at) {
             terms.remove(&boot.node);
         }
