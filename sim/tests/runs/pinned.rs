@@ -63,6 +63,7 @@ fn pinned_large_worlds_stay_clean() {
         (1_714_175, "a snapshot in etcd's form comes between the first two v2 writes, which fail"),
         (2_006_123, "a peer that lags lists a new member's predecessor as unstarted"),
         (2_316_224, "without pre-vote and on slow disks, a voter with an old log ends each term"),
+        (2_604_040, "a member's clock is set back between its third repair and its fourth"),
     ] {
         let verdict = run::storm_scenario(&sim::plan::Scenario::drawn(Swarm::default().plan(seed)), false);
         assert!(verdict.is_clean(), "{what}: {:?}", verdict.violations);

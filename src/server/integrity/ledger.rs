@@ -75,12 +75,11 @@ impl Ledger {
         Self { repairs: self.repairs.saturating_add(1), times, owns_alarm: true, failures: 0, ..self }
     }
 
-    /// How long the next repair has to wait. Never longer than the window, whatever the clock did.
+    /// How long the next repair has to wait. Repairs in the future do not count: the clock may have been set back by years.
     pub(super) fn wait(&self, now: u64, window: Duration) -> Duration {
         let oldest = self.times.get(IntegrityOptions::REPAIRS_MAX - 1);
-        oldest.map_or(Duration::ZERO, |then| {
-            window.saturating_sub(Duration::from_secs(now.saturating_sub(*then)))
-        })
+        let age = oldest.and_then(|then| now.checked_sub(*then));
+        age.map_or(Duration::ZERO, |age| window.saturating_sub(Duration::from_secs(age)))
     }
 }
 
@@ -94,8 +93,16 @@ mod tests {
         let two = Ledger::default().with_repair(1_000).with_repair(1_100);
         assert_eq!(two.wait(1_101, hour), Duration::ZERO);
         let three = two.with_repair(1_200);
-        assert_eq!([1_600, 4_600, 5].map(|now| three.wait(now, hour).as_secs()), [3_000, 0, 3_600]);
+        assert_eq!([1_600, 4_600].map(|now| three.wait(now, hour).as_secs()), [3_000, 0]);
         assert_eq!(three.with_repair(4_600).wait(4_601, hour).as_secs(), 99);
+    }
+
+    #[test]
+    fn a_clock_that_is_set_back_neither_blocks_repairs_nor_ends_their_limit() {
+        let hour = Duration::from_secs(3600);
+        let before = [90_000; 3].into_iter().fold(Ledger::default(), Ledger::with_repair);
+        assert_eq!(before.wait(5, hour), Duration::ZERO);
+        assert_eq!([5; 3].into_iter().fold(before, Ledger::with_repair).wait(5, hour), hour);
     }
 
     #[test]
