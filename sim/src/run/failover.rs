@@ -81,9 +81,12 @@ async fn write_and_read<H: Host>(world: &World<H>, client: &Client<H>, member: A
     let put = pb::PutRequest { key: "failover".into(), value, ..Default::default() };
     let get = pb::RangeRequest { key: "failover".into(), ..Default::default() };
     for call in [Call::from(put), get.into()] {
-        let began = world.time();
+        let (began, dropped) = (world.time(), world.net.dropped_by(member));
         let (outcome, ended) = (client.call(member, call).await, world.time());
-        if outcome.is_unknown() && !world.record(|history| gets_snapshot(history, member, began, ended)) {
+        if outcome.is_unknown()
+            && !world.record(|history| gets_snapshot(history, member, began, ended))
+            && !Excuse::FullQueue.applies(world.net.dropped_by(member) > dropped)
+        {
             world.fail(format!(
                 "liveness/failover: member {member} responds {outcome:?} after {}",
                 ended.since(began)

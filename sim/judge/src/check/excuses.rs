@@ -112,6 +112,7 @@ excuses! {
     UnsteadyCluster: "loss, delay or drift can depose a leader without a bug",
     DeafCampaigner: "without pre-vote, a lost member that still sends can end any election",
     LockedNode: "a node is not audited while a held thread has locked it, or while its member stops",
+    FullQueue: "as in etcd, a forwarded proposal that a full send queue drops times out",
     StreamsDown: "a failover is quick only if all peer streams are back",
     ScarceMemory: "a short read that needs a share of the memory budget waits for the long ones that hold it",
     SlowCompaction: "the compaction's pauses or reads outlast any timeout",

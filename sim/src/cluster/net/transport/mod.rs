@@ -109,6 +109,12 @@ impl<H: Host> Net<H> {
         })
     }
 
+    /// How many messages the full queues of the process at an address have dropped.
+    pub(crate) fn dropped_by(&self, address: Address) -> u64 {
+        let links = self.transports.get().and_then(|_| self.links_at(address));
+        links.map_or(0, |links| links.site().notes().dropped)
+    }
+
     fn is_calm(&self) -> bool {
         self.lock().calm_from.is_some()
     }

@@ -74,6 +74,8 @@ pub(super) struct Notes {
     /// How often its streams from each peer have failed since the last round.
     pub failures: BTreeMap<NodeId, u64>,
     pub turned_away: bool,
+    /// How many messages its full queues have dropped.
+    pub dropped: u64,
     /// From when to when it has run without a pause.
     pub ran: (Micros, Micros),
     /// How many of its tasks that work on files run, and whether one has ended since the last round.
@@ -278,6 +280,7 @@ impl<H: Host> Environment for Surroundings<H> {
             }
             Observation::Dropped => {
                 site.net.probe.count("message dropped by a full queue");
+                site.notes().dropped += 1;
                 site.lose(site.judge(Ledger::dropped).into_iter().collect());
             }
             Observation::Dequeued(message, kind) => {
