@@ -110,9 +110,10 @@ impl History {
         Self(VecDeque::from([first]))
     }
 
-    /// If the clock was set back, the periods that now lie ahead are dropped.
+    /// If the clock was set back, the periods that now lie ahead are dropped. The oldest totals stay: they end no
+    /// period, and those of a start may be nearest to the end of the first one.
     pub fn push(&mut self, totals: Totals) {
-        while self.0.back().is_some_and(|last| last.period() >= totals.period()) {
+        while self.0.len() > 1 && self.0.back().is_some_and(|last| last.period() >= totals.period()) {
             self.0.pop_back();
         }
         if self.0.len() > SAMPLES_MAX {
@@ -196,6 +197,17 @@ mod tests {
         assert!(all.iter().all(|sample| sample.reads == 7.0));
         assert_eq!((history.samples(&now, 10).len(), history.samples(&now, 0).len()), (2, 0));
         assert_eq!(history.before(&now, 60).millis, 4_940_000);
+    }
+
+    #[test]
+    fn the_first_seconds_count_wherever_in_a_period_a_member_starts() {
+        for start in 0..5 {
+            let mut history = History::new(at(start));
+            history.push(at(5));
+            let samples = history.samples(&at(6), 60);
+            let shown: Vec<_> = samples.iter().map(|sample| (sample.unix_seconds, sample.reads)).collect();
+            assert_eq!(shown, [(5, 7.0)], "started at {start}");
+        }
     }
 
     #[test]
