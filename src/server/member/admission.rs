@@ -74,6 +74,12 @@ pub(crate) fn sorted(urls: &[String]) -> Urls {
     urls
 }
 
+/// The member that has these peer URLs, in any order.
+fn listed_at<'a>(members: &'a [Member], urls: &[String]) -> Option<&'a Member> {
+    let urls = sorted(urls);
+    members.iter().find(|member| sorted(&member.peer_urls) == urls)
+}
+
 /// Explains how to replace a member that may have lost votes and entries.
 fn already_bootstrapped(id: NodeId) -> String {
     format!(
@@ -194,8 +200,7 @@ pub(super) fn join(
 /// Another unstarted member that an `answer` has at the URLs of `me`. It may have replaced `me`, and then the answer no longer
 /// tells whether `me` has run.
 fn rival(me: NodeId, members: &[Member], answer: &[Member]) -> Option<NodeId> {
-    let urls = sorted(&members.iter().find(|member| member.id == me)?.peer_urls);
-    let listed = answer.iter().find(|member| sorted(&member.peer_urls) == urls)?;
+    let listed = listed_at(answer, &members.iter().find(|member| member.id == me)?.peer_urls)?;
     (listed.id != me && !listed.is_started()).then_some(listed.id)
 }
 
@@ -209,7 +214,7 @@ fn own_id(name: &str, cluster: &BTreeMap<String, Vec<String>>, members: &[Member
         ));
     }
     for (name, urls) in cluster {
-        if !members.iter().any(|m| sorted(&m.peer_urls) == sorted(urls)) {
+        if listed_at(members, urls).is_none() {
             return Err(format!(
                 "error validating peerURLs: unmatched member while checking PeerURLs: {name} at {}",
                 urls.join(",")
@@ -217,7 +222,7 @@ fn own_id(name: &str, cluster: &BTreeMap<String, Vec<String>>, members: &[Member
         }
     }
     let mine = sorted(cluster.get(name).map_or(&[], Vec::as_slice));
-    match members.iter().find(|m| sorted(&m.peer_urls) == mine) {
+    match listed_at(members, &mine) {
         Some(me) => Ok(me.id),
         None => Err(format!("the cluster has no member at {}: add it first (member add)", mine.join(","))),
     }
