@@ -74,9 +74,6 @@ pub(super) async fn stop_the_leader<H: Host>(world: &World<H>, plan: &Plan) {
     let whole = voters.len() >= 3 && voters.iter().all(|voter| serve.contains(voter));
     let Some((leader, term)) = leads(world).filter(|_| whole && is_steady(&plan.knobs)) else { return };
     world.probe.count("leader stopped in peace");
-    // It applies nothing any more.
-    let stopped = world.id(leader).map(|id| id.0);
-    world.record(|history| history.settings.calm_nodes.retain(|node| Some(*node) != stopped));
     world.stop(leader, PATIENCE).await;
     if voters.iter().all(|voter| world.term(*voter) <= Some(term)) {
         world.fail(format!("liveness/hand-over: member {leader} stopped without transferring leadership"));

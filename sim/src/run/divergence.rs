@@ -65,7 +65,6 @@ pub(super) fn may_split<H: Host>(world: &World<H>) -> bool {
 pub(super) async fn no_majority_agrees<H: Host>(world: &World<H>, plan: &Plan) {
     let (rng, mut serve) = (Rng::of(plan.seed, "split"), serving(world));
     world.probe.count("members without a majority for their data");
-    world.record(|history| history.settings.calm_nodes.clear());
     let first = rng.below(serve.len() as u64) as usize;
     serve.rotate_left(first);
     serve.drain(2..).for_each(|third| world.crash(third, End::Kill));
@@ -97,11 +96,8 @@ pub(super) async fn one_is_apart<H: Host>(world: &World<H>, plan: &Plan) {
     world.probe.count("member with another state");
     world.probe.event(|| Event::Fault { member: apart, text: "its state hash is made to diverge".into() });
     world.addresses().into_iter().for_each(|member| world.excuse(member));
-    // What is accused stops to apply.
-    let beyond = world.record(|history| {
-        history.settings.calm_nodes.clear();
-        history.applied.iter().map(|applied| applied.index).max().unwrap_or(0)
-    });
+    let beyond =
+        world.record(|history| history.applied.iter().map(|applied| applied.index).max().unwrap_or(0));
     let repairs = || serve.iter().map(|member| world.repairs(*member));
     let before: Vec<u64> = repairs().collect();
     world.net.set_apart(apart, beyond);

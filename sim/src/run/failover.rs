@@ -47,8 +47,6 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
         return Excuse::StreamsDown.count();
     }
     followers.retain(|voter| *voter != leader);
-    // The last entries may not reach all members.
-    world.record(|history| history.settings.calm_nodes.clear());
     let (client, is_over) =
         (Client::new(world.clone(), CLIENT, CALL_TIMEOUT).as_root(), AtomicBool::new(false));
     let (moves, preferred) = (rng.chance(150_000), *rng.pick(&followers));

@@ -59,8 +59,6 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     }
     let client = Client::new(world.clone(), CLIENT, PATIENCE).as_root();
     let quiet = Quiet { world, client, rng: Rng::of(plan.seed, "quiet calls"), members };
-    // Members are cut off and restarted, so they may not apply the last entries.
-    world.record(|history| history.settings.calm_nodes.clear());
     Excuse::UnfinishedCheck.applies(quiet.compare_members().await.is_none());
     Excuse::UnfinishedCheck.applies(quiet.observe().await.is_none());
     let finished = match quiet.rng.chance(500_000) {

@@ -48,8 +48,6 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let range = (sync - sync * rng.pick(&[0, 10, 30]) / 100, sync);
     let share = *rng.pick(&[400_000, 700_000, 1_000_000, 1_000_000]);
     let slow: Vec<Address> = world.living().into_iter().filter(|_| rng.chance(share)).collect();
-    // Slow members may not apply the last entries.
-    world.record(|history| history.settings.calm_nodes.clear());
     world.probe.count("lasting slow disks");
     slow.iter().filter_map(|member| world.pace(*member)).for_each(|pace| pace.set_sync(range));
     let client = Client::new(world.clone(), CLIENT, CALL_TIMEOUT).as_root();

@@ -295,6 +295,11 @@ fn the_calm_demands_answers() {
     let entry = last.history.applied.last_mut().expect("it was applied");
     entry.at = Micros(last.history.settings.ended.0 - 1_000);
     right(&last);
+    let mut replays = behind.clone();
+    applied(&mut replays, 31, 2, 2, 2);
+    applied(&mut replays, behind.history.settings.ended.0 + 1, 2, 1, 2);
+    replays.history.applied.last_mut().expect("it was applied").incarnation = 1;
+    right(&replays);
     behind.history.settings.calm_nodes = vec![1, 3];
     right(&behind);
     // Also one that nobody counts on takes a snapshot at last.

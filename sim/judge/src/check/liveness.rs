@@ -140,8 +140,10 @@ fn convergence(history: &History) -> Vec<Violation> {
     let mut last: BTreeMap<u64, u64> = BTreeMap::new();
     let mut due: BTreeMap<u64, u64> = BTreeMap::new();
     for applied in &history.applied {
-        // A restart replays; what it has come to counts.
-        last.insert(applied.node, applied.index);
+        // A restart replays; what it has come to counts. Faults after the end take nothing back.
+        if applied.at <= settings.ended || last.get(&applied.node) < Some(&applied.index) {
+            last.insert(applied.node, applied.index);
+        }
         if applied.at.after(CONVERGES_WITHIN) <= settings.ended {
             due.insert(applied.node, applied.index);
         }

@@ -23,7 +23,6 @@ use super::{
 use crate::{
     check::{
         Excuse,
-        members::asked_to_leave,
         violation::{LISTED_MAX, Violation},
     },
     history::{Call, History, Micros, Outcome, Settings, WatchLog},
@@ -364,11 +363,6 @@ impl Walk<'_> {
         let lives =
             settings.calm_nodes.is_empty() || member.is_some_and(|id| settings.calm_nodes.contains(&id));
         if self.canceled || self.log.ended.is_some() || !lives {
-            return;
-        }
-        let is_counted_on = settings.calm_members.contains(&self.log.member);
-        if Excuse::LeftBehind.applies(!is_counted_on && asked_to_leave(history).any(|id| Some(id) == member))
-        {
             return;
         }
         self.unanswered(settings, calm.after(settings.settle_max), ahead);
