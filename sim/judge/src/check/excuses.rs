@@ -72,7 +72,6 @@ excuses! {
     RecoveryPowerOff: "a disk without power can't be read",
     RecoveryDamaged: "injected damage may make a WAL unreadable",
     PowerLossUntried: "a trial recovery costs hundreds of messages, so the moments are sampled",
-    SentAtStart: "a message in the microsecond of a restart may be the old process's or the new one's",
     ForgetfulMember: "a member that starts after injected damage counts as holding what it acknowledged",
     UnobservedWorld: "promises assume one cluster with an intact majority; disasters and lives lack that",
     UnnoticedLoss: "a member that can't notice the lost end of its WAL may elect a leader without it",

@@ -245,7 +245,7 @@ pub struct History {
     pub messages: Vec<MessageFact>,
     /// Configurations that members took to, in the order of time.
     pub configs: Vec<ConfigFact>,
-    /// Starts of members, in the order of time.
+    /// Starts of members, in the order of time. Each comes after the messages that have its time.
     pub boots: Vec<Boot>,
     /// Who began to serve where, in the order of time.
     pub ups: Vec<Up>,

@@ -12,6 +12,7 @@ mod ends;
 mod flags;
 mod ledger;
 mod notes;
+mod order;
 mod peer;
 mod promises;
 mod recovery;
@@ -195,7 +196,7 @@ impl<H: Host> World<H> {
         let on_message = move |message: &Message| {
             if let Some(fact) = MessageFact::of(history::Micros(clock.now()), message) {
                 notes::look_at_campaign(&seen, &fact);
-                lock(&seen).history.messages.push(fact);
+                order::push_message(&mut lock(&seen).history, fact);
             }
         };
         let draws = Rng::of(seed, "network");

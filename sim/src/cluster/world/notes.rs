@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use kontiki::{server::api::MemberApi as _, state, types::NodeId, wire::etcdserverpb as pb};
 
 use super::{
-    SimHandle, Slot, State, World,
+    SimHandle, Slot, State, World, order,
     recovery::{holds_no_promise, recover},
 };
 use crate::{
@@ -153,7 +153,7 @@ impl<H: Host> World<H> {
         match recover(disk, &tables, self.knobs.segment_bytes) {
             Ok(Some(mut boot)) => {
                 (boot.at, boot.incarnation, boot.forgets) = (self.time(), incarnation, forgets);
-                self.record(|history| history.boots.push(boot));
+                self.record(|history| order::push_boot(history, boot));
             }
             Ok(None) if had_log => self.fail(format!("disk/restart: the WAL of member {address} is gone")),
             Ok(None) => {}

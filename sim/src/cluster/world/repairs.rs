@@ -10,7 +10,7 @@ use kontiki::{
 };
 
 use super::{
-    DATA, End, World,
+    DATA, End, World, order,
     recovery::{is_under_repair, recover},
 };
 use crate::{
@@ -117,7 +117,7 @@ impl<H: Host> World<H> {
                 boot.term
             ));
         }
-        self.record(|history| history.boots.push(boot));
+        self.record(|history| order::push_boot(history, boot));
     }
 
     /// A member has stopped, and has said `why`.

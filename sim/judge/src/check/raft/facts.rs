@@ -1,13 +1,8 @@
 //! What several rules of raft read from messages, and how they tell what they found.
 
-use std::collections::BTreeSet;
-
 use crate::{
-    check::{
-        Excuse,
-        violation::{LISTED_MAX, Violation},
-    },
-    history::{EntryFact, Fact, History, LogFact, MessageFact, Micros},
+    check::violation::{LISTED_MAX, Violation},
+    history::{Boot, EntryFact, Fact, History, LogFact, MessageFact, Micros},
 };
 
 /// What was found, some of each rule.
@@ -22,13 +17,14 @@ impl Found {
     }
 }
 
-/// The messages whose time tells which process of their member has sent them.
-pub(super) fn attributable(history: &History) -> impl Iterator<Item = &MessageFact> {
-    let boots: BTreeSet<_> = history.boots.iter().map(|boot| (boot.node, boot.at)).collect();
-    history
-        .messages
-        .iter()
-        .filter(move |sent| !Excuse::SentAtStart.applies(boots.contains(&(sent.from, sent.at))))
+/// Each message, with the starts since the message before it. A start comes after the messages of its microsecond.
+pub(super) fn with_boots(history: &History) -> impl Iterator<Item = (&[Boot], &MessageFact)> {
+    let mut later = history.boots.as_slice();
+    history.messages.iter().map(move |message| {
+        let boots;
+        (boots, later) = later.split_at(later.iter().take_while(|boot| boot.at < message.at).count());
+        (boots, message)
+    })
 }
 
 /// Whether the message is one that only a leader sends.

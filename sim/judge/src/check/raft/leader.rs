@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::facts::{Found, attributable, entries};
+use super::facts::{Found, entries, with_boots};
 use crate::history::{Boot, ConfigFact, Fact, History};
 
 /// Of the changes in a log beyond what it says to be committed, the last but one: it was applied before the last was
@@ -20,9 +20,8 @@ pub(super) fn campaigns(history: &History, found: &mut Found) {
     let mut applied = history.applied.iter().peekable();
     // What each has to apply first.
     let mut due: BTreeMap<u64, u64> = BTreeMap::new();
-    let mut boots = history.boots.iter().peekable();
-    for message in attributable(history) {
-        while let Some(boot) = boots.next_if(|boot| boot.at <= message.at) {
+    for (boots, message) in with_boots(history) {
+        for boot in boots {
             due.remove(&boot.node);
             due.extend(implied(&changes, boot).map(|index| (boot.node, index)));
         }
@@ -49,9 +48,8 @@ pub(super) fn campaigns(history: &History, found: &mut Found) {
 /// In one term a leader's log only grows: whoever holds its entries up to an index goes on holding them.
 pub(super) fn keeps(history: &History, found: &mut Found) {
     let mut matched: BTreeMap<(u64, u64), u64> = BTreeMap::new();
-    let mut boots = history.boots.iter().peekable();
-    for message in &history.messages {
-        while let Some(boot) = boots.next_if(|boot| boot.at <= message.at) {
+    for (boots, message) in with_boots(history) {
+        for boot in boots {
             if boot.forgets && !boot.is_repaired() {
                 matched.retain(|(node, _), _| *node != boot.node);
             }

@@ -23,7 +23,7 @@ mod leader;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use self::facts::{Found, attributable, entries, leads};
+use self::facts::{Found, entries, leads, with_boots};
 use super::violation::Violation;
 use crate::history::{Applied, Boot, ConfigFact, Fact, History, LogFact, MessageFact};
 
@@ -47,9 +47,8 @@ fn one_vote(history: &History, found: &mut Found) {
         .filter(|boot| boot.forgets && !boot.is_repaired())
         .map(|boot| boot.node)
         .collect();
-    let mut repairs = history.boots.iter().filter(|boot| boot.is_repaired()).peekable();
-    for message in &history.messages {
-        while let Some(boot) = repairs.next_if(|boot| boot.at <= message.at) {
+    for (boots, message) in with_boots(history) {
+        for boot in boots.iter().filter(|boot| boot.is_repaired()) {
             // `repaired` checks that these elections are lost.
             votes.retain(|(node, term), _| *node != boot.node || *term <= boot.term);
         }
@@ -128,10 +127,9 @@ fn monotonic(history: &History, found: &mut Found) {
     }
     // The term that a message stands for; a pre-vote's is not its sender's yet.
     let mut terms: BTreeMap<u64, u64> = BTreeMap::new();
-    // A restart may forget a term in which nothing was promised.
-    let mut boots = history.boots.iter().peekable();
-    for message in attributable(history) {
-        while let Some(boot) = boots.next_if(|boot| boot.at <= message.at) {
+    for (boots, message) in with_boots(history) {
+        // A restart may forget a term in which nothing was promised.
+        for boot in boots {
             terms.remove(&boot.node);
         }
         if matches!(message.fact, Fact::Vote { pre: true, .. } | Fact::VoteReply { pre: true, .. })

@@ -1,0 +1,35 @@
+//! Records messages and starts so that their times tell their order.
+//!
+//! A member can send, be killed, start and send again in one microsecond. The oracles put a start after the messages
+//! of its time, so a message that follows it is recorded a microsecond later.
+
+use crate::history::{Boot, History, MessageFact, Micros};
+
+pub(super) fn push_message(history: &mut History, message: MessageFact) {
+    let at = history.boots.last().map_or(message.at, |boot| message.at.max(boot.at.after(Micros(1))));
+    history.messages.push(MessageFact { at, ..message });
+}
+
+pub(super) fn push_boot(history: &mut History, boot: Boot) {
+    let at = history.messages.last().map_or(boot.at, |message| boot.at.max(message.at));
+    history.boots.push(Boot { at, ..boot });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::Fact;
+
+    #[test]
+    fn messages_and_starts_of_one_microsecond_keep_their_order() {
+        let mut history = History::default();
+        for at in [7, 7, 7, 20].map(Micros) {
+            let fact = Fact::AppendAccepted { matched: 1 };
+            push_message(&mut history, MessageFact { at, from: 1, to: 2, term: 1, fact });
+            push_boot(&mut history, Boot::new(at, 1, 0));
+        }
+        let pairs = history.messages.iter().zip(&history.boots);
+        let times: Vec<_> = pairs.map(|(message, boot)| (message.at.0, boot.at.0)).collect();
+        assert_eq!(times, [(7, 7), (8, 8), (9, 9), (20, 20)]);
+    }
+}
