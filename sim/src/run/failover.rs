@@ -75,15 +75,15 @@ const fn round_trip(knobs: &Knobs) -> Micros {
 }
 
 async fn write_and_read<H: Host>(world: &World<H>, client: &Client<H>, member: Address) {
-    let value = format!("{member} {}", world.host.now()).into();
-    let put = pb::PutRequest { key: "failover".into(), value, ..Default::default() };
+    let value = format!("{member} {}", world.host.now());
+    let put = pb::PutRequest { key: "failover".into(), value: value.clone().into(), ..Default::default() };
     let get = pb::RangeRequest { key: "failover".into(), ..Default::default() };
     for call in [Call::from(put), get.into()] {
-        let (began, dropped) = (world.time(), world.net.dropped_by(member));
+        let (began, is_put) = (world.time(), matches!(call, Call::Put(_)));
         let (outcome, ended) = (client.call(member, call).await, world.time());
         if outcome.is_unknown()
             && !world.record(|history| gets_snapshot(history, member, began, ended))
-            && !Excuse::FullQueue.applies(world.net.dropped_by(member) > dropped)
+            && !Excuse::FullQueue.applies(is_put && world.net.has_dropped(member, value.as_bytes()))
         {
             world.fail(format!(
                 "liveness/failover: member {member} responds {outcome:?} after {}",

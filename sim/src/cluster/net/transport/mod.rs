@@ -22,7 +22,7 @@ use std::{
 };
 
 use kontiki::{
-    raft::{Body, Message},
+    raft::{Body, Message, Payload},
     runtime::{Local, PeerEvent, SnapshotForm},
     server::{
         settings::config::COMPAT_VERSION,
@@ -109,10 +109,14 @@ impl<H: Host> Net<H> {
         })
     }
 
-    /// How many messages the full queues of the process at an address have dropped.
-    pub(crate) fn dropped_by(&self, address: Address) -> u64 {
+    /// Whether a full queue of the process at an address has dropped its last attempt to propose a value.
+    pub(crate) fn has_dropped(&self, address: Address, value: &[u8]) -> bool {
+        let has_value = |payload: &Payload| match payload {
+            Payload::Command(command) => command.windows(value.len()).any(|part| part == value),
+            Payload::Empty | Payload::Change(_) => false,
+        };
         let links = self.transports.get().and_then(|_| self.links_at(address));
-        links.map_or(0, |links| links.site().notes().dropped)
+        links.is_some_and(|links| links.site().notes().dropped.iter().any(has_value))
     }
 
     fn is_calm(&self) -> bool {

@@ -13,7 +13,7 @@ use std::{
 };
 
 use kontiki::{
-    raft::{Body, Message},
+    raft::{Body, Message, Payload},
     runtime::{Clock as _, Local, PeerEvent},
     server::transport::{Count, Environment, Observation},
     storage::MemDisk,
@@ -74,13 +74,29 @@ pub(super) struct Notes {
     /// How often its streams from each peer have failed since the last round.
     pub failures: BTreeMap<NodeId, u64>,
     pub turned_away: bool,
-    /// How many messages its full queues have dropped.
-    pub dropped: u64,
+    /// The proposals in the message that it has offered last.
+    offered: Vec<Payload>,
+    /// The proposals that a full queue has dropped, and that it has not offered again.
+    pub dropped: Vec<Payload>,
     /// From when to when it has run without a pause.
     pub ran: (Micros, Micros),
     /// How many of its tasks that work on files run, and whether one has ended since the last round.
     pub file_tasks: u32,
     pub touched_files: bool,
+}
+
+impl Notes {
+    fn offer(&mut self, message: &Message) {
+        self.offered.clear();
+        if let Body::Propose { payloads } = &message.body {
+            self.dropped.retain(|payload| !payloads.contains(payload));
+            self.offered.extend_from_slice(payloads);
+        }
+    }
+
+    fn drop_offered(&mut self) {
+        self.dropped.append(&mut self.offered);
+    }
 }
 
 impl<H: Host> Site<H> {
@@ -276,11 +292,12 @@ impl<H: Host> Environment for Surroundings<H> {
         match observation {
             _ if !site.is_alive() => {}
             Observation::Offered(message) => {
-                _ = site.judge(|ledger, process| ledger.offered(process, message))
+                site.notes().offer(message);
+                site.judge(|ledger, process| ledger.offered(process, message));
             }
             Observation::Dropped => {
                 site.net.probe.count("message dropped by a full queue");
-                site.notes().dropped += 1;
+                site.notes().drop_offered();
                 site.lose(site.judge(Ledger::dropped).into_iter().collect());
             }
             Observation::Dequeued(message, kind) => {
