@@ -24,7 +24,7 @@
 //! | `new`, after the disk of the only initial member was lost and others had joined | everything | **nothing**: its flags name no other member to ask |
 //! | `existing`, after the disk was lost | votes and entries | as for `new` |
 //! | `existing`, a member that was removed | | it is not in the list: refused |
-//! | `existing`, while one that lags lists its predecessor as unstarted | the predecessor's votes and entries | answers that name another id do not count |
+//! | `existing`, while one that lags lists a removed member at its URLs as unstarted | that member's votes and entries | only answers that list the id count |
 //! | none of the others can be reached | anything | `new` waits, `existing` is refused |
 //! | a directory whose WAL or backend is gone | votes and entries | refused (`directory`, `recovery`) |
 //! | a directory that another member uses, or etcd | | the lock of the log's segments: refused |
@@ -176,18 +176,17 @@ pub(super) fn join(
         if heard.values().flat_map(|(_, list)| list).any(|member| member.id == me && member.is_started()) {
             return Err(already_bootstrapped(me));
         }
-        let rival = |urls: &Urls| rival(me, members, &heard.get(urls)?.1);
-        let missing = missing(me, members, |urls| heard.contains_key(urls) && rival(urls).is_none());
-        if missing == 0 {
+        // An answer without this id may be from after its removal, and then no longer tells whether it has run.
+        if missing(me, members, |urls| lists(heard, urls, me)) == 0 {
             let others = members.iter().filter(|member| member.id != me).cloned().collect();
             return Ok(Joined { id: me, cluster: *id, others });
         }
-        refused = Some(match heard.keys().find_map(rival) {
-            Some(rival) => format!(
-                "error validating peerURLs: the other members disagree whether this is member {me} or {rival}, \
-                 because some of them lag behind: start it again when they have caught up"
+        refused = Some(match missing(me, members, |urls| heard.contains_key(urls)) {
+            0 => format!(
+                "error validating peerURLs: too few of the other members list member {me}: it was removed, or they \
+                 lag behind. Check `member list`, and start it again when they have caught up"
             ),
-            None => format!(
+            missing => format!(
                 "cannot fetch cluster info from peer urls: {missing} more of the other members must respond to \
                  confirm that member {me} has not run before with another data directory: start them first"
             ),
@@ -197,11 +196,15 @@ pub(super) fn join(
     Err(refused.unwrap_or_else(|| silence.into()))
 }
 
-/// Another unstarted member that an `answer` has at the URLs of `me`. It may have replaced `me`, and then the answer no longer
-/// tells whether `me` has run.
-fn rival(me: NodeId, members: &[Member], answer: &[Member]) -> Option<NodeId> {
-    let listed = listed_at(answer, &members.iter().find(|member| member.id == me)?.peer_urls)?;
-    (listed.id != me && !listed.is_started()).then_some(listed.id)
+/// Whether the member at `urls` has answered with a list that has `id`.
+pub(crate) fn lists(heard: &Heard, urls: &Urls, id: NodeId) -> bool {
+    heard.get(urls).is_some_and(|(_, members)| members.iter().any(|member| member.id == id))
+}
+
+/// Whether all answers list the same members. If not, some of their senders lag.
+pub(super) fn agree(heard: &Heard) -> bool {
+    let mut listed = heard.values().flat_map(|(_, members)| members);
+    listed.all(|member| heard.keys().all(|urls| lists(heard, urls, member.id)))
 }
 
 /// Returns this member's id in a peer's member list, if that list matches the flags.
@@ -282,7 +285,8 @@ mod tests {
                 let cluster = list.iter().map(|m| (format!("m{}", m.id), m.peer_urls.clone())).collect();
                 return Ok(match join(&format!("m{id}"), &cluster, &heard) {
                     Ok(joined) => format!("joins as {}, and knows {} others", joined.id, joined.others.len()),
-                    Err(why) => format!("refused: {why}"),
+                    Err(why) if agree(&heard) => format!("refused: {why}"),
+                    Err(why) => format!("asks again, or is refused: {why}"),
                 });
             }
             let initial_member = InitialMember { id, cluster: ClusterId(1), members: list };

@@ -32,6 +32,10 @@ use crate::{
 /// How long a joining member waits for each answer of the others.
 const JOIN_RESPONSE_MAX: Duration = Duration::from_secs(5);
 
+/// How long it waits for members that lag to agree on the member list, and how often it asks them.
+const JOIN_LAG_MAX_MS: u64 = 5_000;
+const JOIN_PAUSE: Duration = Duration::from_millis(100);
+
 /// A member, ready to start.
 pub(crate) struct Booted<R: Runtime> {
     pub me: NodeId,
@@ -184,13 +188,23 @@ fn new_cluster(options: &MemberOptions) -> Result<(Joined, Vec<Change>), Fault> 
 /// For a running cluster: asks its members for their list, and finds this member in it.
 async fn join<R: Runtime>(runtime: &R, options: &MemberOptions) -> Result<Joined, StopReason> {
     let others = options.cluster.iter().filter(|(name, _)| **name != options.name);
-    let heard = bootstrap::ask(runtime, others.map(|(_, urls)| sorted(urls)), JOIN_RESPONSE_MAX).await;
-    let resolved = runtime.resolve_hosts(aliases::names_to_resolve(&options.cluster, &heard)).await;
-    let (cluster, heard) = aliases::respell(&options.cluster, heard, &resolved);
-    admission::join(&options.name, &cluster, &heard).map_err(|why| {
-        let unresolved = resolved.values().filter_map(|addresses| addresses.as_ref().err());
-        StopReason::NotAdmitted(unresolved.fold(why, |text, error| format!("{text} ({error})")))
-    })
+    let others: Vec<_> = others.map(|(_, urls)| sorted(urls)).collect();
+    let ask = || bootstrap::ask(runtime, others.clone(), JOIN_RESPONSE_MAX);
+    let (clock, mut heard) = (runtime.clock(), ask().await);
+    let until = clock.now().after(JOIN_LAG_MAX_MS);
+    loop {
+        let resolved = runtime.resolve_hosts(aliases::names_to_resolve(&options.cluster, &heard)).await;
+        let (cluster, respelled) = aliases::respell(&options.cluster, heard.clone(), &resolved);
+        let joined = admission::join(&options.name, &cluster, &respelled);
+        if joined.is_ok() || admission::agree(&heard) || clock.now() >= until {
+            return joined.map_err(|why| {
+                let unresolved = resolved.values().filter_map(|addresses| addresses.as_ref().err());
+                StopReason::NotAdmitted(unresolved.fold(why, |text, error| format!("{text} ({error})")))
+            });
+        }
+        clock.sleep(JOIN_PAUSE).await;
+        heard.extend(ask().await);
+    }
 }
 
 /// Goes on from the data directory. The WAL and the backend are checked before the first write.
