@@ -60,7 +60,7 @@ mod sync {
 }
 
 pub(super) use self::{
-    admission::sorted,
+    admission::{Heard, lists, sorted},
     blocking_pool::BlockingPool,
     boot::{Booted, boot, wal_options},
     bootstrap::ask as fetch_clusters,

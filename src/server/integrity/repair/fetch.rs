@@ -4,7 +4,10 @@ use std::{collections::BTreeSet, io, path::Path, time::Duration};
 
 use bytes::{BufMut as _, Bytes};
 
-use super::files::{self, Damage};
+use super::{
+    files::{self, Damage},
+    lost_id,
+};
 use crate::{
     error::{Advice, Fault},
     membership::{Member, Roster, have_quorum_without},
@@ -105,20 +108,12 @@ async fn find_members<R: Runtime>(
         return Err(Failure::Hopeless);
     }
     let heard = fetch_clusters(runtime, contacts, QUICK).await;
-    let is_me = |member: &&Member| {
-        // One that has just joined is listed without a name.
-        (member.name == options.name || member.name.is_empty())
-            && sorted(&member.peer_urls) == sorted(&options.peer_urls)
-    };
-    let by_flags = heard.values().find_map(|(cluster, members)| {
-        Some(Identity { node: members.iter().find(is_me)?.id, cluster: *cluster })
-    });
     let silence = || Failure::Later("no member of its cluster responds".into());
-    let identity = damage
+    let (identity, is_certain) = damage
         .identity()
-        .or(by_flags)
+        .map(|known| (known, true))
+        .or_else(|| lost_id::find(&options.name, &options.peer_urls, &heard))
         .ok_or_else(|| if heard.is_empty() { silence() } else { Failure::Unlisted })?;
-    damage.set_identity(identity);
     let lists: Vec<_> = heard.values().filter(|(cluster, _)| *cluster == identity.cluster).collect();
     let members =
         || lists.iter().flat_map(|(_, members)| members).filter(|member| member.id != identity.node);
@@ -139,6 +134,10 @@ async fn find_members<R: Runtime>(
             damage.contacts.push(urls);
         }
     }
+    if !is_certain {
+        return Err(later("its id is lost, and no majority of the voters has named it"));
+    }
+    damage.set_identity(identity);
     if others.is_empty() { Err(silence()) } else { Ok((identity, others)) }
 }
 

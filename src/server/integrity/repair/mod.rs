@@ -32,6 +32,7 @@
 mod fetch;
 mod files;
 mod identify;
+mod lost_id;
 mod stop;
 
 use std::time::Duration;

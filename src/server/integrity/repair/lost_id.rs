@@ -1,0 +1,47 @@
+//! Finds a member whose files no longer say who it is in the member lists of the others. Pure.
+
+use crate::{
+    membership::{Member, majority},
+    server::member::{Heard, lists, sorted},
+    storage::wal::Identity,
+};
+
+/// The member with this name and these peer URLs, and whether a majority of the voters list it. Fewer may all lag, and
+/// mean its removed predecessor. A repair needs that majority anyway.
+pub(super) fn find(name: &str, peer_urls: &[String], heard: &Heard) -> Option<(Identity, bool)> {
+    let is_me = |member: &&Member| {
+        // One that has just joined is listed without a name.
+        (member.name == name || member.name.is_empty()) && sorted(&member.peer_urls) == sorted(peer_urls)
+    };
+    let named = heard.values().filter_map(|(cluster, members)| {
+        let node = members.iter().find(is_me)?.id;
+        let voters = members.iter().filter(|member| !member.learner);
+        let witnesses = voters.clone().filter(|voter| lists(heard, &sorted(&voter.peer_urls), node)).count();
+        Some((Identity { node, cluster: *cluster }, witnesses >= majority(voters.count())))
+    });
+    named.max_by_key(|(_, is_certain)| *is_certain)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{ClusterId, NodeId};
+
+    /// The members from 1 on answer, each with this id for the fifth. A member's last digit is its URL.
+    fn found(fifths: &[u64]) -> Option<(u64, bool)> {
+        let urls = |id: u64| vec![format!("http://{}", id % 10)];
+        let member = |id| Member { id: NodeId(id), peer_urls: urls(id), ..Member::default() };
+        let list = |fifth| (ClusterId(1), [1, 2, 3, 4, fifth].map(member).to_vec());
+        let heard = (1..).zip(fifths).map(|(from, fifth)| (urls(from), list(*fifth))).collect();
+        find("m5", &urls(5), &heard).map(|(identity, is_certain)| (identity.node.0, is_certain))
+    }
+
+    #[test]
+    fn only_a_majority_settles_the_id() {
+        assert_eq!(found(&[5, 15, 15, 15]), Some((15, true)));
+        assert_eq!(found(&[15, 15, 15, 5]), Some((15, true)));
+        assert_eq!(found(&[5, 5]), Some((5, false)));
+        assert_eq!(found(&[5, 5, 15, 15]), Some((15, false)));
+        assert_eq!(found(&[6, 6, 6]), None);
+    }
+}
