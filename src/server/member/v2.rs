@@ -34,8 +34,8 @@ const WATCHERS_MAX: usize = 100_000;
 
 /// Why a store that is not the same as the others is not served.
 pub(super) const DIVERGED: &str = "this member's v2 store differs from the other members', because a release \
-                                   without the v2 store applied part of its log: remove this member and add it \
-                                   again with an empty data directory";
+    without the v2 store applied part of its log, or a snapshot from etcd did not show a failed v2 write: remove \
+    this member and add it again with an empty data directory";
 
 /// An event that waits for watchers. It counts once in `total`.
 struct Queued {
