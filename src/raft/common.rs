@@ -12,6 +12,9 @@ use crate::{
 /// A slow disk stretches a wait for peers to at most this many election timeouts.
 const STRETCH_MAX: u64 = 6;
 
+/// So many setbacks may be split votes, which need no backoff.
+const SETBACKS_FREE: u64 = 3;
+
 /// What a role wants this member to be after an input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
@@ -48,6 +51,9 @@ pub(super) struct Common {
     pub elapsed: u64,
     pub timeout: u64,
     random: u64,
+    /// Without pre-vote: how many of its campaigns since the last leader got a refusal or a late vote, and the term of
+    /// the last of them. It backs off by them, because each campaign ends the election of members with slower disks.
+    pub setbacks: (u64, Term),
     /// How far the log is known to be that of this term's leader.
     pub verified: Index,
     /// The term in which the commit index went up last: the leader of each later term has all up to it.
@@ -106,6 +112,7 @@ impl Common {
             elapsed: 0,
             timeout: 0,
             random,
+            setbacks: (0, Term(0)),
             verified: Index(0),
             commit_term: hard.term,
             questions: 0,
@@ -156,7 +163,23 @@ impl Common {
         let is_electing = self.log.last().term < self.term;
         let stretched = is_electing && (self.vote == Some(self.id()) || !self.options.pre_vote);
         let election = self.options.election_ticks;
-        self.elapsed >= if stretched { self.timeout * self.sync_timeout() / election } else { self.timeout }
+        let backoff = self.setbacks.0.saturating_sub(SETBACKS_FREE).min(STRETCH_MAX);
+        let wait = self.sync_timeout().max(backoff * election);
+        self.elapsed >= if stretched { self.timeout * wait / election } else { self.timeout }
+    }
+
+    /// A voter has responded to a campaign of this member.
+    pub fn note_vote(&mut self, term: Term, granted: bool) {
+        let is_setback = term < self.term || term == self.term && !granted;
+        if is_setback && !self.options.pre_vote && term > self.setbacks.1 {
+            self.setbacks = (self.setbacks.0 + 1, term);
+        }
+    }
+
+    /// Without pre-vote: whether its vote for a candidate is still being synced. Entering that one's next term would
+    /// drop the vote, and the candidate would never learn that it gives up too soon.
+    pub fn owes_vote(&self, candidate: NodeId) -> bool {
+        !self.options.pre_vote && self.vote == Some(candidate) && !self.promises_kept(Index(0))
     }
 
     /// How many ticks to wait for peers that sync before they respond: an election timeout, or more if this member's

@@ -272,6 +272,7 @@ impl Raft {
             Body::Propose { payloads } => return self.propose(Some(from), payloads),
             Body::ReadIndex { context } => return self.read_for_peer(from, context),
             Body::TransferLeader { target } if term == Term(0) => return self.transfer(target),
+            Body::VoteReply { pre: false, granted } => self.common.note_vote(term, granted),
             _ => {}
         }
         if term > self.term() {
@@ -293,6 +294,9 @@ impl Raft {
                     return false;
                 }
                 if !pre {
+                    if !transfer && self.common.owes_vote(from) {
+                        return false;
+                    }
                     self.make_way(term);
                 }
             }
@@ -489,6 +493,7 @@ impl Raft {
         self.common.restart_timer();
         if self.leader().is_some() {
             self.failover = None;
+            self.common.setbacks = (0, self.term());
         }
     }
 

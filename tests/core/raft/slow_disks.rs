@@ -92,7 +92,11 @@ impl Timed {
 
 /// Each shape with each length of an fsync and some seeds.
 fn cases(seeds: u64) -> impl Iterator<Item = (&'static str, u64, u64)> {
-    let disks = SHAPES.iter().flat_map(|shape| [6, 12, 30].map(|sync| (*shape, sync)));
+    cases_of(SHAPES, seeds)
+}
+
+fn cases_of(shapes: &[&'static str], seeds: u64) -> impl Iterator<Item = (&'static str, u64, u64)> {
+    let disks = shapes.iter().flat_map(|shape| [6, 12, 30].map(|sync| (*shape, sync)));
     disks.flat_map(move |(shape, sync)| (0..seeds).map(move |seed| (shape, sync, seed)))
 }
 
@@ -106,8 +110,8 @@ fn a_leader_is_elected() {
 }
 
 #[test]
-fn equal_disks_elect_a_leader_without_pre_vote() {
-    for case @ (shape, sync, seed) in cases(20).filter(|(shape, ..)| !shape.contains('f')) {
+fn a_leader_is_elected_without_pre_vote() {
+    for case @ (shape, sync, seed) in cases(20) {
         let mut timed = Timed::new(shape, seed, false);
         timed.slow_down(sync);
         assert!(timed.commits_within(100 * sync), "{case:?}");
@@ -116,7 +120,7 @@ fn equal_disks_elect_a_leader_without_pre_vote() {
 
 #[test]
 fn a_voter_with_an_old_log_does_not_keep_the_others_split() {
-    let shapes = cases(50).filter(|(shape, ..)| ["sss", "ssss", "sssss"].contains(shape));
+    let shapes = cases_of(&["sss", "ssss", "sssss", "sfs", "sfss", "sfsss", "sfsfs"], 50);
     for (case @ (shape, sync, seed), pre_vote) in shapes.flat_map(|case| [(case, false), (case, true)]) {
         let (mut timed, leader) = (Timed::new(shape, seed, pre_vote), NodeId(1));
         timed.cluster.input(leader, Input::Campaign).expect("taken");
