@@ -130,6 +130,11 @@ impl Disk for OsDisk {
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         if path.as_os_str().is_empty() || path.is_dir() {
+            // A process that was killed before the sync below has left an empty directory. Somebody else's may be a
+            // mount point, whose parent can't be synced.
+            if fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none()) {
+                let _ = self.sync_parent(path);
+            }
             return Ok(());
         }
         // Without a `/` or `/.` at the end.

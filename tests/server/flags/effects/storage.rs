@@ -2,6 +2,7 @@
 
 use std::{
     fs,
+    os::unix::fs::MetadataExt as _,
     time::{Duration, Instant},
 };
 
@@ -56,6 +57,30 @@ async fn each_write_is_synced_unless_fsync_is_off() {
         write_revisions(&server, WRITES).await;
         let syncs = server.stdout().lines().count() - before;
         assert_eq!(syncs < WRITES, off, "{syncs} syncs for {WRITES} writes");
+    }
+}
+
+/// A library that replaces `fsync` and prints the inode of each call.
+const NAME_SYNCS: &str = r#"
+#include <stdio.h>
+#include <sys/stat.h>
+int fsync(int fd) { struct stat file; return fstat(fd, &file) || dprintf(1, "%lu\n", file.st_ino) < 0 ? -1 : 0; }
+"#;
+
+#[tokio::test]
+async fn directories_that_a_killed_start_has_left_become_durable() {
+    let member = Member::new();
+    let library = member.dir().join("name_syncs.so");
+    Program::new("cc").line("-shared -fPIC -x c - -o").arg(&library).stdin(NAME_SYNCS).succeed().await;
+    let [data, wal] = ["a/data", "b/wal"].map(|dir| member.dir().join(dir));
+    for dir in [&data, &wal] {
+        fs::create_dir_all(dir).unwrap();
+    }
+    let member = member.env("LD_PRELOAD", &library).data_dir(&data);
+    let server = member.line("--unsafe-no-fsync=false --wal-dir").flag(&wal).start().await;
+    for dir in [data, wal] {
+        let parent = fs::metadata(dir.join("..")).unwrap().ino().to_string();
+        assert!(server.stdout().lines().any(|synced| synced == parent), "{}", dir.display());
     }
 }
 
