@@ -11,6 +11,7 @@ mod embed;
 mod failover;
 mod flags;
 mod http2;
+mod joining;
 mod locks;
 mod managed;
 mod memory;

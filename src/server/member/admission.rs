@@ -24,7 +24,7 @@
 //! | `new`, after the disk of the only initial member was lost and others had joined | everything | **nothing**: its flags name no other member to ask |
 //! | `existing`, after the disk was lost | votes and entries | as for `new` |
 //! | `existing`, a member that was removed | | it is not in the list: refused |
-//! | `existing`, while one that lags lists a removed member at its URLs as unstarted | that member's votes and entries | only answers that list the id count |
+//! | `existing`, while one that lags lists a removed member at its URLs as unstarted | that member's votes and entries | an answer without the id counts only if its sender has not removed it |
 //! | none of the others can be reached | anything | `new` waits, `existing` is refused |
 //! | a directory whose WAL or backend is gone | votes and entries | refused (`directory`, `recovery`) |
 //! | a directory that another member uses, or etcd | | the lock of the log's segments: refused |
@@ -35,10 +35,11 @@
 //! | one member restored again, after its cluster lived on | votes and entries | `utl snapshot restore` leaves the bootstrap marker: as for `new` |
 //! | `--force-new-cluster` | what only others had | only the operator: the others must not start again on their old directories |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     membership::{Member, majority},
+    storage::wal::Identity,
     types::{ClusterId, NodeId},
 };
 
@@ -48,6 +49,9 @@ pub(crate) type Urls = Vec<String>;
 /// The answers of the others: each one's cluster id and members. Members that did not answer, or that do not know
 /// any members yet, are missing here.
 pub(crate) type Heard = BTreeMap<Urls, (ClusterId, Vec<Member>)>;
+
+/// The members that have said of an id that they have neither added nor removed it.
+pub(super) type Lagging = BTreeSet<(Urls, NodeId)>;
 
 /// A member that has written the first log of a new cluster, and does not take part yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -163,6 +167,7 @@ pub(super) fn join(
     name: &str,
     cluster: &BTreeMap<String, Vec<String>>,
     heard: &Heard,
+    lagging: &Lagging,
 ) -> Result<Joined, String> {
     let mut refused = None;
     for (id, members) in heard.values() {
@@ -177,7 +182,7 @@ pub(super) fn join(
             return Err(already_bootstrapped(me));
         }
         // An answer without this id may be from after its removal, and then no longer tells whether it has run.
-        if missing(me, members, |urls| lists(heard, urls, me)) == 0 {
+        if missing(me, members, |urls| lists(heard, urls, me) || lagging.contains(&(urls.clone(), me))) == 0 {
             let others = members.iter().filter(|member| member.id != me).cloned().collect();
             return Ok(Joined { id: me, cluster: *id, others });
         }
@@ -194,6 +199,23 @@ pub(super) fn join(
     }
     let silence = "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs";
     Err(refused.unwrap_or_else(|| silence.into()))
+}
+
+/// The members whose answers lack an id that another answer gives to this member, each with that identity.
+pub(super) fn doubters(
+    name: &str,
+    cluster: &BTreeMap<String, Vec<String>>,
+    heard: &Heard,
+) -> Vec<(Member, Identity)> {
+    let mut found = BTreeMap::new();
+    for (id, members) in heard.values() {
+        let Ok(node) = own_id(name, cluster, members) else { continue };
+        let lacking = heard.keys().filter(|urls| !lists(heard, urls, node));
+        for peer in lacking.filter_map(|urls| listed_at(members, urls)) {
+            found.insert((peer.id, node), (peer.clone(), Identity { node, cluster: *id }));
+        }
+    }
+    found.into_values().collect()
 }
 
 /// Whether the member at `urls` has answered with a list that has `id`.
@@ -283,7 +305,7 @@ mod tests {
             let (id, list, heard) = (NodeId(me.value.parse()?), members(&list.value)?, heard(answers)?);
             if command.name == "join" {
                 let cluster = list.iter().map(|m| (format!("m{}", m.id), m.peer_urls.clone())).collect();
-                return Ok(match join(&format!("m{id}"), &cluster, &heard) {
+                return Ok(match join(&format!("m{id}"), &cluster, &heard, &Lagging::new()) {
                     Ok(joined) => format!("joins as {}, and knows {} others", joined.id, joined.others.len()),
                     Err(why) if agree(&heard) => format!("refused: {why}"),
                     Err(why) => format!("asks again, or is refused: {why}"),

@@ -1,12 +1,13 @@
 //! Boots a member from its data directory: bootstraps a new cluster, joins one, or restarts.
 
-use std::{path::Path, time::Duration};
+use std::path::Path;
 
 use super::{
-    admission::{self, InitialMember, Joined, sorted},
-    aliases, bootstrap,
+    admission::{InitialMember, Joined},
+    bootstrap,
     directory::{self, Begin, Contents},
     history_file::{self, Known},
+    joining::{Lags, join},
     log_worker::SnapshotFiles,
     recovery::{self, Foreseen},
     space,
@@ -28,13 +29,6 @@ use crate::{
     },
     types::{ClusterId, Index, NodeId, Term},
 };
-
-/// How long a joining member waits for each answer of the others.
-const JOIN_RESPONSE_MAX: Duration = Duration::from_secs(5);
-
-/// How long it waits for members that lag to agree on the member list, and how often it asks them.
-const JOIN_LAG_MAX_MS: u64 = 5_000;
-const JOIN_PAUSE: Duration = Duration::from_millis(100);
 
 /// A member, ready to start.
 pub(crate) struct Booted<R: Runtime> {
@@ -67,6 +61,7 @@ pub(crate) async fn boot<R: Runtime>(
     runtime: &R,
     options: &MemberOptions,
     paths: &Paths,
+    lags: Lags<R>,
 ) -> Result<Booted<R>, StopReason> {
     let disk = runtime.disk();
     wal::check_unused(&disk, &paths.wal)?;
@@ -76,8 +71,11 @@ pub(crate) async fn boot<R: Runtime>(
     if begin == Begin::Again && !(contents.bootstrapping && is_only_bootstrapped(&disk, options, paths)?) {
         return restart(runtime, options, paths, contents.bootstrapping);
     }
-    let (joined, first) =
-        if options.existing { (join(runtime, options).await?, Vec::new()) } else { new_cluster(options)? };
+    let (joined, first) = if options.existing {
+        (join(runtime, options, lags).await?, Vec::new())
+    } else {
+        new_cluster(options)?
+    };
     if contents.bootstrapping {
         // The member never took part, so it begins anew: its flags may have changed. The marker stays until there is a
         // new WAL, because a backend with neither is taken for that of a member that lost its WAL.
@@ -183,28 +181,6 @@ fn new_cluster(options: &MemberOptions) -> Result<(Joined, Vec<Change>), Fault> 
     let joined = Joined { id, cluster: roster.initial_cluster_id(), others: Vec::new() };
     let roster = if options.own_names { roster.without_names() } else { roster };
     Ok((joined, roster.bootstrap_changes()))
-}
-
-/// For a running cluster: asks its members for their list, and finds this member in it.
-async fn join<R: Runtime>(runtime: &R, options: &MemberOptions) -> Result<Joined, StopReason> {
-    let others = options.cluster.iter().filter(|(name, _)| **name != options.name);
-    let others: Vec<_> = others.map(|(_, urls)| sorted(urls)).collect();
-    let ask = || bootstrap::ask(runtime, others.clone(), JOIN_RESPONSE_MAX);
-    let (clock, mut heard) = (runtime.clock(), ask().await);
-    let until = clock.now().after(JOIN_LAG_MAX_MS);
-    loop {
-        let resolved = runtime.resolve_hosts(aliases::names_to_resolve(&options.cluster, &heard)).await;
-        let (cluster, respelled) = aliases::respell(&options.cluster, heard.clone(), &resolved);
-        let joined = admission::join(&options.name, &cluster, &respelled);
-        if joined.is_ok() || admission::agree(&heard) || clock.now() >= until {
-            return joined.map_err(|why| {
-                let unresolved = resolved.values().filter_map(|addresses| addresses.as_ref().err());
-                StopReason::NotAdmitted(unresolved.fold(why, |text, error| format!("{text} ({error})")))
-            });
-        }
-        clock.sleep(JOIN_PAUSE).await;
-        heard.extend(ask().await);
-    }
 }
 
 /// Goes on from the data directory. The WAL and the backend are checked before the first write.

@@ -32,6 +32,7 @@ mod history;
 pub(super) mod history_file;
 pub(super) mod hooks;
 mod jobs;
+mod joining;
 #[cfg(not(any(madsim, fuzzing)))]
 pub(super) mod jwt;
 mod log_worker;

@@ -43,7 +43,7 @@ use self::{
     fetch::{Failure, Fetched},
     files::Damage,
 };
-use super::ledger::Ledger;
+use super::{calls, ledger::Ledger};
 use crate::{
     error::Fault,
     knob::Knob,
@@ -115,7 +115,7 @@ pub(crate) async fn boot_repaired<R: Runtime>(
     loop {
         let mut damage = match known.take_if(|damage| !damage.condition.takes_part()) {
             Some(damage) => damage,
-            None => match boot(runtime, options, paths).await {
+            None => match boot(runtime, options, paths, calls::lags::<R>).await {
                 Err(StopReason::Corrupt { cause, advice }) if repairs => {
                     if checkpoint_past_damage(runtime, paths, &cause)? {
                         continue;

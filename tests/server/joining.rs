@@ -1,0 +1,70 @@
+//! A member joins while the others disagree about it.
+
+use std::{fs, net::TcpStream};
+
+use serde_json::Value;
+use support::{
+    cluster::Cluster,
+    http,
+    server::Member,
+    wait::{eventually, until},
+};
+
+const NEW: usize = 3;
+
+async fn three_members() -> Cluster {
+    Cluster::new(3, |_, member| member.flag("--strict-reconfig-check=false")).start().await
+}
+
+async fn takes_a_write(member: &Member) {
+    eventually("a write", async || member.ctl().line("put k v").run().await.result()).await;
+}
+
+/// Adds a fourth member through member 1, and returns its id.
+async fn add(cluster: &mut Cluster) -> u64 {
+    takes_a_write(&cluster.members[1]).await;
+    cluster.add(|member| member.flag("--initial-cluster-state=existing"));
+    let add = cluster[1].ctl().line("--command-timeout=30s member add m3 -w json --peer-urls");
+    let added = add.arg(&cluster.members[NEW].peer_url).succeed().await;
+    serde_json::from_str::<Value>(&added).expect("JSON")["member"]["ID"].as_u64().expect("an id")
+}
+
+/// Member 2 is lost. Members 0 and 1 start without a leader, so neither learns from the other.
+async fn restart_two(cluster: &mut Cluster, flags: &[&str]) {
+    cluster[1].stop().await;
+    cluster[2].kill();
+    for n in [0, 1] {
+        cluster.spawn_with(n, |member| member.flags(flags));
+        let url = &cluster.members[n].peer_url;
+        until("it lists its members", async || {
+            TcpStream::connect(url.trim_start_matches("http://")).is_ok()
+                && http::get(url, "/members").await.contains("peerURLs")
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_member_restores_the_quorum_beside_a_peer_that_has_missed_its_addition() {
+    let mut cluster = three_members().await;
+    cluster[0].stop().await;
+    add(&mut cluster).await;
+    restart_two(&mut cluster, &[]).await;
+    cluster.spawn(NEW).ready().await;
+    takes_a_write(&cluster.members[0]).await;
+}
+
+#[tokio::test]
+async fn a_removed_member_does_not_join_through_a_peer_that_has_missed_its_removal() {
+    let mut cluster = three_members().await;
+    let id = add(&mut cluster).await;
+    takes_a_write(&cluster.members[0]).await;
+    cluster[0].stop().await;
+    cluster.spawn(NEW).ready().await;
+    cluster[1].ctl().line(&format!("--command-timeout=30s member remove {id:x}")).succeed().await;
+    cluster[NEW].exited().await;
+    fs::remove_dir_all(&cluster.members[NEW].data_dir).unwrap();
+    restart_two(&mut cluster, &["--election-timeout=50000", "--initial-election-tick-advance=false"]).await;
+    cluster.spawn(NEW).logged(&format!("too few of the other members list member {id:x}")).await;
+    assert_eq!(cluster[NEW].exited().await.code(), Some(1));
+}
