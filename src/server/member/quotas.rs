@@ -1,7 +1,7 @@
 //! Sets quotas by prefix, and checks writes against them before they are proposed.
 //!
 //! A member does not know the others' writes in flight. So each keeps its own within an equal part of a fortieth of the
-//! quota, or to one write: by no more than that can all together exceed it.
+//! quota, or to one write: by no more than that can all together exceed it. One that replays its log may know no voter yet.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -32,7 +32,7 @@ const PERMITS: u32 = 1 << 24;
 /// The permits that a write needs. A value that it keeps may have any size up to `value_bytes_max` by then.
 fn weight(Growth { quota, adds, kept_values, .. }: &Growth, members: usize, value_bytes_max: u64) -> u32 {
     let part = |adds: u64, limit: Option<u64>| {
-        let scaled = u128::from(adds) * u128::from(PERMITS) * OVERSHOOT_PART * members as u128;
+        let scaled = u128::from(adds) * u128::from(PERMITS) * OVERSHOOT_PART * members.max(1) as u128;
         limit.map_or(0, |limit| scaled.div_ceil(limit.max(1).into()).min(PERMITS.into()) as u32)
     };
     part(adds.keys, quota.limits.keys)
