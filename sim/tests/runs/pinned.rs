@@ -62,6 +62,7 @@ fn pinned_large_worlds_stay_clean() {
         (1_900_188, "a member forgets an unsynced term, and repairs its WAL by a checkpoint"),
         (1_714_175, "a snapshot in etcd's form comes between the first two v2 writes, which fail"),
         (2_006_123, "a peer that lags lists a new member's predecessor as unstarted"),
+        (3_928_144, "a deposed leader's snapshot arrives while retention removes the deltas after it"),
         (2_316_224, "without pre-vote and on slow disks, a voter with an old log ends each term"),
         (2_604_040, "a member's clock is set back between its third repair and its fourth"),
     ] {

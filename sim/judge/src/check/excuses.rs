@@ -125,6 +125,7 @@ excuses! {
     ArchiveRivals: "two members that begin an archive at once leave a gap",
     ArchiveLogGone: "the entries of a gap were no longer in the WAL",
     ArchiveDestroyed: "injected damage has destroyed the objects of a gap",
+    ArchiveLateSnapshot: "a former uploader's snapshot may arrive when retention has removed the deltas after it",
     ArchiveHarmed: "after injected damage, ages may be too low, and retention is not to blame for a loss",
     ArchiveCopies: "copies of a cluster share a timeline, so ages, undo and retention are not judged",
     UnrecordedClock: "the archive has no record of a clock's error that is small, or began or ended unseen",

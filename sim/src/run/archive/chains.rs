@@ -1,5 +1,7 @@
 //! Judges an archive by the names of its objects: what retention removes, and where entries are missing.
 
+use std::ops::RangeInclusive;
+
 use kontiki::archive::{Catalog, Chain, DeltaName, Listed, SnapshotName, Timeline};
 
 use super::times::note_clocks;
@@ -150,6 +152,8 @@ fn judge_gaps<H: Host>(
             Ok(Excuse::ArchiveLogGone)
         } else if notes.harmed.contains(&timeline.id) {
             Ok(Excuse::ArchiveDestroyed)
+        } else if were_uploaded(notes.writers.keys(), timeline, gap.first.0..=gap.last.0) {
+            Ok(Excuse::ArchiveLateSnapshot)
         } else {
             Err(format!(
                 "archive/gap: the entries {} to {} of {} are missing",
@@ -158,4 +162,16 @@ fn judge_gaps<H: Host>(
         });
     }
     findings
+}
+
+/// Whether the objects that were ever `written` had all these entries. [`lost_by_removal`] judges their removal.
+fn were_uploaded<'a>(
+    written: impl Iterator<Item = &'a String>,
+    timeline: &Timeline,
+    mut entries: RangeInclusive<u64>,
+) -> bool {
+    let listing: Vec<_> = written.map(|name| Listed { name: name.clone(), bytes: 0 }).collect();
+    let ever = Catalog::of(&listing).timelines.into_iter().filter(|ever| ever.id == timeline.id);
+    let deltas: Vec<_> = ever.flat_map(|ever| ever.deltas).collect();
+    entries.all(|index| deltas.iter().any(|name| (index..index + name.entries()).contains(&name.end.index.0)))
 }
