@@ -79,6 +79,18 @@ async fn a_promoted_learner_runs_until_it_is_removed() {
 }
 
 #[tokio::test]
+async fn a_learner_cleans_up_if_the_command_dies_while_it_leaves() {
+    let (server, dir, url) = (Server::start().await, tempfile::tempdir().unwrap(), free_url("http"));
+    let (command, child, _) = running(&server, dir.path(), &url).await;
+    server.signal(Signal::STOP);
+    // This byte asks it to leave.
+    fs::write(format!("/proc/{child}/fd/0"), [0]).unwrap();
+    command.kill();
+    server.signal(Signal::CONT);
+    until("the clean-up", async || is_clean(server.ctl(), dir.path(), 1).await).await;
+}
+
+#[tokio::test]
 async fn a_frozen_learner_does_not_hold_the_command() {
     let (server, dir, url) = (Server::start().await, tempfile::tempdir().unwrap(), free_url("http"));
     let (command, child, _) = running(&server, dir.path(), &url).await;

@@ -3,7 +3,7 @@
 use std::{
     env,
     io::{self, Read as _},
-    os::unix::process::CommandExt as _,
+    os::unix::process::{CommandExt as _, parent_id},
     path::PathBuf,
     process::Command,
 };
@@ -41,6 +41,8 @@ pub struct Job {
     pub initial_cluster: String,
     pub voters: Vec<Voter>,
     pub dir: PathBuf,
+    /// The process id of the command.
+    pub parent: u32,
     /// Whether the command has died, so that only the clean-up is left.
     pub orphaned: bool,
 }
@@ -70,7 +72,9 @@ pub async fn run(mut job: Job, options: &Options, session: Session) -> Outcome {
     // A service manager signals both processes. The command then asks this one to leave, or dies.
     [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()].into_iter().for_each(ignore);
     if !job.orphaned {
-        if let Some(outcome) = serve(&job, options, &session).await.transpose() {
+        let ended = serve(&job, options, &session).await.transpose();
+        // The command may also have died while the learner was leaving, which can take seconds.
+        if let Some(outcome) = ended.filter(|_| parent_id() == job.parent) {
             return outcome;
         }
         job.orphaned = true;

@@ -82,7 +82,8 @@ pub async fn trial(Context { mut flags }: Context) -> Outcome {
     // From here on, a signal cancels nothing but the wait for the child.
     let (id, initial_cluster) = membership::add(&session, &plan.voters, &options.peer_url).await?;
     tell!("Added learner {id:x}, with its data in {}.", scratch.path().display());
-    let job = Job { id, initial_cluster, voters: plan.voters, dir: scratch.path().into(), orphaned: false };
+    let (dir, parent) = (scratch.path().into(), std::process::id());
+    let job = Job { id, initial_cluster, voters: plan.voters, dir, parent, orphaned: false };
     let outcome = supervise(&session, &job, typed_password(&flags, &session), interrupted).await;
     drop(scratch);
     let removed = membership::remove(&session, &job.voters, id).await;
