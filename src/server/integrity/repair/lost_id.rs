@@ -7,7 +7,7 @@ use crate::{
 };
 
 /// The member with this name and these peer URLs, and whether a majority of the voters list it. Fewer may all lag, and
-/// mean its removed predecessor. A repair needs that majority anyway.
+/// mean its removed predecessor.
 pub(super) fn find(name: &str, peer_urls: &[String], heard: &Heard) -> Option<(Identity, bool)> {
     let is_me = |member: &&Member| {
         // One that has just joined is listed without a name.
