@@ -117,6 +117,16 @@ pub trait Runtime: Clone + Send + Sync + 'static {
         urls: Vec<String>,
     ) -> impl Future<Output = Option<(ClusterId, Vec<Member>)>> + Send;
 
+    /// Whether the member at some peer URLs confirms that it has neither added nor removed a member of its cluster.
+    fn has_never_known(
+        &self,
+        _urls: Vec<String>,
+        _cluster: ClusterId,
+        _member: NodeId,
+    ) -> impl Future<Output = bool> + Send {
+        std::future::ready(false)
+    }
+
     /// Passes a request about checks or repairs to `Handle::answer_member` of the member at some peer URLs, and returns
     /// the response or why there is none. `timeout` applies to each URL.
     fn call_member(

@@ -1,19 +1,24 @@
 //! A member joins while the others disagree about it.
 
-use std::{fs, net::TcpStream};
+use std::{convert::identity, fs, net::TcpStream};
 
 use serde_json::Value;
 use support::{
     cluster::Cluster,
     http,
+    process::etcd,
     server::Member,
     wait::{eventually, until},
 };
 
 const NEW: usize = 3;
 
-async fn three_members() -> Cluster {
-    Cluster::new(3, |_, member| member.flag("--strict-reconfig-check=false")).start().await
+fn as_etcd(member: Member) -> Member {
+    member.binary(etcd("etcd"))
+}
+
+async fn three_members(kind: fn(Member) -> Member) -> Cluster {
+    Cluster::new(3, |_, member| kind(member).flag("--strict-reconfig-check=false")).start().await
 }
 
 async fn takes_a_write(member: &Member) {
@@ -44,9 +49,7 @@ async fn restart_two(cluster: &mut Cluster, flags: &[&str]) {
     }
 }
 
-#[tokio::test]
-async fn a_member_restores_the_quorum_beside_a_peer_that_has_missed_its_addition() {
-    let mut cluster = three_members().await;
+async fn missed_addition(mut cluster: Cluster) {
     cluster[0].stop().await;
     add(&mut cluster).await;
     restart_two(&mut cluster, &[]).await;
@@ -54,9 +57,7 @@ async fn a_member_restores_the_quorum_beside_a_peer_that_has_missed_its_addition
     takes_a_write(&cluster.members[0]).await;
 }
 
-#[tokio::test]
-async fn a_removed_member_does_not_join_through_a_peer_that_has_missed_its_removal() {
-    let mut cluster = three_members().await;
+async fn missed_removal(mut cluster: Cluster) {
     let id = add(&mut cluster).await;
     takes_a_write(&cluster.members[0]).await;
     cluster[0].stop().await;
@@ -67,4 +68,21 @@ async fn a_removed_member_does_not_join_through_a_peer_that_has_missed_its_remov
     restart_two(&mut cluster, &["--election-timeout=50000", "--initial-election-tick-advance=false"]).await;
     cluster.spawn(NEW).logged(&format!("too few of the other members list member {id:x}")).await;
     assert_eq!(cluster[NEW].exited().await.code(), Some(1));
+}
+
+#[tokio::test]
+async fn a_member_restores_the_quorum_beside_a_peer_that_has_missed_its_addition() {
+    missed_addition(three_members(identity).await).await;
+}
+
+#[tokio::test]
+async fn a_removed_member_does_not_join_through_a_peer_that_has_missed_its_removal() {
+    missed_removal(three_members(identity).await).await;
+}
+
+#[tokio::test]
+#[ignore = "needs a real etcd"]
+async fn peers_that_run_etcd_tell_a_missed_addition_from_a_removal() {
+    missed_addition(three_members(as_etcd).await).await;
+    missed_removal(three_members(as_etcd).await).await;
 }

@@ -17,7 +17,7 @@ use kontiki::{
     runtime::{Entropy, Local, PeerEvent, Runtime},
     server::settings::MemberOptions,
     storage::MemDisk,
-    types::ClusterId,
+    types::{ClusterId, NodeId},
 };
 use tokio::sync::mpsc;
 
@@ -127,6 +127,10 @@ impl<H: Host> Runtime for SimRuntime<H> {
 
     async fn fetch_cluster(&self, urls: Vec<String>) -> Option<(ClusterId, Vec<Member>)> {
         self.net.fetch_cluster(self.address, urls).await
+    }
+
+    async fn has_never_known(&self, urls: Vec<String>, cluster: ClusterId, member: NodeId) -> bool {
+        self.net.has_never_known(self.address, &urls, cluster, member).await
     }
 
     async fn call_member(

@@ -49,6 +49,7 @@ enum Packet {
 
 enum Request {
     Cluster,
+    HasNeverKnown(ClusterId, NodeId),
     Forwarded(Question),
     Call(Bytes),
     HashKv(Revision),
@@ -72,6 +73,12 @@ impl PeerPort {
             }
         }
         None
+    }
+
+    /// Whether the member at `urls` has neither added nor removed `member`.
+    pub async fn has_never_known(&self, urls: Vec<String>, cluster: ClusterId, member: NodeId) -> bool {
+        let Some(peer) = urls.iter().find_map(|url| address(url)) else { return false };
+        self.call(peer, Request::HasNeverKnown(cluster, member)).await.unwrap_or(false)
     }
 
     /// The response to a call about checks or repairs, from the first of `urls` that gives one.
@@ -199,6 +206,11 @@ async fn handle<R: Runtime<PeerNet = Peers>>(member: Handle<R>, packet: Packet, 
         Packet::Removed(by) => peers.deliver(PeerEvent::TurnedAwayBy(by)).await,
         Packet::Request(tag, Request::Cluster) => {
             port.send(from, tag, (member.header().cluster, member.members_known())).await;
+        }
+        Packet::Request(tag, Request::HasNeverKnown(cluster, id)) => {
+            let roster = &member.view().roster;
+            let is_known = roster.member(id).is_some() || roster.is_removed(id);
+            port.send(from, tag, cluster == peers.local.cluster && !is_known).await;
         }
         Packet::Request(tag, Request::Forwarded(question)) => {
             port.send(from, tag, member.answer_as_leader(&question).await).await;

@@ -15,7 +15,7 @@ use crate::{
     membership::{Member, resolved::Resolved},
     runtime::{Clock, Entropy, Local, PeerEvent, Runtime, task::work_in_batches},
     storage::{MemBackend, MemDisk},
-    types::{ClusterId, Instant},
+    types::{ClusterId, Instant, NodeId},
 };
 
 /// One run of a member, from its start to its crash.
@@ -66,6 +66,10 @@ impl Runtime for Simulated {
 
     async fn fetch_cluster(&self, urls: Vec<String>) -> Option<(ClusterId, Vec<Member>)> {
         self.port.fetch_cluster(urls).await
+    }
+
+    async fn has_never_known(&self, urls: Vec<String>, cluster: ClusterId, member: NodeId) -> bool {
+        self.port.has_never_known(urls, cluster, member).await
     }
 
     async fn call_member(

@@ -5,21 +5,15 @@
 use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes};
-use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    membership::Member,
     node::{HistoryId, Past},
     runtime::Runtime,
-    storage::wal::Identity,
 };
 
 /// How long a response may take that needs no work.
 pub(super) const QUICK: Duration = Duration::from_secs(2);
-
-/// How a member refuses a caller that it has neither added nor removed. Other releases rely on these words.
-pub(super) const UNKNOWN_CALLER: &str = "it does not know member";
 
 /// Where reading rows goes on: a position among the tables, and the first key.
 pub(super) type Cursor = (usize, Vec<u8>);
@@ -105,13 +99,4 @@ impl Request {
         let response = runtime.call_member(urls.to_vec(), request.into(), timeout).await?;
         Response::decode(&response).ok_or_else(|| "failed to decode its response".into())
     }
-}
-
-/// Whether `peer` says that it has neither added nor removed `me`. Any call tells that.
-pub(super) fn lags<R: Runtime>(runtime: R, peer: Member, me: Identity) -> BoxFuture<'static, bool> {
-    Box::pin(async move {
-        let request = Request { cluster: me.cluster.0, from: me.node.0, to: peer.id.0, call: Call::Health };
-        let response = request.send(&runtime, &peer.peer_urls, QUICK).await;
-        matches!(response, Ok((Response::Refused(why), _)) if why.starts_with(UNKNOWN_CALLER))
-    })
 }

@@ -39,7 +39,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     membership::{Member, majority},
-    storage::wal::Identity,
     types::{ClusterId, NodeId},
 };
 
@@ -188,8 +187,8 @@ pub(super) fn join(
         }
         refused = Some(match missing(me, members, |urls| heard.contains_key(urls)) {
             0 => format!(
-                "error validating peerURLs: too few of the other members list member {me}: it was removed, or they \
-                 lag behind. Check `member list`, and start it again when they have caught up"
+                "error validating peerURLs: too few of the other members list member {me}: it has probably \
+                 been removed. Add it again (member add); if the cluster still has it, start more of the others first"
             ),
             missing => format!(
                 "cannot fetch cluster info from peer urls: {missing} more of the other members must respond to \
@@ -201,21 +200,19 @@ pub(super) fn join(
     Err(refused.unwrap_or_else(|| silence.into()))
 }
 
-/// The members whose answers lack an id that another answer gives to this member, each with that identity.
+/// The members whose answers lack an id that another answer gives to this member, each with that id and its cluster.
 pub(super) fn doubters(
     name: &str,
     cluster: &BTreeMap<String, Vec<String>>,
     heard: &Heard,
-) -> Vec<(Member, Identity)> {
+) -> BTreeMap<(Urls, NodeId), ClusterId> {
     let mut found = BTreeMap::new();
     for (id, members) in heard.values() {
         let Ok(node) = own_id(name, cluster, members) else { continue };
         let lacking = heard.keys().filter(|urls| !lists(heard, urls, node));
-        for peer in lacking.filter_map(|urls| listed_at(members, urls)) {
-            found.insert((peer.id, node), (peer.clone(), Identity { node, cluster: *id }));
-        }
+        found.extend(lacking.map(|urls| ((urls.clone(), node), *id)));
     }
-    found.into_values().collect()
+    found
 }
 
 /// Whether the member at `urls` has answered with a list that has `id`.

@@ -7,7 +7,7 @@ use super::{
     bootstrap,
     directory::{self, Begin, Contents},
     history_file::{self, Known},
-    joining::{Lags, join},
+    joining::join,
     log_worker::SnapshotFiles,
     recovery::{self, Foreseen},
     space,
@@ -61,7 +61,6 @@ pub(crate) async fn boot<R: Runtime>(
     runtime: &R,
     options: &MemberOptions,
     paths: &Paths,
-    lags: Lags<R>,
 ) -> Result<Booted<R>, StopReason> {
     let disk = runtime.disk();
     wal::check_unused(&disk, &paths.wal)?;
@@ -71,11 +70,8 @@ pub(crate) async fn boot<R: Runtime>(
     if begin == Begin::Again && !(contents.bootstrapping && is_only_bootstrapped(&disk, options, paths)?) {
         return restart(runtime, options, paths, contents.bootstrapping);
     }
-    let (joined, first) = if options.existing {
-        (join(runtime, options, lags).await?, Vec::new())
-    } else {
-        new_cluster(options)?
-    };
+    let (joined, first) =
+        if options.existing { (join(runtime, options).await?, Vec::new()) } else { new_cluster(options)? };
     if contents.bootstrapping {
         // The member never took part, so it begins anew: its flags may have changed. The marker stays until there is a
         // new WAL, because a backend with neither is taken for that of a member that lost its WAL.

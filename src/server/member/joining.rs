@@ -2,18 +2,14 @@
 
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-
 use super::{
     admission::{self, Joined, Lagging, sorted},
     aliases, bootstrap,
     stop_reason::StopReason,
 };
 use crate::{
-    membership::Member,
     runtime::{Clock as _, Runtime},
     server::settings::MemberOptions,
-    storage::wal::Identity,
 };
 
 /// How long a joining member waits for each answer of the others.
@@ -23,15 +19,8 @@ const RESPONSE_MAX: Duration = Duration::from_secs(5);
 const LAG_MAX_MS: u64 = 5_000;
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Asks a peer whether it has neither added nor removed a member yet. False if it does not tell, as etcd does not.
-pub(crate) type Lags<R> = fn(R, Member, Identity) -> BoxFuture<'static, bool>;
-
 /// Finds this member in the lists of the others.
-pub(super) async fn join<R: Runtime>(
-    runtime: &R,
-    options: &MemberOptions,
-    lags: Lags<R>,
-) -> Result<Joined, StopReason> {
+pub(super) async fn join<R: Runtime>(runtime: &R, options: &MemberOptions) -> Result<Joined, StopReason> {
     let others = options.cluster.iter().filter(|(name, _)| **name != options.name);
     let others: Vec<_> = others.map(|(_, urls)| sorted(urls)).collect();
     let ask = || bootstrap::ask(runtime, others.clone(), RESPONSE_MAX);
@@ -43,10 +32,9 @@ pub(super) async fn join<R: Runtime>(
         let (is_last, mut lagging) = (clock.now() >= until, Lagging::new());
         if is_last {
             // Without this member there may be no leader to catch up from.
-            for (peer, me) in admission::doubters(&options.name, &cluster, &heard) {
-                let doubt = (sorted(&peer.peer_urls), me.node);
-                if lags(runtime.clone(), peer, me).await {
-                    lagging.insert(doubt);
+            for ((urls, me), cluster) in admission::doubters(&options.name, &cluster, &heard) {
+                if runtime.has_never_known(urls.clone(), cluster, me).await {
+                    lagging.insert((urls, me));
                 }
             }
         }

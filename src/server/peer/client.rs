@@ -228,6 +228,27 @@ fn view(answer: &Answer) -> io::Result<ClusterView> {
     Ok(ClusterView { cluster, members: members.into_iter().map(Into::into).collect() })
 }
 
+/// Whether a peer has neither added nor removed `member`. etcd tells that only by how it refuses that member's stream.
+/// The request names no recipient and no URLs, so it opens no stream and adds no link.
+#[cfg(not(fuzzing))]
+pub(crate) async fn has_never_known(
+    tls: &Arc<Tls>,
+    urls: &[String],
+    cluster: ClusterId,
+    member: NodeId,
+    own_version: &'static str,
+) -> bool {
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    let path = format!("/raft/stream/message/{member}");
+    let mut request = PeerRequest::get(&path);
+    request.headers.insert(headers::VERSION, HeaderValue::from_static(own_version));
+    request.headers.extend(HeaderValue::from_str(&cluster.to_string()).map(|id| (headers::CLUSTER, id)));
+    let is_unknown = |answer: &Answer| {
+        Ok(Ok(answer.status == StatusCode::NOT_FOUND && answer.body.starts_with(b"error sender not found")))
+    };
+    ask_any(tls, urls, request, TIMEOUT, is_unknown).await.unwrap_or(false)
+}
+
 /// Posts `body` to `path` at one peer URL. Returns the status and the body of the response.
 pub(crate) async fn post_to(
     tls: &Arc<Tls>,

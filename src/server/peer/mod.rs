@@ -24,11 +24,11 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 #[cfg(not(fuzzing))]
 pub(crate) use checks::{CALL_PATH, call_member};
 use client::answered;
-#[cfg(not(fuzzing))]
-pub(crate) use client::post_to;
 #[allow(deprecated)]
 pub use client::promote_on;
 pub use client::{ClientError, ClusterView, Renewer, cluster_members, lease_info_on, version_of};
+#[cfg(not(fuzzing))]
+pub(crate) use client::{has_never_known, post_to};
 pub use serve::{HashKv, PeerService, peer_router};
 use sockets::Sockets;
 use tokio::sync::mpsc;

@@ -153,6 +153,10 @@ impl Runtime for Production {
         Some((view.cluster, view.members))
     }
 
+    async fn has_never_known(&self, urls: Vec<String>, cluster: ClusterId, member: NodeId) -> bool {
+        peer::has_never_known(&self.peer_tls, &urls, cluster, member, COMPAT_VERSION).await
+    }
+
     async fn call_member(
         &self,
         urls: Vec<String>,

@@ -6,13 +6,16 @@ use bytes::Bytes;
 use kontiki::{
     error::Refusal,
     runtime::{PeerAnswer, Question},
-    types::Revision,
+    types::{ClusterId, NodeId, Revision},
 };
 use tokio::sync::oneshot;
 
 use super::{Coming, Net, Served};
 use crate::{
-    base::units::{Address, Micros, place_of},
+    base::{
+        lock::lock,
+        units::{Address, Micros, place_of},
+    },
     drivers::host::{Host, Process},
 };
 
@@ -28,11 +31,35 @@ impl<H: Host> Net<H> {
         request: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, String> {
-        let place = urls.iter().find_map(|url| place_of(url)).filter(|(to, port)| self.listens(*to, *port));
-        let (to, _) = place.ok_or("connection refused")?;
+        let to = self.listener(urls).ok_or("connection refused")?;
         let answer =
             self.request(from, to, timeout.as_micros() as Micros, move |served| served.call(request)).await;
         answer.ok_or_else(|| "no response".into())
+    }
+
+    /// What `Runtime::has_never_known` does. As in production, the peer's links answer.
+    pub(crate) async fn has_never_known(
+        &self,
+        from: Address,
+        urls: &[String],
+        cluster: ClusterId,
+        id: NodeId,
+    ) -> bool {
+        let (net, Some(to)) = (self.clone(), self.listener(urls)) else { return false };
+        let answer = self.request(from, to, ANSWER_MAX, move |served| {
+            let is_ours = served.cluster().0 == cluster;
+            let peers = net.lock().endpoints.get(&to).map(|end| Arc::clone(&end.peers));
+            Box::pin(std::future::ready(peers.map(|peers| {
+                let known = lock(&peers);
+                is_ours && !known.places.contains_key(&id) && !known.removed.contains(&id)
+            })))
+        });
+        answer.await.unwrap_or(false)
+    }
+
+    fn listener(&self, urls: &[String]) -> Option<Address> {
+        let (to, port) = urls.iter().find_map(|url| place_of(url))?;
+        self.listens(to, port).then_some(to)
     }
 
     pub(super) async fn hash_kv(&self, from: Address, to: Address, at: Revision) -> Option<(u32, Revision)> {

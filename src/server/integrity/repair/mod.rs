@@ -43,7 +43,7 @@ use self::{
     fetch::{Failure, Fetched},
     files::Damage,
 };
-use super::{calls, ledger::Ledger};
+use super::ledger::Ledger;
 use crate::{
     error::Fault,
     knob::Knob,
@@ -79,8 +79,8 @@ const LOG_AFTER_MS: (u64, u64) = (5_000, 60_000);
 
 /// What the log says of each kind of failed attempt.
 const WAITS: &str = "the repair waits for a majority of the voters that are up without this member, one of which runs \
-     Kontiki. Start the other members. If they are lost, stop this one and keep its directory: `kontiki utl salvage` saves \
-     what is left as a backup.";
+     Kontiki. Start the other members, and check the links to them. If they are lost, stop this one and keep its directory: \
+     `kontiki utl salvage` saves what is left as a backup.";
 const NO_SNAPSHOT: &str =
     "the other members are up, but none has given a snapshot for the repair. See their logs.";
 const UNLISTED: &str = "the cluster lists no member with this one's --name and --initial-advertise-peer-urls. If it \
@@ -115,7 +115,7 @@ pub(crate) async fn boot_repaired<R: Runtime>(
     loop {
         let mut damage = match known.take_if(|damage| !damage.condition.takes_part()) {
             Some(damage) => damage,
-            None => match boot(runtime, options, paths, calls::lags::<R>).await {
+            None => match boot(runtime, options, paths).await {
                 Err(StopReason::Corrupt { cause, advice }) if repairs => {
                     if checkpoint_past_damage(runtime, paths, &cause)? {
                         continue;

@@ -12,7 +12,7 @@ use crate::{
     server::{
         api::Asker,
         integrity::{
-            calls::{Call, Cursor, Request, Response, UNKNOWN_CALLER},
+            calls::{Call, Cursor, Request, Response},
             checked::CheckedMember,
             findings::Offer,
         },
@@ -60,7 +60,7 @@ impl<R: Runtime> CheckedMember<R> {
             return bare(Response::Removed);
         }
         if view.roster.member(from).is_none() {
-            return Err(format!("{UNKNOWN_CALLER} {from}"));
+            return Err(format!("it does not know member {from}"));
         }
         match call {
             Call::Digest { index } => bare(integrity.digest(Index(index), self.applied())),
