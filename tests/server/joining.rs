@@ -64,7 +64,7 @@ async fn missed_removal(mut cluster: Cluster) {
     cluster.spawn(NEW).ready().await;
     cluster[1].ctl().line(&format!("--command-timeout=30s member remove {id:x}")).succeed().await;
     cluster[NEW].exited().await;
-    fs::remove_dir_all(&cluster.members[NEW].data_dir).unwrap();
+    fs::remove_dir_all(&cluster.members[NEW].data_dir).expect("empty its disk");
     restart_two(&mut cluster, &["--election-timeout=50000", "--initial-election-tick-advance=false"]).await;
     cluster.spawn(NEW).logged(&format!("too few of the other members list member {id:x}")).await;
     assert_eq!(cluster[NEW].exited().await.code(), Some(1));
