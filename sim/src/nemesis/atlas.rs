@@ -10,13 +10,19 @@ use crate::{
 impl<H: Host> Nemesis<H> {
     /// Whether the others hold all that is committed, now and when this member has lost everything.
     pub(super) fn may_lose(&self, member: Address) -> bool {
-        // Who does not know yet that a member is out goes on asking it for its vote.
-        let living =
-            self.world.living().into_iter().filter(|other| *other != member && self.is_sound(*other));
-        let views = living.map(|other| (other, self.world.voters_known_to(other)));
-        let views = views.filter(|(other, voters)| voters.contains(other)).map(|(_, voters)| voters);
-        let is_spare = views.chain([self.world.voters()]).all(|voters| self.do_without(member, &voters));
+        let is_spare = self.views_without(member).iter().all(|voters| self.do_without(member, voters));
         !Excuse::KeepMajority.applies(!is_spare)
+    }
+
+    /// The sets of voters that the others act on, or will once they have replayed their logs. One that does not know yet
+    /// that a member is out goes on asking it for its vote.
+    fn views_without(&self, member: Address) -> Vec<Vec<Address>> {
+        let (world, mut views) = (&self.world, vec![self.world.voters()]);
+        for other in world.living().into_iter().filter(|other| *other != member && self.is_sound(*other)) {
+            let own = [world.voters_known_to(other), world.voters_after_replay(other)];
+            views.extend(own.into_iter().filter(|voters| voters.contains(&other)));
+        }
+        views
     }
 
     /// Whether most of these voters are sound, and another one than this.
@@ -33,9 +39,10 @@ impl<H: Host> Nemesis<H> {
 
     /// Whether those who vote then hold all that is committed, now and when this member is gone.
     pub(super) fn may_remove(&self, member: Address) -> bool {
-        let voters = self.world.voters();
-        let left: Vec<_> = voters.into_iter().filter(|voter| *voter != member).collect();
-        let is_spare = left.iter().filter(|voter| self.is_sound(**voter)).count() * 2 > left.len();
+        let is_spare = self.views_without(member).into_iter().all(|mut left| {
+            left.retain(|voter| *voter != member);
+            left.iter().filter(|voter| self.is_sound(**voter)).count() * 2 > left.len()
+        });
         !Excuse::KeepMajority.applies(!is_spare)
     }
 

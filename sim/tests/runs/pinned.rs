@@ -65,6 +65,7 @@ fn pinned_large_worlds_stay_clean() {
         (3_928_144, "a deposed leader's snapshot arrives while retention removes the deltas after it"),
         (2_316_224, "without pre-vote and on slow disks, a voter with an old log ends each term"),
         (2_604_040, "a member's clock is set back between its third repair and its fourth"),
+        (4_108_408, "a disk is to rot while the other of two voters replays its log"),
     ] {
         let verdict = run::storm_scenario(&sim::plan::Scenario::drawn(Swarm::default().plan(seed)), false);
         assert!(verdict.is_clean(), "{what}: {:?}", verdict.violations);

@@ -309,7 +309,15 @@ impl<H: Host> World<H> {
 
     /// The addresses of the members that vote, as the one at an address knows them; none if it does not serve.
     pub fn voters_known_to(&self, address: Address) -> Vec<Address> {
-        let members = self.handle(address).map(|handle| handle.members());
+        Self::voters_among(self.handle(address).map(|handle| handle.members()))
+    }
+
+    /// The same, once it has applied the log that it has started with.
+    pub(crate) fn voters_after_replay(&self, address: Address) -> Vec<Address> {
+        Self::voters_among(self.handle(address).map(|handle| handle.members_known()))
+    }
+
+    fn voters_among(members: Option<Vec<kontiki::membership::Member>>) -> Vec<Address> {
         let voters = members.unwrap_or_default().into_iter().filter(|member| !member.learner);
         voters.filter_map(|member| member.peer_urls.iter().find_map(|url| address_of(url))).collect()
     }
