@@ -27,6 +27,7 @@ use std::{
 
 use kontiki::{
     internals::{self, StopReason},
+    membership::Member,
     raft::Message,
     server::{
         Exit, Handle,
@@ -317,7 +318,7 @@ impl<H: Host> World<H> {
         Self::voters_among(self.handle(address).map(|handle| handle.members_known()))
     }
 
-    fn voters_among(members: Option<Vec<kontiki::membership::Member>>) -> Vec<Address> {
+    fn voters_among(members: Option<Vec<Member>>) -> Vec<Address> {
         let voters = members.unwrap_or_default().into_iter().filter(|member| !member.learner);
         voters.filter_map(|member| member.peer_urls.iter().find_map(|url| address_of(url))).collect()
     }

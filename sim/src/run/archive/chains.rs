@@ -175,3 +175,21 @@ fn were_uploaded<'a>(
     let deltas: Vec<_> = ever.flat_map(|ever| ever.deltas).collect();
     entries.all(|index| deltas.iter().any(|name| (index..index + name.entries()).contains(&name.end.index.0)))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gap_is_excused_only_if_each_of_its_entries_was_uploaded() {
+        let names = [(1, 5, 8), (2, 8, 9), (3, 10, 10), (4, 10, 12)].map(|(number, after, end)| {
+            let links = format!("{after}-{0:016x}_{end}-{0:016x}", 1);
+            format!(
+                "0001-65023631127bfccb/deltas/0000000/{number:010}_{links}_r1_20231114T221426.756Z_1.delta"
+            )
+        });
+        let left = Catalog::of(&[Listed { name: names[3].clone(), bytes: 0 }]);
+        let excused = [6..=9, 5..=9, 6..=10].map(|gap| were_uploaded(names.iter(), &left.timelines[0], gap));
+        assert_eq!(excused, [true, false, false]);
+    }
+}
