@@ -168,7 +168,7 @@ pub(super) fn join(
     heard: &Heard,
     lagging: &Lagging,
 ) -> Result<Joined, String> {
-    let mut refused = None;
+    let (mut has_run, mut refused) = (None, None);
     for (id, members) in heard.values() {
         let me = match own_id(name, cluster, members) {
             Ok(me) => me,
@@ -178,7 +178,9 @@ pub(super) fn join(
             }
         };
         if heard.values().flat_map(|(_, list)| list).any(|member| member.id == me && member.is_started()) {
-            return Err(already_bootstrapped(me));
+            // This may be its predecessor at the same URLs.
+            has_run.get_or_insert(me);
+            continue;
         }
         // An answer without this id may be from after its removal, and then no longer tells whether it has run.
         if missing(me, members, |urls| lists(heard, urls, me) || lagging.contains(&(urls.clone(), me))) == 0 {
@@ -192,12 +194,13 @@ pub(super) fn join(
             ),
             missing => format!(
                 "cannot fetch cluster info from peer urls: {missing} more of the other members must respond to \
-                 confirm that member {me} has not run before with another data directory: start them first"
+                 confirm that member {me} has not run before with another data directory: start them first. If they are \
+                 lost for good, and the quorum with them, force a new cluster from a member that is left (--force-new-cluster)"
             ),
         });
     }
     let silence = "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs";
-    Err(refused.unwrap_or_else(|| silence.into()))
+    Err(has_run.map(already_bootstrapped).or(refused).unwrap_or_else(|| silence.into()))
 }
 
 /// The members whose answers lack an id that another answer gives to this member, each with that id and its cluster.
