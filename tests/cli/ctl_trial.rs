@@ -91,6 +91,23 @@ async fn a_learner_cleans_up_if_the_command_dies_while_it_leaves() {
 }
 
 #[tokio::test]
+async fn a_hangup_interrupts_a_trial_unless_it_is_ignored() {
+    for (handling, duration, passes) in
+        [("--default-signal=HUP", "1h", false), ("--ignore-signal=HUP", "1s", true)]
+    {
+        let (server, dir) = (Server::start().await, tempfile::tempdir().unwrap());
+        let trial = trial(server.ctl(), dir.path(), &free_url("http"));
+        settled(trial.clone()).await;
+        let command = trial.prefix(["env", handling]).line("--yes --duration").arg(duration).spawn();
+        command.logged("Added learner").await;
+        command.signal(Signal::HUP);
+        assert_eq!(command.exited().await.success(), passes, "{}", command.log());
+        assert_eq!(command.log().contains("was interrupted"), !passes);
+        assert!(is_clean(server.ctl(), dir.path(), 1).await);
+    }
+}
+
+#[tokio::test]
 async fn a_frozen_learner_does_not_hold_the_command() {
     let (server, dir, url) = (Server::start().await, tempfile::tempdir().unwrap(), free_url("http"));
     let (command, child, _) = running(&server, dir.path(), &url).await;

@@ -63,7 +63,7 @@ impl Job {
 }
 
 /// From now on, this signal does not end the process.
-pub fn ignore(kind: SignalKind) {
+fn ignore(kind: SignalKind) {
     // Tokio's handler stays installed. This fails only for signals that can't be caught.
     let _ = signal(kind);
 }

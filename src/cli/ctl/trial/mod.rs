@@ -21,7 +21,10 @@ use std::{
     time::Duration,
 };
 
-use tokio::{io::AsyncWriteExt as _, signal::unix::SignalKind};
+use tokio::{
+    io::AsyncWriteExt as _,
+    signal::unix::{SignalKind, signal},
+};
 
 use self::{child::Job, options::Options};
 use super::{Context, Session, client::Client, globals, log::Logger};
@@ -61,7 +64,7 @@ pub async fn trial(Context { mut flags }: Context) -> Outcome {
     }
     let session = Session::connect(settings, printer).await?;
     let mut interrupted = pin!(async {
-        signals().await;
+        tokio::select! { biased; _ = signals() => {}, Some(()) = hangup() => {} }
         Failure::new(Exit::Interrupted, "the trial was interrupted")
     });
     let prepare = async {
@@ -91,6 +94,18 @@ pub async fn trial(Context { mut flags }: Context) -> Outcome {
         tell!("Error: {text}");
     }
     removed.and(outcome)
+}
+
+/// Waits for SIGHUP, which from now on does not end the process. None if it is ignored already, as under `nohup`.
+#[allow(clippy::disallowed_methods, reason = "a file of the kernel")]
+async fn hangup() -> Option<()> {
+    const SIGHUP_BIT: u64 = 1;
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
+    if u64::from_str_radix(ignored.trim(), 16).ok()? & SIGHUP_BIT != 0 {
+        return None;
+    }
+    signal(SignalKind::hangup()).ok()?.recv().await
 }
 
 async fn confirm(flags: &Flags) -> Outcome {
@@ -141,8 +156,6 @@ async fn supervise(
             Err(error) => failed(error),
         },
     };
-    // A child that is asked to leave relies on this process to delete the data.
-    child::ignore(SignalKind::hangup());
     // The child may have exited already.
     let _ = pipe.write_all(&[0]).await;
     let evict = async {
