@@ -72,7 +72,8 @@ pub(super) async fn watch_removals<H: Host>(world: World<H>, bucket: Bucket<H>) 
             let needed_from = now.and_then(|now| last_expired(&bucket, now, world.host.now()));
             world.fail_if(lost_by_removal(&earlier, now, needed_from));
             // Retention may remove a gap before the run ends.
-            world.fail_if(judge_gaps(&bucket, &earlier, false).into_iter().find_map(Result::err));
+            let mut findings = judge_gaps(&bucket, &earlier, false).into_iter();
+            world.fail_if(findings.find_map(|finding| finding.map(Excuse::count).err()));
         }
     }
 }
