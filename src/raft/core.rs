@@ -297,7 +297,7 @@ impl Raft {
                     if !transfer && self.common.owes_vote(from) {
                         return false;
                     }
-                    self.make_way(term);
+                    self.make_way(from, term);
                 }
             }
             // It has the term that this member would campaign in.
@@ -319,12 +319,19 @@ impl Raft {
     /// Enters a candidate's term. This member's wait for its own campaign goes on; only a vote for the candidate starts
     /// it anew (Raft section 5.2). Otherwise candidates that can't win could keep a member with the newest log and a
     /// slow clock from campaigning for good.
-    fn make_way(&mut self, term: Term) {
-        let waited = (self.common.elapsed, self.common.timeout);
+    ///
+    /// A candidate that had its vote in vain may hear nothing, and ask in every term. Then the timeout is drawn again,
+    /// since a long one would never run out.
+    fn make_way(&mut self, candidate: NodeId, term: Term) {
+        let (elapsed, timeout) = (self.common.elapsed, self.common.timeout);
+        let asks_again = self.common.vote == Some(candidate) && self.leader().is_none();
         let leads = matches!(self.role, Role::Leader(_));
         self.follow(term, None);
         if !leads {
-            (self.common.elapsed, self.common.timeout) = waited;
+            self.common.elapsed = elapsed;
+            if !asks_again {
+                self.common.timeout = timeout;
+            }
         }
     }
 

@@ -1,6 +1,7 @@
 //! Tests of the Raft core: golden scripts of its rules (`UPDATE_GOLDENFILES=1` writes what they now give), storms
 //! of random faults (`KONTIKI_STORMS=0..1000` runs these seeds), and quorums against naive models.
 
+mod deaf_candidate;
 mod messages;
 mod quorum;
 mod script;

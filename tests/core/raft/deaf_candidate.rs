@@ -1,0 +1,21 @@
+//! Without pre-vote, a member that sends and hears nothing campaigns for ever, and gets votes.
+
+use kontiki::{raft::Input, types::NodeId};
+use support::models::raft_cluster::Cluster;
+
+#[test]
+fn a_deaf_candidate_with_a_fast_clock_does_not_keep_the_others_from_electing() {
+    for seed in 0..200 {
+        let mut cluster = Cluster::new(3, 0, |options| (options.seed, options.pre_vote) = (seed, false));
+        cluster.cut.extend([(NodeId(2), NodeId(1)), (NodeId(3), NodeId(1))]);
+        let before = cluster.committed.len();
+        let commits = [1, 2, 3, 1, 2, 3, 1, 2, 3, 1].repeat(300).into_iter().any(|id| {
+            cluster.input(NodeId(id), Input::Tick).expect("taken");
+            while !cluster.net.is_empty() {
+                cluster.deliver(0);
+            }
+            cluster.committed.len() > before
+        });
+        assert!(commits, "seed {seed}");
+    }
+}
