@@ -66,6 +66,7 @@ fn pinned_large_worlds_stay_clean() {
         (2_316_224, "without pre-vote and on slow disks, a voter with an old log ends each term"),
         (2_604_040, "a member's clock is set back between its third repair and its fourth"),
         (4_108_408, "a disk is to rot while the other of two voters replays its log"),
+        (4_904_072, "progress notifications are frequent while tasks lag"),
     ] {
         let verdict = run::storm_scenario(&sim::plan::Scenario::drawn(Swarm::default().plan(seed)), false);
         assert!(verdict.is_clean(), "{what}: {:?}", verdict.violations);

@@ -201,7 +201,8 @@ fn threads(rng: &Rng, knobs: &mut Knobs) {
 /// Now and then watches are to hear of their progress as often as members look at all, or more often.
 fn often(rng: &Rng, knobs: &mut Knobs) {
     if rng.chance(150_000) {
-        knobs.watch_progress_ms = rng.log_between(1, 2 * knobs.tick_ms);
+        // Tasks that lag must still be able to send them all, or events wait behind a full queue of them.
+        knobs.watch_progress_ms = rng.log_between(1, 2 * knobs.tick_ms).max(4 * knobs.lag.1 / MS);
     }
 }
 
