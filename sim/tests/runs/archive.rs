@@ -129,3 +129,8 @@ fn a_copy_shows_even_if_it_differs_only_by_its_election() {
 fn the_age_covers_a_gap_until_the_next_snapshot_is_there() {
     assert!(lives([866]).contains_key(Excuse::ArchiveLogGone.key()));
 }
+
+#[test]
+fn a_cluster_that_stops_notices_a_copy_that_is_a_snapshot_ahead() {
+    assert_eq!(lives([5_114_173])["life: copy runs beside the original"], 1);
+}

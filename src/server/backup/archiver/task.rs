@@ -292,6 +292,7 @@ impl<R: Runtime> Uploader<R> {
         let (mut next, in_doubt) = loop {
             let mut cursor = match self.timelines.look(true).await? {
                 Found::Own(cursor) => cursor,
+                Found::Undecided if self.timelines.leave_if_overtaken().await? => continue,
                 Found::Undecided => return Ok(()),
                 Found::Nothing { next, in_doubt } => break (next, in_doubt),
             };

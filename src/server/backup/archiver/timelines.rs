@@ -140,6 +140,25 @@ impl<R: Runtime> Timelines<R> {
         Ok(Found::Undecided)
     }
 
+    /// Leaves this member's timeline if a delta before the recent ones contradicts its last entry, and returns whether
+    /// it did. That takes a whole listing, so it is only for a member that stops and can't catch up.
+    pub async fn leave_if_overtaken(&mut self) -> Result<bool, Fault> {
+        let own = self.candidates.iter().find(|cursor| Some(cursor.id) == self.own);
+        let (oldest, head) =
+            (own.and_then(|own| own.recent.first().copied()), self.remote.feed.backlog().head());
+        let Some((oldest, (head, _))) = oldest.zip(head) else { return Ok(false) };
+        if oldest.after.index < head.index {
+            return Ok(false);
+        }
+        let mut deltas = self.remote.list_deltas(oldest.timeline, 0).await?;
+        deltas.retain(|name| name.after.index < head.index && head.index <= name.end.index);
+        let fork = self.remote.find_fork(Overlap::among(&deltas, Some(head)), &mut Vec::new()).await;
+        if fork.is_some() {
+            self.leave(oldest.timeline);
+        }
+        Ok(fork.is_some())
+    }
+
     /// Another cluster has written to this timeline.
     pub fn leave(&mut self, timeline: TimelineId) {
         if self.own == Some(timeline) {
