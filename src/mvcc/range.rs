@@ -429,7 +429,10 @@ impl Run {
                 if self.sorter.is_some() || self.trusts_sizes() {
                     row
                 } else if request.keys_only {
-                    Row { bytes: Some(without_value(head).0), ..row }
+                    // No budget counts the rows that wait here, so a long key is loaded in its turn.
+                    const COPIED_KEY_BYTES_MAX: usize = 1 << 10;
+                    let is_short = head.key().len() <= COPIED_KEY_BYTES_MAX;
+                    Row { bytes: is_short.then(|| without_value(head).0), ..row }
                 } else {
                     let (again, bytes) = (head.touch(), head.bytes().cloned());
                     Row { keep: bytes.is_none() && (again || room), bytes, ..row }
