@@ -214,6 +214,8 @@ pub(super) struct Run {
     /// The next key to look at in the index; None at its end.
     next: Option<Vec<u8>>,
     rows: VecDeque<Row>,
+    /// What `rows` has copied out of the index. It must fit one chunk, since no budget counts rows that wait.
+    copied_bytes: usize,
     /// How many rows the next batch of values is for.
     batch_rows: usize,
     fetched: usize,
@@ -243,6 +245,7 @@ impl Run {
             next: (!request.range.is_empty()).then(|| request.range.start.to_vec()),
             request: request.clone(),
             rows: VecDeque::new(),
+            copied_bytes: 0,
             batch_rows: FIRST_BATCH_ROWS.get(),
             fetched: 0,
             emitted: 0,
@@ -381,6 +384,7 @@ impl Run {
             }
             return;
         }
+        self.copied_bytes = 0;
         for (visited, entry) in index.from(&start).enumerate() {
             // The index counts at whole revisions.
             if !self.takes_more() && self.cut.is_none() {
@@ -394,7 +398,7 @@ impl Run {
             if past_end(&self.request.range, entry.key()) {
                 return;
             }
-            if visited == store.options.chunk_keys_max {
+            if visited == store.options.chunk_keys_max || self.copied_bytes > store.options.chunk_bytes_max {
                 self.next = Some(entry.key().to_vec());
                 return;
             }
@@ -429,10 +433,9 @@ impl Run {
                 if self.sorter.is_some() || self.trusts_sizes() {
                     row
                 } else if request.keys_only {
-                    // No budget counts the rows that wait here, so a long key is loaded in its turn.
-                    const COPIED_KEY_BYTES_MAX: usize = 1 << 10;
-                    let is_short = head.key().len() <= COPIED_KEY_BYTES_MAX;
-                    Row { bytes: is_short.then(|| without_value(head).0), ..row }
+                    let KvBytes(bytes) = without_value(head);
+                    self.copied_bytes += bytes.len();
+                    Row { bytes: Some(bytes), ..row }
                 } else {
                     let (again, bytes) = (head.touch(), head.bytes().cloned());
                     Row { keep: bytes.is_none() && (again || room), bytes, ..row }
