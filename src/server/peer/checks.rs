@@ -2,7 +2,7 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use hyper::{StatusCode, header::HeaderValue};
+use hyper::StatusCode;
 use serde::Deserialize;
 
 use super::client::{ClientError, PeerRequest, ask_any};
@@ -57,7 +57,7 @@ pub(super) async fn hash_kv(
     }
     let body = format!("{{\"revision\":{}}}", at.0).into();
     let mut request = PeerRequest { body, ..PeerRequest::get("/members/hashkv") };
-    request.headers.extend(HeaderValue::from_str(&cluster.to_string()).map(|id| (headers::CLUSTER, id)));
+    headers::set_cluster(&mut request.headers, cluster);
     ask_any(tls, urls, request, HASH_MAX, |answer| {
         if answer.status != StatusCode::OK {
             return Ok(Err(answer.unknown()));

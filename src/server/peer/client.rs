@@ -221,9 +221,8 @@ fn view(answer: &Answer) -> io::Result<ClusterView> {
     if answer.status != StatusCode::OK {
         return Err(answer.unknown());
     }
-    let cluster: Option<ClusterId> =
-        headers::text(&answer.headers, headers::CLUSTER).and_then(|id| id.parse().ok());
-    let cluster = cluster.ok_or_else(|| io::Error::other("response has no cluster ID"))?;
+    let cluster =
+        headers::cluster(&answer.headers).ok_or_else(|| io::Error::other("response has no cluster ID"))?;
     let members: Vec<MemberJson> = serde_json::from_slice(&answer.body)?;
     Ok(ClusterView { cluster, members: members.into_iter().map(Into::into).collect() })
 }
@@ -242,10 +241,10 @@ pub(crate) async fn has_never_known(
     let path = format!("/raft/stream/message/{member}");
     let mut request = PeerRequest::get(&path);
     request.headers.insert(headers::VERSION, HeaderValue::from_static(own_version));
-    request.headers.extend(HeaderValue::from_str(&cluster.to_string()).map(|id| (headers::CLUSTER, id)));
-    let is_unknown = |answer: &Answer| {
-        Ok(Ok(answer.status == StatusCode::NOT_FOUND && answer.body.starts_with(b"error sender not found")))
-    };
+    headers::set_cluster(&mut request.headers, cluster);
+    let refusal = crate::server::transport::UNKNOWN_SENDER.as_bytes();
+    let is_unknown =
+        |answer: &Answer| Ok(Ok(answer.status == StatusCode::NOT_FOUND && answer.body.starts_with(refusal)));
     ask_any(tls, urls, request, TIMEOUT, is_unknown).await.unwrap_or(false)
 }
 

@@ -103,6 +103,11 @@ pub(crate) fn cluster(headers: &HeaderMap) -> Option<ClusterId> {
     text(headers, CLUSTER)?.parse().ok()
 }
 
+/// Names the sender's cluster.
+pub(crate) fn set_cluster(headers: &mut HeaderMap, cluster: ClusterId) {
+    headers.extend(HeaderValue::from_str(&cluster.to_string()).map(|id| (CLUSTER, id)));
+}
+
 /// The origin of the history that the sender of these headers has, if it knows that.
 pub(super) fn origin(headers: &HeaderMap) -> Option<u64> {
     u64::from_str_radix(text(headers, ORIGIN)?, 16).ok()

@@ -69,6 +69,9 @@ pub(super) const SNAPSHOT_RECEIVES_MAX: usize = 2;
 /// Why a request was refused: the status and the text of the answer.
 pub type Refused = (StatusCode, String);
 
+/// The text with which etcd refuses the stream of a member that it has neither added nor removed.
+pub(crate) const UNKNOWN_SENDER: &str = "error sender not found";
+
 /// What the transport needs to know of this member.
 #[derive(Clone, Debug)]
 pub struct Options {

@@ -9,7 +9,7 @@ use prost::Message as _;
 use serde_json::json;
 
 use super::{
-    Refused, Transport,
+    Refused, Transport, UNKNOWN_SENDER,
     frames::StreamKind,
     headers::{self, Mismatch},
     seam::{Body, Count, Environment},
@@ -23,8 +23,7 @@ use crate::{
 impl<E: Environment> Transport<E> {
     /// Adds the header that all raft answers have.
     pub fn mark(&self, headers: &mut HeaderMap) {
-        headers
-            .extend(HeaderValue::from_str(&self.local.cluster.to_string()).map(|id| (headers::CLUSTER, id)));
+        headers::set_cluster(headers, self.local.cluster);
     }
 
     /// Adds the headers that each answer to a request for a stream has besides.
@@ -75,7 +74,7 @@ impl<E: Environment> Transport<E> {
             self.log().refused_removed(from);
             return Err((StatusCode::GONE, "removed member".into()));
         }
-        let peer = self.peer(from).ok_or_else(|| not_found("error sender not found"))?;
+        let peer = self.peer(from).ok_or_else(|| not_found(UNKNOWN_SENDER))?;
         let to = headers::text(headers, headers::TO);
         if to != Some(self.local.id.to_string().as_str()) {
             self.log().refused_other_member(from, to.and_then(|id| id.parse().ok()));
