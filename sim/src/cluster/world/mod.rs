@@ -15,7 +15,7 @@ mod notes;
 mod order;
 mod peer;
 mod promises;
-mod recovery;
+pub(crate) mod recovery;
 mod repairs;
 mod secrets;
 mod transport;

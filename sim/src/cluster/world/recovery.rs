@@ -17,9 +17,20 @@ use crate::{
     history::{Boot, Micros},
 };
 
+const REPAIR_MARKER: &str = "member/repairing.json";
+
 /// Whether a repair has begun on this disk. Its files hold no promise then.
 pub(super) fn is_under_repair(disk: &MemDisk) -> bool {
-    disk.exists(&Path::new(DATA).join("member/repairing.json")).unwrap_or(false)
+    disk.exists(&Path::new(DATA).join(REPAIR_MARKER)).unwrap_or(false)
+}
+
+/// A member ignores `--force-new-cluster` if it had that flag when it stopped for its data. Its log says to do this.
+pub(crate) fn allow_second_force(disk: &MemDisk) {
+    let marker = Path::new(DATA).join(REPAIR_MARKER);
+    let text = disk.contents(&marker).unwrap_or_default();
+    if serde_json::from_slice::<serde_json::Value>(&text).is_ok_and(|damage| damage["forced"] == true) {
+        disk.remove_file(&marker).expect("the marker was just read");
+    }
 }
 
 /// Whether the disk is that of a founder that waits, or of a member under repair.

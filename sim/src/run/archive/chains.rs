@@ -72,8 +72,7 @@ pub(super) async fn watch_removals<H: Host>(world: World<H>, bucket: Bucket<H>) 
             let needed_from = now.and_then(|now| last_expired(&bucket, now, world.host.now()));
             world.fail_if(lost_by_removal(&earlier, now, needed_from));
             // Retention may remove a gap before the run ends.
-            let mut findings = judge_gaps(&bucket, &earlier, false).into_iter();
-            world.fail_if(findings.find_map(|finding| finding.map(Excuse::count).err()));
+            judge_gaps(&world, &bucket, &earlier, false);
         }
     }
 }
@@ -116,15 +115,19 @@ fn lost_by_removal(
 /// Each gap and each further timeline of the bucket's cluster has a cause.
 pub(super) fn judge_continuity<H: Host>(world: &World<H>, bucket: &Bucket<H>) {
     for (nth, timeline) in intact(bucket).iter().enumerate() {
-        for finding in judge_gaps(bucket, timeline, nth > 0) {
-            finding.map_or_else(|wrong| world.fail(wrong), Excuse::count);
-        }
+        judge_gaps(world, bucket, timeline, nth > 0);
+    }
+}
+
+fn judge_gaps<H: Host>(world: &World<H>, bucket: &Bucket<H>, timeline: &Timeline, follows_another: bool) {
+    for finding in explain_gaps(bucket, timeline, follows_another) {
+        finding.map_or_else(|wrong| world.fail(wrong), Excuse::count);
     }
 }
 
 /// Entries may be missing between deltas only if the member that went on after them no longer had them. Returns
 /// an excuse or a violation for each gap.
-fn judge_gaps<H: Host>(
+fn explain_gaps<H: Host>(
     bucket: &Bucket<H>,
     timeline: &Timeline,
     follows_another: bool,

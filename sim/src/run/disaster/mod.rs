@@ -22,7 +22,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use kontiki::{
     server::api::MemberApi as _,
-    storage::{Disk as _, MemBackend, MemDisk},
+    storage::{MemBackend, MemDisk},
     wire::etcdserverpb as pb,
 };
 
@@ -36,7 +36,7 @@ use crate::{
     cluster::{
         flaw::Flaw,
         probe::Event,
-        world::{DATA, End, World, name},
+        world::{DATA, End, World, name, recovery::allow_second_force},
     },
     drivers::host::Host,
     history::{Op, Outcome, Reply},
@@ -156,15 +156,6 @@ fn marked(disk: &MemDisk, segment: &Path) -> Option<u64> {
             .filter(|_| is_intact && number(0).is_some_and(|seq| name.starts_with(&format!("{seq:016x}"))))
     };
     durable(mark.get(20..40)?).and(durable(mark.get(..20)?))
-}
-
-/// A member ignores `--force-new-cluster` if it had that flag when it stopped for its data. Its log says to do this.
-fn allow_second_force(disk: &MemDisk) {
-    let marker = Path::new(DATA).join("member/repairing.json");
-    let text = disk.contents(&marker).unwrap_or_default();
-    if serde_json::from_slice::<serde_json::Value>(&text).is_ok_and(|damage| damage["forced"] == true) {
-        disk.remove_file(&marker).expect("the marker was just read");
-    }
 }
 
 impl<H: Host> Disaster<'_, H> {
