@@ -548,6 +548,28 @@ fn chunks_are_filled() {
     }
 }
 
+#[test]
+fn a_keys_only_range_reads_long_keys_from_the_index() {
+    let mut member = Member::new();
+    let options = StoreOptions { cache_bytes_max: 0, chunk_bytes_max: 10_000, ..StoreOptions::default() };
+    member.store = Store::open(member.tables.clone(), options).expect("empty tables open");
+    let keys = ["a", "b", "c", "d", "e"].map(|letter| letter.repeat(8_000));
+    let mut batch = Batch::default();
+    for key in &keys {
+        batch.delete(Table::Rev, SubRevision { main: member.put(key, "1"), sub: 0 }.to_key(false));
+    }
+    member.tables.write(batch);
+    let mut request = range("a", "z");
+    request.keys_only = true;
+    let mut cursor = std::sync::Arc::new(member.store).range_cursor(&request).expect("it is read");
+    for expected in keys.chunks(2) {
+        let chunk = cursor.next_chunk().expect("no row is read").expect("keys are left");
+        let found: Vec<_> = chunk.kvs.iter().map(|kv| kv.decode().expect("it decodes").key).collect();
+        assert_eq!(found, expected);
+    }
+    assert!(cursor.next_chunk().expect("no fault").is_none());
+}
+
 /// Whoever reads much lets others have their turn: no chunk takes longer than so many keys.
 #[test]
 fn a_chunk_visits_few_keys_whatever_is_asked() {
