@@ -250,7 +250,7 @@ impl<R: Runtime> Core<R> {
         if now.since(next) >= self.tick_ms && self.leads() {
             self.shared.stats.heartbeat_failures.add(1);
         }
-        self.is_out |= self.shared.gives_way();
+        self.check_histories();
         self.detect_etcd_members();
         self.node.set_priorities(self.shared.leader_priorities());
         self.node.step(Event::Tick(now));
@@ -261,6 +261,17 @@ impl<R: Runtime> Core<R> {
         }
         // After a pause of the process, the missed ticks are skipped.
         next.after(self.tick_ms).max(now)
+    }
+
+    /// A removed member has no history to defend, and peers of another one will never need its vote.
+    fn check_histories(&mut self) {
+        if self.shared.facts.view().roster.is_removed(self.shared.me) {
+            for peer in self.shared.peers.foreign_peers() {
+                self.peer_event(PeerEvent::TurnedAwayBy(peer));
+            }
+        } else {
+            self.is_out |= self.shared.gives_way();
+        }
     }
 
     /// Reports to the node which of the connected members run etcd.
