@@ -186,6 +186,11 @@ impl Row {
         Self { at, size, born: None, bytes: None, keep: false }
     }
 
+    /// How many bytes it holds, or will once it is fetched.
+    fn loaded_size(&self) -> usize {
+        self.bytes.as_ref().map_or(self.size.bytes() as usize, Bytes::len)
+    }
+
     fn lacks_bytes(&self, trusts_size: bool) -> bool {
         self.bytes.is_none() && !(trusts_size && self.size.is_exact())
     }
@@ -214,8 +219,6 @@ pub(super) struct Run {
     /// The next key to look at in the index; None at its end.
     next: Option<Vec<u8>>,
     rows: VecDeque<Row>,
-    /// What `rows` has copied out of the index. It must fit one chunk, since no budget counts rows that wait.
-    copied_bytes: usize,
     /// How many rows the next batch of values is for.
     batch_rows: usize,
     fetched: usize,
@@ -245,7 +248,6 @@ impl Run {
             next: (!request.range.is_empty()).then(|| request.range.start.to_vec()),
             request: request.clone(),
             rows: VecDeque::new(),
-            copied_bytes: 0,
             batch_rows: FIRST_BATCH_ROWS.get(),
             fetched: 0,
             emitted: 0,
@@ -324,7 +326,7 @@ impl Run {
         let (trusts_sizes, mut bytes) = (self.trusts_sizes(), 0);
         let next = self.rows.iter_mut().take(self.limit - self.emitted).take_while(|row| {
             let before = bytes;
-            bytes += row.size.bytes() as usize;
+            bytes += row.loaded_size();
             before < room
         });
         let rows = std::mem::replace(&mut self.batch_rows, usize::MAX);
@@ -384,7 +386,9 @@ impl Run {
             }
             return;
         }
-        self.copied_bytes = 0;
+        // No budget counts copied keys that wait. So their rows must fit the next chunk, and its one batch of values.
+        let copies = self.request.keys_only && self.sorter.is_none();
+        let (mut bytes, mut lacking) = (0, 0);
         for (visited, entry) in index.from(&start).enumerate() {
             // The index counts at whole revisions.
             if !self.takes_more() && self.cut.is_none() {
@@ -398,12 +402,14 @@ impl Run {
             if past_end(&self.request.range, entry.key()) {
                 return;
             }
-            if visited == store.options.chunk_keys_max || self.copied_bytes > store.options.chunk_bytes_max {
+            let is_full = copies && (bytes > store.options.chunk_bytes_max || lacking == self.batch_rows);
+            if is_full || visited == store.options.chunk_keys_max {
                 self.next = Some(entry.key().to_vec());
                 return;
             }
-            if let Some(seen) = self.seen(entry) {
-                self.take(seen, room);
+            if let Some(row) = self.seen(entry).and_then(|seen| self.take(seen, room)) {
+                bytes += row.loaded_size();
+                lacking += usize::from(row.bytes.is_none());
             }
         }
     }
@@ -415,15 +421,15 @@ impl Run {
 
     /// Counts a key, and keeps it if it may be returned. `room` says that the cache of values is far from full. If it is
     /// not, it takes only values that are read for the second time, so that one long list does not empty it.
-    fn take(&mut self, seen: Seen<'_>, room: bool) {
+    fn take(&mut self, seen: Seen<'_>, room: bool) -> Option<&Row> {
         self.count += 1;
         if !self.takes_more() {
-            return;
+            return None;
         }
         let request = &self.request;
         let at = seen.at();
         if !within(at.main, request.min_mod_revision, request.max_mod_revision) {
-            return;
+            return None;
         }
         self.fetched += 1;
         self.rows.push_back(match seen {
@@ -433,9 +439,7 @@ impl Run {
                 if self.sorter.is_some() || self.trusts_sizes() {
                     row
                 } else if request.keys_only {
-                    let KvBytes(bytes) = without_value(head);
-                    self.copied_bytes += bytes.len();
-                    Row { bytes: Some(bytes), ..row }
+                    Row { bytes: Some(without_value(head).0), ..row }
                 } else {
                     let (again, bytes) = (head.touch(), head.bytes().cloned());
                     Row { keep: bytes.is_none() && (again || room), bytes, ..row }
@@ -443,6 +447,7 @@ impl Run {
             }
             Seen::Older(at, size) => Row::stored(at, size),
         });
+        self.rows.back()
     }
 
     fn bytes<T: Tables>(row: &mut Row, store: &Store<T>, view: &View<'_>) -> Result<Bytes, Error> {
@@ -496,6 +501,48 @@ impl<T: Tables> Store<T> {
         match Error::split(self.range(&request))? {
             Ok(response) => Ok(response.kvs.into_iter().next()),
             Err(_) => Ok(None),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        lease::Book,
+        mvcc::{Op, PutRequest, TxnRequest},
+        storage::{Backend as _, MemBackend},
+        table::Batch,
+    };
+
+    fn put(store: &Store<MemBackend>, keys: impl Iterator<Item = usize>, value_bytes: usize) {
+        let put = |key| PutRequest {
+            key: format!("k{key:0100}").into(),
+            value: vec![7; value_bytes].into(),
+            ..PutRequest::default()
+        };
+        let txn = TxnRequest { success: keys.map(put).map(Op::Put).collect(), ..TxnRequest::default() };
+        let mut batch = Batch::default();
+        store.writer().txn(&txn, &mut Book::default(), &mut batch, &mut Vec::new()).expect("it is written");
+        store.tables.write(batch).expect("it is stored");
+        store.publish();
+    }
+
+    #[test]
+    fn copied_keys_do_not_wait_between_chunks() {
+        for (changed_every, value_bytes) in [(1_000, 0), (3, 0), (3, 4_000), (40, 4_000)] {
+            let options = StoreOptions { chunk_bytes_max: 10_000, ..StoreOptions::default() };
+            let store = Store::open(MemBackend::new(), options).expect("empty tables open");
+            put(&store, 0..300, value_bytes);
+            let all = RangeRequest::of(KeyRange::from_wire("k".into(), "l".into()));
+            let request = RangeRequest { keys_only: true, revision: store.revision(), ..all };
+            put(&store, (0..300).step_by(changed_every), 0);
+            let view = Store::<MemBackend>::published_view(&store.index());
+            let mut run = Run::new(&request, &view).expect("the revision exists");
+            while run.next_chunk(&store, &view).expect("it is read").is_some() {
+                assert!(run.rows.len() <= 1, "{} rows wait ({changed_every}, {value_bytes})", run.rows.len());
+            }
+            assert_eq!(run.emitted, 300);
         }
     }
 }
