@@ -109,7 +109,7 @@ async fn run<R: Runtime>(
     tokio::select! {
         biased;
         () = task::run(handle.clone(), remote.clone(), finishing) => {}
-        () = overdue => tracing::warn!("stopping without waiting longer for the backup's store"),
+        () = overdue => tracing::warn!("stopping without waiting longer for the backup's store or snapshot"),
     }
     let is_pending = feed.backlog().pending().is_some();
     if is_orderly {
