@@ -42,8 +42,16 @@ pub(super) fn draw_memory(settings: &mut Settings) {
 
 /// Whether a read of a few keys needs a share of a budget that one long read can exhaust.
 pub(crate) fn is_memory_scarce() -> bool {
-    let is_drawn = |name| DRAWN.with_borrow(|drawn| *drawn.as_ref()?.values.get(name)?).is_some();
-    is_drawn("shares.uncounted_bytes_max") && (is_drawn(MEMORY) || is_drawn(RESPONSE_MEMORY))
+    is_drawn("shares.uncounted_bytes_max") && is_memory_small()
+}
+
+/// Whether a few long reads can exhaust the budget.
+pub(crate) fn is_memory_small() -> bool {
+    is_drawn(MEMORY) || is_drawn(RESPONSE_MEMORY)
+}
+
+fn is_drawn(name: &str) -> bool {
+    DRAWN.with_borrow(|drawn| *drawn.as_ref()?.values.get(name)?).is_some()
 }
 
 /// Each knob has its own generator, so a new one changes no other's value.

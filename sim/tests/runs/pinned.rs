@@ -67,6 +67,9 @@ fn pinned_large_worlds_stay_clean() {
         (2_604_040, "a member's clock is set back between its third repair and its fourth"),
         (4_108_408, "a disk is to rot while the other of two voters replays its log"),
         (4_904_072, "progress notifications are frequent while tasks lag"),
+        (5_610_008, "a member removes itself, and asks a peer that has just restarted for the list"),
+        (5_620_055, "stalled readers hold the memory that a long read needs"),
+        (5_622_514, "a follower that is cut off for good uploads a delta before the leader"),
     ] {
         let verdict = run::storm_scenario(&sim::plan::Scenario::drawn(Swarm::default().plan(seed)), false);
         assert!(verdict.is_clean(), "{what}: {:?}", verdict.violations);

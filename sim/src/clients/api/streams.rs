@@ -26,7 +26,7 @@ use crate::{
         client::{Client, asks_who},
         visit::Visit,
     },
-    cluster::probe::Event,
+    cluster::{knobs::is_memory_small, probe::Event},
     drivers::{
         host::{Host, connection_reset},
         streams::{Opening, Part},
@@ -36,6 +36,9 @@ use crate::{
 
 /// A trace shows so much of a part.
 const TRACED_CHARS_MAX: usize = 2_000;
+
+/// About when a real member closes the connection of a stalled reader that keeps others waiting.
+const EVICTED_AFTER: Micros = 2_500_000;
 
 /// The client's end of a stream.
 pub(crate) struct Incoming<H: Host> {
@@ -157,7 +160,10 @@ impl<H: Host> ApiClient<H> {
             if parts.len() == 1 && disturbed {
                 self.disturb(stream.member).await;
             }
-            if stalls {
+            if stalls && Excuse::StalledReader.applies(is_memory_small()) {
+                self.world.host.sleep(EVICTED_AFTER).await;
+                return None;
+            } else if stalls {
                 return std::future::pending().await;
             }
             self.world.host.sleep(if self.world.host.now() < self.until { pause } else { 0 }).await;

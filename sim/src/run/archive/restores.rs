@@ -36,6 +36,7 @@ pub(super) fn restore_some<H: Host>(
     calm_since: Micros,
 ) {
     let rng = Rng::of(plan.seed, "restores");
+    let dated_since = calm_since.max(uploaded_by_lost_until(world, bucket, timeline));
     for chain in intact_chains(bucket, timeline).iter().rev().take(3) {
         let revision = Revision(rng.between(chain.from.revision.0 as u64, chain.to.revision.0 as u64) as i64);
         let times = [
@@ -48,11 +49,20 @@ pub(super) fn restore_some<H: Host>(
         {
             let wrong = match Restoration::of(bucket, timeline, target) {
                 Ok(restored) => restored.judge(world, bucket).err(),
-                Err(refusal) => is_owed(bucket, timeline, target, calm_since).then_some(refusal),
+                Err(refusal) => is_owed(bucket, timeline, target, dated_since).then_some(refusal),
             };
             world.fail_if(wrong.map(|wrong| format!("archive/restore: to {target}: {wrong}")));
         }
     }
+}
+
+/// A member that is lost for good may still hear the leader and reach the store. It can't confirm the times of its deltas.
+fn uploaded_by_lost_until<H: Host>(world: &World<H>, bucket: &Bucket<H>, timeline: &Timeline) -> Micros {
+    let (living, notes) = (world.living(), bucket.notes());
+    let last = timeline.deltas.iter().rfind(|name| {
+        notes.writers.get(&name.to_string()).is_some_and(|(member, _)| !living.contains(member))
+    });
+    last.map_or(0, |name| name.end.time.0.saturating_sub(true_time(0).0) * 1000)
 }
 
 /// Whether a restore must not refuse `target`. The timeline's cluster has had no fault after `calm_since`.

@@ -51,6 +51,11 @@ fn is_local(op: &Op) -> bool {
     }
 }
 
+fn removes_itself(op: &Op) -> bool {
+    let responder = op.outcome.reply().and_then(Reply::header).map(|header| header.member_id);
+    matches!(op.call, Call::MemberRemove(remove) if Some(remove.id) == responder)
+}
+
 /// One state in which a call may have taken effect.
 struct Point<'a> {
     states: &'a States<'a>,
@@ -155,13 +160,23 @@ impl Point<'_> {
         }
     }
 
+    /// Whether the state has these members, except for names and client URLs that are not published yet.
+    fn lacks_only_starts(&self, listed: &[pb::Member]) -> bool {
+        let members = &self.states.cluster(self.state).members;
+        let unstarted =
+            |told: &pb::Member| pb::Member { name: String::new(), client_ur_ls: Vec::new(), ..told.clone() };
+        members.len() == listed.len()
+            && members.values().zip(listed).all(|(own, told)| own == told || *own == unstarted(told))
+    }
+
     /// Whether `op` gets `reply` here. A call that changes something leads to the next state.
     fn gives(&self, op: &Op, reply: &Reply) -> bool {
         let (states, state) = (self.states, self.state);
         let next = (state + 1).min(*self.window.end());
         let (now, then, cluster) = (states.all[state], states.all[next], states.cluster(state));
         if let Some(members) = listed(op) {
-            return cluster.members.values().eq(members);
+            return cluster.members.values().eq(members)
+                || Excuse::ForeseenStart.applies(removes_itself(op) && self.lacks_only_starts(members));
         }
         let fits = match (claim(0, op), &op.call, reply) {
             (Some(claim), ..) if claim.wrote => {
