@@ -163,10 +163,11 @@ impl Point<'_> {
     /// Whether the state has these members, except for names and client URLs that are not published yet.
     fn lacks_only_starts(&self, listed: &[pb::Member]) -> bool {
         let members = &self.states.cluster(self.state).members;
-        let unstarted =
-            |told: &pb::Member| pb::Member { name: String::new(), client_ur_ls: Vec::new(), ..told.clone() };
-        members.len() == listed.len()
-            && members.values().zip(listed).all(|(own, told)| own == told || *own == unstarted(told))
+        let fits = |(own, told): (&pb::Member, &pb::Member)| {
+            own == told
+                || *own == pb::Member { name: own.name.clone(), client_ur_ls: Vec::new(), ..told.clone() }
+        };
+        members.len() == listed.len() && members.values().zip(listed).all(fits)
     }
 
     /// Whether `op` gets `reply` here. A call that changes something leads to the next state.
