@@ -86,7 +86,9 @@ impl<H: Host> Nemesis<H> {
 
     async fn restart_those_with_a_quota(&self) {
         for member in self.world.living() {
-            if self.world.handle(member).is_some_and(|handle| handle.limits().quota_bytes_max < u64::MAX) {
+            // One that was lost for good meanwhile must stay so.
+            let handle = self.world.handle(member).filter(|_| self.world.living().contains(&member));
+            if handle.is_some_and(|handle| handle.limits().quota_bytes_max < u64::MAX) {
                 self.world.crash(member, End::Kill);
                 self.world.start(member);
                 self.world.until(self.world.host.now() + START_MAX).await;
