@@ -75,6 +75,7 @@ excuses! {
     PowerLossUntried: "a trial recovery costs hundreds of messages, so the moments are sampled",
     ForgetfulMember: "a member that starts after injected damage counts as holding what it acknowledged",
     UnobservedWorld: "promises assume one cluster with an intact majority; disasters and lives lack that",
+    OneOfTwoVoters: "one of two voters may go on without entries that it had acknowledged, since the other has them all",
     UnnoticedLoss: "a member that can't notice the lost end of its WAL may elect a leader without it",
     ForcedAgain: "a restart with --force-new-cluster splits the cluster, and accepts the damage of its log",
     LostDisk: "beyond the tolerance, an acknowledged write may have been only on disks that are lost",

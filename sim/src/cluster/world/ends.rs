@@ -66,7 +66,8 @@ impl<H: Host> World<H> {
         let removed = ["has been removed from the cluster", "was removed from the cluster before"];
         let removed = removed.iter().any(|what| self.names_a_removed_one(&why, what));
         // It keeps committed entries that its leader has lost.
-        let has_forked = self.may_fork() && why.contains("the raft logs of the two members have diverged");
+        let forks = ["the raft logs of the two members have diverged", "its peers: it has applied index"];
+        let has_forked = self.may_fork() && forks.iter().any(|fork| why.contains(fork));
         let excuse = |slot: &mut Slot<H>| {
             let joins = slot.id.is_none() && slot.existing;
             if slot.disk.is_off() {

@@ -122,7 +122,12 @@ impl<H: Host> World<H> {
 
     /// A member has stopped, and has said `why`.
     pub(super) fn note_loss(&self, address: Address, why: &str) {
-        self.slot(address, |slot| slot.health.noticed_loss |= why.contains("had acknowledged index"));
+        if why.contains("had acknowledged index") {
+            let voters = self.voters();
+            let needs_repair =
+                !Excuse::OneOfTwoVoters.applies(voters.len() == 2 && voters.contains(&address));
+            self.slot(address, |slot| slot.health.noticed_loss |= needs_repair);
+        }
     }
 
     pub(crate) fn has_noticed_loss(&self, address: Address) -> bool {
