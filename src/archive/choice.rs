@@ -129,7 +129,7 @@ impl Timeline {
 
     /// Where it left a timeline in which a copy of the same data directories has gone on.
     pub(crate) fn left_a_copy(&self) -> Option<Parent> {
-        self.parent().and(self.about.left_a_copy())
+        self.about.left_a_copy()
     }
 
     /// Whether the cluster may have existed at `time`. If its clock is in doubt, only the branch bounds its beginning.
