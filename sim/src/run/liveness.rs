@@ -174,8 +174,8 @@ fn removed<H: Host>(world: &World<H>) -> Vec<NodeId> {
     world.record(|history| history.ops.iter().filter_map(removal).collect())
 }
 
-/// A removed member stops when the others turn it away. If they have moved, it may not find them, and if it has lost its id,
-/// they can't tell who it is: its operator stops it.
+/// A removed member stops when the others turn it away. If they have moved, or its log names none of them, it may not
+/// find them, and if it has lost its id, they can't tell who it is: its operator stops it.
 pub(super) fn stop_those_left_behind<H: Host>(world: &World<H>) {
     let living = world.living();
     for member in living.iter().copied() {
@@ -185,7 +185,12 @@ pub(super) fn stop_those_left_behind<H: Host>(world: &World<H>) {
         let is_out = world
             .record(|history| check::members::asked_to_leave(history).any(|asked| asked == id.0))
             && others.clone().any(|other| world.net.turns_away(other, id));
-        if is_out && (others.any(|other| world.port(other) != PEER_PORT) || world.has_lost_its_id(member)) {
+        let knows_nobody = world.handle(member).is_some_and(|handle| {
+            let known = handle.members_known();
+            !others.clone().any(|other| known.iter().any(|listed| Some(listed.id) == world.id(other)))
+        });
+        let have_moved = others.any(|other| world.port(other) != PEER_PORT);
+        if is_out && (knows_nobody || have_moved || world.has_lost_its_id(member)) {
             Excuse::LeftBehind.count();
             world.give_up(member);
             world.crash(member, End::Kill);

@@ -71,6 +71,7 @@ fn pinned_large_worlds_stay_clean() {
         (5_620_055, "stalled readers hold the memory that a long read needs"),
         (5_622_514, "a follower that is cut off for good uploads a delta before the leader"),
         (5_810_448, "a member is lost for good while the operator restarts all to lift their quota"),
+        (6_202_008, "a new member with an empty log is removed while it is down"),
     ] {
         let verdict = run::storm_scenario(&sim::plan::Scenario::drawn(Swarm::default().plan(seed)), false);
         assert!(verdict.is_clean(), "{what}: {:?}", verdict.violations);

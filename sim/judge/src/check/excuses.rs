@@ -102,7 +102,7 @@ excuses! {
 
     // Liveness.
     NoQuorum: "concurrent operators or a disaster left no quorum",
-    LeftBehind: "a removed member can't learn of its removal if its peers have moved, or damage has destroyed its id",
+    LeftBehind: "a removed member can't learn of its removal if it knows no URL of its peers, or damage has destroyed its id",
     OrphanedAlarm: "a member that is removed, lost or forced to be alone can't withdraw its CORRUPT alarm, so the operator disarms it",
     DamagedAtEnd: "a damaged member that nobody could repair or replace need not serve",
     ImpatientClient: "the client left before the call was due",
