@@ -78,11 +78,11 @@ fn pinned_large_worlds_stay_clean() {
     }
 }
 
-/// A disaster draws its faults as it runs, so its seed is all its plan. The oracles raised false alarms in these.
+/// A disaster draws its faults as it runs, so its seed is all its plan. These have failed.
 #[test]
 fn pinned_disasters_stay_clean() {
     let plain = [300_013, 300_038, 300_551];
-    for seed in plain.into_iter().chain([50, 59, 96, 1_308_223, 4_002_207, 6_004_447, 7_000_218]) {
+    for seed in plain.into_iter().chain([50, 59, 96, 1_308_223, 4_002_207, 6_004_447, 6_528_287, 7_000_218]) {
         let mut scenario = Swarm::default().disaster(seed);
         if plain.contains(&seed) {
             scenario.extras.remove(&Extra::Overwrites);

@@ -104,7 +104,11 @@ pub(crate) fn check_end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
         None => end.unreadable(disk)?,
         missing => missing,
     };
-    what.map_or(Ok(()), |what| Err(Fault::corrupt(format!("the WAL is corrupt: {what}"))))
+    let Some(what) = what else { return Ok(()) };
+    // The mark is the only evidence, so it must outlast a power loss. If that fails, the damage still matters more.
+    let synced = disk.open(&path(paths), OpenMode::Read).and_then(|mut mark| mark.sync());
+    let _ = synced.and_then(|()| disk.sync_dir(&paths.member));
+    Err(Fault::corrupt(format!("the WAL is corrupt: {what}")))
 }
 
 /// What is missing of the log's end, if anything. It is for readers that go on behind a damaged record.
