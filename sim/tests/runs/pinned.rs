@@ -72,6 +72,7 @@ fn pinned_large_worlds_stay_clean() {
         (5_622_514, "a follower that is cut off for good uploads a delta before the leader"),
         (5_810_448, "a member is lost for good while the operator restarts all to lift their quota"),
         (6_202_008, "a new member with an empty log is removed while it is down"),
+        (6_700_488, "rows are slow, and a hundred watches catch up after a restart"),
     ] {
         let verdict = run::storm_scenario(&sim::plan::Scenario::drawn(Swarm::default().plan(seed)), false);
         assert!(verdict.is_clean(), "{what}: {:?}", verdict.violations);
