@@ -68,13 +68,22 @@ fn pinned_large_worlds_stay_clean() {
         (4_108_408, "a disk is to rot while the other of two voters replays its log"),
         (4_904_072, "progress notifications are frequent while tasks lag"),
         (5_610_008, "a member removes itself, and asks a peer that has just restarted for the list"),
-        (5_620_055, "stalled readers hold the memory that a long read needs"),
-        (5_622_514, "a follower that is cut off for good uploads a delta before the leader"),
         (5_810_448, "a member is lost for good while the operator restarts all to lift their quota"),
         (6_202_008, "a new member with an empty log is removed while it is down"),
         (6_700_488, "rows are slow, and a hundred watches catch up after a restart"),
     ] {
         let verdict = run::storm_scenario(&sim::plan::Scenario::drawn(Swarm::default().plan(seed)), false);
+        assert!(verdict.is_clean(), "{what}: {:?}", verdict.violations);
+    }
+}
+
+#[test]
+fn pinned_tiny_worlds_stay_clean() {
+    for (seed, what) in [
+        (5_620_055, "stalled readers hold the memory that a long read needs"),
+        (5_622_514, "a follower that is cut off for good uploads a delta before the leader"),
+    ] {
+        let verdict = run::storm_scenario(&Swarm::default().tiny(seed), false);
         assert!(verdict.is_clean(), "{what}: {:?}", verdict.violations);
     }
 }
