@@ -88,17 +88,10 @@ impl<R: Runtime> Shared<R> {
     }
 
     /// Stops the member if it must give way to the peers of another history. Returns whether it stops.
-    ///
-    /// A removal explains another origin: if only removed members knew the identity, the rest have drawn a new one. That does
-    /// not hold after a forced cluster, whose removals no quorum has agreed to.
     pub(super) fn gives_way(self: &Arc<Self>) -> bool {
-        let mut foreign = self.peers.foreign_peers();
+        let foreign = self.peers.foreign_peers();
         if foreign.is_empty() {
             return false;
-        }
-        let view = self.facts.view();
-        if lock(&self.history).id().is_some_and(|id| id.forks == 0) {
-            foreign.retain(|peer| !view.roster.is_removed(*peer));
         }
         let members = self.members_known();
         let voters: Vec<_> =

@@ -98,24 +98,6 @@ async fn a_sole_initial_member_that_has_lost_its_disk_stays_down() {
 }
 
 #[tokio::test]
-async fn removed_members_of_another_history_do_not_stop_the_cluster() {
-    let mut cluster = three(|_, member| member.line("--strict-reconfig-check=false")).await;
-    for n in [0, 1] {
-        let status = cluster[n].ctl().line("endpoint status").succeed().await;
-        let id = status.split(", ").nth(1).expect("an id");
-        cluster[2].ctl().line(&format!("--command-timeout=30s member remove {id}")).succeed().await;
-        cluster[n].exited().await;
-    }
-    cluster[2].stop().await;
-    bootstrap_again(&mut cluster).await;
-    cluster.spawn(2);
-    until("both are refused", async || cluster.log(2).matches("refused a peer").count() >= 2).await;
-    // Several ticks.
-    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-    assert_eq!(value(&cluster, 2).await, SOUND);
-}
-
-#[tokio::test]
 async fn a_restore_and_a_forced_cluster_change_the_identity_and_a_restart_does_not() {
     let member = Member::new();
     let mut server = member.start().await;
