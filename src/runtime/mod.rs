@@ -275,6 +275,11 @@ pub trait PeerNet: Clone + Send + Sync + 'static {
         Vec::new()
     }
 
+    /// The peers of other histories that have refused this member as removed. They cause no [`PeerEvent::TurnedAwayBy`].
+    fn foreign_removers(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
+
     /// Whether a peer takes the bodies of snapshots that Kontiki's members send each other. Every peer takes a database
     /// of etcd.
     #[deprecated = "use `capabilities`"]

@@ -318,6 +318,10 @@ impl PeerNet for Peers {
     fn foreign_peers(&self) -> Vec<NodeId> {
         Vec::new()
     }
+
+    fn foreign_removers(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
 }
 
 /// The simulation's time. Destructors may ask after it has ended.

@@ -332,6 +332,11 @@ impl<R: Runtime> Shared<R> {
         self.facts.view().roster.members().cloned().collect()
     }
 
+    /// Whether `id` was removed, also by an entry of the log that is yet to be applied.
+    pub fn is_known_removed(&self, id: NodeId) -> bool {
+        self.foreseen.removed.contains(&id) || self.facts.view().roster.is_removed(id)
+    }
+
     pub fn is_learner(&self) -> bool {
         self.facts.view().roster.member(self.me).is_some_and(|m| m.learner)
     }

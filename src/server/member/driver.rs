@@ -265,7 +265,7 @@ impl<R: Runtime> Core<R> {
 
     /// A removed member has no history to defend, and peers of another one will never need its vote.
     fn check_histories(&mut self) {
-        if self.shared.facts.view().roster.is_removed(self.shared.me) {
+        if self.shared.is_known_removed(self.shared.me) {
             for peer in self.shared.peers.foreign_peers() {
                 self.peer_event(PeerEvent::TurnedAwayBy(peer));
             }

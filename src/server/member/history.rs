@@ -88,10 +88,21 @@ impl<R: Runtime> Shared<R> {
     }
 
     /// Stops the member if it must give way to the peers of another history. Returns whether it stops.
+    ///
+    /// Of two histories, the one that has removed the other's members goes on, as in etcd.
     pub(super) fn gives_way(self: &Arc<Self>) -> bool {
-        let foreign = self.peers.foreign_peers();
+        let mut foreign = self.peers.foreign_peers();
+        foreign.retain(|peer| !self.is_known_removed(*peer));
         if foreign.is_empty() {
             return false;
+        }
+        let refuse = |cause: &str| self.exits.report(Fault::Refused(Advice::KeepHistory.after(cause)));
+        if let Some(peer) = self.peers.foreign_removers().iter().find(|peer| foreign.contains(peer)) {
+            let me = self.me;
+            refuse(&other_history(&format!(
+                "in that of {peer}, member {me} has been removed from the cluster"
+            )));
+            return true;
         }
         let members = self.members_known();
         let voters: Vec<_> =
@@ -100,7 +111,7 @@ impl<R: Runtime> Shared<R> {
         let cause = other_history(&format!("either it or {} bootstrapped or restored again", ids.join(", ")));
         match Standoff::of(&voters, &foreign) {
             Standoff::Ignores => return false,
-            Standoff::LacksQuorum => self.exits.report(Fault::Refused(Advice::KeepHistory.after(&cause))),
+            Standoff::LacksQuorum => refuse(&cause),
             Standoff::Outnumbered => self.stop_in(Condition::OtherHistory, cause, Advice::KeepHistory),
         }
         true

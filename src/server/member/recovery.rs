@@ -71,6 +71,7 @@ pub(crate) struct Foreseen {
     /// entries may never be committed: that may need a member that has yet to learn from its backend that it is one.
     pub until: Index,
     pub members: Vec<Member>,
+    pub removed: Vec<NodeId>,
 }
 
 impl Foreseen {
@@ -121,7 +122,7 @@ impl Foreseen {
                 }
             }
         }
-        Self { until, members: roster.members().cloned().collect() }
+        Self { until, members: roster.members().cloned().collect(), removed: roster.removed().collect() }
     }
 }
 

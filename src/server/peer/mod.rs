@@ -204,6 +204,10 @@ impl PeerNet for HttpPeers {
         self.shared.foreign_peers()
     }
 
+    fn foreign_removers(&self) -> Vec<NodeId> {
+        self.shared.foreign_removers()
+    }
+
     fn answers_calls(&self, id: NodeId) -> bool {
         self.capabilities(id).answers_calls
     }

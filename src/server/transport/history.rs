@@ -1,8 +1,11 @@
 //! Keeps members of different histories apart. Each request and each stream names the origin of its sender's history, if
 //! the sender knows that. Two members whose origins differ exchange no message and no snapshot.
+//!
+//! As in etcd, a removed member is told so when it dials, whatever its history. If the two origins differ, it does not report
+//! that as its removal, which may make it give up its data: they may be the only copy of its history.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::atomic::{AtomicU64, Ordering::SeqCst},
     time::Duration,
 };
@@ -27,6 +30,8 @@ pub(super) struct Origins {
     own: AtomicU64,
     /// The peers of other histories, and when each was last refused.
     foreign: Mutex<BTreeMap<NodeId, Duration>>,
+    /// The peers of other histories that have refused this member as removed.
+    removers: Mutex<BTreeSet<NodeId>>,
 }
 
 impl<E: Environment> Transport<E> {
@@ -40,6 +45,16 @@ impl<E: Environment> Transport<E> {
     #[doc(hidden)]
     pub fn foreign_peers(&self) -> Vec<NodeId> {
         self.foreign().keys().copied().collect()
+    }
+
+    /// The peers of other histories that have refused this member as removed.
+    #[doc(hidden)]
+    pub fn foreign_removers(&self) -> Vec<NodeId> {
+        lock(&self.origins.removers).iter().copied().collect()
+    }
+
+    pub(super) fn note_foreign_remover(&self, peer: NodeId) {
+        lock(&self.origins.removers).insert(peer);
     }
 
     fn foreign(&self) -> MutexGuard<'_, BTreeMap<NodeId, Duration>> {

@@ -115,8 +115,13 @@ async fn stream<E: Environment>(
     let request = headers::request(Method::GET, &path, headers, None, Body::default());
     let response = transport.request(&mut connection, request).await?;
     let cluster = headers::cluster(response.headers());
-    if cluster == Some(local.cluster) {
-        transport.check_origin(peer.id, response.headers()).map_err(io::Error::other)?;
+    if cluster == Some(local.cluster)
+        && let Err(why) = transport.check_origin(peer.id, response.headers())
+    {
+        if response.status() == StatusCode::GONE {
+            transport.note_foreign_remover(peer.id);
+        }
+        return Err(io::Error::other(why).into());
     }
     match response.status() {
         StatusCode::OK => {}

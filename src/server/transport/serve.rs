@@ -39,15 +39,23 @@ impl<E: Environment> Transport<E> {
         self.bodies.read(&self.env, body).await
     }
 
-    /// Checks a raft request: its sender must be of this cluster. Remembers an unknown sender, so that it can be
-    /// answered.
+    /// Checks a raft request: its sender must be of this cluster and history.
     pub(crate) fn admit(self: &Arc<Self>, headers: &HeaderMap) -> Result<(), Refused> {
-        if let Err(why) = headers::check(headers, &self.local) {
+        self.check_cluster(headers)?;
+        self.admit_sender(headers)
+    }
+
+    fn check_cluster(&self, headers: &HeaderMap) -> Result<(), Refused> {
+        headers::check(headers, &self.local).map_err(|why| {
             if why == Mismatch::Cluster {
                 self.log().refused_other_cluster(headers::cluster(headers));
             }
-            return Err((StatusCode::PRECONDITION_FAILED, why.text().to_owned()));
-        }
+            (StatusCode::PRECONDITION_FAILED, why.text().to_owned())
+        })
+    }
+
+    /// Checks the sender's history. Remembers an unknown sender, so that it can be answered.
+    fn admit_sender(self: &Arc<Self>, headers: &HeaderMap) -> Result<(), Refused> {
         let Some(from) = headers::text(headers, headers::FROM).and_then(|id| id.parse().ok()) else {
             return Ok(());
         };
@@ -63,7 +71,7 @@ impl<E: Environment> Transport<E> {
 
     /// Serves `GET /raft/stream/…`. Returns the body of the response.
     pub fn open_stream(self: &Arc<Self>, path: &str, headers: &HeaderMap) -> Result<Body, Refused> {
-        self.admit(headers)?;
+        self.check_cluster(headers)?;
         let not_found = |text: &str| (StatusCode::NOT_FOUND, text.to_owned());
         let (path, id) = path.rsplit_once('/').unwrap_or_default();
         let name = path.strip_prefix("/raft/stream/").unwrap_or_default();
@@ -74,6 +82,7 @@ impl<E: Environment> Transport<E> {
             self.log().refused_removed(from);
             return Err((StatusCode::GONE, "removed member".into()));
         }
+        self.admit_sender(headers)?;
         let peer = self.peer(from).ok_or_else(|| not_found(UNKNOWN_SENDER))?;
         let to = headers::text(headers, headers::TO);
         if to != Some(self.local.id.to_string().as_str()) {

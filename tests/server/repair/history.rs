@@ -97,6 +97,46 @@ async fn a_sole_initial_member_that_has_lost_its_disk_stays_down() {
     assert_stops(&cluster, 0).await;
 }
 
+/// Has member `through` remove member `n`.
+async fn remove(cluster: &Cluster, through: usize, n: usize) {
+    let members = cluster[through].ctl().line("member list").succeed().await;
+    let line = members.lines().find(|line| line.contains(&cluster.members[n].peer_url)).expect("a member");
+    let id = line.split(", ").next().expect("an id");
+    cluster[through].ctl().line(&format!("--command-timeout=30s member remove {id}")).succeed().await;
+}
+
+#[tokio::test]
+async fn removed_members_that_bootstrap_again_exit_and_the_cluster_goes_on() {
+    let mut cluster = three(|_, member| member.line("--strict-reconfig-check=false")).await;
+    for n in [0, 1] {
+        remove(&cluster, 2, n).await;
+        cluster[n].exited().await;
+    }
+    cluster[2].ctl().line("put other value").succeed().await;
+    // Its backend does not have the removals yet.
+    cluster[2].kill();
+    bootstrap_again(&mut cluster).await;
+    cluster.spawn(2);
+    for n in [0, 1] {
+        assert_stops(&cluster, n).await;
+    }
+    assert_eq!(value(&cluster, 2).await, SOUND);
+}
+
+#[tokio::test]
+async fn a_removal_in_another_history_is_not_taken_for_its_own() {
+    let mut cluster = three(|_, member| member.line("--strict-reconfig-check=false")).await;
+    cluster[2].stop().await;
+    bootstrap_again(&mut cluster).await;
+    remove(&cluster, 0, 2).await;
+    cluster.spawn(2);
+    assert_stops(&cluster, 2).await;
+    assert!(!cluster.log(2).contains("permanently removed"), "that would make a managed member start over");
+
+    cluster.spawn_with(2, |member| member.flag("--force-new-cluster"));
+    assert_eq!(value(&cluster, 2).await, SOUND);
+}
+
 #[tokio::test]
 async fn a_restore_and_a_forced_cluster_change_the_identity_and_a_restart_does_not() {
     let member = Member::new();

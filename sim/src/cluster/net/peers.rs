@@ -164,6 +164,10 @@ impl<H: Host> PeerNet for SimPeers<H> {
         self.links.as_ref().map(Links::foreign_peers).unwrap_or_default()
     }
 
+    fn foreign_removers(&self) -> Vec<NodeId> {
+        self.links.as_ref().map(Links::foreign_removers).unwrap_or_default()
+    }
+
     async fn hash_kv(&self, id: NodeId, at: Revision) -> Option<(u32, Revision)> {
         self.net.hash_kv(self.me, self.address(id)?, at).await
     }

@@ -210,11 +210,7 @@ async fn serve<H: Host>(links: Links<H>, socket: Socket<H>, client: Arc<Site<H>>
         let answer = tokio::select! { biased; answer = route(&links, &request, body) => answer, () = socket.over() => break };
         let (status, body) =
             answer.unwrap_or_else(|(status, text)| (status, Body::Whole((text + "\n").into())));
-        // A peer of another history is refused like one of another cluster, even if a removed member had its id.
-        let is_other_history = removed
-            && status == StatusCode::PRECONDITION_FAILED
-            && links.foreign_peers().contains(&client.id);
-        site.fail_if(misjudged(site, &client, &request, foreign || is_other_history, removed, status));
+        site.fail_if(misjudged(site, &client, &request, foreign, removed, status));
         let (mut head, ()) = Response::new(()).into_parts();
         head.status = status;
         links.transport.mark(&mut head.headers);

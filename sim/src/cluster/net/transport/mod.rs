@@ -272,6 +272,10 @@ impl<H: Host> Links<H> {
         self.transport.foreign_peers()
     }
 
+    pub fn foreign_removers(&self) -> Vec<NodeId> {
+        self.transport.foreign_removers()
+    }
+
     pub fn is_gone(&self, id: NodeId) -> bool {
         self.transport.is_gone(id)
     }
