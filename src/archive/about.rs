@@ -148,11 +148,6 @@ pub(crate) struct About {
 }
 
 impl About {
-    /// The parent, if it has the same history: a copy of the same data directories has gone on there.
-    pub fn left_a_copy(&self) -> Option<Parent> {
-        self.parent.filter(|parent| parent.history.is_some() && parent.history == self.history)
-    }
-
     /// The facts in a listing of one timeline.
     pub fn of(listing: &[Listed]) -> Self {
         let mut about = Self::default();

@@ -190,7 +190,7 @@ impl Timeline {
     }
 
     /// An index for which the names have two different entries: two clusters have written to this timeline.
-    pub(super) fn conflict(&self) -> Option<Index> {
+    pub(crate) fn conflict(&self) -> Option<Index> {
         let mut digests = BTreeMap::new();
         let differs = |link: &Link| *digests.entry(link.index).or_insert(link.digest) != link.digest;
         self.links().find(differs).map(|link| link.index)

@@ -129,7 +129,7 @@ impl Timeline {
 
     /// Where it left a timeline in which a copy of the same data directories has gone on.
     pub(crate) fn left_a_copy(&self) -> Option<Parent> {
-        self.about.left_a_copy()
+        self.parent().filter(|parent| parent.history.is_some() && parent.history == self.about.history)
     }
 
     /// Whether the cluster may have existed at `time`. If its clock is in doubt, only the branch bounds its beginning.

@@ -89,6 +89,11 @@ impl Cursor {
             .map_or((0, 0), |base| (self.next_number() - base.number, base.bytes + self.bytes_since_base))
     }
 
+    /// About how many deltas the timeline has.
+    pub fn deltas(&self) -> u64 {
+        self.next_number() - self.snapshots.first().map_or(0, |(oldest, _)| oldest.number)
+    }
+
     /// How far the deltas can be relied on. The tail may be damaged until it is read back.
     pub fn settled(&self) -> Index {
         self.tail.map_or(

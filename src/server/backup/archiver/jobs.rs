@@ -32,12 +32,18 @@ pub(super) enum Job<V> {
     /// Read back a snapshot whose writer did not.
     Verify(SnapshotName),
     Expire(Expiry),
-    /// Check that deltas lead from a snapshot to an index: by their names, or by reading all these objects.
-    Recheck {
-        base: SnapshotName,
-        until: Index,
-        reads: bool,
-    },
+    Recheck(Recheck),
+}
+
+/// Checks that deltas lead from a snapshot to an index, and that no other cluster has written any.
+#[derive(Clone, Copy)]
+pub(super) struct Recheck {
+    pub base: SnapshotName,
+    pub until: Index,
+    /// Whether the chain's objects are read, and not only listed.
+    pub reads: bool,
+    /// Whether another cluster's deltas are sought in the whole timeline. A restore refuses for an old one, too.
+    pub searches_all: bool,
 }
 
 /// How a job has ended.
@@ -70,21 +76,27 @@ impl<R: Runtime> Jobs<R> {
             }
             Job::Verify(name) => Done::Snapshot(self.verify(name).await),
             Job::Expire(expiry) => Done::Expiry(self.expire(expiry).await),
-            Job::Recheck { base, until, reads } => {
-                Done::Recheck(base, self.recheck(base, until, reads).await)
-            }
+            Job::Recheck(recheck) => Done::Recheck(recheck.base, self.recheck(recheck).await),
         }
     }
 
     /// It removes nothing: a damaged object may be the only copy of something.
-    async fn recheck(&self, base: SnapshotName, until: Index, reads: bool) -> Result<Histories, Fault> {
+    async fn recheck(
+        &self,
+        Recheck { base, until, reads, searches_all }: Recheck,
+    ) -> Result<Histories, Fault> {
+        let first = if searches_all { 0 } else { base.number.saturating_sub(NUMBER_SLACK) };
         let mut chain = Timeline::new(base.timeline);
-        chain.deltas =
-            self.remote.list_deltas(base.timeline, base.number.saturating_sub(NUMBER_SLACK)).await?;
-        if reads {
-            if self.remote.find_fork(Overlap::among(&chain.deltas, None), &mut Vec::new()).await.is_some() {
+        chain.deltas = self.remote.list_deltas(base.timeline, first).await?;
+        if reads || searches_all {
+            let compare = move || (chain.conflict(), Overlap::among(&chain.deltas, None), chain);
+            let (conflict, overlaps);
+            (conflict, overlaps, chain) = self.remote.blocking(compare).await?;
+            if conflict.is_some() || self.remote.find_fork(overlaps, &mut Vec::new()).await.is_some() {
                 return Ok(Histories::Two);
             }
+        }
+        if reads {
             self.read_again_if_damaged(base)
                 .await?
                 .map_err(|why| Fault::corrupt(format!("{base} is damaged ({why})")))?;

@@ -100,12 +100,12 @@ impl Schedule {
         last.after(SURVEY_LAGS * self.lag / 2)
     }
 
-    /// When to list a chain of so many deltas again: a page for each survey.
+    /// When to list so many deltas again: a page for each survey.
     pub fn relist_after(self, last: Instant, deltas: u64) -> Instant {
         self.heartbeat_after(last).after(deltas / PAGE_MAX as u64 * SURVEY_LAGS * self.lag)
     }
 
-    /// When to read it again.
+    /// When to read a chain again.
     pub fn reread_after(self, last: Instant, deltas: u64, bytes: u64) -> Instant {
         let surveys = (deltas / REREAD_DELTAS + bytes / REREAD_BYTES).min(REREAD_SURVEYS_MAX);
         last.after(surveys * SURVEY_LAGS * self.lag)

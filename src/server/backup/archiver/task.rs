@@ -126,6 +126,8 @@ struct State {
     snapshot_taken: Index,
     /// When a recheck last listed the newest chain, and when one read it.
     rechecked: Option<(Instant, Instant)>,
+    /// When one last searched the whole timeline for another cluster's deltas.
+    searched: Option<Instant>,
     /// Rechecks in a row in which the store has failed.
     unreadable: u32,
     /// The snapshot before which retention has removed everything.

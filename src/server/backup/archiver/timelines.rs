@@ -46,8 +46,6 @@ pub(super) struct Timelines<R: Runtime> {
     foreign: BTreeSet<TimelineId>,
     /// Empty ones that another cluster has claimed.
     contested: BTreeSet<TimelineId>,
-    /// Those that a copy has begun, once this member has searched its own timeline for that copy's deltas.
-    copies: BTreeSet<TimelineId>,
     /// Those that have objects, and were not among the listed ones.
     unlisted: BTreeSet<TimelineId>,
     /// Those that `timelines/` lists.
@@ -73,7 +71,6 @@ impl<R: Runtime> Timelines<R> {
             candidates: Vec::new(),
             own,
             foreign: BTreeSet::new(),
-            copies: BTreeSet::new(),
             unlisted: BTreeSet::new(),
             marked: BTreeSet::new(),
             number: 0,
@@ -98,12 +95,8 @@ impl<R: Runtime> Timelines<R> {
         }
         let (mut in_doubt, mut resumable) = (false, None);
         for mut cursor in self.candidates.clone() {
-            if self.foreign.contains(&cursor.id) {
-                continue;
-            }
             self.list(&mut cursor, survey).await?;
             self.keep(&cursor);
-            self.leave_if_mixed(&cursor).await?;
             let was_own = self.own == Some(cursor.id);
             let Some(tail) = cursor.tail else {
                 let is_newest = cursor.id.number == self.number && cursor.is_empty();
@@ -164,21 +157,6 @@ impl<R: Runtime> Timelines<R> {
             self.leave(oldest.timeline);
         }
         Ok(fork.is_some())
-    }
-
-    /// Leaves this member's timeline if a copy has written to it before it began `newer`. After a restart, the copy's deltas
-    /// may no longer be among the recent ones.
-    async fn leave_if_mixed(&mut self, newer: &Cursor) -> Result<(), Fault> {
-        let Some(Parent { timeline, .. }) = newer.about.left_a_copy() else { return Ok(()) };
-        if self.own == Some(timeline) && !self.foreign.contains(&timeline) && !self.copies.contains(&newer.id)
-        {
-            let deltas = self.remote.list_deltas(timeline, 0).await?;
-            if self.remote.find_fork(Overlap::among(&deltas, None), &mut Vec::new()).await.is_some() {
-                self.leave(timeline);
-            }
-            self.copies.insert(newer.id);
-        }
-        Ok(())
     }
 
     /// Another cluster has written to this timeline.

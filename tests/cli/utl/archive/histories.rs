@@ -78,6 +78,37 @@ async fn a_member_whose_copy_has_taken_its_timeline_branches_at_its_stop() {
 }
 
 #[tokio::test]
+async fn a_copys_delta_is_found_behind_the_newest_snapshot() {
+    let (store, apart) = (Store::directory(), Store::directory());
+    let first = store.member(Member::new()).start().await;
+    store.has(1, put(&first, "key", "shared").await).await;
+    first.stop().await;
+    let copy_to = |from, to| Program::new("cp").arg("-a").arg(from).arg(to);
+    copy_to(first.member.data_dir.clone(), apart.path("copy")).succeed().await;
+    copy_to(store.path("disk/."), apart.path("disk")).succeed().await;
+    let copy = apart.member(Member::new()).data_dir(apart.path("copy")).start().await;
+    apart.has(1, put(&copy, "key", "copy").await).await;
+    copy.kill();
+
+    let original = first.member.start().await;
+    let mut revision = 0;
+    for _ in 0..12 {
+        revision = put(&original, "key", "original").await;
+        store.has(1, revision).await;
+    }
+    original.ctl().line("archive snapshot").succeed().await;
+    // The copy's uploads arrive late, and it never gets a timeline of its own.
+    for delta in apart.objects(1).await.iter().filter(|object| object["kind"] == "delta") {
+        let name = delta["name"].as_str().expect("a name");
+        let bytes = std::fs::read(apart.path("disk/some/prefix").join(name)).expect("a delta");
+        store.replace(name, Some(&bytes)).await;
+    }
+    store.has(2, revision).await;
+    original.logged("the backup has a gap").await;
+    assert_eq!(store.hash("--timeline 2").await, hash(&original, revision).await);
+}
+
+#[tokio::test]
 async fn a_forced_cluster_branches() {
     let store = Store::directory();
     let server = store.member(Member::new()).start().await;

@@ -11,7 +11,7 @@ use crate::{
         backup::archiver::{
             cursor::{Cursor, Reason},
             feed::read_clocks,
-            jobs::{Done, Histories, Job},
+            jobs::{Done, Histories, Job, Recheck},
         },
         member::hooks::BackendView,
     },
@@ -132,7 +132,11 @@ impl<R: Runtime> Uploader<R> {
         let is_due = listed.is_none_or(|listed| now >= self.schedule.relist_after(listed, deltas));
         if is_due && surveyed && cursor.is_restorable() && !self.state.job_runs {
             self.state.rechecked = Some((now, recent.unwrap_or(now)));
-            self.send(Job::Recheck { base, until: cursor.settled(), reads: recent.is_none() });
+            let searched =
+                self.state.searched.filter(|last| now < self.schedule.relist_after(*last, cursor.deltas()));
+            self.state.searched = searched.or(Some(now));
+            let (until, reads) = (cursor.settled(), recent.is_none());
+            self.send(Job::Recheck(Recheck { base, until, reads, searches_all: searched.is_none() }));
         }
     }
 
@@ -167,6 +171,7 @@ impl<R: Runtime> Uploader<R> {
             Ok(Histories::Two) => return self.timelines.leave(base.timeline),
             Err(error) => error,
         };
+        self.state.searched = None;
         self.feed.failed(&error);
         tracing::warn!(%error, "the recheck of the backup has failed");
         if matches!(error, Fault::Corrupt(_)) || before + 1 >= UNREADABLE_RECHECKS {
