@@ -74,6 +74,10 @@ impl FileNode {
         bytes
     }
 
+    pub(super) fn unsynced_sectors(&self) -> usize {
+        self.dirty.len()
+    }
+
     pub(super) fn is_synced(&self) -> bool {
         self.dirty.is_empty() && self.durable_len == self.len
     }

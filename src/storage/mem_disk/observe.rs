@@ -21,12 +21,17 @@ pub enum DiskEvent<'a> {
     Renamed(&'a Path),
 }
 
-#[derive(Clone)]
-pub(super) struct Observer(Arc<dyn Fn(DiskEvent<'_>) + Send + Sync>);
+#[derive(Clone, Default)]
+pub(super) struct Observers {
+    after_event: Option<Arc<AfterEvent>>,
+    before_sync: Option<Arc<dyn Fn(usize) + Send + Sync>>,
+}
 
-impl fmt::Debug for Observer {
+type AfterEvent = dyn Fn(DiskEvent<'_>) + Send + Sync;
+
+impl fmt::Debug for Observers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Observer")
+        f.write_str("Observers")
     }
 }
 
@@ -40,13 +45,26 @@ impl Inner {
 impl MemDisk {
     /// Calls `observer` after each event, until [`MemDisk::unobserve`]. It may use the disk. Forks do not have it.
     pub fn observe(&self, observer: impl Fn(DiskEvent<'_>) + Send + Sync + 'static) {
-        self.inner().observer = Some(Observer(Arc::new(observer)));
+        self.inner().observers.after_event = Some(Arc::new(observer));
     }
 
-    /// Drops the observer.
+    /// Likewise before each sync of a file, with the number of its sectors that a crash could tear.
+    pub fn observe_syncs(&self, observer: impl Fn(usize) + Send + Sync + 'static) {
+        self.inner().observers.before_sync = Some(Arc::new(observer));
+    }
+
+    /// Drops the observers.
     pub fn unobserve(&self) {
-        let observer = self.inner().observer.take();
-        drop(observer);
+        let observers = std::mem::take(&mut self.inner().observers);
+        drop(observers);
+    }
+
+    pub(super) fn announce_sync(&self, file: NodeNumber) {
+        let mut inner = self.inner();
+        let Some(observer) = inner.observers.before_sync.clone() else { return };
+        let sectors = inner.file(file).map_or(0, |file| file.unsynced_sectors());
+        drop(inner);
+        observer(sectors);
     }
 
     /// Runs an operation, and reports `event` if it succeeds.
@@ -60,8 +78,8 @@ impl MemDisk {
         let step = Mutex::new(());
         let _one_step = lock(&step);
         operation()?;
-        let observer = self.inner().observer.clone();
-        observer.inspect(|Observer(observer)| observer(event));
+        let observer = self.inner().observers.after_event.clone();
+        observer.inspect(|observer| observer(event));
         Ok(())
     }
 

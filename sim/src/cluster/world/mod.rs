@@ -14,6 +14,7 @@ mod ledger;
 mod notes;
 mod order;
 mod peer;
+mod power_losses;
 mod promises;
 pub(crate) mod recovery;
 mod repairs;

@@ -1,0 +1,112 @@
+//! Tries power losses on copies of members' disks. The run itself goes on untouched.
+
+use kontiki::{
+    raft::Entry,
+    server::member::read_as_a_start,
+    storage::{DiskEvent, MemBackend, MemDisk, Paths},
+};
+
+use super::{DATA, World};
+use crate::{
+    base::{rng::Rng, units::Address},
+    check::Excuse,
+    drivers::host::Host,
+};
+
+/// A power loss is tried at about so many occasions of each kind, and then ever more seldom: a recovery costs as much as
+/// some hundred messages.
+const TRIED_AT_FIRST: u64 = 2;
+
+/// When a power loss may be tried.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Occasion {
+    Start,
+    Removal,
+    Rename,
+    Truncation,
+    /// A file with so many unsynced sectors is about to be synced.
+    Sync(usize),
+}
+
+impl Occasion {
+    pub fn after(event: DiskEvent<'_>) -> Option<Self> {
+        match event {
+            DiskEvent::Removed => Some(Self::Removal),
+            DiskEvent::Renamed(_) => Some(Self::Rename),
+            DiskEvent::Resized => Some(Self::Truncation),
+            DiskEvent::Synced(_) | DiskEvent::DirSynced(_) => None,
+        }
+    }
+
+    /// Each kind is sampled by itself, so a rare one is tried about as often as a frequent one.
+    const fn kind(self) -> &'static str {
+        match self {
+            Self::Start => "moment for a power loss: start",
+            Self::Removal => "moment for a power loss: removal",
+            Self::Rename => "moment for a power loss: rename",
+            Self::Truncation => "moment for a power loss: truncation",
+            Self::Sync(..3) => "moment for a power loss: short write",
+            Self::Sync(3..) => "moment for a power loss: long write",
+        }
+    }
+}
+
+/// The first of the entries that a power loss has left, and that differs from what was written to `disk`.
+fn altered(left: &[Entry], disk: &MemDisk, tables: &MemBackend) -> Option<u64> {
+    disk.disown();
+    let written = read_as_a_start(disk, &Paths::new(DATA.as_ref(), None), tables).ok()?.entries;
+    let differs = |entry: &&Entry| {
+        let at = written.binary_search_by_key(&entry.index, |other| other.index);
+        at.is_ok_and(|at| written[at].term == entry.term && written[at] != **entry)
+    };
+    left.iter().find(differs).map(|entry| entry.index.0)
+}
+
+impl<H: Host> World<H> {
+    /// A start could read what a power loss now would leave. It would find all that is durable by the WAL's records, and
+    /// nothing that was not written.
+    pub(super) fn try_power_loss(&self, address: Address, node: u64, occasion: Occasion) {
+        let turn = u64::from(self.probe.turn(occasion.kind()));
+        let rng = Rng::of(self.seed.wrapping_add(turn << 32), occasion.kind());
+        if Excuse::PowerLossUntried.applies(rng.below(1 + turn / TRIED_AT_FIRST) > 0) {
+            return;
+        }
+        let found = self.slot(address, |slot| (slot.disk.fork(), slot.tables.clone(), slot.health.damaged));
+        let durable = self.observer.with_log(node, |log| (log.term(), log.vote(), log.commit(), log.last()));
+        let (Some((disk, tables, damaged)), Some((term, vote, commit, last))) = (found, durable) else {
+            return;
+        };
+        self.probe.count("power loss tried");
+        let whole = matches!(occasion, Occasion::Sync(_)).then(|| disk.fork());
+        let loses_all = whole.is_none() && rng.chance(500_000);
+        // With a loss in every second sector, hardly a long write would keep both of its ends.
+        let loses = *rng.pick(&[1_000_000, 300_000]);
+        let outcome = |choices| if rng.chance(loses) { rng.below(choices) } else { choices - 1 };
+        disk.crash(|choices| if loses_all { 0 } else { outcome(choices) });
+        let tables =
+            tables.crash(if loses_all { 0 } else { rng.below(tables.unflushed() as u64 + 1) as usize });
+        let wrong = match read_as_a_start(&disk, &Paths::new(DATA.as_ref(), None), &tables) {
+            Err(_) if damaged => return Excuse::RecoveryDamaged.count(),
+            Err(fault) => format!("it could not start: {fault}"),
+            Ok(found) => {
+                let hard = found.hard_state;
+                let end = found.entries.last().map_or(found.start.last.index, |entry| entry.index).0;
+                let has_vote = hard.term.0 > term || vote.is_none() || hard.vote.map(|id| id.0) == vote;
+                // Unsynced entries of a new leader may have replaced some.
+                let has_log = end >= last.index || !loses_all;
+                if !(hard.term.0 >= term && has_vote && hard.commit.0 >= commit && has_log) {
+                    format!(
+                        "it would find {hard:?} and entries up to {end}; it has synced term {term}, the vote {vote:?}, the \
+                         commit index {commit} and entries up to {}",
+                        last.index
+                    )
+                } else if let Some(index) = whole.and_then(|whole| altered(&found.entries, &whole, &tables)) {
+                    format!("it would find an entry {index} that it has never written")
+                } else {
+                    return;
+                }
+            }
+        };
+        self.fail(format!("disk/power-loss: if member {address} lost its power at {}, {wrong}", self.time()));
+    }
+}

@@ -1,0 +1,114 @@
+//! The handle of an open file.
+
+use std::io;
+
+use super::{DiskEvent, FileNode, Gate, Inner, MemDisk, NodeNumber, power_off};
+use crate::storage::DiskFile;
+
+/// A file opened on a [`MemDisk`].
+#[derive(Debug)]
+pub struct MemFile {
+    pub(super) disk: MemDisk,
+    pub(super) node: NodeNumber,
+    pub(super) handle: u64,
+    pub(super) epoch: u64,
+    pub(super) writable: bool,
+}
+
+impl MemFile {
+    fn with<T>(&self, run: impl FnOnce(&mut Inner) -> io::Result<T>) -> io::Result<T> {
+        let mut inner = self.disk.inner();
+        inner.on()?;
+        if inner.epoch != self.epoch {
+            return Err(io::Error::other("stale file handle from before the crash"));
+        }
+        run(&mut inner)
+    }
+
+    fn change(&self, run: impl FnOnce(&mut FileNode)) -> io::Result<()> {
+        if !self.writable {
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "file is open read-only"));
+        }
+        self.with(|inner| inner.change(|inner| inner.file(self.node).map(run)))
+    }
+}
+
+impl DiskFile for MemFile {
+    /// This disk is copied only as a whole, at one moment.
+    fn identity(&self) -> Option<u64> {
+        Some(0)
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.with(|inner| Ok(inner.file(self.node)?.len))
+    }
+
+    fn used_len(&self) -> io::Result<u64> {
+        self.with(|inner| Ok(inner.file(self.node)?.used_len()))
+    }
+
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
+        self.with(|inner| Ok(inner.file(self.node)?.read(offset, buf)))
+    }
+
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        self.change(|file| file.write(offset, bytes))
+    }
+
+    fn set_len(&mut self, len: u64) -> io::Result<()> {
+        self.disk.reporting(DiskEvent::Resized, || self.change(|file| file.set_len(len)))
+    }
+
+    fn allocate(&mut self, len: u64) -> io::Result<()> {
+        self.change(|file| {
+            if file.len < len {
+                file.set_len(len);
+            }
+        })
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        let sync = |inner: &mut Inner| match inner.gate() {
+            Ok(Gate::Go) => {
+                inner.file(self.node)?.sync();
+                Ok(())
+            }
+            Ok(Gate::Last) => Err(power_off()),
+            Err((error, failed)) => {
+                if failed {
+                    inner.file(self.node)?.fail_sync();
+                }
+                Err(error)
+            }
+        };
+        self.disk.reporting(DiskEvent::Synced(self.node), || {
+            self.disk.announce_sync(self.node);
+            self.with(sync)
+        })
+    }
+
+    fn try_lock(&mut self) -> io::Result<bool> {
+        let handle = self.handle;
+        self.with(|inner| {
+            let lock = &mut inner.file(self.node)?.lock;
+            let free = lock.is_none_or(|holder| holder == handle);
+            if free {
+                *lock = Some(handle);
+            }
+            Ok(free)
+        })
+    }
+}
+
+impl Drop for MemFile {
+    fn drop(&mut self) {
+        let mut inner = self.disk.inner();
+        let (handle, epoch) = (self.handle, self.epoch);
+        if inner.epoch == epoch
+            && let Ok(file) = inner.file(self.node)
+            && file.lock == Some(handle)
+        {
+            file.lock = None;
+        }
+    }
+}
