@@ -13,6 +13,7 @@
 //! | `identity` | a member that kept its volume and its place in the set was replaced |
 //! | `converges` | the voters are not exactly the pods, some time after the faults have ended |
 //! | `exits` | a pod stops with an error although its disk works |
+//! | `derived` | what a pod holds in memory differs from a fresh load of its backend |
 
 mod episodes;
 mod oracles;
@@ -25,6 +26,7 @@ pub use self::plan::Plan;
 use self::pods::Pods;
 use crate::{
     base::{panics, rng::Rng},
+    cluster::knobs,
     drivers::storm::{Executor, Order},
 };
 
@@ -50,6 +52,7 @@ pub fn run(seed: u64) -> Outcome {
 pub fn run_plan(plan: &Plan) -> Outcome {
     let (seed, executor) = (plan.seed, Executor::new());
     let pods = Pods::new(executor.clone(), seed);
+    knobs::begin(seed, pods.probe.clone());
     let panicked = panics::caught(|| {
         let episodes = episodes::run(pods.clone(), plan.clone());
         if executor.run(&Rng::of(seed, "managed order"), Order::Drawn, episodes).is_none() {
@@ -59,5 +62,6 @@ pub fn run_plan(plan: &Plan) -> Outcome {
     panicked.into_iter().for_each(|panic| pods.fail(panic));
     let outcome = pods.end();
     executor.clear();
+    knobs::end();
     outcome
 }

@@ -27,10 +27,12 @@ use tokio::sync::oneshot;
 use super::Outcome;
 use crate::{
     base::{
+        fiber::atomically,
         lock::lock,
         rng::Rng,
         units::{Address, Micros, PEER_PORT, address_of, peer_url},
     },
+    check::Excuse,
     cluster::{
         backend::SimBackend,
         clock::{SimClock, TRUE_RATE},
@@ -368,6 +370,7 @@ impl Pods {
             process,
             Box::pin(self.clone().open_client_port(address, handle.clone(), manager.clone())),
         );
+        self.host.spawn(process, Box::pin(self.clone().keep_auditing(address, handle.clone())));
         tokio::select! {
             biased;
             exit = internals::stopped(&mut running) => return Ok(Some(exit)),
@@ -378,6 +381,24 @@ impl Pods {
         running.stop().await;
         handle.close().await;
         Ok(None)
+    }
+
+    async fn keep_auditing(self, address: Address, handle: Handle) {
+        let rng = Rng::of(self.rng.bits(), "audits");
+        loop {
+            let pods = self.clone();
+            // It fails only if the member stops.
+            let _ = internals::audit(&handle, move |audit| {
+                pods.probe.count("memory audited");
+                let copy = || pods.with(address, |pod| pod.tables.crash(usize::MAX));
+                if let Err(fault) = atomically(|| audit(copy())) {
+                    pods.fail(format!("derived: the backend of m{address} can't be loaded: {fault}"));
+                }
+            })
+            .await;
+            Excuse::LockedNode.applies(internals::audit_node(&handle).await == Ok(false));
+            self.host.sleep(rng.log_between(SECOND / 10, 30 * SECOND)).await;
+        }
     }
 
     async fn open_client_port(self, address: Address, handle: Handle, manager: PodManager) {
