@@ -34,8 +34,10 @@ pub(super) struct Health {
     pub damaged: bool,
     has_faulty_disk: bool,
     repairs: u64,
-    /// Whether the member has said, since its last repair, that it lacks entries which it had acknowledged.
+    /// Whether the member has said that it lacks entries which it had acknowledged.
     noticed_loss: bool,
+    /// Whether it must be repaired for that before it takes part again.
+    owes_repair: bool,
 }
 
 /// How many repairs a member has finished, by its own ledger.
@@ -89,7 +91,7 @@ impl<H: Host> World<H> {
             let durable = slot.disk.fork();
             durable.crash(|_| 0);
             slot.health.repairs = (!is_under_repair(&durable)).then_some(repairs)?;
-            slot.health.noticed_loss = false;
+            slot.health.owes_repair = false;
             // The member may hold the locks of its WAL.
             let disk = slot.disk.fork();
             disk.disown();
@@ -126,12 +128,25 @@ impl<H: Host> World<H> {
             let voters = self.voters();
             let needs_repair =
                 !Excuse::OneOfTwoVoters.applies(voters.len() == 2 && voters.contains(&address));
-            self.slot(address, |slot| slot.health.noticed_loss |= needs_repair);
+            self.slot(address, |slot| {
+                slot.health.noticed_loss = true;
+                slot.health.owes_repair |= needs_repair;
+            });
         }
     }
 
-    pub(crate) fn has_noticed_loss(&self, address: Address) -> bool {
-        self.slot(address, |slot| slot.health.noticed_loss) == Some(true)
+    /// Whether the member has noticed lost entries since the last call.
+    pub(crate) fn take_noticed_loss(&self, address: Address) -> bool {
+        self.slot(address, |slot| std::mem::take(&mut slot.health.noticed_loss)) == Some(true)
+    }
+
+    /// Whether the member's disk has had a fault since its last repair.
+    pub(crate) fn is_damaged(&self, address: Address) -> bool {
+        self.slot(address, |slot| slot.health.damaged) == Some(true)
+    }
+
+    pub(crate) fn owes_repair(&self, address: Address) -> bool {
+        self.slot(address, |slot| slot.health.owes_repair) == Some(true)
     }
 
     /// Whether the member at an address waits for a repair, and its WAL does not say whose it is.

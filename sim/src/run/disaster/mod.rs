@@ -10,8 +10,10 @@
 //! | `disaster/removed` | a member exits as removed, and no operator has asked for that; not after a lost disk or a split |
 //! | `disaster/available` | all members are started, a majority has lost nothing, and no write succeeds |
 //! | `disaster/pause` | writes stop for damage that no request has met, while a majority of the disks works |
+//! | `disaster/split` | removed members have bootstrapped again, and keep running beside their old cluster |
 
 mod contents;
+mod removal;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -172,17 +174,17 @@ impl<H: Host> Disaster<'_, H> {
             self.work(0).await?;
             self.inject(*self.rng.pick(faults)).await?;
             self.work(self.rng.between(SECOND, 8 * SECOND)).await?;
-            self.unaware.retain(|member| !self.world.has_noticed_loss(*member));
+            self.unaware.retain(|member| !self.world.take_noticed_loss(*member));
             self.is_forgetful |= !self.unaware.is_empty();
             self.world.allow_fork(self.is_forgetful || self.may_have_forked);
             self.stop_some().await;
             self.some().into_iter().for_each(|member| self.start(member));
             self.work(self.rng.log_between(SECOND, OUTAGE_MAX)).await?;
             if !self.recover().await? {
-                break;
+                return Ok(());
             }
         }
-        Ok(())
+        self.revive_removed().await
     }
 
     /// Whether a detail of a fault is not the usual one this time.
@@ -357,6 +359,8 @@ impl<H: Host> Disaster<'_, H> {
         let changed = from + bytes[from..].iter().take_while(|byte| **byte == 0).count();
         let is_marked = marked(&disk, &tail).is_some_and(|durable| (changed as u64) < durable);
         if !is_marked && (fault == Fault::LogLosesItsEnd || from as u64 >= vouched) {
+            // What it has noticed so far was another loss.
+            self.world.take_noticed_loss(member);
             self.unaware.insert(member);
             self.world.allow_fork(true);
         }
@@ -489,7 +493,7 @@ impl<H: Host> Disaster<'_, H> {
             {
                 return Err(format!("disaster/removed: member {member} has exited as removed"));
             }
-            if self.world.has_noticed_loss(member) && self.world.handle(member).is_some() {
+            if self.world.owes_repair(member) && self.world.handle(member).is_some() {
                 return Err(format!("disaster/amnesia: member {member} takes part without a repair"));
             }
             let Outcome::Ok(Reply::Range(found)) = outcome else { continue };

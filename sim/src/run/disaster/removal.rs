@@ -1,0 +1,102 @@
+//! The last episode of a disaster: members are removed, and come back as initial members of a cluster with the same id.
+
+use std::collections::BTreeMap;
+
+use kontiki::{server::api::MemberApi as _, wire::etcdserverpb as pb};
+
+use super::{Disaster, SECOND, SERVES_WITHIN};
+use crate::{
+    base::units::{Address, peer_url},
+    check::Excuse,
+    cluster::world::{End, name},
+    drivers::host::Host,
+};
+
+impl<H: Host> Disaster<'_, H> {
+    /// The removed members must exit, and the others must go on with their data.
+    pub(super) async fn revive_removed(&mut self) -> Result<(), String> {
+        let (world, all) = (self.world.clone(), self.world.addresses());
+        let mut kept = self.some();
+        self.hurt.retain(|member| world.is_damaged(*member));
+        kept.retain(|member| !Excuse::AlreadyDamaged.applies(self.hurt.contains(member)));
+        // Only a majority of the initial members can bootstrap.
+        kept.truncate(if self.rng.chance(800_000) { (all.len() - 1) / 2 } else { all.len() - 1 });
+        if kept.is_empty() || self.is_split || self.is_forgetful || self.read().await? != all {
+            return Ok(());
+        }
+        let gone: Vec<Address> = all.iter().copied().filter(|member| !kept.contains(member)).collect();
+        all.iter().for_each(|member| world.set_forced(*member, false));
+        self.forced = None;
+        self.removed.extend(&gone);
+        for member in &gone {
+            if !self.remove(*member, kept[0]).await? {
+                return Ok(());
+            }
+        }
+        gone.iter().for_each(|member| world.crash(*member, End::Kill));
+        self.serve_without(&kept, &gone).await?;
+
+        if self.rng.chance(800_000) {
+            for member in &kept {
+                self.stop(*member).await;
+            }
+        }
+        let first: BTreeMap<_, _> =
+            all.iter().map(|member| (name(*member), vec![peer_url(*member)])).collect();
+        let backup = self.backup.clone().filter(|_| self.rng.chance(300_000));
+        for member in gone.iter().copied() {
+            self.note(member, "it was removed, and starts with its first flags".into());
+            world.add_slot(member, first.clone(), false);
+            if let Some(backup) = &backup {
+                let restored = world.restore_member(member, 1..=world.knobs.members, backup, 0);
+                restored.map_err(|fault| format!("disaster/restore: {fault}"))?;
+            }
+            world.allow_exits(member);
+            world.start(member);
+        }
+        world.host.sleep(self.rng.between(0, 10 * SECOND)).await;
+        if gone.iter().any(|member| world.handle(*member).is_some_and(|it| it.leader().borrow().is_some())) {
+            self.judged.probe.count("disaster: removed members form a cluster");
+        }
+        self.serve_without(&kept, &gone).await
+    }
+
+    /// Returns false if damaged members leave no quorum for the removal.
+    async fn remove(&mut self, member: Address, through: Address) -> Result<bool, String> {
+        let (world, until) = (self.world.clone(), self.world.host.now() + SERVES_WITHIN);
+        let id = world.id(member).expect("it has served");
+        self.note(member, "it is removed".into());
+        while world.handle(through).is_none_or(|handle| handle.members().iter().any(|it| it.id == id)) {
+            if world.host.now() > until {
+                return match Excuse::NoQuorum.applies(!self.hurt.is_empty()) {
+                    true => Ok(false),
+                    false => Err(format!("disaster/available: member {member} can't be removed")),
+                };
+            }
+            self.end_network_faults_before(until);
+            self.client.call(through, pb::MemberRemoveRequest { id: id.0 }).await;
+            world.host.sleep(SECOND).await;
+        }
+        Ok(true)
+    }
+
+    /// Starts the `kept` members, and waits until they serve and none of those that are `gone` runs.
+    async fn serve_without(&mut self, kept: &[Address], gone: &[Address]) -> Result<(), String> {
+        let (world, until) = (self.world.clone(), self.world.host.now() + SERVES_WITHIN);
+        loop {
+            kept.iter().for_each(|member| world.start(*member));
+            world.host.sleep(SECOND).await;
+            let running = gone.iter().find(|member| world.runs(**member));
+            if running.is_none() && self.write().await && self.read().await?.len() == kept.len() {
+                return Ok(());
+            }
+            if world.host.now() > until {
+                return Err(match running {
+                    Some(member) => format!("disaster/split: member {member} was removed, and keeps running"),
+                    None => format!("disaster/available: {kept:?} don't serve after the removal of {gone:?}"),
+                });
+            }
+            self.end_network_faults_before(until);
+        }
+    }
+}
