@@ -104,8 +104,15 @@ impl<R: Runtime> Applier<R> {
             let (batch, mut applied) = self.run(entries)?;
             let Shared { stats, runtime, .. } = &*self.shared;
             stats.commit_time.time(&runtime.clock(), || self.machine.tables().write(batch))?;
-            self.machine.publish();
             let check = self.machine.take_check();
+            // The attributes that a check's entry publishes are almost never new.
+            applied.members_changed &=
+                check.is_none() || self.shared.facts.view().roster != *self.machine.roster();
+            // A client that has seen a revision must not be shown older members or alarms.
+            if applied.members_changed || applied.alarms_changed {
+                self.renew_view();
+            }
+            self.machine.publish();
             self.serve_checks(check, &mut applied)?;
             if let Some(backup) = &self.shared.backup {
                 backup.applied(entries, &applied, &clock);
@@ -148,8 +155,6 @@ impl<R: Runtime> Applier<R> {
         }
         let Some(check) = check else { return Ok(()) };
         let (integrity, index) = (&self.shared.integrity, applied.index);
-        // The attributes that the entry publishes are almost never new.
-        applied.members_changed &= self.shared.facts.view().roster != *self.machine.roster();
         if check.restarts_hash {
             integrity.hash_restarted();
             tracing::info!(%index, "started the state hash anew; members compare it with every heartbeat");
@@ -186,9 +191,6 @@ impl<R: Runtime> Applier<R> {
         stats.note_run(replies.iter().filter_map(|replied| replied.reply.as_ref().ok()), &events);
         stats.note_leases(&leases);
         lock(&self.shared.receipts).keep(self.shared.me, &replies);
-        if applied.members_changed || applied.alarms_changed {
-            self.renew_view();
-        }
         if applied.members_changed {
             self.members_changed();
         }
