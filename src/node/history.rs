@@ -136,7 +136,7 @@ impl Past {
 pub(crate) enum Standoff {
     /// The member goes on without those peers.
     Ignores,
-    /// Its other voters can't be a quorum. It stops, and would find the same at its next start.
+    /// Its other voters can't be a quorum. Unless a leader shows that they are outdated, it stops.
     LacksQuorum,
     /// It has a quorum, but more members than it has voters count it to their cluster: it has bootstrapped again from flags
     /// that don't name them. It must stay down, or it would serve until they reach it again.

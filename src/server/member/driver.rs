@@ -30,9 +30,9 @@ use crate::{
     auth::Who,
     error::{Advice, Fault},
     knob::Knob,
-    membership::Member,
-    node::{Condition, Effect, Event, HashMismatch, Node, PendingLeases, Request},
-    raft::{Body, Message, Payload, StepError},
+    membership::{Change, ChangeKind, Member},
+    node::{Condition, Effect, Event, HashMismatch, Lead, Node, PendingLeases, Request},
+    raft::{Body, Entry, Message, Payload, StepError},
     runtime::{Clock, PeerEvent, PeerNet, Runtime, task::behind_others},
     state::{Alarm, AlarmAction, AlarmKind, Command},
     types::{Index, Instant, LeaseId, NodeId, Term},
@@ -58,6 +58,8 @@ pub(crate) struct Core<R: Runtime> {
     turned_away_by: BTreeSet<NodeId>,
     /// Set once the member must neither vote nor acknowledge. The node gets no event from then on.
     is_out: bool,
+    /// Ticks since the member last had a leader of its own history.
+    leaderless_ticks: u64,
     /// The latest term whose leader the node knows the capabilities of.
     introduced: Term,
 }
@@ -211,6 +213,7 @@ impl<R: Runtime> Core<R> {
             unfit: Index(0),
             turned_away_by: BTreeSet::new(),
             is_out: false,
+            leaderless_ticks: 0,
             introduced: Term(0),
         }
     }
@@ -235,6 +238,9 @@ impl<R: Runtime> Core<R> {
         }
         for event in heard {
             self.peer_event(event);
+        }
+        if self.is_out {
+            return;
         }
         for event in events {
             self.node.step(event);
@@ -265,12 +271,34 @@ impl<R: Runtime> Core<R> {
 
     /// A removed member has no history to defend, and peers of another one will never need its vote.
     fn check_histories(&mut self) {
+        let foreign = self.shared.peers.foreign_peers();
+        let is_led = self.node.raft().leader().is_some_and(|leader| !foreign.contains(&leader));
+        self.leaderless_ticks = if is_led { 0 } else { self.leaderless_ticks + 1 };
         if self.shared.is_known_removed(self.shared.me) {
-            for peer in self.shared.peers.foreign_peers() {
-                self.peer_event(PeerEvent::TurnedAwayBy(peer));
-            }
+            foreign.into_iter().for_each(|peer| self.turned_away(peer));
         } else {
-            self.is_out |= self.shared.gives_way();
+            self.is_out |= self.shared.gives_way(foreign, self.leaderless_ticks);
+        }
+    }
+
+    /// `peer` says that this member was removed.
+    fn turned_away(&mut self, peer: NodeId) {
+        let Shared { me, facts, exits, .. } = &*self.shared;
+        self.turned_away_by.insert(peer);
+        if !facts.view().roster.may_leave(*me, &self.turned_away_by) {
+            return;
+        }
+        facts.note_removed(&self.turned_away_by);
+        exits.report(StopReason::Removed);
+        let removes_me = |entry: &Entry| {
+            matches!(&entry.payload, Payload::Change(Change::Single { step, .. })
+                if step.kind == ChangeKind::Remove && step.node == *me)
+        };
+        // A cluster may have been forced without it. Those that it left out may be a quorum, and what they commit is lost.
+        if !self.shared.is_known_removed(*me) && !self.node.raft().unapplied().any(removes_me) {
+            tracing::warn!(%peer, "a peer has removed this member; it takes no further part in raft");
+            self.is_out = true;
+            facts.note_lead(Lead { term: facts.term(), leader: None });
         }
     }
 
@@ -327,13 +355,7 @@ impl<R: Runtime> Core<R> {
                 self.node.step(Event::SnapshotArrived);
                 drop(self.shared.maintenance.send(MaintenanceJob::Verify { from, term, snapshot, body }));
             }
-            PeerEvent::TurnedAwayBy(peer) => {
-                self.turned_away_by.insert(peer);
-                if self.shared.facts.view().roster.may_leave(self.shared.me, &self.turned_away_by) {
-                    self.shared.facts.note_removed(&self.turned_away_by);
-                    self.shared.exits.report(StopReason::Removed);
-                }
-            }
+            PeerEvent::TurnedAwayBy(peer) => self.turned_away(peer),
         }
     }
 

@@ -17,6 +17,10 @@ use crate::{
     types::NodeId,
 };
 
+/// The voters that a member knows may have been replaced long ago. So before it concludes that they are no quorum, it waits
+/// this many election timeouts for a leader.
+const CATCH_UP_TIMEOUTS: u64 = 5;
+
 /// The cause with which a member of another history stops.
 fn other_history(evidence: &str) -> String {
     format!("this member has another history than its peers: {evidence}")
@@ -87,11 +91,10 @@ impl<R: Runtime> Shared<R> {
         Ok(())
     }
 
-    /// Stops the member if it must give way to the peers of another history. Returns whether it stops.
+    /// Stops the member if it must give way to the `foreign` peers, which have another history. Returns whether it stops.
     ///
     /// Of two histories, the one that has removed the other's members goes on, as in etcd.
-    pub(super) fn gives_way(self: &Arc<Self>) -> bool {
-        let mut foreign = self.peers.foreign_peers();
+    pub(super) fn gives_way(self: &Arc<Self>, mut foreign: Vec<NodeId>, leaderless_ticks: u64) -> bool {
         foreign.retain(|peer| !self.is_known_removed(*peer));
         if foreign.is_empty() {
             return false;
@@ -109,8 +112,10 @@ impl<R: Runtime> Shared<R> {
             members.iter().filter(|member| !member.learner).map(|member| member.id).collect();
         let ids: Vec<_> = foreign.iter().map(NodeId::to_string).collect();
         let cause = other_history(&format!("either it or {} bootstrapped or restored again", ids.join(", ")));
+        let may_catch_up = leaderless_ticks <= CATCH_UP_TIMEOUTS * self.settings.options.election_ticks;
         match Standoff::of(&voters, &foreign) {
             Standoff::Ignores => return false,
+            Standoff::LacksQuorum if may_catch_up => return false,
             Standoff::LacksQuorum => refuse(&cause),
             Standoff::Outnumbered => self.stop_in(Condition::OtherHistory, cause, Advice::KeepHistory),
         }

@@ -124,6 +124,46 @@ async fn removed_members_that_bootstrap_again_exit_and_the_cluster_goes_on() {
 }
 
 #[tokio::test]
+async fn a_member_that_has_missed_a_removal_waits_for_its_leader() {
+    let mut cluster = Cluster::new(1, |_, member| member.line("--strict-reconfig-check=false")).start().await;
+    for role in ["--learner", ""] {
+        let flags = "--initial-cluster-state=existing --strict-reconfig-check=false";
+        let n = cluster.add(|member| member.line(flags));
+        let add = format!("member add m{n} --peer-urls={} {role}", cluster.members[n].peer_url);
+        eventually("the member is added", async || cluster[0].ctl().line(&add).run().await.result()).await;
+        cluster.spawn(n).ready().await;
+    }
+    cluster[1].stop().await;
+    remove(&cluster, 2, 0).await;
+    cluster[0].exited().await;
+    cluster[2].ctl().line("--command-timeout=30s put k late").succeed().await;
+    cluster[2].stop().await;
+    fs::remove_dir_all(&cluster.members[0].data_dir).expect("a directory");
+    cluster.spawn(0).ready().await;
+
+    cluster.spawn_with(1, |member| member.flag("--election-timeout=20000")).logged("refused a peer").await;
+    cluster.spawn(2).ready().await;
+    let read = cluster[1].ctl().line("get k --consistency=s --print-value-only");
+    until("it catches up", async || read.run().await.out.trim() == "late").await;
+}
+
+#[tokio::test]
+async fn members_that_a_forced_cluster_refuses_acknowledge_nothing() {
+    let mut cluster = three(|_, member| member).await;
+    cluster[2].stop().await;
+    cluster[0].ctl().line("--command-timeout=30s put other value").succeed().await;
+    cluster.spawn_with(2, |member| member.flag("--force-new-cluster"));
+    cluster[0].logged("takes no further part").await;
+    for n in [1, 0] {
+        assert_ne!(cluster[n].ctl().line("--command-timeout=1s put k lost").run().await.code, Some(0));
+    }
+    for n in [0, 1] {
+        assert_eq!(cluster[n].exited().await.code(), Some(0));
+    }
+    assert_eq!(value(&cluster, 2).await, SOUND);
+}
+
+#[tokio::test]
 async fn a_removal_in_another_history_is_not_taken_for_its_own() {
     let mut cluster = three(|_, member| member.line("--strict-reconfig-check=false")).await;
     cluster[2].stop().await;
