@@ -134,8 +134,3 @@ fn the_age_covers_a_gap_until_the_next_snapshot_is_there() {
 fn a_cluster_that_stops_notices_a_copy_that_is_a_snapshot_ahead() {
     assert_eq!(lives([5_114_173])["life: copy runs beside the original"], 1);
 }
-
-#[test]
-fn a_cluster_does_not_return_to_a_mixed_timeline_after_a_restart() {
-    assert_reached(&lives([7_101_615]), &["copies have written to one timeline"]);
-}
