@@ -108,7 +108,6 @@ impl<R: Runtime> Applier<R> {
             // The attributes that a check's entry publishes are almost never new.
             applied.members_changed &=
                 check.is_none() || self.shared.facts.view().roster != *self.machine.roster();
-            // A client that has seen a revision must not be shown older members or alarms.
             if applied.members_changed || applied.alarms_changed {
                 self.renew_view();
             }
@@ -225,6 +224,7 @@ impl<R: Runtime> Applier<R> {
         self.shared.current.set(self.machine.state());
     }
 
+    /// Publishes the members and alarms. This precedes their revision, so a client that has seen it gets no older ones.
     fn renew_view(&self) {
         let alarms = self.machine.alarms().get(AlarmKind::None);
         let before = self.shared.facts.view();
@@ -262,13 +262,13 @@ impl<R: Runtime> Applier<R> {
         }
         // The entries that the snapshot stands for may have changed passwords, and so ended tokens.
         shared.sessions.end_all();
+        self.renew_view();
         self.show_state();
         // The snapshot may contain an unfinished compaction. This wakes the task that finishes it.
         shared.facts.compact.send_replace(self.machine.store().compacted());
         shared.measure_state()?;
         shared.v2.end_watches();
         shared.integrity.installed(index, self.machine.state_hash().is_some());
-        self.renew_view();
         self.members_changed();
         self.shared.facts.note_applied(index);
         let _ = self.shared.hub.send(HubJob::Restored(users));
