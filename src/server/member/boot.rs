@@ -70,6 +70,14 @@ pub(crate) async fn boot<R: Runtime>(
     if begin == Begin::Again && !(contents.bootstrapping && is_only_bootstrapped(&disk, options, paths)?) {
         return restart(runtime, options, paths, contents.bootstrapping);
     }
+    // A member that has lost its disk would otherwise remove those that have the data, and ask nobody for admission.
+    if options.force_new_cluster {
+        tracing::warn!(
+            "--force-new-cluster is ignored: this member has no data. To start an empty cluster of one, list only this \
+             member in --initial-cluster"
+        );
+    }
+    let options = &MemberOptions { force_new_cluster: false, ..options.clone() };
     let (joined, first) =
         if options.existing { (join(runtime, options).await?, Vec::new()) } else { new_cluster(options)? };
     if contents.bootstrapping {

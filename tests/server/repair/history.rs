@@ -164,6 +164,20 @@ async fn members_that_a_forced_cluster_refuses_acknowledge_nothing() {
 }
 
 #[tokio::test]
+async fn a_member_without_data_forces_no_cluster() {
+    let mut cluster = three(|_, member| member).await;
+    cluster[2].kill();
+    fs::remove_dir_all(&cluster.members[2].data_dir).expect("a directory");
+    // The second start finds the WAL of the first.
+    for _ in 0..2 {
+        let forced = cluster.spawn_with(2, |member| member.flag("--force-new-cluster"));
+        assert_eq!(forced.exited().await.code(), Some(1));
+        forced.logged("has already been bootstrapped").await;
+    }
+    assert_eq!(value(&cluster, 0).await, SOUND);
+}
+
+#[tokio::test]
 async fn a_removal_in_another_history_is_not_taken_for_its_own() {
     let mut cluster = three(|_, member| member.line("--strict-reconfig-check=false")).await;
     cluster[2].stop().await;
