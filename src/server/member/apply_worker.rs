@@ -236,7 +236,7 @@ impl<R: Runtime> Applier<R> {
     /// Updates the peer links to match the roster.
     fn members_changed(&self) {
         let (me, roster) = (self.shared.me, self.machine.roster());
-        point_links(&self.shared.peers, me, roster, &[]);
+        point_links(&self.shared.peers, me, roster, &[], &self.shared.foreseen.removed);
         if roster.is_removed(me) {
             tracing::warn!(
                 "this member was removed from the cluster; stopping once its peers know of the removal"
@@ -299,9 +299,20 @@ impl<R: Runtime> Applier<R> {
 
 /// Points the links at the members of a roster, and at those that it does not list yet. Who was removed is told so when it
 /// connects.
-pub(super) fn point_links(peers: &impl PeerNet, me: NodeId, roster: &Roster, unlisted: &[Member]) {
-    for member in roster.members().chain(unlisted).filter(|member| member.id != me) {
+///
+/// That holds for the members that the log has `removed`, too, before it is replayed. A forced removal has the old leader's
+/// term, so that leader would take it for its own entry, and append to it.
+pub(super) fn point_links(
+    peers: &impl PeerNet,
+    me: NodeId,
+    roster: &Roster,
+    unlisted: &[Member],
+    removed: &[NodeId],
+) {
+    let is_peer = |member: &&Member| member.id != me && !removed.contains(&member.id);
+    for member in roster.members().chain(unlisted).filter(is_peer) {
         peers.add_peer(member.id, member.peer_urls.clone());
     }
-    roster.removed().for_each(|id| peers.remove_peer(id));
+    let unapplied = removed.iter().copied().filter(|id| !roster.is_removed(*id));
+    roster.removed().chain(unapplied).for_each(|id| peers.remove_peer(id));
 }

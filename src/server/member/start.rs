@@ -131,7 +131,7 @@ pub(crate) fn start<R: Runtime>(
     history.id().inspect(|id| peers.set_origin(id.origin.0));
     peers.set_leader_priority(settings.leader_priority);
     let view = View { roster: machine.roster().clone(), alarms: machine.alarms().get(AlarmKind::None) };
-    apply_worker::point_links(&peers, me, &view.roster, &booted.remotes);
+    apply_worker::point_links(&peers, me, &view.roster, &booted.remotes, &booted.foreseen.removed);
     let shared = Arc::new(Shared {
         me,
         cluster,

@@ -178,6 +178,25 @@ async fn a_member_without_data_forces_no_cluster() {
 }
 
 #[tokio::test]
+async fn a_forced_member_takes_no_entries_of_the_old_leader_while_it_replays() {
+    let mut cluster = three(|_, member| member).await;
+    let leader = cluster.leader().await;
+    let (forced, ctl) = ((leader + 1) % 3, cluster[leader].ctl().arg("--command-timeout=30s"));
+    let puts: String = (0..120).map(|key| format!("put early{key} value\n")).collect();
+    for _ in 0..50 {
+        ctl.clone().arg("txn").stdin(format!("\n{puts}\n\n")).succeed().await;
+    }
+    assert_eq!(value(&cluster, forced).await, SOUND);
+    cluster[forced].kill();
+    for _ in 0..6 {
+        ctl.clone().line("put k late").succeed().await;
+    }
+    cluster.spawn_with(forced, |member| member.flag("--force-new-cluster"));
+    cluster[leader].exited().await;
+    assert_eq!(value(&cluster, forced).await, SOUND);
+}
+
+#[tokio::test]
 async fn a_removal_in_another_history_is_not_taken_for_its_own() {
     let mut cluster = three(|_, member| member.line("--strict-reconfig-check=false")).await;
     cluster[2].stop().await;
