@@ -149,6 +149,25 @@ impl Reconciler {
         all.filter(|urls| !overlap(urls, &own)).collect()
     }
 
+    /// The leaders that have removed this member in another history, with their URLs. No single log has two members that
+    /// remain after each has removed the other, or a member that a quorum confirms after its removal was reported.
+    pub(crate) fn rivals(
+        &self,
+        local: &Local,
+        reports: &Reports,
+        is_removed: impl Fn(NodeId) -> bool,
+    ) -> Vec<(Urls, NodeId)> {
+        let is_refuted = local.confirmed && self.removed_since.is_some();
+        let peers =
+            running(reports).filter(|(_, peer)| local.me().is_some() && peer.cluster == local.cluster);
+        let rivals = peers.filter_map(|(urls, peer)| {
+            let leader = peer.managed.as_ref().filter(|peer| peer.leads && peer.caller_removed)?.id;
+            let is_mutual = is_removed(leader) && peer.members.iter().any(|member| member.id == leader);
+            (is_refuted || is_mutual).then(|| (urls.clone(), leader))
+        });
+        rivals.collect()
+    }
+
     /// Decides from one round of probes, which went to its targets and to its recent callers.
     pub fn step(&mut self, now: Instant, local: &Local, reports: &Reports) -> Step {
         self.removed_since = local.is_removed_by_leader(reports).then(|| self.removed_since.unwrap_or(now));

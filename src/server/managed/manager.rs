@@ -385,7 +385,10 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
             let local = self.local(handle, confirmed);
             self.observe(&local)?;
             let targets = self.state().reconciler.targets(&local);
-            let reports = self.probe_all(targets, local.id).await;
+            let mut reports = self.probe_all(targets, local.id).await;
+            if self.gives_way(handle, &local, &mut reports) {
+                break;
+            }
             let step = self.state().reconciler.step(self.now(), &local, &reports);
             self.log_wait(if let Step::Wait(why) = &step { Some(why.clone()) } else { None });
             if forced && confirmed {
@@ -412,6 +415,25 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
             self.sleep(if hurries { SHORT_PAUSE_MS } else { LONG_PAUSE_MS }).await;
         }
         Ok(None)
+    }
+
+    /// Stops the member, with its data in place, if another history has removed it. Returns whether it stops. A member that
+    /// the operator has just forced goes on without those reports, and the other side stops.
+    fn gives_way(&self, handle: &Handle<R>, local: &Local, reports: &mut Reports) -> bool {
+        let view = handle.view();
+        // The member may have applied its own removal during the probes.
+        let is_removed = |id| view.roster.is_removed(id) && !view.roster.is_removed(local.id);
+        let rivals = self.state().reconciler.rivals(local, reports, is_removed);
+        for (urls, leader) in rivals {
+            if !handle.settings().force_new_cluster {
+                handle.stop_for_other_history(&format!(
+                    "{leader} leads a second cluster, which has removed it"
+                ));
+                return true;
+            }
+            reports.remove(&urls);
+        }
+        false
     }
 
     fn observe(&self, local: &Local) -> Result<(), Fault> {

@@ -76,6 +76,36 @@ async fn lost_volumes_are_replaced_or_waited_for() {
 }
 
 #[tokio::test]
+async fn two_sides_that_have_removed_each_other_keep_their_data() {
+    let mut set = Set::new(3);
+    set.more_flags.push("--strict-reconfig-check=false".into());
+    (1..=3).for_each(|pod| set.start(pod, 3));
+    write(&set).await;
+    set.converge(3).await;
+    set.stop(&[3], Signal::TERM).await;
+    let members = set.until(1, "member list", |_| true).await;
+    let id = members.split_once(", started, m3,").and_then(|(before, _)| before.rsplit(' ').next()).unwrap();
+    set.until(1, &format!("--command-timeout=30s member remove {id}"), |_| true).await;
+    set.until(2, "get key", |_| true).await;
+
+    fs::write(set.data(3).join("force-new-cluster"), "").unwrap();
+    set.start(3, 3);
+    for pod in [1, 2] {
+        set.until_logged(pod, "leads a second cluster").await;
+        set.stop(&[pod], Signal::KILL).await;
+        set.start(pod, 3);
+        set.until_logged(pod, "another history").await;
+        assert!(!set.data(pod).join("removed-1").exists());
+    }
+    for pod in [1, 2] {
+        set.lose_volume(pod).await;
+        set.start(pod, 3);
+    }
+    set.converge(3).await;
+    assert!(!set.data(3).join("removed-1").exists());
+}
+
+#[tokio::test]
 async fn no_second_cluster_is_bootstrapped() {
     let mut set = Set::new(3);
     set.start(1, 1);
