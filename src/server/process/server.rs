@@ -268,13 +268,18 @@ impl Server {
         }
         self.stop.send_replace(true);
         let closed = async { while self.listeners.join_next().await.is_some() {} };
-        let _ = tokio::time::timeout(GRACE, closed).await;
+        let (closed, handle) = (tokio::time::timeout(GRACE, closed), self.running.handle.clone());
+        if ended.is_ok() {
+            let _ = closed.await;
+            self.running.stop().await;
+        } else {
+            // Nothing that waits for raft can succeed any more. The stop fails it, so that its client tries another member.
+            let _ = tokio::join!(closed, self.running.stop());
+        }
         if let Some(spans) = self.spans.take() {
             // It blocks. If it panics, some traces are missing.
             let _ = tokio::task::spawn_blocking(move || spans.stop()).await;
         }
-        let handle = self.running.handle.clone();
-        self.running.stop().await;
         if ended.is_ok() {
             tokio::time::sleep(CLOSE_DELAY).await;
             let _ = tokio::time::timeout(CLOSE_MAX, handle.close()).await;

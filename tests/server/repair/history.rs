@@ -7,6 +7,7 @@ use std::{
 
 use support::{
     cluster::Cluster,
+    http,
     process::{Signal, utl},
     server::{Member, initial_cluster},
     wait::{eventually, until},
@@ -194,6 +195,17 @@ async fn a_forced_member_takes_no_entries_of_the_old_leader_while_it_replays() {
     cluster.spawn_with(forced, |member| member.flag("--force-new-cluster"));
     cluster[leader].exited().await;
     assert_eq!(value(&cluster, forced).await, SOUND);
+}
+
+#[tokio::test]
+async fn a_write_that_waits_at_a_removed_member_gets_a_response() {
+    let mut cluster = Cluster::new(2, |_, member| member.flag("--election-timeout=5000")).start().await;
+    cluster[1].kill();
+    let put = cluster[0].ctl().line("--command-timeout=30s put k lost").spawn();
+    let url = cluster.members[0].client_url.clone();
+    until("it waits", async || http::metric(&url, "etcd_server_proposals_pending").await > Some(0.0)).await;
+    cluster.spawn_with(1, |member| member.flag("--force-new-cluster"));
+    put.logged("server stopped").await;
 }
 
 #[tokio::test]
