@@ -58,7 +58,7 @@ pub(crate) struct Core<R: Runtime> {
     turned_away_by: BTreeSet<NodeId>,
     /// Set once the member must neither vote nor acknowledge. The node gets no event from then on.
     is_out: bool,
-    /// Ticks since the member last had a leader of its own history.
+    /// For how many ticks the member has had peers of another history, and no leader of its own.
     leaderless_ticks: u64,
     /// The latest term whose leader the node knows the capabilities of.
     introduced: Term,
@@ -273,7 +273,7 @@ impl<R: Runtime> Core<R> {
     fn check_histories(&mut self) {
         let foreign = self.shared.peers.foreign_peers();
         let is_led = self.node.raft().leader().is_some_and(|leader| !foreign.contains(&leader));
-        self.leaderless_ticks = if is_led { 0 } else { self.leaderless_ticks + 1 };
+        self.leaderless_ticks = if is_led || foreign.is_empty() { 0 } else { self.leaderless_ticks + 1 };
         if self.shared.is_known_removed(self.shared.me) {
             foreign.into_iter().for_each(|peer| self.turned_away(peer));
         } else {
