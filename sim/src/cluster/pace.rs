@@ -22,6 +22,8 @@ struct PaceState {
     lag: (Micros, Micros),
     /// Nothing comes back before this.
     stalled_until: Micros,
+    /// No entry is applied before this.
+    applies_from: Micros,
     /// The next flush of the tables fails.
     full: bool,
 }
@@ -30,16 +32,24 @@ impl Pace {
     /// A disk and workers as fast as a run's knobs say.
     pub fn new(knobs: &Knobs) -> Self {
         let Knobs { sync, keeper, lag, .. } = *knobs;
-        Self(Arc::new(Mutex::new(PaceState { sync, keeper, lag, stalled_until: 0, full: false })))
+        Self(Arc::new(Mutex::new(PaceState {
+            sync,
+            keeper,
+            lag,
+            stalled_until: 0,
+            applies_from: 0,
+            full: false,
+        })))
     }
 
     /// How long a worker takes for what lies before it, from and to, and the moment before which nothing comes of it;
     /// none if it takes no time.
     pub fn of(&self, work: Work) -> Option<(Micros, Micros, Micros)> {
-        let PaceState { sync, keeper, lag, stalled_until, full: _ } = self.lock().clone();
+        let PaceState { sync, keeper, lag, stalled_until, applies_from, full: _ } = self.lock().clone();
         match work {
             Work::Log => Some((sync.0, sync.1, stalled_until)),
             Work::Keep => Some((keeper.0.max(sync.0), keeper.1.max(sync.1), stalled_until)),
+            Work::Apply if applies_from > 0 => Some((lag.0, lag.1, applies_from)),
             Work::Apply | Work::Watch => (lag.1 > 0).then_some((lag.0, lag.1, 0)),
             Work::Other => None,
         }
@@ -62,6 +72,11 @@ impl Pace {
     /// Whether there is no room for this flush.
     pub fn is_full(&self) -> bool {
         std::mem::take(&mut self.lock().full)
+    }
+
+    /// Holds the apply worker until a point in time.
+    pub(crate) fn stall_applier(&self, until: Micros) {
+        self.lock().applies_from = until;
     }
 
     /// Nothing comes back from the disk before a moment.

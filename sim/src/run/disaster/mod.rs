@@ -10,9 +10,11 @@
 //! | `disaster/removed` | a member exits as removed, and no operator has asked for that; not after a lost disk or a split |
 //! | `disaster/available` | all members are started, a majority has lost nothing, and no write succeeds |
 //! | `disaster/pause` | writes stop for damage that no request has met, while a majority of the disks works |
+//! | `disaster/splice` | a forced member serves a write that the others have made without it |
 //! | `disaster/split` | removed members have bootstrapped again, and keep running beside their old cluster |
 
 mod contents;
+mod force;
 mod removal;
 
 use std::{
@@ -31,14 +33,14 @@ use kontiki::{
 use crate::{
     base::{
         rng::Rng,
-        units::{Address, Micros, peer_url},
+        units::{Address, Micros},
     },
     check::Excuse,
     clients::client::Client,
     cluster::{
         flaw::Flaw,
         probe::Event,
-        world::{DATA, End, World, name, recovery::allow_second_force},
+        world::{DATA, End, World},
     },
     drivers::host::Host,
     history::{Op, Outcome, Reply},
@@ -92,6 +94,8 @@ struct Disaster<'w, H: Host> {
     world: World<H>,
     client: Client<H>,
     rng: Rng,
+    /// Draws how a cluster is forced.
+    force_rng: Rng,
     writes: u64,
     backup: Option<MemBackend>,
     /// None once a disk was lost, or the cluster was split.
@@ -126,6 +130,7 @@ pub(super) async fn run<H: Host>(judged: &World<H>, plan: &Plan) {
         client: Client::new(world.clone(), Op::OPERATOR, SECOND),
         world: world.clone(),
         rng,
+        force_rng: Rng::of(plan.seed, "disaster: force"),
         writes: 0,
         backup: None,
         acknowledged: Some(Keys::new()),
@@ -364,42 +369,6 @@ impl<H: Host> Disaster<'_, H> {
             self.unaware.insert(member);
             self.world.allow_fork(true);
         }
-    }
-
-    async fn force(&mut self, survivor: Address) -> Result<(), String> {
-        let world = self.world.clone();
-        if Excuse::AlreadyDamaged.applies(self.hurt.contains(&survivor)) {
-            return Ok(());
-        }
-        self.note(survivor, "Forced".into());
-        world.addresses().into_iter().for_each(|member| world.crash(member, End::Kill));
-        self.held.retain(|member, _| *member == survivor);
-        (self.acknowledged, self.hurt) = (Some(Keys::new()), BTreeSet::new());
-        (self.forced, self.is_split) = (Some(survivor), false);
-        self.removed =
-            world.addresses().into_iter().filter(|member| !world.living().contains(member)).collect();
-        world.disk(survivor).inspect(allow_second_force);
-        world.set_forced(survivor, true);
-        world.start(survivor);
-        let mut cluster = BTreeMap::from([(name(survivor), vec![peer_url(survivor)])]);
-        for member in world.addresses().into_iter().filter(|member| *member != survivor) {
-            let until = world.host.now() + SERVES_WITHIN;
-            cluster.insert(name(member), vec![peer_url(member)]);
-            world.wipe(member, cluster.clone());
-            self.removed.remove(&member);
-            while !self.read().await?.contains(&member) {
-                if world.host.now() > until {
-                    return Err(format!("disaster/available: member {member} can't join a forced cluster"));
-                }
-                self.end_network_faults_before(until);
-                let add = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(member)], is_learner: false };
-                self.client.call(survivor, add).await;
-                self.start(member);
-                world.host.sleep(SECOND).await;
-            }
-        }
-        self.judged.probe.count("disaster: forced cluster grown");
-        Ok(())
     }
 
     /// Transfers may fail again and again, so availability by `until` is demanded only of a network without faults.

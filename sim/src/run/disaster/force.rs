@@ -1,0 +1,82 @@
+//! The operator forces a new cluster from one member, and adds the others anew.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use kontiki::wire::etcdserverpb as pb;
+
+use super::{Disaster, Keys, SECOND, SERVES_WITHIN};
+use crate::{
+    base::units::{Address, peer_url},
+    check::Excuse,
+    cluster::world::{End, name, recovery::allow_second_force},
+    drivers::host::Host,
+};
+
+impl<H: Host> Disaster<'_, H> {
+    pub(super) async fn force(&mut self, survivor: Address) -> Result<(), String> {
+        let world = self.world.clone();
+        if Excuse::AlreadyDamaged.applies(self.hurt.contains(&survivor))
+            || Excuse::NoForcedCopy.applies(world.is_unadmitted(survivor))
+        {
+            return Ok(());
+        }
+        self.note(survivor, "Forced".into());
+        let missed = self.leave_behind(survivor).await?;
+        self.held.retain(|member, _| *member == survivor);
+        (self.acknowledged, self.hurt) = (Some(Keys::new()), BTreeSet::new());
+        (self.forced, self.is_split) = (Some(survivor), false);
+        world.disk(survivor).inspect(allow_second_force);
+        world.set_forced(survivor, true);
+        world.start(survivor);
+        let others: Vec<_> = world.addresses().into_iter().filter(|member| *member != survivor).collect();
+        if others.iter().any(|member| world.runs(*member)) {
+            // A slow replay keeps the old members in its roster for a while.
+            let replay = self.force_rng.log_between(1_000, 2 * SECOND);
+            world.pace(survivor).inspect(|pace| pace.stall_applier(world.host.now() + replay));
+            world.host.sleep(replay + SECOND).await;
+            others.iter().for_each(|member| world.crash(*member, End::Kill));
+        }
+        self.removed =
+            world.addresses().into_iter().filter(|member| !world.living().contains(member)).collect();
+        let mut cluster = BTreeMap::from([(name(survivor), vec![peer_url(survivor)])]);
+        for member in others {
+            let until = world.host.now() + SERVES_WITHIN;
+            cluster.insert(name(member), vec![peer_url(member)]);
+            world.wipe(member, cluster.clone());
+            self.removed.remove(&member);
+            while !self.read().await?.contains(&member) {
+                if world.host.now() > until {
+                    return Err(format!("disaster/available: member {member} can't join a forced cluster"));
+                }
+                self.end_network_faults_before(until);
+                let add = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(member)], is_learner: false };
+                self.client.call(survivor, add).await;
+                self.start(member);
+                world.host.sleep(SECOND).await;
+            }
+        }
+        if let Some(key) = self.held.values().find_map(|held| held.intersection(&missed).next()) {
+            return Err(format!("disaster/splice: member {survivor} was forced without {key:?}, and has it"));
+        }
+        self.judged.probe.count("disaster: forced cluster grown");
+        Ok(())
+    }
+
+    /// Kills `survivor`. Returns the keys that the others write without it, if they go on.
+    async fn leave_behind(&mut self, survivor: Address) -> Result<Keys, String> {
+        let all = self.world.addresses();
+        // It can refuse only the members that it knows, and gives way to those of another history.
+        let others_go_on =
+            self.force_rng.chance(500_000) && !self.world.may_fork() && self.read().await? == all;
+        if !others_go_on {
+            all.into_iter().for_each(|member| self.world.crash(member, End::Kill));
+            return Ok(Keys::new());
+        }
+        self.judged.probe.count("disaster: forced beside the others");
+        self.world.crash(survivor, End::Kill);
+        let before = self.writes;
+        self.work(SECOND).await?;
+        Ok((before + 1..=self.writes).map(|number| Bytes::from(format!("k{number}"))).collect())
+    }
+}
