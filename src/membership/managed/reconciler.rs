@@ -72,6 +72,8 @@ pub struct Reconciler {
     adopting: bool,
     unreachable_since: BTreeMap<NodeId, Instant>,
     removed_since: Option<Instant>,
+    /// Whether a quorum has confirmed this member since then.
+    is_removal_refuted: bool,
 }
 
 impl Local {
@@ -98,6 +100,11 @@ impl Local {
             .filter_map(|(_, peer)| peer.managed.as_ref())
     }
 
+    /// Whether another member leads a cluster that has not removed this one.
+    pub(crate) fn is_kept_by_leader(&self, reports: &Reports) -> bool {
+        self.managed_peers(reports).any(|peer| peer.id != self.id && peer.leads && !peer.caller_removed)
+    }
+
     fn is_removed_by_leader(&self, reports: &Reports) -> bool {
         self.managed_peers(reports).any(|peer| peer.leads && peer.caller_removed)
     }
@@ -108,7 +115,14 @@ impl Reconciler {
     /// managed membership.
     pub fn new(list: List, listed: Option<BTreeSet<NodeId>>) -> Self {
         let (adopting, listed) = (listed.is_none(), listed.unwrap_or_default());
-        Self { list, listed, adopting, unreachable_since: BTreeMap::new(), removed_since: None }
+        Self {
+            list,
+            listed,
+            adopting,
+            unreachable_since: BTreeMap::new(),
+            removed_since: None,
+            is_removal_refuted: false,
+        }
     }
 
     /// The members that are or were on this member's list. The next run needs them.
@@ -149,23 +163,26 @@ impl Reconciler {
         all.filter(|urls| !overlap(urls, &own)).collect()
     }
 
-    /// The leaders that have removed this member in another history, with their URLs. No single log has two members that
-    /// remain after each has removed the other, or a member that a quorum confirms after its removal was reported.
-    pub(crate) fn rivals(
-        &self,
+    /// A leader that has removed this member in another history. No single log has two members that remain after each has
+    /// removed the other, or a member that a quorum confirms after its removal was reported.
+    pub(crate) fn rival(
+        &mut self,
         local: &Local,
         reports: &Reports,
         is_removed: impl Fn(NodeId) -> bool,
-    ) -> Vec<(Urls, NodeId)> {
-        let is_refuted = local.confirmed && self.removed_since.is_some();
-        let peers =
-            running(reports).filter(|(_, peer)| local.me().is_some() && peer.cluster == local.cluster);
-        let rivals = peers.filter_map(|(urls, peer)| {
+    ) -> Option<NodeId> {
+        local.me()?;
+        self.is_removal_refuted = self.is_reported_removed() && (self.is_removal_refuted || local.confirmed);
+        running(reports).filter(|(_, peer)| peer.cluster == local.cluster).find_map(|(_, peer)| {
             let leader = peer.managed.as_ref().filter(|peer| peer.leads && peer.caller_removed)?.id;
             let is_mutual = is_removed(leader) && peer.members.iter().any(|member| member.id == leader);
-            (is_refuted || is_mutual).then(|| (urls.clone(), leader))
-        });
-        rivals.collect()
+            (self.is_removal_refuted || is_mutual).then_some(leader)
+        })
+    }
+
+    /// Whether a leader had removed this member in the reports of the last step.
+    pub(crate) fn is_reported_removed(&self) -> bool {
+        self.removed_since.is_some()
     }
 
     /// Decides from one round of probes, which went to its targets and to its recent callers.

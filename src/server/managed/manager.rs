@@ -385,11 +385,9 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
             let local = self.local(handle, confirmed);
             self.observe(&local)?;
             let targets = self.state().reconciler.targets(&local);
-            let mut reports = self.probe_all(targets, local.id).await;
-            if self.gives_way(handle, &local, &mut reports) {
-                break;
-            }
-            let step = self.state().reconciler.step(self.now(), &local, &reports);
+            let reports = self.probe_all(targets, local.id).await;
+            let Some(step) = self.decide(handle, &local, &reports) else { break };
+            let is_in_doubt = step == Step::Idle && self.state().reconciler.is_reported_removed();
             self.log_wait(if let Step::Wait(why) = &step { Some(why.clone()) } else { None });
             if forced && confirmed {
                 tracing::warn!(
@@ -408,7 +406,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
                 }
                 continue;
             }
-            if confirmed && !handle.is_learner() {
+            if confirmed && !is_in_doubt && !handle.is_learner() {
                 self.settled.send_replace(true);
             }
             let hurries = !*self.settled.borrow() && (confirmed || self.now().since(began) < BOOTSTRAP_MS);
@@ -417,23 +415,22 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         Ok(None)
     }
 
-    /// Stops the member, with its data in place, if another history has removed it. Returns whether it stops. A member that
-    /// the operator has just forced goes on without those reports, and the other side stops.
-    fn gives_way(&self, handle: &Handle<R>, local: &Local, reports: &mut Reports) -> bool {
+    /// The next step, or None if the member stops for a second cluster. Of two clusters, the one that serves already goes on,
+    /// and neither moves its data aside.
+    fn decide(&self, handle: &Handle<R>, local: &Local, reports: &Reports) -> Option<Step> {
         let view = handle.view();
         // The member may have applied its own removal during the probes.
         let is_removed = |id| view.roster.is_removed(id) && !view.roster.is_removed(local.id);
-        let rivals = self.state().reconciler.rivals(local, reports, is_removed);
-        for (urls, leader) in rivals {
-            if !handle.settings().force_new_cluster {
-                handle.stop_for_other_history(&format!(
-                    "{leader} leads a second cluster, which has removed it"
-                ));
-                return true;
-            }
-            reports.remove(&urls);
+        let rival = self.state().reconciler.rival(local, reports, is_removed);
+        let Some(leader) = rival else {
+            return Some(self.state().reconciler.step(self.now(), local, reports));
+        };
+        let evidence = format!("{leader} leads a second cluster, which has removed this member");
+        if *self.settled.borrow() || local.is_kept_by_leader(reports) {
+            return Some(Step::Wait(format!("{evidence}. Stop the cluster that has the wrong data")));
         }
-        false
+        handle.stop_for_other_history(&evidence);
+        None
     }
 
     fn observe(&self, local: &Local) -> Result<(), Fault> {

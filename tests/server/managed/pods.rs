@@ -75,8 +75,8 @@ async fn lost_volumes_are_replaced_or_waited_for() {
     assert!(!set.data(1).join("force-new-cluster").exists());
 }
 
-#[tokio::test]
-async fn two_sides_that_have_removed_each_other_keep_their_data() {
+/// Pod 3 is down, was removed, and is forced at its next start.
+async fn with_a_removed_pod() -> Set {
     let mut set = Set::new(3);
     set.more_flags.push("--strict-reconfig-check=false".into());
     (1..=3).for_each(|pod| set.start(pod, 3));
@@ -87,22 +87,41 @@ async fn two_sides_that_have_removed_each_other_keep_their_data() {
     let id = members.split_once(", started, m3,").and_then(|(before, _)| before.rsplit(' ').next()).unwrap();
     set.until(1, &format!("--command-timeout=30s member remove {id}"), |_| true).await;
     set.until(2, "get key", |_| true).await;
-
     fs::write(set.data(3).join("force-new-cluster"), "").unwrap();
-    set.start(3, 3);
-    for pod in [1, 2] {
-        set.until_logged(pod, "leads a second cluster").await;
-        set.stop(&[pod], Signal::KILL).await;
+    set
+}
+
+/// Starts a pod twice. It must exit, and keep its data in place.
+async fn stays_down(set: &mut Set, pod: usize) {
+    for _ in 0..2 {
         set.start(pod, 3);
         set.until_logged(pod, "another history").await;
-        assert!(!set.data(pod).join("removed-1").exists());
+        set.stop(&[pod], Signal::KILL).await;
     }
-    for pod in [1, 2] {
-        set.lose_volume(pod).await;
-        set.start(pod, 3);
-    }
+    assert!(!set.data(pod).join("removed-1").exists());
+}
+
+#[tokio::test]
+async fn a_removed_pod_that_is_forced_does_not_stop_the_cluster() {
+    let mut set = with_a_removed_pod().await;
+    set.until(1, "put later write", |_| true).await;
+    stays_down(&mut set, 3).await;
+    set.lose_volume(3).await;
+    set.start(3, 3);
     set.converge(3).await;
-    assert!(!set.data(3).join("removed-1").exists());
+    set.until(3, "get later", |found| found == "later write").await;
+}
+
+#[tokio::test]
+async fn pods_that_had_removed_a_forced_one_stay_down_with_their_data() {
+    let mut set = with_a_removed_pod().await;
+    set.stop(&[1, 2], Signal::TERM).await;
+    set.start(3, 3);
+    set.until(3, "put later write", |_| true).await;
+    for pod in [1, 2] {
+        stays_down(&mut set, pod).await;
+    }
+    set.until(3, "get later", |found| found == "later write").await;
 }
 
 #[tokio::test]
