@@ -10,6 +10,7 @@ use crate::{
     check::Excuse,
     cluster::world::{End, name},
     drivers::host::Host,
+    run::liveness::disarm_corrupt_except,
 };
 
 impl<H: Host> Disaster<'_, H> {
@@ -83,9 +84,12 @@ impl<H: Host> Disaster<'_, H> {
     /// Starts the `kept` members, and waits until they serve and none of those that are `gone` runs.
     async fn serve_without(&mut self, kept: &[Address], gone: &[Address]) -> Result<(), String> {
         let (world, until) = (self.world.clone(), self.world.host.now() + SERVES_WITHIN);
+        let sound = kept.iter().chain(gone).filter(|member| !self.hurt.contains(member));
+        let sound: Vec<_> = sound.filter_map(|member| world.id(*member)).collect();
         loop {
             kept.iter().for_each(|member| world.start(*member));
             world.host.sleep(SECOND).await;
+            disarm_corrupt_except(&world, kept[0], &sound).await;
             let running = gone.iter().find(|member| world.runs(**member));
             if running.is_none() && self.write().await && self.read().await?.len() == kept.len() {
                 return Ok(());
