@@ -307,7 +307,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         let managed = Managed {
             id: handle.id(),
             list: self.list.clone(),
-            leads: handle.leads(),
+            leads: handle.leads() && !self.is_just_forced(&handle),
             dropped: state.reconciler.dropped(handle.id(), &members),
             caller_removed: handle.view().roster.is_removed(probe.id),
         };
@@ -415,9 +415,18 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         Ok(None)
     }
 
+    /// Whether the member was forced, and may still give way. No peer gives way to it meanwhile.
+    fn is_just_forced(&self, handle: &Handle<R>) -> bool {
+        handle.settings().force_new_cluster && !*self.settled.borrow()
+    }
+
     /// The next step, or None if the member stops for a second cluster. Of two clusters, the one that serves already goes on,
     /// and neither moves its data aside.
     fn decide(&self, handle: &Handle<R>, local: &Local, reports: &Reports) -> Option<Step> {
+        if let Some(peer) = local.remover(reports).filter(|_| self.is_just_forced(handle)) {
+            handle.stop_for_other_history(&format!("{peer} had removed it before it was forced"));
+            return None;
+        }
         let view = handle.view();
         // The member may have applied its own removal during the probes.
         let is_removed = |id| view.roster.is_removed(id) && !view.roster.is_removed(local.id);
@@ -463,7 +472,10 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
     pub async fn settled(&self) {
         self.state().served = true;
         let mut settled = self.settled.subscribe();
-        self.within(SETTLE_MS, async { drop(settled.wait_for(|settled| *settled).await) }).await;
+        // A forced member first hears all peers: it stops if one of them has removed it.
+        let is_forced = self.state().handle.as_ref().is_some_and(|handle| self.is_just_forced(handle));
+        let ms = if is_forced { SETTLE_MS + PROBE_MS } else { SETTLE_MS };
+        self.within(ms, async { drop(settled.wait_for(|settled| *settled).await) }).await;
     }
 
     /// Call this when the process is asked to stop. Removes the member from its cluster if it was scaled away.

@@ -105,7 +105,12 @@ async fn stays_down(set: &mut Set, pod: usize) {
 async fn a_removed_pod_that_is_forced_does_not_stop_the_cluster() {
     let mut set = with_a_removed_pod().await;
     set.until(1, "put later write", |_| true).await;
+    // Pod 1 does not lead then.
+    set.stop(&[1, 2], Signal::TERM).await;
+    set.start(1, 3);
+    set.until_logged(1, "the cluster has no quorum").await;
     stays_down(&mut set, 3).await;
+    set.start(2, 3);
     set.lose_volume(3).await;
     set.start(3, 3);
     set.converge(3).await;
