@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use crate::{
-    membership::{Change, Configuration},
+    membership::{Change, ChangeKind, Configuration},
     types::{Index, NodeId, Term},
 };
 
@@ -19,6 +19,13 @@ pub enum Payload {
     Command(Bytes),
     /// A change of the configuration.
     Change(Change),
+}
+
+impl Payload {
+    pub(crate) fn removes(&self, member: NodeId) -> bool {
+        matches!(self, Self::Change(Change::Single { step, .. })
+            if step.kind == ChangeKind::Remove && step.node == member)
+    }
 }
 
 /// An entry of the log.

@@ -3,7 +3,6 @@
 use super::Node;
 use crate::{
     error::Refusal,
-    membership::{Change, ChangeKind},
     node::{Answer, Effect, waiters::Transfer},
     raft::{Input, Payload, PeerState},
     types::NodeId,
@@ -36,7 +35,7 @@ impl<W> Node<W> {
     /// There is one attempt. If it fails, or there is no transferee, the leader commits its own removal.
     pub(super) fn defers_own_removal(&mut self, payload: &Payload) -> bool {
         let me = self.raft.id();
-        if !removes(payload, me) {
+        if !payload.removes(me) {
             return false;
         }
         let recent = |then| self.now.since(then) < self.options.request_timeout_ms;
@@ -70,9 +69,4 @@ impl<W> Node<W> {
             .max_by_key(|(id, peer)| (self.raft.priority(*id), peer.matched, peer.recent_active))
             .map(|(id, _)| id)
     }
-}
-
-fn removes(payload: &Payload, member: NodeId) -> bool {
-    matches!(payload, Payload::Change(Change::Single { step, .. })
-        if step.kind == ChangeKind::Remove && step.node == member)
 }

@@ -30,7 +30,7 @@ use crate::{
     auth::Who,
     error::{Advice, Fault},
     knob::Knob,
-    membership::{Change, ChangeKind, Member},
+    membership::Member,
     node::{Condition, Effect, Event, HashMismatch, Lead, Node, PendingLeases, Request},
     raft::{Body, Entry, Message, Payload, StepError},
     runtime::{Clock, PeerEvent, PeerNet, Runtime, task::behind_others},
@@ -290,10 +290,7 @@ impl<R: Runtime> Core<R> {
         }
         facts.note_removed(&self.turned_away_by);
         exits.report(StopReason::Removed);
-        let removes_me = |entry: &Entry| {
-            matches!(&entry.payload, Payload::Change(Change::Single { step, .. })
-                if step.kind == ChangeKind::Remove && step.node == *me)
-        };
+        let removes_me = |entry: &Entry| entry.payload.removes(*me);
         // A cluster may have been forced without it. Those that it left out may be a quorum, and what they commit is lost.
         if !self.shared.is_known_removed(*me) && !self.node.raft().unapplied().any(removes_me) {
             tracing::warn!(%peer, "a peer has removed this member; it takes no further part in raft");
