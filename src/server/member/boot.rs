@@ -77,7 +77,6 @@ pub(crate) async fn boot<R: Runtime>(
              member in --initial-cluster"
         );
     }
-    let options = &MemberOptions { force_new_cluster: false, ..options.clone() };
     let (joined, first) =
         if options.existing { (join(runtime, options).await?, Vec::new()) } else { new_cluster(options)? };
     if contents.bootstrapping {
@@ -109,7 +108,8 @@ pub(crate) async fn boot<R: Runtime>(
     tracing::info!(local_member_id = %joined.id, cluster_id = %joined.cluster, "starting local member");
     let start = SnapshotMeta::default();
     let backend = runtime.open_backend(&paths.backend).map_err(StopReason::of_backend)?;
-    let found = Found { backend, machine: None, history: Known::Pending, hard, start, entries };
+    let found =
+        Found { backend, machine: None, history: Known::Pending, hard, start, entries, is_forced: false };
     finish(runtime, options, paths, joined, bootstraps, wal, found)
 }
 
@@ -128,6 +128,8 @@ struct Found<B: Backend> {
     hard: HardState,
     start: SnapshotMeta,
     entries: Vec<Entry>,
+    /// Whether a new cluster is to be forced from this state.
+    is_forced: bool,
 }
 
 /// A state machine, and why it could not use the saved key index.
@@ -225,7 +227,8 @@ fn restart<R: Runtime>(
         local_member_id = %me, cluster_id = %cluster, commit_index = %hard.commit, "restarting local member"
     );
     warn_of_ignored(options, me, cluster);
-    let found = Found { backend, machine, history, hard, start, entries };
+    let found =
+        Found { backend, machine, history, hard, start, entries, is_forced: options.force_new_cluster };
     let joined = Joined { id: me, cluster, others: Vec::new() };
     finish(runtime, options, paths, joined, bootstraps, wal, found)
 }
@@ -279,7 +282,8 @@ fn finish<R: Runtime>(
     mut wal: Wal<R::Disk>,
     found: Found<R::Backend>,
 ) -> Result<Booted<R>, StopReason> {
-    let Found { mut backend, machine, mut history, mut hard, start: snapshot, mut entries } = found;
+    let Found { mut backend, machine, mut history, mut hard, start: snapshot, mut entries, is_forced } =
+        found;
     let base = snapshot.last.index;
     if snapshot_body::applied_index(&backend)? < base {
         backend = snapshot_body::install_at_start(&runtime.disk(), paths, &backend, base)?;
@@ -300,7 +304,7 @@ fn finish<R: Runtime>(
     let config = machine.configuration().clone();
     // A change of the commit index alone is not synced to the WAL, so the backend may be ahead of it.
     hard.commit = hard.commit.max(applied);
-    if options.force_new_cluster {
+    if is_forced {
         let members = (machine.roster(), applied);
         let removals =
             recovery::force_alone(&mut entries, &mut hard, members, joined.id, options.learners_max)?;
