@@ -90,6 +90,7 @@ impl<R: Runtime> Workers<R> {
         let _ = self.stop.send(());
         // When the driver ends, the workers' queues close, except for senders that the handle still holds.
         self.driver.ended().await;
+        drop(self.handle.shared.hub.send(HubJob::Stopped));
     }
 }
 

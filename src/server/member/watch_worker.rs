@@ -54,6 +54,8 @@ pub(crate) enum HubJob {
     Tick(Instant),
     /// The hub has more frames to hand out.
     Poll,
+    /// The member has stopped: all streams end, and with them the calls that wait for a lock or an election.
+    Stopped,
     /// Somebody wants to read the hub.
     Look(Look),
 }
@@ -285,6 +287,11 @@ impl<R: Runtime> HubWorker<R> {
                 }
             }
             HubJob::Poll => {}
+            HubJob::Stopped => {
+                while let Some(&stream) = self.streams.keys().next() {
+                    self.close(stream);
+                }
+            }
             HubJob::Look(Look(look)) => look(&self.hub),
         }
     }

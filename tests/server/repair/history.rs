@@ -209,6 +209,21 @@ async fn a_write_that_waits_at_a_removed_member_gets_a_response() {
 }
 
 #[tokio::test]
+async fn a_lock_that_waits_at_a_removed_member_gets_a_response() {
+    let cluster = three(|_, member| member.line("--strict-reconfig-check=false")).await;
+    let url = &cluster.members[2].client_url;
+    let lock = async || http::request(url, "POST /v3/lock/lock", br#"{"name":"bA=="}"#).await;
+    assert!(lock().await.expect("a response").contains(r#""key""#));
+    let removal = async {
+        let keys = cluster[2].ctl().line("get l/ --prefix --keys-only");
+        until("it waits", async || keys.succeed().await.matches("l/").count() == 2).await;
+        remove(&cluster, 0, 2).await;
+    };
+    let response = tokio::join!(lock(), removal).0.expect("a response");
+    assert!(response.contains("server stopped"), "{response}");
+}
+
+#[tokio::test]
 async fn a_removal_in_another_history_is_not_taken_for_its_own() {
     let mut cluster = three(|_, member| member.line("--strict-reconfig-check=false")).await;
     cluster[2].stop().await;
