@@ -46,6 +46,10 @@ pub async fn audit_node<R: Runtime>(member: &Handle<R>) -> Result<bool, Refusal>
     member.audit_node().await
 }
 
+pub async fn confirm_force<R: Runtime, T: Transport>(manager: &Manager<R, T>) -> Result<bool, Fault> {
+    manager.confirm_force().await
+}
+
 pub fn starts_over<R: Runtime, T: Transport>(
     manager: &Manager<R, T>,
     reason: &StopReason,

@@ -35,5 +35,6 @@ mod reconciler;
 mod report;
 
 pub use newcomer::{Decision, LISTEN_MS, Newcomer};
+pub(crate) use reconciler::Verdict;
 pub use reconciler::{Leave, Local, Reconciler, Step, UNREACHABLE_MS};
 pub use report::{Empty, List, Managed, Probe, Report, Reports, Running, Urls, is_expected};

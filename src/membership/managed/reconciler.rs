@@ -52,6 +52,16 @@ pub enum Step {
     Wait(String),
 }
 
+/// What a running member concludes from a round of probes, which may have found a second cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Step(Step),
+    /// A leader reports its removal, and the next rounds show in which history. It does not begin to serve yet.
+    InDoubt,
+    /// Stop for a second cluster, with the data in place. The text has the evidence.
+    GiveWay(String),
+}
+
 /// What a member does that is asked to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Leave {
@@ -101,7 +111,7 @@ impl Local {
     }
 
     /// Whether another member leads a cluster that has not removed this one.
-    pub(crate) fn is_kept_by_leader(&self, reports: &Reports) -> bool {
+    fn is_kept_by_leader(&self, reports: &Reports) -> bool {
         self.managed_peers(reports).any(|peer| peer.id != self.id && peer.leads && !peer.caller_removed)
     }
 
@@ -168,26 +178,48 @@ impl Reconciler {
         all.filter(|urls| !overlap(urls, &own)).collect()
     }
 
+    /// [`Self::step`], unless there is a second cluster. Of two clusters, the one that serves already goes on, and neither
+    /// moves its data aside. `is_removed` is as of after the probes.
+    pub(crate) fn decide(
+        &mut self,
+        now: Instant,
+        local: &Local,
+        reports: &Reports,
+        serves: bool,
+        is_removed: impl Fn(NodeId) -> bool,
+    ) -> Verdict {
+        let Some(leader) = self.rival(local, reports, is_removed) else {
+            return match self.step(now, local, reports) {
+                Step::Idle if self.removed_since.is_some() => Verdict::InDoubt,
+                step => Verdict::Step(step),
+            };
+        };
+        let evidence = format!("{leader} leads a second cluster, which has removed this member");
+        if serves || local.is_kept_by_leader(reports) {
+            return Verdict::Step(Step::Wait(format!(
+                "{evidence}. Stop the cluster that has the wrong data"
+            )));
+        }
+        Verdict::GiveWay(evidence)
+    }
+
     /// A leader that has removed this member in another history. No single log has two members that remain after each has
     /// removed the other, or a member that a quorum confirms after its removal was reported.
-    pub(crate) fn rival(
+    fn rival(
         &mut self,
         local: &Local,
         reports: &Reports,
         is_removed: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
         local.me()?;
-        self.is_removal_refuted = self.is_reported_removed() && (self.is_removal_refuted || local.confirmed);
+        self.is_removal_refuted =
+            self.removed_since.is_some() && (self.is_removal_refuted || local.confirmed);
         running(reports).filter(|(_, peer)| peer.cluster == local.cluster).find_map(|(_, peer)| {
             let leader = peer.managed.as_ref().filter(|peer| peer.leads && peer.caller_removed)?.id;
-            let is_mutual = is_removed(leader) && peer.members.iter().any(|member| member.id == leader);
+            let both_remain = !is_removed(local.id) && peer.members.iter().any(|member| member.id == leader);
+            let is_mutual = is_removed(leader) && both_remain;
             (self.is_removal_refuted || is_mutual).then_some(leader)
         })
-    }
-
-    /// Whether a leader had removed this member in the reports of the last step.
-    pub(crate) fn is_reported_removed(&self) -> bool {
-        self.removed_since.is_some()
     }
 
     /// Decides from one round of probes, which went to its targets and to its recent callers.
@@ -334,5 +366,65 @@ impl Reconciler {
         let by_a_peer = local.managed_peers(reports).any(|peer| peer.dropped.contains(&local.id));
         !local.is_removed_by_leader(reports)
             && local.me().is_some_and(|me| by_a_peer || !lists(&self.list, me))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::membership::managed::{Report, Running};
+
+    fn member(id: u64) -> Member {
+        Member { id: NodeId(id), peer_urls: vec![format!("http://m{id}")], ..Member::default() }
+    }
+
+    /// The report of a leader with these members. It has removed member 1 unless it lists it.
+    fn leader(id: u64, ids: &[u64]) -> (Urls, Option<Report>) {
+        let managed = Some(Managed {
+            id: NodeId(id),
+            leads: true,
+            caller_removed: !ids.contains(&1),
+            ..Managed::default()
+        });
+        let members = ids.iter().copied().map(member).collect();
+        let running = Running { cluster: ClusterId::default(), members, established: true, managed };
+        (member(id).peer_urls, Some(Report::Running(running)))
+    }
+
+    #[test]
+    fn a_removal_is_told_from_a_second_cluster() {
+        let alone = &Reports::from([leader(3, &[3])]);
+        let leaving = &Reports::from([leader(3, &[2])]);
+        let beside_own = &Reports::from([leader(2, &[1, 2]), leader(3, &[3])]);
+        // Whom member 1 has removed; whether it serves; for each round, whether a quorum confirms it, and its verdict.
+        for (reports, removed, serves, rounds) in [
+            (alone, &[][..], true, &[(true, "InDoubt"), (false, "Retire")][..]),
+            // A quorum refutes the report, and that holds when the quorum is gone.
+            (alone, &[], true, &[(false, "InDoubt"), (true, "second cluster"), (false, "Wait")]),
+            (alone, &[], false, &[(true, "InDoubt"), (true, "GiveWay")]),
+            // Each has removed the other.
+            (alone, &[3], false, &[(false, "GiveWay")]),
+            (alone, &[3], true, &[(false, "Wait"), (false, "Wait")]),
+            (beside_own, &[3], false, &[(false, "Wait")]),
+            // One log has removed both.
+            (leaving, &[3], false, &[(false, "InDoubt"), (false, "Retire")]),
+            (alone, &[1, 3], false, &[(false, "InDoubt"), (false, "Retire")]),
+        ] {
+            let mut reconciler = Reconciler::new(List::new(), None);
+            for (round, &(confirmed, expected)) in (0..).zip(rounds) {
+                let local = Local {
+                    id: NodeId(1),
+                    members: vec![member(1), member(2)],
+                    confirmed,
+                    ..Local::default()
+                };
+                let (now, is_removed) = (Instant(round * REMOVED_MS), |id: NodeId| removed.contains(&id.0));
+                let verdict = format!("{:?}", reconciler.decide(now, &local, reports, serves, is_removed));
+                assert!(
+                    verdict.contains(expected),
+                    "round {round} of {rounds:?}, after {removed:?}: {verdict}"
+                );
+            }
+        }
     }
 }

@@ -17,7 +17,7 @@ use crate::{
         self, Change, Member,
         managed::{
             Decision, Empty, LISTEN_MS, Leave, List, Local, Managed, Newcomer, Probe, Reconciler, Report,
-            Reports, Running, Step, Urls, is_expected,
+            Reports, Running, Step, Urls, Verdict, is_expected,
         },
     },
     node::Request,
@@ -27,7 +27,7 @@ use crate::{
         member::{Handle, StopReason},
         settings::MemberOptions,
     },
-    storage::Paths,
+    storage::{Paths, wal},
     sync::{Mutex, MutexGuard, lock},
     types::{Instant, NodeId},
 };
@@ -178,6 +178,23 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         Ok(Some(start))
     }
 
+    /// Call this before a restart forces a new cluster. Returns false, and withdraws the request, if a running peer has
+    /// removed this member: that peer would not join the new cluster, and has newer data.
+    pub(crate) async fn confirm_force(&self) -> Result<bool, Fault> {
+        // What is wrong with an unreadable WAL is for the server to say.
+        let Some(own) = wal::identity(&self.files.disk, &self.files.paths.wal) else { return Ok(true) };
+        let peers = self.list.values().filter(|urls| **urls != self.peer_urls).cloned().collect();
+        let reports = self.probe_all(peers, own.node).await;
+        let local = Local { id: own.node, cluster: own.cluster, ..Local::default() };
+        let Some(peer) = local.remover(&reports) else { return Ok(true) };
+        tracing::warn!(
+            %peer,
+            "no new cluster is forced, because a running peer has removed this member; the file force-new-cluster is \
+             deleted. If the cluster has no quorum, force that peer instead"
+        );
+        self.files.clear_forced().map(|()| false)
+    }
+
     /// Waits until this process, which has no data, may bootstrap a cluster or has been added to one.
     pub async fn wait_for_cluster(&self) -> Start {
         let began = self.now();
@@ -307,7 +324,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         let managed = Managed {
             id: handle.id(),
             list: self.list.clone(),
-            leads: handle.leads() && !self.is_just_forced(&handle),
+            leads: handle.leads(),
             dropped: state.reconciler.dropped(handle.id(), &members),
             caller_removed: handle.view().roster.is_removed(probe.id),
         };
@@ -386,8 +403,14 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
             self.observe(&local)?;
             let targets = self.state().reconciler.targets(&local);
             let reports = self.probe_all(targets, local.id).await;
-            let Some(step) = self.decide(handle, &local, &reports) else { break };
-            let is_in_doubt = step == Step::Idle && self.state().reconciler.is_reported_removed();
+            let (step, is_in_doubt) = match self.decide(handle, &local, &reports) {
+                Verdict::Step(step) => (step, false),
+                Verdict::InDoubt => (Step::Idle, true),
+                Verdict::GiveWay(evidence) => {
+                    handle.stop_for_other_history(&evidence);
+                    break;
+                }
+            };
             self.log_wait(if let Step::Wait(why) = &step { Some(why.clone()) } else { None });
             if forced && confirmed {
                 tracing::warn!(
@@ -415,31 +438,9 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         Ok(None)
     }
 
-    /// Whether the member was forced, and may still give way. No peer gives way to it meanwhile.
-    fn is_just_forced(&self, handle: &Handle<R>) -> bool {
-        handle.settings().force_new_cluster && !*self.settled.borrow()
-    }
-
-    /// The next step, or None if the member stops for a second cluster. Of two clusters, the one that serves already goes on,
-    /// and neither moves its data aside.
-    fn decide(&self, handle: &Handle<R>, local: &Local, reports: &Reports) -> Option<Step> {
-        if let Some(peer) = local.remover(reports).filter(|_| self.is_just_forced(handle)) {
-            handle.stop_for_other_history(&format!("{peer} had removed it before it was forced"));
-            return None;
-        }
-        let view = handle.view();
-        // The member may have applied its own removal during the probes.
-        let is_removed = |id| view.roster.is_removed(id) && !view.roster.is_removed(local.id);
-        let rival = self.state().reconciler.rival(local, reports, is_removed);
-        let Some(leader) = rival else {
-            return Some(self.state().reconciler.step(self.now(), local, reports));
-        };
-        let evidence = format!("{leader} leads a second cluster, which has removed this member");
-        if *self.settled.borrow() || local.is_kept_by_leader(reports) {
-            return Some(Step::Wait(format!("{evidence}. Stop the cluster that has the wrong data")));
-        }
-        handle.stop_for_other_history(&evidence);
-        None
+    fn decide(&self, handle: &Handle<R>, local: &Local, reports: &Reports) -> Verdict {
+        let (view, serves) = (handle.view(), *self.settled.borrow());
+        self.state().reconciler.decide(self.now(), local, reports, serves, |id| view.roster.is_removed(id))
     }
 
     fn observe(&self, local: &Local) -> Result<(), Fault> {
@@ -472,10 +473,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
     pub async fn settled(&self) {
         self.state().served = true;
         let mut settled = self.settled.subscribe();
-        // A forced member first hears all peers: it stops if one of them has removed it.
-        let is_forced = self.state().handle.as_ref().is_some_and(|handle| self.is_just_forced(handle));
-        let ms = if is_forced { SETTLE_MS + PROBE_MS } else { SETTLE_MS };
-        self.within(ms, async { drop(settled.wait_for(|settled| *settled).await) }).await;
+        self.within(SETTLE_MS, async { drop(settled.wait_for(|settled| *settled).await) }).await;
     }
 
     /// Call this when the process is asked to stop. Removes the member from its cluster if it was scaled away.

@@ -122,7 +122,11 @@ async fn prepare(mut config: Config) -> Result<(Config, Managed), Fault> {
         &options,
     );
     let start = match manager.prepare()? {
-        Some(start) => start,
+        Some(start) => {
+            // A peer's probe would wait at a port that nothing serves.
+            drop(sockets);
+            start
+        }
         None => {
             if options.cluster.contains_key(&config.name) {
                 config.initial_state = InitialState::Existing;
@@ -133,7 +137,10 @@ async fn prepare(mut config: Config) -> Result<(Config, Managed), Fault> {
     };
     config.initial_state = InitialState::Existing;
     match start {
-        Start::Restart { force_new_cluster } => config.force_new_cluster |= force_new_cluster,
+        Start::Restart { force_new_cluster } => {
+            let is_asked = config.force_new_cluster || force_new_cluster;
+            config.force_new_cluster = is_asked && manager.confirm_force().await?;
+        }
         Start::Join(list) => (config.initial_cluster, config.force_new_cluster) = (flag_of(&list), false),
         Start::Bootstrap(list) => {
             (config.initial_cluster, config.force_new_cluster) = (flag_of(&list), false);

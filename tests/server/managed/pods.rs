@@ -96,24 +96,25 @@ async fn stays_down(set: &mut Set, pod: usize) {
     for _ in 0..2 {
         set.start(pod, 3);
         set.until_logged(pod, "another history").await;
-        set.stop(&[pod], Signal::KILL).await;
+        assert_eq!(set.exit_code(pod).await, Some(1));
     }
     assert!(!set.data(pod).join("removed-1").exists());
 }
 
 #[tokio::test]
-async fn a_removed_pod_that_is_forced_does_not_stop_the_cluster() {
+async fn a_pod_that_a_running_one_has_removed_is_not_forced() {
     let mut set = with_a_removed_pod().await;
     set.until(1, "put later write", |_| true).await;
     // Pod 1 does not lead then.
     set.stop(&[1, 2], Signal::TERM).await;
     set.start(1, 3);
     set.until_logged(1, "the cluster has no quorum").await;
-    stays_down(&mut set, 3).await;
-    set.start(2, 3);
-    set.lose_volume(3).await;
     set.start(3, 3);
+    set.until_logged(3, "no new cluster is forced").await;
+    set.start(2, 3);
     set.converge(3).await;
+    assert!(!set.data(3).join("force-new-cluster").exists());
+    assert!(set.data(3).join("removed-1/member/wal").is_dir());
     set.until(3, "get later", |found| found == "later write").await;
 }
 
@@ -127,6 +128,15 @@ async fn pods_that_had_removed_a_forced_one_stay_down_with_their_data() {
         stays_down(&mut set, pod).await;
     }
     set.until(3, "get later", |found| found == "later write").await;
+
+    // The operator chooses pod 1, which takes effect only once pod 3 is stopped.
+    let force = set.data(1).join("force-new-cluster");
+    fs::write(&force, "").unwrap();
+    stays_down(&mut set, 1).await;
+    set.lose_volume(3).await;
+    fs::write(&force, "").unwrap();
+    set.start(1, 3);
+    assert_eq!(set.until(1, "get k --from-key", |_| true).await, "key value");
 }
 
 #[tokio::test]

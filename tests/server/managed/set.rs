@@ -120,6 +120,10 @@ impl Set {
         }
     }
 
+    pub async fn exit_code(&self, pod: usize) -> Option<i32> {
+        self.cluster[pod - 1].exited().await.code()
+    }
+
     pub async fn lose_volume(&self, pod: usize) {
         self.stop(&[pod], Signal::KILL).await;
         fs::remove_dir_all(self.data(pod)).unwrap();
