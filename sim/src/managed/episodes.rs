@@ -8,7 +8,7 @@ use kontiki::server::api::MemberApi as _;
 use super::{
     oracles::{Client, PODS_MAX},
     plan::{Action, Plan},
-    pods::{Pods, SECOND},
+    pods::{FORCE, Pods, SECOND},
 };
 use crate::{
     base::{
@@ -73,7 +73,7 @@ impl Operator {
             Action::Install { replicas, early } => self.install(*replicas, *early).await,
             Action::Shrink { to } => self.shrink(replicas, *to).await,
             Action::RestartAll => self.restart_all(replicas).await,
-            Action::Grow { to, rolls } => return self.grow(replicas, *to, *rolls).await,
+            Action::Grow { to, rolls, forces } => return self.grow(replicas, *to, *rolls, *forces).await,
             Action::LoseVolumes(lost) => return self.lose_minority(replicas, lost.clone()).await,
             Action::LoseAllBut(survivor) => return self.lose_quorum(replicas, *survivor).await,
         }
@@ -164,10 +164,13 @@ impl Operator {
     }
 
     /// Returns the pod that lost its volume meanwhile, if one did.
-    async fn grow(&self, from: u32, to: u32, rolls: bool) -> BTreeSet<Address> {
+    async fn grow(&self, from: u32, to: u32, rolls: bool, forces: bool) -> BTreeSet<Address> {
         self.begin("grow", format!("{from} to {to}"));
         for pod in from + 1..=to {
             self.pods.create(pod, to, self.delay(4 * SECOND));
+        }
+        if forces {
+            self.force_old_volumes(from + 1..=to).await;
         }
         if self.faulty && self.rng.chance(300_000) {
             self.isolate_a_learner(from).await;
@@ -186,6 +189,20 @@ impl Operator {
         };
         join(update, self.faults(to)).await;
         loses.then_some(victim).into_iter().collect()
+    }
+
+    /// These pods were scaled away, so they must withdraw the request. Faults and updates wait for that.
+    async fn force_old_volumes(&self, pods: impl Iterator<Item = Address>) {
+        let old: Vec<Address> = pods.filter(|pod| self.pods.has_file(*pod, "member")).collect();
+        for pod in &old {
+            self.pods.probe.count("removed pod forced");
+            Excuse::UnheardRemoval.count();
+            self.pods.force_new_cluster(*pod);
+        }
+        let until = self.pods.host.now() + 30 * SECOND;
+        while old.iter().any(|pod| self.pods.has_file(*pod, FORCE)) && self.pods.host.now() < until {
+            self.pods.host.sleep(SECOND / 10).await;
+        }
     }
 
     /// Cuts off the next learner as soon as it is added, for so long that the others remove it.

@@ -41,6 +41,9 @@ pub(super) enum Action {
     Grow {
         to: u32,
         rolls: bool,
+        /// Whether the operator forces a new cluster at the old volumes that come back.
+        #[serde(default)]
+        forces: bool,
     },
     /// Deletes pods, and updates the lists of the others.
     Shrink {
@@ -56,7 +59,7 @@ pub(super) enum Action {
 impl Plan {
     /// What a seed means.
     pub fn drawn(seed: u64) -> Self {
-        let rng = Rng::of(seed, "managed plan");
+        let (rng, force_rng) = (Rng::of(seed, "managed plan"), Rng::of(seed, "managed plan: force"));
         let any = |replicas: u32| rng.between(1, replicas.into()) as Address;
         let mut replicas = *rng.pick(&[1, 1, 2, 3, 3, 3, 5]);
         let early = if rng.chance(250_000) { any(replicas) } else { replicas };
@@ -68,7 +71,9 @@ impl Plan {
                     Action::LoseVolumes((0..(replicas - 1) / 2).map(|_| any(replicas)).collect())
                 }
                 1 if replicas >= 2 => Action::LoseAllBut(any(replicas)),
-                _ if to > replicas => Action::Grow { to, rolls: rng.chance(600_000) },
+                _ if to > replicas => {
+                    Action::Grow { to, rolls: rng.chance(600_000), forces: force_rng.chance(500_000) }
+                }
                 _ if to < replicas => Action::Shrink { to },
                 _ => Action::RestartAll,
             };

@@ -53,6 +53,9 @@ use crate::{
 
 pub(super) const SECOND: Micros = 1_000_000;
 
+/// The file with which the operator forces a new cluster.
+pub(super) const FORCE: &str = "force-new-cluster";
+
 /// How long a pod may take to stop before it is killed; Kubernetes' default.
 const TERMINATION_GRACE: Micros = 30 * SECOND;
 
@@ -219,9 +222,13 @@ impl Pods {
     pub fn force_new_cluster(&self, address: Address) {
         self.log(format!("the operator forces a new cluster at m{address}"));
         let (disk, data) = (self.disk(address), Path::new(DATA));
-        let created =
-            disk.open(&data.join("force-new-cluster"), OpenMode::Create).and_then(|_| disk.sync_dir(data));
+        let created = disk.open(&data.join(FORCE), OpenMode::Create).and_then(|_| disk.sync_dir(data));
         created.expect("the disk works between episodes");
+    }
+
+    /// Whether a pod's data directory has this entry.
+    pub fn has_file(&self, address: Address, name: &str) -> bool {
+        self.disk(address).exists(&Path::new(DATA).join(name)).expect("the disk works between episodes")
     }
 
     pub fn disk(&self, address: Address) -> MemDisk {

@@ -145,7 +145,10 @@ excuses! {
     OneOperator: "another operator is changing this member, or the run has only one operator",
     UnknownToPeers: "a member can't move or lose its disk before its peers have learned of each other",
     NoTakeover: "etcd would not have left this directory, or lacks its checkpoints or v2 keys",
-    NoForcedCopy: "the copy is not admitted yet, is removed, or has a damaged snapshot file",
+    NoForcedCopy: "the member or copy to be forced is not admitted yet, is removed, or has a damaged snapshot file",
+    OthersStopped: "a forced member refuses only the members that it knows, and gives way to those of another history",
+    NoRevival: "members are removed to bootstrap again only if all serve one history, and a sound one can stay",
+    UnheardRemoval: "a removed pod that is forced begins a second cluster unless it reaches a peer",
     NoFaultsForPods: "pods that have all lost their volumes bootstrap anew unless a peer reaches them",
 }
 

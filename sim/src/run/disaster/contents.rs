@@ -11,8 +11,13 @@ use kontiki::{
     wire::etcdserverpb::{self as pb, request_op::Request},
 };
 
+/// The key that write `n` creates.
+pub(super) fn key(n: u64) -> Bytes {
+    format!("k{n}").into()
+}
+
 fn keys_of(n: u64) -> [Bytes; 3] {
-    [format!("k{n}").into(), "m".into(), format!("t{n:08}").into()]
+    [key(n), "m".into(), format!("t{n:08}").into()]
 }
 
 fn value_of(n: u64) -> Bytes {

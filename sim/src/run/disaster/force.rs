@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use kontiki::wire::etcdserverpb as pb;
 
-use super::{Disaster, Keys, SECOND, SERVES_WITHIN};
+use super::{Disaster, Keys, SECOND, SERVES_WITHIN, contents};
 use crate::{
     base::units::{Address, peer_url},
     check::Excuse,
@@ -66,9 +65,8 @@ impl<H: Host> Disaster<'_, H> {
     /// Kills `survivor`. Returns the keys that the others write without it, if they go on.
     async fn leave_behind(&mut self, survivor: Address) -> Result<Keys, String> {
         let all = self.world.addresses();
-        // It can refuse only the members that it knows, and gives way to those of another history.
-        let others_go_on =
-            self.force_rng.chance(500_000) && !self.world.may_fork() && self.read().await? == all;
+        let others_go_on = self.force_rng.chance(500_000)
+            && !Excuse::OthersStopped.applies(self.world.may_fork() || self.read().await? != all);
         if !others_go_on {
             all.into_iter().for_each(|member| self.world.crash(member, End::Kill));
             return Ok(Keys::new());
@@ -77,6 +75,6 @@ impl<H: Host> Disaster<'_, H> {
         self.world.crash(survivor, End::Kill);
         let before = self.writes;
         self.work(SECOND).await?;
-        Ok((before + 1..=self.writes).map(|number| Bytes::from(format!("k{number}"))).collect())
+        Ok((before + 1..=self.writes).map(contents::key).collect())
     }
 }

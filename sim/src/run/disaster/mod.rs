@@ -436,7 +436,7 @@ impl<H: Host> Disaster<'_, H> {
             return false;
         }
         self.writes += 1;
-        let key = Bytes::from(format!("k{}", self.writes));
+        let key = contents::key(self.writes);
         let member = *self.rng.pick(&up);
         let outcome = if self.judged.has(Extra::Overwrites) {
             self.client.call(member, contents::write(self.writes)).await

@@ -23,6 +23,7 @@ impl<H: Host> Disaster<'_, H> {
         // Only a majority of the initial members can bootstrap.
         kept.truncate(if self.rng.chance(800_000) { (all.len() - 1) / 2 } else { all.len() - 1 });
         if kept.is_empty() || self.is_split || self.is_forgetful || self.read().await? != all {
+            Excuse::NoRevival.count();
             return Ok(());
         }
         let gone: Vec<Address> = all.iter().copied().filter(|member| !kept.contains(member)).collect();
