@@ -19,9 +19,9 @@ pub(super) fn internal(what: &'static str) -> Status {
 pub(super) const OTHER_REPLY: &str = "unexpected response type for the request";
 
 /// The status of a refusal by the lock and election services, without its code. etcd serves them through an
-/// internal client, whose errors have lost their codes.
+/// internal client, whose errors have lost their codes. When etcd stops, its clients see a closed connection: `Unavailable`.
 pub(super) fn without_code(refusal: Refusal) -> Status {
-    Status::unknown(refusal.to_string())
+    if refusal == Refusal::Stopped { refusal.into() } else { Status::unknown(refusal.to_string()) }
 }
 
 /// Ends a watch stream from before authentication was enabled. Its client may have a password that it had no use for:

@@ -109,6 +109,11 @@ impl<R: Runtime> Handle<R> {
         }
     }
 
+    /// Ends all v3 watches for good, and with them the calls that wait for a lock or an election.
+    pub(crate) fn end_watches(&self) {
+        drop(self.shared.hub.send(HubJob::Stopping));
+    }
+
     /// Called after a stop. Saves what makes the next start quick.
     pub async fn close(&self) {
         let (done, closed) = oneshot::channel();

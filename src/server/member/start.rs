@@ -90,7 +90,7 @@ impl<R: Runtime> Workers<R> {
         let _ = self.stop.send(());
         // When the driver ends, the workers' queues close, except for senders that the handle still holds.
         self.driver.ended().await;
-        drop(self.handle.shared.hub.send(HubJob::Stopped));
+        self.handle.end_watches();
     }
 }
 
@@ -287,6 +287,7 @@ fn hub_worker<R: Runtime>(shared: &Arc<Shared<R>>) -> HubWorker<R> {
         clock: shared.runtime.clock(),
         now: shared.runtime.clock().now(),
         stalls_checked: shared.runtime.clock().now(),
+        is_stopping: false,
         counted: shared.runtime.clock().now(),
         stats: shared.stats.clone(),
         audience: shared.audience.clone(),

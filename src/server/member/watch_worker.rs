@@ -54,8 +54,8 @@ pub(crate) enum HubJob {
     Tick(Instant),
     /// The hub has more frames to hand out.
     Poll,
-    /// The member has stopped: all streams end, and with them the calls that wait for a lock or an election.
-    Stopped,
+    /// The member is stopping: all streams end, and no other opens.
+    Stopping,
     /// Somebody wants to read the hub.
     Look(Look),
 }
@@ -200,6 +200,7 @@ pub(crate) struct HubWorker<R: Runtime> {
     pub again: mpsc::WeakUnboundedSender<HubJob>,
     pub exits: Exits,
     pub source: OpenSource<R>,
+    pub is_stopping: bool,
 }
 
 impl<R: Runtime> HubWorker<R> {
@@ -227,6 +228,7 @@ impl<R: Runtime> HubWorker<R> {
 
     fn job(&mut self, job: HubJob) {
         match job {
+            HubJob::Open(_) if self.is_stopping => {}
             HubJob::Open(reply) => {
                 if self.hub.streams() == 0 {
                     self.audience.set(true);
@@ -287,7 +289,8 @@ impl<R: Runtime> HubWorker<R> {
                 }
             }
             HubJob::Poll => {}
-            HubJob::Stopped => {
+            HubJob::Stopping => {
+                self.is_stopping = true;
                 while let Some(&stream) = self.streams.keys().next() {
                     self.close(stream);
                 }

@@ -43,6 +43,8 @@ use crate::{
 
 /// A server that stops waits this long for in-flight requests.
 const GRACE: Duration = Duration::from_secs(5);
+/// Watches get only this part of it. A call that waits for a lock needs the rest to delete its key.
+const WATCH_GRACE: Duration = Duration::from_secs(2);
 /// Then it may take this long to flush its backend and save its index, which makes the next start fast.
 const CLOSE_MAX: Duration = Duration::from_secs(30);
 /// The pause before that. etcd creates no file when it stops, so test harnesses delete the data directory right after
@@ -270,7 +272,11 @@ impl Server {
         let closed = async { while self.listeners.join_next().await.is_some() {} };
         let (closed, handle) = (tokio::time::timeout(GRACE, closed), self.running.handle.clone());
         if ended.is_ok() {
-            let _ = closed.await;
+            let mut closed = pin!(closed);
+            if tokio::time::timeout(WATCH_GRACE, &mut closed).await.is_err() {
+                handle.end_watches();
+                let _ = closed.await;
+            }
             self.running.stop().await;
         } else {
             // Nothing that waits for raft can succeed any more. The stop fails it, so that its client tries another member.

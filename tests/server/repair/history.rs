@@ -208,19 +208,35 @@ async fn a_write_that_waits_at_a_removed_member_gets_a_response() {
     put.logged("server stopped").await;
 }
 
-#[tokio::test]
-async fn a_lock_that_waits_at_a_removed_member_gets_a_response() {
-    let cluster = three(|_, member| member.line("--strict-reconfig-check=false")).await;
+/// How many keys the lock `l` has.
+async fn queued(cluster: &Cluster) -> usize {
+    cluster[0].ctl().line("get l/ --prefix --keys-only").succeed().await.matches("l/").count()
+}
+
+/// A call waits for the lock `l` at member 2, until `end` makes that member unavailable.
+async fn wait_for_lock(cluster: &Cluster, end: impl Future<Output = ()>) {
     let url = &cluster.members[2].client_url;
     let lock = async || http::request(url, "POST /v3/lock/lock", br#"{"name":"bA=="}"#).await;
     assert!(lock().await.expect("a response").contains(r#""key""#));
-    let removal = async {
-        let keys = cluster[2].ctl().line("get l/ --prefix --keys-only");
-        until("it waits", async || keys.succeed().await.matches("l/").count() == 2).await;
-        remove(&cluster, 0, 2).await;
+    let end = async {
+        until("it waits", async || queued(cluster).await == 2).await;
+        end.await;
     };
-    let response = tokio::join!(lock(), removal).0.expect("a response");
-    assert!(response.contains("server stopped"), "{response}");
+    let response = tokio::join!(lock(), end).0.expect("a response");
+    assert!(response.contains("server stopped") && response.contains(r#""code":14"#), "{response}");
+}
+
+#[tokio::test]
+async fn a_lock_that_waits_at_a_removed_member_gets_a_response() {
+    let cluster = three(|_, member| member.line("--strict-reconfig-check=false")).await;
+    wait_for_lock(&cluster, remove(&cluster, 0, 2)).await;
+}
+
+#[tokio::test]
+async fn a_lock_that_waits_at_a_stopping_member_leaves_no_key() {
+    let cluster = three(|_, member| member).await;
+    wait_for_lock(&cluster, async { cluster[2].signal(Signal::TERM) }).await;
+    assert_eq!(queued(&cluster).await, 1);
 }
 
 #[tokio::test]
