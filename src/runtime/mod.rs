@@ -52,6 +52,16 @@ pub struct Local {
     pub snap_dir: PathBuf,
 }
 
+/// Why a peer does not count an id among its members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Absence {
+    /// It has neither added nor removed it.
+    Unknown,
+    /// It has removed it.
+    Removed,
+}
+
 /// What production and the simulator do differently.
 pub trait Runtime: Clone + Send + Sync + 'static {
     /// The source of time and timers.
@@ -117,14 +127,14 @@ pub trait Runtime: Clone + Send + Sync + 'static {
         urls: Vec<String>,
     ) -> impl Future<Output = Option<(ClusterId, Vec<Member>)>> + Send;
 
-    /// Whether the member at some peer URLs confirms that it has neither added nor removed a member of its cluster.
-    fn has_never_known(
+    /// Asks the member at some peer URLs why its cluster lacks a member. None if it has it, or does not answer.
+    fn fetch_absence(
         &self,
         _urls: Vec<String>,
         _cluster: ClusterId,
         _member: NodeId,
-    ) -> impl Future<Output = bool> + Send {
-        std::future::ready(false)
+    ) -> impl Future<Output = Option<Absence>> + Send {
+        std::future::ready(None)
     }
 
     /// Passes a request about checks or repairs to `Handle::answer_member` of the member at some peer URLs, and returns

@@ -14,7 +14,7 @@ use kontiki::{
     error::Fault,
     internals::Settings,
     membership::Member,
-    runtime::{Entropy, Local, PeerEvent, Runtime},
+    runtime::{Absence, Entropy, Local, PeerEvent, Runtime},
     server::settings::MemberOptions,
     storage::MemDisk,
     types::{ClusterId, NodeId},
@@ -129,8 +129,8 @@ impl<H: Host> Runtime for SimRuntime<H> {
         self.net.fetch_cluster(self.address, urls).await
     }
 
-    async fn has_never_known(&self, urls: Vec<String>, cluster: ClusterId, member: NodeId) -> bool {
-        self.net.has_never_known(self.address, &urls, cluster, member).await
+    async fn fetch_absence(&self, urls: Vec<String>, cluster: ClusterId, member: NodeId) -> Option<Absence> {
+        self.net.fetch_absence(self.address, &urls, cluster, member).await
     }
 
     async fn call_member(

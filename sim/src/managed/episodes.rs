@@ -196,7 +196,7 @@ impl Operator {
         let old: Vec<Address> = pods.filter(|pod| self.pods.has_file(*pod, "member")).collect();
         for pod in &old {
             self.pods.probe.count("removed pod forced");
-            Excuse::UnheardRemoval.count();
+            Excuse::UnreachedPeers.count();
             self.pods.force_new_cluster(*pod);
         }
         let until = self.pods.host.now() + 30 * SECOND;

@@ -21,7 +21,7 @@ use crate::{
     error::Refusal,
     membership::{Member, urls::Url},
     raft::{Body, Message},
-    runtime::{Local, PeerAnswer, PeerCapabilities, PeerEvent, PeerNet, Question, Runtime},
+    runtime::{Absence, Local, PeerAnswer, PeerCapabilities, PeerEvent, PeerNet, Question, Runtime},
     server::{
         Handle,
         api::{Connection, MemberApi as _},
@@ -49,7 +49,7 @@ enum Packet {
 
 enum Request {
     Cluster,
-    HasNeverKnown(ClusterId, NodeId),
+    Absence(ClusterId, NodeId),
     Forwarded(Question),
     Call(Bytes),
     HashKv(Revision),
@@ -75,10 +75,15 @@ impl PeerPort {
         None
     }
 
-    /// Whether the member at `urls` has neither added nor removed `member`.
-    pub async fn has_never_known(&self, urls: Vec<String>, cluster: ClusterId, member: NodeId) -> bool {
-        let Some(peer) = urls.iter().find_map(|url| address(url)) else { return false };
-        self.call(peer, Request::HasNeverKnown(cluster, member)).await.unwrap_or(false)
+    /// Why the member at `urls` lacks `member`.
+    pub async fn fetch_absence(
+        &self,
+        urls: Vec<String>,
+        cluster: ClusterId,
+        member: NodeId,
+    ) -> Option<Absence> {
+        let peer = urls.iter().find_map(|url| address(url))?;
+        self.call::<Option<Absence>>(peer, Request::Absence(cluster, member)).await?
     }
 
     /// The response to a call about checks or repairs, from the first of `urls` that gives one.
@@ -207,10 +212,11 @@ async fn handle<R: Runtime<PeerNet = Peers>>(member: Handle<R>, packet: Packet, 
         Packet::Request(tag, Request::Cluster) => {
             port.send(from, tag, (member.header().cluster, member.members_known())).await;
         }
-        Packet::Request(tag, Request::HasNeverKnown(cluster, id)) => {
+        Packet::Request(tag, Request::Absence(cluster, id)) => {
             let roster = &member.view().roster;
-            let is_known = roster.member(id).is_some() || roster.is_removed(id);
-            port.send(from, tag, cluster == peers.local.cluster && !is_known).await;
+            let is_absent = cluster == peers.local.cluster && roster.member(id).is_none();
+            let absence = if roster.is_removed(id) { Absence::Removed } else { Absence::Unknown };
+            port.send(from, tag, is_absent.then_some(absence)).await;
         }
         Packet::Request(tag, Request::Forwarded(question)) => {
             port.send(from, tag, member.answer_as_leader(&question).await).await;

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     error::Fault,
     membership::{Member, resolved::Resolved},
-    runtime::{Clock, Entropy, Local, PeerEvent, Runtime, task::work_in_batches},
+    runtime::{Absence, Clock, Entropy, Local, PeerEvent, Runtime, task::work_in_batches},
     storage::{MemBackend, MemDisk},
     types::{ClusterId, Instant, NodeId},
 };
@@ -68,8 +68,8 @@ impl Runtime for Simulated {
         self.port.fetch_cluster(urls).await
     }
 
-    async fn has_never_known(&self, urls: Vec<String>, cluster: ClusterId, member: NodeId) -> bool {
-        self.port.has_never_known(urls, cluster, member).await
+    async fn fetch_absence(&self, urls: Vec<String>, cluster: ClusterId, member: NodeId) -> Option<Absence> {
+        self.port.fetch_absence(urls, cluster, member).await
     }
 
     async fn call_member(

@@ -147,9 +147,6 @@ async fn prepare(mut config: Config) -> Result<(Config, Managed), Fault> {
             config.initial_state = InitialState::New;
         }
     }
-    if config.force_new_cluster {
-        tracing::warn!("forcing a new cluster of this member alone; the others join it as new members");
-    }
     Ok((config, manager))
 }
 

@@ -6,6 +6,7 @@ use super::{
     admission::{InitialMember, Joined},
     bootstrap,
     directory::{self, Begin, Contents},
+    forcing,
     history_file::{self, Known},
     joining::join,
     log_worker::SnapshotFiles,
@@ -68,7 +69,7 @@ pub(crate) async fn boot<R: Runtime>(
     let begin = directory::begin(contents).map_err(|unfit| unfit.explain(paths))?;
     prepare_dirs(&disk, paths, contents)?;
     if begin == Begin::Again && !(contents.bootstrapping && is_only_bootstrapped(&disk, options, paths)?) {
-        return restart(runtime, options, paths, contents.bootstrapping);
+        return restart(runtime, options, paths, contents.bootstrapping).await;
     }
     // A member that has lost its disk would otherwise remove those that have the data, and ask nobody for admission.
     if options.force_new_cluster {
@@ -110,7 +111,7 @@ pub(crate) async fn boot<R: Runtime>(
     let backend = runtime.open_backend(&paths.backend).map_err(StopReason::of_backend)?;
     let found =
         Found { backend, machine: None, history: Known::Pending, hard, start, entries, is_forced: false };
-    finish(runtime, options, paths, joined, bootstraps, wal, found)
+    finish(runtime, options, paths, joined, bootstraps, wal, found).await
 }
 
 /// Whether the log holds only what an initial member writes before it takes part. It holds more if etcd ran on it since.
@@ -190,7 +191,7 @@ fn new_cluster(options: &MemberOptions) -> Result<(Joined, Vec<Change>), Fault> 
 }
 
 /// Goes on from the data directory. The WAL and the backend are checked before the first write.
-fn restart<R: Runtime>(
+async fn restart<R: Runtime>(
     runtime: &R,
     options: &MemberOptions,
     paths: &Paths,
@@ -230,7 +231,7 @@ fn restart<R: Runtime>(
     let found =
         Found { backend, machine, history, hard, start, entries, is_forced: options.force_new_cluster };
     let joined = Joined { id: me, cluster, others: Vec::new() };
-    finish(runtime, options, paths, joined, bootstraps, wal, found)
+    finish(runtime, options, paths, joined, bootstraps, wal, found).await
 }
 
 /// Checks the body of a received snapshot that the WAL names, and that the start is going to install.
@@ -273,7 +274,7 @@ fn warn_of_ignored(options: &MemberOptions, me: NodeId, cluster: ClusterId) {
 
 /// Brings the backend to the index where the WAL begins, and opens the state machine. If the member `bootstraps`, it
 /// must first ask the others whether it may take part.
-fn finish<R: Runtime>(
+async fn finish<R: Runtime>(
     runtime: &R,
     options: &MemberOptions,
     paths: &Paths,
@@ -305,9 +306,12 @@ fn finish<R: Runtime>(
     // A change of the commit index alone is not synced to the WAL, so the backend may be ahead of it.
     hard.commit = hard.commit.max(applied);
     if is_forced {
+        let known = Foreseen::of(machine.roster(), applied, Index(u64::MAX), &entries, options.learners_max);
+        forcing::check_not_removed(runtime, &joined, known.members).await?;
         let members = (machine.roster(), applied);
         let removals =
             recovery::force_alone(&mut entries, &mut hard, members, joined.id, options.learners_max)?;
+        tracing::warn!("forcing a new cluster of this member alone; the others can join it as new members");
         wal.append(&removals, Some(hard), true)?;
         history = history.id().map_or(history, |id| Known::Id(id.forked(runtime.entropy().next_u64())));
     }

@@ -8,7 +8,7 @@ use super::{
     stop_reason::StopReason,
 };
 use crate::{
-    runtime::{Clock as _, Runtime},
+    runtime::{Absence, Clock as _, Runtime},
     server::settings::MemberOptions,
 };
 
@@ -33,7 +33,7 @@ pub(super) async fn join<R: Runtime>(runtime: &R, options: &MemberOptions) -> Re
         if is_last {
             // Without this member there may be no leader to catch up from.
             for ((urls, me), cluster) in admission::doubters(&options.name, &cluster, &heard) {
-                if runtime.has_never_known(urls.clone(), cluster, me).await {
+                if runtime.fetch_absence(urls.clone(), cluster, me).await == Some(Absence::Unknown) {
                     lagging.insert((urls, me));
                 }
             }

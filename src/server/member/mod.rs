@@ -25,6 +25,7 @@ mod context;
 mod deferred_reads;
 mod directory;
 mod driver;
+mod forcing;
 mod gather;
 mod handle;
 mod handover;

@@ -14,6 +14,8 @@ use serde::Deserialize;
 use thiserror::Error;
 
 use super::dial::Connection;
+#[cfg(not(fuzzing))]
+use crate::runtime::Absence;
 use crate::{
     error::Refusal,
     membership::{Member, MemberJson},
@@ -227,25 +229,28 @@ fn view(answer: &Answer) -> io::Result<ClusterView> {
     Ok(ClusterView { cluster, members: members.into_iter().map(Into::into).collect() })
 }
 
-/// Whether a peer has neither added nor removed `member`. etcd tells that only by how it refuses that member's stream.
+/// Asks a peer why it lacks `member`. etcd tells that only by how it refuses that member's stream.
 /// The request names no recipient and no URLs, so it opens no stream and adds no link.
 #[cfg(not(fuzzing))]
-pub(crate) async fn has_never_known(
+pub(crate) async fn fetch_absence(
     tls: &Arc<Tls>,
     urls: &[String],
     cluster: ClusterId,
     member: NodeId,
     own_version: &'static str,
-) -> bool {
+) -> Option<Absence> {
     const TIMEOUT: Duration = Duration::from_secs(5);
     let path = format!("/raft/stream/message/{member}");
     let mut request = PeerRequest::get(&path);
     request.headers.insert(headers::VERSION, HeaderValue::from_static(own_version));
     headers::set_cluster(&mut request.headers, cluster);
     let refusal = crate::server::transport::UNKNOWN_SENDER.as_bytes();
-    let is_unknown =
-        |answer: &Answer| Ok(Ok(answer.status == StatusCode::NOT_FOUND && answer.body.starts_with(refusal)));
-    ask_any(tls, urls, request, TIMEOUT, is_unknown).await.unwrap_or(false)
+    let absence = |answer: &Answer| match answer.status {
+        StatusCode::NOT_FOUND if answer.body.starts_with(refusal) => Some(Absence::Unknown),
+        StatusCode::GONE if headers::cluster(&answer.headers) == Some(cluster) => Some(Absence::Removed),
+        _ => None,
+    };
+    ask_any(tls, urls, request, TIMEOUT, |answer| Ok(Ok(absence(answer)))).await.ok()?
 }
 
 /// Posts `body` to `path` at one peer URL. Returns the status and the body of the response.

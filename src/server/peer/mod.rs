@@ -28,7 +28,7 @@ use client::answered;
 pub use client::promote_on;
 pub use client::{ClientError, ClusterView, Renewer, cluster_members, lease_info_on, version_of};
 #[cfg(not(fuzzing))]
-pub(crate) use client::{has_never_known, post_to};
+pub(crate) use client::{fetch_absence, post_to};
 pub use serve::{HashKv, PeerService, peer_router};
 use sockets::Sockets;
 use tokio::sync::mpsc;

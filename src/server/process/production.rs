@@ -19,7 +19,7 @@ use super::threads::{Stop, Threads};
 use crate::{
     error::Fault,
     membership::{Member, resolved::Resolved},
-    runtime::{Clock, Entropy, Local, MemoryBudget, Part, PeerEvent, Runtime},
+    runtime::{Absence, Clock, Entropy, Local, MemoryBudget, Part, PeerEvent, Runtime},
     server::{
         discovery,
         metrics::Metrics,
@@ -153,8 +153,8 @@ impl Runtime for Production {
         Some((view.cluster, view.members))
     }
 
-    async fn has_never_known(&self, urls: Vec<String>, cluster: ClusterId, member: NodeId) -> bool {
-        peer::has_never_known(&self.peer_tls, &urls, cluster, member, COMPAT_VERSION).await
+    async fn fetch_absence(&self, urls: Vec<String>, cluster: ClusterId, member: NodeId) -> Option<Absence> {
+        peer::fetch_absence(&self.peer_tls, &urls, cluster, member, COMPAT_VERSION).await
     }
 
     async fn call_member(

@@ -198,6 +198,23 @@ async fn a_forced_member_takes_no_entries_of_the_old_leader_while_it_replays() {
 }
 
 #[tokio::test]
+async fn a_member_that_a_running_peer_has_removed_is_not_forced() {
+    let mut cluster = three(|_, member| member.line("--strict-reconfig-check=false")).await;
+    let before = identity(&cluster.members[2]).await;
+    cluster[2].stop().await;
+    remove(&cluster, 0, 2).await;
+    for _ in 0..2 {
+        let forced = cluster.spawn_with(2, |member| member.flag("--force-new-cluster"));
+        assert_eq!(forced.exited().await.code(), Some(1));
+        forced.logged("has removed this member").await;
+    }
+    assert_eq!(identity(&cluster.members[2]).await, before);
+    (0..2).for_each(|n| cluster[n].signal(Signal::STOP));
+    cluster.spawn_with(2, |member| member.flag("--force-new-cluster"));
+    assert_eq!(value(&cluster, 2).await, SOUND);
+}
+
+#[tokio::test]
 async fn a_write_that_waits_at_a_removed_member_gets_a_response() {
     let mut cluster = Cluster::new(2, |_, member| member.flag("--election-timeout=5000")).start().await;
     cluster[1].kill();
@@ -249,6 +266,7 @@ async fn a_removal_in_another_history_is_not_taken_for_its_own() {
     assert_stops(&cluster, 2).await;
     assert!(!cluster.log(2).contains("permanently removed"), "that would make a managed member start over");
 
+    (0..2).for_each(|n| cluster[n].kill());
     cluster.spawn_with(2, |member| member.flag("--force-new-cluster"));
     assert_eq!(value(&cluster, 2).await, SOUND);
 }

@@ -148,7 +148,7 @@ excuses! {
     NoForcedCopy: "the member or copy to be forced is not admitted yet, is removed, or has a damaged snapshot file",
     OthersStopped: "a forced member refuses only the members that it knows, and gives way to those of another history",
     NoRevival: "members are removed to bootstrap again only if all serve one history, and a sound one can stay",
-    UnheardRemoval: "a removed pod that is forced begins a second cluster unless it reaches a peer",
+    UnreachedPeers: "a member that is forced in error begins a second cluster unless it reaches its peers",
     NoFaultsForPods: "pods that have all lost their volumes bootstrap anew unless a peer reaches them",
 }
 

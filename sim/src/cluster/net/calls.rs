@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use kontiki::{
     error::Refusal,
-    runtime::{PeerAnswer, Question},
+    runtime::{Absence, PeerAnswer, Question},
     types::{ClusterId, NodeId, Revision},
 };
 use tokio::sync::oneshot;
@@ -37,24 +37,25 @@ impl<H: Host> Net<H> {
         answer.ok_or_else(|| "no response".into())
     }
 
-    /// What `Runtime::has_never_known` does. As in production, the peer's links answer.
-    pub(crate) async fn has_never_known(
+    /// What `Runtime::fetch_absence` does. As in production, the peer's links answer.
+    pub(crate) async fn fetch_absence(
         &self,
         from: Address,
         urls: &[String],
         cluster: ClusterId,
         id: NodeId,
-    ) -> bool {
-        let (net, Some(to)) = (self.clone(), self.listener(urls)) else { return false };
+    ) -> Option<Absence> {
+        let (net, to) = (self.clone(), self.listener(urls)?);
         let answer = self.request(from, to, ANSWER_MAX, move |served| {
             let is_ours = served.cluster().0 == cluster;
             let peers = net.lock().endpoints.get(&to).map(|end| Arc::clone(&end.peers));
             Box::pin(std::future::ready(peers.map(|peers| {
                 let known = lock(&peers);
-                is_ours && !known.places.contains_key(&id) && !known.removed.contains(&id)
+                let unknown = (!known.places.contains_key(&id)).then_some(Absence::Unknown);
+                known.removed.contains(&id).then_some(Absence::Removed).or(unknown).filter(|_| is_ours)
             })))
         });
-        answer.await.unwrap_or(false)
+        answer.await?
     }
 
     fn listener(&self, urls: &[String]) -> Option<Address> {

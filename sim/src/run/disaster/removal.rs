@@ -30,6 +30,12 @@ impl<H: Host> Disaster<'_, H> {
         all.iter().for_each(|member| world.set_forced(*member, false));
         self.forced = None;
         self.removed.extend(&gone);
+        // It misses its removal, and is forced afterwards.
+        let forces = self.force_rng.chance(400_000)
+            && !Excuse::KeepMajority.applies(all.len() < 3 || !self.hurt.is_empty());
+        if forces {
+            world.crash(gone[0], End::Kill);
+        }
         for member in &gone {
             if !self.remove(*member, kept[0]).await? {
                 return Ok(());
@@ -37,6 +43,11 @@ impl<H: Host> Disaster<'_, H> {
         }
         gone.iter().for_each(|member| world.crash(*member, End::Kill));
         self.serve_without(&kept, &gone).await?;
+        if forces {
+            self.force_removed(gone[0]);
+            self.serve_without(&kept, &gone).await?;
+            world.set_forced(gone[0], false);
+        }
 
         if self.rng.chance(800_000) {
             for member in &kept {
@@ -61,6 +72,17 @@ impl<H: Host> Disaster<'_, H> {
             self.judged.probe.count("disaster: removed members form a cluster");
         }
         self.serve_without(&kept, &gone).await
+    }
+
+    fn force_removed(&self, member: Address) {
+        let world = &self.world;
+        self.note(member, "it was removed, and starts with --force-new-cluster".into());
+        self.judged.probe.count("disaster: removed member forced");
+        Excuse::UnreachedPeers.count();
+        world.net.heal(world.net.usual());
+        world.allow_exits(member);
+        world.set_forced(member, true);
+        world.start(member);
     }
 
     /// Returns false if damaged members leave no quorum for the removal.

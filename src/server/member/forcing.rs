@@ -1,0 +1,42 @@
+//! Asks the peers before `--force-new-cluster`. A forced member ends its old cluster by refusing the others' streams. Those that
+//! have removed it never call, and would go on beside it under the same cluster id.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+
+use super::admission::Joined;
+use crate::{
+    error::Fault,
+    membership::Member,
+    runtime::{Absence, Clock as _, Runtime},
+};
+
+/// How long peers that are lost may delay the start.
+const RESPONSE_MAX: Duration = Duration::from_secs(3);
+
+/// Fails if one of `members` responds that it has removed this member.
+pub(super) async fn check_not_removed<R: Runtime>(
+    runtime: &R,
+    own: &Joined,
+    mut members: Vec<Member>,
+) -> Result<(), Fault> {
+    let (me, cluster, clock) = (own.id, own.cluster, runtime.clock());
+    members.retain(|member| member.id != me);
+    let requests = members.into_iter().map(|peer| async move {
+        if runtime.fetch_absence(peer.peer_urls.clone(), cluster, me).await != Some(Absence::Removed) {
+            return Ok(());
+        }
+        Err(Fault::Refused(format!(
+            "--force-new-cluster: the running peer at {} has removed this member ({me}), and would go on as a second \
+             cluster. Nothing was forced. If that cluster has no quorum, force one of its members. To use this member's \
+             data instead, first stop the others, or cut this member off from them",
+            peer.peer_urls.join(",")
+        )))
+    });
+    tokio::select! {
+        biased;
+        checked = try_join_all(requests) => checked.map(drop),
+        () = clock.sleep(RESPONSE_MAX) => Ok(()),
+    }
+}
