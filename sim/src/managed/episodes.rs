@@ -72,6 +72,7 @@ impl Operator {
         match action {
             Action::Install { replicas, early } => self.install(*replicas, *early).await,
             Action::Shrink { to } => self.shrink(replicas, *to).await,
+            Action::ForceInError(pod) => self.restart_forced(replicas, *pod).await,
             Action::RestartAll => self.restart_all(replicas).await,
             Action::Grow { to, rolls, forces } => return self.grow(replicas, *to, *rolls, *forces).await,
             Action::LoseVolumes(lost) => return self.lose_minority(replicas, lost.clone()).await,
@@ -170,7 +171,7 @@ impl Operator {
             self.pods.create(pod, to, self.delay(4 * SECOND));
         }
         if forces {
-            self.force_old_volumes(from + 1..=to).await;
+            self.force_in_error(from + 1..=to).await;
         }
         if self.faulty && self.rng.chance(300_000) {
             self.isolate_a_learner(from).await;
@@ -191,11 +192,11 @@ impl Operator {
         loses.then_some(victim).into_iter().collect()
     }
 
-    /// These pods were scaled away, so they must withdraw the request. Faults and updates wait for that.
-    async fn force_old_volumes(&self, pods: impl Iterator<Item = Address>) {
-        let old: Vec<Address> = pods.filter(|pod| self.pods.has_file(*pod, "member")).collect();
+    /// Those of `pods` that have data get the request to force, and must withdraw it. Faults and updates wait for that.
+    async fn force_in_error(&self, pods: impl IntoIterator<Item = Address>) {
+        let old: Vec<Address> = pods.into_iter().filter(|pod| self.pods.has_file(*pod, "member")).collect();
         for pod in &old {
-            self.pods.probe.count("removed pod forced");
+            self.pods.probe.count("pod forced in error");
             Excuse::UnreachedPeers.count();
             self.pods.force_new_cluster(*pod);
         }
@@ -254,6 +255,14 @@ impl Operator {
             self.pods.create(pod, listed, self.delay(4 * SECOND));
         };
         join(join_all((1..=replicas).map(restart)), self.faults(replicas)).await;
+    }
+
+    async fn restart_forced(&self, replicas: u32, pod: Address) {
+        self.begin("restart with the request to force", format!("m{pod}"));
+        self.pods.kill(pod, End::Kill, 0);
+        self.pods.create(pod, replicas, self.delay(4 * SECOND));
+        self.force_in_error([pod]).await;
+        self.faults(replicas).await;
     }
 
     async fn lose_minority(&mut self, replicas: u32, lost: BTreeSet<Address>) -> BTreeSet<Address> {

@@ -54,6 +54,8 @@ pub(super) enum Action {
     LoseVolumes(BTreeSet<Address>),
     /// All other pods lose their volumes, and the operator forces a new cluster at this one.
     LoseAllBut(Address),
+    /// This pod is down for a while, and starts with an outdated request to force a new cluster.
+    ForceInError(Address),
 }
 
 impl Plan {
@@ -75,6 +77,9 @@ impl Plan {
                     Action::Grow { to, rolls: rng.chance(600_000), forces: force_rng.chance(500_000) }
                 }
                 _ if to < replicas => Action::Shrink { to },
+                _ if force_rng.chance(300_000) => {
+                    Action::ForceInError(force_rng.between(1, replicas.into()) as Address)
+                }
                 _ => Action::RestartAll,
             };
             replicas = action.replicas_after(replicas);
@@ -94,7 +99,7 @@ impl Action {
     pub fn replicas_after(&self, replicas: u32) -> u32 {
         match *self {
             Self::Install { replicas: to, .. } | Self::Grow { to, .. } | Self::Shrink { to } => to,
-            Self::RestartAll | Self::LoseVolumes(_) | Self::LoseAllBut(_) => replicas,
+            Self::RestartAll | Self::LoseVolumes(_) | Self::LoseAllBut(_) | Self::ForceInError(_) => replicas,
         }
     }
 }

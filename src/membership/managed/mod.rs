@@ -30,10 +30,12 @@
 //!   agree for [`UNREACHABLE_MS`].
 //! - **Late and repeated proposals.** Each change names an id, and ids are never used again.
 
+mod force;
 mod newcomer;
 mod reconciler;
 mod report;
 
+pub(crate) use force::objection_to_force;
 pub use newcomer::{Decision, LISTEN_MS, Newcomer};
 pub(crate) use reconciler::Verdict;
 pub use reconciler::{Leave, Local, Reconciler, Step, UNREACHABLE_MS};

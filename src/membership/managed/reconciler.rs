@@ -115,11 +115,6 @@ impl Local {
         self.managed_peers(reports).any(|peer| peer.id != self.id && peer.leads && !peer.caller_removed)
     }
 
-    /// A member that has removed this one, whether it leads or not.
-    pub(crate) fn remover(&self, reports: &Reports) -> Option<NodeId> {
-        self.managed_peers(reports).find(|peer| peer.caller_removed).map(|peer| peer.id)
-    }
-
     fn is_removed_by_leader(&self, reports: &Reports) -> bool {
         self.managed_peers(reports).any(|peer| peer.leads && peer.caller_removed)
     }

@@ -17,13 +17,14 @@ use crate::{
         self, Change, Member,
         managed::{
             Decision, Empty, LISTEN_MS, Leave, List, Local, Managed, Newcomer, Probe, Reconciler, Report,
-            Reports, Running, Step, Urls, Verdict, is_expected,
+            Reports, Running, Step, Urls, Verdict, is_expected, objection_to_force,
         },
     },
     node::Request,
     runtime::{Clock, Entropy, PeerNet, Runtime},
     server::{
         api::MemberApi as _,
+        integrity::repair,
         member::{Handle, StopReason},
         settings::MemberOptions,
     },
@@ -178,19 +179,19 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         Ok(Some(start))
     }
 
-    /// Call this before a restart forces a new cluster. Returns false, and withdraws the request, if a running peer has
-    /// removed this member: that peer would not join the new cluster, and has newer data.
+    /// Call this before a restart forces a new cluster. Returns false, and withdraws the request, if the peers
+    /// show that it would lose writes.
     pub(crate) async fn confirm_force(&self) -> Result<bool, Fault> {
         // What is wrong with an unreadable WAL is for the server to say.
         let Some(own) = wal::identity(&self.files.disk, &self.files.paths.wal) else { return Ok(true) };
         let peers = self.list.values().filter(|urls| **urls != self.peer_urls).cloned().collect();
         let reports = self.probe_all(peers, own.node).await;
-        let local = Local { id: own.node, cluster: own.cluster, ..Local::default() };
-        let Some(peer) = local.remover(&reports) else { return Ok(true) };
+        let may_vote = !repair::is_marked(&self.files.disk, &self.files.paths);
+        let Some(why) = objection_to_force(own.node, own.cluster, may_vote, &reports) else {
+            return Ok(true);
+        };
         tracing::warn!(
-            %peer,
-            "no new cluster is forced, because a running peer has removed this member; the file force-new-cluster is \
-             deleted. If the cluster has no quorum, force that peer instead"
+            "no new cluster is forced, because {why}. To force this member anyway, stop its peers first"
         );
         self.files.clear_forced().map(|()| false)
     }

@@ -75,6 +75,21 @@ async fn lost_volumes_are_replaced_or_waited_for() {
     assert!(!set.data(1).join("force-new-cluster").exists());
 }
 
+#[tokio::test]
+async fn a_pod_that_starts_beside_a_quorum_is_not_forced() {
+    let mut set = Set::new(3);
+    (1..=3).for_each(|pod| set.start(pod, 3));
+    write(&set).await;
+    let before = set.converge(3).await;
+    set.stop(&[3], Signal::TERM).await;
+    fs::write(set.data(3).join("force-new-cluster"), "").unwrap();
+    set.until(1, "put later write", |_| true).await;
+    set.start(3, 3);
+    assert_eq!(set.until(3, "get later", |_| true).await, "later write");
+    assert_eq!(set.converge(3).await, before);
+    assert!(!set.data(3).join("force-new-cluster").exists());
+}
+
 /// Pod 3 is down, was removed, and is forced at its next start.
 async fn with_a_removed_pod() -> Set {
     let mut set = Set::new(3);
