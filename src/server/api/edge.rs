@@ -103,6 +103,12 @@ impl<M: MemberApi> Grpc<M> {
         Arc::clone(&self.api.budget)
     }
 
+    /// Ends when no call waits for a lock or an election, and those whose clients have left have given up their places.
+    pub(crate) fn claims_ended(&self) -> impl Future<Output = ()> + Send + use<M> {
+        let claims = self.api.claims.clone();
+        async move { claims.closed().await }
+    }
+
     /// Wraps the services in a router, for callers that need one. Each request counts as a connection of its own.
     #[deprecated = "serve it with `ports::listen::serve`, which tells connections apart"]
     pub fn into_router(self) -> axum::Router {

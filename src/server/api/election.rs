@@ -40,6 +40,7 @@ impl<M: MemberApi> Election for Api<M> {
             value,
             overwrite: true,
             joined,
+            _delays_stop: self.claims.subscribe(),
             lost: Refusal::NotElected,
         };
         let acquired = wait_queue::acquire(&client, claim).await?;

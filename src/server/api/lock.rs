@@ -28,6 +28,7 @@ impl<M: MemberApi> Lock for Api<M> {
             value: bytes::Bytes::new(),
             overwrite: false,
             joined,
+            _delays_stop: self.claims.subscribe(),
             lost: Refusal::SessionExpired,
         };
         let acquired = wait_queue::acquire(&client, claim).await?;

@@ -105,6 +105,8 @@ pub struct Api<M> {
     budget: Arc<Budget>,
     connection: Connection,
     failed_logins: Arc<LogLimit>,
+    /// Has a receiver for each call that waits for a lock or an election, or still gives up its place.
+    claims: tokio::sync::watch::Sender<()>,
     /// Whether responses pass `edge`, which reads the key-values that they lack, and repeats calls at a stand-in.
     has_edge: bool,
 }
@@ -114,7 +116,8 @@ impl<M: MemberApi> Api<M> {
     pub fn new(member: M) -> Self {
         let budget = Budget::new(member.limits().range_bytes_max);
         let failed_logins = LogLimit::new("failed logins");
-        Self { member, budget, connection: Connection::default(), failed_logins, has_edge: false }
+        let claims = tokio::sync::watch::Sender::new(());
+        Self { member, budget, connection: Connection::default(), failed_logins, claims, has_edge: false }
     }
 }
 

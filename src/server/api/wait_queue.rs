@@ -39,7 +39,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tonic::Status;
 
 use super::{
@@ -237,6 +237,7 @@ pub(super) struct Claim {
     /// The refusal for a client that loses its place while it waits.
     pub lost: Refusal,
     pub joined: Joined,
+    pub _delays_stop: watch::Receiver<()>,
 }
 
 /// The extension of a request. It is set once the call has a place under the client's own lease: from then on the call creates no key.

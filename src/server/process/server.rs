@@ -95,6 +95,8 @@ pub(crate) enum Phase {
 pub(super) struct Server {
     running: Running<Production>,
     listeners: JoinSet<()>,
+    /// Awaited after the listeners have ended.
+    claims_ended: BoxFuture<'static, ()>,
     stop: watch::Sender<bool>,
     /// Starts to serve clients, once the member is ready.
     clients: Option<ServeClients>,
@@ -118,13 +120,14 @@ impl Server {
         let (stop, stopped) = watch::channel(false);
         let running = repairing::start(runtime, settings, &sockets, &tls, connections).await?;
         let running = v2_deprecation::enforce(running, extensions.v2.stage(config), stopped.clone()).await?;
+        let handle = running.handle.clone();
+        let grpc = Grpc::with_spans(handle.clone(), spans.clone());
+        let claims_ended = Box::pin(grpc.claims_ended());
         let mut server =
-            Self { running, listeners: JoinSet::new(), stop, clients: None, spans: spans.clone() };
-        let handle = server.running.handle.clone();
+            Self { running, listeners: JoinSet::new(), claims_ended, stop, clients: None, spans };
         start_upkeep(&server.running, config, &extensions)?;
         startup_log::addresses(&handle, config, &extensions);
 
-        let grpc = Grpc::with_spans(handle.clone(), spans);
         let inspector = inspector(&server.running, &grpc, &tls, config, &extensions);
         server.listeners.spawn(inspector.clone().sample_until(until(stopped.clone())));
         let relay = relay(&handle, &tls, config, connections);
@@ -269,7 +272,10 @@ impl Server {
             self.running.handle.hand_over().await;
         }
         self.stop.send_replace(true);
-        let closed = async { while self.listeners.join_next().await.is_some() {} };
+        let closed = async {
+            while self.listeners.join_next().await.is_some() {}
+            self.claims_ended.await;
+        };
         let (closed, handle) = (tokio::time::timeout(GRACE, closed), self.running.handle.clone());
         if ended.is_ok() {
             let mut closed = pin!(closed);

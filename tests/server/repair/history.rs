@@ -257,6 +257,24 @@ async fn a_lock_that_waits_at_a_stopping_member_leaves_no_key() {
 }
 
 #[tokio::test]
+async fn a_stop_waits_until_abandoned_calls_have_deleted_their_key() {
+    let cluster = three(|_, member| member).await;
+    let url = &cluster.members[2].client_url;
+    let post = async |line, body: &str| http::request(url, line, body.as_bytes()).await.expect("a response");
+    post("POST /v3/lock/lock", r#"{"name":"bA=="}"#).await;
+    post("POST /v3/lease/grant", r#"{"ID":7,"TTL":600}"#).await;
+    // A shared key is deleted only after a pause.
+    let wait = || post("POST /v3/lock/lock", r#"{"name":"bA==","lease":7}"#);
+    let get = cluster[0].ctl().line("get l/7 -w json");
+    tokio::select! {
+        responses = async { tokio::join!(wait(), wait()) } => panic!("{responses:?}"),
+        () = until("both wait", async || get.succeed().await.contains(r#""version":2"#)) => {}
+    }
+    cluster[2].stop().await;
+    assert_eq!(queued(&cluster).await, 1);
+}
+
+#[tokio::test]
 async fn a_removal_in_another_history_is_not_taken_for_its_own() {
     let mut cluster = three(|_, member| member.line("--strict-reconfig-check=false")).await;
     cluster[2].stop().await;
