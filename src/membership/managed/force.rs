@@ -2,21 +2,25 @@
 
 use super::report::{Reports, has_quorum, report_of, running};
 use crate::{
-    membership::Member,
+    membership::{Member, majority},
     types::{ClusterId, NodeId},
 };
 
-/// Why member `me` must not be forced, by the reports of its peers. `may_vote` is false if its data keep it from taking part.
+/// Why member `me` must not be forced, by the reports of its peers. `may_vote` is false if its data keep it from
+/// taking part. It `knows` so many members: a peer that lags may know fewer.
 pub(crate) fn objection_to_force(
     me: NodeId,
     cluster: ClusterId,
     may_vote: bool,
+    knows: usize,
     reports: &Reports,
 ) -> Option<&'static str> {
+    let peers = || running(reports).map(|(_, peer)| peer).filter(|peer| peer.cluster == cluster);
+    let completes_quorum = may_vote && peers().count() + 1 >= majority(knows);
     let responds = |member: &Member| {
-        if member.id == me { may_vote } else { report_of(reports, cluster, member).is_some() }
+        if member.id == me { completes_quorum } else { report_of(reports, cluster, member).is_some() }
     };
-    running(reports).filter(|(_, peer)| peer.cluster == cluster).find_map(|(_, peer)| {
+    peers().find_map(|peer| {
         let managed = peer.managed.as_ref();
         let voters = peer.members.iter().filter(|member| !member.learner);
         // A leader's voters may be beyond this member's list.
@@ -39,15 +43,16 @@ mod tests {
             peer_urls: vec![format!("http://m{id}")],
             ..Member::default()
         };
-        // Member 1 asks. The peers that run, their voters, whether they lead, and whether member 1 may vote.
-        for (peers, voters, leads, may_vote, expected) in [
-            (&[][..], &[1, 2, 3][..], false, true, "None"),
-            (&[2], &[1, 2, 3], false, true, "quorum"),
-            (&[2], &[1, 2, 3], false, false, "None"),
-            (&[2, 3], &[1, 2, 3], false, false, "quorum"),
-            (&[2], &[1, 2, 3, 4, 5], false, true, "None"),
-            (&[2], &[1, 2, 3, 4, 5], true, true, "quorum"),
-            (&[2], &[2, 3], false, true, "removed"),
+        // Member 1 asks. The peers that run, their voters, and whether they lead; whether it may vote, and how many it knows.
+        for (peers, voters, leads, may_vote, knows, expected) in [
+            (&[][..], &[1, 2, 3][..], false, true, 3, "None"),
+            (&[2], &[1, 2, 3], false, true, 3, "quorum"),
+            (&[2], &[1, 2, 3], false, false, 3, "None"),
+            (&[2, 3], &[1, 2, 3], false, false, 3, "quorum"),
+            (&[2], &[1, 2, 3, 4, 5], false, true, 3, "None"),
+            (&[2], &[1, 2, 3, 4, 5], true, true, 3, "quorum"),
+            (&[2], &[1, 2, 3], false, true, 5, "None"),
+            (&[2], &[2, 3], false, true, 3, "removed"),
         ] {
             let report = |id: &u64| {
                 let caller_removed = !voters.contains(&1);
@@ -57,9 +62,10 @@ mod tests {
                 (member(id).peer_urls, Some(Report::Running(running)))
             };
             let reports = peers.iter().map(report).collect();
-            let objection = format!("{:?}", objection_to_force(NodeId(1), ClusterId(1), may_vote, &reports));
+            let objection =
+                format!("{:?}", objection_to_force(NodeId(1), ClusterId(1), may_vote, knows, &reports));
             assert!(objection.contains(expected), "{peers:?} of {voters:?}: {objection}");
-            assert_eq!(objection_to_force(NodeId(1), ClusterId(2), may_vote, &reports), None);
+            assert_eq!(objection_to_force(NodeId(1), ClusterId(2), may_vote, knows, &reports), None);
         }
     }
 }

@@ -187,7 +187,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         let peers = self.list.values().filter(|urls| **urls != self.peer_urls).cloned().collect();
         let reports = self.probe_all(peers, own.node).await;
         let may_vote = !repair::is_marked(&self.files.disk, &self.files.paths);
-        let Some(why) = objection_to_force(own.node, own.cluster, may_vote, &reports) else {
+        let knows = self.state().reconciler.listed().len();
+        let Some(why) = objection_to_force(own.node, own.cluster, may_vote, knows, &reports) else {
             return Ok(true);
         };
         tracing::warn!(
@@ -413,13 +414,12 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
                 }
             };
             self.log_wait(if let Step::Wait(why) = &step { Some(why.clone()) } else { None });
-            if forced && confirmed {
-                tracing::warn!(
-                    "the cluster has a quorum, so the file force-new-cluster is ignored and deleted"
-                );
+            if forced {
+                if !confirmed && matches!(step, Step::Wait(_)) {
+                    return Ok(Some(StopReason::Stopped));
+                }
+                tracing::warn!("a quorum responds, so the file force-new-cluster is ignored and deleted");
                 self.files.clear_forced()?;
-            } else if forced && matches!(step, Step::Wait(_)) {
-                return Ok(Some(StopReason::Stopped));
             }
             if step == Step::Retire {
                 return Ok(Some(StopReason::Removed));
@@ -518,6 +518,11 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
     /// Call this when the server has stopped by itself, or could not start. Returns whether the process is to start again
     /// at once. One that was removed while it served does not: the operator may be about to stop it.
     pub(crate) fn starts_over(&self, reason: &StopReason) -> Result<bool, Fault> {
+        // A request to force holds for one start. It must not wait for a moment at which the peers that refuse it are down.
+        let was_forced = self.state().start == Some(Start::Restart { force_new_cluster: true });
+        if was_forced && self.state().handle.is_none() {
+            self.files.clear_forced()?;
+        }
         let is_new = !matches!(self.state().start, Some(Start::Restart { .. }));
         match reason {
             StopReason::Removed => self.files.mark_removed().map(|()| !self.state().served),

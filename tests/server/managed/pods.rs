@@ -2,7 +2,10 @@
 
 use std::{fs, path::Path};
 
-use support::process::{Signal, etcd, kontiki};
+use support::{
+    process::{Signal, etcd, kontiki},
+    wait::eventually,
+};
 
 use super::set::Set;
 
@@ -87,6 +90,38 @@ async fn a_pod_that_starts_beside_a_quorum_is_not_forced() {
     set.start(3, 3);
     assert_eq!(set.until(3, "get later", |_| true).await, "later write");
     assert_eq!(set.converge(3).await, before);
+    assert!(!set.data(3).join("force-new-cluster").exists());
+}
+
+#[tokio::test]
+async fn a_pod_that_lags_neither_blocks_a_force_nor_keeps_a_request() {
+    let mut set = Set::new(4);
+    (1..=3).for_each(|pod| set.start(pod, 3));
+    write(&set).await;
+    set.converge(3).await;
+    set.stop(&[1, 2], Signal::TERM).await;
+    [1, 4].into_iter().for_each(|pod| set.start(pod, 4));
+    set.until(1, "member list", |list| list.matches(", false").count() == 4).await;
+    set.until(1, "put later write", |_| true).await;
+    set.stop(&[3, 4], Signal::KILL).await;
+    set.stop(&[1], Signal::TERM).await;
+    [1, 2].into_iter().for_each(|pod| set.start(pod, 4));
+    set.until_logged(1, "2 of 4 voters").await;
+    fs::write(set.data(2).join("force-new-cluster"), "").unwrap();
+    set.until_logged(2, "is ignored and deleted").await;
+    fs::write(set.data(1).join("force-new-cluster"), "").unwrap();
+    assert_eq!(set.until(1, "get later", |_| true).await, "later write");
+}
+
+#[tokio::test]
+async fn a_refused_request_to_force_is_not_kept() {
+    let mut set = with_a_removed_pod().await;
+    set.stop(&[1, 2], Signal::TERM).await;
+    set.start_unmanaged(&kontiki(), 1, 3);
+    eventually("pod 1 responds", async || set.http(1, 1, "GET /members", "").await).await;
+    set.start(3, 3);
+    set.until_logged(3, "has removed this member").await;
+    assert_eq!(set.exit_code(3).await, Some(1));
     assert!(!set.data(3).join("force-new-cluster").exists());
 }
 
