@@ -30,6 +30,7 @@ mod usage;
 mod v2;
 mod v2_proxy;
 mod v2v3;
+mod waiters;
 
 /// Runs `kontiki ctl` with a client's flags. Returns its output as one line, or its error.
 async fn ctl(endpoints: &str, client: Vec<String>, line: &str) -> Result<String, String> {

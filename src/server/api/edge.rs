@@ -104,6 +104,7 @@ impl<M: MemberApi> Grpc<M> {
     }
 
     /// Ends when no call waits for a lock or an election, and those whose clients have left have given up their places.
+    #[cfg(not(fuzzing))]
     pub(crate) fn claims_ended(&self) -> impl Future<Output = ()> + Send + use<M> {
         let claims = self.api.claims.clone();
         async move { claims.closed().await }

@@ -1,0 +1,59 @@
+//! Calls that wait for a lock while their member stops.
+
+use support::{cluster::Cluster, http, process::Signal, wait::until};
+
+async fn three() -> Cluster {
+    Cluster::new(3, |_, member| member.flag("--strict-reconfig-check=false")).start().await
+}
+
+/// How many keys the lock `l` has.
+async fn queued(cluster: &Cluster) -> usize {
+    cluster[0].ctl().line("get l/ --prefix --keys-only").succeed().await.matches("l/").count()
+}
+
+/// A call waits for the lock `l` at member 2, until `end` makes that member unavailable.
+async fn wait_for_lock(cluster: &Cluster, end: impl Future<Output = ()>) {
+    let url = &cluster.members[2].client_url;
+    let lock = async || http::request(url, "POST /v3/lock/lock", br#"{"name":"bA=="}"#).await;
+    assert!(lock().await.expect("a response").contains(r#""key""#));
+    let end = async {
+        until("it waits", async || queued(cluster).await == 2).await;
+        end.await;
+    };
+    let response = tokio::join!(lock(), end).0.expect("a response");
+    assert!(response.contains("server stopped") && response.contains(r#""code":14"#), "{response}");
+}
+
+#[tokio::test]
+async fn a_lock_that_waits_at_a_removed_member_gets_a_response() {
+    let cluster = three().await;
+    let status = cluster[2].ctl().line("endpoint status").succeed().await;
+    let id = status.split(", ").nth(1).expect("an id");
+    let remove = cluster[0].ctl().line(&format!("--command-timeout=30s member remove {id}"));
+    wait_for_lock(&cluster, async { drop(remove.succeed().await) }).await;
+}
+
+#[tokio::test]
+async fn a_lock_that_waits_at_a_stopping_member_leaves_no_key() {
+    let cluster = three().await;
+    wait_for_lock(&cluster, async { cluster[2].signal(Signal::TERM) }).await;
+    assert_eq!(queued(&cluster).await, 1);
+}
+
+#[tokio::test]
+async fn a_stop_waits_until_abandoned_calls_have_deleted_their_key() {
+    let cluster = three().await;
+    let url = &cluster.members[2].client_url;
+    let post = async |line, body: &str| http::request(url, line, body.as_bytes()).await.expect("a response");
+    post("POST /v3/lock/lock", r#"{"name":"bA=="}"#).await;
+    post("POST /v3/lease/grant", r#"{"ID":7,"TTL":600}"#).await;
+    // A shared key is deleted only after a pause.
+    let wait = || post("POST /v3/lock/lock", r#"{"name":"bA==","lease":7}"#);
+    let get = cluster[0].ctl().line("get l/7 -w json");
+    tokio::select! {
+        responses = async { tokio::join!(wait(), wait()) } => panic!("{responses:?}"),
+        () = until("both wait", async || get.succeed().await.contains(r#""version":2"#)) => {}
+    }
+    cluster[2].stop().await;
+    assert_eq!(queued(&cluster).await, 1);
+}
