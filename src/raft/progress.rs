@@ -34,6 +34,8 @@ pub(super) struct Progress {
     pub sent_commit: Index,
     /// Whether an append is due even without entries, to see whether any got lost.
     pub poke: bool,
+    /// Whether a probe without entries is under way.
+    probes_empty: bool,
     /// The newest read round that the peer confirmed.
     pub round: u64,
     /// How many snapshots in a row could not be sent, and for how many ticks the next one has to wait.
@@ -51,6 +53,7 @@ impl Progress {
             latency: Latency::default(),
             sent_commit: Index(0),
             poke: false,
+            probes_empty: false,
             round: 0,
             snapshots_failed: 0,
             snapshot_rest: 0,
@@ -81,6 +84,7 @@ impl Progress {
         };
         self.next = self.matched.max(sent).next();
         self.sent_commit = Index(0);
+        self.probes_empty = false;
         self.pace = Pace::Probe { waiting };
         self.check();
     }
@@ -107,8 +111,9 @@ impl Progress {
     /// An append was accepted up to `matched`. `base` is where this leader's log begins.
     pub fn accepted(&mut self, matched: Index, base: Index) {
         let news = matched > self.matched;
-        // An empty probe's answer brings no news but that the place was right.
-        let probed = matched.next() == self.next;
+        // An empty probe's answer brings no news but that the place was right. Other answers without news are to duplicates: if
+        // each had the window sent again, a full send queue would multiply them.
+        let probed = self.probes_empty && matched.next() == self.next;
         self.matched = self.matched.max(matched);
         if news {
             self.snapshots_failed = 0;
@@ -166,7 +171,7 @@ impl Progress {
         let waits = matches!(self.pace, Pace::Probe { waiting: true } | Pace::Snapshot { .. });
         assert!(!waits, "append sent while the peer is paused");
         match &mut self.pace {
-            Pace::Probe { waiting } => *waiting = true,
+            Pace::Probe { waiting } => (*waiting, self.probes_empty) = (true, last < self.next),
             Pace::Replicate { inflight, bytes } => {
                 if size > 0 {
                     inflight.push_back((last, size));

@@ -80,6 +80,7 @@ fn pinned_large_worlds_stay_clean() {
 #[test]
 fn pinned_tiny_worlds_stay_clean() {
     for (seed, what) in [
+        (15_300_141, "a new member catches up through a send queue that is shorter than the window"),
         (5_620_055, "stalled readers hold the memory that a long read needs"),
         (5_622_514, "a follower that is cut off for good uploads a delta before the leader"),
     ] {
