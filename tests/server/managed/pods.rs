@@ -99,13 +99,13 @@ async fn a_pod_that_lags_neither_blocks_a_force_nor_keeps_a_request() {
     (1..=3).for_each(|pod| set.start(pod, 3));
     write(&set).await;
     set.converge(3).await;
-    set.stop(&[1, 2], Signal::TERM).await;
-    [1, 4].into_iter().for_each(|pod| set.start(pod, 4));
+    set.stop(&[2], Signal::TERM).await;
+    set.start(4, 4);
     set.until(1, "member list", |list| list.matches(", false").count() == 4).await;
     set.until(1, "put later write", |_| true).await;
     set.stop(&[3, 4], Signal::KILL).await;
     set.stop(&[1], Signal::TERM).await;
-    [1, 2].into_iter().for_each(|pod| set.start(pod, 4));
+    (1..=2).for_each(|pod| set.start(pod, 3));
     set.until_logged(1, "2 of 4 voters").await;
     fs::write(set.data(2).join("force-new-cluster"), "").unwrap();
     set.until_logged(2, "is ignored and deleted").await;
