@@ -271,13 +271,20 @@ impl Server {
             }
             self.running.handle.hand_over().await;
         }
+        self.close(ended.is_ok()).await;
+        tracing::info!("closed etcd server");
+        ended
+    }
+
+    /// Ends the listeners and the member. One that `was_asked` to stop goes on serving the requests in flight.
+    async fn close(mut self, was_asked: bool) {
         self.stop.send_replace(true);
         let closed = async {
             while self.listeners.join_next().await.is_some() {}
             self.claims_ended.await;
         };
         let (closed, handle) = (tokio::time::timeout(GRACE, closed), self.running.handle.clone());
-        if ended.is_ok() {
+        if was_asked {
             let mut closed = pin!(closed);
             if tokio::time::timeout(WATCH_GRACE, &mut closed).await.is_err() {
                 handle.end_watches();
@@ -292,12 +299,10 @@ impl Server {
             // It blocks. If it panics, some traces are missing.
             let _ = tokio::task::spawn_blocking(move || spans.stop()).await;
         }
-        if ended.is_ok() {
+        if was_asked {
             tokio::time::sleep(CLOSE_DELAY).await;
             let _ = tokio::time::timeout(CLOSE_MAX, handle.close()).await;
         }
-        tracing::info!("closed etcd server");
-        ended
     }
 }
 
