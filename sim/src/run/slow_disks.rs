@@ -34,6 +34,9 @@ const LOAD_ROUNDS: Micros = 5;
 /// Within how many rounds a cluster serves again after it has lost its leader.
 const RECOVERY_ROUNDS: Micros = 20;
 
+/// A smaller append may not hold a write of each member.
+const ROUND_BYTES: usize = 512;
+
 /// Whether a run ends with slow disks. One with a continuous backup has an end of its own.
 pub(super) fn are_in<H: Host>(world: &World<H>) -> bool {
     world.has(Extra::SlowDisks) && world.bucket().is_none()
@@ -115,11 +118,17 @@ impl<H: Host> SlowCluster<'_, H> {
     /// A member takes a write and a read.
     async fn serves(&self) -> Checked {
         let limit = RECOVERY_ROUNDS * self.round + CALL_TIMEOUT;
-        let until = self.world.host.now() + limit;
+        let mut until = self.world.host.now() + limit;
         while self.world.host.now() < until {
             let calls = votes_and_serves(self.world).into_iter().map(|member| self.write_and_read(member));
-            if join_all(calls).await.contains(&true) {
+            let served = join_all(calls).await;
+            if served.contains(&true) {
                 return Ok(());
+            }
+            if Excuse::TinyAppends.applies(self.world.knobs.tuning.append_bytes_max < ROUND_BYTES) {
+                let pause = served.len() as Micros * self.sync;
+                self.world.host.sleep(pause).await;
+                until += pause;
             }
         }
         Err(("liveness/slow-disks", format!("no member has served for {} ms", limit / 1_000)))

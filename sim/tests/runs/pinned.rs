@@ -71,6 +71,7 @@ fn pinned_large_worlds_stay_clean() {
         (5_810_448, "a member is lost for good while the operator restarts all to lift their quota"),
         (6_202_008, "a new member with an empty log is removed while it is down"),
         (6_700_488, "rows are slow, and a hundred watches catch up after a restart"),
+        (15_532_008, "clients of slow disks write faster than appends of one entry replicate"),
     ] {
         let verdict = run::storm_scenario(&sim::plan::Scenario::drawn(Swarm::default().plan(seed)), false);
         assert!(verdict.is_clean(), "{what}: {:?}", verdict.violations);
@@ -95,7 +96,7 @@ fn pinned_disasters_stay_clean() {
     let plain = [300_013, 300_038, 300_551];
     for seed in plain
         .into_iter()
-        .chain([50, 59, 61, 62, 96, 1_308_223, 4_002_207, 6_004_447, 6_528_287, 7_000_218, 13_000_023])
+        .chain([50, 59, 61, 62, 91, 96, 1_308_223, 4_002_207, 6_004_447, 6_528_287, 7_000_218, 13_000_023])
     {
         let mut scenario = Swarm::default().disaster(seed);
         if plain.contains(&seed) {

@@ -111,6 +111,7 @@ excuses! {
     LaggingTransferee: "as in etcd, a leadership transfer is given up if its target takes an election timeout to catch up",
     WatchAhead: "a stream gets no progress while one of its watches waits for a future revision",
     UnsteadyCluster: "loss, delay or drift can depose a leader without a bug",
+    TinyAppends: "reordered appends of one entry cost an fsync each, so clients of slow disks let their failed writes drain",
     DeafCampaigner: "without pre-vote, a lost member that still sends can end any election",
     LockedNode: "a node is not audited while a held thread has locked it, or while its member stops",
     FullQueue: "as in etcd, a forwarded proposal that a full send queue drops times out",
