@@ -516,7 +516,7 @@ fn plan(peer: &Progress, log: &Log, full: bool) -> Plan {
     let news = peer.next <= log.last().index;
     let behind = peer.next <= log.base().index;
     match &peer.pace {
-        Pace::Snapshot { .. } | Pace::Probe { waiting: true } => Plan::Nothing,
+        Pace::Snapshot { .. } | Pace::Probe { waiting: true, .. } => Plan::Nothing,
         // A peer that does not answer can't take a snapshot.
         Pace::Probe { .. } | Pace::Replicate { .. }
             if behind && (!peer.recent_active || peer.snapshot_rest > 0) =>
@@ -524,7 +524,7 @@ fn plan(peer: &Progress, log: &Log, full: bool) -> Plan {
             Plan::Nothing
         }
         Pace::Probe { .. } | Pace::Replicate { .. } if behind => Plan::Snapshot,
-        Pace::Probe { waiting: false } => Plan::Append { entries: news },
+        Pace::Probe { waiting: false, .. } => Plan::Append { entries: news },
         Pace::Replicate { .. } if news && !full => Plan::Append { entries: true },
         // All appends of a full pipeline may be lost. An empty append behind them finds out.
         Pace::Replicate { .. } if peer.poke => Plan::Append { entries: false },

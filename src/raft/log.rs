@@ -28,18 +28,6 @@ impl Entry {
     }
 }
 
-impl Payload {
-    /// The bytes that it carries.
-    pub fn size(&self) -> usize {
-        match self {
-            Self::Empty => 0,
-            Self::Command(bytes) => bytes.len(),
-            Self::Change(Change::Single { id: _, step: _, context }) => 16 + context.len(),
-            Self::Change(Change::Joint { transition: _, steps, context }) => 16 * steps.len() + context.len(),
-        }
-    }
-}
-
 /// A write that the disk has not acknowledged.
 #[derive(Clone, Copy, Debug)]
 struct Write {

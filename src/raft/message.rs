@@ -22,6 +22,16 @@ pub enum Payload {
 }
 
 impl Payload {
+    /// The bytes that it carries.
+    pub fn size(&self) -> usize {
+        match self {
+            Self::Empty => 0,
+            Self::Command(bytes) => bytes.len(),
+            Self::Change(Change::Single { id: _, step: _, context }) => 16 + context.len(),
+            Self::Change(Change::Joint { transition: _, steps, context }) => 16 * steps.len() + context.len(),
+        }
+    }
+
     pub(crate) fn removes(&self, member: NodeId) -> bool {
         matches!(self, Self::Change(Change::Single { step, .. })
             if step.kind == ChangeKind::Remove && step.node == member)

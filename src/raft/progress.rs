@@ -12,6 +12,8 @@ pub(super) enum Pace {
     Probe {
         /// Whether the append is under way.
         waiting: bool,
+        /// Whether the last one had no entries.
+        empty: bool,
     },
     /// A pipeline; `next` runs ahead of what is acknowledged.
     Replicate {
@@ -34,8 +36,6 @@ pub(super) struct Progress {
     pub sent_commit: Index,
     /// Whether an append is due even without entries, to see whether any got lost.
     pub poke: bool,
-    /// Whether a probe without entries is under way.
-    probes_empty: bool,
     /// The newest read round that the peer confirmed.
     pub round: u64,
     /// How many snapshots in a row could not be sent, and for how many ticks the next one has to wait.
@@ -48,12 +48,11 @@ impl Progress {
         Self {
             matched: Index(0),
             next,
-            pace: Pace::Probe { waiting: false },
+            pace: Pace::Probe { waiting: false, empty: false },
             recent_active,
             latency: Latency::default(),
             sent_commit: Index(0),
             poke: false,
-            probes_empty: false,
             round: 0,
             snapshots_failed: 0,
             snapshot_rest: 0,
@@ -84,8 +83,7 @@ impl Progress {
         };
         self.next = self.matched.max(sent).next();
         self.sent_commit = Index(0);
-        self.probes_empty = false;
-        self.pace = Pace::Probe { waiting };
+        self.pace = Pace::Probe { waiting, empty: false };
         self.check();
     }
 
@@ -113,7 +111,7 @@ impl Progress {
         let news = matched > self.matched;
         // An empty probe's answer brings no news but that the place was right. Other answers without news are to duplicates: if
         // each had the window sent again, a full send queue would multiply them.
-        let probed = self.probes_empty && matched.next() == self.next;
+        let probed = matches!(self.pace, Pace::Probe { empty: true, .. }) && matched.next() == self.next;
         self.matched = self.matched.max(matched);
         if news {
             self.snapshots_failed = 0;
@@ -138,7 +136,7 @@ impl Progress {
             Pace::Replicate { .. } if prev > self.matched => self.probe(false),
             Pace::Probe { .. } if prev.next() == self.next => {
                 self.next = prev.min(agree.next()).max(self.matched.next());
-                self.pace = Pace::Probe { waiting: false };
+                self.pace = Pace::Probe { waiting: false, empty: false };
             }
             // A late answer, to an append before the ones that count.
             Pace::Replicate { .. } | Pace::Probe { .. } | Pace::Snapshot { .. } => {}
@@ -150,7 +148,7 @@ impl Progress {
     pub fn alive(&mut self, last: Index) {
         self.recent_active = true;
         match &mut self.pace {
-            Pace::Probe { waiting } => *waiting = false,
+            Pace::Probe { waiting, .. } => *waiting = false,
             Pace::Replicate { .. } => self.poke = self.matched < last,
             Pace::Snapshot { .. } => {}
         }
@@ -168,10 +166,10 @@ impl Progress {
 
     /// Entries up to `last` are on their way.
     pub fn sent(&mut self, last: Index, size: usize) {
-        let waits = matches!(self.pace, Pace::Probe { waiting: true } | Pace::Snapshot { .. });
+        let waits = matches!(self.pace, Pace::Probe { waiting: true, .. } | Pace::Snapshot { .. });
         assert!(!waits, "append sent while the peer is paused");
         match &mut self.pace {
-            Pace::Probe { waiting } => (*waiting, self.probes_empty) = (true, last < self.next),
+            Pace::Probe { waiting, empty } => (*waiting, *empty) = (true, last < self.next),
             Pace::Replicate { inflight, bytes } => {
                 if size > 0 {
                     inflight.push_back((last, size));
