@@ -20,23 +20,24 @@ fn damaged(seed: u64, fault: impl Fn(u64) -> Fault) -> BTreeMap<String, u64> {
     verdict.counts
 }
 
-fn total(seeds: u64, fault: impl Fn(u64) -> Fault + Copy) -> BTreeMap<String, u64> {
+/// Repairs are off in only one seed of seven.
+const SEEDS_MAX: u64 = 60;
+
+/// Sums the counts of `seeds` runs, and of as many more as it takes to see all that is `expected`.
+fn total(seeds: u64, expected: &[&str], fault: impl Fn(u64) -> Fault + Copy) -> BTreeMap<String, u64> {
     let mut all: BTreeMap<String, u64> = BTreeMap::new();
-    for seed in 0..seeds {
+    for seed in 0..SEEDS_MAX {
         for (what, count) in damaged(seed, fault) {
             *all.entry(what).or_default() += count;
         }
+        if seed + 1 >= seeds && expected.iter().all(|what| all.get(*what).is_some_and(|count| *count > 0)) {
+            return all;
+        }
     }
-    all
+    panic!("not all of {expected:?} were seen: {all:?}");
 }
 
 const DOWN: u64 = 100_000;
-
-fn assert_seen(all: &BTreeMap<String, u64>, expected: &[&str]) {
-    for what in expected {
-        assert!(all.get(*what).is_some_and(|count| *count > 0), "{what}: {all:?}");
-    }
-}
 
 fn rot(n: u64, offset: u64) -> Fault {
     Fault::Rot { who: Who::At(1 + (n % 3) as u32), file: n, offset, mask: 1 << (n % 8), down: DOWN }
@@ -44,21 +45,21 @@ fn rot(n: u64, offset: u64) -> Fault {
 
 #[test]
 fn rot_is_repaired_or_stops_a_member_and_costs_the_cluster_nothing() {
-    let all = total(6, |n| rot(n, n * 977));
-    assert_seen(&all, &["damage in the log", "damage behind the log", "member repaired"]);
-    assert_seen(&all, &["member stopped by damage", "damaged member replaced"]);
+    let repaired = ["damage in the log", "damage behind the log", "member repaired"];
+    let stopped = ["member stopped by damage", "damaged member replaced"];
+    total(6, &[&repaired[..], &stopped].concat(), |n| rot(n, n * 977));
 }
 
 #[test]
 fn the_scrubber_finds_what_no_start_sees() {
-    let all = total(4, |n| rot(2 * n, ((3 + n % 5) << 16) + n * 977));
-    assert_seen(&all, &["wrong row", "unreadable tables", "damage while its member runs", "state hash lost"]);
+    let expected = ["wrong row", "unreadable tables", "damage while its member runs", "state hash lost"];
+    let all = total(4, &expected, |n| rot(2 * n, ((3 + n % 5) << 16) + n * 977));
     assert!(all["member stopped for a repair"] >= all["wrong row"] + all["unreadable tables"], "{all:?}");
 }
 
 #[test]
 fn a_misdirected_write_is_noticed_at_both_ends() {
-    let all = total(4, |n| Fault::Misdirect {
+    let all = total(4, &["member repaired"], |n| Fault::Misdirect {
         who: Who::At(1 + (n % 3) as u32),
         from: n * 31,
         to: n * 17 + 1,
@@ -73,6 +74,6 @@ fn a_misdirected_write_is_noticed_at_both_ends() {
 
 #[test]
 fn lost_tables_are_made_anew_or_fetched() {
-    let all = total(6, |n| Fault::LoseTables { who: Who::At(1 + (n % 3) as u32), down: DOWN });
-    assert_seen(&all, &["damage to the tables", "damage that cost nothing"]);
+    let expected = ["damage to the tables", "damage that cost nothing"];
+    total(6, &expected, |n| Fault::LoseTables { who: Who::At(1 + (n % 3) as u32), down: DOWN });
 }
