@@ -200,8 +200,12 @@ impl Operator {
             Excuse::UnreachedPeers.count();
             self.pods.force_new_cluster(*pod);
         }
-        let until = self.pods.host.now() + 30 * SECOND;
-        while old.iter().any(|pod| self.pods.has_file(*pod, FORCE)) && self.pods.host.now() < until {
+        // One whose data were moved aside keeps the request until it has joined.
+        let until = self.pods.host.now() + 120 * SECOND;
+        while let Some(pod) = old.iter().find(|pod| self.pods.has_file(**pod, FORCE)) {
+            if self.pods.host.now() >= until {
+                return self.pods.fail(format!("converges: m{pod} keeps the request to force"));
+            }
             self.pods.host.sleep(SECOND / 10).await;
         }
     }

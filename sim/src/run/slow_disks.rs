@@ -117,9 +117,8 @@ impl<H: Host> SlowCluster<'_, H> {
 
     /// A member takes a write and a read.
     async fn serves(&self) -> Checked {
-        let limit = RECOVERY_ROUNDS * self.round + CALL_TIMEOUT;
-        let mut until = self.world.host.now() + limit;
-        while self.world.host.now() < until {
+        let (began, mut limit) = (self.world.host.now(), RECOVERY_ROUNDS * self.round + CALL_TIMEOUT);
+        while self.world.host.now() < began + limit {
             let calls = votes_and_serves(self.world).into_iter().map(|member| self.write_and_read(member));
             let served = join_all(calls).await;
             if served.contains(&true) {
@@ -128,7 +127,7 @@ impl<H: Host> SlowCluster<'_, H> {
             if Excuse::TinyAppends.applies(self.world.knobs.tuning.append_bytes_max < ROUND_BYTES) {
                 let pause = served.len() as Micros * self.sync;
                 self.world.host.sleep(pause).await;
-                until += pause;
+                limit += pause;
             }
         }
         Err(("liveness/slow-disks", format!("no member has served for {} ms", limit / 1_000)))
