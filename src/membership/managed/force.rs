@@ -1,71 +1,128 @@
 //! Decides whether a member that starts forces a new cluster. The operator's request may be older than the cluster's recovery.
 
-use super::report::{Reports, has_quorum, report_of, running};
+use std::collections::BTreeSet;
+
+use super::report::{Reports, Running, Urls, has_quorum, report_of, running, urls_of};
 use crate::{
-    membership::{Member, majority},
+    membership::Member,
     types::{ClusterId, NodeId},
 };
 
-/// Why member `me` must not be forced, by the reports of its peers. `may_vote` is false if its data keep it from
-/// taking part. It `knows` so many members: a peer that lags may know fewer.
-pub(crate) fn objection_to_force(
-    me: NodeId,
-    cluster: ClusterId,
-    may_vote: bool,
-    knows: usize,
-    reports: &Reports,
-) -> Option<&'static str> {
-    let peers = || running(reports).map(|(_, peer)| peer).filter(|peer| peer.cluster == cluster);
-    let completes_quorum = may_vote && peers().count() + 1 >= majority(knows);
-    let responds = |member: &Member| {
-        if member.id == me { completes_quorum } else { report_of(reports, cluster, member).is_some() }
-    };
-    peers().find_map(|peer| {
-        let managed = peer.managed.as_ref();
-        let voters = peer.members.iter().filter(|member| !member.learner);
-        // A leader's voters may be beyond this member's list.
-        if managed.is_some_and(|peer| peer.leads) || peer.established && has_quorum(voters, responds) {
-            return Some("the running members are a quorum");
-        }
-        managed?.caller_removed.then_some("a running peer has removed this member, and may have newer data")
-    })
+/// A member that is asked to force a new cluster, as its data directory describes it.
+pub(crate) struct Survivor {
+    pub id: NodeId,
+    pub cluster: ClusterId,
+    /// The members and the removed ones, as far as it knows the log to be committed.
+    pub members: Vec<Member>,
+    pub removed: Vec<NodeId>,
+    /// False if its data keep it from taking part.
+    pub may_vote: bool,
+}
+
+impl Survivor {
+    fn peers<'a>(&self, reports: &'a Reports) -> impl Iterator<Item = (&'a Urls, &'a Running)> {
+        running(reports).filter(|(_, peer)| peer.cluster == self.cluster)
+    }
+
+    /// The other members that it or a peer knows, and that are not probed yet.
+    pub fn targets(&self, reports: &Reports) -> BTreeSet<Urls> {
+        let known = self.members.iter().chain(self.peers(reports).flat_map(|(_, peer)| &peer.members));
+        let others = known.filter(|member| member.id != self.id).map(urls_of);
+        others.filter(|urls| !reports.contains_key(urls)).collect()
+    }
+
+    /// Each peer with each member that it lacks. It has either removed that member, or missed its addition.
+    pub fn absences(&self, reports: &Reports) -> Vec<(Urls, NodeId)> {
+        let of_peers = self.peers(reports).flat_map(|(urls, peer)| {
+            let ids = self.members.iter().map(|member| member.id);
+            ids.filter(|id| peer.members.iter().all(|member| member.id != *id)).map(|id| (urls.clone(), id))
+        });
+        of_peers.collect()
+    }
+
+    /// Whether a peer that lists `member` so has missed its removal or its promotion.
+    fn is_outdated(&self, member: &Member) -> bool {
+        self.removed.contains(&member.id)
+            || member.learner && self.members.iter().any(|own| own.id == member.id && !own.learner)
+    }
+
+    /// Why it must not be forced. Of its own members and a peer's, the newer ones say what a quorum is.
+    pub fn objection(&self, reports: &Reports, missed_addition: &BTreeSet<Urls>) -> Option<&'static str> {
+        let responds = |member: &Member| {
+            if member.id == self.id {
+                self.may_vote
+            } else {
+                report_of(reports, self.cluster, member).is_some()
+            }
+        };
+        self.peers(reports).find_map(|(urls, peer)| {
+            let lags = missed_addition.contains(urls) || peer.members.iter().any(|m| self.is_outdated(m));
+            let members = if lags { &self.members } else { &peer.members };
+            let voters = members.iter().filter(|member| !member.learner);
+            let managed = peer.managed.as_ref();
+            // A leader may reach voters that this member does not.
+            if managed.is_some_and(|peer| peer.leads) || peer.established && has_quorum(voters, responds) {
+                return Some("the running members are a quorum");
+            }
+            managed?
+                .caller_removed
+                .then_some("a running peer has removed this member, and may have newer data")
+        })
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::membership::managed::{Managed, Report, Running};
+    use crate::membership::managed::fixtures::{member, peer};
+
+    fn survivor(ids: &[u64]) -> Survivor {
+        let members = ids.iter().copied().map(member).collect();
+        Survivor {
+            id: NodeId(1),
+            cluster: ClusterId::default(),
+            members,
+            removed: Vec::new(),
+            may_vote: true,
+        }
+    }
 
     #[test]
     fn a_force_is_withdrawn_beside_a_quorum_or_a_remover() {
-        let member = |&id: &u64| Member {
-            id: NodeId(id),
-            peer_urls: vec![format!("http://m{id}")],
-            ..Member::default()
-        };
-        // Member 1 asks. The peers that run, their voters, and whether they lead; whether it may vote, and how many it knows.
-        for (peers, voters, leads, may_vote, knows, expected) in [
-            (&[][..], &[1, 2, 3][..], false, true, 3, "None"),
-            (&[2], &[1, 2, 3], false, true, 3, "quorum"),
-            (&[2], &[1, 2, 3], false, false, 3, "None"),
-            (&[2, 3], &[1, 2, 3], false, false, 3, "quorum"),
-            (&[2], &[1, 2, 3, 4, 5], false, true, 3, "None"),
-            (&[2], &[1, 2, 3, 4, 5], true, true, 3, "quorum"),
-            (&[2], &[1, 2, 3], false, true, 5, "None"),
-            (&[2], &[2, 3], false, true, 3, "removed"),
+        // The peers that run, their voters, and whether they lead; whether member 1 may vote.
+        for (peers, voters, leads, may_vote, expected) in [
+            (&[][..], &[1, 2, 3][..], false, true, "None"),
+            (&[2], &[1, 2, 3], false, true, "quorum"),
+            (&[2], &[1, 2, 3], false, false, "None"),
+            (&[2, 3], &[1, 2, 3], false, false, "quorum"),
+            (&[2], &[1, 2, 3, 4, 5], false, true, "None"),
+            (&[2], &[1, 2, 3, 4, 5], true, true, "quorum"),
+            (&[2], &[2, 3], false, true, "removed"),
         ] {
-            let report = |id: &u64| {
-                let caller_removed = !voters.contains(&1);
-                let managed = Some(Managed { id: NodeId(*id), leads, caller_removed, ..Managed::default() });
-                let members = voters.iter().map(member).collect();
-                let running = Running { cluster: ClusterId(1), members, established: true, managed };
-                (member(id).peer_urls, Some(Report::Running(running)))
-            };
-            let reports = peers.iter().map(report).collect();
-            let objection =
-                format!("{:?}", objection_to_force(NodeId(1), ClusterId(1), may_vote, knows, &reports));
+            let reports = peers.iter().map(|id| peer(*id, voters, leads)).collect();
+            let own = Survivor { may_vote, ..survivor(&[1, 2, 3]) };
+            let objection = format!("{:?}", own.objection(&reports, &[].into()));
             assert!(objection.contains(expected), "{peers:?} of {voters:?}: {objection}");
-            assert_eq!(objection_to_force(NodeId(1), ClusterId(2), may_vote, knows, &reports), None);
+            assert_eq!(Survivor { cluster: ClusterId(2), ..own }.objection(&reports, &[].into()), None);
         }
+    }
+
+    #[test]
+    fn the_newer_members_say_what_a_quorum_is() {
+        let (reports, urls) = (Reports::from([peer(2, &[1, 2, 3], false)]), member(2).peer_urls);
+        let of_four = survivor(&[1, 2, 3, 4]);
+        assert_eq!(of_four.absences(&reports), [(urls.clone(), NodeId(4))]);
+        assert!(of_four.objection(&reports, &[].into()).is_some(), "the peer has removed member 4");
+        assert_eq!(of_four.objection(&reports, &[urls].into()), None);
+        assert!(of_four.is_outdated(&Member { learner: true, ..member(4) }));
+
+        let without_peer = Survivor { removed: vec![NodeId(2)], ..survivor(&[1, 3]) };
+        assert_eq!(without_peer.objection(&reports, &[].into()), None);
+    }
+
+    #[test]
+    fn members_that_only_a_peer_knows_are_probed() {
+        let targets = survivor(&[1, 2, 3]).targets(&[peer(2, &[1, 2, 4], false)].into());
+        assert_eq!(targets, [member(3).peer_urls, member(4).peer_urls].into());
     }
 }

@@ -30,12 +30,14 @@
 //!   agree for [`UNREACHABLE_MS`].
 //! - **Late and repeated proposals.** Each change names an id, and ids are never used again.
 
+#[cfg(test)]
+mod fixtures;
 mod force;
 mod newcomer;
 mod reconciler;
 mod report;
 
-pub(crate) use force::objection_to_force;
+pub(crate) use force::Survivor;
 pub use newcomer::{Decision, LISTEN_MS, Newcomer};
 pub(crate) use reconciler::Verdict;
 pub use reconciler::{Leave, Local, Reconciler, Step, UNREACHABLE_MS};

@@ -367,27 +367,11 @@ impl Reconciler {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::membership::managed::{Report, Running};
-
-    fn member(id: u64) -> Member {
-        Member { id: NodeId(id), peer_urls: vec![format!("http://m{id}")], ..Member::default() }
-    }
-
-    /// The report of a leader with these members. It has removed member 1 unless it lists it.
-    fn leader(id: u64, ids: &[u64]) -> (Urls, Option<Report>) {
-        let managed = Some(Managed {
-            id: NodeId(id),
-            leads: true,
-            caller_removed: !ids.contains(&1),
-            ..Managed::default()
-        });
-        let members = ids.iter().copied().map(member).collect();
-        let running = Running { cluster: ClusterId::default(), members, established: true, managed };
-        (member(id).peer_urls, Some(Report::Running(running)))
-    }
+    use crate::membership::managed::fixtures::{member, peer};
 
     #[test]
     fn a_removal_is_told_from_a_second_cluster() {
+        let leader = |id, voters: &[u64]| peer(id, voters, true);
         let alone = &Reports::from([leader(3, &[3])]);
         let leaving = &Reports::from([leader(3, &[2])]);
         let beside_own = &Reports::from([leader(2, &[1, 2]), leader(3, &[3])]);

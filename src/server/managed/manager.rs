@@ -10,25 +10,24 @@ use std::{
 use futures_util::future::join_all;
 use tokio::sync::watch;
 
-use super::files::Files;
+use super::{files::Files, force};
 use crate::{
     error::Fault,
     membership::{
         self, Change, Member,
         managed::{
             Decision, Empty, LISTEN_MS, Leave, List, Local, Managed, Newcomer, Probe, Reconciler, Report,
-            Reports, Running, Step, Urls, Verdict, is_expected, objection_to_force,
+            Reports, Running, Step, Urls, Verdict, is_expected,
         },
     },
     node::Request,
     runtime::{Clock, Entropy, PeerNet, Runtime},
     server::{
         api::MemberApi as _,
-        integrity::repair,
         member::{Handle, StopReason},
         settings::MemberOptions,
     },
-    storage::{Paths, wal},
+    storage::Paths,
     sync::{Mutex, MutexGuard, lock},
     types::{Instant, NodeId},
 };
@@ -182,13 +181,9 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
     /// Call this before a restart forces a new cluster. Returns false, and withdraws the request, if the peers
     /// show that it would lose writes.
     pub(crate) async fn confirm_force(&self) -> Result<bool, Fault> {
-        // What is wrong with an unreadable WAL is for the server to say.
-        let Some(own) = wal::identity(&self.files.disk, &self.files.paths.wal) else { return Ok(true) };
-        let peers = self.list.values().filter(|urls| **urls != self.peer_urls).cloned().collect();
-        let reports = self.probe_all(peers, own.node).await;
-        let may_vote = !repair::is_marked(&self.files.disk, &self.files.paths);
-        let knows = self.state().reconciler.listed().len();
-        let Some(why) = objection_to_force(own.node, own.cluster, may_vote, knows, &reports) else {
+        let listed = self.list.values().filter(|urls| **urls != self.peer_urls).cloned().collect();
+        let probe = |targets, id| self.probe_all(targets, id);
+        let Some(why) = force::objection(&self.runtime, &self.files.paths, listed, probe).await else {
             return Ok(true);
         };
         tracing::warn!(

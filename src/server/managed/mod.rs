@@ -10,6 +10,7 @@
 //! [`Manager::report`] answers probes all the while.
 
 mod files;
+mod force;
 mod manager;
 #[cfg(not(any(madsim, fuzzing)))]
 pub(super) mod process;

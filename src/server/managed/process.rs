@@ -42,7 +42,7 @@ use crate::{
         },
         process::{
             production::Production,
-            restart::{Restart, has_restarted},
+            restart::Restart,
             serve::{Served, end_first_process_at_signals, serve_with},
             server::Hooks,
         },
@@ -137,8 +137,6 @@ async fn prepare(mut config: Config) -> Result<(Config, Managed), Fault> {
     };
     config.initial_state = InitialState::Existing;
     match start {
-        // The running member has just found that it has no quorum, by its own members. A peer may know only older ones.
-        Start::Restart { force_new_cluster: true } if has_restarted() => config.force_new_cluster = true,
         Start::Restart { force_new_cluster } => {
             let is_asked = config.force_new_cluster || force_new_cluster;
             config.force_new_cluster = is_asked && manager.confirm_force().await?;

@@ -7,7 +7,9 @@ use super::{
 };
 use crate::{
     error::{Advice, Fault},
+    membership::Roster,
     raft::LogId,
+    runtime::Runtime,
     storage::{
         Disk, Paths, snapshot_body, snapshot_file,
         wal::{self, Recovered, Wal, WalOptions},
@@ -50,6 +52,21 @@ pub(crate) fn read_log<L>(
         ))));
     }
     Ok((log, recovered))
+}
+
+/// The newest members that the backend or a snapshot file has, with their index. Empty if neither can be read.
+pub(crate) fn newest_roster<R: Runtime>(runtime: &R, paths: &Paths) -> (Index, Roster) {
+    let disk = runtime.disk();
+    let backend = runtime.read_backend(&paths.backend).ok().flatten();
+    let of_backend = backend
+        .and_then(|tables| Some((snapshot_body::applied_index(&tables).ok()?, Roster::load(&tables).ok()?)));
+    let snapshots = snapshot_file::list_snapshots(&disk, &paths.snap).unwrap_or_default();
+    let of_snapshot = snapshots.into_iter().find_map(|last| {
+        let path = paths.snap.join(snapshot_file::snapshot_name(last));
+        let snapshot = snapshot_file::read_snapshot(&disk, &path).ok()?;
+        Some((last.index, Roster::from_snapshot(&snapshot.data).ok()?))
+    });
+    of_backend.into_iter().chain(of_snapshot).max_by_key(|(at, _)| *at).unwrap_or_default()
 }
 
 /// What a start with this backend would read of the WAL, or why it would refuse. For the simulator.

@@ -19,14 +19,9 @@ const RESTARTED: &str = "KONTIKI_RESTARTED_PID";
 /// Clears the options that act once, if this process has replaced itself. They may have come from flags, variables or the
 /// configuration file. The options of a bootstrap need no clearing: they count only in a directory without a member.
 pub(crate) fn skip_one_time_actions(config: &mut Config) {
-    if has_restarted() {
+    if env::var(RESTARTED).is_ok_and(|id| id == process::id().to_string()) {
         (config.force_new_cluster, config.take_over_etcd) = (false, false);
     }
-}
-
-/// Whether this process has replaced itself.
-pub(crate) fn has_restarted() -> bool {
-    env::var(RESTARTED).is_ok_and(|id| id == process::id().to_string())
 }
 
 /// What a new process has to get back.

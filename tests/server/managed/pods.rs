@@ -109,8 +109,34 @@ async fn a_pod_that_lags_neither_blocks_a_force_nor_keeps_a_request() {
     set.until_logged(1, "2 of 4 voters").await;
     fs::write(set.data(2).join("force-new-cluster"), "").unwrap();
     set.until_logged(2, "is ignored and deleted").await;
+    set.stop(&[1], Signal::TERM).await;
     fs::write(set.data(1).join("force-new-cluster"), "").unwrap();
+    set.start(1, 3);
     assert_eq!(set.until(1, "get later", |_| true).await, "later write");
+}
+
+#[tokio::test]
+async fn a_pod_that_has_missed_a_removal_and_completes_a_quorum_is_not_forced() {
+    let mut set = Set::new(4);
+    set.more_flags.push("--strict-reconfig-check=false".into());
+    (1..=4).for_each(|pod| set.start(pod, 4));
+    write(&set).await;
+    set.converge(4).await;
+    set.stop(&[2], Signal::TERM).await;
+    remove(&set, 4).await;
+    set.until(1, "put later write", |_| true).await;
+    set.stop(&[1, 3, 4], Signal::KILL).await;
+    set.start(1, 4);
+    set.until_logged(1, "1 of 3 voters").await;
+    fs::write(set.data(2).join("force-new-cluster"), "").unwrap();
+    set.start(2, 4);
+    assert_eq!(set.until(2, "get later", |_| true).await, "later write");
+}
+
+async fn remove(set: &Set, pod: usize) {
+    let members = set.until(1, "member list", |_| true).await;
+    let id = members.split_once(&format!(", started, m{pod},")).unwrap().0.rsplit(' ').next().unwrap();
+    set.until(1, &format!("--command-timeout=30s member remove {id}"), |_| true).await;
 }
 
 #[tokio::test]
@@ -133,9 +159,7 @@ async fn with_a_removed_pod() -> Set {
     write(&set).await;
     set.converge(3).await;
     set.stop(&[3], Signal::TERM).await;
-    let members = set.until(1, "member list", |_| true).await;
-    let id = members.split_once(", started, m3,").and_then(|(before, _)| before.rsplit(' ').next()).unwrap();
-    set.until(1, &format!("--command-timeout=30s member remove {id}"), |_| true).await;
+    remove(&set, 3).await;
     set.until(2, "get key", |_| true).await;
     fs::write(set.data(3).join("force-new-cluster"), "").unwrap();
     set

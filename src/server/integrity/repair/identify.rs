@@ -2,14 +2,14 @@
 
 use super::files::Damage;
 use crate::{
-    membership::{Member, Roster, have_quorum_without},
+    membership::{Member, have_quorum_without},
     node::{Condition, Past},
     runtime::Runtime,
     server::{
-        member::{Foreseen, history_file::Known},
+        member::{Foreseen, history_file::Known, stored},
         settings::MemberOptions,
     },
-    storage::{Disk as _, Paths, snapshot_body, snapshot_file, wal},
+    storage::{Disk as _, Paths, wal},
     types::{Index, NodeId},
 };
 
@@ -25,17 +25,7 @@ pub(super) fn of_directory<R: Runtime>(
         // It has never taken part.
         return None;
     }
-    let backend = runtime.read_backend(&paths.backend).ok().flatten();
-    let of_backend = backend
-        .and_then(|tables| Some((snapshot_body::applied_index(&tables).ok()?, Roster::load(&tables).ok()?)));
-    let snapshots = snapshot_file::list_snapshots(&disk, &paths.snap).unwrap_or_default();
-    let of_snapshot = snapshots.into_iter().find_map(|last| {
-        let path = paths.snap.join(snapshot_file::snapshot_name(last));
-        let snapshot = snapshot_file::read_snapshot(&disk, &path).ok()?;
-        Some((last.index, Roster::from_snapshot(&snapshot.data).ok()?))
-    });
-    let (applied, roster) =
-        of_backend.into_iter().chain(of_snapshot).max_by_key(|(at, _)| *at).unwrap_or_default();
+    let (applied, roster) = stored::newest_roster(runtime, paths);
     let log = wal::salvage(&disk, paths).unwrap_or_default();
     let is_whole = log.entries.range(applied.next()..).zip(applied.0 + 1..).all(|((at, _), due)| at.0 == due)
         && !log.open_end
