@@ -104,6 +104,7 @@ impl Leader {
 
     pub fn tick(&mut self, common: &mut Common) -> Next {
         for peer in self.peers.values_mut() {
+            peer.answered_in_tick = false;
             peer.latency.tick(peer.matched, common.log.last().index, common.options.election_ticks);
         }
         if let Some(transferee) = self.faster_voter(common) {
@@ -524,7 +525,7 @@ fn plan(peer: &Progress, log: &Log, full: bool) -> Plan {
             Plan::Nothing
         }
         Pace::Probe { .. } | Pace::Replicate { .. } if behind => Plan::Snapshot,
-        Pace::Probe { waiting: false, .. } => Plan::Append { entries: news },
+        Pace::Probe { waiting: false, empty } => Plan::Append { entries: news && !empty },
         Pace::Replicate { .. } if news && !full => Plan::Append { entries: true },
         // All appends of a full pipeline may be lost. An empty append behind them finds out.
         Pace::Replicate { .. } if peer.poke => Plan::Append { entries: false },

@@ -12,7 +12,7 @@ pub(super) enum Pace {
     Probe {
         /// Whether the append is under way.
         waiting: bool,
-        /// Whether the last one had no entries.
+        /// Whether it has no entries. A repeated one has none: the first may still be on a slow link.
         empty: bool,
     },
     /// A pipeline; `next` runs ahead of what is acknowledged.
@@ -36,6 +36,8 @@ pub(super) struct Progress {
     pub sent_commit: Index,
     /// Whether an append is due even without entries, to see whether any got lost.
     pub poke: bool,
+    /// Whether it has answered a heartbeat since the last tick.
+    pub answered_in_tick: bool,
     /// The newest read round that the peer confirmed.
     pub round: u64,
     /// How many snapshots in a row could not be sent, and for how many ticks the next one has to wait.
@@ -53,6 +55,7 @@ impl Progress {
             latency: Latency::default(),
             sent_commit: Index(0),
             poke: false,
+            answered_in_tick: false,
             round: 0,
             snapshots_failed: 0,
             snapshot_rest: 0,
@@ -144,11 +147,15 @@ impl Progress {
         self.check();
     }
 
-    /// The peer answered a heartbeat: it is there, and what was sent before has arrived or is lost.
+    /// The peer answered a heartbeat, so an unanswered append may be lost. It is asked once a tick at most: each read
+    /// sends a heartbeat, and those overtake appends.
     pub fn alive(&mut self, last: Index) {
         self.recent_active = true;
+        if std::mem::replace(&mut self.answered_in_tick, true) {
+            return;
+        }
         match &mut self.pace {
-            Pace::Probe { waiting, .. } => *waiting = false,
+            Pace::Probe { waiting, empty } => *empty |= std::mem::take(waiting),
             Pace::Replicate { .. } => self.poke = self.matched < last,
             Pace::Snapshot { .. } => {}
         }
