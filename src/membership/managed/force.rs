@@ -15,8 +15,8 @@ pub(crate) struct Survivor {
     /// The members and the removed ones, as far as it knows the log to be committed.
     pub members: Vec<Member>,
     pub removed: Vec<NodeId>,
-    /// False if its data keep it from taking part.
-    pub may_vote: bool,
+    /// Whether it has stopped because its data are damaged, outdated or of another history.
+    pub needs_repair: bool,
 }
 
 impl Survivor {
@@ -48,14 +48,12 @@ impl Survivor {
 
     /// Why it must not be forced. Of its own members and a peer's, the newer ones say what a quorum is.
     pub fn objection(&self, reports: &Reports, missed_addition: &BTreeSet<Urls>) -> Option<&'static str> {
-        let responds = |member: &Member| {
-            if member.id == self.id {
-                self.may_vote
-            } else {
-                report_of(reports, self.cluster, member).is_some()
-            }
-        };
+        let responds =
+            |member: &Member| member.id == self.id || report_of(reports, self.cluster, member).is_some();
         self.peers(reports).find_map(|(urls, peer)| {
+            if self.needs_repair && peer.established {
+                return Some("this member needs a repair, and a running peer does not");
+            }
             let lags = missed_addition.contains(urls) || peer.members.iter().any(|m| self.is_outdated(m));
             let members = if lags { &self.members } else { &peer.members };
             let voters = members.iter().filter(|member| !member.learner);
@@ -83,24 +81,24 @@ mod tests {
             cluster: ClusterId::default(),
             members,
             removed: Vec::new(),
-            may_vote: true,
+            needs_repair: false,
         }
     }
 
     #[test]
     fn a_force_is_withdrawn_beside_a_quorum_or_a_remover() {
-        // The peers that run, their voters, and whether they lead; whether member 1 may vote.
-        for (peers, voters, leads, may_vote, expected) in [
-            (&[][..], &[1, 2, 3][..], false, true, "None"),
-            (&[2], &[1, 2, 3], false, true, "quorum"),
-            (&[2], &[1, 2, 3], false, false, "None"),
-            (&[2, 3], &[1, 2, 3], false, false, "quorum"),
-            (&[2], &[1, 2, 3, 4, 5], false, true, "None"),
-            (&[2], &[1, 2, 3, 4, 5], true, true, "quorum"),
-            (&[2], &[2, 3], false, true, "removed"),
+        // The peers that run, their voters, and whether they lead; whether member 1 needs a repair.
+        for (peers, voters, leads, needs_repair, expected) in [
+            (&[][..], &[1, 2, 3][..], false, false, "None"),
+            (&[2], &[1, 2, 3], false, false, "quorum"),
+            (&[], &[1, 2, 3], false, true, "None"),
+            (&[2], &[1, 2, 3, 4, 5], false, true, "repair"),
+            (&[2], &[1, 2, 3, 4, 5], false, false, "None"),
+            (&[2], &[1, 2, 3, 4, 5], true, false, "quorum"),
+            (&[2], &[2, 3], false, false, "removed"),
         ] {
             let reports = peers.iter().map(|id| peer(*id, voters, leads)).collect();
-            let own = Survivor { may_vote, ..survivor(&[1, 2, 3]) };
+            let own = Survivor { needs_repair, ..survivor(&[1, 2, 3]) };
             let objection = format!("{:?}", own.objection(&reports, &[].into()));
             assert!(objection.contains(expected), "{peers:?} of {voters:?}: {objection}");
             assert_eq!(Survivor { cluster: ClusterId(2), ..own }.objection(&reports, &[].into()), None);

@@ -39,5 +39,5 @@ fn read_survivor<R: Runtime>(runtime: &R, paths: &Paths) -> Option<Survivor> {
     let log = wal::salvage(&disk, paths).unwrap_or_default();
     let entries: Vec<_> = log.entries.into_values().collect();
     let Foreseen { members, removed, .. } = Foreseen::of(&roster, applied, log.commit, &entries, usize::MAX);
-    Some(Survivor { id, cluster, members, removed, may_vote: !repair::is_marked(&disk, paths) })
+    Some(Survivor { id, cluster, members, removed, needs_repair: repair::is_marked(&disk, paths) })
 }
