@@ -57,3 +57,20 @@ async fn a_stop_waits_until_abandoned_calls_have_deleted_their_key() {
     cluster[2].stop().await;
     assert_eq!(queued(&cluster).await, 1);
 }
+
+#[tokio::test]
+async fn a_stopping_member_sends_the_deletions_of_its_waiters_over_its_streams() {
+    let cluster = three().await;
+    let url = &cluster.members[2].client_url;
+    let lock = async |_| http::request(url, "POST /v3/lock/lock", br#"{"name":"bA=="}"#).await;
+    lock(0).await.expect("a response");
+    let stop = async {
+        until("all wait", async || queued(&cluster).await == 201).await;
+        cluster[2].signal(Signal::TERM);
+        let peer_url = &cluster.members[2].peer_url;
+        until("the peer port closes", async || http::request(peer_url, "GET /version", b"").await.is_err())
+            .await;
+        assert_eq!(queued(&cluster).await, 1);
+    };
+    tokio::join!(futures_util::future::join_all((0..200).map(lock)), stop);
+}

@@ -146,14 +146,16 @@ impl Server {
         let peers = peer_port(config, &extensions, routes, &all, relay.clone());
         let secure = Arc::new(Secure::new(tls.peers, "peer", !config.peer_tls.skip_client_san));
         for bound in sockets.peers {
-            server.listen(bound.port(&secure, false), peers.clone(), peer_options(connections), &stopped);
+            let (port, stop) = (bound.port(&secure, false), until_claims_ended(stopped.clone(), &grpc));
+            server.listeners.spawn(listen::serve_grpc(port, peers.clone(), peer_options(connections), stop));
         }
 
         let (options, as_http) = (client_options(config, connections), http_options(config, connections));
         let secure = Arc::new(Secure::new(Arc::clone(&tls.clients), "client", true));
         for bound in sockets.metrics {
             let metrics = http::http_router::<Grpc<Handle<Production>>>(endpoints(true));
-            server.listen(bound.port(&secure, false), metrics, as_http, &stopped);
+            let port = bound.port(&secure, false);
+            server.listeners.spawn(listen::serve_grpc(port, metrics, as_http, until(stopped.clone())));
         }
         let http_only = http::http_router::<Grpc<Handle<Production>>>(endpoints(false));
         let http_only = http_only.with_v2(v2).with_console(console, origins);
@@ -201,16 +203,6 @@ impl Server {
             gate.open();
             server.listeners.extend(listeners);
         })
-    }
-
-    fn listen(
-        &mut self,
-        port: Port,
-        service: impl HyperService + Respond,
-        options: ServeOptions,
-        stopped: &watch::Receiver<bool>,
-    ) {
-        self.listeners.spawn(listen::serve_grpc(port, service, options, until(stopped.clone())));
     }
 
     pub fn handle(&self) -> &Handle<Production> {
@@ -467,6 +459,18 @@ async fn find_initial_members(
         data_dir = %paths.data.display(), wal_dir = %paths.wal.display(), "opening the data directory"
     );
     Ok(())
+}
+
+/// When the peer port closes. Waiting calls delete their keys over its streams; without those, few proposals fit the queue.
+fn until_claims_ended(
+    stopped: watch::Receiver<bool>,
+    grpc: &Grpc<Handle<Production>>,
+) -> impl Future<Output = ()> + use<> {
+    let claims_ended = grpc.claims_ended();
+    async move {
+        until(stopped).await;
+        claims_ended.await;
+    }
 }
 
 async fn until(mut stopped: watch::Receiver<bool>) {
