@@ -92,7 +92,7 @@ pub enum Start {
 pub struct Manager<R: Runtime, T> {
     runtime: R,
     transport: T,
-    files: Files<R::Disk>,
+    pub(super) files: Files<R::Disk>,
     list: List,
     peer_urls: Urls,
     settled: watch::Sender<bool>,
@@ -189,6 +189,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         tracing::warn!(
             "no new cluster is forced, because {why}. To force this member anyway, stop its peers first"
         );
+        self.state().start = Some(Start::Restart { force_new_cluster: false });
         self.files.clear_forced().map(|()| false)
     }
 
@@ -521,7 +522,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         let is_new = !matches!(self.state().start, Some(Start::Restart { .. }));
         match reason {
             StopReason::Removed => self.files.mark_removed().map(|()| !self.state().served),
-            // Only `reconcile` stops a member so.
+            // Only managed membership stops a member so.
             StopReason::Stopped => Ok(true),
             StopReason::RemovedBeforeRepair(_) => self.files.mark_removed().map(|()| true),
             // The members have changed since the last probes.

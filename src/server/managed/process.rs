@@ -28,7 +28,7 @@ use crate::{
     membership::managed::{List, Probe, Report, Urls},
     server::{
         backup::store,
-        member::Handle,
+        member::{Handle, StopReason},
         net::{
             Secure, Tls,
             answers::{TEXT, answer, go_error},
@@ -60,6 +60,9 @@ const PROBE_BYTES_MAX: usize = 4096;
 
 /// How long one of a peer's URLs may take to respond.
 const PROBE_MAX: Duration = Duration::from_secs(5);
+
+/// How often a member under repair looks for a request to force.
+const FORCE_POLL: Duration = Duration::from_millis(500);
 
 /// For how many URLs the errors of probes are logged.
 const ERRORS_MAX: usize = 64;
@@ -216,6 +219,17 @@ fn report(manager: &Managed, body: &[u8]) -> Response {
 }
 
 impl Hooks for Managed {
+    /// A request to force is decided now, by a new start. Left for later, it might meet a cluster that has recovered.
+    fn while_repairing(&self) -> BoxFuture<'_, StopReason> {
+        Box::pin(async {
+            // What is wrong with the directory is for the repair to say.
+            while !self.files.is_forced().unwrap_or(false) {
+                tokio::time::sleep(FORCE_POLL).await;
+            }
+            StopReason::Stopped
+        })
+    }
+
     fn started(&self, handle: &Handle<Production>) -> Result<Router, Fault> {
         self.attach(handle).map(|()| routes(self))
     }

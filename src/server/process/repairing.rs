@@ -4,6 +4,7 @@
 use std::{pin::pin, sync::Arc};
 
 use axum::{Router, routing::any};
+use futures_util::future::{BoxFuture, OptionFuture};
 use hyper::StatusCode;
 use tokio::{
     sync::{Notify, watch},
@@ -27,13 +28,14 @@ use crate::server::{
     settings::Settings,
 };
 
-/// Starts the member.
+/// Starts the member. `interrupt` may end a repair, which the next start begins again.
 pub(super) async fn start(
     runtime: Production,
     settings: Settings,
     sockets: &Sockets,
     tls: &Transport,
     connections: Connections,
+    interrupt: Option<BoxFuture<'_, StopReason>>,
 ) -> Result<Running<Production>, StopReason> {
     let repairing = Notify::new();
     let notify = || repairing.notify_one();
@@ -55,7 +57,11 @@ pub(super) async fn start(
             until,
         ));
     }
-    let started = starting.await;
+    let started = tokio::select! {
+        biased;
+        started = starting => started,
+        Some(reason) = OptionFuture::from(interrupt) => Err(reason),
+    };
     drop(stop);
     listeners.join_all().await;
     started

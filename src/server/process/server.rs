@@ -53,6 +53,10 @@ const CLOSE_DELAY: Duration = Duration::from_millis(50);
 
 /// What managed membership adds to a server.
 pub(crate) trait Hooks: Send + Sync {
+    /// Polled while the member repairs itself. If it ends, so does the start.
+    fn while_repairing(&self) -> BoxFuture<'_, StopReason> {
+        Box::pin(std::future::pending())
+    }
     /// The member has started. Returns the routes to add to the peer port.
     fn started(&self, handle: &Handle<Production>) -> Result<Router, Fault>;
     /// Awaited after the member is ready, before it serves clients.
@@ -118,7 +122,8 @@ impl Server {
         let (runtime, settings) = prepare(&mut config, &extensions, &tls, threads).await?;
         let config = &config;
         let (stop, stopped) = watch::channel(false);
-        let running = repairing::start(runtime, settings, &sockets, &tls, connections).await?;
+        let interrupt = hooks.map(Hooks::while_repairing);
+        let running = repairing::start(runtime, settings, &sockets, &tls, connections, interrupt).await?;
         let running = v2_deprecation::enforce(running, extensions.v2.stage(config), stopped.clone()).await?;
         let handle = running.handle.clone();
         let grpc = Grpc::with_spans(handle.clone(), spans.clone());

@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use support::{
     process::{Signal, etcd, kontiki},
-    wait::eventually,
+    wait::{eventually, until},
 };
 
 use super::set::Set;
@@ -131,6 +131,29 @@ async fn a_pod_that_has_missed_a_removal_and_completes_a_quorum_is_not_forced() 
     fs::write(set.data(2).join("force-new-cluster"), "").unwrap();
     set.start(2, 4);
     assert_eq!(set.until(2, "get later", |_| true).await, "later write");
+}
+
+#[tokio::test]
+async fn a_pod_that_waits_for_a_repair_is_forced_at_once_but_only_alone() {
+    let mut set = Set::new(3);
+    (1..=3).for_each(|pod| set.start(pod, 3));
+    write(&set).await;
+    set.converge(3).await;
+    set.stop(&[1, 3], Signal::TERM).await;
+    let marker = format!(
+        r#"{{"cause":"entries are lost","contacts":[["{}"]],"can_run":false,"moved":false}}"#,
+        set.member(2).peer_url
+    );
+    fs::write(set.data(1).join("member/repairing.json"), marker).unwrap();
+    set.start(1, 3);
+    set.until_logged(1, "repairing it from the other members").await;
+    let force = set.data(1).join("force-new-cluster");
+    fs::write(&force, "").unwrap();
+    set.until_logged(1, "this member needs a repair").await;
+    until("the request is withdrawn", async || !force.exists()).await;
+    set.lose_volume(2).await;
+    fs::write(&force, "").unwrap();
+    assert_eq!(set.until(1, "get key", |_| true).await, "key value");
 }
 
 async fn remove(set: &Set, pod: usize) {

@@ -51,7 +51,7 @@ impl Set {
         Self { cluster, metrics_urls, authority, separate_logs: false, user: None, more_flags: Vec::new() }
     }
 
-    fn member(&self, pod: usize) -> &Member {
+    pub fn member(&self, pod: usize) -> &Member {
         &self.cluster.members[pod - 1]
     }
 
