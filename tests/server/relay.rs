@@ -383,6 +383,39 @@ async fn open_streams_are_judged_by_the_current_users() {
 }
 
 #[tokio::test]
+async fn a_mirror_gets_no_events_for_a_user_who_was_replaced() {
+    let linked = Linked::start("http", |member| member).await;
+    let (leader, sick) = (&linked.cluster[LEADER], &linked.cluster[SICK]);
+    for line in [
+        "user add root:secret",
+        "user grant-role root root",
+        "user add alice:secret",
+        "user grant-role alice root",
+        "auth enable",
+    ] {
+        sick.ctl().line(line).succeed().await;
+    }
+    let (watch, asked) = requests();
+    let asked = with(&login(sick, "alice").await, asked);
+    let mut responses = WatchClient::new(sick.channel()).watch(asked).await.expect("a stream").into_inner();
+    let mut next =
+        async || within("a response", responses.message()).await.expect("no error").expect("no end");
+    watch(watch_of("a"));
+    assert!(next().await.created);
+
+    linked.cut();
+    leader.ctl().line("--user=root:secret put a open").succeed().await;
+    assert_eq!(next().await.events.len(), 1, "the mirror is open");
+    for line in ["user delete alice", "user add alice:other", "user grant-role alice root", "put a secret"] {
+        leader.ctl().arg("--user=root:secret").line(line).succeed().await;
+    }
+    // The mirror tries again each second.
+    tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+    linked.cut.send_replace(Cut::default());
+    assert!(next().await.canceled);
+}
+
+#[tokio::test]
 async fn no_stream_is_ended_for_a_login_that_could_not_be_relayed() {
     let linked = Linked::start("http", |member| {
         let urls = format!("--listen-client-urls={},https://{}", member.client_url, free_address());
@@ -402,6 +435,8 @@ async fn no_stream_is_ended_for_a_login_that_could_not_be_relayed() {
     assert!(next().await.created);
 
     linked.cut();
+    leader.ctl().line("--user=root:secret put a 0").succeed().await;
+    assert_eq!(next().await.events.len(), 1, "the mirror is open");
     leader.ctl().line("--user=root:secret role add any").succeed().await;
     until("it is stuck", async || health(sick).await == ServingStatus::NotServing).await;
     watch(watch_of("b"));

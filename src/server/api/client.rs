@@ -61,7 +61,7 @@ impl Credentials {
             notes::credentials(text);
         }
         Self {
-            token_user: token.as_ref().and_then(|_| extensions.get().cloned()),
+            token_user: extensions.get().cloned(),
             token,
             name: name.cloned(),
             connection: extensions.get().cloned(),

@@ -62,9 +62,9 @@ fn user(headers: &HeaderMap) -> Option<TokenUser> {
     Some(TokenUser(Arc::new(Who { user: user.into(), revision: revision.parse().ok()? })))
 }
 
-/// The headers of a relayed call, whose token is that of `user`.
+/// The headers of a relayed call, whose token is that of `user`. A mirror has no token, and names its user itself.
 pub(super) fn of_call(call: &Parts, user: Option<Who>) -> HeaderMap {
-    let mut headers = of_user(user);
+    let mut headers = of_user(user.or_else(|| call.extensions.get().map(|TokenUser(who)| Who::clone(who))));
     let passed = call.headers.iter().filter(|(name, _)| PASSED.contains(&name.as_str()));
     headers.extend(passed.map(|(name, value)| (name.clone(), value.clone())));
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));

@@ -30,12 +30,13 @@ use tonic::{Code, Request, Status, body::Body, codegen::http};
 
 use self::merge::{Merge, progress_request};
 use super::{
-    Api, Charge, CommonName, MemberApi, WatchClient,
+    Api, Charge, CommonName, MemberApi, TokenUser, WatchClient,
     admit::Covered,
     detour::{Conditions, Delay, StandIn, messages},
     meter::framed,
 };
 use crate::{
+    auth::Who,
     error::Refusal,
     sync::{Mutex, lock},
     watch::RESPONSE_BYTES_MAX,
@@ -158,9 +159,13 @@ impl<M: MemberApi> Mirror<M> {
             .map(|request| Ok::<_, Infallible>(Frame::data(framed(&request.encode_to_vec()))));
         let mut request = http::Request::new(Body::new(StreamBody::new(frames)));
         *request.uri_mut() = http::Uri::from_static("/etcdserverpb.Watch/Watch");
-        // Watches outlive their token, so the twins go by the user's name.
+        // Watches outlive their token, so the twins go by the user's name. Once users have changed, that may be somebody else's.
         if let Some(user) = self.client.user.get().and_then(|user| user.get()) {
-            request.extensions_mut().insert(CommonName(user.as_str().into()));
+            if let Some(revision) = self.api.member.auth_revision() {
+                request.extensions_mut().insert(TokenUser(Arc::new(Who { user: user.clone(), revision })));
+            } else {
+                request.extensions_mut().insert(CommonName(user.as_str().into()));
+            }
         }
         let bytes_max = RESPONSE_BYTES_MAX.get() + 2 * self.api.member.limits().message_bytes_max();
         let responses = stand_in
