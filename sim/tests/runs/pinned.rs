@@ -94,10 +94,9 @@ fn pinned_tiny_worlds_stay_clean() {
 #[test]
 fn pinned_disasters_stay_clean() {
     let plain = [300_013, 300_038, 300_551];
-    for seed in plain
-        .into_iter()
-        .chain([50, 59, 61, 62, 91, 96, 1_308_223, 4_002_207, 6_004_447, 6_528_287, 7_000_218, 13_000_023])
-    {
+    for seed in plain.into_iter().chain([
+        50, 59, 61, 62, 91, 96, 102, 1_308_223, 4_002_207, 6_004_447, 6_528_287, 7_000_218, 13_000_023,
+    ]) {
         let mut scenario = Swarm::default().disaster(seed);
         if plain.contains(&seed) {
             scenario.extras.remove(&Extra::Overwrites);
