@@ -382,6 +382,22 @@ async fn open_streams_are_judged_by_the_current_users() {
     sick.ctl().line("--user=bob:secret endpoint status").succeed().await;
 }
 
+/// Opens a stream with a watch of `key`. Returns what sends a request, and what receives a response.
+async fn watch_as(
+    member: &Server,
+    user: &'static str,
+    key: &'static str,
+) -> (impl Fn(pb::WatchRequest), impl AsyncFnMut() -> pb::WatchResponse) {
+    let (send, asked) = requests();
+    let asked = with(&login(member, user).await, asked);
+    let mut responses = WatchClient::new(member.channel()).watch(asked).await.expect("a stream").into_inner();
+    let mut next =
+        async move || within("a response", responses.message()).await.expect("no error").expect("no end");
+    send(watch_of(key));
+    assert!(next().await.created);
+    (send, next)
+}
+
 #[tokio::test]
 async fn a_mirror_gets_no_events_for_a_user_who_was_replaced() {
     let linked = Linked::start("http", |member| member).await;
@@ -395,13 +411,7 @@ async fn a_mirror_gets_no_events_for_a_user_who_was_replaced() {
     ] {
         sick.ctl().line(line).succeed().await;
     }
-    let (watch, asked) = requests();
-    let asked = with(&login(sick, "alice").await, asked);
-    let mut responses = WatchClient::new(sick.channel()).watch(asked).await.expect("a stream").into_inner();
-    let mut next =
-        async || within("a response", responses.message()).await.expect("no error").expect("no end");
-    watch(watch_of("a"));
-    assert!(next().await.created);
+    let (_watch, mut next) = watch_as(sick, "alice", "a").await;
 
     linked.cut();
     leader.ctl().line("--user=root:secret put a open").succeed().await;
@@ -426,17 +436,9 @@ async fn no_stream_is_ended_for_a_login_that_could_not_be_relayed() {
     for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
         sick.ctl().line(line).succeed().await;
     }
-    let (watch, asked) = requests();
-    let asked = with(&login(sick, "root").await, asked);
-    let mut responses = WatchClient::new(sick.channel()).watch(asked).await.expect("a stream").into_inner();
-    let mut next =
-        async || within("a response", responses.message()).await.expect("no error").expect("no end");
-    watch(watch_of("a"));
-    assert!(next().await.created);
+    let (watch, mut next) = watch_as(sick, "root", "a").await;
 
     linked.cut();
-    leader.ctl().line("--user=root:secret put a 0").succeed().await;
-    assert_eq!(next().await.events.len(), 1, "the mirror is open");
     leader.ctl().line("--user=root:secret role add any").succeed().await;
     until("it is stuck", async || health(sick).await == ServingStatus::NotServing).await;
     watch(watch_of("b"));

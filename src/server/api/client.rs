@@ -17,7 +17,8 @@ use std::{
 use tonic::{Request, Status, codegen::http};
 
 use super::{
-    Charge, Connection, Header, MemberApi, Stage, Stuck, TokenUser, WatchStream, WriteError, admit,
+    Charge, Connection, Header, MemberApi, PasswordDigest, Stage, Stuck, TokenUser, WatchStream, WriteError,
+    admit,
     observe::{notes, stages},
 };
 use crate::{
@@ -61,7 +62,7 @@ impl Credentials {
             notes::credentials(text);
         }
         Self {
-            token_user: extensions.get().cloned(),
+            token_user: token.as_ref().and_then(|_| extensions.get().cloned()),
             token,
             name: name.cloned(),
             connection: extensions.get().cloned(),
@@ -166,6 +167,11 @@ impl<'m, M: MemberApi> Client<'m, M> {
         let who = self.need(&[Need::of_watch(range)]).await?;
         let is_authenticated = who != Who::default();
         if is_authenticated {
+            if let Some(known) = stream.password
+                && known != PasswordDigest::of(&*self.member.users().await, &who.user)
+            {
+                return Err(Refusal::PermissionDenied);
+            }
             stream.user.get_or_init(|| who.user);
         } else if let Credentials { token: None, name: Some(CommonName(name)), .. } = &self.credentials {
             stream.user.get_or_init(|| name.to_string());

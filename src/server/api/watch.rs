@@ -53,7 +53,8 @@ impl<M: MemberApi> Api<M> {
     {
         let credentials = Client::admit(&self.member, &request, OnLearner::Refuse)?.credentials();
         let cut = cut(&self.member, &request);
-        let watches = self.member.open_watch().await?;
+        let mut watches = self.member.open_watch().await?;
+        watches.password = request.extensions().get().copied();
         if let Some(client) = request.extensions().get::<Arc<WatchClient>>() {
             watches.client.get_or_init(|| client.clone());
             client.user.get_or_init(|| watches.user.clone());

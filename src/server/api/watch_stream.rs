@@ -6,10 +6,13 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use bytes::Buf as _;
+use sha2::{Digest as _, Sha256};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::budget::{Pace, Source};
 use crate::{
+    auth::AuthStore,
     knob::Knob,
     sync::Mutex,
     watch::{Frame, StreamId, WatchRequest},
@@ -44,8 +47,21 @@ pub struct WatchStream {
     pub(super) requests: Arc<Semaphore>,
     /// The user whose permissions the watches need, once known. The hub's worker shares it.
     pub(crate) user: Arc<OnceLock<String>>,
+    /// Set if the stream is another member's mirror.
+    pub(super) password: Option<PasswordDigest>,
     /// Set if `encode` sends the responses. The hub's worker shares it.
     pub(crate) client: Arc<OnceLock<Arc<WatchClient>>>,
+}
+
+/// A digest of a user's password hash, which is salted. It tells the user from a later one of the same name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PasswordDigest(pub u64);
+
+impl PasswordDigest {
+    pub fn of(users: &AuthStore, name: &str) -> Self {
+        let digest = Sha256::digest(users.user(name).map_or(&[][..], |user| &user.password));
+        Self(digest.as_slice().get_u64())
+    }
 }
 
 /// What the hub's worker shares with the sender of a stream's responses.
@@ -67,7 +83,15 @@ impl WatchStream {
         frames: mpsc::UnboundedReceiver<Frame>,
     ) -> Self {
         let requests = Arc::new(Semaphore::new(REQUESTS_MAX.get()));
-        Self { id, send: Box::new(send), frames, requests, user: Arc::default(), client: Arc::default() }
+        Self {
+            id,
+            send: Box::new(send),
+            frames,
+            requests,
+            user: Arc::default(),
+            password: None,
+            client: Arc::default(),
+        }
     }
 
     pub(super) fn send(&self, input: WatchInput) {

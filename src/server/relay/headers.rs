@@ -11,12 +11,15 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
 
 use crate::{
     auth::Who,
-    server::api::{Attempt, CommonName, Probed, TokenUser},
+    server::api::{Attempt, CommonName, PasswordDigest, Probed, TokenUser},
     types::Revision,
 };
 
 /// The common name that the client has proved to the relaying member.
 const CLIENT_NAME: HeaderName = HeaderName::from_static("x-kontiki-client-name");
+
+/// The [`PasswordDigest`] of a mirror's user.
+const PASSWORD_DIGEST: HeaderName = HeaderName::from_static("x-kontiki-password-digest");
 
 /// The request id of a write that the relaying member has proposed already.
 const PROPOSAL: HeaderName = HeaderName::from_static("x-kontiki-proposal");
@@ -62,13 +65,14 @@ fn user(headers: &HeaderMap) -> Option<TokenUser> {
     Some(TokenUser(Arc::new(Who { user: user.into(), revision: revision.parse().ok()? })))
 }
 
-/// The headers of a relayed call, whose token is that of `user`. A mirror has no token, and names its user itself.
+/// The headers of a relayed call, whose token is that of `user`.
 pub(super) fn of_call(call: &Parts, user: Option<Who>) -> HeaderMap {
-    let mut headers = of_user(user.or_else(|| call.extensions.get().map(|TokenUser(who)| Who::clone(who))));
+    let mut headers = of_user(user);
     let passed = call.headers.iter().filter(|(name, _)| PASSED.contains(&name.as_str()));
     headers.extend(passed.map(|(name, value)| (name.clone(), value.clone())));
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     headers.extend(call.extensions.get().map(|CommonName(name)| (CLIENT_NAME, encode(name))));
+    headers.extend(call.extensions.get().map(|&PasswordDigest(digest)| (PASSWORD_DIGEST, digest.into())));
     if let Some(&Attempt::Repeat(id)) = call.extensions.get() {
         headers.insert(PROPOSAL, id.into());
     }
@@ -79,6 +83,9 @@ pub(super) fn of_call(call: &Parts, user: Option<Who>) -> HeaderMap {
 pub(super) fn receive<B>(call: &mut Request<B>) {
     if let Some(name) = decode::<String>(call.headers(), CLIENT_NAME) {
         call.extensions_mut().insert(CommonName(name.into()));
+    }
+    if let Some(digest) = decode(call.headers(), PASSWORD_DIGEST) {
+        call.extensions_mut().insert(PasswordDigest(digest));
     }
     if let Some(id) = decode(call.headers(), PROPOSAL) {
         call.extensions_mut().insert(Attempt::Repeat(id));

@@ -30,13 +30,13 @@ use tonic::{Code, Request, Status, body::Body, codegen::http};
 
 use self::merge::{Merge, progress_request};
 use super::{
-    Api, Charge, CommonName, MemberApi, TokenUser, WatchClient,
+    Api, Charge, CommonName, MemberApi, PasswordDigest, WatchClient,
     admit::Covered,
     detour::{Conditions, Delay, StandIn, messages},
     meter::framed,
 };
 use crate::{
-    auth::Who,
+    auth::AuthStore,
     error::Refusal,
     sync::{Mutex, lock},
     watch::RESPONSE_BYTES_MAX,
@@ -134,7 +134,8 @@ impl<M: MemberApi> Mirror<M> {
                         tick.as_mut().reset(Instant::now() + PAUSE);
                     }
                     Step::Tick => {
-                        mirror = stand_in.as_ref().and_then(|stand_in| self.open(stand_in)).unwrap_or(mirror);
+                        let users = self.api.member.users().await;
+                        mirror = stand_in.as_ref().and_then(|stand_in| self.open(stand_in, &users)).unwrap_or(mirror);
                         lock(&self.merge).tick();
                         tick.as_mut().reset(Instant::now() + if stand_in.is_some() { PERIOD } else { PROGRESS_WAIT });
                     }
@@ -153,19 +154,17 @@ impl<M: MemberApi> Mirror<M> {
     fn open(
         &self,
         stand_in: &Arc<dyn StandIn>,
+        users: &AuthStore,
     ) -> Option<BoxStream<'static, Result<pb::WatchResponse, Status>>> {
         let mut requests = lock(&self.merge).open()?;
         let frames = stream::poll_fn(move |context| requests.poll_recv(context))
             .map(|request| Ok::<_, Infallible>(Frame::data(framed(&request.encode_to_vec()))));
         let mut request = http::Request::new(Body::new(StreamBody::new(frames)));
         *request.uri_mut() = http::Uri::from_static("/etcdserverpb.Watch/Watch");
-        // Watches outlive their token, so the twins go by the user's name. Once users have changed, that may be somebody else's.
+        // Watches outlive their token, so the twins go by the user's name. At the stand-in, that may be a later user's.
         if let Some(user) = self.client.user.get().and_then(|user| user.get()) {
-            if let Some(revision) = self.api.member.auth_revision() {
-                request.extensions_mut().insert(TokenUser(Arc::new(Who { user: user.clone(), revision })));
-            } else {
-                request.extensions_mut().insert(CommonName(user.as_str().into()));
-            }
+            request.extensions_mut().insert(CommonName(user.as_str().into()));
+            request.extensions_mut().insert(PasswordDigest::of(users, user));
         }
         let bytes_max = RESPONSE_BYTES_MAX.get() + 2 * self.api.member.limits().message_bytes_max();
         let responses = stand_in
