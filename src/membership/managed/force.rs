@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::report::{Reports, Running, Urls, has_quorum, report_of, running, urls_of};
+use super::report::{Reports, Urls, has_quorum, report_of, running_in, urls_of};
 use crate::{
     membership::Member,
     types::{ClusterId, NodeId},
@@ -20,20 +20,17 @@ pub(crate) struct Survivor {
 }
 
 impl Survivor {
-    fn peers<'a>(&self, reports: &'a Reports) -> impl Iterator<Item = (&'a Urls, &'a Running)> {
-        running(reports).filter(|(_, peer)| peer.cluster == self.cluster)
-    }
-
     /// The other members that it or a peer knows, and that are not probed yet.
     pub fn targets(&self, reports: &Reports) -> BTreeSet<Urls> {
-        let known = self.members.iter().chain(self.peers(reports).flat_map(|(_, peer)| &peer.members));
+        let known =
+            self.members.iter().chain(running_in(reports, self.cluster).flat_map(|(_, peer)| &peer.members));
         let others = known.filter(|member| member.id != self.id).map(urls_of);
         others.filter(|urls| !reports.contains_key(urls)).collect()
     }
 
     /// Each peer with each member that it lacks. It has either removed that member, or missed its addition.
     pub fn absences(&self, reports: &Reports) -> Vec<(Urls, NodeId)> {
-        let of_peers = self.peers(reports).flat_map(|(urls, peer)| {
+        let of_peers = running_in(reports, self.cluster).flat_map(|(urls, peer)| {
             let ids = self.members.iter().map(|member| member.id);
             ids.filter(|id| peer.members.iter().all(|member| member.id != *id)).map(|id| (urls.clone(), id))
         });
@@ -50,7 +47,7 @@ impl Survivor {
     pub fn objection(&self, reports: &Reports, missed_addition: &BTreeSet<Urls>) -> Option<&'static str> {
         let responds =
             |member: &Member| member.id == self.id || report_of(reports, self.cluster, member).is_some();
-        self.peers(reports).find_map(|(urls, peer)| {
+        running_in(reports, self.cluster).find_map(|(urls, peer)| {
             if self.needs_repair && peer.established {
                 return Some("this member needs a repair, and a running peer does not");
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::report::{
     Empty, List, Report, Reports, Urls, empty, explain_no_quorum, has_quorum, overlap, report_of, running,
-    urls_of,
+    running_in, urls_of,
 };
 use crate::{
     membership::{Member, Roster},
@@ -162,7 +162,7 @@ impl Newcomer {
 
     fn join(&self, cluster: ClusterId, reports: &Reports) -> Decision {
         let own = self.peer_urls();
-        let peers = || running(reports).map(|(_, other)| other).filter(|other| other.cluster == cluster);
+        let peers = || running_in(reports, cluster).map(|(_, other)| other);
         // The leader's members are the newest. Failing that, the longest list has a member that was just added.
         let newest = peers()
             .max_by_key(|other| (other.managed.as_ref().is_some_and(|m| m.leads), other.members.len()));

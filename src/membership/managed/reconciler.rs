@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::report::{
     List, Managed, Reports, Urls, empty, explain_no_quorum, has_quorum, is_expected, is_replica, label,
-    lists, overlap, report_of, running, urls_of,
+    lists, overlap, report_of, running_in, urls_of,
 };
 use crate::{
     membership::Member,
@@ -104,10 +104,7 @@ impl Local {
     }
 
     fn managed_peers<'a>(&self, reports: &'a Reports) -> impl Iterator<Item = &'a Managed> {
-        let cluster = self.cluster;
-        running(reports)
-            .filter(move |(_, peer)| peer.cluster == cluster)
-            .filter_map(|(_, peer)| peer.managed.as_ref())
+        running_in(reports, self.cluster).filter_map(|(_, peer)| peer.managed.as_ref())
     }
 
     /// Whether another member leads a cluster that has not removed this one.
@@ -209,7 +206,7 @@ impl Reconciler {
         local.me()?;
         self.is_removal_refuted =
             self.removed_since.is_some() && (self.is_removal_refuted || local.confirmed);
-        running(reports).filter(|(_, peer)| peer.cluster == local.cluster).find_map(|(_, peer)| {
+        running_in(reports, local.cluster).find_map(|(_, peer)| {
             let leader = peer.managed.as_ref().filter(|peer| peer.leads && peer.caller_removed)?.id;
             let both_remain = !is_removed(local.id) && peer.members.iter().any(|member| member.id == leader);
             let is_mutual = is_removed(leader) && both_remain;

@@ -100,6 +100,10 @@ pub(super) fn running(reports: &Reports) -> impl Iterator<Item = (&Urls, &Runnin
     })
 }
 
+pub(super) fn running_in(reports: &Reports, cluster: ClusterId) -> impl Iterator<Item = (&Urls, &Running)> {
+    running(reports).filter(move |(_, peer)| peer.cluster == cluster)
+}
+
 pub(super) fn empty(reports: &Reports) -> impl Iterator<Item = (&Urls, &Empty)> {
     reports.iter().filter_map(|(urls, report)| match report {
         Some(Report::Empty(empty)) => Some((urls, empty)),
