@@ -104,8 +104,12 @@ impl<D: Disk> Files<D> {
         if !self.exists(&path)? {
             return Ok(());
         }
-        let removed = self.disk.remove_file(&path).and_then(|()| self.disk.sync_dir(&self.paths.data));
-        removed.map_err(fault("removing", &path))
+        // The operator may have made a directory.
+        let removed = self.disk.remove_file(&path).or_else(|error| match self.disk.list(&path) {
+            Ok(names) if names.is_empty() => self.disk.remove_dir_all(&path),
+            _ => Err(error),
+        });
+        removed.and_then(|()| self.disk.sync_dir(&self.paths.data)).map_err(fault("removing", &path))
     }
 
     pub fn mark_removed(&self) -> Result<(), Fault> {
@@ -207,6 +211,18 @@ mod tests {
                 assert!(!files.exists(&kept.member.join(REMOVED)).unwrap(), "step {step}");
             }
         }
+    }
+
+    #[test]
+    fn a_directory_that_asks_for_a_force_is_deleted_only_if_empty() {
+        let files = removed_member(None);
+        let inside = files.paths.data.join(FORCE).join("file");
+        files.disk.put(&inside, b"").unwrap();
+        assert!(files.clear_forced().is_err());
+        files.disk.remove_file(&inside).unwrap();
+        assert!(files.is_forced().unwrap());
+        files.clear_forced().unwrap();
+        assert!(!files.is_forced().unwrap());
     }
 
     #[test]

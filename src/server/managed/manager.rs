@@ -52,6 +52,8 @@ const LEAVE_MS: u64 = 20_000;
 const LOG_AFTER_MS: u64 = 3_000;
 const LOG_AGAIN_MS: u64 = 60_000;
 
+const FORCE_ANYWAY: &str = "To force this member anyway, stop its peers first";
+
 /// How a manager reaches other processes.
 pub trait Transport: Send + Sync + 'static {
     /// Probes the process at `urls`. None if it is unreachable.
@@ -186,9 +188,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         let Some(why) = force::objection(&self.runtime, &self.files.paths, listed, probe).await else {
             return Ok(true);
         };
-        tracing::warn!(
-            "no new cluster is forced, because {why}. To force this member anyway, stop its peers first"
-        );
+        tracing::warn!("no new cluster is forced, because {why}. {FORCE_ANYWAY}");
         self.state().start = Some(Start::Restart { force_new_cluster: false });
         self.files.clear_forced().map(|()| false)
     }
@@ -414,7 +414,13 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
                 if !confirmed && matches!(step, Step::Wait(_)) {
                     return Ok(Some(StopReason::Stopped));
                 }
-                tracing::warn!("a quorum responds, so the file force-new-cluster is ignored and deleted");
+                let why = match confirmed {
+                    true => "a quorum responds",
+                    false => "running peers may have a quorum or newer data",
+                };
+                tracing::warn!(
+                    "the file force-new-cluster is ignored and deleted, because {why}. {FORCE_ANYWAY}"
+                );
                 self.files.clear_forced()?;
             }
             if step == Step::Retire {

@@ -93,8 +93,8 @@ async fn a_pod_that_starts_beside_a_quorum_is_not_forced() {
     assert!(!set.data(3).join("force-new-cluster").exists());
 }
 
-#[tokio::test]
-async fn a_pod_that_lags_neither_blocks_a_force_nor_keeps_a_request() {
+/// Pods 1 and 2 of four run. Pod 2 has missed the addition of pod 4, and a later write.
+async fn with_a_lagging_pod() -> Set {
     let mut set = Set::new(4);
     (1..=3).for_each(|pod| set.start(pod, 3));
     write(&set).await;
@@ -107,8 +107,21 @@ async fn a_pod_that_lags_neither_blocks_a_force_nor_keeps_a_request() {
     set.stop(&[1], Signal::TERM).await;
     (1..=2).for_each(|pod| set.start(pod, 3));
     set.until_logged(1, "2 of 4 voters").await;
+    set
+}
+
+#[tokio::test]
+async fn a_pod_that_lags_neither_blocks_a_force_nor_keeps_a_request() {
+    let set = with_a_lagging_pod().await;
     fs::write(set.data(2).join("force-new-cluster"), "").unwrap();
-    set.until_logged(2, "is ignored and deleted").await;
+    set.until_logged(2, "is ignored and deleted, because running peers may have").await;
+    fs::write(set.data(1).join("force-new-cluster"), "").unwrap();
+    assert_eq!(set.until(1, "get later", |_| true).await, "later write");
+}
+
+#[tokio::test]
+async fn a_pod_that_lags_does_not_block_a_force_at_a_cold_start() {
+    let mut set = with_a_lagging_pod().await;
     set.stop(&[1], Signal::TERM).await;
     fs::write(set.data(1).join("force-new-cluster"), "").unwrap();
     set.start(1, 3);
