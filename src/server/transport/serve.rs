@@ -86,7 +86,10 @@ impl<E: Environment> Transport<E> {
         let peer = self.peer(from).ok_or_else(|| not_found(UNKNOWN_SENDER))?;
         let to = headers::text(headers, headers::TO);
         if to != Some(self.local.id.to_string().as_str()) {
-            self.log().refused_other_member(from, to.and_then(|id| id.parse().ok()));
+            // `fetch_absence` names no recipient.
+            if let Some(to) = to {
+                self.log().refused_other_member(from, to.parse().ok());
+            }
             return Err((StatusCode::PRECONDITION_FAILED, "to field mismatch".into()));
         }
         self.log().writing(from, kind);

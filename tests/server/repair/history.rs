@@ -160,6 +160,7 @@ async fn members_that_a_forced_cluster_refuses_acknowledge_nothing() {
     }
     for n in [0, 1] {
         assert_eq!(cluster[n].exited().await.code(), Some(0));
+        assert!(!cluster[n].log().contains("ID mismatch"), "it was only asked about a removal");
     }
     assert_eq!(value(&cluster, 2).await, SOUND);
 }
