@@ -8,7 +8,7 @@ use super::{
 use crate::types::KeyRange;
 
 /// The reason for such a cancellation: etcd's text for a watch that it does not permit.
-const REVOKED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
+pub(crate) const REVOKED: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
 
 impl Frame {
     /// Whether the frame cancels a watch whose user has lost the permission to read it.

@@ -15,6 +15,7 @@ use support::{
     cluster::Cluster,
     http,
     ports::{address_of, free_address},
+    process::Signal,
     server::{Member, Server},
     wait::{until, within},
 };
@@ -374,6 +375,7 @@ async fn open_streams_are_judged_by_the_current_users() {
         [alice().await, root().await, bob().await],
         [Err(tonic::Code::Unauthenticated), Ok(600), Ok(600)]
     );
+    assert!(watches.message().await.expect("no error").is_some_and(|revoked| revoked.canceled));
     watch(watch_of("b"));
     assert_eq!(
         watches.message().await.expect_err("the member can't decide").code(),
@@ -398,31 +400,87 @@ async fn watch_as(
     (send, next)
 }
 
-#[tokio::test]
-async fn a_mirror_gets_no_events_for_a_user_who_was_replaced() {
+/// Alice may read the keys `a` and `b`.
+async fn with_alice() -> Linked {
     let linked = Linked::start("http", |member| member).await;
-    let (leader, sick) = (&linked.cluster[LEADER], &linked.cluster[SICK]);
     for line in [
         "user add root:secret",
         "user grant-role root root",
+        "role add reader",
+        "role grant-permission reader read a",
+        "role grant-permission reader read b",
         "user add alice:secret",
-        "user grant-role alice root",
+        "user grant-role alice reader",
         "auth enable",
     ] {
-        sick.ctl().line(line).succeed().await;
+        linked.cluster[SICK].ctl().line(line).succeed().await;
     }
-    let (_watch, mut next) = watch_as(sick, "alice", "a").await;
+    linked
+}
 
-    linked.cut();
-    leader.ctl().line("--user=root:secret put a open").succeed().await;
-    assert_eq!(next().await.events.len(), 1, "the mirror is open");
-    for line in ["user delete alice", "user add alice:other", "user grant-role alice root", "put a secret"] {
-        leader.ctl().arg("--user=root:secret").line(line).succeed().await;
+async fn as_root(linked: &Linked, lines: &[&str]) {
+    for line in lines {
+        linked.cluster[LEADER].ctl().arg("--user=root:secret").line(line).succeed().await;
     }
+}
+
+#[tokio::test]
+async fn a_mirror_gets_no_events_for_a_user_who_was_replaced() {
+    let linked = with_alice().await;
+    let sick = &linked.cluster[SICK];
+    let (_watch, mut next) = watch_as(sick, "alice", "a").await;
+    // The mirror must open only after the replacement.
+    linked.cut();
+    sick.signal(Signal::STOP);
+    let replace =
+        ["user delete alice", "user add alice:other", "user grant-role alice reader", "put a secret"];
+    as_root(&linked, &replace).await;
+    sick.signal(Signal::CONT);
+    until("it is stuck", async || health(sick).await == ServingStatus::NotServing).await;
     // The mirror tries again each second.
     tokio::time::sleep(std::time::Duration::from_secs(5)).await;
     linked.cut.send_replace(Cut::default());
     assert!(next().await.canceled);
+}
+
+#[tokio::test]
+async fn a_watch_that_the_stand_in_revokes_is_canceled_once_and_the_others_go_on() {
+    for is_mirrored in [false, true] {
+        let linked = with_alice().await;
+        let (watch, mut next) = watch_as(&linked.cluster[SICK], "alice", "a").await;
+        watch(watch_of("b"));
+        let other = next().await.watch_id;
+        linked.cut();
+        if is_mirrored {
+            as_root(&linked, &["put a open"]).await;
+            assert_eq!(next().await.events.len(), 1);
+        }
+        as_root(&linked, &["role revoke-permission reader a", "put a secret"]).await;
+        let canceled = next().await;
+        assert!(canceled.cancel_reason.ends_with("permission denied") && !canceled.created, "{canceled:?}");
+        assert_eq!(canceled.watch_id, 0);
+        as_root(&linked, &["role grant-permission reader read a", "put b 1"]).await;
+        assert_eq!(next().await.watch_id, other);
+        linked.cut.send_replace(Cut::default());
+        until("it is well", async || health(&linked.cluster[SICK]).await == ServingStatus::Serving).await;
+        as_root(&linked, &["put a later", "put b 2"]).await;
+        assert_eq!(next().await.watch_id, other);
+    }
+}
+
+#[tokio::test]
+async fn a_stream_from_before_auth_opens_no_watch_at_a_stuck_member() {
+    let linked = Linked::start("http", |member| member).await;
+    let sick = &linked.cluster[SICK];
+    let (watch, asked) = requests();
+    let mut responses = WatchClient::new(sick.channel()).watch(asked).await.expect("a stream").into_inner();
+    linked.cut();
+    for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        linked.cluster[LEADER].ctl().line(line).succeed().await;
+    }
+    until("it is stuck", async || health(sick).await == ServingStatus::NotServing).await;
+    watch(watch_of("a"));
+    assert_eq!(responses.message().await.expect_err("it must log in").code(), tonic::Code::Unavailable);
 }
 
 #[tokio::test]

@@ -170,7 +170,7 @@ impl<'m, M: MemberApi> Client<'m, M> {
             if let Some(known) = stream.password
                 && known != PasswordDigest::of(&*self.member.users().await, &who.user)
             {
-                return Err(Refusal::PermissionDenied);
+                return Err(Refusal::AuthFailed);
             }
             stream.user.get_or_init(|| who.user);
         } else if let Credentials { token: None, name: Some(CommonName(name)), .. } = &self.credentials {

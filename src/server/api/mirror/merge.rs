@@ -3,7 +3,7 @@
 //! A watch and its twin each deliver all events from their start on, in order, and the twin starts at the first revision that the
 //! client lacks. So the client gets each revision once and in order if it is taken from whichever has it first.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use prost::Message as _;
 use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
@@ -11,7 +11,7 @@ use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use crate::{
     error::Refusal,
     mvcc::KvRef,
-    watch::WatchId,
+    watch::{REVOKED, WatchId},
     wire::{
         etcdserverpb::{self as pb, watch_request::RequestUnion},
         kv,
@@ -59,6 +59,8 @@ struct Twins {
     /// The stand-in's revision, and the latest start of a twin. There is no progress while that is in the future.
     revision: i64,
     last_start: i64,
+    /// Whether the watches were permitted to a user. If not, a client that the stand-in denies may only have to log in.
+    are_authorized: bool,
 }
 
 impl Twins {
@@ -87,6 +89,8 @@ enum Progress {
 
 pub(super) struct Merge {
     watches: BTreeMap<i64, Watch>,
+    /// The watches that a stand-in has revoked, and that the member's own stream still has.
+    revoked: BTreeSet<i64>,
     /// The watches that were requested, each with the value of `mirrored` at that time.
     creating: VecDeque<(Watch, i64)>,
     bookmarks: Bookmarks,
@@ -120,6 +124,7 @@ impl Merge {
     pub fn new(ask: UnboundedSender<()>, fragment_bytes_max: usize) -> Self {
         Self {
             watches: BTreeMap::new(),
+            revoked: BTreeSet::new(),
             creating: VecDeque::new(),
             bookmarks: Bookmarks::default(),
             mirrored: 0,
@@ -145,7 +150,7 @@ impl Merge {
     }
 
     /// Returns the requests for a new mirror, which come with the next tick. None if one is open, or there is no watch.
-    pub fn open(&mut self) -> Option<UnboundedReceiver<pb::WatchRequest>> {
+    pub fn open(&mut self, are_authorized: bool) -> Option<UnboundedReceiver<pb::WatchRequest>> {
         (self.twins.is_none() && !self.watches.is_empty()).then(|| {
             let (requests, receiver) = mpsc::unbounded_channel();
             self.twins = Some(Twins {
@@ -155,6 +160,7 @@ impl Merge {
                 awaits_progress: None,
                 revision: 0,
                 last_start: 0,
+                are_authorized,
             });
             receiver
         })
@@ -226,6 +232,9 @@ impl Merge {
         self.in_fragments = response.fragment;
         if response.created {
             self.created(&mut response);
+        } else if response.canceled && self.revoked.remove(&response.watch_id) {
+            let is_requested = response.cancel_reason.is_empty() && response.compact_revision == 0;
+            return Ok(is_requested.then_some(response));
         } else if response.canceled {
             self.canceled(&response)?;
         } else if is_bookmark(&response) {
@@ -245,10 +254,16 @@ impl Merge {
         if response.created || response.canceled {
             twins.awaits_progress = twins.awaits_progress.and(Some(0));
             let twin = if response.created { twins.creating.pop_front() } else { Some(response.watch_id) };
-            if let Some(watch_id) =
-                twin.filter(|twin| response.canceled && twins.watches.remove(twin).is_some())
+            if let Some(watch_id) = twin.filter(|_| response.canceled)
+                && let Some(id) = twins.watches.remove(&watch_id)
             {
                 twins.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }));
+                // Final, as at any member: a later twin would get the events that follow the revocation.
+                if twins.are_authorized && response.cancel_reason == REVOKED {
+                    self.watches.remove(&id);
+                    self.revoked.insert(id);
+                    return vec![pb::WatchResponse { watch_id: id, created: false, ..response }];
+                }
             }
         } else if is_bookmark(&response) {
             twins.awaits_progress = None;
@@ -327,7 +342,9 @@ impl Merge {
 
     /// Events or progress of one watch, without what the client has had.
     fn unsent(&mut self, mut response: pb::WatchResponse) -> Option<pb::WatchResponse> {
-        let Some(watch) = self.watches.get_mut(&response.watch_id) else { return Some(response) };
+        let Some(watch) = self.watches.get_mut(&response.watch_id) else {
+            return (!self.revoked.contains(&response.watch_id)).then_some(response);
+        };
         let (next, revision) = (watch.next(self.bookmarks), revision_of(&response));
         self.newest = self.newest.max(revision);
         if !response.fragment {

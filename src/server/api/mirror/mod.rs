@@ -1,7 +1,7 @@
 //! Keeps a watch stream going while its member is stuck.
 //!
 //! ```text
-//!   client ◀── merge ◀─┬─ the member's own stream, which creates, permits and cancels all watches
+//!   client ◀── merge ◀─┬─ the member's own stream, which creates and permits all watches
 //!                      └─ its *mirror*: a stream at the stand-in, with a twin of each watch
 //! ```
 //!
@@ -156,13 +156,14 @@ impl<M: MemberApi> Mirror<M> {
         stand_in: &Arc<dyn StandIn>,
         users: &AuthStore,
     ) -> Option<BoxStream<'static, Result<pb::WatchResponse, Status>>> {
-        let mut requests = lock(&self.merge).open()?;
+        let user = self.client.user.get().and_then(|user| user.get());
+        let mut requests = lock(&self.merge).open(users.enabled() && user.is_some())?;
         let frames = stream::poll_fn(move |context| requests.poll_recv(context))
             .map(|request| Ok::<_, Infallible>(Frame::data(framed(&request.encode_to_vec()))));
         let mut request = http::Request::new(Body::new(StreamBody::new(frames)));
         *request.uri_mut() = http::Uri::from_static("/etcdserverpb.Watch/Watch");
         // Watches outlive their token, so the twins go by the user's name. At the stand-in, that may be a later user's.
-        if let Some(user) = self.client.user.get().and_then(|user| user.get()) {
+        if let Some(user) = user {
             request.extensions_mut().insert(CommonName(user.as_str().into()));
             request.extensions_mut().insert(PasswordDigest::of(users, user));
         }
@@ -198,10 +199,10 @@ fn passed(
                 if lock(&merge).begins_to_ask() {
                     yield progress_request();
                 }
-                let checks_users = condition.delay >= Delay::Stuck && member.auth_revision().is_some();
+                let checks_users = condition.delay >= Delay::Stuck;
                 let probed = if create.start_revision == 0 || checks_users { stand_in.probe(None).await } else { None };
                 // Outdated users must not decide. A client that can log in opens a new stream, which is relayed.
-                if checks_users && probed.as_ref().is_none_or(|probed| probed.auth_revision != member.auth_revision()) {
+                if checks_users && probed.as_ref().and_then(|probed| probed.auth_revision) != member.auth_revision() {
                     if condition.relays_logins {
                         Err(Refusal::Timeout)?;
                     }

@@ -97,7 +97,7 @@ impl Client {
             let due = events(start, LAST).into_iter().filter(|event| event.key == create.key);
             self.watches.insert(id, (0, due.map(|event| event.at.main.0).collect()));
         } else if response.canceled {
-            self.watches.remove(&id);
+            assert!(self.watches.remove(&id).is_some() || response.cancel_reason.is_empty(), "revoked twice");
         } else if response.events.is_empty() {
             assert!(id == -1 && self.has_asked, "progress that was not asked for");
             assert!(
@@ -134,6 +134,8 @@ enum Step {
     /// A member applies so many revisions, takes a request, and sends a response.
     Local(i64),
     Mirror(i64),
+    /// The stand-in, or else the member, revokes the watches of a key.
+    Revoke(bool, usize),
 }
 
 impl World {
@@ -175,13 +177,18 @@ impl World {
             }
             Step::Open(at) => {
                 self.mirror =
-                    self.merge.open().map(|requests| (Side::at(at), requests)).or(self.mirror.take())
+                    self.merge.open(true).map(|requests| (Side::at(at), requests)).or(self.mirror.take())
             }
             Step::Close => {
                 self.merge.close();
                 self.merge.ask_local();
             }
             Step::Now(revision) => self.merge.set_now(revision),
+            Step::Revoke(is_stand_in, key) => {
+                let mirror = self.mirror.as_mut().filter(|_| is_stand_in);
+                let Side(hub, stream, _) = mirror.map_or(&mut self.local.0, |(side, _)| side);
+                hub.revoke(*stream, |range| !range.contains(KEYS[key].as_bytes()));
+            }
             Step::Tick => self.merge.tick(),
             Step::Local(revisions) => {
                 let (side, asked) = &mut self.local;
@@ -213,6 +220,7 @@ fn step() -> impl Strategy<Value = Step> {
         3 => (1..LAST).prop_map(Step::Open),
         1 => Just(Step::Close),
         1 => (1..LAST).prop_map(Step::Now),
+        1 => (any::<bool>(), 1..KEYS.len()).prop_map(|(is_stand_in, key)| Step::Revoke(is_stand_in, key)),
         4 => Just(Step::Tick),
         15 => (0..2_i64).prop_map(Step::Local),
         15 => (0..2_i64).prop_map(Step::Mirror),
