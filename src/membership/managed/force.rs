@@ -43,13 +43,13 @@ impl Survivor {
             || member.learner && self.members.iter().any(|own| own.id == member.id && !own.learner)
     }
 
-    /// Why it must not be forced. Of its own members and a peer's, the newer ones say what a quorum is.
+    /// Why it must not be forced, and what to do. Of its own members and a peer's, the newer ones say what a quorum is.
     pub fn objection(&self, reports: &Reports, missed_addition: &BTreeSet<Urls>) -> Option<&'static str> {
         let responds =
             |member: &Member| member.id == self.id || report_of(reports, self.cluster, member).is_some();
         running_in(reports, self.cluster).find_map(|(urls, peer)| {
             if self.needs_repair && peer.established {
-                return Some("this member needs a repair, and a running peer does not");
+                return Some("this member needs a repair, and a running peer does not. Force that peer instead");
             }
             let lags = missed_addition.contains(urls) || peer.members.iter().any(|m| self.is_outdated(m));
             let members = if lags { &self.members } else { &peer.members };
@@ -57,11 +57,12 @@ impl Survivor {
             let managed = peer.managed.as_ref();
             // A leader may reach voters that this member does not.
             if managed.is_some_and(|peer| peer.leads) || peer.established && has_quorum(voters, responds) {
-                return Some("the running members are a quorum");
+                return Some("the running members are a quorum, if this one can start. If it can't, force another. To force this \
+                     one anyway, stop the others and ask again");
             }
             managed?
                 .caller_removed
-                .then_some("a running peer has removed this member, and may have newer data")
+                .then_some("a running peer has removed this member, and may have newer data. Force that peer instead")
         })
     }
 }

@@ -196,7 +196,7 @@ pub(super) fn explain_no_quorum(
     } else {
         "Start the unreachable members. If they are gone for good, "
     };
-    text + "create the file force-new-cluster in the data directory of one member with data"
+    text + "create the file force-new-cluster in the data directory of one member with data: that with the highest Raft index"
 }
 
 /// A member's name, or its URLs if it has none yet.

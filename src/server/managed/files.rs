@@ -12,6 +12,7 @@ use std::{
     collections::BTreeSet,
     io,
     path::{Path, PathBuf},
+    sync::atomic::{AtomicBool, Ordering::SeqCst},
 };
 
 use crate::{
@@ -33,6 +34,7 @@ const KEPT_MAX: u32 = 16;
 pub(super) struct Files<D> {
     pub disk: D,
     pub paths: Paths,
+    ignores_force: AtomicBool,
 }
 
 fn fault<'a>(action: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> Fault + 'a {
@@ -40,6 +42,10 @@ fn fault<'a>(action: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> Fault
 }
 
 impl<D: Disk> Files<D> {
+    pub fn new(disk: D, paths: Paths) -> Self {
+        Self { disk, paths, ignores_force: AtomicBool::new(false) }
+    }
+
     fn exists(&self, path: &Path) -> Result<bool, Fault> {
         self.disk.exists(path).map_err(fault("checking for", path))
     }
@@ -95,28 +101,46 @@ impl<D: Disk> Files<D> {
         write().map_err(fault("writing", &path))
     }
 
+    /// Whether there is a request to force, other than one that could not be deleted.
     pub fn is_forced(&self) -> Result<bool, Fault> {
-        self.exists(&self.paths.data.join(FORCE))
+        let exists = self.exists(&self.paths.data.join(FORCE))?;
+        let was_ignored = self.ignores_force.fetch_and(exists, SeqCst);
+        Ok(exists && !was_ignored)
     }
 
-    pub fn clear_forced(&self) -> Result<(), Fault> {
+    /// Deletes the request to force, and returns whether there was one. A request that stayed would wait for a moment
+    /// at which the peers are down, so one that can't be deleted does not count.
+    pub fn take_forced(&self) -> Result<bool, Fault> {
         let path = self.paths.data.join(FORCE);
-        if !self.exists(&path)? {
-            return Ok(());
+        if !self.is_forced()? {
+            return Ok(false);
         }
-        // The operator may have made a directory.
-        let removed = self.disk.remove_file(&path).or_else(|error| match self.disk.list(&path) {
-            Ok(names) if names.is_empty() => self.disk.remove_dir_all(&path),
-            _ => Err(error),
-        });
-        removed.and_then(|()| self.disk.sync_dir(&self.paths.data)).map_err(fault("removing", &path))
+        if let Err(error) = self.disk.remove_file(&path) {
+            tracing::warn!(
+                path = %path.display(),
+                %error,
+                "the request to force a new cluster is ignored, because it can't be deleted. Remove it; a request is a plain file"
+            );
+            self.ignores_force.store(true, SeqCst);
+            return Ok(false);
+        }
+        self.disk.sync_dir(&self.paths.data).map(|()| true).map_err(fault("removing", &path))
+    }
+
+    /// [`Self::take_forced`], but the request is made anew, so that it outlasts a crash during the force.
+    pub fn renew_forced(&self) -> Result<bool, Fault> {
+        if self.take_forced()? { self.mark(&self.paths.data, FORCE).map(|()| true) } else { Ok(false) }
     }
 
     pub fn mark_removed(&self) -> Result<(), Fault> {
-        let path = self.paths.member.join(REMOVED);
+        self.mark(&self.paths.member, REMOVED)
+    }
+
+    fn mark(&self, dir: &Path, name: &str) -> Result<(), Fault> {
+        let path = dir.join(name);
         let write = || {
             self.disk.open(&path, OpenMode::Truncate)?.sync()?;
-            self.disk.sync_dir(&self.paths.member)
+            self.disk.sync_dir(dir)
         };
         write().map_err(fault("writing", &path))
     }
@@ -177,8 +201,7 @@ mod tests {
     const SEGMENT: &str = "0000000000000000-0000000000000000.wal";
 
     fn removed_member(wal_dir: Option<&str>) -> Files<MemDisk> {
-        let files =
-            Files { disk: MemDisk::new(), paths: Paths::new(Path::new("/data"), wal_dir.map(Path::new)) };
+        let files = Files::new(MemDisk::new(), Paths::new(Path::new("/data"), wal_dir.map(Path::new)));
         let Paths { backend, wal, .. } = &files.paths;
         for file in [
             backend.join("file"),
@@ -214,15 +237,16 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_asks_for_a_force_is_deleted_only_if_empty() {
+    fn a_request_to_force_counts_once_and_only_if_it_can_be_deleted() {
         let files = removed_member(None);
-        let inside = files.paths.data.join(FORCE).join("file");
-        files.disk.put(&inside, b"").unwrap();
-        assert!(files.clear_forced().is_err());
-        files.disk.remove_file(&inside).unwrap();
-        assert!(files.is_forced().unwrap());
-        files.clear_forced().unwrap();
+        let path = files.paths.data.join(FORCE);
+        files.disk.create_dir_all(&path).unwrap();
+        assert!(!files.renew_forced().unwrap() && !files.is_forced().unwrap());
+        files.disk.remove_dir_all(&path).unwrap();
         assert!(!files.is_forced().unwrap());
+        files.disk.put(&path, b"").unwrap();
+        assert!(files.renew_forced().unwrap() && files.take_forced().unwrap());
+        assert!(!files.take_forced().unwrap());
     }
 
     #[test]

@@ -52,8 +52,6 @@ const LEAVE_MS: u64 = 20_000;
 const LOG_AFTER_MS: u64 = 3_000;
 const LOG_AGAIN_MS: u64 = 60_000;
 
-const FORCE_ANYWAY: &str = "To force this member anyway, stop its peers first";
-
 /// How a manager reaches other processes.
 pub trait Transport: Send + Sync + 'static {
     /// Probes the process at `urls`. None if it is unreachable.
@@ -134,7 +132,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         };
         let paths = Paths::new(&options.data_dir, options.wal_dir.as_deref());
         Arc::new(Self {
-            files: Files { disk: runtime.disk(), paths },
+            files: Files::new(runtime.disk(), paths),
             peer_urls: sorted(list.get(&options.name).unwrap_or(&options.peer_urls)),
             list,
             runtime,
@@ -173,7 +171,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
             self.state().newcomer.state.keeps_removed_data = self.files.keeps_removed_data()?;
             return Ok(None);
         }
-        let start = Start::Restart { force_new_cluster: self.files.is_forced()? };
+        let start = Start::Restart { force_new_cluster: self.files.renew_forced()? };
         let mut state = self.state();
         state.reconciler = Reconciler::new(self.list.clone(), self.files.read_listed()?);
         state.start = Some(start.clone());
@@ -188,9 +186,16 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         let Some(why) = force::objection(&self.runtime, &self.files.paths, listed, probe).await else {
             return Ok(true);
         };
-        tracing::warn!("no new cluster is forced, because {why}. {FORCE_ANYWAY}");
+        tracing::warn!("no new cluster is forced, because {why}");
         self.state().start = Some(Start::Restart { force_new_cluster: false });
-        self.files.clear_forced().map(|()| false)
+        self.files.take_forced().map(|_| false)
+    }
+
+    fn refuse_force(&self, why: &str) -> Result<(), Fault> {
+        if self.files.take_forced()? {
+            tracing::warn!("the file force-new-cluster is ignored and deleted, because {why}");
+        }
+        Ok(())
     }
 
     /// Waits until this process, which has no data, may bootstrap a cluster or has been added to one.
@@ -198,6 +203,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         let began = self.now();
         let mut reports = Reports::new();
         loop {
+            // What is wrong with the directory is for the server to say.
+            drop(self.refuse_force("this member has no data. Force one that has"));
             let listened = self.now().since(began) >= LISTEN_MS;
             let targets = self.state().newcomer.targets(&reports);
             let id = self.state().newcomer.state.id;
@@ -349,7 +356,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
 
     /// The server has started; from now on this manages its member. Call it before the server serves its peers.
     pub fn attach(self: &Arc<Self>, handle: &Handle<R>) -> Result<(), Fault> {
-        self.files.clear_forced()?;
+        self.files.take_forced()?;
         if !matches!(self.state().start, Some(Start::Restart { .. })) {
             self.files.write_listed(&BTreeSet::new())?;
         }
@@ -414,14 +421,13 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
                 if !confirmed && matches!(step, Step::Wait(_)) {
                     return Ok(Some(StopReason::Stopped));
                 }
-                let why = match confirmed {
+                self.refuse_force(match confirmed {
                     true => "a quorum responds",
-                    false => "running peers may have a quorum or newer data",
-                };
-                tracing::warn!(
-                    "the file force-new-cluster is ignored and deleted, because {why}. {FORCE_ANYWAY}"
-                );
-                self.files.clear_forced()?;
+                    false => {
+                        "running peers may have a quorum or newer data. If they stay without a quorum, force the one with \
+                         the highest Raft index, or stop them and ask again"
+                    }
+                })?;
             }
             if step == Step::Retire {
                 return Ok(Some(StopReason::Removed));
@@ -523,7 +529,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         // A request to force holds for one start. It must not wait for a moment at which the peers that refuse it are down.
         let was_forced = self.state().start == Some(Start::Restart { force_new_cluster: true });
         if was_forced && self.state().handle.is_none() {
-            self.files.clear_forced()?;
+            self.files.take_forced()?;
         }
         let is_new = !matches!(self.state().start, Some(Start::Restart { .. }));
         match reason {

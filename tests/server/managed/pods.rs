@@ -73,6 +73,9 @@ async fn lost_volumes_are_replaced_or_waited_for() {
     for pod in 1..=3 {
         set.until_logged(pod, "with data: m1; data lost: ").await;
     }
+    fs::create_dir_all(set.data(2)).unwrap();
+    fs::write(set.data(2).join("force-new-cluster"), "").unwrap();
+    set.until_logged(2, "deleted, because this member has no data").await;
     fs::write(set.data(1).join("force-new-cluster"), "").unwrap();
     set.converge(3).await;
     assert!(!set.data(1).join("force-new-cluster").exists());
@@ -91,6 +94,22 @@ async fn a_pod_that_starts_beside_a_quorum_is_not_forced() {
     assert_eq!(set.until(3, "get later", |_| true).await, "later write");
     assert_eq!(set.converge(3).await, before);
     assert!(!set.data(3).join("force-new-cluster").exists());
+}
+
+#[tokio::test]
+async fn a_request_that_cannot_be_deleted_neither_stops_a_pod_nor_forces_it_later() {
+    let mut set = Set::new(3);
+    (1..=3).for_each(|pod| set.start(pod, 3));
+    write(&set).await;
+    let before = set.converge(3).await;
+    fs::create_dir_all(set.data(1).join("force-new-cluster/inside")).unwrap();
+    set.until_logged(1, "because it can't be deleted").await;
+    set.until(1, "put it serves", |_| true).await;
+    set.stop(&[1, 2, 3], Signal::KILL).await;
+    set.start(1, 3);
+    set.until_logged(1, "1 of 3 voters").await;
+    (2..=3).for_each(|pod| set.start(pod, 3));
+    assert_eq!(set.converge(3).await, before);
 }
 
 /// Pods 1 and 2 of four run. Pod 2 has missed the addition of pod 4, and a later write.
