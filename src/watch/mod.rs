@@ -52,7 +52,7 @@ mod index;
 mod lag;
 mod ledger;
 mod memory;
-mod revoke;
+pub(crate) mod revoke;
 mod split;
 mod stream;
 
@@ -63,8 +63,6 @@ use bytes::Bytes;
 pub use hub::{DUPLICATE_ID, EMPTY_RANGE, Hub};
 pub(crate) use lag::Lags;
 pub(crate) use ledger::PLACEHOLDERS_BYTES;
-#[cfg(not(madsim))]
-pub(crate) use revoke::REVOKED;
 pub(crate) use split::{RESPONSE_BYTES_MAX, runs};
 
 pub use crate::deprecated::watch::*;

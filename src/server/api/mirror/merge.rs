@@ -11,7 +11,7 @@ use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use crate::{
     error::Refusal,
     mvcc::KvRef,
-    watch::{REVOKED, WatchId},
+    watch::{WatchId, revoke::REVOKED},
     wire::{
         etcdserverpb::{self as pb, watch_request::RequestUnion},
         kv,
