@@ -34,7 +34,8 @@ const KEPT_MAX: u32 = 16;
 pub(super) struct Files<D> {
     pub disk: D,
     pub paths: Paths,
-    ignores_force: AtomicBool,
+    /// Of a request to force that can't be deleted.
+    has_warned: AtomicBool,
 }
 
 fn fault<'a>(action: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> Fault + 'a {
@@ -43,7 +44,7 @@ fn fault<'a>(action: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> Fault
 
 impl<D: Disk> Files<D> {
     pub fn new(disk: D, paths: Paths) -> Self {
-        Self { disk, paths, ignores_force: AtomicBool::new(false) }
+        Self { disk, paths, has_warned: AtomicBool::new(false) }
     }
 
     fn exists(&self, path: &Path) -> Result<bool, Fault> {
@@ -101,33 +102,29 @@ impl<D: Disk> Files<D> {
         write().map_err(fault("writing", &path))
     }
 
-    /// Whether there is a request to force, other than one that could not be deleted.
-    pub fn is_forced(&self) -> Result<bool, Fault> {
-        let exists = self.exists(&self.paths.data.join(FORCE))?;
-        let was_ignored = self.ignores_force.fetch_and(exists, SeqCst);
-        Ok(exists && !was_ignored)
-    }
-
     /// Deletes the request to force, and returns whether there was one. A request that stayed would wait for a moment
     /// at which the peers are down, so one that can't be deleted does not count.
     pub fn take_forced(&self) -> Result<bool, Fault> {
         let path = self.paths.data.join(FORCE);
-        if !self.is_forced()? {
-            return Ok(false);
+        let removed = self.exists(&path)?.then(|| self.disk.remove_file(&path));
+        let has_warned = self.has_warned.swap(matches!(removed, Some(Err(_))), SeqCst);
+        match removed {
+            Some(Ok(())) => {
+                self.disk.sync_dir(&self.paths.data).map(|()| true).map_err(fault("removing", &path))
+            }
+            Some(Err(error)) if !has_warned => {
+                tracing::warn!(
+                    path = %path.display(),
+                    %error,
+                    "the request to force a new cluster is ignored, because it can't be deleted. Remove it; a request is a plain file"
+                );
+                Ok(false)
+            }
+            Some(Err(_)) | None => Ok(false),
         }
-        if let Err(error) = self.disk.remove_file(&path) {
-            tracing::warn!(
-                path = %path.display(),
-                %error,
-                "the request to force a new cluster is ignored, because it can't be deleted. Remove it; a request is a plain file"
-            );
-            self.ignores_force.store(true, SeqCst);
-            return Ok(false);
-        }
-        self.disk.sync_dir(&self.paths.data).map(|()| true).map_err(fault("removing", &path))
     }
 
-    /// [`Self::take_forced`], but the request is made anew, so that it outlasts a crash during the force.
+    /// [`Self::take_forced`], but the request is made anew, so that it lasts until it is decided.
     pub fn renew_forced(&self) -> Result<bool, Fault> {
         if self.take_forced()? { self.mark(&self.paths.data, FORCE).map(|()| true) } else { Ok(false) }
     }
@@ -241,9 +238,8 @@ mod tests {
         let files = removed_member(None);
         let path = files.paths.data.join(FORCE);
         files.disk.create_dir_all(&path).unwrap();
-        assert!(!files.renew_forced().unwrap() && !files.is_forced().unwrap());
+        assert!(!files.renew_forced().unwrap() && !files.take_forced().unwrap());
         files.disk.remove_dir_all(&path).unwrap();
-        assert!(!files.is_forced().unwrap());
         files.disk.put(&path, b"").unwrap();
         assert!(files.renew_forced().unwrap() && files.take_forced().unwrap());
         assert!(!files.take_forced().unwrap());

@@ -395,7 +395,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
                 let state = self.state();
                 state.callers.is_empty() && state.reconciler.is_steady(&local)
             };
-            let forced = self.files.is_forced()?;
+            let forced = self.files.renew_forced()?;
             if steady && !forced && *self.settled.borrow() {
                 self.log_wait(None);
                 self.sleep(SHORT_PAUSE_MS).await;

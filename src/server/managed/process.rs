@@ -223,7 +223,7 @@ impl Hooks for Managed {
     fn while_repairing(&self) -> BoxFuture<'_, StopReason> {
         Box::pin(async {
             // What is wrong with the directory is for the repair to say.
-            while !self.files.is_forced().unwrap_or(false) {
+            while !self.files.renew_forced().unwrap_or(false) {
                 tokio::time::sleep(FORCE_POLL).await;
             }
             StopReason::Stopped
