@@ -7,6 +7,7 @@
 //! | `removed-N/member` | that data, with the WAL even if it was in `--wal-dir` |
 //! | `removed.part` | the same, while it is being moved |
 //! | `force-new-cluster` | made by the operator: a member without a quorum starts over, once, as with `--force-new-cluster` |
+//! | `request.part` | an empty file that is about to replace that one |
 
 use std::{
     collections::BTreeSet,
@@ -26,6 +27,7 @@ const LISTED: &str = "kontiki-listed";
 const REMOVED: &str = "kontiki-removed";
 const MOVING: &str = "removed.part";
 const FORCE: &str = "force-new-cluster";
+const FORCE_STAGED: &str = "request.part";
 
 /// How many removed members' data one directory keeps.
 const KEPT_MAX: u32 = 16;
@@ -102,11 +104,29 @@ impl<D: Disk> Files<D> {
         write().map_err(fault("writing", &path))
     }
 
-    /// Deletes the request to force, and returns whether there was one. A request that stayed would wait for a moment
-    /// at which the peers are down, so one that can't be deleted does not count.
+    /// Deletes the request to force, and returns whether there was one.
     pub fn take_forced(&self) -> Result<bool, Fault> {
+        self.unlink_forced(|path| Ok(self.disk.remove_file(path)))
+    }
+
+    /// Whether there is a request to force. It is replaced atomically, which shows that it can be deleted later.
+    pub fn renew_forced(&self) -> Result<bool, Fault> {
+        self.unlink_forced(|path| {
+            let staged = self.paths.data.join(FORCE_STAGED);
+            if !self.exists(&staged)? {
+                self.mark(&self.paths.data, FORCE_STAGED)?;
+            }
+            Ok(self.disk.rename(&staged, path))
+        })
+    }
+
+    /// A request that stayed would wait for a moment at which the peers are down, so one that can't be deleted does not count.
+    fn unlink_forced(
+        &self,
+        unlink: impl FnOnce(&Path) -> Result<io::Result<()>, Fault>,
+    ) -> Result<bool, Fault> {
         let path = self.paths.data.join(FORCE);
-        let removed = self.exists(&path)?.then(|| self.disk.remove_file(&path));
+        let removed = self.exists(&path)?.then(|| unlink(&path)).transpose()?;
         let has_warned = self.has_warned.swap(matches!(removed, Some(Err(_))), SeqCst);
         match removed {
             Some(Ok(())) => {
@@ -122,11 +142,6 @@ impl<D: Disk> Files<D> {
             }
             Some(Err(_)) | None => Ok(false),
         }
-    }
-
-    /// [`Self::take_forced`], but the request is made anew, so that it lasts until it is decided.
-    pub fn renew_forced(&self) -> Result<bool, Fault> {
-        if self.take_forced()? { self.mark(&self.paths.data, FORCE).map(|()| true) } else { Ok(false) }
     }
 
     pub fn mark_removed(&self) -> Result<(), Fault> {
@@ -237,12 +252,25 @@ mod tests {
     fn a_request_to_force_counts_once_and_only_if_it_can_be_deleted() {
         let files = removed_member(None);
         let path = files.paths.data.join(FORCE);
-        files.disk.create_dir_all(&path).unwrap();
+        files.disk.create_dir_all(&path.join("inside")).unwrap();
         assert!(!files.renew_forced().unwrap() && !files.take_forced().unwrap());
         files.disk.remove_dir_all(&path).unwrap();
         files.disk.put(&path, b"").unwrap();
         assert!(files.renew_forced().unwrap() && files.take_forced().unwrap());
         assert!(!files.take_forced().unwrap());
+    }
+
+    #[test]
+    fn a_request_to_force_survives_a_power_loss_at_each_step() {
+        for (step, survives) in (0..8).flat_map(|step| [(step, 0), (step, 1)]) {
+            let files = removed_member(None);
+            files.mark(&files.paths.data, FORCE).unwrap();
+            files.disk.crash_at(files.disk.operations() + step);
+            let _ = files.renew_forced();
+            files.disk.crash(|outcomes| survives % outcomes);
+            files.disk.heal();
+            assert!(files.renew_forced().unwrap(), "step {step}");
+        }
     }
 
     #[test]
