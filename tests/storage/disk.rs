@@ -96,6 +96,25 @@ proptest! {
     }
 }
 
+#[test]
+fn the_simulated_disk_refuses_the_renames_that_the_real_one_does() -> io::Result<()> {
+    const PATHS: [&str; 6] = ["a/file", "a/empty", "a/full", "b/file", "b/empty", "b/full"];
+    fn rename(disk: &impl Disk, home: &Path, from: &str, to: &str) -> io::Result<(bool, bool)> {
+        for dir in [home.join("a"), home.join("b")] {
+            disk.create_dir_all(&dir.join("empty"))?;
+            disk.create_dir_all(&dir.join("full/inside"))?;
+            disk.open(&dir.join("file"), OpenMode::Create)?;
+        }
+        Ok((disk.rename(&home.join(from), &home.join(to)).is_ok(), disk.exists(&home.join(from))?))
+    }
+    for (from, to) in PATHS[..3].iter().flat_map(|from| PATHS.map(|to| (from, to))) {
+        let home = tempfile::tempdir()?;
+        let expected = rename(&real(), home.path(), from, to)?;
+        assert_eq!(rename(&MemDisk::new(), home.path(), from, to)?, expected, "{from} to {to}");
+    }
+    Ok(())
+}
+
 /// Linux refuses to sync these two, so its refusal shows that it was asked.
 #[test]
 fn syncs_reach_the_kernel() {

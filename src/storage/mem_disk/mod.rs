@@ -378,10 +378,14 @@ impl Inner {
         let (from_dir, from_name) = self.parent(from)?;
         let (to_dir, to_name) = self.parent(to)?;
         if let Ok(old) = self.find(to)
-            && let Some(Node::Dir(dir)) = self.nodes.get(&old)
-            && !dir.names.is_empty()
+            && old != node
         {
-            return Err(io::Error::new(io::ErrorKind::DirectoryNotEmpty, "directory not empty"));
+            // A file replaces only a file, and a directory only an empty directory.
+            if self.file(node).is_ok() {
+                self.file(old)?;
+            } else if !self.dir(old)?.names.is_empty() {
+                return Err(io::Error::new(io::ErrorKind::DirectoryNotEmpty, "directory not empty"));
+            }
         }
         if from_dir == to_dir {
             self.dir(from_dir)?.change(vec![(from_name, None), (to_name, Some(node))]);
