@@ -28,7 +28,7 @@ impl<D: Disk> StagedFile<D> {
         let staging = dir.join(format!("tmp{by}.{name}"));
         let file = disk.open(&staging, OpenMode::Truncate)?;
         let (dir, name) = (dir.to_owned(), name.to_owned());
-        Ok(Self { disk, dir, name, staging, file, offset: 0, synced: false, kept: false })
+        Ok(Self { disk, dir, name, staging, file, offset: 0, synced: true, kept: false })
     }
 
     /// Makes `bytes` the contents of the file `name` in `dir`, atomically. Durable on return.

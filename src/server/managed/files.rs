@@ -7,7 +7,6 @@
 //! | `removed-N/member` | that data, with the WAL even if it was in `--wal-dir` |
 //! | `removed.part` | the same, while it is being moved |
 //! | `force-new-cluster` | made by the operator: a member without a quorum starts over, once, as with `--force-new-cluster` |
-//! | `request.part` | an empty file that is about to replace that one |
 
 use std::{
     collections::BTreeSet,
@@ -19,7 +18,7 @@ use std::{
 use crate::{
     error::Fault,
     server::{integrity::repair, member::is_only_bootstrapped},
-    storage::{Disk, DiskFile, OpenMode, Paths, placement, read_all, wal},
+    storage::{Disk, OpenMode, Paths, StagedFile, placement, read_all, wal},
     types::NodeId,
 };
 
@@ -27,7 +26,6 @@ const LISTED: &str = "kontiki-listed";
 const REMOVED: &str = "kontiki-removed";
 const MOVING: &str = "removed.part";
 const FORCE: &str = "force-new-cluster";
-const FORCE_STAGED: &str = "request.part";
 
 /// How many removed members' data one directory keeps.
 const KEPT_MAX: u32 = 16;
@@ -91,70 +89,52 @@ impl<D: Disk> Files<D> {
     }
 
     pub fn write_listed(&self, listed: &BTreeSet<NodeId>) -> Result<(), Fault> {
-        let path = self.paths.member.join(LISTED);
-        let staged = path.with_extension("new");
-        let text: String = listed.iter().map(|id| format!("{id}\n")).collect();
-        let write = || {
-            let mut file = self.disk.open(&staged, OpenMode::Truncate)?;
-            file.write_at(0, text.as_bytes())?;
-            file.sync()?;
-            self.disk.rename(&staged, &path)?;
-            self.disk.sync_dir(&self.paths.member)
-        };
-        write().map_err(fault("writing", &path))
+        self.write(LISTED, &listed.iter().map(|id| format!("{id}\n")).collect::<String>())
+    }
+
+    pub fn mark_removed(&self) -> Result<(), Fault> {
+        self.write(REMOVED, "")
+    }
+
+    fn write(&self, name: &str, text: &str) -> Result<(), Fault> {
+        let dir = &self.paths.member;
+        StagedFile::replace(&self.disk, dir, name, text.as_bytes()).map_err(fault("writing", &dir.join(name)))
+    }
+
+    /// Whether there is a request to force. Act on it only after [`Self::renew_forced`].
+    pub fn is_forced(&self) -> Result<bool, Fault> {
+        let exists = self.exists(&self.paths.data.join(FORCE))?;
+        self.has_warned.fetch_and(exists, SeqCst);
+        Ok(exists)
     }
 
     /// Deletes the request to force, and returns whether there was one.
     pub fn take_forced(&self) -> Result<bool, Fault> {
-        self.unlink_forced(|path| Ok(self.disk.remove_file(path)))
+        let path = self.paths.data.join(FORCE);
+        let is_taken = self.is_forced()? && self.is_unlinked(self.disk.remove_file(&path));
+        if is_taken {
+            self.disk.sync_dir(&self.paths.data).map_err(fault("removing", &path))?;
+        }
+        Ok(is_taken)
     }
 
     /// Whether there is a request to force. It is replaced atomically, which shows that it can be deleted later.
     pub fn renew_forced(&self) -> Result<bool, Fault> {
-        self.unlink_forced(|path| {
-            let staged = self.paths.data.join(FORCE_STAGED);
-            if !self.exists(&staged)? {
-                self.mark(&self.paths.data, FORCE_STAGED)?;
-            }
-            Ok(self.disk.rename(&staged, path))
-        })
+        let replace = || StagedFile::create(self.disk.clone(), &self.paths.data, FORCE, 0)?.keep().map(drop);
+        Ok(self.is_forced()? && self.is_unlinked(replace()))
     }
 
     /// A request that stayed would wait for a moment at which the peers are down, so one that can't be deleted does not count.
-    fn unlink_forced(
-        &self,
-        unlink: impl FnOnce(&Path) -> Result<io::Result<()>, Fault>,
-    ) -> Result<bool, Fault> {
-        let path = self.paths.data.join(FORCE);
-        let removed = self.exists(&path)?.then(|| unlink(&path)).transpose()?;
-        let has_warned = self.has_warned.swap(matches!(removed, Some(Err(_))), SeqCst);
-        match removed {
-            Some(Ok(())) => {
-                self.disk.sync_dir(&self.paths.data).map(|()| true).map_err(fault("removing", &path))
-            }
-            Some(Err(error)) if !has_warned => {
-                tracing::warn!(
-                    path = %path.display(),
-                    %error,
-                    "the request to force a new cluster is ignored, because it can't be deleted. Remove it; a request is a plain file"
-                );
-                Ok(false)
-            }
-            Some(Err(_)) | None => Ok(false),
+    fn is_unlinked(&self, result: io::Result<()>) -> bool {
+        let has_warned = self.has_warned.swap(result.is_err(), SeqCst);
+        if !has_warned && let Err(error) = &result {
+            tracing::warn!(
+                path = %self.paths.data.join(FORCE).display(),
+                %error,
+                "the request to force a new cluster is ignored, because it can't be deleted or replaced. Remove it; a request is a plain file"
+            );
         }
-    }
-
-    pub fn mark_removed(&self) -> Result<(), Fault> {
-        self.mark(&self.paths.member, REMOVED)
-    }
-
-    fn mark(&self, dir: &Path, name: &str) -> Result<(), Fault> {
-        let path = dir.join(name);
-        let write = || {
-            self.disk.open(&path, OpenMode::Truncate)?.sync()?;
-            self.disk.sync_dir(dir)
-        };
-        write().map_err(fault("writing", &path))
+        result.is_ok()
     }
 
     fn kept(&self, number: u32) -> PathBuf {
@@ -252,19 +232,23 @@ mod tests {
     fn a_request_to_force_counts_once_and_only_if_it_can_be_deleted() {
         let files = removed_member(None);
         let path = files.paths.data.join(FORCE);
-        files.disk.create_dir_all(&path.join("inside")).unwrap();
-        assert!(!files.renew_forced().unwrap() && !files.take_forced().unwrap());
+        for dir in [&path, &path.join("inside")] {
+            files.disk.create_dir_all(dir).unwrap();
+            let before = files.disk.list(&files.paths.data).unwrap();
+            assert!(!files.renew_forced().unwrap() && !files.take_forced().unwrap());
+            assert_eq!(files.disk.list(&files.paths.data).unwrap(), before);
+        }
         files.disk.remove_dir_all(&path).unwrap();
         files.disk.put(&path, b"").unwrap();
         assert!(files.renew_forced().unwrap() && files.take_forced().unwrap());
-        assert!(!files.take_forced().unwrap());
+        assert!(!files.renew_forced().unwrap() && !files.take_forced().unwrap());
     }
 
     #[test]
     fn a_request_to_force_survives_a_power_loss_at_each_step() {
         for (step, survives) in (0..8).flat_map(|step| [(step, 0), (step, 1)]) {
             let files = removed_member(None);
-            files.mark(&files.paths.data, FORCE).unwrap();
+            StagedFile::replace(&files.disk, &files.paths.data, FORCE, b"").unwrap();
             files.disk.crash_at(files.disk.operations() + step);
             let _ = files.renew_forced();
             files.disk.crash(|outcomes| survives % outcomes);

@@ -395,7 +395,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
                 let state = self.state();
                 state.callers.is_empty() && state.reconciler.is_steady(&local)
             };
-            let forced = self.files.renew_forced()?;
+            let forced = self.files.is_forced()?;
             if steady && !forced && *self.settled.borrow() {
                 self.log_wait(None);
                 self.sleep(SHORT_PAUSE_MS).await;
@@ -417,10 +417,11 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
                 }
             };
             self.log_wait(if let Step::Wait(why) = &step { Some(why.clone()) } else { None });
-            if forced {
-                if !confirmed && matches!(step, Step::Wait(_)) {
+            if forced && !confirmed && matches!(step, Step::Wait(_)) {
+                if self.files.renew_forced()? {
                     return Ok(Some(StopReason::Stopped));
                 }
+            } else if forced {
                 self.refuse_force(match confirmed {
                     true => "a quorum responds",
                     false => {
