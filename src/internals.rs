@@ -46,7 +46,7 @@ pub async fn audit_node<R: Runtime>(member: &Handle<R>) -> Result<bool, Refusal>
     member.audit_node().await
 }
 
-pub async fn confirm_force<R: Runtime, T: Transport>(manager: &Manager<R, T>) -> Result<bool, Fault> {
+pub async fn confirm_force<R: Runtime, T: Transport>(manager: &Manager<R, T>) -> bool {
     manager.confirm_force().await
 }
 

@@ -349,7 +349,7 @@ impl Pods {
         };
         let (what, existing) = match start {
             Start::Restart { force_new_cluster } => {
-                options.force_new_cluster = force_new_cluster && internals::confirm_force(manager).await?;
+                options.force_new_cluster = force_new_cluster && internals::confirm_force(manager).await;
                 ("restarts", true)
             }
             Start::Bootstrap(list) => {

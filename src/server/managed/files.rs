@@ -6,13 +6,11 @@
 //! | `member/kontiki-removed` | marks the data of a removed member, which the next start moves aside |
 //! | `removed-N/member` | that data, with the WAL even if it was in `--wal-dir` |
 //! | `removed.part` | the same, while it is being moved |
-//! | `force-new-cluster` | made by the operator: a member without a quorum starts over, once, as with `--force-new-cluster` |
 
 use std::{
     collections::BTreeSet,
     io,
     path::{Path, PathBuf},
-    sync::atomic::{AtomicBool, Ordering::SeqCst},
 };
 
 use crate::{
@@ -25,7 +23,6 @@ use crate::{
 const LISTED: &str = "kontiki-listed";
 const REMOVED: &str = "kontiki-removed";
 const MOVING: &str = "removed.part";
-const FORCE: &str = "force-new-cluster";
 
 /// How many removed members' data one directory keeps.
 const KEPT_MAX: u32 = 16;
@@ -34,8 +31,6 @@ const KEPT_MAX: u32 = 16;
 pub(super) struct Files<D> {
     pub disk: D,
     pub paths: Paths,
-    /// Of a request to force that can't be deleted.
-    has_warned: AtomicBool,
 }
 
 fn fault<'a>(action: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> Fault + 'a {
@@ -43,10 +38,6 @@ fn fault<'a>(action: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> Fault
 }
 
 impl<D: Disk> Files<D> {
-    pub fn new(disk: D, paths: Paths) -> Self {
-        Self { disk, paths, has_warned: AtomicBool::new(false) }
-    }
-
     fn exists(&self, path: &Path) -> Result<bool, Fault> {
         self.disk.exists(path).map_err(fault("checking for", path))
     }
@@ -99,42 +90,6 @@ impl<D: Disk> Files<D> {
     fn write(&self, name: &str, text: &str) -> Result<(), Fault> {
         let dir = &self.paths.member;
         StagedFile::replace(&self.disk, dir, name, text.as_bytes()).map_err(fault("writing", &dir.join(name)))
-    }
-
-    /// Whether there is a request to force. Act on it only after [`Self::renew_forced`].
-    pub fn is_forced(&self) -> Result<bool, Fault> {
-        let exists = self.exists(&self.paths.data.join(FORCE))?;
-        self.has_warned.fetch_and(exists, SeqCst);
-        Ok(exists)
-    }
-
-    /// Deletes the request to force, and returns whether there was one.
-    pub fn take_forced(&self) -> Result<bool, Fault> {
-        let path = self.paths.data.join(FORCE);
-        let is_taken = self.is_forced()? && self.is_unlinked(self.disk.remove_file(&path));
-        if is_taken {
-            self.disk.sync_dir(&self.paths.data).map_err(fault("removing", &path))?;
-        }
-        Ok(is_taken)
-    }
-
-    /// Whether there is a request to force. It is replaced atomically, which shows that it can be deleted later.
-    pub fn renew_forced(&self) -> Result<bool, Fault> {
-        let replace = || StagedFile::create(self.disk.clone(), &self.paths.data, FORCE, 0)?.keep().map(drop);
-        Ok(self.is_forced()? && self.is_unlinked(replace()))
-    }
-
-    /// A request that stayed would wait for a moment at which the peers are down, so one that can't be deleted does not count.
-    fn is_unlinked(&self, result: io::Result<()>) -> bool {
-        let has_warned = self.has_warned.swap(result.is_err(), SeqCst);
-        if !has_warned && let Err(error) = &result {
-            tracing::warn!(
-                path = %self.paths.data.join(FORCE).display(),
-                %error,
-                "the request to force a new cluster is ignored, because it can't be deleted or replaced. Remove it; a request is a plain file"
-            );
-        }
-        result.is_ok()
     }
 
     fn kept(&self, number: u32) -> PathBuf {
@@ -193,7 +148,8 @@ mod tests {
     const SEGMENT: &str = "0000000000000000-0000000000000000.wal";
 
     fn removed_member(wal_dir: Option<&str>) -> Files<MemDisk> {
-        let files = Files::new(MemDisk::new(), Paths::new(Path::new("/data"), wal_dir.map(Path::new)));
+        let files =
+            Files { disk: MemDisk::new(), paths: Paths::new(Path::new("/data"), wal_dir.map(Path::new)) };
         let Paths { backend, wal, .. } = &files.paths;
         for file in [
             backend.join("file"),
@@ -225,35 +181,6 @@ mod tests {
                 }
                 assert!(!files.exists(&kept.member.join(REMOVED)).unwrap(), "step {step}");
             }
-        }
-    }
-
-    #[test]
-    fn a_request_to_force_counts_once_and_only_if_it_can_be_deleted() {
-        let files = removed_member(None);
-        let path = files.paths.data.join(FORCE);
-        for dir in [&path, &path.join("inside")] {
-            files.disk.create_dir_all(dir).unwrap();
-            let before = files.disk.list(&files.paths.data).unwrap();
-            assert!(!files.renew_forced().unwrap() && !files.take_forced().unwrap());
-            assert_eq!(files.disk.list(&files.paths.data).unwrap(), before);
-        }
-        files.disk.remove_dir_all(&path).unwrap();
-        files.disk.put(&path, b"").unwrap();
-        assert!(files.renew_forced().unwrap() && files.take_forced().unwrap());
-        assert!(!files.renew_forced().unwrap() && !files.take_forced().unwrap());
-    }
-
-    #[test]
-    fn a_request_to_force_survives_a_power_loss_at_each_step() {
-        for (step, survives) in (0..8).flat_map(|step| [(step, 0), (step, 1)]) {
-            let files = removed_member(None);
-            StagedFile::replace(&files.disk, &files.paths.data, FORCE, b"").unwrap();
-            files.disk.crash_at(files.disk.operations() + step);
-            let _ = files.renew_forced();
-            files.disk.crash(|outcomes| survives % outcomes);
-            files.disk.heal();
-            assert!(files.renew_forced().unwrap(), "step {step}");
         }
     }
 

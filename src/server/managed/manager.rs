@@ -10,7 +10,7 @@ use std::{
 use futures_util::future::join_all;
 use tokio::sync::watch;
 
-use super::{files::Files, force};
+use super::{files::Files, force, request::ForceRequest};
 use crate::{
     error::Fault,
     membership::{
@@ -92,7 +92,8 @@ pub enum Start {
 pub struct Manager<R: Runtime, T> {
     runtime: R,
     transport: T,
-    pub(super) files: Files<R::Disk>,
+    files: Files<R::Disk>,
+    pub(super) force_request: ForceRequest<R::Disk>,
     list: List,
     peer_urls: Urls,
     settled: watch::Sender<bool>,
@@ -132,7 +133,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         };
         let paths = Paths::new(&options.data_dir, options.wal_dir.as_deref());
         Arc::new(Self {
-            files: Files::new(runtime.disk(), paths),
+            force_request: ForceRequest::new(runtime.disk(), paths.clone()),
+            files: Files { disk: runtime.disk(), paths },
             peer_urls: sorted(list.get(&options.name).unwrap_or(&options.peer_urls)),
             list,
             runtime,
@@ -171,7 +173,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
             self.state().newcomer.state.keeps_removed_data = self.files.keeps_removed_data()?;
             return Ok(None);
         }
-        let start = Start::Restart { force_new_cluster: self.files.renew_forced()? };
+        let start = Start::Restart { force_new_cluster: self.force_request.accept() };
         let mut state = self.state();
         state.reconciler = Reconciler::new(self.list.clone(), self.files.read_listed()?);
         state.start = Some(start.clone());
@@ -180,22 +182,23 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
 
     /// Call this before a restart forces a new cluster. Returns false, and withdraws the request, if the peers
     /// show that it would lose writes.
-    pub(crate) async fn confirm_force(&self) -> Result<bool, Fault> {
+    pub(crate) async fn confirm_force(&self) -> bool {
         let listed = self.list.values().filter(|urls| **urls != self.peer_urls).cloned().collect();
         let probe = |targets, id| self.probe_all(targets, id);
-        let Some(why) = force::objection(&self.runtime, &self.files.paths, listed, probe).await else {
-            return Ok(true);
+        let why = match force::objection(&self.runtime, &self.files.paths, listed, probe).await {
+            Some(why) => why,
+            None if self.is_forced() && !self.force_request.is_pending() => "the request was deleted",
+            None => return true,
         };
+        self.force_request.take();
         tracing::warn!("no new cluster is forced, because {why}");
         self.state().start = Some(Start::Restart { force_new_cluster: false });
-        self.files.take_forced().map(|_| false)
+        false
     }
 
-    fn refuse_force(&self, why: &str) -> Result<(), Fault> {
-        if self.files.take_forced()? {
-            tracing::warn!("the file force-new-cluster is ignored and deleted, because {why}");
-        }
-        Ok(())
+    /// Whether this start obeys a request to force.
+    fn is_forced(&self) -> bool {
+        self.state().start == Some(Start::Restart { force_new_cluster: true })
     }
 
     /// Waits until this process, which has no data, may bootstrap a cluster or has been added to one.
@@ -203,8 +206,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         let began = self.now();
         let mut reports = Reports::new();
         loop {
-            // What is wrong with the directory is for the server to say.
-            drop(self.refuse_force("this member has no data. Force one that has"));
+            self.force_request.refuse("this member has no data. Force one that has");
             let listened = self.now().since(began) >= LISTEN_MS;
             let targets = self.state().newcomer.targets(&reports);
             let id = self.state().newcomer.state.id;
@@ -356,7 +358,11 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
 
     /// The server has started; from now on this manages its member. Call it before the server serves its peers.
     pub fn attach(self: &Arc<Self>, handle: &Handle<R>) -> Result<(), Fault> {
-        self.files.take_forced()?;
+        if self.is_forced() {
+            self.force_request.take();
+        } else {
+            self.force_request.refuse("it came while the member was starting. Ask again");
+        }
         if !matches!(self.state().start, Some(Start::Restart { .. })) {
             self.files.write_listed(&BTreeSet::new())?;
         }
@@ -395,7 +401,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
                 let state = self.state();
                 state.callers.is_empty() && state.reconciler.is_steady(&local)
             };
-            let forced = self.files.is_forced()?;
+            let forced = self.force_request.is_pending();
             if steady && !forced && *self.settled.borrow() {
                 self.log_wait(None);
                 self.sleep(SHORT_PAUSE_MS).await;
@@ -418,17 +424,17 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
             };
             self.log_wait(if let Step::Wait(why) = &step { Some(why.clone()) } else { None });
             if forced && !confirmed && matches!(step, Step::Wait(_)) {
-                if self.files.renew_forced()? {
+                if self.force_request.accept() {
                     return Ok(Some(StopReason::Stopped));
                 }
             } else if forced {
-                self.refuse_force(match confirmed {
+                self.force_request.refuse(match confirmed {
                     true => "a quorum responds",
                     false => {
                         "running peers may have a quorum or newer data. If they stay without a quorum, force the one with \
                          the highest Raft index, or stop them and ask again"
                     }
-                })?;
+                });
             }
             if step == Step::Retire {
                 return Ok(Some(StopReason::Removed));
@@ -528,9 +534,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
     /// at once. One that was removed while it served does not: the operator may be about to stop it.
     pub(crate) fn starts_over(&self, reason: &StopReason) -> Result<bool, Fault> {
         // A request to force holds for one start. It must not wait for a moment at which the peers that refuse it are down.
-        let was_forced = self.state().start == Some(Start::Restart { force_new_cluster: true });
-        if was_forced && self.state().handle.is_none() {
-            self.files.take_forced()?;
+        if self.is_forced() && self.state().handle.is_none() {
+            self.force_request.refuse("the forced start has failed. Fix the cause, and ask again");
         }
         let is_new = !matches!(self.state().start, Some(Start::Restart { .. }));
         match reason {

@@ -14,6 +14,7 @@ mod force;
 mod manager;
 #[cfg(not(any(madsim, fuzzing)))]
 pub(super) mod process;
+mod request;
 #[cfg(not(any(madsim, fuzzing)))]
 mod wire;
 

@@ -22,7 +22,7 @@ use hyper::{HeaderMap, StatusCode};
 use rustix::{fs::Mode, process::umask};
 use tokio::{sync::watch, task::JoinSet};
 
-use super::{ClientRequest, Manager, Start, Transport, wire};
+use super::{ClientRequest, Manager, Start, Transport, request::ForceRequest, wire};
 use crate::{
     error::Fault,
     membership::managed::{List, Probe, Report, Urls},
@@ -48,7 +48,7 @@ use crate::{
         },
         settings::{Config, Extensions, MemberOptions, SetLevel, config::InitialState},
     },
-    storage::{OsDisk, SyncOption},
+    storage::{OsDisk, Paths, SyncOption},
     sync::{Mutex, lock},
 };
 
@@ -74,6 +74,13 @@ type Managed = Arc<Manager<Production, Http>>;
 
 /// Serves as a plain server does, with managed membership. To start over, it replaces the process with a new one.
 pub(crate) async fn serve(config: Config, extensions: Extensions, set_level: SetLevel) -> Served {
+    let request = ForceRequest::new(OsDisk, Paths::new(&config.data_dir, None));
+    let served = prepare_and_serve(config, extensions, set_level).await;
+    served
+        .inspect_err(|_| request.refuse("this member is exiting with an error. Fix the cause, and ask again"))
+}
+
+async fn prepare_and_serve(config: Config, extensions: Extensions, set_level: SetLevel) -> Served {
     // A member that can't start must not be added to its cluster.
     store::of_member(&config, &extensions)?;
     let starting = end_first_process_at_signals();
@@ -142,7 +149,7 @@ async fn prepare(mut config: Config) -> Result<(Config, Managed), Fault> {
     match start {
         Start::Restart { force_new_cluster } => {
             let is_asked = config.force_new_cluster || force_new_cluster;
-            config.force_new_cluster = is_asked && manager.confirm_force().await?;
+            config.force_new_cluster = is_asked && manager.confirm_force().await;
         }
         Start::Join(list) => (config.initial_cluster, config.force_new_cluster) = (flag_of(&list), false),
         Start::Bootstrap(list) => {
@@ -222,8 +229,7 @@ impl Hooks for Managed {
     /// A request to force is decided now, by a new start. Left for later, it might meet a cluster that has recovered.
     fn while_repairing(&self) -> BoxFuture<'_, StopReason> {
         Box::pin(async {
-            // What is wrong with the directory is for the repair to say.
-            while !self.files.renew_forced().unwrap_or(false) {
+            while !self.force_request.accept() {
                 tokio::time::sleep(FORCE_POLL).await;
             }
             StopReason::Stopped

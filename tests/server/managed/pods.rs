@@ -1,11 +1,12 @@
 //! What happens to a StatefulSet, with real processes. None of them has a client's credentials.
 
-use std::{fs, path::Path};
+use std::{fs, os::unix::fs::symlink, path::Path};
 
 use support::{
     process::{Signal, etcd, kontiki},
-    wait::{eventually, until},
+    wait::{eventually, until, within},
 };
+use tokio::net::TcpListener;
 
 use super::set::Set;
 
@@ -110,6 +111,53 @@ async fn a_request_that_cannot_be_deleted_neither_stops_a_pod_nor_forces_it_late
     set.until_logged(1, "1 of 3 voters").await;
     (2..=3).for_each(|pod| set.start(pod, 3));
     assert_eq!(set.converge(3).await, before);
+}
+
+#[tokio::test]
+async fn a_request_that_cannot_be_read_stops_no_pod() {
+    let mut set = Set::new(1);
+    set.start(1, 1);
+    write(&set).await;
+    symlink("force-new-cluster", set.data(1).join("force-new-cluster")).unwrap();
+    set.until_logged(1, "a request is a plain file").await;
+    write(&set).await;
+    set.roll(1, 1).await;
+}
+
+#[tokio::test]
+async fn a_start_that_fails_early_does_not_keep_a_request() {
+    let mut set = Set::new(1);
+    set.start(1, 1);
+    write(&set).await;
+    set.stop(&[1], Signal::TERM).await;
+    let force = set.data(1).join("force-new-cluster");
+    fs::write(&force, "").unwrap();
+    let _taken = take_peer_port(&set, 1).await;
+    set.start(1, 1);
+    assert_eq!(set.exit_code(1).await, Some(1));
+    assert!(!force.exists());
+}
+
+#[tokio::test]
+async fn a_request_that_is_deleted_during_the_probes_is_withdrawn() {
+    let mut set = Set::new(2);
+    (1..=2).for_each(|pod| set.start(pod, 2));
+    write(&set).await;
+    set.converge(2).await;
+    set.stop(&[1, 2], Signal::KILL).await;
+    let force = set.data(1).join("force-new-cluster");
+    fs::write(&force, "").unwrap();
+    let silent = take_peer_port(&set, 2).await;
+    set.start(1, 2);
+    let probe = within("pod 1 probes", silent.accept()).await.unwrap();
+    fs::remove_file(&force).unwrap();
+    drop((silent, probe));
+    set.until_logged(1, "because the request was deleted").await;
+    set.until_logged(1, "1 of 2 voters").await;
+}
+
+async fn take_peer_port(set: &Set, pod: usize) -> TcpListener {
+    TcpListener::bind(set.member(pod).peer_url.trim_start_matches("http://")).await.unwrap()
 }
 
 /// Pods 1 and 2 of four run. Pod 2 has missed the addition of pod 4, and a later write.
