@@ -46,8 +46,11 @@ pub async fn audit_node<R: Runtime>(member: &Handle<R>) -> Result<bool, Refusal>
     member.audit_node().await
 }
 
-pub async fn confirm_force<R: Runtime, T: Transport>(manager: &Manager<R, T>) -> bool {
-    manager.confirm_force().await
+pub async fn confirm_force<R: Runtime, T: Transport>(
+    manager: &Manager<R, T>,
+    is_asked: bool,
+) -> Result<bool, Fault> {
+    manager.confirm_force(is_asked).await
 }
 
 pub fn starts_over<R: Runtime, T: Transport>(

@@ -105,7 +105,7 @@ pub fn run_server(args: &[String]) -> i32 {
     let managed = args.first().is_some_and(|word| word == "managed");
     let args = &args[usize::from(managed)..];
     let variables = std::env::vars_os().map(|(name, value)| (words::text(name), words::text(value)));
-    let (mut start, extensions) = match server::parse_extended(args, &variables.collect()) {
+    let (start, extensions) = match server::parse_extended(args, &variables.collect()) {
         Ok(parsed) => parsed,
         Err(stop) => {
             let (out, err) = stop.output(clock::now());
@@ -114,6 +114,17 @@ pub fn run_server(args: &[String]) -> i32 {
             return stop.exit_code().into();
         }
     };
+    let data_dir = start.config.data_dir.clone();
+    let code = serve(start, extensions, managed);
+    if managed && code == 1 {
+        crate::server::managed::process::refuse_force(&data_dir);
+    }
+    code
+}
+
+/// Starts the logger and the runtime, serves, and returns the exit code.
+#[cfg(not(fuzzing))]
+fn serve(mut start: server::Start, extensions: crate::server::settings::Extensions, managed: bool) -> i32 {
     let set_level = match logging::start(&start.config.logging) {
         Ok(set_level) => set_level,
         Err(error) => {

@@ -198,7 +198,7 @@ impl Operator {
         for pod in &old {
             self.pods.probe.count("pod forced in error");
             Excuse::UnreachedPeers.count();
-            self.pods.force_new_cluster(*pod);
+            self.pods.force_new_cluster(*pod).expect("the disk works between episodes");
         }
         // One whose data were moved aside keeps the request until it has joined.
         let until = self.pods.host.now() + 120 * SECOND;
@@ -304,7 +304,7 @@ impl Operator {
                 self.pods.fail(format!("converges: m{pod} reports no remedy to the operator: {why:?}"));
             }
         }
-        self.pods.force_new_cluster(survivor);
+        self.pods.force_new_cluster(survivor).expect("the disk works between episodes");
         self.faults(replicas).await;
         lost
     }

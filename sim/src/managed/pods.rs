@@ -2,11 +2,13 @@
 
 use std::{
     collections::BTreeMap,
+    io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard},
 };
 
 use kontiki::{
+    error::Fault,
     internals::{self, StopReason},
     membership::{
         Member,
@@ -219,11 +221,10 @@ impl Pods {
     }
 
     /// Does what a pod without a quorum tells the operator to do.
-    pub fn force_new_cluster(&self, address: Address) {
+    pub fn force_new_cluster(&self, address: Address) -> io::Result<()> {
         self.log(format!("the operator forces a new cluster at m{address}"));
         let (disk, data) = (self.disk(address), Path::new(DATA));
-        let created = disk.open(&data.join(FORCE), OpenMode::Create).and_then(|_| disk.sync_dir(data));
-        created.expect("the disk works between episodes");
+        disk.open(&data.join(FORCE), OpenMode::Create).and_then(|_| disk.sync_dir(data))
     }
 
     /// Whether a pod's data directory has this entry.
@@ -349,7 +350,14 @@ impl Pods {
         };
         let (what, existing) = match start {
             Start::Restart { force_new_cluster } => {
-                options.force_new_cluster = force_new_cluster && internals::confirm_force(manager).await;
+                let confirmed = internals::confirm_force(manager, force_new_cluster).await;
+                if let Err(Fault::Refused(_)) = confirmed {
+                    self.probe.count("unfinished force asked for again");
+                    // After a power loss the pod refuses again.
+                    drop(self.force_new_cluster(address));
+                    return Ok(None);
+                }
+                options.force_new_cluster = confirmed?;
                 ("restarts", true)
             }
             Start::Bootstrap(list) => {

@@ -3,6 +3,7 @@
 //! | path | what it is |
 //! |---|---|
 //! | `member/kontiki-listed` | the ids of the members that are or were on this member's list, one a line |
+//! | `member/kontiki-forcing` | during a forced start, the ids of the members before it |
 //! | `member/kontiki-removed` | marks the data of a removed member, which the next start moves aside |
 //! | `removed-N/member` | that data, with the WAL even if it was in `--wal-dir` |
 //! | `removed.part` | the same, while it is being moved |
@@ -21,6 +22,7 @@ use crate::{
 };
 
 const LISTED: &str = "kontiki-listed";
+const FORCING: &str = "kontiki-forcing";
 const REMOVED: &str = "kontiki-removed";
 const MOVING: &str = "removed.part";
 
@@ -69,18 +71,44 @@ impl<D: Disk> Files<D> {
 
     /// Returns None if no managed member has run here.
     pub fn read_listed(&self) -> Result<Option<BTreeSet<NodeId>>, Fault> {
-        let path = self.paths.member.join(LISTED);
+        // An id that is lost to damage only delays a removal.
+        self.read_ids(LISTED)
+    }
+
+    pub fn write_listed(&self, listed: &BTreeSet<NodeId>) -> Result<(), Fault> {
+        self.write_ids(LISTED, listed)
+    }
+
+    /// The members before a forced start that has not finished.
+    pub fn read_forcing(&self) -> Result<Option<BTreeSet<NodeId>>, Fault> {
+        self.read_ids(FORCING)
+    }
+
+    pub fn write_forcing(&self, members: &BTreeSet<NodeId>) -> Result<(), Fault> {
+        self.write_ids(FORCING, members)
+    }
+
+    pub fn remove_forcing(&self) -> Result<(), Fault> {
+        let path = self.paths.member.join(FORCING);
+        if !self.exists(&path)? {
+            return Ok(());
+        }
+        let removed = self.disk.remove_file(&path).and_then(|()| self.disk.sync_dir(&self.paths.member));
+        removed.map_err(fault("removing", &path))
+    }
+
+    fn read_ids(&self, name: &str) -> Result<Option<BTreeSet<NodeId>>, Fault> {
+        let path = self.paths.member.join(name);
         if !self.exists(&path)? {
             return Ok(None);
         }
         let bytes = self.disk.open(&path, OpenMode::Read).and_then(|file| read_all(&file));
         let bytes = bytes.map_err(fault("reading", &path))?;
-        // An id that is lost to damage only delays a removal.
         Ok(Some(String::from_utf8_lossy(&bytes).lines().filter_map(|line| line.parse().ok()).collect()))
     }
 
-    pub fn write_listed(&self, listed: &BTreeSet<NodeId>) -> Result<(), Fault> {
-        self.write(LISTED, &listed.iter().map(|id| format!("{id}\n")).collect::<String>())
+    fn write_ids(&self, name: &str, ids: &BTreeSet<NodeId>) -> Result<(), Fault> {
+        self.write(name, &ids.iter().map(|id| format!("{id}\n")).collect::<String>())
     }
 
     pub fn mark_removed(&self) -> Result<(), Fault> {

@@ -180,9 +180,14 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         Ok(Some(start))
     }
 
-    /// Call this before a restart forces a new cluster. Returns false, and withdraws the request, if the peers
-    /// show that it would lose writes.
-    pub(crate) async fn confirm_force(&self) -> bool {
+    /// Call this before each restart. Returns whether it forces a new cluster.
+    pub(crate) async fn confirm_force(&self, is_asked: bool) -> Result<bool, Fault> {
+        let forces = is_asked && self.may_force().await;
+        force::guard_start(&self.runtime, &self.files, forces).map(|()| forces)
+    }
+
+    /// Returns false, and withdraws the request, if the peers show that a force would lose writes.
+    async fn may_force(&self) -> bool {
         let listed = self.list.values().filter(|urls| **urls != self.peer_urls).cloned().collect();
         let probe = |targets, id| self.probe_all(targets, id);
         let why = match force::objection(&self.runtime, &self.files.paths, listed, probe).await {
@@ -363,6 +368,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         } else {
             self.force_request.refuse("it came while the member was starting. Ask again");
         }
+        self.files.remove_forcing()?;
         if !matches!(self.state().start, Some(Start::Restart { .. })) {
             self.files.write_listed(&BTreeSet::new())?;
         }

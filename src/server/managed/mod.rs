@@ -13,7 +13,7 @@ mod files;
 mod force;
 mod manager;
 #[cfg(not(any(madsim, fuzzing)))]
-pub(super) mod process;
+pub(crate) mod process;
 mod request;
 #[cfg(not(any(madsim, fuzzing)))]
 mod wire;

@@ -5,6 +5,7 @@ use std::{
     collections::BTreeMap,
     env, io,
     os::unix::process::CommandExt as _,
+    path::Path,
     process::{Command, Stdio},
     sync::{Arc, atomic::Ordering::SeqCst},
     time::Duration,
@@ -74,13 +75,6 @@ type Managed = Arc<Manager<Production, Http>>;
 
 /// Serves as a plain server does, with managed membership. To start over, it replaces the process with a new one.
 pub(crate) async fn serve(config: Config, extensions: Extensions, set_level: SetLevel) -> Served {
-    let request = ForceRequest::new(OsDisk, Paths::new(&config.data_dir, None));
-    let served = prepare_and_serve(config, extensions, set_level).await;
-    served
-        .inspect_err(|_| request.refuse("this member is exiting with an error. Fix the cause, and ask again"))
-}
-
-async fn prepare_and_serve(config: Config, extensions: Extensions, set_level: SetLevel) -> Served {
     // A member that can't start must not be added to its cluster.
     store::of_member(&config, &extensions)?;
     let starting = end_first_process_at_signals();
@@ -98,6 +92,12 @@ async fn prepare_and_serve(config: Config, extensions: Extensions, set_level: Se
         }
         served => served,
     }
+}
+
+/// Call this before the process exits with an error.
+pub(crate) fn refuse_force(data_dir: &Path) {
+    ForceRequest::new(OsDisk, Paths::new(data_dir, None))
+        .refuse("this member is exiting with an error. Fix the cause, and ask again");
 }
 
 fn own_program() -> io::Result<Command> {
@@ -149,7 +149,7 @@ async fn prepare(mut config: Config) -> Result<(Config, Managed), Fault> {
     match start {
         Start::Restart { force_new_cluster } => {
             let is_asked = config.force_new_cluster || force_new_cluster;
-            config.force_new_cluster = is_asked && manager.confirm_force().await;
+            config.force_new_cluster = manager.confirm_force(is_asked).await?;
         }
         Start::Join(list) => (config.initial_cluster, config.force_new_cluster) = (flag_of(&list), false),
         Start::Bootstrap(list) => {

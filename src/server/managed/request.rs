@@ -2,11 +2,11 @@
 //! `--force-new-cluster`.
 //!
 //! A request that stayed would wait for a moment at which the peers are down, and lose their writes. So it is obeyed once or
-//! deleted. If that fails, `member/kontiki-force-ignored` voids it until it is gone: a mount leaves a plain file behind.
+//! deleted. If that fails, the marker `kontiki-force-ignored` voids it until it is gone: a mount leaves a plain file behind.
 
 use std::{
     io,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::atomic::{AtomicBool, Ordering::SeqCst},
 };
 
@@ -20,11 +20,13 @@ pub(super) struct ForceRequest<D> {
     disk: D,
     paths: Paths,
     has_warned: AtomicBool,
+    /// Holds where the marker can't be written.
+    is_ignored: AtomicBool,
 }
 
 impl<D: Disk> ForceRequest<D> {
     pub fn new(disk: D, paths: Paths) -> Self {
-        Self { disk, paths, has_warned: AtomicBool::new(false) }
+        Self { disk, paths, has_warned: AtomicBool::new(false), is_ignored: AtomicBool::new(false) }
     }
 
     fn path(&self) -> PathBuf {
@@ -46,7 +48,9 @@ impl<D: Disk> ForceRequest<D> {
         if !self.is_pending() {
             return false;
         }
-        if self.is_void() {
+        if self.is_ignored.load(SeqCst)
+            || self.markers().iter().any(|marker| self.disk.exists(marker).unwrap_or(true))
+        {
             self.refuse("it was ignored before. Ask again");
             return false;
         }
@@ -78,39 +82,50 @@ impl<D: Disk> ForceRequest<D> {
         removed.is_ok()
     }
 
-    fn is_void(&self) -> bool {
-        self.disk.exists(&self.paths.member.join(IGNORED)).unwrap_or(true)
+    /// The first directory may be read-only, and the second missing.
+    fn marker_dirs(&self) -> [&Path; 2] {
+        [&self.paths.data, &self.paths.member]
+    }
+
+    fn markers(&self) -> [PathBuf; 2] {
+        self.marker_dirs().map(|dir| dir.join(IGNORED))
+    }
+
+    /// Returns whether that outlasts this process. If not, the next poll tries again.
+    fn void(&self) -> bool {
+        self.is_ignored.store(true, SeqCst);
+        self.markers().iter().any(|marker| self.disk.exists(marker).unwrap_or(false))
+            || self.marker_dirs().iter().any(|dir| StagedFile::replace(&self.disk, dir, IGNORED, b"").is_ok())
     }
 
     fn ignore(&self, error: &io::Error) {
         // A file in a directory's place is a new request.
-        if error.kind() != io::ErrorKind::IsADirectory && !self.is_void() {
-            // If this fails, the next poll tries again.
-            let _ = StagedFile::replace(&self.disk, &self.paths.member, IGNORED, b"");
-        }
+        let warning = if error.kind() == io::ErrorKind::IsADirectory || self.void() {
+            "the request to force a new cluster is ignored, because it can't be deleted. Remove it; a request is a plain file"
+        } else {
+            "the data directory is not writable. If it has a request to force a new cluster, that still counts at the next \
+             start: delete it unless you want that"
+        };
         if !self.has_warned.swap(true, SeqCst) {
-            tracing::warn!(
-                path = %self.path().display(),
-                %error,
-                "the request to force a new cluster is ignored, because it can't be deleted. Remove it; a request is a plain file"
-            );
+            tracing::warn!(path = %self.path().display(), %error, "{warning}");
         }
     }
 
     /// The request is gone. Once that is durable, the next one counts.
     fn forget(&self) {
         self.has_warned.store(false, SeqCst);
-        if self.is_void() && self.disk.sync_dir(&self.paths.data).is_ok() {
-            // If this fails, the next poll tries again.
-            let _ = self.disk.remove_file(&self.paths.member.join(IGNORED));
+        self.is_ignored.store(false, SeqCst);
+        for marker in self.markers() {
+            if self.disk.exists(&marker).unwrap_or(false) {
+                // If this fails, the next poll tries again.
+                let _ = self.disk.sync_dir(&self.paths.data).and_then(|()| self.disk.remove_file(&marker));
+            }
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
     use crate::storage::{EIO, MemDisk};
 
@@ -154,6 +169,25 @@ mod tests {
             assert_eq!(request.accept(), step == 3, "it opens, renames and syncs");
             assert!(after_power_loss(request, survives).accept(), "step {step}");
         }
+    }
+
+    #[test]
+    fn a_request_is_void_without_data_too() {
+        let request = pending();
+        request.disk.remove_dir_all(&request.paths.member).unwrap();
+        request.disk.fail_at(request.disk.operations(), EIO);
+        assert!(!request.take());
+        assert!(!after_power_loss(request, false).accept());
+    }
+
+    #[test]
+    fn a_process_remembers_what_it_has_ignored_on_an_unwritable_disk() {
+        let request = pending();
+        request.disk.crash_at(request.disk.operations());
+        assert!(!request.take());
+        request.disk.crash(|_| 0);
+        request.disk.heal();
+        assert!(request.is_pending() && !request.accept());
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::{fs, os::unix::fs::symlink, path::Path};
 
 use support::{
+    http,
     process::{Signal, etcd, kontiki},
     wait::{eventually, until, within},
 };
@@ -131,11 +132,49 @@ async fn a_start_that_fails_early_does_not_keep_a_request() {
     write(&set).await;
     set.stop(&[1], Signal::TERM).await;
     let force = set.data(1).join("force-new-cluster");
-    fs::write(&force, "").unwrap();
     let _taken = take_peer_port(&set, 1).await;
-    set.start(1, 1);
+    for flags in [vec![], vec![format!("--log-outputs={}", set.data(1).display())]] {
+        fs::write(&force, "").unwrap();
+        set.more_flags = flags;
+        set.start(1, 1);
+        assert_eq!(set.exit_code(1).await, Some(1));
+        assert!(!force.exists());
+    }
+}
+
+#[tokio::test]
+async fn a_force_that_has_failed_halfway_is_finished_only_on_request_and_not_beside_a_quorum() {
+    let mut set = Set::new(3);
+    set.more_flags = vec!["--enable-v2".into()];
+    (1..=3).for_each(|pod| set.start(pod, 3));
+    write(&set).await;
+    set.converge(3).await;
+    let put = async || http::request(&set.member(1).client_url, "PUT /v2/keys/a?value=b", b"").await;
+    until("a v2 key is set", async || put().await.is_ok_and(|response| response.contains("modifiedIndex")))
+        .await;
+    set.stop(&[1, 2, 3], Signal::TERM).await;
+    let force = set.data(1).join("force-new-cluster");
+    fs::write(&force, "").unwrap();
+    set.more_flags = vec!["--v2-deprecation=write-only".into()];
+    set.start(1, 3);
+    set.until_logged(1, "the forced start has failed").await;
     assert_eq!(set.exit_code(1).await, Some(1));
-    assert!(!force.exists());
+
+    set.more_flags = vec!["--enable-v2".into()];
+    (2..=3).for_each(|pod| set.start(pod, 3));
+    set.until(2, "put later write", |_| true).await;
+    // Without a request, then with one.
+    for _ in 0..2 {
+        set.start(1, 3);
+        set.until_logged(1, "and did not finish").await;
+        assert_eq!(set.exit_code(1).await, Some(1));
+        fs::write(&force, "").unwrap();
+    }
+    assert_eq!(set.until(2, "get later", |_| true).await, "later write");
+    set.stop(&[2, 3], Signal::KILL).await;
+    set.start(1, 3);
+    write(&set).await;
+    set.roll(1, 3).await;
 }
 
 #[tokio::test]

@@ -88,15 +88,9 @@ pub(super) fn unmark(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     }
 }
 
-/// Copies back the notes that are no part of the replicated state: the backup's timeline, and those of managed membership.
+/// Copies back the notes that are no part of the replicated state: the backup's timeline, and the list of managed membership.
 pub(super) fn keep_notes(disk: &impl Disk, paths: &Paths, evidence: &Path) {
-    for name in [
-        "kontiki-timeline",
-        "kontiki-parent",
-        "kontiki-archive-mount",
-        "kontiki-listed",
-        "kontiki-force-ignored",
-    ] {
+    for name in ["kontiki-timeline", "kontiki-parent", "kontiki-archive-mount", "kontiki-listed"] {
         // A member can do without them.
         let _ = placement::copy_file(
             disk,
