@@ -17,7 +17,7 @@ use crate::{
         self, Change, Member,
         managed::{
             Decision, Empty, LISTEN_MS, Leave, List, Local, Managed, Newcomer, Probe, Reconciler, Report,
-            Reports, Running, Step, Urls, Verdict, is_expected,
+            Reports, Running, Step, Survivor, Urls, Verdict, is_expected,
         },
     },
     node::Request,
@@ -182,15 +182,17 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
 
     /// Call this before each restart. Returns whether it forces a new cluster.
     pub(crate) async fn confirm_force(&self, is_asked: bool) -> Result<bool, Fault> {
-        let forces = is_asked && self.may_force().await;
-        force::guard_start(&self.runtime, &self.files, forces).map(|()| forces)
+        let stored = force::StoredMembers::read(&self.runtime, &self.files, is_asked)?;
+        let Some(stored) = stored else { return Ok(is_asked) };
+        let forces = is_asked && self.may_force(&stored.committed).await;
+        stored.guard_start(&self.files, forces).map(|()| forces)
     }
 
     /// Returns false, and withdraws the request, if the peers show that a force would lose writes.
-    async fn may_force(&self) -> bool {
+    async fn may_force(&self, own: &Survivor) -> bool {
         let listed = self.list.values().filter(|urls| **urls != self.peer_urls).cloned().collect();
         let probe = |targets, id| self.probe_all(targets, id);
-        let why = match force::objection(&self.runtime, &self.files.paths, listed, probe).await {
+        let why = match force::objection(&self.runtime, own, listed, probe).await {
             Some(why) => why,
             None if self.is_forced() && !self.force_request.is_pending() => "the request was deleted",
             None => return true,
