@@ -124,6 +124,12 @@ pub trait DiskFile: Send + Sync + 'static {
     fn try_lock(&mut self) -> io::Result<bool>;
 }
 
+/// Removes a file, and syncs its directory.
+pub(crate) fn remove_durably(disk: &impl Disk, path: &Path) -> io::Result<()> {
+    disk.remove_file(path)?;
+    path.parent().map_or(Ok(()), |dir| disk.sync_dir(dir))
+}
+
 /// A file's bytes from its start to its end.
 pub fn read_all<F: DiskFile>(file: &F) -> io::Result<Vec<u8>> {
     read_first(file, file.len()?)

@@ -17,7 +17,7 @@ use std::{
 use crate::{
     error::Fault,
     server::{integrity::repair, member::is_only_bootstrapped},
-    storage::{Disk, OpenMode, Paths, StagedFile, placement, read_all, wal},
+    storage::{Disk, OpenMode, Paths, StagedFile, placement, read_all, remove_durably, wal},
     types::NodeId,
 };
 
@@ -93,8 +93,7 @@ impl<D: Disk> Files<D> {
         if !self.exists(&path)? {
             return Ok(());
         }
-        let removed = self.disk.remove_file(&path).and_then(|()| self.disk.sync_dir(&self.paths.member));
-        removed.map_err(fault("removing", &path))
+        remove_durably(&self.disk, &path).map_err(fault("removing", &path))
     }
 
     fn read_ids(&self, name: &str) -> Result<Option<BTreeSet<NodeId>>, Fault> {
@@ -146,13 +145,11 @@ impl<D: Disk> Files<D> {
                 self.disk.create_dir_all(&moving)?;
                 // An operator may move the data back, so the mark does not go with it.
                 if self.disk.exists(&mark)? {
-                    self.disk.remove_file(&mark)?;
-                    self.disk.sync_dir(member)?;
+                    remove_durably(&self.disk, &mark)?;
                 }
                 placement::move_member(&self.disk, &self.paths, &Paths::new(&moving, None))?;
                 if repair::is_marked(&self.disk, &self.paths) {
-                    self.disk.remove_file(&repair::marker(&self.paths))?;
-                    self.disk.sync_dir(member)?;
+                    remove_durably(&self.disk, &repair::marker(&self.paths))?;
                 }
                 self.disk.rename(&moving, &kept)?;
                 self.disk.sync_dir(data)

@@ -10,7 +10,7 @@ use std::{
     sync::atomic::{AtomicBool, Ordering::SeqCst},
 };
 
-use crate::storage::{Disk, Paths, StagedFile};
+use crate::storage::{Disk, Paths, StagedFile, remove_durably};
 
 const NAME: &str = "force-new-cluster";
 const IGNORED: &str = "kontiki-force-ignored";
@@ -74,7 +74,7 @@ impl<D: Disk> ForceRequest<D> {
         if !self.is_pending() {
             return false;
         }
-        let removed = self.disk.remove_file(&self.path()).and_then(|()| self.disk.sync_dir(&self.paths.data));
+        let removed = remove_durably(&self.disk, &self.path());
         match &removed {
             Ok(()) => self.forget(),
             Err(error) => self.ignore(error),

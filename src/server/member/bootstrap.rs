@@ -15,7 +15,7 @@ use super::{
 use crate::{
     error::Fault,
     runtime::{Clock, Runtime},
-    storage::{Disk, DiskFile, OpenMode, Paths},
+    storage::{Disk, DiskFile, OpenMode, Paths, remove_durably},
 };
 
 /// How long an initial member waits for each response before it retries; etcd's value.
@@ -38,11 +38,8 @@ pub(super) fn begin(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
 
 /// Removes the marker: the member takes part from now on, and its promises count.
 pub(super) fn end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
-    let remove = || {
-        disk.remove_file(&paths.founding)?;
-        disk.sync_dir(&paths.member)
-    };
-    remove().map_err(|error| Fault::io(format!("removing {}", paths.founding.display()), error))
+    remove_durably(disk, &paths.founding)
+        .map_err(|error| Fault::io(format!("removing {}", paths.founding.display()), error))
 }
 
 /// Asks members for their cluster id and member list, all at the same time.

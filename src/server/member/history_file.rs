@@ -7,7 +7,7 @@ use crate::{
     error::Fault,
     node::{HistoryId, Origin},
     storage::{
-        Disk, OpenMode, Paths, StagedFile, read_all,
+        Disk, OpenMode, Paths, StagedFile, read_all, remove_durably,
         wal::{self, FirstCommand},
     },
     types::{Index, Revision},
@@ -63,7 +63,7 @@ pub(crate) fn store(disk: &impl Disk, paths: &Paths, id: Option<HistoryId>) -> R
     let stored: io::Result<()> = match id {
         _ if read(disk, paths) == id => Ok(()),
         Some(id) => StagedFile::replace(disk, &paths.member, NAME, encode(id).as_bytes()),
-        None => disk.remove_file(&path).and_then(|()| disk.sync_dir(&paths.member)),
+        None => remove_durably(disk, &path),
     };
     stored.map_err(|error| Fault::io(format!("write {}", path.display()), error))
 }

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     error::Fault,
-    storage::{Disk, DiskFile, OpenMode, Paths, read_all},
+    storage::{Disk, DiskFile, OpenMode, Paths, read_all, remove_durably},
 };
 
 const EXTENT_BYTES: usize = 20;
@@ -88,7 +88,7 @@ impl<F: DiskFile> EndMark<F> {
 /// Removes the mark of an earlier log, before a new one is made. Durable on return.
 pub(crate) fn forget_end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     let path = path(paths);
-    match disk.remove_file(&path).and_then(|()| disk.sync_dir(&paths.member)) {
+    match remove_durably(disk, &path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(Fault::io(format!("removing {}", path.display()), error))
         }

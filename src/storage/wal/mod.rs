@@ -66,7 +66,7 @@ pub(crate) use scrub::{Piece, Place, Scrub};
 pub(super) use segment::hex;
 pub(crate) use suffix::Suffix;
 
-use super::{Disk, OpenMode};
+use super::{Disk, OpenMode, remove_durably};
 use crate::{
     error::Fault,
     raft::LogId,
@@ -129,8 +129,8 @@ pub(crate) fn remove<D: Disk>(disk: &D, dir: &Path) -> Result<(), Fault> {
     }
     for name in segment::list(disk, dir)?.into_iter().rev() {
         let path = name.path(dir);
-        let removed = disk.remove_file(&path).and_then(|()| disk.sync_dir(dir));
-        removed.map_err(|error| Fault::io(format!("removing {}", path.display()), error))?;
+        remove_durably(disk, &path)
+            .map_err(|error| Fault::io(format!("removing {}", path.display()), error))?;
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::{collections::VecDeque, io};
 
 use crate::{
     archive::{ClockStep, Fact},
-    storage::{Disk, OpenMode, Paths, StagedFile, read_all},
+    storage::{Disk, OpenMode, Paths, StagedFile, read_all, remove_durably},
 };
 
 const NAME: &str = "kontiki-clock-steps";
@@ -22,8 +22,7 @@ pub(super) fn write(disk: &impl Disk, paths: &Paths, steps: &VecDeque<ClockStep>
     if steps.is_empty() {
         let path = paths.member.join(NAME);
         if disk.exists(&path)? {
-            disk.remove_file(&path)?;
-            disk.sync_dir(&paths.member)?;
+            remove_durably(disk, &path)?;
         }
         return Ok(());
     }

@@ -18,7 +18,7 @@ use crate::{
     membership::Member,
     node::{Condition, Past, RepairEvent},
     server::member::StopReason,
-    storage::{Disk, OpenMode, Paths, StagedFile, placement, read_all, wal::Identity},
+    storage::{Disk, OpenMode, Paths, StagedFile, placement, read_all, remove_durably, wal::Identity},
     types::{ClusterId, Index, NodeId},
 };
 
@@ -82,7 +82,7 @@ pub(crate) fn is_marked(disk: &impl Disk, paths: &Paths) -> bool {
 
 pub(super) fn unmark(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     let path = marker(paths);
-    match disk.remove_file(&path).and_then(|()| disk.sync_dir(&paths.member)) {
+    match remove_durably(disk, &path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", &path)(error)),
         Ok(()) | Err(_) => Ok(()),
     }
