@@ -96,6 +96,8 @@ struct Pod {
     /// Set while it serves clients.
     serving: Option<Handle>,
     signal: Option<oneshot::Sender<()>>,
+    /// Whether a forced start has begun, and no start has finished since.
+    is_forcing: bool,
 }
 
 /// Probes over the simulated network.
@@ -351,13 +353,14 @@ impl Pods {
         let (what, existing) = match start {
             Start::Restart { force_new_cluster } => {
                 let confirmed = internals::confirm_force(manager, force_new_cluster).await;
-                if let Err(Fault::Refused(_)) = confirmed {
+                if matches!(confirmed, Err(Fault::Refused(_))) && self.with(address, |pod| pod.is_forcing) {
                     self.probe.count("unfinished force asked for again");
                     // After a power loss the pod refuses again.
                     drop(self.force_new_cluster(address));
                     return Ok(None);
                 }
                 options.force_new_cluster = confirmed?;
+                self.with(address, |pod| pod.is_forcing |= options.force_new_cluster);
                 ("restarts", true)
             }
             Start::Bootstrap(list) => {
@@ -378,6 +381,7 @@ impl Pods {
         let handle = running.handle.clone();
         self.log(format!("m{address} {what} as {}", handle.header().member));
         manager.attach(&handle)?;
+        self.with(address, |pod| pod.is_forcing = false);
         self.net.serve(address, Arc::new(PeerPort(handle.clone())));
         let (signal, signalled) = oneshot::channel();
         self.with(address, |pod| pod.signal = Some(signal));
