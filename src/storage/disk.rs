@@ -127,7 +127,11 @@ pub trait DiskFile: Send + Sync + 'static {
 /// Removes a file, and syncs its directory.
 pub(crate) fn remove_durably(disk: &impl Disk, path: &Path) -> io::Result<()> {
     disk.remove_file(path)?;
-    path.parent().map_or(Ok(()), |dir| disk.sync_dir(dir))
+    sync_parent(disk, path)
+}
+
+pub(super) fn sync_parent(disk: &impl Disk, entry: &Path) -> io::Result<()> {
+    entry.parent().map_or(Ok(()), |dir| disk.sync_dir(dir))
 }
 
 /// A file's bytes from its start to its end.

@@ -19,7 +19,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{Disk, DiskFile as _, OpenMode, Paths, SnapDb};
+use super::{Disk, DiskFile as _, OpenMode, Paths, SnapDb, sync_parent};
 use crate::error::Fault;
 
 const LOST_AND_FOUND: &str = "lost+found";
@@ -276,8 +276,4 @@ fn names(disk: &impl Disk, dir: &Path) -> io::Result<Vec<String>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         names => names,
     }
-}
-
-fn sync_parent(disk: &impl Disk, entry: &Path) -> io::Result<()> {
-    entry.parent().map_or(Ok(()), |dir| disk.sync_dir(dir))
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use super::{
     Backend, Disk, DiskFile as _, OpenMode, Paths,
     frames_file::{FramesReader, FramesWriter},
-    snapshot_dir,
+    snapshot_dir, sync_parent,
 };
 use crate::{
     error::{Advice, Fault},
@@ -66,7 +66,7 @@ pub(crate) fn keep_body(
     let kept = write_batches(disk, &staging, batches).and_then(|mut file| {
         let fault = |error| Fault::io(format!("save {}", body.display()), error);
         file.sync().and_then(|()| disk.rename(&staging, body)).map_err(fault)?;
-        body.parent().map_or(Ok(()), |dir| disk.sync_dir(dir)).map_err(fault)
+        sync_parent(disk, body).map_err(fault)
     });
     if kept.is_err() {
         // If this fails, too, the next start removes the file.
