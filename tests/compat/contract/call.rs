@@ -1,12 +1,12 @@
 //! One call: how it is made, and what of its answer is compared.
 
-use std::{fmt::Debug, time::Duration};
+use std::fmt::Debug;
 
 use kontiki::wire::etcdserverpb::{
     self as pb, ResponseHeader, cluster_client::ClusterClient, kv_client::KvClient,
     lease_client::LeaseClient, maintenance_client::MaintenanceClient, response_op::Response,
 };
-use support::wait::until;
+use support::wait::{PATIENCE, until};
 use tokio_stream::StreamExt;
 use tonic::Status;
 
@@ -163,12 +163,9 @@ macro_rules! unary {
 
 pub(crate) use unary;
 
-/// How long a call may take.
-const CALL_WAIT: Duration = Duration::from_secs(15);
-
 /// Makes the call; gives what is compared.
 pub async fn run(server: &mut Server, ask: &Ask) -> String {
-    match tokio::time::timeout(CALL_WAIT, make(server, ask)).await {
+    match tokio::time::timeout(PATIENCE, make(server, ask)).await {
         Ok(answer) => answer,
         Err(_) => "no answer".to_owned(),
     }

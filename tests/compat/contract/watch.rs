@@ -3,12 +3,11 @@
 //! A session ends with a write that a last watch must hear of: what came before it is all there is.
 //! Each is played at a member, and through a `grpc-proxy`.
 
-use std::time::Duration;
-
 use kontiki::wire::etcdserverpb::{
     self as pb, PutRequest, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
     WatchResponse, kv_client::KvClient, watch_client::WatchClient, watch_request::RequestUnion,
 };
+use support::wait::PATIENCE;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Streaming;
@@ -57,7 +56,6 @@ fn progress() -> Step {
 
 const BARRIER_KEY: &str = "~barrier";
 const BARRIER_ID: i64 = 7_777;
-const FRAME_WAIT: Duration = Duration::from_secs(30);
 
 fn told(server: &Server, mut frame: WatchResponse) -> String {
     if let Some(header) = &mut frame.header {
@@ -74,7 +72,7 @@ fn key_of(event: &kontiki::wire::mvccpb::Event) -> Option<bytes::Bytes> {
 }
 
 async fn next(frames: &mut Streaming<WatchResponse>) -> Result<WatchResponse, String> {
-    match tokio::time::timeout(FRAME_WAIT, frames.message()).await {
+    match tokio::time::timeout(PATIENCE, frames.message()).await {
         Err(_) => Err("nothing came".to_owned()),
         Ok(Err(status)) => Err(format!("ERR {:?} {:?}", status.code(), status.message())),
         Ok(Ok(None)) => Err("the stream ended".to_owned()),

@@ -33,10 +33,7 @@ async fn etcd_takes_us_for_a_member_and_elects_itself_with_our_vote() {
     .await;
     let find = |name: &str| view.members.iter().find(|member| member.peer_urls == [name.to_owned()]).cloned();
     let (etcd, we): (Member, Member) = (find(&etcd_url).expect("etcd"), find(&our_url).expect("ours"));
-    assert_eq!(
-        version_of(&Arc::default(), &urls, Duration::from_secs(2)).await.expect("it answers").cluster,
-        None
-    );
+    assert_eq!(version_of(&Arc::default(), &urls, PATIENCE).await.expect("it answers").cluster, None);
 
     let mut node =
         Node::start(we.id.0, ClusterId(view.cluster.0), port_of(&our_url), server.member.dir()).await;
