@@ -92,12 +92,13 @@ async fn places_are_held_and_given_back() {
 async fn a_lock_is_held_for_as_long_as_its_command_runs() {
     let server = Server::start().await;
     let get = format!(
-        "sleep 5; {} ctl --endpoints={} get $ETCD_LOCK_KEY --keys-only; kill -9 $$",
+        "sleep 8; {} ctl --endpoints={} --dial-timeout=30s --command-timeout=30s \
+         get $ETCD_LOCK_KEY --keys-only; kill -9 $$",
         kontiki().display(),
         server.address()
     );
-    // The lease would have ended after two seconds.
-    let (code, out, error) = run(&server, &["lock", "a", "--ttl=2", "--", "sh", "-c", &get]).await;
+    // Without renewals, the lease would expire after five seconds.
+    let (code, out, error) = run(&server, &["lock", "a", "--ttl=5", "--", "sh", "-c", &get]).await;
     assert!(out.starts_with("a/"), "{out}");
     assert_eq!((code, error.as_str()), (Some(255), "Error: signal: killed\n"));
 }
