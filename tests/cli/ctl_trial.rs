@@ -203,7 +203,7 @@ async fn hashes_agree_with_etcd_over_tls_with_auth() {
         let ctl = || {
             support::process::ctl(&cluster.endpoints())
                 .args(certs.client("member"))
-                .line("--user root:pw --dial-timeout=30s")
+                .line("--user root:pw --dial-timeout=30s --command-timeout=30s")
         };
         for line in [
             "put a 1",

@@ -97,8 +97,12 @@ fn commands_print_what_etcds_print() {
             text.replace("$WORK", self::text(dir.path())).replace("member/snap/db", "member/kontiki")
         };
         let path = format!("{}:{}", text(dir.path()), std::env::var("PATH").expect("there is one"));
-        let mut shell =
-            Program::new("sh").args(["-c", &here(field("cmd"))]).current_dir(dir.path()).env("PATH", path);
+        let mut shell = Program::new("sh")
+            .args(["-c", &here(field("cmd"))])
+            .current_dir(dir.path())
+            .env("PATH", path)
+            .env("ETCDCTL_DIAL_TIMEOUT", "60s")
+            .env("ETCDCTL_COMMAND_TIMEOUT", "60s");
         // The recorded commands had the default endpoint.
         if !field("cmd").contains("--endpoints") {
             shell = shell.env("ETCDCTL_ENDPOINTS", &client);

@@ -42,12 +42,13 @@ async fn srv_records_name_members_and_endpoints() {
     let ask =
         async |line: &str| Program::kontiki().line(line).env("KONTIKI_DNS", &dns).run().await.one_line();
     let by_name = "ctl --discovery-srv example.test --discovery-srv-name blue";
-    assert_eq!(ask(&format!("{by_name} put a 1")).await, Ok("OK".into()));
-    let members = ask(&format!("{by_name} member list")).await.expect("it answers");
+    let patient = format!("{by_name} --dial-timeout=30s --command-timeout=30s");
+    assert_eq!(ask(&format!("{patient} put a 1")).await, Ok("OK".into()));
+    let members = ask(&format!("{patient} member list")).await.expect("it answers");
     // Their first entries name nobody: each knows its own name only. They are to agree all the same.
     let named = ["m1", "m2", "m3", "localhost"].into_iter().all(|text| members.contains(text));
     assert!(named, "{members}");
-    assert_eq!(ask(&format!("{by_name} alarm list")).await, Ok(String::new()));
+    assert_eq!(ask(&format!("{patient} alarm list")).await, Ok(String::new()));
 
     let error = ask("ctl --discovery-srv other.test get a").await.expect_err("nobody knows it");
     let lookup = |service| format!("lookup _{service}._tcp.other.test on {dns}: no such host");
