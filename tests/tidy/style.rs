@@ -97,6 +97,7 @@ const TANGLED: &[&str] = &[];
 /// Where production and the simulator part: everything else is the same code in both.
 const MADSIM_FILES: &[&str] = &[
     "sim/src/deprecated.rs",
+    "sim/src/drivers/any_host.rs",
     "sim/src/drivers/mod.rs",
     "sim/src/run/mod.rs",
     "sim/src/tools/cli/run.rs",

@@ -121,7 +121,7 @@ impl<H: Host> Queue<'_, H> {
             }
             (holder, waiter) = (waiter, holder);
         }
-        H::CANCELS_CALLS.then_some(())?;
+        self.world.host.cancels_calls().then_some(())?;
         let repeat = async {
             let member = self.second?;
             host.sleep(self.rng.below(commit)).await;

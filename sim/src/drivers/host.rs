@@ -83,6 +83,16 @@ pub trait Host: Clone + Send + Sync + 'static {
     /// Whether the handler of a call ends when its client gives up, as it does behind a real connection.
     const CANCELS_CALLS: bool = true;
 
+    /// [`Self::CONNECTS_FOR_EACH_CALL`] for this host, which may choose its driver at run time.
+    fn connects_for_each_call(&self) -> bool {
+        Self::CONNECTS_FOR_EACH_CALL
+    }
+
+    /// [`Self::CANCELS_CALLS`] for this host, which may choose its driver at run time.
+    fn cancels_calls(&self) -> bool {
+        Self::CANCELS_CALLS
+    }
+
     /// The time.
     fn now(&self) -> Micros;
 

@@ -1,5 +1,6 @@
 //! What runs the tasks of a simulated cluster: one seam, [`host::Host`], and two drivers behind it.
 
+mod any_host;
 pub(crate) mod holds;
 pub mod host;
 pub mod leaks;
@@ -8,3 +9,5 @@ pub mod storm;
 pub mod streams;
 #[cfg(madsim)]
 pub mod whole;
+
+pub use any_host::AnyHost;

@@ -27,7 +27,10 @@ use self::pods::Pods;
 use crate::{
     base::{panics, rng::Rng},
     cluster::knobs,
-    drivers::storm::{Executor, Order},
+    drivers::{
+        AnyHost,
+        storm::{Executor, Order},
+    },
 };
 
 /// The result of one run.
@@ -51,7 +54,7 @@ pub fn run(seed: u64) -> Outcome {
 /// Runs one plan.
 pub fn run_plan(plan: &Plan) -> Outcome {
     let (seed, executor) = (plan.seed, Executor::new());
-    let pods = Pods::new(executor.clone(), seed);
+    let pods = Pods::new(AnyHost::EventLoop(executor.clone()), seed);
     knobs::begin(seed, pods.probe.clone());
     let panicked = panics::caught(|| {
         let episodes = episodes::run(pods.clone(), plan.clone());

@@ -47,8 +47,8 @@ use crate::{
         world::{DATA, End, SimHandle, name},
     },
     drivers::{
+        AnyHost,
         host::{Host, Process},
-        storm::Executor,
     },
     plan::{Knobs, link::Link, swarm::Swarm},
 };
@@ -61,14 +61,14 @@ pub(super) const FORCE: &str = "force-new-cluster";
 /// How long a pod may take to stop before it is killed; Kubernetes' default.
 const TERMINATION_GRACE: Micros = 30 * SECOND;
 
-pub(super) type Handle = SimHandle<Executor>;
-type PodManager = Arc<Manager<SimRuntime<Executor>, Probes>>;
+pub(super) type Handle = SimHandle<AnyHost>;
+type PodManager = Arc<Manager<SimRuntime<AnyHost>, Probes>>;
 
 /// The StatefulSet. Clones are the same one.
 #[derive(Clone)]
 pub(super) struct Pods {
-    pub host: Executor,
-    pub net: Net<Executor>,
+    pub host: AnyHost,
+    pub net: Net<AnyHost>,
     pub probe: Probe,
     rng: Rng,
     knobs: Arc<Knobs>,
@@ -142,7 +142,7 @@ impl Served for PeerPort {
 }
 
 impl Pods {
-    pub fn new(host: Executor, seed: u64) -> Self {
+    pub fn new(host: AnyHost, seed: u64) -> Self {
         let (rng, clock) = (Rng::of(seed, "managed pods"), host.clone());
         let probe = Probe::new(move || clock.now(), false);
         let knobs = Swarm { fair_weather: true, ..Swarm::default() }.plan(seed).knobs;
@@ -277,7 +277,7 @@ impl Pods {
         }
     }
 
-    fn runtime(&self, address: Address, process: Process) -> SimRuntime<Executor> {
+    fn runtime(&self, address: Address, process: Process) -> SimRuntime<AnyHost> {
         let bits = self.rng.bits();
         let (stops, pace) = (Stops::new(Rng::of(bits, "stops"), 0, 0), Pace::new(&self.knobs));
         let tables = self.with(address, |pod| pod.tables.clone());

@@ -97,7 +97,7 @@ pub(super) async fn lead_under_load<H: Host>(world: &World<H>, plan: &Plan) {
         let reading = read_all(world.clone(), client.clone(), leader, until);
         world.host.spawn(Process::WORLD, Box::pin(reading));
     }
-    if H::CONNECTS_FOR_EACH_CALL && knobs.read > 0 {
+    if world.host.connects_for_each_call() && knobs.read > 0 {
         read_little(world, &client, leader, until).await;
     }
     world.until(until).await;

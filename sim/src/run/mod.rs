@@ -53,7 +53,7 @@ use crate::{
         world::{End, World},
     },
     drivers::{
-        holds,
+        AnyHost, holds,
         host::{Host, Process},
         storm::{Executor, Order},
     },
@@ -137,8 +137,8 @@ fn on_event_loop(Scenario { plan, extras }: &Scenario, keep_trace: bool, keep_hi
     let began = cpu_time();
     Excuse::take_counts();
     let executor = Executor::new();
-    let world =
-        World::with_extras(executor.clone(), plan.knobs.clone(), plan.seed, extras.clone(), keep_trace);
+    let host = AnyHost::EventLoop(executor.clone());
+    let world = World::with_extras(host, plan.knobs.clone(), plan.seed, extras.clone(), keep_trace);
     let order = if plan.knobs.drawn_order { Order::Drawn } else { Order::Turn };
     let rng = Rng::of(plan.seed, "order");
     let (running, main_plan) = (world.clone(), plan.clone());
@@ -200,7 +200,7 @@ pub fn whole_scenario(scenario: &Scenario, keep_trace: bool) -> Verdict {
     let verdict = std::sync::Mutex::new(Verdict::default());
     let panicked = crate::base::panics::caught(|| {
         let run = async {
-            let host = crate::drivers::whole::MadsimHost::new();
+            let host = AnyHost::Madsim(crate::drivers::whole::MadsimHost::new());
             let world = World::with_extras(host, plan.knobs.clone(), plan.seed, extras, keep_trace);
             // On the clients' node: the runtime's own has no address to call from.
             let (done, ended) = tokio::sync::oneshot::channel();

@@ -8,6 +8,7 @@ use sim::{
     clients::client::Client,
     cluster::world::{End, World, name},
     drivers::{
+        AnyHost,
         host::Host as _,
         storm::{Executor, Order},
     },
@@ -19,7 +20,7 @@ use sim::{
 const SECOND: u64 = 1_000_000;
 
 /// Plays a scene in a world of members that have yet to start. None of them may end by itself.
-fn play<F>(members: u32, scene: impl FnOnce(World<Executor>) -> F)
+fn play<F>(members: u32, scene: impl FnOnce(World<AnyHost>) -> F)
 where
     F: Future<Output = ()> + Send + 'static,
 {
@@ -27,7 +28,7 @@ where
     let knobs =
         Knobs { tick_ms: 50, sync: USUAL_DISK, link: Link::default(), strict_reconfig_check: false, ..usual };
     let executor = Executor::new();
-    let world = World::new(executor.clone(), knobs, 0, false);
+    let world = World::new(AnyHost::EventLoop(executor.clone()), knobs, 0, false);
     executor.run(&Rng::of(0, "order"), Order::Turn, scene(world.clone())).expect("the scene ends");
     let failures = world.failures();
     world.end();

@@ -6,7 +6,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{FutureExt as _, Stream, StreamExt, stream};
 use kontiki::{
     server::api::{Api, MemberApi},
     wire::{
@@ -67,17 +67,20 @@ pub(super) fn channel(address: Address) -> Result<Channel, Status> {
     Ok(endpoint.connect_lazy())
 }
 
+/// Each method gets a boxed future of its own. As one future, they would be a function that is slow to compile.
 macro_rules! remote {
     ($channel:ident, $call:ident, $envelope:ident; $($name:ident => $client:ident::$method:ident;)*) => {
         match $call {
-            $(Call::$name(request) => {
+            $(Call::$name(request) => async move {
                 let rpc = Rpc::with(stringify!($name), &request);
                 let answer = $client::new($channel).$method($envelope.map(|()| request)).await;
                 rpc.answered(&answer);
                 answer.map(|response| Reply::from(response.into_inner()))
-            })*
-            Call::LeaseKeepAlive(request) => only_renewal(renew($channel, vec![request.id], $envelope).await?),
-        }
+            }.boxed(),)*
+            Call::LeaseKeepAlive(request) => {
+                async move { only_renewal(renew($channel, vec![request.id], $envelope).await?) }.boxed()
+            }
+        }.await
     };
 }
 

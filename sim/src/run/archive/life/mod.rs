@@ -33,8 +33,8 @@ use crate::{
     base::{rng::Rng, units::Micros},
     cluster::{bucket::Bucket, knobs, probe::Event, truth::Truth, world::World},
     drivers::{
+        AnyHost,
         host::{Host as _, Process},
-        storm::Executor,
     },
     plan::{Extra, Knobs, Plan},
 };
@@ -46,8 +46,8 @@ type Judged<T = ()> = Result<T, String>;
 
 struct Life {
     /// The run's world, whose own members never start.
-    world: World<Executor>,
-    bucket: Bucket<Executor>,
+    world: World<AnyHost>,
+    bucket: Bucket<AnyHost>,
     rng: Rng,
     /// All clusters that were started, the oldest first.
     sites: Vec<Site>,
@@ -55,7 +55,7 @@ struct Life {
 }
 
 /// Runs the life of the plan's seed.
-pub(in crate::run) async fn run(world: &World<Executor>, plan: &Plan) {
+pub(in crate::run) async fn run(world: &World<AnyHost>, plan: &Plan) {
     if world.has(Extra::Knobs) {
         knobs::begin(plan.seed, world.probe.clone());
     }
@@ -144,7 +144,7 @@ impl Life {
         self.running().filter(|site| site.bucket.cluster != self.production.bucket.cluster)
     }
 
-    fn empty_world(&self) -> World<Executor> {
+    fn empty_world(&self) -> World<AnyHost> {
         self.world.sibling(Knobs { members: 0, ..(*self.world.knobs).clone() }, self.rng.bits())
     }
 

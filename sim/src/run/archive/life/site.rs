@@ -14,8 +14,8 @@ use crate::{
     clients::client::Client,
     cluster::{bucket::Bucket, world::World},
     drivers::{
+        AnyHost,
         host::{Host as _, Process},
-        storm::Executor,
     },
     history::{Call, Op},
     run::archive::{LOOK_EVERY, RECOVERS_WITHIN, chains::intact},
@@ -24,8 +24,8 @@ use crate::{
 /// A cluster. Clones share it.
 #[derive(Clone)]
 pub(super) struct Site {
-    pub world: World<Executor>,
-    pub bucket: Bucket<Executor>,
+    pub world: World<AnyHost>,
+    pub bucket: Bucket<AnyHost>,
     state: Arc<Mutex<State>>,
 }
 
@@ -42,7 +42,7 @@ pub(super) struct State {
 }
 
 impl Site {
-    pub fn new(world: World<Executor>, bucket: Bucket<Executor>) -> Self {
+    pub fn new(world: World<AnyHost>, bucket: Bucket<AnyHost>) -> Self {
         world.back_up_to(bucket.clone());
         Self { world, bucket, state: Arc::default() }
     }

@@ -1,0 +1,150 @@
+//! One host type for both drivers.
+//!
+//! The simulated cluster and the whole server in it are generic over their host, and the compiler generates their code
+//! once for each host type. Runs use [`AnyHost`], so that this happens only once.
+
+use std::future::Future;
+
+use futures_util::FutureExt as _;
+use kontiki::{
+    server::api::{Api, MemberApi},
+    wire::etcdserverpb as pb,
+};
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use super::{
+    host::{Host, Process, Proof, Renewed, Work},
+    storm::Executor,
+    streams::{Opening, Parts},
+};
+use crate::{
+    base::units::{Address, Micros},
+    history::{Call, Reply},
+};
+
+/// The host of either driver. Each method calls the same method of the host inside.
+#[derive(Clone)]
+#[non_exhaustive]
+pub enum AnyHost {
+    /// The event-loop driver.
+    EventLoop(Executor),
+    /// The madsim driver.
+    #[cfg(madsim)]
+    Madsim(super::whole::MadsimHost),
+}
+
+/// Evaluates `$call` with `$host` bound to the host inside `$any`.
+macro_rules! delegate {
+    ($any:expr, $host:ident => $call:expr) => {
+        match $any {
+            AnyHost::EventLoop($host) => $call,
+            #[cfg(madsim)]
+            AnyHost::Madsim($host) => $call,
+        }
+    };
+}
+
+impl Host for AnyHost {
+    // The constants say what holds for both drivers, and the methods what holds for the driver inside.
+    const CONNECTS_FOR_EACH_CALL: bool = false;
+    const CANCELS_CALLS: bool = false;
+
+    fn connects_for_each_call(&self) -> bool {
+        delegate!(self, host => host.connects_for_each_call())
+    }
+
+    fn cancels_calls(&self) -> bool {
+        delegate!(self, host => host.cancels_calls())
+    }
+
+    fn now(&self) -> Micros {
+        delegate!(self, host => host.now())
+    }
+
+    fn sleep_until(&self, at: Micros) -> impl Future<Output = ()> + Send + 'static {
+        // Not boxed, unlike the futures of calls: tasks sleep far more often than they call.
+        match self {
+            #[cfg(not(madsim))]
+            Self::EventLoop(host) => host.sleep_until(at),
+            #[cfg(madsim)]
+            Self::EventLoop(host) => host.sleep_until(at).left_future(),
+            #[cfg(madsim)]
+            Self::Madsim(host) => host.sleep_until(at).right_future(),
+        }
+    }
+
+    fn at(&self, at: Micros, act: Box<dyn FnOnce() + Send>) {
+        delegate!(self, host => host.at(at, act));
+    }
+
+    fn start(&self, address: Address) -> Process {
+        delegate!(self, host => host.start(address))
+    }
+
+    fn spawn(&self, process: Process, work: Work) {
+        delegate!(self, host => host.spawn(process, work));
+    }
+
+    fn spawn_thread(&self, process: Process, work: Work) {
+        delegate!(self, host => host.spawn_thread(process, work));
+    }
+
+    fn kill(&self, process: Process) {
+        delegate!(self, host => host.kill(process));
+    }
+
+    fn pause(&self, process: Process, paused: bool) {
+        delegate!(self, host => host.pause(process, paused));
+    }
+
+    fn serve<M: MemberApi>(&self, process: Process, address: Address, api: Api<M>) {
+        delegate!(self, host => host.serve(process, address, api));
+    }
+
+    fn call<M: MemberApi>(
+        &self,
+        process: Process,
+        address: Address,
+        api: Api<M>,
+        call: Call,
+        proof: Option<Proof>,
+    ) -> impl Future<Output = Result<Reply, Status>> + Send {
+        delegate!(self, host => host.call(process, address, api, call, proof).boxed())
+    }
+
+    fn renew<M: MemberApi>(
+        &self,
+        process: Process,
+        address: Address,
+        api: Api<M>,
+        leases: Vec<i64>,
+        proof: Option<Proof>,
+    ) -> impl Future<Output = Result<Renewed, Status>> + Send {
+        delegate!(self, host => host.renew(process, address, api, leases, proof).boxed())
+    }
+
+    fn watch<M: MemberApi>(
+        &self,
+        process: Process,
+        address: Address,
+        api: Api<M>,
+        proof: Option<Proof>,
+        requests: mpsc::UnboundedReceiver<pb::WatchRequest>,
+        responses: mpsc::Sender<Result<pb::WatchResponse, Status>>,
+    ) {
+        delegate!(self, host => host.watch(process, address, api, proof, requests, responses));
+    }
+
+    fn open<M: MemberApi>(
+        &self,
+        process: Process,
+        address: Address,
+        api: Api<M>,
+        opening: Opening,
+        envelope: tonic::Request<()>,
+        parts: Parts,
+    ) {
+        delegate!(self, host => host.open(process, address, api, opening, envelope, parts));
+    }
+}
