@@ -217,8 +217,6 @@ fn spoilt_storms_do_not() {
     assert!(spoilt > 150, "{spoilt}");
 }
 
-/// In the optimized build only: the other one takes a minute for it.
-#[cfg(madsim)]
 #[test]
 fn a_million_calls_are_decided_within_the_search_budget() {
     let storm = Storm { ops: 1_000_000, keys: 5_000, clients: 200, lost: 1, watched: true };

@@ -1,4 +1,6 @@
 //! The oracles on written and generated histories: each accepts the correct ones and rejects the wrong ones.
+//! `make sim` builds them optimized and with `--cfg madsim`; without it this binary is empty.
+#![cfg(madsim)]
 
 mod check_api;
 mod check_authz;

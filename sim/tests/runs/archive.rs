@@ -1,5 +1,4 @@
 //! The continuous backup in runs that are made for it. Its oracles judge them, as they judge two of nine standard seeds.
-#![cfg(madsim)]
 
 use std::collections::BTreeMap;
 

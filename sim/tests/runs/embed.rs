@@ -1,5 +1,4 @@
 //! `kontiki::embed::sim`, the cluster that applications are tested against.
-#![cfg(madsim)]
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::{sync::Arc, time::Duration};

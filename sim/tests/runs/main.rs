@@ -1,4 +1,5 @@
-//! Runs of the simulator. `archive`, `embed`, `reach`, `storm` and `whole` need `--cfg madsim`, which `make sim` sets.
+//! Runs of the simulator. `make sim` builds them optimized and with `--cfg madsim`; without it this binary is empty.
+#![cfg(madsim)]
 
 mod archive;
 mod embed;

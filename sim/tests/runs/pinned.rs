@@ -43,14 +43,12 @@ fn what_was_mended_stays_so() {
     stay_clean("pinned", |plan| run::storm_scenario(plan, false).violations);
 }
 
-#[cfg(madsim)]
 #[test]
 fn what_was_mended_on_madsim_stays_so() {
     stay_clean("pinned/whole", |plan| run::whole_scenario(plan, false).violations);
 }
 
-/// These have failed. Their plans are too large to keep, and too slow without optimization.
-#[cfg(madsim)]
+/// These have failed. Their plans are too large to keep.
 #[test]
 fn pinned_large_worlds_stay_clean() {
     for (seed, what) in [

@@ -1,5 +1,4 @@
 //! Runs with the gRPC proxy: they are clean, repeat exactly, and reach what its oracle judges.
-#![cfg(madsim)]
 
 use std::collections::BTreeSet;
 

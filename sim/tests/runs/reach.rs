@@ -1,5 +1,4 @@
 //! The clients use the whole API. These tests run seeds until all is reached, so they hold whatever a seed means.
-#![cfg(madsim)]
 #![allow(clippy::disallowed_methods, reason = "runs the command")]
 
 use std::{collections::BTreeSet, process::Command};

@@ -39,7 +39,6 @@ use sim::shrink::{Progress as _, Shrinker as _, ddmin as _, events as _, shrink 
 use sim::storm::{Executor as _, Order as _, forward as _};
 use sim::stream::{Reading as _, Wanted as _, keep_watching as _};
 use sim::swarm::Swarm as _;
-#[cfg(madsim)]
 use sim::whole::{MadsimHost as _, run as _};
 use sim::workload::{Shared as _, Worker as _, key as _};
 use sim::world::{End as _, SimHandle as _, World as _, name as _};

@@ -1,6 +1,4 @@
 //! A slice of the storm: some seeds of the standard swarm, some of them twice, and what the command does on a failure.
-//! Only `make sim` runs it: without optimization it takes ten times as long. `tools/sim-agree` compares the two builds.
-#![cfg(madsim)]
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "runs the command")]
 
 use std::process::{Command, Output};

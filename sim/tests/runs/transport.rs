@@ -1,5 +1,4 @@
 //! Runs in which members talk through the shipped peer transport.
-#![cfg(madsim)]
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,4 @@
 //! The whole server on madsim, through gRPC: seeds of the standard swarm, each twice.
-#![cfg(madsim)]
 #![allow(clippy::disallowed_methods, reason = "looks at what the simulator wrote")]
 
 use std::process::Command;
