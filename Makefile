@@ -3,8 +3,21 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 # In two steps, so that a failure of tools/setup ends the recipe.
 SETUP = setup="$$(tools/setup)"; eval "$$setup"
+# $(call STEP,MINUTES,WHAT) COMMAND reports on a command that takes about so many minutes on two cores.
+STEP = tools/step $(1) "$(2)"
+# The same for a build. With huge pages, rustc waits less for its memory in a virtual machine.
+BUILD = MALLOC_CONF=thp:always $(STEP)
+
+# The server of `make run` shares its dependencies with the tests. --workspace and --benches select no other target here,
+# but make cargo choose the dependencies' features as it does for the tests. The binary has a directory of its own, so
+# that it never replaces the one under test. It does without jemalloc, which takes more than a minute to compile.
+RUN_BINARY = $$CARGO_TARGET_DIR/run/debug/kontiki
+RUN = $(SETUP); CARGO_BUILD_BUILD_DIR="$$CARGO_TARGET_DIR" $(call BUILD,11,compiling the server) \
+	cargo build --locked --workspace --benches --bin kontiki --target-dir "$$CARGO_TARGET_DIR/run" --config tools/run.toml \
+	--no-default-features --features cli,distributed-tracing,object-store,profiling
 # Both optimized binaries link the same dependencies, which have machine code for QUICK and bitcode for RELEASE's LTO.
-OPTIMIZED = $(SETUP); RUSTFLAGS="$${RUSTFLAGS:-} -Cembed-bitcode=yes" cargo rustc --locked --profile quick --bin kontiki
+OPTIMIZED = $(SETUP); RUSTFLAGS="$${RUSTFLAGS:-} -Cembed-bitcode=yes" $(call BUILD,20,compiling an optimized binary) \
+	cargo rustc --locked --profile quick --bin kontiki
 QUICK = $(OPTIMIZED)
 RELEASE = $(OPTIMIZED) --config tools/release.toml -- -Clto=thin; install -D "$$CARGO_TARGET_DIR"/{quick,release}/kontiki
 DATA ?= default.etcd
@@ -13,21 +26,25 @@ SEEDS ?= 0..
 NODE_MODULES = console/node_modules/.package-lock.json
 # In a target directory of its own: with madsim nearly every crate is another.
 SIM = CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-sim" RUSTFLAGS="--cfg madsim"
-# Tests of real processes often wait for timeouts, so more of them run at once than a small machine has cores.
-export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc) + 2)))
+# Each command in this profile selects both packages. With other features, cargo would compile the library again.
+SIM_TEST = --locked --profile sim-test -p sim -p kontiki
+
+# Tests of real processes often wait for timeouts, so more of them run at once than there are cores.
+export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc) + 1)))
 
 # What a recipe prints may be read by a script: `$(make build)`.
 .SILENT:
+MAKEFLAGS += --no-print-directory
 .PHONY: help run build test test-build test-ignored test-deploy test-upgrade lint check semver reference fmt sim sim-build sim-test-build
-.PHONY: quick quick-check seed dist test-dist
+.PHONY: quick quick-check seed dist test-dist check-code check-madsim check-features check-fuzz lint-code lint-console
 .PHONY: console test-console storm sim-coverage zoo demo bench fuzz mutants chaos upgrade conformance judges clients
 help: ## List the targets
 	grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
 
 run: ## Build and serve on 127.0.0.1:2379 (data in ./default.etcd)
-	$(QUICK); echo "make: in another terminal: $$CARGO_TARGET_DIR/quick/kontiki ctl put hello world" >&2; \
+	$(RUN); echo "make: in another terminal: $(RUN_BINARY) ctl put hello world" >&2; \
 	echo "make: in a browser: http://127.0.0.1:2379/console" >&2; \
-	exec "$$CARGO_TARGET_DIR/quick/kontiki" --data-dir $(DATA) --enable-console
+	exec "$(RUN_BINARY)" --data-dir $(DATA) --enable-console
 
 build: ## Build the release binary with the cached RocksDB, and print its path
 	$(RELEASE); echo "$$CARGO_TARGET_DIR/release/kontiki"
@@ -35,29 +52,28 @@ build: ## Build the release binary with the cached RocksDB, and print its path
 dist: ## Pack the binary of `make build` as an archive, a Debian package and an image: make dist [DIST=target/dist] [BINARY=FILE]
 	tools/dist --check; $(if $(BINARY),,$(RELEASE);) tools/dist "$(or $(BINARY),$$CARGO_TARGET_DIR/release/kontiki)" "$(DIST)"
 
-quick: ## Build the binary of `make run`, which is optimized but quick to rebuild, and print its path
+quick: ## Build a binary that is optimized but quick to rebuild after an edit, and print its path
 	$(QUICK); echo "$$CARGO_TARGET_DIR/quick/kontiki"
 
 demo: ## Three members on loopback, until Ctrl-C
-	$(QUICK); exec tools/demo "$$CARGO_TARGET_DIR/quick/kontiki"
+	$(RUN); exec tools/demo "$(RUN_BINARY)"
 
 test: ## Tests, doctests and examples that need nothing but Rust; the others are listed as ignored
-	$(SETUP); cargo test --locked --workspace; \
-	data="$$(mktemp -d)"; trap 'rm -rf "$$data"' EXIT; "$$CARGO_TARGET_DIR/debug/examples/embed" "$$data"; \
-	$(MAKE) --no-print-directory sim; tools/sim-agree "$$CARGO_TARGET_DIR/debug/sim" "$$CARGO_TARGET_DIR-sim/sim-test/sim"
+	$(SETUP); tools/test
 
 quick-check: ## For a small change: rustfmt, clippy, the tests without processes, and a few seeds
 	$(SETUP); cargo fmt --all --check; sim/zoo/check.sh --apply; cargo clippy --locked --workspace --lib --bins --examples -- -D warnings; \
-	cargo test --locked --workspace --quiet --lib --test core --test tidy; $(MAKE) --no-print-directory seed SEEDS=0..20
+	cargo test --locked --workspace --quiet --lib --test core --test tidy; $(MAKE) seed SEEDS=0..20
 
-test-ignored: ## The tests that need real etcd, Go, root or another program: tools/install-test-deps gets these
+test-ignored: test-build sim-test-build ## The tests that need real etcd, Go, root or another program: tools/install-test-deps gets these
 	$(SETUP); ETCD_BIN="$${ETCD_BIN:-$$(tools/build-etcd)}"; export ETCD_BIN; \
-	cargo test --locked --workspace --tests --no-fail-fast -- --ignored; go test -C tools/bench .; \
+	$(SIM) cargo test $(SIM_TEST) --test oracles --test runs -- --ignored; \
+	$(call STEP,8,running the ignored tests) tools/run-tests --ignored; go test -C tools/bench .; \
 	KONTIKI_BIN="$$(realpath "$$CARGO_TARGET_DIR/debug/kontiki")" go test -C tests/go -count=1 ./apiserver
 
 # With the selection of `make test`; `cargo build` would build another binary, with other features.
 test-build:
-	$(SETUP); cargo test --locked --workspace --no-run --quiet
+	$(SETUP); $(call BUILD,8,compiling the tests) cargo test --locked --workspace --no-run
 
 test-deploy: test-build ## The Debian package and the playbooks, in containers; as root, after tools/install-test-deps
 	$(SETUP); deploy/test "$$CARGO_TARGET_DIR/debug/kontiki"
@@ -70,19 +86,19 @@ test-console: test-build $(NODE_MODULES) ## The console in Chromium, with real m
 	$(SETUP); before="$$(tools/build-previous)"; \
 	ASSETS=binary KONTIKI_BIN_BEFORE="$$before" KONTIKI_BIN="$$(realpath "$$CARGO_TARGET_DIR/debug/kontiki")" npm --prefix console test
 
-sim: ## The simulator's tests, and the example that uses madsim
-	$(SETUP); $(SIM) cargo test --locked --profile sim-test -p sim --test oracles --test runs; \
-	MADSIM_TEST_SEED=0 MADSIM_TEST_NUM=10 $(SIM) cargo run --locked --profile sim-test -p kontiki --example simulate
+sim: sim-test-build ## The simulator's tests, and the example that uses madsim
+	$(SETUP); $(SIM) $(call STEP,3,running the tests of the simulator) cargo test $(SIM_TEST) --test oracles --test runs; \
+	MADSIM_TEST_SEED=0 MADSIM_TEST_NUM=10 "$$CARGO_TARGET_DIR-sim/sim-test/examples/simulate"
 
 sim-test-build:
-	$(SETUP); $(SIM) cargo test --locked --profile sim-test -p sim --test oracles --test runs --no-run --quiet; \
-	$(SIM) cargo build --locked --profile sim-test -p kontiki --example simulate --quiet
+	$(SETUP); $(SIM) $(call BUILD,9,compiling the simulator) cargo build $(SIM_TEST) --test oracles --test runs --example simulate
 
 sim-build: ## Build the simulator and print its path
 	$(SETUP); $(SIM) cargo build --locked --profile sim -p sim; echo "$$CARGO_TARGET_DIR-sim/sim/sim"
 
 seed: ## Seeds on a simulator that is quick to rebuild: make seed SEEDS=7..8
-	$(SETUP); $(SIM) cargo run --locked --profile sim-test -p sim -- run --seeds "$(SEEDS)" --keep-going
+	$(SETUP); $(SIM) cargo build $(SIM_TEST) --bin sim; \
+	"$$CARGO_TARGET_DIR-sim/sim-test/sim" run --seeds "$(SEEDS)" --keep-going
 
 storm: ## Seeds until Ctrl-C, or through SEEDS=A..B; [JOBS=1]
 	$(SETUP); $(SIM) cargo build --locked --profile sim -p sim; \
@@ -95,16 +111,31 @@ zoo: ## Plant historic bugs one by one, and count those that the simulator finds
 	$(SETUP); export CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-sim" RUSTFLAGS="--cfg madsim"; cargo build --locked --profile sim -p sim; \
 	exec "$$CARGO_TARGET_DIR/sim/sim" zoo $(ZOO)
 
-check: ## rustfmt; clippy, also without default features and under madsim; whether fuzz/ and the mutants' crate compile and the zoo's patches apply
-	$(SETUP); cargo fmt --all --check; cargo clippy --locked --workspace --all-targets -- -D warnings; \
-	cargo clippy --locked --no-default-features -- -D warnings; \
-	$(SIM) cargo clippy --locked --profile sim -p sim -p judge --all-targets -- -D warnings; \
-	$(SIM) cargo clippy --locked --profile sim -p kontiki --lib --examples -- -D warnings; \
-	CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-fuzz" RUSTFLAGS="--cfg fuzzing" cargo check --locked --manifest-path fuzz/Cargo.toml; \
-	fuzz/mutants --check --scratch "$$CARGO_TARGET_DIR-mutants"; sim/zoo/check.sh --apply
+check: check-code check-madsim check-features check-fuzz ## rustfmt; clippy, also without default features and under madsim; whether fuzz/ and the mutants' crate compile and the zoo's patches apply
 
-lint: $(NODE_MODULES) ## shellcheck, actionlint, ruff, mypy, gofmt, go vet, cargo deny, and the console's checks; after tools/install-test-deps
+check-code:
+	$(SETUP); cargo fmt --all --check; sim/zoo/check.sh --apply; \
+	$(call BUILD,5,running clippy) cargo clippy --locked --workspace --all-targets -- -D warnings
+
+check-madsim:
+	$(SETUP); $(SIM) $(call BUILD,3,running clippy under madsim) \
+	cargo clippy $(SIM_TEST) -p judge --lib --bins --examples --test oracles --test runs -- -D warnings
+
+check-features:
+	$(SETUP); $(call BUILD,3,running clippy without default features) cargo clippy --locked --no-default-features -- -D warnings
+
+check-fuzz:
+	$(SETUP); CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-fuzz" RUSTFLAGS="--cfg fuzzing" $(call BUILD,4,checking the fuzz targets) \
+	cargo check --locked --manifest-path fuzz/Cargo.toml; \
+	$(call BUILD,2,checking the crate for mutants) fuzz/mutants --check --scratch "$$CARGO_TARGET_DIR-mutants"
+
+lint: lint-code lint-console ## shellcheck, actionlint, ruff, mypy, gofmt, go vet, cargo deny, and the console's checks; after tools/install-test-deps
+
+lint-code:
 	tools/lint
+
+lint-console: $(NODE_MODULES)
+	npm --prefix console run --silent lint; npm --prefix console run --silent check-bundle
 
 console: $(NODE_MODULES) ## Bundle console/ into src/server/console/assets; with Node
 	npm --prefix console run --silent build

@@ -17,6 +17,7 @@
 //! |---|---|
 //! | `cli` | the `kontiki` binary and its command lines (module `cli`) |
 //! | `distributed-tracing` | traces of requests for an OpenTelemetry collector (`--enable-distributed-tracing`) |
+//! | `jemalloc` | jemalloc as the binary's allocator, in place of the C library's |
 //! | `object-store` | continuous backup (`--backup-url`), and the commands that read its archive |
 //! | `profiling` | CPU profiles under `/debug/pprof/` (`--enable-pprof`) |
 //!

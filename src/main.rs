@@ -1,13 +1,13 @@
 //! The one binary: server, proxies, `ctl`, `utl` and `bench`, by its first argument or by the name it was called with.
 
 /// The allocator of the whole process, RocksDB included. The C library's takes twice the time, and keeps a third more.
-#[cfg(not(any(madsim, fuzzing)))]
+#[cfg(all(feature = "jemalloc", not(any(madsim, fuzzing))))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Its options, which the variable `MALLOC_CONF` overrides: what stays free for a second goes back to the system, also
 /// while the process is idle.
-#[cfg(all(target_os = "linux", not(any(madsim, fuzzing))))]
+#[cfg(all(feature = "jemalloc", target_os = "linux", not(any(madsim, fuzzing))))]
 #[allow(unsafe_code, reason = "jemalloc looks for a pointer to a C string under this name")]
 #[unsafe(export_name = "malloc_conf")]
 static ALLOCATOR_OPTIONS: &[u8; 68] =
