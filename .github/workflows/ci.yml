@@ -59,6 +59,8 @@ jobs:
       fail-fast: false
       matrix:
         include:
+          - name: all checks
+            command: .ci/run --all
           # Each night has 10,000 new seeds.
           - name: seeds
             command: make storm JOBS=4 SEEDS="$((GITHUB_RUN_NUMBER * 10000))..$((GITHUB_RUN_NUMBER * 10000 + 10000))"
