@@ -125,7 +125,7 @@ check-features:
 	$(SETUP); $(call BUILD,3,running clippy without default features) cargo clippy --locked --no-default-features -- -D warnings
 
 check-fuzz:
-	$(SETUP); CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-fuzz" RUSTFLAGS="--cfg fuzzing" $(call BUILD,4,checking the fuzz targets) \
+	$(SETUP); CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-fuzz" RUSTFLAGS="--cfg fuzzing" $(call BUILD,5,checking the fuzz targets) \
 	cargo check --locked --manifest-path fuzz/Cargo.toml; \
 	$(call BUILD,2,checking the crate for mutants) fuzz/mutants --check --scratch "$$CARGO_TARGET_DIR-mutants"
 
