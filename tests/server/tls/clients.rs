@@ -1,6 +1,6 @@
 //! Who may talk to a member, and what becomes of those who may not.
 
-use std::{fs, sync::Arc};
+use std::{fs, sync::Arc, time::Duration};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use kontiki::{
@@ -131,7 +131,7 @@ async fn bad_connections_end_clearly_and_cost_nobody_else() {
 
     let last = idle.pop().expect("there are some");
     let closed = async { while last.peek(&mut [0]).await.is_ok_and(|count| count > 0) {} };
-    timeout(PATIENCE, closed).await.expect("a handshake has a time limit");
+    timeout(Duration::from_secs(30), closed).await.expect("a handshake has a time limit");
 }
 
 #[tokio::test]
