@@ -11,10 +11,11 @@ BUILD = MALLOC_CONF=thp:always $(STEP)
 # The server of `make run` shares its dependencies with the tests. --workspace and --benches select no other target here,
 # but make cargo choose the dependencies' features as it does for the tests. The binary has a directory of its own, so
 # that it never replaces the one under test. It does without jemalloc, which takes more than a minute to compile.
+# The other default features come from tests/support, which --workspace selects.
 RUN_BINARY = $$CARGO_TARGET_DIR/run/debug/kontiki
 RUN = $(SETUP); CARGO_BUILD_BUILD_DIR="$$CARGO_TARGET_DIR" $(call BUILD,11,compiling the server) \
 	cargo build --locked --workspace --benches --bin kontiki --target-dir "$$CARGO_TARGET_DIR/run" --config tools/run.toml \
-	--no-default-features --features cli,distributed-tracing,object-store,profiling
+	--no-default-features
 # Both optimized binaries link the same dependencies, which have machine code for QUICK and bitcode for RELEASE's LTO.
 OPTIMIZED = $(SETUP); RUSTFLAGS="$${RUSTFLAGS:-} -Cembed-bitcode=yes" $(call BUILD,20,compiling an optimized binary) \
 	cargo rustc --locked --profile quick --bin kontiki
@@ -28,6 +29,8 @@ NODE_MODULES = console/node_modules/.package-lock.json
 SIM = CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-sim" RUSTFLAGS="--cfg madsim"
 # Each command in this profile selects both packages. With other features, cargo would compile the library again.
 SIM_TEST = --locked --profile sim-test -p sim -p kontiki
+# Each test binary in sim/tests. --tests would also select Kontiki's own, which don't compile under madsim.
+SIM_TEST_TARGETS = $(patsubst sim/tests/%.rs,--test %,$(subst /main.rs,.rs,$(wildcard sim/tests/*.rs sim/tests/*/main.rs)))
 
 # Tests of real processes often wait for timeouts, so more of them run at once than there are cores.
 export RUST_TEST_THREADS ?= $(shell echo $$(($$(nproc) + 1)))
@@ -67,7 +70,7 @@ quick-check: ## For a small change: rustfmt, clippy, the tests without processes
 
 test-ignored: test-build sim-test-build ## The tests that need real etcd, Go, root or another program: tools/install-test-deps gets these
 	$(SETUP); ETCD_BIN="$${ETCD_BIN:-$$(tools/build-etcd)}"; export ETCD_BIN; \
-	$(SIM) cargo test $(SIM_TEST) --test oracles --test runs -- --ignored; \
+	$(SIM) cargo test $(SIM_TEST) $(SIM_TEST_TARGETS) -- --ignored; \
 	$(call STEP,8,running the ignored tests) tools/run-tests --ignored; go test -C tools/bench .; \
 	KONTIKI_BIN="$$(realpath "$$CARGO_TARGET_DIR/debug/kontiki")" go test -C tests/go -count=1 ./apiserver
 
@@ -87,11 +90,11 @@ test-console: test-build $(NODE_MODULES) ## The console in Chromium, with real m
 	ASSETS=binary KONTIKI_BIN_BEFORE="$$before" KONTIKI_BIN="$$(realpath "$$CARGO_TARGET_DIR/debug/kontiki")" npm --prefix console test
 
 sim: sim-test-build ## The simulator's tests, and the example that uses madsim
-	$(SETUP); $(SIM) $(call STEP,3,running the tests of the simulator) cargo test $(SIM_TEST) --test oracles --test runs; \
+	$(SETUP); $(SIM) $(call STEP,3,running the tests of the simulator) cargo test $(SIM_TEST) $(SIM_TEST_TARGETS); \
 	MADSIM_TEST_SEED=0 MADSIM_TEST_NUM=10 "$$CARGO_TARGET_DIR-sim/sim-test/examples/simulate"
 
 sim-test-build:
-	$(SETUP); $(SIM) $(call BUILD,9,compiling the simulator) cargo build $(SIM_TEST) --test oracles --test runs --example simulate
+	$(SETUP); $(SIM) $(call BUILD,9,compiling the simulator) cargo build $(SIM_TEST) $(SIM_TEST_TARGETS) --example simulate
 
 sim-build: ## Build the simulator and print its path
 	$(SETUP); $(SIM) cargo build --locked --profile sim -p sim; echo "$$CARGO_TARGET_DIR-sim/sim/sim"
@@ -119,7 +122,8 @@ check-code:
 
 check-madsim:
 	$(SETUP); $(SIM) $(call BUILD,3,running clippy under madsim) \
-	cargo clippy $(SIM_TEST) -p judge --lib --bins --examples --test oracles --test runs -- -D warnings
+	cargo clippy --locked --profile sim-test -p sim -p judge --features kontiki/default --all-targets -- -D warnings; \
+	$(SIM) cargo clippy $(SIM_TEST) --lib --examples -- -D warnings
 
 check-features:
 	$(SETUP); $(call BUILD,3,running clippy without default features) cargo clippy --locked --no-default-features -- -D warnings
