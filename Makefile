@@ -76,7 +76,7 @@ test-ignored: test-build sim-test-build ## The tests that need real etcd, Go, ro
 
 # With the selection of `make test`; `cargo build` would build another binary, with other features.
 test-build:
-	$(SETUP); $(call BUILD,8,compiling the tests) cargo test --locked --workspace --no-run
+	$(SETUP); $(call BUILD,11,compiling the tests) cargo test --locked --workspace --no-run
 
 test-deploy: test-build ## The Debian package and the playbooks, in containers; as root, after tools/install-test-deps
 	$(SETUP); deploy/test "$$CARGO_TARGET_DIR/debug/kontiki"
