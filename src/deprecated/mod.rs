@@ -34,6 +34,8 @@ macro_rules! aliases {
     )+};
 }
 
+pub mod api;
+
 pub mod auth {
     aliases! { Store = auth::AuthStore; }
 }
@@ -119,21 +121,42 @@ pub mod watch {
     aliases! { Config = watch::HubOptions; }
 }
 
-pub mod api {
-    pub use crate::server::api::MemberApi as Member;
+#[cfg(not(madsim))]
+pub mod gateway {
+    use std::sync::Arc;
 
-    aliases! {
-        KvHash = mvcc::Hash;
-        Limits = server::settings::Limits;
+    use crate::server::{
+        api::{Grpc, MemberApi},
+        metrics::Metrics,
+    };
+
+    /// The routes of the JSON gateway. `grpc` has all that they need of the member.
+    pub fn router<M: MemberApi>(_member: M, grpc: Grpc<M>, metrics: Arc<Metrics>) -> axum::Router {
+        crate::server::gateway::routes(grpc.router, metrics)
+    }
+}
+
+#[cfg(not(madsim))]
+mod axum_router {
+    use tower::Service as _;
+
+    use crate::server::api::{Connection, Grpc, MemberApi, PerConnection};
+
+    impl<M: MemberApi> Grpc<M> {
+        /// Wraps the services in a router, for callers that need one. Each request counts as a connection of its own.
+        #[deprecated = "serve it with `ports::listen::serve`, which tells connections apart"]
+        pub fn into_router(self) -> axum::Router {
+            let serve = async move |request: axum::extract::Request| {
+                self.over(&Connection::default()).call(request).await
+            };
+            axum::Router::new().fallback(serve)
+        }
     }
 
-    /// Runs the work on a request, and has its stages noted in `trace`.
-    #[allow(clippy::disallowed_types, reason = "under madsim, tokio's Instant is std's on a simulated clock")]
-    pub async fn traced<F: Future>(trace: std::sync::Arc<crate::server::api::Trace>, work: F) -> F::Output {
-        use crate::server::api::observe::notes::Notes;
-        let (mut notes, mut work) =
-            (Some(Notes::new(tokio::time::Instant::now(), Some(trace))), std::pin::pin!(work));
-        std::future::poll_fn(|context| Notes::collect(&mut notes, || work.as_mut().poll(context))).await
+    impl PerConnection for axum::Router {
+        fn over(&self, _: &Connection) -> Self {
+            self.clone()
+        }
     }
 }
 

@@ -6,16 +6,16 @@
 //! | folder | holds | may import |
 //! |---|---|---|
 //! | `settings` | configuration | |
-//! | `metrics` | Prometheus metrics | |
 //! | `net` | what both ends of a connection need, TLS included | `settings` |
 //! | `discovery` | finding the initial members by DNS or a discovery service | `settings`, `net` |
-//! | `api` | gRPC handlers over a [`MemberApi`](api::MemberApi) | `settings`, `net` |
+//! | `api` | the gRPC router, the table of methods, and their handlers | `settings` |
+//! | `metrics` | Prometheus metrics | `api` |
 //! | `gateway` | the same as JSON | `api`, `net`, `metrics` |
 //! | `console` | the web console: its files, and who may use it | `gateway`, `api`, `net`, `settings` |
 //! | `member` | one running member | `api`, `settings` |
 //! | `transport` | streams, queues and snapshots between members, without sockets | |
 //! | `peer` | the peer port, and `transport` on real sockets | `transport`, `api`, `net`, `metrics` |
-//! | `relay` | takes a sick member's calls to a healthy one | `member`, `peer`, `transport`, `api`, `net`, `metrics` |
+//! | `relay` | takes a degraded member's calls to a healthy one | `member`, `peer`, `transport`, `api`, `net`, `metrics` |
 //! | `integrity` | the scrubber, and self-repair | `member`, `metrics` |
 //! | `backup` | the continuous backup with its stores, and `snap/db` | `integrity`, `member`, `metrics` |
 //! | `running` | a member together with `integrity` and `backup` | these three |
@@ -55,8 +55,7 @@ pub mod ports;
 pub mod process;
 #[cfg(not(fuzzing))]
 pub mod proxy;
-#[cfg(not(any(madsim, fuzzing)))]
-mod relay;
+pub(crate) mod relay;
 mod running;
 pub mod settings;
 #[cfg(not(any(madsim, fuzzing)))]

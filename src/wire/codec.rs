@@ -8,10 +8,8 @@ use std::{any::Any, marker::PhantomData};
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
-use tonic::{
-    Status,
-    codec::{BufferSettings, DecodeBuf, Decoder, EncodeBuf, Encoder},
-};
+use tonic::Status;
+use tonic_codec::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic_prost::{ProstDecoder, ProstEncoder};
 
 use super::{
@@ -36,7 +34,7 @@ impl<T, U> Default for Codec<T, U> {
     }
 }
 
-impl<T, U> tonic::codec::Codec for Codec<T, U>
+impl<T, U> tonic_codec::codec::Codec for Codec<T, U>
 where
     T: Message + Send + 'static,
     U: Message + Default + Send + 'static,
@@ -112,7 +110,7 @@ pub(crate) fn txn_status(error: TxnError) -> Status {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Raw;
 
-impl tonic::codec::Codec for Raw {
+impl tonic_codec::codec::Codec for Raw {
     type Encode = Bytes;
     type Decode = Bytes;
     type Encoder = Self;

@@ -2,9 +2,9 @@
 
 pub mod accept;
 pub mod auth;
-#[cfg(not(madsim))]
 pub mod codec;
 pub mod command;
+pub(crate) mod grpc;
 pub mod kv;
 pub mod nested;
 pub mod raft;
@@ -17,7 +17,6 @@ pub use raw::RawKeyValue;
 pub static DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
 /// The descriptors of `proto/`, which the build has written.
-#[cfg(not(madsim))]
 pub static DESCRIPTORS: std::sync::LazyLock<prost_reflect::DescriptorPool> = std::sync::LazyLock::new(|| {
     prost_reflect::DescriptorPool::decode(DESCRIPTOR_SET).expect("invalid generated file descriptor set")
 });

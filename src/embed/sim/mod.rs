@@ -28,7 +28,7 @@ use crate::{
     runtime::Entropy as _,
     server::{
         Exit, Handle, Running,
-        api::{Api, MemberApi as _},
+        api::{Api, LocalMember as _},
         member::StopReason,
     },
     storage::{MemBackend, MemDisk},

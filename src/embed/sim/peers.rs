@@ -24,7 +24,7 @@ use crate::{
     runtime::{Absence, Local, PeerAnswer, PeerCapabilities, PeerEvent, PeerNet, Question, Runtime},
     server::{
         Handle,
-        api::{Connection, MemberApi as _},
+        api::{Connection, LocalMember as _},
     },
     storage::{MemDisk, Paths, StagedFile},
     sync::{Mutex, MutexGuard, lock},
@@ -190,7 +190,7 @@ pub(super) async fn serve<R: Runtime<PeerNet = Peers>>(member: Handle<R>) {
     let port = member.links().port.clone();
     while let Ok((packet, from)) = port.0.recv_from_raw(PACKETS).await {
         let Ok(packet) = packet.downcast::<Packet>() else { continue };
-        member.spawn(handle(member.clone(), *packet, from));
+        member.spawn(Box::pin(handle(member.clone(), *packet, from)));
     }
 }
 

@@ -1,7 +1,7 @@
 //! Finds out who sent a request, and checks what they may do. Each handler reaches the member through a [`Client`].
 //!
 //! ```text
-//!   metadata ─ token ─► Client ── who ──► need, propose, read ──► member
+//!   context ─ token ─► Client ── who ──► need, propose, read ──► member
 //! ```
 //!
 //! A proposal carries the user and the authorization revision, and is checked when it is applied. A read is checked
@@ -14,150 +14,134 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use tonic::{Request, Status, codegen::http};
+use tonic::Status;
 
 use super::{
-    Charge, Connection, Header, MemberApi, PasswordDigest, Stage, Stuck, TokenUser, WatchStream, WriteError,
-    admit,
-    observe::{notes, stages},
+    Charge, CommonName, Connection, Header, LocalMember, PasswordDigest, RequestContext, Services, Stage,
+    WatchStream, WriteError, observe::usage::RequestUsage,
 };
 use crate::{
     auth::{Need, Who},
     error::Refusal,
     state::{Command, Reply},
+    sync::MutexGuard,
     types::KeyRange,
 };
 
-pub(crate) use admit::OnLearner;
-
-/// The metadata keys that may hold a token: etcd's, and the one that the JSON gateway passes on.
-const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
-
-/// The metadata key by which etcd recognizes requests from grpc-gateway.
-const GATEWAY_KEY: &str = "grpcgateway-accept";
-
-/// The common name in the certificate that a client's connection has proved. The listener puts it into a request's
-/// extensions, but only if it asks for certificates and checks them (`--client-cert-auth`). If the request has a
-/// token too, the token counts.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CommonName(pub Arc<str>);
-
-/// The token and the certificate's name that a client has sent.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Credentials {
-    token: Option<Arc<str>>,
-    /// From the member that has relayed the request, or from the stand-in.
-    token_user: Option<TokenUser>,
-    name: Option<CommonName>,
-    /// The connection that they came over, if the request names it.
-    connection: Option<Connection>,
+/// Whether a learner serves a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnLearner {
+    /// It does: a status, a serializable read, a snapshot.
+    Serve,
+    /// It does not.
+    Refuse,
 }
 
-impl Credentials {
-    pub(super) fn of(headers: &http::HeaderMap, extensions: &http::Extensions) -> Self {
-        let token = token(headers).map(Arc::from);
-        // A JSON gateway in front of this member shows its own certificate, whoever its client is.
-        let name = extensions.get::<CommonName>().filter(|_| admit::header(headers, GATEWAY_KEY).is_none());
-        if let Some(text) = token.as_ref().or(name.map(|name| &name.0)) {
-            notes::credentials(text);
-        }
-        Self {
-            token_user: token.as_ref().and_then(|_| extensions.get().cloned()),
-            token,
-            name: name.cloned(),
-            connection: extensions.get().cloned(),
-        }
-    }
+/// One request's access to the member. Clones share the request's context.
+#[derive(Clone)]
+pub(crate) struct Client(Arc<Request>);
 
-    /// A request that has these credentials.
-    pub(super) fn request<B>(&self, body: B) -> http::Request<B> {
-        let mut request = http::Request::new(body);
-        if let Some(token) = &self.token {
-            request.headers_mut().insert(TOKEN_KEYS[0], token.parse().expect("it was a header value"));
-        }
-        if let Some(name) = &self.name {
-            request.extensions_mut().insert(name.clone());
-        }
-        request
-    }
-}
-
-/// The source of a timeout's status, if the call can be repeated at the stand-in.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(super) struct Repeatable(pub Stuck, pub Credentials);
-
-pub(crate) fn token(headers: &http::HeaderMap) -> Option<&str> {
-    let value = TOKEN_KEYS.into_iter().find_map(|key| admit::header(headers, key))?;
-    // A value that is not text counts as an invalid token, not as a missing one.
-    let token = value.to_str().unwrap_or_default();
-    Some(token.strip_prefix("Bearer ").unwrap_or(token))
-}
-
-/// A client of a member.
-#[derive(Clone, Debug)]
-pub(crate) struct Client<'m, M> {
-    pub member: &'m M,
-    credentials: Credentials,
+struct Request {
+    services: Arc<Services>,
+    context: RequestContext,
     /// Why a write was refused with [`Refusal::NoSpace`], if that was for the quota of a prefix.
     over_quota: OnceLock<String>,
 }
 
-impl<'m, M: MemberApi> Client<'m, M> {
-    /// Returns the client that sent a request, if this member may serve it now.
-    pub fn admit<T>(member: &'m M, request: &Request<T>, learner: OnLearner) -> Result<Self, Refusal> {
-        admit::admit(member, request, learner)?;
-        // They count even while authorization is off: it may be turned on while a read waits or a stream is open.
-        Ok(Self::new(member, Credentials::of(request.metadata().as_ref(), request.extensions())))
+impl Client {
+    pub fn new(services: Arc<Services>, context: RequestContext) -> Self {
+        Self(Arc::new(Request { services, context, over_quota: OnceLock::new() }))
     }
 
-    /// A client that has been admitted.
-    pub fn new(member: &'m M, credentials: Credentials) -> Self {
-        Self { member, credentials, over_quota: OnceLock::new() }
+    pub fn services(&self) -> &Services {
+        &self.0.services
     }
 
-    pub fn credentials(&self) -> Credentials {
-        self.credentials.clone()
+    pub fn member(&self) -> &dyn LocalMember {
+        &*self.0.services.member
     }
 
-    /// [`Charge::of_little`], for work that takes turns with the rest of its connection's.
-    pub fn charge_of_little(&self) -> Charge {
-        Charge::new(None, self.credentials.connection.clone().unwrap_or_default())
+    pub fn context(&self) -> &RequestContext {
+        &self.0.context
+    }
+
+    pub fn connection(&self) -> &Connection {
+        &self.context().connection
+    }
+
+    pub fn usage(&self) -> MutexGuard<'_, RequestUsage> {
+        self.context().usage()
     }
 
     /// The token that the client has sent, if any.
     pub fn token(&self) -> Option<&str> {
-        self.credentials.token.as_deref()
+        self.context().token.as_deref()
+    }
+
+    /// The header of a response made now.
+    pub fn header(&self) -> Header {
+        self.member().header()
+    }
+
+    /// Starts the charge of a response. The response's encoder reads the values that find no room in it.
+    pub fn charge(&self) -> Charge {
+        self.services().budget.open(self.connection().clone())
+    }
+
+    /// A charge outside the memory budget, for a response that is known to be small.
+    pub fn unmetered_charge(&self) -> Charge {
+        Charge::new(None, self.connection().clone())
+    }
+
+    fn passed(&self, stage: Stage, next: Option<Stage>) {
+        let micros = self.member().micros();
+        self.usage().passed(stage, micros, next);
+    }
+
+    /// Refuses a call that this member may not serve now. The checks come in etcd's order.
+    pub fn admit(&self, learner: OnLearner) -> Result<(), Refusal> {
+        self.passed(Stage::Receive, None);
+        let (member, context) = (self.member(), self.context());
+        if learner == OnLearner::Refuse && member.is_learner() {
+            return Err(Refusal::NotSupportedForLearner);
+        }
+        if context.has_invalid_api_version {
+            return Err(Refusal::InvalidClientApiVersion);
+        }
+        if context.needs_leader() && member.leader().borrow().is_none() {
+            // Go's client gives up a watch at "no leader". At "server stopped" it tries another endpoint.
+            let stopped = member.leader().has_changed().is_err();
+            return Err(if stopped { Refusal::Stopped } else { Refusal::NoLeader });
+        }
+        Ok(())
     }
 
     /// Returns the client's user; nobody while authorization is off.
     pub async fn who(&self) -> Result<Who, Refusal> {
-        if self.member.auth_revision().is_none() {
+        if self.member().auth_revision().is_none() {
             return Ok(Who::default());
         }
-        let who = match &self.credentials {
-            Credentials { token_user: Some(user), .. }
-                if let Some(who) = user.at(self.member.auth_revision()) =>
-            {
-                Ok(who)
+        let RequestContext { token, name, token_user, .. } = self.context();
+        let vouched = token_user.get().and_then(|user| user.at(self.member().auth_revision()));
+        let who = match (vouched, token, name) {
+            (Some(who), ..) => who,
+            (None, Some(token), _) => self.member().who(token).await?,
+            (None, None, Some(CommonName(name))) => {
+                Who { user: name.to_string(), revision: self.member().users().await.revision() }
             }
-            Credentials { token: Some(token), .. } => Box::pin(self.member.who(token)).await,
-            Credentials { token: None, name: Some(CommonName(name)), .. } => {
-                let revision = self.member.users().await.revision();
-                Ok(Who { user: name.to_string(), revision })
-            }
-            Credentials { token: None, name: None, .. } => Ok(Who::default()),
+            (None, None, None) => Who::default(),
         };
-        who.inspect(|who| notes::user(&who.user))
+        who.user.clone_into(&mut self.usage().user);
+        Ok(who)
     }
 
     /// Refuses the client unless it has all permissions in `needs`.
     pub async fn need(&self, needs: &[Need]) -> Result<Who, Refusal> {
-        if self.member.auth_revision().is_none() {
+        if self.member().auth_revision().is_none() {
             return Ok(Who::default());
         }
         let who = self.who().await?;
-        self.member.permits(&who, needs).await?;
+        self.member().permits(&who, needs).await?;
         Ok(who)
     }
 
@@ -167,67 +151,79 @@ impl<'m, M: MemberApi> Client<'m, M> {
         let who = self.need(&[Need::of_watch(range)]).await?;
         let is_authenticated = who != Who::default();
         if is_authenticated {
-            if let Some(known) = stream.password
-                && known != PasswordDigest::of(&*self.member.users().await, &who.user)
+            if let Some(known) = self.context().relayed.as_ref().and_then(|relayed| relayed.password)
+                && known != PasswordDigest::of(&*self.member().users().await, &who.user)
             {
                 return Err(Refusal::AuthFailed);
             }
-            stream.user.get_or_init(|| who.user);
-        } else if let Credentials { token: None, name: Some(CommonName(name)), .. } = &self.credentials {
-            stream.user.get_or_init(|| name.to_string());
+            stream.client.user.get_or_init(|| who.user);
+        } else if let RequestContext { token: None, name: Some(CommonName(name)), .. } = self.context() {
+            stream.client.user.get_or_init(|| name.to_string());
         }
         Ok(is_authenticated)
     }
 
-    /// Proposes a command, and waits until it is applied. Permissions are checked then.
+    /// Waits until this member has applied all that was committed in the cluster at the time of the call.
+    pub async fn read_barrier(&self) -> Result<(), Refusal> {
+        self.usage().awaits(Stage::Confirm);
+        self.member().read_barrier().await?;
+        self.passed(Stage::Confirm, None);
+        Ok(())
+    }
+
+    /// Proposes a command whose reply is small, and waits until it is applied. Permissions are checked then.
     pub async fn propose(&self, command: Command) -> Result<(Reply, Header), Refusal> {
-        self.charged_propose(command, &mut self.charge_of_little()).await.map_err(|error| {
+        self.propose_as(self.who().await?, command).await
+    }
+
+    /// [`Self::propose`] in the name of `who`, whatever the client's credentials are.
+    pub async fn propose_as(&self, who: Who, command: Command) -> Result<(Reply, Header), Refusal> {
+        self.write_as(who, command, &mut self.unmetered_charge()).await.map_err(|error| {
             if let WriteError::OverQuota(text) = &error {
-                self.over_quota.get_or_init(|| text.clone());
+                self.0.over_quota.get_or_init(|| text.clone());
             }
             error.refusal()
         })
     }
 
     /// [`Self::propose`] for a reply that may be large. The caller sends the remainders of `charge`.
-    pub async fn charged_propose(
+    pub async fn write(&self, command: Command, charge: &mut Charge) -> Result<(Reply, Header), WriteError> {
+        self.write_as(self.who().await?, command, charge).await
+    }
+
+    async fn write_as(
         &self,
+        who: Who,
         command: Command,
         charge: &mut Charge,
     ) -> Result<(Reply, Header), WriteError> {
-        let who = self.who().await?;
-        stages::passed(Stage::Authorize);
-        self.member.charged_propose(who, command, charge).await
-    }
-
-    /// The error of a call that `edge` repeats at the stand-in.
-    pub fn repeatable(&self, stuck: Stuck) -> Status {
-        let mut status = Status::from(Refusal::Timeout);
-        status.set_source(Arc::new(Repeatable(stuck, self.credentials())));
-        status
+        self.passed(Stage::Authorize, None);
+        self.member().write(self.context(), who, command, charge).await
     }
 
     /// The error of a request that has written: `status`, unless a quota was the cause.
     pub fn explain(&self, status: Status) -> Status {
-        self.over_quota.get().map_or(status, Status::resource_exhausted)
+        self.0.over_quota.get().map_or(status, Status::resource_exhausted)
     }
 
-    /// Runs a read if the client has the permissions for it. Refuses it if permissions changed while it ran.
-    pub async fn read<T>(
+    /// Runs a read if the client has the permissions for it. Refuses it if permissions changed while it ran. `read` gets the user's name.
+    pub async fn read<T, F: Future<Output = Result<T, Refusal>>>(
         &self,
         needs: impl FnOnce() -> Vec<Need>,
-        read: impl Future<Output = Result<T, Refusal>>,
+        read: impl FnOnce(String) -> F,
     ) -> Result<T, Refusal> {
-        let checked = match self.member.auth_revision() {
-            None => None,
-            // Where an old revision was enough, only changes from now on matter.
-            Some(now) => Some(Box::pin(self.need(&needs())).await?.revision.max(now)),
+        let (checked, user) = match self.member().auth_revision() {
+            None => (None, String::new()),
+            Some(now) => {
+                let who = Box::pin(self.need(&needs())).await?;
+                // Where an old revision was enough, only changes from now on matter.
+                (Some(who.revision.max(now)), who.user)
+            }
         };
-        stages::passed(Stage::Authorize);
-        notes::awaits(Stage::Read);
-        let found = read.await?;
-        stages::passed(Stage::Read);
-        match self.member.auth_revision() {
+        self.passed(Stage::Authorize, Some(Stage::Read));
+        let found = read(user).await?;
+        self.passed(Stage::Read, None);
+        match self.member().auth_revision() {
             None => Ok(found),
             now if now == checked => Ok(found),
             Some(_) => Err(Refusal::AuthOldRevision),

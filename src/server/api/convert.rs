@@ -1,6 +1,6 @@
 //! Turns answers into protobuf messages. `wire` does it for requests.
 
-use super::{Header, MemberApi};
+use super::Header;
 use crate::{
     membership,
     mvcc::{
@@ -13,9 +13,9 @@ use crate::{
     },
 };
 
-/// The header of a response made now.
-pub(crate) fn now<M: MemberApi>(member: &M) -> Option<ResponseHeader> {
-    Some(full(member.header()))
+/// The whole header, as the field of a response.
+pub(crate) fn now(header: Header) -> Option<ResponseHeader> {
+    Some(full(header))
 }
 
 /// A header with all its fields.

@@ -5,109 +5,99 @@ use std::pin::pin;
 
 use async_stream::try_stream;
 use futures_util::stream::{BoxStream, StreamExt};
-use prost::Message as _;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use super::{
-    Api, Header, MemberApi, WatchStream,
-    admit::cut,
-    client::{Client, Credentials, OnLearner},
-    convert, error,
+    Header, WatchStream,
+    budget::Charged,
+    client::{Client, OnLearner},
+    convert,
+    encode::PIECE_BYTES,
+    error,
+    stream_end::cut,
     wait_queue::{self, Claim, Place},
 };
 use crate::{
     error::Refusal,
     types::{KeyRange, KeyValue, LeaseId, Revision},
     watch::{Create, Frame},
-    wire::{
-        RawKeyValue,
-        v3electionpb::{self as pb, election_server::Election},
-    },
+    wire::{RawKeyValue, v3electionpb as pb},
 };
 
-#[tonic::async_trait]
-impl<M: MemberApi> Election for Api<M> {
-    async fn campaign(
-        &self,
-        request: Request<pb::CampaignRequest>,
-    ) -> Result<Response<pb::CampaignResponse>, Status> {
-        let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
-        let joined = request.extensions().get().cloned().unwrap_or_default();
-        let pb::CampaignRequest { name, lease, value } = request.into_inner();
-        let claim = Claim {
-            name: name.clone(),
-            lease: LeaseId(lease),
-            value,
-            overwrite: true,
-            joined,
-            _delays_stop: self.claims.subscribe(),
-            lost: Refusal::NotElected,
-        };
-        let acquired = wait_queue::acquire(&client, claim).await?;
-        let Place { key, created, lease } = acquired.place;
-        let leader = Some(pb::LeaderKey { name, key, rev: created.0, lease: lease.0 });
-        Ok(Response::new(pb::CampaignResponse { header: Some(convert::full(acquired.taken)), leader }))
-    }
+pub(super) async fn campaign(
+    client: Client,
+    request: pb::CampaignRequest,
+) -> Result<pb::CampaignResponse, Status> {
+    client.admit(OnLearner::Refuse)?;
+    let pb::CampaignRequest { name, lease, value } = request;
+    let claim = Claim {
+        name: name.clone(),
+        lease: LeaseId(lease),
+        value,
+        overwrite: true,
 
-    async fn proclaim(
-        &self,
-        request: Request<pb::ProclaimRequest>,
-    ) -> Result<Response<pb::ProclaimResponse>, Status> {
-        let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
-        let pb::ProclaimRequest { leader, value } = request.into_inner();
-        let proclaimed = async {
-            let mut place = place_of(leader)?;
-            if place.lease == LeaseId(0) {
-                place.lease = wait_queue::new_session(&client).await?;
-            }
-            match wait_queue::put_at(&client, &place, value).await? {
-                (true, header) => Ok(header),
-                (false, _) => Err(Refusal::NotElected),
-            }
-        };
-        let header = proclaimed.await.map_err(|refusal| client.explain(error::without_code(refusal)))?;
-        Ok(Response::new(pb::ProclaimResponse { header: Some(convert::full(header)) }))
-    }
+        _delays_stop: client.services().claims.subscribe(),
+        lost: Refusal::NotElected,
+    };
+    let acquired = wait_queue::acquire(&client, claim).await?;
+    let Place { key, created, lease } = acquired.place;
+    let leader = Some(pb::LeaderKey { name, key, rev: created.0, lease: lease.0 });
+    Ok(pb::CampaignResponse { header: Some(convert::full(acquired.taken)), leader })
+}
 
-    async fn leader(
-        &self,
-        request: Request<pb::LeaderRequest>,
-    ) -> Result<Response<pb::LeaderResponse>, Status> {
-        let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
-        let asked = request.get_ref();
-        let first = async { Ok(wait_queue::first_of(&client, &asked.name).await) };
-        match self
-            .unless_stuck(&client, || asked.encode_to_vec(), first)
-            .await?
-            .map_err(error::without_code)?
-        {
-            (Some(kv), header) => Ok(Response::new(leader_response(header, RawKeyValue::encode(&kv)))),
-            (None, _) => Err(error::without_code(Refusal::NobodyElected)),
+pub(super) async fn proclaim(
+    client: Client,
+    request: pb::ProclaimRequest,
+) -> Result<pb::ProclaimResponse, Status> {
+    client.admit(OnLearner::Refuse)?;
+    let pb::ProclaimRequest { leader, value } = request;
+    let proclaimed = async {
+        let mut place = place_of(leader)?;
+        if place.lease == LeaseId(0) {
+            place.lease = wait_queue::new_session(&client).await?;
         }
-    }
+        match wait_queue::put_at(&client, &place, value).await? {
+            (true, header) => Ok(header),
+            (false, _) => Err(Refusal::NotElected),
+        }
+    };
+    let header = proclaimed.await.map_err(|refusal| client.explain(error::without_code(refusal)))?;
+    Ok(pb::ProclaimResponse { header: Some(convert::full(header)) })
+}
 
-    type ObserveStream = BoxStream<'static, Result<pb::LeaderResponse, Status>>;
-
-    async fn observe(
-        &self,
-        request: Request<pb::LeaderRequest>,
-    ) -> Result<Response<Self::ObserveStream>, Status> {
-        let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
-        let cut = cut(&self.member, &request);
-        let leaders = observe(self.member.clone(), client.credentials(), request.into_inner().name, cut);
-        Ok(Response::new(leaders.boxed()))
+pub(super) async fn leader(client: Client, request: pb::LeaderRequest) -> Result<pb::LeaderResponse, Status> {
+    client.admit(OnLearner::Refuse)?;
+    match wait_queue::first_of(&client, &request.name).await.map_err(error::without_code)? {
+        (Some(kv), header) => Ok(leader_response(header, RawKeyValue::encode(&kv))),
+        (None, _) => Err(error::without_code(Refusal::NobodyElected)),
     }
+}
 
-    async fn resign(
-        &self,
-        request: Request<pb::ResignRequest>,
-    ) -> Result<Response<pb::ResignResponse>, Status> {
-        let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
-        let leader = request.into_inner().leader;
-        let resigned = async { wait_queue::leave(&client, &place_of(leader)?).await };
-        let header = resigned.await.map_err(error::without_code)?;
-        Ok(Response::new(pb::ResignResponse { header: Some(convert::full(header)) }))
+pub(super) async fn observe(
+    client: Client,
+    request: pb::LeaderRequest,
+) -> Result<BoxStream<'static, Result<Charged<pb::LeaderResponse>, Status>>, Status> {
+    client.admit(OnLearner::Refuse)?;
+    let leaders = leaders(client.clone(), request.name, cut(&client, None));
+    Ok(leaders.map(move |leader| Ok(charge_value(&client, leader?))).boxed())
+}
+
+/// Counts a leader's large value against the memory budget. Observers that get the same value share its memory.
+fn charge_value(client: &Client, mut leader: pb::LeaderResponse) -> Charged<pb::LeaderResponse> {
+    let mut charge = client.charge();
+    if let Some(kv) = leader.kv.as_mut().filter(|kv| kv.0.len() > PIECE_BYTES) {
+        charge.held_elsewhere = kv.0.len();
+        kv.0 = client.services().budget.hold(client.connection(), kv.0.clone());
     }
+    (leader, Some(Box::new(charge)))
+}
+
+pub(super) async fn resign(client: Client, request: pb::ResignRequest) -> Result<pb::ResignResponse, Status> {
+    client.admit(OnLearner::Refuse)?;
+    let leader = request.leader;
+    let resigned = async { wait_queue::leave(&client, &place_of(leader)?).await };
+    let header = resigned.await.map_err(error::without_code)?;
+    Ok(pb::ResignResponse { header: Some(convert::full(header)) })
 }
 
 fn place_of(leader: Option<pb::LeaderKey>) -> Result<Place, Refusal> {
@@ -121,14 +111,12 @@ fn leader_response(header: Header, kv: RawKeyValue) -> pb::LeaderResponse {
 
 /// Sends the leader, each new value that it proclaims, then the next leader, until the client leaves or `cut` ends
 /// the stream.
-fn observe<M: MemberApi>(
-    member: M,
-    credentials: Credentials,
+fn leaders(
+    client: Client,
     name: bytes::Bytes,
     cut: impl Future<Output = Refusal> + Send + 'static,
 ) -> impl futures_util::Stream<Item = Result<pb::LeaderResponse, Status>> + Send {
     let leaders = try_stream! {
-        let client = Client::new(&member, credentials);
         loop {
             let (header, leader) = elected(&client, &name).await.map_err(error::without_code)?;
             let create = Create::of(KeyRange::single(leader.key.to_vec().into()), header.revision.next());
@@ -147,7 +135,7 @@ fn observe<M: MemberApi>(
                     if event.deleted {
                         break 'led;
                     }
-                    let header = Header { revision: frame.revision, ..member.header() };
+                    let header = Header { revision: frame.revision, ..client.header() };
                     yield leader_response(header, RawKeyValue(event.kv.0));
                 }
             }
@@ -172,7 +160,7 @@ fn observe<M: MemberApi>(
 }
 
 /// Returns the leader, or waits for the first one. The header is of the revision at which it led.
-async fn elected<M: MemberApi>(client: &Client<'_, M>, name: &[u8]) -> Result<(Header, KeyValue), Refusal> {
+async fn elected(client: &Client, name: &[u8]) -> Result<(Header, KeyValue), Refusal> {
     loop {
         let (found, header) = wait_queue::first_of(client, name).await?;
         if let Some(leader) = found {
@@ -186,7 +174,7 @@ async fn elected<M: MemberApi>(client: &Client<'_, M>, name: &[u8]) -> Result<(H
                 break;
             }
             if let Some(leader) = first_put(&frame)? {
-                return Ok((Header { revision: leader.modified, ..client.member.header() }, leader));
+                return Ok((Header { revision: leader.modified, ..client.header() }, leader));
             }
         }
     }

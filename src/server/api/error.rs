@@ -2,11 +2,21 @@
 
 use tonic::{Code, Status};
 
-use crate::error::Refusal;
+use super::WriteError;
+use crate::{error::Refusal, wire::grpc::split_path};
 
 impl From<Refusal> for Status {
     fn from(refusal: Refusal) -> Self {
         Self::new(Code::from_i32(refusal.code() as i32), refusal.to_string())
+    }
+}
+
+impl From<WriteError> for Status {
+    fn from(error: WriteError) -> Self {
+        match error {
+            WriteError::Refused(refusal) => refusal.into(),
+            WriteError::OverQuota(text) => Self::resource_exhausted(text),
+        }
     }
 }
 
@@ -32,11 +42,21 @@ pub(super) fn auth_enabled() -> Status {
     )
 }
 
+pub(super) fn unknown_service(service: &str) -> Status {
+    Status::unimplemented(format!("unknown service {service}"))
+}
+
+pub(super) fn unknown_method(path: &str) -> Status {
+    let (service, method) = split_path(path);
+    Status::unimplemented(format!("unknown method {method} for service {service}"))
+}
+
+pub(super) fn unknown_compression(name: &str) -> Status {
+    Status::unimplemented(format!("grpc: Decompressor is not installed for grpc-encoding {name:?}"))
+}
+
 /// The beginning of tonic's error for a message over the limit.
 const TONIC_TOO_LARGE: &str = "Error, decoded message length too large: found ";
-
-/// The beginning and the end of tonic's error for a compression that is not there.
-const TONIC_COMPRESSED: (&str, &str) = ("Content is compressed with `", "` which isn't supported");
 
 /// The beginning of tonic's errors for messages that can't be decompressed.
 const TONIC_DECOMPRESSING: &str = "Error decompressing: ";
@@ -55,11 +75,6 @@ pub(super) fn reworded(code: Code, text: &str, message_bytes_max: usize) -> Opti
         let found = rest.split(' ').next().unwrap_or_default();
         let text = format!("grpc: received message larger than max ({found} vs. {message_bytes_max})");
         return Some((Code::ResourceExhausted, text));
-    }
-    if let Some(name) =
-        text.strip_prefix(TONIC_COMPRESSED.0).and_then(|rest| rest.strip_suffix(TONIC_COMPRESSED.1))
-    {
-        return Some((code, format!("grpc: Decompressor is not installed for grpc-encoding {name:?}")));
     }
     if let Some(why) = text.strip_prefix(TONIC_DECOMPRESSING) {
         let text = match code {

@@ -3,158 +3,132 @@
 use std::{pin::pin, sync::Arc};
 
 use async_stream::stream;
-use futures_util::{
-    FutureExt, Stream,
-    future::BoxFuture,
-    stream::{BoxStream, StreamExt},
-};
-use prost::Message as _;
-use tonic::{Request, Response, Status, Streaming};
+use futures_util::{FutureExt, Stream, future::BoxFuture, stream::StreamExt};
+use tonic::Status;
 
 use super::{
-    Api, MemberApi,
-    admit::cut,
-    client::{Client, Credentials, OnLearner},
-    convert, error,
-    observe::notes,
-    quota,
+    client::{Client, OnLearner},
+    convert, error, quota,
+    receive::Messages,
+    stream_end::{Covered, cut},
 };
 use crate::{
     auth::Need,
     error::Refusal,
     state::{Command, Reply},
     types::{KeyRange, LeaseId},
-    wire::etcdserverpb::{self as pb, lease_server::Lease},
+    wire::etcdserverpb as pb,
 };
 
-#[tonic::async_trait]
-impl<M: MemberApi> Lease for Api<M> {
-    async fn lease_grant(
-        &self,
-        request: Request<pb::LeaseGrantRequest>,
-    ) -> Result<Response<pb::LeaseGrantResponse>, Status> {
-        let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
-        let mut charge = self.write_charge(&request);
-        let pb::LeaseGrantRequest { ttl, id } = request.into_inner();
-        client.need(&[Need::User]).await?;
-        quota::check(&self.member, quota::LEASE_BYTES).await?;
-        let id = if id == 0 { self.member.new_lease_id() } else { LeaseId(id) };
-        let ttl = ttl.max(self.member.limits().lease_ttl_min);
-        let (reply, header) = self.write(&client, Command::LeaseGrant { id, ttl }, &mut charge).await?;
-        let Reply::LeaseGrant { id, ttl } = reply else { return Err(error::internal(error::OTHER_REPLY)) };
-        notes::granted(id);
-        let header = Some(convert::full(header));
-        Ok(Response::new(pb::LeaseGrantResponse { header, id: id.0, ttl, error: String::new() }))
-    }
-
-    async fn lease_revoke(
-        &self,
-        request: Request<pb::LeaseRevokeRequest>,
-    ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
-        let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
-        client.need(&[Need::User]).await?;
-        let id = LeaseId(request.get_ref().id);
-        let (reply, header) =
-            self.write(&client, Command::LeaseRevoke { id }, &mut self.write_charge(&request)).await?;
-        let Reply::LeaseRevoke = reply else { return Err(error::internal(error::OTHER_REPLY)) };
-        Ok(Response::new(pb::LeaseRevokeResponse { header: Some(convert::full(header)) }))
-    }
-
-    type LeaseKeepAliveStream = BoxStream<'static, Result<pb::LeaseKeepAliveResponse, Status>>;
-
-    async fn lease_keep_alive(
-        &self,
-        request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
-    ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        self.keep_alive_over(request).await
-    }
-
-    async fn lease_time_to_live(
-        &self,
-        request: Request<pb::LeaseTimeToLiveRequest>,
-    ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
-        let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
-        let asked @ pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
-        client.need(&[Need::User]).await?;
-        // Take the header before the read. A client that watches the keys from that revision on then misses
-        // nothing.
-        let header = convert::now(&self.member);
-        let info = self.member.lease_info(LeaseId(id), keys);
-        // Reading a lease's time to live needs no permission. Reading its keys does.
-        let needs = || if keys { vec![Need::ReadLeased(LeaseId(id))] } else { Vec::new() };
-        let info = self.unless_stuck(&client, || asked.encode_to_vec(), client.read(needs, info)).await?;
-        // Keys may have been attached since the check, so check again. etcd shows them.
-        if let (Some(info), Some(_)) = (&info, self.member.auth_revision()) {
-            let shown = info.keys.iter().map(|key| Need::Read(KeyRange::single(key.clone())));
-            client.need(&shown.collect::<Vec<_>>()).await?;
-        }
-        Ok(Response::new(match info {
-            Some(info) => pb::LeaseTimeToLiveResponse {
-                header,
-                id,
-                ttl: info.ttl,
-                granted_ttl: info.granted,
-                keys: info.keys,
-            },
-            None => pb::LeaseTimeToLiveResponse { header, id, ttl: -1, granted_ttl: 0, keys: Vec::new() },
-        }))
-    }
-
-    async fn lease_leases(
-        &self,
-        request: Request<pb::LeaseLeasesRequest>,
-    ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
-        let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
-        let needs = || vec![Need::User, Need::ReadAllLeased];
-        let header = convert::now(&self.member);
-        let leases = client.read(needs, self.member.lease_list()).await?;
-        let leases = leases.into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect();
-        Ok(Response::new(pb::LeaseLeasesResponse { header, leases }))
-    }
+pub(super) async fn lease_grant(
+    client: Client,
+    request: pb::LeaseGrantRequest,
+) -> Result<pb::LeaseGrantResponse, Status> {
+    client.admit(OnLearner::Refuse)?;
+    let pb::LeaseGrantRequest { ttl, id } = request;
+    client.need(&[Need::User]).await?;
+    quota::check(client.member(), quota::LEASE_BYTES).await?;
+    let id = if id == 0 { client.member().new_lease_id() } else { LeaseId(id) };
+    let ttl = ttl.max(client.member().limits().lease_ttl_min);
+    let (reply, header) = client.write(Command::LeaseGrant { id, ttl }, &mut client.charge()).await?;
+    let Reply::LeaseGrant { id, ttl } = reply else { return Err(error::internal(error::OTHER_REPLY)) };
+    client.usage().granted(id);
+    let header = Some(convert::full(header));
+    Ok(pb::LeaseGrantResponse { header, id: id.0, ttl, error: String::new() })
 }
 
-impl<M: MemberApi> Api<M> {
-    /// [`Lease::lease_keep_alive`] for any stream of requests.
-    pub async fn keep_alive_over<R>(
-        &self,
-        request: Request<R>,
-    ) -> Result<Response<<Self as Lease>::LeaseKeepAliveStream>, Status>
-    where
-        R: Stream<Item = Result<pb::LeaseKeepAliveRequest, Status>> + Send + Unpin + 'static,
-    {
-        let credentials = Client::admit(&self.member, &request, OnLearner::Refuse)?.credentials();
-        let cut = cut(&self.member, &request);
-        let relay = request.extensions().get().cloned();
-        let answers = keep_alives(self.clone(), credentials, relay, request.into_inner(), cut);
-        Ok(Response::new(answers.boxed()))
+pub(super) async fn lease_revoke(
+    client: Client,
+    request: pb::LeaseRevokeRequest,
+) -> Result<pb::LeaseRevokeResponse, Status> {
+    client.admit(OnLearner::Refuse)?;
+    client.need(&[Need::User]).await?;
+    let id = LeaseId(request.id);
+    let (reply, header) = client.write(Command::LeaseRevoke { id }, &mut client.charge()).await?;
+    let Reply::LeaseRevoke = reply else { return Err(error::internal(error::OTHER_REPLY)) };
+    Ok(pb::LeaseRevokeResponse { header: Some(convert::full(header)) })
+}
+
+pub(super) async fn lease_time_to_live(
+    client: Client,
+    request: pb::LeaseTimeToLiveRequest,
+) -> Result<pb::LeaseTimeToLiveResponse, Status> {
+    client.admit(OnLearner::Refuse)?;
+    let pb::LeaseTimeToLiveRequest { id, keys } = request;
+    client.need(&[Need::User]).await?;
+    // Take the header before the read. A client that watches the keys from that revision on then misses
+    // nothing.
+    let header = convert::now(client.header());
+    let info = client.member().lease_info(LeaseId(id), keys);
+    // Reading a lease's time to live needs no permission. Reading its keys does.
+    let needs = || if keys { vec![Need::ReadLeased(LeaseId(id))] } else { Vec::new() };
+    let info = client.read(needs, |_| info).await?;
+    // Keys may have been attached since the check, so check again. etcd shows them.
+    if let (Some(info), Some(_)) = (&info, client.member().auth_revision()) {
+        let shown = info.keys.iter().map(|key| Need::Read(KeyRange::single(key.clone())));
+        client.need(&shown.collect::<Vec<_>>()).await?;
     }
+    Ok(match info {
+        Some(info) => pb::LeaseTimeToLiveResponse {
+            header,
+            id,
+            ttl: info.ttl,
+            granted_ttl: info.granted,
+            keys: info.keys,
+        },
+        None => pb::LeaseTimeToLiveResponse { header, id, ttl: -1, granted_ttl: 0, keys: Vec::new() },
+    })
+}
+
+pub(super) async fn lease_leases(
+    client: Client,
+    _: pb::LeaseLeasesRequest,
+) -> Result<pb::LeaseLeasesResponse, Status> {
+    client.admit(OnLearner::Refuse)?;
+    let needs = || vec![Need::User, Need::ReadAllLeased];
+    let header = convert::now(client.header());
+    let leases = client.read(needs, |_| client.member().lease_list()).await?;
+    let leases = leases.into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect();
+    Ok(pb::LeaseLeasesResponse { header, leases })
+}
+
+pub(super) async fn lease_keep_alive(
+    client: Client,
+    requests: Messages<pb::LeaseKeepAliveRequest>,
+) -> Result<Messages<pb::LeaseKeepAliveResponse>, Status> {
+    keep_alive_with(client, requests, None, Arc::new(|client, ids| renew(client, ids).boxed()))
 }
 
 /// The responses to a batch of renewals. An error is the last, and ends the stream.
-pub(super) type Renewed = Vec<Result<pb::LeaseKeepAliveResponse, Status>>;
+pub(crate) type Renewed = Vec<Result<pb::LeaseKeepAliveResponse, Status>>;
 
-/// The extension of a stream whose renewals a stand-in can make.
-pub(super) trait RenewalRelay: Send + Sync {
-    /// The result of the stand-in, or of the member's own attempt `here`.
-    fn renew<'a>(&'a self, ids: &'a [LeaseId], here: BoxFuture<'a, Renewed>) -> BoxFuture<'a, Renewed>;
+/// Makes one batch of renewals: [`renew`], or a function that wraps it.
+pub(crate) type Renew =
+    Arc<dyn for<'a> Fn(&'a Client, &'a [LeaseId]) -> BoxFuture<'a, Renewed> + Send + Sync>;
+
+/// Serves a stream of renewals with `renew`.
+pub(crate) fn keep_alive_with(
+    client: Client,
+    requests: Messages<pb::LeaseKeepAliveRequest>,
+    covered: Option<Covered>,
+    renew: Renew,
+) -> Result<Messages<pb::LeaseKeepAliveResponse>, Status> {
+    client.admit(OnLearner::Refuse)?;
+    let cut = cut(&client, covered);
+    Ok(keep_alives(client, renew, requests, cut).boxed())
 }
 
 /// Answers each request in order. Requests that have arrived meanwhile are renewed together, with one wait for all.
-fn keep_alives<M, R>(
-    Api { member, budget, connection, .. }: Api<M>,
-    credentials: Credentials,
-    relay: Option<Arc<dyn RenewalRelay>>,
-    mut requests: R,
+fn keep_alives(
+    client: Client,
+    renew: Renew,
+    mut requests: Messages<pb::LeaseKeepAliveRequest>,
     cut: impl Future<Output = Refusal> + Send + 'static,
-) -> impl Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send
-where
-    M: MemberApi,
-    R: Stream<Item = Result<pb::LeaseKeepAliveRequest, Status>> + Send + Unpin,
-{
+) -> impl Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send {
     stream! {
         let mut cut = pin!(cut);
         let mut ids = Vec::new();
-        let client = Client::new(&member, credentials);
+        let (member, budget) = (client.member(), &client.services().budget);
         loop {
             let first = tokio::select! {
                 biased;
@@ -179,12 +153,8 @@ where
             };
             while !ids.is_empty() {
                 let renewing = async {
-                    let (count, _permit) = budget.for_renewals(&connection, ids.len()).await;
-                    let here = renew(&client, &ids[..count]).boxed();
-                    match &relay {
-                        Some(relay) => relay.renew(&ids[..count], here).await,
-                        None => here.await,
-                    }
+                    let (count, _permit) = budget.for_renewals(client.connection(), ids.len()).await;
+                    renew(&client, &ids[..count]).await
                 };
                 // A renewal may wait for a leader longer than the client wants to: it may ask another member then.
                 let renewed = tokio::select! {
@@ -198,7 +168,7 @@ where
                         yield response;
                         return;
                     };
-                    notes::renewed(LeaseId(id), ttl > 0);
+                    client.usage().renewed(LeaseId(id), ttl > 0);
                     yield response;
                 }
             }
@@ -214,11 +184,12 @@ where
     }
 }
 
-async fn renew<M: MemberApi>(client: &Client<'_, M>, mut ids: &[LeaseId]) -> Renewed {
+/// Renews leases through this member.
+pub(crate) async fn renew(client: &Client, mut ids: &[LeaseId]) -> Renewed {
     // Take the header before the renewal, so that its revision is never newer than the renewal.
-    let header = convert::now(client.member);
+    let header = convert::now(client.header());
     let refused = refused_lease(client, &mut ids).await;
-    let renewed = if ids.is_empty() { Ok(Vec::new()) } else { client.member.lease_renew(ids).await };
+    let renewed = if ids.is_empty() { Ok(Vec::new()) } else { client.member().lease_renew(ids).await };
     let (ttls, refused) = renewed.map_or_else(|refusal| (Vec::new(), Some(refusal)), |ttls| (ttls, refused));
     let responses =
         ids.iter().zip(ttls).map(|(id, ttl)| Ok(pb::LeaseKeepAliveResponse { header, id: id.0, ttl }));
@@ -226,7 +197,7 @@ async fn renew<M: MemberApi>(client: &Client<'_, M>, mut ids: &[LeaseId]) -> Ren
 }
 
 /// Cuts `ids` at the first lease that the client may not renew, and returns why. Those before it are renewed.
-async fn refused_lease<M: MemberApi>(client: &Client<'_, M>, ids: &mut &[LeaseId]) -> Option<Refusal> {
+async fn refused_lease(client: &Client, ids: &mut &[LeaseId]) -> Option<Refusal> {
     let needs = |ids: &[LeaseId]| -> Vec<Need> {
         [Need::User].into_iter().chain(ids.iter().map(|id| Need::WriteLeased(*id))).collect()
     };

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 
-use super::MemberApi;
+use super::LocalMember;
 use crate::sync::{Mutex, MutexGuard, lock};
 
 const WINDOW: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ impl LogLimit {
 
     /// Whether a line about `source` may be logged now. One that may not is counted, and the count is logged a window
     /// later.
-    pub fn admit(self: &Arc<Self>, member: &impl MemberApi, source: Option<IpAddr>) -> bool {
+    pub fn admit(self: &Arc<Self>, member: &dyn LocalMember, source: Option<IpAddr>) -> bool {
         let mut window = self.window();
         if window.admit(member.micros(), source) {
             return true;
@@ -35,11 +35,11 @@ impl LogLimit {
         drop(window);
         if is_first {
             let (this, window_over) = (Arc::clone(self), member.sleep(WINDOW));
-            member.spawn(async move {
+            member.spawn(Box::pin(async move {
                 window_over.await;
                 let suppressed = std::mem::take(&mut this.window().suppressed);
                 tracing::warn!(suppressed, "too many {}; suppressed log messages", this.events);
-            });
+            }));
         }
         false
     }

@@ -8,13 +8,14 @@ use futures_util::{
     Stream,
     stream::{BoxStream, StreamExt},
 };
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 use super::{
-    Api, MemberApi, SnapshotBody,
-    admit::cut,
+    SnapshotBody,
+    budget::Charged,
     client::{Client, OnLearner},
     convert, error,
+    stream_end::cut,
     version::{TOO_OLD, Version},
 };
 use crate::{
@@ -23,10 +24,7 @@ use crate::{
     state::{Alarm, AlarmAction, AlarmKind, Command, Reply},
     storage::Sha256,
     types::{NodeId, Revision},
-    wire::etcdserverpb::{
-        self as pb, AlarmType, alarm_request, downgrade_request::DowngradeAction,
-        maintenance_server::Maintenance,
-    },
+    wire::etcdserverpb::{self as pb, AlarmType, alarm_request, downgrade_request::DowngradeAction},
 };
 
 /// The version of etcd whose schema the backend and backups have.
@@ -35,178 +33,168 @@ const STORAGE_VERSION: &str = "3.5.0";
 /// How many bytes of a snapshot one message carries.
 const BLOB_BYTES: usize = 32 * 1024;
 
-#[tonic::async_trait]
-impl<M: MemberApi> Maintenance for Api<M> {
-    async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Result<Response<pb::AlarmResponse>, Status> {
-        let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
-        let pb::AlarmRequest { action, member_id, alarm } = request.into_inner();
-        let asks = action == alarm_request::AlarmAction::Get as i32;
-        client.need(&[if asks { Need::User } else { Need::Root }]).await?;
-        let kind = match AlarmType::try_from(alarm) {
-            Ok(AlarmType::None) => AlarmKind::None,
-            Ok(AlarmType::Nospace) => AlarmKind::NoSpace,
-            Ok(AlarmType::Corrupt) => AlarmKind::Corrupt,
-            Err(_) => return Err(Refusal::UnknownMethod.into()),
-        };
-        // An unknown action crashes etcd 3.5. Here it is refused.
-        let action = match alarm_request::AlarmAction::try_from(action) {
-            Ok(alarm_request::AlarmAction::Get) => AlarmAction::Get,
-            Ok(alarm_request::AlarmAction::Activate) => AlarmAction::Activate,
-            Ok(alarm_request::AlarmAction::Deactivate) => AlarmAction::Deactivate,
-            Err(_) => return Err(Refusal::UnknownMethod.into()),
-        };
-        let alarm = Alarm { member: NodeId(member_id), kind };
-        let (reply, header) = client.propose(Command::Alarm { action, alarm }).await?;
-        let Reply::Alarms(alarms) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
-        let alarms = alarms
-            .into_iter()
-            .map(|alarm| pb::AlarmMember { member_id: alarm.member.0, alarm: wire_kind(alarm.kind) as i32 })
-            .collect();
-        Ok(Response::new(pb::AlarmResponse { header: Some(convert::full(header)), alarms }))
-    }
-
-    async fn status(
-        &self,
-        request: Request<pb::StatusRequest>,
-    ) -> Result<Response<pb::StatusResponse>, Status> {
-        let client = Client::admit(&self.member, &request, OnLearner::Serve)?;
-        client.need(&[Need::User]).await?;
-        let (status, downgrade) = (self.member.status(), self.member.downgrade_target());
-        Ok(Response::new(pb::StatusResponse {
-            header: convert::now(&self.member),
-            version: self.member.reported_version().as_str().to_owned(),
-            db_size: i64::try_from(status.db_size).unwrap_or(i64::MAX),
-            leader: status.leader.unwrap_or_default().0,
-            raft_index: status.committed.0,
-            raft_term: status.term.0,
-            raft_applied_index: status.applied.0,
-            errors: errors(&status),
-            db_size_in_use: i64::try_from(status.db_size_in_use).unwrap_or(i64::MAX),
-            is_learner: status.learner,
-            storage_version: STORAGE_VERSION.to_owned(),
-            // A negative flag turns the quota off.
-            db_size_quota: i64::try_from(self.member.limits().quota_bytes_max).unwrap_or(-1),
-            downgrade_info: Some(pb::DowngradeInfo {
-                enabled: downgrade.is_some(),
-                target_version: downgrade.unwrap_or_default(),
-            }),
-        }))
-    }
-
-    async fn defragment(
-        &self,
-        request: Request<pb::DefragmentRequest>,
-    ) -> Result<Response<pb::DefragmentResponse>, Status> {
-        let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
-        client.need(&[Need::Root]).await?;
-        self.member.defragment().await?;
-        Ok(Response::new(pb::DefragmentResponse { header: None }))
-    }
-
-    async fn hash(&self, request: Request<pb::HashRequest>) -> Result<Response<pb::HashResponse>, Status> {
-        let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
-        client.need(&[Need::Root]).await?;
-        let header = convert::now(&self.member);
-        let hash = self.member.hash(self.connection.clone()).await?;
-        Ok(Response::new(pb::HashResponse { header, hash }))
-    }
-
-    async fn hash_kv(
-        &self,
-        request: Request<pb::HashKvRequest>,
-    ) -> Result<Response<pb::HashKvResponse>, Status> {
-        let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
-        client.need(&[Need::Root]).await?;
-        let revision = Revision(request.get_ref().revision);
-        let hash = self.member.hash_kv(revision, self.connection.clone()).await?;
-        Ok(Response::new(pb::HashKvResponse {
-            header: convert::at(self.member.header(), hash.current),
-            hash: hash.hash,
-            compact_revision: hash.compacted.0,
-            hash_revision: hash.revision.0,
-        }))
-    }
-
-    type SnapshotStream = BoxStream<'static, Result<pb::SnapshotResponse, Status>>;
-
-    async fn snapshot(
-        &self,
-        request: Request<pb::SnapshotRequest>,
-    ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let client = Client::admit(&self.member, &request, OnLearner::Serve)?;
-        client.need(&[Need::Root]).await?;
-        let cut = cut(&self.member, &request);
-        let body = self.member.snapshot().await?;
-        Ok(Response::new(blobs(body).take_until(cut).boxed()))
-    }
-
-    async fn move_leader(
-        &self,
-        request: Request<pb::MoveLeaderRequest>,
-    ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
-        let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
-        client.need(&[Need::Root]).await?;
-        if self.member.status().leader != Some(self.member.header().member) {
-            return Err(Refusal::NotLeader.into());
-        }
-        self.member.move_leader(NodeId(request.get_ref().target_id)).await?;
-        Ok(Response::new(pb::MoveLeaderResponse { header: None }))
-    }
-
-    async fn downgrade(
-        &self,
-        request: Request<pb::DowngradeRequest>,
-    ) -> Result<Response<pb::DowngradeResponse>, Status> {
-        let client = Client::admit(&self.member, &request, OnLearner::Refuse)?;
-        client.need(&[Need::Root]).await?;
-        let pb::DowngradeRequest { action, version } = request.into_inner();
-        let command = match DowngradeAction::try_from(action) {
-            Ok(DowngradeAction::Validate) => {
-                self.downgrade_to(&version).await?;
-                None
-            }
-            Ok(DowngradeAction::Enable) => {
-                let version = self.downgrade_to(&version).await?.to_string();
-                Some(Command::SetDowngrade { enabled: true, version })
-            }
-            Ok(DowngradeAction::Cancel) => {
-                self.member.read_barrier().await?;
-                self.member.downgrade_target().ok_or(Refusal::NoDowngrade)?;
-                Some(Command::SetDowngrade { enabled: false, version: String::new() })
-            }
-            Err(_) => return Err(Refusal::UnknownMethod.into()),
-        };
-        let header = match command {
-            Some(command) => client.propose(command).await?.1,
-            None => self.member.header(),
-        };
-        let version = self.cluster_version()?.major_minor();
-        Ok(Response::new(pb::DowngradeResponse { header: Some(convert::full(header)), version }))
-    }
+pub(super) async fn alarm(client: Client, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, Status> {
+    client.admit(OnLearner::Refuse)?;
+    let pb::AlarmRequest { action, member_id, alarm } = request;
+    let asks = action == alarm_request::AlarmAction::Get as i32;
+    client.need(&[if asks { Need::User } else { Need::Root }]).await?;
+    let kind = match AlarmType::try_from(alarm) {
+        Ok(AlarmType::None) => AlarmKind::None,
+        Ok(AlarmType::Nospace) => AlarmKind::NoSpace,
+        Ok(AlarmType::Corrupt) => AlarmKind::Corrupt,
+        Err(_) => return Err(Refusal::UnknownMethod.into()),
+    };
+    // An unknown action crashes etcd 3.5. Here it is refused.
+    let action = match alarm_request::AlarmAction::try_from(action) {
+        Ok(alarm_request::AlarmAction::Get) => AlarmAction::Get,
+        Ok(alarm_request::AlarmAction::Activate) => AlarmAction::Activate,
+        Ok(alarm_request::AlarmAction::Deactivate) => AlarmAction::Deactivate,
+        Err(_) => return Err(Refusal::UnknownMethod.into()),
+    };
+    let alarm = Alarm { member: NodeId(member_id), kind };
+    let (reply, header) = client.propose(Command::Alarm { action, alarm }).await?;
+    let Reply::Alarms(alarms) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
+    let alarms = alarms
+        .into_iter()
+        .map(|alarm| pb::AlarmMember { member_id: alarm.member.0, alarm: wire_kind(alarm.kind) as i32 })
+        .collect();
+    Ok(pb::AlarmResponse { header: Some(convert::full(header)), alarms })
 }
 
-impl<M: MemberApi> Api<M> {
-    /// Checks the target version of a downgrade. It must be one minor version below the cluster's, and no other
-    /// downgrade may be under way.
-    async fn downgrade_to(&self, target: &str) -> Result<Version, Status> {
-        self.member.read_barrier().await?;
-        let target = Version::of_target(target).ok_or(Refusal::WrongDowngradeFormat)?;
-        if Some(target) != self.cluster_version()?.one_minor_down() {
-            return Err(Refusal::InvalidDowngradeTarget.into());
-        }
-        if self.member.downgrade_target().is_some() {
-            return Err(Refusal::DowngradeInProgress.into());
-        }
-        if target < Version::OLDEST {
-            return Err(Status::failed_precondition(format!("etcdserver: {TOO_OLD}")));
-        }
-        Ok(target)
-    }
+pub(super) async fn status(client: Client, _: pb::StatusRequest) -> Result<pb::StatusResponse, Status> {
+    client.admit(OnLearner::Serve)?;
+    client.need(&[Need::User]).await?;
+    let (status, downgrade) = (client.member().status(), client.member().downgrade_target());
+    Ok(pb::StatusResponse {
+        header: convert::now(client.header()),
+        version: client.member().reported_version().as_str().to_owned(),
+        db_size: i64::try_from(status.db_size).unwrap_or(i64::MAX),
+        leader: status.leader.unwrap_or_default().0,
+        raft_index: status.committed.0,
+        raft_term: status.term.0,
+        raft_applied_index: status.applied.0,
+        errors: errors(&status),
+        db_size_in_use: i64::try_from(status.db_size_in_use).unwrap_or(i64::MAX),
+        is_learner: status.learner,
+        storage_version: STORAGE_VERSION.to_owned(),
+        // A negative flag turns the quota off.
+        db_size_quota: i64::try_from(client.member().limits().quota_bytes_max).unwrap_or(-1),
+        downgrade_info: Some(pb::DowngradeInfo {
+            enabled: downgrade.is_some(),
+            target_version: downgrade.unwrap_or_default(),
+        }),
+    })
+}
 
-    fn cluster_version(&self) -> Result<Version, Refusal> {
-        let version = self.member.status().cluster_version;
-        version.as_deref().and_then(Version::of_target).ok_or(Refusal::ClusterVersionUnavailable)
+pub(super) async fn defragment(
+    client: Client,
+    _: pb::DefragmentRequest,
+) -> Result<pb::DefragmentResponse, Status> {
+    client.admit(OnLearner::Refuse)?;
+    client.need(&[Need::Root]).await?;
+    client.member().defragment().await?;
+    Ok(pb::DefragmentResponse { header: None })
+}
+
+pub(super) async fn hash(client: Client, _: pb::HashRequest) -> Result<pb::HashResponse, Status> {
+    client.admit(OnLearner::Refuse)?;
+    client.need(&[Need::Root]).await?;
+    let header = convert::now(client.header());
+    let hash = client.member().hash(client.connection().clone()).await?;
+    Ok(pb::HashResponse { header, hash })
+}
+
+pub(super) async fn hash_kv(
+    client: Client,
+    request: pb::HashKvRequest,
+) -> Result<pb::HashKvResponse, Status> {
+    client.admit(OnLearner::Refuse)?;
+    client.need(&[Need::Root]).await?;
+    let revision = Revision(request.revision);
+    let hash = client.member().hash_kv(revision, client.connection().clone()).await?;
+    Ok(pb::HashKvResponse {
+        header: convert::at(client.header(), hash.current),
+        hash: hash.hash,
+        compact_revision: hash.compacted.0,
+        hash_revision: hash.revision.0,
+    })
+}
+
+pub(super) async fn snapshot(
+    client: Client,
+    _: pb::SnapshotRequest,
+) -> Result<BoxStream<'static, Result<Charged<pb::SnapshotResponse>, Status>>, Status> {
+    client.admit(OnLearner::Serve)?;
+    client.need(&[Need::Root]).await?;
+    let cut = cut(&client, None);
+    let body = client.member().snapshot().await?;
+    Ok(blobs(body).take_until(cut).map(|blob| Ok((blob?, None))).boxed())
+}
+
+pub(super) async fn move_leader(
+    client: Client,
+    request: pb::MoveLeaderRequest,
+) -> Result<pb::MoveLeaderResponse, Status> {
+    client.admit(OnLearner::Refuse)?;
+    client.need(&[Need::Root]).await?;
+    if client.member().status().leader != Some(client.header().member) {
+        return Err(Refusal::NotLeader.into());
     }
+    client.member().move_leader(NodeId(request.target_id)).await?;
+    Ok(pb::MoveLeaderResponse { header: None })
+}
+
+pub(super) async fn downgrade(
+    client: Client,
+    request: pb::DowngradeRequest,
+) -> Result<pb::DowngradeResponse, Status> {
+    client.admit(OnLearner::Refuse)?;
+    client.need(&[Need::Root]).await?;
+    let pb::DowngradeRequest { action, version } = request;
+    let command = match DowngradeAction::try_from(action) {
+        Ok(DowngradeAction::Validate) => {
+            downgrade_to(&client, &version).await?;
+            None
+        }
+        Ok(DowngradeAction::Enable) => {
+            let version = downgrade_to(&client, &version).await?.to_string();
+            Some(Command::SetDowngrade { enabled: true, version })
+        }
+        Ok(DowngradeAction::Cancel) => {
+            client.read_barrier().await?;
+            client.member().downgrade_target().ok_or(Refusal::NoDowngrade)?;
+            Some(Command::SetDowngrade { enabled: false, version: String::new() })
+        }
+        Err(_) => return Err(Refusal::UnknownMethod.into()),
+    };
+    let header = match command {
+        Some(command) => client.propose(command).await?.1,
+        None => client.header(),
+    };
+    let version = cluster_version(&client)?.major_minor();
+    Ok(pb::DowngradeResponse { header: Some(convert::full(header)), version })
+}
+
+/// Checks the target version of a downgrade. It must be one minor version below the cluster's, and no other
+/// downgrade may be under way.
+async fn downgrade_to(client: &Client, target: &str) -> Result<Version, Status> {
+    client.read_barrier().await?;
+    let target = Version::of_target(target).ok_or(Refusal::WrongDowngradeFormat)?;
+    if Some(target) != cluster_version(client)?.one_minor_down() {
+        return Err(Refusal::InvalidDowngradeTarget.into());
+    }
+    if client.member().downgrade_target().is_some() {
+        return Err(Refusal::DowngradeInProgress.into());
+    }
+    if target < Version::OLDEST {
+        return Err(Status::failed_precondition(format!("etcdserver: {TOO_OLD}")));
+    }
+    Ok(target)
+}
+
+fn cluster_version(client: &Client) -> Result<Version, Refusal> {
+    let version = client.member().status().cluster_version;
+    version.as_deref().and_then(Version::of_target).ok_or(Refusal::ClusterVersionUnavailable)
 }
 
 fn wire_kind(kind: AlarmKind) -> AlarmType {

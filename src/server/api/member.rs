@@ -1,12 +1,12 @@
 //! The trait through which the handlers use a running member.
 
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::stream::{BoxStream, StreamExt as _};
+use futures_util::{future::BoxFuture, stream::BoxStream};
 use tokio::sync::{mpsc, watch};
 
-use super::{Asker, Charge, Connection, Header, LeaseInfo, Status, Stuck, WatchStream};
+use super::{Asker, Charge, Connection, Header, LeaseInfo, RequestContext, Status, WatchClient, WatchStream};
 use crate::{
     auth::{AuthStore, Need, Who},
     error::Refusal,
@@ -51,10 +51,6 @@ pub enum WriteError {
     /// The quota of a prefix has no room for it. The text names the prefix.
     #[error("{0}")]
     OverQuota(String),
-    /// The member's stand-in must complete it.
-    #[error(transparent)]
-    #[doc(hidden)]
-    Stuck(Stuck),
 }
 
 impl WriteError {
@@ -63,7 +59,6 @@ impl WriteError {
         match self {
             Self::Refused(refusal) => *refusal,
             Self::OverQuota(_) => Refusal::NoSpace,
-            Self::Stuck(_) => Refusal::Timeout,
         }
     }
 }
@@ -71,11 +66,12 @@ impl WriteError {
 /// The chunks of a range, each with the charge of its message.
 pub type ChargedChunks = BoxStream<'static, Result<(RangeChunk, Charge), Refusal>>;
 
-/// A running member, as the API sees it. Cheap to clone.
+/// A running member, as the API sees it. The handlers use it as a trait object, so they are compiled once.
 ///
 /// Methods that return a value answer at once, from what the member last knew. Methods that wait return a future;
 /// dropping it never undoes a proposal. A wait ends with etcd's refusal when the request timeout is over.
-pub trait MemberApi: Clone + Send + Sync + 'static {
+#[tonic::async_trait]
+pub(crate) trait LocalMember: Send + Sync + 'static {
     /// The header of a response made now.
     fn header(&self) -> Header;
 
@@ -83,9 +79,7 @@ pub trait MemberApi: Clone + Send + Sync + 'static {
     fn limits(&self) -> &Limits;
 
     /// The version of etcd that clients see.
-    fn reported_version(&self) -> ReportedVersion {
-        ReportedVersion::default()
-    }
+    fn reported_version(&self) -> ReportedVersion;
 
     /// The member's status.
     fn status(&self) -> Status;
@@ -97,24 +91,19 @@ pub trait MemberApi: Clone + Send + Sync + 'static {
     fn is_learner(&self) -> bool;
 
     /// About how many bytes a key has now; 0 if it does not exist, or the member can't tell.
-    fn stored_bytes(&self, _key: &[u8]) -> usize {
-        0
-    }
+    fn stored_bytes(&self, key: &[u8]) -> usize;
 
-    /// Waits until requests had better be repeated at a stand-in.
-    #[doc(hidden)]
-    fn stuck(&self) -> impl Future<Output = ()> + Send {
-        std::future::pending()
-    }
+    /// Whether the health service reports the member as serving.
+    fn is_serving(&self) -> bool;
 
     /// The leader that this member knows, and its changes.
     fn leader(&self) -> &watch::Receiver<Option<NodeId>>;
 
     /// Waits, on the member's clock.
-    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send + 'static;
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
 
     /// Starts a task that goes on after its caller is gone.
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static);
+    fn spawn(&self, task: BoxFuture<'static, ()>);
 
     /// The member's clock in microseconds, to measure how long things take.
     fn micros(&self) -> u64;
@@ -129,58 +118,48 @@ pub trait MemberApi: Clone + Send + Sync + 'static {
     fn downgrade_target(&self) -> Option<String>;
 
     /// Waits until this member has applied all that was committed in the cluster at the time of the call.
-    fn read_barrier(&self) -> impl Future<Output = Result<(), Refusal>> + Send;
+    async fn read_barrier(&self) -> Result<(), Refusal>;
 
-    /// Reads a range from what this member has applied. Charges the bytes as it reads them.
-    fn range(
+    /// Reads a range from what this member has applied. Charges the bytes as it reads them, and waits for memory in the turn of `user`.
+    async fn range(
         &self,
         request: &RangeRequest,
+        user: String,
         charge: &mut Charge,
-    ) -> impl Future<Output = Result<RangeResponse, Refusal>> + Send;
+    ) -> Result<RangeResponse, Refusal>;
 
-    /// Reads a range from what this member has applied, in chunks, all at one revision.
-    fn range_chunks(
+    /// Like [`Self::range`], but in chunks, which are all read at one revision.
+    async fn range_chunks(
         &self,
-        request: RangeRequest,
-        connection: Connection,
-    ) -> impl Future<Output = Result<BoxStream<'static, Result<RangeChunk, Refusal>>, Refusal>> + Send;
-
-    /// [`MemberApi::range_chunks`] within the memory budget.
-    fn charged_range_chunks(
-        &self,
-        request: RangeRequest,
+        request: &RangeRequest,
+        user: String,
         charge: Charge,
-    ) -> impl Future<Output = Result<ChargedChunks, Refusal>> + Send {
-        async move {
-            let chunks = self.range_chunks(request, charge.connection().clone()).await?;
-            Ok(chunks.map(move |chunk| Ok((chunk?, charge.sibling()))).boxed())
-        }
-    }
+    ) -> Result<ChargedChunks, Refusal>;
 
-    /// Runs a transaction that only reads, on what this member has applied. Charges the bytes as it reads them.
-    fn read_txn(
+    /// Like [`Self::range`], for a transaction that only reads.
+    async fn read_txn(
         &self,
         request: &TxnRequest,
+        user: String,
         charge: &mut Charge,
-    ) -> impl Future<Output = Result<TxnResponse, Refusal>> + Send;
+    ) -> Result<TxnResponse, Refusal>;
 
-    /// Proposes a command of `who`, and waits until it is applied here. The header has the store's revision at the
-    /// command's place in the log. Refuses a command that is larger than [`Limits::request_bytes_max`] when
+    /// Proposes a command of `who` in the turn of the request's connection, and waits until it is applied here. The header has the
+    /// store's revision at the command's place in the log. Refuses a command that is larger than [`Limits::request_bytes_max`] when
     /// encoded, or that the log can't hold.
-    fn propose(
+    async fn write(
         &self,
+        request: &RequestContext,
         who: Who,
         command: Command,
-    ) -> impl Future<Output = Result<(Reply, Header), Refusal>> + Send;
+        charge: &mut Charge,
+    ) -> Result<(Reply, Header), WriteError>;
 
-    /// [`MemberApi::propose`] in the turn of the charge's connection, and within the memory budget.
-    fn charged_propose(
-        &self,
-        who: Who,
-        command: Command,
-        _charge: &mut Charge,
-    ) -> impl Future<Output = Result<(Reply, Header), WriteError>> + Send {
-        async move { Ok(self.propose(who, command).await?) }
+    /// [`Self::write`] for a command that the member issues itself, and that belongs to no client's request.
+    async fn propose(&self, who: Who, command: Command) -> Result<(Reply, Header), Refusal> {
+        let request = RequestContext::new(Connection::default());
+        let mut charge = Charge::new(None, request.connection.clone());
+        self.write(&request, who, command, &mut charge).await.map_err(|error| error.refusal())
     }
 
     /// The authorization revision that this member has applied. It changes with every change of permissions. None
@@ -188,28 +167,19 @@ pub trait MemberApi: Clone + Send + Sync + 'static {
     fn auth_revision(&self) -> Option<u64>;
 
     /// The users and roles that this member has applied.
-    fn users(&self) -> impl Future<Output = Arc<AuthStore>> + Send;
+    async fn users(&self) -> Arc<AuthStore>;
 
     /// Returns the user of a token, and the current authorization revision. The token's time to live starts again.
-    fn who(&self, token: &str) -> impl Future<Output = Result<Who, Refusal>> + Send;
+    async fn who(&self, token: &str) -> Result<Who, Refusal>;
 
     /// Refuses `who` unless it has all permissions in `needs`, by what this member has applied.
-    fn permits(&self, who: &Who, needs: &[Need]) -> impl Future<Output = Result<(), Refusal>> + Send;
+    async fn permits(&self, who: &Who, needs: &[Need]) -> Result<(), Refusal>;
 
     /// Hashes a password with a new salt.
-    fn hash_password(
-        &self,
-        password: String,
-        asker: Asker,
-    ) -> impl Future<Output = Result<String, Refusal>> + Send;
+    async fn hash_password(&self, password: String, asker: Asker) -> Result<String, Refusal>;
 
     /// Whether a password is the one that was hashed.
-    fn compare_password(
-        &self,
-        password: String,
-        hash: Bytes,
-        asker: Asker,
-    ) -> impl Future<Output = Result<bool, Refusal>> + Send;
+    async fn compare_password(&self, password: String, hash: Bytes, asker: Asker) -> Result<bool, Refusal>;
 
     /// The random letters that a new simple token begins with; empty if tokens are signed.
     fn new_nonce(&self) -> String;
@@ -218,66 +188,48 @@ pub trait MemberApi: Clone + Send + Sync + 'static {
     fn token(&self, simple: String, user: &str, revision: u64) -> Result<String, Refusal>;
 
     /// Waits until the data that a compaction to `revision` drops has been removed.
-    fn compaction_finished(&self, revision: Revision) -> impl Future<Output = Result<(), Refusal>> + Send;
+    async fn compaction_finished(&self, revision: Revision) -> Result<(), Refusal>;
 
-    /// Opens a stream of the watch hub.
-    fn open_watch(&self) -> impl Future<Output = Result<WatchStream, Refusal>> + Send;
+    /// Opens a stream of the watch hub for a client.
+    async fn open_watch(&self, client: Arc<WatchClient>) -> Result<WatchStream, Refusal>;
 
     /// Asks the leader, whichever member that is, to renew leases. Returns the TTL granted for each, 0 for a lease
     /// that does not exist.
-    fn lease_renew(&self, ids: &[LeaseId]) -> impl Future<Output = Result<Vec<i64>, Refusal>> + Send;
+    async fn lease_renew(&self, ids: &[LeaseId]) -> Result<Vec<i64>, Refusal>;
 
     /// A lease as the leader knows it, with its keys if asked for; None if it does not exist.
-    fn lease_info(
-        &self,
-        id: LeaseId,
-        keys: bool,
-    ) -> impl Future<Output = Result<Option<LeaseInfo>, Refusal>> + Send;
+    async fn lease_info(&self, id: LeaseId, keys: bool) -> Result<Option<LeaseInfo>, Refusal>;
 
     /// All leases that this member has applied. The one that expires first comes first.
-    fn lease_list(&self) -> impl Future<Output = Result<Vec<LeaseId>, Refusal>> + Send;
+    async fn lease_list(&self) -> Result<Vec<LeaseId>, Refusal>;
 
     /// The members that this member has applied, by id.
     fn members(&self) -> Vec<membership::Member>;
 
     /// Adds a member. The URLs are valid and sorted.
-    fn member_add(&self, peer_urls: Vec<String>, learner: bool) -> impl Future<Output = MembersReply> + Send;
+    async fn member_add(&self, peer_urls: Vec<String>, learner: bool) -> MembersReply;
 
     /// Removes a member.
-    fn member_remove(&self, id: NodeId) -> impl Future<Output = MembersReply> + Send;
+    async fn member_remove(&self, id: NodeId) -> MembersReply;
 
     /// Replaces a member's peer URLs, which etcd does not check.
-    fn member_update(&self, id: NodeId, peer_urls: Vec<String>) -> impl Future<Output = MembersReply> + Send;
+    async fn member_update(&self, id: NodeId, peer_urls: Vec<String>) -> MembersReply;
 
-    /// Makes a learner a voter.
-    fn member_promote(&self, id: NodeId) -> impl Future<Output = MembersReply> + Send;
-
-    /// [`MemberApi::member_promote`] for a client that was found to be root. A follower forwards its token to the leader;
-    /// a user by certificate has none.
-    fn member_promote_with_token(
-        &self,
-        id: NodeId,
-        _token: Option<&str>,
-    ) -> impl Future<Output = MembersReply> + Send {
-        self.member_promote(id)
-    }
+    /// Makes a learner a voter. A follower forwards the client's token to the leader; a user by certificate has none.
+    async fn member_promote(&self, id: NodeId, token: Option<&str>) -> MembersReply;
 
     /// Transfers leadership to `to`. Only the leader can.
-    fn move_leader(&self, to: NodeId) -> impl Future<Output = Result<(), Refusal>> + Send;
+    async fn move_leader(&self, to: NodeId) -> Result<(), Refusal>;
 
     /// Starts to free unused disk space.
-    fn defragment(&self) -> impl Future<Output = Result<(), Refusal>> + Send;
+    async fn defragment(&self) -> Result<(), Refusal>;
 
     /// The hash of all tables.
-    fn hash(&self, connection: Connection) -> impl Future<Output = Result<u32, Refusal>> + Send;
+    async fn hash(&self, connection: Connection) -> Result<u32, Refusal>;
 
     /// The hash of the key-values up to `revision`; 0 for the newest.
-    fn hash_kv(
-        &self,
-        revision: Revision,
-        connection: Connection,
-    ) -> impl Future<Output = Result<mvcc::Hash, Refusal>> + Send;
+    async fn hash_kv(&self, revision: Revision, connection: Connection) -> Result<mvcc::Hash, Refusal>;
 
     /// Starts a backup of what this member has applied.
-    fn snapshot(&self) -> impl Future<Output = Result<SnapshotBody, Refusal>> + Send;
+    async fn snapshot(&self) -> Result<SnapshotBody, Refusal>;
 }

@@ -8,76 +8,28 @@
 
 use std::{
     future::Future,
-    net::SocketAddr,
     pin::Pin,
-    sync::{Arc, OnceLock},
     task::{Context, Poll, ready},
 };
 
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
-use hyper::body::Frame;
+use hyper::body::{Body as HttpBody, Frame};
 use tokio::sync::{AcquireError, OwnedSemaphorePermit};
-use tonic::{
-    Status,
-    codegen::{Body as HttpBody, StdError},
-};
+use tonic::{Status, body::Body};
 
 use super::{
-    asker::Connection,
+    RequestContext,
     budget::{Permit, UNCOUNTED_BYTES_MAX},
-    observe::notes,
+    client::Client,
     upload::Upload,
 };
-use crate::error::Refusal;
-
-/// The size of what comes before each message: whether it is compressed, and its length.
-pub(super) const PREFIX_BYTES: usize = 5;
-
-/// The message in a body that has just one, uncompressed. None for anything else: tonic knows what to say to that.
-pub(super) fn unframed(mut body: Bytes, bytes_max: usize) -> Option<Bytes> {
-    let (compressed, length) = (body.try_get_u8().ok()?, body.try_get_u32().ok()? as usize);
-    (compressed == 0 && length == body.len() && length <= bytes_max).then_some(body)
-}
-
-/// A message with its prefix.
-pub(super) fn framed(message: &[u8]) -> Bytes {
-    [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat().into()
-}
-
-/// The memory and the place that a request holds until it is answered.
-pub(super) struct Taken {
-    connection: Connection,
-    memory: OnceLock<Permit>,
-    /// The first bytes of the body, for the log. Streams have none.
-    first: OnceLock<Bytes>,
-    place: OnceLock<OwnedSemaphorePermit>,
-}
-
-impl Taken {
-    pub fn new(connection: Connection) -> Arc<Self> {
-        Arc::new(Self { connection, memory: OnceLock::new(), first: OnceLock::new(), place: OnceLock::new() })
-    }
-
-    pub fn connection(&self) -> &Connection {
-        &self.connection
-    }
-
-    /// Where the client is.
-    pub fn remote(&self) -> Option<SocketAddr> {
-        self.connection.remote()
-    }
-
-    /// The first bytes of the request's body.
-    pub fn first(&self) -> &[u8] {
-        self.first.get().map_or(&[], |first| first)
-    }
-}
+use crate::{error::Refusal, wire::grpc::Framing};
 
 /// How a request's body is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Intake {
+pub(crate) enum Intake {
     /// The whole body is read first. Then the request waits for a place, and only then does its handler see the end
     /// of the body. An unread body would fill the connection's window, and other requests could not be sent.
     InTurn,
@@ -89,12 +41,12 @@ pub(super) enum Intake {
 }
 
 /// A request's body, which counts what it takes.
-pub(super) struct Metered<B> {
-    body: B,
-    taken: Arc<Taken>,
+pub(crate) struct Metered {
+    body: Body,
+    client: Client,
     intake: Intake,
     counting: Counting,
-    messages: Messages,
+    messages: Framing,
     /// None if the caller has reserved the memory.
     upload: Option<Upload>,
     /// While this waits, nothing more is read.
@@ -117,35 +69,38 @@ pub(super) struct Counting {
     pub unzips: bool,
 }
 
-/// How much is kept of a request's body.
-const FIRST_BYTES_MAX: usize = 16 << 10;
-
 /// How much larger gzip's output may be than its input.
 const UNZIPPED_PARTS_MAX: usize = 1032;
 
-impl<B> Metered<B> {
-    pub fn new(
-        body: B,
-        taken: Arc<Taken>,
+impl Metered {
+    pub(super) fn new(
+        body: Body,
+        client: Client,
         intake: Intake,
         upload: Option<Upload>,
         counting: Counting,
     ) -> Self {
         let place = if intake == Intake::InTurn { Place::Wanted } else { Place::Settled };
         let (messages, admission, held, peeked) = Default::default();
-        Self { body, taken, intake, counting, messages, upload, admission, held, peeked, ended: false, place }
+        Self {
+            body,
+            client,
+            intake,
+            counting,
+            messages,
+            upload,
+            admission,
+            held,
+            peeked,
+            ended: false,
+            place,
+        }
     }
 
-    /// Passes on a frame; keeps the first one.
-    fn pass(&self, frame: Option<Frame<Bytes>>) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
-        notes::received(frame.as_ref().and_then(Frame::data_ref).map_or(0, Bytes::len));
-        if self.intake != Intake::Messages
-            && let Some(data) = frame.as_ref().and_then(Frame::data_ref)
-        {
-            self.taken.first.get_or_init(|| match data.get(..FIRST_BYTES_MAX) {
-                Some(first) => Bytes::copy_from_slice(first),
-                None => data.clone(),
-            });
+    /// Passes on a frame, and counts it in the request's context.
+    fn pass(&self, frame: Option<Frame<Bytes>>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if let Some(data) = frame.as_ref().and_then(Frame::data_ref) {
+            self.client.context().note_received(data, self.intake != Intake::Messages);
         }
         Poll::Ready(frame.map(Ok))
     }
@@ -156,13 +111,13 @@ impl<B> Metered<B> {
             return Ok(());
         };
         upload.advance(data.len());
-        let Some((is_zipped, length)) = self.messages.pass(data) else { return Ok(()) };
+        let Some((is_zipped, length)) = self.messages.pass(data).last_prefix else { return Ok(()) };
         upload.finish();
         let bytes =
             if is_zipped && unzips { (length * UNZIPPED_PARTS_MAX).min(message_bytes_max) } else { length };
         match self.intake {
             _ if bytes <= UNCOUNTED_BYTES_MAX.get() || length > message_bytes_max => {}
-            Intake::Messages if self.messages.seen == 0 => {}
+            Intake::Messages if !self.messages.is_in_message() => {}
             // These may hold their memory for as long as other clients like.
             Intake::AtOnce | Intake::Messages => upload.borrow(bytes)?,
             Intake::InTurn if upload.try_reserve(bytes) => {}
@@ -179,18 +134,16 @@ impl<B> Metered<B> {
             self.admission = None;
             upload.permit = Some(admitted?);
         }
-        if self.messages.seen > 0 || !self.ended && self.intake != Intake::Messages {
+        if self.messages.is_in_message() || !self.ended && self.intake != Intake::Messages {
             upload.expect_more();
         } else if let Some(permit) = upload.finish().filter(|_| self.intake != Intake::Messages) {
-            self.taken.memory.get_or_init(|| permit);
+            self.client.context().hold_memory(permit);
         }
         Poll::Ready(Ok(()))
     }
-}
 
-impl<B: HttpBody<Data = Bytes, Error: Into<StdError>> + Unpin> Metered<B> {
     /// Waits for the first frame, and returns its bytes if they are the whole body. It can still be read afterwards.
-    pub async fn whole(&mut self) -> Result<Option<Bytes>, StdError> {
+    pub async fn whole(&mut self) -> Result<Option<Bytes>, Status> {
         let first = self.frame().await.transpose()?;
         let whole = first.as_ref().and_then(Frame::data_ref).filter(|_| self.is_end_stream()).cloned();
         self.peeked = first;
@@ -198,18 +151,14 @@ impl<B: HttpBody<Data = Bytes, Error: Into<StdError>> + Unpin> Metered<B> {
     }
 }
 
-impl<B> HttpBody for Metered<B>
-where
-    B: HttpBody<Data = Bytes> + Unpin,
-    B::Error: Into<StdError>,
-{
+impl HttpBody for Metered {
     type Data = Bytes;
-    type Error = StdError;
+    type Error = Status;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, StdError>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = &mut *self;
         if let Some(frame) = this.peeked.take() {
             return Poll::Ready(Some(Ok(frame)));
@@ -220,7 +169,7 @@ where
                 Poll::Pending if this.held.is_none() => return Poll::Pending,
                 Poll::Pending => this.held.take(),
                 Poll::Ready(next) => {
-                    let next = next.transpose().map_err(Into::<StdError>::into)?;
+                    let next = next.transpose()?;
                     this.ended = next.is_none() || this.body.is_end_stream();
                     // Some clients end the body with an empty frame.
                     let next = next.filter(|frame| !frame.data_ref().is_some_and(Bytes::is_empty));
@@ -235,7 +184,7 @@ where
             }
         }
         ready!(this.poll_admission(context))?;
-        ready!(this.place.poll(&this.taken, context));
+        ready!(this.place.poll(this.client.context(), context));
         let last = this.held.take();
         this.pass(last)
     }
@@ -256,17 +205,17 @@ enum Place {
 }
 
 impl Place {
-    /// Ready once there is a place, which then belongs to `taken`.
-    fn poll(&mut self, taken: &Taken, context: &mut Context<'_>) -> Poll<()> {
+    /// Ready once there is a place, which then belongs to the `request`.
+    fn poll(&mut self, request: &RequestContext, context: &mut Context<'_>) -> Poll<()> {
         let place = match self {
             Self::Settled => return Poll::Ready(()),
             Self::Wanted => {
-                let places = taken.connection.places();
+                let places = request.connection.places();
                 match places.clone().try_acquire_owned() {
                     Ok(place) => Ok(place),
                     Err(_) => {
                         *self = Self::Waits(Box::pin(places.clone().acquire_owned()));
-                        return self.poll(taken, context);
+                        return self.poll(request, context);
                     }
                 }
             }
@@ -274,59 +223,9 @@ impl Place {
         };
         // The semaphore is never closed; if it were, no request would have to wait.
         if let Ok(place) = place {
-            let _ = taken.place.set(place);
+            request.hold_slot(place);
         }
         *self = Self::Settled;
         Poll::Ready(())
-    }
-}
-
-/// The position in a body of several messages.
-#[derive(Debug, Default)]
-struct Messages {
-    prefix: [u8; PREFIX_BYTES],
-    /// How many bytes of the current message have arrived, with its prefix.
-    seen: usize,
-}
-
-impl Messages {
-    /// Counts more bytes. If a prefix ends in them, returns whether the last such message is compressed, and its length.
-    fn pass(&mut self, mut data: &[u8]) -> Option<(bool, usize)> {
-        let mut begun = None;
-        while !data.is_empty() {
-            if self.seen < PREFIX_BYTES {
-                let (now, rest) = data.split_at(data.len().min(PREFIX_BYTES - self.seen));
-                self.prefix[self.seen..self.seen + now.len()].copy_from_slice(now);
-                self.seen += now.len();
-                if let (PREFIX_BYTES, [flag, length @ ..]) = (self.seen, self.prefix) {
-                    begun = Some((flag != 0, u32::from_be_bytes(length) as usize));
-                }
-                data = rest;
-            }
-            if self.seen >= PREFIX_BYTES {
-                let [_, length @ ..] = self.prefix;
-                let whole = PREFIX_BYTES + u32::from_be_bytes(length) as usize;
-                let (now, rest) = data.split_at(data.len().min(whole - self.seen));
-                self.seen = (self.seen + now.len()) % whole;
-                data = rest;
-            }
-        }
-        begun
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::Messages;
-
-    #[test]
-    fn the_last_prefix_is_found_in_any_pieces() {
-        let bytes = b"\0\0\0\0\x03abc\0\0\0\0\0\0\0\0\0\x02d";
-        for piece in 1..bytes.len() {
-            let mut messages = Messages::default();
-            let left = bytes.chunks(piece).filter_map(|piece| messages.pass(piece)).last();
-            assert_eq!((left, messages.seen), (Some((false, 2)), 6), "in pieces of {piece}");
-        }
-        assert_eq!(Messages::default().pass(&bytes[..4]), None);
     }
 }

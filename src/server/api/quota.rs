@@ -1,6 +1,6 @@
 //! Refuses writes before they reach the log when the store has grown to its quota.
 
-use super::MemberApi;
+use super::LocalMember;
 use crate::{
     auth::Who,
     error::Refusal,
@@ -38,7 +38,7 @@ pub(super) fn txn(request: &TxnRequest) -> Option<u64> {
 
 /// Refuses a write that would fill the store up to its quota. Raises this member's NOSPACE alarm if it is not
 /// raised yet.
-pub(crate) async fn check<M: MemberApi>(member: &M, cost: u64) -> Result<(), Refusal> {
+pub(crate) async fn check(member: &dyn LocalMember, cost: u64) -> Result<(), Refusal> {
     if member.db_size().saturating_add(cost) < member.limits().quota_bytes_max {
         return Ok(());
     }
@@ -47,7 +47,7 @@ pub(crate) async fn check<M: MemberApi>(member: &M, cost: u64) -> Result<(), Ref
     Err(Refusal::NoSpace)
 }
 
-async fn raise_alarm<M: MemberApi>(member: &M) {
+async fn raise_alarm(member: &dyn LocalMember) {
     let alarm = Alarm { member: member.header().member, kind: AlarmKind::NoSpace };
     if !member.status().alarms.contains(&alarm) {
         tracing::warn!(

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::budget::{Pace, Pool, StallTimer};
+use super::budget::{Budget, Pace, Pool, StallTimer};
 
 const TICK_MS: u64 = 250;
 
@@ -11,12 +11,12 @@ const IDLE_MS: u64 = 600_000;
 
 /// Watches a request or response that holds bytes of `pool`, until its `pace` is dropped. It may also keep `shared` bytes
 /// that another connection has reserved.
-pub(crate) fn watch_for_stall(pace: &Arc<Pace>, pool: &Arc<Pool>, shared: usize) {
-    let (pace, pool) = (Arc::downgrade(pace), pool.clone());
-    tokio::spawn(async move {
+pub(crate) fn watch_for_stall(budget: &Budget, pace: &Arc<Pace>, pool: &Arc<Pool>, shared: usize) {
+    let (pace, pool, scheduler) = (Arc::downgrade(pace), pool.clone(), budget.scheduler.clone());
+    budget.scheduler.spawn(Box::pin(async move {
         let mut stalled = StallTimer::default();
         loop {
-            tokio::time::sleep(Duration::from_millis(TICK_MS)).await;
+            scheduler.sleep(Duration::from_millis(TICK_MS)).await;
             let Some(pace) = pace.upgrade() else { return };
             let held = pool.held_by(&pace.connection).max(shared);
             let is_in_the_way = held > 0 && pool.keeps_waiting(&pace.connection, held);
@@ -28,5 +28,5 @@ pub(crate) fn watch_for_stall(pace: &Arc<Pace>, pool: &Arc<Pool>, shared: usize)
                 return pace.connection.evict(held);
             }
         }
-    });
+    }));
 }

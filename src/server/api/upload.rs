@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     error::Refusal,
-    server::net::http2::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES},
+    wire::grpc::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES},
 };
 
 /// So many unread streams leave a part of the connection's usual window to the others.
@@ -26,10 +26,6 @@ pub(crate) struct Upload {
     /// Set while a client with a permit has more to send.
     pace: Option<Arc<Pace>>,
 }
-
-/// Among the extensions of a request whose caller holds an [`Upload`] for it.
-#[derive(Clone, Copy)]
-pub(crate) struct Reserved;
 
 impl Upload {
     pub fn new(budget: Arc<Budget>, connection: Connection) -> Self {
@@ -76,7 +72,12 @@ impl Upload {
     /// The request waits for its client.
     pub fn expect_more(&mut self) {
         if self.pace.is_none() && self.permit.as_ref().is_some_and(Permit::is_pooled) {
-            watch_for_stall(self.pace.insert(Pace::new(&self.connection)), &self.budget.uploads, 0);
+            watch_for_stall(
+                &self.budget,
+                self.pace.insert(Pace::new(&self.connection)),
+                &self.budget.uploads,
+                0,
+            );
         }
     }
 

@@ -32,22 +32,13 @@
 //!
 //! Counting the calls instead would need no timeout, but a call on a member that crashed would count for ever.
 
-use std::{
-    convert::Infallible,
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{convert::Infallible, time::Duration};
 
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 use tonic::Status;
 
-use super::{
-    Header, MemberApi, WatchStream,
-    client::{Client, Credentials},
-    error::without_code,
-    quota,
-};
+use super::{Header, LocalMember, WatchStream, client::Client, error::without_code, quota};
 use crate::{
     auth::Need,
     error::Refusal,
@@ -120,29 +111,24 @@ fn oldest(name: &[u8]) -> RangeRequest {
 }
 
 /// Does a linearizable read. Returns the first key found, and the header of that revision.
-async fn read_one<M: MemberApi>(
-    client: &Client<'_, M>,
-    request: &RangeRequest,
-) -> Result<(Option<KeyValue>, Header), Refusal> {
-    client.member.read_barrier().await?;
-    let mut charge = client.charge_of_little();
-    let read = client.member.range(request, &mut charge);
-    let found = client.read(|| Need::of_range(request), read).await?;
-    let header = Header { revision: found.revision, ..client.member.header() };
+async fn read_one(client: &Client, request: &RangeRequest) -> Result<(Option<KeyValue>, Header), Refusal> {
+    client.read_barrier().await?;
+    let mut charge = client.unmetered_charge();
+    let found = client
+        .read(|| Need::of_range(request), |user| client.member().range(request, user, &mut charge))
+        .await?;
+    let header = Header { revision: found.revision, ..client.header() };
     Ok((found.kvs.first().map(|kv| kv.decode()).transpose().map_err(|_| Refusal::Corrupt)?, header))
 }
 
 /// The oldest key under `name`.
-pub(super) async fn first_of<M: MemberApi>(
-    client: &Client<'_, M>,
-    name: &[u8],
-) -> Result<(Option<KeyValue>, Header), Refusal> {
+pub(super) async fn first_of(client: &Client, name: &[u8]) -> Result<(Option<KeyValue>, Header), Refusal> {
     read_one(client, &oldest(name)).await
 }
 
 /// Grants a lease for a call that came without one.
-pub(super) async fn new_session<M: MemberApi>(client: &Client<'_, M>) -> Result<LeaseId, Refusal> {
-    let member = client.member;
+pub(super) async fn new_session(client: &Client) -> Result<LeaseId, Refusal> {
+    let member = client.member();
     client.need(&[Need::User]).await?;
     quota::check(member, quota::LEASE_BYTES).await?;
     let ttl = SESSION_SECONDS.max(member.limits().lease_ttl_min);
@@ -155,7 +141,7 @@ pub(super) async fn new_session<M: MemberApi>(client: &Client<'_, M>) -> Result<
 
 /// Renews `lease` for ever. A failed renewal is tried again. If the lease has expired, the check after the wait
 /// finds out.
-async fn keep_session<M: MemberApi>(member: &M, lease: LeaseId) -> Infallible {
+async fn keep_session(member: &dyn LocalMember, lease: LeaseId) -> Infallible {
     loop {
         member.sleep(SESSION_RENEWAL).await;
         let _ = member.lease_renew(&[lease]).await;
@@ -184,10 +170,7 @@ fn if_unchanged(key: &Bytes, modified: Revision, success: Vec<Op>) -> TxnRequest
 }
 
 /// Proposes a transaction. The header has its revision.
-async fn propose_txn<M: MemberApi>(
-    client: &Client<'_, M>,
-    txn: TxnRequest,
-) -> Result<(TxnResponse, Header), Refusal> {
+async fn propose_txn(client: &Client, txn: TxnRequest) -> Result<(TxnResponse, Header), Refusal> {
     match client.propose(Command::Txn(txn)).await? {
         (Reply::Txn(done), header) => {
             let header = Header { revision: done.revision, ..header };
@@ -198,23 +181,19 @@ async fn propose_txn<M: MemberApi>(
 }
 
 /// Puts `value` at a place. Returns false if the place no longer exists.
-pub(super) async fn put_at<M: MemberApi>(
-    client: &Client<'_, M>,
-    place: &Place,
-    value: Bytes,
-) -> Result<(bool, Header), Refusal> {
+pub(super) async fn put_at(client: &Client, place: &Place, value: Bytes) -> Result<(bool, Header), Refusal> {
     if place.key.is_empty() {
         return Err(Refusal::EmptyKey);
     }
     let put = PutRequest { key: place.key.clone(), value, lease: place.lease, ..PutRequest::default() };
-    quota::check(client.member, quota::put(&put.key, &put.value)).await?;
+    quota::check(client.member(), quota::put(&put.key, &put.value)).await?;
     let txn = guarded(&place.key, place.created, vec![Op::Put(put)], Vec::new());
     let (done, header) = propose_txn(client, txn).await?;
     Ok((done.succeeded, header))
 }
 
 /// Gives up a place, if it still exists.
-pub(super) async fn leave<M: MemberApi>(client: &Client<'_, M>, place: &Place) -> Result<Header, Refusal> {
+pub(super) async fn leave(client: &Client, place: &Place) -> Result<Header, Refusal> {
     if place.key.is_empty() {
         return Err(Refusal::EmptyKey);
     }
@@ -236,37 +215,34 @@ pub(super) struct Claim {
     pub overwrite: bool,
     /// The refusal for a client that loses its place while it waits.
     pub lost: Refusal,
-    pub joined: Joined,
+
     pub _delays_stop: watch::Receiver<()>,
 }
 
-/// The extension of a request. It is set once the call has a place under the client's own lease: from then on the call creates no key.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Joined(pub Arc<OnceLock<()>>);
-
 /// Waits until the claim is the first in its queue. Dropping this future gives up the place.
-pub(super) async fn acquire<M: MemberApi>(client: &Client<'_, M>, claim: Claim) -> Result<Acquired, Status> {
+pub(super) async fn acquire(client: &Client, claim: Claim) -> Result<Acquired, Status> {
     let (answer, acquired) = oneshot::channel();
     // This runs as a task of its own, so that it can clean up whenever the client leaves.
-    client.member.spawn(attend(client.member.clone(), client.credentials(), claim, answer));
+    client.member().spawn(Box::pin(attend(client.clone(), claim, answer)));
     acquired.await.map_err(|_| without_code(Refusal::Stopped))?
 }
 
 /// Where a call's outcome goes. It is closed once the client has left.
 type Answer = oneshot::Sender<Result<Acquired, Status>>;
 
-async fn attend<M: MemberApi>(member: M, credentials: Credentials, claim: Claim, mut answer: Answer) {
-    let client = &Client::new(&member, credentials);
+async fn attend(client: Client, claim: Claim, mut answer: Answer) {
+    let client = &client;
     let mut waiter = match join(client, &claim, &answer).await {
         Ok(waiter) => waiter,
         Err(refusal) => return drop(answer.send(Err(client.explain(without_code(refusal))))),
     };
     let (own_lease, lease) = (claim.lease == LeaseId(0), waiter.place.lease);
     if !own_lease {
-        claim.joined.0.get_or_init(|| ());
+        client.context().note_queued();
     }
-    let kept =
-        async { if own_lease { keep_session(&member, lease).await } else { std::future::pending().await } };
+    let kept = async {
+        if own_lease { keep_session(client.member(), lease).await } else { std::future::pending().await }
+    };
     let outcome = tokio::select! {
         biased;
         never = kept => match never {},
@@ -329,8 +305,8 @@ fn step(own: Write, last: Option<Write>, first: bool) -> Option<Step> {
 }
 
 /// A call that has a place.
-struct Waiter<'a, M> {
-    client: &'a Client<'a, M>,
+struct Waiter<'a> {
+    client: &'a Client,
     claim: &'a Claim,
     place: Place,
     /// The header of the transaction that took the place, or found it.
@@ -342,15 +318,11 @@ struct Waiter<'a, M> {
 }
 
 /// Takes a place, or claims the one that the lease has already.
-async fn join<'a, M: MemberApi>(
-    client: &'a Client<'a, M>,
-    claim: &'a Claim,
-    answer: &Answer,
-) -> Result<Waiter<'a, M>, Refusal> {
+async fn join<'a>(client: &'a Client, claim: &'a Claim, answer: &Answer) -> Result<Waiter<'a>, Refusal> {
     let lease = if claim.lease == LeaseId(0) { new_session(client).await? } else { claim.lease };
     let key = key_of(&claim.name, lease);
     let put = PutRequest { key: key.clone(), value: claim.value.clone(), lease, ..PutRequest::default() };
-    quota::check(client.member, quota::put(&put.key, &put.value)).await?;
+    quota::check(client.member(), quota::put(&put.key, &put.value)).await?;
     let get = Op::Range(RangeRequest::of(KeyRange::single(key.clone())));
     let head = Op::Range(oldest(&claim.name));
     let txn = guarded(&key, Revision(0), vec![Op::Put(put.clone()), head.clone()], vec![get, head]);
@@ -382,7 +354,7 @@ fn unchanged(key: &Bytes) -> PutRequest {
     PutRequest { key: key.clone(), ignore_value: true, ignore_lease: true, ..PutRequest::default() }
 }
 
-impl<M: MemberApi> Waiter<'_, M> {
+impl Waiter<'_> {
     /// Whether the key is known to have been the first when it was created. That revision may be compacted.
     async fn was_created_first(&self) -> bool {
         let then = RangeRequest { revision: self.place.created, ..oldest(&self.claim.name) };
@@ -459,7 +431,7 @@ impl<M: MemberApi> Waiter<'_, M> {
             return Ok(());
         }
         if self.own.is_release() {
-            self.client.member.sleep(RELEASE_TIMEOUT).await;
+            self.client.member().sleep(RELEASE_TIMEOUT).await;
         }
         let delete = Op::Delete(DeleteRequest { range: KeyRange::single(key.clone()), prev_kv: false });
         propose_txn(self.client, if_unchanged(&key, self.own.revision, vec![delete])).await.map(drop)
@@ -489,11 +461,8 @@ async fn any_event(mut watch: WatchStream) -> Result<(), Refusal> {
 }
 
 /// Opens a stream with one watch.
-pub(super) async fn open<M: MemberApi>(
-    client: &Client<'_, M>,
-    create: Create,
-) -> Result<WatchStream, Refusal> {
-    let watch = client.member.open_watch().await?;
+pub(super) async fn open(client: &Client, create: Create) -> Result<WatchStream, Refusal> {
+    let watch = client.member().open_watch(Default::default()).await?;
     client.authorize_watch(&watch, &create.range).await?;
     watch.ask(WatchRequest::Create(create)).await;
     Ok(watch)

@@ -3,64 +3,64 @@
 use std::{pin::pin, sync::Arc};
 
 use async_stream::stream;
-use futures_util::{
-    Stream,
-    stream::{BoxStream, StreamExt},
-};
+use futures_util::{Stream, stream::StreamExt};
 use tokio::sync::OwnedSemaphorePermit;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::Status;
 
 use super::{
-    Api, MemberApi, Timer, WatchClient, WatchInput, WatchStream, Work,
-    admit::cut,
-    client::{Client, Credentials, OnLearner},
-    convert, error,
-    observe::notes,
+    RequestTimer, WatchClient, WatchInput, WatchStream, Work,
+    budget::Charged,
+    client::{Client, OnLearner},
+    convert,
+    encode::unread_bytes,
+    error,
+    receive::Messages,
+    stream_end::{Covered, cut},
 };
 use crate::{
     error::Refusal,
     knob::Knob,
+    sync::lock,
     watch::{Frame, WatchRequest},
-    wire::{
-        etcdserverpb::{self as pb, watch_server::Watch},
-        kv,
-    },
+    wire::{etcdserverpb as pb, kv},
 };
 
 /// How many frames are taken from the hub's queue at once.
 const FRAMES_MAX: Knob<usize> = Knob::new("watch.frames_max", 64, 1..=4);
 
-#[tonic::async_trait]
-impl<M: MemberApi> Watch for Api<M> {
-    type WatchStream = BoxStream<'static, Result<pb::WatchResponse, Status>>;
-
-    async fn watch(
-        &self,
-        request: Request<Streaming<pb::WatchRequest>>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
-        self.watch_over(request).await
-    }
+pub(super) async fn watch(
+    client: Client,
+    watcher: Arc<WatchClient>,
+    requests: Messages<pb::WatchRequest>,
+) -> Result<Messages<Charged<pb::WatchResponse>>, Status> {
+    watch_with(client, watcher, requests, None).await
 }
 
-impl<M: MemberApi> Api<M> {
-    /// [`Watch::watch`] for any stream of requests.
-    pub async fn watch_over<R>(
-        &self,
-        request: Request<R>,
-    ) -> Result<Response<<Self as Watch>::WatchStream>, Status>
-    where
-        R: Stream<Item = Result<pb::WatchRequest, Status>> + Send + Unpin + 'static,
-    {
-        let credentials = Client::admit(&self.member, &request, OnLearner::Refuse)?.credentials();
-        let cut = cut(&self.member, &request);
-        let mut watches = self.member.open_watch().await?;
-        watches.password = request.extensions().get().copied();
-        if let Some(client) = request.extensions().get::<Arc<WatchClient>>() {
-            watches.client.get_or_init(|| client.clone());
-            client.user.get_or_init(|| watches.user.clone());
-        }
-        Ok(Response::new(serve(self.member.clone(), credentials, watches, request.into_inner(), cut).boxed()))
-    }
+/// Opens a stream of the hub for `watcher`, and returns the responses to `requests`.
+pub(crate) async fn watch_with(
+    client: Client,
+    watcher: Arc<WatchClient>,
+    requests: Messages<pb::WatchRequest>,
+    covered: Option<Covered>,
+) -> Result<Messages<Charged<pb::WatchResponse>>, Status> {
+    client.admit(OnLearner::Refuse)?;
+    let cut = cut(&client, covered);
+    let watches = client.member().open_watch(watcher).await?;
+    Ok(serve(client, watches, requests, cut).boxed())
+}
+
+/// Pairs a response with the view of the backend from which its placeholders are read, if it has any.
+fn with_source(
+    client: &Client,
+    watcher: &WatchClient,
+    response: pb::WatchResponse,
+) -> Charged<pb::WatchResponse> {
+    let charge = response.events.iter().any(|event| unread_bytes(event).is_some()).then(|| {
+        let mut charge = client.charge();
+        charge.placeholders = Some(lock(&watcher.sources).pop_front().expect("placeholders have no source"));
+        Box::new(charge)
+    });
+    (response, charge)
 }
 
 /// What happens next on a stream.
@@ -80,21 +80,16 @@ fn work_of(frame: &Frame) -> Work {
 }
 
 /// Serves a stream until the caller drops what this returns.
-fn serve<M, R>(
-    member: M,
-    credentials: Credentials,
+fn serve(
+    client: Client,
     mut watches: WatchStream,
-    mut requests: R,
+    mut requests: Messages<pb::WatchRequest>,
     cut: impl Future<Output = Refusal> + Send + 'static,
-) -> impl Stream<Item = Result<pb::WatchResponse, Status>> + Send
-where
-    M: MemberApi,
-    R: Stream<Item = Result<pb::WatchRequest, Status>> + Send + Unpin,
-{
+) -> impl Stream<Item = Result<Charged<pb::WatchResponse>, Status>> + Send {
     stream! {
         let mut cut = pin!(cut);
         let mut frames = Vec::new();
-        let client = Client::new(&member, credentials);
+        let member = client.member();
         // A client that has closed its side of the stream still receives events, as with etcd.
         let mut asks = true;
         let mut predates_auth = false;
@@ -132,16 +127,16 @@ where
                 Step::Asked(None, _) => asks = false,
                 Step::Frames(0) => break Refusal::Stopped.into(),
                 Step::Frames(count) => {
-                    let header = convert::full(member.header());
+                    let header = convert::full(client.header());
                     for frame in frames.drain(..) {
                         if predates_auth && frame.is_revocation() {
                             yield Err(error::auth_enabled());
                             return;
                         }
-                        notes::frame(watches.id, &frame);
+                        client.usage().frame(watches.id, &frame);
                         // The stream goes on behind the `yield` when the connection can take more.
-                        let _timer = Timer::start(&member, work_of(&frame));
-                        yield Ok(kv::watch_response(frame, header));
+                        let _timer = RequestTimer::start(member, work_of(&frame));
+                        yield Ok(with_source(&client, &watches.client, kv::watch_response(frame, header)));
                     }
                     watches.send(WatchInput::Drained(watches.id, count));
                 }

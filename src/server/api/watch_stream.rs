@@ -10,7 +10,10 @@ use bytes::Buf as _;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use super::budget::{Pace, Source};
+use super::{
+    asker::Connection,
+    budget::{Pace, Source},
+};
 use crate::{
     auth::AuthStore,
     knob::Knob,
@@ -39,18 +42,13 @@ pub enum WatchInput {
     Closed(StreamId),
 }
 
-/// One client's stream, as [`MemberApi::open_watch`] gives it. Dropping it notifies the hub.
+/// One client's stream, as a member opens it. Dropping it notifies the hub.
 pub struct WatchStream {
     pub(super) id: StreamId,
     send: Box<dyn Fn(WatchInput) + Send + Sync>,
     pub(super) frames: mpsc::UnboundedReceiver<Frame>,
     pub(super) requests: Arc<Semaphore>,
-    /// The user whose permissions the watches need, once known. The hub's worker shares it.
-    pub(crate) user: Arc<OnceLock<String>>,
-    /// Set if the stream is another member's mirror.
-    pub(super) password: Option<PasswordDigest>,
-    /// Set if `encode` sends the responses. The hub's worker shares it.
-    pub(crate) client: Arc<OnceLock<Arc<WatchClient>>>,
+    pub(crate) client: Arc<WatchClient>,
 }
 
 /// A digest of a user's password hash, which is salted. It tells the user from a later one of the same name.
@@ -64,13 +62,28 @@ impl PasswordDigest {
     }
 }
 
-/// What the hub's worker shares with the sender of a stream's responses.
+/// What the hub's worker shares with the handler of a stream.
+#[derive(Default)]
 pub(crate) struct WatchClient {
-    pub pace: Arc<Pace>,
-    /// [`WatchStream::user`], once the stream is open.
-    pub user: OnceLock<Arc<OnceLock<String>>>,
+    /// How fast the client takes its responses. None if the member reads the frames itself, which then have no placeholders.
+    pub pace: Option<Arc<Pace>>,
+    /// The user whose permissions the watches need, once known.
+    pub user: OnceLock<String>,
     /// For each frame with placeholders, in order: where they are read from.
     pub sources: Mutex<VecDeque<Arc<dyn Source>>>,
+}
+
+impl WatchClient {
+    /// A client at the other end of `connection`.
+    pub fn over(connection: &Connection) -> Arc<Self> {
+        Arc::new(Self { pace: Some(Pace::new(connection)), ..Self::default() })
+    }
+}
+
+impl fmt::Debug for WatchClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WatchClient").field("user", &self.user).finish_non_exhaustive()
+    }
 }
 
 impl WatchStream {
@@ -83,15 +96,7 @@ impl WatchStream {
         frames: mpsc::UnboundedReceiver<Frame>,
     ) -> Self {
         let requests = Arc::new(Semaphore::new(REQUESTS_MAX.get()));
-        Self {
-            id,
-            send: Box::new(send),
-            frames,
-            requests,
-            user: Arc::default(),
-            password: None,
-            client: Arc::default(),
-        }
+        Self { id, send: Box::new(send), frames, requests, client: Arc::default() }
     }
 
     pub(super) fn send(&self, input: WatchInput) {

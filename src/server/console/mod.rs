@@ -22,7 +22,7 @@ use hyper::{
 use tower::Service as _;
 
 use super::{
-    api::{Grpc, MemberApi},
+    api::GrpcRouter,
     gateway,
     metrics::Metrics,
     net::{
@@ -40,11 +40,10 @@ const STARTING: &str = "this member is starting: it is catching up, or it is new
     the other members, check the network to their peer URLs, and read this member's log";
 
 /// The routes of `/console` and all below it. If the console is off, they say so.
-pub(super) fn router<M: MemberApi>(
+pub(super) fn router(
     config: &Config,
     extensions: &Extensions,
-    member: &M,
-    grpc: &Grpc<M>,
+    grpc: &GrpcRouter,
     metrics: Arc<Metrics>,
     gate: Gate,
 ) -> Router {
@@ -53,7 +52,7 @@ pub(super) fn router<M: MemberApi>(
         return Router::new().fallback(move || std::future::ready(go_error(StatusCode::NOT_FOUND, text)));
     }
     let hosts = Arc::new(Hosts::of(config));
-    let api = gateway::router_with_certificates(API, member.clone(), grpc.clone(), metrics);
+    let api = gateway::router_with_certificates(API, grpc.clone(), metrics);
     Router::new().fallback(async move |request| guard::protect(respond(&hosts, &gate, api, request).await))
 }
 

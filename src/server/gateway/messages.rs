@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use axum::body::Body;
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::{HeaderMap, body::Body as _};
 use prost_reflect::MessageDescriptor;
@@ -12,19 +12,13 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use super::{json::Json, syntax};
-use crate::server::api::{Permit, Upload};
+use crate::{
+    server::api::{Permit, Upload},
+    wire::grpc::framed,
+};
 
 /// A request is parsed after each frame up to this size, so that an error in it is found at once.
 const SMALL_BYTES: usize = 4 << 10;
-
-/// Builds a gRPC frame: no compression, the length, the message.
-pub(super) fn framed(message: &[u8]) -> Bytes {
-    let mut frame = BytesMut::with_capacity(5 + message.len());
-    frame.put_u8(0);
-    frame.put_u32(u32::try_from(message.len()).unwrap_or(u32::MAX));
-    frame.put_slice(message);
-    frame.freeze()
-}
 
 /// A client's request. Reads the JSON objects as they arrive.
 pub(super) struct Asked {

@@ -26,17 +26,16 @@ use async_stream::try_stream;
 use axum::{Router, body::Body};
 use bytes::Bytes;
 use futures_util::stream::{self, Stream, StreamExt};
-use http_body_util::Either;
+
 use hyper::{
     HeaderMap, Method, Request, Response, StatusCode, Version,
-    body::Incoming,
     header::{self, HeaderName, HeaderValue},
     http::request::Parts,
 };
-use tonic::{Code, Status, codegen::Service};
+use tonic::{Code, Status};
 
 use super::{
-    api::{CommonName, Connection, Grpc, MemberApi, PerConnection, Permit, Reserved, Upload},
+    api::{BodyMemory, CommonName, Connection, GrpcRouter, PerConnection, Permit, Upload},
     metrics::{Counted, Metrics},
     net::answers::{go_error, not_found, unbuffered},
 };
@@ -44,17 +43,18 @@ use answers::{Answers, Text};
 use messages::{Asked, Deadline};
 use methods::{Methods, Rpc};
 
+pub use crate::deprecated::gateway::*;
+
 /// The gateway to a member's gRPC services.
-struct Gateway<M> {
-    member: M,
-    grpc: Grpc<M>,
+struct Gateway {
+    grpc: GrpcRouter,
     metrics: Arc<Metrics>,
     methods: Methods,
 }
 
 /// The routes of the gateway.
-pub fn router<M: MemberApi>(member: M, grpc: Grpc<M>, metrics: Arc<Metrics>) -> Router {
-    let gateway = Arc::new(Gateway { member, grpc, metrics, methods: Methods::new() });
+pub(crate) fn routes(grpc: GrpcRouter, metrics: Arc<Metrics>) -> Router {
+    let gateway = Arc::new(Gateway { grpc, metrics, methods: Methods::new() });
     Router::new().fallback(move |request| {
         let gateway = Arc::clone(&gateway);
         gateway.answer(request)
@@ -64,13 +64,12 @@ pub fn router<M: MemberApi>(member: M, grpc: Grpc<M>, metrics: Arc<Metrics>) -> 
 /// The same methods below another `prefix`, for the console. There are no websockets, and a client's certificate counts
 /// as it does for gRPC. A browser shows that certificate for any site, so the caller has to keep other sites out.
 #[cfg(not(fuzzing))]
-pub(super) fn router_with_certificates<M: MemberApi>(
+pub(super) fn router_with_certificates(
     prefix: &'static str,
-    member: M,
-    grpc: Grpc<M>,
+    grpc: GrpcRouter,
     metrics: Arc<Metrics>,
 ) -> Router {
-    let gateway = Arc::new(Gateway { member, grpc, metrics, methods: Methods::new() });
+    let gateway = Arc::new(Gateway { grpc, metrics, methods: Methods::new() });
     Router::new().fallback(async move |request: Request<Body>| {
         let rpc = request.uri().path().strip_prefix(prefix).and_then(|path| gateway.methods.get(path));
         gateway.post(rpc, request).await
@@ -83,14 +82,14 @@ fn path(request: &Request<Body>) -> Option<&str> {
     path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
 }
 
-impl<M: MemberApi> Gateway<M> {
+impl Gateway {
     async fn answer(self: Arc<Self>, mut request: Request<Body>) -> Response<Body> {
         if path(&request).is_none() {
             return not_found();
         }
         // It must not count even if authorization is turned on while the request is read.
         let named = request.extensions_mut().remove::<CommonName>().is_some_and(|name| !name.0.is_empty());
-        if named && self.member.auth_revision().is_some() {
+        if named && self.grpc.services().member.auth_revision().is_some() {
             let text = "CommonName of client sending a request against gateway will be ignored and not used as expected";
             // A client that is still sending would see a broken stream, and not this answer.
             drop(axum::body::to_bytes(request.into_body(), self.json_bytes_max()).await);
@@ -115,8 +114,11 @@ impl<M: MemberApi> Gateway<M> {
         if request.method() != Method::POST {
             return go_error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
         }
-        let (mut head, body) = request.into_parts();
-        let upload = Upload::new(self.grpc.budget(), head.extensions.get().cloned().unwrap_or_default());
+        let (head, body) = request.into_parts();
+        let upload = Upload::new(
+            self.grpc.services().budget.clone(),
+            head.extensions.get().cloned().unwrap_or_default(),
+        );
         let mut asked = Asked::new(body, rpc.input.clone(), self.json_bytes_max(), upload);
         let first = match asked.next().await {
             Ok(first) => first,
@@ -127,24 +129,22 @@ impl<M: MemberApi> Gateway<M> {
             .memory
             .take()
             .filter(|_| rpc.uri.path().starts_with("/etcdserverpb.KV/") && !rpc.server_streams);
-        if memory.is_some() {
-            head.extensions.insert(Reserved);
-        }
+        let reserved = if memory.is_some() { BodyMemory::Reserved } else { BodyMemory::Unreserved };
         // An empty body is one empty message. For a stream of requests, it is no message at all.
         let sent = if rpc.client_streams {
             let rest = stream::unfold(asked, async |mut asked| Some((asked.next().await.ok()??, asked)));
             Body::from_stream(stream::iter(first).chain(rest).map(Ok::<Bytes, Infallible>))
         } else {
-            Body::from(first.unwrap_or_else(|| messages::framed(&[])))
+            Body::from(first.unwrap_or_else(|| crate::wire::grpc::framed(&[])))
         };
         let answers = match Deadline::of(&head.headers) {
-            Ok(deadline) => deadline.keep(self.call(rpc, &head, sent, deadline)).await,
+            Ok(deadline) => deadline.keep(self.call(rpc, &head, sent, reserved, deadline)).await,
             Err(status) => Err(status),
         };
         match answers {
             Ok(answers) if rpc.server_streams => {
                 let (budget, connection) =
-                    (self.grpc.budget(), head.extensions.get().cloned().unwrap_or_default());
+                    (self.grpc.services().budget.clone(), head.extensions.get().cloned().unwrap_or_default());
                 lines(answers, move |bytes| budget.spare_of_pool(&connection, bytes)).await
             }
             Ok(answers) => one(answers).await,
@@ -154,10 +154,17 @@ impl<M: MemberApi> Gateway<M> {
 
     /// The limit for a request in JSON. JSON needs four characters for three bytes, and the names besides.
     fn json_bytes_max(&self) -> usize {
-        self.member.limits().message_bytes_max().saturating_mul(2)
+        self.grpc.services().member.limits().message_bytes_max().saturating_mul(2)
     }
 
-    async fn call(&self, rpc: &Rpc, head: &Parts, body: Body, deadline: Deadline) -> Answers {
+    async fn call(
+        &self,
+        rpc: &Rpc,
+        head: &Parts,
+        body: Body,
+        memory: BodyMemory,
+        deadline: Deadline,
+    ) -> Answers {
         let mut request = Request::new(body);
         *request.method_mut() = Method::POST;
         *request.version_mut() = Version::HTTP_2;
@@ -166,18 +173,14 @@ impl<M: MemberApi> Gateway<M> {
         if let Some(name) = head.extensions.get::<CommonName>() {
             request.extensions_mut().insert(name.clone());
         }
-        if head.extensions.get::<Reserved>().is_some() {
-            request.extensions_mut().insert(Reserved);
-        }
         let call = self.metrics.grpc.begin(rpc.uri.path(), request.headers());
-        // The ports' requests have this type, too. So all services are compiled for one type.
-        let request = request.map(Either::<Incoming, Body>::Right);
         let request = match &call {
             Some(call) => request.map(|body| call.request(body)),
             None => request.map(Counted::plain),
         };
         let connection = head.extensions.get::<Connection>().cloned().unwrap_or_default();
-        let Ok(response) = self.grpc.over(&connection).call(request).await;
+        let Ok(response) =
+            self.grpc.over(&connection).serve(request.map(tonic::body::Body::new), memory, None).await;
         let (head, body) = response.into_parts();
         let body = match call {
             Some(call) => Body::new(call.response(&head.headers, body)),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tonic::{Request, Response, Status};
 
-use super::Inspector;
+use super::{Inspection, Inspector};
 use crate::{
     archive::Ownership,
     runtime::{Clock as _, Runtime},
@@ -27,12 +27,12 @@ impl<R: Runtime> Inspector<R> {
 }
 
 #[tonic::async_trait]
-impl<R: Runtime> Archive for Inspector<R> {
+impl<R: Runtime> Archive for Inspection<R> {
     async fn timeline(
         &self,
-        request: Request<ArchiveTimelineRequest>,
+        _: Request<ArchiveTimelineRequest>,
     ) -> Result<Response<ArchiveTimelineResponse>, Status> {
-        self.admit(&request)?.need(&[]).await?;
+        self.admit()?.need(&[]).await?;
         for _ in 0..TIMELINE_POLLS {
             let owned = self.feed()?.known().owned;
             if let Some(Ownership { timeline, history, link }) = owned {
@@ -50,9 +50,9 @@ impl<R: Runtime> Archive for Inspector<R> {
 
     async fn snapshot(
         &self,
-        request: Request<ArchiveSnapshotRequest>,
+        _: Request<ArchiveSnapshotRequest>,
     ) -> Result<Response<ArchiveSnapshotResponse>, Status> {
-        self.require_root(&request).await?;
+        self.require_root().await?;
         let feed = self.feed()?;
         // With this entry applied, the snapshot has all acknowledged writes, and no earlier one can pass for it.
         if !self.member.announce().await {

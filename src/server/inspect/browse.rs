@@ -2,12 +2,12 @@
 
 use tonic::{Request, Response, Status};
 
-use super::{Inspector, connection};
+use super::Inspection;
 use crate::{
     auth::Need,
     error::Refusal,
     runtime::Runtime,
-    server::api::{MemberApi as _, convert},
+    server::api::{LocalMember as _, convert},
     types::{KeyRange, Revision},
     wire::{
         RawKeyValue,
@@ -21,18 +21,15 @@ const REVISIONS_MAX: usize = 100;
 const BYTES_MAX: usize = 4 << 20;
 
 #[tonic::async_trait]
-impl<R: Runtime> Browse for Inspector<R> {
-    async fn who_am_i(
-        &self,
-        request: Request<pb::WhoAmIRequest>,
-    ) -> Result<Response<pb::WhoAmIResponse>, Status> {
-        let client = self.admit(&request)?;
+impl<R: Runtime> Browse for Inspection<R> {
+    async fn who_am_i(&self, _: Request<pb::WhoAmIRequest>) -> Result<Response<pb::WhoAmIResponse>, Status> {
+        let client = self.admit()?;
         let who = client.who().await?;
         let users = self.member.users().await;
         let is_known = users.enabled() && users.user(&who.user).is_some();
         let permissions = users.permissions_of(&who.user).cloned().map(permission_to_wire).collect();
         Ok(Response::new(pb::WhoAmIResponse {
-            header: convert::now(&self.member),
+            header: convert::now(self.member.header()),
             auth_enabled: users.enabled(),
             by_certificate: is_known && client.token().is_none(),
             is_root: self.member.permits(&who, &[Need::Root]).await.is_ok(),
@@ -45,7 +42,7 @@ impl<R: Runtime> Browse for Inspector<R> {
         &self,
         request: Request<pb::KeyHistoryRequest>,
     ) -> Result<Response<pb::KeyHistoryResponse>, Status> {
-        let (client, asker) = (self.admit(&request)?, connection(&request).into());
+        let (client, asker) = (self.admit()?, self.client.connection().clone().into());
         let pb::KeyHistoryRequest { key, before_revision, limit } = request.into_inner();
         if key.is_empty() {
             return Err(Refusal::EmptyKey.into());
@@ -58,7 +55,7 @@ impl<R: Runtime> Browse for Inspector<R> {
             let read = move || Some(store.key_history(&key, before, limit, BYTES_MAX));
             self.member.checked(self.member.readers().pieces.run(asker, read).await?)
         };
-        let history = client.read(|| needs, read).await?;
+        let history = client.read(|| needs, |_| read).await?;
         let events = history.events.into_iter().map(|event| Event {
             r#type: if event.deleted { EventType::Delete } else { EventType::Put }.into(),
             kv: Some(RawKeyValue(event.kv.0)),

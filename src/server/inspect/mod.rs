@@ -17,13 +17,13 @@ mod overview;
 mod quotas;
 mod usage;
 
-use std::{fmt, sync::Arc};
+use std::{ops::Deref, sync::Arc};
 
+use futures_util::FutureExt as _;
 use prost::Message;
 use tonic::{
-    Request,
     body::Body,
-    codegen::{Service as _, http},
+    codegen::{CompressionEncoding, Service as _},
 };
 
 use crate::{
@@ -32,9 +32,9 @@ use crate::{
     runtime::Runtime,
     server::{
         api::{
-            Answering, Connection, MemberApi as _, OwnServices,
+            LocalMember as _,
+            call::{OwnServices, Responding},
             client::{Client, OnLearner},
-            serve,
         },
         backup::Feed,
         member::Handle,
@@ -79,16 +79,6 @@ impl<R: Runtime> Inspector<R> {
         })
     }
 
-    /// The client that sent a request. Learners serve it, too.
-    fn admit<T>(&self, request: &Request<T>) -> Result<Client<'_, Handle<R>>, Refusal> {
-        Client::admit(&self.member, request, OnLearner::Serve)
-    }
-
-    /// Refuses a request unless its user has the role root, or auth is off.
-    async fn require_root<T: Sync>(&self, request: &Request<T>) -> Result<(), Refusal> {
-        self.admit(request)?.need(&[Need::Root]).await.map(drop)
-    }
-
     /// This member's part of the response to `question`, for another member. None if the question is unknown or malformed.
     async fn answer_peer(&self, question: &str, body: bytes::Bytes) -> Option<Vec<u8>> {
         match question {
@@ -98,27 +88,59 @@ impl<R: Runtime> Inspector<R> {
     }
 }
 
+/// The handler of one request: the services, and the client that has called them.
+struct Inspection<R: Runtime> {
+    inspector: Arc<Inspector<R>>,
+    client: Client,
+}
+
+impl<R: Runtime> Deref for Inspection<R> {
+    type Target = Inspector<R>;
+
+    fn deref(&self) -> &Inspector<R> {
+        &self.inspector
+    }
+}
+
+impl<R: Runtime> Inspection<R> {
+    /// The client, if this member serves it now. Learners do, too.
+    fn admit(&self) -> Result<&Client, Refusal> {
+        self.client.admit(OnLearner::Serve).map(|()| &self.client)
+    }
+
+    /// Refuses the request unless its user has the role root, or auth is off.
+    async fn require_root(&self) -> Result<(), Refusal> {
+        self.admit()?.need(&[Need::Root]).await.map(drop)
+    }
+}
+
 impl<R: Runtime> OwnServices for Inspector<R> {
-    fn serve(self: Arc<Self>, service: &str, request: http::Request<Body>) -> Option<Answering> {
+    fn serve(
+        self: Arc<Self>,
+        service: &str,
+        client: Client,
+        request: http::Request<Body>,
+    ) -> Option<Responding> {
         let message_bytes_max = self.member.limits().message_bytes_max();
-        match service {
-            "kontikipb.Archive" => Some(serve!(ArchiveServer, self, request, message_bytes_max)),
-            "kontikipb.Browse" => Some(serve!(BrowseServer, self, request, message_bytes_max)),
-            "kontikipb.Overview" => Some(serve!(OverviewServer, self, request, message_bytes_max)),
-            "kontikipb.Quotas" => Some(serve!(QuotasServer, self, request, message_bytes_max)),
-            "kontikipb.Usage" => Some(serve!(UsageServer, self, request, message_bytes_max)),
-            _ => None,
+        let handler = Inspection { inspector: self, client };
+        // The generated servers have these methods, and no trait for them.
+        macro_rules! serve {
+            ($server:ident) => {
+                $server::new(handler)
+                    .max_decoding_message_size(message_bytes_max)
+                    .accept_compressed(CompressionEncoding::Gzip)
+                    .send_compressed(CompressionEncoding::Gzip)
+                    .call(request)
+            };
         }
+        let responding = match service {
+            "kontikipb.Archive" => serve!(ArchiveServer),
+            "kontikipb.Browse" => serve!(BrowseServer),
+            "kontikipb.Overview" => serve!(OverviewServer),
+            "kontikipb.Quotas" => serve!(QuotasServer),
+            "kontikipb.Usage" => serve!(UsageServer),
+            _ => return None,
+        };
+        Some(responding.map(|Ok(response)| response).boxed())
     }
-}
-
-impl<R: Runtime> fmt::Debug for Inspector<R> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Inspector").field(&self.member.id()).finish()
-    }
-}
-
-/// The connection that a request came over.
-fn connection<T>(request: &Request<T>) -> Connection {
-    request.extensions().get::<Connection>().cloned().unwrap_or_default()
 }

@@ -2,7 +2,7 @@
 
 use tonic::{Request, Response, Status};
 
-use super::Inspector;
+use super::Inspection;
 use crate::{
     go,
     mvcc::{KEY_BYTES_MAX, QUOTAS_MAX, QuotaLimits},
@@ -38,9 +38,9 @@ pub(super) fn hash<R: Runtime>(member: &Handle<R>) -> u64 {
 }
 
 #[tonic::async_trait]
-impl<R: Runtime> Quotas for Inspector<R> {
+impl<R: Runtime> Quotas for Inspection<R> {
     async fn set(&self, request: Request<QuotaSetRequest>) -> Result<Response<PrefixQuota>, Status> {
-        self.require_root(&request).await?;
+        self.require_root().await?;
         let QuotaSetRequest { prefix, max_bytes, max_keys } = request.into_inner();
         if max_bytes.max(max_keys).is_none_or(|largest| i64::try_from(largest).is_err()) {
             return Err(Status::invalid_argument(
@@ -76,7 +76,7 @@ impl<R: Runtime> Quotas for Inspector<R> {
         &self,
         request: Request<QuotaRemoveRequest>,
     ) -> Result<Response<QuotaRemoveResponse>, Status> {
-        self.require_root(&request).await?;
+        self.require_root().await?;
         self.member.catch_up().await?;
         let prefix = request.into_inner().prefix;
         if !self.member.state().store().quotas().contains_key(&prefix) {
@@ -89,8 +89,8 @@ impl<R: Runtime> Quotas for Inspector<R> {
         Ok(Response::new(QuotaRemoveResponse {}))
     }
 
-    async fn list(&self, request: Request<QuotaListRequest>) -> Result<Response<QuotaListResponse>, Status> {
-        self.require_root(&request).await?;
+    async fn list(&self, _: Request<QuotaListRequest>) -> Result<Response<QuotaListResponse>, Status> {
+        self.require_root().await?;
         self.member.catch_up().await?;
         Ok(Response::new(QuotaListResponse { quotas: of(&self.member) }))
     }

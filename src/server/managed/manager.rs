@@ -23,7 +23,7 @@ use crate::{
     node::Request,
     runtime::{Clock, Entropy, PeerNet, Runtime},
     server::{
-        api::MemberApi as _,
+        api::LocalMember as _,
         member::{Handle, StopReason},
         settings::MemberOptions,
     },

@@ -17,7 +17,7 @@ use crate::{
     node::{Compactor, Retention},
     runtime::{Clock, PeerNet, Runtime},
     server::api::{
-        Asker, MemberApi as _,
+        Asker, LocalMember as _,
         version::{self, Step, Version},
     },
     state::{Command, State},

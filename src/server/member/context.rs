@@ -4,12 +4,12 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
 };
 
 use bytes::Bytes;
-use tokio::sync::{Notify, mpsc, oneshot, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{
     blocking_pool::Readers,
@@ -17,6 +17,7 @@ use super::{
     history_file::Known,
     hooks::{BackupHooks, IntegrityHooks},
     jobs::{ApplyJob, BackupJob, LogJob, MaintenanceJob, Waiter},
+    probe::Probe,
     recovery::Foreseen,
     sessions::Sessions,
     stats::Stats,
@@ -34,7 +35,7 @@ use crate::{
     raft::Raft,
     runtime::{PeerNet as _, Runtime},
     server::{
-        api::{Header, LogLimit, Pool, Probe},
+        api::{Header, LogLimit, Pool},
         settings::Settings,
     },
     state::{self, Alarm, AlarmKind, Command, Current, Receipts, State},
@@ -109,8 +110,8 @@ pub(super) struct Facts {
     pub had_leader_at: AtomicU64,
     /// The member to which this one relays its clients' requests.
     pub stand_in: watch::Sender<Option<(NodeId, Weak<dyn Probe>)>>,
-    /// Notified again and again while the requests that wait here had better be repeated at the stand-in.
-    pub stuck: Notify,
+    /// Set while the requests that wait here are repeated at the relay target.
+    pub is_stalled: AtomicBool,
     /// The members that have rejected this one as removed, once they are enough.
     pub removed_by: OnceLock<BTreeSet<NodeId>>,
     /// The index of an entry that the current leader sent and this member can't take; 0 if there is none.
@@ -138,7 +139,7 @@ impl Facts {
             leader_for_clients: Mutex::new(Some(leader_for_clients)),
             had_leader_at: AtomicU64::new(0),
             stand_in: watch::Sender::new(None),
-            stuck: Notify::new(),
+            is_stalled: AtomicBool::new(false),
             removed_by: OnceLock::new(),
             rejected: AtomicU64::new(0),
             compacted: watch::Sender::new(Revision(0)),

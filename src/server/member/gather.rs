@@ -15,7 +15,7 @@ use crate::{
     knob::Knob,
     mvcc::{self, CursorMemory, KvBytes, Places, RangeResponse},
     runtime::{Clock as _, Runtime},
-    server::api::{Charge, Connection, Remainder, Source, observe::notes},
+    server::api::{Charge, Connection, Remainder, Source},
     storage::Backend as _,
 };
 
@@ -61,6 +61,7 @@ impl<R: Runtime> Gathering<R> {
     pub async fn of_read<T, F: Future<Output = Result<(T, Reads<R>), Refusal>>>(
         handle: &Handle<R>,
         open: impl Fn() -> F,
+        user: &str,
         mut charge: Charge,
         form: Form,
     ) -> Result<(T, Box<Self>), Refusal> {
@@ -71,20 +72,25 @@ impl<R: Runtime> Gathering<R> {
                 return Ok((opened, new));
             }
             drop(new);
-            Box::pin(charge.reserve(&notes::known_user(), bytes)).await;
+            Box::pin(charge.reserve(user, bytes)).await;
         }
     }
 
     /// Begins the ranges of a write, which can't be opened again.
-    pub async fn of_write(handle: &Handle<R>, reads: Reads<R>, charge: Charge) -> Result<Box<Self>, Refusal> {
+    pub async fn of_write(
+        handle: &Handle<R>,
+        reads: Reads<R>,
+        user: &str,
+        charge: Charge,
+    ) -> Result<Box<Self>, Refusal> {
         let (mut new, bytes) = Self::counted(handle, reads, charge, Form::Response).await?;
         if new.charge.try_reserve(bytes) {
             return Ok(new);
         }
-        let (clock, user) = (handle.shared.runtime.clock(), notes::known_user());
+        let clock = handle.shared.runtime.clock();
         tokio::select! {
             biased;
-            () = Box::pin(new.charge.reserve(&user, bytes)) => Ok(new),
+            () = Box::pin(new.charge.reserve(user, bytes)) => Ok(new),
             () = clock.sleep(WAIT_MAX) => Err(Refusal::TooManyRequests),
         }
     }

@@ -14,7 +14,7 @@ pub(crate) use features::WeakHandle;
 use std::{cmp::Reverse, collections::BTreeMap, future::Future, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, stream::BoxStream};
+use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{
@@ -30,13 +30,13 @@ use crate::{
     knob::Knob,
     lease::Book,
     membership::{self, Change, Connectivity},
-    mvcc::{self, RangeChunk, RangeRequest, RangeResponse, TxnRequest, TxnResponse},
+    mvcc::{self, RangeRequest, RangeResponse, TxnRequest, TxnResponse},
     node::{Answer, Request},
     runtime::{Clock, Entropy, PeerAnswer, PeerNet, Question, Runtime},
     server::{
         api::{
-            self, Asker, Charge, ChargedChunks, Connection, Header, LeaseInfo, MembersReply, SnapshotBody,
-            Stage, Status, Timer, WatchStream, Work, WriteError, observe::notes,
+            self, Asker, Charge, ChargedChunks, Connection, Header, LeaseInfo, MembersReply, RequestContext,
+            RequestTimer, SnapshotBody, Status, WatchClient, WatchStream, Work, WriteError,
         },
         settings::{Limits, ReportedVersion},
     },
@@ -68,14 +68,14 @@ impl<R: Runtime> Handle<R> {
                      member's peer URL"
                 );
             }
-            api::MemberApi::sleep(self, Duration::from_millis(LEADER_RETRY_MS)).await;
+            api::LocalMember::sleep(self, Duration::from_millis(LEADER_RETRY_MS)).await;
         }
     }
 
     /// Commits this member's name and client URLs, and returns whether that succeeded. Once they are published, this is
     /// an entry that changes nothing and that etcd can apply.
     pub(crate) async fn announce(&self) -> bool {
-        api::MemberApi::propose(self, Who::default(), self.shared.own_attributes()).await.is_ok()
+        api::LocalMember::propose(self, Who::default(), self.shared.own_attributes()).await.is_ok()
     }
 
     /// The members, for other members that ask which of them have started.
@@ -105,7 +105,7 @@ impl<R: Runtime> Handle<R> {
         if let Some((.., transferee)) = transferee {
             let transfer = shared.ask(|waiter| Request::Transfer { to: transferee, waiter });
             // If the transfer fails, the others hold an election.
-            tokio::select! { biased; _ = transfer => {}, () = api::MemberApi::sleep(self, LEADER_TRANSFER_MAX) => {} }
+            tokio::select! { biased; _ = transfer => {}, () = api::LocalMember::sleep(self, LEADER_TRANSFER_MAX) => {} }
         }
     }
 
@@ -176,7 +176,7 @@ impl<R: Runtime> Handle<R> {
                 Some(answer) if is_final(&answer, is_repeated) => return answer,
                 Some(_) => {}
             }
-            let pause = api::MemberApi::sleep(self, Duration::from_millis(LEADER_RETRY_MS));
+            let pause = api::LocalMember::sleep(self, Duration::from_millis(LEADER_RETRY_MS));
             tokio::select! { biased; _ = leader.changed() => {}, () = pause => {} }
         }
     }
@@ -184,7 +184,7 @@ impl<R: Runtime> Handle<R> {
     /// None if the request timeout passes first.
     pub(super) async fn timeout<T>(&self, wait: impl Future<Output = T>) -> Option<T> {
         let timeout = Duration::from_millis(self.shared.settings.request_timeout_ms());
-        tokio::select! { biased; done = wait => Some(done), () = api::MemberApi::sleep(self, timeout) => None }
+        tokio::select! { biased; done = wait => Some(done), () = api::LocalMember::sleep(self, timeout) => None }
     }
 
     /// Fails `request` when the request timeout has passed.
@@ -242,7 +242,8 @@ const LEADER_TRANSFER_MAX: Duration = Duration::from_secs(1);
 /// How many milliseconds pass before a question is asked again that the leader did not answer.
 const LEADER_RETRY_MS: u64 = 100;
 
-impl<R: Runtime> api::MemberApi for Handle<R> {
+#[tonic::async_trait]
+impl<R: Runtime> api::LocalMember for Handle<R> {
     fn header(&self) -> Header {
         self.shared.header()
     }
@@ -287,20 +288,20 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
         self.shared.state().store().size_now(key)
     }
 
-    fn stuck(&self) -> impl Future<Output = ()> + Send {
-        self.shared.facts.stuck.notified()
+    fn is_serving(&self) -> bool {
+        self.can_serve()
     }
 
     fn leader(&self) -> &watch::Receiver<Option<NodeId>> {
         &self.shared.facts.leader_seen
     }
 
-    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send + 'static {
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
         let clock = self.shared.runtime.clock();
-        async move { clock.sleep(duration).await }
+        Box::pin(async move { clock.sleep(duration).await })
     }
 
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+    fn spawn(&self, task: BoxFuture<'static, ()>) {
         self.shared.runtime.spawn(task);
     }
 
@@ -332,10 +333,9 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
     }
 
     async fn read_barrier(&self) -> Result<(), Refusal> {
-        notes::awaits(Stage::Confirm);
         let answer = self.shared.ask(|waiter| Request::Read { waiter }).await;
         match answer {
-            Ok(_) => api::passed(Stage::Confirm),
+            Ok(_) => {}
             Err(Refusal::Timeout) => self.shared.stats.slow_reads.add(1),
             Err(_) => self.shared.stats.failed_reads.add(1),
         }
@@ -345,13 +345,14 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
     async fn range(
         &self,
         request: &RangeRequest,
-        charge: &mut api::Charge,
+        user: String,
+        charge: &mut Charge,
     ) -> Result<RangeResponse, Refusal> {
         let stats = &self.shared.stats;
         stats.ranges.add(1);
         let clock = self.shared.runtime.clock();
         let start = clock.micros();
-        let found = self.read_range(request, charge).await;
+        let found = self.read_range(request, &user, charge).await;
         let took = clock.micros().saturating_sub(start) as f64;
         if found.is_ok() {
             stats.range_time.observe(took)
@@ -363,47 +364,41 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
 
     async fn range_chunks(
         &self,
-        request: RangeRequest,
-        connection: Connection,
-    ) -> Result<BoxStream<'static, Result<RangeChunk, Refusal>>, Refusal> {
-        let chunks = self.charged_range_chunks(request, Charge::new(None, connection)).await?;
-        Ok(chunks.map(|chunk| Ok(chunk?.0)).boxed())
-    }
-
-    async fn charged_range_chunks(
-        &self,
-        request: RangeRequest,
+        request: &RangeRequest,
+        user: String,
         charge: Charge,
     ) -> Result<ChargedChunks, Refusal> {
         self.shared.stats.ranges.add(1);
-        self.read_chunks(&request, charge).await
+        self.read_chunks(request, &user, charge).await
     }
 
-    async fn open_watch(&self) -> Result<WatchStream, Refusal> {
+    async fn open_watch(&self, client: Arc<WatchClient>) -> Result<WatchStream, Refusal> {
         let (reply, opened) = oneshot::channel();
-        self.shared.hub.send(HubJob::Open(reply)).map_err(|_| Refusal::Stopped)?;
+        self.shared.hub.send(HubJob::Open(client, reply)).map_err(|_| Refusal::Stopped)?;
         opened.await.map_err(|_| Refusal::Stopped)
     }
 
-    async fn read_txn(&self, request: &TxnRequest, charge: &mut api::Charge) -> Result<TxnResponse, Refusal> {
-        let timer = Timer::request(self, "ReadonlyTxn");
-        let done = self.read_ops(request, charge).await?;
+    async fn read_txn(
+        &self,
+        request: &TxnRequest,
+        user: String,
+        charge: &mut Charge,
+    ) -> Result<TxnResponse, Refusal> {
+        let timer = RequestTimer::request(self, "ReadonlyTxn");
+        let done = self.read_ops(request, &user, charge).await?;
         timer.succeeded();
         self.shared.stats.note_txn(&done);
         Ok(done)
     }
 
-    async fn propose(&self, who: Who, command: Command) -> Result<(Reply, Header), Refusal> {
-        self.write(who, command, &mut Charge::of_little()).await.map_err(|error| error.refusal())
-    }
-
-    fn charged_propose(
+    async fn write(
         &self,
+        request: &RequestContext,
         who: Who,
         command: Command,
         charge: &mut Charge,
-    ) -> impl Future<Output = Result<(Reply, Header), WriteError>> + Send {
-        self.write(who, command, charge)
+    ) -> Result<(Reply, Header), WriteError> {
+        self.write_command(request, who, command, charge).await
     }
 
     fn auth_revision(&self) -> Option<u64> {
@@ -515,11 +510,7 @@ impl<R: Runtime> api::MemberApi for Handle<R> {
         Ok((None, self.change(change).await?))
     }
 
-    async fn member_promote(&self, id: NodeId) -> MembersReply {
-        self.member_promote_with_token(id, None).await
-    }
-
-    async fn member_promote_with_token(&self, id: NodeId, token: Option<&str>) -> MembersReply {
+    async fn member_promote(&self, id: NodeId, token: Option<&str>) -> MembersReply {
         Ok((None, self.promote_learner(id, token).await?))
     }
 

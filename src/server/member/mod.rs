@@ -38,6 +38,7 @@ mod joining;
 pub(super) mod jwt;
 mod log_worker;
 mod maintenance;
+pub(crate) mod probe;
 mod quorum_watch;
 mod quotas;
 mod reads;

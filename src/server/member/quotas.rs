@@ -14,7 +14,7 @@ use crate::{
     go,
     mvcc::Growth,
     runtime::{PeerNet as _, Runtime},
-    server::api::{Connection, MemberApi as _, Permit, Pool, Resource, WriteError},
+    server::api::{Connection, LocalMember as _, Permit, Pool, Resource, WriteError},
     state::{Command, QuotaChange, needs_of},
     sync::lock,
     types::NodeId,

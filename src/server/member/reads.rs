@@ -24,6 +24,7 @@ impl<R: Runtime> Handle<R> {
     pub(super) async fn read_range(
         &self,
         request: &RangeRequest,
+        user: &str,
         charge: &mut Charge,
     ) -> Result<RangeResponse, Refusal> {
         if request.range.end == RangeEnd::Single {
@@ -34,7 +35,7 @@ impl<R: Runtime> Handle<R> {
         }
         // Boxed, so that the future of a read of one key is small.
         Box::pin(async {
-            let begun = self.begin_range(request, charge.take(), Form::Response).await?;
+            let begun = self.begin_range(request, user, charge.take(), Form::Response).await?;
             Ok(begun.finish(charge).await?.remove(0).1)
         })
         .await
@@ -43,6 +44,7 @@ impl<R: Runtime> Handle<R> {
     async fn begin_range(
         &self,
         request: &RangeRequest,
+        user: &str,
         charge: Charge,
         form: Form,
     ) -> Result<Box<Gathering<R>>, Refusal> {
@@ -51,16 +53,17 @@ impl<R: Runtime> Handle<R> {
             let cursors = [(0, self.checked(state.store().range_cursor(request))?)].into();
             Ok(((), Reads { state, cursors }))
         };
-        Ok(Gathering::of_read(self, open, charge, form).await?.1)
+        Ok(Gathering::of_read(self, open, user, charge, form).await?.1)
     }
 
     /// Reads a range as a stream of chunks. While the client takes one, a compaction may end the stream.
     pub(super) async fn read_chunks(
         &self,
         request: &RangeRequest,
+        user: &str,
         charge: Charge,
     ) -> Result<ChargedChunks, Refusal> {
-        let mut reading = self.begin_range(request, charge, Form::Stream).await?;
+        let mut reading = self.begin_range(request, user, charge, Form::Stream).await?;
         // A chunk without keys only gives others their turn, so it is not sent.
         let step = |reading: &mut Gathering<R>| {
             reading.read_chunk()?;
@@ -87,6 +90,7 @@ impl<R: Runtime> Handle<R> {
     pub(super) async fn read_ops(
         &self,
         request: &TxnRequest,
+        user: &str,
         charge: &mut Charge,
     ) -> Result<TxnResponse, Refusal> {
         // Clients' nested transactions go through the log.
@@ -101,7 +105,7 @@ impl<R: Runtime> Handle<R> {
                 }
             }
         };
-        let (mut done, begun) = Gathering::of_read(self, open, taken, Form::Response).await?;
+        let (mut done, begun) = Gathering::of_read(self, open, user, taken, Form::Response).await?;
         for (_, found) in begun.finish(charge).await? {
             done.responses.push(OpResponse::Range(RangeResponse { revision: done.revision, ..found }));
         }

@@ -35,7 +35,7 @@ use crate::{
     raft::{RaftOptions, Restored},
     runtime::{Clock, Entropy, Local, MemoryBudget, Part, PeerEvent, PeerNet as _, Runtime, Task},
     server::{
-        api::{LogLimit, MemberApi as _},
+        api::{LocalMember as _, LogLimit},
         settings::{MemberOptions, Settings},
     },
     state::{AlarmKind, Current, Machine},

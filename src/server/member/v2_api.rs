@@ -9,7 +9,9 @@ use crate::{
     error::Refusal,
     knob::Knob,
     runtime::{Clock as _, Part, PeerNet as _, Runtime},
-    server::api::{Asker, Connection, MemberApi, V2Api, V2Error, V2Header, V2Watch, quota, version::Version},
+    server::api::{
+        Asker, Connection, LocalMember, V2Api, V2Error, V2Header, V2Watch, quota, version::Version,
+    },
     state::AlarmKind,
     v2::{self, Entry, ErrorCode, Event, Method, Request, Standing, Timestamp},
 };

@@ -7,7 +7,7 @@ use std::{
     cell::OnceCell,
     collections::{BTreeMap, VecDeque},
     sync::{
-        Arc, OnceLock,
+        Arc,
         atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst, fence},
     },
 };
@@ -37,7 +37,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) enum HubJob {
     /// A client opens a stream.
-    Open(oneshot::Sender<WatchStream>),
+    Open(Arc<WatchClient>, oneshot::Sender<WatchStream>),
     /// Input from a stream's handler in the API.
     Input(WatchInput),
     /// These changes were applied and published, up to this revision.
@@ -130,16 +130,14 @@ pub(crate) struct Outlet {
     frames: mpsc::UnboundedSender<Frame>,
     /// The number of events in each frame that the client has not received yet, the oldest first.
     pending: VecDeque<u64>,
-    /// The stream's user, once known.
-    user: Arc<OnceLock<String>>,
-    client: Arc<OnceLock<Arc<WatchClient>>>,
+    client: Arc<WatchClient>,
     /// For how long the client has taken nothing while others waited for memory.
     stalled: StallTimer,
 }
 
 impl Outlet {
     fn may_read(&self, users: &AuthStore, range: &KeyRange) -> bool {
-        users.permits_watch(self.user.get().map(String::as_str), range)
+        users.permits_watch(self.client.user.get().map(String::as_str), range)
     }
 }
 
@@ -228,8 +226,8 @@ impl<R: Runtime> HubWorker<R> {
 
     fn job(&mut self, job: HubJob) {
         match job {
-            HubJob::Open(_) if self.is_stopping => {}
-            HubJob::Open(reply) => {
+            HubJob::Open(..) if self.is_stopping => {}
+            HubJob::Open(client, reply) => {
                 if self.hub.streams() == 0 {
                     self.audience.set(true);
                     // The hub was not notified of changes while no stream was open. It treats them as history.
@@ -239,16 +237,11 @@ impl<R: Runtime> HubWorker<R> {
                 let (frames, received) = mpsc::unbounded_channel();
                 let hub = self.again.clone();
                 let send = move |input| _ = hub.upgrade().map(|hub| hub.send(HubJob::Input(input)));
-                let opened = WatchStream::new(stream, send, received);
+                let mut opened = WatchStream::new(stream, send, received);
+                opened.client = client.clone();
                 self.streams.insert(
                     stream,
-                    Outlet {
-                        frames,
-                        pending: VecDeque::new(),
-                        user: opened.user.clone(),
-                        client: opened.client.clone(),
-                        stalled: StallTimer::default(),
-                    },
+                    Outlet { frames, pending: VecDeque::new(), client, stalled: StallTimer::default() },
                 );
                 // If its client has left meanwhile, the stream is dropped, and tells the hub.
                 drop(reply.send(opened));
@@ -304,7 +297,7 @@ impl<R: Runtime> HubWorker<R> {
             if let WatchRequest::Create(create) = &request { Some(create.range.clone()) } else { None };
         self.hub.request(stream, request, self.store.revision(), self.now);
         let (Some(range), Some(outlet)) = (range, self.streams.get(&stream)) else { return };
-        if outlet.client.get().is_some() {
+        if outlet.client.pace.is_some() {
             self.hub.allow_placeholders(stream);
         }
         // A revocation may have overtaken the request since the API permitted it.
@@ -327,7 +320,8 @@ impl<R: Runtime> HubWorker<R> {
             let (old, new) = (before.user(name), users.user(name));
             users.enabled() && old.zip(new).is_some_and(|(old, new)| old.password != new.password)
         };
-        let streams = self.streams.iter().filter(|(_, outlet)| outlet.user.get().is_some_and(is_replaced));
+        let streams =
+            self.streams.iter().filter(|(_, outlet)| outlet.client.user.get().is_some_and(is_replaced));
         for stream in streams.map(|(stream, _)| *stream).collect::<Vec<_>>() {
             self.close(stream);
         }
@@ -344,10 +338,7 @@ impl<R: Runtime> HubWorker<R> {
                 outlet.stalled.reset();
                 continue;
             };
-            let pace = &outlet
-                .client
-                .get()
-                .map_or_else(|| Pace::new(&Connection::default()), |client| client.pace.clone());
+            let pace = &outlet.client.pace.clone().unwrap_or_else(|| Pace::new(&Connection::default()));
             outlet.stalled.tick(pace, millis);
             if outlet.stalled.is_over(held, self.bytes_max) {
                 pace.connection.evict(held);
@@ -401,8 +392,8 @@ impl<R: Runtime> HubWorker<R> {
             if let Some(view) = history.view.get()
                 && previous.any(|kv| Places::stands_for(&kv.0).is_some())
             {
-                let client = outlet.client.get()?;
-                let source = (self.source)(view.clone(), &client.pace.connection)?;
+                let client = &outlet.client;
+                let source = (self.source)(view.clone(), &client.pace.as_ref()?.connection)?;
                 lock(&client.sources).push_back(source);
             }
             Some((outlet.frames.clone(), frame))

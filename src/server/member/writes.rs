@@ -15,8 +15,7 @@ use crate::{
     node::{Answer, Request},
     runtime::{Clock as _, Runtime},
     server::api::{
-        self, Attempt, Charge, Connection, Header, MemberApi as _, Permit, Stage, Stuck, Timer, WriteError,
-        observe::notes,
+        Charge, Connection, Header, LocalMember as _, Permit, RequestContext, RequestTimer, Stage, WriteError,
     },
     state::{self, Command, Reply},
     sync::lock,
@@ -98,8 +97,9 @@ impl<R: Runtime> Handle<R> {
         answer
     }
 
-    pub(super) async fn write(
+    pub(super) async fn write_command(
         &self,
+        request: &RequestContext,
         who: Who,
         command: Command,
         charge: &mut Charge,
@@ -107,42 +107,39 @@ impl<R: Runtime> Handle<R> {
         if self.shared.settings.on_trial && !matches!(command, Command::SetMemberAttributes { .. }) {
             return Err(Refusal::NotSupportedForLearner.into());
         }
-        if let Attempt::Repeat(id) = charge.attempt {
-            return Ok(Box::pin(self.repeat(id, command, charge)).await?);
+        if let Some(id) = request.relayed.as_ref().and_then(|relayed| relayed.proposal) {
+            return Ok(Box::pin(self.repeat(id, &who.user, command, charge)).await?);
         }
-        let timer = Timer::request(self, command.name());
-        let is_repeatable = charge.attempt == Attempt::First;
-        let stuck = |payload, proposal| {
-            WriteError::Stuck(Stuck { message: wire::command::message(&payload), proposal })
-        };
-        let admitted = tokio::select! {
-            biased;
-            admitted = self.admit_command(&who, &command, charge) => admitted?,
-            () = self.stuck(), if is_repeatable => return Err(stuck(self.shared.encode(who, command).1, None)),
-        };
+        let timer = RequestTimer::request(self, command.name());
+        let admitted = self.admit_command(request, &who, &command).await?;
         // Without these a member never gets ready, however small its limit is.
         let is_own = matches!(command, Command::SetMemberAttributes { .. } | Command::SetClusterVersion(_));
-        let reads = may_read(&command);
+        let reader = may_read(&command).then(|| who.user.clone());
         let (id, payload) = self.shared.encode(who, command);
         if !is_own && payload.len() > self.shared.settings.limits.request_bytes_max {
             return Err(Refusal::RequestTooLarge.into());
         }
-        let expected = reads.then(|| self.shared.deferred.expect(id));
-        let _logged = self.shared.stats.logged.note(id);
-        api::passed(Stage::Propose);
-        notes::awaits(Stage::Commit);
-        let answer = tokio::select! {
-            biased;
-            answer = self.submit_admitted(id, payload.clone(), admitted) => answer,
-            () = self.stuck(), if is_repeatable => return Err(stuck(payload, Some(id))),
+        let expected = reader.map(|user| (user, self.shared.deferred.expect(id)));
+        let (logged, proposed) = (&self.shared.stats.logged, self.micros());
+        let trace = {
+            let mut usage = request.usage();
+            usage.passed(Stage::Propose, proposed, Some(Stage::Commit));
+            usage.trace.clone()
         };
+        let _traced = trace.map(|trace| logged.trace(id, trace));
+        request.note_proposed(id, payload.clone());
+        let answer = self.submit_admitted(id, payload, admitted).await;
         if !has_failed(&answer) {
-            self.shared.stats.logged.answered(id);
+            let applied = self.micros();
+            let applying = logged.apply_time(id, Duration::from_micros(applied.saturating_sub(proposed)));
+            request.usage().applied(applied, applying);
             timer.succeeded();
         }
         let Answer::Applied(mut reply, revision) = answer? else { return Err(Refusal::Stopped.into()) };
-        if let Some(reads) = expected.and_then(|expected| expected.take()) {
-            reply = Box::pin(self.complete(reply, reads, charge)).await?;
+        if let Some((user, expected)) = expected
+            && let Some(reads) = expected.take()
+        {
+            reply = Box::pin(self.complete(reply, reads, &user, charge)).await?;
         }
         Ok((reply, Header { revision, ..self.shared.header() }))
     }
@@ -151,6 +148,7 @@ impl<R: Runtime> Handle<R> {
     async fn repeat(
         &self,
         id: u64,
+        user: &str,
         command: Command,
         charge: &mut Charge,
     ) -> Result<(Reply, Header), Refusal> {
@@ -166,7 +164,7 @@ impl<R: Runtime> Handle<R> {
         if !reads.is_empty() {
             let cursors = reads.iter().map(|read| Some((read.slot, state.store().late_cursor(read)?)));
             let cursors = cursors.collect::<Option<_>>().ok_or(Refusal::Timeout)?;
-            reply = self.complete(reply, Reads { state, cursors }, charge).await?;
+            reply = self.complete(reply, Reads { state, cursors }, user, charge).await?;
         }
         Ok((reply, Header { revision, ..self.shared.header() }))
     }
@@ -174,16 +172,16 @@ impl<R: Runtime> Handle<R> {
     /// Waits for a command's quotas and its place in the window.
     async fn admit_command(
         &self,
+        request: &RequestContext,
         who: &Who,
         command: &Command,
-        charge: &Charge,
     ) -> Result<Admitted, WriteError> {
-        let admit = || self.admit(&who.user, charge.connection(), || self.cost(command));
-        if !self.shared.state().store().has_quotas() || charge.passes_quotas {
+        let admit = || self.admit(&who.user, &request.connection, || self.cost(command));
+        if !self.shared.state().store().has_quotas() || request.skips_prefix_quotas {
             return Ok(admit().await?);
         }
         let (admitted, quotas) =
-            Box::pin(self.in_time(self.within_quotas(who, charge.connection(), command, admit))).await??;
+            Box::pin(self.in_time(self.within_quotas(who, &request.connection, command, admit))).await??;
         Ok(Admitted { quotas, ..admitted })
     }
 
@@ -252,11 +250,18 @@ impl<R: Runtime> Handle<R> {
     }
 
     /// Reads the key-values that a reply lacks.
-    async fn complete(&self, reply: Reply, reads: Reads<R>, charge: &mut Charge) -> Result<Reply, Refusal> {
+    async fn complete(
+        &self,
+        reply: Reply,
+        reads: Reads<R>,
+        user: &str,
+        charge: &mut Charge,
+    ) -> Result<Reply, Refusal> {
         // The write is done, so no error may say that it was refused.
-        let found = async { Gathering::of_write(self, reads, charge.take()).await?.finish(charge).await }
-            .await
-            .map_err(|refusal| if refusal == Refusal::Stopped { refusal } else { Refusal::Timeout })?;
+        let found =
+            async { Gathering::of_write(self, reads, user, charge.take()).await?.finish(charge).await }
+                .await
+                .map_err(|refusal| if refusal == Refusal::Stopped { refusal } else { Refusal::Timeout })?;
         let mut response = reply.into_operation().ok_or(Refusal::Stopped)?;
         let mut operations = response.operations();
         for (slot, found) in found {

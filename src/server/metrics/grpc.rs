@@ -20,7 +20,11 @@ use prometheus::{Histogram, IntCounter, IntCounterVec};
 use tokio::time::Instant;
 
 use super::Builder;
-use crate::sync::{Mutex, lock};
+use crate::{
+    server::api::{self, METHODS},
+    sync::{Mutex, lock},
+    wire::grpc::{Framing, split_path},
+};
 
 /// gRPC's codes by number.
 const CODES: [&str; 17] = [
@@ -44,59 +48,6 @@ const CODES: [&str; 17] = [
 ];
 const CANCELED: usize = 1;
 const UNKNOWN: usize = 2;
-
-/// A service's unary methods, and those that stream with their type.
-type Service = (&'static str, &'static [&'static str], &'static [(&'static str, &'static str)]);
-
-const SERVICES: [Service; 9] = [
-    (
-        "etcdserverpb.KV",
-        &["Range", "Put", "DeleteRange", "Txn", "Compact"],
-        &[("RangeStream", "server_stream")],
-    ),
-    ("etcdserverpb.Watch", &[], &[("Watch", "bidi_stream")]),
-    (
-        "etcdserverpb.Lease",
-        &["LeaseGrant", "LeaseRevoke", "LeaseTimeToLive", "LeaseLeases"],
-        &[("LeaseKeepAlive", "bidi_stream")],
-    ),
-    (
-        "etcdserverpb.Cluster",
-        &["MemberAdd", "MemberRemove", "MemberUpdate", "MemberList", "MemberPromote"],
-        &[],
-    ),
-    (
-        "etcdserverpb.Maintenance",
-        &["Alarm", "Status", "Defragment", "Hash", "HashKV", "MoveLeader", "Downgrade"],
-        &[("Snapshot", "server_stream")],
-    ),
-    (
-        "etcdserverpb.Auth",
-        &[
-            "AuthEnable",
-            "AuthDisable",
-            "AuthStatus",
-            "Authenticate",
-            "UserAdd",
-            "UserGet",
-            "UserList",
-            "UserDelete",
-            "UserChangePassword",
-            "UserGrantRole",
-            "UserRevokeRole",
-            "RoleAdd",
-            "RoleGet",
-            "RoleList",
-            "RoleDelete",
-            "RoleGrantPermission",
-            "RoleRevokePermission",
-        ],
-        &[],
-    ),
-    ("v3lockpb.Lock", &["Lock", "Unlock"], &[]),
-    ("v3electionpb.Election", &["Campaign", "Proclaim", "Leader", "Resign"], &[("Observe", "server_stream")]),
-    ("grpc.health.v1.Health", &["Check", "List"], &[("Watch", "server_stream")]),
-];
 
 /// The streams whose failures etcd counts, each with its label `API`.
 const STREAM_APIS: [(&str, &str); 2] =
@@ -135,7 +86,7 @@ struct Volume {
 
 /// The counters of all RPCs.
 pub struct GrpcMetrics {
-    methods: BTreeMap<String, Arc<Method>>,
+    methods: BTreeMap<&'static str, Arc<Method>>,
     client_requests: IntCounterVec,
     client_versions: Mutex<BTreeSet<String>>,
 }
@@ -176,26 +127,23 @@ impl GrpcMetrics {
             bytes: bytes.clone(),
         };
         let mut methods = BTreeMap::new();
-        for (service, unary, streaming) in SERVICES {
-            let unary = unary.iter().map(|method| (*method, "unary"));
-            for (method, kind) in unary.chain(streaming.iter().copied()) {
-                let labels = [kind, service, method];
-                let path = format!("/{service}/{method}");
-                let api = STREAM_APIS.iter().find(|(stream, _)| *stream == path);
-                let counters = Method {
-                    started: started.with_label_values(&labels),
-                    handled: CODES.map(|code| handled.with_label_values(&[kind, service, method, code])),
-                    received: volume(&received, &received_bytes, &labels),
-                    sent: volume(&sent, &sent_bytes, &labels),
-                    seconds: seconds.as_ref().map(|family| family.with_label_values(&labels)),
-                    kind: if kind == "unary" { kind } else { "stream" },
-                    requests: Default::default(),
-                    receive_failures: stream_failures
-                        .zip(api)
-                        .map(|(family, (_, api))| family.with_label_values(&["receive", *api])),
-                };
-                methods.insert(path, Arc::new(counters));
-            }
+        for &api::Method { path, streaming: kind, .. } in METHODS {
+            let (service, method) = split_path(path);
+            let labels = [kind, service, method];
+            let api = STREAM_APIS.iter().find(|(stream, _)| *stream == path);
+            let counters = Method {
+                started: started.with_label_values(&labels),
+                handled: CODES.map(|code| handled.with_label_values(&[kind, service, method, code])),
+                received: volume(&received, &received_bytes, &labels),
+                sent: volume(&sent, &sent_bytes, &labels),
+                seconds: seconds.as_ref().map(|family| family.with_label_values(&labels)),
+                kind: if kind == "unary" { kind } else { "stream" },
+                requests: Default::default(),
+                receive_failures: stream_failures
+                    .zip(api)
+                    .map(|(family, (_, api))| family.with_label_values(&["receive", *api])),
+            };
+            methods.insert(path, Arc::new(counters));
         }
         Self { methods, client_requests, client_versions: Mutex::new(BTreeSet::new()) }
     }
@@ -239,13 +187,13 @@ pub struct Call(Ending);
 impl Call {
     /// Wraps the request's body.
     pub fn request<B>(&self, body: B) -> Counted<B> {
-        Counted { body, lengths: Lengths::default(), part: Part::Request(Arc::clone(&self.0.method)) }
+        Counted { body, framing: Framing::default(), part: Part::Request(Arc::clone(&self.0.method)) }
     }
 
     /// Wraps the response's body; `headers` are the response's, which hold the code if there is no body.
     pub fn response<B>(mut self, headers: &HeaderMap, body: B) -> Counted<B> {
         self.0.code = code_of(headers);
-        Counted { body, lengths: Lengths::default(), part: Part::Response(self.0) }
+        Counted { body, framing: Framing::default(), part: Part::Response(self.0) }
     }
 }
 
@@ -276,46 +224,10 @@ impl Drop for Ending {
     }
 }
 
-/// Follows the length prefixes of gRPC's messages (a flag and 4 bytes) through chunks of any size.
-#[derive(Default)]
-struct Lengths {
-    prefix: [u8; 5],
-    prefix_len: usize,
-    rest: usize,
-}
-
-impl Lengths {
-    /// How many messages end in this chunk.
-    fn feed(&mut self, mut chunk: &[u8]) -> u64 {
-        let mut ended = 0;
-        loop {
-            if self.prefix_len < self.prefix.len() {
-                let take = chunk.len().min(self.prefix.len() - self.prefix_len);
-                self.prefix[self.prefix_len..self.prefix_len + take].copy_from_slice(&chunk[..take]);
-                self.prefix_len += take;
-                chunk = &chunk[take..];
-                if self.prefix_len < self.prefix.len() {
-                    return ended;
-                }
-                let [_, a, b, c, d] = self.prefix;
-                self.rest = u32::from_be_bytes([a, b, c, d]) as usize;
-            }
-            let take = chunk.len().min(self.rest);
-            self.rest -= take;
-            chunk = &chunk[take..];
-            if self.rest > 0 {
-                return ended;
-            }
-            ended += 1;
-            self.prefix_len = 0;
-        }
-    }
-}
-
 /// A body whose messages are counted. Without a [`Call`] ([`Counted::plain`]) nothing is counted.
 pub struct Counted<B> {
     body: B,
-    lengths: Lengths,
+    framing: Framing,
     part: Part,
 }
 
@@ -329,7 +241,7 @@ enum Part {
 impl<B> Counted<B> {
     /// A body that is not counted.
     pub fn plain(body: B) -> Self {
-        Self { body, lengths: Lengths::default(), part: Part::Uncounted }
+        Self { body, framing: Framing::default(), part: Part::Uncounted }
     }
 }
 
@@ -341,7 +253,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Counted<B> {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
-        let Self { body, lengths, part } = &mut *self;
+        let Self { body, framing, part } = &mut *self;
         let next = ready!(Pin::new(body).poll_frame(context));
         let Some(Ok(frame)) = &next else { return Poll::Ready(next) };
         let volume = match part {
@@ -361,7 +273,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Counted<B> {
         };
         if let Some(data) = frame.data_ref() {
             volume.bytes.inc_by(data.len() as u64);
-            volume.messages.inc_by(lengths.feed(data));
+            volume.messages.inc_by(framing.pass(data).messages);
         }
         Poll::Ready(next)
     }
@@ -372,37 +284,5 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Counted<B> {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn message(len: usize) -> Vec<u8> {
-        let mut bytes = vec![0];
-        bytes.extend_from_slice(&(len as u32).to_be_bytes());
-        bytes.resize(5 + len, 7);
-        bytes
-    }
-
-    #[test]
-    fn messages_are_counted_however_they_are_cut() {
-        let mut all = Vec::new();
-        for len in [0, 1, 4, 5, 300, 0, 0, 70_000] {
-            all.extend(message(len));
-        }
-        for size in [1, 2, 3, 7, 64, 100_000] {
-            let mut lengths = Lengths::default();
-            let count: u64 = all.chunks(size).map(|chunk| lengths.feed(chunk)).sum();
-            assert_eq!(count, 8, "in chunks of {size}");
-        }
-    }
-
-    #[test]
-    fn a_message_that_is_not_whole_does_not_count() {
-        let mut lengths = Lengths::default();
-        assert_eq!(lengths.feed(&message(10)[..14]), 0);
-        assert_eq!(lengths.feed(&[7]), 1);
     }
 }

@@ -38,14 +38,15 @@ use tokio::{
 use tower::{BoxError, Service};
 
 use crate::server::{
-    api::{CommonName, Connection, PerConnection},
+    api::{CommonName, Connection, Method, PerConnection},
     net::{
         Listener, Secure, Socket, Stream,
         gate::Gate,
-        http2::{self, CONNECTION_WINDOW_BYTES, GIVEN_UP_MAX, Received, Respond, STREAM_WINDOW_BYTES},
+        http2::{self, GIVEN_UP_MAX, Received, Respond},
         timed_io::TimedIo,
     },
 };
+use crate::wire::grpc::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 
 pub use crate::server::net::host::OverTls;
 
@@ -283,6 +284,7 @@ fn http2_options(options: &ServeOptions) -> http2::Options {
     };
     http2::Options {
         streams_max,
+        is_inline: Method::is_inline,
         keepalive: options.keepalive_interval.map(|interval| (interval, timeout)),
         stream_bytes: STREAM_WINDOW_BYTES,
         parked: None,

@@ -8,7 +8,7 @@ use super::production::Production;
 use crate::{
     runtime::Part,
     server::{
-        api::{Budget, MemberApi as _},
+        api::{Budget, LocalMember as _},
         member::{Handle, WeakHandle, stats::Observed},
         metrics::{Metrics, catch_up, gauge},
     },

@@ -18,7 +18,7 @@ use crate::{
     membership::urls::Url,
     runtime::Runtime as _,
     server::{
-        api::{Grpc, MemberApi as _, Spans},
+        api::{GrpcRouter, LocalMember as _, Spans},
         backup::{snap_db::Refresher, store},
         console, discovery, gateway,
         inspect::{Inspector, UsageState},
@@ -126,7 +126,7 @@ impl Server {
         let running = repairing::start(runtime, settings, &sockets, &tls, connections, interrupt).await?;
         let running = v2_deprecation::enforce(running, extensions.v2.stage(config), stopped.clone()).await?;
         let handle = running.handle.clone();
-        let grpc = Grpc::with_spans(handle.clone(), spans.clone());
+        let grpc = GrpcRouter::new(Arc::new(handle.clone()), spans.clone());
         let claims_ended = Box::pin(grpc.claims_ended());
         let mut server =
             Self { running, listeners: JoinSet::new(), claims_ended, stop, clients: None, spans };
@@ -136,12 +136,12 @@ impl Server {
         let inspector = inspector(&server.running, &grpc, &tls, config, &extensions);
         server.listeners.spawn(inspector.clone().sample_until(until(stopped.clone())));
         let relay = relay(&handle, &tls, config, connections);
-        let grpc = grpc.with_own(inspector.clone()).with_relay(relay.clone());
-        handle.feed_memory_metrics(&grpc.budget());
+        let grpc = grpc.with_own(inspector.clone()).with_interceptor(relay.clone());
+        handle.feed_memory_metrics(&grpc.services().budget);
         let endpoints = endpoints(config, &handle, &grpc, set_level);
         let v2 = v2::routes(config, &extensions.v2, &handle, &grpc, &stopped);
         let gate = gate(handle.clone());
-        let console = console::router(config, &extensions, &handle, &grpc, handle.metrics(), gate.clone());
+        let console = console::router(config, &extensions, &grpc, handle.metrics(), gate.clone());
         let origins = http::Origins::of(config, extensions.enable_console);
         let router =
             if config.listen_client_http.is_empty() { http::client_router } else { http::grpc_router };
@@ -158,11 +158,11 @@ impl Server {
         let (options, as_http) = (client_options(config, connections), http_options(config, connections));
         let secure = Arc::new(Secure::new(Arc::clone(&tls.clients), "client", true));
         for bound in sockets.metrics {
-            let metrics = http::http_router::<Grpc<Handle<Production>>>(endpoints(true));
+            let metrics = http::http_router::<GrpcRouter>(endpoints(true));
             let port = bound.port(&secure, false);
             server.listeners.spawn(listen::serve_grpc(port, metrics, as_http, until(stopped.clone())));
         }
-        let http_only = http::http_router::<Grpc<Handle<Production>>>(endpoints(false));
+        let http_only = http::http_router::<GrpcRouter>(endpoints(false));
         let http_only = http_only.with_v2(v2).with_console(console, origins);
         let secure = Arc::new(Secure::new(tls.clients, "client", false));
         let port = |bound: Bound| bound.port(&secure, config.client_tls.client_cert_auth);
@@ -347,7 +347,7 @@ fn gate(handle: Handle<Production>) -> Gate {
 
 fn inspector(
     running: &Running<Production>,
-    grpc: &Grpc<Handle<Production>>,
+    grpc: &GrpcRouter,
     tls: &Transport,
     config: &Config,
     extensions: &Extensions,
@@ -365,7 +365,7 @@ fn relay(
     config: &Config,
     connections: Connections,
 ) -> Arc<Relay<Production>> {
-    Relay::new(
+    Relay::over_http(
         handle.clone(),
         &handle.metrics(),
         tls.peers.clone(),
@@ -394,10 +394,10 @@ fn peer_port<C: Clone>(
 fn endpoints(
     config: &Config,
     handle: &Handle<Production>,
-    grpc: &Grpc<Handle<Production>>,
+    grpc: &GrpcRouter,
     set_level: Option<SetLevel>,
 ) -> impl Fn(bool) -> Arc<Endpoints> {
-    let gateway = || gateway::router(handle.clone(), grpc.clone(), handle.metrics());
+    let gateway = || gateway::routes(grpc.clone(), handle.metrics());
     let gateway = config.enable_grpc_gateway.then(gateway);
     move |metrics_only: bool| {
         Arc::new(Endpoints {
@@ -467,10 +467,7 @@ async fn find_initial_members(
 }
 
 /// When the peer port closes. Waiting calls delete their keys over its streams; without those, few proposals fit the queue.
-fn until_claims_ended(
-    stopped: watch::Receiver<bool>,
-    grpc: &Grpc<Handle<Production>>,
-) -> impl Future<Output = ()> + use<> {
+fn until_claims_ended(stopped: watch::Receiver<bool>, grpc: &GrpcRouter) -> impl Future<Output = ()> + use<> {
     let claims_ended = grpc.claims_ended();
     async move {
         until(stopped).await;

@@ -14,7 +14,7 @@ use crate::{
     mvcc::RangeRequest,
     node::{Answer, Request},
     server::{
-        api::{self, Charge, Connection, LeaseInfo, MemberApi as _},
+        api::{self, Charge, Connection, LeaseInfo, LocalMember as _},
         member::Handle,
         metrics::Metrics,
         net::answers::Versions,
@@ -65,7 +65,7 @@ impl HttpService for Handle<Production> {
     }
 
     fn is_learner(&self) -> bool {
-        api::MemberApi::is_learner(self)
+        api::LocalMember::is_learner(self)
     }
 
     async fn is_root(&self, token: &str) -> bool {
@@ -81,7 +81,10 @@ impl HttpService for Handle<Production> {
             timeout(limit, self.read_barrier()).await.unwrap_or(Err(Refusal::Timeout)).map_err(text)?;
         }
         let key = KeyRange::single(HEALTH_KEY.into());
-        self.range(&RangeRequest::of(key), &mut Charge::of_little()).await.map(drop).map_err(text)
+        self.range(&RangeRequest::of(key), String::new(), &mut Charge::of_little())
+            .await
+            .map(drop)
+            .map_err(text)
     }
 
     async fn raft_vars(&self) -> RaftVars {
@@ -146,7 +149,7 @@ impl PeerService for Handle<Production> {
         if self.settings().on_trial {
             return Err(Refusal::NotSupportedForLearner);
         }
-        let hash = api::MemberApi::hash_kv(self, revision, Connection::default()).await?;
+        let hash = api::LocalMember::hash_kv(self, revision, Connection::default()).await?;
         Ok(HashKv { revision: self.header().revision, hash: hash.hash, compact_revision: hash.compacted })
     }
 

@@ -7,7 +7,7 @@ use crate::{
     go,
     membership::urls::Url,
     server::{
-        api::{Header, MemberApi as _},
+        api::{Header, LocalMember as _},
         backup::store,
         console,
         member::Handle,

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::production::Production;
 use crate::server::{
-    api::{Grpc, V2Api, V2OverV3},
+    api::{GrpcRouter, V2Api, V2OverV3},
     member::Handle,
     settings::{Config, V2Options},
     v2,
@@ -18,21 +18,21 @@ pub(super) fn routes(
     config: &Config,
     options: &V2Options,
     handle: &Handle<Production>,
-    grpc: &Grpc<Handle<Production>>,
+    grpc: &GrpcRouter,
     stopping: &watch::Receiver<bool>,
 ) -> Option<Router> {
     if !options.enabled {
         return None;
     }
     let store: Arc<dyn V2Api> = match &options.v2v3_prefix {
-        Some(prefix) => Arc::new(V2OverV3::new(handle.clone(), prefix, grpc.budget())),
+        Some(prefix) => Arc::new(V2OverV3::new(handle.clone(), prefix, grpc.services().clone())),
         None => Arc::new(handle.clone()),
     };
     let host = v2::Host {
         store,
         member: handle.clone(),
         name: config.name.clone(),
-        budget: grpc.budget(),
+        budget: grpc.services().budget.clone(),
         traffic: handle.peers().measure_traffic(),
         stopping: stopping.clone(),
     };

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use super::production::Production;
 use crate::{
     error::Fault,
-    server::{api::MemberApi as _, member::Handle, running::Running, settings::V2Deprecation},
+    server::{api::LocalMember as _, member::Handle, running::Running, settings::V2Deprecation},
 };
 
 /// Stops a member that has just started if the stage forbids its content. If the stage drops it, that happens once the
@@ -23,13 +23,13 @@ pub(super) async fn enforce(
     }
     if stage.drops_data() {
         let handle = running.handle.clone();
-        running.handle.spawn(async move {
+        running.handle.spawn(Box::pin(async move {
             tokio::select! {
                 biased;
                 _ = stopped.changed() => {}
                 () = drop_content(&handle) => {}
             }
-        });
+        }));
     }
     Ok(running)
 }

@@ -8,10 +8,7 @@ use hyper::{HeaderMap, body::Body};
 use prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor, Value};
 use tonic::{Code, Status};
 
-use crate::wire::DESCRIPTORS;
-
-/// What comes before each message: whether it is compressed, and its length.
-const PREFIX_BYTES: usize = 5;
+use crate::wire::{DESCRIPTORS, grpc::PREFIX_BYTES};
 
 /// A longer message is logged without its content.
 const MESSAGE_BYTES_MAX: usize = 2 << 20;

@@ -66,12 +66,15 @@ pub trait Cluster: Send + Sync {
         requests: mpsc::UnboundedReceiver<pb::LeaseKeepAliveRequest>,
     ) -> Result<Answers<pb::LeaseKeepAliveResponse>, Status>;
 
-    /// Opens a stream for clients' watches, on a connection that no other kind of request uses.
+    /// Opens a stream for clients' watches, on a connection that no other kind of request uses. By default it fails with
+    /// `Unimplemented`, and the proxy then opens one [`Self::watch`] for each watch.
     async fn watches(
         &self,
-        caller: &Caller,
-        requests: mpsc::UnboundedReceiver<pb::WatchRequest>,
-    ) -> Result<Answers<pb::WatchResponse>, Status>;
+        _caller: &Caller,
+        _requests: mpsc::UnboundedReceiver<pb::WatchRequest>,
+    ) -> Result<Answers<pb::WatchResponse>, Status> {
+        Err(Status::unimplemented("this cluster opens no stream with several watches"))
+    }
 
     /// Opens a stream with one watch, for the proxy's own use.
     async fn watch(

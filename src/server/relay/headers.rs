@@ -1,6 +1,6 @@
 //! The headers between a member and its stand-in. Those of a request count only with the stand-in's key.
 
-use std::{str::FromStr, sync::Arc};
+use std::str::FromStr;
 
 use hyper::{
     HeaderMap, Request,
@@ -11,7 +11,10 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
 
 use crate::{
     auth::Who,
-    server::api::{Attempt, CommonName, PasswordDigest, Probed, TokenUser},
+    server::{
+        api::{CommonName, PasswordDigest, Relayed, TokenUser},
+        member::probe::Probed,
+    },
     types::Revision,
 };
 
@@ -47,6 +50,13 @@ const PASSED: [&str; 10] = [
     "tracestate",
 ];
 
+/// What the relay adds to a request that it makes itself, as an extension.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Extra {
+    pub password: Option<PasswordDigest>,
+    pub proposal: Option<u64>,
+}
+
 fn encode(text: &str) -> HeaderValue {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string().parse().expect("it is printable")
 }
@@ -62,7 +72,7 @@ fn of_user(user: Option<Who>) -> HeaderMap {
 fn user(headers: &HeaderMap) -> Option<TokenUser> {
     let text: String = decode(headers, TOKEN_USER)?;
     let (revision, user) = text.split_once(' ')?;
-    Some(TokenUser(Arc::new(Who { user: user.into(), revision: revision.parse().ok()? })))
+    Some(TokenUser(Who { user: user.into(), revision: revision.parse().ok()? }))
 }
 
 /// The headers of a relayed call, whose token is that of `user`.
@@ -72,27 +82,24 @@ pub(super) fn of_call(call: &Parts, user: Option<Who>) -> HeaderMap {
     headers.extend(passed.map(|(name, value)| (name.clone(), value.clone())));
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     headers.extend(call.extensions.get().map(|CommonName(name)| (CLIENT_NAME, encode(name))));
-    headers.extend(call.extensions.get().map(|&PasswordDigest(digest)| (PASSWORD_DIGEST, digest.into())));
-    if let Some(&Attempt::Repeat(id)) = call.extensions.get() {
-        headers.insert(PROPOSAL, id.into());
-    }
+    let Extra { password, proposal } = call.extensions.get().copied().unwrap_or_default();
+    headers.extend(password.map(|PasswordDigest(digest)| (PASSWORD_DIGEST, digest.into())));
+    headers.extend(proposal.map(|id| (PROPOSAL, id.into())));
     headers
 }
 
-/// Turns the headers of a relayed call into extensions.
-pub(super) fn receive<B>(call: &mut Request<B>) {
+/// Marks a request that a member has sent as [`Relayed`], with what its headers say of its client.
+pub(crate) fn receive<B>(call: &mut Request<B>) {
     if let Some(name) = decode::<String>(call.headers(), CLIENT_NAME) {
         call.extensions_mut().insert(CommonName(name.into()));
     }
-    if let Some(digest) = decode(call.headers(), PASSWORD_DIGEST) {
-        call.extensions_mut().insert(PasswordDigest(digest));
-    }
-    if let Some(id) = decode(call.headers(), PROPOSAL) {
-        call.extensions_mut().insert(Attempt::Repeat(id));
-    }
-    if let Some(user) = user(call.headers()) {
-        call.extensions_mut().insert(user);
-    }
+    let headers = call.headers();
+    let relayed = Relayed {
+        token_user: user(headers),
+        password: decode(headers, PASSWORD_DIGEST).map(PasswordDigest),
+        proposal: decode(headers, PROPOSAL),
+    };
+    call.extensions_mut().insert(relayed);
 }
 
 /// The headers of the response to a probe.

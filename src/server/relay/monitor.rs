@@ -1,42 +1,80 @@
-//! Decides when a member is sick.
+//! Decides when a member is degraded.
 //!
 //! The check is a linearizable read barrier. It needs both directions of the link to the leader, the WAL and the apply worker, so
-//! no cause has a rule of its own. A member is sick only in comparison: its check is overdue while a peer's checks stay quick.
+//! no cause has a rule of its own. A member is degraded only in comparison: its check is overdue while a peer's checks stay quick.
 //! If all are slow, as during an election or under load, nothing changes.
 
 use std::{
     convert::Infallible,
     pin::pin,
-    sync::{Arc, Weak, atomic::Ordering::Relaxed},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
 };
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
-use tokio::time::{sleep, timeout};
+use http::{HeaderMap, StatusCode, request::Parts};
+use tokio::sync::watch;
 
-use super::{Relay, stand_in::StandIn};
+use super::{
+    condition::{Condition, Conditions, Delay},
+    headers,
+    link::{RelayLink, RelayLinks},
+    target::Target,
+};
 use crate::{
     runtime::Runtime,
     server::{
-        api::{Delay, MemberApi as _, Probe as _},
-        peer::HttpPeers,
+        api::{LocalMember as _, Relayed, token},
+        member::{Handle, probe::Probe as _},
     },
-    sync::lock,
     types::NodeId,
 };
 
 /// An election timeout has so many periods. One period lies between two checks.
 const PERIODS: u32 = 4;
 
-/// After so many periods a check is overdue, and new calls go to a stand-in.
+/// After so many periods a check is overdue, and new calls go to a relay target.
 const OVERDUE: u32 = 2;
 
-/// After so many periods, the calls and streams that wait on this member go to the stand-in, too.
+/// After so many periods, the calls and streams that wait on this member go to the relay target, too.
 const STUCK: u32 = 7;
 
 /// After so many quick checks in a row a member is healthy again.
 const QUICK_CHECKS: u32 = 4;
 
-impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
+/// The relay of one member.
+pub(crate) struct Relay<R: Runtime> {
+    pub(super) member: Handle<R>,
+    links: Box<dyn RelayLinks>,
+    /// Whether clients send their passwords over TLS. They are then not relayed without.
+    protects_passwords: bool,
+    pub(super) condition: watch::Sender<Condition>,
+    /// Whether all recent checks of this member were quick.
+    is_steady: AtomicBool,
+}
+
+impl<R: Runtime> Relay<R> {
+    /// Nothing is relayed from or to the member unless [`Self::monitor_until`] runs.
+    pub fn new(member: Handle<R>, links: Box<dyn RelayLinks>, protects_passwords: bool) -> Arc<Self> {
+        let (condition, is_steady) = Default::default();
+        Arc::new(Self { member, links, protects_passwords, condition, is_steady })
+    }
+
+    pub(super) fn election_timeout(&self) -> Duration {
+        let settings = self.member.settings();
+        Duration::from_millis(settings.election_ticks * settings.tick_ms)
+    }
+
+    /// The current condition counts as a change.
+    pub(super) fn conditions(&self) -> Conditions {
+        let mut conditions = self.condition.subscribe();
+        conditions.mark_changed();
+        conditions
+    }
+
     pub async fn monitor_until(self: Arc<Self>, stop: impl Future<Output = ()>) {
         tokio::select! { biased; () = stop => {}, never = self.monitor() => match never {} }
         self.is_steady.store(false, Relaxed);
@@ -52,7 +90,7 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
                 self.is_steady.store(true, Relaxed);
                 self.relay_to(None);
             }
-            sleep(self.election_timeout() / PERIODS).await;
+            self.wait(1).await;
         }
     }
 
@@ -68,59 +106,59 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
         tokio::select! {
             biased;
             () = barrier => false,
-            never = self.keep_stand_in() => match never {},
+            never = self.keep_target() => match never {},
             never = self.release_waiters() => match never {},
         }
     }
 
     /// Sleeps period by period, so that a pause of the process counts as one.
-    async fn wait(&self, periods: u32) {
+    pub(super) async fn wait(&self, periods: u32) {
         for _ in 0..periods {
-            sleep(self.election_timeout() / PERIODS).await;
+            self.member.sleep(self.election_timeout() / PERIODS).await;
         }
     }
 
-    /// Whether this member is healthy now, and was so while the peer that asks found itself slow.
-    pub(super) async fn can_stand_in(&self) -> bool {
-        let is_fit =
-            || self.is_steady.load(Relaxed) && !self.member.is_learner() && !self.member.is_accused();
-        let overdue = self.election_timeout() / PERIODS * OVERDUE;
-        is_fit() && matches!(timeout(overdue, self.member.catch_up()).await, Ok(Ok(()))) && is_fit()
+    /// Responds to a peer's probe. It succeeds if this member is healthy now, and was so while that peer found itself slow.
+    pub async fn answer_probe(&self, probe: &Parts) -> Result<HeaderMap, StatusCode> {
+        probe.extensions.get::<Relayed>().ok_or(StatusCode::FORBIDDEN)?;
+        let member = &self.member;
+        let is_fit = || self.is_steady.load(Relaxed) && !member.is_learner() && !member.is_accused();
+        let is_quick = async {
+            tokio::select! { biased; done = member.catch_up() => done.is_ok(), () = self.wait(OVERDUE) => false }
+        };
+        if !(is_fit() && is_quick.await && is_fit()) {
+            return Err(StatusCode::SERVICE_UNAVAILABLE);
+        }
+        let user = token(&probe.headers).and_then(|token| member.look_up_token(token));
+        Ok(headers::of_probed(member.header().revision, member.auth_revision(), user))
     }
 
     /// The voters that accept relayed calls. A learner has none: it refuses most calls.
-    fn candidates(&self) -> Vec<NodeId> {
-        let (member, view) = (&self.member, self.member.view());
-        let voters = view.roster.voters().map(|voter| voter.id);
-        voters.filter(|id| !member.is_learner() && member.links().relay_address(*id).is_some()).collect()
+    fn candidates(&self) -> Vec<(NodeId, Arc<dyn RelayLink>)> {
+        let view = self.member.view();
+        let peers =
+            view.roster.voters().filter(|voter| voter.id != self.member.id() && !self.member.is_learner());
+        peers.filter_map(|peer| Some((peer.id, self.links.to(peer.id)?))).collect()
     }
 
-    async fn keep_stand_in(&self) -> Infallible {
+    async fn keep_target(&self) -> Infallible {
         loop {
-            let current = self.condition.borrow().stand_in.clone();
+            let current = self.condition.borrow().target.clone();
             if !matches!(current, Some(current) if current.clone().probe(None).await.is_some()) {
                 self.relay_to(None);
-                self.relay_to(self.find_stand_in().await);
+                self.relay_to(self.find_target().await);
             }
             self.wait(1).await;
         }
     }
 
-    fn peer(&self, id: NodeId) -> Option<Arc<StandIn>> {
-        let new = StandIn::new(id, self.member.links().relay_address(id)?, self.options.clone())?;
-        let mut peers = lock(&self.peers);
-        peers.retain(|_, peer| peer.strong_count() > 0);
-        let known = peers.get(&id).and_then(Weak::upgrade).filter(|known| known.has_address_of(&new));
-        let peer = known.unwrap_or_else(|| Arc::new(new));
-        peers.insert(id, Arc::downgrade(&peer));
-        Some(peer)
-    }
-
     /// The first peer that reports to be healthy.
-    async fn find_stand_in(&self) -> Option<Arc<StandIn>> {
-        let probe = async |id| {
-            let peer = self.peer(id)?;
-            peer.clone().probe(None).await.map(|_| peer)
+    async fn find_target(&self) -> Option<Arc<Target>> {
+        let probe = async |(id, link)| {
+            let (local, member) = (Arc::new(self.member.clone()), self.member.clone());
+            let tokens = Box::new(move |token: &str| member.look_up_token(token));
+            let target = Arc::new(Target { id, link, local, tokens, probe_timeout: self.election_timeout() });
+            target.clone().probe(None).await.map(|_| target)
         };
         let probes: FuturesUnordered<_> = self.candidates().into_iter().map(probe).collect();
         probes.filter_map(std::future::ready).next().await
@@ -137,27 +175,27 @@ impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
             if waited >= STUCK && self.member.stand_in().is_some() {
                 // A member that catches up needs its link for that: mirrors fetch each event once for every watch.
                 self.set_delay(if idle >= STUCK { Delay::Stalled } else { Delay::Stuck });
-                self.member.report_stuck();
             }
         }
     }
 
     fn set_delay(&self, delay: Delay) {
+        self.member.set_stalled(delay >= Delay::Stuck);
         self.condition.send_if_modified(|condition| std::mem::replace(&mut condition.delay, delay) != delay);
     }
 
-    fn relay_to(&self, stand_in: Option<Arc<StandIn>>) {
-        let id = stand_in.as_ref().map(|peer| peer.id);
+    fn relay_to(&self, target: Option<Arc<Target>>) {
+        let id = target.as_ref().map(|peer| peer.id);
         if id == self.member.stand_in() {
             return;
         }
-        self.member.set_stand_in(stand_in.as_ref().map(|peer| (peer.id, Arc::downgrade(peer) as _)));
+        self.member.set_stand_in(target.as_ref().map(|peer| (peer.id, Arc::downgrade(peer) as _)));
         self.condition.send_modify(|condition| {
             condition.relays_logins =
-                !self.protects_passwords || stand_in.as_ref().is_some_and(|peer| peer.has_tls());
-            condition.stand_in = stand_in.map(|peer| peer as _);
+                !self.protects_passwords || target.as_ref().is_some_and(|peer| peer.link.has_tls());
+            condition.target = target;
         });
-        self.metrics.active.set(id.is_some().into());
+        self.links.set_active(id.is_some());
         match id {
             Some(id) => tracing::warn!(
                 remote_peer_id = %id,

@@ -17,7 +17,7 @@ use crate::{
     membership::{Member, urls},
     runtime::Runtime,
     server::{
-        api::MemberApi as _,
+        api::LocalMember as _,
         gateway::syntax,
         net::answers::{TEXT, answer, go_error},
     },

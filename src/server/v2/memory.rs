@@ -25,7 +25,7 @@ pub(super) fn pieces(
 ) -> impl Stream<Item = Result<Bytes, Infallible>> + use<> {
     let pace = Pace::new(connection);
     if text.len() > PIECE_BYTES {
-        watch_for_stall(&pace, &budget.plans, text.len());
+        watch_for_stall(budget, &pace, &budget.plans, text.len());
     }
     stream::iter(std::iter::from_fn(move || {
         pace.advance(PIECE_BYTES);

@@ -25,7 +25,7 @@ use hyper::{Request, Response, StatusCode, header::HeaderValue};
 use tokio::sync::watch;
 
 use super::{
-    api::{Budget, LogLimit, MemberApi as _, V2Api},
+    api::{Budget, LocalMember as _, LogLimit, V2Api},
     member::Handle,
     metrics::{Metrics, V2Metrics},
     net::answers::{TEXT, answer, not_allowed, not_found},

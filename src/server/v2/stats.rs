@@ -16,7 +16,7 @@ use crate::{
     go,
     runtime::Runtime,
     server::{
-        api::{MemberApi as _, V2Api},
+        api::{LocalMember as _, V2Api},
         metrics::{Metrics, V2Metrics},
         peer::{FollowerStats, Rate},
     },
@@ -104,7 +104,7 @@ impl<R: Runtime> Api<R> {
 pub(super) fn follow_leader<R: Runtime>(host: &Host<R>) -> watch::Receiver<Timestamp> {
     let (sender, since) = watch::channel(host.store.now());
     let (mut leader, store) = (host.member.leader().clone(), Arc::downgrade(&host.store));
-    host.member.spawn(async move {
+    host.member.runtime().spawn(async move {
         loop {
             let changed = tokio::select! {
                 biased;

@@ -24,7 +24,7 @@ use crate::{
     go,
     server::{
         Handle,
-        api::{Connection, MemberApi as _},
+        api::{Connection, LocalMember as _},
         process::Production,
     },
     types::Revision,

@@ -2,8 +2,6 @@
 
 use std::{fmt, sync::Arc};
 
-use tonic::Response;
-
 use super::{
     pool::Permit,
     remainder::{Remainder, Source},
@@ -11,8 +9,7 @@ use super::{
 };
 use crate::{
     error::Refusal,
-    mvcc::OpResponse,
-    server::api::{asker::Connection, repeat::Attempt},
+    server::api::asker::Connection,
     sync::{Mutex, lock},
 };
 
@@ -29,9 +26,6 @@ pub struct Charge {
     pub(crate) held_elsewhere: usize,
     /// The key-values that found no room in the response, in order.
     pub(crate) remainders: Vec<Remainder>,
-    /// Whether the request is a write that quotas by prefix let pass.
-    pub(crate) passes_quotas: bool,
-    pub(crate) attempt: Attempt,
     /// Where the placeholders in a response of a watch are read from.
     pub(crate) placeholders: Option<Arc<dyn Source>>,
 }
@@ -43,7 +37,7 @@ impl fmt::Debug for Charge {
 }
 
 impl Budget {
-    /// Starts the charge of a response. The caller must send or [fill in](Charge::fill) its remainders.
+    /// Starts the charge of a response. The caller must send or read its remainders.
     pub fn open(self: &Arc<Self>, connection: Connection) -> Charge {
         Charge::new(Some(self.clone()), connection)
     }
@@ -58,8 +52,7 @@ impl Charge {
             plan: None,
             held_elsewhere: 0,
             remainders: Vec::new(),
-            passes_quotas: false,
-            attempt: Attempt::Only,
+
             placeholders: None,
         }
     }
@@ -151,28 +144,18 @@ impl Charge {
         }
     }
 
-    /// Reads the remainders into a response, for a caller that needs it whole.
-    pub(crate) async fn fill(&mut self, response: &mut OpResponse) -> Result<(), Refusal> {
-        let mut operations = response.operations();
-        for mut remainder in std::mem::take(&mut self.remainders) {
-            while !remainder.chunks.is_empty() {
-                operations[remainder.slot].extend(remainder.read_chunk().await?);
-            }
-        }
-        Ok(())
-    }
-
     /// Whether a client that does not take the message holds more than its bytes.
     pub(crate) fn holds_more(&self) -> bool {
         !self.remainders.is_empty() || self.placeholders.is_some() || self.held_elsewhere > 0
     }
 
-    /// Makes a response that has the charge among its extensions.
-    pub(in crate::server::api) fn attach<T>(self, message: T) -> Response<T> {
-        let mut response = Response::new(message);
-        if self.bytes() > UNCOUNTED_BYTES_MAX.get() || self.plan.is_some() || !self.remainders.is_empty() {
-            response.extensions_mut().insert(Arc::new(self));
-        }
-        response
+    /// Pairs a message with the charge, unless the charge holds nothing.
+    pub(in crate::server::api) fn attach<T>(self, message: T) -> Charged<T> {
+        let holds =
+            self.bytes() > UNCOUNTED_BYTES_MAX.get() || self.plan.is_some() || !self.remainders.is_empty();
+        (message, holds.then(|| Box::new(self)))
     }
 }
+
+/// A message for a client, with what it holds of the budget until it is sent.
+pub(crate) type Charged<T> = (T, Option<Box<Charge>>);

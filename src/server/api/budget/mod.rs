@@ -17,7 +17,8 @@ mod remainder;
 mod shares;
 
 pub use charge::Charge;
+pub(crate) use charge::Charged;
 pub(crate) use pace::{Pace, StallTimer};
 pub(crate) use pool::{Permit, Pool};
 pub(crate) use remainder::{Remainder, Source};
-pub(crate) use shares::{Budget, UNCOUNTED_BYTES_MAX};
+pub(crate) use shares::{Budget, Scheduler, UNCOUNTED_BYTES_MAX};

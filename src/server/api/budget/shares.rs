@@ -1,8 +1,9 @@
 //! The pools of the API's share of the memory budget.
 
-use std::{convert::Infallible, sync::Arc};
+use std::{convert::Infallible, fmt::Debug, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 
 use super::{
     interned::Interned,
@@ -23,6 +24,13 @@ const RENEWAL_BYTES: usize = 4 << 10;
 /// So many renewals are in flight at most, besides the allowances. Each further one waits behind them for the leader.
 const RENEWALS_MAX: usize = 4_096;
 
+/// The timers and tasks of the member's runtime, with which waits for memory are limited.
+pub(crate) trait Scheduler: Debug + Send + Sync {
+    fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
+
+    fn spawn(&self, task: BoxFuture<'static, ()>);
+}
+
 /// The memory of all requests and responses in flight.
 #[derive(Debug)]
 pub(crate) struct Budget {
@@ -38,10 +46,11 @@ pub(crate) struct Budget {
     renewals: Arc<Pool>,
     pub interned: Interned,
     pub bytes_max: usize,
+    pub scheduler: Arc<dyn Scheduler>,
 }
 
 impl Budget {
-    pub fn new(bytes_max: usize) -> Arc<Self> {
+    pub fn new(bytes_max: usize, scheduler: Arc<dyn Scheduler>) -> Arc<Self> {
         let [uploads, overflow, plans, buffers] =
             [Resource::Uploads, Resource::Uploads, Resource::Plans, Resource::Buffers]
                 .map(|resource| Pool::new(resource, bytes_max / 3));
@@ -55,6 +64,7 @@ impl Budget {
             buffers,
             interned: Interned::default(),
             bytes_max,
+            scheduler,
         })
     }
 
@@ -127,11 +137,23 @@ impl Budget {
 mod tests {
     use super::*;
 
+    #[derive(Debug)]
+    struct NoTime;
+
+    impl Scheduler for NoTime {
+        fn sleep(&self, _: Duration) -> BoxFuture<'static, ()> {
+            Box::pin(std::future::pending())
+        }
+
+        fn spawn(&self, _: BoxFuture<'static, ()>) {}
+    }
+
     #[test]
     fn renewals_pass_a_flood_in_small_batches() {
         use futures_util::FutureExt as _;
 
-        let (budget, heavy, light) = (Budget::new(384 << 20), Connection::default(), Connection::default());
+        let (budget, heavy, light) =
+            (Budget::new(384 << 20, Arc::new(NoTime)), Connection::default(), Connection::default());
         let flood: Vec<_> =
             std::iter::from_fn(|| budget.for_renewals(&heavy, 1_000).now_or_never()).collect();
         assert_eq!(flood.iter().map(|(count, _)| count).sum::<usize>(), RENEWALS_MAX + 16);
@@ -140,7 +162,8 @@ mod tests {
 
     #[test]
     fn an_upload_passes_a_client_that_holds_the_whole_pool() {
-        let (budget, heavy, light) = (Budget::new(96 << 20), Connection::default(), Connection::default());
+        let (budget, heavy, light) =
+            (Budget::new(96 << 20, Arc::new(NoTime)), Connection::default(), Connection::default());
         let held: Vec<_> = std::iter::from_fn(|| budget.try_upload(&heavy, 1 << 20)).collect();
         let more = [(); 2].map(|()| budget.try_upload(&light, 1 << 20));
         assert_eq!((held.len(), more.map(|permit| permit.is_some())), (32, [true, false]));

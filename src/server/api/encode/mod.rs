@@ -1,4 +1,4 @@
-//! The bodies of responses that may be large. tonic would encode each message as a whole, into a buffer that its stream keeps.
+//! Encodes the bodies of responses, large ones piece by piece. tonic would encode each message as a whole, into a buffer that its stream keeps.
 
 mod parts;
 mod pieces;
@@ -16,76 +16,60 @@ use hyper::{
     body::Frame,
     header::{CONTENT_TYPE, HeaderValue},
 };
-use tonic::{Response, Status, body::Body, codegen::http};
+use tonic::{Status, body::Body};
 
-pub(super) use self::parts::{Split, unread_bytes};
+pub(crate) use self::parts::{Split, unread_bytes};
 pub(crate) use self::pieces::PIECE_BYTES;
 use self::{parts::Parts, pieces::Pieces};
 use super::{
-    asker::Connection,
-    budget::{Budget, Charge, Pace, Permit, Remainder},
-    meter::PREFIX_BYTES,
-    observe::notes,
+    budget::{Charge, Charged, Pace, Permit, Remainder},
+    client::Client,
 };
-use crate::server::net::http2::COMPRESSION;
+use crate::wire::grpc::{COMPRESSION, PREFIX_BYTES};
 
 /// Smaller messages are encoded at once, and those of a stream are sent together until they have this size.
 const SMALL_BYTES: usize = 16 << 10;
 
-/// Where a response goes.
-pub(super) struct Encoder {
-    pub budget: Arc<Budget>,
-    pub connection: Connection,
+/// Encodes the response to one request.
+pub(crate) struct Encoder {
+    pub client: Client,
     pub compresses: bool,
 }
 
 impl Encoder {
-    /// The response with its message and the status OK. Most are small and not charged, and need no encoder.
-    pub fn unary(
-        budget: &Arc<Budget>,
-        connection: &Connection,
-        compresses: bool,
-        response: Response<impl Split>,
-    ) -> http::Response<Body> {
-        let (metadata, message, mut extensions) = response.into_parts();
-        let charge = extensions
-            .remove::<Arc<Charge>>()
-            .map(|charge| Box::new(Arc::into_inner(charge).expect("charge is shared")));
+    /// The response with one message and the status OK.
+    pub fn unary<A: Split>(self, (message, charge): Charged<A>) -> http::Response<Body> {
         let unread: usize = charge.iter().flat_map(|charge| &charge.remainders).map(Remainder::unread).sum();
-        let (bytes, headers) = (message.encoded_len(), metadata.into_headers());
-        notes::sent(PREFIX_BYTES + bytes + unread);
-        let mut response = if bytes <= SMALL_BYTES && !compresses && charge.is_none() {
-            let mut out = Vec::with_capacity(PREFIX_BYTES + bytes);
-            append(&message, bytes, &mut out);
-            with_headers(headers, Body::new(Small(Some(out.into()))))
-        } else {
-            let encoder = Self { budget: budget.clone(), connection: connection.clone(), compresses };
-            encoder.body(headers, stream::iter([Ok((message, charge))]), None)
-        };
-        *response.extensions_mut() = extensions;
-        response
+        let bytes = message.encoded_len();
+        self.client.usage().sent += (PREFIX_BYTES + bytes + unread) as u64;
+        if bytes > SMALL_BYTES || self.compresses || charge.is_some() {
+            return self.stream(stream::iter([Ok((message, charge))]), None);
+        }
+        let mut out = Vec::with_capacity(PREFIX_BYTES + bytes);
+        append(&message, bytes, &mut out);
+        grpc_response(Body::new(Small(Some(out.into()))))
     }
 
     /// The response with these messages. `pace` follows what the client takes.
-    pub fn body<A: Split>(
+    pub fn stream<A: Split>(
         self,
-        mut headers: HeaderMap,
-        messages: impl Stream<Item = Result<(A, Option<Box<Charge>>), Status>> + Send + Unpin + 'static,
+        messages: impl Stream<Item = Result<Charged<A>, Status>> + Send + Unpin + 'static,
         pace: Option<Arc<Pace>>,
     ) -> http::Response<Body> {
-        if self.compresses {
-            headers.insert(&COMPRESSION, HeaderValue::from_static("gzip"));
-        }
+        let compresses = self.compresses;
         let body =
             Encoding { encoder: self, messages: Some(messages), large: None, status: Some(Ok(())), pace };
-        with_headers(headers, Body::new(body))
+        let mut response = grpc_response(Body::new(body));
+        if compresses {
+            response.headers_mut().insert(&COMPRESSION, HeaderValue::from_static("gzip"));
+        }
+        response
     }
 }
 
-fn with_headers(mut headers: HeaderMap, body: Body) -> http::Response<Body> {
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+fn grpc_response(body: Body) -> http::Response<Body> {
     let mut response = http::Response::new(body);
-    *response.headers_mut() = headers;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response
 }
 
@@ -129,7 +113,7 @@ struct Encoding<S> {
     pace: Option<Arc<Pace>>,
 }
 
-impl<A: Split, S: Stream<Item = Result<(A, Option<Box<Charge>>), Status>> + Unpin> Encoding<S> {
+impl<A: Split, S: Stream<Item = Result<Charged<A>, Status>> + Unpin> Encoding<S> {
     fn fail(&mut self, status: Status) {
         (self.messages, self.large, self.status) = (None, None, Some(Err(status)));
     }
@@ -157,15 +141,15 @@ impl<A: Split, S: Stream<Item = Result<(A, Option<Box<Charge>>), Status>> + Unpi
         charge: Option<Box<Charge>>,
         out: &mut Vec<u8>,
     ) -> Result<Option<Box<Charge>>, Status> {
-        let (bytes, Encoder { budget, connection, compresses }) = (message.encoded_len(), &self.encoder);
+        let (bytes, Encoder { client, compresses }) = (message.encoded_len(), &self.encoder);
         if bytes <= SMALL_BYTES && !compresses && charge.as_ref().is_none_or(|charge| !charge.holds_more()) {
             out.reserve(PREFIX_BYTES + bytes);
             append(&message, bytes, out);
             return Ok(charge);
         }
-        let mut charge = charge.map_or_else(|| budget.open(connection.clone()), |charge| *charge);
+        let mut charge = charge.map_or_else(|| client.charge(), |charge| *charge);
         let parts = Parts::of(message, std::mem::take(&mut charge.remainders));
-        self.large = Some(pieces::framed(parts, budget, charge, *compresses)?);
+        self.large = Some(pieces::framed(parts, &client.services().budget, charge, *compresses)?);
         Ok(None)
     }
 
@@ -186,9 +170,7 @@ impl<A: Split, S: Stream<Item = Result<(A, Option<Box<Charge>>), Status>> + Unpi
     }
 }
 
-impl<A: Split, S: Stream<Item = Result<(A, Option<Box<Charge>>), Status>> + Unpin> hyper::body::Body
-    for Encoding<S>
-{
+impl<A: Split, S: Stream<Item = Result<Charged<A>, Status>> + Unpin> hyper::body::Body for Encoding<S> {
     type Data = Bytes;
     type Error = Status;
 

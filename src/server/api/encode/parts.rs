@@ -17,8 +17,7 @@ use crate::{
         RawKeyValue,
         etcdserverpb::{self as pb, response_op::Response},
         mvccpb::Event,
-        v3electionpb::{CampaignResponse, LeaderResponse},
-        v3lockpb::LockResponse,
+        v3electionpb::LeaderResponse,
     },
 };
 
@@ -36,7 +35,7 @@ enum Part {
 }
 
 #[derive(Default)]
-pub(in crate::server::api) struct Parts {
+pub(crate) struct Parts {
     parts: VecDeque<Part>,
     /// The length of the whole message.
     pub(super) bytes: usize,
@@ -176,7 +175,7 @@ fn fill(
 }
 
 /// A message that may be large. The numbers are those of its fields in `proto/`.
-pub(in crate::server::api) trait Split: Message + Sized + 'static {
+pub(crate) trait Split: Message + Sized + 'static {
     fn split(self, parts: &mut Parts) {
         parts.fields(&self);
     }
@@ -186,9 +185,16 @@ impl Split for pb::LeaseTimeToLiveResponse {}
 
 impl Split for pb::LeaseLeasesResponse {}
 
-impl Split for LockResponse {}
+impl Split for pb::LeaseKeepAliveResponse {}
 
-impl Split for CampaignResponse {}
+impl Split for tonic_health::pb::HealthCheckResponse {}
+
+impl Split for pb::SnapshotResponse {
+    fn split(self, parts: &mut Parts) {
+        parts.fields(&Self { blob: Bytes::new(), ..self });
+        parts.nested(3, [RawKeyValue(self.blob)]);
+    }
+}
 
 impl Split for RawKeyValue {
     fn split(self, parts: &mut Parts) {
@@ -264,7 +270,7 @@ impl Split for pb::WatchResponse {
 }
 
 /// The length of an event's previous key-value, if the event has a placeholder for it.
-pub(in crate::server::api) fn unread_bytes(event: &Event) -> Option<usize> {
+pub(crate) fn unread_bytes(event: &Event) -> Option<usize> {
     Places::stands_for(&event.prev_kv.as_ref()?.0)
 }
 
@@ -320,5 +326,11 @@ mod tests {
         let events = vec![Event { r#type: 1, kv: kv.clone(), prev_kv: kv.clone() }; 3];
         check(&pb::WatchResponse { header, watch_id: 4, fragment: true, events, ..Default::default() });
         check(&LeaderResponse { header, kv });
+        check(&pb::SnapshotResponse {
+            header,
+            remaining_bytes: 9,
+            blob: vec![7; 900].into(),
+            ..Default::default()
+        });
     }
 }

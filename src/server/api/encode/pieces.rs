@@ -76,6 +76,7 @@ pub(super) fn framed(
     }))
 }
 
+#[allow(deprecated, reason = "madsim warns of blocking tasks, and runs them like any other")]
 async fn compress_apart(plain: Vec<u8>) -> Result<Bytes, Status> {
     /// A compressor takes a thread, and a third of a megabyte.
     static THREADS: Semaphore = Semaphore::const_new(2);
@@ -94,7 +95,7 @@ fn compress(plain: Vec<u8>) -> Result<Bytes, Status> {
 fn pieces(mut parts: Parts, budget: Arc<Budget>, charge: Charge) -> Pieces {
     let (pace, mut left) = (Pace::new(charge.connection()), parts.bytes);
     if charge.plan.is_some() || charge.holds_more() || parts.has_unread() {
-        watch_for_stall(&pace, &budget.plans, charge.held_elsewhere);
+        watch_for_stall(&budget, &pace, &budget.plans, charge.held_elsewhere);
     }
     let mut buffers = Buffers {
         budget,
@@ -160,7 +161,7 @@ impl Buffers {
         let overdraft = async {
             let only = self.overdraft.clone().acquire_owned().await.ok();
             if is_heavy && !self.is_starved {
-                tokio::time::sleep(STARVED_AFTER).await;
+                self.budget.scheduler.sleep(STARVED_AFTER).await;
             }
             only
         };
@@ -184,9 +185,10 @@ impl Buffers {
         }
         if field > 4 * PIECE_BYTES && self.waits {
             let timeout = BUFFER_WAIT * if pool.held_by(connection) >= field { 10 } else { 1 };
-            match tokio::time::timeout(timeout, pool.acquire("", connection, field)).await {
-                Ok(permit) => return (field, (permit, None)),
-                Err(_) => self.waits = false,
+            tokio::select! {
+                biased;
+                permit = pool.acquire("", connection, field) => return (field, (permit, None)),
+                () = self.budget.scheduler.sleep(timeout) => self.waits = false,
             }
         }
         self.piece(batch.min(PIECE_BYTES)).await

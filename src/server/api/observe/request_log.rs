@@ -2,29 +2,23 @@
 
 use std::time::Duration;
 
-use tonic::{Code, Status, body::Body, codegen::http};
+use tonic::Code;
 use tracing::Level;
 
-use super::{request_summary, tally::Tally};
-use crate::{go, server::api::meter::Taken};
-
-/// A path's service and method.
-pub(in crate::server::api) fn split(path: &str) -> (&str, &str) {
-    path.strip_prefix('/').unwrap_or(path).rsplit_once('/').unwrap_or((path, ""))
-}
+use super::request_summary;
+use crate::{go, server::api::RequestContext, wire::grpc::split_path};
 
 /// Logs a request with etcd's fields: as a warning if it was slow, and else for debugging. A number that is not known
 /// is -1.
 pub(in crate::server::api) fn log_stats(
     path: &str,
-    taken: &Taken,
+    context: &RequestContext,
     took: Duration,
     expected: Duration,
-    response: &http::Response<Body>,
+    code: Code,
 ) {
-    let code = Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code());
-    let (service, method) = split(path);
-    let (first, tally) = (taken.first(), response.extensions().get::<Tally>());
+    let (service, method) = split_path(path);
+    let (first, tally) = (&context.first_bytes(), context.usage().tally);
     let is_slow = took > expected;
     #[allow(clippy::disallowed_types, reason = "wall-clock time, for display only")]
     let start = prost_types::Timestamp::from(std::time::SystemTime::now() - took);
@@ -35,7 +29,7 @@ pub(in crate::server::api) fn log_stats(
                     $level,
                     "start time" = %start,
                     "time spent" = go::format_duration(took),
-                    remote = taken.remote().map_or_else(|| "unix".to_owned(), |remote| remote.to_string()),
+                    remote = context.connection.remote().map_or_else(|| "unix".to_owned(), |remote| remote.to_string()),
                     "response type" = path,
                     "request count" = tally.map_or(-1, |tally| tally.request_count),
                     "request size" = request_summary::size(first).map_or(-1, i64::from),

@@ -5,7 +5,10 @@ use std::fmt::Write as _;
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, Value};
 
-use crate::{go, server::api::meter::PREFIX_BYTES, wire::DESCRIPTORS};
+use crate::{
+    go,
+    wire::{DESCRIPTORS, grpc::PREFIX_BYTES},
+};
 
 /// The size of a request's message, by the first bytes of its body.
 pub(in crate::server::api) fn size(body: &[u8]) -> Option<u32> {

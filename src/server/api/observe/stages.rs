@@ -1,5 +1,5 @@
-//! The stages of a request: what it waited for, and how long. Whoever works on a request says here which stage it has
-//! passed. That goes into its [notes](super::notes), which have its trace if there is one.
+//! The stages of a request: what it waited for, and how long. Whoever works on a request records each stage in its
+//! [usage](super::usage). The apply worker has no request at hand, so it records its stages here, by request id.
 //!
 //! ```text
 //!   write:  receive ─ authorize ─ propose ─ commit ─ apply ─ answer
@@ -18,14 +18,8 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::notes;
 pub use super::stage::{Stage, Trace};
 use crate::sync::{Mutex, lock};
-
-/// Notes that the request that this task works on has passed a stage.
-pub fn passed(stage: Stage) {
-    notes::passed(stage);
-}
 
 /// The traced requests that are in the log, by their ids, for the worker that applies them.
 #[derive(Debug, Default)]
@@ -36,7 +30,7 @@ pub struct Logged {
     long_runs: Mutex<VecDeque<(Duration, Vec<u64>)>>,
 }
 
-/// A shorter run of entries counts as a part of the commit in a request's notes.
+/// An apply batch faster than this is reported under the stage `commit`, not `apply`.
 const LONG_RUN: Duration = Duration::from_millis(5);
 const LONG_RUNS_MAX: usize = 8;
 
@@ -52,22 +46,22 @@ impl Logged {
         }
     }
 
-    /// Notes that the request that this task works on, `id`, was applied.
-    pub(crate) fn answered(&self, id: u64) {
-        let applying = || {
-            let runs = lock(&self.long_runs);
-            runs.iter().find(|(_, ids)| ids.binary_search(&id).is_ok()).map(|(took, _)| *took)
+    /// How long the apply batch with request `id` took, if that was long. The request has `waited` so long since its proposal.
+    pub(crate) fn apply_time(&self, id: u64, waited: Duration) -> Duration {
+        let find = || {
+            lock(&self.long_runs)
+                .iter()
+                .find(|(_, ids)| ids.binary_search(&id).is_ok())
+                .map(|(took, _)| *took)
         };
-        notes::applied(|waited| (waited >= LONG_RUN).then(applying).flatten().unwrap_or_default());
+        (waited >= LONG_RUN).then(find).flatten().unwrap_or_default()
     }
 
-    /// Notes the id of the request that this task works on, if it is traced, until the result is dropped.
-    pub fn note(&self, id: u64) -> Option<Noted<'_>> {
-        notes::trace().map(|trace| {
-            lock(&self.by_id).insert(id, trace);
-            self.count.fetch_add(1, Relaxed);
-            Noted { logged: self, id }
-        })
+    /// Has the commit and the apply of request `id` recorded in `trace`, until the result is dropped.
+    pub(crate) fn trace(&self, id: u64, trace: Arc<Trace>) -> Noted<'_> {
+        lock(&self.by_id).insert(id, trace);
+        self.count.fetch_add(1, Relaxed);
+        Noted { logged: self, id }
     }
 
     /// The time, if any request waits to be applied that is traced.

@@ -1,12 +1,10 @@
 //! The counts and the size of a response of the KV service, for the debug log.
 
-use tonic::Response;
-
 use crate::wire::etcdserverpb as pb;
 
-/// Among the extensions of a response, at the log level `debug` only.
+/// What the debug log shows of a response.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::server::api) struct Tally {
+pub(crate) struct Tally {
     /// The puts that were requested, or the operations in the branch of a transaction that ran.
     pub request_count: i64,
     /// The keys that were found or deleted.
@@ -15,7 +13,7 @@ pub(in crate::server::api) struct Tally {
 }
 
 /// A response that etcd counts something of.
-pub(in crate::server::api) trait Counted: prost::Message {
+pub(crate) trait Counted: prost::Message {
     /// [`Tally::request_count`] and [`Tally::response_count`].
     fn counts(&self) -> (i64, i64);
 }
@@ -44,12 +42,9 @@ impl Counted for pb::TxnResponse {
     }
 }
 
-/// Adds its [`Tally`] to a response, if that would be logged.
-pub(in crate::server::api) fn tallied<T: Counted>(mut response: Response<T>) -> Response<T> {
-    if tracing::enabled!(tracing::Level::DEBUG) {
-        let (request_count, response_count) = response.get_ref().counts();
-        let response_bytes = response.get_ref().encoded_len() as i64;
-        response.extensions_mut().insert(Tally { request_count, response_count, response_bytes });
+impl Tally {
+    pub fn of(response: &impl Counted) -> Self {
+        let (request_count, response_count) = response.counts();
+        Self { request_count, response_count, response_bytes: response.encoded_len() as i64 }
     }
-    response
 }

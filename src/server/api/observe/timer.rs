@@ -1,22 +1,22 @@
 //! Measures how long clients' requests take, and how long it takes to send what watches find.
 
-use crate::server::api::{MemberApi, Work};
+use crate::server::api::{LocalMember, Work};
 
 /// Measures work until this value is dropped. So a request whose client gives up counts, too.
-pub struct Timer<'m, M: MemberApi> {
-    member: &'m M,
+pub(crate) struct RequestTimer<'m> {
+    member: &'m dyn LocalMember,
     start: u64,
     work: Work,
 }
 
-impl<'m, M: MemberApi> Timer<'m, M> {
+impl<'m> RequestTimer<'m> {
     /// Starts to measure.
-    pub fn start(member: &'m M, work: Work) -> Self {
+    pub fn start(member: &'m dyn LocalMember, work: Work) -> Self {
         Self { member, start: member.micros(), work }
     }
 
-    /// Starts to measure a request. It has failed unless [`Timer::succeeded`] is called.
-    pub fn request(member: &'m M, kind: &'static str) -> Self {
+    /// Starts to measure a request. It has failed unless [`Self::succeeded`] is called.
+    pub fn request(member: &'m dyn LocalMember, kind: &'static str) -> Self {
         Self::start(member, Work::Request(kind, false))
     }
 
@@ -28,7 +28,7 @@ impl<'m, M: MemberApi> Timer<'m, M> {
     }
 }
 
-impl<M: MemberApi> Drop for Timer<'_, M> {
+impl Drop for RequestTimer<'_> {
     fn drop(&mut self) {
         self.member.took(self.work, self.member.micros().saturating_sub(self.start));
     }

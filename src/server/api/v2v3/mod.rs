@@ -17,9 +17,8 @@ use layout::Layout;
 use write::Write;
 
 use super::{
-    Connection, MemberApi, WriteError,
-    budget::{Budget, Charge},
-    client::{Client, Credentials},
+    Connection, LocalMember, RequestContext, Services, WriteError,
+    client::Client,
     quota,
     v2::{V2Api, V2Error, V2Header, V2Watch},
     wait_queue,
@@ -38,27 +37,32 @@ use crate::{
 pub(crate) struct V2OverV3<M> {
     member: M,
     layout: Layout,
-    budget: Arc<Budget>,
+    services: Arc<Services>,
     in_order: InOrder,
 }
 
-impl<M: MemberApi + V2Api> V2OverV3<M> {
-    /// Ranges are charged to `budget` while they are read.
-    pub(crate) fn new(member: M, prefix: &str, budget: Arc<Budget>) -> Self {
+impl<M: LocalMember + V2Api> V2OverV3<M> {
+    /// Ranges are charged to the budget of `services` while they are read.
+    pub(crate) fn new(member: M, prefix: &str, services: Arc<Services>) -> Self {
         let in_order = InOrder::new(member.header().member);
-        Self { member, layout: Layout { prefix: prefix.to_owned() }, budget, in_order }
+        Self { member, layout: Layout { prefix: prefix.to_owned() }, services, in_order }
     }
 
-    fn client(&self) -> Client<'_, M> {
-        Client::new(&self.member, Credentials::default())
+    /// A client without credentials, on a connection of its own.
+    fn client(&self, skips_prefix_quotas: bool) -> Client {
+        let mut context = RequestContext::new(Connection::default());
+        context.skips_prefix_quotas = skips_prefix_quotas;
+        Client::new(self.services.clone(), context)
     }
 
     /// The nodes in a range at a revision, which is the current one if it is 0; and that revision.
     async fn nodes(&self, range: KeyRange, revision: Revision) -> Result<(Vec<Node>, Revision), Refusal> {
         let request = RangeRequest { revision, ..RangeRequest::of(range) };
-        let mut charge = self.budget.open(Connection::default());
-        let read = self.member.range(&request, &mut charge);
-        let found = self.client().read(|| Need::of_range(&request), read).await?;
+        let client = self.client(false);
+        let mut charge = client.charge();
+        let found = client
+            .read(|| Need::of_range(&request), |user| self.member.range(&request, user, &mut charge))
+            .await?;
         let mut nodes = self.layout.nodes(&found.kvs)?;
         while let Some(remainder) = charge.remainders.first_mut().filter(|rest| !rest.chunks.is_empty()) {
             nodes.extend(self.layout.nodes(&remainder.read_chunk().await?)?);
@@ -100,12 +104,13 @@ impl<M: MemberApi + V2Api> V2OverV3<M> {
         if request.method != Method::Delete {
             quota::check(&self.member, quota::put(request.path.as_bytes(), request.value.as_bytes())).await?;
         }
-        let (client, mut charge) = (self.client(), Charge::of_little());
+
         // A deletion also puts the key of its action.
         let keys = [self.layout.file(&request.path), self.layout.directory(&request.path)];
-        charge.passes_quotas =
+        let deletes =
             request.method == Method::Delete && keys.iter().any(|key| self.member.stored_bytes(key) > 0);
-        let done = client.charged_propose(Command::Txn(write.transaction()), &mut charge).await;
+        let client = self.client(deletes);
+        let done = client.write(Command::Txn(write.transaction()), &mut client.unmetered_charge()).await;
         if let Err(WriteError::OverQuota(cause)) = &done {
             return Err(v2::Error::new(ErrorCode::RAFT_INTERNAL, cause, 0).into());
         }
@@ -125,7 +130,7 @@ impl<M: MemberApi + V2Api> V2OverV3<M> {
             );
         }
         let create = Create { prev_kv: true, ..Create::of(self.layout.all(), start) };
-        let mut watch = wait_queue::open(&self.client(), create).await?;
+        let mut watch = wait_queue::open(&self.client(false), create).await?;
         let created = watch.frame().await.filter(|frame| !frame.canceled).ok_or(Refusal::WatchCanceled)?;
         let (layout, count) = (self.layout.clone(), if request.stream { usize::MAX } else { 1 });
         let events = stream! {
@@ -156,7 +161,7 @@ fn cleaned(request: Request) -> Request {
     Request { path: v2::clean(&request.path), ..request }
 }
 
-impl<M: MemberApi + V2Api> V2Api for V2OverV3<M> {
+impl<M: LocalMember + V2Api> V2Api for V2OverV3<M> {
     fn request(&self, request: Request) -> BoxFuture<'_, Result<Event, V2Error>> {
         let request = cleaned(request);
         Box::pin(async move {

@@ -24,14 +24,14 @@ use tonic::{Request, Response, Status};
 
 use self::members::Contact;
 pub(super) use self::report::Reporter;
-use super::{Inspector, gather::ANSWER_MAX};
+use super::{Inspection, Inspector, gather::ANSWER_MAX};
 use crate::{
     error::Refusal,
     membership::Member,
     raft::{Body, Message},
     runtime::{Clock as _, PeerNet as _, Runtime},
     server::{
-        api::{MemberApi as _, convert},
+        api::{LocalMember as _, convert},
         peer,
         settings::config::COMPAT_VERSION,
     },
@@ -49,10 +49,10 @@ pub(super) const QUESTION: &str = "overview";
 const TOKEN_CHECK_MAX: Duration = Duration::from_millis(400);
 
 #[tonic::async_trait]
-impl<R: Runtime> Overview for Inspector<R> {
+impl<R: Runtime> Overview for Inspection<R> {
     async fn get(&self, request: Request<OverviewRequest>) -> Result<Response<OverviewResponse>, Status> {
-        self.admit(&request)?;
-        let restricted = timeout(TOKEN_CHECK_MAX, self.require_root(&request)).await != Ok(Ok(()));
+        self.admit()?;
+        let restricted = timeout(TOKEN_CHECK_MAX, self.require_root()).await != Ok(Ok(()));
         let (handle, request) = (&self.member, request.into_inner());
         let view = handle.view();
         let contacts = view.roster.members().map(async |member| {
@@ -70,7 +70,7 @@ impl<R: Runtime> Overview for Inspector<R> {
             members::restrict(&mut members, handle.id());
         }
         let mut response = OverviewResponse {
-            header: convert::now(&self.member),
+            header: convert::now(self.member.header()),
             restricted,
             problems: Vec::new(),
             quotas: if restricted { Vec::new() } else { super::quotas::of(handle) },
@@ -89,7 +89,7 @@ impl<R: Runtime> Overview for Inspector<R> {
         &self,
         request: Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
-        self.require_root(&request).await?;
+        self.require_root().await?;
         let (handle, target) = (&self.member, NodeId(request.get_ref().target_id));
         if handle.view().roster.member(target).is_none_or(|member| member.learner) {
             return Err(Refusal::BadLeaderTransferee.into());
@@ -100,7 +100,7 @@ impl<R: Runtime> Overview for Inspector<R> {
             return Err(Status::failed_precondition(text));
         }
         self.transfer_leadership(target).await?;
-        Ok(Response::new(MoveLeaderResponse { header: convert::now(&self.member) }))
+        Ok(Response::new(MoveLeaderResponse { header: convert::now(self.member.header()) }))
     }
 }
 

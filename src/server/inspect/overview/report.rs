@@ -10,7 +10,7 @@ use crate::{
     node::{Answer, Request},
     runtime::{Clock as _, Runtime},
     server::{
-        api::MemberApi as _, backup::Feed, inspect::Inspector, integrity::CheckedMember, member::Handle,
+        api::LocalMember as _, backup::Feed, inspect::Inspector, integrity::CheckedMember, member::Handle,
         metrics::Metrics, net::Tls, running::Running, settings::config::VERSION,
     },
     sync::{Mutex, MutexGuard, lock},

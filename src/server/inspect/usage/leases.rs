@@ -13,7 +13,7 @@ use crate::{
     mvcc::KEY_BYTES_MAX,
     runtime::Runtime,
     server::{
-        api::{MemberApi as _, convert},
+        api::{LocalMember as _, convert},
         inspect::gather::ANSWER_MAX,
     },
     types::LeaseId,
@@ -44,7 +44,7 @@ impl<R: Runtime> Inspector<R> {
                 (lease.holder, lease.held_seconds) = (holder.caller, holder.held_seconds);
             }
         }
-        Ok(LeasesResponse { header: convert::now(&self.member), absent, ..page })
+        Ok(LeasesResponse { header: convert::now(self.member.header()), absent, ..page })
     }
 
     /// The seconds that leases have left, as far as the leader tells them in time.

@@ -9,7 +9,7 @@ use super::{Inspector, caller};
 use crate::{
     runtime::Runtime,
     server::api::{
-        MemberApi as _,
+        LocalMember as _,
         observe::accounts::{Counts, REQUEST_BYTES, SLOW_MAX, Slow},
     },
     wire::kontikipb::{self as pb, CallerLoad, LoadResponse, PrefixLoad, Rates},

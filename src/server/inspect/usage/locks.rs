@@ -11,7 +11,7 @@ use crate::{
     mvcc::{self, KEY_BYTES_MAX, KeyFacts, RangeRequest, Store, Walk},
     runtime::Runtime,
     server::{
-        api::{Connection, convert, key_of},
+        api::{Connection, LocalMember as _, convert, key_of},
         inspect::Inspector,
     },
     table::Tables,
@@ -143,7 +143,7 @@ impl<R: Runtime> Inspector<R> {
             contender.at_least = timeline.is_before_start(created);
         }
         let count = found.result.count - (found.result.by_name.len() - locks.len()) as u64;
-        Ok(LocksResponse { header: convert::now(&self.member), absent, locks, count })
+        Ok(LocksResponse { header: convert::now(self.member.header()), absent, locks, count })
     }
 }
 

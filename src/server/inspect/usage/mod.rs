@@ -26,13 +26,13 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use self::{locks::Queues, sizes::Largest, survey::Surveys, timeline::Timeline};
-use super::{Inspector, connection};
+use super::{Inspection, Inspector};
 use crate::{
     error::Refusal,
     runtime::Runtime,
     server::{
         api::{
-            convert,
+            LocalMember as _, convert,
             observe::accounts::{Accounts, Caller},
         },
         member::{Handle, WeakHandle},
@@ -117,21 +117,25 @@ impl<R: Runtime> Inspector<R> {
 }
 
 #[tonic::async_trait]
-impl<R: Runtime> Usage for Inspector<R> {
+impl<R: Runtime> Usage for Inspection<R> {
     async fn sizes(&self, request: Request<pb::SizesRequest>) -> Result<Response<pb::SizesResponse>, Status> {
-        self.require_root(&request).await?;
-        let (prefix, connection) = (&request.get_ref().prefix, connection(&request));
+        self.require_root().await?;
+        let (prefix, connection) = (&request.get_ref().prefix, self.client.connection().clone());
         let found = self.usage.sizes.get(&self.member, prefix, survey::ON_REQUEST, connection).await?;
         let (prefixes, age_seconds) = (found.result.clone(), found.age().as_secs_f64());
-        Ok(Response::new(pb::SizesResponse { header: convert::now(&self.member), prefixes, age_seconds }))
+        Ok(Response::new(pb::SizesResponse {
+            header: convert::now(self.member.header()),
+            prefixes,
+            age_seconds,
+        }))
     }
 
     async fn load(&self, request: Request<pb::LoadRequest>) -> Result<Response<pb::LoadResponse>, Status> {
-        self.require_root(&request).await?;
+        self.require_root().await?;
         let own = async { Ok(self.own_load()) };
         let (parts, absent) = self.parts(load::QUESTION, request.get_ref().scope, own).await?;
         Ok(Response::new(pb::LoadResponse {
-            header: convert::now(&self.member),
+            header: convert::now(self.member.header()),
             absent,
             ..load::merge(parts)
         }))
@@ -141,11 +145,11 @@ impl<R: Runtime> Usage for Inspector<R> {
         &self,
         request: Request<pb::WatchesRequest>,
     ) -> Result<Response<pb::WatchesResponse>, Status> {
-        self.require_root(&request).await?;
+        self.require_root().await?;
         let (parts, absent) =
             self.parts(watches::QUESTION, request.get_ref().scope, self.own_watches()).await?;
         Ok(Response::new(pb::WatchesResponse {
-            header: convert::now(&self.member),
+            header: convert::now(self.member.header()),
             absent,
             ..watches::merge(parts)
         }))
@@ -155,12 +159,12 @@ impl<R: Runtime> Usage for Inspector<R> {
         &self,
         request: Request<pb::LeasesRequest>,
     ) -> Result<Response<pb::LeasesResponse>, Status> {
-        self.require_root(&request).await?;
+        self.require_root().await?;
         Ok(Response::new(self.lease_page(request.into_inner()).await?))
     }
 
-    async fn locks(&self, request: Request<pb::LocksRequest>) -> Result<Response<pb::LocksResponse>, Status> {
-        self.require_root(&request).await?;
-        Ok(Response::new(self.lock_list(connection(&request)).await?))
+    async fn locks(&self, _: Request<pb::LocksRequest>) -> Result<Response<pb::LocksResponse>, Status> {
+        self.require_root().await?;
+        Ok(Response::new(self.lock_list(self.client.connection().clone()).await?))
     }
 }

@@ -7,7 +7,7 @@ use crate::{
     node::{Condition, Verdict},
     runtime::{PeerNet, Runtime},
     server::{
-        api::MemberApi as _,
+        api::LocalMember as _,
         integrity::{
             calls::{Call, QUICK},
             checked::CheckedMember,

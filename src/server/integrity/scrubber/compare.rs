@@ -11,7 +11,7 @@ use crate::{
     node::Verdict,
     runtime::{Clock, PeerNet, Runtime},
     server::{
-        api::MemberApi as _,
+        api::LocalMember as _,
         integrity::{
             calls::{Call, QUICK, Response},
             checked::CheckedMember,

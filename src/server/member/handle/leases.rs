@@ -8,7 +8,7 @@ use crate::{
     node::{Answer, Request},
     runtime::{Clock as _, PeerAnswer, Question, Runtime},
     server::{
-        api::{LeaseInfo, MemberApi as _},
+        api::{LeaseInfo, LocalMember as _},
         member::context::Handle,
     },
     types::LeaseId,

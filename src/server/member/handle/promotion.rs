@@ -11,7 +11,7 @@ use crate::{
     membership::{self, Member},
     node::{Answer, Request},
     runtime::{PeerAnswer, PeerNet, Question, Runtime},
-    server::{api::MemberApi as _, member::context::Handle},
+    server::{api::LocalMember as _, member::context::Handle},
     types::{Index, NodeId},
 };
 

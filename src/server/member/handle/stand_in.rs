@@ -4,10 +4,11 @@ use std::sync::{Weak, atomic::Ordering::Relaxed};
 
 use crate::{
     auth::Who,
-    runtime::Runtime,
+    membership::majority,
+    runtime::{PeerNet as _, Runtime},
     server::{
-        api::{MemberApi as _, Probe},
-        member::context::Handle,
+        api::LocalMember as _,
+        member::{context::Handle, probe::Probe},
     },
     types::{Instant, NodeId},
 };
@@ -29,9 +30,20 @@ impl<R: Runtime> Handle<R> {
         stand_in.probe(Some(token)).await?.user?.at(self.auth_revision())
     }
 
-    /// Ends the waits of the reads and writes that can be repeated at the stand-in.
-    pub(crate) fn report_stuck(&self) {
-        self.shared.facts.stuck.notify_waiters();
+    pub(crate) fn set_stalled(&self, is_stalled: bool) {
+        self.shared.facts.is_stalled.store(is_stalled, Relaxed);
+    }
+
+    /// False while this member is stalled, or has no leader and too few links to get one.
+    pub(super) fn can_serve(&self) -> bool {
+        let (shared, view) = (&self.shared, self.view());
+        let connected = view
+            .roster
+            .voters()
+            .filter(|voter| voter.id == shared.me || shared.peers.active_since(voter.id).is_some());
+        let is_in_minority =
+            self.known_leader().is_none() && connected.count() < majority(view.roster.voters().count());
+        !shared.facts.is_stalled.load(Relaxed) && !is_in_minority
     }
 
     /// When this member last lost a leader.

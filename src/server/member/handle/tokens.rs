@@ -6,7 +6,7 @@ use crate::{
     auth::{self, Who},
     error::Refusal,
     runtime::{Clock, PeerNet, Runtime},
-    server::{api::MemberApi as _, member::context::Handle},
+    server::{api::LocalMember as _, member::context::Handle},
 };
 
 impl<R: Runtime> Handle<R> {

@@ -36,18 +36,12 @@ use http_body_util::Either;
 use hyper::{
     Request, Response,
     body::{Body, Incoming},
-    header::HeaderName,
 };
 use tokio::{sync::watch, task::coop::unconstrained};
 
 use self::{socket::Socket, turn::Turns};
 use super::timed_io::TimedIo;
-
-/// The largest receive window of a stream.
-pub(crate) const STREAM_WINDOW_BYTES: u32 = 256 << 10;
-
-/// The receive window of a connection, which is what one can fill that is not read.
-pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 4 * STREAM_WINDOW_BYTES;
+use crate::wire::grpc::{COMPRESSION, CONNECTION_WINDOW_BYTES};
 
 /// Requests that clients may give up before they were looked at. A busy client that gives up all it has under
 /// way is not an attack; h2's own limit, 20, would end its connection with all its watches.
@@ -60,18 +54,6 @@ const SEND_BUFFER_BYTES: usize = 128 << 10;
 
 /// What h2 may spend on small DATA frames, at 256 bytes each. It holds those of one round only, so no client gets there.
 const SMALL_FRAMES_BYTES_MAX: usize = 64 * socket::ROUND_BYTES_MAX;
-
-/// The methods that wait for others, and do little themselves.
-const QUICK: [&str; 5] = [
-    "/etcdserverpb.KV/Range",
-    "/etcdserverpb.KV/Txn",
-    "/etcdserverpb.KV/Put",
-    "/etcdserverpb.Watch/Watch",
-    "/etcdserverpb.Lease/LeaseKeepAlive",
-];
-
-/// Names the compression of a request. Its response is compressed, too, which may take long.
-pub(crate) static COMPRESSION: HeaderName = HeaderName::from_static("grpc-encoding");
 
 /// The body of a request, from hyper or from here.
 pub(crate) type Received = Either<Incoming, axum::body::Body>;
@@ -87,6 +69,8 @@ pub(crate) trait Respond: Send + 'static {
 #[derive(Debug)]
 pub(crate) struct Options {
     pub streams_max: u32,
+    /// Whether a request with this path runs in the connection's task. A compressed one never does: its response may take long.
+    pub is_inline: fn(&str) -> bool,
     /// How long the client may be silent before it is pinged, and how long it may then take to answer.
     pub keepalive: Option<(Duration, Duration)>,
     /// The receive window of a stream.
@@ -138,7 +122,7 @@ pub(crate) async fn serve(
         while let Poll::Ready(next) = connection.poll_accept(context) {
             let Some((request, reply)) = next.transpose()? else { return Poll::Ready(Ok(())) };
             let quick =
-                QUICK.contains(&request.uri().path()) && !request.headers().contains_key(&COMPRESSION);
+                (options.is_inline)(request.uri().path()) && !request.headers().contains_key(&COMPRESSION);
             let (head, body) = request.into_parts();
             let (body, rest) = request::receive(body, context);
             let call =

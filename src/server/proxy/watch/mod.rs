@@ -10,6 +10,7 @@
 
 mod broadcast;
 mod feed;
+mod separate;
 mod split;
 #[cfg(test)]
 mod tests;
@@ -163,7 +164,12 @@ impl Hub {
     /// Opens an upstream stream, and passes its responses to the feed until it breaks.
     async fn follow(&self, caller: &Caller, feed: &Mutex<Feed>) -> Result<(), Status> {
         let requests = lock(feed).reopen();
-        let mut responses = self.runtime.cluster.watches(caller, requests).await?;
+        let mut responses = match self.runtime.cluster.watches(caller, requests).await {
+            Err(status) if status.code() == tonic::Code::Unimplemented => {
+                separate::watches(self.runtime.clone(), caller.clone(), lock(feed).reopen())
+            }
+            opened => opened?,
+        };
         while let Some(response) = responses.next().await.transpose()? {
             let copies = self.with(feed, |feed| feed.receive(response))?;
             self.runtime.measure(Metric::EventsCoalescing(copies));

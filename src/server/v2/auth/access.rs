@@ -10,7 +10,7 @@ use super::{
 use crate::{
     runtime::Runtime,
     server::{
-        api::{Asker, CommonName, MemberApi as _, V2Api},
+        api::{Asker, CommonName, LocalMember as _, V2Api},
         v2::{Api, call::Call, failure::Failure},
     },
     v2::ErrorCode,

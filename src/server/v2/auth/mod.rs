@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     runtime::Runtime,
-    server::{api::MemberApi as _, net::answers::answer},
+    server::{api::LocalMember as _, net::answers::answer},
 };
 use model::{GUEST, ROOT, Record, Role, User, refused};
 use records::{Read, missing};

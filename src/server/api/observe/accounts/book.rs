@@ -1,4 +1,5 @@
 //! All accounts of a member.
+#![allow(clippy::disallowed_types, reason = "under madsim, tokio's Instant is std's on a simulated clock")]
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -16,7 +17,7 @@ use super::{
     window::{Load, Window},
 };
 use crate::{
-    server::api::observe::notes::Subject,
+    server::api::observe::usage::Subject,
     sync::{Mutex, lock},
     types::LeaseId,
     watch::StreamId,

@@ -1,4 +1,5 @@
 //! Remembers who holds the leases that were granted or renewed last.
+#![allow(clippy::disallowed_types, reason = "under madsim, tokio's Instant is std's on a simulated clock")]
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -1,7 +1,7 @@
 //! Accounts for the requests of this member's clients: by prefix, user and client, in bounded memory.
 //!
 //! ```text
-//!   handler ─ notes ─▶ Tab (a request) ─▶ Account (a connection) ─▶ Accounts: two windows of load, slow requests,
+//!   handler ─ usage ─▶ Tab (a request) ─▶ Account (a connection) ─▶ Accounts: two windows of load, slow requests,
 //!                                                                             who holds leases and watch streams
 //! ```
 //!

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::{busiest::median, counts::Counts};
 use crate::{
     mvcc::{KEY_BYTES_MAX, prefix_ends},
-    server::api::observe::notes::Subject,
+    server::api::observe::usage::Subject,
 };
 
 const NODES_MAX: usize = 1024;

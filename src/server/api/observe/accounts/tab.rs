@@ -1,4 +1,5 @@
-//! Takes the notes of a request, and of its response's body, into the accounts.
+//! Takes the usage of a request, and of its response's body, into the accounts.
+#![allow(clippy::disallowed_types, reason = "under madsim, tokio's Instant is std's on a simulated clock")]
 
 use std::{
     net::SocketAddr,
@@ -18,10 +19,12 @@ use super::{
     slow::Slow,
 };
 use crate::{
-    server::api::observe::{
-        notes::Notes,
-        stage::Trace,
-        tap::{Polled, Tap},
+    server::api::{
+        client::Client,
+        observe::{
+            tap::{Polled, Tap},
+            usage::RequestUsage,
+        },
     },
     sync::{Mutex, lock},
     watch::StreamId,
@@ -48,19 +51,19 @@ impl Account {
     }
 
     /// Opens the tab of a request.
-    pub fn open(self: &Arc<Self>, headers: &HeaderMap, now: Instant, trace: Option<Arc<Trace>>) -> Tab {
+    pub fn open(self: &Arc<Self>, headers: &HeaderMap, client: Client) -> Tab {
         let agent = || headers.get(USER_AGENT).map(|agent| cut(&String::from_utf8_lossy(agent.as_bytes())));
         self.agent.get_or_init(|| agent().unwrap_or_default());
-        Tab { account: Arc::clone(self), notes: Some(Notes::new(now, trace)) }
+        Tab { account: Arc::clone(self), client }
     }
 
     /// Runs `with` on the caller of a request. One that ends before its user is looked up, at the quota or without a quorum, is
     /// known by the credentials of the request before it.
-    fn as_caller<T>(&self, notes: &Notes, with: impl FnOnce(&Arc<Caller>) -> T) -> T {
-        let ((credentials, last), user) = (&mut *lock(&self.last), notes.user.as_str());
-        let (user_id, is_same) = (xxh3_64(user.as_bytes()), *credentials == notes.credentials);
+    fn as_caller<T>(&self, usage: &RequestUsage, with: impl FnOnce(&Arc<Caller>) -> T) -> T {
+        let ((credentials, last), user) = (&mut *lock(&self.last), usage.user.as_str());
+        let (user_id, is_same) = (xxh3_64(user.as_bytes()), *credentials == usage.credentials);
         last.take_if(|last| last.user_id != user_id && !(is_same && user.is_empty()));
-        *credentials = notes.credentials;
+        *credentials = usage.credentials;
         with(last.get_or_insert_with(|| {
             let host =
                 self.remote.map_or_else(|| "unix".into(), |remote| remote.ip().to_canonical().to_string());
@@ -74,62 +77,57 @@ impl Account {
 /// What is noted of a request and not in the accounts yet.
 pub(in crate::server::api) struct Tab {
     account: Arc<Account>,
-    /// None only while they are collected.
-    notes: Option<Box<Notes>>,
+    client: Client,
 }
 
 impl Tab {
-    /// Runs `work`, which polls the request's handler or its response.
-    pub fn collect<T>(&mut self, work: impl FnOnce() -> T) -> T {
-        Notes::collect(&mut self.notes, work)
-    }
-
     /// Adds the request to the slow ones, with its caller and its stages.
-    pub fn was_slow(&mut self, slow: Slow, ended: Instant) {
-        let Some(notes) = &mut self.notes else { return };
-        let caller = self.account.as_caller(notes, Arc::clone);
-        let slow = Slow { caller, stages: notes.stages(ended), ..slow };
+    pub fn was_slow(&self, slow: Slow) {
+        let (ended, usage) = (self.client.member().micros(), &mut *self.client.usage());
+        let caller = self.account.as_caller(usage, Arc::clone);
+        let slow = Slow { caller, stages: usage.stages(ended), ..slow };
         let mut last = lock(&self.account.accounts.slow);
         last.truncate(SLOW_MAX - 1);
         last.push_front(slow);
     }
 
     /// Counts the request. Returns the tab if the bytes of its response are still to be [counted](Tab::count).
-    pub fn answered(mut self, now: Instant, code: Code) -> Option<Self> {
-        let notes = self.notes.as_mut()?;
+    pub fn answered(self, now: Instant, code: Code) -> Option<Self> {
+        let mut usage = self.client.usage();
         // The later requests of a stream are no stages of this one.
-        notes.trace = None;
+        usage.trace = None;
         let mut counts = Counts { errors: (code != Code::Ok).into(), ..Counts::default() };
-        match &notes.subject {
+        match &usage.subject {
             Some(subject) if subject.writes => counts.writes = 1,
             Some(_) => counts.reads = 1,
             None => counts.others = 1,
         }
-        let is_open = code == Code::Ok && notes.sent == 0;
-        self.settle(now, counts);
+        let is_open = code == Code::Ok && usage.sent == 0;
+        self.settle(&mut usage, now, counts);
+        drop(usage);
         is_open.then_some(self)
     }
 
     /// Adds `counts`, and all that was noted since the last time.
-    fn settle(&mut self, now: Instant, mut counts: Counts) {
-        let (Some(notes), accounts) = (self.notes.as_deref_mut(), &self.account.accounts) else { return };
-        counts.others += std::mem::take(&mut notes.requests);
+    fn settle(&self, usage: &mut RequestUsage, now: Instant, mut counts: Counts) {
+        let accounts = &self.account.accounts;
+        counts.others += std::mem::take(&mut usage.requests);
         (counts.received, counts.sent) =
-            (std::mem::take(&mut notes.received), std::mem::take(&mut notes.sent));
-        self.account.as_caller(notes, |caller| {
-            accounts.add(now, caller, notes.subject.as_ref(), counts);
-            if !notes.leases.is_empty() {
+            (std::mem::take(&mut usage.received), std::mem::take(&mut usage.sent));
+        self.account.as_caller(usage, |caller| {
+            accounts.add(now, caller, usage.subject.as_ref(), counts);
+            if !usage.leases.is_empty() {
                 let mut holders = lock(&accounts.holders);
-                notes.leases.iter().for_each(|lease| holders.note(*lease, caller, notes.granted, now));
+                usage.leases.iter().for_each(|lease| holders.note(*lease, caller, usage.granted, now));
             }
         });
-        notes.leases.clear();
+        usage.leases.clear();
     }
 
     /// Counts the bytes of a response as they are sent, and the further requests of a stream.
     pub fn count(self, body: Body) -> Body {
-        let has_subject = self.notes.as_ref().is_some_and(|notes| notes.subject.is_some());
-        Accounted { tab: self, has_subject, opened: Instant::now(), stream: None }.wrap(body)
+        let (has_subject, opened) = (self.client.usage().subject.is_some(), self.client.services().now());
+        Accounted { tab: self, has_subject, opened, stream: None }.wrap(body)
     }
 }
 
@@ -145,17 +143,18 @@ struct Accounted {
 impl Tap for Accounted {
     fn poll_frame(&mut self, poll: impl FnOnce() -> Polled) -> Polled {
         let Self { tab, has_subject, opened, stream } = self;
-        let frame = ready!(tab.collect(poll));
+        let frame = ready!(poll());
         let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
-        if let (Some(data), Some(notes)) = (data, &mut tab.notes) {
-            notes.sent += data.len() as u64;
-            if let Some(id) = notes.watches.take() {
-                let caller = tab.account.as_caller(notes, Arc::clone);
+        if let Some(data) = data {
+            let (now, usage) = (tab.client.services().now(), &mut *tab.client.usage());
+            usage.sent += data.len() as u64;
+            if let Some(id) = usage.watches.take() {
+                let caller = tab.account.as_caller(usage, Arc::clone);
                 lock(&tab.account.accounts.streams).insert(*stream.insert(id), (caller, *opened));
             }
-            tab.settle(Instant::now(), Counts::default());
-            if let Some(notes) = tab.notes.as_mut().filter(|_| !*has_subject) {
-                notes.subject = None;
+            tab.settle(usage, now, Counts::default());
+            if !*has_subject {
+                usage.subject = None;
             }
         }
         Poll::Ready(frame)

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{busiest::Busiest, caller::Caller, counts::Counts, prefixes::Prefixes};
-use crate::server::api::observe::notes::Subject;
+use crate::server::api::observe::usage::Subject;
 
 /// So many requests for keys of a window are all counted for their prefixes. Of further ones, one in [`SAMPLE`] is.
 const EXACT_MAX: u64 = 4096;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   client ◀── merge ◀─┬─ the member's own stream, which creates and permits all watches
-//!                      └─ its *mirror*: a stream at the stand-in, with a twin of each watch
+//!                      └─ its *mirror*: a stream at the relay target, with a twin of each watch
 //! ```
 //!
 //! The client sees no change, so it need not know how to resume. The mirror may fail or be dropped at any time: the member's own
@@ -17,30 +17,40 @@ use std::{convert::Infallible, pin::pin, sync::Arc, time::Duration};
 use async_stream::{stream, try_stream};
 use futures_util::{
     FutureExt as _,
-    stream::{self, BoxStream, Stream, StreamExt as _},
+    stream::{self, Stream, StreamExt as _},
 };
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use prost::Message as _;
-use tokio::{
-    sync::mpsc,
-    time::{Instant, sleep},
-};
-use tonic::{Code, Request, Status, body::Body, codegen::http};
+use tokio::sync::mpsc;
+use tonic::{Code, Status, body::Body};
 
 use self::merge::{Merge, progress_request};
 use super::{
-    Api, Charge, CommonName, MemberApi, PasswordDigest, WatchClient,
-    admit::Covered,
-    detour::{Conditions, Delay, StandIn, messages},
-    meter::framed,
+    condition::{Conditions, Delay},
+    headers,
+    link::Lane,
+    target::Target,
 };
 use crate::{
     auth::AuthStore,
     error::Refusal,
+    server::{
+        api::{
+            Charge, Charged, CommonName, Messages, Method, PasswordDigest, WatchClient,
+            call::{self, Call, Responding},
+            client::Client,
+            response_messages,
+            watch::watch_with,
+        },
+        member::probe::Probe as _,
+    },
     sync::{Mutex, lock},
     watch::RESPONSE_BYTES_MAX,
-    wire::etcdserverpb::{self as pb, watch_request::RequestUnion},
+    wire::{
+        etcdserverpb::{self as pb, watch_request::RequestUnion},
+        grpc::framed,
+    },
 };
 
 /// The wait for the member's own progress: the twin of a quiet watch must not start at a revision that is compacted.
@@ -52,54 +62,52 @@ const PERIOD: Duration = Duration::from_secs(1);
 /// So long a mirror stays closed after it was behind.
 const PAUSE: Duration = Duration::from_secs(20);
 
-type Requests = BoxStream<'static, Result<pb::WatchRequest, Status>>;
-type Charged = Result<(pb::WatchResponse, Option<Box<Charge>>), Status>;
+type Responses = Messages<Charged<pb::WatchResponse>>;
 
-pub(super) struct Mirror<M> {
-    api: Arc<Api<M>>,
-    client: Arc<WatchClient>,
+/// Serves a watch stream on this member, and mirrors it while the member is stalled.
+pub(super) fn serve(method: &'static Method, call: Call, conditions: Conditions) -> Responding {
+    call::watches(call, move |client, watcher, requests| async move {
+        let (ask, mut asked) = mpsc::unbounded_channel();
+        let merge = Arc::new(Mutex::new(Merge::new(ask, client.member().limits().message_bytes_max())));
+        let covering = merge.clone();
+        let passed = passed(requests, client.clone(), conditions.clone(), merge.clone());
+        let own = stream::poll_fn(move |context| asked.poll_recv(context)).map(|()| Ok(progress_request()));
+        let (requests, covered) =
+            (stream::select(passed, own).boxed(), Box::new(move || lock(&covering).is_covered()));
+        let local = watch_with(client.clone(), watcher.clone(), requests, Some(covered)).await?;
+        Ok(Mirror { client, watcher, path: method.path, conditions, merge }.responses(local))
+    })
+}
+
+struct Mirror {
+    client: Client,
+    watcher: Arc<WatchClient>,
+    path: &'static str,
     conditions: Conditions,
     merge: Arc<Mutex<Merge>>,
 }
 
 enum Step {
-    Local(Option<Charged>),
+    Local(Option<Result<Charged<pb::WatchResponse>, Status>>),
     Mirrored(Option<Result<pb::WatchResponse, Status>>),
-    StandIn(Option<Arc<dyn StandIn>>),
+    Target(Option<Arc<Target>>),
     Tick,
 }
 
-impl<M: MemberApi> Mirror<M> {
-    /// Follows the requests of a stream from now on. None for a member without a relay.
-    pub fn attach(
-        api: &Arc<Api<M>>,
-        client: &Arc<WatchClient>,
-        request: &mut Request<Requests>,
-    ) -> Option<Self> {
-        let conditions: Conditions = request.extensions_mut().remove()?;
-        let (ask, mut asked) = mpsc::unbounded_channel();
-        let merge = Arc::new(Mutex::new(Merge::new(ask, api.member.limits().message_bytes_max())));
-        let for_cut = merge.clone();
-        request.extensions_mut().insert(Covered(Arc::new(move || lock(&for_cut).is_covered())));
-        let requests = std::mem::replace(request.get_mut(), stream::empty().boxed());
-        let passed = passed(requests, api.member.clone(), conditions.clone(), merge.clone());
-        let own = stream::poll_fn(move |context| asked.poll_recv(context)).map(|()| Ok(progress_request()));
-        *request.get_mut() = stream::select(passed, own).boxed();
-        Some(Self { api: api.clone(), client: client.clone(), conditions, merge })
-    }
-
+impl Mirror {
     /// The responses for the client, given those of the member's own stream.
-    pub fn responses(self, mut local: BoxStream<'static, Charged>) -> BoxStream<'static, Charged> {
+    fn responses(self, mut local: Responses) -> Responses {
         Box::pin(try_stream! {
-            let (mut changes, mut tick) = (pin!(changes(self.conditions.clone())), pin!(sleep(Duration::ZERO)));
-            let (mut stand_in, mut mirror) = (None, stream::empty().boxed());
+            let member = self.client.member();
+            let (mut changes, mut tick) = (pin!(changes(self.conditions.clone())), member.sleep(Duration::ZERO));
+            let (mut target, mut mirror) = (None, stream::empty().boxed());
             loop {
                 let (takes_mirrored, owes_progress) = lock(&self.merge).wants();
                 let step = tokio::select! {
                     biased;
-                    () = &mut tick, if stand_in.is_some() || owes_progress => Step::Tick,
+                    () = &mut tick, if target.is_some() || owes_progress => Step::Tick,
                     next = local.next() => Step::Local(next),
-                    Some(next) = changes.next() => Step::StandIn(next),
+                    Some(next) = changes.next() => Step::Target(next),
                     next = mirror.next(), if takes_mirrored => Step::Mirrored(next),
                 };
                 match step {
@@ -120,24 +128,24 @@ impl<M: MemberApi> Mirror<M> {
                     }
                     Step::Mirrored(ended) => {
                         // A response that is too large would come again.
-                        stand_in.take_if(|_| matches!(&ended, Some(Err(status)) if status.code() == Code::OutOfRange));
+                        target.take_if(|_| matches!(&ended, Some(Err(status)) if status.code() == Code::OutOfRange));
                         mirror = self.close();
                     }
-                    Step::StandIn(next) => {
-                        (stand_in, mirror) = (next, self.close());
+                    Step::Target(next) => {
+                        (target, mirror) = (next, self.close());
                         lock(&self.merge).ask_local();
-                        tick.as_mut().reset(Instant::now() + PROGRESS_WAIT);
+                        tick = member.sleep(PROGRESS_WAIT);
                     }
                     // The client or the link can't take all events, and Raft may need that link.
                     Step::Tick if lock(&self.merge).is_mirror_behind() => {
                         mirror = self.close();
-                        tick.as_mut().reset(Instant::now() + PAUSE);
+                        tick = member.sleep(PAUSE);
                     }
                     Step::Tick => {
-                        let users = self.api.member.users().await;
-                        mirror = stand_in.as_ref().and_then(|stand_in| self.open(stand_in, &users)).unwrap_or(mirror);
+                        let users = member.users().await;
+                        mirror = target.as_ref().and_then(|target| self.open(target, &users)).unwrap_or(mirror);
                         lock(&self.merge).tick();
-                        tick.as_mut().reset(Instant::now() + if stand_in.is_some() { PERIOD } else { PROGRESS_WAIT });
+                        tick = member.sleep(if target.is_some() { PERIOD } else { PROGRESS_WAIT });
                     }
                 }
             }
@@ -146,36 +154,33 @@ impl<M: MemberApi> Mirror<M> {
 
     /// None if the member has no memory to spare.
     fn charge(&self, response: &pb::WatchResponse) -> Option<Box<Charge>> {
-        let charge = self.api.budget.open(self.api.connection.clone());
+        let charge = self.client.charge();
         charge.keep(response.encoded_len(), usize::MAX).then(|| Box::new(charge))
     }
 
     /// Opens the mirror, unless it is open or there is no watch.
-    fn open(
-        &self,
-        stand_in: &Arc<dyn StandIn>,
-        users: &AuthStore,
-    ) -> Option<BoxStream<'static, Result<pb::WatchResponse, Status>>> {
-        let user = self.client.user.get().and_then(|user| user.get());
+    fn open(&self, target: &Target, users: &AuthStore) -> Option<Messages<pb::WatchResponse>> {
+        let user = self.watcher.user.get();
         let mut requests = lock(&self.merge).open(users.enabled() && user.is_some())?;
         let frames = stream::poll_fn(move |context| requests.poll_recv(context))
             .map(|request| Ok::<_, Infallible>(Frame::data(framed(&request.encode_to_vec()))));
         let mut request = http::Request::new(Body::new(StreamBody::new(frames)));
-        *request.uri_mut() = http::Uri::from_static("/etcdserverpb.Watch/Watch");
-        // Watches outlive their token, so the twins go by the user's name. At the stand-in, that may be a later user's.
+        *request.uri_mut() = http::Uri::from_static(self.path);
+        // Watches outlive their token, so the twins go by the user's name. At the relay target, that may be a later user's.
         if let Some(user) = user {
             request.extensions_mut().insert(CommonName(user.as_str().into()));
-            request.extensions_mut().insert(PasswordDigest::of(users, user));
+            request
+                .extensions_mut()
+                .insert(headers::Extra { password: Some(PasswordDigest::of(users, user)), proposal: None });
         }
-        let bytes_max = RESPONSE_BYTES_MAX.get() + 2 * self.api.member.limits().message_bytes_max();
-        let responses = stand_in
-            .clone()
-            .forward(&self.api.connection, request)
-            .map(move |Ok(response)| messages(response, bytes_max));
+        let bytes_max = RESPONSE_BYTES_MAX.get() + 2 * self.client.member().limits().message_bytes_max();
+        let responses = target
+            .forward(Lane::Client(self.client.connection().id()), request)
+            .map(move |response| response_messages(response.into_body(), bytes_max));
         Some(responses.flatten_stream().boxed())
     }
 
-    fn close(&self) -> BoxStream<'static, Result<pb::WatchResponse, Status>> {
+    fn close(&self) -> Messages<pb::WatchResponse> {
         lock(&self.merge).close();
         stream::empty().boxed()
     }
@@ -183,8 +188,8 @@ impl<M: MemberApi> Mirror<M> {
 
 /// The client's requests that the member's own stream gets.
 fn passed(
-    requests: Requests,
-    member: impl MemberApi,
+    requests: Messages<pb::WatchRequest>,
+    client: Client,
     mut conditions: Conditions,
     merge: Arc<Mutex<Merge>>,
 ) -> impl Stream<Item = Result<pb::WatchRequest, Status>> {
@@ -193,16 +198,16 @@ fn passed(
             let request = request?;
             let condition = conditions.borrow().clone();
             if let Some(RequestUnion::CreateRequest(create)) = &request.request_union
-                && let Some(stand_in) = condition.stand_in
+                && let Some(target) = condition.target
             {
                 // This request must go first: there is no progress while a watch starts in the member's future.
                 if lock(&merge).begins_to_ask() {
                     yield progress_request();
                 }
                 let checks_users = condition.delay >= Delay::Stuck;
-                let probed = if create.start_revision == 0 || checks_users { stand_in.probe(None).await } else { None };
+                let probed = if create.start_revision == 0 || checks_users { target.probe(None).await } else { None };
                 // Outdated users must not decide. A client that can log in opens a new stream, which is relayed.
-                if checks_users && probed.as_ref().and_then(|probed| probed.auth_revision) != member.auth_revision() {
+                if checks_users && probed.as_ref().and_then(|probed| probed.auth_revision) != client.member().auth_revision() {
                     if condition.relays_logins {
                         Err(Refusal::Timeout)?;
                     }
@@ -218,14 +223,14 @@ fn passed(
     }
 }
 
-/// Each change of the stand-in for mirrors.
-fn changes(mut conditions: Conditions) -> impl Stream<Item = Option<Arc<dyn StandIn>>> {
+/// Each change of the relay target for mirrors.
+fn changes(mut conditions: Conditions) -> impl Stream<Item = Option<Arc<Target>>> {
     stream! {
-        let mut had_stand_in = false;
+        let mut had_target = false;
         while conditions.changed().await.is_ok() {
-            let stand_in = conditions.borrow_and_update().stand_in_from(Delay::Stalled);
-            if std::mem::replace(&mut had_stand_in, stand_in.is_some()) || had_stand_in {
-                yield stand_in;
+            let target = conditions.borrow_and_update().target_from(Delay::Stalled);
+            if std::mem::replace(&mut had_target, target.is_some()) || had_target {
+                yield target;
             }
         }
     }

@@ -1,0 +1,91 @@
+//! Calls a member's router with messages in place of a connection: each request is encoded, and each response is decoded.
+
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
+use http_body_util::{Full, StreamBody};
+use hyper::body::Frame;
+use prost::Message;
+use tonic::{Request, Response, Status, body::Body};
+
+use super::{grpc::Grpc, member_api::MemberApi, stages::current_trace};
+use crate::{
+    server::api::{BodyMemory, Connection, Messages, PerConnection, encoded_messages, response_messages},
+    wire::{
+        etcdserverpb as pb,
+        grpc::{COMPRESSION, framed},
+    },
+};
+
+/// All of etcd's services as tonic's traits, for one connection to a member. Each call takes the path of a client's request.
+#[derive(Clone, Debug)]
+pub struct Api<M>(pub(crate) Grpc<M>);
+
+impl<M: MemberApi> PerConnection for Api<M> {
+    fn over(&self, connection: &Connection) -> Self {
+        Self(self.0.over(connection))
+    }
+}
+
+impl<M: MemberApi> Api<M> {
+    /// The services of `member`.
+    pub fn new(member: M) -> Self {
+        Self(Grpc::new(member))
+    }
+
+    /// `Watch::watch` for any stream of requests.
+    pub async fn watch_over<R>(
+        &self,
+        request: Request<R>,
+    ) -> Result<Response<Messages<pb::WatchResponse>>, Status>
+    where
+        R: Stream<Item = Result<pb::WatchRequest, Status>> + Send + Unpin + 'static,
+    {
+        self.responses("/etcdserverpb.Watch/Watch", request.map(stream_body)).await
+    }
+
+    /// `Lease::lease_keep_alive` for any stream of requests.
+    pub async fn keep_alive_over<R>(
+        &self,
+        request: Request<R>,
+    ) -> Result<Response<Messages<pb::LeaseKeepAliveResponse>>, Status>
+    where
+        R: Stream<Item = Result<pb::LeaseKeepAliveRequest, Status>> + Send + Unpin + 'static,
+    {
+        self.responses("/etcdserverpb.Lease/LeaseKeepAlive", request.map(stream_body)).await
+    }
+
+    /// Makes a call that has a stream of responses.
+    pub(super) async fn responses<A: Message + Default + 'static>(
+        &self,
+        path: &'static str,
+        request: Request<Body>,
+    ) -> Result<Response<Messages<A>>, Status> {
+        let body = self.send(path, request).await?;
+        Ok(Response::new(response_messages(body, usize::MAX).boxed()))
+    }
+
+    /// Makes a call that has one response, and returns that encoded.
+    pub(super) async fn response(&self, path: &'static str, request: Request<Body>) -> Result<Bytes, Status> {
+        let mut messages = encoded_messages(self.send(path, request).await?);
+        messages.message().await?.ok_or_else(|| Status::internal("the response has no message"))
+    }
+
+    async fn send(&self, path: &'static str, request: Request<Body>) -> Result<Body, Status> {
+        let (metadata, extensions, body) = request.into_parts();
+        let mut request = http::Request::new(body);
+        *request.uri_mut() = http::Uri::from_static(path);
+        (*request.headers_mut(), *request.extensions_mut()) = (metadata.into_headers(), extensions);
+        // The metadata may be that of a compressed request, whose message has been decoded since.
+        request.headers_mut().remove(&COMPRESSION);
+        let Ok(response) = self.0.router.serve(request, BodyMemory::Unreserved, current_trace()).await;
+        Status::from_header_map(response.headers()).map_or(Ok(response.into_body()), Err)
+    }
+}
+
+pub(super) fn single_body(message: impl Message) -> Body {
+    Body::new(Full::new(framed(&message.encode_to_vec())))
+}
+
+fn stream_body<T: Message>(messages: impl Stream<Item = Result<T, Status>> + Send + 'static) -> Body {
+    Body::new(StreamBody::new(messages.map_ok(|message| Frame::data(framed(&message.encode_to_vec())))))
+}

@@ -1,0 +1,70 @@
+//! The released HTTP/2 service of a member.
+
+use std::{
+    convert::Infallible,
+    fmt,
+    marker::PhantomData,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use bytes::Bytes;
+use tonic::{
+    body::Body,
+    codegen::{Body as HttpBody, Service, StdError},
+};
+
+use super::{member_adapters::local, member_api::MemberApi};
+use crate::server::api::{Answer, Connection, GrpcRouter, PerConnection, Spans};
+
+/// All services of a member, as one HTTP/2 service for any listener. A request message over
+/// [`crate::server::settings::Limits::message_bytes_max`] is refused. Responses have no limit.
+#[derive(Clone)]
+pub struct Grpc<M> {
+    pub(crate) router: GrpcRouter,
+    member: PhantomData<M>,
+}
+
+impl<M: MemberApi> Grpc<M> {
+    /// The services of `member`.
+    pub fn new(member: M) -> Self {
+        Self::with_spans(member, None)
+    }
+
+    /// The same, with traces of requests.
+    pub fn with_spans(member: M, spans: Option<Arc<Spans>>) -> Self {
+        Self::of(GrpcRouter::new(local(member), spans))
+    }
+
+    pub(crate) fn of(router: GrpcRouter) -> Self {
+        Self { router, member: PhantomData }
+    }
+}
+
+impl<M> fmt::Debug for Grpc<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Grpc").finish_non_exhaustive()
+    }
+}
+
+impl<M: MemberApi> PerConnection for Grpc<M> {
+    fn over(&self, connection: &Connection) -> Self {
+        Self::of(self.router.over(connection))
+    }
+}
+
+impl<M: MemberApi, B: HttpBody<Data = Bytes, Error: Into<StdError>> + Send + 'static>
+    Service<http::Request<B>> for Grpc<M>
+{
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = Answer;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<B>) -> Answer {
+        self.router.call(request)
+    }
+}

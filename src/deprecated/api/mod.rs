@@ -1,0 +1,22 @@
+//! The released interface of `server::api`, as adapters to the router and to the handlers' private trait.
+//!
+//! The adapters have no deprecation warning, because they are the only public way to call a member's `Handle` directly.
+
+mod calls;
+mod grpc;
+mod member_adapters;
+mod member_api;
+mod services;
+mod stages;
+mod timer;
+
+pub use calls::Api;
+pub use grpc::Grpc;
+pub use member_api::{MemberApi, MemberApi as Member};
+pub use stages::{passed, traced};
+pub use timer::Timer;
+
+aliases! {
+    KvHash = mvcc::Hash;
+    Limits = server::settings::Limits;
+}

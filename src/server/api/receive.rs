@@ -1,0 +1,195 @@
+//! Reads and decodes the messages of a request, within the memory budget.
+
+use bytes::{Buf as _, Bytes};
+use futures_util::{StreamExt as _, stream::BoxStream};
+use http_body_util::{BodyExt as _, Full};
+use prost::Message;
+use tonic::{Status, body::Body};
+use tonic_codec::codec::{Codec as _, CompressionEncoding, Streaming};
+
+use super::{
+    budget::{Permit, UNCOUNTED_BYTES_MAX},
+    client::Client,
+    meter::Metered,
+};
+use crate::{
+    auth::codec::{Field, take_field},
+    wire::{
+        codec::{Codec, Raw, txn_status},
+        etcdserverpb as pb,
+        grpc::{PREFIX_BYTES, unframed},
+        nested::decode_txn,
+    },
+};
+
+/// The messages of a request or of a response. An error is the last.
+pub(crate) type Messages<T> = BoxStream<'static, Result<T, Status>>;
+
+/// The only message of a request.
+pub(super) trait RequestMessage: Sized + Send {
+    fn from_bytes(bytes: Bytes) -> Result<Self, Status>;
+
+    /// About how much more memory than `bytes` the decoded message takes.
+    fn expansion(bytes: &[u8]) -> usize;
+}
+
+impl<T: Message + Default> RequestMessage for T {
+    fn from_bytes(bytes: Bytes) -> Result<Self, Status> {
+        Self::decode(bytes).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    fn expansion(_: &[u8]) -> usize {
+        0
+    }
+}
+
+/// The request of a transaction. It may be nested deeper than the generated code decodes, and grows much when it is decoded.
+pub(super) struct Transaction(pub pb::TxnRequest);
+
+impl RequestMessage for Transaction {
+    fn from_bytes(bytes: Bytes) -> Result<Self, Status> {
+        decode_txn(bytes).map(Self).map_err(txn_status)
+    }
+
+    /// An operation may have two bytes on the wire.
+    fn expansion(bytes: &[u8]) -> usize {
+        const OPERATION_BYTES: usize = 400;
+        const REQUEST_TXN: u64 = 4;
+        let (mut operations, mut next, mut nested) = (0, Some(bytes), Vec::new());
+        while let Some(mut txn) = next {
+            while let Some(field) = take_field(&mut txn) {
+                operations += 1;
+                let (2 | 3, Field::Bytes(mut operation)) = field else { continue };
+                while let Some(field) = take_field(&mut operation) {
+                    if let (REQUEST_TXN, Field::Bytes(inner @ [_, ..])) = field {
+                        nested.push(inner);
+                    }
+                }
+            }
+            next = nested.pop();
+        }
+        operations * OPERATION_BYTES
+    }
+}
+
+/// The body of a request.
+pub(crate) struct RequestBody {
+    pub metered: Metered,
+    pub is_compressed: bool,
+}
+
+impl RequestBody {
+    /// The messages of a stream of requests.
+    pub(crate) fn messages<T: Message + Default + 'static>(self, client: &Client) -> Messages<T> {
+        let encoding = self.is_compressed.then_some(CompressionEncoding::Gzip);
+        let bytes_max = client.member().limits().message_bytes_max();
+        Streaming::new_request(Codec::<(), T>::default().decoder(), self.metered, encoding, Some(bytes_max))
+            .boxed()
+    }
+
+    /// The only message, with the permit for what decompression and decoding have added to its size.
+    pub(super) async fn message<T: RequestMessage>(
+        self,
+        client: &Client,
+    ) -> Result<(T, Option<Permit>), Status> {
+        let (bytes, permit) = self.encoded(client, T::expansion).await?;
+        client.context().note_message(bytes.clone());
+        Ok((T::from_bytes(bytes)?, permit))
+    }
+
+    async fn encoded(
+        mut self,
+        client: &Client,
+        expansion: fn(&[u8]) -> usize,
+    ) -> Result<(Bytes, Option<Permit>), Status> {
+        let bytes_max = client.member().limits().message_bytes_max();
+        let message = match self.metered.whole().await?.and_then(|whole| unframed(whole, bytes_max)) {
+            Some(message) => message,
+            None if self.is_compressed => {
+                let (message, permit) = Box::pin(decompressed(client, self.metered, expansion)).await?;
+                return Ok((message, Some(permit)));
+            }
+            None => Box::pin(only_message(Body::new(self.metered), None, bytes_max)).await?,
+        };
+        let bytes = expansion(&message);
+        if bytes < UNCOUNTED_BYTES_MAX.get() {
+            return Ok((message, None));
+        }
+        let permit =
+            Box::pin(client.services().budget.operations.acquire("", client.connection(), bytes)).await;
+        Ok((message, Some(permit)))
+    }
+}
+
+/// The messages in the body of a gRPC response, each of at most `bytes_max`. A status in the response's headers is not among them.
+pub(crate) fn response_messages<T: Message + Default + 'static>(
+    body: Body,
+    bytes_max: usize,
+) -> Streaming<T> {
+    Streaming::new_response(
+        Codec::<(), T>::default().decoder(),
+        body,
+        http::StatusCode::OK,
+        None,
+        Some(bytes_max),
+    )
+}
+
+/// Like [`response_messages`], without decoding them, and without a limit.
+pub(crate) fn encoded_messages(body: Body) -> Streaming<Bytes> {
+    Streaming::new_response(Raw, body, http::StatusCode::OK, None, Some(usize::MAX))
+}
+
+async fn only_message(
+    body: Body,
+    encoding: Option<CompressionEncoding>,
+    bytes_max: usize,
+) -> Result<Bytes, Status> {
+    let mut messages = Streaming::new_request(Raw, body, encoding, Some(bytes_max));
+    let message = messages.message().await?.ok_or_else(|| Status::internal("Missing request message."))?;
+    messages.trailers().await?;
+    Ok(message)
+}
+
+/// The message of a compressed request. One that finds no room is dropped, and decompressed again when there is some.
+async fn decompressed(
+    client: &Client,
+    mut body: Metered,
+    expansion: fn(&[u8]) -> usize,
+) -> Result<(Bytes, Permit), Status> {
+    let (bytes_max, mut framed) = (client.member().limits().message_bytes_max(), Vec::new());
+    while let Some(frame) = body.frame().await {
+        framed.extend_from_slice(&frame?.into_data().unwrap_or_default());
+        let length = framed.get(1..PREFIX_BYTES).map_or(0, |mut length| length.get_u32() as usize);
+        if length > bytes_max || framed.len() > PREFIX_BYTES + length {
+            break;
+        }
+    }
+    drop(body);
+    let (framed, pool) = (Bytes::from(framed), &client.services().budget.operations);
+    let decompress =
+        || only_message(Body::new(Full::new(framed.clone())), Some(CompressionEncoding::Gzip), bytes_max);
+    let first = decompress().await?;
+    let bytes = first.len() + expansion(&first);
+    if let Some(permit) = pool.try_acquire(client.connection(), bytes) {
+        return Ok((first, permit));
+    }
+    drop(first);
+    let permit = pool.acquire("", client.connection(), bytes).await;
+    Ok((decompress().await?, permit))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nested_operations_count() {
+        let inner = pb::TxnRequest { failure: vec![pb::RequestOp::default(); 9], ..Default::default() };
+        let success = vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestTxn(inner)) }; 10];
+        assert_eq!(
+            Transaction::expansion(&pb::TxnRequest { success, ..Default::default() }.encode_to_vec()),
+            100 * 400
+        );
+    }
+}

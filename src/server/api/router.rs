@@ -1,0 +1,256 @@
+//! The entrance of all gRPC requests. It creates a request's context, finds its method, and records how the request has ended.
+#![allow(clippy::disallowed_types, reason = "under madsim, tokio's Instant is std's on a simulated clock")]
+
+use std::{
+    convert::Infallible,
+    future::Future,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use tonic::{
+    Code, Status,
+    body::Body,
+    codegen::{Body as HttpBody, Service, StdError},
+};
+use tracing::Level;
+
+use super::{
+    Connection, LocalMember, PerConnection, RequestContext, Services,
+    call::{self, Call, OwnServices, Responding},
+    client::Client,
+    error,
+    meter::{Counting, Intake, Metered},
+    methods::Method,
+    observe::{
+        accounts::{Account, Accounts, Slow, Tab},
+        request_log::log_stats,
+        request_summary,
+        spans::{self, Spans},
+        usage::RequestUsage,
+    },
+    receive::RequestBody,
+    upload::Upload,
+};
+use crate::wire::grpc::{COMPRESSION, split_path};
+
+/// Decides where a call is served. This is the one point at which the relay meets the handlers.
+pub(crate) trait Interceptor: Send + Sync {
+    /// Serves a call with `method.serve`, or has another member serve it.
+    fn serve(self: Arc<Self>, method: &'static Method, call: Call) -> Responding;
+}
+
+/// Whether the memory of a request's body is reserved when the request reaches the router.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BodyMemory {
+    /// The router reserves it before it reads the body.
+    Unreserved,
+    /// The caller holds it until the response.
+    Reserved,
+}
+
+/// All services of a member, as one HTTP/2 service for any listener. A request message over
+/// [`crate::server::settings::Limits::message_bytes_max`] is refused. Responses have no limit.
+#[derive(Clone)]
+pub(crate) struct GrpcRouter {
+    services: Arc<Services>,
+    connection: Connection,
+    account: Arc<Account>,
+    spans: Option<Arc<Spans>>,
+    own: Option<Arc<dyn OwnServices>>,
+    interceptor: Option<Arc<dyn Interceptor>>,
+}
+
+impl GrpcRouter {
+    /// The services of `member`. With `spans`, requests are traced.
+    pub fn new(member: Arc<dyn LocalMember>, spans: Option<Arc<Spans>>) -> Self {
+        Self {
+            services: Arc::new(Services::new(member)),
+            connection: Connection::default(),
+            account: Account::new(Arc::new(Accounts::new()), None),
+            spans,
+            own: None,
+            interceptor: None,
+        }
+    }
+
+    /// Adds Kontiki's own services.
+    pub fn with_own(self, own: Arc<dyn OwnServices>) -> Self {
+        Self { own: Some(own), ..self }
+    }
+
+    /// Passes each call through `interceptor`.
+    pub fn with_interceptor(self, interceptor: Arc<dyn Interceptor>) -> Self {
+        Self { interceptor: Some(interceptor), ..self }
+    }
+
+    /// The member and its memory budget, which its other APIs share.
+    pub fn services(&self) -> &Arc<Services> {
+        &self.services
+    }
+
+    /// What the clients of these services have asked for.
+    pub fn accounts(&self) -> Arc<Accounts> {
+        self.account.accounts()
+    }
+
+    /// Ends when no call waits for a lock or an election, and those whose clients have left have given up their places.
+    pub fn claims_ended(&self) -> impl Future<Output = ()> + Send + use<> {
+        let claims = self.services.claims.clone();
+        async move { claims.closed().await }
+    }
+
+    /// Serves a request. `trace` gets its stages, unless the request has a span of its own.
+    pub fn serve(
+        &self,
+        request: http::Request<Body>,
+        memory: BodyMemory,
+        trace: Option<Arc<super::Trace>>,
+    ) -> Answer {
+        let ((head, body), micros) = (request.into_parts(), self.services.member.micros());
+        let (uri, method) = (head.uri.clone(), Method::find(head.uri.path()));
+        let traced = self.spans.as_ref().and_then(|spans| spans.begin(&uri, &head.headers)).map(Box::new);
+        let usage = RequestUsage::new(micros, traced.as_ref().map(|traced| traced.trace()).or(trace));
+        let client =
+            Client::new(self.services.clone(), RequestContext::of(&head, self.connection.clone(), usage));
+        let tab = Some(self.account.open(&head.headers, client.clone()));
+        let inner = method
+            .ok_or_else(|| Method::unknown(uri.path()))
+            .and_then(|method| self.dispatch(method, client.clone(), (head, body), memory))
+            .unwrap_or_else(call::refuse);
+        // Others wait for an event, or go on for as long as the client likes. Kontiki's own services wait for members that
+        // hang, and would push the requests that an operator looks for out of the list.
+        let is_timed = method.is_some_and(|method| method.intake == Intake::InTurn && !method.is_own());
+        let expected = if is_timed { self.services.member.limits().slow_request } else { Duration::MAX };
+        Answer { inner, client, tab, traced, uri, started: self.services.instant(micros), expected }
+    }
+
+    fn dispatch(
+        &self,
+        method: &'static Method,
+        client: Client,
+        (head, body): (http::request::Parts, Body),
+        memory: BodyMemory,
+    ) -> Result<Responding, Status> {
+        let is_compressed = match head.headers.get(&COMPRESSION).map(http::HeaderValue::as_bytes) {
+            None | Some(b"identity") => false,
+            Some(b"gzip") => true,
+            Some(name) => return Err(error::unknown_compression(&String::from_utf8_lossy(name))),
+        };
+        let Services { member, budget, .. } = &*self.services;
+        // The forms of `call` count the real size of a compressed message themselves. tonic's servers do not.
+        let counting =
+            Counting { message_bytes_max: member.limits().message_bytes_max(), unzips: method.is_own() };
+        let upload =
+            (memory == BodyMemory::Unreserved).then(|| Upload::new(budget.clone(), self.connection.clone()));
+        let metered = Metered::new(body, client.clone(), method.intake, upload, counting);
+        let own = self.own.as_ref().filter(|_| method.is_own()).cloned();
+        let call = Call { client, head, body: RequestBody { metered, is_compressed }, own };
+        Ok(match &self.interceptor {
+            Some(interceptor) => Arc::clone(interceptor).serve(method, call),
+            None => (method.serve)(call),
+        })
+    }
+}
+
+impl PerConnection for GrpcRouter {
+    fn over(&self, connection: &Connection) -> Self {
+        // A request that waits for memory fills its stream's window.
+        connection.prefer_window((self.services.budget.bytes_max / 1024).clamp(64 << 10, 1 << 30) as u32);
+        Self {
+            services: Arc::new(Services::clone(&self.services)),
+            connection: connection.clone(),
+            account: Account::new(self.accounts(), connection.remote()),
+            ..self.clone()
+        }
+    }
+}
+
+impl<B: HttpBody<Data = Bytes, Error: Into<StdError>> + Send + 'static> Service<http::Request<B>>
+    for GrpcRouter
+{
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = Answer;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<B>) -> Answer {
+        self.serve(request.map(Body::new), BodyMemory::Unreserved, None)
+    }
+}
+
+/// A handler's response, or tonic's own error with etcd's text.
+pub struct Answer {
+    inner: Responding,
+    client: Client,
+    /// None once the request is in the accounts.
+    tab: Option<Tab>,
+    traced: Option<Box<spans::Request>>,
+    uri: http::Uri,
+    started: Instant,
+    /// If it takes longer, the log says so.
+    expected: Duration,
+}
+
+impl Future for Answer {
+    type Output = Result<http::Response<Body>, Infallible>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let mut response = ready!(self.inner.as_mut().poll(cx));
+        // A status among the headers means that there is no message: a handler or tonic refused the request.
+        let status = Status::from_header_map(response.headers());
+        if let Some(traced) = self.traced.take() {
+            response = traced.end_with(response);
+        }
+        let (ended, code) = (self.client.services().now(), status.as_ref().map_or(Code::Ok, Status::code));
+        let took = ended - self.started;
+        if took > self.expected || tracing::enabled!(Level::DEBUG) {
+            log_stats(self.uri.path(), self.client.context(), took, self.expected, code);
+        }
+        let uncounted = self.settle(ended, code);
+        if let Some(status) = status {
+            // A generated server of tonic names no method that it lacks.
+            if status.code() == Code::Unimplemented && status.message().is_empty() {
+                response = error::unknown_method(self.uri.path()).into_http();
+            }
+            let message_bytes_max = self.client.member().limits().message_bytes_max();
+            if let Some((code, text)) = error::reworded(status.code(), status.message(), message_bytes_max) {
+                response = Status::new(code, text).into_http();
+            }
+        }
+        Poll::Ready(Ok(match uncounted {
+            Some(tab) => response.map(|body| tab.count(body)),
+            None => response,
+        }))
+    }
+}
+
+impl Drop for Answer {
+    fn drop(&mut self) {
+        if self.tab.is_some() {
+            self.settle(self.client.services().now(), Code::Cancelled);
+        }
+    }
+}
+
+impl Answer {
+    /// Puts the request into the accounts, and releases what it holds. Returns its tab if the bytes of the response are not known yet.
+    fn settle(&mut self, ended: Instant, code: Code) -> Option<Tab> {
+        let (tab, context) = (self.tab.take()?, self.client.context());
+        if ended - self.started > self.expected {
+            let (service, method) = split_path(self.uri.path());
+            let summary =
+                request_summary::content(service, method, &context.first_bytes()).unwrap_or_default();
+            tab.was_slow(Slow::new(method, &summary, code));
+        }
+        context.release();
+        tab.answered(ended, code)
+    }
+}

@@ -1,0 +1,214 @@
+//! The HTTP/2 connections to the peer ports of relay targets, and the relay's side of this member's peer port.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use axum::{Router, routing::get};
+use futures_util::{TryStreamExt as _, future::BoxFuture};
+use http_body_util::StreamBody;
+use hyper::{Request, Response, header::HeaderValue, http::request::Parts};
+use tokio::time::timeout;
+use tonic::body::Body;
+
+use super::{
+    headers,
+    link::{Lane, RelayLink, RelayLinks},
+    monitor::Relay,
+    target::PROBE_PATH,
+};
+use crate::{
+    membership::urls::Url,
+    runtime::Runtime,
+    server::{
+        member::Handle,
+        metrics::{Metrics, RelayMetrics},
+        net::{Tls, http2::client::Client},
+        peer::HttpPeers,
+        transport::headers::RELAY_KEY,
+    },
+    sync::{Mutex, lock},
+    types::NodeId,
+};
+
+/// The most connections for clients. Each client has its own while there are enough.
+const LANES_MAX: usize = 128;
+
+/// A connection ends if a ping takes so many election timeouts.
+const PING_TIMEOUTS: u32 = 2;
+
+impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
+    /// A relay over HTTP/2. `tls` and `connections_max` are those of the peer port.
+    pub fn over_http(
+        member: Handle<R>,
+        metrics: &Metrics,
+        tls: Arc<Tls>,
+        connections_max: usize,
+        protects_passwords: bool,
+    ) -> Arc<Self> {
+        let (settings, metrics) = (member.settings(), metrics.add_relay());
+        let options = Options {
+            tls,
+            election_timeout: Duration::from_millis(settings.election_ticks * settings.tick_ms),
+            // Most connections are left to Raft. If no client reads, all lanes together hold as much as the memory budget.
+            lanes_max: (connections_max / 4).clamp(1, LANES_MAX),
+            window_bytes: (settings.memory.bytes().min(4 << 30) / LANES_MAX as u64) as u32,
+            relayed: metrics.requests.clone(),
+        };
+        let links = HttpLinks { member: member.clone(), options, metrics, links: Mutex::default() };
+        Self::new(member, Box::new(links), protects_passwords)
+    }
+
+    /// Marks a request at the peer port as relayed, with what its headers say of its client, if a member has sent it.
+    pub fn admit<B>(&self, request: &mut Request<B>) {
+        if request.headers().get(RELAY_KEY).is_some_and(|key| self.member.links().is_own_relay_key(key)) {
+            headers::receive(request);
+        }
+    }
+
+    /// The route at which other members ask whether this one can be their relay target.
+    pub fn peer_routes(self: &Arc<Self>) -> Router {
+        let relay = Arc::clone(self);
+        Router::new().route(PROBE_PATH, get(async move |head: Parts| relay.answer_probe(&head).await))
+    }
+}
+
+#[derive(Clone)]
+struct Options {
+    tls: Arc<Tls>,
+    election_timeout: Duration,
+    lanes_max: usize,
+    window_bytes: u32,
+    relayed: prometheus::IntCounter,
+}
+
+struct HttpLinks<R: Runtime> {
+    member: Handle<R>,
+    options: Options,
+    metrics: RelayMetrics,
+    /// The links that are in use. Streams that stay at a peer share their connections with later calls.
+    links: Mutex<BTreeMap<NodeId, Weak<HttpLink>>>,
+}
+
+impl<R: Runtime<PeerNet = HttpPeers>> RelayLinks for HttpLinks<R> {
+    fn to(&self, peer: NodeId) -> Option<Arc<dyn RelayLink>> {
+        let (url, key) = self.member.links().relay_address(peer)?;
+        let url = Url::parse(&url).ok()?;
+        let mut links = lock(&self.links);
+        links.retain(|_, link| link.strong_count() > 0);
+        let known =
+            links.get(&peer).and_then(Weak::upgrade).filter(|known| known.url == url && known.key == key);
+        let link = known.unwrap_or_else(|| Arc::new(HttpLink::new(url, key, self.options.clone())));
+        links.insert(peer, Arc::downgrade(&link));
+        Some(link)
+    }
+
+    fn set_active(&self, is_active: bool) {
+        self.metrics.active.set(is_active.into());
+    }
+}
+
+/// A connection, once it is needed. Each call in flight holds a clone.
+type Connection = Arc<tokio::sync::Mutex<Option<Client>>>;
+
+struct HttpLink {
+    url: Url,
+    key: HeaderValue,
+    options: Options,
+    probes: Connection,
+    urgent: Connection,
+    /// Each with the id of the client's connection that it was last given to.
+    clients: Mutex<Vec<(usize, Connection)>>,
+}
+
+impl HttpLink {
+    fn new(url: Url, key: HeaderValue, options: Options) -> Self {
+        let clients = Mutex::new(std::iter::repeat_with(Default::default).take(options.lanes_max).collect());
+        Self { url, key, options, probes: Connection::default(), urgent: Connection::default(), clients }
+    }
+
+    /// A client keeps the connection that it has. Otherwise it gets the one with the fewest calls.
+    fn connection(&self, lane: Lane) -> Connection {
+        let client = match lane {
+            Lane::Probes => return self.probes.clone(),
+            Lane::Urgent => return self.urgent.clone(),
+            Lane::Client(client) => client,
+        };
+        let mut clients = lock(&self.clients);
+        let best = clients
+            .iter_mut()
+            .min_by_key(|(owner, connection)| (*owner != client, Arc::strong_count(connection)));
+        let (owner, connection) = best.expect("there is a lane");
+        *owner = client;
+        connection.clone()
+    }
+
+    async fn open(&self, connection: &Connection) -> io::Result<Client> {
+        let mut kept = connection.lock().await;
+        if let Some(client) = kept.clone()
+            && client.is_open().await
+        {
+            return Ok(client);
+        }
+        let Options { tls, election_timeout, window_bytes, .. } = &self.options;
+        let opened = Client::open(tls, &self.url, *window_bytes, PING_TIMEOUTS * *election_timeout).await?;
+        Ok(kept.insert(opened).clone())
+    }
+}
+
+impl RelayLink for HttpLink {
+    fn send(
+        self: Arc<Self>,
+        lane: Lane,
+        mut request: Request<Body>,
+    ) -> BoxFuture<'static, io::Result<Response<Body>>> {
+        if lane != Lane::Probes {
+            self.options.relayed.inc();
+        }
+        let connection = self.connection(lane);
+        Box::pin(async move {
+            let scheme = if self.has_tls() { "https" } else { "http" };
+            let host = if self.url.scheme().is_unix() { "localhost" } else { self.url.address() };
+            *request.uri_mut() =
+                format!("{scheme}://{host}{}", request.uri().path()).parse().map_err(io::Error::other)?;
+            request.headers_mut().insert(RELAY_KEY, self.key.clone());
+            let client = timeout(2 * self.options.election_timeout, self.open(&connection)).await??;
+            let response = client.send(request).await.map_err(io::Error::other)?;
+            let in_flight = (connection, self);
+            let hold = move |frame| {
+                let _in_flight = &in_flight;
+                frame
+            };
+            Ok(response.map(|frames| {
+                frames.map_or_else(Body::empty, |frames| Body::new(StreamBody::new(frames.map_ok(hold))))
+            }))
+        })
+    }
+
+    fn has_tls(&self) -> bool {
+        self.url.scheme().is_tls()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_with_calls_in_flight_keeps_its_lane_to_itself() {
+        let options = Options {
+            tls: Arc::new(Tls::new(Default::default(), Default::default())),
+            election_timeout: Duration::ZERO,
+            lanes_max: 3,
+            window_bytes: 0,
+            relayed: prometheus::IntCounter::new("n", "n").expect("a name"),
+        };
+        let link = HttpLink::new(Url::parse("http://127.0.0.1:1").expect("a URL"), 0.into(), options);
+        let paused = link.connection(Lane::Client(1));
+        assert!((2..99).all(|other| !Arc::ptr_eq(&link.connection(Lane::Client(other)), &paused)));
+        assert!(Arc::ptr_eq(&link.connection(Lane::Client(1)), &paused));
+    }
+}
