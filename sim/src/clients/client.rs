@@ -311,9 +311,11 @@ impl<H: Host> Client<H> {
             let (process, api) = self.reach(member).await?;
             let note = |&id| self.world.note_request(member, &pb::LeaseKeepAliveRequest { id }.into());
             let requests: Vec<_> = leases.iter().map(note).collect();
+            let arrived = self.world.host.now();
             let renewed = self.world.host.renew(process, member, api, leases.to_vec(), proof).await;
             for (request, renewed) in requests.into_iter().zip(renewed.iter().flatten()) {
-                renewed.iter().for_each(|renewed| self.world.observer.response(request, &(*renewed).into()));
+                let own = renewed.iter().filter(|_| !self.world.net.has_relayed(member, arrived));
+                own.for_each(|renewed| self.world.observer.response(request, &(*renewed).into()));
             }
             self.travel(member, CLIENTS).await;
             renewed
@@ -390,7 +392,7 @@ impl<H: Host> Client<H> {
         outcome
     }
 
-    pub(super) async fn within<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn within<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
             done = work => Some(done),
@@ -406,7 +408,7 @@ impl<H: Host> Client<H> {
         proof: Option<Proof>,
     ) -> Result<Reply, Status> {
         let (process, api) = self.reach(member).await?;
-        let request = self.world.note_request(member, &call);
+        let (request, arrived) = (self.world.note_request(member, &call), self.world.host.now());
         let visit = Visit::begin(&self.world, member, Some(&call), self.wants_leader());
         let special = self.special_envelope(proof.as_ref());
         let rpc = Rpc::with_options(|| match &special {
@@ -426,7 +428,8 @@ impl<H: Host> Client<H> {
         };
         rpc.answered(&answer);
         self.judge(member, visit, &call, answer.as_ref());
-        answer.iter().for_each(|reply| self.world.observer.response(request, reply));
+        let own = answer.iter().filter(|_| !self.world.net.has_relayed(member, arrived));
+        own.for_each(|reply| self.world.observer.response(request, reply));
         self.world.moments.output(member, Output::Answer);
         self.travel(member, CLIENTS).await;
         answer

@@ -10,7 +10,7 @@ use kontiki::{
 use tokio::sync::watch;
 
 use crate::{
-    base::units::Address,
+    base::units::{Address, Micros},
     check::{
         Excuse,
         api::answers::{Served, State, is_linearizable},
@@ -24,6 +24,7 @@ use crate::{
 pub(super) struct Visit {
     member: Address,
     process: Process,
+    arrived: Micros,
     leader: watch::Receiver<Option<NodeId>>,
     served: Served,
 }
@@ -67,7 +68,7 @@ impl Visit {
             let peers = headers.filter(|header| header.cluster == served.before.header.cluster);
             served.committed = peers.map(|header| header.revision.0).max().unwrap_or(0);
         }
-        Some(Self { member, process, leader, served })
+        Some(Self { member, process, arrived: world.host.now(), leader, served })
     }
 
     /// What is known of it by now. None if the process that it came to has ended.
@@ -76,6 +77,7 @@ impl Visit {
             world.handle(self.member).filter(|_| world.process(self.member) == Some(self.process))?;
         let mut served = self.served.clone();
         served.after = state(&handle, call);
+        served.may_be_relayed = world.net.has_relayed(self.member, self.arrived);
         // A member that stops closes the channel.
         served.leader_changed = self.leader.has_changed().unwrap_or(true);
         if Excuse::LostDisk.applies(world.may_fork() && served.committed > served.before.header.revision.0) {

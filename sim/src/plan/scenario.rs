@@ -62,6 +62,8 @@ pub enum Extra {
     Managed,
     /// A disaster's writes also overwrite and delete, and all values and revisions are judged.
     Overwrites,
+    /// A degraded member relays its clients' calls, as it does by default.
+    Relay,
 }
 
 /// In how many of a million seeds each extra is drawn.
@@ -86,6 +88,7 @@ pub(crate) const SHARES: &[(Extra, u32)] = &[
     (Extra::Knobs, 600_000),
     (Extra::Audits, 800_000),
     (Extra::TableFiles, 600_000),
+    (Extra::Relay, 750_000),
 ];
 
 impl Extra {

@@ -10,6 +10,7 @@ pub mod coverage;
 mod disaster;
 mod divergence;
 mod early_end;
+mod endpoint;
 mod failover;
 mod forced;
 mod leaderless;
@@ -287,6 +288,12 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
     if world.has(Extra::EarlyEnd) && early_end::comes_to_rest(world, plan).await {
         if nemesis.is_done() && quiet::is_in_early(world, plan) {
             quiet::examine(world, plan).await;
+        } else if nemesis.is_done()
+            && !plan.changes_members()
+            && !lost.disturbs_elections(plan)
+            && endpoint::is_in(world, plan)
+        {
+            endpoint::examine(world, plan).await;
         } else if nemesis.is_done() && !plan.changes_members() && slow_disks::are_in(world) {
             slow_disks::examine(world, plan).await;
         } else if nemesis.is_done() && !plan.changes_members() && !lost.disturbs_elections(plan) {
@@ -363,6 +370,12 @@ async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micro
             8 | 9 if divergence::may_split(world) => divergence::no_majority_agrees(world, plan).await,
             _ if slow_disks::are_in(world) && !lost.disturbs_elections(plan) => {
                 slow_disks::examine(world, plan).await
+            }
+            _ if endpoint::is_in(world, plan)
+                && world.bucket().is_none()
+                && !lost.disturbs_elections(plan) =>
+            {
+                endpoint::examine(world, plan).await
             }
             2..=7 => availability::stop_the_leader(world, plan).await,
             _ if quiet::is_in(world, plan) => quiet::examine(world, plan).await,

@@ -20,3 +20,5 @@ mod routing;
 mod target;
 
 pub(crate) use monitor::Relay;
+#[cfg(feature = "internals")]
+pub(crate) use target::PROBE_PATH;

@@ -23,7 +23,7 @@ use crate::{
     wire::grpc::framed,
 };
 
-pub(super) const PROBE_PATH: &str = "/kontiki/stand-in";
+pub(crate) const PROBE_PATH: &str = "/kontiki/stand-in";
 
 /// Finds the user of a simple token on this member.
 pub(super) type Tokens = Box<dyn Fn(&str) -> Option<Who> + Send + Sync>;

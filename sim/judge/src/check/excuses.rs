@@ -60,6 +60,7 @@ excuses! {
     ForeseenStart: "a member that removes itself takes the list from a peer, which shows a start before it is committed",
     RemovedId: "as in etcd, the URLs and the wall clock's second make an id, so a removed member may have had it",
     EndedProcess: "the member stopped during the call, so only the history judges the response",
+    RelayedCall: "another member may have served the call, so its own member's state does not judge the response",
     UnwitnessedV2: "the v2 store has no rows, and its witness did not reach the response's index",
 
     // Members and their disks.

@@ -10,10 +10,12 @@
 //! In some runs, messages and snapshots go through the shipped transport instead, on connections over these links
 //! (`transport/`).
 
+mod bandwidth;
 mod bulk;
 mod calls;
 mod greetings;
 mod peers;
+mod relay;
 mod transport;
 
 use std::{
@@ -39,6 +41,7 @@ use tokio::sync::mpsc;
 
 use bulk::Transfer;
 pub use peers::SimPeers;
+pub(crate) use relay::ServeRelayed;
 
 use super::{
     clock::SimClock,
@@ -90,6 +93,7 @@ struct Endpoint {
     snap_dir: PathBuf,
     peers: Peers,
     served: Option<Arc<dyn Served>>,
+    serve_relayed: Option<ServeRelayed>,
     observer: Option<Observer>,
 }
 
@@ -175,6 +179,10 @@ struct Inner {
     /// When the peers notice that the process at an address has ended. They never do if its machine has vanished.
     refuses_from: BTreeMap<Address, Micros>,
     leader_priorities: BTreeMap<NodeId, i64>,
+    /// Until when the process at an address has had a relay target.
+    relayed_until: BTreeMap<Address, Micros>,
+    /// The address, if any, that receives only so many bytes a second from its peers.
+    narrow: Option<bandwidth::Narrow>,
 }
 
 impl Inner {
@@ -384,6 +392,7 @@ impl<H: Host> Net<H> {
             snap_dir: local.snap_dir.clone(),
             peers: peers.clone(),
             served: None,
+            serve_relayed: None,
             observer: observer.clone(),
         };
         self.lock().endpoints.insert(address, endpoint);
@@ -445,6 +454,7 @@ impl<H: Host> Net<H> {
     pub fn close(&self, address: Address) {
         let mut inner = self.lock();
         let endpoint = inner.endpoints.remove(&address);
+        inner.relayed_until.entry(address).and_modify(|until| *until = self.host.now().min(*until));
         let vanished = endpoint.is_some() && self.takes_along(&mut inner);
         if vanished {
             inner.died.insert(address, self.host.now());
@@ -530,6 +540,8 @@ impl<H: Host> Net<H> {
         let put = |bytes| {
             if link.held {
                 self.lock().held.entry((from, to)).or_default().push(Held::Message(number, bytes));
+            } else if self.is_narrow(to) {
+                self.carry_narrowly(from, to, number, bytes, matches!(message.body, Body::Append { .. }));
             } else {
                 self.carry(from, to, number, bytes, self.delay(link));
             }

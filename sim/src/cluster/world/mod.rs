@@ -8,6 +8,7 @@ mod aftershocks;
 mod archives;
 mod audits;
 mod disks;
+mod endpoint;
 mod ends;
 mod flags;
 mod ledger;
@@ -136,7 +137,7 @@ struct Slot<H: Host> {
     incarnation: u32,
     process: Option<Process>,
     up: Option<SimHandle<H>>,
-    /// Its services, if all calls share their memory.
+    /// Its services.
     api: Option<Api<SimHandle<H>>>,
     /// The backup of its last process, and when that began to serve.
     backup: Option<(internals::Backup, Micros)>,
@@ -342,11 +343,8 @@ impl<H: Host> World<H> {
     /// Its services. A server opens its client port only when the member takes part.
     pub fn api(&self, address: Address) -> Option<(Process, Api<SimHandle<H>>)> {
         self.slot(address, |slot| {
-            let up = slot.up.clone().filter(|_| !slot.unmounted)?;
-            Some((
-                slot.process?,
-                slot.api.as_ref().map_or_else(|| Api::new(up), |api| api.over(&Connection::default())),
-            ))
+            let api = slot.api.as_ref().filter(|_| slot.up.is_some() && !slot.unmounted)?;
+            Some((slot.process?, api.over(&Connection::default())))
         })?
     }
 
@@ -525,11 +523,11 @@ impl<H: Host> World<H> {
         self.note_founders(address, &handle);
         self.observe(address, &handle);
         self.net.serve(address, Arc::new(Peer(handle.clone())));
-        let (stop, asked) = oneshot::channel();
+        let (api, (stop, asked)) = (self.open_endpoint(address, &handle), oneshot::channel());
         self.slot(address, |slot| {
             slot.id = Some(id);
             slot.up = Some(handle.clone());
-            slot.api = self.has(Extra::Knobs).then(|| Api::new(handle.clone()));
+            slot.api = Some(api);
             slot.stop = Some(stop);
             slot.backup = internals::Backup::of(&running).map(|backup| (backup, self.host.now()));
         });

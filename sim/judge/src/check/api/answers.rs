@@ -61,6 +61,8 @@ pub struct Served {
     pub after: State,
     /// Whether its leader changed in between.
     pub leader_changed: bool,
+    /// Whether it has had a relay target in between.
+    pub may_be_relayed: bool,
     /// Whether the request had `hasleader: true`.
     pub wants_leader: bool,
     /// The newest revision that any member had applied before, if the request [`is_linearizable`]; else 0.
@@ -89,6 +91,9 @@ impl Served {
     pub fn leader(&self, status: Option<&Status>) -> Option<String> {
         const AT_ADMISSION: [Refusal; 3] =
             [Refusal::NotSupportedForLearner, Refusal::InvalidClientApiVersion, Refusal::Stopped];
+        if Excuse::RelayedCall.applies(self.may_be_relayed) {
+            return None;
+        }
         let steady = !self.leader_changed;
         Excuse::ChangingLeader.applies(self.wants_leader && !steady);
         if status.is_some_and(|status| is(status, NO_LEADER)) {
@@ -104,8 +109,9 @@ impl Served {
 
     /// A user without any role asked for something that needs one.
     pub fn forbidden(&self, status: Option<&Status>) -> Option<String> {
-        let enforced =
-            self.before.auth_revision.is_some() && self.before.auth_revision == self.after.auth_revision;
+        let enforced = !self.may_be_relayed
+            && self.before.auth_revision.is_some()
+            && self.before.auth_revision == self.after.auth_revision;
         (enforced && !status.is_some_and(is_circumstantial)).then(|| {
             format!("a user without roles was not denied it; its error is {:?}", status.map(Status::message))
         })
@@ -123,7 +129,8 @@ impl Served {
     pub fn header(&self, header: Option<&pb::ResponseHeader>) -> Option<String> {
         let (before, after) = (self.before.header, self.after.header);
         let Some(header) = header else { return Some("it has no header".to_owned()) };
-        let revisions = before.revision.0.max(self.committed)..=after.revision.0;
+        let newest = if self.may_be_relayed { i64::MAX } else { after.revision.0 };
+        let revisions = before.revision.0.max(self.committed)..=newest;
         self.ids(header).or_else(|| {
             (!revisions.contains(&header.revision)).then(|| {
                 format!("its header has revision {}, which is not in {revisions:?}", header.revision)
@@ -167,7 +174,7 @@ impl Served {
                 Some(header),
             ) => self.ids(header).or_else(|| {
                 let (applied, committed) = (self.after.header.revision.0, self.committed);
-                (applied < committed).then(|| {
+                (applied < committed && !self.may_be_relayed).then(|| {
                     format!("it is linearizable, and was served at revision {applied} of {committed}")
                 })
             }),
@@ -218,8 +225,10 @@ impl Served {
                     .then(|| format!("revision {} was asked for, and it says {hash:?}", request.revision))
             }
             (Call::Alarm(request), Reply::Alarm(told)) => alarms::unrelated(request, &told.alarms),
-            (Call::Compact(request), _) => (request.physical && !self.after.has_compacted)
-                .then(|| "it is physical, and was answered before the revisions were removed".to_owned()),
+            (Call::Compact(request), _) => {
+                (request.physical && !self.may_be_relayed && !self.after.has_compacted)
+                    .then(|| "it is physical, and was answered before the revisions were removed".to_owned())
+            }
             (Call::MoveLeader(request), _) => self.moved(NodeId(request.target_id)),
             _ => None,
         }
@@ -252,7 +261,9 @@ impl Served {
             (Call::MemberPromote(promote), Reply::MemberPromote(told)) => {
                 find(&told.members, promote.id).is_some_and(|member| !member.is_learner)
             }
-            (_, Reply::MemberList(told)) if self.before.members == self.after.members => {
+            (_, Reply::MemberList(told))
+                if self.before.members == self.after.members && !self.may_be_relayed =>
+            {
                 let known = self
                     .after
                     .members

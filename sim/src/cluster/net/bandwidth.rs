@@ -1,0 +1,63 @@
+//! Finite bandwidth on the way into one member. Its connections take turns, as TCP's do.
+
+use std::sync::Arc;
+
+use super::Net;
+use crate::{
+    base::units::{Address, Micros},
+    drivers::host::{Host, Process},
+};
+
+/// A connection sends so much in one turn.
+const TURN_BYTES: usize = 1_460;
+
+pub(super) struct Narrow {
+    into: Address,
+    bytes_per_second: u64,
+    busy_until: Micros,
+    /// Appends have one connection, so they queue behind each other.
+    appends: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl<H: Host> Net<H> {
+    /// Limits what the member at `into` receives from its peers. The shipped transport's connections are not limited.
+    pub(crate) fn limit_bandwidth(&self, into: Address, bytes_per_second: u64) {
+        self.lock().narrow = Some(Narrow { into, bytes_per_second, busy_until: 0, appends: Arc::default() });
+    }
+
+    pub(super) fn is_narrow(&self, to: Address) -> bool {
+        self.lock().narrow.as_ref().is_some_and(|narrow| narrow.into == to)
+    }
+
+    /// Waits until so many bytes of one connection have got through to `to`.
+    pub(super) async fn transmit(&self, to: Address, bytes: usize) {
+        for sent in (0..bytes).step_by(TURN_BYTES) {
+            let done = self.lock().narrow.as_mut().filter(|narrow| narrow.into == to).map(|narrow| {
+                let takes = (bytes - sent).min(TURN_BYTES) as u64 * 1_000_000 / narrow.bytes_per_second;
+                narrow.busy_until = narrow.busy_until.max(self.host.now()) + takes;
+                narrow.busy_until
+            });
+            let Some(done) = done else { return };
+            self.host.sleep_until(done).await;
+        }
+    }
+
+    /// Carries a message of Raft to a member whose bandwidth is limited.
+    pub(super) fn carry_narrowly(
+        &self,
+        from: Address,
+        to: Address,
+        number: u64,
+        bytes: Vec<u8>,
+        is_append: bool,
+    ) {
+        let queue = self.lock().narrow.as_ref().filter(|_| is_append).map(|narrow| narrow.appends.clone());
+        let (net, queue) = (self.clone(), queue.unwrap_or_default());
+        let carry = async move {
+            let _turn = queue.lock().await;
+            net.transmit(to, bytes.len()).await;
+            net.carry(from, to, number, bytes, net.link(from, to).delay.0);
+        };
+        self.host.spawn(Process::WORLD, Box::pin(carry));
+    }
+}

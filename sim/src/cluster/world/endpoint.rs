@@ -1,0 +1,26 @@
+//! A member's gRPC services, with its relay if the run has one.
+
+use std::sync::Arc;
+
+use kontiki::{internals::Endpoint, server::api::Api};
+
+use super::{SimHandle, World};
+use crate::{base::units::Address, drivers::host::Host, plan::Extra};
+
+impl<H: Host> World<H> {
+    /// Creates the services of a member that has just started.
+    pub(super) fn open_endpoint(&self, address: Address, handle: &SimHandle<H>) -> Api<SimHandle<H>> {
+        let Some(process) = self.process(address).filter(|_| self.has(Extra::Relay)) else {
+            return Api::new(handle.clone());
+        };
+        let election = self.knobs.tick_ms * self.knobs.election_ticks * 1_000;
+        let endpoint = Endpoint::new(handle.clone(), self.net.relay_links(address, election));
+        self.host.spawn(process, Box::pin(endpoint.clone().monitor()));
+        let api = endpoint.api();
+        self.net.accept_relayed(
+            address,
+            Arc::new(move |request| Box::pin(endpoint.clone().serve_relayed(request))),
+        );
+        api
+    }
+}

@@ -1,0 +1,60 @@
+//! A member catches up after a fault, although relayed reads could fill its link.
+
+use futures_util::future::{join, join_all};
+use kontiki::{server::api::MemberApi as _, wire::etcdserverpb as pb};
+
+use super::Check;
+use crate::drivers::host::Host;
+
+const VALUE_BYTES: usize = 2_000;
+
+/// The link carries so many values in an election timeout. Replication needs two.
+const LINK_VALUES: u64 = 10;
+
+const READERS: usize = 16;
+
+/// In election timeouts. With the link to itself, Raft needs a quarter of the outage to catch up.
+const OUTAGE: u64 = 8;
+const CATCH_UP_MAX: u64 = 30;
+
+impl<H: Host> Check<'_, H> {
+    pub(super) async fn member_catches_up(&self) -> Option<()> {
+        let (member, value) = (*self.rng.pick(&self.followers), "v".repeat(VALUE_BYTES));
+        self.put(member, "endpoint/read", &value).await?;
+        self.world.net.limit_bandwidth(member, LINK_VALUES * VALUE_BYTES as u64 * 1_000_000 / self.election);
+        let write = async {
+            loop {
+                join(
+                    self.put(self.leader, "endpoint/written", &value),
+                    self.world.host.sleep(self.election / 2),
+                )
+                .await;
+            }
+        };
+        let read = async |_| {
+            let get = pb::RangeRequest { key: "endpoint/read".into(), ..Default::default() };
+            loop {
+                join(self.client.call(member, get.clone()), self.wait(1)).await;
+            }
+        };
+        let applied = |member| self.world.handle(member).map(|handle| handle.header().revision.0);
+        let outage = async {
+            self.set_links(member, &[self.leader], |link| link.cut = true);
+            self.wait(OUTAGE).await;
+            self.heal(member);
+            for _ in 0..CATCH_UP_MAX {
+                self.wait(1).await;
+                if applied(self.leader)? - applied(member)? <= 2 {
+                    return Some(true);
+                }
+            }
+            Some(false)
+        };
+        let load = join(write, join_all((0..READERS).map(read)));
+        let has_caught_up = tokio::select! { biased; done = outage => done, _ = load => None }?;
+        self.require("endpoint/catch-up", has_caught_up, || {
+            format!("member {member} is at revision {:?} of {:?}", applied(member), applied(self.leader))
+        });
+        Some(())
+    }
+}

@@ -1,0 +1,119 @@
+//! An endpoint behaves as one server. Linearizability does not demand these rules, so each has a scripted check on a healthy cluster.
+
+mod catch_up;
+mod order;
+mod reflection;
+mod resources;
+
+use kontiki::wire::etcdserverpb as pb;
+
+use super::{
+    availability::{election, is_steady, leads},
+    liveness::votes_and_serves,
+};
+use crate::{
+    base::{
+        rng::Rng,
+        units::{Address, Micros},
+    },
+    check::Excuse,
+    clients::client::Client,
+    cluster::world::World,
+    drivers::host::Host,
+    history::{Outcome, Reply},
+    plan::{Extra, Plan, link::Link},
+};
+
+const CLIENT: u32 = 868;
+
+/// Longer than a member's own request timeout, twice over.
+const CALL_TIMEOUT: Micros = 40_000_000;
+
+/// Whether the run ends with one of these checks.
+pub(super) fn is_in<H: Host>(world: &World<H>, plan: &Plan) -> bool {
+    world.has(Extra::Relay) && Rng::of(plan.seed, "has endpoint check").chance(400_000)
+}
+
+/// The last thing that happens in a run.
+pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
+    let (voters, serve) = (world.voters(), votes_and_serves(world));
+    let is_whole = voters.iter().all(|voter| serve.contains(voter)) && world.excused().is_empty();
+    let Some((leader, _)) = leads(world).filter(|_| is_whole && is_steady(&plan.knobs)) else { return };
+    let check = Check {
+        world,
+        client: Client::new(world.clone(), CLIENT, CALL_TIMEOUT).as_root(),
+        rng: Rng::of(plan.seed, "endpoint"),
+        election: election(&plan.knobs),
+        leader,
+        followers: voters.iter().copied().filter(|voter| *voter != leader).collect(),
+    };
+    let has_spare_member = voters.len() >= 3 && plan.knobs.pre_vote;
+    let finished = match check.rng.below(if has_spare_member { 10 } else { 3 }) {
+        0 => check.closed_watch_ends().await,
+        1 | 2 if plan.knobs.auth && plan.knobs.token_ttl > 0 => check.lock_outlives_token().await,
+        1 | 2 => check.paused_leader_extends_leases().await,
+        3..=5 => check.writes_keep_their_order().await,
+        6 => check.abandoned_write_stays_lost().await,
+        7 if !world.has(Extra::Transport) => check.member_catches_up().await,
+        _ => check.acknowledged_write_is_reflected().await,
+    };
+    Excuse::UnfinishedCheck.applies(finished.is_none());
+}
+
+/// What the checks share. Each returns None if the cluster has not served a call that the check needs.
+struct Check<'a, H: Host> {
+    world: &'a World<H>,
+    client: Client<H>,
+    rng: Rng,
+    /// The election timeout.
+    election: Micros,
+    leader: Address,
+    followers: Vec<Address>,
+}
+
+impl<H: Host> Check<'_, H> {
+    fn put_request(key: &str, value: &str) -> pb::PutRequest {
+        pb::PutRequest { key: key.to_owned().into(), value: value.to_owned().into(), ..Default::default() }
+    }
+
+    /// The revision of a put that has succeeded.
+    async fn put(&self, member: Address, key: &str, value: &str) -> Option<i64> {
+        revision(&self.client.call(member, Self::put_request(key, value)).await)
+    }
+
+    async fn get(&self, member: Address, key: &str) -> Option<pb::RangeResponse> {
+        let get = pb::RangeRequest { key: key.to_owned().into(), ..Default::default() };
+        let Outcome::Ok(Reply::Range(found)) = self.client.call(member, get).await else { return None };
+        Some(found)
+    }
+
+    /// Changes both directions of the links between `member` and each of `others`.
+    fn set_links(&self, member: Address, others: &[Address], change: impl Fn(&mut Link)) {
+        for other in others.iter().filter(|other| **other != member) {
+            self.world.net.set_link(member, *other, &change);
+            self.world.net.set_link(*other, member, &change);
+        }
+    }
+
+    fn voters(&self) -> Vec<Address> {
+        self.followers.iter().copied().chain([self.leader]).collect()
+    }
+
+    fn heal(&self, member: Address) {
+        self.set_links(member, &self.voters(), |link| (link.cut, link.held) = (false, false));
+    }
+
+    async fn wait(&self, election_timeouts: Micros) {
+        self.world.host.sleep(election_timeouts * self.election).await;
+    }
+
+    /// Records the result of the check for `rule`.
+    fn require(&self, rule: &'static str, holds: bool, wrong: impl FnOnce() -> String) {
+        self.world.probe.count(rule);
+        self.world.fail_if((!holds).then(|| format!("{rule} at {}: {}", self.world.time(), wrong())));
+    }
+}
+
+fn revision(outcome: &Outcome) -> Option<i64> {
+    Some(outcome.reply()?.header()?.revision)
+}

@@ -1,0 +1,70 @@
+//! A write that has failed does not take effect after a later write of its client.
+
+use futures_util::future::join;
+
+use super::Check;
+use crate::{base::units::Address, drivers::host::Host};
+
+const KEY: &str = "endpoint/order";
+
+/// A member's request timeout is two election timeouts longer.
+const REQUEST_TIMEOUT: u64 = 5_000_000;
+
+impl<H: Host> Check<'_, H> {
+    /// A write waits on a stalled link, to the leader or to the relay target, and its client goes on at the same endpoint.
+    pub(super) async fn writes_keep_their_order(&self) -> Option<()> {
+        let member = *self.rng.pick(&self.followers);
+        self.put(member, KEY, "first").await?;
+        let is_relayed = self.rng.chance(400_000);
+        if is_relayed {
+            self.set_links(member, &[self.leader], |link| link.cut = true);
+            self.wait(3).await;
+        }
+        let stalled = if is_relayed { self.followers.clone() } else { vec![self.leader] };
+        self.set_links(member, &stalled, |link| link.held = true);
+        let patience = if self.rng.chance(500_000) {
+            self.client.patience
+        } else {
+            self.rng.between(1, 2 * self.election)
+        };
+        let writes = async {
+            self.client.patient(patience).call(member, Self::put_request(KEY, "older")).await;
+            if is_relayed {
+                self.set_links(member, &[self.leader], |link| link.cut = false);
+            }
+            self.put(member, KEY, "newer").await
+        };
+        // As in etcd, nothing is promised for a write that is under way for longer than the request timeout.
+        let stall = async {
+            self.world.host.sleep(self.rng.below(REQUEST_TIMEOUT / 2 + 2 * self.election)).await;
+            self.heal(member);
+        };
+        join(writes, stall).await.0?;
+        self.newer_value_stays("endpoint/write-order", member).await
+    }
+
+    /// A member that is cut off takes a write. Its client gives up, and goes on at another member.
+    pub(super) async fn abandoned_write_stays_lost(&self) -> Option<()> {
+        let (member, other) = (self.leader, *self.rng.pick(&self.followers));
+        self.put(member, KEY, "first").await?;
+        self.set_links(member, &self.voters(), |link| link.cut = true);
+        // The member takes the write as the leader, or after it has stepped down.
+        self.wait(*self.rng.pick(&[0, 3])).await;
+        self.client.patient(self.election / 2).call(member, Self::put_request(KEY, "older")).await;
+        let written = self.put(other, KEY, "newer").await;
+        self.heal(member);
+        written?;
+        self.newer_value_stays("endpoint/abandoned-write", member).await
+    }
+
+    async fn newer_value_stays(&self, rule: &'static str, member: Address) -> Option<()> {
+        self.world.host.sleep(REQUEST_TIMEOUT + 4 * self.election).await;
+        let value = self.get(member, KEY).await?.kvs.first()?.decode_kv().ok()?.value;
+        self.require(rule, value == "newer", || {
+            format!(
+                "a write at member {member} had failed, the next one succeeded, and the value is {value:?}"
+            )
+        });
+        Some(())
+    }
+}

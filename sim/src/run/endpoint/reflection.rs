@@ -1,0 +1,50 @@
+//! What an endpoint has acknowledged is reflected in all that it serves afterwards, or the call fails.
+
+use kontiki::{server::api::MemberApi as _, wire::etcdserverpb as pb};
+
+use super::{Check, revision};
+use crate::{base::units::Address, clients::api::back_up, drivers::host::Host};
+
+const KEY: &str = "endpoint/reflection";
+
+impl<H: Host> Check<'_, H> {
+    /// A member that is cut off from the leader relays a write. It may then lose its relay target, too.
+    pub(super) async fn acknowledged_write_is_reflected(&self) -> Option<()> {
+        let member = *self.rng.pick(&self.followers);
+        self.put(member, KEY, "first").await?;
+        self.set_links(member, &[self.leader], |link| link.cut = true);
+        self.wait(self.rng.between(1, 4)).await;
+        let served = self.serve_after_write(member).await;
+        self.heal(member);
+        let (acknowledged, (what, revision)) = served?;
+        self.require("endpoint/reflection", revision.is_none_or(|revision| revision >= acknowledged), || {
+            format!(
+                "member {member} has acknowledged revision {acknowledged}, and serves {what} at {revision:?}"
+            )
+        });
+        Some(())
+    }
+
+    /// The revision of a write, and a later call with its revision, unless that has failed.
+    async fn serve_after_write(&self, member: Address) -> Option<(i64, (&'static str, Option<i64>))> {
+        let acknowledged = self.put(member, KEY, "second").await?;
+        if self.rng.chance(500_000) {
+            self.set_links(member, &self.followers, |link| link.cut = true);
+            self.wait(3).await;
+        }
+        let get = pb::RangeRequest { key: KEY.into(), serializable: true, ..Default::default() };
+        let served = match self.rng.below(4) {
+            0 => {
+                let is_saved = back_up(&self.client, member, 0).await;
+                ("a snapshot", is_saved.then_some(self.world.handle(member)?.header().revision.0))
+            }
+            1 => ("a hash", revision(&self.client.call(member, pb::HashKvRequest::default()).await)),
+            2 => ("a serializable read", revision(&self.client.call(member, get).await)),
+            _ => {
+                let created = self.open_watch(member, KEY).await.filter(|(.., created)| !created.canceled);
+                ("a new watch", created.and_then(|(.., created)| Some(created.header?.revision)))
+            }
+        };
+        Some((acknowledged, served))
+    }
+}

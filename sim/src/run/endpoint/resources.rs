@@ -1,0 +1,94 @@
+//! Watch streams, locks and leases last as long as their clients need them, and no longer.
+
+use futures_util::future::join;
+use kontiki::wire::{
+    etcdserverpb::{self as pb, watch_request::RequestUnion},
+    v3lockpb as lockpb,
+};
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use super::{CLIENT, Check};
+use crate::{
+    base::units::Address,
+    clients::client::Client,
+    drivers::host::Host,
+    history::{Outcome, Reply},
+};
+
+/// The client's end of a stream with one watch, and the response to the watch's creation.
+type Watch = (
+    mpsc::UnboundedSender<pb::WatchRequest>,
+    mpsc::Receiver<Result<pb::WatchResponse, Status>>,
+    pb::WatchResponse,
+);
+
+impl<H: Host> Check<'_, H> {
+    pub(super) async fn open_watch(&self, member: Address, key: &'static str) -> Option<Watch> {
+        let ((requests, asked), (sent, mut responses)) = (mpsc::unbounded_channel(), mpsc::channel(1));
+        let (process, api) = self.world.api(member)?;
+        self.world.host.watch(process, member, api, self.client.shown().0, asked, sent);
+        let create = pb::WatchCreateRequest { key: key.into(), ..Default::default() };
+        requests.send(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).ok()?;
+        let created = self.client.within(responses.recv()).await??.ok()?;
+        Some((requests, responses, created))
+    }
+
+    /// A client cancels its only watch and closes its side of the stream, as jetcd does.
+    pub(super) async fn closed_watch_ends(&self) -> Option<()> {
+        let member = *self.rng.pick(&self.voters());
+        self.put(member, "endpoint/watched", "").await?;
+        let (requests, mut responses, created) = self.open_watch(member, "endpoint/watched").await?;
+        let cancel = RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: created.watch_id });
+        requests.send(pb::WatchRequest { request_union: Some(cancel) }).ok()?;
+        drop(requests);
+        let ended = self.client.within(async { while responses.recv().await.is_some() {} }).await;
+        self.require("endpoint/closed-watch", ended.is_some(), || {
+            format!("member {member} keeps a stream that has no watch and can get none")
+        });
+        Some(())
+    }
+
+    async fn grant(&self, member: Address, ttl: i64) -> Option<pb::LeaseGrantResponse> {
+        let granted = self.client.call(member, pb::LeaseGrantRequest { id: 0, ttl }).await;
+        let Outcome::Ok(Reply::LeaseGrant(granted)) = granted else { return None };
+        Some(granted)
+    }
+
+    /// A call waits for a lock for longer than its token lives.
+    pub(super) async fn lock_outlives_token(&self) -> Option<()> {
+        let (member, wait) = (*self.rng.pick(&self.voters()), 3 * self.world.knobs.token_ttl * 1_000_000);
+        let (holder, waiter) = (self.grant(member, 3_600).await?.id, self.grant(member, 3_600).await?.id);
+        let lock = |lease| lockpb::LockRequest { name: "endpoint/lock".into(), lease };
+        self.client.call(member, lock(holder)).await.reply()?;
+        let other = Client::new(self.world.clone(), CLIENT - 1, wait + self.client.patience).as_root();
+        other.log_in(member).await.then_some(())?;
+        let release = async {
+            self.world.host.sleep(wait).await;
+            self.client.call(member, pb::LeaseRevokeRequest { id: holder }).await
+        };
+        let (locked, released) = join(other.call_once(member, lock(waiter).into()), release).await;
+        released.reply()?;
+        self.require("endpoint/lock-outlives-token", locked.reply().is_some(), || {
+            format!("the waiter at member {member} gets {locked:?}")
+        });
+        Some(())
+    }
+
+    /// All members are frozen for longer than a lease lasts, as on a laptop that sleeps. Its client could not renew it meanwhile.
+    pub(super) async fn paused_leader_extends_leases(&self) -> Option<()> {
+        let lease = self.grant(self.leader, 2 + 2 * self.election as i64 / 1_000_000).await?;
+        let processes: Vec<_> =
+            self.voters().into_iter().filter_map(|voter| self.world.process(voter)).collect();
+        processes.iter().for_each(|process| self.world.host.pause(*process, true));
+        self.world.host.sleep(2 * lease.ttl as u64 * 1_000_000).await;
+        processes.iter().for_each(|process| self.world.host.pause(*process, false));
+        self.wait(1).await;
+        let renewed = self.client.call(self.leader, pb::LeaseKeepAliveRequest { id: lease.id }).await;
+        let Outcome::Ok(Reply::LeaseKeepAlive(renewed)) = renewed else { return None };
+        self.require("endpoint/paused-leader", renewed.ttl > 0, || {
+            format!("lease {} has expired while member {} was paused", lease.id, self.leader)
+        });
+        Some(())
+    }
+}
