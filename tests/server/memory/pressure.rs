@@ -46,9 +46,10 @@ async fn paused_lists_delay_no_compaction_and_end_with_the_values_of_their_revis
     assert!(!server.log().contains(EVICTED));
 }
 
-#[tokio::test]
-async fn floods_of_writes_on_one_connection_to_each_member_are_served() {
-    let cluster = Cluster::new(3, |_, member| small(member).flag("--election-timeout=10000")).start().await;
+/// Sends 155 puts at once on one connection to each member. Returns the errors of each.
+async fn flood_with_writes(members: usize) -> (Cluster, Vec<Vec<String>>) {
+    let cluster =
+        Cluster::new(members, |_, member| small(member).flag("--election-timeout=10000")).start().await;
     let flood = async |n: usize| {
         let (plain, large, little) = (KvClient::new(cluster[n].channel()), put(MB), put(3_000));
         let zipped = plain.clone().send_compressed(Gzip);
@@ -58,9 +59,34 @@ async fn floods_of_writes_on_one_connection_to_each_member_are_served() {
             vec![(zipped, large); 25],
         ]
         .concat();
-        join_all(all.into_iter().map(async |(mut kv, put)| kv.put(put).await.expect("a put"))).await;
+        let results = join_all(all.into_iter().map(async |(mut kv, put)| kv.put(put).await)).await;
+        results.into_iter().filter_map(|result| Some(result.err()?.message().to_owned())).collect()
     };
-    join_all((0..3).map(flood)).await;
+    let errors = join_all((0..members).map(flood)).await;
+    (cluster, errors)
+}
+
+/// Of two members, neither can fall behind.
+#[tokio::test]
+async fn floods_of_writes_on_one_connection_to_each_member_are_served() {
+    assert_eq!(flood_with_writes(2).await.1.concat(), Vec::<String>::new());
+}
+
+/// Of three, one may fall behind the short log of a small budget. A snapshot does not say which proposals it includes, so these time
+/// out, as in etcd.
+#[tokio::test]
+async fn floods_of_writes_are_applied_even_if_a_follower_needs_a_snapshot() {
+    let (cluster, errors) = flood_with_writes(3).await;
+    for (n, errors) in errors.iter().enumerate() {
+        let has_lagged = cluster[n].log().contains("applied snapshot");
+        assert!(
+            errors.iter().all(|error| has_lagged && error == "etcdserver: request timed out"),
+            "{errors:?}"
+        );
+    }
+    let get = pb::RangeRequest { key: "none".into(), ..Default::default() };
+    let read = KvClient::new(cluster[0].channel()).range(get).await.expect("a read");
+    assert_eq!(read.get_ref().header.map(|header| header.revision), Some(1 + 3 * 155));
 }
 
 #[tokio::test]
