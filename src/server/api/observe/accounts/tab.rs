@@ -23,7 +23,7 @@ use crate::{
         client::Client,
         observe::{
             tap::{Polled, Tap},
-            usage::RequestUsage,
+            usage::{RequestUsage, Subject},
         },
     },
     sync::{Mutex, lock},
@@ -104,6 +104,10 @@ impl Tab {
         }
         let is_open = code == Code::Ok && usage.sent == 0;
         self.settle(&mut usage, now, counts);
+        // The key shares the buffer of the request, which must not live for as long as a client takes to read the response.
+        let subject = usage.subject.take().filter(|_| is_open);
+        usage.subject = subject
+            .map(|subject| Subject { start: bytes::Bytes::copy_from_slice(&subject.start), ..subject });
         drop(usage);
         is_open.then_some(self)
     }
