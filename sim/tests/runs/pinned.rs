@@ -80,6 +80,7 @@ fn pinned_large_worlds_stay_clean() {
 fn pinned_tiny_worlds_stay_clean() {
     for (seed, what) in [
         (15_300_141, "a new member catches up through a send queue that is shorter than the window"),
+        (38, "the next chunk of a range is read ahead for a reader that never comes back"),
         (5_620_055, "stalled readers hold the memory that a long read needs"),
         (5_622_514, "a follower that is cut off for good uploads a delta before the leader"),
     ] {

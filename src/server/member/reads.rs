@@ -67,7 +67,11 @@ impl<R: Runtime> Handle<R> {
         // A chunk without keys only gives others their turn, so it is not sent.
         let step = |reading: &mut Gathering<R>| {
             reading.read_chunk()?;
-            Ok(!reading.found.is_empty() || !reading.current.kvs.is_empty() || reading.source.is_some())
+            let is_ready =
+                !reading.found.is_empty() || !reading.current.kvs.is_empty() || reading.source.is_some();
+            // Here, because a client that reads no further may never have the stream polled again.
+            reading.reads.cursors.iter_mut().filter(|_| is_ready).for_each(|(_, cursor)| cursor.rest());
+            Ok(is_ready)
         };
         Ok(Box::pin(async_stream::try_stream! {
             let plan = reading.charge.plan.take();
@@ -79,7 +83,6 @@ impl<R: Runtime> Handle<R> {
                     yield (RangeChunk { kvs, tail: Some(RangeTail { revision, more, count }) }, charge);
                     return;
                 }
-                reading.reads.cursors.iter_mut().for_each(|(_, cursor)| cursor.rest());
                 yield (RangeChunk { kvs: std::mem::take(&mut reading.current.kvs), tail: None }, charge);
                 reading = reading.run_apart(step).await?;
             }
