@@ -17,7 +17,18 @@ use crate::{
 pub(super) fn watches(
     runtime: Runtime,
     caller: Caller,
+    requests: mpsc::UnboundedReceiver<WatchRequest>,
+) -> Answers<WatchResponse> {
+    merged(requests, move |create| {
+        let (runtime, caller) = (runtime.clone(), caller.clone());
+        async move { runtime.cluster.watch(&caller, create).await }
+    })
+}
+
+/// Serves `requests` with the streams that `watch` opens.
+fn merged<F: Future<Output = Result<Answers<WatchResponse>, Status>> + Send>(
     mut requests: mpsc::UnboundedReceiver<WatchRequest>,
+    watch: impl Fn(WatchCreateRequest) -> F + Send + 'static,
 ) -> Answers<WatchResponse> {
     Box::pin(try_stream! {
         let (mut streams, mut open, mut watch_id) = (SelectAll::<Abortable<Answers<WatchResponse>>>::new(), BTreeMap::<i64, AbortHandle>::new(), 0);
@@ -34,7 +45,8 @@ pub(super) fn watches(
                     let create = WatchCreateRequest { fragment: false, ..create };
                     let ended = stream::once(async { Err(Status::unavailable("upstream watch has ended")) });
                     watch_id += 1;
-                    let responses = runtime.cluster.watch(&caller, create).await?.chain(ended);
+                    let opening = watch(create);
+                    let responses = opening.await?.chain(ended);
                     let responses = responses.map(move |response| Ok::<_, Status>(WatchResponse { watch_id, ..response? }));
                     let (mut responses, abort) = stream::abortable(responses.boxed());
                     let created: WatchResponse = responses.next().await.expect("the stream ends with an error")?;
@@ -61,4 +73,33 @@ pub(super) fn watches(
             }
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::etcdserverpb::WatchCancelRequest;
+
+    #[tokio::test]
+    async fn each_watch_gets_an_id_of_its_own_and_can_be_canceled() {
+        let (sender, requests) = mpsc::unbounded_channel();
+        let mut responses = merged(requests, |_| async {
+            let opened = [WatchResponse { created: true, ..Default::default() }, WatchResponse::default()];
+            Ok(stream::iter(opened.map(Ok)).chain(stream::pending()).boxed())
+        });
+        let create = || RequestUnion::CreateRequest(WatchCreateRequest::default());
+        let cancel = RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 1 });
+        let mut seen = Vec::new();
+        for (request, count) in [(create(), 2), (create(), 2), (cancel, 1)] {
+            sender.send(WatchRequest { request_union: Some(request) }).unwrap();
+            for _ in 0..count {
+                let response = responses.next().await.unwrap().unwrap();
+                seen.push((response.watch_id, response.created, response.canceled));
+            }
+        }
+        assert_eq!(
+            seen,
+            [(1, true, false), (1, false, false), (2, true, false), (2, false, false), (1, false, true)]
+        );
+    }
 }
