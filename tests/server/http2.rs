@@ -6,13 +6,15 @@ use futures_util::{StreamExt, stream};
 use kontiki::{
     server::net::{Security, Stream},
     wire::etcdserverpb::{
-        WatchCreateRequest, WatchRequest, watch_client::WatchClient, watch_request::RequestUnion,
+        WatchCancelRequest, WatchCreateRequest, WatchRequest, watch_client::WatchClient,
+        watch_request::RequestUnion,
     },
 };
 use prost::Message;
 use support::{
     certs::Authority,
     http::metric,
+    process::Signal,
     server::{Member, Server},
     wait::{until, within},
 };
@@ -224,4 +226,54 @@ async fn pings_have_no_limit_where_tls_shares_its_port_with_http() {
         client.send(&[frame(PING, 0, 0, &[0; 8])]).await;
         client.read_until(|client| client.pongs == sent).await;
     }
+}
+
+#[tokio::test]
+async fn a_watch_stream_without_watches_ends_when_its_client_has_closed_its_side() {
+    let server = Server::start().await;
+    let cancel = RequestUnion::CancelRequest(WatchCancelRequest { watch_id: 1 });
+    let requests = stream::iter([create(b"k".to_vec()), WatchRequest { request_union: Some(cancel) }]);
+    let responses = WatchClient::new(server.channel()).watch(requests).await.expect("a stream").into_inner();
+    let kinds = responses
+        .map(|response| response.map(|response| (response.created, response.canceled)).expect("no error"));
+    assert_eq!(within("the end", kinds.collect::<Vec<_>>()).await, [(true, false), (false, true)]);
+}
+
+#[tokio::test]
+async fn a_connection_at_its_limit_of_streams_is_logged_and_counted() {
+    let server = Server::start_with(&["--max-concurrent-streams=2"]).await;
+    let (mut watches, reached) =
+        (WatchClient::new(server.channel()), r#"kontiki_limit_reached_total{limit="streams"}"#);
+    let mut open = Vec::new();
+    for count in [0.0, 1.0] {
+        open.push(watches.watch(stream::iter([create(b"k".to_vec())])).await.expect("a stream"));
+        assert_eq!(metric(server.url(), reached).await, Some(count));
+    }
+    server.logged("raise --max-concurrent-streams").await;
+}
+
+#[tokio::test]
+async fn a_stopping_member_closes_a_connection_only_after_its_client_has() {
+    let server = Server::start().await;
+    let mut client = Client::connect(&Security::default(), server.url()).await;
+    let status = [call(1, "/etcdserverpb.Maintenance/Status", b"\x01\x01a"), message(1, END_STREAM, &[])];
+    client.send(&status).await;
+    client.read_until(|client| client.messages(1) == 1).await;
+    server.signal(Signal::TERM);
+    // The member's GOAWAY comes with a ping, and its side closes after the pong.
+    let mut head = [0; 9];
+    while client.connection.read_exact(&mut head).await.is_ok() {
+        let mut payload = vec![0; usize::from(head[2])];
+        client.connection.read_exact(&mut payload).await.expect("a whole frame");
+        if head[3] == PING {
+            client.send(&[frame(PING, ACK, 0, &payload)]).await;
+        }
+    }
+    // A closed socket would answer the first of these with a reset, which discards what a slow client has not received yet.
+    for _ in 0..3 {
+        client.send(&[frame(WINDOW_UPDATE, 0, 0, &[0, 0, 0, 1])]).await;
+        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+    }
+    drop(client);
+    server.exited().await;
 }

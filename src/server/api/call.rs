@@ -13,6 +13,7 @@ use super::{
     encode::{Encoder, Split},
     error,
     receive::{Messages, RequestBody, RequestMessage},
+    watch_end::Asked,
 };
 use crate::wire::{RawKeyValue, etcdserverpb as pb, grpc::split_path};
 
@@ -188,8 +189,12 @@ where
 {
     let (body, encoder) = call.open();
     let watcher = WatchClient::over(encoder.client.connection());
-    let responses = handler(encoder.client.clone(), watcher.clone(), body.messages(&encoder.client));
-    responding(async move { Ok(encoder.stream(responses.await?, watcher.pace.clone())) })
+    let asked = Arc::new(Asked::default());
+    let requests = asked.clone().observe(body.messages(&encoder.client));
+    let responses = handler(encoder.client.clone(), watcher.clone(), requests);
+    responding(
+        async move { Ok(encoder.stream(asked.until_finished(responses.await?), watcher.pace.clone())) },
+    )
 }
 
 /// A call of one of Kontiki's own services.

@@ -54,6 +54,7 @@ mod v2v3;
 pub(crate) mod version;
 mod wait_queue;
 pub(super) mod watch;
+mod watch_end;
 mod watch_stream;
 
 pub use asker::*;

@@ -14,6 +14,7 @@ mod greeting;
 pub(crate) mod host;
 pub(crate) mod http2;
 mod http_client;
+pub(crate) mod limits;
 pub(crate) mod origin;
 #[doc(hidden)]
 pub mod pki;

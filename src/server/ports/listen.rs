@@ -255,6 +255,7 @@ async fn serve_sockets<S: HyperService>(
             }
         };
         if connections.len() >= options.connections_max {
+            crate::server::net::limits::Limit::Connections.reached();
             continue;
         }
         let connection = Arc::clone(&opener).connection(socket, service.clone(), http2, stopped.clone());

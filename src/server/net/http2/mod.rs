@@ -40,7 +40,7 @@ use hyper::{
 use tokio::{sync::watch, task::coop::unconstrained};
 
 use self::{socket::Socket, turn::Turns};
-use super::timed_io::TimedIo;
+use super::{limits::Limit, timed_io::TimedIo};
 use crate::wire::grpc::{COMPRESSION, CONNECTION_WINDOW_BYTES};
 
 /// Requests that clients may give up before they were looked at. A busy client that gives up all it has under
@@ -89,7 +89,7 @@ enum Signal {
     Parked(watch::Receiver<usize>),
 }
 
-/// Serves a connection until the client closes it. After `stop` it takes no new requests.
+/// Serves a connection until the client closes it. After `stop` it takes no new requests, and delivers the responses under way.
 pub(crate) async fn serve(
     io: TimedIo,
     options: Options,
@@ -105,12 +105,19 @@ pub(crate) async fn serve(
     }
     signals.extend(options.parked.map(changed));
     let (mut bodies, mut streams) = (FuturesUnordered::new(), FuturesUnordered::new());
+    let (mut is_stopped, tasks) = (false, Arc::new(()));
     let round = |context: &mut Context<'_>| {
         while let Poll::Ready(Some(signal)) = signals.poll_next_unpin(context) {
             match signal {
-                Signal::Stopped => connection.graceful_shutdown(),
+                Signal::Stopped => {
+                    is_stopped = true;
+                    connection.graceful_shutdown();
+                }
                 // No GOAWAY: it would wait for ever behind what a frozen client does not read.
-                Signal::Silent => return Poll::Ready(Ok(())),
+                Signal::Silent => {
+                    is_stopped = false;
+                    return Poll::Ready(Ok(()));
+                }
                 Signal::Parked(parked) => {
                     let parked_bytes = (*parked.borrow()).min(1 << 30) as u32;
                     connection.set_target_window_size(CONNECTION_WINDOW_BYTES + parked_bytes);
@@ -130,14 +137,26 @@ pub(crate) async fn serve(
             bodies.extend(rest);
             let answer = service.respond(Request::from_parts(head, Either::Right(body)));
             let stream = response::send(answer, reply, call);
-            if quick { streams.push(stream) } else { drop(tokio::spawn(stream.boxed())) }
+            if quick {
+                streams.push(stream);
+            } else {
+                let task = tasks.clone();
+                drop(tokio::spawn(stream.map(|()| drop(task)).boxed()));
+            }
+            if streams.len() + Arc::strong_count(&tasks) > options.streams_max as usize {
+                Limit::Streams.reached();
+            }
         }
         poll_all(&mut bodies, context);
         poll_all(&mut streams, context);
         Poll::Pending
     };
     let flush = |context: &mut Context<'_>| socket.flush(context).map_err(|_| Reason::INTERNAL_ERROR.into());
-    Turns::run(round, flush).await
+    Turns::run::<h2::Error>(round, flush).await?;
+    if is_stopped {
+        socket.linger().await;
+    }
+    Ok(())
 }
 
 fn builder(options: &Options) -> h2::server::Builder {

@@ -13,7 +13,7 @@ use std::{
 
 use hyper_util::rt::TokioIo;
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
+    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf},
     time::Instant,
 };
 
@@ -24,6 +24,8 @@ use crate::{
 
 /// After so many bytes the streams take their frames, before h2 reads more.
 pub(super) const ROUND_BYTES_MAX: usize = 64 << 10;
+
+const LINGER_MAX: Duration = Duration::from_secs(5);
 
 /// Clones are the same one: h2 owns one, and the task another.
 #[derive(Clone)]
@@ -54,6 +56,18 @@ impl Socket {
     /// Sends what h2 has written.
     pub fn flush(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.state().io).poll_flush(context)
+    }
+
+    /// Reads until the client closes, too. The system may still hold the end of a response. It would drop that and reset the connection
+    /// if anything arrived for a closed socket, such as a window update.
+    pub async fn linger(mut self) {
+        self.begin_round();
+        let drained = async {
+            while self.read(&mut [0; 256]).await.is_ok_and(|read| read > 0) {
+                self.begin_round();
+            }
+        };
+        let _ = tokio::time::timeout(LINGER_MAX, Box::pin(drained)).await;
     }
 
     /// How long the client has sent nothing.
