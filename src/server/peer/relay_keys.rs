@@ -1,7 +1,8 @@
 //! How a member knows that a relayed request comes from another member.
 //!
 //! A relayed request may name a user without a password, and a client's certificate is often valid at the peer port. So each process
-//! draws a key, and sends it only to the URLs in its member list.
+//! draws a secret, and sends each peer a key of its own, only to the URLs in its member list. The key of a removed member is void at once,
+//! and no other needs to be sent again.
 
 use hyper::header::HeaderValue;
 
@@ -22,6 +23,6 @@ impl super::HttpPeers {
         let equals = |own: &HeaderValue| {
             aws_lc_rs::constant_time::verify_slices_are_equal(own.as_bytes(), key.as_bytes()).is_ok()
         };
-        self.shared.greeting.read().relay_key.as_ref().is_some_and(equals)
+        self.shared.relay_keys().iter().any(equals)
     }
 }

@@ -1,14 +1,16 @@
 //! The headers that members send each other.
 
+use bytes::Buf as _;
 use http::{
     HeaderMap, Method, Request,
     header::{self, HeaderName, HeaderValue},
 };
+use sha2::{Digest as _, Sha256};
 
 use super::Options;
 use crate::{
     runtime::{PeerCapabilities, SnapshotForm},
-    types::ClusterId,
+    types::{ClusterId, NodeId},
 };
 
 pub(crate) const FROM: HeaderName = HeaderName::from_static("x-server-from");
@@ -34,7 +36,7 @@ pub(crate) const MIN_CLUSTER_VERSION: &str = "3.0.0";
 #[derive(Clone, Default)]
 pub(crate) struct Greeting {
     pub leader_priority: i64,
-    /// The secret with which the sender accepts relayed requests of clients.
+    /// The key with which the sender accepts relayed requests of clients. In its own greeting, the secret that it makes the keys from.
     pub relay_key: Option<HeaderValue>,
 }
 
@@ -44,9 +46,18 @@ impl Greeting {
         Self { leader_priority, relay_key: headers.get(RELAY_KEY).cloned() }
     }
 
-    pub(super) fn write(&self, headers: &mut HeaderMap) {
+    /// The key that only `peer` gets. It tells nothing of the others.
+    pub(crate) fn relay_key_for(&self, peer: NodeId) -> Option<HeaderValue> {
+        let digest = Sha256::new()
+            .chain_update(self.relay_key.as_ref()?)
+            .chain_update(peer.0.to_be_bytes())
+            .finalize();
+        format!("{:032x}", digest.as_slice().get_u128()).parse().ok()
+    }
+
+    pub(super) fn write(&self, peer: NodeId, headers: &mut HeaderMap) {
         headers.extend((self.leader_priority != 0).then(|| (PRIORITY, self.leader_priority.into())));
-        headers.extend(self.relay_key.clone().map(|key| (RELAY_KEY, key)));
+        headers.extend(self.relay_key_for(peer).map(|key| (RELAY_KEY, key)));
     }
 }
 

@@ -282,6 +282,13 @@ impl<E: Environment> Transport<E> {
         self.read().removed.contains(&id)
     }
 
+    /// The keys that this member has given to its current peers.
+    pub(crate) fn relay_keys(&self) -> Vec<http::HeaderValue> {
+        let (peers, greeting) =
+            (self.read().peers.keys().copied().collect::<Vec<_>>(), self.greeting.read().clone());
+        peers.into_iter().filter_map(|peer| greeting.relay_key_for(peer)).collect()
+    }
+
     pub(crate) fn peer(&self, id: NodeId) -> Option<Arc<Peer<E>>> {
         self.read().peers.get(&id).cloned()
     }

@@ -107,7 +107,7 @@ async fn stream<E: Environment>(
     let local = &transport.local;
     let mut connection = transport.connect(url).await?;
     let mut headers = transport.own_headers();
-    transport.greeting.read().write(&mut headers);
+    transport.greeting.read().write(peer.id, &mut headers);
     if let Ok(to) = HeaderValue::from_str(&peer.id.to_string()) {
         headers.insert(headers::TO, to);
     }
