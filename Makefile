@@ -103,9 +103,10 @@ seed: ## Seeds on a simulator that is quick to rebuild: make seed SEEDS=7..8
 	$(SETUP); $(SIM) cargo build $(SIM_TEST) --bin sim; \
 	"$$CARGO_TARGET_DIR-sim/sim-test/sim" run --seeds "$(SEEDS)" --keep-going
 
-storm: ## Seeds until Ctrl-C, or through SEEDS=A..B; [JOBS=1]
+storm: ## Some seeds on madsim, then seeds on the event loop until Ctrl-C, or through SEEDS=A..B; [JOBS=1] [MADSIM_SEEDS=0..100]
 	$(SETUP); $(SIM) cargo build --locked --profile sim -p sim; \
-	exec "$$CARGO_TARGET_DIR-sim/sim/sim" run --seeds "$(SEEDS)" --jobs "$(or $(JOBS),1)" --keep-going --coverage
+	run() { "$$CARGO_TARGET_DIR-sim/sim/sim" run --jobs "$(or $(JOBS),1)" --keep-going "$$@"; }; failed=0; \
+	run --driver whole --seeds "$(or $(MADSIM_SEEDS),0..100)" || failed=1; run --seeds "$(SEEDS)" --coverage; exit $$failed
 
 sim-coverage: ## Which lines, branches and request fields a run of seeds reaches, with Python; [SEEDS=0..1000]
 	$(SETUP); tools/sim-coverage --seeds "$(patsubst 0..,0..1000,$(SEEDS))"

@@ -61,9 +61,11 @@ jobs:
         include:
           - name: all checks
             command: .ci/run --all
-          # Each night has 10,000 new seeds.
+          # Each night has 10,000 new seeds, and 1,000 on madsim.
           - name: seeds
-            command: make storm JOBS=4 SEEDS="$((GITHUB_RUN_NUMBER * 10000))..$((GITHUB_RUN_NUMBER * 10000 + 10000))"
+            command: |
+              first="$((GITHUB_RUN_NUMBER * 10000))"
+              make storm JOBS=4 SEEDS="$first..$((first + 10000))" MADSIM_SEEDS="$first..$((first + 1000))"
           - name: exploration
             command: |
               "$(make sim-build)" explore --jobs 4 --cpu-seconds 7200 --from "$((GITHUB_RUN_NUMBER * 1000000))"
