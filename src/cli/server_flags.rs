@@ -110,7 +110,12 @@ static MEMBER: &[F] = &[
     )
     .by_default("0"),
     flag(
-        "pre-vote",
+        "enable-relay",
+        Value::Bool(|s, v| s.extensions.disable_relay = !v),
+        "relay client requests to a healthy member while this one lags or is cut off from the leader, and serve those of others",
+    )
+    .by_default("true"),
+    flag("pre-vote",
         Value::Bool(|s, v| s.config.pre_vote = v),
         "enable Raft pre-vote, so that a rejoining member does not disrupt the leader",
     )

@@ -119,19 +119,43 @@ impl Expirer {
                 (after_seconds(now, left).after(extend_ms), id, ttl, remaining > 0)
             })
             .collect();
-        leases.sort_unstable();
-        if leases.len() >= options.spread_leases_min {
-            // Each lease ends at least a second after the lease that is `spread_per_second_max` places before it.
-            for at in options.spread_per_second_max..leases.len() {
-                let earliest = leases[at - options.spread_per_second_max].0.after(1000);
-                leases[at].0 = leases[at].0.max(earliest);
-            }
-        }
+        expirer.spread(&mut leases);
         for (expiry, id, ttl, checkpointed) in leases {
             expirer.set(id, Clock::new(ttl, expiry, checkpointed));
             expirer.plan_checkpoint(id, now);
         }
         expirer
+    }
+
+    /// Sorts leases by their expiry. If there are many, each ends at least a second after the one that is `spread_per_second_max`
+    /// places before it.
+    fn spread(&self, leases: &mut [(Instant, LeaseId, i64, bool)]) {
+        leases.sort_unstable();
+        let ExpirerOptions { spread_leases_min, spread_per_second_max, .. } = self.options;
+        if leases.len() >= spread_leases_min {
+            for at in spread_per_second_max..leases.len() {
+                leases[at].0 = leases[at].0.max(leases[at - spread_per_second_max].0.after(1000));
+            }
+        }
+    }
+
+    /// The leader was paused from `paused` until `now`. As with [`Expirer::new`], each lease that had not expired before lasts for
+    /// its TTL and `extend_ms` longer. One with a checkpoint gets only the time that it had left.
+    pub(crate) fn extend_after_pause(&mut self, paused: Instant, now: Instant, extend_ms: u64) {
+        let living = self.clocks.iter().filter(|(_, clock)| !clock.ending && clock.expiry > paused);
+        let extended = living.map(|(id, clock)| {
+            let end = if clock.checkpointed {
+                now.after(clock.expiry.since(paused))
+            } else {
+                after_seconds(now, clock.ttl)
+            };
+            (end.after(extend_ms).max(clock.expiry), *id, clock.ttl, clock.checkpointed)
+        });
+        let mut leases: Vec<_> = extended.collect();
+        self.spread(&mut leases);
+        for (expiry, id, ..) in leases {
+            self.set(id, Clock { expiry, wake: expiry, ..self.clocks[&id] });
+        }
     }
 
     /// Records a change of a lease that has been applied.

@@ -46,6 +46,8 @@ pub struct Node<W> {
     unproposed_changes: VecDeque<(u64, Payload)>,
     forwarded: ForwardedProposals,
     proposals: Proposals<W>,
+    /// Whether a waiter has left. Its proposal is then withdrawn, unless raft has it already.
+    is_abandoned: fn(&W) -> bool,
     reads: Reads<W>,
     transfers: Vec<Transfer<W>>,
     /// When this member last began a transfer because its removal was proposed.
@@ -102,6 +104,7 @@ impl<W> Node<W> {
             unproposed_changes: VecDeque::new(),
             forwarded: ForwardedProposals::default(),
             proposals: Proposals::default(),
+            is_abandoned: |_| false,
             reads: Reads::default(),
             transfers: Vec::new(),
             removal_transfer: None,
@@ -451,6 +454,15 @@ impl<W> Node<W> {
         }
         for transfer in self.transfers.extract_if(.., |transfer| lead.leader == Some(transfer.to)) {
             self.effects.push(Effect::Answer(transfer.waiter, Ok(Answer::Transferred)));
+        }
+    }
+
+    /// Extends the leases as a new leader does, if the tick that was `due` comes an election timeout late: while the process was paused,
+    /// no client could renew.
+    pub(crate) fn extend_leases_after_pause(&mut self, due: Instant, now: Instant) {
+        let election_ms = self.options.election_ms();
+        if let Some(expirer) = self.leases.expirer().filter(|_| now.since(due) >= election_ms) {
+            expirer.extend_after_pause(self.now, now, election_ms);
         }
     }
 

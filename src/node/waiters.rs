@@ -59,6 +59,10 @@ impl<W> Proposals<W> {
         self.by_id.contains_key(&id)
     }
 
+    pub fn waiter(&self, id: u64) -> Option<&W> {
+        self.by_id.get(&id).map(|proposal| &proposal.waiter)
+    }
+
     pub fn take(&mut self, id: u64) -> Option<W> {
         self.by_id.remove(&id).map(|proposal| proposal.waiter)
     }

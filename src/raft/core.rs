@@ -504,6 +504,12 @@ impl Raft {
         }
     }
 
+    /// Whether all entries are durable, and all committed ones are applied.
+    pub(crate) fn has_worked_off_log(&self) -> bool {
+        let log = &self.common.log;
+        log.durable() >= log.last().index && log.applied() >= log.commit()
+    }
+
     /// Records whether any member runs etcd.
     pub(crate) fn set_etcd_peers(&mut self, any: bool) {
         self.common.etcd_peers = any;

@@ -1,6 +1,10 @@
-//! Calls that wait for a lock while their member stops.
+//! Calls that wait for a lock while their member stops, or while their user loses its token or its permission.
 
-use support::{cluster::Cluster, http, process::Signal, wait::until};
+use kontiki::wire::{
+    etcdserverpb::{AuthenticateRequest, auth_client::AuthClient},
+    v3lockpb::{LockRequest, lock_client::LockClient},
+};
+use support::{cluster::Cluster, http, process::Signal, server::Server, wait::until};
 
 async fn three() -> Cluster {
     Cluster::new(3, |_, member| member.flag("--strict-reconfig-check=false")).start().await
@@ -73,4 +77,53 @@ async fn a_stopping_member_sends_the_deletions_of_its_waiters_over_its_streams()
         assert_eq!(queued(&cluster).await, 1);
     };
     tokio::join!(futures_util::future::join_all((0..200).map(lock)), stop);
+}
+
+/// Alice waits for the lock `l` while `meanwhile` runs as root. Returns her error, if any, and the keys that are left.
+async fn wait_as_alice(meanwhile: &[&str], pause: std::time::Duration) -> (Option<String>, String) {
+    let server = Server::start_with(&["--auth-token-ttl=3", "--bcrypt-cost=4"]).await;
+    for line in [
+        "user add root:secret",
+        "user add alice:secret",
+        "role add locker",
+        "role grant-permission locker readwrite l/ --prefix",
+        "user grant-role alice locker",
+        "put l/holder x",
+        "auth enable",
+    ] {
+        server.ctl().line(line).succeed().await;
+    }
+    let as_root = async |line: &str| server.ctl().line("--user=root:secret").line(line).succeed().await;
+    let lock = async {
+        let (channel, login) =
+            (server.channel(), AuthenticateRequest { name: "alice".into(), password: "secret".into() });
+        let token =
+            AuthClient::new(channel.clone()).authenticate(login).await.expect("a token").into_inner().token;
+        let mut request = tonic::Request::new(LockRequest { name: "l".into(), lease: 0 });
+        request.metadata_mut().insert("token", token.try_into().expect("text"));
+        LockClient::new(channel).lock(request).await.err().map(|error| error.message().to_owned())
+    };
+    let release = async {
+        until("she waits", async || as_root("get l/ --prefix --keys-only").await.matches("l/").count() == 2)
+            .await;
+        tokio::time::sleep(pause).await;
+        for line in meanwhile {
+            as_root(line).await;
+        }
+    };
+    (tokio::join!(lock, release).0, as_root("get l/ --prefix --keys-only").await)
+}
+
+#[tokio::test]
+async fn a_lock_outlives_its_token() {
+    let (error, keys) = wait_as_alice(&["del l/holder"], std::time::Duration::from_secs(5)).await;
+    assert_eq!((error, keys.matches("l/").count()), (None, 1));
+}
+
+#[tokio::test]
+async fn a_waiter_that_loses_its_permission_leaves_no_key() {
+    for change in ["user revoke-role alice locker", "user delete alice"] {
+        let (error, keys) = wait_as_alice(&[change, "del l/holder"], std::time::Duration::ZERO).await;
+        assert!(error.is_some() && !keys.contains("l/"), "{change}: {error:?}, {keys}");
+    }
 }

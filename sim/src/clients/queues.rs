@@ -15,7 +15,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    check::locks::key_of,
+    check::{liveness::gets_snapshot, locks::key_of},
     cluster::world::World,
     drivers::host::Host,
     history::{Outcome, Reply},
@@ -122,6 +122,7 @@ impl<H: Host> Queue<'_, H> {
             (holder, waiter) = (waiter, holder);
         }
         self.world.host.cancels_calls().then_some(())?;
+        let joined = self.world.time();
         let repeat = async {
             let member = self.second?;
             host.sleep(self.rng.below(commit)).await;
@@ -137,10 +138,14 @@ impl<H: Host> Queue<'_, H> {
         );
         loop {
             host.sleep(2 * commit + LOOK_EVERY).await;
-            let late = host.now() > due;
+            let (late, now) = (host.now() > due, self.world.time());
             match self.client.call(self.member, get.clone()).await {
                 Outcome::Ok(Reply::Range(found)) if found.count > 0 && late => {
-                    return Some(format!("locks/abandoned: lease {waiter:x} gave up, and keeps its place"));
+                    // Such a call does not learn that it has a place.
+                    let is_lost =
+                        |member| self.world.record(|history| gets_snapshot(history, member, joined, now));
+                    return (!self.second.into_iter().chain([self.member]).any(is_lost))
+                        .then(|| format!("locks/abandoned: lease {waiter:x} gave up, and keeps its place"));
                 }
                 Outcome::Ok(Reply::Range(found)) if found.count > 0 => {}
                 Outcome::Ok(_) | Outcome::Refused { .. } | Outcome::Unknown(_) => return None,

@@ -33,7 +33,7 @@ use crate::{
     cluster::world::World,
     drivers::host::{Host, Process},
     history::{self, Call, Held, HeldKind, Outcome, Reply},
-    plan::{SessionsStep, TurnStep},
+    plan::{Extra, SessionsStep, TurnStep},
 };
 
 /// How many times a lock is asked for before its client gives up.
@@ -101,7 +101,7 @@ fn session(id: i64, ttl: i64, outcome: Outcome) -> Option<pb::LeaseGrantResponse
 }
 
 /// Waits once for the lock or the election `name`. `again`: the lease may have a place there, with another value.
-pub(super) async fn queue_for<H: Host>(
+pub(crate) async fn queue_for<H: Host>(
     client: &Client<H>,
     member: Address,
     name: Bytes,
@@ -112,7 +112,8 @@ pub(super) async fn queue_for<H: Host>(
     let value: Bytes = if election { format!("{lease}").into() } else { Bytes::new() };
     let is_noted = |call: &Call| client.world.record(|history| history.ops.iter().any(|op| op.call == *call));
     let create = put_once(&key, value.clone(), lease);
-    let again = again || is_noted(&create);
+    // A member that is stuck repeats the call at its relay target.
+    let again = again || is_noted(&create) || client.world.has(Extra::Relay);
     client.note_done_for(member, create);
     if again && !is_noted(&rewrite(&key)) {
         client.note_done_for(member, rewrite(&key));

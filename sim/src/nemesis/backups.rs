@@ -17,7 +17,10 @@ use super::{Nemesis, PATIENCE};
 use crate::{
     base::units::{Address, Micros},
     check::{Excuse, api::alarms::disarm_request, backup},
-    clients::client::{Client, ROOT},
+    clients::{
+        api::fetch_backup,
+        client::{Client, ROOT},
+    },
     cluster::{truth::quota_rows, world::World},
     drivers::host::{Host, Process},
     history::{Call, Op, Outcome, Reply},
@@ -112,6 +115,11 @@ impl<H: Host> Nemesis<H> {
         // One that has just started may not know yet that what it had shown is committed.
         if world.process(member)? != process {
             return None;
+        }
+        // Only its endpoint knows what it has shown through a relay target.
+        if world.net.has_relayed(member, 0) {
+            let file = fetch_backup(&self.operator, member, pause).await;
+            return file.filter(|_| world.process(member) == Some(process));
         }
         let (reply, begun) = oneshot::channel();
         world.host.spawn(process, Box::pin(async move { drop(reply.send(handle.snapshot().await)) }));

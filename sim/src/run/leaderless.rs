@@ -18,12 +18,18 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    check::api::{answers::NO_LEADER, refusals, streams},
+    check::{
+        Excuse,
+        api::{answers::NO_LEADER, refusals, streams},
+    },
     clients::{
         api::Incoming,
         client::{Client, WANTS_LEADER},
     },
-    cluster::world::{SimHandle, World},
+    cluster::{
+        knobs::is_memory_scarce,
+        world::{SimHandle, World},
+    },
     drivers::{host::Host, streams::Opening},
     history::{Call, Micros as Time, Outcome},
 };
@@ -37,6 +43,9 @@ const FINDS_WITHIN: Micros = 10;
 /// How late a task may run, or a part may come, beside the stops of threads.
 const SLACK: Micros = 100_000;
 
+/// Longer than any request timeout.
+const DOUBT_MAX: Micros = 10_000_000;
+
 /// Cuts a member off, maybe twice. None if it has no leader to lose.
 pub(super) async fn cut_off<H: Host>(
     world: &World<H>,
@@ -45,6 +54,7 @@ pub(super) async fn cut_off<H: Host>(
     member: Address,
 ) -> Option<()> {
     let (handle, voters) = (world.handle(member)?, world.voters());
+    let began = world.host.now();
     let range = pb::RangeRequest { key: "alone".into(), ..Default::default() };
     // This also gets a token, if one is needed.
     client.call(member, range.clone()).await.reply()?;
@@ -52,7 +62,7 @@ pub(super) async fn cut_off<H: Host>(
     world.probe.count("member cut off from its peers alone");
     let slack = SLACK + 2 * (world.knobs.stops.1 + world.knobs.lag.1);
     let leaderless_max = handle.limits().leaderless_max.as_micros() as Micros;
-    let cut = Cut { world, handle, member, outages: Mutex::default() };
+    let cut = Cut { world, handle, member, began, outages: Mutex::default() };
     let observe = Opening::Observe(electionpb::LeaderRequest { name: "alone".into() });
     let clients = [client.sending(WANTS_LEADER), client.clone()];
     let mut ends = Vec::new();
@@ -100,6 +110,7 @@ struct Cut<'a, H: Host> {
     world: &'a World<H>,
     handle: SimHandle<H>,
     member: Address,
+    began: Micros,
     /// From when to when the member had no leader, by its clock.
     outages: Mutex<Vec<(Time, Option<Time>)>>,
 }
@@ -178,7 +189,14 @@ impl<H: Host> Cut<'_, H> {
         let ask = async |(call, local): (Call, bool)| {
             wanting.call_once(self.member, call.clone()).await;
             let outcome = plain.patient(2_000_000).call_once(self.member, call.clone()).await;
-            let wrong = if local { outcome.is_unknown() } else { matches!(outcome, Outcome::Ok(_)) };
+            let has_relayed = self.world.net.has_relayed(self.member, self.began.saturating_sub(DOUBT_MAX));
+            let wrong = if local {
+                outcome.is_unknown()
+                    && !Excuse::BehindItsRelay.applies(has_relayed)
+                    && !Excuse::ScarceMemory.applies(matches!(call, Call::Txn(_)) && is_memory_scarce())
+            } else {
+                matches!(outcome, Outcome::Ok(_))
+            };
             let text = || {
                 format!(
                     "api/leaderless: member {} has no peers, and {call:?} ends with {outcome:?}",

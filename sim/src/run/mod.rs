@@ -286,18 +286,8 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
         revisits.last_round().await;
     }
     if world.has(Extra::EarlyEnd) && early_end::comes_to_rest(world, plan).await {
-        if nemesis.is_done() && quiet::is_in_early(world, plan) {
-            quiet::examine(world, plan).await;
-        } else if nemesis.is_done()
-            && !plan.changes_members()
-            && !lost.disturbs_elections(plan)
-            && endpoint::is_in(world, plan)
-        {
-            endpoint::examine(world, plan).await;
-        } else if nemesis.is_done() && !plan.changes_members() && slow_disks::are_in(world) {
-            slow_disks::examine(world, plan).await;
-        } else if nemesis.is_done() && !plan.changes_members() && !lost.disturbs_elections(plan) {
-            failover::examine(world, plan).await;
+        if nemesis.is_done() {
+            examine_early(world, plan, &lost).await;
         }
         return;
     }
@@ -318,6 +308,19 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
     world.until(plan.calm_from + SETTLE).await;
     phase("judged");
     examine(world, plan, &lost, end).await;
+}
+
+/// The last check of a run that ends early.
+async fn examine_early<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost) {
+    let can_elect = !lost.disturbs_elections(plan);
+    match () {
+        () if quiet::is_in_early(world, plan) => quiet::examine(world, plan).await,
+        () if plan.changes_members() => {}
+        () if can_elect && endpoint::is_in(world, plan) => endpoint::examine(world, plan).await,
+        () if slow_disks::are_in(world) => slow_disks::examine(world, plan).await,
+        () if can_elect => failover::examine(world, plan).await,
+        () => {}
+    }
 }
 
 /// Starts the clients of the plan, and returns the passwords that they share.

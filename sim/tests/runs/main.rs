@@ -3,6 +3,7 @@
 
 mod archive;
 mod embed;
+mod endpoint;
 mod pinned;
 mod proxy;
 mod reach;

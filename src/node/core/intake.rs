@@ -9,6 +9,27 @@ use crate::{
 };
 
 impl<W> Node<W> {
+    /// Makes the node propose nothing, and propose nothing again, for a waiter that `is_abandoned`.
+    pub(crate) fn dropping_abandoned(self, is_abandoned: fn(&W) -> bool) -> Self {
+        Self { is_abandoned, ..self }
+    }
+
+    /// Withdraws the queued proposals whose callers have gone. They could overwrite what these have written since.
+    fn withdraw_abandoned(&mut self) {
+        let Self { unproposed, unproposed_changes, proposals, effects, is_abandoned, .. } = self;
+        let mut is_wanted = |(id, _): &(u64, Payload)| {
+            if !proposals.waiter(*id).is_some_and(*is_abandoned) {
+                return true;
+            }
+            effects.extend(
+                proposals.take(*id).map(|waiter| Effect::Answer(waiter, Err(Refusal::DeadlineExceeded))),
+            );
+            false
+        };
+        unproposed.retain(&mut is_wanted);
+        unproposed_changes.retain(is_wanted);
+    }
+
     /// Refuses a proposal if there is too much to do already, or if the log could not hold it.
     pub(super) fn admit(&mut self, payload: &Payload, waiter: W) -> Option<W> {
         let lag = self.raft.commit().0.saturating_sub(self.raft.applied().0);
@@ -73,6 +94,7 @@ impl<W> Node<W> {
         for (deadline, message) in self.forwarded.take() {
             self.propose_for_peer(message, deadline);
         }
+        self.withdraw_abandoned();
         while !self.unproposed.is_empty() {
             let count = self.proposed_together();
             let payloads = self.unproposed.iter().take(count).map(|(_, payload)| payload.clone()).collect();

@@ -8,7 +8,8 @@
 //!
 //! Terms never decrease along the committed log. So a member that has applied an entry of a term after T has applied each entry of T
 //! that will ever be committed. Applying a request takes its waiter. A proposal that is bound to T and still waits was therefore
-//! not committed, and never will be. Its retry is its only copy that can be, and is bound to a later term.
+//! not committed, and never will be. Its retry is its only copy that can be, and is bound to a later term. There is
+//! none if its caller has gone.
 //!
 //! The argument fails in two cases, in which a proposal waits for its timeout. A snapshot does not say which requests it includes.
 //! And etcd and older releases take only unbound proposals, which they may forward to a later leader.

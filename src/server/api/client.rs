@@ -46,11 +46,18 @@ struct Request {
     context: RequestContext,
     /// Why a write was refused with [`Refusal::NoSpace`], if that was for the quota of a prefix.
     over_quota: OnceLock<String>,
+    /// See [`Client::outlive_token`].
+    lasting_user: OnceLock<(String, PasswordDigest)>,
 }
 
 impl Client {
     pub fn new(services: Arc<Services>, context: RequestContext) -> Self {
-        Self(Arc::new(Request { services, context, over_quota: OnceLock::new() }))
+        Self(Arc::new(Request {
+            services,
+            context,
+            over_quota: OnceLock::new(),
+            lasting_user: OnceLock::new(),
+        }))
     }
 
     pub fn services(&self) -> &Services {
@@ -80,7 +87,13 @@ impl Client {
 
     /// The header of a response made now.
     pub fn header(&self) -> Header {
-        self.member().header()
+        self.of_endpoint(self.member().header())
+    }
+
+    /// A header names the member that the client has asked, even if that has relayed the request.
+    fn of_endpoint(&self, header: Header) -> Header {
+        let endpoint = self.context().relayed.as_ref().and_then(|relayed| relayed.endpoint);
+        endpoint.map_or(header, |(member, term)| Header { member, term, ..header })
     }
 
     /// Starts the charge of a response. The response's encoder reads the values that find no room in it.
@@ -121,6 +134,13 @@ impl Client {
         if self.member().auth_revision().is_none() {
             return Ok(Who::default());
         }
+        if let Some((user, password)) = self.0.lasting_user.get() {
+            let users = self.member().users().await;
+            let is_same = PasswordDigest::of(&users, user) == *password;
+            return is_same
+                .then(|| Who { user: user.clone(), revision: users.revision() })
+                .ok_or(Refusal::InvalidAuthToken);
+        }
         let RequestContext { token, name, token_user, .. } = self.context();
         let vouched = token_user.get().and_then(|user| user.at(self.member().auth_revision()));
         let who = match (vouched, token, name) {
@@ -133,6 +153,18 @@ impl Client {
         };
         who.user.clone_into(&mut self.usage().user);
         Ok(who)
+    }
+
+    /// Lets a call that waits for others keep its user after its token has expired. The user's current permissions still apply, and
+    /// a new password or the user's deletion still ends the call.
+    pub async fn outlive_token(&self) -> Result<(), Refusal> {
+        // The users are read first. If the token is valid afterwards, their password is not that of a later user.
+        let users = self.member().users().await;
+        let who = self.who().await?;
+        if self.token().is_some() && users.enabled() && who.revision == users.revision() {
+            self.0.lasting_user.get_or_init(|| (who.user.clone(), PasswordDigest::of(&users, &who.user)));
+        }
+        Ok(())
     }
 
     /// Refuses the client unless it has all permissions in `needs`.
@@ -198,7 +230,8 @@ impl Client {
         charge: &mut Charge,
     ) -> Result<(Reply, Header), WriteError> {
         self.passed(Stage::Authorize, None);
-        self.member().write(self.context(), who, command, charge).await
+        let (reply, header) = self.member().write(self.context(), who, command, charge).await?;
+        Ok((reply, self.of_endpoint(header)))
     }
 
     /// The error of a request that has written: `status`, unless a quota was the cause.

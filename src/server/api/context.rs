@@ -1,7 +1,7 @@
 //! The state of one request. It is created when the request arrives, and passed to everything that works on the request.
 
 use std::sync::{
-    Arc, OnceLock,
+    Arc, OnceLock, Weak,
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
@@ -13,6 +13,7 @@ use super::{Connection, PasswordDigest, budget::Permit, observe::usage::RequestU
 use crate::{
     auth::Who,
     sync::{Mutex, MutexGuard, lock},
+    types::{Index, NodeId, Term},
 };
 
 /// The metadata keys that may hold a token: etcd's, and the one that the JSON gateway passes on.
@@ -49,6 +50,10 @@ pub(crate) struct Relayed {
     pub password: Option<PasswordDigest>,
     /// The request id under which that member has proposed the write. It is not proposed again: its receipt is looked up.
     pub proposal: Option<u64>,
+    /// That member's id and term. The response's header has them, because the client has asked that member.
+    pub endpoint: Option<(NodeId, Term)>,
+    /// The request is served only after this index has been applied.
+    pub floor: Index,
 }
 
 /// How far a request with a single message has come. The relay decides by it whether another member can complete the request.
@@ -71,6 +76,8 @@ struct Held {
     slot: Option<OwnedSemaphorePermit>,
     first_bytes: Bytes,
     progress: Progress,
+    /// See [`RequestContext::work_for`].
+    caller: Option<Weak<()>>,
 }
 
 /// Who has sent a request, what it asks of the member that serves it, and what it has used and holds.
@@ -198,8 +205,16 @@ impl RequestContext {
         lock(&self.held).progress.message = Some(message);
     }
 
-    pub fn note_proposed(&self, id: u64, entry: Bytes) {
-        lock(&self.held).progress.proposal = Some((id, entry));
+    /// Returns the caller that was given to [`Self::work_for`].
+    pub fn note_proposed(&self, id: u64, entry: Bytes) -> Option<Weak<()>> {
+        let mut held = lock(&self.held);
+        held.progress.proposal = Some((id, entry));
+        held.caller.clone()
+    }
+
+    /// For a request that is served by a task of its own: its next writes are proposed only while `caller` lives.
+    pub(super) fn work_for(&self, caller: Option<Weak<()>>) {
+        lock(&self.held).caller = caller;
     }
 
     pub fn note_queued(&self) {

@@ -235,6 +235,8 @@ impl Future for Answer {
 impl Drop for Answer {
     fn drop(&mut self) {
         if self.tab.is_some() {
+            // The call is dropped first, because the relay then looks at what the request holds.
+            self.inner = Box::pin(std::future::pending());
             self.settle(self.client.services().now(), Code::Cancelled);
         }
     }

@@ -4,7 +4,7 @@
 //! the name. Each other client waits until the key just before its own is deleted, so that a release wakes one
 //! client, not all. A key lives as long as its lease, so a client that has disappeared does not block the others.
 //!
-//! Kontiki is stricter than etcd in three ways. While a call waits, the server renews the lease that it granted for
+//! Kontiki differs from etcd in four ways. A call outlives its token. While a call waits, the server renews the lease that it granted for
 //! the call; etcd lets it expire. After its wait, a candidate in an election must still have its key, as a lock must.
 //! And an abandoned call leaves the key to the other calls of its lease.
 //!
@@ -32,7 +32,7 @@
 //!
 //! Counting the calls instead would need no timeout, but a call on a member that crashed would count for ever.
 
-use std::{convert::Infallible, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
@@ -40,7 +40,7 @@ use tonic::Status;
 
 use super::{Header, LocalMember, WatchStream, client::Client, error::without_code, quota};
 use crate::{
-    auth::Need,
+    auth::{Need, Who},
     error::Refusal,
     mvcc::{
         Compare, CompareResult, CompareTarget, DeleteRequest, Op, OpResponse, PutRequest, RangeRequest,
@@ -171,7 +171,15 @@ fn if_unchanged(key: &Bytes, modified: Revision, success: Vec<Op>) -> TxnRequest
 
 /// Proposes a transaction. The header has its revision.
 async fn propose_txn(client: &Client, txn: TxnRequest) -> Result<(TxnResponse, Header), Refusal> {
-    match client.propose(Command::Txn(txn)).await? {
+    propose_txn_as(client, client.who().await?, txn).await
+}
+
+async fn propose_txn_as(
+    client: &Client,
+    who: Who,
+    txn: TxnRequest,
+) -> Result<(TxnResponse, Header), Refusal> {
+    match client.propose_as(who, Command::Txn(txn)).await? {
         (Reply::Txn(done), header) => {
             let header = Header { revision: done.revision, ..header };
             Ok((done, header))
@@ -197,9 +205,12 @@ pub(super) async fn leave(client: &Client, place: &Place) -> Result<Header, Refu
     if place.key.is_empty() {
         return Err(Refusal::EmptyKey);
     }
+    Ok(propose_txn(client, deletion(place)).await?.1)
+}
+
+fn deletion(place: &Place) -> TxnRequest {
     let delete = DeleteRequest { range: KeyRange::single(place.key.clone()), prev_kv: false };
-    let txn = guarded(&place.key, place.created, vec![Op::Delete(delete)], Vec::new());
-    Ok(propose_txn(client, txn).await?.1)
+    guarded(&place.key, place.created, vec![Op::Delete(delete)], Vec::new())
 }
 
 /// What a client asks for when it joins a queue.
@@ -221,7 +232,8 @@ pub(super) struct Claim {
 
 /// Waits until the claim is the first in its queue. Dropping this future gives up the place.
 pub(super) async fn acquire(client: &Client, claim: Claim) -> Result<Acquired, Status> {
-    let (answer, acquired) = oneshot::channel();
+    let ((answer, acquired), waiting) = (oneshot::channel(), Arc::new(()));
+    client.context().work_for(Some(Arc::downgrade(&waiting)));
     // This runs as a task of its own, so that it can clean up whenever the client leaves.
     client.member().spawn(Box::pin(attend(client.clone(), claim, answer)));
     acquired.await.map_err(|_| without_code(Refusal::Stopped))?
@@ -319,6 +331,7 @@ struct Waiter<'a> {
 
 /// Takes a place, or claims the one that the lease has already.
 async fn join<'a>(client: &'a Client, claim: &'a Claim, answer: &Answer) -> Result<Waiter<'a>, Refusal> {
+    client.outlive_token().await?;
     let lease = if claim.lease == LeaseId(0) { new_session(client).await? } else { claim.lease };
     let key = key_of(&claim.name, lease);
     let put = PutRequest { key: key.clone(), value: claim.value.clone(), lease, ..PutRequest::default() };
@@ -422,19 +435,42 @@ impl Waiter<'_> {
 
     /// Deletes the key, unless another call may rely on it.
     async fn give_up(mut self) -> Result<(), Refusal> {
+        self.client.context().work_for(None);
         // No other call has a lease that was granted for this one.
         if self.claim.lease == LeaseId(0) {
-            return leave(self.client, &self.place).await.map(drop);
+            return self.clean_up(deletion(&self.place)).await.map(drop);
+        }
+        if self.first.is_some() {
+            return Ok(());
         }
         let key = self.place.key.clone();
-        if self.first.is_some() || (self.own.is_claim() && !self.put(unchanged(&key), self.own).await?) {
-            return Ok(());
+        if self.own.is_claim() {
+            let release = vec![Op::Put(unchanged(&key)), Op::Range(oldest(&self.claim.name))];
+            let done = self.clean_up(if_unchanged(&key, self.own.revision, release)).await?;
+            if !done.succeeded {
+                return Ok(());
+            }
+            self.own = Write { revision: done.revision, version: self.own.version + 1 };
         }
         if self.own.is_release() {
             self.client.member().sleep(RELEASE_TIMEOUT).await;
         }
         let delete = Op::Delete(DeleteRequest { range: KeyRange::single(key.clone()), prev_kv: false });
-        propose_txn(self.client, if_unchanged(&key, self.own.revision, vec![delete])).await.map(drop)
+        self.clean_up(if_unchanged(&key, self.own.revision, vec![delete])).await.map(drop)
+    }
+
+    /// Proposes a step of giving up. If the client may no longer write its own key, the member does it.
+    async fn clean_up(&self, txn: TxnRequest) -> Result<TxnResponse, Refusal> {
+        let done = match propose_txn(self.client, txn.clone()).await {
+            Err(
+                Refusal::InvalidAuthToken
+                | Refusal::UserEmpty
+                | Refusal::PermissionDenied
+                | Refusal::AuthOldRevision,
+            ) => propose_txn_as(self.client, Who::member(), txn).await,
+            done => done,
+        };
+        Ok(done?.0)
     }
 }
 

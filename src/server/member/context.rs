@@ -9,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 
 use super::{
     blocking_pool::Readers,
@@ -108,6 +108,8 @@ pub(super) struct Facts {
     leader_for_clients: Mutex<Option<watch::Sender<Option<NodeId>>>>,
     /// While there is no leader: when the last one was lost.
     pub had_leader_at: AtomicU64,
+    /// When this member last heard its leader while it lacked committed entries, and had no work left with those that it has.
+    pub awaited_entries_at: AtomicU64,
     /// The member to which this one relays its clients' requests.
     pub stand_in: watch::Sender<Option<(NodeId, Weak<dyn Probe>)>>,
     /// Set while the requests that wait here are repeated at the relay target.
@@ -138,6 +140,7 @@ impl Facts {
             leader_seen,
             leader_for_clients: Mutex::new(Some(leader_for_clients)),
             had_leader_at: AtomicU64::new(0),
+            awaited_entries_at: AtomicU64::new(0),
             stand_in: watch::Sender::new(None),
             is_stalled: AtomicBool::new(false),
             removed_by: OnceLock::new(),
@@ -298,7 +301,7 @@ impl<R: Runtime> Shared<R> {
 
     /// Asks the node, and waits for its answer.
     pub async fn ask(&self, request: impl FnOnce(Waiter) -> Request<Waiter>) -> Result<Answer, Refusal> {
-        let (waiter, answer) = oneshot::channel();
+        let (waiter, answer) = Waiter::new();
         self.driver.send(Event::Request(request(waiter))).map_err(|_| Refusal::Stopped)?;
         // When the driver ends, it drops its waiters, and this fails.
         answer.await.map_err(|_| Refusal::Stopped)?

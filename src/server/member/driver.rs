@@ -28,10 +28,10 @@ use super::{
 };
 use crate::{
     auth::Who,
-    error::{Advice, Fault},
+    error::{Advice, Fault, Refusal},
     knob::Knob,
     membership::Member,
-    node::{Condition, Effect, Event, HashMismatch, Lead, Node, PendingLeases, Request},
+    node::{Answer, Condition, Effect, Event, HashMismatch, Lead, Node, PendingLeases, Request},
     raft::{Body, Entry, Message, Payload, StepError},
     runtime::{Clock, PeerEvent, PeerNet, Runtime, task::behind_others},
     state::{Alarm, AlarmAction, AlarmKind, Command},
@@ -62,6 +62,10 @@ pub(crate) struct Core<R: Runtime> {
     leaderless_ticks: u64,
     /// The latest term whose leader the node knows the capabilities of.
     introduced: Term,
+    /// The highest commit index that a leader has named in response to a read.
+    read_index: Index,
+    /// For the member's own proposals that nobody waits for. The node would not propose them without a receiver.
+    own_answers: Vec<oneshot::Receiver<Result<Answer, Refusal>>>,
 }
 
 /// The core, and the workers' reports that it has not handled yet.
@@ -204,7 +208,7 @@ impl<R: Runtime> Core<R> {
         let clock = shared.runtime.clock();
         let next_tick = clock.now().after(tick_ms);
         Self {
-            node,
+            node: node.dropping_abandoned(Waiter::is_gone),
             next_tick,
             clock,
             tick_ms,
@@ -215,6 +219,8 @@ impl<R: Runtime> Core<R> {
             is_out: false,
             leaderless_ticks: 0,
             introduced: Term(0),
+            read_index: Index(0),
+            own_answers: Vec::new(),
         }
     }
 
@@ -256,6 +262,8 @@ impl<R: Runtime> Core<R> {
         if now.since(next) >= self.tick_ms && self.leads() {
             self.shared.stats.heartbeat_failures.add(1);
         }
+        self.node.extend_leases_after_pause(next, now);
+        self.own_answers.retain(|answer| answer.is_empty());
         self.check_histories();
         self.detect_etcd_members();
         self.node.set_priorities(self.shared.leader_priorities());
@@ -339,7 +347,10 @@ impl<R: Runtime> Core<R> {
                 self.is_out = true;
                 self.lost_entries(from, last, commit);
             }
-            PeerEvent::Message(message) => self.node.step(Event::Message(message)),
+            PeerEvent::Message(message) => {
+                self.note_awaited_entries(&message);
+                self.node.step(Event::Message(message));
+            }
             PeerEvent::Unreachable(peer) => {
                 self.node.step(Event::Unreachable(peer));
                 self.check_leader();
@@ -353,6 +364,18 @@ impl<R: Runtime> Core<R> {
                 drop(self.shared.maintenance.send(MaintenanceJob::Verify { from, term, snapshot, body }));
             }
             PeerEvent::TurnedAwayBy(peer) => self.turned_away(peer),
+        }
+    }
+
+    /// Tells the relay if `message` shows that only the link from the leader keeps this member behind.
+    fn note_awaited_entries(&mut self, message: &Message) {
+        if let Body::ReadIndexReply { index, .. } = message.body {
+            self.read_index = index;
+        }
+        let raft = self.node.raft();
+        if self.read_index > raft.commit() && raft.leader() == Some(message.from) && raft.has_worked_off_log()
+        {
+            self.shared.facts.awaited_entries_at.store(self.clock.now().0, Relaxed);
         }
     }
 
@@ -390,7 +413,11 @@ impl<R: Runtime> Core<R> {
                     self.broken("WAL worker exited unexpectedly");
                 }
             }
-            Effect::Apply(entries) => self.apply(ApplyJob::Apply(entries)),
+            Effect::Apply(entries) => {
+                // No response may reflect an entry beyond the published commit index.
+                self.shared.facts.note_raft(self.node.raft());
+                self.apply(ApplyJob::Apply(entries));
+            }
             Effect::Install(snapshot) => self.apply(ApplyJob::Install(snapshot)),
             Effect::Discard(index) => drop(self.shared.maintenance.send(MaintenanceJob::Discard(index))),
             Effect::Send(messages) => self.shared.peers.send(messages),
@@ -406,8 +433,7 @@ impl<R: Runtime> Core<R> {
             Effect::RevokeLeases(term, ids) => self.revoke(term, ids),
             Effect::CheckpointLeases(term, left) => self.checkpoint_leases(term, left),
             Effect::Corrupt(term, member) => self.alarm(term, member),
-            // Sending fails if the client has disconnected. It needs no answer then.
-            Effect::Answer(waiter, answer) => drop(waiter.send(answer)),
+            Effect::Answer(waiter, answer) => waiter.answer(answer),
             Effect::Unfit(leader, index) => self.warn_unfit(leader, index),
             Effect::Diverged(how) => self.diverged(&how),
             Effect::Lead(lead) => {
@@ -445,7 +471,9 @@ impl<R: Runtime> Core<R> {
         // A follower may clear checkpoints under any leader. The node asks again if this is lost, so nobody waits for it.
         if left.iter().all(|(_, seconds)| *seconds == 0) {
             let (id, payload) = self.shared.encode(Who::member(), Command::LeaseCheckpoint(left));
-            self.node.step(Event::Request(Request::Propose { id, payload, waiter: oneshot::channel().0 }));
+            let (waiter, answer) = Waiter::new();
+            self.own_answers.push(answer);
+            self.node.step(Event::Request(Request::Propose { id, payload, waiter }));
         }
     }
 

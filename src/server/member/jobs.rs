@@ -20,7 +20,32 @@ use crate::{
 };
 
 /// Sends the node's answer to the task that waits for it.
-pub(crate) type Waiter = oneshot::Sender<Result<Answer, Refusal>>;
+#[derive(Debug)]
+pub(crate) struct Waiter {
+    answer: oneshot::Sender<Result<Answer, Refusal>>,
+    /// Set if a task waits for the answer on behalf of a client. It ends when that client leaves.
+    client: Option<std::sync::Weak<()>>,
+}
+
+impl Waiter {
+    pub fn new() -> (Self, oneshot::Receiver<Result<Answer, Refusal>>) {
+        let (answer, answered) = oneshot::channel();
+        (Self { answer, client: None }, answered)
+    }
+
+    pub fn on_behalf_of(self, client: Option<std::sync::Weak<()>>) -> Self {
+        Self { client, ..self }
+    }
+
+    pub fn is_gone(&self) -> bool {
+        self.answer.is_closed() || self.client.as_ref().is_some_and(|client| client.strong_count() == 0)
+    }
+
+    /// Does nothing if nobody waits any more.
+    pub fn answer(self, answer: Result<Answer, Refusal>) {
+        drop(self.answer.send(answer));
+    }
+}
 
 /// Jobs of the WAL worker.
 pub(crate) enum LogJob {

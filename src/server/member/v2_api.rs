@@ -110,7 +110,7 @@ impl<R: Runtime> Handle<R> {
         let payload = Entry { id, request: Request { time: self.now(), ..request }, base }.encode();
         let (mut result, _waiting) = shared.v2.await_result(id);
         let admitted = self.admit(V2_USER, &Connection::default(), || cost.max(payload.len())).await?;
-        self.submit_admitted(id, payload, admitted).await?;
+        self.submit_admitted(id, payload, admitted, None).await?;
         Ok(result.try_recv().ok())
     }
 

@@ -1,6 +1,10 @@
 //! A client's write on the member that responds: its quotas, its turn in the window, its proposal, and its ranges.
 
-use std::{pin::pin, time::Duration};
+use std::{
+    pin::pin,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::future::join;
@@ -88,9 +92,17 @@ fn bytes_of(ops: &[Op]) -> usize {
 impl<R: Runtime> Handle<R> {
     /// Proposes an encoded request, and waits until it is applied here.
     pub(crate) async fn submit(&self, id: u64, payload: Bytes) -> Result<Answer, Refusal> {
+        self.submit_for(id, payload, None).await
+    }
+
+    /// Like [`Self::submit`], but nothing is proposed once the `client` is gone.
+    async fn submit_for(&self, id: u64, payload: Bytes, client: Option<Weak<()>>) -> Result<Answer, Refusal> {
         let stats = &self.shared.stats;
         let _pending = During::of(&stats.proposals_pending);
-        let answer = self.shared.ask(|waiter| Request::Propose { id, payload, waiter }).await;
+        let answer = self
+            .shared
+            .ask(|waiter| Request::Propose { id, payload, waiter: waiter.on_behalf_of(client) })
+            .await;
         if has_failed(&answer) {
             stats.proposals_failed.add(1);
         }
@@ -127,8 +139,8 @@ impl<R: Runtime> Handle<R> {
             usage.trace.clone()
         };
         let _traced = trace.map(|trace| logged.trace(id, trace));
-        request.note_proposed(id, payload.clone());
-        let answer = self.submit_admitted(id, payload, admitted).await;
+        let client = request.note_proposed(id, payload.clone());
+        let answer = self.submit_admitted(id, payload, admitted, client).await;
         if !has_failed(&answer) {
             let applied = self.micros();
             let applying = logged.apply_time(id, Duration::from_micros(applied.saturating_sub(proposed)));
@@ -209,21 +221,23 @@ impl<R: Runtime> Handle<R> {
         self.timeout(wait).await.ok_or_else(late)
     }
 
-    /// [`Self::submit`], in a task if others wait for what the write holds: a client that leaves takes nothing out of the log.
+    /// [`Self::submit_for`], in a task if others wait for what the write holds: a client that leaves takes nothing out of the log.
     pub(super) async fn submit_admitted(
         &self,
         id: u64,
         payload: Bytes,
         admitted: Admitted,
+        client: Option<Weak<()>>,
     ) -> Result<Answer, Refusal> {
         let is_pooled = admitted.place.is_pooled();
         if !is_pooled && admitted.quotas.is_empty() {
-            return self.submit(id, payload).await;
+            return self.submit_for(id, payload, client).await;
         }
-        let (handle, (reply, replied)) = (self.clone(), oneshot::channel());
+        let (handle, (reply, replied), waiting) = (self.clone(), oneshot::channel(), Arc::new(()));
+        let client = client.unwrap_or_else(|| Arc::downgrade(&waiting));
         self.shared.runtime.spawn(async move {
             let (Admitted { cost, place, quotas }, clock) = (admitted, handle.shared.runtime.clock());
-            let (proposed, mut submitted) = (clock.now(), pin!(handle.submit(id, payload)));
+            let (proposed, mut submitted) = (clock.now(), pin!(handle.submit_for(id, payload, Some(client))));
             let overdue = async {
                 clock.sleep(PLACE_MAX).await;
                 // The apply worker may be busy with this very write.

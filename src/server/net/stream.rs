@@ -173,6 +173,21 @@ pub enum Stream {
     Tls(Box<TlsStream<Socket>>),
 }
 
+#[cfg(not(fuzzing))]
+impl Stream {
+    /// Makes closing a TCP connection reset it. The system would otherwise go on trying to send what it holds.
+    pub(crate) fn discard_unsent_on_close(&self) -> io::Result<()> {
+        let socket = match self {
+            Self::Plain(socket) => socket,
+            Self::Tls(stream) => stream.get_ref().0,
+        };
+        match socket {
+            Socket::Tcp(stream) => Ok(sockopt::set_socket_linger(stream, Some(Duration::ZERO))?),
+            Socket::Unix(_) => Ok(()),
+        }
+    }
+}
+
 impl From<TcpStream> for Stream {
     fn from(stream: TcpStream) -> Self {
         Self::Plain(Socket::Tcp(stream))

@@ -175,8 +175,9 @@ impl Server {
             sockets.clients_http.into_iter().map(|bound| (bound, "http", http_only.clone(), as_http));
         let ports = grpc_ports.chain(http_ports);
         let open = server.listen_gated(ports, port, gate, extensions.enable_console);
+        let monitor = (!extensions.disable_relay).then(|| relay.monitor_until(until(stopped.clone())));
         server.clients = Some(Box::new(move |server| {
-            server.listeners.spawn(relay.monitor_until(until(stopped.clone())));
+            server.listeners.extend(monitor);
             open(server);
             if let Some(sockets) = sockets.in_process {
                 server.listeners.spawn(listen::serve_in_process(sockets, all, options, until(stopped)));
@@ -381,12 +382,17 @@ fn peer_port<C: Clone>(
     clients: &C,
     relay: Arc<Relay<Production>>,
 ) -> PeerPort<C> {
+    let (routes, is_enabled) = (routes.merge(relay.peer_routes()), !extensions.disable_relay);
     PeerPort::new(
         config,
         extensions,
-        routes.merge(relay.peer_routes()),
+        routes,
         clients,
-        Arc::new(move |request| relay.admit(request)),
+        Arc::new(move |request| {
+            if is_enabled {
+                relay.admit(request)
+            }
+        }),
     )
 }
 

@@ -130,20 +130,12 @@ impl HttpLink {
         Self { url, key, options, probes: Connection::default(), urgent: Connection::default(), clients }
     }
 
-    /// A client keeps the connection that it has. Otherwise it gets the one with the fewest calls.
     fn connection(&self, lane: Lane) -> Connection {
-        let client = match lane {
-            Lane::Probes => return self.probes.clone(),
-            Lane::Urgent => return self.urgent.clone(),
-            Lane::Client(client) => client,
-        };
-        let mut clients = lock(&self.clients);
-        let best = clients
-            .iter_mut()
-            .min_by_key(|(owner, connection)| (*owner != client, Arc::strong_count(connection)));
-        let (owner, connection) = best.expect("there is a lane");
-        *owner = client;
-        connection.clone()
+        match lane {
+            Lane::Probes => self.probes.clone(),
+            Lane::Urgent => self.urgent.clone(),
+            Lane::Client(number) => lock(&self.clients)[number].1.clone(),
+        }
     }
 
     async fn open(&self, connection: &Connection) -> io::Result<Client> {
@@ -175,7 +167,8 @@ impl RelayLink for HttpLink {
             *request.uri_mut() =
                 format!("{scheme}://{host}{}", request.uri().path()).parse().map_err(io::Error::other)?;
             request.headers_mut().insert(RELAY_KEY, self.key.clone());
-            let client = timeout(2 * self.options.election_timeout, self.open(&connection)).await??;
+            let opened = async { timeout(2 * self.options.election_timeout, self.open(&connection)).await? };
+            let client = opened.await.map_err(|error| io::Error::new(io::ErrorKind::NotConnected, error))?;
             let response = client.send(request).await.map_err(io::Error::other)?;
             let in_flight = (connection, self);
             let hold = move |frame| {
@@ -186,6 +179,17 @@ impl RelayLink for HttpLink {
                 frames.map_or_else(Body::empty, |frames| Body::new(StreamBody::new(frames.map_ok(hold))))
             }))
         })
+    }
+
+    /// A client keeps the connection that it has. Otherwise it gets the one with the fewest calls.
+    fn lane(&self, client: usize) -> Lane {
+        let mut clients = lock(&self.clients);
+        let lanes = clients.iter_mut().enumerate();
+        let best =
+            lanes.min_by_key(|(_, (owner, connection))| (*owner != client, Arc::strong_count(connection)));
+        let (number, (owner, _)) = best.expect("there is a lane");
+        *owner = client;
+        Lane::Client(number)
     }
 
     fn has_tls(&self) -> bool {
@@ -207,8 +211,8 @@ mod tests {
             relayed: prometheus::IntCounter::new("n", "n").expect("a name"),
         };
         let link = HttpLink::new(Url::parse("http://127.0.0.1:1").expect("a URL"), 0.into(), options);
-        let paused = link.connection(Lane::Client(1));
-        assert!((2..99).all(|other| !Arc::ptr_eq(&link.connection(Lane::Client(other)), &paused)));
-        assert!(Arc::ptr_eq(&link.connection(Lane::Client(1)), &paused));
+        let paused = link.connection(link.lane(1));
+        assert!((2..99).all(|other| !Arc::ptr_eq(&link.connection(link.lane(other)), &paused)));
+        assert!(Arc::ptr_eq(&link.connection(link.lane(1)), &paused));
     }
 }

@@ -12,10 +12,10 @@ use percent_encoding::{NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
 use crate::{
     auth::Who,
     server::{
-        api::{CommonName, PasswordDigest, Relayed, TokenUser},
+        api::{CommonName, Header, PasswordDigest, Relayed, TokenUser},
         member::probe::Probed,
     },
-    types::Revision,
+    types::{Index, NodeId, Revision, Term},
 };
 
 /// The common name that the client has proved to the relaying member.
@@ -30,10 +30,17 @@ const PROPOSAL: HeaderName = HeaderName::from_static("x-kontiki-proposal");
 /// A [`TokenUser`]: the authorization revision, a space, and the name.
 const TOKEN_USER: HeaderName = HeaderName::from_static("x-kontiki-token-user");
 
+/// The id and the term of the relaying member, for the header of the response.
+const MEMBER: HeaderName = HeaderName::from_static("x-kontiki-member");
+const TERM: HeaderName = HeaderName::from_static("x-kontiki-term");
+
+/// In a request, the index that the relay target must have applied. In a response, the newest that it may reflect.
+const INDEX: HeaderName = HeaderName::from_static("x-kontiki-index");
+
 /// The store's revision, in the response to a probe.
 const REVISION: HeaderName = HeaderName::from_static("x-kontiki-revision");
 
-/// The authorization revision, in the response to a probe while authorization is on.
+/// The authorization revision, in a response while authorization is on.
 const AUTH_REVISION: HeaderName = HeaderName::from_static("x-kontiki-auth-revision");
 
 /// The headers of a client that are passed on.
@@ -76,8 +83,12 @@ fn user(headers: &HeaderMap) -> Option<TokenUser> {
 }
 
 /// The headers of a relayed call, whose token is that of `user`.
-pub(super) fn of_call(call: &Parts, user: Option<Who>) -> HeaderMap {
+pub(super) fn of_call(call: &Parts, user: Option<Who>, own: Header, floor: Index) -> HeaderMap {
     let mut headers = of_user(user);
+    headers.extend(
+        [(MEMBER, own.member.0), (TERM, own.term.0), (INDEX, floor.0)]
+            .map(|(name, number)| (name, number.into())),
+    );
     let passed = call.headers.iter().filter(|(name, _)| PASSED.contains(&name.as_str()));
     headers.extend(passed.map(|(name, value)| (name.clone(), value.clone())));
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
@@ -98,8 +109,24 @@ pub(crate) fn receive<B>(call: &mut Request<B>) {
         token_user: user(headers),
         password: decode(headers, PASSWORD_DIGEST).map(PasswordDigest),
         proposal: decode(headers, PROPOSAL),
+        endpoint: decode(headers, MEMBER).map(NodeId).zip(decode(headers, TERM).map(Term)),
+        floor: Index(decode(headers, INDEX).unwrap_or(0)),
     };
     call.extensions_mut().insert(relayed);
+}
+
+/// Adds to the response to a relayed call the newest index and authorization revision that it may reflect.
+pub(super) fn put_floor(response: &mut HeaderMap, index: Index, auth_revision: Option<u64>) {
+    response.insert(INDEX, index.0.into());
+    response.extend(auth_revision.map(|revision| (AUTH_REVISION, revision.into())));
+}
+
+/// Removes what [`put_floor`] has added. Release 0.4 adds nothing.
+pub(super) fn take_floor(response: &mut HeaderMap) -> Option<(Index, Option<u64>)> {
+    let floor = (Index(decode(response, INDEX)?), decode(response, AUTH_REVISION));
+    response.remove(INDEX);
+    response.remove(AUTH_REVISION);
+    Some(floor)
 }
 
 /// The headers of the response to a probe.

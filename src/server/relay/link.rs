@@ -19,11 +19,15 @@ pub trait RelayLinks: Send + Sync {
 /// The link to one peer. The peer learns from it that a request comes from a member.
 pub trait RelayLink: Send + Sync {
     /// Sends a request that has only a path for its URI. If the link breaks during the response, its body fails.
+    /// The error [`io::ErrorKind::NotConnected`] promises that nothing was sent.
     fn send(
         self: Arc<Self>,
         lane: Lane,
         request: http::Request<Body>,
     ) -> BoxFuture<'static, io::Result<http::Response<Body>>>;
+
+    /// The lane for the next call of the client connection with this id. A client that has no call in flight may get another one.
+    fn lane(&self, client: usize) -> Lane;
 
     /// Whether the link is encrypted.
     fn has_tls(&self) -> bool;
@@ -37,6 +41,6 @@ pub enum Lane {
     Probes,
     /// Small calls whose responses are read at once. No client's unread streams hold them up.
     Urgent,
-    /// The calls of the client connection with this id.
+    /// One of the connections for the calls of clients.
     Client(usize),
 }

@@ -3,6 +3,9 @@
 //! The check is a linearizable read barrier. It needs both directions of the link to the leader, the WAL and the apply worker, so
 //! no cause has a rule of its own. A member is degraded only in comparison: its check is overdue while a peer's checks stay quick.
 //! If all are slow, as during an election or under load, nothing changes.
+//!
+//! A member that only waits for entries from a leader that it hears relays nothing. Its link is then too slow for Raft alone, and
+//! relayed responses would keep it behind for as long as its clients go on.
 
 use std::{
     convert::Infallible,
@@ -20,17 +23,19 @@ use tokio::sync::watch;
 
 use super::{
     condition::{Condition, Conditions, Delay},
+    floor::Floor,
     headers,
     link::{RelayLink, RelayLinks},
+    order::Doubts,
     target::Target,
 };
 use crate::{
-    runtime::Runtime,
+    runtime::{Clock as _, Runtime},
     server::{
         api::{LocalMember as _, Relayed, token},
         member::{Handle, probe::Probe as _},
     },
-    types::NodeId,
+    types::{Instant, NodeId},
 };
 
 /// An election timeout has so many periods. One period lies between two checks.
@@ -52,6 +57,8 @@ pub(crate) struct Relay<R: Runtime> {
     /// Whether clients send their passwords over TLS. They are then not relayed without.
     protects_passwords: bool,
     pub(super) condition: watch::Sender<Condition>,
+    pub(super) floor: Arc<Floor>,
+    pub(super) doubts: Doubts,
     /// Whether all recent checks of this member were quick.
     is_steady: AtomicBool,
 }
@@ -59,13 +66,18 @@ pub(crate) struct Relay<R: Runtime> {
 impl<R: Runtime> Relay<R> {
     /// Nothing is relayed from or to the member unless [`Self::monitor_until`] runs.
     pub fn new(member: Handle<R>, links: Box<dyn RelayLinks>, protects_passwords: bool) -> Arc<Self> {
-        let (condition, is_steady) = Default::default();
-        Arc::new(Self { member, links, protects_passwords, condition, is_steady })
+        let (floor, (condition, doubts, is_steady)) =
+            (Floor::new(Arc::new(member.clone())), Default::default());
+        Arc::new(Self { member, links, protects_passwords, condition, floor, doubts, is_steady })
     }
 
     pub(super) fn election_timeout(&self) -> Duration {
         let settings = self.member.settings();
         Duration::from_millis(settings.election_ticks * settings.tick_ms)
+    }
+
+    pub(super) fn period(&self) -> Duration {
+        self.election_timeout() / PERIODS
     }
 
     /// The current condition counts as a change.
@@ -86,6 +98,8 @@ impl<R: Runtime> Relay<R> {
             let is_alone = self.candidates().is_empty();
             quick = if is_alone || self.check().await { quick.saturating_add(1) } else { 0 };
             self.set_delay(Delay::Tolerable);
+            self.set_catching_up(false);
+            self.doubts.sweep();
             if quick >= QUICK_CHECKS {
                 self.is_steady.store(true, Relaxed);
                 self.relay_to(None);
@@ -96,6 +110,7 @@ impl<R: Runtime> Relay<R> {
 
     /// Waits for a read barrier, and returns whether that was quick.
     async fn check(&self) -> bool {
+        let began = self.now();
         let mut barrier = pin!(async {
             while self.member.catch_up().await.is_err() {
                 self.wait(1).await;
@@ -106,15 +121,19 @@ impl<R: Runtime> Relay<R> {
         tokio::select! {
             biased;
             () = barrier => false,
-            never = self.keep_target() => match never {},
+            never = self.keep_target(began) => match never {},
             never = self.release_waiters() => match never {},
         }
+    }
+
+    pub(super) fn now(&self) -> Instant {
+        self.member.runtime().clock().now()
     }
 
     /// Sleeps period by period, so that a pause of the process counts as one.
     pub(super) async fn wait(&self, periods: u32) {
         for _ in 0..periods {
-            self.member.sleep(self.election_timeout() / PERIODS).await;
+            self.member.sleep(self.period()).await;
         }
     }
 
@@ -141,23 +160,40 @@ impl<R: Runtime> Relay<R> {
         peers.filter_map(|peer| Some((peer.id, self.links.to(peer.id)?))).collect()
     }
 
-    async fn keep_target(&self) -> Infallible {
+    /// Keeps a healthy relay target while the check that has `begun` is overdue.
+    async fn keep_target(&self, begun: Instant) -> Infallible {
+        let election_ms = self.election_timeout().as_millis() as u64;
         loop {
+            // What the leader has sent before its link was cut does not count.
+            let awaited = self.member.awaited_entries_at();
+            let is_catching_up = awaited.since(begun) > election_ms / u64::from(PERIODS)
+                && self.now().since(awaited) < election_ms;
+            self.set_catching_up(is_catching_up);
             let current = self.condition.borrow().target.clone();
-            if !matches!(current, Some(current) if current.clone().probe(None).await.is_some()) {
+            if is_catching_up {
+                self.relay_to(None);
+                self.set_delay(Delay::Tolerable);
+            } else if !matches!(current, Some(current) if current.clone().probe(None).await.is_some()) {
                 self.relay_to(None);
                 self.relay_to(self.find_target().await);
             }
+            self.doubts.sweep();
             self.wait(1).await;
         }
+    }
+
+    fn set_catching_up(&self, is_catching_up: bool) {
+        self.condition.send_if_modified(|condition| {
+            std::mem::replace(&mut condition.is_catching_up, is_catching_up) != is_catching_up
+        });
     }
 
     /// The first peer that reports to be healthy.
     async fn find_target(&self) -> Option<Arc<Target>> {
         let probe = async |(id, link)| {
-            let (local, member) = (Arc::new(self.member.clone()), self.member.clone());
+            let (floor, member) = (self.floor.clone(), self.member.clone());
             let tokens = Box::new(move |token: &str| member.look_up_token(token));
-            let target = Arc::new(Target { id, link, local, tokens, probe_timeout: self.election_timeout() });
+            let target = Arc::new(Target { id, link, floor, tokens, probe_timeout: self.election_timeout() });
             target.clone().probe(None).await.map(|_| target)
         };
         let probes: FuturesUnordered<_> = self.candidates().into_iter().map(probe).collect();

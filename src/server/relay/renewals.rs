@@ -9,7 +9,7 @@ use http_body_util::Full;
 use prost::Message as _;
 use tonic::{Code, body::Body};
 
-use super::{condition::Conditions, link::Lane, target::Target};
+use super::{condition::Conditions, floor::Floor, link::Lane, target::Target};
 use crate::{
     server::api::{
         Method,
@@ -32,12 +32,18 @@ const RESPONSE_BYTES_MAX: usize = 1 << 10;
 #[derive(Clone)]
 struct Renewals {
     conditions: Conditions,
+    floor: Arc<Floor>,
     path: &'static str,
 }
 
 /// Serves a stream of renewals on this member, with the help of its relay target while it has one.
-pub(super) fn serve(method: &'static Method, call: Call, conditions: Conditions) -> Responding {
-    let renewals = Renewals { conditions, path: method.path };
+pub(super) fn serve(
+    method: &'static Method,
+    call: Call,
+    conditions: Conditions,
+    floor: Arc<Floor>,
+) -> Responding {
+    let renewals = Renewals { conditions, floor, path: method.path };
     let covering = renewals.clone();
     let renew: Renew = Arc::new(move |client, ids| Box::pin(renewals.clone().renew(client, ids)));
     let covered = Box::new(move || covering.has_target());
@@ -52,6 +58,10 @@ impl Renewals {
         let here = async {
             if self.has_target() {
                 client.member().sleep(HEAD_START).await;
+            }
+            // The leader renews in any case. Only the permissions are this member's.
+            if let Err(refusal) = self.floor.reach_users().await {
+                return vec![Err(refusal.into())];
             }
             lease::renew(client, ids).await
         };

@@ -1,14 +1,16 @@
 //! A relay target: the healthy member to which a degraded one sends its clients' calls.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{convert::Infallible, io, pin::pin, sync::Arc, time::Duration};
 
-use futures_util::{StreamExt as _, future::BoxFuture};
-use http::{Method, Request, Response, StatusCode, header::AUTHORIZATION};
-use http_body_util::{BodyStream, Full, StreamBody};
+use async_stream::stream;
+use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture};
+use http::{HeaderValue, Method, Request, Response, StatusCode, header::AUTHORIZATION};
+use http_body_util::{BodyExt as _, Full, StreamBody};
 use hyper::body::{Body as _, Frame};
 use tonic::{Status, body::Body};
 
 use super::{
+    floor::Floor,
     headers,
     link::{Lane, RelayLink},
 };
@@ -16,7 +18,7 @@ use crate::{
     auth::Who,
     error::Refusal,
     server::{
-        api::{LocalMember, RequestContext, call::Responding, token},
+        api::{RequestContext, call::Responding, token},
         member::probe::{Probe, Probed},
     },
     types::NodeId,
@@ -31,71 +33,104 @@ pub(super) type Tokens = Box<dyn Fn(&str) -> Option<Who> + Send + Sync>;
 pub(super) struct Target {
     pub id: NodeId,
     pub link: Arc<dyn RelayLink>,
-    /// The member that relays.
-    pub local: Arc<dyn LocalMember>,
+    /// The floor of the member that relays.
+    pub floor: Arc<Floor>,
     pub tokens: Tokens,
     pub probe_timeout: Duration,
 }
 
 impl Target {
+    pub fn lane(&self, context: &RequestContext) -> Lane {
+        self.link.lane(context.connection.id())
+    }
+
     /// Relays a call with its client's identity. If the link breaks, the call ends with a timeout.
     pub fn forward(&self, lane: Lane, request: Request<Body>) -> Responding {
-        let (mut head, body) = request.into_parts();
-        head.headers = headers::of_call(&head, token(&head.headers).and_then(&self.tokens));
+        Box::pin(self.try_forward(lane, request).map(|response| response.unwrap_or_else(|_| lost())))
+    }
+
+    /// Like [`Self::forward`], but fails if the link breaks before the response begins.
+    pub fn try_forward(
+        &self,
+        lane: Lane,
+        request: Request<Body>,
+    ) -> BoxFuture<'static, io::Result<Response<Body>>> {
+        let ((mut head, body), floor) = (request.into_parts(), self.floor.clone());
+        let user = token(&head.headers).and_then(&self.tokens);
+        head.headers = headers::of_call(&head, user, floor.member.header(), floor.for_target());
         (head.method, head.extensions) = (Method::POST, Default::default());
         let (id, sent) = (self.id, self.link.clone().send(lane, Request::from_parts(head, body)));
         Box::pin(async move {
-            match sent.await {
-                Ok(response) if response.status() == StatusCode::OK => response.map(ending_with_status),
-                failed => {
-                    tracing::debug!(remote_peer_id = %id, ?failed, "failed to relay a request");
-                    lost()
-                }
+            let mut response = sent.await.inspect_err(|error| {
+                tracing::debug!(remote_peer_id = %id, %error, "failed to relay a request");
+            })?;
+            if response.status() != StatusCode::OK {
+                return Ok(lost());
             }
+            if let Some((index, auth_revision)) = headers::take_floor(response.headers_mut()) {
+                floor.raise(index, auth_revision);
+            }
+            Ok(response.map(|body| ending_with_status(body, std::future::pending())))
         })
     }
 
-    /// Relays a call with one `message`, for the client of a request that waits on this member.
-    pub fn repeat(
-        &self,
-        context: &RequestContext,
-        path: &'static str,
-        message: &[u8],
-        proposal: Option<u64>,
-    ) -> Responding {
-        let mut request = context.request(path, Body::new(Full::new(framed(message))));
-        request.extensions_mut().insert(headers::Extra { proposal, password: None });
-        self.forward(Lane::Client(context.connection.id()), request)
+    /// Asks for the target's condition. The probe arrives after all that was sent on `lane` before.
+    pub async fn probe_on(&self, lane: Lane, token: Option<HeaderValue>) -> Option<Probed> {
+        let mut request = Request::new(Body::empty());
+        *request.uri_mut() = http::Uri::from_static(PROBE_PATH);
+        request.headers_mut().extend(token.map(|token| (AUTHORIZATION, token)));
+        tokio::select! {
+            biased;
+            response = self.link.clone().send(lane, request) => headers::probed(response.ok()?.headers()),
+            () = self.floor.member.sleep(self.probe_timeout) => None,
+        }
     }
+}
+
+/// A request with one `message`, for the client of a call that waits on this member.
+pub(super) fn repetition(
+    context: &RequestContext,
+    path: &'static str,
+    message: &[u8],
+    proposal: Option<u64>,
+) -> Request<Body> {
+    let mut request = context.request(path, Body::new(Full::new(framed(message))));
+    request.extensions_mut().insert(headers::Extra { proposal, password: None });
+    request
 }
 
 impl Probe for Target {
     fn probe(self: Arc<Self>, token: Option<&str>) -> BoxFuture<'static, Option<Probed>> {
-        let mut request = Request::new(Body::empty());
-        *request.uri_mut() = http::Uri::from_static(PROBE_PATH);
-        request.headers_mut().extend(token.and_then(|token| Some((AUTHORIZATION, token.parse().ok()?))));
-        Box::pin(async move {
-            tokio::select! {
-                biased;
-                response = self.link.clone().send(Lane::Probes, request) => headers::probed(response.ok()?.headers()),
-                () = self.local.sleep(self.probe_timeout) => None,
-            }
-        })
+        let token = token.and_then(|token| token.parse().ok());
+        Box::pin(async move { self.probe_on(Lane::Probes, token).await })
     }
 }
 
-/// Turns the failure of a body into trailers, so that the client sees a status and not a reset.
-fn ending_with_status(body: Body) -> Body {
+/// Ends a body with a timeout if it fails, or when `cut` completes. The client then sees a status and not a reset.
+pub(super) fn ending_with_status(body: Body, cut: impl Future<Output = ()> + Send + 'static) -> Body {
     if body.is_end_stream() {
         return body;
     }
-    let ended = |_| Frame::trailers(lost().into_parts().0.headers);
-    Body::new(StreamBody::new(
-        BodyStream::new(body).map(move |frame| Ok::<_, Infallible>(frame.unwrap_or_else(ended))),
-    ))
+    let frames = stream! {
+        let (mut body, mut cut) = (body, pin!(cut));
+        loop {
+            match tokio::select! { biased; () = &mut cut => break, frame = body.frame() => frame } {
+                Some(Ok(frame)) => yield frame,
+                Some(Err(_)) => break,
+                None => return,
+            }
+        }
+        drop(body);
+        yield Frame::trailers(lost().into_parts().0.headers);
+    };
+    Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>)))
 }
 
 /// The response to a call whose outcome is not known.
-fn lost() -> Response<Body> {
+pub(super) fn lost() -> Response<Body> {
     Status::from(Refusal::Timeout).into_http()
+}
+
+pub(super) fn has_failed(response: &Response<Body>) -> bool {
+    response.headers().contains_key(Status::GRPC_STATUS)
 }

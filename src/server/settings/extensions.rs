@@ -40,6 +40,8 @@ pub struct Extensions {
     pub metrics_prefixes: Option<usize>,
     /// Leadership moves to the voter with the highest priority (`--leader-priority`).
     pub leader_priority: i64,
+    /// Whether the member neither relays requests of clients nor serves relayed ones (`--enable-relay=false`).
+    pub disable_relay: bool,
     /// The version of etcd that clients see (`--reported-version`).
     pub reported_version: ReportedVersion,
     /// Whether this is the learner of `ctl trial`.

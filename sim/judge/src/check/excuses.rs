@@ -107,6 +107,7 @@ excuses! {
     OrphanedAlarm: "a member that is removed, lost or forced to be alone can't withdraw its CORRUPT alarm, so the operator disarms it",
     DamagedAtEnd: "a damaged member that nobody could repair or replace need not serve",
     ImpatientClient: "the client left before the call was due",
+    BehindItsRelay: "a member that has lost its relay target may lack what it has acknowledged, or have a write in doubt",
     RestartedInCall: "the liveness phase restarted the member during the call",
     EntryInSnapshot: "as in etcd, a proposal gets no response if its entry arrives in a snapshot",
     LaggingTransferee: "as in etcd, a leadership transfer is given up if its target takes an election timeout to catch up",

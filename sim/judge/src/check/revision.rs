@@ -20,7 +20,7 @@ fn incarnation(history: &History, node: u64, op: &Op) -> Option<usize> {
 }
 
 /// Answers whose header says less than they know: the cluster service's have no revision, and those of calls that are
-/// forwarded may be another member's.
+/// forwarded may be another member's. A status has its member's own revision, which is behind the responses that it has relayed.
 const fn partial(call: &Call) -> bool {
     matches!(
         call,
@@ -34,6 +34,7 @@ const fn partial(call: &Call) -> bool {
             | Call::LeaseKeepAlive(_)
             | Call::LeaseTimeToLive(_)
             | Call::LeaseLeases(_)
+            | Call::Status(_)
     )
 }
 

@@ -193,6 +193,10 @@ const WORDS: &[(&str, &str)] = &[
         "The continuous backup keeps up with the cluster, without a gap, and each moment within its retention can be \
          restored as it was. Here it was not so.",
     ),
+    (
+        "endpoint/",
+        "To its clients an endpoint is one server, whichever member does the work. Here a scripted check found otherwise.",
+    ),
     ("backup/stale", "A backup has all that its member had shown before. Here it is of an older moment."),
     (
         "backup/",

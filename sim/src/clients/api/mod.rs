@@ -14,7 +14,7 @@ use std::sync::Arc;
 use kontiki::{server::api::MemberApi as _, wire::etcdserverpb as pb};
 
 use self::requests::Requests;
-pub(crate) use self::streams::{Incoming, back_up};
+pub(crate) use self::streams::{Incoming, back_up, fetch_backup};
 use super::client::{Client, Metadata, WANTS_LEADER};
 use crate::{
     base::{

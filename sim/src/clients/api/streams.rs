@@ -203,7 +203,16 @@ impl<H: Host> ApiClient<H> {
 
 /// Takes a backup, with a pause after each part. Returns whether all of it came.
 pub(crate) async fn back_up<H: Host>(client: &Client<H>, member: Address, pause: Micros) -> bool {
-    let Some(mut stream) = Incoming::open(client, member, Opening::Snapshot).await else { return false };
+    fetch_backup(client, member, pause).await.is_some()
+}
+
+/// Like [`back_up`], but returns the file.
+pub(crate) async fn fetch_backup<H: Host>(
+    client: &Client<H>,
+    member: Address,
+    pause: Micros,
+) -> Option<Vec<u8>> {
+    let mut stream = Incoming::open(client, member, Opening::Snapshot).await?;
     let mut parts = Vec::new();
     loop {
         match stream.next().await {
@@ -211,9 +220,9 @@ pub(crate) async fn back_up<H: Host>(client: &Client<H>, member: Address, pause:
             Some(Ok(_)) => break,
             Some(Err(status)) => {
                 stream.learn_from(&status).await;
-                return false;
+                return None;
             }
-            None => return false,
+            None => return None,
         }
         client.world.host.sleep(pause).await;
     }
@@ -222,12 +231,11 @@ pub(crate) async fn back_up<H: Host>(client: &Client<H>, member: Address, pause:
     if file.is_err()
         && Excuse::BackupInterrupted.applies(stream.served().is_none_or(|served| served.leader_changed))
     {
-        return false;
+        return None;
     }
     client.world.probe.count("backup streamed");
-    let checked = file.and_then(|file| open_backup(&file).map_err(|fault| fault.to_string()));
-    stream.fail_if("api/snapshot", checked.err());
-    true
+    let checked = file.and_then(|file| open_backup(&file).map(|()| file).map_err(|fault| fault.to_string()));
+    checked.map_err(|wrong| stream.fail_if("api/snapshot", Some(wrong))).ok()
 }
 
 fn open_backup(file: &[u8]) -> Result<(), Fault> {

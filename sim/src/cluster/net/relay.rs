@@ -98,6 +98,10 @@ impl<H: Host> RelayLink for Link<H> {
         Box::pin(async move { replied.await.unwrap_or_else(|_| Err(io::ErrorKind::ConnectionReset.into())) })
     }
 
+    fn lane(&self, client: usize) -> Lane {
+        Lane::Client(client)
+    }
+
     fn has_tls(&self) -> bool {
         false
     }

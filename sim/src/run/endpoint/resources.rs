@@ -1,20 +1,19 @@
 //! Watch streams, locks and leases last as long as their clients need them, and no longer.
 
 use futures_util::future::join;
-use kontiki::wire::{
-    etcdserverpb::{self as pb, watch_request::RequestUnion},
-    v3lockpb as lockpb,
-};
+use kontiki::wire::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::{CLIENT, Check};
 use crate::{
     base::units::Address,
-    clients::client::Client,
+    clients::{client::Client, sessions::queue_for},
     drivers::host::Host,
     history::{Outcome, Reply},
 };
+
+const LOCK: &str = "endpoint/lock";
 
 /// The client's end of a stream with one watch, and the response to the watch's creation.
 type Watch = (
@@ -59,15 +58,15 @@ impl<H: Host> Check<'_, H> {
     pub(super) async fn lock_outlives_token(&self) -> Option<()> {
         let (member, wait) = (*self.rng.pick(&self.voters()), 3 * self.world.knobs.token_ttl * 1_000_000);
         let (holder, waiter) = (self.grant(member, 3_600).await?.id, self.grant(member, 3_600).await?.id);
-        let lock = |lease| lockpb::LockRequest { name: "endpoint/lock".into(), lease };
-        self.client.call(member, lock(holder)).await.reply()?;
+
+        queue_for(&self.client, member, LOCK.into(), holder, false).await.reply()?;
         let other = Client::new(self.world.clone(), CLIENT - 1, wait + self.client.patience).as_root();
         other.log_in(member).await.then_some(())?;
         let release = async {
             self.world.host.sleep(wait).await;
             self.client.call(member, pb::LeaseRevokeRequest { id: holder }).await
         };
-        let (locked, released) = join(other.call_once(member, lock(waiter).into()), release).await;
+        let (locked, released) = join(queue_for(&other, member, LOCK.into(), waiter, false), release).await;
         released.reply()?;
         self.require("endpoint/lock-outlives-token", locked.reply().is_some(), || {
             format!("the waiter at member {member} gets {locked:?}")

@@ -46,6 +46,11 @@ impl<R: Runtime> Handle<R> {
         !shared.facts.is_stalled.load(Relaxed) && !is_in_minority
     }
 
+    /// When only its link to the leader last kept this member behind.
+    pub(crate) fn awaited_entries_at(&self) -> Instant {
+        Instant(self.shared.facts.awaited_entries_at.load(Relaxed))
+    }
+
     /// When this member last lost a leader.
     pub(crate) fn had_leader_at(&self) -> Instant {
         Instant(self.shared.facts.had_leader_at.load(Relaxed))

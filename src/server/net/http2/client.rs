@@ -54,6 +54,8 @@ impl Client {
     ) -> io::Result<Self> {
         let proxy = Proxy::for_http(url.scheme(), url.address())?;
         let stream = tls.dial_through(proxy.as_ref(), url.scheme(), url.address(), Some("h2")).await?;
+        // A request whose caller was told of its failure must not arrive later.
+        stream.discard_unsent_on_close()?;
         let handshake = h2::client::Builder::new()
             .initial_window_size(window_bytes / STREAM_WINDOWS)
             .initial_connection_window_size(window_bytes)

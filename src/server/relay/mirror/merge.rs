@@ -269,6 +269,8 @@ impl Merge {
             twins.awaits_progress = None;
             if is_covered && twins.creating.is_empty() {
                 self.mirrored = self.mirrored.max(revision);
+                // The client must not get a second response when the member's own stream gives one, too.
+                self.has_asked |= self.progress == Progress::Passed;
                 return self.bookmark(response, true).into_iter().collect();
             }
         } else if let Some(id) = twins.watches.get(&response.watch_id) {

@@ -28,8 +28,8 @@ use tonic::{Code, Status, body::Body};
 use self::merge::{Merge, progress_request};
 use super::{
     condition::{Conditions, Delay},
+    floor::Floor,
     headers,
-    link::Lane,
     target::Target,
 };
 use crate::{
@@ -65,12 +65,17 @@ const PAUSE: Duration = Duration::from_secs(20);
 type Responses = Messages<Charged<pb::WatchResponse>>;
 
 /// Serves a watch stream on this member, and mirrors it while the member is stalled.
-pub(super) fn serve(method: &'static Method, call: Call, conditions: Conditions) -> Responding {
+pub(super) fn serve(
+    method: &'static Method,
+    call: Call,
+    conditions: Conditions,
+    floor: Arc<Floor>,
+) -> Responding {
     call::watches(call, move |client, watcher, requests| async move {
         let (ask, mut asked) = mpsc::unbounded_channel();
         let merge = Arc::new(Mutex::new(Merge::new(ask, client.member().limits().message_bytes_max())));
         let covering = merge.clone();
-        let passed = passed(requests, client.clone(), conditions.clone(), merge.clone());
+        let passed = passed(requests, client.clone(), conditions.clone(), floor, merge.clone());
         let own = stream::poll_fn(move |context| asked.poll_recv(context)).map(|()| Ok(progress_request()));
         let (requests, covered) =
             (stream::select(passed, own).boxed(), Box::new(move || lock(&covering).is_covered()));
@@ -175,7 +180,7 @@ impl Mirror {
         }
         let bytes_max = RESPONSE_BYTES_MAX.get() + 2 * self.client.member().limits().message_bytes_max();
         let responses = target
-            .forward(Lane::Client(self.client.connection().id()), request)
+            .forward(target.lane(self.client.context()), request)
             .map(move |response| response_messages(response.into_body(), bytes_max));
         Some(responses.flatten_stream().boxed())
     }
@@ -191,12 +196,14 @@ fn passed(
     requests: Messages<pb::WatchRequest>,
     client: Client,
     mut conditions: Conditions,
+    floor: Arc<Floor>,
     merge: Arc<Mutex<Merge>>,
 ) -> impl Stream<Item = Result<pb::WatchRequest, Status>> {
     try_stream! {
         for await request in requests {
             let request = request?;
             let condition = conditions.borrow().clone();
+            let mut is_vouched = false;
             if let Some(RequestUnion::CreateRequest(create)) = &request.request_union
                 && let Some(target) = condition.target
             {
@@ -204,7 +211,7 @@ fn passed(
                 if lock(&merge).begins_to_ask() {
                     yield progress_request();
                 }
-                let checks_users = condition.delay >= Delay::Stuck;
+                let checks_users = condition.delay >= Delay::Stuck || !floor.is_reached();
                 let probed = if create.start_revision == 0 || checks_users { target.probe(None).await } else { None };
                 // Outdated users must not decide. A client that can log in opens a new stream, which is relayed.
                 if checks_users && probed.as_ref().and_then(|probed| probed.auth_revision) != client.member().auth_revision() {
@@ -213,8 +220,16 @@ fn passed(
                     }
                     let recovered = conditions.wait_for(|condition| condition.delay < Delay::Stuck).await.map(drop);
                     recovered.map_err(|_| Refusal::Stopped)?;
+                } else {
+                    // The relay target has the same users, and says where the watch begins.
+                    is_vouched = probed.is_some();
                 }
                 probed.inspect(|probed| lock(&merge).set_now(probed.revision.0));
+            }
+            match &request.request_union {
+                Some(RequestUnion::CreateRequest(create)) if !is_vouched && create.start_revision == 0 => floor.reach().await?,
+                Some(RequestUnion::CreateRequest(_)) if !is_vouched => floor.reach_users().await?,
+                _ => {}
             }
             if lock(&merge).request(&request) {
                 yield request;

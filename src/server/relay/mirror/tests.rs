@@ -268,3 +268,18 @@ fn a_mirror_without_progress_is_behind_unless_a_watch_starts_in_its_future() {
         assert_eq!(world.merge.is_mirror_behind(), is_behind);
     }
 }
+
+#[test]
+fn a_request_for_progress_gets_one_response_even_if_both_members_give_one() {
+    let mut merge = Merge::new(unbounded_channel().0, usize::MAX);
+    let header = Some(pb::ResponseHeader { revision: 5, ..Default::default() });
+    let response = |watch_id, created| pb::WatchResponse { header, watch_id, created, ..Default::default() };
+    merge.request(&pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(Default::default())) });
+    merge.local(response(0, true)).unwrap();
+    assert!(merge.request(&progress_request()));
+    let _requests = merge.open(false);
+    merge.tick();
+    merge.mirrored(response(1, true));
+    assert_eq!(merge.mirrored(response(-1, false)).len(), 1);
+    assert_eq!(merge.local(response(-1, false)), Ok(None));
+}

@@ -113,6 +113,7 @@ fn each_extension_has_an_effect_test() {
         ),
         ("integrity.repair", "repair::damage::with_repairs_off_a_damaged_member_stops_and_changes_nothing"),
         ("leader_priority", "failover::leadership_moves_to_the_highest_priority"),
+        ("disable_relay", "relay::one_server::with_the_relay_off_a_read_waits_for_its_own_member"),
         ("reported_version", "flags::effects::requests::only_clients_see_the_reported_version"),
         ("enable_console", "access::console::files_have_their_types_and_are_revalidated"),
         ("metrics_prefixes", "usage::sizes::the_largest_prefixes_are_metrics_unless_auth_hides_them"),

@@ -331,16 +331,17 @@ impl<'a> Judge<'a> {
             return true;
         }
         let Some(nodes) = self.nodes.get(&op.member) else { return true };
+        // If users have changed, a relaying member's word for the token does not count, and its relay target decides.
+        let may_decide = |node: &u64| nodes.contains(node) || self.facts.may_change(given, end);
         // A restart forgets it, and so does a snapshot that has its entry in it.
-        let boots = self.history.boots.iter();
-        let restarted = boots.filter(|boot| nodes.contains(&boot.node)).any(|boot| boot.at >= given);
+        let restarted = self.history.boots.iter().any(|boot| boot.at >= given && may_decide(&boot.node));
         // So does another member that takes its place.
         let ups = self.history.ups.iter().filter(|up| up.member == op.member);
         let restarted = restarted || ups.map(|up| up.at).any(|at| at >= given && at <= end);
-        let messages = self.history.messages.iter().filter(|message| nodes.contains(&message.to));
+        let messages = self.history.messages.iter();
         let replaced = messages
             .filter(|message| matches!(message.fact, Fact::Snapshot { .. }))
-            .any(|message| message.at >= given && message.at <= end);
+            .any(|message| message.at >= given && message.at <= end && may_decide(&message.to));
         restarted || replaced || self.history.applied.is_empty()
     }
 

@@ -364,6 +364,11 @@ impl Facts {
         ends.any(|whose| whose.as_ref().is_none_or(|whose| whose == user))
     }
 
+    /// Whether anything may have changed within a span.
+    pub(super) fn may_change(&self, from: Micros, to: Micros) -> bool {
+        self.changes.iter().any(|change| change.from <= to && change.until >= from)
+    }
+
     /// Whether anything may have changed before a moment.
     pub fn may_have_changed(&self, to: Micros) -> bool {
         self.changes.iter().any(|change| change.from <= to)

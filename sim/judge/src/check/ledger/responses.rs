@@ -246,8 +246,12 @@ fn broken(states: &States<'_>, op: &Op, window: &Window) -> Option<&'static str>
 
 pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
     let judge = |op: &Op| {
-        let window =
-            if is_local(op) { states.shown(op.member, op.start, end_of(op)) } else { states.window(op) };
+        let window = match op.call {
+            // A status reports the member's own condition, and a renewal must not wait for the member to catch up.
+            Call::Status(_) | Call::LeaseKeepAlive(_) => states.held(op.member, op.start, end_of(op)),
+            _ if is_local(op) => states.shown(op.member, op.start, end_of(op)),
+            _ => states.window(op),
+        };
         let rule = broken(states, op, &window)?;
         let (first, last) = (states.all[*window.start()], states.all[*window.end()]);
         let text =

@@ -340,20 +340,29 @@ impl<'a> States<'a> {
         self.before(op.start)..=self.before(end_of(op).after(Micros(1)))
     }
 
-    /// The states that a member may have shown between two moments.
-    pub fn shown(&self, member: u32, from: Micros, to: Micros) -> Window {
+    /// When a member last started before `to`. A start may take it back to its last flush.
+    fn last_up(&self, member: u32, to: Micros) -> Micros {
         let ups = self.history.ups.iter().filter(|up| up.member == member && up.at <= to);
-        // A start may take it back to its last flush.
-        let up = ups.map(|up| up.at).max().unwrap_or_default();
+        ups.map(|up| up.at).max().unwrap_or_default()
+    }
+
+    /// The states that a member's own backend may have had between two moments.
+    pub fn held(&self, member: u32, from: Micros, to: Micros) -> Window {
+        let up = self.last_up(member, to);
         let batches = self.ledger.batches.get(&member).map_or(&[] as &[_], Vec::as_slice);
         // Its last batch may not be published yet.
         let batch = batches[..batches.partition_point(|(at, _)| *at < from)].last();
         let rows = batch.filter(|(at, _)| *at > up).map_or(0, |(_, rows)| *rows);
+        self.all.partition_point(|state| state.rows <= rows) - 1..=self.before(to.after(Micros(1)))
+    }
+
+    /// The states that a member may have shown between two moments. None is behind what it has acknowledged, even by its relay.
+    pub fn shown(&self, member: u32, from: Micros, to: Micros) -> Window {
+        let (up, held) = (self.last_up(member, to), self.held(member, from, to));
         let barriers = self.barriers.get(&member).map_or(&[] as &[_], Vec::as_slice);
         let barrier = barriers[..barriers.partition_point(|(end, ..)| *end < from)].last();
         let passed = barrier.filter(|(_, start, _)| *start > up).map_or(0, |(.., state)| *state);
-        let written = self.all.partition_point(|state| state.rows <= rows) - 1;
-        written.max(passed)..=self.before(to.after(Micros(1)))
+        passed.max(*held.start())..=*held.end()
     }
 
     /// The states of a window that are at a revision.

@@ -1,5 +1,7 @@
 //! A follower that is cut off from the leader alone relays its clients' requests to the third member.
 
+mod one_server;
+
 use std::fs;
 
 use kontiki::wire::{

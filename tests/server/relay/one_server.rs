@@ -1,0 +1,107 @@
+//! To its clients, a member that relays is one server.
+
+use kontiki::wire::etcdserverpb::{
+    self as pb, cluster_client::ClusterClient, kv_client::KvClient, maintenance_client::MaintenanceClient,
+};
+use support::{
+    cluster::Cluster,
+    http::metric,
+    ports::free_address,
+    server::Member,
+    wait::{until, within},
+};
+use tokio::{
+    io::{AsyncBufReadExt as _, BufReader},
+    net::TcpListener,
+};
+
+use super::{Cut, LEADER, Linked, SICK};
+
+#[tokio::test]
+async fn responses_name_the_member_and_its_own_data_wait_for_what_it_has_acknowledged() {
+    let linked = Linked::start("http", |member| member).await;
+    let sick = &linked.cluster[SICK];
+    let mut maintenance = MaintenanceClient::new(sick.channel());
+    let id = maintenance
+        .status(pb::StatusRequest {})
+        .await
+        .expect("a status")
+        .get_ref()
+        .header
+        .expect("a header")
+        .member_id;
+    linked.cut();
+    sick.logged("relaying client requests to a peer").await;
+    let put =
+        KvClient::new(sick.channel()).put(pb::PutRequest { key: "k".into(), ..Default::default() }).await;
+    let written = put.expect("a relayed put").get_ref().header.expect("a header");
+    let listed = ClusterClient::new(sick.channel()).member_list(pb::MemberListRequest::default()).await;
+    assert_eq!(
+        (written.member_id, listed.expect("a list").get_ref().header.expect("a header").member_id),
+        (id, id)
+    );
+
+    let failed = maintenance.snapshot(pb::SnapshotRequest {}).await.expect_err("the member lacks the put");
+    assert_eq!(failed.message(), "etcdserver: request timed out");
+    linked.cut.send_replace(Cut::default());
+    let hashed =
+        async || maintenance.clone().hash_kv(pb::HashKvRequest::default()).await.ok()?.get_ref().header;
+    until("it has the put", async || {
+        hashed().await.inspect(|header| assert_eq!(header.revision, written.revision)).is_some()
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn with_the_relay_off_a_read_waits_for_its_own_member() {
+    let linked = Linked::start("http", |member| member.flag("--enable-relay=false")).await;
+    let sick = &linked.cluster[SICK];
+    linked.cut();
+    linked.cluster[LEADER].ctl().line("put k v").succeed().await;
+    let read =
+        KvClient::new(sick.channel()).range(pb::RangeRequest { key: "k".into(), ..Default::default() }).await;
+    assert_eq!(read.expect_err("nobody else serves it").message(), "etcdserver: request timed out");
+    assert_eq!(metric(sick.url(), "kontiki_relay_requests_total").await, Some(0.0));
+}
+
+#[tokio::test]
+async fn the_key_of_a_removed_member_is_void() {
+    let cluster = Cluster::new(1, |_, member| member).start().await;
+    let (server, address) = (&cluster[0], free_address());
+    for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        server.ctl().line(line).succeed().await;
+    }
+    let listener = TcpListener::bind(&address).await.expect("a port");
+    let add = format!("--user=root:secret member add other --learner --peer-urls=http://{address}");
+    let added = server.ctl().line(&add).succeed().await;
+    let key = within("the member dials a stream", received_key(listener)).await;
+    let peer_port: Member = server.member.clone().client_url(&server.member.peer_url);
+    let read_as_root = async || {
+        let mut request = tonic::Request::new(pb::RangeRequest { key: "k".into(), ..Default::default() });
+        for (name, value) in [("x-kontiki-client-name", "root"), ("x-kontiki-relay-key", &key)] {
+            request.metadata_mut().insert(name, value.try_into().expect("text"));
+        }
+        KvClient::new(peer_port.channel()).range(request).await
+    };
+    read_as_root().await.expect("a member may name its client");
+    let id = added.split_whitespace().nth(1).expect("an id");
+    server.ctl().line(&format!("--user=root:secret member remove {id}")).succeed().await;
+    until("the key is void", async || {
+        read_as_root().await.is_err_and(|error| error.message().contains("user name is empty"))
+    })
+    .await;
+}
+
+/// The relay key in the first request that has one.
+async fn received_key(listener: TcpListener) -> String {
+    loop {
+        let mut lines = BufReader::new(listener.accept().await.expect("a connection").0).lines();
+        while let Ok(Some(line)) = lines.next_line().await
+            && !line.is_empty()
+        {
+            if let Some(key) = line.to_lowercase().strip_prefix("x-kontiki-relay-key: ") {
+                return key.to_owned();
+            }
+        }
+    }
+}
