@@ -53,7 +53,7 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
         1 | 2 if plan.knobs.auth && plan.knobs.token_ttl > 0 => check.lock_outlives_token().await,
         1 | 2 => check.paused_leader_extends_leases().await,
         3..=5 => check.writes_keep_their_order().await,
-        6 => check.abandoned_write_stays_lost().await,
+        6 if world.host.cancels_calls() => check.abandoned_write_stays_lost().await,
         7 if !world.has(Extra::Transport) => check.member_catches_up().await,
         _ => check.acknowledged_write_is_reflected().await,
     };
