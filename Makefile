@@ -85,8 +85,9 @@ test-dist: test-build ## Pack the debug binary as `make dist` does, and start ea
 	$(SETUP); work="$$(mktemp -d)"; trap 'rm -rf "$$work"' EXIT; strip -o "$$work/kontiki" "$$CARGO_TARGET_DIR/debug/kontiki"; \
 	DPKG_DEB_COMPRESSOR_TYPE=none tools/dist "$$work/kontiki" "$$work" >/dev/null; deploy/dist-test "$$work"
 
+# One test needs release 0.3, the last without quotas.
 test-console: test-build $(NODE_MODULES) ## The console in Chromium, with real members; after tools/install-test-deps
-	$(SETUP); before="$$(tools/build-previous)"; \
+	$(SETUP); before="$$(tools/build-previous 6af470c)"; \
 	ASSETS=binary KONTIKI_BIN_BEFORE="$$before" KONTIKI_BIN="$$(realpath "$$CARGO_TARGET_DIR/debug/kontiki")" npm --prefix console test
 
 sim: sim-test-build ## The simulator's tests, and the example that uses madsim
