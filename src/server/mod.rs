@@ -21,11 +21,14 @@
 //! | `running` | a member together with `integrity` and `backup` | these three |
 //! | `v2` | the v2 API over HTTP | `api`, `gateway`, `member`, `peer`, `net`, `metrics` |
 //! | `inspect` | Kontiki's own services: usage, problems, a key's history | `running`, `api`, `peer`, `net`, `metrics` |
-//! | `ports` | listeners and HTTP routes | `api`, `gateway`, `net`, `metrics` |
+//! | `ports` | listeners, their graceful stop, and HTTP routes | `running`, `relay`, `peer`, `api`, `gateway`, `net`, `metrics` |
 //! | `takeover` | checks and converts a data directory of etcd | `ports`, `backup`, `peer`, `net` |
 //! | `process` | the production runtime, threads, signals, and the wiring of all these | all of these |
 //! | `managed` | managed membership | `process`, `ports`, `peer`, `member` |
 //! | `proxy` | the gRPC proxy, the TCP gateway and the v2 proxy | `managed`, `process`, `ports`, `peer`, `discovery`, `net` |
+//!
+//! Under madsim, `net`, `metrics`, `peer` and `ports` are compiled for the simulator alone. tokio's `Instant` is std's there,
+//! on a simulated clock.
 //!
 //! These modules make decisions that are local to a member: admission, quota checks, timeouts, how to recover, and what to
 //! propose. What an entry does to the replicated state is decided in the pure modules, so that all members apply it alike.
@@ -43,13 +46,13 @@ mod inspect;
 mod integrity;
 pub mod managed;
 pub mod member;
-#[cfg(not(madsim))]
+#[cfg_attr(madsim, doc(hidden), allow(clippy::disallowed_types))]
 pub mod metrics;
-#[cfg(not(madsim))]
+#[cfg_attr(madsim, doc(hidden), allow(clippy::disallowed_types))]
 pub mod net;
-#[cfg(not(madsim))]
+#[cfg_attr(madsim, doc(hidden), allow(clippy::disallowed_types))]
 pub mod peer;
-#[cfg(not(madsim))]
+#[cfg_attr(madsim, doc(hidden), allow(clippy::disallowed_types))]
 pub mod ports;
 #[cfg(not(any(madsim, fuzzing)))]
 pub mod process;

@@ -46,3 +46,9 @@ pub(crate) use sha256::Sha256;
 pub(crate) use snap_db::SnapDb;
 pub use staged_file::StagedFile;
 pub use sync_option::{SyncOption, SyncOptionFile};
+
+/// The disk of code that is not generic over a runtime.
+#[cfg(not(madsim))]
+pub(crate) type MachineDisk = OsDisk;
+#[cfg(madsim)]
+pub(crate) type MachineDisk = MemDisk;

@@ -96,6 +96,8 @@ const TANGLED: &[&str] = &[];
 
 /// Where production and the simulator part: everything else is the same code in both.
 const MADSIM_FILES: &[&str] = &[
+    "sim/src/cluster/net/transport/mod.rs",
+    "sim/src/cluster/net/transport/tcp/mod.rs",
     "sim/src/deprecated.rs",
     "sim/src/drivers/any_host.rs",
     "sim/src/drivers/mod.rs",
@@ -105,6 +107,7 @@ const MADSIM_FILES: &[&str] = &[
     "src/cli/mod.rs",
     "src/deprecated/mod.rs",
     "src/embed/mod.rs",
+    "src/internals/mod.rs",
     "src/lib.rs",
     "src/main.rs",
     "src/server/api/observe/mod.rs",
@@ -113,8 +116,10 @@ const MADSIM_FILES: &[&str] = &[
     "src/server/managed/mod.rs",
     "src/server/member/mod.rs",
     "src/server/mod.rs",
+    "src/server/net/mod.rs",
+    "src/server/ports/mod.rs",
+    "src/server/ports/profiles/mod.rs",
     "src/server/proxy/mod.rs",
-    "src/server/relay/mod.rs",
     "src/storage/mod.rs",
     "src/wire/mod.rs",
 ];

@@ -1,8 +1,8 @@
 //! A client of simulated members: calls through the shipped handlers, over links that may fail. Its watches are in
 //! [`super::stream`].
 //!
-//! How a request gets to its handler is the host's: `storm` calls the code behind tonic, `whole` goes through a client
-//! and a server of gRPC. A request or an answer that is lost leaves the client waiting until it gives up.
+//! How a request gets to its handler is the host's: `storm` calls the member's router, and `whole` connects to its
+//! client port. A request or an answer that is lost leaves the client waiting until it gives up.
 
 use std::{
     collections::BTreeMap,

@@ -121,7 +121,7 @@ impl<H: Host> Queue<'_, H> {
             }
             (holder, waiter) = (waiter, holder);
         }
-        self.world.host.cancels_calls().then_some(())?;
+        H::CANCELS_CALLS.then_some(())?;
         let joined = self.world.time();
         let repeat = async {
             let member = self.second?;

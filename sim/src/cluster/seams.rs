@@ -27,6 +27,7 @@ use super::{
     knobs, limits,
     net::{Net, Place, SimPeers},
     pace::Pace,
+    table_files,
     threads::{Stops, Thread, Work},
 };
 use crate::{
@@ -120,7 +121,7 @@ impl<H: Host> Runtime for SimRuntime<H> {
         let place = Place { address: self.address, ports: self.ports.clone(), process: self.process };
         let peers = self.net.open(place, local, inbox, disk, clock);
         if self.backend.has_files() {
-            peers.use_table_files();
+            peers.use_table_files(table_files::home(&local.snap_dir));
         }
         Ok(peers)
     }

@@ -46,16 +46,15 @@ macro_rules! delegate {
 }
 
 impl Host for AnyHost {
-    // The constants say what holds for both drivers, and the methods what holds for the driver inside.
+    // The constant says what holds for both drivers, and the method what holds for the driver inside.
     const CONNECTS_FOR_EACH_CALL: bool = false;
-    const CANCELS_CALLS: bool = false;
 
     fn connects_for_each_call(&self) -> bool {
         delegate!(self, host => host.connects_for_each_call())
     }
 
-    fn cancels_calls(&self) -> bool {
-        delegate!(self, host => host.cancels_calls())
+    fn has_wire(&self) -> bool {
+        delegate!(self, host => host.has_wire())
     }
 
     fn now(&self) -> Micros {

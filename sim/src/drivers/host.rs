@@ -88,9 +88,9 @@ pub trait Host: Clone + Send + Sync + 'static {
         Self::CONNECTS_FOR_EACH_CALL
     }
 
-    /// [`Self::CANCELS_CALLS`] for this host, which may choose its driver at run time.
-    fn cancels_calls(&self) -> bool {
-        Self::CANCELS_CALLS
+    /// Whether members use the shipped listeners and HTTP clients. These need madsim's tasks and timers.
+    fn has_wire(&self) -> bool {
+        false
     }
 
     /// The time.

@@ -1,6 +1,7 @@
 //! What runs the tasks of a simulated cluster: one seam, [`host::Host`], and two drivers behind it.
 
 mod any_host;
+mod calls;
 pub(crate) mod holds;
 pub mod host;
 pub mod leaks;

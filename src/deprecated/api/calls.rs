@@ -1,7 +1,9 @@
 //! Calls a member's router with messages in place of a connection: each request is encoded, and each response is decoded.
 
+use std::{fmt, sync::Arc};
+
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _, future::BoxFuture};
 use http_body_util::{Full, StreamBody};
 use hyper::body::Frame;
 use prost::Message;
@@ -18,18 +20,41 @@ use crate::{
 
 /// All of etcd's services as tonic's traits, for one connection to a member. Each call takes the path of a client's request.
 #[derive(Clone, Debug)]
-pub struct Api<M>(pub(crate) Grpc<M>);
+pub struct Api<M>(pub(crate) Destination<M>);
+
+/// Sends a request over a network, and waits for the head of its response.
+pub type SendRequest = Arc<
+    dyn Fn(http::Request<Body>) -> BoxFuture<'static, Result<http::Response<Body>, Status>> + Send + Sync,
+>;
+
+/// Where the encoded requests go.
+#[derive(Clone)]
+pub(crate) enum Destination<M> {
+    Router(Grpc<M>),
+    /// The client port of a simulated member.
+    #[allow(dead_code, reason = "only the simulator's build has such ports")]
+    Port(SendRequest),
+}
+
+impl<M> fmt::Debug for Destination<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Grpc").finish_non_exhaustive()
+    }
+}
 
 impl<M: MemberApi> PerConnection for Api<M> {
     fn over(&self, connection: &Connection) -> Self {
-        Self(self.0.over(connection))
+        match &self.0 {
+            Destination::Router(grpc) => Self(Destination::Router(grpc.over(connection))),
+            Destination::Port(_) => self.clone(),
+        }
     }
 }
 
 impl<M: MemberApi> Api<M> {
     /// The services of `member`.
     pub fn new(member: M) -> Self {
-        Self(Grpc::new(member))
+        Self(Destination::Router(Grpc::new(member)))
     }
 
     /// `Watch::watch` for any stream of requests.
@@ -77,7 +102,12 @@ impl<M: MemberApi> Api<M> {
         (*request.headers_mut(), *request.extensions_mut()) = (metadata.into_headers(), extensions);
         // The metadata may be that of a compressed request, whose message has been decoded since.
         request.headers_mut().remove(&COMPRESSION);
-        let Ok(response) = self.0.router.serve(request, BodyMemory::Unreserved, current_trace()).await;
+        let Ok(response) = match &self.0 {
+            Destination::Router(grpc) => {
+                grpc.router.serve(request, BodyMemory::Unreserved, current_trace()).await
+            }
+            Destination::Port(send) => Ok(send(request).await?),
+        };
         Status::from_header_map(response.headers()).map_or(Ok(response.into_body()), Err)
     }
 }

@@ -20,3 +20,5 @@ aliases! {
     KvHash = mvcc::Hash;
     Limits = server::settings::Limits;
 }
+#[cfg(feature = "internals")]
+pub(crate) use calls::Destination;

@@ -26,6 +26,15 @@ pub fn explained(error: io::Error) -> io::Error {
     }
 }
 
+/// The error of a failed HTTP request. With TLS 1.3, the other end may refuse this end's certificate after the handshake.
+/// The refusal then arrives instead of the first response.
+pub(crate) fn request_error(error: hyper::Error) -> io::Error {
+    match explanation(&error) {
+        Some(text) => io::Error::other(TlsFailure(text)),
+        None => io::Error::other(error),
+    }
+}
+
 /// Returns the text of a TLS error: this error, or one of its causes. None if there is none.
 pub fn explanation(error: &(dyn Error + 'static)) -> Option<String> {
     let mut cause = Some(error);

@@ -11,13 +11,7 @@ use hyper::{
 };
 use tokio::task::AbortHandle;
 
-use super::{
-    explain::{TlsFailure, explanation},
-    proxy::{Protocol, Proxy},
-    stream::Stream,
-    timed_io::TimedIo,
-    tls::Tls,
-};
+use super::{Proxy, Stream, Tls, request_error, timed_io::TimedIo};
 use crate::membership::urls::Scheme;
 
 /// The way to an HTTP server. As in Go, an HTTP proxy gets requests without TLS to forward, and is asked for a tunnel
@@ -43,7 +37,7 @@ impl Route {
 
     /// The proxy that reads the requests and forwards them. It needs their whole URLs.
     pub(crate) fn forwarder(&self) -> Option<&Proxy> {
-        self.proxy.as_ref().filter(|proxy| !self.scheme.is_tls() && proxy.protocol != Protocol::Socks5)
+        self.proxy.as_ref().filter(|proxy| !self.scheme.is_tls() && proxy.speaks_http())
     }
 
     /// Opens a connection that carries requests to the server.
@@ -118,12 +112,6 @@ impl HttpConnection {
             self.sender.ready().await?;
             self.sender.send_request(request).await
         };
-        let answered: Result<_, hyper::Error> = exchange.await;
-        // With TLS 1.3, the other end may refuse this end's certificate after the handshake. The refusal then arrives
-        // instead of the first response.
-        answered.map_err(|error| match explanation(&error) {
-            Some(text) => io::Error::other(TlsFailure(text)),
-            None => io::Error::other(error),
-        })
+        exchange.await.map_err(request_error)
     }
 }

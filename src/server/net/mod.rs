@@ -3,13 +3,20 @@
 //! [`Tls`] opens connections to others, and a listener accepts connections with [`Secure`]. Both return a
 //! [`Stream`], plain or with TLS. A [`Pool`] keeps gRPC's connections to several servers, and an
 //! `HttpConnection` is one for HTTP/1.1. These two go through the proxies that the environment names.
+//!
+//! Under madsim, `simulated` replaces the sockets, TLS and proxies. HTTP/1.1 and HTTP/2 above them are the same code.
 
+#[cfg(not(madsim))]
 mod accept;
 pub mod answers;
+#[cfg(not(madsim))]
 mod certificates;
+#[cfg(not(madsim))]
 mod endpoint;
+#[cfg(not(madsim))]
 mod explain;
 pub(crate) mod gate;
+#[cfg(not(madsim))]
 mod greeting;
 pub(crate) mod host;
 pub(crate) mod http2;
@@ -17,33 +24,61 @@ mod http_client;
 pub(crate) mod limits;
 pub(crate) mod origin;
 #[doc(hidden)]
+#[cfg(not(madsim))]
 pub mod pki;
+#[cfg(not(madsim))]
 mod pool;
+#[cfg(not(madsim))]
 mod proxy;
+mod refusals;
+#[cfg(not(madsim))]
 mod reload;
 pub(crate) mod requests;
+#[cfg(not(madsim))]
 pub(crate) mod resolver;
+#[cfg(not(madsim))]
 mod self_signed;
+#[cfg(madsim)]
+pub(crate) mod simulated;
+#[cfg(not(madsim))]
 mod source;
+#[cfg(not(madsim))]
 mod stream;
+#[cfg_attr(madsim, path = "simulated/tasks.rs")]
+pub(crate) mod tasks;
 pub mod timed_io;
+#[cfg(not(madsim))]
 mod tls;
+#[cfg(not(madsim))]
 mod trust;
+#[cfg(not(madsim))]
 mod tunnel;
 
-pub(crate) use accept::Refusals;
-pub use accept::Secure;
-pub use certificates::{FileError, without_name};
-pub use endpoint::Security;
-pub(crate) use explain::TlsFailure;
-pub use explain::{explained, explanation};
 pub(crate) use http_client::{HttpConnection, Route, send_once};
 #[doc(hidden)]
 pub use http2::filter::inbound::repair_authority;
-pub use pool::{Picked, Pool, Reach, is_transport, is_unsent, without_scheme};
-pub(crate) use proxy::{Malformed, Proxy};
-pub use self_signed::self_signed;
-#[cfg(feature = "cli")]
+pub(crate) use refusals::Refusals;
+#[cfg(madsim)]
+pub use simulated::{Listener, Secure, Socket, Stream, Tls};
+#[cfg(madsim)]
+pub(crate) use simulated::{Proxy, request_error, without_tls};
+#[cfg(all(feature = "cli", not(madsim)))]
 pub(crate) use stream::{DialError, listen_at};
-pub use stream::{Listener, Socket, Stream};
-pub use tls::Tls;
+
+#[cfg(not(madsim))]
+pub use self::{
+    accept::Secure,
+    certificates::{FileError, without_name},
+    endpoint::Security,
+    explain::{explained, explanation},
+    pool::{Picked, Pool, Reach, is_transport, is_unsent, without_scheme},
+    self_signed::self_signed,
+    stream::{Listener, Socket, Stream},
+    tls::Tls,
+};
+#[cfg(not(madsim))]
+pub(crate) use self::{
+    explain::{TlsFailure, request_error},
+    proxy::{Malformed, Proxy},
+    stream::without_tls,
+};

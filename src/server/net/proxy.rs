@@ -70,6 +70,11 @@ impl Proxy {
         Ok(proxy.map(|proxy| Self { protocol: Protocol::Http, default_port: 443, ..proxy }))
     }
 
+    /// Whether the proxy can read HTTP requests and forward them.
+    pub(super) fn speaks_http(&self) -> bool {
+        self.protocol != Protocol::Socks5
+    }
+
     /// Reads a proxy's URL. Its scheme may be left out.
     pub(crate) fn parse(text: &str) -> Result<Self, Malformed> {
         let url = match url::parse(text) {

@@ -173,9 +173,13 @@ pub enum Stream {
     Tls(Box<TlsStream<Socket>>),
 }
 
-#[cfg(not(fuzzing))]
 impl Stream {
+    pub(crate) fn has_tls(&self) -> bool {
+        matches!(self, Self::Tls(_))
+    }
+
     /// Makes closing a TCP connection reset it. The system would otherwise go on trying to send what it holds.
+    #[cfg(not(fuzzing))]
     pub(crate) fn discard_unsent_on_close(&self) -> io::Result<()> {
         let socket = match self {
             Self::Plain(socket) => socket,
@@ -186,6 +190,10 @@ impl Stream {
             Socket::Unix(_) => Ok(()),
         }
     }
+}
+
+pub(crate) fn without_tls(socket: Socket) -> Stream {
+    Stream::Plain(socket)
 }
 
 impl From<TcpStream> for Stream {

@@ -8,10 +8,7 @@ use std::{
     time::Duration,
 };
 
-use tokio::{
-    sync::{Semaphore, mpsc, oneshot},
-    task::JoinSet,
-};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::{
     ASK_TIMEOUT,
@@ -21,7 +18,7 @@ use crate::{
     error::Refusal,
     server::{
         api::LeaseInfo,
-        net::Tls,
+        net::{Tls, tasks::JoinSet},
         transport::{Environment, link::Peer},
     },
     sync::{Mutex, lock},

@@ -19,7 +19,12 @@ mod sockets;
 #[cfg_attr(fuzzing, allow(dead_code))]
 mod traffic;
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 #[cfg(not(fuzzing))]
 pub(crate) use checks::{CALL_PATH, call_member};
@@ -41,13 +46,15 @@ pub use super::transport::frames::{
 };
 use crate::{
     error::Refusal,
-    raft::Message,
-    runtime::{PeerAnswer, PeerCapabilities, PeerEvent, PeerNet, Question, SnapshotForm},
+    raft::{LogId, Message},
+    runtime::{self, Clock, PeerAnswer, PeerCapabilities, PeerEvent, PeerNet, Question, SnapshotForm},
     server::{
         metrics::Metrics,
         net::Tls,
+        settings::config::COMPAT_VERSION,
         transport::{Limits, Options, Transport},
     },
+    storage::MachineDisk,
     types::{ClusterId, Index, Instant, NodeId, Revision},
 };
 
@@ -75,6 +82,23 @@ pub struct Local {
     pub now: Arc<dyn Fn() -> Instant + Send + Sync>,
 }
 
+impl Local {
+    /// The options of a member with this `election` timeout. The timeouts follow etcd's rules.
+    pub(crate) fn of(member: &runtime::Local, election: Duration, tls: Arc<Tls>, clock: impl Clock) -> Self {
+        Self {
+            id: member.id,
+            cluster: member.cluster,
+            peer_urls: member.peer_urls.clone(),
+            server_version: COMPAT_VERSION.to_owned(),
+            dial_timeout: Duration::from_secs(1) + election,
+            link_timeout: Duration::from_secs(5),
+            snapshot_dir: member.snap_dir.clone(),
+            tls,
+            now: Arc::new(move || clock.now()),
+        }
+    }
+}
+
 type Shared = Transport<Sockets>;
 
 /// The links to the other members. Cheap to clone.
@@ -88,6 +112,16 @@ impl HttpPeers {
     /// messages go to `events`. While that queue is full, the links stop reading, and messages collect at the
     /// senders.
     pub fn new(local: Local, events: mpsc::Sender<PeerEvent>, metrics: Arc<Metrics>) -> Self {
+        Self::on_disk(local, MachineDisk::default(), events, metrics)
+    }
+
+    /// Like [`Self::new`], with the disk that holds the bodies of snapshots.
+    pub(crate) fn on_disk(
+        local: Local,
+        disk: MachineDisk,
+        events: mpsc::Sender<PeerEvent>,
+        metrics: Arc<Metrics>,
+    ) -> Self {
         let Local {
             id,
             cluster,
@@ -110,7 +144,7 @@ impl HttpPeers {
             snapshot_dir,
             limits,
         };
-        let shared = Transport::new(Sockets::new(id, tls, now, metrics), options, events);
+        let shared = Transport::new(Sockets::new(id, disk, tls, now, metrics), options, events);
         shared.greeting.write().relay_key = Some(relay_keys::new_key());
         Self { shared }
     }
@@ -121,15 +155,15 @@ impl HttpPeers {
         Arc::clone(self.shared.env.traffic.get_or_init(Arc::default))
     }
 
-    /// Sends and accepts snapshots as the files of the RocksDB in `home`.
-    #[cfg(not(fuzzing))]
-    pub(crate) fn with_table_files(self, home: PathBuf) -> Self {
-        self.shared.use_table_files(
-            home,
-            |disk, from, to| disk.link(from, to),
-            |_, dir, last| crate::storage::RocksBackend::check_files(dir, last),
-        );
-        self
+    /// Sends and accepts snapshots as the files of the backend in `home`. `link` makes a hard link, and `check` verifies a
+    /// received directory.
+    pub(crate) fn use_table_files(
+        &self,
+        home: PathBuf,
+        link: fn(&MachineDisk, &Path, &Path) -> io::Result<()>,
+        check: fn(&MachineDisk, &Path, LogId) -> Result<(), String>,
+    ) {
+        self.shared.use_table_files(home, link, check);
     }
 
     /// Looks after the transfers of table files. Call it once a second, on a thread that may block.

@@ -20,9 +20,9 @@ impl super::HttpPeers {
     }
 
     pub(crate) fn is_own_relay_key(&self, key: &HeaderValue) -> bool {
-        let equals = |own: &HeaderValue| {
-            aws_lc_rs::constant_time::verify_slices_are_equal(own.as_bytes(), key.as_bytes()).is_ok()
-        };
-        self.shared.relay_keys().iter().any(equals)
+        self.shared
+            .relay_keys()
+            .iter()
+            .any(|own| subtle::ConstantTimeEq::ct_eq(own.as_bytes(), key.as_bytes()).into())
     }
 }

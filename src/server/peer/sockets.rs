@@ -1,4 +1,4 @@
-//! The transport's environment in production: sockets, tokio, real files and Prometheus.
+//! The transport's environment in production and on madsim: sockets, tokio, files and Prometheus.
 
 use std::{
     io,
@@ -15,10 +15,10 @@ use crate::{
     runtime::PeerEvent,
     server::{
         metrics::Metrics,
-        net::{Refusals, Tls},
+        net::{Refusals, Tls, tasks},
         transport::{Body, Count, Environment, Observation, Progress, Transport, headers, link::Peer},
     },
-    storage::OsDisk,
+    storage::MachineDisk,
     types::{Instant, NodeId},
 };
 
@@ -27,6 +27,7 @@ const PROBE_PERIOD: Duration = Duration::from_secs(4);
 
 pub(super) struct Sockets {
     me: NodeId,
+    disk: MachineDisk,
     pub tls: Arc<Tls>,
     pub now: Arc<dyn Fn() -> Instant + Send + Sync>,
     start: tokio::time::Instant,
@@ -52,12 +53,14 @@ impl Sockets {
     /// Must be called within a tokio runtime.
     pub fn new(
         me: NodeId,
+        disk: MachineDisk,
         tls: Arc<Tls>,
         now: Arc<dyn Fn() -> Instant + Send + Sync>,
         metrics: Arc<Metrics>,
     ) -> Self {
         Self {
             me,
+            disk,
             tls,
             now,
             start: tokio::time::Instant::now(),
@@ -106,7 +109,7 @@ impl Sockets {
 
 impl Environment for Sockets {
     type Connection = Connection;
-    type Disk = OsDisk;
+    type Disk = MachineDisk;
     type PeerState = PeerState;
 
     fn now(&self) -> Instant {
@@ -126,15 +129,15 @@ impl Environment for Sockets {
     }
 
     fn spawn_blocking(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.runtime.spawn_blocking(|| futures_executor::block_on(task));
+        tasks::spawn_blocking(&self.runtime, task);
     }
 
     async fn connect(&self, url: &str, write_timeout: Duration) -> io::Result<Connection> {
         Connection::open(&self.tls, url, write_timeout).await
     }
 
-    fn disk(&self) -> OsDisk {
-        OsDisk
+    fn disk(&self) -> MachineDisk {
+        MachineDisk::clone(&self.disk)
     }
 
     fn peer_state(&self, id: NodeId) -> PeerState {

@@ -25,16 +25,8 @@ use hyper::{
     Request, Response,
     body::{Body, Incoming},
 };
-use hyper_util::{
-    rt::{TokioExecutor, TokioTimer},
-    server::conn::auto,
-    service::TowerToHyperService,
-};
-use tokio::{
-    net::{TcpListener, UnixStream},
-    sync::{mpsc, watch},
-    task::JoinSet,
-};
+use hyper_util::{server::conn::auto, service::TowerToHyperService};
+use tokio::sync::watch;
 use tower::{BoxError, Service};
 
 use crate::server::{
@@ -43,7 +35,9 @@ use crate::server::{
         Listener, Secure, Socket, Stream,
         gate::Gate,
         http2::{self, GIVEN_UP_MAX, Received, Respond},
+        tasks::{Executor, JoinSet, Timer},
         timed_io::TimedIo,
+        without_tls,
     },
 };
 use crate::wire::grpc::{CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
@@ -100,12 +94,6 @@ pub struct Port {
     pub plain: bool,
     /// Whether the common names of clients' certificates are users (`--client-cert-auth`).
     pub names_are_users: bool,
-}
-
-impl From<TcpListener> for Port {
-    fn from(listener: TcpListener) -> Self {
-        Self { listener: listener.into(), secure: None, plain: true, names_are_users: false }
-    }
 }
 
 impl Port {
@@ -171,22 +159,15 @@ pub(crate) async fn serve_gated(
     .await;
 }
 
-/// The server's ends of socket pairs, whose other ends are in this process, too.
-#[cfg_attr(fuzzing, allow(dead_code))]
-pub(crate) type InProcess = mpsc::UnboundedReceiver<std::os::unix::net::UnixStream>;
-
 /// As [`serve_grpc`], for connections that need neither a port nor TLS.
 #[cfg_attr(fuzzing, allow(dead_code))]
 pub(crate) async fn serve_in_process(
-    mut sockets: InProcess,
+    sockets: BoxStream<'static, io::Result<Socket>>,
     service: impl HyperService + Respond,
     options: ServeOptions,
     shutdown: impl Future<Output = ()>,
 ) {
-    let sockets = stream::poll_fn(move |context| sockets.poll_recv(context));
-    let sockets = sockets.map(|socket| UnixStream::from_std(socket).map(Socket::Unix));
-    serve_sockets(sockets.boxed(), Opener::plain(&options), service, Some(serve_http2), options, shutdown)
-        .await;
+    serve_sockets(sockets, Opener::plain(&options), service, Some(serve_http2), options, shutdown).await;
 }
 
 /// A service that hyper can serve.
@@ -293,16 +274,16 @@ fn http2_options(options: &ServeOptions) -> http2::Options {
     }
 }
 
-fn builder(options: &ServeOptions) -> auto::Builder<TokioExecutor> {
+fn builder(options: &ServeOptions) -> auto::Builder<Executor> {
     let http2::Options { streams_max, keepalive, .. } = http2_options(options);
-    let mut builder = auto::Builder::new(TokioExecutor::new());
+    let mut builder = auto::Builder::new(Executor::default());
     // Go's spelling of header names, which scripts look for.
-    builder.http1().title_case_headers(true).timer(TokioTimer::new()).header_read_timeout(options.head_max);
+    builder.http1().title_case_headers(true).timer(Timer::default()).header_read_timeout(options.head_max);
     // Otherwise hyper copies a body into a buffer that is not counted, and that an idle connection keeps.
     builder.http1().writev(true);
     builder
         .http2()
-        .timer(TokioTimer::new())
+        .timer(Timer::default())
         .max_concurrent_streams(streams_max)
         .max_pending_accept_reset_streams(GIVEN_UP_MAX)
         .max_local_error_reset_streams(None)
@@ -321,7 +302,7 @@ struct Opener {
     plain: bool,
     names_are_users: bool,
     options: ServeOptions,
-    builder: auto::Builder<TokioExecutor>,
+    builder: auto::Builder<Executor>,
 }
 
 impl Opener {
@@ -338,10 +319,10 @@ impl Opener {
 
     /// Makes a connection of a socket; None if its handshake fails.
     async fn open(&self, socket: Socket) -> Option<(Stream, Proof)> {
-        let Some(secure) = &self.secure else { return Some((Stream::Plain(socket), Proof::default())) };
+        let Some(secure) = &self.secure else { return Some((without_tls(socket), Proof::default())) };
         // Boxed: a handshake is large, and its room would stay for as long as the connection does.
         let (stream, name) = Box::pin(secure.accept(socket, self.plain)).await?;
-        let over_tls = matches!(stream, Stream::Tls(_));
+        let over_tls = stream.has_tls();
         let name = name.filter(|_| self.names_are_users);
         let name = name.map(|name| CommonName(name.into()));
         Some((stream, Proof { over_tls, name }))

@@ -1,16 +1,21 @@
 //! The listeners: their sockets, and the HTTP routes that they serve.
 
 mod access;
-pub(super) mod files;
+pub(crate) mod files;
 pub mod http;
-pub(super) mod limits;
+pub(crate) mod limits;
 pub mod listen;
+#[cfg(not(fuzzing))]
+pub(crate) mod listeners;
+#[cfg(not(madsim))]
 pub(super) mod open;
 pub(super) mod peers;
 pub(super) mod profiles;
+#[cfg(not(madsim))]
 pub(super) mod proxy_ports;
 mod query;
 mod redirect;
+mod services;
 
-#[cfg(not(fuzzing))]
+#[cfg(not(any(madsim, fuzzing)))]
 pub use crate::deprecated::ports::*;

@@ -2,14 +2,18 @@
 
 use std::{net::IpAddr, os::fd::AsFd as _, path::Path, sync::Arc};
 
-use tokio::net::TcpListener;
+use futures_util::stream::{self, BoxStream, StreamExt as _};
+use tokio::{
+    net::{TcpListener, UnixStream},
+    sync::mpsc,
+};
 
-use super::listen::{InProcess, Port};
+use super::listen::Port;
 use crate::{
     error::Fault,
     membership::urls::Url,
     server::{
-        net::{FileError, Listener, Secure, Tls, self_signed},
+        net::{FileError, Listener, Secure, Socket, Tls, self_signed},
         settings::{Config, TlsFiles, gates::SET_MEMBER_LOCAL_ADDR},
     },
     storage::{OsDisk, Paths},
@@ -21,6 +25,22 @@ pub(crate) struct Bound {
     listener: Listener,
     plain: bool,
     secure: bool,
+}
+
+impl From<TcpListener> for Port {
+    fn from(listener: TcpListener) -> Self {
+        Self { listener: listener.into(), secure: None, plain: true, names_are_users: false }
+    }
+}
+
+/// The server's ends of socket pairs, whose other ends are in this process, too.
+#[cfg_attr(fuzzing, allow(dead_code))]
+pub(crate) type InProcess = mpsc::UnboundedReceiver<std::os::unix::net::UnixStream>;
+
+/// The sockets of the connections from within the process, as they arrive.
+pub(crate) fn accept_in_process(mut sockets: InProcess) -> BoxStream<'static, std::io::Result<Socket>> {
+    let sockets = stream::poll_fn(move |context| sockets.poll_recv(context));
+    sockets.map(|socket| UnixStream::from_std(socket).map(Socket::Unix)).boxed()
 }
 
 /// All sockets of a member.

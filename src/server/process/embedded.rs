@@ -16,7 +16,10 @@ use crate::{
     membership::urls::Url,
     server::{
         member::{Exit, StopReason},
-        ports::{files::Connections, listen::InProcess, open::resolve_port},
+        ports::{
+            files::Connections,
+            open::{InProcess, resolve_port},
+        },
         settings::{Config, Extensions},
     },
 };

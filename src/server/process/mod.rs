@@ -11,7 +11,6 @@ mod repairing;
 pub(crate) mod restart;
 pub(crate) mod serve;
 pub(crate) mod server;
-mod services;
 mod startup_log;
 mod storage_watch;
 mod threads;

@@ -22,6 +22,7 @@ use crate::{
     runtime::{Absence, Clock, Entropy, Local, MemoryBudget, Part, PeerEvent, Runtime},
     server::{
         discovery,
+        member::Handle,
         metrics::Metrics,
         net::Tls,
         peer::{self, HttpPeers},
@@ -101,6 +102,18 @@ impl Production {
     }
 }
 
+impl Handle<Production> {
+    /// The links to the peers.
+    pub fn peers(&self) -> &HttpPeers {
+        self.links()
+    }
+
+    /// The metrics.
+    pub fn metrics(&self) -> Arc<Metrics> {
+        self.runtime().metrics(self.id())
+    }
+}
+
 impl Runtime for Production {
     type Clock = WallClock;
     type Entropy = OsEntropy;
@@ -131,21 +144,14 @@ impl Runtime for Production {
     }
 
     fn open_peers(&self, local: &Local, inbox: mpsc::Sender<PeerEvent>) -> Result<HttpPeers, Fault> {
-        let clock = self.clock.clone();
-        let own = peer::Local {
-            id: local.id,
-            cluster: local.cluster,
-            peer_urls: local.peer_urls.clone(),
-            server_version: COMPAT_VERSION.to_owned(),
-            // This is etcd's rule.
-            dial_timeout: Duration::from_secs(1) + self.election,
-            link_timeout: Duration::from_secs(5),
-            snapshot_dir: local.snap_dir.clone(),
-            tls: Arc::clone(&self.peer_tls),
-            now: Arc::new(move || clock.now()),
-        };
+        let own = peer::Local::of(local, self.election, Arc::clone(&self.peer_tls), self.clock());
         let peers = HttpPeers::new(own, inbox, self.metrics(local.id));
-        Ok(peers.with_table_files(Paths::backend_beside(&local.snap_dir)))
+        peers.use_table_files(
+            Paths::backend_beside(&local.snap_dir),
+            |disk, from, to| disk.link(from, to),
+            |_, dir, last| RocksBackend::check_files(dir, last),
+        );
+        Ok(peers)
     }
 
     async fn fetch_cluster(&self, urls: Vec<String>) -> Option<(ClusterId, Vec<Member>)> {

@@ -4,7 +4,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use axum::Router;
 use futures_util::future::BoxFuture;
-use tokio::{sync::watch, task::JoinSet};
+use tokio::sync::watch;
 
 use super::{
     options::{has_member, memory_budget, settings},
@@ -28,12 +28,12 @@ use crate::{
         ports::{
             files::Connections,
             http::{self, Access, Endpoints},
-            limits::{client_options, http_options, peer_options},
+            limits::{client_options, http_options},
             listen::{self, HyperService, Port, ServeOptions},
-            open::{Bound, Sockets, Transport},
-            peers::PeerPort,
+            listeners::{Listeners, peer_service},
+            open::{Bound, Sockets, Transport, accept_in_process},
         },
-        relay::Relay,
+        relay::{Relay, connections::links as relay_links},
         running::Running,
         settings::{Config, Extensions, SetLevel, Settings, config::InitialState},
         takeover::convert,
@@ -41,11 +41,7 @@ use crate::{
     storage::{Disk, OsDisk, Paths, SyncOption},
 };
 
-/// A server that stops waits this long for in-flight requests.
-const GRACE: Duration = Duration::from_secs(5);
-/// Watches get only this part of it. A call that waits for a lock needs the rest to delete its key.
-const WATCH_GRACE: Duration = Duration::from_secs(2);
-/// Then it may take this long to flush its backend and save its index, which makes the next start fast.
+/// A server whose listeners have ended may take this long to flush its backend and save its index, which makes the next start fast.
 const CLOSE_MAX: Duration = Duration::from_secs(30);
 /// The pause before that. etcd creates no file when it stops, so test harnesses delete the data directory right after
 /// their signal, which fails if files appear meanwhile.
@@ -98,10 +94,7 @@ pub(crate) enum Phase {
 
 pub(super) struct Server {
     running: Running<Production>,
-    listeners: JoinSet<()>,
-    /// Awaited after the listeners have ended.
-    claims_ended: BoxFuture<'static, ()>,
-    stop: watch::Sender<bool>,
+    listeners: Listeners,
     /// Starts to serve clients, once the member is ready.
     clients: Option<ServeClients>,
     /// Traces of requests.
@@ -127,14 +120,13 @@ impl Server {
         let running = v2_deprecation::enforce(running, extensions.v2.stage(config), stopped.clone()).await?;
         let handle = running.handle.clone();
         let grpc = GrpcRouter::new(Arc::new(handle.clone()), spans.clone());
-        let claims_ended = Box::pin(grpc.claims_ended());
-        let mut server =
-            Self { running, listeners: JoinSet::new(), claims_ended, stop, clients: None, spans };
+        let listeners = Listeners::new(grpc.clone(), stop);
+        let mut server = Self { running, listeners, clients: None, spans };
         start_upkeep(&server.running, config, &extensions)?;
         startup_log::addresses(&handle, config, &extensions);
 
         let inspector = inspector(&server.running, &grpc, &tls, config, &extensions);
-        server.listeners.spawn(inspector.clone().sample_until(until(stopped.clone())));
+        server.listeners.tasks.spawn(inspector.clone().sample_until(server.listeners.stopped()));
         let relay = relay(&handle, &tls, config, connections);
         let grpc = grpc.with_own(inspector.clone()).with_interceptor(relay.clone());
         handle.feed_memory_metrics(&grpc.services().budget);
@@ -148,19 +140,18 @@ impl Server {
         let all =
             router(grpc.clone(), endpoints(false)).with_v2(v2.clone()).with_console(console.clone(), origins);
         let routes = peer_routes(&handle, hooks)?.merge(inspector.peer_routes());
-        let peers = peer_port(config, &extensions, routes, &all, relay.clone());
+        let peers = peer_service(config, &extensions, routes, &all, &relay, handle.peers().clone());
         let secure = Arc::new(Secure::new(tls.peers, "peer", !config.peer_tls.skip_client_san));
         for bound in sockets.peers {
-            let (port, stop) = (bound.port(&secure, false), until_claims_ended(stopped.clone(), &grpc));
-            server.listeners.spawn(listen::serve_grpc(port, peers.clone(), peer_options(connections), stop));
+            server.listeners.serve_peers(bound.port(&secure, false), peers.clone(), connections);
         }
 
         let (options, as_http) = (client_options(config, connections), http_options(config, connections));
         let secure = Arc::new(Secure::new(Arc::clone(&tls.clients), "client", true));
         for bound in sockets.metrics {
             let metrics = http::http_router::<GrpcRouter>(endpoints(true));
-            let port = bound.port(&secure, false);
-            server.listeners.spawn(listen::serve_grpc(port, metrics, as_http, until(stopped.clone())));
+            let (port, stopped) = (bound.port(&secure, false), server.listeners.stopped());
+            server.listeners.tasks.spawn(listen::serve_grpc(port, metrics, as_http, stopped));
         }
         let http_only = http::http_router::<GrpcRouter>(endpoints(false));
         let http_only = http_only.with_v2(v2).with_console(console, origins);
@@ -175,12 +166,13 @@ impl Server {
             sockets.clients_http.into_iter().map(|bound| (bound, "http", http_only.clone(), as_http));
         let ports = grpc_ports.chain(http_ports);
         let open = server.listen_gated(ports, port, gate, extensions.enable_console);
-        let monitor = (!extensions.disable_relay).then(|| relay.monitor_until(until(stopped.clone())));
+        let monitor = (!extensions.disable_relay).then(|| relay.monitor_until(server.listeners.stopped()));
         server.clients = Some(Box::new(move |server| {
-            server.listeners.extend(monitor);
+            server.listeners.tasks.extend(monitor);
             open(server);
             if let Some(sockets) = sockets.in_process {
-                server.listeners.spawn(listen::serve_in_process(sockets, all, options, until(stopped)));
+                let (sockets, stopped) = (accept_in_process(sockets), server.listeners.stopped());
+                server.listeners.tasks.spawn(listen::serve_in_process(sockets, all, options, stopped));
             }
         }));
         Ok(server)
@@ -198,16 +190,16 @@ impl Server {
         let (mut logs, mut listeners) = (Vec::new(), Vec::new());
         for (bound, traffic, service, options) in ports {
             logs.push(bound.serving_log(traffic));
-            let stopped = until(self.stop.subscribe());
+            let stopped = self.listeners.stopped();
             listeners.push(listen::serve_gated(port(bound), gate.clone(), service, options, stopped));
         }
         if accept_now {
-            self.listeners.extend(listeners.drain(..));
+            self.listeners.tasks.extend(listeners.drain(..));
         }
         Box::new(move |server| {
             logs.into_iter().for_each(|log| log());
             gate.open();
-            server.listeners.extend(listeners);
+            server.listeners.tasks.extend(listeners);
         })
     }
 
@@ -276,23 +268,8 @@ impl Server {
 
     /// Ends the listeners and the member. One that `was_asked` to stop goes on serving the requests in flight.
     async fn close(mut self, was_asked: bool) {
-        self.stop.send_replace(true);
-        let closed = async {
-            while self.listeners.join_next().await.is_some() {}
-            self.claims_ended.await;
-        };
-        let (closed, handle) = (tokio::time::timeout(GRACE, closed), self.running.handle.clone());
-        if was_asked {
-            let mut closed = pin!(closed);
-            if tokio::time::timeout(WATCH_GRACE, &mut closed).await.is_err() {
-                handle.end_watches();
-                let _ = closed.await;
-            }
-            self.running.stop().await;
-        } else {
-            // Nothing that waits for raft can succeed any more. The stop fails it, so that its client tries another member.
-            let _ = tokio::join!(closed, self.running.stop());
-        }
+        let handle = self.running.handle.clone();
+        self.listeners.close(self.running, was_asked).await;
         if let Some(spans) = self.spans.take() {
             // It blocks. If it panics, some traces are missing.
             let _ = tokio::task::spawn_blocking(move || spans.stop()).await;
@@ -366,34 +343,9 @@ fn relay(
     config: &Config,
     connections: Connections,
 ) -> Arc<Relay<Production>> {
-    Relay::over_http(
-        handle.clone(),
-        &handle.metrics(),
-        tls.peers.clone(),
-        connections.peers_max,
-        config.client_tls.is_given(),
-    )
-}
-
-fn peer_port<C: Clone>(
-    config: &Config,
-    extensions: &Extensions,
-    routes: Router,
-    clients: &C,
-    relay: Arc<Relay<Production>>,
-) -> PeerPort<C> {
-    let (routes, is_enabled) = (routes.merge(relay.peer_routes()), !extensions.disable_relay);
-    PeerPort::new(
-        config,
-        extensions,
-        routes,
-        clients,
-        Arc::new(move |request| {
-            if is_enabled {
-                relay.admit(request)
-            }
-        }),
-    )
+    let (peers, metrics) = (handle.peers().clone(), handle.metrics());
+    let links = relay_links(handle.settings(), peers, &metrics, tls.peers.clone(), connections.peers_max);
+    Relay::new(handle.clone(), links, config.client_tls.is_given())
 }
 
 /// Returns what makes the HTTP endpoints of a port, given whether it is a metrics port.
@@ -470,18 +422,4 @@ async fn find_initial_members(
         data_dir = %paths.data.display(), wal_dir = %paths.wal.display(), "opening the data directory"
     );
     Ok(())
-}
-
-/// When the peer port closes. Waiting calls delete their keys over its streams; without those, few proposals fit the queue.
-fn until_claims_ended(stopped: watch::Receiver<bool>, grpc: &GrpcRouter) -> impl Future<Output = ()> + use<> {
-    let claims_ended = grpc.claims_ended();
-    async move {
-        until(stopped).await;
-        claims_ended.await;
-    }
-}
-
-async fn until(mut stopped: watch::Receiver<bool>) {
-    // If the sender is gone, the server has stopped, too.
-    let _ = stopped.wait_for(|stop| *stop).await;
 }

@@ -24,10 +24,10 @@ use crate::{
     membership::urls::Url,
     runtime::Runtime,
     server::{
-        member::Handle,
         metrics::{Metrics, RelayMetrics},
         net::{Tls, http2::client::Client},
         peer::HttpPeers,
+        settings::Settings,
         transport::headers::RELAY_KEY,
     },
     sync::{Mutex, lock},
@@ -40,35 +40,34 @@ const LANES_MAX: usize = 128;
 /// A connection ends if a ping takes so many election timeouts.
 const PING_TIMEOUTS: u32 = 2;
 
-impl<R: Runtime<PeerNet = HttpPeers>> Relay<R> {
-    /// A relay over HTTP/2. `tls` and `connections_max` are those of the peer port.
-    pub fn over_http(
-        member: Handle<R>,
-        metrics: &Metrics,
-        tls: Arc<Tls>,
-        connections_max: usize,
-        protects_passwords: bool,
-    ) -> Arc<Self> {
-        let (settings, metrics) = (member.settings(), metrics.add_relay());
-        let options = Options {
-            tls,
-            election_timeout: Duration::from_millis(settings.election_ticks * settings.tick_ms),
-            // Most connections are left to Raft. If no client reads, all lanes together hold as much as the memory budget.
-            lanes_max: (connections_max / 4).clamp(1, LANES_MAX),
-            window_bytes: (settings.memory.bytes().min(4 << 30) / LANES_MAX as u64) as u32,
-            relayed: metrics.requests.clone(),
-        };
-        let links = HttpLinks { member: member.clone(), options, metrics, links: Mutex::default() };
-        Self::new(member, Box::new(links), protects_passwords)
-    }
+/// The relay's links over HTTP/2. `tls` and `connections_max` are those of the peer port.
+pub(crate) fn links(
+    settings: &Settings,
+    peers: HttpPeers,
+    metrics: &Metrics,
+    tls: Arc<Tls>,
+    connections_max: usize,
+) -> Box<dyn RelayLinks> {
+    let metrics = metrics.add_relay();
+    let options = Options {
+        tls,
+        election_timeout: settings.election_timeout(),
+        // Most connections are left to Raft. If no client reads, all lanes together hold as much as the memory budget.
+        lanes_max: (connections_max / 4).clamp(1, LANES_MAX),
+        window_bytes: (settings.memory.bytes() / LANES_MAX as u64).clamp(64 << 10, 32 << 20) as u32,
+        relayed: metrics.requests.clone(),
+    };
+    Box::new(HttpLinks { peers, options, metrics, links: Mutex::default() })
+}
 
-    /// Marks a request at the peer port as relayed, with what its headers say of its client, if a member has sent it.
-    pub fn admit<B>(&self, request: &mut Request<B>) {
-        if request.headers().get(RELAY_KEY).is_some_and(|key| self.member.links().is_own_relay_key(key)) {
-            headers::receive(request);
-        }
+/// Marks a request at the peer port as relayed, with what its headers say of its client, if a member has sent it.
+pub(crate) fn admit<B>(peers: &HttpPeers, request: &mut Request<B>) {
+    if request.headers().get(RELAY_KEY).is_some_and(|key| peers.is_own_relay_key(key)) {
+        headers::receive(request);
     }
+}
 
+impl<R: Runtime> Relay<R> {
     /// The route at which other members ask whether this one can be their relay target.
     pub fn peer_routes(self: &Arc<Self>) -> Router {
         let relay = Arc::clone(self);
@@ -85,17 +84,17 @@ struct Options {
     relayed: prometheus::IntCounter,
 }
 
-struct HttpLinks<R: Runtime> {
-    member: Handle<R>,
+struct HttpLinks {
+    peers: HttpPeers,
     options: Options,
     metrics: RelayMetrics,
     /// The links that are in use. Streams that stay at a peer share their connections with later calls.
     links: Mutex<BTreeMap<NodeId, Weak<HttpLink>>>,
 }
 
-impl<R: Runtime<PeerNet = HttpPeers>> RelayLinks for HttpLinks<R> {
+impl RelayLinks for HttpLinks {
     fn to(&self, peer: NodeId) -> Option<Arc<dyn RelayLink>> {
-        let (url, key) = self.member.links().relay_address(peer)?;
+        let (url, key) = self.peers.relay_address(peer)?;
         let url = Url::parse(&url).ok()?;
         let mut links = lock(&self.links);
         links.retain(|_, link| link.strong_count() > 0);

@@ -1,4 +1,5 @@
-//! How requests travel to a relay target. Production uses HTTP/2 (`connections`), and the simulator its own network.
+//! How requests travel to a relay target. Production and the madsim driver use HTTP/2 (`connections`). The simulator's event loop
+//! has no sockets, and implements these traits itself.
 
 use std::{io, sync::Arc};
 

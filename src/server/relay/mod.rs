@@ -11,8 +11,8 @@
 //! To its clients the endpoint is still one server: `floor` keeps what it serves from going back, and `order` keeps its writes in order.
 
 mod condition;
-#[cfg(not(any(madsim, fuzzing)))]
-mod connections;
+#[cfg(not(fuzzing))]
+pub(crate) mod connections;
 mod floor;
 pub(crate) mod headers;
 pub(crate) mod link;

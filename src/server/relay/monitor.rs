@@ -72,8 +72,7 @@ impl<R: Runtime> Relay<R> {
     }
 
     pub(super) fn election_timeout(&self) -> Duration {
-        let settings = self.member.settings();
-        Duration::from_millis(settings.election_ticks * settings.tick_ms)
+        self.member.settings().election_timeout()
     }
 
     pub(super) fn period(&self) -> Duration {

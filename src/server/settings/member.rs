@@ -55,3 +55,9 @@ impl Deref for Settings {
         &self.options
     }
 }
+
+impl Settings {
+    pub(crate) fn election_timeout(&self) -> std::time::Duration {
+        std::time::Duration::from_millis(self.election_ticks * self.tick_ms)
+    }
+}

@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// A connection sends so much in one turn.
-const TURN_BYTES: usize = 1_460;
+pub(super) const TURN_BYTES: usize = 1_460;
 
 pub(super) struct Narrow {
     into: Address,
@@ -20,7 +20,8 @@ pub(super) struct Narrow {
 }
 
 impl<H: Host> Net<H> {
-    /// Limits what the member at `into` receives from its peers. The shipped transport's connections are not limited.
+    /// Limits what the member at `into` receives from its peers. On the event loop, the shipped transport's connections are
+    /// not limited.
     pub(crate) fn limit_bandwidth(&self, into: Address, bytes_per_second: u64) {
         self.lock().narrow = Some(Narrow { into, bytes_per_second, busy_until: 0, appends: Arc::default() });
     }
@@ -29,15 +30,19 @@ impl<H: Host> Net<H> {
         self.lock().narrow.as_ref().is_some_and(|narrow| narrow.into == to)
     }
 
+    /// Queues so many bytes for `to`, and returns when they will have got through. None if its bandwidth is not limited.
+    pub(super) fn reserve_narrow_link(&self, to: Address, bytes: usize) -> Option<Micros> {
+        let mut inner = self.lock();
+        let narrow = inner.narrow.as_mut().filter(|narrow| narrow.into == to)?;
+        narrow.busy_until =
+            narrow.busy_until.max(self.host.now()) + bytes as u64 * 1_000_000 / narrow.bytes_per_second;
+        Some(narrow.busy_until)
+    }
+
     /// Waits until so many bytes of one connection have got through to `to`.
     pub(super) async fn transmit(&self, to: Address, bytes: usize) {
         for sent in (0..bytes).step_by(TURN_BYTES) {
-            let done = self.lock().narrow.as_mut().filter(|narrow| narrow.into == to).map(|narrow| {
-                let takes = (bytes - sent).min(TURN_BYTES) as u64 * 1_000_000 / narrow.bytes_per_second;
-                narrow.busy_until = narrow.busy_until.max(self.host.now()) + takes;
-                narrow.busy_until
-            });
-            let Some(done) = done else { return };
+            let Some(done) = self.reserve_narrow_link(to, (bytes - sent).min(TURN_BYTES)) else { return };
             self.host.sleep_until(done).await;
         }
     }

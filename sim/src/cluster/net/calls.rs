@@ -5,7 +5,10 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use kontiki::{
     error::Refusal,
+    internals::peer_calls,
+    membership::Member,
     runtime::{Absence, PeerAnswer, Question},
+    server::peer::cluster_members,
     types::{ClusterId, NodeId, Revision},
 };
 use tokio::sync::oneshot;
@@ -23,6 +26,25 @@ use crate::{
 const ANSWER_MAX: Micros = 5_000_000;
 
 impl<H: Host> Net<H> {
+    /// The cluster as the first that answers among some members' URLs tells it.
+    pub async fn fetch_cluster(&self, from: Address, urls: Vec<String>) -> Option<(ClusterId, Vec<Member>)> {
+        if let Some(dialer) = self.dialer(from) {
+            let view = cluster_members(&dialer, &urls, Duration::from_secs(10)).await.ok()?;
+            return Some((view.cluster, view.members));
+        }
+        for (address, port) in urls.iter().filter_map(|url| place_of(url)) {
+            self.travel(self.delay(self.link(from, address))).await;
+            if self.link(from, address).cut || self.link(address, from).cut || !self.listens(address, port) {
+                continue;
+            }
+            let served = self.lock().endpoints.get(&address).and_then(|e| e.served.clone());
+            if let Some(served) = served {
+                return Some(served.cluster());
+            }
+        }
+        None
+    }
+
     /// What `Runtime::call_member` does.
     pub(crate) async fn call_member(
         &self,
@@ -31,6 +53,9 @@ impl<H: Host> Net<H> {
         request: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, String> {
+        if let Some(dialer) = self.dialer(from) {
+            return peer_calls::call_member(&dialer, urls, request, timeout).await;
+        }
         let to = self.listener(urls).ok_or("connection refused")?;
         let answer =
             self.request(from, to, timeout.as_micros() as Micros, move |served| served.call(request)).await;
@@ -45,6 +70,9 @@ impl<H: Host> Net<H> {
         cluster: ClusterId,
         id: NodeId,
     ) -> Option<Absence> {
+        if let Some(dialer) = self.dialer(from) {
+            return peer_calls::fetch_absence(&dialer, urls, cluster, id).await;
+        }
         let (net, to) = (self.clone(), self.listener(urls)?);
         let answer = self.request(from, to, ANSWER_MAX, move |served| {
             let is_ours = served.cluster().0 == cluster;

@@ -16,6 +16,7 @@ mod calls;
 mod greetings;
 mod peers;
 mod relay;
+mod serving;
 mod transport;
 
 use std::{
@@ -42,6 +43,7 @@ use tokio::sync::mpsc;
 use bulk::Transfer;
 pub use peers::SimPeers;
 pub(crate) use relay::ServeRelayed;
+pub(crate) use serving::Serving;
 
 use super::{
     clock::SimClock,
@@ -53,7 +55,7 @@ use crate::{
     base::{
         lock::lock,
         rng::Rng,
-        units::{Address, Micros, PEER_PORT, place_of},
+        units::{Address, Micros, PEER_PORT},
     },
     check::promises::applied_index,
     drivers::host::{Host, Process},
@@ -398,10 +400,20 @@ impl<H: Host> Net<H> {
         self.lock().endpoints.insert(address, endpoint);
         self.lock().refuses_from.remove(&address);
         let (net, known, id) = (self.clone(), peers.clone(), local.id);
-        let mut peers =
-            SimPeers { net: self.clone(), me: address, id, disk, clock, peers, observer, links: None };
+        let mut peers = SimPeers {
+            net: self.clone(),
+            me: address,
+            id,
+            disk,
+            clock,
+            peers,
+            observer,
+            links: None,
+            http: None,
+        };
+        peers.http = self.open_http_peers(&peers, process, local, &inbox);
         peers.links = transport::Links::open(&peers, process, local, inbox);
-        if peers.links.is_none() {
+        if self.transports.get().is_none() {
             self.host.spawn(process, Box::pin(async move { net.dial(address, id, known).await }));
         }
         peers
@@ -464,21 +476,6 @@ impl<H: Host> Net<H> {
             self.refuse_at(address, ended.id);
         }
         self.close_links(address, vanished);
-    }
-
-    /// The cluster as the first that answers among some members' URLs tells it.
-    pub async fn fetch_cluster(&self, from: Address, urls: Vec<String>) -> Option<(ClusterId, Vec<Member>)> {
-        for (address, port) in urls.iter().filter_map(|url| place_of(url)) {
-            self.travel(self.delay(self.link(from, address))).await;
-            if self.link(from, address).cut || self.link(address, from).cut || !self.listens(address, port) {
-                continue;
-            }
-            let served = self.lock().endpoints.get(&address).and_then(|e| e.served.clone());
-            if let Some(served) = served {
-                return Some(served.cluster());
-            }
-        }
-        None
     }
 
     fn delay(&self, link: Link) -> Micros {

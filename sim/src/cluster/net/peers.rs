@@ -6,6 +6,7 @@ use kontiki::{
     error::Refusal,
     raft::Message,
     runtime::{Clock, PeerAnswer, PeerCapabilities, PeerEvent, PeerNet, Question, SnapshotForm},
+    server::peer::HttpPeers,
     storage::{Disk, DiskFile, MemDisk, OpenMode},
     types::{Instant, NodeId, Revision},
     wire,
@@ -33,6 +34,8 @@ pub struct SimPeers<H: Host> {
     pub(super) observer: Option<Observer>,
     /// The shipped transport, if the run uses it.
     pub(super) links: Option<Links<H>>,
+    /// The shipped transport with its HTTP clients, in a run on madsim.
+    pub(super) http: Option<HttpPeers>,
 }
 
 impl<H: Host> SimPeers<H> {
@@ -41,7 +44,8 @@ impl<H: Host> SimPeers<H> {
     }
 
     /// Sends and accepts snapshots as table files, if the run uses the transport.
-    pub(in crate::cluster) fn use_table_files(&self) {
+    pub(in crate::cluster) fn use_table_files(&self, home: PathBuf) {
+        self.net.use_http_table_files(self.me, home);
         self.links.iter().for_each(Links::use_table_files);
     }
 
@@ -63,6 +67,11 @@ impl<H: Host> SimPeers<H> {
 impl<H: Host> PeerNet for SimPeers<H> {
     fn send(&self, messages: Vec<Message>) {
         self.observer.iter().for_each(|observer| observer.sent(&messages));
+        if let Some(http) = &self.http {
+            return http.send(
+                messages.into_iter().map(|message| self.net.announce_on_wire(self, message)).collect(),
+            );
+        }
         if let Some(links) = &self.links {
             return links.send(messages);
         }
@@ -83,17 +92,20 @@ impl<H: Host> PeerNet for SimPeers<H> {
             known.places.insert(id, place);
         }
         self.links.iter().for_each(|links| links.add_peer(id, &urls));
+        self.http.iter().for_each(|http| http.add_peer(id, urls.clone()));
     }
 
     fn remove_peer(&self, id: NodeId) {
         self.links.iter().for_each(|links| links.remove_peer(id));
+        self.http.iter().for_each(|http| http.remove_peer(id));
         let mut known = self.known();
         known.removed.insert(id);
         known.places.remove(&id);
     }
 
     fn capabilities(&self, id: NodeId) -> PeerCapabilities {
-        let mut capabilities = PeerCapabilities::KONTIKI;
+        let mut capabilities =
+            self.http.as_ref().map_or(PeerCapabilities::KONTIKI, |http| http.capabilities(id));
         if self.links.as_ref().is_some_and(|links| links.sends_table_files_to(id)) {
             capabilities.snapshots = SnapshotForm::TableFiles;
         }
@@ -111,6 +123,9 @@ impl<H: Host> PeerNet for SimPeers<H> {
 
     fn send_snapshot(&self, to: NodeId, message: Message, body: PathBuf) {
         self.observer.iter().for_each(|observer| observer.sent(std::slice::from_ref(&message)));
+        if let Some(http) = &self.http {
+            return http.send_snapshot(to, self.net.announce_on_wire(self, message), body);
+        }
         if let Some(links) = &self.links {
             return links.send_snapshot(to, message, body);
         }
@@ -127,6 +142,9 @@ impl<H: Host> PeerNet for SimPeers<H> {
     }
 
     fn active_since(&self, id: NodeId) -> Option<Instant> {
+        if let Some(http) = &self.http {
+            return http.active_since(id);
+        }
         if let Some(links) = &self.links {
             return links.active_since(id);
         }
@@ -144,9 +162,10 @@ impl<H: Host> PeerNet for SimPeers<H> {
     }
 
     fn is_gone(&self, id: NodeId) -> bool {
-        let is_gone = match &self.links {
-            Some(links) => links.is_gone(id),
-            None => self.address(id).is_some_and(|peer| self.net.is_refused(self.me, peer)),
+        let is_gone = match (&self.http, &self.links) {
+            (Some(http), _) => http.is_gone(id),
+            (_, Some(links)) => links.is_gone(id),
+            (None, None) => self.address(id).is_some_and(|peer| self.net.is_refused(self.me, peer)),
         };
         self.observer.iter().filter(|_| is_gone).for_each(|observer| observer.finds_gone(self.id, id));
         is_gone
@@ -158,17 +177,27 @@ impl<H: Host> PeerNet for SimPeers<H> {
 
     fn set_origin(&self, origin: u64) {
         self.links.iter().for_each(|links| links.set_origin(origin));
+        self.http.iter().for_each(|http| http.set_origin(origin));
     }
 
     fn foreign_peers(&self) -> Vec<NodeId> {
+        if let Some(http) = &self.http {
+            return http.foreign_peers();
+        }
         self.links.as_ref().map(Links::foreign_peers).unwrap_or_default()
     }
 
     fn foreign_removers(&self) -> Vec<NodeId> {
+        if let Some(http) = &self.http {
+            return http.foreign_removers();
+        }
         self.links.as_ref().map(Links::foreign_removers).unwrap_or_default()
     }
 
     async fn hash_kv(&self, id: NodeId, at: Revision) -> Option<(u32, Revision)> {
+        if let Some(http) = &self.http {
+            return http.hash_kv(id, at).await;
+        }
         self.net.hash_kv(self.me, self.address(id)?, at).await
     }
 
@@ -176,23 +205,25 @@ impl<H: Host> PeerNet for SimPeers<H> {
         &self,
         id: NodeId,
         question: Question,
-        _: Option<&str>,
+        token: Option<&str>,
     ) -> Option<Result<PeerAnswer, Refusal>> {
-        self.ask(id, question).await
+        match &self.http {
+            Some(http) => http.ask_with_token(id, question, token).await,
+            None => self.net.ask(self.me, self.address(id)?, question).await,
+        }
     }
 
     /// Only a learner that asks a follower with a certificate needs this.
-    async fn check_promotion(&self, _: NodeId, _: NodeId) -> Option<Result<(), Refusal>> {
-        None
+    async fn check_promotion(&self, leader: NodeId, learner: NodeId) -> Option<Result<(), Refusal>> {
+        self.http.as_ref()?.check_promotion(leader, learner).await
     }
 
     /// Only members that run etcd are asked.
-    async fn server_version(&self, _: NodeId) -> Option<String> {
-        None
+    async fn server_version(&self, id: NodeId) -> Option<String> {
+        self.http.as_ref()?.server_version(id).await
     }
 
     async fn ask(&self, id: NodeId, question: Question) -> Option<Result<PeerAnswer, Refusal>> {
-        let to = self.address(id)?;
-        self.net.ask(self.me, to, question).await
+        self.ask_with_token(id, question, None).await
     }
 }

@@ -1,4 +1,4 @@
-//! The links over which members relay their clients' calls.
+//! The links over which members relay their clients' calls on the event loop.
 //!
 //! They behave as connections do. What is sent waits while its link is cut or held, and arrives if that ends soon enough. Otherwise
 //! the connection breaks. A caller that leaves resets its stream, which the other side learns over the same link.
@@ -50,7 +50,12 @@ struct Link<H: Host> {
 impl<H: Host> Net<H> {
     /// The links over which the member at `from` relays. As in production, a connection lasts two election timeouts without a pong.
     pub(crate) fn relay_links(&self, from: Address, election: Micros) -> Box<dyn RelayLinks> {
-        Box::new(Links { net: self.clone(), from, breaks_after: 2 * election })
+        self.recording(from, Box::new(Links { net: self.clone(), from, breaks_after: 2 * election }))
+    }
+
+    /// The same links, which also record when the member at `from` relays.
+    pub(super) fn recording(&self, from: Address, links: Box<dyn RelayLinks>) -> Box<dyn RelayLinks> {
+        Box::new(Recording { net: self.clone(), from, links })
     }
 
     /// The member at an address accepts relayed requests.
@@ -75,7 +80,22 @@ impl<H: Host> RelayLinks for Links<H> {
         (!is_other).then(|| Arc::new(Link { links: self.clone(), to }) as _)
     }
 
+    fn set_active(&self, _: bool) {}
+}
+
+struct Recording<H: Host> {
+    net: Net<H>,
+    from: Address,
+    links: Box<dyn RelayLinks>,
+}
+
+impl<H: Host> RelayLinks for Recording<H> {
+    fn to(&self, peer: NodeId) -> Option<Arc<dyn RelayLink>> {
+        self.links.to(peer)
+    }
+
     fn set_active(&self, is_active: bool) {
+        self.links.set_active(is_active);
         self.net.probe.count(if is_active { "relay: target found" } else { "relay: target given up" });
         let until = if is_active { Micros::MAX } else { self.net.host.now() };
         self.net.lock().relayed_until.insert(self.from, until);

@@ -5,11 +5,21 @@ use std::sync::Arc;
 use kontiki::{internals::Endpoint, server::api::Api};
 
 use super::{SimHandle, World};
-use crate::{base::units::Address, drivers::host::Host, plan::Extra};
+use crate::{
+    base::units::Address,
+    cluster::{net::Serving, seams::SimRuntime},
+    drivers::host::Host,
+    plan::Extra,
+};
 
 impl<H: Host> World<H> {
     /// Creates the services of a member that has just started.
-    pub(super) fn open_endpoint(&self, address: Address, handle: &SimHandle<H>) -> Api<SimHandle<H>> {
+    pub(super) fn open_endpoint(&self, address: Address, handle: &SimHandle<H>) -> Serving<SimRuntime<H>> {
+        let on_wire = self.net.serve_ports(address, handle, self.has(Extra::Relay));
+        on_wire.unwrap_or_else(|| Serving::without_listeners(self.open_router(address, handle)))
+    }
+
+    fn open_router(&self, address: Address, handle: &SimHandle<H>) -> Api<SimHandle<H>> {
         let Some(process) = self.process(address).filter(|_| self.has(Extra::Relay)) else {
             return Api::new(handle.clone());
         };

@@ -6,7 +6,7 @@ use super::{Slot, World};
 use crate::{
     base::units::{Address, Micros},
     check::{self, Excuse},
-    cluster::{probe::Event, seams::SimRuntime},
+    cluster::{net::Serving, probe::Event, seams::SimRuntime},
     drivers::host::Host,
     history,
 };
@@ -44,10 +44,15 @@ impl<H: Host> World<H> {
 
     /// What the server does when it is asked to stop: a leader hands over, what is on its way to the disk gets there, and
     /// the next start is made quick.
-    pub(super) async fn stop_cleanly(&self, address: Address, running: Running<SimRuntime<H>>) {
+    pub(super) async fn stop_cleanly(
+        &self,
+        address: Address,
+        running: Running<SimRuntime<H>>,
+        serving: Serving<SimRuntime<H>>,
+    ) {
         let handle = running.handle.clone();
         handle.hand_over().await;
-        running.stop().await;
+        (serving.stop)(running).await;
         handle.close().await;
         self.probe.count("clean stop");
         self.probe.event(|| Event::Exit { member: address, why: "graceful shutdown".into() });

@@ -177,9 +177,10 @@ impl<H: Host> World<H> {
         host: H,
         knobs: Knobs,
         seed: u64,
-        extras: BTreeSet<Extra>,
+        mut extras: BTreeSet<Extra>,
         keep_trace: bool,
     ) -> Self {
+        extras.extend(host.has_wire().then_some(Extra::Transport));
         let rng = Rng::of(seed, "world");
         let clock = host.clone();
         let probe = Probe::new(move || clock.now(), keep_trace);
@@ -523,11 +524,11 @@ impl<H: Host> World<H> {
         self.note_founders(address, &handle);
         self.observe(address, &handle);
         self.net.serve(address, Arc::new(Peer(handle.clone())));
-        let (api, (stop, asked)) = (self.open_endpoint(address, &handle), oneshot::channel());
+        let (serving, (stop, asked)) = (self.open_endpoint(address, &handle), oneshot::channel());
         self.slot(address, |slot| {
             slot.id = Some(id);
             slot.up = Some(handle.clone());
-            slot.api = Some(api);
+            slot.api = Some(serving.api.clone());
             slot.stop = Some(stop);
             slot.backup = internals::Backup::of(&running).map(|backup| (backup, self.host.now()));
         });
@@ -546,7 +547,7 @@ impl<H: Host> World<H> {
         let reason = tokio::select! {
             biased;
             reason = internals::stopped(&mut running) => reason,
-            Ok(()) = asked => return self.stop_cleanly(address, running).await,
+            Ok(()) = asked => return self.stop_cleanly(address, running, serving).await,
         };
         let awaits_repair = matches!(reason, StopReason::Repair { .. });
         match Exit::from(reason) {

@@ -31,7 +31,7 @@ use kontiki::{
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::{handlers, priorities::Priorities};
+use super::priorities::Priorities;
 use crate::{
     base::{
         effort,
@@ -40,7 +40,7 @@ use crate::{
         units::{Address, Micros},
     },
     drivers::{
-        holds,
+        calls, holds,
         host::{Host, Process, Proof, Renewed, Work, with_proof},
         streams::{Opening, Parts},
     },
@@ -414,8 +414,8 @@ impl Host for Executor {
         call: Call,
         proof: Option<Proof>,
     ) -> impl Future<Output = Result<Reply, Status>> + Send {
-        handlers::run_as(self, process, call.name(), async move {
-            handlers::dispatch(&api, call, with_proof((), proof.as_ref())).await
+        calls::run_as(self, process, call.name(), async move {
+            calls::dispatch(&api, call, with_proof((), proof.as_ref())).await
         })
     }
 
@@ -427,8 +427,8 @@ impl Host for Executor {
         leases: Vec<i64>,
         proof: Option<Proof>,
     ) -> impl Future<Output = Result<Renewed, Status>> + Send {
-        handlers::run_in(self, process, async move {
-            handlers::renew(&api, leases, with_proof((), proof.as_ref())).await
+        calls::run_in(self, process, async move {
+            calls::renew(&api, leases, with_proof((), proof.as_ref())).await
         })
     }
 
@@ -441,10 +441,7 @@ impl Host for Executor {
         requests: mpsc::UnboundedReceiver<pb::WatchRequest>,
         responses: mpsc::Sender<Result<pb::WatchResponse, Status>>,
     ) {
-        self.spawn(
-            process,
-            holds::task(self, "Watch", handlers::serve_watch(api, proof, requests, responses)),
-        );
+        self.spawn(process, holds::task(self, "Watch", calls::serve_watch(api, proof, requests, responses)));
     }
 
     fn open<M: MemberApi>(
@@ -456,7 +453,7 @@ impl Host for Executor {
         envelope: tonic::Request<()>,
         parts: Parts,
     ) {
-        self.spawn(process, holds::task(self, opening.name(), handlers::open(api, opening, envelope, parts)));
+        self.spawn(process, holds::task(self, opening.name(), calls::open(api, opening, envelope, parts)));
     }
 }
 

@@ -5,9 +5,8 @@
 //! decides or stores is what ships.
 
 mod executor;
-mod handlers;
 mod priorities;
 
+pub use super::calls::forward;
+pub(crate) use super::calls::run_in;
 pub use executor::{Executor, Order};
-pub use handlers::forward;
-pub(crate) use handlers::run_in;

@@ -19,14 +19,14 @@ use madsim::{
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::grpc;
 use crate::{
     base::{
         lock::lock,
         units::{Address, Micros},
     },
     drivers::{
-        host::{Host, Process, Proof, Renewed, Work, with_proof},
+        calls,
+        host::{Host, Process, Proof, Renewed, Work, connection_reset, with_proof},
         streams::{Opening, Parts},
     },
     history::{Call, Reply},
@@ -78,6 +78,15 @@ impl MadsimHost {
         lock(&self.inner)
     }
 
+    /// Makes a call in the clients' process, which owns the connections. Dropping the future cancels the call.
+    async fn as_client<T: Send + 'static>(
+        &self,
+        call: impl Future<Output = Result<T, Status>> + Send + 'static,
+    ) -> Result<T, Status> {
+        let task = self.lock().world.spawn(call).cancel_on_drop();
+        task.await.unwrap_or_else(|| Err(connection_reset()))
+    }
+
     fn node_of(&self, process: Process) -> Option<NodeHandle> {
         let inner = self.lock();
         let address = inner.processes.get(&process)?;
@@ -87,8 +96,10 @@ impl MadsimHost {
 
 impl Host for MadsimHost {
     const CONNECTS_FOR_EACH_CALL: bool = false;
-    // madsim's tonic runs each handler to its end.
-    const CANCELS_CALLS: bool = false;
+
+    fn has_wire(&self) -> bool {
+        true
+    }
 
     fn now(&self) -> Micros {
         TimeHandle::current().elapsed().as_micros() as Micros
@@ -156,53 +167,53 @@ impl Host for MadsimHost {
         }
     }
 
-    fn serve<M: MemberApi>(&self, process: Process, address: Address, api: Api<M>) {
-        self.spawn(process, Box::pin(grpc::serve(address, api)));
-    }
+    fn serve<M: MemberApi>(&self, _process: Process, _address: Address, _api: Api<M>) {}
 
     async fn call<M: MemberApi>(
         &self,
         _process: Process,
-        address: Address,
-        _api: Api<M>,
+        _address: Address,
+        api: Api<M>,
         call: Call,
         proof: Option<Proof>,
     ) -> Result<Reply, Status> {
-        grpc::call(address, call, with_proof((), proof.as_ref())).await
+        let call = async move { calls::dispatch(&api, call, with_proof((), proof.as_ref())).await };
+        self.as_client(call).await
     }
 
     async fn renew<M: MemberApi>(
         &self,
         _process: Process,
-        address: Address,
-        _api: Api<M>,
+        _address: Address,
+        api: Api<M>,
         leases: Vec<i64>,
         proof: Option<Proof>,
     ) -> Result<Renewed, Status> {
-        grpc::renew(grpc::channel(address)?, leases, with_proof((), proof.as_ref())).await
+        let renew = async move { calls::renew(&api, leases, with_proof((), proof.as_ref())).await };
+        self.as_client(renew).await
     }
 
     fn watch<M: MemberApi>(
         &self,
         _process: Process,
-        address: Address,
-        _api: Api<M>,
+        _address: Address,
+        api: Api<M>,
         proof: Option<Proof>,
         requests: mpsc::UnboundedReceiver<pb::WatchRequest>,
         responses: mpsc::Sender<Result<pb::WatchResponse, Status>>,
     ) {
-        self.spawn(Process::WORLD, Box::pin(grpc::watch(address, proof, requests, responses)));
+        self.spawn(Process::WORLD, Box::pin(calls::serve_watch(api, proof, requests, responses)));
     }
 
     fn open<M: MemberApi>(
         &self,
         _process: Process,
-        address: Address,
-        _api: Api<M>,
+        _address: Address,
+        api: Api<M>,
         opening: Opening,
         envelope: tonic::Request<()>,
         parts: Parts,
     ) {
-        self.spawn(Process::WORLD, Box::pin(grpc::open(address, opening, envelope, parts)));
+        self.spawn(Process::WORLD, Box::pin(calls::open(api, opening, envelope, parts)));
     }
 }

@@ -1,10 +1,8 @@
-//! The thorough driver: the same world on madsim, with gRPC between clients and members.
+//! The thorough driver: the same world on madsim, with the shipped listeners and HTTP between all clients and members.
 //!
-//! madsim gives tasks in a drawn order, virtual time and its own tonic: requests and answers pass through generated
-//! clients and servers, streams are streams, and a client that goes away cancels its handler. Disks, tables, clocks and
-//! the links between members are those of `storm`.
+//! madsim runs tasks in a drawn order, on virtual time. Disks, backends, clocks and the faults of links are those of `storm`.
+//! `cluster/net/transport/wire` has the connections.
 
-mod grpc;
 mod host;
 
 pub use host::{MadsimHost, run};

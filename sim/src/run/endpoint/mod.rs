@@ -4,6 +4,7 @@ mod catch_up;
 mod order;
 mod reflection;
 mod resources;
+mod stop;
 
 use kontiki::wire::etcdserverpb as pb;
 
@@ -49,12 +50,13 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     };
     let has_spare_member = voters.len() >= 3 && plan.knobs.pre_vote;
     let finished = match check.rng.below(if has_spare_member { 10 } else { 3 }) {
+        _ if world.host.has_wire() && check.rng.chance(200_000) => check.stop_delivers_responses().await,
         0 => check.closed_watch_ends().await,
         1 | 2 if plan.knobs.auth && plan.knobs.token_ttl > 0 => check.lock_outlives_token().await,
         1 | 2 => check.paused_leader_extends_leases().await,
         3..=5 => check.writes_keep_their_order().await,
-        6 if world.host.cancels_calls() => check.abandoned_write_stays_lost().await,
-        7 if !world.has(Extra::Transport) => check.member_catches_up().await,
+        6 if H::CANCELS_CALLS => check.abandoned_write_stays_lost().await,
+        7 if world.host.has_wire() || !world.has(Extra::Transport) => check.member_catches_up().await,
         _ => check.acknowledged_write_is_reflected().await,
     };
     Excuse::UnfinishedCheck.applies(finished.is_none());

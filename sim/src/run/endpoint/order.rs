@@ -23,7 +23,7 @@ impl<H: Host> Check<'_, H> {
         let stalled = if is_relayed { self.followers.clone() } else { vec![self.leader] };
         self.set_links(member, &stalled, |link| link.held = true);
         // A member that is not told when a client leaves takes the two writes for concurrent ones.
-        let patience = if self.rng.chance(500_000) || !self.world.host.cancels_calls() {
+        let patience = if self.rng.chance(500_000) || !H::CANCELS_CALLS {
             self.client.patience
         } else {
             self.rng.between(1, 2 * self.election)

@@ -21,12 +21,11 @@ use hyper::{
     Request, Response,
     body::{Body, Frame},
 };
-use tokio::task::JoinSet;
 
 use super::response::send_body;
 use crate::{
     membership::urls::Url,
-    server::net::{Proxy, Tls},
+    server::net::{Proxy, Tls, tasks::JoinSet},
 };
 
 /// So many streams whose readers pause fill the connection's window.

@@ -37,10 +37,10 @@ use hyper::{
     Request, Response,
     body::{Body, Incoming},
 };
-use tokio::{sync::watch, task::coop::unconstrained};
+use tokio::sync::watch;
 
 use self::{socket::Socket, turn::Turns};
-use super::{limits::Limit, timed_io::TimedIo};
+use super::{limits::Limit, tasks::unconstrained, timed_io::TimedIo};
 use crate::wire::grpc::{COMPRESSION, CONNECTION_WINDOW_BYTES};
 
 /// Requests that clients may give up before they were looked at. A busy client that gives up all it has under

@@ -10,11 +10,11 @@
 //! The profiler interrupts whichever thread uses the CPU, a hundred times for each second of CPU time, and only while
 //! a request waits. Its first run takes some 70 MB of memory, which the process keeps.
 
-#[cfg(feature = "profiling")]
+#[cfg(all(feature = "profiling", not(madsim)))]
 mod format;
-#[cfg(feature = "profiling")]
+#[cfg(all(feature = "profiling", not(madsim)))]
 mod messages;
-#[cfg(feature = "profiling")]
+#[cfg(all(feature = "profiling", not(madsim)))]
 mod sampling;
 
 use axum::body::Body;
@@ -52,15 +52,15 @@ const MISSING: [(&str, &str); 6] = [
 ];
 
 /// Answers a request below [`PATH`].
-#[cfg_attr(not(feature = "profiling"), allow(unused_variables))]
+#[cfg_attr(any(madsim, not(feature = "profiling")), allow(unused_variables))]
 pub(crate) async fn serve(name: &str, query: Option<&str>) -> Response<Body> {
     match name {
         "" => answer(StatusCode::OK, "text/html; charset=utf-8", page()),
-        #[cfg(feature = "profiling")]
+        #[cfg(all(feature = "profiling", not(madsim)))]
         "profile" => sampling::cpu(query).await,
-        #[cfg(feature = "profiling")]
+        #[cfg(all(feature = "profiling", not(madsim)))]
         "threadcreate" => sampling::threads(),
-        #[cfg(not(feature = "profiling"))]
+        #[cfg(any(madsim, not(feature = "profiling")))]
         "profile" | "threadcreate" => {
             refuse(StatusCode::NOT_IMPLEMENTED, "this build lacks the Cargo feature \"profiling\"")
         }

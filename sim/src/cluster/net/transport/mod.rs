@@ -8,11 +8,15 @@
 //!
 //! Each process draws its own limits, and extra URLs of its peers that lead nowhere. Questions to the leader and calls
 //! about repairs do not use the transport.
+//!
+//! On madsim, `wire` takes the place of all that lies between a member and `tcp`.
 
 mod exchange;
 mod patrol;
 mod site;
 mod tcp;
+#[cfg_attr(not(madsim), path = "no_wire.rs")]
+mod wire;
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +27,7 @@ use std::{
 
 use kontiki::{
     raft::{Body, Message, Payload},
-    runtime::{Local, PeerEvent, SnapshotForm},
+    runtime::{Local, PeerEvent, PeerNet as _, SnapshotForm},
     server::{
         settings::config::COMPAT_VERSION,
         transport::{Limits, Options, Transport},
@@ -63,6 +67,8 @@ pub(super) struct Transports<H: Host> {
     connections: Mutex<tcp::Connections>,
     ledger: Mutex<Ledger>,
     snapshots: Mutex<Snapshots>,
+    #[cfg(madsim)]
+    wire: Mutex<wire::Wire>,
 }
 
 /// The transport of one process.
@@ -84,6 +90,8 @@ impl<H: Host> Net<H> {
             connections: Mutex::default(),
             ledger: Mutex::default(),
             snapshots: Mutex::default(),
+            #[cfg(madsim)]
+            wire: Mutex::default(),
         });
     }
 
@@ -101,6 +109,10 @@ impl<H: Host> Net<H> {
 
     /// Whether both streams of one member to another are up at both ends. Always in a run without the transport.
     pub(crate) fn has_streams(&self, from: Address, to: Address) -> bool {
+        if let Some(reader) = self.http_peers(to) {
+            let writer = self.lock().endpoints.get(&from).map(|end| end.id);
+            return writer.is_some_and(|id| reader.active_since(id).is_some());
+        }
         let process = |address| Some(self.links_at(address)?.site().process.0);
         self.transports.get().is_none_or(|all| {
             process(from)
@@ -127,6 +139,8 @@ impl<H: Host> Net<H> {
     pub(super) fn close_links(&self, address: Address, vanished: bool) {
         if let Some(links) = self.transports.get().and_then(|all| lock(&all.links).remove(&address)) {
             links.site().alive.store(false, Relaxed);
+            self.close_connections(address, vanished);
+        } else if self.close_ports(address) {
             self.close_connections(address, vanished);
         }
     }
@@ -155,7 +169,7 @@ impl<H: Host> Links<H> {
         inbox: mpsc::Sender<PeerEvent>,
     ) -> Option<Self> {
         let net = &peers.net;
-        let all = net.transports.get()?;
+        let all = net.transports.get().filter(|_| peers.http.is_none())?;
         let rng = &all.rng;
         let options = Options {
             id: local.id,

@@ -1,25 +1,24 @@
 //! Connects the HTTP endpoints and the peer port with the member.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use tokio::time::timeout;
 
 use bytes::Bytes;
 
-use super::production::Production;
+use super::http::{HttpService, RaftVars};
 use crate::{
     auth::Need,
     error::Refusal,
     membership::Member,
     mvcc::RangeRequest,
     node::{Answer, Request},
+    runtime::Runtime,
     server::{
         api::{self, Charge, Connection, LeaseInfo, LocalMember as _},
         member::Handle,
-        metrics::Metrics,
         net::answers::Versions,
-        peer::{HashKv, HttpPeers, PeerService},
-        ports::http::{HttpService, RaftVars},
+        peer::{HashKv, PeerService},
         settings::config::COMPAT_VERSION,
     },
     state::Alarm,
@@ -29,17 +28,7 @@ use crate::{
 /// The key that health checks read, as in etcd.
 const HEALTH_KEY: &[u8] = b"health";
 
-impl Handle<Production> {
-    /// The links to the peers.
-    pub fn peers(&self) -> &HttpPeers {
-        self.links()
-    }
-
-    /// The metrics.
-    pub fn metrics(&self) -> Arc<Metrics> {
-        self.runtime().metrics(self.id())
-    }
-
+impl<R: Runtime> Handle<R> {
     fn versions_as(&self, server: &str) -> Versions {
         let cluster = self.view().roster.version().map(str::to_owned);
         Versions { server: server.to_owned(), cluster, storage: None }
@@ -47,7 +36,7 @@ impl Handle<Production> {
 }
 
 #[tonic::async_trait]
-impl HttpService for Handle<Production> {
+impl<R: Runtime> HttpService for Handle<R> {
     fn versions(&self) -> Versions {
         self.versions_as(self.reported_version().as_str())
     }
@@ -112,7 +101,7 @@ impl HttpService for Handle<Production> {
 }
 
 #[tonic::async_trait]
-impl PeerService for Handle<Production> {
+impl<R: Runtime> PeerService for Handle<R> {
     fn versions(&self) -> Versions {
         self.versions_as(COMPAT_VERSION)
     }

@@ -1,6 +1,13 @@
 //! What the simulator and the tests need of the private inside. This is no public API: it changes without notice.
 #![allow(missing_docs, reason = "each function is the private one of its name")]
 
+mod endpoint;
+#[cfg(not(fuzzing))]
+pub mod peer_calls;
+#[cfg(madsim)]
+pub mod wire;
+
+pub use endpoint::Endpoint;
 pub use tonic::body::Body;
 
 pub use crate::knob::draw_knobs;
@@ -18,9 +25,7 @@ use crate::{
     runtime::{MemoryBudget, Part, Runtime},
     server::{
         Handle, Running,
-        api::{Api, BodyMemory, Connection, Grpc, GrpcRouter, PerConnection as _},
         managed::{Manager, Transport},
-        relay::{self, Relay},
     },
     state::QuotaChange,
     storage::{Disk, MemBackend, Paths, wal},
@@ -32,47 +37,6 @@ pub async fn start<R: Runtime>(runtime: R, settings: Settings) -> Result<Running
 
 pub async fn stopped<R: Runtime>(running: &mut Running<R>) -> StopReason {
     running.stopped().await
-}
-
-/// A member's gRPC services with its relay.
-#[derive(Clone)]
-pub struct Endpoint<R: Runtime> {
-    router: GrpcRouter,
-    relay: std::sync::Arc<Relay<R>>,
-}
-
-impl<R: Runtime> Endpoint<R> {
-    pub fn new(member: Handle<R>, links: Box<dyn RelayLinks>) -> Self {
-        let relay = Relay::new(member.clone(), links, false);
-        let router = GrpcRouter::new(std::sync::Arc::new(member), None).with_interceptor(relay.clone());
-        Self { router, relay }
-    }
-
-    /// The services at the client port.
-    pub fn api(&self) -> Api<Handle<R>> {
-        Api(Grpc::of(self.router.clone()))
-    }
-
-    /// Must run for as long as the member does.
-    pub async fn monitor(self) {
-        self.relay.monitor_until(std::future::pending()).await;
-    }
-
-    /// Serves a request that another member has sent over a [`RelayLink`].
-    pub async fn serve_relayed(self, mut request: http::Request<Body>) -> http::Response<Body> {
-        relay::headers::receive(&mut request);
-        if request.uri().path() != relay::PROBE_PATH {
-            let router = self.router.over(&Connection::default());
-            let Ok(response) = router.serve(request, BodyMemory::Unreserved, None).await;
-            return response;
-        }
-        let mut response = http::Response::default();
-        match self.relay.answer_probe(&request.into_parts().0).await {
-            Ok(headers) => *response.headers_mut() = headers,
-            Err(status) => *response.status_mut() = status,
-        }
-        response
-    }
 }
 
 /// Gives a member a budget of any size.

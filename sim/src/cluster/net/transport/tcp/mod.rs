@@ -9,6 +9,9 @@
 //! A process that ends closes its connections, unless its machine vanishes with it. TCP's keepalive ends a connection that
 //! is half open. A writer waits while a window of bytes is unread.
 
+#[cfg(madsim)]
+pub(super) mod stream;
+
 use std::{
     collections::{BTreeMap, VecDeque},
     future::poll_fn,
@@ -65,6 +68,8 @@ struct End {
     read: usize,
     readable: usize,
     unread_bytes: usize,
+    /// The send buffer of a byte stream: the segments that wait for bandwidth. None is this end's close.
+    unsent: VecDeque<Option<Bytes>>,
     waker: Option<Waker>,
     /// Whether it waits for room at the other end.
     blocked: bool,
@@ -217,8 +222,19 @@ impl<H: Host> Socket<H> {
         if last {
             self.net.connections().open.remove(&self.number);
         } else if !closed {
-            self.put(None);
+            self.finish_writing();
         }
+    }
+
+    /// Tells the other end that nothing follows what has been written.
+    fn finish_writing(&self) {
+        let mut connection = lock(&self.connection);
+        let unsent = &mut connection.ends[self.side].unsent;
+        if !unsent.is_empty() {
+            return unsent.push_back(None);
+        }
+        drop(connection);
+        self.put(None);
     }
 
     /// Writes a packet, whether there is room or not. Now and then it arrives in two parts.
@@ -282,7 +298,12 @@ impl<H: Host> Socket<H> {
         let from = connection.ends[1 - self.side].address;
         let end = &mut connection.ends[self.side];
         if let Some(sequence) = travelled {
-            end.incoming[sequence - end.read].0 = true;
+            let (has_travelled, packet) = &mut end.incoming[sequence - end.read];
+            *has_travelled = true;
+            // As Linux does, a closed socket that receives data resets the connection, and discards its send buffer.
+            if end.closed && packet.is_some() {
+                end.unsent.retain(Option::is_none);
+            }
         }
         if connection.half_open || end.closed || !matches!(end.incoming.get(end.readable), Some((true, _))) {
             return;

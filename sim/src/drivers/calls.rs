@@ -1,4 +1,5 @@
-//! Clients without a connection: the code behind tonic is called as it is, with its checks and texts.
+//! Makes the calls of simulated clients through an [`Api`]. On the event loop that is a member's router, and these functions run
+//! in the member's process. On madsim it is a connection, and they run in the clients' process.
 
 use std::any::type_name_of_val;
 
@@ -57,7 +58,7 @@ pub(super) async fn run_as<H: Host, T: Send + 'static>(
     answered.await.unwrap_or_else(|_| Err(connection_reset()))
 }
 
-/// The member's end of a watch's stream.
+/// Carries a stream of watches.
 pub(super) async fn serve_watch<M: MemberApi>(
     api: Api<M>,
     proof: Option<Proof>,
@@ -73,7 +74,7 @@ pub(super) async fn serve_watch<M: MemberApi>(
     }
 }
 
-/// The member's end of any other stream.
+/// Carries any other stream.
 pub(super) async fn open<M: MemberApi>(api: Api<M>, opening: Opening, envelope: Request<()>, parts: Parts) {
     let method = opening.name();
     let serving = async {

@@ -1,0 +1,191 @@
+//! A connection as a stream of bytes, for the shipped listeners and HTTP clients.
+//!
+//! A write goes to the send buffer. Its segments leave one by one, and all connections into a machine take turns at that machine's
+//! bandwidth. A writer waits while a window of bytes is unsent or unread.
+
+use std::{
+    fmt, io,
+    net::SocketAddr,
+    pin::Pin,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    task::{Context, Poll, ready},
+};
+
+use bytes::Bytes;
+use kontiki::internals::wire::SimulatedSocket;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::{Packet, Socket, WINDOW_MAX};
+use crate::{
+    base::{
+        lock::lock,
+        units::{Address, Micros},
+    },
+    drivers::host::Host,
+};
+
+/// madsim has no shorter timer, so a segment that is due within this time leaves at once.
+const TIMER_MIN: Micros = 1_000;
+
+/// One end of a connection. Dropping it closes it.
+pub(in super::super) struct TcpStream<H: Host> {
+    socket: Socket<H>,
+    /// The window in bytes while the faults last.
+    window: usize,
+    /// The common name in the certificate of the other end.
+    common_name: Option<String>,
+    resets_on_close: AtomicBool,
+}
+
+impl<H: Host> TcpStream<H> {
+    pub fn new(socket: Socket<H>, common_name: Option<String>) -> Self {
+        let rng = &socket.net.rng;
+        let window = if rng.chance(300_000) { rng.log_between(256, 16 << 10) as usize } else { WINDOW_MAX };
+        Self { socket, window, common_name, resets_on_close: AtomicBool::new(false) }
+    }
+}
+
+impl<H: Host> Socket<H> {
+    fn remote(&self) -> Address {
+        lock(&self.connection).ends[1 - self.side].address
+    }
+
+    /// Sends segments until the send buffer is empty. A segment stays in the buffer until it has left, so this is in progress
+    /// whenever the buffer has one.
+    fn drain_send_buffer(&self) {
+        let next = || lock(&self.connection).ends[self.side].unsent.front().cloned();
+        while let Some(segment) = next() {
+            let leaves = self.net.reserve_bandwidth(self.remote(), segment.map_or(0, |data| data.len()));
+            if leaves >= self.net.host.now() + TIMER_MIN {
+                let socket = self.clone();
+                let go_on = move || {
+                    socket.send_first_segment();
+                    socket.drain_send_buffer();
+                };
+                return self.net.host.at(leaves, Box::new(go_on));
+            }
+            self.send_first_segment();
+        }
+    }
+
+    fn send_first_segment(&self) {
+        let segment = lock(&self.connection).ends[self.side].unsent.pop_front();
+        match segment {
+            Some(Some(data)) => self.write(Packet { data, ..Packet::default() }),
+            Some(None) => self.put(None),
+            None => {}
+        }
+    }
+
+    /// Discards the bytes that were written and have not reached the other end.
+    fn discard_undelivered(&self) {
+        let connection = &mut *lock(&self.connection);
+        connection.ends[self.side].unsent.clear();
+        let receiver = &mut connection.ends[1 - self.side];
+        for packet in
+            receiver.incoming.iter_mut().skip(receiver.readable).filter_map(|(_, packet)| packet.as_mut())
+        {
+            receiver.unread_bytes -= std::mem::take(&mut packet.data).len();
+        }
+    }
+
+    /// Whether the other end has finished writing, and all its bytes have been read.
+    fn is_at_end(&self) -> bool {
+        let end = &lock(&self.connection).ends[self.side];
+        end.readable > 0 && matches!(end.incoming.front(), Some((_, None)))
+    }
+}
+
+impl<H: Host> AsyncRead for TcpStream<H> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        while buffer.remaining() > 0 && !self.socket.is_at_end() {
+            let take = |packet: &mut Packet| packet.data.split_to(packet.data.len().min(buffer.remaining()));
+            match self.socket.poll_read(context, take) {
+                Poll::Pending | Poll::Ready(Err(_)) if buffer.filled().len() > before => break,
+                polled => buffer.put_slice(&ready!(polled)?),
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<H: Host> AsyncWrite for TcpStream<H> {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let Socket { net, connection, side, .. } = &self.socket;
+        let window = if net.is_calm() { WINDOW_MAX } else { self.window };
+        let segment_bytes = net.segment_bytes(self.socket.remote());
+        let mut connection = lock(connection);
+        let receiver = &connection.ends[1 - side];
+        let (unread, is_broken) = (receiver.unread_bytes, receiver.closed || connection.half_open);
+        let end = &mut connection.ends[*side];
+        let room = window.saturating_sub(unread + end.unsent.iter().flatten().map(Bytes::len).sum::<usize>());
+        // As in TCP, a write that follows the other end's close may succeed, so a reader can still get what came before.
+        if end.closed || end.over && is_broken && room == 0 {
+            return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
+        }
+        if room == 0 {
+            net.probe.count("writer held back by a full window");
+            (end.blocked, end.waker) = (true, Some(context.waker().clone()));
+            return Poll::Pending;
+        }
+        let (taken, was_idle) = (&bytes[..bytes.len().min(room)], end.unsent.is_empty());
+        // Small writes share a segment, unless that is already being transmitted.
+        let is_last_waiting = end.unsent.len() > 1;
+        let last =
+            end.unsent.pop_back_if(|last| is_last_waiting && last.is_some()).flatten().unwrap_or_default();
+        let joined = Bytes::from([&last, taken].concat());
+        end.unsent.extend(joined.chunks(segment_bytes).map(|segment| Some(joined.slice_ref(segment))));
+        drop(connection);
+        if was_idle {
+            self.socket.drain_send_buffer();
+        }
+        Poll::Ready(Ok(taken.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.socket.finish_writing();
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<H: Host> SimulatedSocket for TcpStream<H> {
+    fn remote(&self) -> Option<SocketAddr> {
+        Some(([10, 0, 0, self.socket.remote() as u8], self.socket.number as u16).into())
+    }
+
+    fn common_name(&self) -> Option<String> {
+        self.common_name.clone()
+    }
+
+    fn discard_unsent_on_close(&self) -> io::Result<()> {
+        self.resets_on_close.store(true, Relaxed);
+        Ok(())
+    }
+}
+
+impl<H: Host> Drop for TcpStream<H> {
+    fn drop(&mut self) {
+        if self.resets_on_close.load(Relaxed) {
+            self.socket.discard_undelivered();
+        }
+        // The tasks that are left at the end of a run are dropped outside madsim's runtime.
+        if madsim::time::TimeHandle::try_current().is_some() {
+            self.socket.close();
+        }
+    }
+}
+
+impl<H: Host> fmt::Debug for TcpStream<H> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "connection {}", self.socket.number)
+    }
+}

@@ -1,0 +1,186 @@
+//! The network of the madsim driver: the shipped listeners, HTTP clients and peer links, over simulated TCP.
+//!
+//! ```text
+//!   client ── HTTP/2 ──▶ client port ─▶ member ── HTTP/1.1, and HTTP/2 for the relay ──▶ peer port ─▶ member
+//! ```
+//!
+//! The methods that return an `Option` return None in a run on the event loop.
+
+mod clients;
+mod events;
+
+use std::{
+    collections::BTreeMap,
+    io,
+    path::PathBuf,
+    sync::{Arc, MutexGuard},
+    time::Duration,
+};
+
+use futures_util::FutureExt as _;
+use kontiki::{
+    internals::{Endpoint, wire::Networking},
+    runtime::{Local, PeerEvent, Runtime},
+    server::{
+        Handle, Running,
+        net::{Listener, Socket, Tls},
+        peer::HttpPeers,
+    },
+    types::Index,
+};
+use tokio::sync::mpsc;
+
+use super::tcp::stream::TcpStream;
+use crate::{
+    base::{
+        lock::lock,
+        units::{Address, Micros, place_of},
+    },
+    cluster::{
+        net::{Net, Serving, SimPeers, bandwidth::TURN_BYTES},
+        table_files,
+    },
+    drivers::host::{Host, Process},
+};
+
+const CLIENT_PORT: u16 = 2379;
+
+/// On a fast link a connection sends so much in one turn, to save events.
+const FAST_SEGMENT_BYTES: usize = 32 << 10;
+
+/// The state of the wire that is not in its connections.
+#[derive(Default)]
+pub(super) struct Wire {
+    processes: BTreeMap<Address, Networking>,
+    /// The accept queue of each open port.
+    listeners: BTreeMap<(Address, u16), mpsc::UnboundedSender<Socket>>,
+    /// How many bytes a second each machine can receive, and until when it is busy with earlier ones.
+    downlinks: BTreeMap<Address, (u64, Micros)>,
+    in_flight: events::InFlight,
+}
+
+impl<H: Host> Net<H> {
+    fn wire(&self) -> MutexGuard<'_, Wire> {
+        lock(&self.shared().wire)
+    }
+
+    fn networking(&self, address: Address) -> Option<Networking> {
+        lock(&self.transports.get()?.wire).processes.get(&address).cloned()
+    }
+
+    /// The shipped peer links of the process at an address.
+    pub(super) fn http_peers(&self, address: Address) -> Option<HttpPeers> {
+        Some(self.networking(address)?.peers)
+    }
+
+    /// Opens the connections of the machine at `from`.
+    pub(crate) fn dialer(&self, from: Address) -> Option<Arc<Tls>> {
+        self.host.has_wire().then(|| self.dialer_with_certificate(from, None))
+    }
+
+    fn dialer_with_certificate(&self, from: Address, common_name: Option<String>) -> Arc<Tls> {
+        let net = self.clone();
+        let dial =
+            move |to: &str| net.clone().connect(from, format!("http://{to}"), common_name.clone()).boxed();
+        Arc::new(Tls::dialling_with(Box::new(dial)))
+    }
+
+    async fn connect(self, from: Address, url: String, common_name: Option<String>) -> io::Result<Socket> {
+        let (to, port) = place_of(&url).ok_or(io::ErrorKind::HostUnreachable)?;
+        self.handshake(from, to).await;
+        let queue = self.wire().listeners.get(&(to, port)).filter(|queue| !queue.is_closed()).cloned();
+        let queue = queue.ok_or(io::ErrorKind::ConnectionRefused)?;
+        let [client, server] = self.establish(from, to);
+        self.probe.count(if port == CLIENT_PORT {
+            "wire: client connection"
+        } else {
+            "wire: peer connection"
+        });
+        drop(queue.send(Box::new(TcpStream::new(server, common_name))));
+        Ok(Box::new(TcpStream::new(client, None)))
+    }
+
+    fn listen(&self, address: Address, ports: impl IntoIterator<Item = u16>) -> Listener {
+        let (queue, accepted) = mpsc::unbounded_channel();
+        self.wire().listeners.extend(ports.into_iter().map(|port| ((address, port), queue.clone())));
+        Listener::new(accepted)
+    }
+
+    /// How many bytes a connection to `to` sends in one turn.
+    pub(super) fn segment_bytes(&self, to: Address) -> usize {
+        if self.is_narrow(to) { TURN_BYTES } else { FAST_SEGMENT_BYTES }
+    }
+
+    /// Queues so many bytes for the machine at `to`, and returns when they will have been transmitted.
+    pub(super) fn reserve_bandwidth(&self, to: Address, bytes: usize) -> Micros {
+        self.reserve_narrow_link(to, bytes).unwrap_or_else(|| {
+            let mut wire = self.wire();
+            let drawn = || (self.rng.log_between(1 << 20, 1 << 30), 0);
+            let (bytes_per_second, busy_until) = wire.downlinks.entry(to).or_insert_with(drawn);
+            *busy_until = self.host.now().max(*busy_until) + bytes as u64 * 1_000_000 / *bytes_per_second;
+            *busy_until
+        })
+    }
+
+    /// Starts the shipped peer links of a process.
+    pub(crate) fn open_http_peers(
+        &self,
+        peers: &SimPeers<H>,
+        process: Process,
+        local: &Local,
+        inbox: &mpsc::Sender<PeerEvent>,
+    ) -> Option<HttpPeers> {
+        let dialer = self.dialer(peers.me)?;
+        let (events, received) = mpsc::channel(inbox.max_capacity());
+        self.host.spawn(process, Box::pin(events::forward(peers.clone(), received, inbox.clone())));
+        let election = Duration::from_micros(self.shared().election);
+        let networking =
+            Networking::open(local, election, dialer, peers.clock.clone(), peers.disk.clone(), events);
+        let replaced = self.wire().processes.insert(peers.me, networking.clone());
+        drop(replaced);
+        Some(networking.peers)
+    }
+
+    /// Has the calling process, which is at `address`, send and accept snapshots as table files.
+    pub(crate) fn use_http_table_files(&self, address: Address, home: PathBuf) {
+        let Some(networking) = self.networking(address) else { return };
+        networking.use_table_files(home, table_files::link, table_files::check);
+        tokio::spawn(async move {
+            loop {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                networking.tend_transfers(Index(0));
+            }
+        });
+    }
+
+    /// Opens the client port and the peer port of the calling process, which is at `address`.
+    pub(crate) fn serve_ports<R: Runtime>(
+        &self,
+        address: Address,
+        member: &Handle<R>,
+        relays: bool,
+    ) -> Option<Serving<R>> {
+        let networking = self.networking(address)?;
+        let (process, peer_ports) =
+            self.lock().endpoints.get(&address).map(|end| (end.process, end.ports.clone()))?;
+        let endpoint = Endpoint::new(member.clone(), self.recording(address, networking.relay_links(member)));
+        let listeners = [self.listen(address, [CLIENT_PORT]), self.listen(address, peer_ports)];
+        let ports = networking.serve(member, endpoint, relays, listeners);
+        let stop = Box::new(|running: Running<R>| ports.close(running).boxed());
+        Some(Serving { api: clients::api(self.clone(), address, process), stop })
+    }
+
+    /// Closes the ports of a process that has ended. Returns whether it was on the wire.
+    pub(super) fn close_ports(&self, address: Address) -> bool {
+        if !self.host.has_wire() {
+            return false;
+        }
+        let mut wire = self.wire();
+        let queues: Vec<_> =
+            wire.listeners.extract_if((address, 0)..=(address, u16::MAX), |_, _| true).collect();
+        let networking = wire.processes.remove(&address);
+        // Dropping these closes sockets, which takes the lock.
+        drop((wire, queues));
+        networking.is_some()
+    }
+}
