@@ -27,6 +27,11 @@ impl ForwardedProposals {
         }
     }
 
+    /// Whether a command waits. No later command may enter the log before it: its client may have given up, and written again.
+    pub fn has_commands(&self) -> bool {
+        self.messages.iter().any(|(_, message)| !proposes_change(message))
+    }
+
     /// Drains the queue.
     pub fn take(&mut self) -> VecDeque<(Instant, Message)> {
         std::mem::take(self).messages
@@ -38,6 +43,11 @@ impl ForwardedProposals {
             self.bytes -= size(&message);
         }
     }
+}
+
+/// Whether a message proposes a configuration change.
+pub(super) fn proposes_change(message: &Message) -> bool {
+    matches!(&message.body, Body::Propose { payloads } if payloads.iter().any(|payload| matches!(payload, Payload::Change(_))))
 }
 
 /// The memory that a message takes, roughly: an empty payload takes some, too.

@@ -3,7 +3,7 @@
 use super::Node;
 use crate::{
     error::Refusal,
-    node::Effect,
+    node::{Effect, forwarded::proposes_change},
     raft::{Body, Dropped, Input, Message, Payload, StepError},
     types::Instant,
 };
@@ -70,13 +70,13 @@ impl<W> Node<W> {
         if self.is_for_other_leader(&message) {
             return;
         }
-        let changes = matches!(&message.body, Body::Propose { payloads }
-            if payloads.iter().any(|payload| matches!(payload, Payload::Change(_))));
+        let changes = proposes_change(&message);
         let from_member = self.raft.configuration().contains(message.from);
         let deferred = matches!(&message.body, Body::Propose { payloads }
             if from_member && payloads.iter().any(|payload| self.defers_own_removal(payload)));
         let is_done = self.raft.takes_proposals(changes)
             && !deferred
+            && (changes || !self.forwarded.has_commands())
             && self.raft.step(Input::Receive(message.clone()))
                 != Err(StepError::ProposalDropped(Dropped::Overload));
         if !is_done && from_member {
@@ -95,7 +95,7 @@ impl<W> Node<W> {
             self.propose_for_peer(message, deadline);
         }
         self.withdraw_abandoned();
-        while !self.unproposed.is_empty() {
+        while !self.unproposed.is_empty() && !self.forwarded.has_commands() {
             let count = self.proposed_together();
             let payloads = self.unproposed.iter().take(count).map(|(_, payload)| payload.clone()).collect();
             let Ok(bound) = self.propose_own(payloads) else {
