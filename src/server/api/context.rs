@@ -13,7 +13,7 @@ use super::{Connection, PasswordDigest, budget::Permit, observe::usage::RequestU
 use crate::{
     auth::Who,
     sync::{Mutex, MutexGuard, lock},
-    types::{Index, NodeId, Term},
+    types::{Index, NodeId, Revision, Term},
 };
 
 /// The metadata keys that may hold a token: etcd's, and the one that the JSON gateway passes on.
@@ -50,6 +50,9 @@ pub(crate) struct Relayed {
     pub password: Option<PasswordDigest>,
     /// The request id under which that member has proposed the write. It is not proposed again: its receipt is looked up.
     pub proposal: Option<u64>,
+    /// The revision that created the key with which the call already waits for a lock or an election at that member. The call
+    /// may claim this key, and must create no other.
+    pub queued_at: Option<Revision>,
     /// That member's id and term. The response's header has them, because the client has asked that member.
     pub endpoint: Option<(NodeId, Term)>,
     /// The request is served only after this index has been applied.
@@ -63,8 +66,8 @@ pub(crate) struct Progress {
     pub message: Option<Bytes>,
     /// The request id and the entry of its latest proposal.
     pub proposal: Option<(u64, Bytes)>,
-    /// Whether it waits for a lock or an election, with a key under its client's own lease. It then creates no further key.
-    pub is_queued: bool,
+    /// The revision that created its key, if it waits for a lock or an election under its client's own lease.
+    pub queued_at: Option<Revision>,
 }
 
 /// What a request holds until its response begins.
@@ -217,8 +220,8 @@ impl RequestContext {
         lock(&self.held).caller = caller;
     }
 
-    pub fn note_queued(&self) {
-        lock(&self.held).progress.is_queued = true;
+    pub fn note_queued(&self, created: Revision) {
+        lock(&self.held).progress.queued_at = Some(created);
     }
 
     pub fn hold_memory(&self, permit: Permit) {

@@ -35,7 +35,6 @@ pub(super) async fn campaign(
         lease: LeaseId(lease),
         value,
         overwrite: true,
-
         _delays_stop: client.services().claims.subscribe(),
         lost: Refusal::NotElected,
     };

@@ -23,7 +23,6 @@ pub(super) async fn lock(client: Client, request: pb::LockRequest) -> Result<pb:
         lease: LeaseId(lease),
         value: bytes::Bytes::new(),
         overwrite: false,
-
         _delays_stop: client.services().claims.subscribe(),
         lost: Refusal::SessionExpired,
     };

@@ -60,6 +60,9 @@ const SESSION_RENEWAL: Duration = Duration::from_secs(SESSION_SECONDS as u64 / 3
 /// How long waiting calls have to claim a released key. A slower call loses its place, and fails.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The pause before a call tries again to delete its key.
+const GIVE_UP_AGAIN_AFTER: Duration = Duration::from_secs(1);
+
 /// A place in the queue for a name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Place {
@@ -226,7 +229,7 @@ pub(super) struct Claim {
     pub overwrite: bool,
     /// The refusal for a client that loses its place while it waits.
     pub lost: Refusal,
-
+    /// A graceful stop waits until this is dropped.
     pub _delays_stop: watch::Receiver<()>,
 }
 
@@ -250,7 +253,7 @@ async fn attend(client: Client, claim: Claim, mut answer: Answer) {
     };
     let (own_lease, lease) = (claim.lease == LeaseId(0), waiter.place.lease);
     if !own_lease {
-        client.context().note_queued();
+        client.context().note_queued(waiter.place.created);
     }
     let kept = async {
         if own_lease { keep_session(client.member(), lease).await } else { std::future::pending().await }
@@ -260,19 +263,38 @@ async fn attend(client: Client, claim: Claim, mut answer: Answer) {
         never = kept => match never {},
         outcome = waiter.wait(&mut answer) => outcome,
     };
-    match outcome {
+    let mut left = match outcome {
         Ok(found_first) => {
             let acquired = Acquired { place: waiter.place.clone(), taken: waiter.taken, found_first };
-            if answer.send(Ok(acquired)).is_err() {
-                let _ = waiter.give_up().await;
+            if answer.send(Ok(acquired)).is_ok() {
+                return;
             }
+            waiter.give_up().await
         }
         // Give up the place before answering, as in etcd.
         Err(refusal) => {
-            let _ = waiter.give_up().await;
+            let left = waiter.give_up().await;
             let _ = answer.send(Err(client.explain(without_code(refusal))));
+            left
         }
+    };
+    // The outage that ends a call often fails its deletion, too. The key would then block the queue for as long as its lease lives.
+    while left.is_err_and(is_transient) {
+        client.member().sleep(GIVE_UP_AGAIN_AFTER).await;
+        left = waiter.give_up().await;
     }
+}
+
+/// Whether a write may succeed once the member has a leader and capacity again.
+const fn is_transient(refusal: Refusal) -> bool {
+    matches!(
+        refusal,
+        Refusal::Timeout
+            | Refusal::TimeoutLeaderLost
+            | Refusal::DeadlineExceeded
+            | Refusal::NoLeader
+            | Refusal::TooManyRequests
+    )
 }
 
 /// One put of a key.
@@ -338,11 +360,14 @@ async fn join<'a>(client: &'a Client, claim: &'a Claim, answer: &Answer) -> Resu
     quota::check(client.member(), quota::put(&put.key, &put.value)).await?;
     let get = Op::Range(RangeRequest::of(KeyRange::single(key.clone())));
     let head = Op::Range(oldest(&claim.name));
-    let txn = guarded(&key, Revision(0), vec![Op::Put(put.clone()), head.clone()], vec![get, head]);
+    let txn = match client.context().relayed.as_ref().and_then(|relayed| relayed.queued_at) {
+        Some(created) => guarded(&key, created, vec![get, head], Vec::new()),
+        None => guarded(&key, Revision(0), vec![Op::Put(put.clone()), head.clone()], vec![get, head]),
+    };
     // Another round follows only if the key changed between the transaction and the claim.
     while !answer.is_closed() {
         let (done, taken) = propose_txn(client, txn.clone()).await?;
-        let [mine, head] = &done.responses[..] else { return Err(Refusal::Stopped) };
+        let [mine, head] = &done.responses[..] else { return Err(claim.lost) };
         let existing = found(mine)?;
         let created = existing.as_ref().map_or(done.revision, |kv| kv.created);
         let first = found(head)?.is_some_and(|kv| kv.created == created).then_some(taken);
@@ -433,8 +458,8 @@ impl Waiter<'_> {
         }
     }
 
-    /// Deletes the key, unless another call may rely on it.
-    async fn give_up(mut self) -> Result<(), Refusal> {
+    /// Deletes the key, unless another call may rely on it. Each write is conditional, so this can be repeated after a failure.
+    async fn give_up(&mut self) -> Result<(), Refusal> {
         self.client.context().work_for(None);
         // No other call has a lease that was granted for this one.
         if self.claim.lease == LeaseId(0) {

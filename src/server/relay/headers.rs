@@ -27,6 +27,9 @@ const PASSWORD_DIGEST: HeaderName = HeaderName::from_static("x-kontiki-password-
 /// The request id of a write that the relaying member has proposed already.
 const PROPOSAL: HeaderName = HeaderName::from_static("x-kontiki-proposal");
 
+/// See [`Relayed::queued_at`].
+const QUEUED_AT: HeaderName = HeaderName::from_static("x-kontiki-queued-at");
+
 /// A [`TokenUser`]: the authorization revision, a space, and the name.
 const TOKEN_USER: HeaderName = HeaderName::from_static("x-kontiki-token-user");
 
@@ -62,6 +65,7 @@ const PASSED: [&str; 10] = [
 pub(super) struct Extra {
     pub password: Option<PasswordDigest>,
     pub proposal: Option<u64>,
+    pub queued_at: Option<Revision>,
 }
 
 fn encode(text: &str) -> HeaderValue {
@@ -93,9 +97,10 @@ pub(super) fn of_call(call: &Parts, user: Option<Who>, own: Header, floor: Index
     headers.extend(passed.map(|(name, value)| (name.clone(), value.clone())));
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     headers.extend(call.extensions.get().map(|CommonName(name)| (CLIENT_NAME, encode(name))));
-    let Extra { password, proposal } = call.extensions.get().copied().unwrap_or_default();
+    let Extra { password, proposal, queued_at } = call.extensions.get().copied().unwrap_or_default();
     headers.extend(password.map(|PasswordDigest(digest)| (PASSWORD_DIGEST, digest.into())));
     headers.extend(proposal.map(|id| (PROPOSAL, id.into())));
+    headers.extend(queued_at.map(|created| (QUEUED_AT, created.0.into())));
     headers
 }
 
@@ -109,6 +114,7 @@ pub(crate) fn receive<B>(call: &mut Request<B>) {
         token_user: user(headers),
         password: decode(headers, PASSWORD_DIGEST).map(PasswordDigest),
         proposal: decode(headers, PROPOSAL),
+        queued_at: decode(headers, QUEUED_AT).map(Revision),
         endpoint: decode(headers, MEMBER).map(NodeId).zip(decode(headers, TERM).map(Term)),
         floor: Index(decode(headers, INDEX).unwrap_or(0)),
     };

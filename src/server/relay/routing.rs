@@ -249,7 +249,11 @@ impl<R: Runtime> Relay<R> {
                     return tokio::select! { biased; response = local => response, response = receipt => response };
                 }
                 // Calls of one lease share their place in the queue. The local call is dropped only afterwards, or it would give that up.
-                (Some(target), Relaying::Queue, Progress { message: Some(message), is_queued: true, .. }) => {
+                (
+                    Some(target),
+                    Relaying::Queue,
+                    Progress { message: Some(message), queued_at: Some(_), .. },
+                ) => {
                     let response =
                         self.forward(method, &target, target.lane(context), repetition(&message)).await;
                     if !has_failed(&response) {

@@ -95,7 +95,8 @@ pub(super) fn repetition(
     proposal: Option<u64>,
 ) -> Request<Body> {
     let mut request = context.request(path, Body::new(Full::new(framed(message))));
-    request.extensions_mut().insert(headers::Extra { proposal, password: None });
+    let queued_at = context.progress().queued_at;
+    request.extensions_mut().insert(headers::Extra { proposal, queued_at, password: None });
     request
 }
 

@@ -15,7 +15,7 @@ use tokio::{
     net::TcpListener,
 };
 
-use super::{Cut, LEADER, Linked, SICK};
+use super::{Cut, LEADER, LeaseClient, Linked, LockClient, LockRequest, SICK};
 
 #[tokio::test]
 async fn responses_name_the_member_and_its_own_data_wait_for_what_it_has_acknowledged() {
@@ -50,6 +50,35 @@ async fn responses_name_the_member_and_its_own_data_wait_for_what_it_has_acknowl
         hashed().await.inspect(|header| assert_eq!(header.revision, written.revision)).is_some()
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_lock_call_that_is_repeated_at_the_relay_target_does_not_create_its_key_again() {
+    let linked = Linked::start("http", |member| member).await;
+    let (leader, sick) = (&linked.cluster[LEADER], &linked.cluster[SICK]);
+    for id in [1, 2] {
+        LeaseClient::new(sick.channel())
+            .lease_grant(pb::LeaseGrantRequest { id, ttl: 600 })
+            .await
+            .expect("a lease");
+    }
+    let lock =
+        async |channel, lease| LockClient::new(channel).lock(LockRequest { name: "l".into(), lease }).await;
+    let has_key = async |channel| {
+        let get = pb::RangeRequest { key: "l/2".into(), ..Default::default() };
+        KvClient::new(channel).range(get).await.expect("a read").get_ref().count == 1
+    };
+    lock(leader.channel(), 1).await.expect("the lock is free");
+    let _waiter = tokio::spawn(lock(sick.channel(), 2));
+    until("the waiter has its place", async || has_key(sick.channel()).await).await;
+    linked.cut();
+    leader.ctl().line("del --prefix l/").succeed().await;
+    let refused = r#"grpc_server_handled_total{grpc_code="Unknown",grpc_method="Lock",grpc_service="v3lockpb.Lock",grpc_type="unary"}"#;
+    until("the relay target refuses the call", async || {
+        metric(linked.cluster[2].url(), refused).await >= Some(1.0)
+    })
+    .await;
+    assert!(!has_key(leader.channel()).await);
 }
 
 #[tokio::test]

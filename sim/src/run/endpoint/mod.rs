@@ -51,6 +51,9 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let has_spare_member = voters.len() >= 3 && plan.knobs.pre_vote;
     let finished = match check.rng.below(if has_spare_member { 10 } else { 3 }) {
         _ if world.host.has_wire() && check.rng.chance(200_000) => check.stop_delivers_responses().await,
+        _ if has_spare_member && H::CANCELS_CALLS && Rng::of(plan.seed, "failed lock").chance(80_000) => {
+            check.failed_lock_leaves_no_key().await
+        }
         0 => check.closed_watch_ends().await,
         1 | 2 if plan.knobs.auth && plan.knobs.token_ttl > 0 => check.lock_outlives_token().await,
         1 | 2 => check.paused_leader_extends_leases().await,

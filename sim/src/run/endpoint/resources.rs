@@ -7,13 +7,16 @@ use tonic::Status;
 
 use super::{CLIENT, Check};
 use crate::{
-    base::units::Address,
+    base::units::{Address, Micros},
     clients::{client::Client, sessions::queue_for},
     drivers::host::Host,
     history::{Outcome, Reply},
 };
 
 const LOCK: &str = "endpoint/lock";
+
+/// With two election timeouts, this is longer than a member's request timeout.
+const OUTAGE: Micros = 10_000_000;
 
 /// The client's end of a stream with one watch, and the response to the watch's creation.
 type Watch = (
@@ -70,6 +73,30 @@ impl<H: Host> Check<'_, H> {
         released.reply()?;
         self.require("endpoint/lock-outlives-token", locked.reply().is_some(), || {
             format!("the waiter at member {member} gets {locked:?}")
+        });
+        Some(())
+    }
+
+    /// A waiter's client gives up while its member is cut off, and the outage outlasts the member's first deletion of the key.
+    pub(super) async fn failed_lock_leaves_no_key(&self) -> Option<()> {
+        let member = *self.rng.pick(&self.followers);
+        let (holder, waiter) = (self.grant(member, 3_600).await?.id, self.grant(member, 3_600).await?.id);
+        let key = format!("{LOCK}/{waiter:x}");
+        queue_for(&self.client, member, LOCK.into(), holder, false).await.reply()?;
+        let outage = async {
+            self.wait(1).await;
+            self.get(member, &key).await.filter(|found| found.count == 1)?;
+            self.set_links(member, &self.voters(), |link| link.cut = true);
+            self.world.host.sleep(OUTAGE + 8 * self.election).await;
+            self.heal(member);
+            Some(())
+        };
+        let impatient = self.client.patient(4 * self.election);
+        join(queue_for(&impatient, member, LOCK.into(), waiter, false), outage).await.1?;
+        self.world.host.sleep(2 * OUTAGE + 8 * self.election).await;
+        let is_gone = self.get(member, &key).await?.count == 0;
+        self.require("endpoint/failed-lock", is_gone, || {
+            format!("member {member} leaves {key} in the queue")
         });
         Some(())
     }

@@ -174,9 +174,10 @@ impl Mirror {
         // Watches outlive their token, so the twins go by the user's name. At the relay target, that may be a later user's.
         if let Some(user) = user {
             request.extensions_mut().insert(CommonName(user.as_str().into()));
-            request
-                .extensions_mut()
-                .insert(headers::Extra { password: Some(PasswordDigest::of(users, user)), proposal: None });
+            request.extensions_mut().insert(headers::Extra {
+                password: Some(PasswordDigest::of(users, user)),
+                ..Default::default()
+            });
         }
         let bytes_max = RESPONSE_BYTES_MAX.get() + 2 * self.client.member().limits().message_bytes_max();
         let responses = target
