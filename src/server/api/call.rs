@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures_util::{FutureExt as _, TryStreamExt as _, future::BoxFuture};
+use futures_util::{FutureExt as _, TryFutureExt as _, TryStreamExt as _, future::BoxFuture};
 use prost::Message;
 use tonic::{Status, body::Body};
 
@@ -84,18 +84,13 @@ pub(super) fn unary<Q: RequestMessage + 'static, A: Message + 'static, F>(
 where
     F: Future<Output = Result<A, Status>> + Send + 'static,
 {
-    let (body, encoder) = call.open();
-    responding(async move {
-        let (request, _permit) = body.message(&encoder.client).await?;
-        let response = handler(encoder.client.clone(), request).await?;
-        Ok(encoder.unary(encoded(response)))
-    })
+    large(call, move |client, request| handler(client, request).map_ok(encoded))
 }
 
 /// One request and one response whose values may be read only while the client takes them.
 pub(super) fn large<Q: RequestMessage + 'static, A: Split, F>(
     call: Call,
-    handler: fn(Client, Q) -> F,
+    handler: impl FnOnce(Client, Q) -> F + Send + 'static,
 ) -> Responding
 where
     F: Future<Output = Result<Charged<A>, Status>> + Send + 'static,

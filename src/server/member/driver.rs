@@ -28,10 +28,10 @@ use super::{
 };
 use crate::{
     auth::Who,
-    error::{Advice, Fault, Refusal},
+    error::{Advice, Fault},
     knob::Knob,
     membership::Member,
-    node::{Answer, Condition, Effect, Event, HashMismatch, Lead, Node, PendingLeases, Request},
+    node::{Condition, Effect, Event, HashMismatch, Lead, Node, PendingLeases, Request},
     raft::{Body, Entry, Message, Payload, StepError},
     runtime::{Clock, PeerEvent, PeerNet, Runtime, task::behind_others},
     state::{Alarm, AlarmAction, AlarmKind, Command},
@@ -64,8 +64,6 @@ pub(crate) struct Core<R: Runtime> {
     introduced: Term,
     /// The highest commit index that a leader has named in response to a read.
     read_index: Index,
-    /// For the member's own proposals that nobody waits for. The node would not propose them without a receiver.
-    own_answers: Vec<oneshot::Receiver<Result<Answer, Refusal>>>,
 }
 
 /// The core, and the workers' reports that it has not handled yet.
@@ -220,7 +218,6 @@ impl<R: Runtime> Core<R> {
             leaderless_ticks: 0,
             introduced: Term(0),
             read_index: Index(0),
-            own_answers: Vec::new(),
         }
     }
 
@@ -263,7 +260,6 @@ impl<R: Runtime> Core<R> {
             self.shared.stats.heartbeat_failures.add(1);
         }
         self.node.extend_leases_after_pause(next, now);
-        self.own_answers.retain(|answer| answer.is_empty());
         self.check_histories();
         self.detect_etcd_members();
         self.node.set_priorities(self.shared.leader_priorities());
@@ -471,8 +467,7 @@ impl<R: Runtime> Core<R> {
         // A follower may clear checkpoints under any leader. The node asks again if this is lost, so nobody waits for it.
         if left.iter().all(|(_, seconds)| *seconds == 0) {
             let (id, payload) = self.shared.encode(Who::member(), Command::LeaseCheckpoint(left));
-            let (waiter, answer) = Waiter::new();
-            self.own_answers.push(answer);
+            let waiter = Waiter::NOBODY;
             self.node.step(Event::Request(Request::Propose { id, payload, waiter }));
         }
     }

@@ -22,15 +22,18 @@ use crate::{
 /// Sends the node's answer to the task that waits for it.
 #[derive(Debug)]
 pub(crate) struct Waiter {
-    answer: oneshot::Sender<Result<Answer, Refusal>>,
+    answer: Option<oneshot::Sender<Result<Answer, Refusal>>>,
     /// Set if a task waits for the answer on behalf of a client. It ends when that client leaves.
     client: Option<std::sync::Weak<()>>,
 }
 
 impl Waiter {
+    /// For a proposal of the member itself, which is never withdrawn and needs no answer.
+    pub const NOBODY: Self = Self { answer: None, client: None };
+
     pub fn new() -> (Self, oneshot::Receiver<Result<Answer, Refusal>>) {
         let (answer, answered) = oneshot::channel();
-        (Self { answer, client: None }, answered)
+        (Self { answer: Some(answer), client: None }, answered)
     }
 
     pub fn on_behalf_of(self, client: Option<std::sync::Weak<()>>) -> Self {
@@ -38,12 +41,13 @@ impl Waiter {
     }
 
     pub fn is_gone(&self) -> bool {
-        self.answer.is_closed() || self.client.as_ref().is_some_and(|client| client.strong_count() == 0)
+        self.answer.as_ref().is_some_and(oneshot::Sender::is_closed)
+            || self.client.as_ref().is_some_and(|client| client.strong_count() == 0)
     }
 
     /// Does nothing if nobody waits any more.
     pub fn answer(self, answer: Result<Answer, Refusal>) {
-        drop(self.answer.send(answer));
+        drop(self.answer.map(|sender| sender.send(answer)));
     }
 }
 

@@ -122,7 +122,7 @@ impl V2Member {
     pub fn await_result(&self, id: u64) -> (oneshot::Receiver<Result<Event, v2::Error>>, impl Send) {
         let (sender, result) = oneshot::channel();
         lock(&self.proposals).insert(id, sender);
-        (result, OnDrop(move || drop(lock(&self.proposals).remove(&id))))
+        (result, scopeguard::guard((), move |()| drop(lock(&self.proposals).remove(&id))))
     }
 
     /// Begins a watch of the `current` store. Returns the store's index, and the events. Dropping them ends the watch.
@@ -156,7 +156,7 @@ impl V2Member {
         };
         let id = since.map(|since| watchers.add(&path, Watcher { recursive, stream, since, sink }));
         let all = Arc::downgrade(&self.watchers);
-        let registered = OnDrop(move || {
+        let registered = scopeguard::guard((), move |()| {
             if let (Some(all), Some(id)) = (all.upgrade(), id) {
                 lock(&all).remove(&path, id);
             }
@@ -186,14 +186,5 @@ impl V2Member {
 
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Relaxed)
-    }
-}
-
-/// Calls a function when it is dropped.
-struct OnDrop<F: FnMut()>(F);
-
-impl<F: FnMut()> Drop for OnDrop<F> {
-    fn drop(&mut self) {
-        self.0();
     }
 }

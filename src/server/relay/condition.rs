@@ -36,3 +36,8 @@ impl Condition {
 }
 
 pub(super) type Conditions = watch::Receiver<Condition>;
+
+/// Waits until the member has a relay target. None if the relay is gone.
+pub(super) async fn await_target(conditions: &mut Conditions) -> Option<Arc<Target>> {
+    conditions.wait_for(|condition| condition.target.is_some()).await.ok()?.target.clone()
+}

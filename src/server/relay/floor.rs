@@ -36,19 +36,21 @@ impl<R: Runtime> LogPosition for Handle<R> {
 pub(super) struct Floor {
     pub member: Arc<dyn LogPosition>,
     relayed: AtomicU64,
-    /// The highest authorization revision of a relayed response; 0 if authorization was off in all.
-    auth_revision: AtomicU64,
+    /// The highest index of a relayed response whose users and roles were not this member's.
+    users: AtomicU64,
 }
 
 impl Floor {
     pub fn new(member: Arc<dyn LogPosition>) -> Arc<Self> {
-        Arc::new(Self { member, relayed: AtomicU64::new(0), auth_revision: AtomicU64::new(0) })
+        Arc::new(Self { member, relayed: AtomicU64::new(0), users: AtomicU64::new(0) })
     }
 
     /// Must be called before the client gets the response that has carried these.
     pub fn raise(&self, index: Index, auth_revision: Option<u64>) {
-        self.auth_revision.fetch_max(auth_revision.unwrap_or(0), Relaxed);
         self.relayed.fetch_max(index.0, Relaxed);
+        if auth_revision != self.member.auth_revision() {
+            self.users.fetch_max(index.0, Relaxed);
+        }
     }
 
     /// What a relay target must have applied: the floor, and all that this member has served itself.
@@ -67,7 +69,7 @@ impl Floor {
 
     /// Like [`Self::reach`], for a call that needs nothing of this member's state but its users and roles.
     pub async fn reach_users(&self) -> Result<(), Refusal> {
-        let are_current = self.member.auth_revision().unwrap_or(0) == self.auth_revision.load(Relaxed);
+        let are_current = self.member.applied_index().0 >= self.users.load(Relaxed);
         if are_current { Ok(()) } else { self.reach().await }
     }
 }

@@ -107,14 +107,20 @@ impl<R: Runtime> Relay<R> {
         }
     }
 
+    /// Completes when a read barrier of this member has succeeded.
+    pub(super) fn barrier(&self) -> impl Future<Output = ()> + Send + use<R> {
+        let (member, pause) = (self.member.clone(), self.period());
+        async move {
+            while member.catch_up().await.is_err() {
+                member.sleep(pause).await;
+            }
+        }
+    }
+
     /// Waits for a read barrier, and returns whether that was quick.
     async fn check(&self) -> bool {
         let began = self.now();
-        let mut barrier = pin!(async {
-            while self.member.catch_up().await.is_err() {
-                self.wait(1).await;
-            }
-        });
+        let mut barrier = pin!(self.barrier());
         tokio::select! { biased; () = &mut barrier => return true, () = self.wait(OVERDUE) => {} }
         self.is_steady.store(false, Relaxed);
         tokio::select! {

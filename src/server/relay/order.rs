@@ -74,27 +74,6 @@ impl Doubts {
     }
 }
 
-/// Calls its function if it is dropped before [`Self::disarm`].
-pub(super) struct IfAbandoned<F: FnOnce()>(Option<F>);
-
-impl<F: FnOnce()> IfAbandoned<F> {
-    pub const fn new(abandoned: F) -> Self {
-        Self(Some(abandoned))
-    }
-
-    pub fn disarm(mut self) {
-        self.0 = None;
-    }
-}
-
-impl<F: FnOnce()> Drop for IfAbandoned<F> {
-    fn drop(&mut self) {
-        if let Some(abandoned) = self.0.take() {
-            abandoned();
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::future::{pending, ready};

@@ -9,7 +9,12 @@ use http_body_util::Full;
 use prost::Message as _;
 use tonic::{Code, body::Body};
 
-use super::{condition::Conditions, floor::Floor, link::Lane, target::Target};
+use super::{
+    condition::{Conditions, await_target},
+    floor::Floor,
+    link::Lane,
+    target::Target,
+};
 use crate::{
     server::api::{
         Method,
@@ -76,8 +81,7 @@ impl Renewals {
     async fn at_any_target(&self, client: &Client, ids: &[LeaseId]) -> Option<Renewed> {
         let mut conditions = self.conditions.clone();
         loop {
-            let target =
-                conditions.wait_for(|condition| condition.target.is_some()).await.ok()?.target.clone()?;
+            let target = await_target(&mut conditions).await?;
             tokio::select! {
                 biased;
                 renewed = Box::pin(self.at(&target, client, ids)) => if renewed.is_some() { return renewed },

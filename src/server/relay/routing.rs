@@ -84,9 +84,9 @@ impl<R: Runtime> Relay<R> {
             | Relaying::Change
             | Relaying::Auth
             | Relaying::Queue => {
-                let abandoned = self.doubt_if_abandoned(method, &client);
+                let abandoned = may_write(method).then(|| self.doubt_if_abandoned(method, &client));
                 let response = self.serve_or_repeat(method, &client, (method.serve)(call)).await;
-                abandoned.disarm();
+                abandoned.into_iter().for_each(scopeguard::ScopeGuard::into_inner);
                 response
             }
         }

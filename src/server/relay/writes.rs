@@ -4,12 +4,14 @@ use std::{io, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
+use scopeguard::{ScopeGuard, guard};
 use tonic::body::Body;
 
 use super::{
+    condition::await_target,
     link::Lane,
     monitor::Relay,
-    order::{IfAbandoned, Route, Settled},
+    order::{Route, Settled},
     target::{Target, has_failed, lost, repetition},
 };
 use crate::{
@@ -59,9 +61,9 @@ impl<R: Runtime> Relay<R> {
                 }
             })
         };
-        let abandoned = IfAbandoned::new(|| drop(doubt()));
+        let abandoned = guard((), |()| drop(doubt()));
         let response = target.try_forward(lane, request).await;
-        abandoned.disarm();
+        ScopeGuard::into_inner(abandoned);
         if response.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::NotConnected) {
             doubt().await;
         }
@@ -74,17 +76,12 @@ impl<R: Runtime> Relay<R> {
         &self,
         method: &'static Method,
         client: &Client,
-    ) -> IfAbandoned<impl FnOnce()> {
+    ) -> ScopeGuard<(), impl FnOnce(())> {
         let deadline = self.deadline();
-        IfAbandoned::new(move || {
+        guard((), move |()| {
             let Some((id, _)) = client.context().progress().proposal else { return };
-            let (member, pause) = (self.member.clone(), self.period());
             let receipt = (method.relaying == Relaying::Write).then(|| self.receipt(method, client));
-            let barrier = async move {
-                while member.catch_up().await.is_err() {
-                    member.runtime().clock().sleep(pause).await;
-                }
-            };
+            let barrier = self.barrier();
             let proof = async move {
                 tokio::select! { biased; () = barrier => {}, Some(_) = async { Some(receipt?.await) } => {} }
             };
@@ -102,8 +99,7 @@ impl<R: Runtime> Relay<R> {
         let proposal = client.context().progress().proposal;
         Box::pin(async move {
             while let Some((id, entry)) = &proposal
-                && let Some(target) =
-                    async { conditions.wait_for(|now| now.target.is_some()).await.ok()?.target.clone() }.await
+                && let Some(target) = await_target(&mut conditions).await
             {
                 let request =
                     repetition(client.context(), method.path, &wire::command::message(entry), Some(*id));
