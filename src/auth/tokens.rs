@@ -59,9 +59,14 @@ impl Tokens {
         self.ends.clear();
     }
 
+    /// Whether a new token would displace another.
+    pub(crate) fn is_full(&self) -> bool {
+        self.tokens.len() >= self.tokens_max
+    }
+
     fn issue(&mut self, token: String, user: String, now: Instant) {
         self.sweep(now);
-        if self.tokens.len() >= self.tokens_max
+        if self.is_full()
             && let Some((_, idle)) = self.ends.pop_first()
         {
             self.tokens.remove(&idle);

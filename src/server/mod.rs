@@ -6,6 +6,7 @@
 //! | folder | holds | may import |
 //! |---|---|---|
 //! | `settings` | configuration | |
+//! | `limits` | the log lines and counters of limits that are reached; all folders below may import it | |
 //! | `net` | what both ends of a connection need, TLS included | `settings` |
 //! | `discovery` | finding the initial members by DNS or a discovery service | `settings`, `net` |
 //! | `api` | the gRPC router, the table of methods, and their handlers | `settings` |
@@ -44,6 +45,7 @@ pub mod gateway;
 #[cfg(not(any(madsim, fuzzing)))]
 mod inspect;
 mod integrity;
+mod limits;
 pub mod managed;
 pub mod member;
 #[cfg_attr(madsim, doc(hidden), allow(clippy::disallowed_types))]

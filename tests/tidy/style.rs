@@ -65,6 +65,7 @@ const LAYERS: &[&str] = &[
     "archive",
     "runtime",
     "server/settings",
+    "server/limits",
     "server/net",
     "server/discovery",
     "server/api",

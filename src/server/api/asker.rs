@@ -10,7 +10,7 @@ use std::{
 
 use tokio::sync::{Semaphore, watch};
 
-use crate::knob::Knob;
+use crate::{knob::Knob, server::limits::Limit};
 
 /// How many requests of a connection are served at the same time. Requests that wait for other clients, as for a
 /// lock, do not count.
@@ -138,6 +138,7 @@ impl Connection {
     pub(crate) fn evict(&self, held_bytes: usize) {
         if !self.0.evicted.is_closed() {
             self.0.evicted.close();
+            Limit::StalledClient.reached();
             let remote = self.remote().map(|remote| remote.to_string());
             tracing::warn!(
                 "remote-addr" = remote,

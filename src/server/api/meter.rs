@@ -25,7 +25,7 @@ use super::{
     client::Client,
     upload::Upload,
 };
-use crate::{error::Refusal, wire::grpc::Framing};
+use crate::{error::Refusal, server::limits::Limit, wire::grpc::Framing};
 
 /// How a request's body is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -214,6 +214,7 @@ impl Place {
                 match places.clone().try_acquire_owned() {
                     Ok(place) => Ok(place),
                     Err(_) => {
+                        Limit::Requests.reached();
                         *self = Self::Waits(Box::pin(places.clone().acquire_owned()));
                         return self.poll(request, context);
                     }

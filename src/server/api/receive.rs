@@ -14,11 +14,12 @@ use super::{
 };
 use crate::{
     auth::codec::{Field, take_field},
+    server::limits::Limit,
     wire::{
         codec::{Codec, Raw, txn_status},
         etcdserverpb as pb,
         grpc::{PREFIX_BYTES, unframed},
-        nested::decode_txn,
+        nested::{TxnError, decode_txn},
     },
 };
 
@@ -48,7 +49,11 @@ pub(super) struct Transaction(pub pb::TxnRequest);
 
 impl RequestMessage for Transaction {
     fn from_bytes(bytes: Bytes) -> Result<Self, Status> {
-        decode_txn(bytes).map(Self).map_err(txn_status)
+        let decoded = decode_txn(bytes);
+        if matches!(decoded, Err(TxnError::TooDeep)) {
+            Limit::Nesting.reached();
+        }
+        decoded.map(Self).map_err(txn_status)
     }
 
     /// An operation may have two bytes on the wire.

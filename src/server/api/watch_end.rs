@@ -15,7 +15,11 @@ use std::{
 use futures_util::{StreamExt as _, stream};
 
 use super::{budget::Charged, receive::Messages};
-use crate::wire::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use crate::{
+    error::Refusal,
+    server::limits::Limit,
+    wire::etcdserverpb::{self as pb, watch_request::RequestUnion},
+};
 
 /// What the client of one stream has asked for. Its requests are read only while its responses are polled.
 #[derive(Default)]
@@ -62,6 +66,9 @@ impl Asked {
             match &next {
                 Poll::Ready(Some(Ok((response, _)))) if response.created => {
                     answered += 1;
+                    if response.canceled && response.cancel_reason == Refusal::TooManyRequests.to_string() {
+                        Limit::Watches.reached();
+                    }
                     watches.extend((!response.canceled).then_some(response.watch_id));
                 }
                 Poll::Ready(Some(Ok((response, _)))) if response.canceled => {

@@ -19,6 +19,7 @@ use crate::{
     error::{Fault, Refusal},
     interchange::{Plan, Sweep},
     runtime::{Clock, Runtime},
+    server::limits::Limit,
     storage::{Backend, snapshot_body},
     types::Index,
 };
@@ -101,6 +102,7 @@ pub(crate) async fn hand_out<R: Runtime>(
             biased;
             room = pieces.reserve() => room,
             () = clock.sleep(IDLE_MAX) => {
+                Limit::StalledClient.reached();
                 return tracing::warn!("aborted sending database snapshot: the client has stopped reading");
             }
         };

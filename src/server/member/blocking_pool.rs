@@ -14,7 +14,10 @@ use tokio::sync::{mpsc, oneshot};
 use crate::{
     error::Refusal,
     runtime::Runtime,
-    server::api::{Asker, Connection, fits},
+    server::{
+        api::{Asker, Connection, fits},
+        limits::Limit,
+    },
     sync::{Mutex, lock},
 };
 
@@ -88,7 +91,7 @@ impl BlockingPool {
             true
         });
         if !lock(&self.waiting).add(Job { asker, step }) {
-            return Err(Refusal::TooManyRequests);
+            return Err(Limit::Jobs.refuse());
         }
         for worker in &self.workers {
             worker.send(()).map_err(|_| Refusal::Stopped)?;

@@ -15,7 +15,10 @@ use crate::{
     knob::Knob,
     mvcc::{self, CursorMemory, KvBytes, Places, RangeResponse},
     runtime::{Clock as _, Runtime},
-    server::api::{Charge, Connection, Remainder, Source},
+    server::{
+        api::{Charge, Connection, Remainder, Source},
+        limits::Limit,
+    },
     storage::Backend as _,
 };
 
@@ -112,7 +115,7 @@ impl<R: Runtime> Gathering<R> {
         let places = new.counted.iter().map(|memory| if form == Form::Stream { 0 } else { memory.places });
         // The places of one range take less than its keys in the index. A transaction can repeat it many times.
         if places.clone().sum::<usize>() > share.max(places.clone().max().unwrap_or(0)) {
-            return Err(Refusal::TooManyRequests);
+            return Err(Limit::Memory.refuse());
         }
         let bytes =
             places.sum::<usize>() + new.counted.iter().map(|memory| memory.working).max().unwrap_or(0);

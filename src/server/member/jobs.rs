@@ -11,6 +11,7 @@ use crate::{
     node::{Answer, Persist},
     raft::{Entry, Snapshot},
     runtime::Runtime,
+    server::limits::Limit,
     state::Machine,
     storage::{
         Backend,
@@ -47,6 +48,9 @@ impl Waiter {
 
     /// Does nothing if nobody waits any more.
     pub fn answer(self, answer: Result<Answer, Refusal>) {
+        if matches!(answer, Err(Refusal::TooManyRequests)) {
+            Limit::Backlog.reached();
+        }
         drop(self.answer.map(|sender| sender.send(answer)));
     }
 }

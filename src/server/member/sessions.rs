@@ -12,6 +12,7 @@ use crate::{
     runtime::{Entropy, Runtime},
     server::{
         api::{Asker, LogLimit},
+        limits::Limit,
         settings::{MemberOptions, PasswordHasher, TokenSigner},
     },
     sync::{Mutex, lock},
@@ -61,6 +62,9 @@ impl Sessions {
         }
         let mut tokens = lock(&self.tokens);
         sessions.into_iter().for_each(|session| tokens.note(session, now));
+        if tokens.is_full() {
+            Limit::Tokens.reached();
+        }
     }
 
     /// Forgets all tokens: authorization was turned off, or a snapshot stands for entries that may have ended them.

@@ -14,8 +14,9 @@ use std::{
 use futures_util::Stream;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::v2::{
-    self, Action, ErrorCode, Event, Outcome, Request, Standing, Store, WatchStart, Watcher, Watchers,
+use crate::{
+    server::limits::Limit,
+    v2::{self, Action, ErrorCode, Event, Outcome, Request, Standing, Store, WatchStart, Watcher, Watchers},
 };
 use crate::{
     state::State,
@@ -135,6 +136,7 @@ impl V2Member {
         // While this is locked, neither an event nor a snapshot passes between the look at the history and the registration.
         let mut watchers = lock(&self.watchers);
         if watchers.count() >= WATCHERS_MAX {
+            Limit::V2Watchers.reached();
             let cause = format!("this member has {WATCHERS_MAX} v2 watchers already; use another");
             return Err(v2::Error::new(ErrorCode::RAFT_INTERNAL, cause, 0));
         }

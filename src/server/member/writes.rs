@@ -18,8 +18,12 @@ use crate::{
     mvcc::{Compare, CompareTarget, Op, OpResponse, PutRequest, TxnRequest},
     node::{Answer, Request},
     runtime::{Clock as _, Runtime},
-    server::api::{
-        Charge, Connection, Header, LocalMember as _, Permit, RequestContext, RequestTimer, Stage, WriteError,
+    server::{
+        api::{
+            Charge, Connection, Header, LocalMember as _, Permit, RequestContext, RequestTimer, Stage,
+            WriteError,
+        },
+        limits::Limit,
     },
     state::{self, Command, Reply},
     sync::lock,
@@ -217,7 +221,7 @@ impl<R: Runtime> Handle<R> {
 
     /// Gives up on a write that could not be proposed within the request timeout.
     async fn in_time<T>(&self, wait: impl Future<Output = T>) -> Result<T, Refusal> {
-        let late = || self.known_leader().map_or(Refusal::DeadlineExceeded, |_| Refusal::TooManyRequests);
+        let late = || self.known_leader().map_or(Refusal::DeadlineExceeded, |_| Limit::WriteWindow.refuse());
         self.timeout(wait).await.ok_or_else(late)
     }
 

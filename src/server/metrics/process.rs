@@ -34,7 +34,7 @@ impl Process {
     pub(super) fn new(builder: &Builder<'_>) -> Self {
         let collector = Box::new(WithoutCpu(ProcessCollector::for_self()));
         builder.0.register(collector).expect("a process metric is registered twice");
-        builder.add(Ok(crate::server::net::limits::REACHED.clone()));
+        builder.add(Ok(crate::server::limits::REACHED.clone()));
         let cpu_seconds = builder.add(Counter::new(CPU_SECONDS, "Seconds of CPU time, user and system."));
         Self { gauges: Gauges::new(builder), cpu_seconds }
     }

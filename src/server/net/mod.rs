@@ -21,7 +21,6 @@ mod greeting;
 pub(crate) mod host;
 pub(crate) mod http2;
 mod http_client;
-pub(crate) mod limits;
 pub(crate) mod origin;
 #[doc(hidden)]
 #[cfg(not(madsim))]

@@ -31,6 +31,7 @@ use tower::{BoxError, Service};
 
 use crate::server::{
     api::{CommonName, Connection, Method, PerConnection},
+    limits::Limit,
     net::{
         Listener, Secure, Socket, Stream,
         gate::Gate,
@@ -236,7 +237,7 @@ async fn serve_sockets<S: HyperService>(
             }
         };
         if connections.len() >= options.connections_max {
-            crate::server::net::limits::Limit::Connections.reached();
+            Limit::Connections.reached();
             continue;
         }
         let connection = Arc::clone(&opener).connection(socket, service.clone(), http2, stopped.clone());

@@ -7,6 +7,7 @@ use futures_util::StreamExt as _;
 use tokio::sync::Semaphore;
 
 use super::seam::{Body, Environment, within};
+use crate::server::limits::Limit;
 
 /// The largest body, except for snapshots.
 const BYTES_MAX: usize = 64 << 20;
@@ -37,10 +38,12 @@ impl Bodies {
         let mut bytes = BytesMut::new();
         while let Some(data) = body.next().await {
             let data = data.ok()?;
-            if bytes.len() + data.len() > BYTES_MAX {
+            let fits = bytes.len() + data.len() <= BYTES_MAX;
+            let Some(Ok(room)) = fits.then(|| self.0.try_acquire_many(data.len() as u32)) else {
+                Limit::PeerBodies.reached();
                 return None;
-            }
-            taken.merge(self.0.try_acquire_many(u32::try_from(data.len()).ok()?).ok()?);
+            };
+            taken.merge(room);
             bytes.extend_from_slice(&data);
         }
         Some(bytes.freeze())

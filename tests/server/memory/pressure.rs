@@ -104,6 +104,10 @@ async fn clients_that_never_finish_their_requests_make_way() {
     }
     within("a put", KvClient::new(server.channel()).put(put(MB))).await.expect("a put");
     server.logged(EVICTED).await;
+    for limit in ["memory", "stalled_client"] {
+        let series = format!("kontiki_limit_reached_total{{limit=\"{limit}\"}}");
+        assert!(metric(server.url(), &series).await >= Some(1.0), "{limit}");
+    }
 }
 
 #[tokio::test]

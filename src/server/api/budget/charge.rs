@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     error::Refusal,
-    server::api::asker::Connection,
+    server::{api::asker::Connection, limits::Limit},
     sync::{Mutex, lock},
 };
 
@@ -111,7 +111,7 @@ impl Charge {
                 used.saturating_sub(own) <= budget.bytes_max / 64 || used + bytes <= budget.bytes_max
             })
         };
-        self.add(bytes, acquire).then_some(()).ok_or(Refusal::TooManyRequests)
+        self.add(bytes, acquire).then_some(()).ok_or_else(|| Limit::Memory.refuse())
     }
 
     /// Sets the charge to `bytes`.

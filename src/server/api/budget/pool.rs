@@ -10,7 +10,10 @@ use tokio::sync::oneshot;
 
 use super::queue::{FairQueue, Ticket};
 use crate::{
-    server::api::asker::{ALLOWANCE_BYTES, Connection, Resource},
+    server::{
+        api::asker::{ALLOWANCE_BYTES, Connection, Resource},
+        limits::Limit,
+    },
     sync::{Mutex, lock},
 };
 
@@ -111,6 +114,10 @@ impl Pool {
     pub async fn acquire(self: &Arc<Self>, user: &str, connection: &Connection, bytes: usize) -> Permit {
         if let Some(permit) = self.try_acquire(connection, bytes) {
             return permit;
+        }
+        // Writes take turns in normal operation.
+        if !matches!(self.resource, Resource::Writes | Resource::Quotas) {
+            Limit::Memory.reached();
         }
         let (grant, granted) = oneshot::channel();
         let queued = {

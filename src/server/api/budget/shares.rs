@@ -12,7 +12,10 @@ use super::{
 use crate::{
     error::Refusal,
     knob::Knob,
-    server::api::asker::{ALLOWANCE_BYTES, Connection, Resource},
+    server::{
+        api::asker::{ALLOWANCE_BYTES, Connection, Resource},
+        limits::Limit,
+    },
 };
 
 /// A message of this size is not counted: its stream takes as much.
@@ -129,7 +132,7 @@ impl Budget {
         let needed = bytes + self.overflow.held_by(connection) / 8;
         self.overflow
             .acquire_if(connection, bytes, |used, _| used == 0 || used + needed <= limit)
-            .ok_or(Refusal::TooManyRequests)
+            .ok_or_else(|| Limit::Memory.refuse())
     }
 }
 

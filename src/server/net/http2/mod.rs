@@ -40,8 +40,11 @@ use hyper::{
 use tokio::sync::watch;
 
 use self::{socket::Socket, turn::Turns};
-use super::{limits::Limit, tasks::unconstrained, timed_io::TimedIo};
-use crate::wire::grpc::{COMPRESSION, CONNECTION_WINDOW_BYTES};
+use super::{tasks::unconstrained, timed_io::TimedIo};
+use crate::{
+    server::limits::Limit,
+    wire::grpc::{COMPRESSION, CONNECTION_WINDOW_BYTES},
+};
 
 /// Requests that clients may give up before they were looked at. A busy client that gives up all it has under
 /// way is not an attack; h2's own limit, 20, would end its connection with all its watches.
@@ -152,11 +155,18 @@ pub(crate) async fn serve(
         Poll::Pending
     };
     let flush = |context: &mut Context<'_>| socket.flush(context).map_err(|_| Reason::INTERNAL_ERROR.into());
-    Turns::run::<h2::Error>(round, flush).await?;
+    Turns::run::<h2::Error>(round, flush).await.inspect_err(count_excess)?;
     if is_stopped {
         socket.linger().await;
     }
     Ok(())
+}
+
+/// h2 closes a connection with this reason at each of its own limits.
+fn count_excess(error: &h2::Error) {
+    if error.is_library() && error.reason() == Some(Reason::ENHANCE_YOUR_CALM) {
+        Limit::Frames.reached();
+    }
 }
 
 fn builder(options: &Options) -> h2::server::Builder {

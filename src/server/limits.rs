@@ -1,0 +1,77 @@
+//! Logs and counts when a limit is reached that etcd does not have. A client then only waits, or gets an error that names no cause.
+#![allow(clippy::disallowed_types, reason = "the clock only spaces out log lines")]
+
+use std::{
+    sync::{
+        LazyLock,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Instant,
+};
+
+use prometheus::{IntCounterVec, Opts};
+
+use crate::error::Refusal;
+
+/// The shortest time between two log lines about one limit.
+const LOG_EVERY_SECONDS: u64 = 10;
+
+/// Declares each limit with its label and its log message.
+macro_rules! limits {
+    ($($name:ident $label:literal $message:literal)*) => {
+        #[derive(Clone, Copy, Debug)]
+        pub(crate) enum Limit { $($name),* }
+
+        const LIMITS: &[(&str, &str)] = &[$(($label, $message)),*];
+    };
+}
+
+limits! {
+    Connections "connections" "closed a new connection because the port has too many; raise the open-file limit"
+    Streams "streams" "a connection has as many streams as it may, so its client's next calls wait; raise --max-concurrent-streams"
+    Frames "frames" "closed a connection whose client has reset too many unread streams, or sent far too many headers"
+    Requests "requests" "a connection has as many requests in progress as it may, so its next ones wait; use more connections"
+    Memory "memory" "requests wait or are refused because their share of memory is in use; raise --memory-budget-bytes"
+    StalledClient "stalled_client" "ended a transfer that held resources while its client made no progress"
+    WriteWindow "write_window" "refused a write that has waited for earlier ones until its timeout; write less at once"
+    Backlog "backlog" "refused a request because too many proposals, reads or unapplied entries are pending; send less at once"
+    Jobs "jobs" "refused a request because too many long reads or password checks are queued; send fewer at once"
+    Nesting "nesting" "refused a transaction that is nested too deeply; flatten it"
+    Watches "watches" "refused a watch because its stream has too many; use more streams"
+    Tokens "tokens" "the table of simple tokens is full, so each login drops the least recently used; lower --auth-token-ttl"
+    V2Watchers "v2_watchers" "refused a v2 watcher because the member has too many; use other members, too"
+    PeerBodies "peer_bodies" "refused a POST to the peer port because it is too large, alone or with the others in flight"
+}
+
+/// The counts are those of the process, so members that are embedded in one program share them.
+pub(crate) static REACHED: LazyLock<IntCounterVec> = LazyLock::new(|| {
+    let help = "How often this process has reached a limit that etcd does not have.";
+    let counters = IntCounterVec::new(Opts::new("kontiki_limit_reached_total", help), &["limit"])
+        .expect("the name is valid");
+    for (label, _) in LIMITS {
+        counters.with_label_values(&[label]);
+    }
+    counters
+});
+
+static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+
+/// When each limit may be logged again, in seconds since [`START`].
+static NEXT_LOG: [AtomicU64; LIMITS.len()] = [const { AtomicU64::new(0) }; LIMITS.len()];
+
+impl Limit {
+    pub fn reached(self) {
+        let ((limit, message), now) = (LIMITS[self as usize], START.elapsed().as_secs());
+        REACHED.with_label_values(&[limit]).inc();
+        let if_due = |due| (now >= due).then_some(now + LOG_EVERY_SECONDS);
+        if NEXT_LOG[self as usize].fetch_update(Relaxed, Relaxed, if_due).is_ok() {
+            tracing::warn!(limit, "{message}");
+        }
+    }
+
+    /// Records that the limit is reached, and returns the error for the client.
+    pub fn refuse(self) -> Refusal {
+        self.reached();
+        Refusal::TooManyRequests
+    }
+}
