@@ -72,13 +72,15 @@ struct Clock {
     ending: bool,
     /// Whether the log holds a checkpoint of the lease.
     checkpointed: bool,
+    /// Whether a pause of the leader has extended the lease since its last renewal.
+    extended: bool,
     /// When the lease is checkpointed next.
     checkpoint: Option<Instant>,
 }
 
 impl Clock {
     fn new(ttl: i64, expiry: Instant, checkpointed: bool) -> Self {
-        Self { ttl, expiry, wake: expiry, ending: false, checkpointed, checkpoint: None }
+        Self { ttl, expiry, wake: expiry, ending: false, checkpointed, extended: false, checkpoint: None }
     }
 }
 
@@ -140,21 +142,23 @@ impl Expirer {
     }
 
     /// The leader was paused from `paused` until `now`. As with [`Expirer::new`], each lease that had not expired before lasts for
-    /// its TTL and `extend_ms` longer. One with a checkpoint gets only the time that it had left.
+    /// its TTL and `extend_ms` longer. One with a checkpoint gets only the time that it had left. Until a lease is renewed, further
+    /// pauses only stop its clock, or else they could keep the lease of a dead client for ever.
     pub(crate) fn extend_after_pause(&mut self, paused: Instant, now: Instant, extend_ms: u64) {
         let living = self.clocks.iter().filter(|(_, clock)| !clock.ending && clock.expiry > paused);
         let extended = living.map(|(id, clock)| {
-            let end = if clock.checkpointed {
-                now.after(clock.expiry.since(paused))
-            } else {
-                after_seconds(now, clock.ttl)
+            let resumed = now.after(clock.expiry.since(paused));
+            let end = match (clock.extended, clock.checkpointed) {
+                (true, _) => resumed,
+                (false, true) => resumed.after(extend_ms),
+                (false, false) => after_seconds(now, clock.ttl).after(extend_ms),
             };
-            (end.after(extend_ms).max(clock.expiry), *id, clock.ttl, clock.checkpointed)
+            (end.max(clock.expiry), *id, clock.ttl, clock.checkpointed)
         });
         let mut leases: Vec<_> = extended.collect();
         self.spread(&mut leases);
         for (expiry, id, ..) in leases {
-            self.set(id, Clock { expiry, wake: expiry, ..self.clocks[&id] });
+            self.set(id, Clock { expiry, wake: expiry, extended: true, ..self.clocks[&id] });
         }
     }
 
@@ -189,7 +193,7 @@ impl Expirer {
             return Renewal::Ending;
         }
         let expiry = self.expiry(now, clock.ttl).max(clock.expiry);
-        self.set(id, Clock { expiry, wake: expiry, ..clock });
+        self.set(id, Clock { expiry, wake: expiry, extended: false, ..clock });
         if clock.checkpointed { Renewal::AfterCheckpoint(clock.ttl) } else { Renewal::Renewed(clock.ttl) }
     }
 
@@ -304,4 +308,23 @@ impl Expirer {
 
 fn after_seconds(now: Instant, seconds: i64) -> Instant {
     now.after(seconds.max(0) as u64 * 1000)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_pause_after_a_renewal_restores_the_ttl() {
+        let id = LeaseId(1);
+        let mut expirer = Expirer::new(ExpirerOptions::default(), [(id, 10, 0)].into_iter(), 0, Instant(0));
+        let left_after_pause = |expirer: &mut Expirer, at| {
+            expirer.extend_after_pause(Instant(at), Instant(at + 2_000), 1_000);
+            expirer.remaining(id, Instant(at + 2_000))
+        };
+        assert_eq!(left_after_pause(&mut expirer, 6_000), Some(11));
+        assert_eq!(left_after_pause(&mut expirer, 14_000), Some(5));
+        expirer.renew(id, Instant(17_000));
+        assert_eq!(left_after_pause(&mut expirer, 22_000), Some(11));
+    }
 }
