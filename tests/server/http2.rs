@@ -199,6 +199,17 @@ async fn a_stream_ends_at_its_reset_or_its_deadline_and_is_no_failure() {
 }
 
 #[tokio::test]
+async fn a_write_whose_deadline_has_passed_is_not_applied() {
+    let server = Server::start().await;
+    let mut client = Client::connect(&Security::default(), server.url()).await;
+    let put = "/etcdserverpb.KV/Put";
+    client.send(&[call(1, put, b"\0\x0cgrpc-timeout\x020n"), message(1, END_STREAM, b"\n\x01a")]).await;
+    client.send(&[call(3, put, b""), message(3, END_STREAM, b"\n\x01b")]).await;
+    client.read_until(|client| client.messages(3) == 1).await;
+    assert_eq!(server.ctl().line("get a c --keys-only").succeed().await.trim(), "b");
+}
+
+#[tokio::test]
 async fn the_keepalive_takes_any_frame_for_life_and_closes_a_full_socket() {
     let server = Server::start_with(&["--grpc-keepalive-interval=1s", "--grpc-keepalive-timeout=3s"]).await;
     for _ in 0..16 {

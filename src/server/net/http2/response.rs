@@ -46,9 +46,11 @@ pub(super) async fn send<B: Body<Data = Bytes> + Unpin>(
     mut reply: SendResponse<Bytes>,
     Call { deadline, is_sending }: Call,
 ) {
+    // A write whose deadline has already passed must not be proposed.
+    let is_in_time = deadline.is_none_or(|deadline| Instant::now() < deadline);
     tokio::select! {
         biased;
-        () = respond(answer, &mut reply, is_sending) => return,
+        () = respond(answer, &mut reply, is_sending), if is_in_time => return,
         Some(()) = OptionFuture::from(deadline.map(tokio::time::sleep_until)) => {}
     }
     // Once the response has begun, a status could follow half a message.
