@@ -12,17 +12,19 @@ use std::{
 use axum::{BoxError, Router, body::Body};
 use futures_util::{FutureExt as _, future::BoxFuture};
 use http_body_util::Either;
-use hyper::{Request, Response, body::Incoming};
+use hyper::{Request, Response, StatusCode, body::Incoming};
 use tower::Service;
 
 use super::{http::is_grpc, listen::OverTls};
 use crate::server::{
     api::{Connection, PerConnection, Relayed},
     net::{
+        answers::go_error,
         http2::{Received, Respond},
         origin,
     },
     settings::{Config, Extensions},
+    transport::headers::RELAY_KEY,
 };
 
 /// The service of the peer port. `C` is the service of the client port.
@@ -77,6 +79,17 @@ impl<C: Respond<Body: hyper::body::Body<Error: Into<BoxError>>>> Respond for Pee
 
     fn respond(&mut self, mut request: Request<Received>) -> BoxFuture<'static, Response<Body>> {
         (self.admit)(&mut request);
+        // Served as a client's call, the lookup of a write's receipt would apply that write again.
+        if is_grpc(&request)
+            && request.headers().contains_key(RELAY_KEY)
+            && request.extensions().get::<Relayed>().is_none()
+        {
+            return std::future::ready(go_error(
+                StatusCode::FORBIDDEN,
+                "the relay key is not valid at this member",
+            ))
+            .boxed();
+        }
         let is_open = self.serves_clients && request.extensions().get::<OverTls>().is_none();
         if is_grpc(&request) && (is_open || request.extensions().get::<Relayed>().is_some()) {
             return self.clients.respond(request).map(|answer| answer.map(Body::new)).boxed();

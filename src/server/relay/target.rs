@@ -64,8 +64,11 @@ impl Target {
             let mut response = sent.await.inspect_err(|error| {
                 tracing::debug!(remote_peer_id = %id, %error, "failed to relay a request");
             })?;
-            if response.status() != StatusCode::OK {
-                return Ok(lost());
+            match response.status() {
+                StatusCode::OK => {}
+                // The target has restarted, or has removed this member. It has not read the call.
+                StatusCode::FORBIDDEN => return Err(io::ErrorKind::NotConnected.into()),
+                status => return Err(io::Error::other(status.to_string())),
             }
             if let Some((index, auth_revision)) = headers::take_floor(response.headers_mut()) {
                 floor.raise(index, auth_revision);
