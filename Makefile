@@ -109,8 +109,8 @@ storm: ## Some seeds on madsim, then seeds on the event loop until Ctrl-C, or th
 	run() { "$$CARGO_TARGET_DIR-sim/sim/sim" run --jobs "$(or $(JOBS),1)" --keep-going "$$@"; }; failed=0; \
 	run --driver whole --seeds "$(or $(MADSIM_SEEDS),0..100)" || failed=1; run --seeds "$(SEEDS)" --coverage; exit $$failed
 
-sim-coverage: ## Which lines, branches and request fields a run of seeds reaches, with Python; [SEEDS=0..1000]
-	$(SETUP); tools/sim-coverage --seeds "$(patsubst 0..,0..1000,$(SEEDS))"
+sim-coverage: ## Which lines, branches and request fields a run of seeds reaches, with Python; [SEEDS=0..1000] [MADSIM_SEEDS=0..100] [JOBS=1]
+	$(SETUP); MADSIM_SEEDS="$(MADSIM_SEEDS)" tools/sim-coverage --jobs "$(or $(JOBS),1)" --seeds "$(patsubst 0..,0..1000,$(SEEDS))"
 
 zoo: ## Plant historic bugs one by one, and count those that the simulator finds
 	$(SETUP); export CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-sim" RUSTFLAGS="--cfg madsim"; cargo build --locked --profile sim -p sim; \
