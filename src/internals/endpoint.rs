@@ -40,13 +40,17 @@ impl<R: Runtime> Endpoint<R> {
     /// Serves a request that another member has sent over a `RelayLink`.
     pub async fn serve_relayed(self, mut request: http::Request<Body>) -> http::Response<Body> {
         relay::headers::receive(&mut request);
-        if request.uri().path() != relay::PROBE_PATH {
-            let router = self.router.over(&Connection::default());
-            let Ok(response) = router.serve(request, BodyMemory::Unreserved, None).await;
-            return response;
-        }
+        let answer = match request.uri().path() {
+            relay::PROBE_PATH => self.relay.answer_probe(&request.into_parts().0).await,
+            relay::WITHDRAW_PATH => self.relay.answer_withdrawal(&request.into_parts().0).await,
+            _ => {
+                let router = self.router.over(&Connection::default());
+                let Ok(response) = router.serve(request, BodyMemory::Unreserved, None).await;
+                return response;
+            }
+        };
         let mut response = http::Response::default();
-        match self.relay.answer_probe(&request.into_parts().0).await {
+        match answer {
             Ok(headers) => *response.headers_mut() = headers,
             Err(status) => *response.status_mut() = status,
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::{FutureExt as _, TryFutureExt as _, TryStreamExt as _, future::BoxFuture};
+use http_body_util::Full;
 use prost::Message;
 use tonic::{Status, body::Body};
 
@@ -53,11 +54,22 @@ impl Call {
     }
 
     /// The request as it has arrived, for a server that decodes it itself.
-    pub fn into_request(mut self) -> http::Request<Body> {
+    pub fn into_request(self) -> http::Request<Body> {
+        http::Request::from_parts(self.head_to_pass_on(), Body::new(self.body.metered))
+    }
+
+    /// Like [`Self::into_request`], but the call can still be served afterwards. None if its message is too large.
+    pub async fn copy_request(&mut self) -> Result<Option<http::Request<Body>>, Status> {
+        let body = self.body.metered.buffer().await?;
+        Ok(body.map(|body| http::Request::from_parts(self.head_to_pass_on(), Body::new(Full::new(body)))))
+    }
+
+    fn head_to_pass_on(&self) -> http::request::Parts {
+        let mut head = self.head.clone();
         if !self.body.is_compressed {
-            self.head.headers.remove(&ACCEPTED);
+            head.headers.remove(&ACCEPTED);
         }
-        http::Request::from_parts(self.head, Body::new(self.body.metered))
+        head
     }
 }
 

@@ -55,8 +55,9 @@ pub(crate) struct Relayed {
     pub queued_at: Option<Revision>,
     /// That member's id and term. The response's header has them, because the client has asked that member.
     pub endpoint: Option<(NodeId, Term)>,
-    /// The request is served only after this index has been applied.
+    /// The request is served only after this index and this revision have been applied.
     pub floor: Index,
+    pub floor_revision: Revision,
 }
 
 /// How far a request with a single message has come. The relay decides by it whether another member can complete the request.

@@ -25,7 +25,11 @@ use super::{
     client::Client,
     upload::Upload,
 };
-use crate::{error::Refusal, server::limits::Limit, wire::grpc::Framing};
+use crate::{
+    error::Refusal,
+    server::limits::Limit,
+    wire::grpc::{Framing, PREFIX_BYTES},
+};
 
 /// How a request's body is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,6 +144,22 @@ impl Metered {
             self.client.context().hold_memory(permit);
         }
         Poll::Ready(Ok(()))
+    }
+
+    /// Reads the whole body, which can still be read afterwards. None if its message is too large.
+    pub async fn buffer(&mut self) -> Result<Option<Bytes>, Status> {
+        let (mut bytes, mut length, mut is_valid) = (Vec::new(), None, true);
+        while is_valid && let Some(frame) = self.frame().await {
+            bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
+            length =
+                length.or_else(|| Some(Framing::default().pass(bytes.get(..PREFIX_BYTES)?).last_prefix?.1));
+            is_valid = length.is_none_or(|length| length <= self.counting.message_bytes_max);
+            // A handler ignores what follows the first message.
+            bytes.truncate(PREFIX_BYTES + length.unwrap_or(0));
+        }
+        let bytes = Bytes::from(bytes.into_boxed_slice());
+        self.peeked = Some(Frame::data(bytes.clone()));
+        Ok(is_valid.then_some(bytes))
     }
 
     /// Waits for the first frame, and returns its bytes if they are the whole body. It can still be read afterwards.

@@ -29,7 +29,9 @@ pub(crate) struct Method {
 pub(crate) enum Relaying {
     /// The call is served here, because it reports this member's condition.
     Never,
-    /// Like `Never`, but the relay target checks the client's token.
+    /// Like `Never`, but the call waits until this member has the current users and roles.
+    Inspect,
+    /// Like `Inspect`, but the relay target checks the client's token.
     Status,
     /// The call is served here, because it reads or changes this member's own data.
     Local,
@@ -39,6 +41,8 @@ pub(crate) enum Relaying {
     Write,
     /// The call is forwarded, and never repeated: it changes something, and has no receipt.
     Change,
+    /// Like `Change`, but later writes may overtake it: it can take long, and overwrites nothing.
+    Compact,
     /// Like `Change`, but only where passwords may go to the relay target.
     Auth,
     /// Like `Read`, but only where passwords may go to the relay target.
@@ -87,7 +91,7 @@ pub(crate) static METHODS: &[Method] = methods! {
         Put:                  large(kv::put),                           InTurn,   Write,     Inline;
         Txn:                  large(kv::txn),                           InTurn,   Write,     Inline;
         DeleteRange:          large(kv::delete_range),                  InTurn,   Write,     Task;
-        Compact:              unary(kv::compact),                       InTurn,   Change,    Task;
+        Compact:              unary(kv::compact),                       InTurn,   Compact,   Task;
         RangeStream:          responses(kv::range_stream),              InTurn,   Read,      Task;
     }
     "etcdserverpb.Watch" {
@@ -110,7 +114,7 @@ pub(crate) static METHODS: &[Method] = methods! {
     "etcdserverpb.Maintenance" {
         Alarm:                unary(maintenance::alarm),                InTurn,   Local,     Task;
         Status:               unary(maintenance::status),               InTurn,   Status,    Task;
-        Defragment:           unary(maintenance::defragment),           InTurn,   Local,     Task;
+        Defragment:           unary(maintenance::defragment),           InTurn,   Inspect,   Task;
         Hash:                 unary(maintenance::hash),                 InTurn,   Local,     Task;
         HashKV:               unary(maintenance::hash_kv),              InTurn,   Local,     Task;
         Snapshot:             responses(maintenance::snapshot),         InTurn,   Local,     Task;
@@ -158,9 +162,9 @@ pub(crate) static METHODS: &[Method] = methods! {
 static OWN_SERVICES: [Method; 5] = [
     Method::own("/kontikipb.Archive/", Relaying::Local),
     Method::own("/kontikipb.Browse/", Relaying::Local),
-    Method::own("/kontikipb.Overview/", Relaying::Never),
+    Method::own("/kontikipb.Overview/", Relaying::Inspect),
     Method::own("/kontikipb.Quotas/", Relaying::Change),
-    Method::own("/kontikipb.Usage/", Relaying::Never),
+    Method::own("/kontikipb.Usage/", Relaying::Inspect),
 ];
 
 impl Method {

@@ -24,6 +24,7 @@ use super::{
     stop_reason::{Exits, StopReason},
     v2::V2Member,
     watch_worker::{Audience, HubJob},
+    withdrawn::WithdrawnProposals,
     write_window::WriteWindow,
 };
 use crate::{
@@ -79,6 +80,7 @@ pub(super) struct Shared<R: Runtime> {
     pub window: WriteWindow,
     pub deferred: DeferredReads<Reads<R>>,
     pub receipts: Mutex<Receipts>,
+    pub withdrawn: Mutex<WithdrawnProposals>,
     /// Limits the writes in flight under each prefix with a quota.
     pub quota_writes: Mutex<BTreeMap<Bytes, Arc<Pool>>>,
     pub quota_warnings: Arc<LogLimit>,

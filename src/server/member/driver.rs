@@ -35,6 +35,7 @@ use crate::{
     raft::{Body, Entry, Message, Payload, StepError},
     runtime::{Clock, PeerEvent, PeerNet, Runtime, task::behind_others},
     state::{Alarm, AlarmAction, AlarmKind, Command},
+    sync::lock,
     types::{Index, Instant, LeaseId, NodeId, Term},
     wire::{self, nested::TXN_LEVELS_MAX},
 };
@@ -343,7 +344,10 @@ impl<R: Runtime> Core<R> {
                 self.is_out = true;
                 self.lost_entries(from, last, commit);
             }
-            PeerEvent::Message(message) => {
+            PeerEvent::Message(mut message) => {
+                if let Body::Propose { payloads } = &mut message.body {
+                    lock(&self.shared.withdrawn).filter(payloads, || self.clock.now());
+                }
                 self.note_awaited_entries(&message);
                 self.node.step(Event::Message(message));
             }

@@ -54,6 +54,7 @@ pub(crate) mod stored;
 mod v2;
 mod v2_api;
 mod watch_worker;
+mod withdrawn;
 mod write_window;
 mod writes;
 

@@ -9,7 +9,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use axum::{BoxError, Router, body::Body};
+use axum::{BoxError, Router, body::Body, response::IntoResponse as _};
 use futures_util::{FutureExt as _, future::BoxFuture};
 use http_body_util::Either;
 use hyper::{Request, Response, StatusCode, body::Incoming};
@@ -19,7 +19,6 @@ use super::{http::is_grpc, listen::OverTls};
 use crate::server::{
     api::{Connection, PerConnection, Relayed},
     net::{
-        answers::go_error,
         http2::{Received, Respond},
         origin,
     },
@@ -84,11 +83,7 @@ impl<C: Respond<Body: hyper::body::Body<Error: Into<BoxError>>>> Respond for Pee
             && request.headers().contains_key(RELAY_KEY)
             && request.extensions().get::<Relayed>().is_none()
         {
-            return std::future::ready(go_error(
-                StatusCode::FORBIDDEN,
-                "the relay key is not valid at this member",
-            ))
-            .boxed();
+            return std::future::ready(StatusCode::FORBIDDEN.into_response()).boxed();
         }
         let is_open = self.serves_clients && request.extensions().get::<OverTls>().is_none();
         if is_grpc(&request) && (is_open || request.extensions().get::<Relayed>().is_some()) {

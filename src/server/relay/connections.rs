@@ -19,6 +19,7 @@ use super::{
     link::{Lane, RelayLink, RelayLinks},
     monitor::Relay,
     target::PROBE_PATH,
+    withdraw::WITHDRAW_PATH,
 };
 use crate::{
     membership::urls::Url,
@@ -68,10 +69,12 @@ pub(crate) fn admit<B>(peers: &HttpPeers, request: &mut Request<B>) {
 }
 
 impl<R: Runtime> Relay<R> {
-    /// The route at which other members ask whether this one can be their relay target.
+    /// The routes at which other members probe this one, and withdraw their proposals.
     pub fn peer_routes(self: &Arc<Self>) -> Router {
-        let relay = Arc::clone(self);
-        Router::new().route(PROBE_PATH, get(async move |head: Parts| relay.answer_probe(&head).await))
+        let (probed, relay) = (Arc::clone(self), Arc::clone(self));
+        Router::new()
+            .route(PROBE_PATH, get(async move |head: Parts| probed.answer_probe(&head).await))
+            .route(WITHDRAW_PATH, get(async move |head: Parts| relay.answer_withdrawal(&head).await))
     }
 }
 

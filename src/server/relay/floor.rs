@@ -1,18 +1,24 @@
 //! Makes all that an endpoint serves reflect what it has acknowledged, whichever member did the work.
 //!
 //! A relayed response carries the commit index of the relay target. The highest of them is the endpoint's *floor*. A call is served
-//! only by a member that has applied the floor: a relayed request carries it, and a call that stays here waits for it.
+//! only by a member that has applied the floor: a relayed request carries it, and a call that stays here waits for it. The later messages
+//! of a stream have no index, so the floor also has the highest revision in their headers.
 
 use std::sync::{
     Arc,
-    atomic::{AtomicU64, Ordering::Relaxed},
+    atomic::{AtomicI64, AtomicU64, Ordering::Relaxed},
 };
+
+use http_body_util::BodyExt as _;
+use prost::Message as _;
+use tonic::body::Body;
 
 use crate::{
     error::Refusal,
     runtime::Runtime,
     server::{api::LocalMember, member::Handle},
-    types::Index,
+    types::{Index, Revision},
+    wire::{etcdserverpb::ResponseHeader, grpc::PREFIX_BYTES},
 };
 
 /// A member whose position in the log can be read at little cost.
@@ -36,13 +42,20 @@ impl<R: Runtime> LogPosition for Handle<R> {
 pub(super) struct Floor {
     pub member: Arc<dyn LogPosition>,
     relayed: AtomicU64,
+    /// The highest revision of a relayed stream; 0 once this member has applied it.
+    revision: AtomicI64,
     /// The highest index of a relayed response whose users and roles were not this member's.
     users: AtomicU64,
 }
 
 impl Floor {
     pub fn new(member: Arc<dyn LogPosition>) -> Arc<Self> {
-        Arc::new(Self { member, relayed: AtomicU64::new(0), users: AtomicU64::new(0) })
+        Arc::new(Self {
+            member,
+            relayed: AtomicU64::new(0),
+            revision: AtomicI64::new(0),
+            users: AtomicU64::new(0),
+        })
     }
 
     /// Must be called before the client gets the response that has carried these.
@@ -53,12 +66,31 @@ impl Floor {
         }
     }
 
+    /// Passes on the body of a relayed stream, and raises the floor to the revision of each of its messages.
+    pub fn follow(self: Arc<Self>, body: Body) -> Body {
+        let mut headers = HeaderReader::default();
+        Body::new(body.map_frame(move |frame| {
+            self.revision
+                .fetch_max(frame.data_ref().map_or(0, |data| headers.highest_revision(data)), Relaxed);
+            frame
+        }))
+    }
+
     /// What a relay target must have applied: the floor, and all that this member has served itself.
-    pub fn for_target(&self) -> Index {
-        self.member.newest_index().max(Index(self.relayed.load(Relaxed)))
+    pub fn for_target(&self) -> (Index, Revision) {
+        (
+            self.member.newest_index().max(Index(self.relayed.load(Relaxed))),
+            Revision(self.revision.load(Relaxed)),
+        )
     }
 
     pub fn is_reached(&self) -> bool {
+        if let revision @ 1.. = self.revision.load(Relaxed) {
+            if self.member.header().revision.0 < revision {
+                return false;
+            }
+            let _ = self.revision.compare_exchange(revision, 0, Relaxed, Relaxed);
+        }
         self.member.applied_index().0 >= self.relayed.load(Relaxed)
     }
 
@@ -71,5 +103,74 @@ impl Floor {
     pub async fn reach_users(&self) -> Result<(), Refusal> {
         let are_current = self.member.applied_index().0 >= self.users.load(Relaxed);
         if are_current { Ok(()) } else { self.reach().await }
+    }
+}
+
+/// A response begins with its header, which has at most so many bytes.
+const HEADER_BYTES_MAX: usize = 48;
+
+/// Finds the response headers in the chunks of a gRPC stream, without holding its messages.
+#[derive(Default)]
+struct HeaderReader {
+    /// The first bytes of the current message, with its prefix.
+    start: Vec<u8>,
+    /// How many bytes come before the next message.
+    skip: usize,
+}
+
+impl HeaderReader {
+    /// The highest revision of the headers that `chunk` completes, or 0.
+    fn highest_revision(&mut self, mut chunk: &[u8]) -> i64 {
+        let mut highest = 0;
+        while let Some((byte, rest)) = chunk.get(self.skip..).and_then(<[u8]>::split_first) {
+            (chunk, self.skip) = (rest, 0);
+            self.start.push(*byte);
+            let Some(([_, length @ ..], message)) = self.start.split_first_chunk::<PREFIX_BYTES>() else {
+                continue;
+            };
+            let length = u32::from_be_bytes(*length) as usize;
+            if message.len() == length.min(HEADER_BYTES_MAX) {
+                // The header is field 1.
+                let header = message
+                    .strip_prefix(b"\x0a")
+                    .and_then(|field| ResponseHeader::decode_length_delimited(field).ok());
+                highest = highest.max(header.map_or(0, |header| header.revision));
+                self.skip = length - message.len();
+                self.start.clear();
+            }
+        }
+        self.skip -= chunk.len();
+        highest
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::{etcdserverpb::WatchResponse, grpc::framed};
+
+    #[test]
+    fn the_revisions_of_a_stream_are_found_in_chunks_of_any_size() {
+        let message = |(revision, padding)| {
+            let header =
+                ResponseHeader { cluster_id: u64::MAX, member_id: u64::MAX, revision, raft_term: u64::MAX };
+            framed(
+                &WatchResponse {
+                    header: Some(header),
+                    cancel_reason: "x".repeat(padding),
+                    ..Default::default()
+                }
+                .encode_to_vec(),
+            )
+        };
+        let stream = [(3, 0), (4, 300), (i64::MAX, 20)].map(message).concat();
+        for size in 1..40 {
+            let mut reader = HeaderReader::default();
+            let found = stream
+                .chunks(size)
+                .map(|chunk| reader.highest_revision(chunk))
+                .filter(|revision| *revision > 0);
+            assert_eq!(found.collect::<Vec<_>>(), [3, 4, i64::MAX], "chunks of {size} bytes");
+        }
     }
 }

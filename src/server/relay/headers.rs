@@ -40,7 +40,7 @@ const TERM: HeaderName = HeaderName::from_static("x-kontiki-term");
 /// In a request, the index that the relay target must have applied. In a response, the newest that it may reflect.
 const INDEX: HeaderName = HeaderName::from_static("x-kontiki-index");
 
-/// The store's revision, in the response to a probe.
+/// In a request, the revision that the relay target must have applied. In the response to a probe, the store's revision.
 const REVISION: HeaderName = HeaderName::from_static("x-kontiki-revision");
 
 /// The authorization revision, in a response while authorization is on.
@@ -87,12 +87,18 @@ fn user(headers: &HeaderMap) -> Option<TokenUser> {
 }
 
 /// The headers of a relayed call, whose token is that of `user`.
-pub(super) fn of_call(call: &Parts, user: Option<Who>, own: Header, floor: Index) -> HeaderMap {
+pub(super) fn of_call(
+    call: &Parts,
+    user: Option<Who>,
+    own: Header,
+    (floor, revision): (Index, Revision),
+) -> HeaderMap {
     let mut headers = of_user(user);
     headers.extend(
         [(MEMBER, own.member.0), (TERM, own.term.0), (INDEX, floor.0)]
             .map(|(name, number)| (name, number.into())),
     );
+    headers.insert(REVISION, revision.0.into());
     let passed = call.headers.iter().filter(|(name, _)| PASSED.contains(&name.as_str()));
     headers.extend(passed.map(|(name, value)| (name.clone(), value.clone())));
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
@@ -117,6 +123,7 @@ pub(crate) fn receive<B>(call: &mut Request<B>) {
         queued_at: decode(headers, QUEUED_AT).map(Revision),
         endpoint: decode(headers, MEMBER).map(NodeId).zip(decode(headers, TERM).map(Term)),
         floor: Index(decode(headers, INDEX).unwrap_or(0)),
+        floor_revision: Revision(decode(headers, REVISION).unwrap_or(0)),
     };
     call.extensions_mut().insert(relayed);
 }

@@ -22,8 +22,9 @@ mod order;
 mod renewals;
 mod routing;
 mod target;
+mod withdraw;
 mod writes;
 
-pub(crate) use monitor::Relay;
 #[cfg(feature = "internals")]
-pub(crate) use target::PROBE_PATH;
+pub(crate) use self::{target::PROBE_PATH, withdraw::WITHDRAW_PATH};
+pub(crate) use monitor::Relay;

@@ -26,7 +26,7 @@ use super::{
     floor::Floor,
     headers,
     link::{RelayLink, RelayLinks},
-    order::Doubts,
+    order::WriteOrder,
     target::Target,
 };
 use crate::{
@@ -35,6 +35,7 @@ use crate::{
         api::{LocalMember as _, Relayed, token},
         member::{Handle, probe::Probe as _},
     },
+    sync::lock,
     types::{Instant, NodeId},
 };
 
@@ -53,12 +54,12 @@ const QUICK_CHECKS: u32 = 4;
 /// The relay of one member.
 pub(crate) struct Relay<R: Runtime> {
     pub(super) member: Handle<R>,
-    links: Box<dyn RelayLinks>,
+    pub(super) links: Box<dyn RelayLinks>,
     /// Whether clients send their passwords over TLS. They are then not relayed without.
     protects_passwords: bool,
     pub(super) condition: watch::Sender<Condition>,
     pub(super) floor: Arc<Floor>,
-    pub(super) doubts: Doubts,
+    pub(super) order: WriteOrder,
     /// Whether all recent checks of this member were quick.
     is_steady: AtomicBool,
 }
@@ -66,9 +67,9 @@ pub(crate) struct Relay<R: Runtime> {
 impl<R: Runtime> Relay<R> {
     /// Nothing is relayed from or to the member unless [`Self::monitor_until`] runs.
     pub fn new(member: Handle<R>, links: Box<dyn RelayLinks>, protects_passwords: bool) -> Arc<Self> {
-        let (floor, (condition, doubts, is_steady)) =
+        let (floor, (condition, order, is_steady)) =
             (Floor::new(Arc::new(member.clone())), Default::default());
-        Arc::new(Self { member, links, protects_passwords, condition, floor, doubts, is_steady })
+        Arc::new(Self { member, links, protects_passwords, condition, floor, order, is_steady })
     }
 
     pub(super) fn election_timeout(&self) -> Duration {
@@ -98,7 +99,6 @@ impl<R: Runtime> Relay<R> {
             quick = if is_alone || self.check().await { quick.saturating_add(1) } else { 0 };
             self.set_delay(Delay::Tolerable);
             self.set_catching_up(false);
-            self.doubts.sweep();
             if quick >= QUICK_CHECKS {
                 self.is_steady.store(true, Relaxed);
                 self.relay_to(None);
@@ -107,20 +107,16 @@ impl<R: Runtime> Relay<R> {
         }
     }
 
-    /// Completes when a read barrier of this member has succeeded.
-    pub(super) fn barrier(&self) -> impl Future<Output = ()> + Send + use<R> {
-        let (member, pause) = (self.member.clone(), self.period());
-        async move {
-            while member.catch_up().await.is_err() {
-                member.sleep(pause).await;
-            }
-        }
-    }
-
     /// Waits for a read barrier, and returns whether that was quick.
     async fn check(&self) -> bool {
         let began = self.now();
-        let mut barrier = pin!(self.barrier());
+        let mut barrier = pin!(async {
+            let earlier = lock(&self.order.proposed).mark();
+            while self.member.catch_up().await.is_err() {
+                self.wait(1).await;
+            }
+            lock(&self.order.proposed).settle(earlier);
+        });
         tokio::select! { biased; () = &mut barrier => return true, () = self.wait(OVERDUE) => {} }
         self.is_steady.store(false, Relaxed);
         tokio::select! {
@@ -182,7 +178,6 @@ impl<R: Runtime> Relay<R> {
                 self.relay_to(None);
                 self.relay_to(self.find_target().await);
             }
-            self.doubts.sweep();
             self.wait(1).await;
         }
     }

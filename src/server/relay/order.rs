@@ -1,76 +1,108 @@
-//! Keeps the writes of an endpoint in order, although they take different routes to the leader.
+//! Keeps the writes of an endpoint in order, although it has several routes to the leader.
 //!
-//! A write whose caller has left, or whose connection to the relay target has broken, is *in doubt*: it may still be on its way. A later
-//! write on the same route stays behind it. One on another route could overtake it, and so waits until the doubt is *settled*: something
-//! that was sent later has got through on that route, or the request timeout of the write has passed.
+//! All writes take the same route at any time: the member's own link, or one relay target. Before the route changes, the writes on it
+//! must end. A write that ends without a result, because it has timed out or its client has left, is *in doubt*: it may still be on
+//! its way. So the change also waits until each doubt is settled:
+//!
+//! | the write was | it is settled when |
+//! |---|---|
+//! | proposed by this member | a later read barrier has passed the same link, or the leader has promised to drop it (`withdraw`) |
+//! | relayed | a later probe has passed the same connection, the relay target's process has ended, or the write's timeout has passed |
 
-use std::collections::BTreeMap;
-
-use futures_util::{
-    FutureExt as _,
-    future::{BoxFuture, Shared},
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
 };
 
-use super::link::Lane;
+use tokio::sync::{RwLock, RwLockReadGuard};
+
+use super::{link::Lane, target::Target};
 use crate::{
     sync::{Mutex, lock},
     types::{Instant, NodeId},
 };
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Route {
-    /// This member's own link to the leader.
-    Local,
-    Relayed(NodeId, Lane),
-}
+/// With more proposals in doubt, only a read barrier settles them.
+const PROPOSALS_MAX: usize = 1 << 14;
 
-/// Completes when no write that was in doubt on a route can be overtaken any more.
-pub(super) type Settled = Shared<BoxFuture<'static, ()>>;
+/// A relay target, or None for the member's own link to the leader.
+pub(super) type Route = Option<NodeId>;
 
-/// The last write in doubt on a route. The others are ahead of it, so they are settled when it is.
-struct Doubt {
-    /// Rises in the order in which the route's writes were sent.
-    rank: u64,
-    /// The latest deadline of these writes.
-    deadline: Instant,
-    settled: Settled,
-}
+/// The route does not change while a write holds this.
+pub(super) type RoutePermit<'a> = RwLockReadGuard<'a, Route>;
 
-/// The routes with writes in doubt. Each is forgotten soon after it is settled.
 #[derive(Default)]
-pub(super) struct Doubts(Mutex<BTreeMap<Route, Doubt>>);
+pub(super) struct WriteOrder {
+    route: RwLock<Route>,
+    /// Held by the one write that changes the route. The writes that wait for it then share the new route.
+    changing: tokio::sync::Mutex<()>,
+    pub proposed: Mutex<ProposalsInDoubt>,
+    /// For each connection that has relayed writes in doubt: its relay target, and when the last of these times out.
+    pub relayed: Mutex<BTreeMap<Lane, (Arc<Target>, Instant)>>,
+}
 
-impl Doubts {
-    /// Records a write in doubt. `settle` gets the route's deadline.
-    pub fn add(
+impl WriteOrder {
+    /// Admits a write to `route`, if that takes no waiting.
+    pub fn try_enter(&self, route: Route) -> Option<RoutePermit<'_>> {
+        // The connections to one relay target can overtake each other, too.
+        self.route
+            .try_read()
+            .ok()
+            .filter(|current| **current == route && (route.is_none() || lock(&self.relayed).is_empty()))
+    }
+
+    /// Admits a write to `route`. `settle` gets the current route once no write is on it, and waits until its doubts are settled.
+    pub async fn enter<F: Future<Output = ()>>(
         &self,
         route: Route,
-        rank: u64,
-        deadline: Instant,
-        settle: impl FnOnce(Instant) -> BoxFuture<'static, ()>,
-    ) -> Settled {
-        let mut routes = lock(&self.0);
-        let open = routes.get(&route).filter(|doubt| doubt.settled.peek().is_none());
-        if let Some(later) = open.filter(|doubt| doubt.rank > rank) {
-            return later.settled.clone();
+        settle: impl FnOnce(Route) -> F,
+    ) -> RoutePermit<'_> {
+        let _changing = self.changing.lock().await;
+        if let Some(permit) = self.try_enter(route) {
+            return permit;
         }
-        let deadline = open.map_or(deadline, |earlier| deadline.max(earlier.deadline));
-        let settled = settle(deadline).shared();
-        let replaced = routes.insert(route, Doubt { rank, deadline, settled: settled.clone() });
-        drop((routes, replaced));
-        settled
+        let mut current = self.route.write().await;
+        settle(*current).await;
+        *current = route;
+        current.downgrade()
+    }
+}
+
+/// This member's proposals in doubt, in the order in which they came to be so.
+#[derive(Default)]
+pub(super) struct ProposalsInDoubt {
+    /// How many there have ever been, and how many of those are settled.
+    added: u64,
+    settled: u64,
+    /// The request ids of the newest that are not settled.
+    ids: VecDeque<u64>,
+}
+
+/// Stands for all proposals that were in doubt at one moment.
+#[derive(Clone, Copy)]
+pub(super) struct Mark(u64);
+
+impl ProposalsInDoubt {
+    pub fn add(&mut self, id: u64) {
+        if self.ids.len() == PROPOSALS_MAX {
+            self.ids.pop_front();
+        }
+        self.ids.push_back(id);
+        self.added += 1;
     }
 
-    pub fn current(&self) -> Vec<(Route, Settled)> {
-        lock(&self.0).iter().map(|(route, doubt)| (*route, doubt.settled.clone())).collect()
+    pub fn mark(&self) -> Mark {
+        Mark(self.added)
     }
 
-    /// Advances the doubts that no write waits for, and forgets the settled ones.
-    pub fn sweep(&self) {
-        for (_, settled) in self.current() {
-            settled.now_or_never();
-        }
-        lock(&self.0).retain(|_, doubt| doubt.settled.peek().is_none());
+    /// The request ids of the proposals in doubt. None if there were too many to keep.
+    pub fn ids(&self) -> Option<Vec<u64>> {
+        (self.ids.len() as u64 == self.added - self.settled).then(|| self.ids.iter().copied().collect())
+    }
+
+    pub fn settle(&mut self, Mark(added): Mark) {
+        self.settled = self.settled.max(added);
+        self.ids.drain(..self.ids.len().saturating_sub((self.added - self.settled) as usize));
     }
 }
 
@@ -78,24 +110,31 @@ impl Doubts {
 mod tests {
     use std::future::{pending, ready};
 
+    use futures_util::FutureExt as _;
+
     use super::*;
 
     #[test]
-    fn only_the_last_write_of_a_route_settles_it() {
-        let doubts = Doubts::default();
-        drop(doubts.add(Route::Local, 2, Instant(20), |_| pending().boxed()));
-        drop(doubts.add(Route::Local, 1, Instant(10), |_| ready(()).boxed()));
-        doubts.sweep();
-        assert_eq!(
-            doubts.current().len(),
-            1,
-            "the earlier write was abandoned last, and proves nothing of the later one"
-        );
-        drop(doubts.add(Route::Local, 3, Instant(15), |deadline| {
-            assert_eq!(deadline, Instant(20));
-            ready(()).boxed()
-        }));
-        doubts.sweep();
-        assert!(doubts.current().is_empty());
+    fn the_route_changes_after_its_writes_have_ended_and_its_doubts_are_settled() {
+        let (order, relayed) = (WriteOrder::default(), Some(NodeId(2)));
+        let in_flight = order.try_enter(None).expect("the first route is the member's own");
+        assert!(order.enter(relayed, |_| ready(())).now_or_never().is_none());
+        drop(in_flight);
+        assert!(order.enter(relayed, |_| pending()).now_or_never().is_none());
+        assert!(order.try_enter(None).is_some(), "a change that was given up has no effect");
+        let _first = order.enter(relayed, |_| ready(())).now_or_never().expect("nothing is in the way");
+        assert!(order.enter(relayed, |_| pending()).now_or_never().is_some(), "writes share a route");
+        assert!(order.try_enter(None).is_none());
+    }
+
+    #[test]
+    fn a_mark_settles_no_later_proposal_and_no_forgotten_one_counts_as_settled() {
+        let mut doubts = ProposalsInDoubt::default();
+        (0..PROPOSALS_MAX as u64).for_each(|id| doubts.add(id));
+        let mark = doubts.mark();
+        doubts.add(7);
+        assert_eq!(doubts.ids(), None);
+        doubts.settle(mark);
+        assert_eq!(doubts.ids(), Some(vec![7]));
     }
 }

@@ -1,9 +1,10 @@
 //! Which calls a degraded member passes to its relay target, and what becomes of those that wait on the member itself.
 
-use std::{sync::Arc, time::Duration};
+use std::{io, pin::pin, sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
+use futures_util::future::maybe_done;
 use http::Response;
+use scopeguard::{ScopeGuard, guard};
 use tonic::{Status, body::Body};
 
 use super::{
@@ -13,9 +14,9 @@ use super::{
     link::Lane,
     mirror,
     monitor::Relay,
-    order::{Route, Settled},
+    order::RoutePermit,
     renewals,
-    target::{Target, ending_with_status, has_failed, repetition},
+    target::{Target, ending_with_status, has_failed, is_unavailable, lost, repetition},
 };
 use crate::{
     auth::Who,
@@ -43,39 +44,104 @@ fn target_for(method: &Method, condition: &Condition, delay: Delay) -> Option<Ar
     condition.target_from(delay).filter(|_| condition.relays_logins || !may_have_password)
 }
 
-/// Whether a call may change something.
-const fn may_write(method: &Method) -> bool {
+/// Whether a call must stay behind the endpoint's earlier writes.
+const fn is_ordered(method: &Method) -> bool {
     matches!(method.relaying, Relaying::Write | Relaying::Change | Relaying::Auth | Relaying::Queue)
+}
+
+/// The permit that a call keeps until it ends. A call for a lock keeps none: it may wait for ever, and its writes are conditional.
+fn held_by<'a>(method: &Method, permit: Option<RoutePermit<'a>>) -> Option<RoutePermit<'a>> {
+    permit.filter(|_| method.relaying != Relaying::Queue)
 }
 
 impl<R: Runtime> Relay<R> {
     async fn route(&self, method: &'static Method, call: Call) -> Response<Body> {
         let client = call.client.clone();
-        let context = client.context();
         // A call is relayed once at most.
-        if let Some(relayed) = &context.relayed {
+        if let Some(relayed) = &client.context().relayed {
             return Box::pin(self.serve_relayed(method, call, relayed)).await;
         }
-        let target = target_for(method, &self.condition.borrow(), Delay::Tolerable);
-        let doubts = if may_write(method) { self.doubts.current() } else { Vec::new() };
-        if target.is_some() || !doubts.is_empty() || !self.floor.is_reached() {
-            match Box::pin(self.choose_target(method, context, &doubts)).await {
-                Ok(Some((target, lane))) => {
-                    return Box::pin(self.forward(method, &target, lane, call.into_request())).await;
+        let is_healthy = self.condition.borrow().target.is_none() && self.floor.is_reached();
+        let permit = (is_healthy && is_ordered(method)).then(|| self.order.try_enter(None)).flatten();
+        if is_healthy && permit.is_some() == is_ordered(method) {
+            return self.serve_here(method, &client, call, permit).await;
+        }
+        Box::pin(self.route_degraded(method, &client, call)).await.unwrap_or_else(Status::into_http)
+    }
+
+    /// Routes a call while this member relays, or has not caught up with what it has relayed.
+    async fn route_degraded(
+        &self,
+        method: &'static Method,
+        client: &Client,
+        mut call: Call,
+    ) -> Result<Response<Body>, Status> {
+        let context = client.context();
+        if !is_ordered(method) {
+            return Ok(match self.choose_target(method, context).await?.0 {
+                Some(target) => {
+                    self.forward(method, &target, target.lane(context), call.into_request()).await
                 }
-                Ok(None) => {}
-                Err(refusal) => return Status::from(refusal).into_http(),
+                None => self.serve_here(method, client, call, None).await,
+            });
+        }
+        // The message is read first, so that a slow client delays no change of the route.
+        while let Some(request) = call.copy_request().await? {
+            let (target, permit) = self.in_time(self.choose_target(method, context)).await??;
+            let Some(target) = target else { return Ok(self.serve_here(method, client, call, permit).await) };
+            let lane = target.lane(context);
+            match held_by(method, permit) {
+                Some(permit) => match self.forward_write(&target, lane, request, permit).await {
+                    Err(error)
+                        if error.kind() == io::ErrorKind::NotConnected && !self.is_target(&target).await =>
+                    {
+                        continue;
+                    }
+                    response => return Ok(response.unwrap_or_else(|_| lost())),
+                },
+                // A call for a lock can be repeated, so it outlasts its relay target.
+                None => match target.forward(lane, request).await {
+                    response if is_unavailable(&response) => self.wait(1).await,
+                    response => return Ok(response),
+                },
             }
         }
-        self.await_election(context, target.is_some() && method.relaying == Relaying::KeepAlive).await;
+        // The handler refuses the message for its size.
+        Ok((method.serve)(call).await)
+    }
+
+    /// Limits a write's wait for its route. The writes that it waits for have timed out by then.
+    async fn in_time<T>(&self, wait: impl Future<Output = T>) -> Result<T, Refusal> {
+        let deadline = self.deadline().after(self.election_timeout().as_millis() as u64);
+        tokio::select! { biased; done = wait => Ok(done), () = self.sleep_until(deadline) => Err(Refusal::Timeout) }
+    }
+
+    /// Whether `target` stays the relay target for long enough that the monitor would have noticed its failure.
+    async fn is_target(&self, target: &Arc<Target>) -> bool {
+        let mut conditions = self.conditions();
+        let replaced =
+            conditions.wait_for(|now| !now.target.as_ref().is_some_and(|now| Arc::ptr_eq(now, target)));
+        tokio::select! { biased; _ = replaced => false, () = self.member.sleep(2 * self.election_timeout()) => true }
+    }
+
+    async fn serve_here(
+        &self,
+        method: &'static Method,
+        client: &Client,
+        call: Call,
+        permit: Option<RoutePermit<'_>>,
+    ) -> Response<Body> {
+        let context = client.context();
+        let is_covered = method.relaying == Relaying::KeepAlive && self.condition.borrow().target.is_some();
+        self.await_election(context, is_covered).await;
         match method.relaying {
             Relaying::Watch => mirror::serve(method, call, self.conditions(), self.floor.clone()).await,
             Relaying::KeepAlive => renewals::serve(method, call, self.conditions(), self.floor.clone()).await,
-            Relaying::Status if let Some(target) = target => {
-                self.vouch(target, context).await;
-                (method.serve)(call).await
-            }
-            Relaying::Never | Relaying::Status | Relaying::Local | Relaying::Observe => {
+            Relaying::Inspect | Relaying::Status => match Box::pin(self.await_users(method, context)).await {
+                Ok(()) => (method.serve)(call).await,
+                Err(refusal) => Status::from(refusal).into_http(),
+            },
+            Relaying::Never | Relaying::Local | Relaying::Observe | Relaying::Compact => {
                 (method.serve)(call).await
             }
             Relaying::Read
@@ -84,9 +150,12 @@ impl<R: Runtime> Relay<R> {
             | Relaying::Change
             | Relaying::Auth
             | Relaying::Queue => {
-                let abandoned = may_write(method).then(|| self.doubt_if_abandoned(method, &client));
-                let response = self.serve_or_repeat(method, &client, (method.serve)(call)).await;
-                abandoned.into_iter().for_each(scopeguard::ScopeGuard::into_inner);
+                // The doubt is recorded before the permit is released.
+                let mut permit = guard(held_by(method, permit), |_permit| self.doubt_proposal(context));
+                let response = self.serve_or_repeat(method, context, (method.serve)(call), &mut permit).await;
+                if !has_failed(&response) {
+                    drop(ScopeGuard::into_inner(permit));
+                }
                 response
             }
         }
@@ -95,7 +164,7 @@ impl<R: Runtime> Relay<R> {
     /// Serves a call of another member's client.
     async fn serve_relayed(&self, method: &'static Method, call: Call, relayed: &Relayed) -> Response<Body> {
         self.await_election(call.client.context(), false).await;
-        if self.member.applied() < relayed.floor
+        if (self.member.applied() < relayed.floor || self.member.header().revision < relayed.floor_revision)
             && let Err(refusal) = self.member.catch_up().await
         {
             return Status::from(refusal).into_http();
@@ -105,44 +174,38 @@ impl<R: Runtime> Relay<R> {
         response
     }
 
-    /// Waits until a new call can go somewhere without overtaking a write of `doubts`, and without going back behind the floor.
-    /// None stands for this member.
+    /// Waits until a new call can go somewhere without overtaking a write, and without going back behind the floor. Without a target,
+    /// it is served here.
     async fn choose_target(
         &self,
         method: &Method,
         context: &RequestContext,
-        doubts: &[(Route, Settled)],
-    ) -> Result<Option<(Arc<Target>, Lane)>, Refusal> {
-        self.doubts.sweep();
+    ) -> Result<(Option<Arc<Target>>, Option<RoutePermit<'_>>), Refusal> {
         let mut conditions = self.condition.subscribe();
         // Streams wait for the floor with each of their requests. The other calls report this member's own condition.
         let needs_floor = !matches!(
             method.relaying,
-            Relaying::Never | Relaying::Status | Relaying::Watch | Relaying::KeepAlive
+            Relaying::Never | Relaying::Inspect | Relaying::Status | Relaying::Watch | Relaying::KeepAlive
         );
-        let mut floor = std::pin::pin!(self.floor.reach());
+        let mut floor = pin!(maybe_done(self.floor.reach()));
         loop {
-            let target = target_for(method, &conditions.borrow_and_update(), Delay::Tolerable);
-            let target = target
-                .filter(|_| self.is_forwarded(method))
-                .map(|target| (target.clone(), target.lane(context)));
-            let is_local = target.is_none();
-            let route =
-                target.as_ref().map_or(Route::Local, |(target, lane)| Route::Relayed(target.id, *lane));
+            let condition = conditions.borrow_and_update().clone();
+            let target =
+                target_for(method, &condition, Delay::Tolerable).filter(|_| self.is_forwarded(method));
+            // A change of users that can't be relayed must not take the route from all other writes.
+            let needs_permit = is_ordered(method) && target.is_some() == condition.target.is_some();
             let is_ready = async {
-                if is_local && needs_floor {
+                if target.is_none() && needs_floor {
                     self.await_election(context, false).await;
                     if context.needs_leader() && self.member.known_leader().is_none() {
                         return Err(Refusal::NoLeader);
                     }
+                    floor.as_mut().await;
+                    floor.as_mut().output_mut().map_or(Ok(()), |reached| *reached)?;
                 }
-                join_all(
-                    doubts.iter().filter(|(other, _)| *other != route).map(|(_, settled)| settled.clone()),
-                )
-                .await;
-                if is_local && needs_floor { floor.as_mut().await } else { Ok(()) }
+                Ok(if needs_permit { Some(self.enter(target.as_ref()).await) } else { None })
             };
-            tokio::select! { biased; ready = is_ready => return ready.map(|()| target), _ = conditions.changed() => {} }
+            tokio::select! { biased; _ = conditions.changed() => {}, permit = is_ready => return Ok((target, permit?)) }
         }
     }
 
@@ -151,25 +214,28 @@ impl<R: Runtime> Relay<R> {
         method: &Method,
         target: &Arc<Target>,
         lane: Lane,
-        request: http::Request<Body>,
+        mut request: http::Request<Body>,
     ) -> Response<Body> {
-        if may_write(method) {
-            return self.forward_write(target, lane, request).await;
-        }
-        let response = target.forward(lane, request).await;
         if !matches!(method.relaying, Relaying::Watch | Relaying::Observe) {
-            return response;
+            return target.forward(lane, request).await;
         }
+        // The floor could not read compressed responses.
+        request.headers_mut().remove("grpc-accept-encoding");
+        let response = target.forward(lane, request).await;
         // These streams have no end of their own. Their clients open them again, here.
         let mut conditions = self.conditions();
         let needs_link = async move { drop(conditions.wait_for(|condition| condition.is_catching_up).await) };
-        response.map(|body| ending_with_status(body, needs_link))
+        response.map(|body| ending_with_status(self.floor.clone().follow(body), needs_link))
     }
 
     /// Whether a new call goes to the relay target. A relayed stream depends on two members for good, so it stays here if it can.
     fn is_forwarded(&self, method: &Method) -> bool {
         match method.relaying {
-            Relaying::Never | Relaying::Status | Relaying::Local | Relaying::KeepAlive => false,
+            Relaying::Never
+            | Relaying::Inspect
+            | Relaying::Status
+            | Relaying::Local
+            | Relaying::KeepAlive => false,
             Relaying::Watch | Relaying::Observe => {
                 self.member.known_leader().is_none()
                     || !self.member.is_serving()
@@ -180,6 +246,7 @@ impl<R: Runtime> Relay<R> {
             | Relaying::Change
             | Relaying::Auth
             | Relaying::Login
+            | Relaying::Compact
             | Relaying::Queue => true,
         }
     }
@@ -202,50 +269,52 @@ impl<R: Runtime> Relay<R> {
         }
     }
 
-    /// Has the relay target check the token of a call for the status. Any user may ask for that, so the token counts at this member's
-    /// authorization revision, even if users have changed since.
-    async fn vouch(&self, target: Arc<Target>, context: &RequestContext) {
-        let Some((token, revision)) = context.token.as_deref().zip(self.member.auth_revision()) else {
-            return;
-        };
-        if let Some(TokenUser(who)) = target.probe(Some(token)).await.and_then(|probed| probed.user) {
-            context.token_user.get_or_init(|| TokenUser(Who { revision, ..who }));
+    /// Waits until this member can decide on the client's permissions. Any user may ask for the status, so for that it is enough if
+    /// the relay target knows the token.
+    async fn await_users(&self, method: &Method, context: &RequestContext) -> Result<(), Refusal> {
+        let target = self.condition.borrow().target.clone().filter(|_| method.relaying == Relaying::Status);
+        match (target, context.token.as_deref()) {
+            (Some(_), None) if context.name.is_some() => return Ok(()),
+            (Some(target), Some(token)) => {
+                if let Some(TokenUser(who)) = target.probe(Some(token)).await.and_then(|probed| probed.user) {
+                    let revision = self.member.auth_revision().unwrap_or(0);
+                    context.token_user.get_or_init(|| TokenUser(Who { revision, ..who }));
+                    return Ok(());
+                }
+            }
+            _ => {}
         }
+        self.floor.reach_users().await
     }
 
     /// Waits for the `local` response. Once the member is stuck, it asks the relay target, in the way that the call's progress allows.
     async fn serve_or_repeat(
         &self,
         method: &'static Method,
-        client: &Client,
+        context: &RequestContext,
         mut local: Responding,
+        permit: &mut Option<RoutePermit<'_>>,
     ) -> Response<Body> {
         let mut conditions = self.condition.subscribe();
         let stuck = conditions.wait_for(|condition| target_for(method, condition, Delay::Stuck).is_some());
         tokio::select! { biased; response = &mut local => return response, () = async { drop(stuck.await) } => {} }
-        Box::pin(self.repeat(method, client, local)).await
+        Box::pin(self.repeat(method, context, local, permit)).await
     }
 
     async fn repeat(
         &self,
         method: &'static Method,
-        client: &Client,
+        context: &RequestContext,
         mut local: Responding,
+        permit: &mut Option<RoutePermit<'_>>,
     ) -> Response<Body> {
-        let context = client.context();
-        let doubts = if may_write(method) { self.doubts.current() } else { Vec::new() };
-        let settled = join_all(doubts.into_iter().map(|(_, settled)| settled));
-        // A write that is proposed keeps its place in the order, so its receipt need not wait.
-        if context.progress().proposal.is_none() {
-            tokio::select! { biased; response = &mut local => return response, _ = settled => {} }
-        }
         loop {
             let target = target_for(method, &self.condition.borrow(), Delay::Stuck);
             let repetition = |message: &[u8]| repetition(context, method.path, message, None);
             match (target, method.relaying, context.progress()) {
                 // The write may still be on its way, so only its receipt or its own timeout ends it.
-                (_, Relaying::Write, Progress { proposal: Some(_), .. }) => {
-                    let receipt = self.receipt(method, client);
+                (_, Relaying::Write, Progress { proposal: Some((id, entry)), .. }) => {
+                    let receipt = self.receipt(method, context, id, &entry);
                     return tokio::select! { biased; response = local => response, response = receipt => response };
                 }
                 // Calls of one lease share their place in the queue. The local call is dropped only afterwards, or it would give that up.
@@ -260,11 +329,14 @@ impl<R: Runtime> Relay<R> {
                         return response;
                     }
                 }
-                (
-                    Some(target),
-                    Relaying::Read | Relaying::Login | Relaying::Write,
-                    Progress { message: Some(message), .. },
-                ) => {
+                (Some(target), Relaying::Write, Progress { message: Some(message), .. }) => {
+                    drop((local, permit.take()));
+                    let Ok(permit) = self.in_time(self.enter(Some(&target))).await else { return lost() };
+                    let response =
+                        self.forward_write(&target, target.lane(context), repetition(&message), permit).await;
+                    return response.unwrap_or_else(|_| lost());
+                }
+                (Some(target), Relaying::Read | Relaying::Login, Progress { message: Some(message), .. }) => {
                     drop(local);
                     return self.forward(method, &target, target.lane(context), repetition(&message)).await;
                 }

@@ -1,8 +1,8 @@
-//! Writes whose outcome is not known: how they come to be in doubt, and what settles that. `order` has the rule.
+//! Sends writes on the route that `order` admits them to, and records and settles those that end in doubt.
 
 use std::{io, sync::Arc, time::Duration};
 
-use futures_util::future::BoxFuture;
+use futures_util::future::join_all;
 use http::{Request, Response};
 use scopeguard::{ScopeGuard, guard};
 use tonic::body::Body;
@@ -11,105 +11,114 @@ use super::{
     condition::await_target,
     link::Lane,
     monitor::Relay,
-    order::{Route, Settled},
-    target::{Target, has_failed, lost, repetition},
+    order::RoutePermit,
+    target::{Target, has_failed, repetition},
 };
 use crate::{
-    runtime::{Clock as _, Runtime},
-    server::api::{Method, Relaying, client::Client},
+    runtime::{PeerNet as _, Runtime},
+    server::api::{LocalMember as _, Method, RequestContext},
+    sync::lock,
     types::Instant,
     wire,
 };
 
 impl<R: Runtime> Relay<R> {
     /// When a write that begins now times out.
-    fn deadline(&self) -> Instant {
+    pub(super) fn deadline(&self) -> Instant {
         self.now().after(self.member.settings().request_timeout_ms())
     }
 
-    /// Records a write in doubt, until `proof` completes or the deadline passes.
-    fn doubt(
-        &self,
-        route: Route,
-        rank: u64,
-        deadline: Instant,
-        proof: impl Future<Output = ()> + Send + 'static,
-    ) -> Settled {
-        let clock = self.member.runtime().clock();
-        self.doubts.add(route, rank, deadline, |deadline| {
-            Box::pin(async move {
-                let left = Duration::from_millis(deadline.since(clock.now()));
-                tokio::select! { biased; () = clock.sleep(left) => {}, () = proof => {} }
-            })
-        })
+    pub(super) async fn sleep_until(&self, deadline: Instant) {
+        self.member.sleep(Duration::from_millis(deadline.since(self.now()))).await;
     }
 
-    /// Relays a write. If the link breaks, its client gets the timeout only when the write can't overtake a later one any more.
+    /// Waits until a write can go to `target`, or else over this member's own link, without overtaking an earlier one.
+    pub(super) async fn enter(&self, target: Option<&Arc<Target>>) -> RoutePermit<'_> {
+        let settle = async |current| match (current, target) {
+            (None, Some(target)) => self.settle_proposals(target).await,
+            _ => {
+                let doubts = lock(&self.order.relayed).clone();
+                join_all(
+                    doubts
+                        .into_iter()
+                        .map(|(lane, (target, deadline))| self.settle_lane(target, lane, deadline)),
+                )
+                .await;
+                lock(&self.order.relayed).clear();
+            }
+        };
+        self.order.enter(target.map(|target| target.id), settle).await
+    }
+
+    /// The monitor's read barriers settle them, too. That is the only way if the leader or `target` runs etcd or release 0.4.
+    async fn settle_proposals(&self, target: &Target) {
+        loop {
+            let mark = lock(&self.order.proposed).mark();
+            let ids = lock(&self.order.proposed).ids();
+            if let Some(ids) = ids
+                && self.withdraw(&target.link, &ids, 1).await
+            {
+                return lock(&self.order.proposed).settle(mark);
+            }
+            self.wait(1).await;
+        }
+    }
+
+    async fn settle_lane(&self, target: Arc<Target>, lane: Lane, deadline: Instant) {
+        let proof = async {
+            while !self.member.links().is_gone(target.id) && target.probe_on(lane, None).await.is_none() {
+                self.wait(1).await;
+            }
+        };
+        tokio::select! { biased; () = self.sleep_until(deadline) => {}, () = proof => {} }
+    }
+
+    /// Relays a write. If the link breaks, this fails only once the write is settled: its client may go on at another endpoint.
     pub(super) async fn forward_write(
         &self,
         target: &Arc<Target>,
         lane: Lane,
         request: Request<Body>,
-    ) -> Response<Body> {
-        let (deadline, pause) = (self.deadline(), self.period());
-        let doubt = || {
-            let target = target.clone();
-            // The probe comes after all writes of the lane, so they need no ranks.
-            self.doubt(Route::Relayed(target.id, lane), 0, deadline, async move {
-                while target.probe_on(lane, None).await.is_none() {
-                    target.floor.member.sleep(pause).await;
-                }
-            })
-        };
-        let abandoned = guard((), |()| drop(doubt()));
-        let response = target.try_forward(lane, request).await;
-        ScopeGuard::into_inner(abandoned);
-        if response.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::NotConnected) {
-            doubt().await;
-        }
-        response.unwrap_or_else(|_| lost())
-    }
-
-    /// Guards a call that is served here. If its client leaves after a proposal, that is in doubt until a read barrier has passed the
-    /// same link, or until the relay target has its receipt.
-    pub(super) fn doubt_if_abandoned(
-        &self,
-        method: &'static Method,
-        client: &Client,
-    ) -> ScopeGuard<(), impl FnOnce(())> {
+        permit: RoutePermit<'_>,
+    ) -> io::Result<Response<Body>> {
         let deadline = self.deadline();
-        guard((), move |()| {
-            let Some((id, _)) = client.context().progress().proposal else { return };
-            let receipt = (method.relaying == Relaying::Write).then(|| self.receipt(method, client));
-            let barrier = self.barrier();
-            let proof = async move {
-                tokio::select! { biased; () = barrier => {}, Some(_) = async { Some(receipt?.await) } => {} }
-            };
-            drop(self.doubt(Route::Local, id, deadline, proof));
-        })
+        let abandoned = guard(permit, |_permit| {
+            let mut doubts = lock(&self.order.relayed);
+            let (_, last) = doubts.entry(lane).or_insert_with(|| (target.clone(), deadline));
+            *last = deadline.max(*last);
+        });
+        let response = target.try_forward(lane, request).await;
+        if response.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::NotConnected) {
+            self.settle_lane(target.clone(), lane, deadline).await;
+        }
+        drop(ScopeGuard::into_inner(abandoned));
+        response
     }
 
-    /// The response to the write that `client` has proposed here, as soon as a relay target has applied it. Proposes nothing.
-    pub(super) fn receipt(
+    /// Records the last proposal of a call that was served here, and has failed or was abandoned.
+    pub(super) fn doubt_proposal(&self, context: &RequestContext) {
+        if let Some((id, _)) = context.progress().proposal {
+            lock(&self.order.proposed).add(id);
+        }
+    }
+
+    /// The response to a write that was proposed here as `entry`, as soon as a relay target has applied it. Proposes nothing.
+    pub(super) async fn receipt(
         &self,
-        method: &'static Method,
-        client: &Client,
-    ) -> BoxFuture<'static, Response<Body>> {
-        let (client, mut conditions, pause) = (client.clone(), self.conditions(), self.election_timeout());
-        let proposal = client.context().progress().proposal;
-        Box::pin(async move {
-            while let Some((id, entry)) = &proposal
-                && let Some(target) = await_target(&mut conditions).await
-            {
-                let request =
-                    repetition(client.context(), method.path, &wire::command::message(entry), Some(*id));
-                let response = target.forward(target.lane(client.context()), request).await;
-                if !has_failed(&response) {
-                    return response;
-                }
-                client.member().sleep(pause).await;
+        method: &Method,
+        context: &RequestContext,
+        id: u64,
+        entry: &bytes::Bytes,
+    ) -> Response<Body> {
+        let mut conditions = self.conditions();
+        while let Some(target) = await_target(&mut conditions).await {
+            let request = repetition(context, method.path, &wire::command::message(entry), Some(id));
+            let response = target.forward(target.lane(context), request).await;
+            if !has_failed(&response) {
+                return response;
             }
-            std::future::pending().await
-        })
+            self.member.sleep(self.election_timeout()).await;
+        }
+        std::future::pending().await
     }
 }

@@ -532,12 +532,15 @@ async fn a_name_counts_only_with_the_members_key() {
         server.ctl().line(line).succeed().await;
     }
     let peer_port = server.member.clone().client_url(&server.member.peer_url);
-    for channel in [server.channel(), peer_port.channel()] {
+    for (channel, code) in [
+        (server.channel(), tonic::Code::InvalidArgument),
+        (peer_port.channel(), tonic::Code::PermissionDenied),
+    ] {
         let mut request = tonic::Request::new(pb::RangeRequest { key: "k".into(), ..Default::default() });
         for (name, value) in [("x-kontiki-client-name", "root"), ("x-kontiki-relay-key", "")] {
             request.metadata_mut().insert(name, value.try_into().expect("text"));
         }
         let refused = KvClient::new(channel).range(request).await.expect_err("nobody has logged in");
-        assert_eq!(refused.message(), "etcdserver: user name is empty");
+        assert_eq!(refused.code(), code, "{refused}");
     }
 }

@@ -7,6 +7,7 @@ use support::{
     cluster::Cluster,
     http::metric,
     ports::free_address,
+    process::Signal,
     server::Member,
     wait::{until, within},
 };
@@ -15,7 +16,7 @@ use tokio::{
     net::TcpListener,
 };
 
-use super::{Cut, LEADER, LeaseClient, Linked, LockClient, LockRequest, SICK};
+use super::{Cut, LEADER, LeaseClient, Linked, LockClient, LockRequest, SICK, login, with, with_alice};
 
 #[tokio::test]
 async fn responses_name_the_member_and_its_own_data_wait_for_what_it_has_acknowledged() {
@@ -82,6 +83,46 @@ async fn a_lock_call_that_is_repeated_at_the_relay_target_does_not_create_its_ke
 }
 
 #[tokio::test]
+async fn a_relayed_lock_call_outlasts_its_relay_target() {
+    let linked = Linked::start("http", |member| member).await;
+    let (leader, sick) = (&linked.cluster[LEADER], &linked.cluster[SICK]);
+    for id in [1, 2] {
+        LeaseClient::new(sick.channel())
+            .lease_grant(pb::LeaseGrantRequest { id, ttl: 600 })
+            .await
+            .expect("a lease");
+    }
+    let lock =
+        async |channel, lease| LockClient::new(channel).lock(LockRequest { name: "l".into(), lease }).await;
+    lock(leader.channel(), 1).await.expect("the lock is free");
+    linked.cut();
+    sick.logged("relaying client requests to a peer").await;
+    let waiter = tokio::spawn(lock(sick.channel(), 2));
+    until("the waiter has its place", async || leader.ctl().line("get l/2").succeed().await.contains("l/2"))
+        .await;
+    linked.cut.send_replace(Cut::default());
+    sick.logged("stopped relaying client requests").await;
+    linked.cluster[2].signal(Signal::KILL);
+    leader.ctl().line("del l/1").succeed().await;
+    within("the lock", waiter).await.expect("no panic").expect("the waiter gets the lock");
+}
+
+#[tokio::test]
+async fn a_user_whom_the_endpoint_has_deleted_gets_no_status() {
+    let linked = with_alice().await;
+    let sick = &linked.cluster[SICK];
+    let (root, alice) = (login(sick, "root").await, login(sick, "alice").await);
+    let status =
+        async |token| MaintenanceClient::new(sick.channel()).status(with(token, pb::StatusRequest {})).await;
+    linked.cut();
+    sick.logged("relaying client requests to a peer").await;
+    status(&alice).await.expect("any user may ask");
+    sick.ctl().line("--user=root:secret user delete alice").succeed().await;
+    status(&root).await.expect("the relay target knows the token");
+    status(&alice).await.expect_err("she is no user any more");
+}
+
+#[tokio::test]
 async fn with_the_relay_off_a_read_waits_for_its_own_member() {
     let linked = Linked::start("http", |member| member.flag("--enable-relay=false")).await;
     let sick = &linked.cluster[SICK];
@@ -116,7 +157,7 @@ async fn the_key_of_a_removed_member_is_void() {
     let id = added.split_whitespace().nth(1).expect("an id");
     server.ctl().line(&format!("--user=root:secret member remove {id}")).succeed().await;
     until("the key is void", async || {
-        read_as_root().await.is_err_and(|error| error.message().contains("user name is empty"))
+        read_as_root().await.is_err_and(|error| error.code() == tonic::Code::PermissionDenied)
     })
     .await;
 }

@@ -1,9 +1,10 @@
 //! A write that has failed does not take effect after a later write of its client.
 
 use futures_util::future::join;
+use kontiki::wire::etcdserverpb as pb;
 
 use super::Check;
-use crate::{base::units::Address, drivers::host::Host};
+use crate::{base::units::Address, drivers::host::Host, history::Call};
 
 const KEY: &str = "endpoint/order";
 
@@ -29,15 +30,22 @@ impl<H: Host> Check<'_, H> {
             self.rng.between(1, 2 * self.election)
         };
         let writes = async {
-            self.client.patient(patience).call(member, Self::put_request(KEY, "older")).await;
+            // Behind a connection, a deletion runs in a task of its own, which learns late that its client has left.
+            let older: Call = match self.world.host.has_wire() && self.rng.chance(500_000) {
+                true => pb::DeleteRangeRequest { key: KEY.into(), ..Default::default() }.into(),
+                false => Self::put_request(KEY, "older").into(),
+            };
+            self.client.patient(patience).call(member, older).await;
             if is_relayed {
                 self.set_links(member, &[self.leader], |link| link.cut = false);
             }
             self.put(member, KEY, "newer").await
         };
-        // As in etcd, nothing is promised for a write that is under way for longer than the request timeout.
+        // A relayed write is taken for lost after the request timeout. The member's own link may deliver a write at any time.
+        let stall_max =
+            if is_relayed { REQUEST_TIMEOUT / 2 } else { 2 * REQUEST_TIMEOUT } + 2 * self.election;
         let stall = async {
-            self.world.host.sleep(self.rng.below(REQUEST_TIMEOUT / 2 + 2 * self.election)).await;
+            self.world.host.sleep(self.rng.below(stall_max)).await;
             self.heal(member);
         };
         join(writes, stall).await.0?;
@@ -60,8 +68,8 @@ impl<H: Host> Check<'_, H> {
 
     async fn newer_value_stays(&self, rule: &'static str, member: Address) -> Option<()> {
         self.world.host.sleep(REQUEST_TIMEOUT + 4 * self.election).await;
-        let value = self.get(member, KEY).await?.kvs.first()?.decode_kv().ok()?.value;
-        self.require(rule, value == "newer", || {
+        let value = self.get(member, KEY).await?.kvs.first().and_then(|kv| Some(kv.decode_kv().ok()?.value));
+        self.require(rule, value == Some("newer".into()), || {
             format!(
                 "a write at member {member} had failed, the next one succeeded, and the value is {value:?}"
             )

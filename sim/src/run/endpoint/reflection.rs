@@ -2,19 +2,20 @@
 
 use kontiki::{server::api::MemberApi as _, wire::etcdserverpb as pb};
 
-use super::{Check, revision};
+use super::{Check, resources::Watch, revision};
 use crate::{base::units::Address, clients::api::back_up, drivers::host::Host};
 
 const KEY: &str = "endpoint/reflection";
 
 impl<H: Host> Check<'_, H> {
-    /// A member that is cut off from the leader relays a write. It may then lose its relay target, too.
+    /// A member that is cut off from the leader relays a write, or mirrors its event. It may then lose its relay target, too.
     pub(super) async fn acknowledged_write_is_reflected(&self) -> Option<()> {
         let member = *self.rng.pick(&self.followers);
         self.put(member, KEY, "first").await?;
+        let watch = if self.rng.chance(300_000) { self.open_watch(member, KEY).await } else { None };
         self.set_links(member, &[self.leader], |link| link.cut = true);
         self.wait(self.rng.between(1, 4)).await;
-        let served = self.serve_after_write(member).await;
+        let served = self.serve_after_write(member, watch).await;
         self.heal(member);
         let (acknowledged, (what, revision)) = served?;
         self.require("endpoint/reflection", revision.is_none_or(|revision| revision >= acknowledged), || {
@@ -26,8 +27,18 @@ impl<H: Host> Check<'_, H> {
     }
 
     /// The revision of a write, and a later call with its revision, unless that has failed.
-    async fn serve_after_write(&self, member: Address) -> Option<(i64, (&'static str, Option<i64>))> {
-        let acknowledged = self.put(member, KEY, "second").await?;
+    async fn serve_after_write(
+        &self,
+        member: Address,
+        watch: Option<Watch>,
+    ) -> Option<(i64, (&'static str, Option<i64>))> {
+        let acknowledged = match watch {
+            None => self.put(member, KEY, "second").await?,
+            Some((_requests, mut events, _)) => {
+                self.put(self.leader, KEY, "second").await?;
+                self.client.within(events.recv()).await??.ok()?.header?.revision
+            }
+        };
         if self.rng.chance(500_000) {
             self.set_links(member, &self.followers, |link| link.cut = true);
             self.wait(3).await;

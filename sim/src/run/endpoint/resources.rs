@@ -19,7 +19,7 @@ const LOCK: &str = "endpoint/lock";
 const OUTAGE: Micros = 10_000_000;
 
 /// The client's end of a stream with one watch, and the response to the watch's creation.
-type Watch = (
+pub(super) type Watch = (
     mpsc::UnboundedSender<pb::WatchRequest>,
     mpsc::Receiver<Result<pb::WatchResponse, Status>>,
     pb::WatchResponse,

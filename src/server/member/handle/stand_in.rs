@@ -5,11 +5,12 @@ use std::sync::{Weak, atomic::Ordering::Relaxed};
 use crate::{
     auth::Who,
     membership::majority,
-    runtime::{PeerNet as _, Runtime},
+    runtime::{Clock as _, PeerNet as _, Runtime},
     server::{
         api::LocalMember as _,
         member::{context::Handle, probe::Probe},
     },
+    sync::lock,
     types::{Instant, NodeId},
 };
 
@@ -28,6 +29,11 @@ impl<R: Runtime> Handle<R> {
         let mut stand_ins = self.shared.facts.stand_in.subscribe();
         let stand_in = stand_ins.wait_for(Option::is_some).await.ok()?.as_ref()?.1.upgrade()?;
         stand_in.probe(Some(token)).await?.user?.at(self.auth_revision())
+    }
+
+    /// Has this member drop the forwarded proposals with these request ids, should they still arrive. False if it can't keep so many.
+    pub(crate) fn drop_proposals(&self, ids: &[u64]) -> bool {
+        lock(&self.shared.withdrawn).add(ids, self.shared.runtime.clock().now())
     }
 
     pub(crate) fn set_stalled(&self, is_stalled: bool) {

@@ -180,9 +180,10 @@ impl Mirror {
             });
         }
         let bytes_max = RESPONSE_BYTES_MAX.get() + 2 * self.client.member().limits().message_bytes_max();
+        let floor = target.floor.clone();
         let responses = target
             .forward(target.lane(self.client.context()), request)
-            .map(move |response| response_messages(response.into_body(), bytes_max));
+            .map(move |response| response_messages(floor.follow(response.into_body()), bytes_max));
         Some(responses.flatten_stream().boxed())
     }
 
