@@ -1,37 +1,77 @@
-//! The scripted checks that an endpoint is one server. Release 0.4 fails each of these seeds.
+//! The scripted checks that an endpoint is one server, on a healthy cluster with default timeouts.
+
+use std::process::{Command, Stdio};
 
 use sim::{
     plan::{Scenario, swarm::Swarm},
-    run,
+    run::{self, Verdict},
 };
 
-fn passes(scenario: &Scenario, rule: &str) {
-    let (verdict, seed) = (run::storm_scenario(scenario, false), scenario.plan.seed);
+fn on_event_loop(scenario: &Scenario) -> Verdict {
+    run::storm_scenario(scenario, false)
+}
+
+/// A run on madsim is deterministic only in a process of its own.
+fn on_madsim(scenario: &Scenario) -> Verdict {
+    let mut sim = Command::new(env!("CARGO_BIN_EXE_sim"));
+    let mut child =
+        sim.arg("one").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("the simulator starts");
+    serde_json::to_writer(child.stdin.take().expect("a pipe"), scenario).expect("the plan is read");
+    let output = child.wait_with_output().expect("the run ends");
+    serde_json::from_slice::<(Verdict, serde_json::Value)>(&output.stdout).expect("a verdict").0
+}
+
+fn passes(run: fn(&Scenario) -> Verdict, scenario: &Scenario, rule: &str) {
+    let (verdict, seed) = (run(scenario), scenario.plan.seed);
     assert!(verdict.is_clean(), "seed {seed}: {:?}", verdict.violations);
     assert!(verdict.counts.contains_key(rule), "seed {seed} no longer ends with the check of {rule}");
 }
 
-#[test]
-fn a_healthy_cluster_with_default_timeouts_passes_each_check() {
-    let seeds: [(&str, &[u64]); 6] = [
-        ("endpoint/write-order", &[13, 72, 118, 126, 216]),
-        ("endpoint/abandoned-write", &[170, 204, 214]),
-        ("endpoint/reflection", &[19, 29, 51, 181]),
-        ("endpoint/catch-up", &[55, 198]),
-        ("endpoint/closed-watch", &[17]),
-        ("endpoint/paused-leader", &[23]),
-    ];
+fn all_pass(run: fn(&Scenario) -> Verdict, seeds: &[(&str, &[u64])]) {
     let mut scenario: Scenario =
         serde_json::from_str(include_str!("../fixtures/healthy.json")).expect("a plan");
     for (rule, seeds) in seeds {
         for seed in seeds.iter().copied() {
             scenario.plan.seed = seed;
-            passes(&scenario, rule);
+            passes(run, &scenario, rule);
         }
     }
 }
 
 #[test]
+fn each_check_passes_on_the_event_loop() {
+    all_pass(
+        on_event_loop,
+        &[
+            ("endpoint/write-order", &[72, 118, 126, 216]),
+            ("endpoint/abandoned-write", &[170, 204, 214]),
+            ("endpoint/reflection", &[19, 29, 51, 80, 113, 181]),
+            ("endpoint/catch-up", &[55, 198]),
+            ("endpoint/closed-watch", &[17]),
+            ("endpoint/failed-lock", &[13, 45]),
+            ("endpoint/paused-leader", &[23]),
+        ],
+    );
+}
+
+#[test]
+fn each_check_passes_on_the_wire() {
+    all_pass(
+        on_madsim,
+        &[
+            ("endpoint/write-order", &[0, 92, 255]),
+            ("endpoint/abandoned-write", &[98, 106]),
+            ("endpoint/reflection", &[51, 69]),
+            ("endpoint/catch-up", &[198, 262]),
+            ("endpoint/closed-watch", &[17]),
+            ("endpoint/failed-lock", &[13]),
+            ("endpoint/paused-leader", &[23]),
+            ("endpoint/graceful-stop", &[19, 33, 55, 62]),
+        ],
+    );
+}
+
+#[test]
 fn a_lock_outlives_its_token() {
-    passes(&Swarm::default().tiny(28), "endpoint/lock-outlives-token");
+    passes(on_event_loop, &Swarm::default().tiny(28), "endpoint/lock-outlives-token");
 }

@@ -1,4 +1,4 @@
-//! The whole server on madsim, through gRPC: seeds of the standard swarm, each twice.
+//! The whole server on madsim, over HTTP and simulated TCP: seeds of the standard swarm, each twice.
 #![allow(clippy::disallowed_methods, reason = "looks at what the simulator wrote")]
 
 use std::process::Command;
