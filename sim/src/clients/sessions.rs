@@ -114,11 +114,6 @@ pub(crate) async fn queue_for<H: Host>(
     let create = put_once(&key, value.clone(), lease);
     // A member that is stuck repeats the call at its relay target.
     let again = again || is_noted(&create) || client.world.has(Extra::Relay);
-    // A relay target that stops gives the place up, and the member that has relayed the call takes a new one.
-    if client.world.net.has_relayed(member, client.world.host.now()) {
-        client.note_done_for(member, create.clone());
-        client.note_done_for(member, deleted(&key).into());
-    }
     client.note_done_for(member, create);
     if again && !is_noted(&rewrite(&key)) {
         client.note_done_for(member, rewrite(&key));

@@ -47,7 +47,7 @@ pub(crate) enum Relaying {
     Auth,
     /// Like `Read`, but only where passwords may go to the relay target.
     Login,
-    /// The call is forwarded. One that already waits here for a lock or an election waits at the relay target too.
+    /// The call for a lock or an election stays here. Once it has its place in the queue, it waits at the relay target too.
     Queue,
     /// The stream is forwarded only if this member is stalled or has no leader. One that is open here is mirrored.
     Watch,

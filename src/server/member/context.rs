@@ -80,7 +80,6 @@ pub(super) struct Shared<R: Runtime> {
     pub window: WriteWindow,
     pub deferred: DeferredReads<Reads<R>>,
     pub receipts: Mutex<Receipts>,
-    pub withdrawn: Mutex<WithdrawnProposals>,
     /// Limits the writes in flight under each prefix with a quota.
     pub quota_writes: Mutex<BTreeMap<Bytes, Arc<Pool>>>,
     pub quota_warnings: Arc<LogLimit>,
@@ -112,6 +111,7 @@ pub(super) struct Facts {
     pub had_leader_at: AtomicU64,
     /// When this member last heard its leader while it lacked committed entries, and had no work left with those that it has.
     pub awaited_entries_at: AtomicU64,
+    pub withdrawn: Mutex<WithdrawnProposals>,
     /// The member to which this one relays its clients' requests.
     pub stand_in: watch::Sender<Option<(NodeId, Weak<dyn Probe>)>>,
     /// Set while the requests that wait here are repeated at the relay target.
@@ -143,6 +143,7 @@ impl Facts {
             leader_for_clients: Mutex::new(Some(leader_for_clients)),
             had_leader_at: AtomicU64::new(0),
             awaited_entries_at: AtomicU64::new(0),
+            withdrawn: Mutex::default(),
             stand_in: watch::Sender::new(None),
             is_stalled: AtomicBool::new(false),
             removed_by: OnceLock::new(),

@@ -346,7 +346,7 @@ impl<R: Runtime> Core<R> {
             }
             PeerEvent::Message(mut message) => {
                 if let Body::Propose { payloads } = &mut message.body {
-                    lock(&self.shared.withdrawn).filter(payloads, || self.clock.now());
+                    lock(&self.shared.facts.withdrawn).filter(payloads, || self.clock.now());
                 }
                 self.note_awaited_entries(&message);
                 self.node.step(Event::Message(message));

@@ -154,7 +154,6 @@ pub(crate) fn start<R: Runtime>(
         window: WriteWindow::new(settings.memory.share(Part::Log) / 8),
         deferred: DeferredReads::new(),
         receipts: Mutex::default(),
-        withdrawn: Mutex::default(),
         quota_writes: Mutex::default(),
         quota_warnings: LogLimit::new("writes over a quota"),
         backup,

@@ -24,8 +24,6 @@ pub(super) struct Condition {
     pub delay: Delay,
     /// Whether passwords may go to the relay target. Otherwise a client that loses its token gets no new one from a stuck member.
     pub relays_logins: bool,
-    /// Set while the member is behind only for want of entries, which the leader is sending. Nothing else may use its link then.
-    pub is_catching_up: bool,
 }
 
 impl Condition {

@@ -98,7 +98,6 @@ impl<R: Runtime> Relay<R> {
             let is_alone = self.candidates().is_empty();
             quick = if is_alone || self.check().await { quick.saturating_add(1) } else { 0 };
             self.set_delay(Delay::Tolerable);
-            self.set_catching_up(false);
             if quick >= QUICK_CHECKS {
                 self.is_steady.store(true, Relaxed);
                 self.relay_to(None);
@@ -169,7 +168,6 @@ impl<R: Runtime> Relay<R> {
             let awaited = self.member.awaited_entries_at();
             let is_catching_up = awaited.since(begun) > election_ms / u64::from(PERIODS)
                 && self.now().since(awaited) < election_ms;
-            self.set_catching_up(is_catching_up);
             let current = self.condition.borrow().target.clone();
             if is_catching_up {
                 self.relay_to(None);
@@ -180,12 +178,6 @@ impl<R: Runtime> Relay<R> {
             }
             self.wait(1).await;
         }
-    }
-
-    fn set_catching_up(&self, is_catching_up: bool) {
-        self.condition.send_if_modified(|condition| {
-            std::mem::replace(&mut condition.is_catching_up, is_catching_up) != is_catching_up
-        });
     }
 
     /// The first peer that reports to be healthy.

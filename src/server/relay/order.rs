@@ -7,7 +7,7 @@
 //! | the write was | it is settled when |
 //! |---|---|
 //! | proposed by this member | a later read barrier has passed the same link, or the leader has promised to drop it (`withdraw`) |
-//! | relayed | a later probe has passed the same connection, the relay target's process has ended, or the write's timeout has passed |
+//! | relayed | a later probe has passed the same connection, or the write's timeout has passed |
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -44,25 +44,19 @@ pub(super) struct WriteOrder {
 impl WriteOrder {
     /// Admits a write to `route`, if that takes no waiting.
     pub fn try_enter(&self, route: Route) -> Option<RoutePermit<'_>> {
-        // The connections to one relay target can overtake each other, too.
-        self.route
-            .try_read()
-            .ok()
-            .filter(|current| **current == route && (route.is_none() || lock(&self.relayed).is_empty()))
+        // The connections to one relay target can overtake each other, and a call for a lock can end in doubt at any time.
+        let has_doubts = || !lock(&self.relayed).is_empty() || !lock(&self.proposed).ids.is_empty();
+        self.route.try_read().ok().filter(|current| **current == route && (route.is_none() || !has_doubts()))
     }
 
-    /// Admits a write to `route`. `settle` gets the current route once no write is on it, and waits until its doubts are settled.
-    pub async fn enter<F: Future<Output = ()>>(
-        &self,
-        route: Route,
-        settle: impl FnOnce(Route) -> F,
-    ) -> RoutePermit<'_> {
+    /// Admits a write to `route`. Once no other write is in flight, `settle` must settle the doubts that it could overtake.
+    pub async fn enter(&self, route: Route, settle: impl Future<Output = ()>) -> RoutePermit<'_> {
         let _changing = self.changing.lock().await;
         if let Some(permit) = self.try_enter(route) {
             return permit;
         }
         let mut current = self.route.write().await;
-        settle(*current).await;
+        settle.await;
         *current = route;
         current.downgrade()
     }
@@ -118,12 +112,12 @@ mod tests {
     fn the_route_changes_after_its_writes_have_ended_and_its_doubts_are_settled() {
         let (order, relayed) = (WriteOrder::default(), Some(NodeId(2)));
         let in_flight = order.try_enter(None).expect("the first route is the member's own");
-        assert!(order.enter(relayed, |_| ready(())).now_or_never().is_none());
+        assert!(order.enter(relayed, ready(())).now_or_never().is_none());
         drop(in_flight);
-        assert!(order.enter(relayed, |_| pending()).now_or_never().is_none());
+        assert!(order.enter(relayed, pending()).now_or_never().is_none());
         assert!(order.try_enter(None).is_some(), "a change that was given up has no effect");
-        let _first = order.enter(relayed, |_| ready(())).now_or_never().expect("nothing is in the way");
-        assert!(order.enter(relayed, |_| pending()).now_or_never().is_some(), "writes share a route");
+        let _first = order.enter(relayed, ready(())).now_or_never().expect("nothing is in the way");
+        assert!(order.enter(relayed, pending()).now_or_never().is_some(), "writes share a route");
         assert!(order.try_enter(None).is_none());
     }
 

@@ -16,7 +16,7 @@ use super::{
     monitor::Relay,
     order::RoutePermit,
     renewals,
-    target::{Target, ending_with_status, has_failed, is_unavailable, lost, repetition},
+    target::{Target, ending_with_status, has_failed, lost, repetition},
 };
 use crate::{
     auth::Who,
@@ -47,11 +47,6 @@ fn target_for(method: &Method, condition: &Condition, delay: Delay) -> Option<Ar
 /// Whether a call must stay behind the endpoint's earlier writes.
 const fn is_ordered(method: &Method) -> bool {
     matches!(method.relaying, Relaying::Write | Relaying::Change | Relaying::Auth | Relaying::Queue)
-}
-
-/// The permit that a call keeps until it ends. A call for a lock keeps none: it may wait for ever, and its writes are conditional.
-fn held_by<'a>(method: &Method, permit: Option<RoutePermit<'a>>) -> Option<RoutePermit<'a>> {
-    permit.filter(|_| method.relaying != Relaying::Queue)
 }
 
 impl<R: Runtime> Relay<R> {
@@ -88,22 +83,16 @@ impl<R: Runtime> Relay<R> {
         // The message is read first, so that a slow client delays no change of the route.
         while let Some(request) = call.copy_request().await? {
             let (target, permit) = self.in_time(self.choose_target(method, context)).await??;
-            let Some(target) = target else { return Ok(self.serve_here(method, client, call, permit).await) };
-            let lane = target.lane(context);
-            match held_by(method, permit) {
-                Some(permit) => match self.forward_write(&target, lane, request, permit).await {
-                    Err(error)
-                        if error.kind() == io::ErrorKind::NotConnected && !self.is_target(&target).await =>
-                    {
-                        continue;
-                    }
-                    response => return Ok(response.unwrap_or_else(|_| lost())),
-                },
-                // A call for a lock can be repeated, so it outlasts its relay target.
-                None => match target.forward(lane, request).await {
-                    response if is_unavailable(&response) => self.wait(1).await,
-                    response => return Ok(response),
-                },
+            let (target, permit) = match (target, permit) {
+                (Some(target), Some(permit)) => (target, permit),
+                (_, permit) => return Ok(self.serve_here(method, client, call, permit).await),
+            };
+            match self.forward_write(&target, target.lane(context), request, permit).await {
+                // Nothing was sent, so the write can take the next route.
+                Err(error) if error.kind() == io::ErrorKind::NotConnected => {
+                    self.in_time(self.given_up(target)).await?
+                }
+                response => return Ok(response.unwrap_or_else(|_| lost())),
             }
         }
         // The handler refuses the message for its size.
@@ -116,12 +105,12 @@ impl<R: Runtime> Relay<R> {
         tokio::select! { biased; done = wait => Ok(done), () = self.sleep_until(deadline) => Err(Refusal::Timeout) }
     }
 
-    /// Whether `target` stays the relay target for long enough that the monitor would have noticed its failure.
-    async fn is_target(&self, target: &Arc<Target>) -> bool {
+    /// Completes when `target` is no longer the relay target.
+    fn given_up(&self, target: Arc<Target>) -> impl Future<Output = ()> + Send + use<R> {
         let mut conditions = self.conditions();
-        let replaced =
-            conditions.wait_for(|now| !now.target.as_ref().is_some_and(|now| Arc::ptr_eq(now, target)));
-        tokio::select! { biased; _ = replaced => false, () = self.member.sleep(2 * self.election_timeout()) => true }
+        let is_other =
+            move |now: &Condition| !now.target.as_ref().is_some_and(|now| Arc::ptr_eq(now, &target));
+        async move { drop(conditions.wait_for(is_other).await) }
     }
 
     async fn serve_here(
@@ -150,8 +139,14 @@ impl<R: Runtime> Relay<R> {
             | Relaying::Change
             | Relaying::Auth
             | Relaying::Queue => {
+                // A call for a lock may wait for ever, so it does not hold the route.
+                let permit = permit.filter(|_| method.relaying != Relaying::Queue);
                 // The doubt is recorded before the permit is released.
-                let mut permit = guard(held_by(method, permit), |_permit| self.doubt_proposal(context));
+                let mut permit = guard(permit, |_permit| {
+                    if is_ordered(method) {
+                        self.doubt_proposal(context);
+                    }
+                });
                 let response = self.serve_or_repeat(method, context, (method.serve)(call), &mut permit).await;
                 if !has_failed(&response) {
                     drop(ScopeGuard::into_inner(permit));
@@ -187,13 +182,21 @@ impl<R: Runtime> Relay<R> {
             method.relaying,
             Relaying::Never | Relaying::Inspect | Relaying::Status | Relaying::Watch | Relaying::KeepAlive
         );
-        let mut floor = pin!(maybe_done(self.floor.reach()));
+        let mut floor = pin!(maybe_done(async {
+            // A member that could not learn the result of a lock's put must not propose it.
+            if method.relaying == Relaying::Queue {
+                self.member.read_barrier().await
+            } else {
+                self.floor.reach().await
+            }
+        }));
         loop {
             let condition = conditions.borrow_and_update().clone();
-            let target =
-                target_for(method, &condition, Delay::Tolerable).filter(|_| self.is_forwarded(method));
+            let target = target_for(method, &condition, Delay::Tolerable)
+                .filter(|_| self.is_forwarded(method, context));
             // A change of users that can't be relayed must not take the route from all other writes.
-            let needs_permit = is_ordered(method) && target.is_some() == condition.target.is_some();
+            let needs_permit = is_ordered(method)
+                && !(method.relaying == Relaying::Auth && condition.target.is_some() && target.is_none());
             let is_ready = async {
                 if target.is_none() && needs_floor {
                     self.await_election(context, false).await;
@@ -222,32 +225,35 @@ impl<R: Runtime> Relay<R> {
         // The floor could not read compressed responses.
         request.headers_mut().remove("grpc-accept-encoding");
         let response = target.forward(lane, request).await;
-        // These streams have no end of their own. Their clients open them again, here.
-        let mut conditions = self.conditions();
-        let needs_link = async move { drop(conditions.wait_for(|condition| condition.is_catching_up).await) };
-        response.map(|body| ending_with_status(self.floor.clone().follow(body), needs_link))
+        // Nothing checks the health of a former relay target, so the stream ends, and its client opens it again.
+        response
+            .map(|body| ending_with_status(self.floor.clone().follow(body), self.given_up(target.clone())))
     }
 
-    /// Whether a new call goes to the relay target. A relayed stream depends on two members for good, so it stays here if it can.
-    fn is_forwarded(&self, method: &Method) -> bool {
+    /// Whether a new call goes to the relay target. A relayed stream ends when this member recovers, so it stays here if it can.
+    fn is_forwarded(&self, method: &Method, context: &RequestContext) -> bool {
+        let is_stalled = || self.member.known_leader().is_none() || !self.member.is_serving();
         match method.relaying {
             Relaying::Never
             | Relaying::Inspect
             | Relaying::Status
             | Relaying::Local
-            | Relaying::KeepAlive => false,
-            Relaying::Watch | Relaying::Observe => {
-                self.member.known_leader().is_none()
-                    || !self.member.is_serving()
-                    || method.relaying == Relaying::Observe && !self.floor.is_reached()
+            | Relaying::KeepAlive
+            | Relaying::Queue => false,
+            // The mirror serves all others: they need neither a leader nor the current users.
+            Relaying::Watch => {
+                is_stalled()
+                    && (context.wants_leader
+                        || context.token.is_some()
+                        || context.name.is_some() && self.member.auth_revision().is_some())
             }
+            Relaying::Observe => is_stalled() || !self.floor.is_reached(),
             Relaying::Read
             | Relaying::Write
             | Relaying::Change
             | Relaying::Auth
             | Relaying::Login
-            | Relaying::Compact
-            | Relaying::Queue => true,
+            | Relaying::Compact => true,
         }
     }
 
@@ -323,10 +329,10 @@ impl<R: Runtime> Relay<R> {
                     Relaying::Queue,
                     Progress { message: Some(message), queued_at: Some(_), .. },
                 ) => {
-                    let response =
-                        self.forward(method, &target, target.lane(context), repetition(&message)).await;
-                    if !has_failed(&response) {
-                        return response;
+                    tokio::select! {
+                        biased;
+                        response = &mut local => return response,
+                        response = target.forward(target.lane(context), repetition(&message)) => if !has_failed(&response) { return response },
                     }
                 }
                 (Some(target), Relaying::Write, Progress { message: Some(message), .. }) => {

@@ -139,8 +139,8 @@ pub(super) fn has_failed(response: &Response<Body>) -> bool {
     response.headers().contains_key(Status::GRPC_STATUS)
 }
 
-/// Whether the relay target could not be reached, or could not serve.
-pub(super) fn is_unavailable(response: &Response<Body>) -> bool {
+/// Whether the relay target has stopped during the call.
+pub(super) fn has_stopped(response: &Response<Body>) -> bool {
     Status::from_header_map(response.headers())
-        .is_some_and(|status| status.code() == tonic::Code::Unavailable)
+        .is_some_and(|status| Refusal::of_text(status.message()) == Some(Refusal::Stopped))
 }

@@ -12,10 +12,10 @@ use super::{
     link::Lane,
     monitor::Relay,
     order::RoutePermit,
-    target::{Target, has_failed, repetition},
+    target::{Target, has_failed, has_stopped, lost, repetition},
 };
 use crate::{
-    runtime::{PeerNet as _, Runtime},
+    runtime::Runtime,
     server::api::{LocalMember as _, Method, RequestContext},
     sync::lock,
     types::Instant,
@@ -34,17 +34,15 @@ impl<R: Runtime> Relay<R> {
 
     /// Waits until a write can go to `target`, or else over this member's own link, without overtaking an earlier one.
     pub(super) async fn enter(&self, target: Option<&Arc<Target>>) -> RoutePermit<'_> {
-        let settle = async |current| match (current, target) {
-            (None, Some(target)) => self.settle_proposals(target).await,
-            _ => {
-                let doubts = lock(&self.order.relayed).clone();
-                join_all(
-                    doubts
-                        .into_iter()
-                        .map(|(lane, (target, deadline))| self.settle_lane(target, lane, deadline)),
-                )
-                .await;
-                lock(&self.order.relayed).clear();
+        let settle = async {
+            let doubts = lock(&self.order.relayed).clone();
+            join_all(
+                doubts.into_iter().map(|(lane, (target, deadline))| self.settle_lane(target, lane, deadline)),
+            )
+            .await;
+            lock(&self.order.relayed).clear();
+            if let Some(target) = target {
+                self.settle_proposals(target).await;
             }
         };
         self.order.enter(target.map(|target| target.id), settle).await
@@ -64,16 +62,17 @@ impl<R: Runtime> Relay<R> {
         }
     }
 
+    /// The end of the target's process proves nothing: its machine still sends what the process has written.
     async fn settle_lane(&self, target: Arc<Target>, lane: Lane, deadline: Instant) {
         let proof = async {
-            while !self.member.links().is_gone(target.id) && target.probe_on(lane, None).await.is_none() {
+            while target.probe_on(lane, None).await.is_none() {
                 self.wait(1).await;
             }
         };
         tokio::select! { biased; () = self.sleep_until(deadline) => {}, () = proof => {} }
     }
 
-    /// Relays a write. If the link breaks, this fails only once the write is settled: its client may go on at another endpoint.
+    /// Relays a write. If the link breaks or the target stops, this fails only once the write is settled: its client may go on at another endpoint.
     pub(super) async fn forward_write(
         &self,
         target: &Arc<Target>,
@@ -88,11 +87,12 @@ impl<R: Runtime> Relay<R> {
             *last = deadline.max(*last);
         });
         let response = target.try_forward(lane, request).await;
-        if response.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::NotConnected) {
+        if response.as_ref().map_or_else(|error| error.kind() != io::ErrorKind::NotConnected, has_stopped) {
             self.settle_lane(target.clone(), lane, deadline).await;
         }
         drop(ScopeGuard::into_inner(abandoned));
-        response
+        // The client has asked this member, which has not stopped.
+        response.map(|response| if has_stopped(&response) { lost() } else { response })
     }
 
     /// Records the last proposal of a call that was served here, and has failed or was abandoned.

@@ -16,7 +16,10 @@ use tokio::{
     net::TcpListener,
 };
 
-use super::{Cut, LEADER, LeaseClient, Linked, LockClient, LockRequest, SICK, login, with, with_alice};
+use super::{
+    Cut, LEADER, LeaseClient, Linked, LockClient, LockRequest, SICK, WatchClient, login, requests, watch_of,
+    with, with_alice,
+};
 
 #[tokio::test]
 async fn responses_name_the_member_and_its_own_data_wait_for_what_it_has_acknowledged() {
@@ -83,7 +86,7 @@ async fn a_lock_call_that_is_repeated_at_the_relay_target_does_not_create_its_ke
 }
 
 #[tokio::test]
-async fn a_relayed_lock_call_outlasts_its_relay_target() {
+async fn after_a_recovery_no_lock_or_watch_depends_on_the_former_relay_target() {
     let linked = Linked::start("http", |member| member).await;
     let (leader, sick) = (&linked.cluster[LEADER], &linked.cluster[SICK]);
     for id in [1, 2] {
@@ -95,14 +98,23 @@ async fn a_relayed_lock_call_outlasts_its_relay_target() {
     let lock =
         async |channel, lease| LockClient::new(channel).lock(LockRequest { name: "l".into(), lease }).await;
     lock(leader.channel(), 1).await.expect("the lock is free");
-    linked.cut();
-    sick.logged("relaying client requests to a peer").await;
     let waiter = tokio::spawn(lock(sick.channel(), 2));
-    until("the waiter has its place", async || leader.ctl().line("get l/2").succeed().await.contains("l/2"))
+    until("the waiter has its place", async || sick.ctl().line("get l/2").succeed().await.contains("l/2"))
         .await;
+    linked.cut();
+    let is_claimed = async || leader.ctl().line("get l/2 -w json").succeed().await.contains(r#""version":2"#);
+    until("the call waits at the relay target, too", is_claimed).await;
+    let (watch, asked) = requests();
+    watch(watch_of("k"));
+    let mut request = tonic::Request::new(asked);
+    request.metadata_mut().insert("hasleader", "true".try_into().expect("text"));
+    let mut relayed = WatchClient::new(sick.channel()).watch(request).await.expect("a stream").into_inner();
+    relayed.message().await.expect("the watch is created");
     linked.cut.send_replace(Cut::default());
     sick.logged("stopped relaying client requests").await;
-    linked.cluster[2].signal(Signal::KILL);
+    let ended = within("the stream ends", relayed.message()).await.expect_err("its client must resume it");
+    assert_eq!(ended.code(), tonic::Code::Unavailable);
+    linked.cluster[2].signal(Signal::STOP);
     leader.ctl().line("del l/1").succeed().await;
     within("the lock", waiter).await.expect("no panic").expect("the waiter gets the lock");
 }

@@ -33,7 +33,7 @@ impl<R: Runtime> Handle<R> {
 
     /// Has this member drop the forwarded proposals with these request ids, should they still arrive. False if it can't keep so many.
     pub(crate) fn drop_proposals(&self, ids: &[u64]) -> bool {
-        lock(&self.shared.withdrawn).add(ids, self.shared.runtime.clock().now())
+        lock(&self.shared.facts.withdrawn).add(ids, self.shared.runtime.clock().now())
     }
 
     pub(crate) fn set_stalled(&self, is_stalled: bool) {
