@@ -139,6 +139,21 @@ pub(crate) async fn serve_grpc(
     serve_sockets(sockets, opener, service, Some(serve_http2), options, shutdown).await;
 }
 
+/// As [`serve_grpc`], for a peer port. Raft's streams never end, so HTTP/1.1 gets only the grace period of `options`. Relayed calls
+/// come over HTTP/2, and get `relay_grace`.
+#[cfg_attr(fuzzing, allow(dead_code))]
+pub(super) async fn serve_peers(
+    port: Port,
+    service: impl HyperService + Respond,
+    options: ServeOptions,
+    relay_grace: Duration,
+    shutdown: impl Future<Output = ()>,
+) {
+    let (sockets, opener) = port.open(&options);
+    let options = ServeOptions { grace: relay_grace, ..options };
+    serve_sockets(sockets, opener, service, Some(serve_http2), options, shutdown).await;
+}
+
 /// As [`serve_grpc`], for a member's client port, whose requests wait at `gate`.
 #[cfg_attr(fuzzing, allow(dead_code))]
 pub(crate) async fn serve_gated(
@@ -402,7 +417,7 @@ impl Opener {
             result = &mut serving => result,
             () = until(stopped) => {
                 serving.as_mut().graceful_shutdown();
-                serving.await
+                tokio::time::timeout(self.options.grace, serving).await?
             }
         }
     }

@@ -61,7 +61,7 @@ impl Listeners {
             stopped.await;
             claims_ended.await;
         };
-        self.tasks.spawn(listen::serve_grpc(port, service, peer_options(connections), closes));
+        self.tasks.spawn(listen::serve_peers(port, service, peer_options(connections), GRACE, closes));
     }
 
     /// Ends the listeners and the member. A member that `was_asked` to stop goes on serving the requests in flight.

@@ -135,6 +135,29 @@ async fn a_user_whom_the_endpoint_has_deleted_gets_no_status() {
 }
 
 #[tokio::test]
+async fn a_relay_target_that_stops_serves_its_relayed_calls_for_the_grace_period() {
+    let linked = Linked::start("http", |member| member).await;
+    let sick = &linked.cluster[SICK];
+    for n in 0..8 {
+        sick.ctl().line(&format!("put big/{n}")).stdin(vec![b'v'; 1 << 20]).succeed().await;
+    }
+    linked.cut();
+    sick.logged("relaying client requests to a peer").await;
+    // The windows on its way hold less than the response, so its end is at the relay target until the client reads.
+    let list = pb::RangeRequest { key: "big/".into(), range_end: "big0".into(), ..Default::default() };
+    let mut parts = KvClient::new(sick.channel()).range_stream(list).await.expect("a stream").into_inner();
+    linked.cluster[2].signal(Signal::TERM);
+    linked.cluster[2].logged("closing etcd server").await;
+    // Longer than the grace period of Raft's streams.
+    tokio::time::sleep(std::time::Duration::from_millis(300)).await;
+    let mut keys = 0;
+    while let Some(part) = parts.message().await.expect("the response goes on") {
+        keys += part.range_response.map_or(0, |found| found.kvs.len());
+    }
+    assert_eq!(keys, 8);
+}
+
+#[tokio::test]
 async fn with_the_relay_off_a_read_waits_for_its_own_member() {
     let linked = Linked::start("http", |member| member.flag("--enable-relay=false")).await;
     let sick = &linked.cluster[SICK];
