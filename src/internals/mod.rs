@@ -2,8 +2,6 @@
 #![allow(missing_docs, reason = "each function is the private one of its name")]
 
 mod endpoint;
-#[cfg(not(fuzzing))]
-pub mod peer_calls;
 #[cfg(madsim)]
 pub mod wire;
 
@@ -12,6 +10,8 @@ pub use tonic::body::Body;
 
 pub use crate::knob::draw_knobs;
 pub use crate::runtime::task::{behind_others, work_in_batches};
+#[cfg(not(fuzzing))]
+pub use crate::server::peer::by_url::{call_member, fetch_absence, fetch_cluster};
 pub use crate::server::{
     member::stop_reason::StopReason,
     relay::link::{Lane, RelayLink, RelayLinks},

@@ -119,8 +119,8 @@ pub trait Host: Clone + Send + Sync + 'static {
     /// Stops a process, which knows nothing of it, or lets it go on.
     fn pause(&self, process: Process, paused: bool);
 
-    /// A member's process serves clients from now on.
-    fn serve<M: MemberApi>(&self, process: Process, address: Address, api: Api<M>);
+    /// A member's process serves clients from now on. Only a host with a network of its own needs to know.
+    fn serve<M: MemberApi>(&self, _process: Process, _address: Address, _api: Api<M>) {}
 
     /// Has the member at an address answer a call, of whoever the client has proved to be. Dropping this is what a client
     /// does that gives up.

@@ -9,6 +9,8 @@
 //!   checks.rs ─── hashes, checks and repairs ─────────▶ serve.rs
 //! ```
 
+#[cfg(not(fuzzing))]
+pub(crate) mod by_url;
 mod checks;
 mod client;
 mod dial;
@@ -26,14 +28,14 @@ use std::{
     time::Duration,
 };
 
-#[cfg(not(fuzzing))]
-pub(crate) use checks::{CALL_PATH, call_member};
+#[cfg(not(any(fuzzing, madsim)))]
+pub(crate) use checks::call_member;
 use client::answered;
+#[cfg(not(fuzzing))]
+pub(crate) use client::post_to;
 #[allow(deprecated)]
 pub use client::promote_on;
 pub use client::{ClientError, ClusterView, Renewer, cluster_members, lease_info_on, version_of};
-#[cfg(not(fuzzing))]
-pub(crate) use client::{fetch_absence, post_to};
 pub use serve::{HashKv, PeerService, peer_router};
 use sockets::Sockets;
 use tokio::sync::mpsc;

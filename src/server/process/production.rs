@@ -27,7 +27,7 @@ use crate::{
         net::Tls,
         peer::{self, HttpPeers},
         ports::files::table_files_max,
-        settings::{ReportedVersion, config::COMPAT_VERSION},
+        settings::ReportedVersion,
     },
     storage::{OsDisk, Paths, RocksBackend, RocksOptions, SyncOption},
     types::{ClusterId, Instant, NodeId},
@@ -155,12 +155,11 @@ impl Runtime for Production {
     }
 
     async fn fetch_cluster(&self, urls: Vec<String>) -> Option<(ClusterId, Vec<Member>)> {
-        let view = peer::cluster_members(&self.peer_tls, &urls, Duration::from_secs(10)).await.ok()?;
-        Some((view.cluster, view.members))
+        peer::by_url::fetch_cluster(&self.peer_tls, &urls).await
     }
 
     async fn fetch_absence(&self, urls: Vec<String>, cluster: ClusterId, member: NodeId) -> Option<Absence> {
-        peer::fetch_absence(&self.peer_tls, &urls, cluster, member, COMPAT_VERSION).await
+        peer::by_url::fetch_absence(&self.peer_tls, &urls, cluster, member).await
     }
 
     async fn call_member(
@@ -169,9 +168,7 @@ impl Runtime for Production {
         request: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, String> {
-        peer::call_member(&self.peer_tls, &urls, peer::CALL_PATH, request, timeout)
-            .await
-            .map_err(|error| error.to_string())
+        peer::by_url::call_member(&self.peer_tls, &urls, request, timeout).await
     }
 
     async fn resolve_hosts(&self, hosts: Vec<String>) -> Resolved {

@@ -11,10 +11,27 @@ use crate::{
 /// A connection sends so much in one turn.
 pub(super) const TURN_BYTES: usize = 1_460;
 
-pub(super) struct Narrow {
-    into: Address,
+/// The way into one machine.
+pub(super) struct Downlink {
     bytes_per_second: u64,
     busy_until: Micros,
+}
+
+impl Downlink {
+    pub const fn new(bytes_per_second: u64) -> Self {
+        Self { bytes_per_second, busy_until: 0 }
+    }
+
+    /// Queues so many bytes, and returns when they will have got through.
+    pub fn reserve(&mut self, now: Micros, bytes: usize) -> Micros {
+        self.busy_until = self.busy_until.max(now) + bytes as u64 * 1_000_000 / self.bytes_per_second;
+        self.busy_until
+    }
+}
+
+pub(super) struct Narrow {
+    into: Address,
+    link: Downlink,
     /// Appends have one connection, so they queue behind each other.
     appends: Arc<tokio::sync::Mutex<()>>,
 }
@@ -23,7 +40,8 @@ impl<H: Host> Net<H> {
     /// Limits what the member at `into` receives from its peers. On the event loop, the shipped transport's connections are
     /// not limited.
     pub(crate) fn limit_bandwidth(&self, into: Address, bytes_per_second: u64) {
-        self.lock().narrow = Some(Narrow { into, bytes_per_second, busy_until: 0, appends: Arc::default() });
+        self.lock().narrow =
+            Some(Narrow { into, link: Downlink::new(bytes_per_second), appends: Arc::default() });
     }
 
     pub(super) fn is_narrow(&self, to: Address) -> bool {
@@ -34,9 +52,7 @@ impl<H: Host> Net<H> {
     pub(super) fn reserve_narrow_link(&self, to: Address, bytes: usize) -> Option<Micros> {
         let mut inner = self.lock();
         let narrow = inner.narrow.as_mut().filter(|narrow| narrow.into == to)?;
-        narrow.busy_until =
-            narrow.busy_until.max(self.host.now()) + bytes as u64 * 1_000_000 / narrow.bytes_per_second;
-        Some(narrow.busy_until)
+        Some(narrow.link.reserve(self.host.now(), bytes))
     }
 
     /// Waits until so many bytes of one connection have got through to `to`.

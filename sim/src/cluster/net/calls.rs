@@ -5,10 +5,9 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use kontiki::{
     error::Refusal,
-    internals::peer_calls,
+    internals,
     membership::Member,
     runtime::{Absence, PeerAnswer, Question},
-    server::peer::cluster_members,
     types::{ClusterId, NodeId, Revision},
 };
 use tokio::sync::oneshot;
@@ -29,8 +28,7 @@ impl<H: Host> Net<H> {
     /// The cluster as the first that answers among some members' URLs tells it.
     pub async fn fetch_cluster(&self, from: Address, urls: Vec<String>) -> Option<(ClusterId, Vec<Member>)> {
         if let Some(dialer) = self.dialer(from) {
-            let view = cluster_members(&dialer, &urls, Duration::from_secs(10)).await.ok()?;
-            return Some((view.cluster, view.members));
+            return internals::fetch_cluster(&dialer, &urls).await;
         }
         for (address, port) in urls.iter().filter_map(|url| place_of(url)) {
             self.travel(self.delay(self.link(from, address))).await;
@@ -54,7 +52,7 @@ impl<H: Host> Net<H> {
         timeout: Duration,
     ) -> Result<Bytes, String> {
         if let Some(dialer) = self.dialer(from) {
-            return peer_calls::call_member(&dialer, urls, request, timeout).await;
+            return internals::call_member(&dialer, urls, request, timeout).await;
         }
         let to = self.listener(urls).ok_or("connection refused")?;
         let answer =
@@ -71,7 +69,7 @@ impl<H: Host> Net<H> {
         id: NodeId,
     ) -> Option<Absence> {
         if let Some(dialer) = self.dialer(from) {
-            return peer_calls::fetch_absence(&dialer, urls, cluster, id).await;
+            return internals::fetch_absence(&dialer, urls, cluster, id).await;
         }
         let (net, to) = (self.clone(), self.listener(urls)?);
         let answer = self.request(from, to, ANSWER_MAX, move |served| {

@@ -408,11 +408,13 @@ impl<H: Host> Net<H> {
             clock,
             peers,
             observer,
-            links: None,
-            http: None,
+            carrier: peers::Carrier::Messages,
         };
-        peers.http = self.open_http_peers(&peers, process, local, &inbox);
-        peers.links = transport::Links::open(&peers, process, local, inbox);
+        if let Some(http) = self.open_http_peers(&peers, process, local, &inbox) {
+            peers.carrier = peers::Carrier::Http(http);
+        } else if let Some(links) = transport::Links::open(&peers, process, local, inbox) {
+            peers.carrier = peers::Carrier::Transport(links);
+        }
         if self.transports.get().is_none() {
             self.host.spawn(process, Box::pin(async move { net.dial(address, id, known).await }));
         }

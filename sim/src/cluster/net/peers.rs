@@ -32,10 +32,18 @@ pub struct SimPeers<H: Host> {
     pub(super) clock: SimClock<H>,
     pub(super) peers: Peers,
     pub(super) observer: Option<Observer>,
-    /// The shipped transport, if the run uses it.
-    pub(super) links: Option<Links<H>>,
-    /// The shipped transport with its HTTP clients, in a run on madsim.
-    pub(super) http: Option<HttpPeers>,
+    pub(super) carrier: Carrier<H>,
+}
+
+/// What carries a member's messages.
+#[derive(Clone)]
+pub(super) enum Carrier<H: Host> {
+    /// The simulated network, one message at a time.
+    Messages,
+    /// The shipped transport, on the event loop.
+    Transport(Links<H>),
+    /// The shipped transport with its HTTP clients, on madsim.
+    Http(HttpPeers),
 }
 
 impl<H: Host> SimPeers<H> {
@@ -43,10 +51,17 @@ impl<H: Host> SimPeers<H> {
         lock(&self.peers)
     }
 
+    fn http(&self) -> Option<&HttpPeers> {
+        if let Carrier::Http(http) = &self.carrier { Some(http) } else { None }
+    }
+
     /// Sends and accepts snapshots as table files, if the run uses the transport.
     pub(in crate::cluster) fn use_table_files(&self, home: PathBuf) {
-        self.net.use_http_table_files(self.me, home);
-        self.links.iter().for_each(Links::use_table_files);
+        match &self.carrier {
+            Carrier::Messages => {}
+            Carrier::Transport(links) => links.use_table_files(),
+            Carrier::Http(_) => self.net.use_http_table_files(self.me, home),
+        }
     }
 
     /// Where a peer is, unless another port than the one known here is its own now.
@@ -67,12 +82,12 @@ impl<H: Host> SimPeers<H> {
 impl<H: Host> PeerNet for SimPeers<H> {
     fn send(&self, messages: Vec<Message>) {
         self.observer.iter().for_each(|observer| observer.sent(&messages));
-        if let Some(http) = &self.http {
+        if let Carrier::Http(http) = &self.carrier {
             return http.send(
                 messages.into_iter().map(|message| self.net.announce_on_wire(self, message)).collect(),
             );
         }
-        if let Some(links) = &self.links {
+        if let Carrier::Transport(links) = &self.carrier {
             return links.send(messages);
         }
         for message in messages {
@@ -91,22 +106,27 @@ impl<H: Host> PeerNet for SimPeers<H> {
             known.removed.remove(&id);
             known.places.insert(id, place);
         }
-        self.links.iter().for_each(|links| links.add_peer(id, &urls));
-        self.http.iter().for_each(|http| http.add_peer(id, urls.clone()));
+        match &self.carrier {
+            Carrier::Messages => {}
+            Carrier::Transport(links) => links.add_peer(id, &urls),
+            Carrier::Http(http) => http.add_peer(id, urls),
+        }
     }
 
     fn remove_peer(&self, id: NodeId) {
-        self.links.iter().for_each(|links| links.remove_peer(id));
-        self.http.iter().for_each(|http| http.remove_peer(id));
+        match &self.carrier {
+            Carrier::Messages => {}
+            Carrier::Transport(links) => links.remove_peer(id),
+            Carrier::Http(http) => http.remove_peer(id),
+        }
         let mut known = self.known();
         known.removed.insert(id);
         known.places.remove(&id);
     }
 
     fn capabilities(&self, id: NodeId) -> PeerCapabilities {
-        let mut capabilities =
-            self.http.as_ref().map_or(PeerCapabilities::KONTIKI, |http| http.capabilities(id));
-        if self.links.as_ref().is_some_and(|links| links.sends_table_files_to(id)) {
+        let mut capabilities = self.http().map_or(PeerCapabilities::KONTIKI, |http| http.capabilities(id));
+        if matches!(&self.carrier, Carrier::Transport(links) if links.sends_table_files_to(id)) {
             capabilities.snapshots = SnapshotForm::TableFiles;
         }
         let inner = self.net.lock();
@@ -123,10 +143,10 @@ impl<H: Host> PeerNet for SimPeers<H> {
 
     fn send_snapshot(&self, to: NodeId, message: Message, body: PathBuf) {
         self.observer.iter().for_each(|observer| observer.sent(std::slice::from_ref(&message)));
-        if let Some(http) = &self.http {
+        if let Carrier::Http(http) = &self.carrier {
             return http.send_snapshot(to, self.net.announce_on_wire(self, message), body);
         }
-        if let Some(links) = &self.links {
+        if let Carrier::Transport(links) = &self.carrier {
             return links.send_snapshot(to, message, body);
         }
         let Some(address) = self.address(to) else {
@@ -142,10 +162,10 @@ impl<H: Host> PeerNet for SimPeers<H> {
     }
 
     fn active_since(&self, id: NodeId) -> Option<Instant> {
-        if let Some(http) = &self.http {
+        if let Carrier::Http(http) = &self.carrier {
             return http.active_since(id);
         }
-        if let Some(links) = &self.links {
+        if let Carrier::Transport(links) = &self.carrier {
             return links.active_since(id);
         }
         let peer = self.address(id)?;
@@ -162,10 +182,10 @@ impl<H: Host> PeerNet for SimPeers<H> {
     }
 
     fn is_gone(&self, id: NodeId) -> bool {
-        let is_gone = match (&self.http, &self.links) {
-            (Some(http), _) => http.is_gone(id),
-            (_, Some(links)) => links.is_gone(id),
-            (None, None) => self.address(id).is_some_and(|peer| self.net.is_refused(self.me, peer)),
+        let is_gone = match &self.carrier {
+            Carrier::Http(http) => http.is_gone(id),
+            Carrier::Transport(links) => links.is_gone(id),
+            Carrier::Messages => self.address(id).is_some_and(|peer| self.net.is_refused(self.me, peer)),
         };
         self.observer.iter().filter(|_| is_gone).for_each(|observer| observer.finds_gone(self.id, id));
         is_gone
@@ -176,26 +196,31 @@ impl<H: Host> PeerNet for SimPeers<H> {
     }
 
     fn set_origin(&self, origin: u64) {
-        self.links.iter().for_each(|links| links.set_origin(origin));
-        self.http.iter().for_each(|http| http.set_origin(origin));
+        match &self.carrier {
+            Carrier::Messages => {}
+            Carrier::Transport(links) => links.set_origin(origin),
+            Carrier::Http(http) => http.set_origin(origin),
+        }
     }
 
     fn foreign_peers(&self) -> Vec<NodeId> {
-        if let Some(http) = &self.http {
-            return http.foreign_peers();
+        match &self.carrier {
+            Carrier::Messages => Vec::new(),
+            Carrier::Transport(links) => links.foreign_peers(),
+            Carrier::Http(http) => http.foreign_peers(),
         }
-        self.links.as_ref().map(Links::foreign_peers).unwrap_or_default()
     }
 
     fn foreign_removers(&self) -> Vec<NodeId> {
-        if let Some(http) = &self.http {
-            return http.foreign_removers();
+        match &self.carrier {
+            Carrier::Messages => Vec::new(),
+            Carrier::Transport(links) => links.foreign_removers(),
+            Carrier::Http(http) => http.foreign_removers(),
         }
-        self.links.as_ref().map(Links::foreign_removers).unwrap_or_default()
     }
 
     async fn hash_kv(&self, id: NodeId, at: Revision) -> Option<(u32, Revision)> {
-        if let Some(http) = &self.http {
+        if let Carrier::Http(http) = &self.carrier {
             return http.hash_kv(id, at).await;
         }
         self.net.hash_kv(self.me, self.address(id)?, at).await
@@ -207,7 +232,7 @@ impl<H: Host> PeerNet for SimPeers<H> {
         question: Question,
         token: Option<&str>,
     ) -> Option<Result<PeerAnswer, Refusal>> {
-        match &self.http {
+        match self.http() {
             Some(http) => http.ask_with_token(id, question, token).await,
             None => self.net.ask(self.me, self.address(id)?, question).await,
         }
@@ -215,12 +240,12 @@ impl<H: Host> PeerNet for SimPeers<H> {
 
     /// Only a learner that asks a follower with a certificate needs this.
     async fn check_promotion(&self, leader: NodeId, learner: NodeId) -> Option<Result<(), Refusal>> {
-        self.http.as_ref()?.check_promotion(leader, learner).await
+        self.http()?.check_promotion(leader, learner).await
     }
 
     /// Only members that run etcd are asked.
     async fn server_version(&self, id: NodeId) -> Option<String> {
-        self.http.as_ref()?.server_version(id).await
+        self.http()?.server_version(id).await
     }
 
     async fn ask(&self, id: NodeId, question: Question) -> Option<Result<PeerAnswer, Refusal>> {

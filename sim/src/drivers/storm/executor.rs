@@ -404,8 +404,6 @@ impl Host for Executor {
     }
 
     // Handlers are called where they are.
-    fn serve<M: MemberApi>(&self, _process: Process, _address: Address, _api: Api<M>) {}
-
     fn call<M: MemberApi>(
         &self,
         process: Process,

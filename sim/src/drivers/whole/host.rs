@@ -167,8 +167,6 @@ impl Host for MadsimHost {
         }
     }
 
-    fn serve<M: MemberApi>(&self, _process: Process, _address: Address, _api: Api<M>) {}
-
     async fn call<M: MemberApi>(
         &self,
         _process: Process,

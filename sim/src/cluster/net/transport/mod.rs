@@ -169,7 +169,7 @@ impl<H: Host> Links<H> {
         inbox: mpsc::Sender<PeerEvent>,
     ) -> Option<Self> {
         let net = &peers.net;
-        let all = net.transports.get().filter(|_| peers.http.is_none())?;
+        let all = net.transports.get()?;
         let rng = &all.rng;
         let options = Options {
             id: local.id,

@@ -37,7 +37,10 @@ use crate::{
         units::{Address, Micros, place_of},
     },
     cluster::{
-        net::{Net, Serving, SimPeers, bandwidth::TURN_BYTES},
+        net::{
+            Net, Serving, SimPeers,
+            bandwidth::{Downlink, TURN_BYTES},
+        },
         table_files,
     },
     drivers::host::{Host, Process},
@@ -54,8 +57,7 @@ pub(super) struct Wire {
     processes: BTreeMap<Address, Networking>,
     /// The accept queue of each open port.
     listeners: BTreeMap<(Address, u16), mpsc::UnboundedSender<Socket>>,
-    /// How many bytes a second each machine can receive, and until when it is busy with earlier ones.
-    downlinks: BTreeMap<Address, (u64, Micros)>,
+    downlinks: BTreeMap<Address, Downlink>,
     in_flight: events::InFlight,
 }
 
@@ -114,11 +116,8 @@ impl<H: Host> Net<H> {
     /// Queues so many bytes for the machine at `to`, and returns when they will have been transmitted.
     pub(super) fn reserve_bandwidth(&self, to: Address, bytes: usize) -> Micros {
         self.reserve_narrow_link(to, bytes).unwrap_or_else(|| {
-            let mut wire = self.wire();
-            let drawn = || (self.rng.log_between(1 << 20, 1 << 30), 0);
-            let (bytes_per_second, busy_until) = wire.downlinks.entry(to).or_insert_with(drawn);
-            *busy_until = self.host.now().max(*busy_until) + bytes as u64 * 1_000_000 / *bytes_per_second;
-            *busy_until
+            let drawn = || Downlink::new(self.rng.log_between(1 << 20, 1 << 30));
+            self.wire().downlinks.entry(to).or_insert_with(drawn).reserve(self.host.now(), bytes)
         })
     }
 
@@ -136,8 +135,7 @@ impl<H: Host> Net<H> {
         let election = Duration::from_micros(self.shared().election);
         let networking =
             Networking::open(local, election, dialer, peers.clock.clone(), peers.disk.clone(), events);
-        let replaced = self.wire().processes.insert(peers.me, networking.clone());
-        drop(replaced);
+        self.wire().processes.insert(peers.me, networking.clone());
         Some(networking.peers)
     }
 
@@ -176,11 +174,7 @@ impl<H: Host> Net<H> {
             return false;
         }
         let mut wire = self.wire();
-        let queues: Vec<_> =
-            wire.listeners.extract_if((address, 0)..=(address, u16::MAX), |_, _| true).collect();
-        let networking = wire.processes.remove(&address);
-        // Dropping these closes sockets, which takes the lock.
-        drop((wire, queues));
-        networking.is_some()
+        wire.listeners.retain(|(at, _), _| *at != address);
+        wire.processes.remove(&address).is_some()
     }
 }
