@@ -30,6 +30,7 @@ limits! {
     Connections "connections" "closed a new connection because the port has too many; raise the open-file limit"
     Streams "streams" "a connection has as many streams as it may, so its client's next calls wait; raise --max-concurrent-streams"
     Frames "frames" "closed a connection whose client has reset too many unread streams, or sent far too many headers"
+    Headers "headers" "refused a request whose headers have more than 16 KiB; send less metadata, or a shorter token"
     Requests "requests" "a connection has as many requests in progress as it may, so its next ones wait; use more connections"
     Memory "memory" "requests wait or are refused because their share of memory is in use; raise --memory-budget-bytes"
     StalledClient "stalled_client" "ended a transfer that held resources while its client made no progress"

@@ -12,6 +12,9 @@ pub(crate) const STREAM_WINDOW_BYTES: u32 = 256 << 10;
 /// The receive window of a connection, which is what one can fill that is not read.
 pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 4 * STREAM_WINDOW_BYTES;
 
+/// The most bytes in the headers of a request.
+pub(crate) const HEADERS_BYTES_MAX: usize = 16 << 10;
+
 /// The size of what comes before each message: whether it is compressed, and its length.
 pub(crate) const PREFIX_BYTES: usize = 5;
 
@@ -55,7 +58,12 @@ impl Framing {
     }
 
     /// Advances by the next chunk of the body.
-    pub fn pass(&mut self, mut chunk: &[u8]) -> Passed {
+    pub fn pass(&mut self, chunk: &[u8]) -> Passed {
+        self.visit(chunk, |_, _| {})
+    }
+
+    /// Like [`Self::pass`], but calls `on_piece` with each piece of a message, and whether it is the last of that message.
+    pub fn visit(&mut self, mut chunk: &[u8], mut on_piece: impl FnMut(&[u8], bool)) -> Passed {
         let mut passed = Passed::default();
         while !chunk.is_empty() {
             let was_in_prefix = self.seen < PREFIX_BYTES;
@@ -74,6 +82,7 @@ impl Framing {
             }
             let (now, rest) = chunk.split_at(chunk.len().min(PREFIX_BYTES + length - self.seen));
             (self.seen, chunk) = ((self.seen + now.len()) % (PREFIX_BYTES + length), rest);
+            on_piece(now, self.seen == 0);
             passed.messages += u64::from(self.seen == 0);
         }
         passed

@@ -251,6 +251,25 @@ async fn a_watch_stream_without_watches_ends_when_its_client_has_closed_its_side
 }
 
 #[tokio::test]
+async fn headers_above_their_limit_are_logged_and_counted() {
+    let server = Server::start().await;
+    for (bytes, count) in [(15 << 10, 0.0), (17 << 10, 1.0)] {
+        let mut request = tonic::Request::new(stream::iter([create(b"k".to_vec())]));
+        request.metadata_mut().insert("padding", "a".repeat(bytes).try_into().expect("text"));
+        let response = WatchClient::new(server.channel()).watch(request).await;
+        assert_eq!(
+            async { response?.into_inner().message().await }.await.is_ok_and(|created| created.is_some()),
+            count == 0.0
+        );
+        assert_eq!(
+            metric(server.url(), r#"kontiki_limit_reached_total{limit="headers"}"#).await,
+            Some(count)
+        );
+    }
+    server.logged("whose headers have more than").await;
+}
+
+#[tokio::test]
 async fn a_connection_at_its_limit_of_streams_is_logged_and_counted() {
     let server = Server::start_with(&["--max-concurrent-streams=2"]).await;
     let (mut watches, reached) =

@@ -43,14 +43,12 @@ use self::{socket::Socket, turn::Turns};
 use super::{tasks::unconstrained, timed_io::TimedIo};
 use crate::{
     server::limits::Limit,
-    wire::grpc::{COMPRESSION, CONNECTION_WINDOW_BYTES},
+    wire::grpc::{COMPRESSION, CONNECTION_WINDOW_BYTES, HEADERS_BYTES_MAX},
 };
 
 /// Requests that clients may give up before they were looked at. A busy client that gives up all it has under
 /// way is not an attack; h2's own limit, 20, would end its connection with all its watches.
 pub(crate) const GIVEN_UP_MAX: usize = 4096;
-
-const HEADERS_BYTES_MAX: u32 = 16 << 10;
 
 /// How much of a response waits in h2 for the socket.
 const SEND_BUFFER_BYTES: usize = 128 << 10;
@@ -178,7 +176,7 @@ fn builder(options: &Options) -> h2::server::Builder {
         .max_local_error_reset_streams(None)
         .initial_window_size(options.stream_bytes)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_header_list_size(HEADERS_BYTES_MAX)
+        .max_header_list_size(HEADERS_BYTES_MAX as u32)
         .max_send_buffer_size(SEND_BUFFER_BYTES)
         .data_frame_budget(SMALL_FRAMES_BYTES_MAX);
     builder

@@ -6,9 +6,13 @@ use super::{
     hpack::Field,
     output::Output,
 };
+use crate::{server::limits::Limit, wire::grpc::HEADERS_BYTES_MAX};
 
 /// The most bytes that are kept of a block. h2 refuses headers long before that.
 const BLOCK_BYTES_MAX: usize = 128 * 1024;
+
+/// What HTTP/2 adds for each field to the size of a header list.
+const FIELD_OVERHEAD_BYTES: usize = 32;
 
 /// How much memory is kept for the next block.
 const SPARE_BYTES_MAX: usize = 1024;
@@ -58,8 +62,29 @@ impl HeaderBlock {
         if last && cut || self.fields.len() + self.partial.len() > BLOCK_BYTES_MAX {
             return Err(ProtocolError);
         }
+        if last && self.is_too_large() {
+            Limit::Headers.reached();
+        }
         self.open = (!last).then_some(first);
         Ok(last.then_some(first))
+    }
+
+    /// Whether h2 will refuse the complete block for its size, which it reports to the client alone. Names and values from HPACK's
+    /// tables are not counted.
+    fn is_too_large(&self) -> bool {
+        let (mut rest, mut bytes) = (&self.fields[..], 0);
+        // Usual blocks are far smaller, and are not parsed again.
+        while self.fields.len() > HEADERS_BYTES_MAX / 8
+            && let Some(field) = Field::parse(rest)
+        {
+            let texts = field.name.into_iter().chain(field.value);
+            bytes += FIELD_OVERHEAD_BYTES
+                + texts
+                    .map(|text| text.decoded().map_or(text.as_sent().1.len(), |plain| plain.len()))
+                    .sum::<usize>();
+            rest = rest.get(field.length..).unwrap_or_default();
+        }
+        bytes > HEADERS_BYTES_MAX
     }
 
     /// Returns how many of the bytes are done with.
