@@ -20,6 +20,9 @@ use crate::{
     v2,
 };
 
+/// The number of the field `header` in an `InternalRaftRequest`.
+const HEADER_FIELD: u64 = 100;
+
 const MEMBERS_PREFIX: &str = "/0/members/";
 const ATTRIBUTES_SUFFIX: &str = "/attributes";
 const VERSION_PATH: &str = "/0/version";
@@ -88,6 +91,15 @@ pub(crate) fn message(payload: &Bytes) -> Bytes {
     match take_field(&mut &payload[..]) {
         Some((_, Field::Bytes(message))) => payload.slice_ref(message),
         _ => Bytes::new(),
+    }
+}
+
+/// The request id in what [`encode`] has written, without decoding the operation.
+pub(crate) fn request_id(mut payload: &[u8]) -> Option<u64> {
+    loop {
+        if let (HEADER_FIELD, Field::Bytes(header)) = take_field(&mut payload)? {
+            return internalpb::RequestHeader::decode(header).ok().map(|header| header.id);
+        }
     }
 }
 

@@ -28,7 +28,7 @@ use super::{
 use crate::{
     error::Refusal,
     server::limits::Limit,
-    wire::grpc::{Framing, PREFIX_BYTES},
+    wire::grpc::{Framing, PREFIX_BYTES, unframed},
 };
 
 /// How a request's body is read.
@@ -148,12 +148,17 @@ impl Metered {
 
     /// Reads the whole body, which can still be read afterwards. None if its message is too large.
     pub async fn buffer(&mut self) -> Result<Option<Bytes>, Status> {
+        let bytes_max = self.counting.message_bytes_max;
+        if let Some(whole) = self.whole().await?.filter(|whole| unframed(whole.clone(), bytes_max).is_some())
+        {
+            return Ok(Some(whole));
+        }
         let (mut bytes, mut length, mut is_valid) = (Vec::new(), None, true);
         while is_valid && let Some(frame) = self.frame().await {
             bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
             length =
                 length.or_else(|| Some(Framing::default().pass(bytes.get(..PREFIX_BYTES)?).last_prefix?.1));
-            is_valid = length.is_none_or(|length| length <= self.counting.message_bytes_max);
+            is_valid = length.is_none_or(|length| length <= bytes_max);
             // A handler ignores what follows the first message.
             bytes.truncate(PREFIX_BYTES + length.unwrap_or(0));
         }

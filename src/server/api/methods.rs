@@ -57,6 +57,28 @@ pub(crate) enum Relaying {
     KeepAlive,
 }
 
+impl Relaying {
+    /// Whether the call must stay behind the endpoint's earlier writes.
+    pub const fn is_ordered(self) -> bool {
+        matches!(self, Self::Write | Self::Change | Self::Auth | Self::Queue)
+    }
+
+    /// Whether the endpoint's writes keep their route until the call has ended. A call for a lock may wait for ever.
+    pub const fn holds_route(self) -> bool {
+        matches!(self, Self::Write | Self::Change | Self::Auth)
+    }
+
+    pub const fn may_have_password(self) -> bool {
+        matches!(self, Self::Auth | Self::Login)
+    }
+
+    /// Whether the call starts here only once this member has applied all that it has acknowledged. Streams wait for that with each
+    /// of their requests instead, and the other exceptions report this member's own condition.
+    pub const fn needs_floor(self) -> bool {
+        !matches!(self, Self::Never | Self::Inspect | Self::Status | Self::Watch | Self::KeepAlive)
+    }
+}
+
 /// Where a call of an HTTP/2 connection runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Runs {

@@ -34,7 +34,7 @@ impl WithdrawnProposals {
         }
         proposals.retain(|payload| {
             let Payload::Command(command) = payload else { return true };
-            !wire::command::decode(command).is_ok_and(|request| self.ids.remove(&request.id))
+            !wire::command::request_id(command).is_some_and(|id| self.ids.remove(&id))
         });
         self.expire(now());
     }

@@ -95,9 +95,11 @@ pub(crate) fn peer_service<R: Runtime>(
 ) -> PeerPort<ClientService> {
     let is_enabled = !extensions.disable_relay;
     let admit = Arc::new(move |request: &mut _| {
-        if is_enabled {
-            connections::admit(&peers, request);
-        }
+        connections::admit(
+            |key| is_enabled && peers.is_own_relay_key(key),
+            super::http::is_grpc(request),
+            request,
+        )
     });
     PeerPort::new(config, extensions, routes.merge(relay.peer_routes()), clients, admit)
 }

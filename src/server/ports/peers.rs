@@ -23,7 +23,6 @@ use crate::server::{
         origin,
     },
     settings::{Config, Extensions},
-    transport::headers::RELAY_KEY,
 };
 
 /// The service of the peer port. `C` is the service of the client port.
@@ -35,8 +34,8 @@ pub(crate) struct PeerPort<C> {
     admit: Admit,
 }
 
-/// Marks a request as [`Relayed`] if it is.
-pub(crate) type Admit = Arc<dyn Fn(&mut Request<Received>) + Send + Sync>;
+/// Marks a request as [`Relayed`] if it is, or refuses it.
+pub(crate) type Admit = Arc<dyn Fn(&mut Request<Received>) -> Result<(), StatusCode> + Send + Sync>;
 
 impl<C: Clone> PeerPort<C> {
     pub(crate) fn new(
@@ -77,13 +76,8 @@ impl<C: Respond<Body: hyper::body::Body<Error: Into<BoxError>>>> Respond for Pee
     type Body = Body;
 
     fn respond(&mut self, mut request: Request<Received>) -> BoxFuture<'static, Response<Body>> {
-        (self.admit)(&mut request);
-        // Served as a client's call, the lookup of a write's receipt would apply that write again.
-        if is_grpc(&request)
-            && request.headers().contains_key(RELAY_KEY)
-            && request.extensions().get::<Relayed>().is_none()
-        {
-            return std::future::ready(StatusCode::FORBIDDEN.into_response()).boxed();
+        if let Err(status) = (self.admit)(&mut request) {
+            return std::future::ready(status.into_response()).boxed();
         }
         let is_open = self.serves_clients && request.extensions().get::<OverTls>().is_none();
         if is_grpc(&request) && (is_open || request.extensions().get::<Relayed>().is_some()) {

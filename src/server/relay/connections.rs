@@ -62,10 +62,20 @@ pub(crate) fn links(
 }
 
 /// Marks a request at the peer port as relayed, with what its headers say of its client, if a member has sent it.
-pub(crate) fn admit<B>(peers: &HttpPeers, request: &mut Request<B>) {
-    if request.headers().get(RELAY_KEY).is_some_and(|key| peers.is_own_relay_key(key)) {
-        headers::receive(request);
+///
+/// A call with a void key is refused. Served as a client's call, the lookup of a write's receipt would apply that write again.
+pub(crate) fn admit<B>(
+    is_valid: impl FnOnce(&http::HeaderValue) -> bool,
+    is_call: bool,
+    request: &mut Request<B>,
+) -> Result<(), http::StatusCode> {
+    match request.headers().get(RELAY_KEY).map(is_valid) {
+        Some(true) => headers::receive(request),
+        Some(false) if is_call => return Err(http::StatusCode::FORBIDDEN),
+        // The request for one of Raft's streams carries the sender's own key.
+        Some(false) | None => {}
     }
+    Ok(())
 }
 
 impl<R: Runtime> Relay<R> {

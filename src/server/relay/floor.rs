@@ -18,7 +18,7 @@ use crate::{
     runtime::Runtime,
     server::{api::LocalMember, member::Handle},
     types::{Index, Revision},
-    wire::{etcdserverpb::ResponseHeader, grpc::PREFIX_BYTES},
+    wire::{etcdserverpb::ResponseHeader, grpc::Framing},
 };
 
 /// A member whose position in the log can be read at little cost.
@@ -112,34 +112,27 @@ const HEADER_BYTES_MAX: usize = 48;
 /// Finds the response headers in the chunks of a gRPC stream, without holding its messages.
 #[derive(Default)]
 struct HeaderReader {
-    /// The first bytes of the current message, with its prefix.
+    framing: Framing,
+    /// The first bytes of the current message.
     start: Vec<u8>,
-    /// How many bytes come before the next message.
-    skip: usize,
 }
 
 impl HeaderReader {
-    /// The highest revision of the headers that `chunk` completes, or 0.
-    fn highest_revision(&mut self, mut chunk: &[u8]) -> i64 {
+    /// The highest revision of the messages that `chunk` completes, or 0.
+    fn highest_revision(&mut self, chunk: &[u8]) -> i64 {
         let mut highest = 0;
-        while let Some((byte, rest)) = chunk.get(self.skip..).and_then(<[u8]>::split_first) {
-            (chunk, self.skip) = (rest, 0);
-            self.start.push(*byte);
-            let Some(([_, length @ ..], message)) = self.start.split_first_chunk::<PREFIX_BYTES>() else {
-                continue;
-            };
-            let length = u32::from_be_bytes(*length) as usize;
-            if message.len() == length.min(HEADER_BYTES_MAX) {
+        self.framing.visit(chunk, |piece, is_last| {
+            self.start.extend(piece.iter().take(HEADER_BYTES_MAX - self.start.len()));
+            if is_last {
                 // The header is field 1.
-                let header = message
+                let header = self
+                    .start
                     .strip_prefix(b"\x0a")
                     .and_then(|field| ResponseHeader::decode_length_delimited(field).ok());
                 highest = highest.max(header.map_or(0, |header| header.revision));
-                self.skip = length - message.len();
                 self.start.clear();
             }
-        }
-        self.skip -= chunk.len();
+        });
         highest
     }
 }

@@ -16,7 +16,7 @@ use super::{
     monitor::Relay,
     order::RoutePermit,
     renewals,
-    target::{Target, ending_with_status, has_failed, lost, repetition},
+    target::{Target, ending_with_status, has_failed, has_stopped, lost, repetition},
 };
 use crate::{
     auth::Who,
@@ -40,13 +40,7 @@ impl<R: Runtime> Interceptor for Relay<R> {
 
 /// The relay target for calls of `method`, if the member has at least this `delay`.
 fn target_for(method: &Method, condition: &Condition, delay: Delay) -> Option<Arc<Target>> {
-    let may_have_password = matches!(method.relaying, Relaying::Auth | Relaying::Login);
-    condition.target_from(delay).filter(|_| condition.relays_logins || !may_have_password)
-}
-
-/// Whether a call must stay behind the endpoint's earlier writes.
-const fn is_ordered(method: &Method) -> bool {
-    matches!(method.relaying, Relaying::Write | Relaying::Change | Relaying::Auth | Relaying::Queue)
+    condition.target_from(delay).filter(|_| condition.relays_logins || !method.relaying.may_have_password())
 }
 
 impl<R: Runtime> Relay<R> {
@@ -57,8 +51,9 @@ impl<R: Runtime> Relay<R> {
             return Box::pin(self.serve_relayed(method, call, relayed)).await;
         }
         let is_healthy = self.condition.borrow().target.is_none() && self.floor.is_reached();
-        let permit = (is_healthy && is_ordered(method)).then(|| self.order.try_enter(None)).flatten();
-        if is_healthy && permit.is_some() == is_ordered(method) {
+        let permit =
+            (is_healthy && method.relaying.is_ordered()).then(|| self.order.try_enter(None)).flatten();
+        if is_healthy && permit.is_some() == method.relaying.is_ordered() {
             return self.serve_here(method, &client, call, permit).await;
         }
         Box::pin(self.route_degraded(method, &client, call)).await.unwrap_or_else(Status::into_http)
@@ -72,7 +67,7 @@ impl<R: Runtime> Relay<R> {
         mut call: Call,
     ) -> Result<Response<Body>, Status> {
         let context = client.context();
-        if !is_ordered(method) {
+        if !method.relaying.is_ordered() {
             return Ok(match self.choose_target(method, context).await?.0 {
                 Some(target) => {
                     self.forward(method, &target, target.lane(context), call.into_request()).await
@@ -139,11 +134,10 @@ impl<R: Runtime> Relay<R> {
             | Relaying::Change
             | Relaying::Auth
             | Relaying::Queue => {
-                // A call for a lock may wait for ever, so it does not hold the route.
-                let permit = permit.filter(|_| method.relaying != Relaying::Queue);
+                let permit = permit.filter(|_| method.relaying.holds_route());
                 // The doubt is recorded before the permit is released.
                 let mut permit = guard(permit, |_permit| {
-                    if is_ordered(method) {
+                    if method.relaying.is_ordered() {
                         self.doubt_proposal(context);
                     }
                 });
@@ -177,11 +171,6 @@ impl<R: Runtime> Relay<R> {
         context: &RequestContext,
     ) -> Result<(Option<Arc<Target>>, Option<RoutePermit<'_>>), Refusal> {
         let mut conditions = self.condition.subscribe();
-        // Streams wait for the floor with each of their requests. The other calls report this member's own condition.
-        let needs_floor = !matches!(
-            method.relaying,
-            Relaying::Never | Relaying::Inspect | Relaying::Status | Relaying::Watch | Relaying::KeepAlive
-        );
         let mut floor = pin!(maybe_done(async {
             // A member that could not learn the result of a lock's put must not propose it.
             if method.relaying == Relaying::Queue {
@@ -195,10 +184,10 @@ impl<R: Runtime> Relay<R> {
             let target = target_for(method, &condition, Delay::Tolerable)
                 .filter(|_| self.is_forwarded(method, context));
             // A change of users that can't be relayed must not take the route from all other writes.
-            let needs_permit = is_ordered(method)
-                && !(method.relaying == Relaying::Auth && condition.target.is_some() && target.is_none());
+            let needs_permit = method.relaying.is_ordered()
+                && !(method.relaying.may_have_password() && condition.target.is_some() && target.is_none());
             let is_ready = async {
-                if target.is_none() && needs_floor {
+                if target.is_none() && method.relaying.needs_floor() {
                     self.await_election(context, false).await;
                     if context.needs_leader() && self.member.known_leader().is_none() {
                         return Err(Refusal::NoLeader);
@@ -329,10 +318,9 @@ impl<R: Runtime> Relay<R> {
                     Relaying::Queue,
                     Progress { message: Some(message), queued_at: Some(_), .. },
                 ) => {
-                    tokio::select! {
-                        biased;
-                        response = &mut local => return response,
-                        response = target.forward(target.lane(context), repetition(&message)) => if !has_failed(&response) { return response },
+                    let repeated = target.forward(target.lane(context), repetition(&message));
+                    if let Some(response) = wait_at_both(&mut local, repeated, self.given_up(target)).await {
+                        return response;
                     }
                 }
                 (Some(target), Relaying::Write, Progress { message: Some(message), .. }) => {
@@ -350,5 +338,47 @@ impl<R: Runtime> Relay<R> {
             }
             tokio::select! { biased; response = &mut local => return response, () = self.wait(1) => {} }
         }
+    }
+}
+
+/// Waits for a lock or an election here and at the relay target. Returns None if the `repeated` call fails while the `local` one waits.
+///
+/// After a local failure the repeated call goes on until its target is `given_up`: it may hold the lock already.
+async fn wait_at_both(
+    local: &mut Responding,
+    mut repeated: Responding,
+    given_up: impl Future<Output = ()>,
+) -> Option<Response<Body>> {
+    let granted = |response| Some(response).filter(|response| !has_failed(response));
+    let own =
+        tokio::select! { biased; own = local => own, response = &mut repeated => return granted(response) };
+    if !has_failed(&own) || has_stopped(&own) {
+        return Some(own);
+    }
+    tokio::select! { biased; response = repeated => granted(response).or(Some(own)), () = given_up => Some(own) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use futures_util::FutureExt as _;
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[test]
+    fn a_lock_that_fails_here_is_still_granted_by_the_relay_target() {
+        let ((grant, granted), mut local) = (oneshot::channel(), ready(lost()).boxed());
+        let mut waiting = pin!(wait_at_both(&mut local, granted.map(Result::unwrap).boxed(), pending()));
+        assert!((&mut waiting).now_or_never().is_none());
+        grant.send(Response::default()).expect("the repeated call still waits");
+        assert!(!has_failed(&waiting.now_or_never().flatten().expect("a response")));
+    }
+
+    #[test]
+    fn a_lock_that_fails_here_does_not_wait_for_a_former_relay_target() {
+        let response = wait_at_both(&mut ready(lost()).boxed(), pending().boxed(), ready(())).now_or_never();
+        assert!(has_failed(&response.flatten().expect("a response")));
     }
 }

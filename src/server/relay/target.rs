@@ -139,7 +139,7 @@ pub(super) fn has_failed(response: &Response<Body>) -> bool {
     response.headers().contains_key(Status::GRPC_STATUS)
 }
 
-/// Whether the relay target has stopped during the call.
+/// Whether the member that served a call has stopped during it.
 pub(super) fn has_stopped(response: &Response<Body>) -> bool {
     Status::from_header_map(response.headers())
         .is_some_and(|status| Refusal::of_text(status.message()) == Some(Refusal::Stopped))

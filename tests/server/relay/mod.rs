@@ -532,15 +532,19 @@ async fn a_name_counts_only_with_the_members_key() {
         server.ctl().line(line).succeed().await;
     }
     let peer_port = server.member.clone().client_url(&server.member.peer_url);
-    for (channel, code) in [
-        (server.channel(), tonic::Code::InvalidArgument),
-        (peer_port.channel(), tonic::Code::PermissionDenied),
-    ] {
+    let read_as_root = async |channel, key: Option<&str>| {
         let mut request = tonic::Request::new(pb::RangeRequest { key: "k".into(), ..Default::default() });
-        for (name, value) in [("x-kontiki-client-name", "root"), ("x-kontiki-relay-key", "")] {
+        for (name, value) in
+            key.map(|key| ("x-kontiki-relay-key", key)).into_iter().chain([("x-kontiki-client-name", "root")])
+        {
             request.metadata_mut().insert(name, value.try_into().expect("text"));
         }
-        let refused = KvClient::new(channel).range(request).await.expect_err("nobody has logged in");
-        assert_eq!(refused.code(), code, "{refused}");
+        KvClient::new(channel).range(request).await.expect_err("nobody has logged in")
+    };
+    for (channel, key) in
+        [(server.channel(), Some("")), (server.channel(), None), (peer_port.channel(), None)]
+    {
+        assert_eq!(read_as_root(channel, key).await.message(), "etcdserver: user name is empty");
     }
+    assert_eq!(read_as_root(peer_port.channel(), Some("")).await.code(), tonic::Code::PermissionDenied);
 }

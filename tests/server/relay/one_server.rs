@@ -14,6 +14,7 @@ use support::{
 use tokio::{
     io::{AsyncBufReadExt as _, BufReader},
     net::TcpListener,
+    task::JoinHandle,
 };
 
 use super::{
@@ -56,9 +57,8 @@ async fn responses_name_the_member_and_its_own_data_wait_for_what_it_has_acknowl
     .await;
 }
 
-#[tokio::test]
-async fn a_lock_call_that_is_repeated_at_the_relay_target_does_not_create_its_key_again() {
-    let linked = Linked::start("http", |member| member).await;
+/// Has lease 1 hold the lock `l`, and lease 2 wait for it at the member whose link can be cut.
+async fn wait_behind_a_holder(linked: &Linked) -> JoinHandle<tonic::Result<()>> {
     let (leader, sick) = (&linked.cluster[LEADER], &linked.cluster[SICK]);
     for id in [1, 2] {
         LeaseClient::new(sick.channel())
@@ -66,15 +66,21 @@ async fn a_lock_call_that_is_repeated_at_the_relay_target_does_not_create_its_ke
             .await
             .expect("a lease");
     }
-    let lock =
-        async |channel, lease| LockClient::new(channel).lock(LockRequest { name: "l".into(), lease }).await;
-    let has_key = async |channel| {
-        let get = pb::RangeRequest { key: "l/2".into(), ..Default::default() };
-        KvClient::new(channel).range(get).await.expect("a read").get_ref().count == 1
+    let lock = async |channel, lease| {
+        LockClient::new(channel).lock(LockRequest { name: "l".into(), lease }).await.map(drop)
     };
     lock(leader.channel(), 1).await.expect("the lock is free");
-    let _waiter = tokio::spawn(lock(sick.channel(), 2));
-    until("the waiter has its place", async || has_key(sick.channel()).await).await;
+    let waiter = tokio::spawn(lock(sick.channel(), 2));
+    until("the waiter has its place", async || sick.ctl().line("get l/2").succeed().await.contains("l/2"))
+        .await;
+    waiter
+}
+
+#[tokio::test]
+async fn a_lock_call_that_is_repeated_at_the_relay_target_does_not_create_its_key_again() {
+    let linked = Linked::start("http", |member| member).await;
+    let leader = &linked.cluster[LEADER];
+    let _waiter = wait_behind_a_holder(&linked).await;
     linked.cut();
     leader.ctl().line("del --prefix l/").succeed().await;
     let refused = r#"grpc_server_handled_total{grpc_code="Unknown",grpc_method="Lock",grpc_service="v3lockpb.Lock",grpc_type="unary"}"#;
@@ -82,25 +88,14 @@ async fn a_lock_call_that_is_repeated_at_the_relay_target_does_not_create_its_ke
         metric(linked.cluster[2].url(), refused).await >= Some(1.0)
     })
     .await;
-    assert!(!has_key(leader.channel()).await);
+    assert_eq!(leader.ctl().line("get l/2").succeed().await, "");
 }
 
 #[tokio::test]
 async fn after_a_recovery_no_lock_or_watch_depends_on_the_former_relay_target() {
     let linked = Linked::start("http", |member| member).await;
     let (leader, sick) = (&linked.cluster[LEADER], &linked.cluster[SICK]);
-    for id in [1, 2] {
-        LeaseClient::new(sick.channel())
-            .lease_grant(pb::LeaseGrantRequest { id, ttl: 600 })
-            .await
-            .expect("a lease");
-    }
-    let lock =
-        async |channel, lease| LockClient::new(channel).lock(LockRequest { name: "l".into(), lease }).await;
-    lock(leader.channel(), 1).await.expect("the lock is free");
-    let waiter = tokio::spawn(lock(sick.channel(), 2));
-    until("the waiter has its place", async || sick.ctl().line("get l/2").succeed().await.contains("l/2"))
-        .await;
+    let waiter = wait_behind_a_holder(&linked).await;
     linked.cut();
     let is_claimed = async || leader.ctl().line("get l/2 -w json").succeed().await.contains(r#""version":2"#);
     until("the call waits at the relay target, too", is_claimed).await;
