@@ -168,10 +168,12 @@ async fn read<E: Environment>(
     let (origin, mut body) = (headers::origin(response.headers()), response.into_body());
     let Transport { env, local, .. } = transport;
     let mut reader = FrameReader::new(kind, peer.id, local.id);
+    // After a cut of 3 to 6 s, TCP sends again at 6.2 s. The forwarded proposals that it then delivers have not timed out yet.
+    let silence_max = local.link_timeout * 7 / 5;
     // One timer serves many chunks: it is set again only when it has gone off.
-    let mut timer = pin!(env.sleep(local.link_timeout));
+    let mut timer = pin!(env.sleep(silence_max));
     loop {
-        let deadline = env.elapsed() + local.link_timeout;
+        let deadline = env.elapsed() + silence_max;
         let chunk = loop {
             tokio::select! {
                 biased;
