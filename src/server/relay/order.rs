@@ -2,7 +2,9 @@
 //!
 //! All writes take the same route at any time: the member's own link, or one relay target. Before the route changes, the writes on it
 //! must end. A write that ends without a result, because it has timed out or its client has left, is *in doubt*: it may still be on
-//! its way. So the change also waits until each doubt is settled:
+//! its way. So is one that has waited long on a stalled member.
+//!
+//! The change also waits until each doubt is settled:
 //!
 //! | the write was | it is settled when |
 //! |---|---|

@@ -310,7 +310,11 @@ impl<R: Runtime> Relay<R> {
                 // The write may still be on its way, so only its receipt or its own timeout ends it.
                 (_, Relaying::Write, Progress { proposal: Some((id, entry)), .. }) => {
                     let receipt = self.receipt(method, context, id, &entry);
+                    let local = self.holding_route_briefly(context, local, permit);
                     return tokio::select! { biased; response = local => response, response = receipt => response };
+                }
+                (_, Relaying::Change | Relaying::Auth, Progress { proposal: Some(_), .. }) => {
+                    return self.holding_route_briefly(context, local, permit).await;
                 }
                 // Calls of one lease share their place in the queue. The local call is dropped only afterwards, or it would give that up.
                 (

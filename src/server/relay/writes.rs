@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     runtime::Runtime,
-    server::api::{LocalMember as _, Method, RequestContext},
+    server::api::{LocalMember as _, Method, RequestContext, call::Responding},
     sync::lock,
     types::Instant,
     wire,
@@ -100,6 +100,23 @@ impl<R: Runtime> Relay<R> {
         if let Some((id, _)) = context.progress().proposal {
             lock(&self.order.proposed).add(id);
         }
+    }
+
+    /// Waits for a write that was proposed on a stalled member. After two election timeouts, in which TCP may still deliver it, it
+    /// counts as in doubt. Later writes can then withdraw it and take another route, before their own clients time out.
+    pub(super) async fn holding_route_briefly(
+        &self,
+        context: &RequestContext,
+        mut local: Responding,
+        permit: &mut Option<RoutePermit<'_>>,
+    ) -> Response<Body> {
+        tokio::select! {
+            biased;
+            response = &mut local => return response,
+            () = self.member.sleep(2 * self.election_timeout()) => self.doubt_proposal(context),
+        }
+        *permit = None;
+        local.await
     }
 
     /// The response to a write that was proposed here as `entry`, as soon as a relay target has applied it. Proposes nothing.

@@ -54,6 +54,9 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
         _ if has_spare_member && H::CANCELS_CALLS && Rng::of(plan.seed, "failed lock").chance(80_000) => {
             check.failed_lock_leaves_no_key().await
         }
+        _ if has_spare_member && Rng::of(plan.seed, "lost write").chance(50_000) => {
+            check.lost_write_holds_no_other().await
+        }
         0 => check.closed_watch_ends().await,
         1 | 2 if plan.knobs.auth && plan.knobs.token_ttl > 0 => check.lock_outlives_token().await,
         1 | 2 => check.paused_leader_extends_leases().await,

@@ -52,6 +52,24 @@ impl<H: Host> Check<'_, H> {
         self.newer_value_stays("endpoint/write-order", member).await
     }
 
+    /// A write is lost on a cut link. Another client's write is relayed, and does not wait for the first one's timeout.
+    pub(super) async fn lost_write_holds_no_other(&self) -> Option<()> {
+        let member = *self.rng.pick(&self.followers);
+        self.put(member, KEY, "first").await.filter(|_| self.election <= REQUEST_TIMEOUT / 5)?;
+        self.set_links(member, &[self.leader], |link| link.cut = true);
+        let timeout = self.world.host.now() + REQUEST_TIMEOUT + 2 * self.election;
+        let later = async {
+            self.wait(3).await;
+            self.put(member, "endpoint/other", "later").await.map(|_| self.world.host.now())
+        };
+        let (_, written_at) = join(self.put(member, KEY, "lost"), later).await;
+        self.heal(member);
+        self.require("endpoint/lost-write", written_at? < timeout, || {
+            format!("a write at member {member} has waited for the timeout of another")
+        });
+        Some(())
+    }
+
     /// A member that is cut off takes a write. Its client gives up, and goes on at another member.
     pub(super) async fn abandoned_write_stays_lost(&self) -> Option<()> {
         let (member, other) = (self.leader, *self.rng.pick(&self.followers));
