@@ -75,3 +75,10 @@ fn each_check_passes_on_the_wire() {
 fn a_lock_outlives_its_token() {
     passes(on_event_loop, &Swarm::default().tiny(28), "endpoint/lock-outlives-token");
 }
+
+/// A learner joins, and its apply worker is held before it has applied its own addition.
+#[test]
+fn a_learner_that_joins_slowly_relays_no_write() {
+    let verdict = on_event_loop(&Swarm::default().tiny(151));
+    assert!(verdict.is_clean(), "{:?}", verdict.violations);
+}

@@ -35,7 +35,7 @@ pub async fn call_member(
     request: Bytes,
     timeout: Duration,
 ) -> Result<Bytes, String> {
-    checks::call_member(dialer, urls, checks::CALL_PATH, request, timeout)
+    super::call_member(dialer, urls, checks::CALL_PATH, request, timeout)
         .await
         .map_err(|error| error.to_string())
 }

@@ -28,7 +28,7 @@ use std::{
     time::Duration,
 };
 
-#[cfg(not(any(fuzzing, madsim)))]
+#[cfg(not(fuzzing))]
 pub(crate) use checks::call_member;
 use client::answered;
 #[cfg(not(fuzzing))]

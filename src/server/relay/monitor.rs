@@ -152,11 +152,12 @@ impl<R: Runtime> Relay<R> {
         Ok(headers::of_probed(member.header().revision, member.auth_revision(), user))
     }
 
-    /// The voters that accept relayed calls. A learner has none: it refuses most calls.
+    /// The voters that accept relayed calls. A learner has none: it refuses most calls. Nor has a member that has not applied its own
+    /// addition, and may turn out to be a learner.
     fn candidates(&self) -> Vec<(NodeId, Arc<dyn RelayLink>)> {
         let view = self.member.view();
-        let peers =
-            view.roster.voters().filter(|voter| voter.id != self.member.id() && !self.member.is_learner());
+        let is_voter = view.roster.voters().any(|voter| voter.id == self.member.id());
+        let peers = view.roster.voters().filter(|voter| voter.id != self.member.id() && is_voter);
         peers.filter_map(|peer| Some((peer.id, self.links.to(peer.id)?))).collect()
     }
 
