@@ -12,7 +12,7 @@ thread_local! {
 }
 
 /// Has `draw` choose the knobs of this thread from now on.
-#[cfg(feature = "internals")]
+#[cfg(any(test, feature = "internals"))]
 pub fn draw_knobs(draw: Option<Draw>) {
     DRAW.set(draw);
 }

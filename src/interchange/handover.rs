@@ -15,7 +15,7 @@ use crate::{
         Backend, Disk, OpenMode, Paths,
         placement::copy_file,
         snapshot_file,
-        wal::{self, Recovered},
+        wal::{self, StoredLog},
     },
     table::Tables,
     types::{ClusterId, Index, NodeId, Term},
@@ -52,7 +52,7 @@ impl fmt::Display for Handed {
 /// What the data directory of an etcd holds.
 pub(super) struct EtcdMember<F> {
     pub database: Database<F>,
-    pub log: Recovered,
+    pub log: StoredLog,
     /// The members as of `at`, the last entry that the database has applied.
     pub roster: Roster,
     /// The v2 store as of `at`.
@@ -68,8 +68,8 @@ pub(super) fn read_etcd_member<D: Disk>(disk: &D, from: &Paths) -> Result<EtcdMe
     let applied = state::position(&database)?;
     let snapshot = newest_snapshot(disk, from, &snapshot_records, applied.last.index)?;
     let start = snapshot.as_ref().map(|snapshot| snapshot.meta.last).unwrap_or_default();
-    let log = wal::read(disk, &from.wal, Some(start))?;
-    let last = log.entries.last().map_or(start.index, |entry| entry.index);
+    let log = wal::locate(disk, &from.wal, Some(start))?;
+    let (last, wal::Identity { node, cluster }) = (log.last(), log.summary.identity);
     if last < applied.last.index {
         return Err(Fault::corrupt(format!(
             "the WAL in {} ends at index {last}, before the database's applied index {}: entries are missing",
@@ -77,9 +77,8 @@ pub(super) fn read_etcd_member<D: Disk>(disk: &D, from: &Paths) -> Result<EtcdMe
             applied.last.index
         )));
     }
-    let (Replayed { roster, v2, .. }, at) = replay_until(&log, snapshot.as_ref(), &applied)?;
-    let handed =
-        Handed { node: log.identity.node, cluster: log.identity.cluster, applied: at.last.index, last };
+    let (Replayed { roster, v2, .. }, at) = replay_until(disk, &log, snapshot.as_ref(), &applied)?;
+    let handed = Handed { node, cluster, applied: at.last.index, last };
     Ok(EtcdMember { database, log, roster, v2, at, handed })
 }
 
@@ -210,14 +209,14 @@ struct Replayed {
 
 /// The members and the v2 store when the database was written, and the entry at which that was.
 fn replay_until(
-    log: &Recovered,
+    disk: &impl Disk,
+    log: &StoredLog,
     snapshot: Option<&Snapshot>,
     database: &SnapshotMeta,
 ) -> Result<(Replayed, SnapshotMeta), Fault> {
     let first = snapshot.map(Replayed::of).transpose()?.unwrap_or_default();
     let applied = database.last.index;
-    let entries: Vec<&Entry> = log.entries.iter().take_while(|entry| entry.index <= applied).collect();
-    let term = entries.last().map_or(log.start.last.term, |entry| entry.term);
+    let term = log.id_at(applied).term;
     let strange = || {
         Err(Fault::corrupt(format!(
             "WAL and database differ at index {applied}: they do not belong to the same data directory"
@@ -229,7 +228,9 @@ fn replay_until(
     }
     let with = |learners_max| {
         let mut state = first.clone();
-        entries.iter().try_for_each(|entry| state.apply(entry, learners_max))?;
+        for entry in log.entries_after(disk, log.base()).take((applied.0 - log.base().0) as usize) {
+            state.apply(&entry?, learners_max)?;
+        }
         let at = SnapshotMeta { last: LogId { term, index: applied }, config: state.config.clone() };
         Ok::<_, Fault>((state, at))
     };

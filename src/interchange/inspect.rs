@@ -65,18 +65,21 @@ pub fn inspect<D: Disk>(disk: &D, paths: &Paths) -> Result<Inspection, Fault> {
             handed.node
         ));
     }
-    if log.hard_state.commit > handed.last {
+    if log.summary.hard_state.commit > handed.last {
         problems.push(format!(
             "the WAL in {} ends at index {}, but is committed up to {}: entries are missing",
             paths.wal.display(),
             handed.last,
-            log.hard_state.commit
+            log.summary.hard_state.commit
         ));
     }
-    let unapplied = || log.entries.iter().filter(|entry| entry.index > handed.applied);
-    problems.extend(unapplied().find_map(undecodable));
-    for (at, entry) in unapplied().filter_map(|entry| Some((entry.index, v2_entry(entry)?))) {
-        v2.apply(at.0, &entry, &mut v2::Effects::default());
+    for entry in log.entries_after(disk, handed.applied) {
+        let entry = entry?;
+        if let Some(problem) = undecodable(&entry) {
+            problems.push(problem);
+            break;
+        }
+        v2_entry(&entry).inspect(|request| v2.apply(entry.index.0, request, &mut v2::Effects::default()));
     }
     let mut damaged = |part: &str, fault: Fault| {
         problems.push(format!("failed to read the {part} of etcd's database: {fault}"));

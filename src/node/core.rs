@@ -18,7 +18,7 @@ use super::{
     forwarded::ForwardedProposals,
     leases::{Leases, Outcome},
     options::NodeOptions,
-    policy::LogPolicy,
+    policy::{LogPolicy, entry_bytes},
     state_hashes::StateHashes,
     waiters::{Proposals, Purpose, Reader, Reads, Transfer},
 };
@@ -26,8 +26,8 @@ use crate::{
     error::Refusal,
     lease::{Expirer, ExpirerOptions},
     raft::{
-        Body, Entry, HardState, Input, LogId, Message, Payload, PersistId, Raft, Ready, RestoreError,
-        Restored, RoleKind, Snapshot, StepError,
+        Body, HardState, Input, LogId, Message, Payload, PersistId, Raft, Ready, RestoreError, Restored,
+        RoleKind, Snapshot, StepError,
     },
     state::Replied,
     types::{Index, Instant, LeaseId, NodeId, Term},
@@ -91,9 +91,10 @@ pub struct Start {
 impl<W> Node<W> {
     /// A node that goes on from what its disk holds.
     pub fn new(options: NodeOptions, restored: Restored, start: Start) -> Result<Self, RestoreError> {
+        let log = LogPolicy::restored(start.checkpointed, &restored);
         let raft = Raft::new(options.raft, restored)?;
         Ok(Self {
-            log: LogPolicy::new(start.checkpointed),
+            log,
             leases: Leases::new(start.leases),
             options,
             raft,
@@ -588,12 +589,5 @@ impl<W> Node<W> {
             assert!(index <= applied, "compacting unapplied entries");
             self.done(Input::Compact(index));
         }
-    }
-}
-
-fn entry_bytes(entry: &Entry) -> u64 {
-    match &entry.payload {
-        Payload::Command(bytes) => bytes.len() as u64,
-        Payload::Empty | Payload::Change(_) => 0,
     }
 }

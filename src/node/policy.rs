@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use super::options::NodeOptions;
 use crate::{
     knob::Knob,
-    raft::{PeerState, PeerStatuses},
+    raft::{Entry, Payload, PeerState, PeerStatuses, Restored},
     types::{Index, Instant, NodeId},
 };
 
@@ -15,6 +15,8 @@ pub(super) struct LogPolicy {
     /// The last checkpoint, and whether one is under way.
     checkpointed: Index,
     running: bool,
+    /// Set if the WAL has more entries since the last checkpoint than a start has loaded, so that their bytes are not known.
+    is_overdue: bool,
     /// Bytes handed to the applier so far, and so far at the last checkpoint.
     bytes: u64,
     bytes_checkpointed: u64,
@@ -51,6 +53,7 @@ impl LogPolicy {
         Self {
             checkpointed: base,
             running: false,
+            is_overdue: false,
             bytes: 0,
             bytes_checkpointed: 0,
             runs: VecDeque::new(),
@@ -59,6 +62,16 @@ impl LogPolicy {
             behind: BTreeMap::new(),
             slowest: None,
         }
+    }
+
+    /// The policy after a start. The entries that were applied before it count, too, or the log would grow with each restart.
+    pub fn restored(checkpointed: Index, restored: &Restored) -> Self {
+        let base = restored.snapshot.last.index;
+        let mut policy = Self { checkpointed, is_overdue: base > checkpointed, ..Self::new(base) };
+        for (index, entry) in (base.0 + 1..=restored.applied.0).zip(&restored.entries) {
+            policy.handed(Index(index), entry_bytes(entry));
+        }
+        policy
     }
 
     /// A run of entries of so many bytes went to the applier.
@@ -78,13 +91,15 @@ impl LogPolicy {
         let entries = applied.0.saturating_sub(self.checkpointed.0);
         let bytes = self.bytes - self.bytes_checkpointed;
         let due = !self.running
-            && (entries >= options.snapshot_entries || bytes >= options.snapshot_bytes && entries > 0);
+            && (self.is_overdue
+                || entries >= options.snapshot_entries
+                || bytes >= options.snapshot_bytes && entries > 0);
         self.running |= due;
         due
     }
 
     pub fn checkpointed(&mut self, index: Index) {
-        self.running = false;
+        (self.running, self.is_overdue) = (false, false);
         self.checkpointed = self.checkpointed.max(index);
         self.bytes_checkpointed = self.bytes;
     }
@@ -144,6 +159,13 @@ impl LogPolicy {
         self.dropped = last;
         self.bytes_dropped = upto;
         Some(last)
+    }
+}
+
+pub(super) fn entry_bytes(entry: &Entry) -> u64 {
+    match &entry.payload {
+        Payload::Command(bytes) => bytes.len() as u64,
+        Payload::Empty | Payload::Change(_) => 0,
     }
 }
 

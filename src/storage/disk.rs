@@ -136,12 +136,7 @@ pub(super) fn sync_parent(disk: &impl Disk, entry: &Path) -> io::Result<()> {
 
 /// A file's bytes from its start to its end.
 pub fn read_all<F: DiskFile>(file: &F) -> io::Result<Vec<u8>> {
-    read_first(file, file.len()?)
-}
-
-/// A file's first `len` bytes; fewer if it is shorter.
-pub(super) fn read_first<F: DiskFile>(file: &F, len: u64) -> io::Result<Vec<u8>> {
-    let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
+    let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
     let n = file.read_at(0, &mut bytes)?;
     bytes.truncate(n);
     Ok(bytes)

@@ -46,17 +46,17 @@ impl Stopped {
     /// The log from where the tables end. Fails where a start would.
     pub fn log(&self) -> Result<Recovered, Fault> {
         let applied = state::position(&self.flushed())?.last.index;
-        let read = |start| Ok(((), wal::read(&OsDisk, &self.paths.wal, start)?));
+        let read = |start| Ok(((), wal::locate(&OsDisk, &self.paths.wal, start)?));
         let ((), log) = read_log(&OsDisk, &self.paths, applied, read).map_err(StopReason::into_cause)?;
-        if applied < log.start.last.index {
-            snapshot_body::check_received(&OsDisk, &self.paths, log.start.last.index)?;
+        if applied < log.base() {
+            snapshot_body::check_received(&OsDisk, &self.paths, log.base())?;
             return Err(Fault::Refused(format!(
                 "the backend in {} is older than a snapshot that the member has received: start the server \
                  once, then stop it",
                 self.paths.backend.display()
             )));
         }
-        Ok(log)
+        log.load(&OsDisk)
     }
 
     /// The tables with the committed entries that only the log has.

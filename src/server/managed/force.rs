@@ -58,7 +58,7 @@ impl StoredMembers {
             return Ok(None);
         };
         let (applied, roster) = stored::newest_roster(runtime, paths);
-        let log = wal::salvage(&disk, paths).unwrap_or_default();
+        let log = wal::salvage_members(&disk, paths, applied).unwrap_or_default();
         let entries: Vec<_> = log.entries.into_values().collect();
         let up_to = |commit| Foreseen::of(&roster, applied, commit, &entries, usize::MAX);
         let Foreseen { members, removed, .. } = up_to(log.commit);

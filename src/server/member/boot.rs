@@ -9,6 +9,7 @@ use super::{
     forcing,
     history_file::{self, Known},
     joining::join,
+    log_tail,
     log_worker::SnapshotFiles,
     recovery::{self, Foreseen},
     space,
@@ -21,12 +22,12 @@ use crate::{
     mvcc::{SavedIndexName, Unusable},
     node::Start,
     raft::{Entry, HardState, Payload, Restored, SnapshotMeta},
-    runtime::{Clock, Entropy as _, Runtime},
+    runtime::{Clock, Entropy as _, MemoryBudget, Part, Runtime},
     server::settings::MemberOptions,
     state::{AlarmKind, Machine, MachineOptions},
     storage::{
         Backend, Disk, OpenMode, Paths, SnapDb, index_file, snapshot_body, snapshot_dir, snapshot_file,
-        wal::{self, Recovered, Wal, WalOptions},
+        wal::{self, StoredLog, Wal, WalOptions},
     },
     types::{ClusterId, Index, NodeId, Term},
 };
@@ -62,6 +63,7 @@ pub(crate) async fn boot<R: Runtime>(
     runtime: &R,
     options: &MemberOptions,
     paths: &Paths,
+    memory: MemoryBudget,
 ) -> Result<Booted<R>, StopReason> {
     let disk = runtime.disk();
     wal::check_unused(&disk, &paths.wal)?;
@@ -69,7 +71,7 @@ pub(crate) async fn boot<R: Runtime>(
     let begin = directory::begin(contents).map_err(|unfit| unfit.explain(paths))?;
     prepare_dirs(&disk, paths, contents)?;
     if begin == Begin::Again && !(contents.bootstrapping && is_only_bootstrapped(&disk, options, paths)?) {
-        return restart(runtime, options, paths, contents.bootstrapping).await;
+        return restart(runtime, options, paths, memory, contents.bootstrapping).await;
     }
     // A member that has lost its disk would otherwise remove those that have the data, and ask nobody for admission.
     if options.force_new_cluster {
@@ -107,16 +109,22 @@ pub(crate) async fn boot<R: Runtime>(
         bootstrap::end(&disk, paths)?;
     }
     tracing::info!(local_member_id = %joined.id, cluster_id = %joined.cluster, "starting local member");
-    let start = SnapshotMeta::default();
     let backend = runtime.open_backend(&paths.backend).map_err(StopReason::of_backend)?;
-    let found =
-        Found { backend, machine: None, history: Known::Pending, hard, start, entries, is_forced: false };
+    let found = Found {
+        backend,
+        machine: None,
+        history: Known::Pending,
+        hard,
+        log: Log::New(entries),
+        is_forced: false,
+    };
     finish(runtime, options, paths, joined, bootstraps, wal, found).await
 }
 
 /// Whether the log holds only what an initial member writes before it takes part. It holds more if etcd ran on it since.
 fn is_only_bootstrapped(disk: &impl Disk, options: &MemberOptions, paths: &Paths) -> Result<bool, Fault> {
     let (_, log) = Wal::lock(disk.clone(), &paths.wal, wal_options(options))?;
+    let log = log.load(disk)?;
     Ok(recovery::is_only_bootstrapped(&log.hard_state, &log.start, &log.entries))
 }
 
@@ -127,10 +135,17 @@ struct Found<B: Backend> {
     machine: Option<Opened<B>>,
     history: Known,
     hard: HardState,
-    start: SnapshotMeta,
-    entries: Vec<Entry>,
+    log: Log,
     /// Whether a new cluster is to be forced from this state.
     is_forced: bool,
+}
+
+/// The entries that a start continues from.
+enum Log {
+    /// The first entries of a new member.
+    New(Vec<Entry>),
+    /// The WAL of a member that restarts, and the budget for what is loaded of it.
+    Stored(Box<StoredLog>, MemoryBudget),
 }
 
 /// A state machine, and why it could not use the saved key index.
@@ -195,6 +210,7 @@ async fn restart<R: Runtime>(
     runtime: &R,
     options: &MemberOptions,
     paths: &Paths,
+    memory: MemoryBudget,
     bootstraps: bool,
 ) -> Result<Booted<R>, StopReason> {
     let disk = runtime.disk();
@@ -205,8 +221,8 @@ async fn restart<R: Runtime>(
     let from = recovery::read_from(&snapshot_file::list_snapshots(&disk, &paths.snap)?, applied);
     let read =
         |start| Wal::lock(disk.clone(), &paths.wal, WalOptions { from, start, ..wal_options(options) });
-    let (locked, recovered) = stored::read_log(&disk, paths, applied, read)?;
-    let base = recovered.start.last.index;
+    let (locked, log) = stored::read_log(&disk, paths, applied, read)?;
+    let (base, recovered) = (log.base(), &log.summary);
     let machine = if applied < base {
         check_received(runtime, paths, base).map_err(StopReason::unchanged)?;
         drop(read_only);
@@ -222,14 +238,13 @@ async fn restart<R: Runtime>(
     if recovered.snapshot_records.iter().any(|record| record.last.index > base) {
         tracing::warn!(%applied, "backend is older than the latest snapshot; rebuilding it from the WAL");
     }
-    let Recovered { identity, hard_state: hard, start, entries, .. } = recovered;
-    let wal::Identity { node: me, cluster } = identity;
+    let (wal::Identity { node: me, cluster }, hard) = (recovered.identity, recovered.hard_state);
     tracing::info!(
         local_member_id = %me, cluster_id = %cluster, commit_index = %hard.commit, "restarting local member"
     );
     warn_of_ignored(options, me, cluster);
-    let found =
-        Found { backend, machine, history, hard, start, entries, is_forced: options.force_new_cluster };
+    let log = Log::Stored(Box::new(log), memory);
+    let found = Found { backend, machine, history, hard, log, is_forced: options.force_new_cluster };
     let joined = Joined { id: me, cluster, others: Vec::new() };
     finish(runtime, options, paths, joined, bootstraps, wal, found).await
 }
@@ -283,23 +298,16 @@ async fn finish<R: Runtime>(
     mut wal: Wal<R::Disk>,
     found: Found<R::Backend>,
 ) -> Result<Booted<R>, StopReason> {
-    let Found { mut backend, machine, mut history, mut hard, start: snapshot, mut entries, is_forced } =
-        found;
-    let base = snapshot.last.index;
-    if snapshot_body::applied_index(&backend)? < base {
-        backend = snapshot_body::install_at_start(&runtime.disk(), paths, &backend, base)?;
-    }
-    // The WAL names no other body, and a crash may have left one half removed.
-    snapshot_dir::remove_received(&runtime.disk(), paths, |_| true)?;
-    let (mut machine, unusable) = match machine {
-        Some(opened) => opened,
-        None => open_machine(&runtime.disk(), options, paths, &backend)?,
+    let Found { backend, machine, mut history, mut hard, log, is_forced } = found;
+    let base = if let Log::Stored(log, _) = &log { log.base() } else { Index(0) };
+    let mut machine = machine_from(&runtime.disk(), options, paths, backend, machine, base)?;
+    let (snapshot, mut entries) = match log {
+        Log::New(entries) => (SnapshotMeta::default(), entries),
+        Log::Stored(log, memory) => {
+            log_tail::load(&runtime.disk(), &log, &mut machine, history, memory.share(Part::Log) as u64)?
+        }
     };
-    machine.rebind(backend.clone());
-    if let Some(why) = unusable {
-        tracing::warn!(%why, "failed to load the saved key index; rebuilt it from the backend, which takes longer");
-        backend.write(SavedIndexName::forget())?;
-    }
+    wal.lock_again()?;
     space::log_alarms(&[], &machine.alarms().get(AlarmKind::None));
     let applied = machine.applied();
     let config = machine.configuration().clone();
@@ -342,6 +350,32 @@ async fn finish<R: Runtime>(
         foreseen,
         initial_member,
     })
+}
+
+/// The state machine on a backend that includes the entry `base`. It installs a received snapshot if necessary.
+fn machine_from<B: Backend>(
+    disk: &impl Disk,
+    options: &MemberOptions,
+    paths: &Paths,
+    mut backend: B,
+    machine: Option<Opened<B>>,
+    base: Index,
+) -> Result<Machine<B>, StopReason> {
+    if snapshot_body::applied_index(&backend)? < base {
+        backend = snapshot_body::install_at_start(disk, paths, &backend, base)?;
+    }
+    // The WAL names no other body, and a crash may have left one half removed.
+    snapshot_dir::remove_received(disk, paths, |_| true)?;
+    let (mut machine, unusable) = match machine {
+        Some(opened) => opened,
+        None => open_machine(disk, options, paths, &backend)?,
+    };
+    machine.rebind(backend.clone());
+    if let Some(why) = unusable {
+        tracing::warn!(%why, "failed to load the saved key index; rebuilt it from the backend, which takes longer");
+        backend.write(SavedIndexName::forget())?;
+    }
+    Ok(machine)
 }
 
 /// Opens the state machine, with the saved key index if there is one.

@@ -36,6 +36,7 @@ mod jobs;
 mod joining;
 #[cfg(not(any(madsim, fuzzing)))]
 pub(super) mod jwt;
+mod log_tail;
 mod log_worker;
 mod maintenance;
 pub(crate) mod probe;

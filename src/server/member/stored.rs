@@ -12,7 +12,7 @@ use crate::{
     runtime::Runtime,
     storage::{
         Disk, Paths, snapshot_body, snapshot_file,
-        wal::{self, Recovered, Wal, WalOptions},
+        wal::{self, Recovered, StoredLog, Wal, WalOptions},
     },
     table::Tables,
     types::Index,
@@ -26,16 +26,16 @@ pub(crate) fn read_log<L>(
     disk: &impl Disk,
     paths: &Paths,
     applied: Index,
-    read: impl Fn(Option<LogId>) -> Result<(L, Recovered), Fault>,
-) -> Result<(L, Recovered), StopReason> {
+    read: impl Fn(Option<LogId>) -> Result<(L, StoredLog), Fault>,
+) -> Result<(L, StoredLog), StopReason> {
     let end = wal::check_end(disk, paths);
     let (mut log, mut recovered) = read(None).map_err(StopReason::unchanged)?;
     // Of damage further in front, the read says more.
     end.map_err(StopReason::unchanged)?;
-    let base = recovered.start.last.index;
+    let base = recovered.base();
     let received = applied < base && snapshot_body::is_received(disk, paths, base)?;
     let missing = || StopReason::of(snapshot_body::tables_missing(disk, paths, base), Advice::RestoreBackend);
-    match recovery::backend_recovery(applied, base, &recovered.snapshot_records, received) {
+    match recovery::backend_recovery(applied, base, &recovered.summary.snapshot_records, received) {
         BackendRecovery::Ready | BackendRecovery::Install => {}
         BackendRecovery::Lost => return Err(missing()),
         BackendRecovery::Rebuild(start) => {
@@ -43,7 +43,7 @@ pub(crate) fn read_log<L>(
             (log, recovered) = read(Some(start)).map_err(|_| missing())?;
         }
     }
-    let last = recovered.entries.last().map_or(recovered.start.last.index, |entry| entry.index);
+    let last = recovered.last();
     if last < applied {
         return Err(StopReason::unchanged(Fault::corrupt(format!(
             "the WAL in {} ends at index {last}, but the backend has applied index {applied}: entries are \
@@ -77,8 +77,8 @@ pub fn read_as_a_start(disk: &impl Disk, paths: &Paths, backend: &impl Tables) -
     let read =
         |start| Wal::lock(disk.clone(), &paths.wal, WalOptions { from, start, ..WalOptions::default() });
     let (_, recovered) = read_log(disk, paths, applied, read).map_err(StopReason::into_fault)?;
-    if applied < recovered.start.last.index {
-        snapshot_body::check_received(disk, paths, recovered.start.last.index)?;
+    if applied < recovered.base() {
+        snapshot_body::check_received(disk, paths, recovered.base())?;
     }
-    Ok(recovered)
+    recovered.load(disk)
 }

@@ -3,10 +3,12 @@
 
 use std::{fs, path::Path};
 
-/// The lowest of the machine's memory and the limits of the process's cgroup and those above it. None if the system does
-/// not say.
+use rustix::process::{Resource, getrlimit};
+
+/// The lowest of the machine's memory, `RLIMIT_DATA`, and the limits of the process's cgroup and those above it. None if the
+/// system does not say.
 pub(super) fn memory_limit() -> Option<u64> {
-    limit_below(Path::new("/"))
+    limit_below(Path::new("/")).into_iter().chain(getrlimit(Resource::Data).current).min()
 }
 
 fn limit_below(root: &Path) -> Option<u64> {

@@ -84,7 +84,7 @@ impl Production {
         Self { reported_version, ..self }
     }
 
-    fn rocks_options(&self) -> RocksOptions {
+    pub(super) fn rocks_options(&self) -> RocksOptions {
         // Larger memtables make nothing faster, and take longer to flush.
         const WRITE_BUFFER_MAX: usize = 64 << 20;
         RocksOptions {

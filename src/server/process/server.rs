@@ -308,7 +308,7 @@ async fn prepare(
     let archive = store::of_member(config, extensions)?;
     find_initial_members(config, &disk, &tls.peers).await?;
     let settings = settings(config, extensions, memory, archive)?;
-    convert::if_asked(config, extensions, &tls.peers).await?;
+    convert::if_asked(config, extensions, &tls.peers, runtime.rocks_options()).await?;
     Ok((runtime, settings))
 }
 

@@ -20,7 +20,7 @@ use crate::{
         peer::version_of,
         settings::{Config, Extensions},
     },
-    storage::{OsDisk, Paths, RocksBackend, SnapDb},
+    storage::{OsDisk, Paths, RocksBackend, RocksOptions, SnapDb},
 };
 
 /// Refuses to join a cluster that has members of etcd 3.4.
@@ -37,7 +37,12 @@ pub async fn check_others(config: &Config, tls: &Arc<Tls>) -> Result<(), Fault> 
 
 /// Takes the data directory over if `--take-over-etcd` asks for it and the directory is etcd's. The caller has opened
 /// the ports and read the certificates and keys.
-pub(crate) async fn if_asked(config: &Config, extensions: &Extensions, tls: &Arc<Tls>) -> Result<(), Fault> {
+pub(crate) async fn if_asked(
+    config: &Config,
+    extensions: &Extensions,
+    tls: &Arc<Tls>,
+    backend: RocksOptions,
+) -> Result<(), Fault> {
     let (data, wal) = (config.data_dir.clone(), config.wal_dir.clone());
     let paths = Paths::new(&data, wal.as_deref());
     if !config.take_over_etcd || !Takeover::is_due(&OsDisk, &paths) {
@@ -51,7 +56,7 @@ pub(crate) async fn if_asked(config: &Config, extensions: &Extensions, tls: &Arc
     takeover.report.check_settings(config, extensions);
     takeover.report.check_peers(tls).await;
     takeover.report.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-    let taken = spawn_blocking(move || takeover.finish(false)).await.map_err(aborted)??;
+    let taken = spawn_blocking(move || takeover.finish(false, &backend)).await.map_err(aborted)??;
     tracing::info!("{taken}");
     Ok(())
 }
@@ -64,7 +69,7 @@ pub fn take_over(data: &Path, wal: Option<&Path>) -> Result<String, Fault> {
     let takeover = Locked::prepare(data, wal)?;
     let warnings: String =
         takeover.report.warnings.iter().map(|text| format!("Warning: {text}.\n")).collect();
-    Ok(warnings + &takeover.finish(geteuid().is_root())?)
+    Ok(warnings + &takeover.finish(geteuid().is_root(), &RocksOptions::default())?)
 }
 
 /// A directory that etcd is locked out of, with what the checks have found.
@@ -86,17 +91,17 @@ impl Locked {
     }
 
     /// Converts the directory, unless a check has found a problem. With `chown`, the new files get the owner of etcd's.
-    fn finish(self, chown: bool) -> Result<String, Fault> {
-        let staged = self.stage(chown);
+    fn finish(self, chown: bool, backend: &RocksOptions) -> Result<String, Fault> {
+        let staged = self.stage(chown, backend);
         self.takeover.finish(staged)
     }
 
-    fn stage(&self, chown: bool) -> Result<Handed, Fault> {
+    fn stage(&self, chown: bool, backend: &RocksOptions) -> Result<Handed, Fault> {
         let Self { takeover, report, .. } = self;
         if !report.problems.is_empty() {
             return Err(Fault::Refused(report.problems.join("; also: ")));
         }
-        let open = |dir: &Path| RocksBackend::open(dir, &Default::default());
+        let open = |dir: &Path| RocksBackend::open(dir, backend);
         let handed = takeover.stage(open, |from, to| OsDisk.link(from, to))?;
         if chown {
             for dir in [&takeover.staged.data, &takeover.staged.backend] {

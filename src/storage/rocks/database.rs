@@ -269,6 +269,8 @@ fn db_options(options: &RocksOptions) -> Options {
     db.set_allow_concurrent_memtable_write(false);
     db.set_max_background_jobs(options.background_jobs_max);
     db.set_max_open_files(options.open_files_max);
+    // The default of 16 reserves 128 MiB for stacks, which `RLIMIT_DATA` counts.
+    db.set_max_file_opening_threads(options.background_jobs_max);
     db.set_paranoid_checks(true);
     // Writes data back steadily, so that a flush's fsync does not delay the log's fsync on the same disk.
     db.set_bytes_per_sync(1 << 20);

@@ -6,8 +6,8 @@ use bytes::Bytes;
 
 use super::{
     content::Content,
-    frame::Reader,
     segment::{self, Name},
+    segment_reader::SegmentReader,
 };
 use crate::{
     raft::Payload,
@@ -39,9 +39,8 @@ fn search(disk: &impl Disk, dir: &Path, names: &[Name], applied: Index) -> Optio
     let mut is_restored = false;
     for (name, seq) in names.iter().zip(0..) {
         (name.seq == seq && !is_torn).then_some(())?;
-        let bytes = segment::read(disk, &name.path(dir)).ok()?;
-        let mut reader = Reader::new(&bytes, seq, chain);
-        while let Ok(Some((_, record))) = reader.next() {
+        let mut reader = SegmentReader::open(disk, &name.path(dir), seq, chain).ok()?;
+        while let Ok(Some(record)) = reader.next().ok()? {
             let commit = match Content::of(record)? {
                 Content::Entry(entry) => {
                     (entry.index.0 <= terms.len() as u64).then_some(())?;
@@ -68,7 +67,7 @@ fn search(disk: &impl Disk, dir: &Path, names: &[Name], applied: Index) -> Optio
                 };
             }
         }
-        (is_torn, chain) = (reader.offset < segment::used(&bytes), reader.chain);
+        (is_torn, chain) = (reader.offset < reader.used().ok()?, reader.chain);
     }
     match first.filter(|(index, _)| *index <= applied) {
         // Behind damage, another entry may have taken its place.

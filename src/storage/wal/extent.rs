@@ -15,10 +15,7 @@ use std::{
 
 use bytes::Buf as _;
 
-use super::{
-    frame::{Damage, Reader},
-    segment,
-};
+use super::{frame::Damage, segment, segment_reader::SegmentReader};
 use crate::{
     error::Fault,
     storage::{Disk, DiskFile, OpenMode, Paths, read_all, remove_durably},
@@ -181,14 +178,13 @@ impl MarkedEnd {
             return Ok(None);
         };
         let whole = if self.is_original && self.before.seq == seq { self.before.durable } else { 0 };
-        let bytes = segment::read(disk, &self.segment)?;
-        let mut reader = Reader::new(&bytes, seq, None);
+        let mut reader = SegmentReader::open(disk, &self.segment, seq, None)?;
         while (reader.offset as u64) < durable {
-            let what = match reader.next() {
-                Ok(Some(_)) => continue,
+            let what = match reader.next()?.map(|record| record.map(drop)) {
+                Ok(Some(())) => continue,
                 Ok(None) if (reader.offset as u64) < whole => Damage::Hole.text(),
                 Err(damage) if (reader.offset as u64) < whole => damage.text(),
-                Err(Damage::Garbage(what)) if !reader.is_at_unfinished_record() => what,
+                Err(Damage::Garbage(what)) if !reader.is_at_unfinished_record()? => what,
                 Ok(None) | Err(_) => break,
             };
             let (shown, offset) = (self.segment.display(), reader.offset);

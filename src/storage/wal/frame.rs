@@ -163,20 +163,21 @@ fn padding(len: u64) -> u64 {
 /// The part of a frame's first eight bytes that is the record's length.
 const LEN_MASK: u64 = (1 << 56) - 1;
 
-/// How far a [`Reader`] may look into a segment that has only zeros after `bytes`: up to the end of the length field
-/// after the last frame. No frame is checked, so a damaged length may make this far more than the file has.
-pub(super) fn reach(bytes: &[u8]) -> u64 {
-    let length_at = |at: u64| bytes.get(usize::try_from(at).ok()?..)?.first_chunk().copied();
-    let mut at = 0;
-    while let Some(head) = length_at(at).map(u64::from_le_bytes).filter(|head| *head != 0) {
-        at += 8 + (head & LEN_MASK).next_multiple_of(8);
-    }
-    at + 8
+/// How many bytes the frame at the beginning of `bytes` claims to have. A damaged length may be far more than the file has.
+pub(super) fn claimed_length(bytes: &[u8]) -> u64 {
+    8 + bytes.first_chunk().map_or(0, |head| (u64::from_le_bytes(*head) & LEN_MASK).next_multiple_of(8))
+}
+
+/// Whether a search for intact records should read the whole frame that `bytes` may begin with. Only entries are large.
+pub(super) fn may_be_record(bytes: &[u8]) -> bool {
+    let Some((head, rest @ [TAG_TYPE, ..])) = bytes.split_first_chunk::<8>() else { return false };
+    let len = u64::from_le_bytes(*head) & LEN_MASK;
+    len < 64 << 10 || confirms_length(rest, len)
 }
 
 /// The record's bytes in the frame at `offset`, and where the next frame is. None if the length is zero or the file
 /// ends there: nothing was written.
-fn frame(bytes: &[u8], offset: usize) -> Result<Option<(&[u8], usize)>, Damage> {
+pub(super) fn frame(bytes: &[u8], offset: usize) -> Result<Option<(&[u8], usize)>, Damage> {
     let rest = bytes.get(offset..).unwrap_or_default();
     if rest.is_empty() {
         return Ok(None);
@@ -310,32 +311,6 @@ impl<'a> Reader<'a> {
         Ok(Some((offset, record)))
     }
 
-    /// Goes on behind the first frame before `end` that can be parsed, with that frame's checksum as the chain; or at
-    /// `end`. Returns the kind of the record that was skipped, if it was only one and its own check confirms that.
-    pub fn skip_damage(&mut self, end: usize) -> Option<Kind> {
-        let damaged = self.offset;
-        for at in (damaged..end).step_by(8) {
-            if let Some((record, next)) = unverified(self.bytes, self.seq, at) {
-                (self.offset, self.chain) = (next, Some(record.crc));
-                return (at == damaged && record.ours).then_some(record.kind);
-            }
-        }
-        self.offset = end.next_multiple_of(8);
-        None
-    }
-
-    /// Goes on behind the record after the damaged one, and returns it. None, and nothing changes, unless the damage is
-    /// one record long, and Kontiki wrote the next.
-    pub fn skip_damaged_record(&mut self) -> Option<Record<'a>> {
-        let (_, next) = frame(self.bytes, self.offset).ok()??;
-        // A damaged length may lead past intact records.
-        let intact = |at| Some((at, unverified(self.bytes, self.seq, at)?));
-        let (at, (record, end)) = (self.offset + 8..=next).step_by(8).find_map(intact)?;
-        (at == next && record.ours).then_some(())?;
-        (self.offset, self.chain) = (end, Some(record.crc));
-        Some(record)
-    }
-
     fn verify(&mut self, record: Record<'a>) -> Result<Record<'a>, &'static str> {
         const WRONG: &str = "record checksum mismatch";
         let chain = match (record.kind, self.chain) {
@@ -351,17 +326,11 @@ impl<'a> Reader<'a> {
         Ok(record)
     }
 
-    /// Whether only zeros follow from within the next record on. One zero at its end may be a part of its checksum.
-    pub fn is_at_unfinished_record(&self) -> bool {
-        let Ok(Some((body, end))) = frame(self.bytes, self.offset) else { return false };
-        body.ends_with(&[0; 2]) && self.bytes[end..].iter().all(|byte| *byte == 0)
-    }
-
     /// Whether a sector is all zeros in its part that lies in `[start, end)`.
     fn has_hole(&self, start: usize, end: usize) -> bool {
         let mut at = start;
         while at < end {
-            let next = (at / 512 * 512 + 512).min(end);
+            let next = (at + 512 - (self.base + at) % 512).min(end);
             if self.bytes[at..next].iter().all(|byte| *byte == 0) {
                 return true;
             }
@@ -371,21 +340,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The record at `at` without a look at the crc chain, and where the next frame is.
-fn unverified(bytes: &[u8], seq: u64, at: usize) -> Option<(Record<'_>, usize)> {
-    let (body, next) = frame(bytes, at).ok()?.filter(|(body, _)| body.first() == Some(&TAG_TYPE))?;
-    Some((checked(parse(body)?, seq, at).ok()?, next))
-}
-
-/// The furthest durable offset in any of our records at or after `from`, even if there is damage in between.
-pub(super) fn furthest_durable(bytes: &[u8], seq: u64, from: usize) -> Option<u64> {
-    let mut furthest = None;
-    let mut at = from.next_multiple_of(8);
-    while at < bytes.len() {
-        if let Some((record, _)) = unverified(bytes, seq, at) {
-            furthest = furthest.max(record.durable);
-        }
-        at += 8;
-    }
-    furthest
+/// The record that `bytes` begin with, without a look at the crc chain, and the length of its frame. They are at `offset` of their segment.
+pub(super) fn unverified(bytes: &[u8], seq: u64, offset: usize) -> Option<(Record<'_>, usize)> {
+    let (body, length) = frame(bytes, 0).ok()??;
+    Some((checked(parse(body)?, seq, offset).ok()?, length))
 }

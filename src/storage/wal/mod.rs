@@ -46,6 +46,8 @@ mod recover;
 mod salvage;
 mod scrub;
 mod segment;
+mod segment_reader;
+mod stored;
 mod suffix;
 #[cfg(test)]
 mod tests;
@@ -61,9 +63,11 @@ pub use crate::deprecated::wal::*;
 pub(crate) use beginning::{FirstCommand, first_command};
 pub(crate) use extent::{EndMark, check_end, forget_end};
 pub(crate) use lookup::{Lookup, Wanted};
-pub(crate) use salvage::{Remains, identity, salvage};
+pub(crate) use recover::locate;
+pub(crate) use salvage::{Remains, identity, salvage, salvage_members};
 pub(crate) use scrub::{Piece, Place, Scrub};
 pub(super) use segment::hex;
+pub(crate) use stored::StoredLog;
 pub(crate) use suffix::Suffix;
 
 use super::{Disk, OpenMode, remove_durably};

@@ -1,20 +1,22 @@
 //! Reading a log back: what it holds, where it ends, and whether its end is torn or corrupt.
 //!
 //! There are two passes over the segments. If a snapshot is known, they skip the segments before it. The first pass
-//! ([`survey`]) checks every record and finds the last hard state, the snapshots and the end. The second pass collects
+//! ([`survey`]) checks every record and finds the last hard state, the snapshots and the end. The second pass locates
 //! the entries after the chosen snapshot. Only [`super::Wal::open`] changes anything.
 
 use std::path::Path;
 
 use super::{
     Identity,
-    frame::{Damage, Kind, Reader, Record, furthest_durable},
+    frame::{Damage, Kind, Record},
     segment::{self, Name},
+    segment_reader::SegmentReader,
+    stored::{Location, StoredLog},
 };
 use crate::{
     error::Fault,
     raft::{Entry, HardState, LogId, SnapshotMeta},
-    storage::Disk,
+    storage::{Disk, DiskFile},
     types::{ClusterId, Index, NodeId, Term},
     wire::{raft::decode_entry, raftpb, walpb},
 };
@@ -65,9 +67,12 @@ pub fn survey<D: Disk>(disk: &D, dir: &Path) -> Result<Survey, Fault> {
 /// Reads a log from a snapshot on (the newest, if `start` is none), without changing anything. Fails as
 /// [`super::Wal::open`] does.
 pub fn read<D: Disk>(disk: &D, dir: &Path, start: Option<LogId>) -> Result<Recovered, Fault> {
-    let findings = Findings::gather(disk, dir, Index(0))?;
-    let recovered = conclude(disk, dir, &findings, start)?;
-    Ok(Recovered { repaired: findings.torn.map(|torn| torn.what), ..recovered })
+    locate(disk, dir, start)?.load(disk)
+}
+
+/// Like [`read`], but leaves the entries on the disk.
+pub(crate) fn locate<D: Disk>(disk: &D, dir: &Path, start: Option<LogId>) -> Result<StoredLog, Fault> {
+    conclude(disk, dir, &Findings::gather(disk, dir, Index(0))?, start)
 }
 
 #[derive(Clone, Debug)]
@@ -94,8 +99,6 @@ pub(super) struct Findings {
     pub torn: Option<Torn>,
     /// The last entry in the log, by position.
     pub last: Index,
-    /// The last segment's bytes, for the second pass.
-    tail: Vec<u8>,
 }
 
 /// Says where the damage is and what to do about it.
@@ -138,19 +141,16 @@ impl Findings {
             ours: false,
             torn: None,
             last: Index(0),
-            tail: Vec::new(),
         };
         let mut chain = (names[first].seq == 0).then_some(0);
         for name in names[first..].iter().copied() {
-            let bytes = segment::read(disk, &name.path(dir))?;
-            let mut pass = Pass { dir, name, bytes: &bytes, found: &mut found, durable: 0, headed: false };
-            chain = Some(pass.run(chain, name == tail)?);
+            let reader = SegmentReader::open(disk, &name.path(dir), name.seq, chain)?;
+            let mut pass = Pass { dir, name, found: &mut found, durable: 0, headed: false };
+            chain = Some(pass.run(reader, name == tail)?);
             let durable = pass.durable;
             found.durable = durable;
-            found.tail = bytes;
         }
         assert!(found.durable <= found.end, "torn write starts within synced WAL data");
-        assert!(found.end <= found.tail.len() as u64, "WAL end is beyond its last segment");
         assert!(found.metadata.is_some(), "WAL has no metadata");
         Ok(found)
     }
@@ -176,7 +176,6 @@ impl Findings {
 struct Pass<'a> {
     dir: &'a Path,
     name: Name,
-    bytes: &'a [u8],
     found: &'a mut Findings,
     /// The furthest durable offset so far.
     durable: u64,
@@ -191,12 +190,14 @@ impl Pass<'_> {
     }
 
     /// Returns the crc chain at the segment's end.
-    fn run(&mut self, chain: Option<u32>, tail: bool) -> Result<u32, Fault> {
+    fn run(&mut self, mut reader: SegmentReader<impl DiskFile>, tail: bool) -> Result<u32, Fault> {
         assert!(self.found.torn.is_none(), "WAL segment follows a torn write");
-        let mut reader = Reader::new(self.bytes, self.name.seq, chain);
+        // First, because a running member may append meanwhile.
+        let used = reader.used()?;
         let damage = loop {
-            match reader.next() {
-                Ok(Some((offset, record))) => self.take(offset, record)?,
+            let offset = reader.offset;
+            match reader.next()? {
+                Ok(Some(record)) => self.take(offset, record)?,
                 Ok(None) => break None,
                 Err(damage) => break Some(damage),
             }
@@ -205,10 +206,10 @@ impl Pass<'_> {
         let chain = reader.chain.unwrap_or(0);
         let damage = damage.or_else(|| {
             // Nothing was written from here on, so only zeros may follow.
-            (segment::used(self.bytes) > end).then_some(Damage::Hole)
+            (used > end).then_some(Damage::Hole)
         });
         if let Some(damage) = damage {
-            self.judge(end, damage, tail)?;
+            self.judge(end, damage, tail, reader.furthest_durable(used)?)?;
         } else if !self.headed {
             return Err(self.corrupt(end, "metadata record is missing"));
         }
@@ -217,16 +218,14 @@ impl Pass<'_> {
         Ok(chain)
     }
 
-    /// Decides whether damage at `end` is a torn end, which is noted, or corruption, which is an error.
-    fn judge(&mut self, end: usize, damage: Damage, tail: bool) -> Result<(), Fault> {
+    /// Decides whether damage at `end` is a torn end, which is noted, or corruption, which is an error. The records behind it
+    /// say that `durable` bytes were synced.
+    fn judge(&mut self, end: usize, damage: Damage, tail: bool, durable: u64) -> Result<(), Fault> {
         let what = damage.text();
         if !tail || !self.headed {
             return Err(self.corrupt(end, what));
         }
-        // The last record's checksum and padding may end in zeros. Include them, or the record would not be found.
-        let whole = self.bytes.len().min(segment::used(self.bytes) + segment::RECORD_ZEROS_MAX);
-        let durable =
-            furthest_durable(&self.bytes[..whole], self.name.seq, end).unwrap_or(0).max(self.durable);
+        let durable = durable.max(self.durable);
         if durable > end as u64 {
             return Err(self.corrupt(end, &format!("{what} (the first {durable} bytes were synced)")));
         }
@@ -293,12 +292,12 @@ struct Replay {
     start: LogId,
     /// The term of the entry at `start`, as long as that entry is in the log.
     start_term: Option<Term>,
-    entries: Vec<Entry>,
+    entries: Vec<Location>,
 }
 
 impl Replay {
     /// A new entry replaces the one at its index and all after it.
-    fn entry(&mut self, entry: Entry) -> Result<(), String> {
+    fn entry(&mut self, entry: &Entry, location: Location) -> Result<(), String> {
         if entry.index <= self.start.index {
             self.entries.clear();
             self.start_term = (entry.index == self.start.index).then_some(entry.term);
@@ -310,9 +309,7 @@ impl Replay {
             return Err(format!("found entry {}, expected {due}", entry.index));
         }
         self.entries.truncate(at as usize);
-        let last = self.entries.last().map_or(self.start.index, |last| last.index);
-        assert!(entry.index == last.next(), "gap in recovered WAL entries");
-        self.entries.push(entry);
+        self.entries.push(location);
         Ok(())
     }
 
@@ -336,13 +333,8 @@ impl Replay {
     }
 }
 
-/// The entries after `start`.
-pub(super) fn replay<D: Disk>(
-    disk: &D,
-    dir: &Path,
-    found: &Findings,
-    start: LogId,
-) -> Result<Vec<Entry>, Fault> {
+/// Locates the entries after `start`.
+fn replay<D: Disk>(disk: &D, dir: &Path, found: &Findings, start: LogId) -> Result<Vec<Location>, Fault> {
     let Some(first) = found.names.iter().rposition(|name| name.index <= start.index) else {
         return Err(Fault::corrupt(format!(
             "the WAL in {} starts after index {}, where the snapshot ends: a segment is missing; put it back",
@@ -352,28 +344,24 @@ pub(super) fn replay<D: Disk>(
     };
     let mut replay = Replay { start, start_term: None, entries: Vec::new() };
     let tail = found.names.last().copied();
-    for name in &found.names[first..] {
-        let read;
-        let bytes = if Some(*name) == tail {
-            &found.tail[..found.end as usize]
-        } else {
-            read = segment::read(disk, &name.path(dir))?;
-            &read[..]
-        };
-        let mut reader = Reader::new(bytes, name.seq, None);
-        loop {
-            let offset = reader.offset as u64;
+    for (name, segment) in found.names.iter().zip(0..).skip(first) {
+        let mut reader = SegmentReader::open(disk, &name.path(dir), name.seq, None)?;
+        while Some(*name) != tail || (reader.offset as u64) < found.end {
+            let (offset, chain) = (reader.offset, reader.chain);
             let last = Index(start.index.0 + replay.entries.len() as u64);
-            let fault = |what: &str| corrupt(dir, *name, offset, last, what);
+            let fault = |what: &str| corrupt(dir, *name, offset as u64, last, what);
             // The first pass accepted these bytes. If they differ now, the disk has changed them.
-            let Some((_, record)) = reader.next().map_err(|damage| fault(damage.text()))? else {
+            let Some(record) = reader.next()?.map_err(|damage| fault(damage.text()))? else {
                 break;
             };
             let data = record.data.unwrap_or_default();
             let taken = match record.kind {
-                Kind::Entry => decode_entry(data)
-                    .map_err(|error| undecodable("an entry", error))
-                    .and_then(|entry| replay.entry(entry)),
+                Kind::Entry => {
+                    decode_entry(data).map_err(|error| undecodable("an entry", error)).and_then(|entry| {
+                        let bytes = (reader.offset - offset) as u32;
+                        replay.entry(&entry, Location { term: entry.term, segment, offset, bytes, chain })
+                    })
+                }
                 Kind::Snapshot => walpb::Snapshot::decode(data)
                     .map_err(|error| undecodable("a snapshot record", error))
                     .and_then(|snapshot| {
@@ -387,13 +375,13 @@ pub(super) fn replay<D: Disk>(
     Ok(replay.entries)
 }
 
-/// What [`super::Wal::open`] returns, without the note about a repair.
+/// Runs the second pass, and checks that entries, snapshots and hard state fit together.
 pub(super) fn conclude<D: Disk>(
     disk: &D,
     dir: &Path,
     found: &Findings,
     start: Option<LogId>,
-) -> Result<Recovered, Fault> {
+) -> Result<StoredLog, Fault> {
     let snapshot_records = found.committed_snapshots();
     let identity = found.identity()?;
     let chosen = match start {
@@ -410,7 +398,8 @@ pub(super) fn conclude<D: Disk>(
         )));
     };
     let entries = replay(disk, dir, found, start.last)?;
-    let last = entries.last().map_or(start.last, |entry| LogId { term: entry.term, index: entry.index });
+    let index = Index(start.last.index.0 + entries.len() as u64);
+    let last = entries.last().map_or(start.last, |entry| LogId { term: entry.term, index });
     let mut hard_state = found.hard;
     if hard_state.commit > last.index {
         return Err(Fault::corrupt(format!(
@@ -442,5 +431,7 @@ pub(super) fn conclude<D: Disk>(
         hard_state == found.hard || hard_state.term > found.hard.term,
         "WAL recovery changed the hard state without a new term"
     );
-    Ok(Recovered { identity, hard_state, snapshot_records, start, entries, repaired: None })
+    let repaired = found.torn.clone().map(|torn| torn.what);
+    let summary = Recovered { identity, hard_state, snapshot_records, start, entries: Vec::new(), repaired };
+    Ok(StoredLog { summary, dir: dir.to_owned(), segments: found.names.clone(), locations: entries })
 }

@@ -9,13 +9,15 @@ use super::{
     extent::missing_end,
     frame::{Kind, Reader, Record},
     segment::{self, Name},
+    segment_reader::SegmentReader,
 };
 use crate::{
     error::Fault,
-    raft::{Entry, LogId},
+    raft::{Entry, LogId, Payload},
+    state::Command,
     storage::{Disk, DiskFile as _, OpenMode, Paths},
     types::{ClusterId, Index, NodeId, Term},
-    wire::{raft::decode_entry, raftpb, walpb},
+    wire::{command, raft::decode_entry, raftpb, walpb},
 };
 
 /// What is left of a log.
@@ -33,11 +35,22 @@ pub(crate) struct Remains {
     pub open_end: bool,
     /// The commit index before that part.
     commit_before_gap: Index,
+    /// Set by [`salvage_members`].
+    members_after: Option<Index>,
 }
 
 /// Reads the log of a member. It fails only if the files can't be listed.
 pub(crate) fn salvage(disk: &impl Disk, paths: &Paths) -> Result<Remains, Fault> {
-    let mut remains = Remains::default();
+    read_into(Remains::default(), disk, paths)
+}
+
+/// Like [`salvage`], with little memory: it keeps only what says who the members are after the entry `applied`. Earlier entries are
+/// left out, and other commands than the members' attributes are empty.
+pub(crate) fn salvage_members(disk: &impl Disk, paths: &Paths, applied: Index) -> Result<Remains, Fault> {
+    read_into(Remains { members_after: Some(applied), ..Remains::default() }, disk, paths)
+}
+
+fn read_into(mut remains: Remains, disk: &impl Disk, paths: &Paths) -> Result<Remains, Fault> {
     if !super::exists(disk, &paths.wal)? {
         remains.gap(format!("no WAL found in {}; use --wal-dir if it is elsewhere", paths.wal.display()));
         return Ok(remains);
@@ -48,9 +61,8 @@ pub(crate) fn salvage(disk: &impl Disk, paths: &Paths) -> Result<Remains, Fault>
         if due.replace(name.seq + 1).is_some_and(|due| due != name.seq) {
             remains.gap(format!("the segment before {} is missing", path.display()));
         }
-        match segment::read_whole(disk, &path) {
-            Ok(bytes) => remains.segment(name, &bytes, &path.display().to_string()),
-            Err(fault) => remains.gap(fault.to_string()),
+        if let Err(fault) = remains.segment(disk, &path, name.seq) {
+            remains.gap(fault.to_string());
         }
     }
     if let Some(what) = missing_end(disk, paths).unwrap_or_else(|fault| Some(fault.to_string())) {
@@ -88,21 +100,21 @@ impl Remains {
         }
     }
 
-    fn segment(&mut self, name: Name, bytes: &[u8], path: &str) {
-        let used = segment::used(bytes);
+    fn segment(&mut self, disk: &impl Disk, path: &Path, seq: u64) -> Result<(), Fault> {
+        let mut reader = SegmentReader::open(disk, path, seq, None)?;
+        let (used, path) = (reader.used()?, path.display());
         if used == 0 {
-            return self.gap(format!("{path} is empty"));
+            self.gap(format!("{path} is empty"));
         }
-        let mut reader = Reader::new(bytes, name.seq, None);
         while reader.offset < used {
             let offset = reader.offset;
-            let (what, kind) = match reader.next() {
-                Ok(Some((_, record))) => match self.take(record) {
+            let (what, kind) = match reader.next()? {
+                Ok(Some(record)) => match self.take(record) {
                     Ok(()) => continue,
                     Err(what) => (what, Some(record.kind)),
                 },
-                Ok(None) => ("a record has a zeroed sector".to_owned(), reader.skip_damage(used)),
-                Err(damage) => (damage.text().to_owned(), reader.skip_damage(used)),
+                Ok(None) => ("a record has a zeroed sector".to_owned(), reader.skip_damage(used)?),
+                Err(damage) => (damage.text().to_owned(), reader.skip_damage(used)?),
             };
             let what = format!("{what} in {path} at offset {offset}");
             match kind {
@@ -110,6 +122,7 @@ impl Remains {
                 Some(Kind::Entry | Kind::Snapshot) | None => self.gap(what),
             }
         }
+        Ok(())
     }
 
     fn take(&mut self, record: Record<'_>) -> Result<(), String> {
@@ -135,12 +148,23 @@ impl Remains {
         Ok(())
     }
 
-    fn entry(&mut self, entry: Entry) {
+    fn entry(&mut self, mut entry: Entry) {
         // Entries in the gap may have replaced uncommitted ones of earlier terms.
         if std::mem::take(&mut self.open_end) {
             self.drop_older(self.commit_before_gap, entry.term);
         }
         drop(self.entries.split_off(&entry.index));
+        if let Some(applied) = self.members_after {
+            if entry.index <= applied {
+                self.entries.clear();
+            }
+            if let Payload::Command(bytes) = &entry.payload
+                && !command::decode(bytes)
+                    .is_ok_and(|request| matches!(request.command, Command::SetMemberAttributes { .. }))
+            {
+                entry.payload = Payload::Empty;
+            }
+        }
         self.entries.insert(entry.index, entry);
     }
 
@@ -162,7 +186,9 @@ mod tests {
         records.push(Kind::Crc, None, Some(0));
         for zeros in 0..=8 {
             let (mut remains, bytes) = (Remains::default(), [&records.out[..], &vec![0; zeros]].concat());
-            remains.segment(Name { seq: 0, index: Index(0) }, &bytes, "the segment");
+            let (disk, path) = (crate::storage::MemDisk::new(), Path::new("/segment"));
+            disk.put(path, &bytes).expect("no fault");
+            remains.segment(&disk, path, 0).expect("no fault");
             assert_eq!(remains.damage, Vec::<String>::new(), "{zeros} zeros");
         }
     }

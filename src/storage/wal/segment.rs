@@ -1,15 +1,10 @@
 //! A segment's file: its name, its bytes, and its place among the other segments.
 
-use std::{
-    io,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
-use super::frame;
-pub(super) use crate::storage::disk::used;
 use crate::{
     error::Fault,
-    storage::{Disk, DiskFile, OpenMode, disk::read_first, read_all},
+    storage::{Disk, DiskFile},
     types::Index,
 };
 
@@ -73,37 +68,6 @@ pub(super) fn newest_run(names: &[Name]) -> &[Name] {
     assert!(names.is_sorted(), "WAL segments are not sorted");
     let gap = names.windows(2).rposition(|pair| pair[0].seq + 1 != pair[1].seq);
     &names[gap.map_or(0, |at| at + 1)..]
-}
-
-/// How many zeros a whole record of Kontiki's may end in: its checksum and its padding.
-pub(super) const RECORD_ZEROS_MAX: usize = 16;
-
-/// Reads a segment without most of the reserved zeros at its end. A [`frame::Reader`] that goes from record to record
-/// finds the same in the result as in the whole file.
-pub(super) fn read<D: Disk>(disk: &D, path: &Path) -> Result<Vec<u8>, Fault> {
-    read_with(disk, path, |file| {
-        let mut bytes = read_first(file, file.used_len()?)?;
-        bytes.reserve_exact(2 * RECORD_ZEROS_MAX);
-        bytes.resize(bytes.len() + RECORD_ZEROS_MAX, 0);
-        // A torn record may reach far into the zeros. Without them it would look as if the file ended inside it.
-        let len = frame::reach(&bytes).max(bytes.len() as u64).min(file.len()?);
-        bytes.resize(usize::try_from(len).map_err(io::Error::other)?, 0);
-        Ok(bytes)
-    })
-}
-
-/// Reads a segment with all its zeros, for a reader that skips damage.
-pub(super) fn read_whole<D: Disk>(disk: &D, path: &Path) -> Result<Vec<u8>, Fault> {
-    read_with(disk, path, read_all)
-}
-
-fn read_with<D: Disk>(
-    disk: &D,
-    path: &Path,
-    read: impl FnOnce(&D::File) -> io::Result<Vec<u8>>,
-) -> Result<Vec<u8>, Fault> {
-    let bytes = disk.open(path, OpenMode::Read).and_then(|file| read(&file));
-    bytes.map_err(|error| Fault::reading(format!("reading {}", path.display()), error))
 }
 
 pub(super) fn lock<F: DiskFile>(file: &mut F, path: &Path) -> Result<(), Fault> {

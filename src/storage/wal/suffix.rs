@@ -12,9 +12,10 @@ use super::{
     Identity,
     content::Content,
     extent::missing_end,
-    frame::{Encoder, Kind, Reader},
+    frame::{Encoder, Kind},
     salvage::identity,
     segment::{self, Name},
+    segment_reader::SegmentReader,
 };
 use crate::{
     error::Fault,
@@ -77,16 +78,15 @@ impl Suffix {
         let names = segment::list(disk, &paths.wal).ok()?;
         let (mut run, mut is_damaged, mut chain) = (Run::default(), false, None);
         for name in segment::newest_run(&names) {
-            let bytes = segment::read_whole(disk, &name.path(&paths.wal)).ok()?;
-            let (used, mut reader) = (segment::used(&bytes), Reader::new(&bytes, name.seq, chain));
-            (used > 0).then_some(())?;
+            let mut reader = SegmentReader::open(disk, &name.path(&paths.wal), name.seq, chain).ok()?;
+            let used = reader.used().ok().filter(|used| *used > 0)?;
             while reader.offset < used {
-                match reader.next() {
-                    Ok(Some((_, record))) if record.ours => run.take(Content::of(record)?, applied),
+                match reader.next().ok()? {
+                    Ok(Some(record)) if record.ours => run.take(Content::of(record)?, applied),
                     // Only Kontiki's own checksum shows that a record is in its place.
                     Ok(Some(_)) => run = Run::default(),
                     Ok(None) | Err(_) => {
-                        let next = run.awaits_applied.then(|| reader.skip_damaged_record()).flatten();
+                        let next = if run.awaits_applied { reader.skip_damaged_record().ok()? } else { None };
                         (run, is_damaged) = (Run::default(), true);
                         match next {
                             // One record can hide the applied entry, but none after it.
@@ -94,7 +94,7 @@ impl Suffix {
                                 run.entries = Some(Vec::new());
                                 run.take(Content::of(record)?, applied);
                             }
-                            None => _ = reader.skip_damage(used),
+                            None => _ = reader.skip_damage(used).ok()?,
                         }
                     }
                 }

@@ -9,7 +9,8 @@ use serde_json::Value;
 use super::{
     Identity, RECORD_MAX, Wal, WalOptions,
     frame::{Damage, Encoder, Kind, LARGE_RECORD, Reader},
-    segment::{self, Name},
+    segment::Name,
+    segment_reader::SegmentReader,
 };
 use crate::{
     error::Fault,
@@ -145,7 +146,7 @@ fn from_its_first_start_on_our_rule_holds_for_a_log_of_etcd() {
     let disk = etcds(&fixture("wal-0.wal"));
     let contents = |disk: &MemDisk| {
         let bytes = disk.contents(&path).expect("it is there");
-        bytes[..segment::used(&bytes)].to_vec()
+        bytes[..crate::storage::disk::used(&bytes)].to_vec()
     };
     let etcds = contents(&disk);
     let (wal, found) = Wal::open(disk.clone(), &dir(), options()).expect("open");
@@ -333,7 +334,7 @@ fn zeros_at_the_end_are_not_used() {
     for len in [0, 1, 63, 64, 65, 200] {
         for zeros in [0, 1, 63, 64, 65, 200] {
             let bytes = [vec![1; len], vec![0; zeros]].concat();
-            assert_eq!(segment::used(&bytes), len);
+            assert_eq!(crate::storage::disk::used(&bytes), len);
         }
     }
 }
@@ -350,7 +351,8 @@ fn walk(bytes: &[u8]) -> (Vec<usize>, Option<Damage>) {
 }
 
 #[test]
-fn a_segment_reads_the_same_without_its_reserved_zeros() {
+fn a_segment_reads_the_same_through_a_small_buffer() {
+    crate::knob::draw_knobs(Some(|_, simulated| Some(*simulated.start())));
     let mut records = Encoder::new(0, 0, 0);
     records.push(Kind::Crc, None, Some(0));
     records.push(Kind::Entry, Some(&[7; 600]), None);
@@ -369,14 +371,18 @@ fn a_segment_reads_the_same_without_its_reserved_zeros() {
         {
             let mut whole = written.clone();
             whole.resize(len, 0);
-            let read = segment::read(&etcds(&whole), &path).expect("no fault");
-            assert!(whole.starts_with(&read), "{} of {len}", written.len());
-            assert!(read.len() >= len.min(segment::used(&whole) + segment::RECORD_ZEROS_MAX));
-            assert_eq!(walk(&read), walk(&whole), "{} of {len}", written.len());
+            let mut reader = SegmentReader::open(&etcds(&whole), &path, 0, None).expect("no fault");
+            let mut offsets = Vec::new();
+            let damage = loop {
+                let offset = reader.offset;
+                match reader.next().expect("no fault") {
+                    Ok(Some(_)) => offsets.push(offset),
+                    end => break end.err(),
+                }
+            };
+            assert_eq!((offsets, damage), walk(&whole), "{} of {len}", written.len());
         }
     }
-    let reserved = etcds(&[&sound[..], &[0; 4096]].concat());
-    assert_eq!(segment::read(&reserved, &path).expect("no fault").len(), sound.len() + 8);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use prost::Message as _;
 
 use super::{
-    Identity, RECORD_MAX, Recovered, WalOptions,
+    Identity, RECORD_MAX, Recovered, StoredLog, WalOptions,
     extent::Extent,
     frame::{Encoder, Kind},
     recover::{self, Findings},
@@ -16,13 +16,16 @@ use super::{
 use crate::{
     error::Fault,
     raft::{Entry, HardState, SnapshotMeta},
-    storage::{Disk, DiskFile, OpenMode, disk::read_first},
+    storage::{Disk, DiskFile, OpenMode},
     types::{Index, Term},
     wire::{raft::encode_entry, raftpb, walpb},
 };
 
 /// With less free space than this, no segments are kept for the backup.
 const KEEPING_ROOM_MIN: u64 = 1 << 30;
+
+/// How much of a segment a start copies at once.
+const COPY_BYTES: usize = 1 << 20;
 
 /// A log that is open for writing. It holds the lock of every segment that is not released.
 #[derive(Debug)]
@@ -123,12 +126,14 @@ impl<D: Disk> Wal<D> {
     /// [`Fault::Corrupt`] for damage that a crash does not explain, a gap between entries, or a commit index beyond the
     /// last entry; nothing is changed then. [`Fault::Refused`] if another process has the log, or there is none.
     pub fn open(disk: D, dir: &Path, options: WalOptions) -> Result<(Self, Recovered), Fault> {
-        let (locked, recovered) = Self::lock(disk, dir, options)?;
+        let (mut locked, log) = Self::lock(disk.clone(), dir, options)?;
+        let recovered = log.load(&disk)?;
+        locked.wal.lock_again()?;
         Ok((locked.repair()?, recovered))
     }
 
     /// The first half of [`Wal::open`]: it locks and reads the log, and changes nothing.
-    pub(crate) fn lock(disk: D, dir: &Path, options: WalOptions) -> Result<(Locked<D>, Recovered), Fault> {
+    pub(crate) fn lock(disk: D, dir: &Path, options: WalOptions) -> Result<(Locked<D>, StoredLog), Fault> {
         let fault = |error| Fault::io(format!("opening the WAL in {}", dir.display()), error);
         let mut held = Vec::new();
         for name in segment::newest_run(&segment::list(&disk, dir)?) {
@@ -138,16 +143,11 @@ impl<D: Disk> Wal<D> {
             held.push((*name, file));
         }
         let found = Findings::gather(&disk, dir, options.from)?;
-        let mut recovered = recover::conclude(&disk, dir, &found, options.start)?;
-        for (name, file) in &mut held {
-            // Other handles have read these files. Closing those handles may have released the locks.
-            segment::lock(file, &name.path(dir))?;
-        }
+        let log = recover::conclude(&disk, dir, &found, options.start)?;
         let Some((name, tail)) = held.pop() else {
             return Err(Fault::Refused(format!("no WAL found in {}", dir.display())));
         };
-        let last = recovered.entries.last().map_or(recovered.start.last.index, |entry| entry.index);
-        let wal = Self {
+        let mut wal = Self {
             disk,
             dir: dir.to_owned(),
             options,
@@ -158,9 +158,10 @@ impl<D: Disk> Wal<D> {
             offset: found.end,
             durable: found.end,
             chain: found.chain,
-            hard: recovered.hard_state,
-            last,
-            snapshot: recovered
+            hard: log.summary.hard_state,
+            last: log.last(),
+            snapshot: log
+                .summary
                 .snapshot_records
                 .iter()
                 .map(|record| record.last.index)
@@ -169,8 +170,16 @@ impl<D: Disk> Wal<D> {
             written: 0,
             poison: None,
         };
-        recovered.repaired = found.torn.clone().map(|torn| torn.what);
-        Ok((Locked { wal, found }, recovered))
+        wal.lock_again()?;
+        Ok((Locked { wal, found }, log))
+    }
+
+    /// Must follow each read through other handles, since closing those releases the locks.
+    pub(crate) fn lock_again(&mut self) -> Result<(), Fault> {
+        for (name, file) in &mut self.held {
+            segment::lock(file, &name.path(&self.dir))?;
+        }
+        segment::lock(&mut self.tail, &self.name.path(&self.dir))
     }
 
     /// Makes what was read durable, and the rest zeros. Before this, it may only be in the page cache, but later
@@ -188,9 +197,9 @@ impl<D: Disk> Wal<D> {
         }
         // Write these bytes again. If a sync of an earlier process failed, they read as if they were on the disk, but
         // another sync alone would not write them.
-        let mut unsure = vec![0; found.end.saturating_sub(found.durable) as usize];
-        let read = self.tail.read_at(found.durable, &mut unsure).map_err(fault)?;
-        self.tail.write_at(found.durable, &unsure[..read]).map_err(fault)?;
+        for at in (found.durable..found.end).step_by(COPY_BYTES) {
+            self.read_chunk(at, found.end).and_then(|chunk| self.tail.write_at(at, &chunk)).map_err(fault)?;
+        }
         self.tail.sync().map_err(fault)?;
         self.disk.sync_dir(&self.dir).map_err(fault)?;
         if !found.ours {
@@ -203,13 +212,23 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
+    /// Up to [`COPY_BYTES`] of the tail, from `at` on and before `end`.
+    fn read_chunk(&self, at: u64, end: u64) -> std::io::Result<Vec<u8>> {
+        let mut chunk = vec![0; COPY_BYTES.min((end - at) as usize)];
+        let read = self.tail.read_at(at, &mut chunk)?;
+        chunk.truncate(read);
+        Ok(chunk)
+    }
+
     /// Keeps a copy of the segment before it is cut, as etcd does, but without the zeros at its end.
     fn keep_copy(&self, path: &Path) -> std::io::Result<()> {
-        let bytes = read_first(&self.tail, self.tail.used_len()?)?;
         let mut copy = path.as_os_str().to_owned();
         copy.push(".broken");
         let mut copy = self.disk.open(Path::new(&copy), OpenMode::Truncate)?;
-        copy.write_at(0, &bytes)?;
+        let end = self.tail.used_len()?;
+        for at in (0..end).step_by(COPY_BYTES) {
+            copy.write_at(at, &self.read_chunk(at, end)?)?;
+        }
         copy.sync()
     }
 

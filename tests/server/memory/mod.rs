@@ -2,6 +2,7 @@
 
 mod clients;
 mod costs;
+mod lifetime;
 mod pressure;
 mod resident;
 

@@ -27,7 +27,7 @@ fn both((method, path): (&str, &str), request: &Value) -> [Call; 2] {
     [grpc(method, request), http("POST", path, request.to_string())]
 }
 
-fn anonymous(server: &Server) -> usize {
+pub(super) fn anonymous(server: &Server) -> usize {
     let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).expect("the member runs");
     let kib = status
         .split("RssAnon:")

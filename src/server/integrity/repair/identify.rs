@@ -26,7 +26,7 @@ pub(super) fn of_directory<R: Runtime>(
         return None;
     }
     let (applied, roster) = stored::newest_roster(runtime, paths);
-    let log = wal::salvage(&disk, paths).unwrap_or_default();
+    let log = wal::salvage_members(&disk, paths, applied).unwrap_or_default();
     let is_whole = log.entries.range(applied.next()..).zip(applied.0 + 1..).all(|((at, _), due)| at.0 == due)
         && !log.open_end
         && log.last_index() > Index(0);

@@ -115,7 +115,7 @@ pub(crate) async fn boot_repaired<R: Runtime>(
     loop {
         let mut damage = match known.take_if(|damage| !damage.condition.takes_part()) {
             Some(damage) => damage,
-            None => match boot(runtime, options, paths).await {
+            None => match boot(runtime, options, paths, settings.memory).await {
                 Err(StopReason::Corrupt { cause, advice }) if repairs => {
                     if checkpoint_past_damage(runtime, paths, &cause)? {
                         continue;

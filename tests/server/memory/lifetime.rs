@@ -1,0 +1,96 @@
+//! A member that runs within a limit also starts, recovers, receives a snapshot, repairs itself and takes over etcd's data within it.
+//!
+//! The store has ten times the budget. `RLIMIT_DATA` enforces a limit, but it counts reserved addresses, such as stacks. So the
+//! anonymous memory is also held against the limit of a container that would get this budget.
+
+use std::{collections::BTreeSet, fs, os::unix::fs::FileExt as _, path::PathBuf, time::Duration};
+
+use support::{
+    cluster::Cluster,
+    process::utl,
+    server::{Member, Server},
+    wait::until,
+};
+
+use super::{
+    clients::{BUDGET, MB, fill, small},
+    resident::anonymous,
+};
+
+const VALUES: usize = 10 * BUDGET / MB;
+
+fn limited(member: Member) -> Member {
+    small(member).prefix(["sh", "-c", &format!(r#"ulimit -d {}; exec "$0" "$@""#, (8 * BUDGET) >> 10)])
+}
+
+/// The files of the WAL, the oldest first.
+fn segments(member: &Member) -> BTreeSet<PathBuf> {
+    let files = fs::read_dir(member.data_dir.join("member/wal")).expect("the WAL");
+    files
+        .map(|file| file.expect("a file").path())
+        .filter(|path| path.extension() == Some("wal".as_ref()))
+        .collect()
+}
+
+/// Waits until a member that was just spawned has all values.
+async fn comes_up(what: &str, server: &Server) {
+    let count = async || server.ctl().line("get a/ --prefix --count-only -w fields").run().await.out;
+    let mut is_whole =
+        Box::pin(until(what, async || count().await.contains(&format!(r#""Count" : {VALUES}"#))));
+    let mut peak = 0;
+    while tokio::time::timeout(Duration::from_millis(5), &mut is_whole).await.is_err() {
+        assert!(server.status().is_none(), "{what} has ended the member: {}", server.log());
+        peak = peak.max(anonymous(server));
+    }
+    println!("{} MiB: {what}", peak >> 20);
+    assert!(peak <= 2 * BUDGET, "{what} takes {} MiB", peak >> 20);
+}
+
+#[tokio::test]
+#[ignore = "needs minutes, and 4 GB of disk"]
+async fn a_crash_a_lost_backend_and_a_takeover() {
+    let member = limited(Member::new()).flag("--max-wals=0");
+    let mut server = member.start().await;
+    fill(&server, "a/", VALUES, MB, 0).await;
+    server.kill();
+    server = member.spawn();
+    comes_up("a start after a crash", &server).await;
+    server.stop().await;
+
+    fs::remove_dir_all(member.data_dir.join("member/kontiki")).expect("the backend");
+    server = member.spawn();
+    comes_up("a rebuild from the WAL", &server).await;
+    server.logged("saved snapshot").await;
+    server.stop().await;
+
+    // etcd would have purged the older segments.
+    segments(&member).iter().rev().skip(3).for_each(|old| fs::remove_file(old).expect("a segment"));
+    let exported = member.dir().join("exported");
+    utl(["export", "--data-dir"]).arg(&member.data_dir).arg("--output-dir").arg(&exported).succeed().await;
+    comes_up("a takeover", &member.clone().data_dir(exported).flag("--take-over-etcd").spawn()).await;
+}
+
+#[tokio::test]
+#[ignore = "needs minutes, and 4 GB of disk"]
+async fn a_snapshot_and_a_repair() {
+    let mut cluster =
+        Cluster::new(3, |_, member| limited(member).flag("--election-timeout=5000")).start().await;
+    cluster[2].stop().await;
+    fill(&cluster[0], "a/", VALUES, MB, 0).await;
+    comes_up("a snapshot", cluster.spawn(2)).await;
+    cluster[2].logged("applied snapshot").await;
+    // More than a segment, so that the repair has a long WAL to read.
+    fill(&cluster[2], "b/", 150, MB, 0).await;
+    cluster[2].stop().await;
+
+    let member = cluster.members[2].data_dir.join("member");
+    fs::remove_dir_all(member.join("kontiki")).expect("the backend");
+    let last = segments(&cluster.members[2]).pop_last().expect("a segment");
+    fs::File::options()
+        .write(true)
+        .open(last)
+        .and_then(|file| file.write_all_at(b"damage", 50))
+        .expect("a write");
+    comes_up("a repair", cluster.spawn(2)).await;
+    assert!(cluster.members[2].data_dir.join("damaged-1").exists());
+}
