@@ -13,7 +13,7 @@ use super::{
 use crate::{
     error::Fault,
     knob::Knob,
-    table::{Scan, Table, Tables},
+    table::{RowFn, Scan, Table, Tables},
     types::{Revision, SubRevision},
     varint::{put_varint, take_varint, varint_len},
 };
@@ -23,6 +23,9 @@ pub(super) const PLACE_BYTES: usize = 10;
 
 /// One read leaves out so many bytes of values at most, besides those of its last row.
 const SKIPPED_BYTES_MAX: Knob<usize> = Knob::new("places.skipped_bytes_max", 1 << 20, 1..=1_024);
+
+/// For fewer rows a scan is not worth its start.
+const SCANNED_ROWS_MIN: Knob<usize> = Knob::new("places.scanned_rows_min", 64, 1..=4);
 
 /// Where a key-value is stored.
 #[derive(Clone, Copy, Debug)]
@@ -143,7 +146,9 @@ impl Places {
         wanted.sort_unstable_by_key(|(place, _)| place.at);
         let rows: Vec<_> = wanted.iter().map(|(place, _)| place.at.to_key(false)).collect();
         let (mut found, mut head) = (0, vec![number << 3 | 2]);
-        tables.get_sorted(Table::Rev, &rows, &mut |row, stored| {
+        let revisions =
+            wanted.first().zip(wanted.last()).map_or(0, |(first, last)| last.0.at.main.0 - first.0.at.main.0);
+        read_rows(tables, &rows, revisions as usize, &mut |row, stored| {
             let (place, position) = wanted[found];
             let bare = self.keys_only.then(|| decode(stored, place.at)).transpose()?;
             let bare = bare.map(|kv| KvRef { value: &[], ..kv }.encode().0);
@@ -173,4 +178,27 @@ impl Places {
             Some(KvBytes(fields.slice_ref(take_bytes(&mut rest).ok()?)))
         })
     }
+}
+
+/// [`Tables::get_sorted`] for `rows` that span so many `revisions`. Keys that were written together have neighbouring rows, which a
+/// scan reads several times faster than lookups do. It gives up once it has passed more bytes than it has used.
+fn read_rows(
+    tables: &impl Tables,
+    mut rows: &[Vec<u8>],
+    revisions: usize,
+    visit: &mut RowFn<'_>,
+) -> Result<(), Fault> {
+    if rows.len() >= SCANNED_ROWS_MIN.get() && revisions < 2 * rows.len() {
+        let (first, mut used, mut passed) = (&rows[0], 0, 0);
+        tables.scan(Table::Rev, first, None, &mut |row, stored| {
+            if row == rows[0] {
+                used += stored.len();
+                rows = if visit(row, stored)? == Scan::Stop { &[] } else { &rows[1..] };
+            } else {
+                passed += stored.len();
+            }
+            Ok(if rows.is_empty() || passed > used { Scan::Stop } else { Scan::Continue })
+        })?;
+    }
+    if rows.is_empty() { Ok(()) } else { tables.get_sorted(Table::Rev, rows, visit) }
 }
