@@ -27,17 +27,21 @@ const COLUMNS: [Column; 5] = [
     Column("MAX KEYS", "MaxKeys", "maxKeys"),
 ];
 
-/// A whole number, which may have a decimal or binary unit.
+/// A number of bytes, which may have a decimal or binary unit.
 fn size(text: &str) -> Option<u64> {
-    let (digits, unit) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
+    let (digits, unit) =
+        text.split_at(text.bytes().take_while(|byte| byte.is_ascii_digit() || *byte == b'.').count());
     let unit = unit.trim_start().to_ascii_lowercase();
     let unit = unit.strip_suffix('b').unwrap_or(&unit);
     let (base, letter) = unit
         .strip_suffix('i')
         .filter(|letter| !letter.is_empty())
         .map_or((1000_u64, unit), |letter| (1024, letter));
-    let power = ["", "k", "m", "g", "t"].iter().position(|known| *known == letter)?;
-    digits.parse::<u64>().ok()?.checked_mul(base.pow(power as u32))
+    let power = ["", "k", "m", "g", "t", "p", "e"].iter().position(|known| *known == letter)?;
+    let (whole, fraction) = digits.split_once('.').filter(|_| power > 0).unwrap_or((digits, ""));
+    let scaled =
+        format!("{whole}{fraction}").parse::<u128>().ok()?.checked_mul(base.pow(power as u32).into())?;
+    (scaled / 10_u128.checked_pow(fraction.len() as u32)?).try_into().ok()
 }
 
 fn prefix(context: &Context, command: &str) -> Result<Bytes, Failure> {
@@ -75,23 +79,33 @@ fn print(format: Format, count: Count, quotas: &[PrefixQuota]) -> Outcome {
 pub async fn set(context: Context) -> Outcome {
     let limit = |flag: &str, parse: fn(&str) -> Option<u64>, example: &str| {
         let text = context.flags.text(flag);
-        let invalid = || Failure::args(format!("--{flag} {text:?} is not a whole number such as {example}"));
-        context.flags.given(flag).then(|| parse(text).ok_or_else(invalid)).transpose()
+        let invalid =
+            || Failure::args(format!("--{flag} {text:?} is neither a number such as {example}, nor none"));
+        let parse = || {
+            if matches!(text, "none" | "-" | "null") {
+                Ok(None)
+            } else {
+                parse(text).map(Some).ok_or_else(invalid)
+            }
+        };
+        context.flags.given(flag).then(parse).transpose()
     };
-    let request = QuotaSetRequest {
-        prefix: prefix(&context, "set")?,
-        max_bytes: limit("bytes", size, "1000000, 500MB or 2GiB")?,
-        max_keys: limit("keys", |text| text.parse().ok(), "50000")?,
-    };
-    if request.max_bytes.or(request.max_keys).is_none() {
+    let prefix = prefix(&context, "set")?;
+    let bytes = limit("bytes", size, "1000000, 1.5GB or 2GiB")?;
+    let keys = limit("keys", |text| text.parse().ok(), "50000")?;
+    if bytes.or(keys).is_none() {
         return Err(Failure::args("quota set needs --bytes, --keys or both"));
     }
     let session = context.connect().await?;
-    let quota = session
-        .client
-        .call(Some(session.settings.command_timeout), Retry::Once, request)
-        .await
-        .map_err(failure)?;
+    let timeout = Some(session.settings.command_timeout);
+    let listed = session.client.call(timeout, Retry::Once, QuotaListRequest {}).await.map_err(failure)?;
+    let before = listed.quotas.into_iter().find(|quota| quota.prefix == prefix).unwrap_or_default();
+    let (max_bytes, max_keys) = (bytes.unwrap_or(before.max_bytes), keys.unwrap_or(before.max_keys));
+    if max_bytes.or(max_keys).is_none() {
+        return Err(Failure::args("this would leave the quota without a limit: use quota remove"));
+    }
+    let request = QuotaSetRequest { prefix, max_bytes, max_keys };
+    let quota = session.client.call(timeout, Retry::Once, request).await.map_err(failure)?;
     if quota.ratio() >= 1.0 {
         tell!("Warning: the prefix has reached this quota already, so writes that add to it are refused.");
     }
@@ -123,11 +137,18 @@ pub async fn remove(context: Context) -> Outcome {
 #[cfg(test)]
 mod tests {
     #[test]
+    fn each_printed_size_is_accepted() {
+        for printed in (0..39).map(|power| crate::go::human_size(3_u64.pow(power))) {
+            assert_eq!(super::size(&printed).map(crate::go::human_size), Some(printed));
+        }
+    }
+
+    #[test]
     fn sizes_have_units() {
         assert_eq!(
-            ["0", "7B", "5 kB", "2Mi", "1GiB"].map(super::size),
-            [0, 7, 5000, 2 << 20, 1 << 30].map(Some)
+            ["0", "7B", "5 kB", "2Mi", "1GiB", "1.5 GB"].map(super::size),
+            [0, 7, 5000, 2 << 20, 1 << 30, 1_500_000_000].map(Some)
         );
-        assert_eq!(["", "-1", "1.5G", "GB", "1i", "99999999T"].map(super::size), [None; 6]);
+        assert_eq!(["", "-1", "1.5", "GB", "1i", "99999999T"].map(super::size), [None; 6]);
     }
 }

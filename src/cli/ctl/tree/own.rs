@@ -21,9 +21,9 @@ const LIMITS: &[Flag] = &[
         "bytes",
         Kind::Text,
         "",
-        "limit of the keys and values with their history, as 1000000, 500MB or 2GiB",
+        "limit of the keys and values with their history, as 1000000, 1.5GB, 2GiB or none",
     ),
-    Flag::new("keys", Kind::Text, "", "limit of the number of keys"),
+    Flag::new("keys", Kind::Text, "", "limit of the number of keys, or none"),
 ];
 
 pub(super) const QUOTA: Command = group(
@@ -31,7 +31,7 @@ pub(super) const QUOTA: Command = group(
     "Limits what the keys with a prefix may take",
     &[],
     &[
-        leaf("set", "[options] <prefix>", "Sets or replaces the quota of a prefix", LIMITS, Action::QuotaSet),
+        leaf("set", "[options] <prefix>", "Sets one or both limits of a prefix", LIMITS, Action::QuotaSet),
         leaf("list", "", "Lists the quotas, and what is used of them", &[], Action::QuotaList),
         leaf("remove", "<prefix>", "Removes the quota of a prefix", &[], Action::QuotaRemove),
     ],
