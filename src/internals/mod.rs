@@ -39,6 +39,10 @@ pub async fn stopped<R: Runtime>(running: &mut Running<R>) -> StopReason {
     running.stopped().await
 }
 
+pub fn is_evicted(connection: &crate::server::api::Connection) -> bool {
+    futures_util::FutureExt::now_or_never(connection.evicted()).is_some()
+}
+
 /// Gives a member a budget of any size.
 pub fn set_memory(settings: &mut Settings, bytes: u64) {
     settings.memory = MemoryBudget::unchecked(bytes);

@@ -5,10 +5,9 @@ use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 use bytes::Bytes;
 
 use super::{
-    index::{Amount, KeyIndex, Quota, QuotaLimits},
+    index::{Account, Amount, KeyIndex, Quota, QuotaLimits, ROW_BYTES},
     request::{Op, PutRequest, TxnRequest},
     store::Store,
-    survey::Walk,
     values::KvRef,
 };
 use crate::{sync::lock, table::Tables};
@@ -17,15 +16,20 @@ use crate::{sync::lock, table::Tables};
 pub(crate) const QUOTAS_MAX: usize = 1_000;
 
 /// What a write adds under a quota, as the store is now.
+#[derive(Clone, Copy, Default)]
 pub(crate) struct Growth {
-    pub prefix: Bytes,
     pub quota: Quota,
     pub adds: Amount,
     /// How many of its puts have `ignore_value`.
     pub kept_values: u64,
+    /// The bytes of the revisions that it replaces.
+    pub replaced_bytes: u64,
+    /// The bytes of the keys that were deleted while the prefix was beyond its limit, and are not compacted yet.
+    pub deleted_bytes: u64,
 }
 
-type ByPrefix<'i> = BTreeMap<&'i Bytes, (Amount, u64)>;
+/// For each quota that a write falls under.
+type ByPrefix = BTreeMap<Bytes, Growth>;
 
 impl<T: Tables> Store<T> {
     pub(crate) fn has_quotas(&self) -> bool {
@@ -33,19 +37,21 @@ impl<T: Tables> Store<T> {
     }
 
     pub(crate) fn quotas(&self) -> BTreeMap<Bytes, Quota> {
-        self.index().quotas.0.clone()
+        self.index().quotas.0.iter().map(|(prefix, account)| (prefix.clone(), account.quota)).collect()
     }
 
     /// Sets a quota, or removes it if it has no limits. Returns false if there are too many. Only the writer calls this.
     pub(crate) fn set_quota(&self, prefix: &[u8], limits: QuotaLimits) -> bool {
         // Without writes and compactions, nothing changes between the chunks of the count.
         let _compaction = lock(&self.compaction);
-        let known = self.index().quotas.0.get(prefix).map(|quota| quota.used);
+        let is_known = self.index().quotas.0.contains_key(prefix);
         if limits == QuotaLimits::default() {
             self.index_mut().quotas.0.remove(prefix);
-        } else if known.is_some() || self.index().quotas.0.len() < QUOTAS_MAX {
-            let used = known.unwrap_or_else(|| self.used_under(prefix));
-            self.index_mut().quotas.0.insert(Bytes::copy_from_slice(prefix), Quota { limits, used });
+        } else if is_known || self.index().quotas.0.len() < QUOTAS_MAX {
+            let counted = if is_known { Account::default() } else { self.count_under(prefix) };
+            let mut index = self.index_mut();
+            let account = index.quotas.0.entry(Bytes::copy_from_slice(prefix)).or_insert(counted);
+            account.quota.limits = limits;
         } else {
             return false;
         }
@@ -53,39 +59,32 @@ impl<T: Tables> Store<T> {
         true
     }
 
-    fn used_under(&self, prefix: &[u8]) -> Amount {
-        let (mut walk, mut used) = (Walk::under(prefix), Amount::default());
-        while walk.step(self, |key| used += Amount { keys: key.sizes.keys, bytes: key.sizes.all_bytes() }) {}
-        used
+    fn count_under(&self, prefix: &[u8]) -> Account {
+        let (mut next, mut account) = (Some(prefix.to_vec()), Account::default());
+        while let Some(start) = next {
+            let index = self.index();
+            let mut entries = index.from(&start).take_while(|entry| entry.key().starts_with(prefix));
+            for entry in entries.by_ref().take(self.options.chunk_keys_max.max(1)) {
+                account.add_key(entry, index.compacted);
+            }
+            next = entries.next().map(|entry| entry.key().to_vec());
+        }
+        account
     }
 
-    /// The quotas that a put falls under, in order, with what it adds to each.
-    pub(crate) fn growth_by_put(&self, put: &PutRequest) -> Vec<Growth> {
-        let index = self.index();
-        listed(&index, of_put(&index, put))
+    /// What a put adds under each quota that it falls under.
+    pub(crate) fn growth_by_put(&self, put: &PutRequest) -> ByPrefix {
+        of_put(&self.index(), put)
     }
 
     /// The same for a transaction. The branch that adds more counts, and deletions don't.
-    pub(crate) fn growth_by_txn(&self, txn: &TxnRequest) -> Vec<Growth> {
-        let index = self.index();
-        listed(&index, of_txn(&index, txn))
+    pub(crate) fn growth_by_txn(&self, txn: &TxnRequest) -> ByPrefix {
+        of_txn(&self.index(), txn)
     }
 }
 
-fn listed(index: &KeyIndex, growth: ByPrefix<'_>) -> Vec<Growth> {
-    growth
-        .into_iter()
-        .map(|(prefix, (adds, kept_values))| Growth {
-            prefix: prefix.clone(),
-            quota: index.quotas.0[prefix],
-            adds,
-            kept_values,
-        })
-        .collect()
-}
-
-fn of_put<'i>(index: &'i KeyIndex, put: &PutRequest) -> ByPrefix<'i> {
-    let adds = || {
+fn of_put(index: &KeyIndex, put: &PutRequest) -> ByPrefix {
+    let growth = |account: &Account| {
         let (before, next) =
             (index.get(&put.key).filter(|entry| !entry.is_tombstone()), index.published.next());
         let (created, version) = before.map_or((next, 1), |entry| (entry.created(), entry.version() + 1));
@@ -93,32 +92,41 @@ fn of_put<'i>(index: &'i KeyIndex, put: &PutRequest) -> ByPrefix<'i> {
         let bytes =
             KvRef { key: &put.key, created, modified: next, version, value: &put.value, lease }.encoded_len();
         let kept = before.filter(|_| put.ignore_value).map(|entry| entry.size().bytes());
-        Amount { keys: before.is_none().into(), bytes: kept.unwrap_or(bytes as u64) }
+        Growth {
+            quota: account.quota,
+            adds: Amount { keys: before.is_none().into(), bytes: ROW_BYTES + kept.unwrap_or(bytes as u64) },
+            kept_values: put.ignore_value.into(),
+            replaced_bytes: before.map_or(0, |entry| ROW_BYTES + entry.size().bytes()),
+            deleted_bytes: account.deleted_bytes,
+        }
     };
-    index.quotas.over(&put.key).map(|prefix| (prefix, (adds(), put.ignore_value.into()))).collect()
+    index.quotas.over(&put.key).map(|prefix| (prefix.clone(), growth(&index.quotas.0[prefix]))).collect()
 }
 
-fn of_txn<'i>(index: &'i KeyIndex, txn: &TxnRequest) -> ByPrefix<'i> {
-    let [mut most, failure] = [&txn.success, &txn.failure].map(|ops| {
-        let mut sum = ByPrefix::new();
-        for op in ops {
-            let growth = match op {
-                Op::Put(put) => of_put(index, put),
-                Op::Txn(nested) => of_txn(index, nested),
-                Op::Range(_) | Op::Delete(_) | Op::Missing => continue,
-            };
-            for (prefix, (adds, kept)) in growth {
-                let sum = sum.entry(prefix).or_default();
-                sum.0 += adds;
-                sum.1 += kept;
-            }
-        }
-        sum
-    });
-    for (prefix, (adds, kept)) in failure {
-        let (most, most_kept) = most.entry(prefix).or_default();
-        *most_kept = kept.max(*most_kept);
-        *most = Amount { keys: most.keys.max(adds.keys), bytes: most.bytes.max(adds.bytes) };
+fn of_txn(index: &KeyIndex, txn: &TxnRequest) -> ByPrefix {
+    let of_op = |op: &Op| match op {
+        Op::Put(put) => of_put(index, put),
+        Op::Txn(nested) => of_txn(index, nested),
+        Op::Range(_) | Op::Delete(_) | Op::Missing => ByPrefix::new(),
+    };
+    let branches = [&txn.success, &txn.failure].map(|ops| merged(ops.iter().map(of_op), u64::saturating_add));
+    merged(branches, u64::max)
+}
+
+/// Merges the growth by several operations, and has `combine` merge their amounts.
+fn merged(parts: impl IntoIterator<Item = ByPrefix>, combine: fn(u64, u64) -> u64) -> ByPrefix {
+    let mut all = ByPrefix::new();
+    for (prefix, part) in parts.into_iter().flatten() {
+        let sum = all.entry(prefix).or_default();
+        *sum = Growth {
+            adds: Amount {
+                keys: combine(sum.adds.keys, part.adds.keys),
+                bytes: combine(sum.adds.bytes, part.adds.bytes),
+            },
+            kept_values: combine(sum.kept_values, part.kept_values),
+            replaced_bytes: combine(sum.replaced_bytes, part.replaced_bytes),
+            ..part
+        };
     }
-    most
+    all
 }

@@ -389,8 +389,10 @@ impl Run {
         // No budget counts copied keys that wait. So their rows must fit the next chunk, and its one batch of values.
         let copies = self.request.keys_only && self.sorter.is_none();
         let (mut bytes, mut lacking) = (0, 0);
-        for (visited, entry) in index.from(&start).enumerate() {
-            // The index counts at whole revisions.
+        // The index counts at whole revisions.
+        let entries =
+            if self.cut.is_none() { index.live_from(&start, self.revision) } else { index.from(&start) };
+        for (visited, entry) in entries.enumerate() {
             if !self.takes_more() && self.cut.is_none() {
                 let visits = store.options.chunk_keys_max;
                 let (keys, next) =

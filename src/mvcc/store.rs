@@ -260,6 +260,9 @@ impl<T: Tables> Store<T> {
         let warm = std::mem::take(&mut *lock(&self.warm));
         let mut index = self.index_mut();
         index.published = writing.revision;
+        if index.compacted != writing.compacted {
+            index.quotas.forget_tombstones(writing.compacted);
+        }
         index.compacted = writing.compacted;
         self.published.store(writing.revision.0, Ordering::Release);
         self.compacted.store(writing.compacted.0, Ordering::Release);

@@ -141,7 +141,8 @@ impl<T: Tables> Store<T> {
         let (mut next, mut is_empty) = (Some(compare.range.start.to_vec()), true);
         while let Some(start) = next {
             let index = self.index();
-            let mut entries = index.from(&start).take_while(|entry| !past_end(&compare.range, entry.key()));
+            let mut entries =
+                index.live_from(&start, now).take_while(|entry| !past_end(&compare.range, entry.key()));
             for seen in
                 entries.by_ref().take(self.options.chunk_keys_max.max(1)).filter_map(|entry| entry.seen(now))
             {

@@ -29,7 +29,8 @@ pub(crate) struct Receipts(BTreeMap<u16, VecDeque<i64>>);
 /// A write's reply, the store's revision after it, and the reads that the reply lacks.
 pub(crate) type Receipt = (Reply, Revision, Vec<DeferredRead>);
 
-fn proposer(request: u64) -> u16 {
+/// The low bits of the id of the member that has made this request id.
+pub(crate) fn proposer(request: u64) -> u16 {
     (request >> 48) as u16
 }
 

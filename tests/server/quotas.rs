@@ -3,15 +3,17 @@
 use std::path::Path;
 
 use futures_util::future::join_all;
-use kontiki::wire::etcdserverpb::{PutRequest, kv_client::KvClient};
+use kontiki::wire::etcdserverpb::{
+    PutRequest, StatusRequest, kv_client::KvClient, maintenance_client::MaintenanceClient,
+};
 use serde_json::{Value, json};
 use support::{
     cluster::Cluster,
     http::{self, metric},
-    process::{Program, etcd, kontiki, utl},
+    process::{Program, Signal, etcd, kontiki, utl},
     server::{Member, Server},
+    wait::until,
 };
-use tokio::task::JoinSet;
 use tonic::Code;
 
 async fn listed(server: &Server) -> Value {
@@ -69,7 +71,7 @@ async fn writers_on_all_members_stop_within_a_twentieth_of_the_quota_and_others_
 #[tokio::test]
 async fn history_counts_until_it_is_compacted_and_each_way_to_write_names_the_prefix() {
     let server = Server::start().await;
-    let large = format!("put /a/k {}", "v".repeat(450));
+    let large = format!("put /a/k {}", "v".repeat(375));
     run(
         &server,
         &[
@@ -98,11 +100,11 @@ async fn history_counts_until_it_is_compacted_and_each_way_to_write_names_the_pr
     ] {
         assert_eq!(metric(server.url(), series).await, Some(value), "{series}");
     }
-    let update = format!("put /a/k {}", "v".repeat(35));
+    let update = format!("put /a/k {}", "v".repeat(25));
     fails(server.ctl().line(&update.replace('k', "n")), "bytes are used").await;
     run(&server, &[&update, "del /a/k"]).await;
     fails(server.ctl().line(&large), "compact the history").await;
-    run(&server, &["compact --physical 7", &large, "quota remove /a/b/", "put /a/b/2 v"]).await;
+    run(&server, &["compact 7", &large, "quota remove /a/b/", "put /a/b/2 v"]).await;
     fails(server.ctl().line("quota remove /a/b/"), "has no quota").await;
     fails(server.ctl().line("quota set /a/"), "needs --bytes, --keys or both").await;
 }
@@ -145,7 +147,7 @@ async fn quotas_outlive_a_crash_a_backup_and_the_archive() {
     server.stop().await;
     let log = utl(["log", "--type=quota"]).arg(&archive).succeed().await;
     assert!(log.contains(r#""/a/" to unlimited bytes and 1 keys"#), "{log}");
-    let expected = json!([{"prefix": "/a/", "usedBytes": 15, "maxBytes": null, "usedKeys": 1, "maxKeys": 1}]);
+    let expected = json!([{"prefix": "/a/", "usedBytes": 48, "maxBytes": null, "usedKeys": 1, "maxKeys": 1}]);
     for restore in [utl(["snapshot", "restore"]).arg(&file), utl(["archive", "restore"]).arg(&archive)] {
         let copy = restored(restore, &kontiki()).await;
         copy.kill();
@@ -209,26 +211,47 @@ async fn writes_that_grow_while_they_wait_count_for_what_they_become() {
 }
 
 #[tokio::test]
-async fn a_light_client_passes_the_queue_of_a_heavy_one() {
+async fn a_quota_that_is_far_from_full_holds_no_write_back() {
+    let timeouts = ["--election-timeout=5000", "--election-timeout=50000"];
+    let cluster = Cluster::new(2, |n, member| member.flag(timeouts[n])).start().await;
+    run(&cluster[0], &["quota set / --bytes 1MB --keys 1000", "put /k v"]).await;
+    let kv = KvClient::new(cluster[0].channel());
+    let touch = |_| PutRequest { key: "/k".into(), ignore_value: true, ..Default::default() };
+    let create = |n| PutRequest { key: format!("/{n}").into(), ..Default::default() };
+    let puts = (0..100).map(touch).chain((0..100).map(create));
+    cluster[1].signal(Signal::STOP);
+    tokio::join!(join_all(puts.map(async |put| kv.clone().put(put).await.expect("a put"))), async {
+        let pending = async || metric(cluster[0].url(), "etcd_server_proposals_pending").await;
+        until("all are proposed at once", async || pending().await >= Some(200.0)).await;
+        cluster[1].signal(Signal::CONT);
+    });
+}
+
+#[tokio::test]
+async fn a_quota_counts_as_the_store_does_and_its_advice_frees_all() {
     let server = Server::start().await;
-    run(&server, &["quota set / --bytes 50MB", "put /heavy v"]).await;
-    // A put that keeps its value takes all of this quota's turns.
-    let heavy = KvClient::new(server.channel());
-    let touch = PutRequest { key: "/heavy".into(), ignore_value: true, ..Default::default() };
-    let mut flood: JoinSet<_> = vec![(heavy, touch); 1_500]
-        .into_iter()
-        .map(|(mut kv, put)| async move { kv.put(put).await })
-        .collect();
-    for _ in 0..200 {
-        flood.join_next().await;
+    run(&server, &["quota set /a/ --bytes 20kB"]).await;
+    let (mut kv, mut maintenance) =
+        (KvClient::new(server.channel()), MaintenanceClient::new(server.channel()));
+    let mut stored =
+        async || maintenance.status(StatusRequest {}).await.expect("a status").get_ref().db_size_in_use;
+    let (before, mut keys) = (stored().await, 0);
+    while kv.put(PutRequest { key: format!("/a/{keys:0100}").into(), ..Default::default() }).await.is_ok() {
+        keys += 1;
     }
-    let mut light = KvClient::new(server.channel());
-    let mut revisions = Vec::new();
-    for key in ["outside", "/light"] {
-        let put = light.put(PutRequest { key: key.into(), ..Default::default() }).await.expect("a put");
-        revisions.extend(put.into_inner().header.map(|header| header.revision));
-    }
-    assert!(revisions[1] - revisions[0] < 600, "{revisions:?}");
+    run(&server, &["del /a/ --prefix"]).await;
+    assert_eq!(listed(&server).await[0]["usedBytes"], stored().await - before);
+    run(&server, &[&format!("compact {}", keys + 2), &format!("put /a/k {}", "v".repeat(19_900))]).await;
+}
+
+#[tokio::test]
+async fn set_takes_what_list_prints_and_keeps_the_other_limit() {
+    let server = Server::start().await;
+    let set = async |flag, limit| server.ctl().args(["quota", "set", "/a/", flag, limit]).succeed().await;
+    assert_eq!(set("--bytes", "1.5 GB").await, "/a/, 0 B, 1.5 GB, 0, -\n");
+    assert_eq!(set("--keys", "7").await, "/a/, 0 B, 1.5 GB, 0, 7\n");
+    assert_eq!(set("--bytes", "-").await, "/a/, 0 B, -, 0, 7\n");
+    fails(server.ctl().line("quota set /a/ --keys none"), "use quota remove").await;
 }
 
 #[tokio::test]

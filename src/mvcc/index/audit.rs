@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use super::{Amount, Entry, KeyIndex, weight};
+use super::{Account, Entry, KeyIndex, weight};
 use crate::{
     error::Fault,
     mvcc::Store,
@@ -70,14 +70,14 @@ impl KeyIndex {
         {
             self.root.audit_tallies(revision);
         }
-        let mut quotas = fresh.quotas.0.clone();
-        for (prefix, quota) in &mut quotas {
-            quota.used = Amount::default();
+        assert!(self.quotas.0.keys().eq(fresh.quotas.0.keys()), "derived/quotas");
+        for (prefix, account) in &self.quotas.0 {
+            let mut counted = Account::default();
+            counted.quota.limits = fresh.quotas.0[prefix].quota.limits;
             for entry in self.from(prefix).take_while(|entry| entry.key.starts_with(prefix)) {
-                let (head, _, older) = entry.sizes();
-                quota.used += Amount { keys: (!entry.tombstone).into(), bytes: head + older };
+                counted.add_key(entry, self.compacted);
             }
+            assert_eq!(account.quota, counted.quota, "derived/quotas");
         }
-        assert_eq!(self.quotas.0, quotas, "derived/quotas");
     }
 }

@@ -231,7 +231,7 @@ impl Entry {
     }
 
     /// All revisions of the key, in order.
-    pub(in crate::mvcc) fn revisions(&self) -> impl Iterator<Item = Older> {
+    pub(in crate::mvcc) fn revisions(&self) -> impl DoubleEndedIterator<Item = Older> {
         self.past.iter().flat_map(|past| &past.0).copied().chain([self.as_older()])
     }
 
@@ -264,7 +264,7 @@ impl Entry {
             (self.main, self.tombstone)
         };
         let mut free = |old: &Older| {
-            *freed += old.size.bytes();
+            *freed += if old.tombstone { 0 } else { old.stored_bytes() };
             *old
         };
         let mut left = max;

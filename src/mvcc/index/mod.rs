@@ -34,6 +34,7 @@ use self::{
 use crate::types::{KeyRange, RangeEnd, Revision, SubRevision};
 
 pub(super) use entry::{Entry, Head, NotNewer, Older, Removed, Seen};
+pub(super) use quotas::{Account, ROW_BYTES};
 pub(crate) use quotas::{Amount, Quota, QuotaLimits};
 pub(super) use saved::Loader;
 pub(super) use size::Size;
@@ -97,7 +98,12 @@ impl KeyIndex {
 
     /// The entries from `start` on, in order.
     pub(super) fn from(&self, start: &[u8]) -> Entries<'_> {
-        self.root.from(start)
+        self.root.from(start, None)
+    }
+
+    /// Like [`Self::from`], for a reader of `revision`: most entries of deleted keys are skipped, at no cost.
+    pub(super) fn live_from(&self, start: &[u8], revision: Revision) -> Entries<'_> {
+        self.root.from(start, Some(revision))
     }
 
     /// Counts the keys from `start` on, and before `end`, that exist at `revision`. At a recent revision that takes
@@ -124,8 +130,8 @@ impl KeyIndex {
         self.changes += 1;
         let (held, quotas) = (&mut self.held, &mut self.quotas);
         self.root.push(key, head, |before, head| {
-            let replaced = Amount { keys: before.is_some_and(|entry| !entry.tombstone).into(), bytes: 0 };
-            quotas.count(key, replaced, Amount { keys: (!head.tombstone).into(), bytes: head.size.bytes() });
+            let new = Older { main: head.main.0, sub: head.sub, tombstone: head.tombstone, size: head.size };
+            quotas.count_write(key, before, new);
             if !room && !before.is_some_and(|entry| entry.hot.load(Ordering::Relaxed)) {
                 head.bytes = None;
             }
@@ -151,10 +157,10 @@ impl KeyIndex {
                     "tombstone is not its key's newest revision"
                 );
                 self.held -= weight(entry.bytes());
-                self.quotas.count(
+                self.quotas.count_write(
                     &entry.key,
-                    Amount { keys: 1, bytes: 0 },
-                    Amount { keys: 0, bytes: size.bytes() },
+                    Some(entry),
+                    Older { main: main.0, sub, tombstone: true, size },
                 );
                 entry.push(Head::tombstone(main, sub, size));
                 self.changes += 1;
@@ -214,10 +220,10 @@ impl KeyIndex {
                 if !entry.has_history() || stopped.is_some() || entry.key < next {
                     return true;
                 }
-                let mut freed = Amount::default();
-                let compacted = entry.compact(at, max - gone.rows.len(), gone, &mut freed.bytes);
-                if freed.bytes > 0 {
-                    self.quotas.count(&entry.key, freed, Amount::default());
+                let mut freed = 0;
+                let compacted = entry.compact(at, max - gone.rows.len(), gone, &mut freed);
+                if freed > 0 {
+                    self.quotas.count_removal(&entry.key, freed);
                 }
                 match compacted {
                     Compacted::Done => true,

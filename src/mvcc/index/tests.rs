@@ -75,6 +75,24 @@ fn leaves_shrink_with_their_keys() {
 }
 
 #[test]
+fn readers_and_deletions_skip_subtrees_without_live_keys() {
+    let (mut index, all) = (KeyIndex::new(0), KeyRange::from_wire("0".into(), "9".into()));
+    (0..50_000).for_each(|n| push(&mut index, format!("{n:05}").as_bytes(), head(2, None)));
+    let delete_all = |index: &mut KeyIndex, main| {
+        let step = |start: &Vec<u8>| {
+            index.delete(&all, start, Revision(main), |_| (0, Size::default())).map(Vec::from)
+        };
+        std::iter::successors(Some(b"0".to_vec()), step).count()
+    };
+    assert!(delete_all(&mut index, 3) > 700);
+    push(&mut index, b"31234", head(4, None));
+    let visited = [2, 4].map(|revision| index.live_from(b"0", Revision(revision)).count());
+    assert_eq!(visited, [50_000, 64]);
+    assert!(delete_all(&mut index, 5) <= 3);
+    assert_eq!(index.keys(), 0);
+}
+
+#[test]
 fn a_range_ends_where_it_says() {
     for (end, past) in [("", [false, true, true]), ("b", [false, true, true]), ("\0", [false; 3])] {
         let range = KeyRange::from_wire("a".into(), end.as_bytes().to_vec().into());

@@ -105,9 +105,9 @@ impl Node {
         }
     }
 
-    /// The entries from `start` on, in order.
-    pub fn from(&self, start: &[u8]) -> Entries<'_> {
-        let mut entries = Entries { leaf: [].iter(), above: Vec::new() };
+    /// The entries from `start` on, in order. Subtrees that are known to have no key at `live_at` are skipped.
+    pub fn from(&self, start: &[u8], live_at: Option<Revision>) -> Entries<'_> {
+        let mut entries = Entries { leaf: [].iter(), above: Vec::new(), live_at };
         entries.enter(self, start);
         entries
     }
@@ -198,7 +198,7 @@ impl Node {
     }
 
     /// Has `delete` delete keys at `revision` in one leaf, from `start` on; it returns how many. Also returns the first key
-    /// that belongs into the next leaf, if there is one.
+    /// that belongs into the next subtree with live keys, if there is one.
     pub fn delete_in_leaf(
         &mut self,
         start: &[u8],
@@ -213,11 +213,8 @@ impl Node {
             Children::Nodes(nodes) => {
                 let at = child_of(nodes, start);
                 let (deleted, next) = nodes[at].delete_in_leaf(start, revision, delete);
-                (
-                    deleted,
-                    next.or_else(|| nodes.get(at + 1).map(|next| next.first.clone())),
-                    CHANGES_MAX.get(),
-                )
+                let following = || Some(nodes[at + 1..].iter().find(|node| node.keys() > 0)?.first.clone());
+                (deleted, next.or_else(following), CHANGES_MAX.get())
             }
         };
         self.tally.change(revision, -deleted, changes_max);
@@ -360,11 +357,13 @@ pub(in crate::mvcc) struct Entries<'a> {
     leaf: slice::Iter<'a, Entry>,
     /// The nodes that follow on each level, from the root down.
     above: Vec<slice::Iter<'a, Node>>,
+    live_at: Option<Revision>,
 }
 
 impl<'a> Entries<'a> {
     fn enter(&mut self, node: &'a Node, start: &[u8]) {
         match &node.children {
+            _ if self.live_at.is_some_and(|revision| node.tally.at(revision) == Some(0)) => {}
             Children::Entries(entries) if start.is_empty() => self.leaf = entries.iter(),
             Children::Entries(entries) => {
                 self.leaf = entries[search(entries, start).unwrap_or_else(|at| at)..].iter();

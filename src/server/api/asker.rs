@@ -31,14 +31,14 @@ const ALLOWED_BYTES_MAX: Knob<usize> = Knob::new("asker.allowed_bytes_max", ALLO
 pub(crate) enum Resource {
     /// The memory of requests.
     Uploads,
+    /// The memory that decompression and decoding add to requests.
+    Operations,
     /// The memory that a response needs from its beginning to its end.
     Plans,
     /// The memory of values on their way to a client.
     Buffers,
     /// Bytes in the log that are not applied yet.
     Writes,
-    /// Parts of a quota that writes in flight may add.
-    Quotas,
     /// The memory of lease renewals on their way to the leader.
     Renewals,
 }
@@ -48,9 +48,8 @@ impl Resource {
     pub(super) fn allowed_at_once(self) -> usize {
         match self {
             Self::Renewals => ALLOWANCE_BYTES,
-            Self::Quotas => 0,
             Self::Writes => ALLOWED_BYTES_MAX.get() / 8,
-            Self::Uploads | Self::Plans | Self::Buffers => ALLOWED_BYTES_MAX.get(),
+            Self::Uploads | Self::Operations | Self::Plans | Self::Buffers => ALLOWED_BYTES_MAX.get(),
         }
     }
 }
@@ -61,6 +60,8 @@ pub(super) struct Holding {
     pub allowance: Semaphore,
     /// The bytes beyond the allowance.
     pub pooled: AtomicUsize,
+    /// What the connection may still take of a pool that caps each connection.
+    pub cap: OnceLock<Arc<Semaphore>>,
 }
 
 /// One connection of a client. Clones share its state.
@@ -73,6 +74,7 @@ struct State {
     remote: Option<SocketAddr>,
     places: Arc<Semaphore>,
     holdings: [Holding; 6],
+    write_debt: AtomicUsize,
     transferred: Arc<AtomicU64>,
     /// Closed when the connection is to be closed.
     evicted: Semaphore,
@@ -98,11 +100,16 @@ impl PartialEq for Connection {
 impl Connection {
     /// A connection with a client at `remote`.
     pub fn of(remote: Option<SocketAddr>) -> Self {
-        let holding = |_| Holding { allowance: Semaphore::new(ALLOWANCE_BYTES), pooled: AtomicUsize::new(0) };
+        let holding = |_| Holding {
+            allowance: Semaphore::new(ALLOWANCE_BYTES),
+            pooled: AtomicUsize::new(0),
+            cap: OnceLock::new(),
+        };
         Self(Arc::new(State {
             remote,
             places: Arc::new(Semaphore::new(REQUESTS_MAX)),
             holdings: std::array::from_fn(holding),
+            write_debt: AtomicUsize::new(0),
             transferred: Arc::default(),
             evicted: Semaphore::new(0),
             preferred_window: OnceLock::new(),
@@ -123,6 +130,11 @@ impl Connection {
 
     pub(super) fn holding(&self, resource: Resource) -> &Holding {
         &self.0.holdings[resource as usize]
+    }
+
+    /// What the connection's writes have cost beyond their price in the write window, and its later writes have not paid yet.
+    pub(crate) fn write_debt(&self) -> &AtomicUsize {
+        &self.0.write_debt
     }
 
     /// The bytes that an HTTP/2 connection has read and written.

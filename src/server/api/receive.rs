@@ -14,7 +14,8 @@ use super::{
 };
 use crate::{
     auth::codec::{Field, take_field},
-    server::limits::Limit,
+    error::Refusal,
+    server::{limits::Limit, settings::Limits},
     wire::{
         codec::{Codec, Raw, txn_status},
         etcdserverpb as pb,
@@ -30,8 +31,8 @@ pub(crate) type Messages<T> = BoxStream<'static, Result<T, Status>>;
 pub(super) trait RequestMessage: Sized + Send {
     fn from_bytes(bytes: Bytes) -> Result<Self, Status>;
 
-    /// About how much more memory than `bytes` the decoded message takes.
-    fn expansion(bytes: &[u8]) -> usize;
+    /// About how much more memory than `bytes` the decoded message takes. Fails if that would be spent only to refuse the message.
+    fn expansion(bytes: &[u8], limits: &Limits) -> Result<usize, Refusal>;
 }
 
 impl<T: Message + Default> RequestMessage for T {
@@ -39,8 +40,8 @@ impl<T: Message + Default> RequestMessage for T {
         Self::decode(bytes).map_err(|error| Status::internal(error.to_string()))
     }
 
-    fn expansion(_: &[u8]) -> usize {
-        0
+    fn expansion(_: &[u8], _: &Limits) -> Result<usize, Refusal> {
+        Ok(0)
     }
 }
 
@@ -56,26 +57,45 @@ impl RequestMessage for Transaction {
         decoded.map(Self).map_err(txn_status)
     }
 
-    /// An operation may have two bytes on the wire.
-    fn expansion(bytes: &[u8]) -> usize {
+    /// An operation may have two bytes on the wire. A small transaction is left to its handler, which checks in etcd's order.
+    fn expansion(bytes: &[u8], limits: &Limits) -> Result<usize, Refusal> {
         const OPERATION_BYTES: usize = 400;
+        const SMALL_OPERATIONS_MAX: usize = 1_024;
         const REQUEST_TXN: u64 = 4;
-        let (mut operations, mut next, mut nested) = (0, Some(bytes), Vec::new());
-        while let Some(mut txn) = next {
+        let (mut operations, mut next, mut nested) = (0, Some((bytes, limits.txn_ops_max)), Vec::new());
+        let (mut has_too_many, mut is_nested) = (false, false);
+        while let Some((mut txn, ops_max)) = next {
+            let (mut lengths, first_nested) = ([0; 3], nested.len());
             while let Some(field) = take_field(&mut txn) {
-                operations += 1;
-                let (2 | 3, Field::Bytes(mut operation)) = field else { continue };
-                while let Some(field) = take_field(&mut operation) {
+                let (list @ 1..=3, Field::Bytes(mut operation)) = field else { continue };
+                lengths[list as usize - 1] += 1;
+                while list > 1
+                    && let Some(field) = take_field(&mut operation)
+                {
                     if let (REQUEST_TXN, Field::Bytes(inner @ [_, ..])) = field {
-                        nested.push(inner);
+                        nested.push((inner, ops_max));
                     }
                 }
             }
+            // As in `mvcc::check_txn`, a nested transaction may use what its parent's longest list leaves.
+            let longest = lengths.into_iter().fold(0, usize::max);
+            nested[first_nested..].iter_mut().for_each(|(_, left)| *left = ops_max.saturating_sub(longest));
+            operations += lengths.iter().sum::<usize>();
+            has_too_many |= longest > ops_max;
             next = nested.pop();
+            is_nested |= next.is_some();
         }
-        operations * OPERATION_BYTES
+        match operations > SMALL_OPERATIONS_MAX {
+            true if has_too_many => Err(Refusal::TooManyOps),
+            // A nested transaction goes through the log, even if it only reads.
+            true if is_nested && bytes.len() > limits.request_bytes_max => Err(Refusal::RequestTooLarge),
+            _ => Ok(operations * OPERATION_BYTES),
+        }
     }
 }
+
+/// [`RequestMessage::expansion`] of some type of message.
+type Expansion = fn(&[u8], &Limits) -> Result<usize, Refusal>;
 
 /// The body of a request.
 pub(crate) struct RequestBody {
@@ -105,7 +125,7 @@ impl RequestBody {
     async fn encoded(
         mut self,
         client: &Client,
-        expansion: fn(&[u8]) -> usize,
+        expansion: Expansion,
     ) -> Result<(Bytes, Option<Permit>), Status> {
         let bytes_max = client.member().limits().message_bytes_max();
         let message = match self.metered.whole().await?.and_then(|whole| unframed(whole, bytes_max)) {
@@ -116,7 +136,7 @@ impl RequestBody {
             }
             None => Box::pin(only_message(Body::new(self.metered), None, bytes_max)).await?,
         };
-        let bytes = expansion(&message);
+        let bytes = expansion(&message, client.member().limits())?;
         if bytes < UNCOUNTED_BYTES_MAX.get() {
             return Ok((message, None));
         }
@@ -160,7 +180,7 @@ async fn only_message(
 async fn decompressed(
     client: &Client,
     mut body: Metered,
-    expansion: fn(&[u8]) -> usize,
+    expansion: Expansion,
 ) -> Result<(Bytes, Permit), Status> {
     let (bytes_max, mut framed) = (client.member().limits().message_bytes_max(), Vec::new());
     while let Some(frame) = body.frame().await {
@@ -175,7 +195,7 @@ async fn decompressed(
     let decompress =
         || only_message(Body::new(Full::new(framed.clone())), Some(CompressionEncoding::Gzip), bytes_max);
     let first = decompress().await?;
-    let bytes = first.len() + expansion(&first);
+    let bytes = first.len() + expansion(&first, client.member().limits())?;
     if let Some(permit) = pool.try_acquire(client.connection(), bytes) {
         return Ok((first, permit));
     }
@@ -189,12 +209,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nested_operations_count() {
-        let inner = pb::TxnRequest { failure: vec![pb::RequestOp::default(); 9], ..Default::default() };
-        let success = vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestTxn(inner)) }; 10];
-        assert_eq!(
-            Transaction::expansion(&pb::TxnRequest { success, ..Default::default() }.encode_to_vec()),
-            100 * 400
-        );
+    fn nested_operations_count_and_too_many_are_refused_undecoded() {
+        let expansion = |outer, inner, request_bytes_max| {
+            let inner =
+                pb::TxnRequest { failure: vec![pb::RequestOp::default(); inner], ..Default::default() };
+            let success =
+                vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestTxn(inner)) }; outer];
+            let bytes = pb::TxnRequest { success, ..Default::default() }.encode_to_vec();
+            Transaction::expansion(&bytes, &Limits { request_bytes_max, ..Limits::default() })
+        };
+        assert_eq!(expansion(64, 64, 1 << 20), Ok(64 * 65 * 400));
+        assert_eq!(expansion(64, 65, 1 << 20), Err(Refusal::TooManyOps));
+        assert_eq!(expansion(2_000, 0, 1 << 20), Err(Refusal::TooManyOps));
+        assert_eq!(expansion(64, 64, 1_000), Err(Refusal::RequestTooLarge));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::budget::{Budget, Pace, Pool, StallTimer};
+use super::budget::{Budget, LARGE_VALUE_BYTES, Pace, Pool, StallTimer};
 
 const TICK_MS: u64 = 250;
 
@@ -13,6 +13,7 @@ const IDLE_MS: u64 = 600_000;
 /// that another connection has reserved.
 pub(crate) fn watch_for_stall(budget: &Budget, pace: &Arc<Pace>, pool: &Arc<Pool>, shared: usize) {
     let (pace, pool, scheduler) = (Arc::downgrade(pace), pool.clone(), budget.scheduler.clone());
+    let buffers = budget.buffers.clone();
     budget.scheduler.spawn(Box::pin(async move {
         let mut stalled = StallTimer::default();
         loop {
@@ -24,8 +25,13 @@ pub(crate) fn watch_for_stall(budget: &Budget, pace: &Arc<Pace>, pool: &Arc<Pool
             if !is_in_the_way {
                 stalled.reset();
             }
-            if stalled.is_over(held, pool.capacity()) || stalled.idle_millis() >= IDLE_MS {
-                return pace.connection.evict(held);
+            // Nobody waits long for a buffer, so for those the client's idle time before the wait counts.
+            let buffered = buffers.held_by(&pace.connection);
+            let blocks_buffers = stalled.is_frozen()
+                && buffered > LARGE_VALUE_BYTES
+                && buffers.keeps_waiting(&pace.connection, buffered);
+            if blocks_buffers || stalled.is_over(held, pool.capacity()) || stalled.idle_millis() >= IDLE_MS {
+                return pace.connection.evict(held + buffered);
             }
         }
     }));

@@ -32,9 +32,14 @@ impl Upload {
         Self { budget, connection, permit: None, pace: None }
     }
 
+    /// The memory of all requests and responses.
+    pub fn budget_bytes(&self) -> usize {
+        self.budget.bytes_max
+    }
+
     /// Reserves `bytes` if that takes no waiting.
     pub fn try_reserve(&mut self, bytes: usize) -> bool {
-        self.permit = self.budget.try_upload(&self.connection, bytes);
+        self.permit = self.budget.uploads.try_acquire(&self.connection, bytes);
         self.permit.is_some()
     }
 

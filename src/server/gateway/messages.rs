@@ -11,14 +11,21 @@ use serde_json::{Deserializer, Value};
 use tokio::time::Instant;
 use tonic::Status;
 
-use super::{json::Json, syntax};
+use super::{json::Json, operations, syntax};
 use crate::{
-    server::api::{Permit, Upload},
+    error::Refusal,
+    server::{
+        api::{Permit, Upload},
+        limits::Limit,
+    },
     wire::grpc::framed,
 };
 
 /// A request is parsed after each frame up to this size, so that an error in it is found at once.
 const SMALL_BYTES: usize = 4 << 10;
+
+/// What a value of JSON takes at most while it is parsed and converted.
+const VALUE_BYTES: usize = 1 << 10;
 
 /// A client's request. Reads the JSON objects as they arrive.
 pub(super) struct Asked {
@@ -31,6 +38,8 @@ pub(super) struct Asked {
     /// The memory of the last message.
     pub memory: Option<Permit>,
     nesting: Nesting,
+    /// Set for a transaction. A large one with more operations is refused before it is parsed.
+    pub txn_ops_max: Option<usize>,
 }
 
 /// Finds where an object may end, so that a large one is not parsed again for each frame.
@@ -39,6 +48,9 @@ struct Nesting {
     depth: usize,
     in_string: bool,
     escaped: bool,
+    /// About how many values the last message has so far, and the largest has had.
+    values: usize,
+    values_max: usize,
 }
 
 impl Nesting {
@@ -48,10 +60,15 @@ impl Nesting {
             match (std::mem::take(&mut self.escaped), self.in_string, byte) {
                 (false, true, b'\\') => self.escaped = true,
                 (false, _, b'"') => self.in_string = !self.in_string,
-                (_, false, b'{' | b'[') => self.depth += 1,
+                (_, false, b'{' | b'[') => {
+                    self.values = if self.depth == 0 { 0 } else { self.values + 1 };
+                    self.depth += 1;
+                }
+                (_, false, b',') => self.values += 1,
                 (_, false, b'}' | b']') => self.depth = self.depth.saturating_sub(1),
                 _ => {}
             }
+            self.values_max = self.values_max.max(self.values);
             is_reached || self.depth == 0 && !self.in_string && !byte.is_ascii_whitespace()
         })
     }
@@ -67,6 +84,7 @@ impl Asked {
             ended: false,
             upload,
             memory: None,
+            txn_ops_max: None,
             nesting: Nesting::default(),
         }
     }
@@ -75,6 +93,15 @@ impl Asked {
     pub async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         self.memory = None;
         loop {
+            if self.buffer.len() > 16 * SMALL_BYTES
+                && self.txn_ops_max.is_some_and(|max| operations::needed(&self.buffer) > Some(max))
+            {
+                return Err(Refusal::TooManyOps.into());
+            }
+            if self.nesting.values_max * VALUE_BYTES > self.upload.budget_bytes() {
+                Limit::Memory.reached();
+                return Err(Refusal::RequestTooLarge.into());
+            }
             let mut values = Deserializer::from_slice(&self.buffer).into_iter::<Value>();
             match values.next() {
                 Some(Ok(value)) => {

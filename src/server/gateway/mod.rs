@@ -16,6 +16,7 @@ mod answers;
 mod json;
 mod messages;
 mod methods;
+mod operations;
 mod socket;
 pub(super) mod syntax;
 mod transcode;
@@ -120,6 +121,9 @@ impl Gateway {
             head.extensions.get().cloned().unwrap_or_default(),
         );
         let mut asked = Asked::new(body, rpc.input.clone(), self.json_bytes_max(), upload);
+        if rpc.input.name() == "TxnRequest" {
+            asked.txn_ops_max = Some(self.grpc.services().member.limits().txn_ops_max);
+        }
         let first = match asked.next().await {
             Ok(first) => first,
             Err(status) => return refusal(&status),

@@ -18,6 +18,7 @@ use super::{
     hooks::{BackupHooks, IntegrityHooks},
     jobs::{ApplyJob, BackupJob, LogJob, MaintenanceJob, Waiter},
     probe::Probe,
+    quota_writes::QuotaWrites,
     recovery::Foreseen,
     sessions::Sessions,
     stats::Stats,
@@ -36,7 +37,7 @@ use crate::{
     raft::Raft,
     runtime::{PeerNet as _, Runtime},
     server::{
-        api::{Header, LogLimit, Pool},
+        api::{Header, LogLimit},
         settings::Settings,
     },
     state::{self, Alarm, AlarmKind, Command, Current, Receipts, State},
@@ -81,7 +82,7 @@ pub(super) struct Shared<R: Runtime> {
     pub deferred: DeferredReads<Reads<R>>,
     pub receipts: Mutex<Receipts>,
     /// Limits the writes in flight under each prefix with a quota.
-    pub quota_writes: Mutex<BTreeMap<Bytes, Arc<Pool>>>,
+    pub quota_writes: Arc<QuotaWrites>,
     pub quota_warnings: Arc<LogLimit>,
     pub facts: Facts,
     pub stats: Arc<Stats>,

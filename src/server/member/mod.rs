@@ -41,6 +41,8 @@ mod log_worker;
 mod maintenance;
 pub(crate) mod probe;
 mod quorum_watch;
+mod quota_rules;
+mod quota_writes;
 mod quotas;
 mod reads;
 mod recovery;
@@ -56,6 +58,7 @@ mod v2;
 mod v2_api;
 mod watch_worker;
 mod withdrawn;
+mod write_cost;
 mod write_window;
 mod writes;
 

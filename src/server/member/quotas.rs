@@ -1,60 +1,32 @@
 //! Sets quotas by prefix, and checks writes against them before they are proposed.
 //!
-//! A member does not know the others' writes in flight. So each keeps its own within an equal part of a fortieth of the
-//! quota, or to one write: by no more than that can all together exceed it. One that replays its log may know no voter yet.
+//! A member keeps its writes in flight within its [share](super::quota_rules::fits_share) of what is left of a quota. Beyond that
+//! it sends one write at a time, after it has caught up with the others.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 
-use super::context::Handle;
+use super::{
+    context::Handle,
+    quota_rules::{Excess, Space, check, is_terminating},
+    quota_writes::{Obstacle, Reservation},
+    write_window::Admitted,
+};
 use crate::{
     auth::Who,
     error::Refusal,
     go,
     mvcc::Growth,
     runtime::{PeerNet as _, Runtime},
-    server::api::{Connection, LocalMember as _, Permit, Pool, Resource, WriteError},
-    state::{Command, QuotaChange, needs_of},
-    sync::lock,
+    server::api::{LocalMember as _, WriteError},
+    state::{Command, QuotaChange, Request, needs_of},
     types::NodeId,
 };
 
-/// The writes in flight on all members are at most this part of a quota.
-const OVERSHOOT_PART: u128 = 40;
-
-/// Writes that create no key may use this part more of the bytes. Kubernetes updates a Pod before it deletes it.
-const UPDATES_PART: u64 = 40;
-
-/// The permits of one member's part.
-const PERMITS: u32 = 1 << 24;
-
-/// The permits that a write needs. A value that it keeps may have any size up to `value_bytes_max` by then.
-fn weight(Growth { quota, adds, kept_values, .. }: &Growth, members: usize, value_bytes_max: u64) -> u32 {
-    let part = |adds: u64, limit: Option<u64>| {
-        let scaled = u128::from(adds) * u128::from(PERMITS) * OVERSHOOT_PART * members.max(1) as u128;
-        limit.map_or(0, |limit| scaled.div_ceil(limit.max(1).into()).min(PERMITS.into()) as u32)
-    };
-    part(adds.keys, quota.limits.keys)
-        .max(part(adds.bytes + kept_values * value_bytes_max, quota.limits.bytes))
-}
-
-/// Why a quota has no room for a write.
-fn excess(Growth { prefix, quota, adds, .. }: &Growth) -> Option<String> {
-    let is_update = adds.keys == 0;
-    let over = |used: u64, adds: u64, limit: Option<u64>, unit: &str, advice: &str| {
-        let limit = limit.filter(|limit| {
-            adds > 0 && used + adds > limit + if is_update { limit / UPDATES_PART } else { 0 }
-        })?;
-        let prefix = go::quote(prefix);
-        Some(format!(
-            "etcdserver: quota of prefix {prefix} exceeded: {used} of {limit} {unit} are used, and the write adds {adds}; {advice}, or raise the quota"
-        ))
-    };
-    over(quota.used.keys, adds.keys, quota.limits.keys, "keys", "delete keys").or_else(|| {
-        over(quota.used.bytes, adds.bytes, quota.limits.bytes, "bytes", "delete keys and compact the history")
-    })
-}
+/// While a compaction runs, a write that finds too few bytes is checked again so often, after this pause.
+const COMPACTION_CHECKS_MAX: usize = 60;
+const COMPACTION_PAUSE: Duration = Duration::from_millis(50);
 
 impl<R: Runtime> Handle<R> {
     /// A member that is known to skip the entries of quotas.
@@ -71,85 +43,106 @@ impl<R: Runtime> Handle<R> {
         self.submit(id, change.append_to(&request)).await.map(drop)
     }
 
-    /// Waits for a command's turn under its quotas, and then for `admit`, unless it would exceed one. The caller keeps the
-    /// permits until the command is applied.
-    pub(super) async fn within_quotas<T, F: Future<Output = Result<T, Refusal>>>(
+    /// Waits until a write has its slot from `admit` and fits its quotas, unless it would exceed one.
+    pub(super) async fn within_quotas<F: Future<Output = Result<Admitted, Refusal>>>(
         &self,
-        who: &Who,
-        connection: &Connection,
-        command: &Command,
+        write: &Request,
         admit: impl Fn() -> F,
-    ) -> Result<(T, Vec<Permit>), WriteError> {
-        let (members, value_bytes_max) =
-            (self.view().roster.voters().count(), self.limits().request_bytes_max as u64);
-        let look = || {
-            let growth = match command {
-                Command::Put(put) => self.shared.state().store().growth_by_put(put),
-                Command::Txn(txn) => self.shared.state().store().growth_by_txn(txn),
-                _ => Vec::new(),
-            };
-            let weights =
-                growth.iter().map(|growth| (growth.prefix.clone(), weight(growth, members, value_bytes_max)));
-            (
-                growth.iter().find_map(excess),
-                weights.filter(|(_, weight)| *weight > 0).collect::<BTreeMap<_, _>>(),
-            )
-        };
-        let mut is_fresh = false;
+    ) -> Result<Admitted, WriteError> {
+        let (mut has_caught_up, mut turn, mut compaction_checks) = (false, None, 0);
         loop {
-            let (excess, weights) = look();
-            // The error names the prefix, and a turn delays others.
-            let denied = match self.auth_revision().is_some() && !weights.is_empty() {
-                true => self.permits(who, &needs_of(command)).await.err(),
-                false => None,
+            // The slot comes first, because a write may grow while it waits: an update may become a creation.
+            let mut admitted = admit().await?;
+            let released = self.shared.quota_writes.released.notified();
+            let is_compacting = has_caught_up
+                && *self.shared.facts.compacted.borrow() < self.shared.state().store().compacted();
+            let obstacle = match self.reserve(&write.command, turn.is_some()) {
+                Ok(reservation) => {
+                    admitted.quotas = reservation;
+                    return Ok(admitted);
+                }
+                Err(obstacle) => obstacle,
             };
-            if !is_fresh
-                && (denied.is_some() || excess.is_some() || weights.values().any(|weight| *weight == PERMITS))
-            {
-                // A write through another member may have made room, or taken it.
-                self.catch_up().await?;
-                is_fresh = true;
-                continue;
-            }
-            if let Some(error) = denied.map(Into::into).or_else(|| Some(self.over_quota(who, excess?))) {
-                return Err(error);
-            }
-            let mut permits = Vec::new();
-            // The longest prefix first, so that a queue under it holds nothing that its siblings need.
-            for (prefix, weight) in weights.iter().rev() {
-                permits.push(
-                    self.in_flight_under(prefix.clone())
-                        .acquire(&who.user, connection, *weight as usize)
-                        .await,
-                );
-            }
-            let admitted = admit().await?;
-            // An update may have become a creation while it waited.
-            if let (None, needed) = look()
-                && needed.iter().all(|(prefix, weight)| weights.get(prefix) >= Some(&(weight - weight / 8)))
-            {
-                return Ok((admitted, permits));
+            drop(admitted);
+            match obstacle {
+                _ if !has_caught_up => {
+                    // A write through another member may have made room, or taken it.
+                    self.catch_up().await?;
+                    has_caught_up = true;
+                    // The error names the prefix, and a turn delays others.
+                    if self.auth_revision().is_some() {
+                        let who = Who { user: write.user.clone(), revision: write.auth_revision };
+                        self.permits(&who, &needs_of(&write.command)).await?;
+                    }
+                }
+                Obstacle::Share(queue) if turn.is_none() => turn = Some(queue.lock_owned().await),
+                Obstacle::Share(_) => released.await,
+                Obstacle::Full(.., Excess::Bytes(_))
+                    if is_compacting && compaction_checks < COMPACTION_CHECKS_MAX =>
+                {
+                    (turn, compaction_checks) = (None, compaction_checks + 1);
+                    self.sleep(COMPACTION_PAUSE).await;
+                }
+                Obstacle::Full(prefix, growth, excess) => {
+                    return Err(
+                        self.over_quota(&write.user, explain(&prefix, &growth, excess, is_compacting))
+                    );
+                }
             }
         }
     }
 
-    fn over_quota(&self, who: &Who, text: String) -> WriteError {
+    fn reserve(&self, command: &Command, has_turn: bool) -> Result<Option<Reservation>, Obstacle> {
+        let (state, voters) = (self.shared.state(), self.view().roster.voters().count() as u64);
+        let growths = || match command {
+            Command::Put(put) => state.store().growth_by_put(put),
+            Command::Txn(txn) => state.store().growth_by_txn(txn),
+            _ => BTreeMap::new(),
+        };
+        let check = |prefix: &Bytes, growth: &Growth| {
+            check(growth, || is_terminating(command), || self.space_beside(prefix))
+        };
+        self.shared.quota_writes.reserve(growths, check, voters, has_turn)
+    }
+
+    fn space_beside(&self, prefix: &[u8]) -> Space {
+        let quotas = self.shared.state().store().quotas();
+        let others =
+            quotas.iter().filter(|(other, _)| !other.starts_with(prefix) && !prefix.starts_with(other));
+        let unused = others.filter_map(|(_, quota)| quota.limits.bytes?.checked_sub(quota.used.bytes));
+        Space {
+            free: self.limits().quota_bytes_max.saturating_sub(self.db_size()),
+            promised: unused.fold(0, u64::saturating_add),
+        }
+    }
+
+    fn over_quota(&self, user: &str, text: String) -> WriteError {
         self.shared.stats.quota_refusals.add(1);
         if self.shared.quota_warnings.admit(self, None) {
-            tracing::warn!(
-                user = who.user,
-                error = text,
-                "refused a write that exceeds the quota of its prefix"
-            );
+            tracing::warn!(user, error = text, "refused a write that exceeds the quota of its prefix");
         }
         WriteError::OverQuota(text)
     }
+}
 
-    fn in_flight_under(&self, prefix: Bytes) -> Arc<Pool> {
-        let mut all = lock(&self.shared.quota_writes);
-        if !all.contains_key(&prefix) {
-            all.retain(|_, writes| Arc::strong_count(writes) > 1);
-        }
-        all.entry(prefix).or_insert_with(|| Pool::new(Resource::Quotas, PERMITS as usize)).clone()
-    }
+fn explain(
+    prefix: &[u8],
+    Growth { quota, adds, .. }: &Growth,
+    excess: Excess,
+    is_compacting: bool,
+) -> String {
+    let (used, limit, adds, unit) = match excess {
+        Excess::Keys(limit) => (quota.used.keys, limit, adds.keys, "keys"),
+        Excess::Bytes(limit) => (quota.used.bytes, limit, adds.bytes, "bytes"),
+    };
+    let advice = match excess {
+        _ if adds > limit => "",
+        Excess::Keys(_) => "delete keys, or ",
+        Excess::Bytes(_) if is_compacting => "wait for the running compaction, or ",
+        Excess::Bytes(_) => "delete keys and compact the history, or ",
+    };
+    let prefix = go::quote(prefix);
+    format!(
+        "etcdserver: quota of prefix {prefix} exceeded: {used} of {limit} {unit} are used, and the write adds {adds}; {advice}raise the quota"
+    )
 }

@@ -1,92 +1,103 @@
-//! Limits the bytes of this member's writes between their proposal and their application.
+//! Limits this member's writes between their proposal and their application.
 //!
-//! The log is one queue for all clients, so whatever is in it delays a light client's write. Heavy clients wait here instead,
-//! in a fair order. The window grows as long as that adds no latency, so that a slow disk or a distant leader is still kept busy.
+//! The log is one queue for all clients, so whatever is in it delays a light client's write. Heavy clients wait here instead, in a
+//! fair order, for a slot of their write's [cost](super::write_cost). The window has a fixed size. A write leaves it when it is
+//! applied, or after a fixed time in which it has only waited for disks or the network. So latency can't shut the window.
 
-use std::sync::Arc;
-
-use crate::{
-    knob::Knob,
-    server::api::{Pool, Resource},
-    sync::{Mutex, lock},
-    types::Instant,
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
 };
 
-const BYTES_MIN: Knob<usize> = Knob::new("write_window.bytes_min", 512 << 10, 4_096..=65_536);
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// A write may take so much longer than one and a half times the baseline.
-const SLACK_MS: u64 = 2;
+use super::{
+    quota_writes::Reservation,
+    write_cost::{self, ApplyTimes},
+};
+use crate::{
+    knob::Knob,
+    server::api::{Connection, Permit, Pool, Resource},
+};
 
-/// The baseline is at most so many times what any write takes: a hiccup may have fallen into its measurement.
-const BASELINE_WRITES_MAX: u64 = 3;
+const WINDOW_BYTES: Knob<usize> = Knob::new("write_window.bytes_min", 1_536 << 10, 4_096..=65_536);
 
-/// After this time the baseline is measured again, because a full window hides how quick a write can be.
-const PERIOD_MS: Knob<u64> = Knob::new("write_window.period_ms", 30_000, 100..=5_000);
+/// Each write pays this part of its connection's debt.
+const DEBT_PARTS: usize = 8;
 
 pub(super) struct WriteWindow {
-    pub pool: Arc<Pool>,
-    bytes_max: usize,
-    baseline: Mutex<Baseline>,
+    slots: Arc<Pool>,
+    /// Bounds the writes in flight, with those that have left the window.
+    in_flight: Arc<Semaphore>,
+    in_flight_max: u32,
+    pub apply_times: ApplyTimes,
 }
 
-/// The mean latency of writes while the smallest window is full. The quickest write would not do: under any load, most also wait
-/// for the fsync before their own.
-enum Baseline {
-    /// From the writes that were proposed `since` the window is the smallest, until one that was proposed after the `first` had ended.
-    Measuring {
-        since: Instant,
-        first: Option<Instant>,
-        millis: u64,
-        writes: u64,
-    },
-    Known {
-        millis: u64,
-        until: Instant,
-    },
-}
-
-impl Baseline {
-    fn since(since: Instant) -> Self {
-        Self::Measuring { since, first: None, millis: 0, writes: 0 }
-    }
+/// What a write holds until it is applied.
+pub(super) struct Admitted {
+    /// The cost without a debt.
+    pub price: usize,
+    pub slot: Permit,
+    /// None if the slot is from the connection's allowance.
+    pub in_flight: Option<OwnedSemaphorePermit>,
+    pub quotas: Option<Reservation>,
 }
 
 impl WriteWindow {
-    pub fn new(bytes_max: usize) -> Self {
+    pub fn new(in_flight_max: usize) -> Self {
+        let in_flight_max = in_flight_max.clamp(WINDOW_BYTES.get(), 1 << 28);
+        let slots = Pool::new(Resource::Writes, WINDOW_BYTES.get());
         Self {
-            pool: Pool::new(Resource::Writes, BYTES_MIN.get()),
-            bytes_max: bytes_max.max(BYTES_MIN.get()),
-            baseline: Mutex::new(Baseline::since(Instant(0))),
+            slots,
+            in_flight: Arc::new(Semaphore::new(in_flight_max)),
+            in_flight_max: in_flight_max as u32,
+            apply_times: ApplyTimes::default(),
         }
     }
 
-    /// A write of this `cost` that was `proposed` has been applied `now`.
-    pub fn observe(&self, cost: usize, proposed: Instant, now: Instant) {
-        let (took, baseline) = (now.since(proposed), &mut *lock(&self.baseline));
-        self.pool.resize(|bytes, is_full| {
-            match baseline {
-                Baseline::Known { millis, until } if now < *until && took <= *millis * 3 / 2 + SLACK_MS => {
-                    *millis = (BASELINE_WRITES_MAX * took).min(*millis);
-                    return if is_full { (bytes + cost).min(self.bytes_max) } else { bytes };
-                }
-                Baseline::Known { until, .. } if now < *until && bytes > BYTES_MIN.get() + cost / 2 => {
-                    return bytes - cost / 2;
-                }
-                Baseline::Known { .. } => *baseline = Baseline::since(now),
-                Baseline::Measuring { since, .. } if !is_full || proposed < *since => {
-                    *baseline = Baseline::since(*since)
-                }
-                Baseline::Measuring { first, millis, writes, .. } => {
-                    (*millis, *writes) = (*millis + took, *writes + 1);
-                    if proposed >= *first.get_or_insert(now) {
-                        *baseline =
-                            Baseline::Known { millis: *millis / *writes, until: now.after(PERIOD_MS.get()) };
-                    }
-                }
-            }
-            BYTES_MIN.get()
-        });
+    /// Admits a small write from its connection's allowance.
+    pub fn skip_queue(&self, connection: &Connection, price: usize) -> Option<Admitted> {
+        let slot = self.slots.take_allowance(connection, price + instalment(connection))?;
+        Some(Admitted { price, slot, in_flight: None, quotas: None })
     }
+
+    /// Waits for a slot. The write's price and its connection's debt may change meanwhile.
+    pub async fn enter(
+        &self,
+        user: &str,
+        connection: &Connection,
+        price_now: impl Fn() -> usize,
+    ) -> Admitted {
+        let mut asked = price_now() + instalment(connection);
+        loop {
+            let mut slot = self.slots.acquire(user, connection, asked).await;
+            let price = price_now();
+            let cost = price + instalment(connection);
+            if cost <= 2 * asked {
+                slot.shrink_to(cost);
+                let bytes = slot.pooled_bytes().min(self.in_flight_max as usize) as u32;
+                let in_flight = match slot.is_pooled() {
+                    true => self.in_flight.clone().acquire_many_owned(bytes).await.ok(),
+                    false => None,
+                };
+                return Admitted { price, slot, in_flight, quotas: None };
+            }
+            asked = cost;
+        }
+    }
+}
+
+fn instalment(connection: &Connection) -> usize {
+    connection.write_debt().load(Relaxed) / DEBT_PARTS
+}
+
+/// Settles a write that has paid `price` and an instalment, and `took` so long to apply.
+pub(super) fn settle(connection: &Connection, price: usize, took: Duration) {
+    let unpaid = write_cost::of_time(took).saturating_sub(price);
+    // With a greater debt, too, each write would have the window to itself.
+    let debt_max = DEBT_PARTS * WINDOW_BYTES.get();
+    let after = |debt: usize| Some((debt - debt.div_ceil(DEBT_PARTS)).saturating_add(unpaid).min(debt_max));
+    let _ = connection.write_debt().fetch_update(Relaxed, Relaxed, after);
 }
 
 #[cfg(test)]
@@ -94,33 +105,16 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
-    use crate::server::api::Connection;
-
-    /// The window in MiB after twenty rounds of writes, whose latency depends on the round, their number in it, and the window.
-    fn settled(latency: impl Fn(u64, u64, u64) -> u64) -> usize {
-        let (window, client, mut now) = (WriteWindow::new(32 << 20), Connection::default(), Instant(0));
-        let _full = window.pool.force(&client, 1 << 30);
-        let mut waiting = Box::pin(window.pool.acquire("", &client, 1 << 20));
-        assert!(waiting.as_mut().now_or_never().is_none());
-        for round in 0..20 {
-            let (proposed, writes) = (now, window.pool.capacity() as u64 >> 17);
-            for write in 0..writes {
-                now = proposed.after(latency(round, write, writes));
-                window.observe(128 << 10, proposed, now);
-            }
-        }
-        window.pool.capacity() >> 20
-    }
 
     #[test]
-    fn the_window_grows_with_distance_and_not_with_a_queue() {
-        assert_eq!(settled(|_, _, writes| 100 + writes / 8), 32);
-        assert!(settled(|_, _, writes| 3 * writes) <= 1);
-    }
-
-    #[test]
-    fn the_window_grows_on_a_disk_that_is_slow_or_becomes_so() {
-        assert_eq!(settled(|_, write, _| if write == 0 { 100 } else { 200 }), 32);
-        assert_eq!(settled(|round, _, _| if round < 3 { 2 } else { 200 }), 32);
+    fn writes_that_took_longer_than_they_paid_for_slow_down_their_own_connection() {
+        let (window, heavy, light) =
+            (WriteWindow::new(32 << 20), Connection::default(), Connection::default());
+        let enter = |connection| window.enter("", connection, || 1_000).now_or_never();
+        settle(&heavy, 1_000, Duration::from_secs(1));
+        let first = enter(&heavy);
+        assert!(first.is_some() && enter(&heavy).is_none() && enter(&light).is_some());
+        (0..50).for_each(|_| settle(&heavy, 1_000, Duration::ZERO));
+        assert!(enter(&heavy).is_some(), "cheap writes pay the debt off");
     }
 }

@@ -7,53 +7,46 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::future::join;
 use tokio::sync::oneshot;
 
-use super::{context::Handle, deferred_reads::Reads, gather::Gathering, stats::During};
+use super::{
+    context::Handle,
+    deferred_reads::Reads,
+    gather::Gathering,
+    stats::During,
+    write_cost,
+    write_window::{Admitted, settle},
+};
 use crate::{
     auth::Who,
     error::Refusal,
     knob::Knob,
-    mvcc::{Compare, CompareTarget, Op, OpResponse, PutRequest, TxnRequest},
+    lease::Lease,
+    mvcc::{Op, OpResponse},
     node::{Answer, Request},
-    runtime::{Clock as _, Runtime},
+    runtime::Runtime,
     server::{
         api::{
-            Charge, Connection, Header, LocalMember as _, Permit, RequestContext, RequestTimer, Stage,
-            WriteError,
+            Charge, Connection, Header, LocalMember as _, RequestContext, RequestTimer, Stage, WriteError,
         },
         limits::Limit,
     },
     state::{self, Command, Reply},
     sync::lock,
-    types::{KeyRange, RangeEnd},
     wire,
 };
 
-/// What an operation costs besides its bytes, and each key that it makes all members visit.
-const OPERATION_COST: usize = 256;
-const KEY_COST: usize = 64;
+/// A larger entry is not kept while its write waits, but encoded again.
+const KEPT_ENTRY_BYTES_MAX: usize = 8 << 10;
 
-/// What each value of a compared range costs. To add up their sizes would take as long as a visit.
-const VALUE_COST: usize = 8 << 10;
+/// A write leaves the window after this time if no entry was applied meanwhile, and else after so many times as long.
+const SLOT_TIME: Duration = Duration::from_millis(30);
+const SLOT_TIMES_MAX: usize = 5;
 
-/// If the branches of a transaction differ by more, it pays for the one that would run now.
-const BRANCH_COST_MIN: Knob<usize> = Knob::new("writes.branch_cost_min", 16 << 10, 1..=512);
-
-/// After this time a write gives up its place in the window: it may have been lost with a leader.
-const PLACE_MAX: Duration = Duration::from_secs(1);
-
-/// A write that costs more keeps its place for a quarter longer than it took. A request that needs apply workers several times, as a
-/// renewal does at its member and at the leader, then waits for one such write, and not for one at each step.
-const LONG_COST_MIN: Knob<usize> = Knob::new("writes.long_cost_min", 16 << 20, 4_096..=65_536);
-
-/// What a write holds until it is applied.
-pub(super) struct Admitted {
-    cost: usize,
-    place: Permit,
-    quotas: Vec<Permit>,
-}
+/// A write that takes longer to apply keeps its slot for a quarter of its latency more, up to [`PAUSE_MAX`]. A renewal needs the apply
+/// workers of its member and of the leader. It then waits for one such write, and not for one at each step.
+const LONG_APPLY_MICROS: Knob<u64> = Knob::new("write_window.long_apply_micros", 100_000, 100..=2_000);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Whether a proposal has failed. One that was applied and refused has not.
 fn has_failed(answer: &Result<Answer, Refusal>) -> bool {
@@ -70,27 +63,6 @@ fn may_read(command: &Command) -> bool {
         }
         _ => false,
     }
-}
-
-fn bytes_of_range(range: &KeyRange) -> usize {
-    range.start.len() + if let RangeEnd::Before(end) = &range.end { end.len() } else { 0 }
-}
-
-fn bytes_of_compares(txn: &TxnRequest) -> usize {
-    let value = |target: &_| if let CompareTarget::Value(value) = target { value.len() } else { 0 };
-    txn.compare.iter().map(|compare| bytes_of_range(&compare.range) + value(&compare.target)).sum()
-}
-
-/// What operations cost that do not run: about their bytes in the log.
-fn bytes_of(ops: &[Op]) -> usize {
-    let bytes = |op: &Op| match op {
-        Op::Put(put) => put.key.len() + put.value.len(),
-        Op::Delete(delete) => bytes_of_range(&delete.range),
-        Op::Range(range) => bytes_of_range(&range.range),
-        Op::Txn(nested) => bytes_of_compares(nested) + bytes_of(&nested.success) + bytes_of(&nested.failure),
-        Op::Missing => 0,
-    };
-    ops.iter().map(bytes).sum()
 }
 
 impl<R: Runtime> Handle<R> {
@@ -127,14 +99,20 @@ impl<R: Runtime> Handle<R> {
             return Ok(Box::pin(self.repeat(id, &who.user, command, charge)).await?);
         }
         let timer = RequestTimer::request(self, command.name());
-        let admitted = self.admit_command(request, &who, &command).await?;
         // Without these a member never gets ready, however small its limit is.
         let is_own = matches!(command, Command::SetMemberAttributes { .. } | Command::SetClusterVersion(_));
         let reader = may_read(&command).then(|| who.user.clone());
-        let (id, payload) = self.shared.encode(who, command);
+        let id = self.shared.facts.new_request_id();
+        let entry = state::Request { id, user: who.user, auth_revision: who.revision, command };
+        let payload = wire::command::encode(&entry);
         if !is_own && payload.len() > self.shared.settings.limits.request_bytes_max {
             return Err(Refusal::RequestTooLarge.into());
         }
+        let (bytes, kept) =
+            (payload.len(), Some(payload).filter(|payload| payload.len() <= KEPT_ENTRY_BYTES_MAX));
+        let admitted = self.admit_command(request, &entry, bytes).await?;
+        let payload = kept.unwrap_or_else(|| wire::command::encode(&entry));
+        drop(entry);
         let expected = reader.map(|user| (user, self.shared.deferred.expect(id)));
         let (logged, proposed) = (&self.shared.stats.logged, self.micros());
         let trace = {
@@ -185,38 +163,38 @@ impl<R: Runtime> Handle<R> {
         Ok((reply, Header { revision, ..self.shared.header() }))
     }
 
-    /// Waits for a command's quotas and its place in the window.
+    /// Waits for a command's quotas and its slot in the window. Its entry has so many `bytes`.
     async fn admit_command(
         &self,
         request: &RequestContext,
-        who: &Who,
-        command: &Command,
+        entry: &state::Request,
+        bytes: usize,
     ) -> Result<Admitted, WriteError> {
-        let admit = || self.admit(&who.user, &request.connection, || self.cost(command));
+        let mut fixed = bytes + write_cost::ENTRY_COST;
+        if let Command::LeaseRevoke { id } = entry.command {
+            let keys = self.look(move |machine| machine.leases().get(id).map_or(0, Lease::key_count));
+            fixed += Box::pin(self.timeout(keys)).await.ok_or(Refusal::Timeout)?? * write_cost::KEY_COST;
+        }
+        let price = || fixed + write_cost::of_visits(self.shared.state().store(), &entry.command);
+        let admit = || self.admit(&entry.user, &request.connection, price);
         if !self.shared.state().store().has_quotas() || request.skips_prefix_quotas {
             return Ok(admit().await?);
         }
-        let (admitted, quotas) =
-            Box::pin(self.in_time(self.within_quotas(who, &request.connection, command, admit))).await??;
-        Ok(Admitted { quotas, ..admitted })
+        Box::pin(self.in_time(self.within_quotas(entry, admit))).await?
     }
 
-    /// Waits for a place in the window.
+    /// Waits for a slot in the window. A small write takes it from its connection's allowance.
     pub(super) async fn admit(
         &self,
         user: &str,
         connection: &Connection,
-        cost_now: impl Fn() -> usize,
+        price_now: impl Fn() -> usize,
     ) -> Result<Admitted, Refusal> {
-        let (pool, cost) = (&self.shared.window.pool, cost_now());
-        if let Some(place) = pool.try_acquire(connection, cost) {
-            return Ok(Admitted { cost, place, quotas: Vec::new() });
+        let window = &self.shared.window;
+        match window.skip_queue(connection, price_now()) {
+            Some(admitted) => Ok(admitted),
+            None => Box::pin(self.in_time(window.enter(user, connection, price_now))).await,
         }
-        let mut place = Box::pin(self.in_time(pool.acquire(user, connection, cost))).await?;
-        // Its keys may have been deleted meanwhile.
-        let cost = cost.min(cost_now());
-        place.shrink_to(cost);
-        Ok(Admitted { cost, place, quotas: Vec::new() })
     }
 
     /// Gives up on a write that could not be proposed within the request timeout.
@@ -230,41 +208,51 @@ impl<R: Runtime> Handle<R> {
         &self,
         id: u64,
         payload: Bytes,
-        admitted: Admitted,
+        Admitted { price, mut slot, in_flight, quotas }: Admitted,
         client: Option<Weak<()>>,
     ) -> Result<Answer, Refusal> {
-        let is_pooled = admitted.place.is_pooled();
-        if !is_pooled && admitted.quotas.is_empty() {
-            return self.submit_for(id, payload, client).await;
+        if in_flight.is_none() && quotas.is_none() {
+            let answer = self.submit_for(id, payload, client).await;
+            settle(slot.connection(), price, self.shared.window.apply_times.take(id));
+            return answer;
         }
-        let (handle, (reply, replied), waiting) = (self.clone(), oneshot::channel(), Arc::new(()));
+        let (member, (reply, replied), waiting) = (self.clone(), oneshot::channel(), Arc::new(()));
         let client = client.unwrap_or_else(|| Arc::downgrade(&waiting));
         self.shared.runtime.spawn(async move {
-            let (Admitted { cost, place, quotas }, clock) = (admitted, handle.shared.runtime.clock());
-            let (proposed, mut submitted) = (clock.now(), pin!(handle.submit_for(id, payload, Some(client))));
-            let overdue = async {
-                clock.sleep(PLACE_MAX).await;
-                // The apply worker may be busy with this very write.
-                handle.look(|_| ()).await
-            };
-            let prompt =
-                tokio::select! { biased; answer = &mut submitted => Some(answer), _ = overdue => None };
-            let respond = async {
-                let answer = if let Some(answer) = prompt { answer } else { submitted.await };
-                if answer.is_ok() && is_pooled {
-                    handle.shared.window.observe(cost, proposed, clock.now());
+            let (proposed, mut submitted) =
+                (member.micros(), pin!(member.submit_for(id, payload, Some(client))));
+            let answer = tokio::select! {
+                biased;
+                answer = &mut submitted => answer,
+                () = member.slot_expiry(), if slot.is_pooled() => {
+                    slot.shrink_to(0);
+                    submitted.await
                 }
-                drop((quotas, reply.send(answer)));
             };
-            let release = async {
-                if cost > LONG_COST_MIN.get() {
-                    clock.sleep(PLACE_MAX.min(Duration::from_millis(clock.now().since(proposed) / 4))).await;
-                }
-                drop(place);
-            };
-            join(respond, release).await;
+            let took = member.shared.window.apply_times.take(id);
+            settle(slot.connection(), price, took);
+            drop((quotas, reply.send(answer)));
+            if took > Duration::from_micros(LONG_APPLY_MICROS.get()) {
+                member
+                    .sleep(PAUSE_MAX.min(Duration::from_micros(member.micros().saturating_sub(proposed) / 4)))
+                    .await;
+            }
+            drop((slot, in_flight));
         });
         replied.await.map_err(|_| Refusal::Stopped)?
+    }
+
+    /// Completes when a write that is proposed now has to leave the window.
+    async fn slot_expiry(&self) {
+        for _ in 0..SLOT_TIMES_MAX {
+            let applied = self.applied();
+            self.sleep(SLOT_TIME).await;
+            if self.applied() == applied {
+                break;
+            }
+        }
+        // While the apply worker is behind, more writes would only lengthen its queue.
+        let _ = self.look(|_| ()).await;
     }
 
     /// Reads the key-values that a reply lacks.
@@ -289,79 +277,5 @@ impl<R: Runtime> Handle<R> {
             }
         }
         Ok(Reply::of_operation(response))
-    }
-
-    /// About how long a command keeps the log and the apply workers busy, in bytes of values.
-    fn cost(&self, command: &Command) -> usize {
-        OPERATION_COST
-            + match command {
-                Command::Put(put) => self.cost_of_put(put),
-                Command::Delete(delete) => self.cost_of_visit(&delete.range),
-                Command::Txn(txn) => self.cost_of_txn(txn),
-                // Names and ranges may be as long as the request.
-                Command::Auth(_) => wire::command::encode(&state::Request {
-                    id: 0,
-                    user: String::new(),
-                    auth_revision: 0,
-                    command: command.clone(),
-                })
-                .len(),
-                _ => 0,
-            }
-    }
-
-    fn cost_of_put(&self, put: &PutRequest) -> usize {
-        put.key.len()
-            + if put.ignore_value { self.shared.state().store().size_now(&put.key) } else { put.value.len() }
-    }
-
-    fn cost_of_txn(&self, txn: &TxnRequest) -> usize {
-        let cost = |op: &Op| match op {
-            Op::Put(put) => OPERATION_COST + self.cost_of_put(put),
-            Op::Delete(delete) => OPERATION_COST + self.cost_of_visit(&delete.range),
-            Op::Txn(nested) => self.cost_of_txn(nested),
-            Op::Range(range) => bytes_of_range(&range.range),
-            Op::Missing => 0,
-        };
-        let [success, failure] = [&txn.success, &txn.failure].map(|ops| ops.iter().map(cost).sum::<usize>());
-        let succeeds =
-            (success.abs_diff(failure) > BRANCH_COST_MIN.get()).then(|| self.would_succeed(txn)).flatten();
-        let operations = match succeeds {
-            Some(true) => success + bytes_of(&txn.failure),
-            Some(false) => failure + bytes_of(&txn.success),
-            None => success + failure,
-        };
-        let compares = txn.compare.iter().map(|compare| match &compare.target {
-            CompareTarget::Value(value) => {
-                value.len() + self.cost_of_visit(&compare.range) + self.cost_of_values(&compare.range)
-            }
-            _ => self.cost_of_visit(&compare.range),
-        });
-        operations + compares.sum::<usize>()
-    }
-
-    /// Whether a transaction's compares hold now. None if that takes more than a look at single keys in the index.
-    fn would_succeed(&self, txn: &TxnRequest) -> Option<bool> {
-        let is_quick = |compare: &Compare| {
-            compare.range.end == RangeEnd::Single && !matches!(compare.target, CompareTarget::Value(_))
-        };
-        let compare = txn.compare.iter().all(is_quick).then(|| txn.compare.clone())?;
-        let decided =
-            self.shared.state().store().txn_readonly(&TxnRequest { compare, ..TxnRequest::default() });
-        Some(self.checked(decided).ok()?.succeeded)
-    }
-
-    fn cost_of_values(&self, range: &KeyRange) -> usize {
-        let state = self.shared.state();
-        match range.end {
-            RangeEnd::Single => state.store().size_now(&range.start),
-            _ => state.store().count_now(range) * VALUE_COST,
-        }
-    }
-
-    fn cost_of_visit(&self, range: &KeyRange) -> usize {
-        let keys =
-            if range.end == RangeEnd::Single { 1 } else { self.shared.state().store().count_now(range) };
-        bytes_of_range(range) + keys * KEY_COST
     }
 }

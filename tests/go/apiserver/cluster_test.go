@@ -31,7 +31,7 @@ type cluster struct {
 	client                   *http.Client
 }
 
-func startCluster(t *testing.T, memberFlags ...string) *cluster {
+func startCluster(t *testing.T, compactionInterval string, memberFlags ...string) *cluster {
 	c := &cluster{dir: t.TempDir(), kontiki: os.Getenv("KONTIKI_BIN"), token: rand.Text()}
 	require.NotEmpty(t, c.kontiki, "KONTIKI_BIN is not set")
 	ports := freePorts(t, 3)
@@ -52,8 +52,7 @@ func startCluster(t *testing.T, memberFlags ...string) *cluster {
 		"--service-account-key-file", c.file("accounts.key"), "--service-account-signing-key-file", c.file("accounts.key"),
 		// No controller creates the service account that this plugin requires of Pods.
 		"--disable-admission-plugins=ServiceAccount",
-		// In place of five minutes.
-		"--etcd-compaction-interval=2s")
+		"--etcd-compaction-interval", compactionInterval)
 	eventually(t, c.connect)
 	return c
 }

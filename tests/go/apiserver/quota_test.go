@@ -57,7 +57,7 @@ func writeOthers(t *testing.T, c *cluster, round int) {
 }
 
 func TestARunawayClientMeetsItsQuotaAlone(t *testing.T) {
-	c := startCluster(t, "--quota-backend-bytes", fmt.Sprint(backendQuota))
+	c := startCluster(t, "2s", "--quota-backend-bytes", fmt.Sprint(backendQuota))
 	c.ctl(t, "quota", "set", prefix, "--bytes", fmt.Sprint(prefixQuota))
 	require.NoError(t, c.send("POST", leases, `{"metadata": {"name": "leader"}}`))
 
@@ -89,4 +89,44 @@ func TestARunawayClientMeetsItsQuotaAlone(t *testing.T) {
 	require.Empty(t, c.ctl(t, "get", prefix, "--prefix", "--keys-only"))
 	// The deleted objects count until the API server compacts the history.
 	eventually(t, func() error { return c.send("POST", configMaps, configMap) })
+}
+
+// The API server updates a Pod before it deletes it, so a clean-up writes several times the quota.
+func TestAllPodsCanBeDeletedAtAFullQuota(t *testing.T) {
+	const podPrefix = "/registry/pods/"
+	// No compaction frees any space meanwhile.
+	c := startCluster(t, "0")
+	pod := `{"metadata": {"name": "pod-%d"}, "spec": {"nodeName": "%s", "containers": [{"name": "a", "image": "a"}]}}`
+	c.ctl(t, "quota", "set", podPrefix, "--bytes", "256kB")
+	created := 0
+	for ; ; created++ {
+		if err := c.send("POST", pods, fmt.Sprintf(pod, created, []string{"", "node"}[created%2])); err != nil {
+			require.ErrorContains(t, err, "quota of prefix")
+			break
+		}
+	}
+	t.Logf("the quota holds %d Pods", created)
+	require.Greater(t, created, 200)
+	// A busy Pod uses up the reserve for ordinary updates.
+	for round := 0; c.send("PATCH", pods+"/pod-1/status", fmt.Sprintf(`{"status": {"message": "%d"}}`, round)) == nil; round++ {
+		require.Less(t, round, created/20)
+	}
+	var group errgroup.Group
+	group.SetLimit(32)
+	for number := range created {
+		group.Go(func() error {
+			path := fmt.Sprintf("%s/pod-%d", pods, number)
+			if err := c.send("DELETE", path, ""); err != nil || number%2 == 0 {
+				return err
+			}
+			// What the kubelet does once the containers have stopped.
+			if err := c.send("PATCH", path+"/status", `{"status": {"phase": "Succeeded"}}`); err != nil {
+				return err
+			}
+			return c.send("DELETE", path+"?gracePeriodSeconds=0", "")
+		})
+	}
+	require.NoError(t, group.Wait())
+	require.Empty(t, c.ctl(t, "get", podPrefix, "--prefix", "--keys-only"))
+	t.Log(c.ctl(t, "quota", "list"))
 }

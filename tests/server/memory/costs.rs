@@ -2,7 +2,7 @@
 
 use futures_util::future::join_all;
 use kontiki::wire::etcdserverpb::{self as pb, kv_client::KvClient, request_op::Request};
-use support::{cluster::Cluster, http::metric, process::Signal, wait::until};
+use support::{cluster::Cluster, http::metric, process::Signal, server::Server, wait::until};
 
 use super::clients::fill;
 
@@ -51,15 +51,38 @@ async fn long_range_ends_and_names_count_as_values_do() {
                 .await,
         ),
     };
-    let pending =
-        async || metric(leader.url(), "etcd_server_proposals_pending").await.expect("a gauge") as u64;
     cluster[1].signal(Signal::STOP);
     let begun = std::time::Instant::now();
     let proposed = async {
-        // A write gives up its place after a second. The member may have proposals of its own.
-        until("several are proposed", async || pending().await >= 4).await;
-        assert!(begun.elapsed().as_secs() >= 1, "they did not wait for the window");
+        let pending = async || metric(leader.url(), "etcd_server_proposals_pending").await;
+        until("all are proposed", async || pending().await >= Some(60.0)).await;
+        // Two fit into the window, and leave it after 30 ms, since they only wait.
+        assert!(begun.elapsed().as_millis() >= 800, "they did not wait for the window");
     };
-    tokio::select! { _ = join_all((0..20).map(heavy)) => panic!("writes have ended without a quorum"), () = proposed => {} }
+    tokio::select! { _ = join_all((0..60).map(heavy)) => panic!("writes have ended without a quorum"), () = proposed => {} }
     cluster[1].signal(Signal::CONT);
+}
+
+#[tokio::test]
+async fn a_put_passes_the_revocations_of_large_leases() {
+    const LEASES: i64 = 12;
+    let server = Server::start().await;
+    let leases = pb::lease_client::LeaseClient::new(server.channel());
+    for id in 1..=LEASES {
+        leases.clone().lease_grant(pb::LeaseGrantRequest { id, ttl: 3_600 }).await.expect("a lease");
+        fill(&server, &format!("{id}/"), 12_000, 0, id).await;
+    }
+    let mut kv = KvClient::new(server.channel());
+    let mut put = async || {
+        let put = kv.put(pb::PutRequest { key: "k".into(), ..Default::default() }).await.expect("a put");
+        put.get_ref().header.expect("a header").revision
+    };
+    let before = put().await;
+    let revoke = |id| {
+        let mut leases = leases.clone();
+        async move { leases.lease_revoke(pb::LeaseRevokeRequest { id }).await }
+    };
+    let mut flood: tokio::task::JoinSet<_> = (1..=LEASES).map(revoke).collect();
+    flood.join_next().await;
+    assert!(put().await <= before + LEASES, "it has waited for all");
 }

@@ -243,6 +243,26 @@ async fn many_transactions_of_many_gets() {
 }
 
 #[tokio::test]
+async fn transactions_with_too_many_operations() {
+    let server = small(Member::new()).start().await;
+    let member = Measured::of(&server);
+    let txn = pb::TxnRequest { success: vec![pb::RequestOp::default(); 900_000], ..Default::default() };
+    let refused = member.during("gRPC", pb::kv_client::KvClient::new(server.channel()).txn(txn)).await;
+    assert_eq!(
+        refused.expect_err("128 are allowed").message(),
+        "etcdserver: too many operations in txn request"
+    );
+    let json = json!({"success": vec![json!({"requestPut": {}}); 200_000]}).to_string();
+    let refused =
+        member.during("JSON", support::http::request(server.url(), "POST /v3/kv/txn", json.as_bytes())).await;
+    assert!(refused.expect("a response").contains("too many operations in txn request"));
+    let refused = member
+        .during("unknown fields", support::http::request(server.url(), "POST /v3/kv/put", json.as_bytes()))
+        .await;
+    assert!(refused.expect("a response").contains("request is too large"));
+}
+
+#[tokio::test]
 async fn floods_of_lease_calls_at_a_follower() {
     let cluster = Cluster::new(2, |n, member| {
         small(member).flag(["--election-timeout=5000", "--election-timeout=50000"][n])

@@ -510,18 +510,17 @@ async fn no_stream_is_ended_for_a_login_that_could_not_be_relayed() {
 
 #[tokio::test]
 async fn writes_that_wait_for_the_window_of_a_stuck_member_succeed_once() {
-    let linked = Linked::start("http", |member| member).await;
-    let kv = KvClient::new(linked.cluster[SICK].channel());
+    let linked = Linked::start("http", |member| member.flag("--memory-budget-bytes=134217728")).await;
     let put = async |_| {
         let put = pb::PutRequest { key: "k".into(), value: vec![7; 300_000].into(), ..Default::default() };
-        Some(kv.clone().put(put).await.ok()?.get_ref().header?.revision)
+        Some(KvClient::new(linked.cluster[SICK].channel()).put(put).await.ok()?.get_ref().header?.revision)
     };
     assert_eq!(put(0).await, Some(2));
     linked.cut();
     let mut revisions: Vec<_> =
-        futures_util::future::join_all((0..30).map(put)).await.into_iter().flatten().collect();
+        futures_util::future::join_all((0..45).map(put)).await.into_iter().flatten().collect();
     revisions.sort_unstable();
-    // Until the member is stuck, one a second is proposed, and lost on the link.
+    // This budget allows 27 in flight, which are lost on the link.
     assert!(revisions.starts_with(&Vec::from_iter(3..18)), "{revisions:?}");
 }
 

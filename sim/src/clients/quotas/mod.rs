@@ -117,7 +117,7 @@ impl<H: Host> Quotas<H> {
     /// Sets the steady quota, and sends about twice as much as fits, in bursts to all members.
     async fn fill(&self) {
         let (keys, burst) = (self.rng.log_between(2, 100), self.rng.between(2, 24));
-        let limits = self.limits(keys, keys * 40);
+        let limits = self.limits(keys, keys * 70);
         while self.change(STEADY, limits).await.is_none() && self.world.host.now() < self.calm_from {
             self.world.host.sleep(self.calm_from / 32).await;
         }

@@ -5,7 +5,7 @@
 //! | `quota/kept` | a backend has the quotas that were acknowledged up to its index, or later ones |
 //! | `quota/used` | a member's limits and use are what its backend's rows give |
 //! | `quota/refusal` | a refusal names a limit that was in force during the call, over one of the call's puts |
-//! | `quota/exceeded` | acknowledged writes exceed a steady quota by at most 5 %, or one write per member |
+//! | `quota/exceeded` | acknowledged writes exceed a steady quota by at most each member's share of it, or one write each |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -40,7 +40,10 @@ use crate::{
 };
 
 /// The keys and bytes that one write under [`STEADY`] adds at most.
-const WRITE_MAX: [u64; 2] = [1, 44];
+const WRITE_MAX: [u64; 2] = [1, 44 + ROW_BYTES];
+
+/// The key and the header of a revision's row. A tombstone's key has one byte more.
+const ROW_BYTES: u64 = 33;
 
 #[derive(Clone, Copy)]
 pub(super) struct Acknowledged {
@@ -95,15 +98,17 @@ impl Record {
     }
 }
 
-/// For each key: 1 if it exists, and the bytes of all its rows.
-fn use_by_key(tables: &MemBackend) -> Result<BTreeMap<Bytes, [u64; 2]>, Fault> {
+/// For each key: 1 if it exists, and the bytes of its rows. Tombstones count only if their row's key is beyond `tombstones_after`.
+fn use_by_key(tables: &MemBackend, tombstones_after: &[u8]) -> Result<BTreeMap<Bytes, [u64; 2]>, Fault> {
     let mut keys = BTreeMap::<_, [u64; 2]>::new();
-    tables.scan(Table::Rev, b"", None, &mut |_, row| {
+    tables.scan(Table::Rev, b"", None, &mut |row_key, row| {
         let kv = Kv::decode(row).map_err(|error| Fault::corrupt(error.to_string()))?;
         // Large sizes keep 11 significant bits.
         let cut = if row.len() < 32 << 10 { 0 } else { row.len().ilog2() - 10 };
         let used = keys.entry(kv.key).or_default();
-        *used = [(kv.version > 0).into(), used[1] + (row.len() >> cut << cut) as u64];
+        let bytes = ROW_BYTES + u64::from(kv.version == 0) + (row.len() >> cut << cut) as u64;
+        let counts = kv.version > 0 || row_key[..8] > *tombstones_after;
+        *used = [(kv.version > 0).into(), used[1] + if counts { bytes } else { 0 }];
         Ok(Scan::Continue)
     })?;
     Ok(keys)
@@ -163,18 +168,16 @@ impl<H: Host> Quotas<H> {
                 fail("kept", format!("{prefix:?} has {found:?}, expected one of {possible:?}"));
             }
         }
-        if tables.get(Table::Meta, b"scheduledCompactRev")?
-            != tables.get(Table::Meta, b"finishedCompactRev")?
-        {
+        let compacted = tables.get(Table::Meta, b"scheduledCompactRev")?;
+        if compacted != tables.get(Table::Meta, b"finishedCompactRev")? {
             return Ok(());
         }
-        let (keys, members) = (use_by_key(&tables)?, world.addresses().len() as u64);
-        let mut admitted = sum(&keys, |key| record.admitted.contains(key));
-        // Deletions always pass. A tombstone has its key, a tag and a length.
-        let deleted = record.admitted.iter().filter(|key| matches!(keys.get(*key), Some([0, _])));
-        admitted[1] -= deleted.map(|key| key.len() as u64 + 2).sum::<u64>();
-        // A member's part of the 5 % follows from the voters that it knows.
-        let parts = if self.changes_members { 20 } else { 20 * members };
+        let (keys, members) =
+            (use_by_key(&tables, &compacted.unwrap_or_default())?, world.addresses().len() as u64);
+        // Deletions always pass, so no tombstone counts here.
+        let admitted = sum(&use_by_key(&tables, &[u8::MAX])?, |key| record.admitted.contains(key));
+        // A member's share follows from the voters that it knows.
+        let parts = if self.changes_members { 1 } else { 2 * members - 1 };
         for ((limit, used), write) in limits_of(STEADY).into_iter().zip(admitted).zip(WRITE_MAX) {
             if let Some(limit) = limit.filter(|limit| used > limit + members * write.max(limit / parts)) {
                 fail("exceeded", format!("{used} of {limit} are used under {STEADY:?}"));

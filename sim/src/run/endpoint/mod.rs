@@ -2,6 +2,7 @@
 
 mod catch_up;
 mod order;
+mod overload;
 mod reflection;
 mod resources;
 mod stop;
@@ -32,7 +33,12 @@ const CALL_TIMEOUT: Micros = 40_000_000;
 
 /// Whether the run ends with one of these checks.
 pub(super) fn is_in<H: Host>(world: &World<H>, plan: &Plan) -> bool {
-    world.has(Extra::Relay) && Rng::of(plan.seed, "has endpoint check").chance(400_000)
+    world.has(Extra::Relay) && (checks_one_server(plan) || Rng::of(plan.seed, "overload").chance(150_000))
+}
+
+/// Otherwise the check is that clients don't delay each other.
+fn checks_one_server(plan: &Plan) -> bool {
+    Rng::of(plan.seed, "has endpoint check").chance(400_000)
 }
 
 /// The last thing that happens in a run.
@@ -50,12 +56,11 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     };
     let has_spare_member = voters.len() >= 3 && plan.knobs.pre_vote;
     let finished = match check.rng.below(if has_spare_member { 10 } else { 3 }) {
+        8 | 9 if !checks_one_server(plan) => check.lost_write_holds_no_other().await,
+        _ if !checks_one_server(plan) => check.survives_overload().await,
         _ if world.host.has_wire() && check.rng.chance(200_000) => check.stop_delivers_responses().await,
         _ if has_spare_member && H::CANCELS_CALLS && Rng::of(plan.seed, "failed lock").chance(80_000) => {
             check.failed_lock_leaves_no_key().await
-        }
-        _ if has_spare_member && Rng::of(plan.seed, "lost write").chance(50_000) => {
-            check.lost_write_holds_no_other().await
         }
         0 => check.closed_watch_ends().await,
         1 | 2 if plan.knobs.auth && plan.knobs.token_ttl > 0 => check.lock_outlives_token().await,

@@ -28,7 +28,7 @@ impl Interned {
         if let Some(known) = known.filter(|known| known.0 == bytes) {
             return Ok(Permit::tie(known.clone(), known.0.clone()));
         }
-        let held = Arc::new((bytes.clone(), permit(bytes.len())?));
+        let held = Arc::new((bytes.clone(), permit(bytes.len())?.shared()));
         let mut all = lock(&self.0);
         all.retain(|_, held| held.strong_count() > 0);
         all.insert(hash, Arc::downgrade(&held));

@@ -5,8 +5,8 @@
 //! ```
 //!
 //! A request waits for these pools in this order, and never for one in which it holds something that only it can release.
-//! So only clients can keep a pool full, by neither sending nor reading; `stall` ends that. Each connection also has a small
-//! allowance of its own in each pool, with which a response of any size goes on, piece by piece.
+//! So only clients can keep a pool full, by neither sending nor reading. That takes several connections, and `stall` ends it.
+//! Each connection also has a small allowance of its own in each pool, with which a response of any size goes on, piece by piece.
 
 mod charge;
 mod interned;
@@ -21,4 +21,4 @@ pub(crate) use charge::Charged;
 pub(crate) use pace::{Pace, StallTimer};
 pub(crate) use pool::{Permit, Pool};
 pub(crate) use remainder::{Remainder, Source};
-pub(crate) use shares::{Budget, Scheduler, UNCOUNTED_BYTES_MAX};
+pub(crate) use shares::{Budget, LARGE_VALUE_BYTES, Scheduler, UNCOUNTED_BYTES_MAX};

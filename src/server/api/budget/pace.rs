@@ -80,6 +80,8 @@ impl Idle {
 pub(crate) struct StallTimer {
     stream: Idle,
     connection: Idle,
+    /// Like `connection`, but never reset.
+    frozen: Idle,
     /// The client's time since its stream has last advanced on a quick connection, and the connection's bytes then.
     slow: Idle,
 }
@@ -89,6 +91,7 @@ impl StallTimer {
         let (millis, bytes) = (if pace.is_busy() { 0 } else { millis }, pace.bytes.load(Relaxed));
         let transferred = bytes.max(pace.connection.transferred().load(Relaxed));
         self.connection.tick(transferred, millis);
+        self.frozen.tick(transferred, millis);
         let is_quick = transferred - self.slow.bytes >= self.slow.millis * QUICK_BYTES_PER_MS;
         if self.stream.tick(bytes, millis) && is_quick || self.slow.millis == 0 {
             self.slow = Idle { bytes: transferred, millis: 0 };
@@ -99,6 +102,11 @@ impl StallTimer {
     /// For how long the stream has made no progress.
     pub fn idle_millis(&self) -> u64 {
         self.stream.millis
+    }
+
+    /// Whether the whole connection has made no progress for long, whoever has waited meanwhile.
+    pub fn is_frozen(&self) -> bool {
+        self.frozen.millis >= SLOW_MS
     }
 
     /// The client keeps nobody waiting.

@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, oneshot};
 
 use super::queue::{FairQueue, Ticket};
 use crate::{
@@ -19,27 +19,26 @@ use crate::{
 
 pub(crate) struct Pool {
     resource: Resource,
+    capacity: usize,
+    /// One connection holds at most so much, or one permit. Each resource has at most one pool with such a cap.
+    connection_max: Option<usize>,
     state: Mutex<State>,
 }
 
 struct State {
-    capacity: usize,
     used: usize,
     /// A connection's large and small requests are separate flows.
     waiting: FairQueue<(usize, bool), (Connection, oneshot::Sender<()>)>,
 }
 
 /// A request for more than half of the pool needs only half, so that it does not wait until every small holder is gone.
-/// A quota allows no such excess.
-fn fits(resource: Resource, bytes: usize, used: usize, capacity: usize) -> bool {
-    used + bytes.min(if matches!(resource, Resource::Quotas) { capacity } else { capacity / 2 }) <= capacity
+fn fits(bytes: usize, used: usize, capacity: usize) -> bool {
+    used + bytes.min(capacity / 2) <= capacity
 }
 
 impl State {
-    fn dispatch(&mut self, resource: Resource) {
-        while let Some((bytes, (_, waiter))) =
-            self.waiting.pop_if(|bytes| fits(resource, bytes, self.used, self.capacity))
-        {
+    fn dispatch(&mut self, capacity: usize) {
+        while let Some((bytes, (_, waiter))) = self.waiting.pop_if(|bytes| fits(bytes, self.used, capacity)) {
             self.used += bytes;
             // A waiter that has just left gives the bytes back.
             let _ = waiter.send(());
@@ -48,8 +47,19 @@ impl State {
 }
 
 impl Pool {
+    /// A pool for what the member releases by itself.
     pub fn new(resource: Resource, capacity: usize) -> Arc<Self> {
-        Arc::new(Self { resource, state: Mutex::new(State { capacity, used: 0, waiting: FairQueue::new() }) })
+        Self::with_cap(resource, capacity, None)
+    }
+
+    /// A pool for what a client can keep by not reading or sending. It takes so many `connections` to fill it.
+    pub fn shared_by(connections: usize, resource: Resource, capacity: usize) -> Arc<Self> {
+        Self::with_cap(resource, capacity, Some((capacity / connections).min(u32::MAX as usize)))
+    }
+
+    fn with_cap(resource: Resource, capacity: usize, connection_max: Option<usize>) -> Arc<Self> {
+        let state = Mutex::new(State { used: 0, waiting: FairQueue::new() });
+        Arc::new(Self { resource, capacity, connection_max, state })
     }
 
     pub fn used(&self) -> usize {
@@ -57,14 +67,7 @@ impl Pool {
     }
 
     pub fn capacity(&self) -> usize {
-        lock(&self.state).capacity
-    }
-
-    /// Sets the capacity to what `resize` makes of it, and of whether anybody waits.
-    pub fn resize(&self, resize: impl FnOnce(usize, bool) -> usize) {
-        let mut state = lock(&self.state);
-        state.capacity = resize(state.capacity, !state.waiting.is_empty());
-        state.dispatch(self.resource);
+        self.capacity
     }
 
     /// What a connection holds beyond its allowance.
@@ -79,7 +82,7 @@ impl Pool {
 
     /// Takes `bytes` if nobody has to wait for that.
     pub fn try_acquire(self: &Arc<Self>, connection: &Connection, bytes: usize) -> Option<Permit> {
-        self.acquire_if(connection, bytes, |used, capacity| fits(self.resource, bytes, used, capacity))
+        self.acquire_if(connection, bytes, |used, capacity| fits(bytes, used, capacity))
     }
 
     /// Takes `bytes` from the connection's allowance, or else if nobody waits and the bytes in use and the capacity are `fine`.
@@ -89,24 +92,40 @@ impl Pool {
         bytes: usize,
         fine: impl FnOnce(usize, usize) -> bool,
     ) -> Option<Permit> {
-        if bytes <= self.resource.allowed_at_once()
-            && let Ok(allowed) = connection.holding(self.resource).allowance.try_acquire_many(bytes as u32)
-        {
-            allowed.forget();
-            return Some(self.permit(connection, bytes, false));
-        }
-        let mut state = lock(&self.state);
-        (state.waiting.is_empty() && fine(state.used, state.capacity)).then(|| {
-            state.used += bytes;
-            self.permit(connection, bytes, true)
+        self.take_allowance(connection, bytes).or_else(|| {
+            let cap = self
+                .cap(connection, bytes)
+                .map(|(cap, part)| cap.try_acquire_many_owned(part))
+                .transpose()
+                .ok()?;
+            let mut state = lock(&self.state);
+            (state.waiting.is_empty() && fine(state.used, self.capacity)).then(|| {
+                state.used += bytes;
+                self.pooled(connection, bytes, cap)
+            })
         })
+    }
+
+    /// Takes `bytes` from the connection's allowance, if that has them.
+    pub fn take_allowance(&self, connection: &Connection, bytes: usize) -> Option<Permit> {
+        let allowance = &connection.holding(self.resource).allowance;
+        let taken =
+            (bytes <= self.resource.allowed_at_once()).then(|| allowance.try_acquire_many(bytes as u32));
+        Some(self.allowed(connection, taken?.ok()?))
+    }
+
+    /// The connection's cap in this pool, and how much of it `bytes` take.
+    fn cap(&self, connection: &Connection, bytes: usize) -> Option<(Arc<Semaphore>, u32)> {
+        let max = self.connection_max?;
+        let cap = connection.holding(self.resource).cap.get_or_init(|| Arc::new(Semaphore::new(max)));
+        Some((cap.clone(), bytes.min(max) as u32))
     }
 
     /// Counts bytes that exist already.
     pub fn force(self: &Arc<Self>, connection: &Connection, bytes: usize) -> Permit {
         self.try_acquire(connection, bytes).unwrap_or_else(|| {
             lock(&self.state).used += bytes;
-            self.permit(connection, bytes, true)
+            self.pooled(connection, bytes, None)
         })
     }
 
@@ -116,45 +135,55 @@ impl Pool {
             return permit;
         }
         // Writes take turns in normal operation.
-        if !matches!(self.resource, Resource::Writes | Resource::Quotas) {
+        if !matches!(self.resource, Resource::Writes) {
             Limit::Memory.reached();
         }
-        let (grant, granted) = oneshot::channel();
-        let queued = {
-            let mut state = lock(&self.state);
-            let ticket = state.waiting.push(
-                user,
-                (connection.id(), bytes > ALLOWANCE_BYTES),
-                bytes,
-                (connection.clone(), grant),
-            );
-            state.dispatch(self.resource);
-            Queued { pool: self, user, ticket, bytes }
-        };
         let allowance = connection.holding(self.resource).allowance.acquire_many(bytes as u32);
         tokio::select! {
             biased;
-            _ = granted => {
-                std::mem::forget(queued);
-                self.permit(connection, bytes, true)
-            }
-            Ok(allowed) = allowance, if bytes <= self.resource.allowed_at_once() => {
-                allowed.forget();
-                self.permit(connection, bytes, false)
-            }
+            permit = self.wait_in_turn(user, connection, bytes) => permit,
+            Ok(taken) = allowance, if bytes <= self.resource.allowed_at_once() => self.allowed(connection, taken),
         }
     }
 
-    fn permit(self: &Arc<Self>, connection: &Connection, bytes: usize, is_pooled: bool) -> Permit {
-        if is_pooled {
-            connection.holding(self.resource).pooled.fetch_add(bytes, Relaxed);
-        }
+    /// A connection at its cap waits for itself, outside of the queue.
+    async fn wait_in_turn(self: &Arc<Self>, user: &str, connection: &Connection, bytes: usize) -> Permit {
+        let cap = match self.cap(connection, bytes) {
+            Some((cap, part)) => cap.acquire_many_owned(part).await.ok(),
+            None => None,
+        };
+        let (grant, granted) = oneshot::channel();
+        let queued = {
+            let (mut state, flow) = (lock(&self.state), (connection.id(), bytes > ALLOWANCE_BYTES));
+            let ticket = state.waiting.push(user, flow, bytes, (connection.clone(), grant));
+            state.dispatch(self.capacity);
+            Queued { pool: self, user, ticket, bytes }
+        };
+        let _ = granted.await;
+        std::mem::forget(queued);
+        self.pooled(connection, bytes, cap)
+    }
+
+    fn pooled(
+        self: &Arc<Self>,
+        connection: &Connection,
+        bytes: usize,
+        cap: Option<OwnedSemaphorePermit>,
+    ) -> Permit {
+        connection.holding(self.resource).pooled.fetch_add(bytes, Relaxed);
         Permit {
-            pool: is_pooled.then(|| self.clone()),
+            pool: Some(self.clone()),
             resource: self.resource,
             connection: connection.clone(),
             bytes,
+            cap,
         }
+    }
+
+    fn allowed(&self, connection: &Connection, taken: SemaphorePermit<'_>) -> Permit {
+        let bytes = taken.num_permits();
+        taken.forget();
+        Permit { pool: None, resource: self.resource, connection: connection.clone(), bytes, cap: None }
     }
 }
 
@@ -178,7 +207,7 @@ impl Drop for Queued<'_> {
         if state.waiting.remove(self.user, self.ticket).is_none() {
             state.used -= self.bytes;
         }
-        state.dispatch(self.pool.resource);
+        state.dispatch(self.pool.capacity);
     }
 }
 
@@ -190,9 +219,20 @@ pub(crate) struct Permit {
     resource: Resource,
     connection: Connection,
     bytes: usize,
+    cap: Option<OwnedSemaphorePermit>,
 }
 
 impl Permit {
+    pub fn connection(&self) -> &Connection {
+        &self.connection
+    }
+
+    /// Frees the connection's cap, for bytes that other connections may keep.
+    pub fn shared(mut self) -> Self {
+        self.cap = None;
+        self
+    }
+
     /// Whether other connections may have to wait for these bytes.
     pub fn is_pooled(&self) -> bool {
         self.pool.is_some()
@@ -208,9 +248,12 @@ impl Permit {
         self.bytes -= freed;
         let Some(pool) = &self.pool else { return holding.allowance.add_permits(freed) };
         holding.pooled.fetch_sub(freed, Relaxed);
+        if let Some(cap) = &mut self.cap {
+            drop(cap.split(cap.num_permits().saturating_sub(bytes)));
+        }
         let mut state = lock(&pool.state);
         state.used -= freed;
-        state.dispatch(self.resource);
+        state.dispatch(pool.capacity);
     }
 
     /// Ties permits, or what holds them, to `bytes`: they last until the last slice of those is dropped.
@@ -252,6 +295,17 @@ mod tests {
         assert_eq!(granted.each_ref().map(Option::is_some), [false, false, true]);
         drop((waits, granted));
         assert_eq!((pool.used(), pool.held_by(&heavy), pool.held_by(&light)), (0, 0, 0));
+    }
+
+    #[test]
+    fn a_connection_at_its_cap_waits_for_itself_and_delays_no_other() {
+        let (pool, frozen) = (Pool::shared_by(4, Resource::Buffers, 8 * MB), Connection::default());
+        let mut held: Vec<_> = std::iter::from_fn(|| pool.try_acquire(&frozen, MB)).collect();
+        let mut next = Box::pin(pool.acquire("", &frozen, MB / 2));
+        assert!(held.len() == 2 && next.as_mut().now_or_never().is_none());
+        assert!(pool.try_acquire(&Connection::default(), 3 * MB).is_some(), "one permit may exceed the cap");
+        held[0].shrink_to(MB / 2);
+        assert!(next.now_or_never().is_some());
     }
 
     #[test]

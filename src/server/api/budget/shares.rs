@@ -21,6 +21,9 @@ use crate::{
 /// A message of this size is not counted: its stream takes as much.
 pub(crate) const UNCOUNTED_BYTES_MAX: Knob<usize> = Knob::new("shares.uncounted_bytes_max", 2 << 10, 1..=64);
 
+/// A larger value waits for a buffer of its size, because without one it is read again for each piece.
+pub(crate) const LARGE_VALUE_BYTES: usize = 128 << 10;
+
 /// About what a follower takes for a renewal that it forwards.
 const RENEWAL_BYTES: usize = 4 << 10;
 
@@ -38,8 +41,6 @@ pub(crate) trait Scheduler: Debug + Send + Sync {
 #[derive(Debug)]
 pub(crate) struct Budget {
     pub uploads: Arc<Pool>,
-    /// For one request of each connection that has nothing of `uploads`, which a client on a slow link may hold for long.
-    newcomers: Arc<Pool>,
     /// Bytes of requests that can't wait for `uploads`. It has what the other pools leave free.
     overflow: Arc<Pool>,
     /// Decompressed requests, and decoded transactions with many operations. They wait for it after `uploads`.
@@ -54,17 +55,13 @@ pub(crate) struct Budget {
 
 impl Budget {
     pub fn new(bytes_max: usize, scheduler: Arc<dyn Scheduler>) -> Arc<Self> {
-        let [uploads, overflow, plans, buffers] =
-            [Resource::Uploads, Resource::Uploads, Resource::Plans, Resource::Buffers]
-                .map(|resource| Pool::new(resource, bytes_max / 3));
         Arc::new(Self {
-            operations: Pool::new(Resource::Uploads, bytes_max / 8),
-            newcomers: Pool::new(Resource::Uploads, bytes_max / 32),
+            uploads: Pool::shared_by(2, Resource::Uploads, bytes_max / 3),
+            overflow: Pool::new(Resource::Uploads, bytes_max / 3),
+            operations: Pool::shared_by(2, Resource::Operations, bytes_max / 8),
+            plans: Pool::shared_by(2, Resource::Plans, bytes_max / 3),
+            buffers: Pool::shared_by(8, Resource::Buffers, bytes_max / 3),
             renewals: Pool::new(Resource::Renewals, (bytes_max / 6).min(RENEWALS_MAX * RENEWAL_BYTES)),
-            uploads,
-            overflow,
-            plans,
-            buffers,
             interned: Interned::default(),
             bytes_max,
             scheduler,
@@ -73,26 +70,10 @@ impl Budget {
 
     /// The bytes that are reserved now, besides the connections' allowances.
     pub fn used(&self) -> usize {
-        [
-            &self.uploads,
-            &self.newcomers,
-            &self.overflow,
-            &self.operations,
-            &self.plans,
-            &self.buffers,
-            &self.renewals,
-        ]
-        .into_iter()
-        .map(|pool| pool.used())
-        .sum()
-    }
-
-    /// Memory for the body of a request, if that takes no waiting.
-    pub fn try_upload(&self, connection: &Connection, bytes: usize) -> Option<Permit> {
-        let fits = |used, capacity| self.uploads.held_by(connection) == 0 && used + bytes <= capacity;
-        self.uploads
-            .try_acquire(connection, bytes)
-            .or_else(|| self.newcomers.acquire_if(connection, bytes, fits))
+        [&self.uploads, &self.overflow, &self.operations, &self.plans, &self.buffers, &self.renewals]
+            .into_iter()
+            .map(|pool| pool.used())
+            .sum()
     }
 
     /// Memory for up to `count` renewals, and for how many. If it is short, that is only as many as the connection's allowance holds,
@@ -164,11 +145,11 @@ mod tests {
     }
 
     #[test]
-    fn an_upload_passes_a_client_that_holds_the_whole_pool() {
+    fn an_upload_passes_a_client_that_holds_all_that_it_may() {
         let (budget, heavy, light) =
             (Budget::new(96 << 20, Arc::new(NoTime)), Connection::default(), Connection::default());
-        let held: Vec<_> = std::iter::from_fn(|| budget.try_upload(&heavy, 1 << 20)).collect();
-        let more = [(); 2].map(|()| budget.try_upload(&light, 1 << 20));
-        assert_eq!((held.len(), more.map(|permit| permit.is_some())), (32, [true, false]));
+        let held: Vec<_> = std::iter::from_fn(|| budget.uploads.try_acquire(&heavy, 1 << 20)).collect();
+        let more = [(); 2].map(|()| budget.uploads.try_acquire(&light, 1 << 20));
+        assert_eq!((held.len(), more.map(|permit| permit.is_some())), (16, [true, true]));
     }
 }

@@ -1,6 +1,10 @@
 //! Sends a large message as its client takes it. Each piece holds its permit until the socket has it.
 
-use std::{io::Write as _, sync::Arc, time::Duration};
+use std::{
+    io::Write as _,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use async_stream::try_stream;
 use bytes::Bytes;
@@ -14,7 +18,7 @@ use crate::{
     mvcc::Places,
     server::api::{
         asker::{ALLOWANCE_BYTES, Connection},
-        budget::{Budget, Charge, Pace, Permit},
+        budget::{Budget, Charge, LARGE_VALUE_BYTES, Pace, Permit},
         stall::watch_for_stall,
     },
 };
@@ -25,9 +29,10 @@ pub(crate) const PIECE_BYTES: usize = ALLOWANCE_BYTES / 2;
 /// How much is read at once while there is memory to spare.
 const BATCH_BYTES: usize = 512 << 10;
 
-/// How long a large value waits for a buffer, before it is read again for each piece. A connection that has buffers already
-/// waits ten times as long, since it will probably release some.
-const BUFFER_WAIT: Duration = Duration::from_millis(200);
+/// How long a large value waits for a buffer. It waits again, up to so many times, while its connection sends other responses, which
+/// then release their buffers.
+const BUFFER_WAIT: Duration = Duration::from_millis(300);
+const BUFFER_WAITS_MAX: usize = 100;
 
 /// A connection that has so much gets only small pieces beyond a full pool, for messages that have waited in vain.
 const OVERDRAFT_BYTES_MAX: usize = 2 << 20;
@@ -94,7 +99,11 @@ fn compress(plain: Vec<u8>) -> Result<Bytes, Status> {
 
 fn pieces(mut parts: Parts, budget: Arc<Budget>, charge: Charge) -> Pieces {
     let (pace, mut left) = (Pace::new(charge.connection()), parts.bytes);
-    if charge.plan.is_some() || charge.holds_more() || parts.has_unread() {
+    if charge.plan.is_some()
+        || charge.holds_more()
+        || parts.has_unread()
+        || charge.bytes() > LARGE_VALUE_BYTES
+    {
         watch_for_stall(&budget, &pace, &budget.plans, charge.held_elsewhere);
     }
     let mut buffers = Buffers {
@@ -183,12 +192,24 @@ impl Buffers {
             self.waits |= permit.is_pooled();
             return (batch, (permit, None));
         }
-        if field > 4 * PIECE_BYTES && self.waits {
-            let timeout = BUFFER_WAIT * if pool.held_by(connection) >= field { 10 } else { 1 };
+        if field > LARGE_VALUE_BYTES && self.waits {
+            let timeout = async {
+                // A client that is busy with its earlier responses may pause for a moment.
+                if pool.held_by(connection) >= field {
+                    self.budget.scheduler.sleep(STARVED_AFTER).await;
+                }
+                for _ in 0..BUFFER_WAITS_MAX {
+                    let before = connection.transferred().load(Relaxed);
+                    self.budget.scheduler.sleep(BUFFER_WAIT).await;
+                    if connection.transferred().load(Relaxed) - before < PIECE_BYTES as u64 {
+                        break;
+                    }
+                }
+            };
             tokio::select! {
                 biased;
                 permit = pool.acquire("", connection, field) => return (field, (permit, None)),
-                () = self.budget.scheduler.sleep(timeout) => self.waits = false,
+                () = timeout => self.waits = false,
             }
         }
         self.piece(batch.min(PIECE_BYTES)).await

@@ -1,0 +1,197 @@
+//! A heavy client mostly delays itself: in a flood of writes, on slow disks, and when it stops reading.
+
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use futures_util::future::{join, join_all};
+use http_body_util::{BodyExt as _, Full};
+use kontiki::{
+    error::Refusal,
+    internals::{self, Body},
+    server::api::{Connection, Grpc, PerConnection as _},
+    wire::etcdserverpb::{
+        self as pb,
+        compare::{CompareResult, CompareTarget, TargetUnion},
+        request_op::Request,
+    },
+};
+use prost::Message as _;
+use tonic::codegen::Service as _;
+
+use super::Check;
+use crate::{
+    base::units::{Address, Micros},
+    cluster::world::SimHandle,
+    drivers::{host::Host, storm::run_in},
+    history::Outcome,
+    plan::Extra,
+};
+
+/// To compare the values of so many keys costs a quarter of the write window, and takes few bytes in the history.
+const COMPARED_KEYS: usize = 40;
+
+const FLOOD_WRITES: usize = 60;
+
+/// Where a write takes longer, writes leave the window by their age, and a flood is not held back.
+const QUICK_WRITE: Micros = 20_000;
+
+const SLOW_SYNC: Micros = 200_000;
+
+/// So many responses with this value are more than all buffers of the default budget.
+const VALUE_BYTES: usize = 1 << 20;
+const FROZEN_GETS: usize = 140;
+
+/// So many connections can hold all buffers.
+const FROZEN_READERS: usize = 10;
+
+/// A response that finds no buffer waits longer than this.
+const BUFFER_WAIT: Micros = 150_000;
+
+/// After this time a frozen reader may be disconnected.
+const FROZEN_MAX: Micros = 35_000_000;
+
+impl<H: Host> Check<'_, H> {
+    pub(super) async fn survives_overload(&self) -> Option<()> {
+        let member = *self.rng.pick(&self.voters());
+        match self.rng.below(3) {
+            0 => self.small_write_passes_a_flood(member).await,
+            1 => self.slow_disks_refuse_no_flood(member).await,
+            _ => self.frozen_readers_delay_no_other(member).await,
+        }
+    }
+
+    /// With drawn limits the loads run, too, and only the other oracles judge them.
+    fn has_shipped_limits(&self) -> Option<()> {
+        (!self.world.has(Extra::Knobs)).then_some(())
+    }
+
+    /// Returns the longest time that one of the puts has taken.
+    async fn put_compared_keys(&self, member: Address) -> Option<Micros> {
+        let mut slowest = 0;
+        for number in 0..COMPARED_KEYS {
+            let start = self.world.host.now();
+            self.put(member, &format!("overload/compared/{number}"), "v").await?;
+            slowest = slowest.max(self.world.host.now() - start);
+        }
+        Some(slowest)
+    }
+
+    async fn expensive_write(&self, member: Address, number: usize) -> Outcome {
+        let compare = pb::Compare {
+            key: "overload/compared/".into(),
+            range_end: "overload/compared0".into(),
+            result: CompareResult::Equal.into(),
+            target: CompareTarget::Value.into(),
+            target_union: Some(TargetUnion::Value("v".into())),
+        };
+        let put = Request::RequestPut(Self::put_request("overload/heavy", &number.to_string()));
+        let txn = pb::TxnRequest {
+            compare: vec![compare],
+            success: vec![pb::RequestOp { request: Some(put) }],
+            failure: Vec::new(),
+        };
+        self.client.call(member, txn).await
+    }
+
+    async fn small_write_passes_a_flood(&self, member: Address) -> Option<()> {
+        let (usual, ended) = (self.put_compared_keys(member).await?, AtomicUsize::new(0));
+        let heavy = async |number| {
+            let outcome = self.expensive_write(member, number).await;
+            ended.fetch_add(1, Relaxed);
+            super::revision(&outcome)
+        };
+        let light = async {
+            while ended.load(Relaxed) == 0 {
+                self.world.host.sleep(1 + usual / 8).await;
+            }
+            self.put(member, "overload/light", "light").await
+        };
+        let (flood, light) = join(join_all((0..FLOOD_WRITES).map(heavy)), light).await;
+        self.has_shipped_limits()
+            .filter(|()| usual < QUICK_WRITE && light.is_some() && !flood.contains(&None))?;
+        self.require("overload/flood", flood.iter().any(|heavy| *heavy > light), || {
+            format!("a small put at member {member} has waited for all {FLOOD_WRITES} writes of a flood")
+        });
+        Some(())
+    }
+
+    async fn slow_disks_refuse_no_flood(&self, member: Address) -> Option<()> {
+        self.put_compared_keys(member).await?;
+        self.voters()
+            .into_iter()
+            .filter_map(|voter| self.world.pace(voter))
+            .for_each(|pace| pace.set_sync((SLOW_SYNC, SLOW_SYNC)));
+        let outcomes = join_all((0..FLOOD_WRITES).map(|number| self.expensive_write(member, number))).await;
+        self.has_shipped_limits()
+            .filter(|()| self.world.knobs.tuning.apply_lag_max as usize > FLOOD_WRITES)?;
+        let too_many = Refusal::TooManyRequests.to_string();
+        let refused = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Refused { message, .. } | Outcome::Unknown(message) if *message == too_many)).count();
+        self.require("overload/slow-disk", refused == 0, || {
+            format!(
+                "member {member} has refused {refused} of {FLOOD_WRITES} writes that only wait for fsyncs"
+            )
+        });
+        Some(())
+    }
+
+    /// One frozen reader costs others nothing, and stays connected. Of several that hold all buffers, one is disconnected.
+    async fn frozen_readers_delay_no_other(&self, member: Address) -> Option<()> {
+        self.has_shipped_limits().filter(|()| !self.world.knobs.auth)?;
+        self.put(member, "overload/large", &"v".repeat(VALUE_BYTES)).await?;
+        let (host, process, handle) =
+            (self.world.host.clone(), self.world.process(member)?, self.world.handle(member)?);
+        let reading = async move {
+            let readers = Readers { host, services: Grpc::new(handle) };
+            let frozen: [Connection; FROZEN_READERS] = Default::default();
+            let alone = readers.time_of_a_get().await;
+            let _first = readers.freeze(&frozen[..1], FROZEN_GETS).await;
+            let beside = readers.time_of_a_get().await;
+            let was_evicted = internals::is_evicted(&frozen[0]);
+            let _others = readers.freeze(&frozen[1..], FROZEN_GETS / 8).await;
+            readers.time_of_a_get().await;
+            Ok((alone, beside, [was_evicted, frozen.iter().any(internals::is_evicted)]))
+        };
+        let (alone, beside, evicted) = run_in(&self.world.host, process, reading).await.ok()?;
+        self.require("overload/frozen-reader", beside < alone + BUFFER_WAIT && evicted == [false, true], || {
+            format!("a get takes {alone} µs alone and {beside} beside a frozen reader; evictions of one and of several: {evicted:?}")
+        });
+        Some(())
+    }
+}
+
+/// Clients in a member's process. They take the frames of their responses as a socket would.
+struct Readers<H: Host> {
+    host: H,
+    services: Grpc<SimHandle<H>>,
+}
+
+impl<H: Host> Readers<H> {
+    async fn get(&self, connection: &Connection) -> Body {
+        let get = pb::RangeRequest { key: "overload/large".into(), serializable: true, ..Default::default() }
+            .encode_to_vec();
+        let framed = bytes::Bytes::from([&[0], &(get.len() as u32).to_be_bytes()[..], &get].concat());
+        let request =
+            http::Request::post("/etcdserverpb.KV/Range").body(Full::new(framed)).expect("the path is valid");
+        let Ok(response) = self.services.over(connection).call(request).await;
+        response.into_body()
+    }
+
+    async fn time_of_a_get(&self) -> Micros {
+        let (start, mut body) = (self.host.now(), self.get(&Connection::default()).await);
+        while body.frame().await.is_some() {}
+        self.host.now() - start
+    }
+
+    /// Sends gets on each connection, takes the first frames of each response, and then nothing for [`FROZEN_MAX`].
+    async fn freeze(&self, connections: &[Connection], gets: usize) -> Vec<Body> {
+        let begin = |number: usize| async move {
+            let mut body = self.get(&connections[number / gets]).await;
+            for _ in 0..2 {
+                body.frame().await;
+            }
+            body
+        };
+        let unread = join_all((0..gets * connections.len()).map(begin)).await;
+        self.host.sleep(FROZEN_MAX).await;
+        unread
+    }
+}

@@ -1,0 +1,39 @@
+//! Counts the operations of a transaction in JSON without keeping them. Parsed, each takes a hundred times its size.
+
+use serde::{Deserialize, Deserializer, de::IgnoredAny};
+
+/// The `--max-txn-ops` that the transaction at the beginning of `json` needs, as `mvcc::check_txn` counts. None if it is malformed.
+pub(super) fn needed(json: &[u8]) -> Option<usize> {
+    limit_of(&mut serde_json::Deserializer::from_slice(json)).ok().map(|limit| limit as usize)
+}
+
+#[derive(Default, Deserialize)]
+struct Transaction {
+    compare: Option<Vec<IgnoredAny>>,
+    success: Option<Vec<Operation>>,
+    failure: Option<Vec<Operation>>,
+}
+
+#[derive(Deserialize)]
+struct Operation {
+    /// The limit that the nested transaction needs; 0 for any other operation.
+    #[serde(default, alias = "requestTxn", deserialize_with = "limit_of")]
+    request_txn: u32,
+}
+
+fn limit_of<'de, D: Deserializer<'de>>(json: D) -> Result<u32, D::Error> {
+    let Transaction { compare, success, failure } = Option::deserialize(json)?.unwrap_or_default();
+    let [success, failure] = [success, failure].map(Option::unwrap_or_default);
+    let longest = compare.unwrap_or_default().len().max(success.len()).max(failure.len());
+    let nested = success.iter().chain(&failure).map(|operation| operation.request_txn).max();
+    Ok(longest as u32 + nested.unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_longest_lists_of_all_levels_add_up() {
+        let json = br#"{"compare": [{}, {}], "success": null, "failure": [{"requestTxn": {"success": [{}, {}, {"request_put": {}}]}}]}"#;
+        assert_eq!((super::needed(json), super::needed(b"{")), (Some(5), None));
+    }
+}

@@ -1,0 +1,171 @@
+//! Decides whether a write fits the quota of a prefix. Pure.
+
+use crate::{
+    auth::codec::{Field, take_field},
+    mvcc::{Amount, Growth, Op},
+    state::Command,
+};
+
+/// Updates of existing keys may exceed the limit of bytes by this part.
+const RESERVE_PART: u64 = 40;
+
+/// The space in the store beside one prefix.
+#[derive(Clone, Copy)]
+pub(super) struct Space {
+    pub free: u64,
+    /// What the quotas of other prefixes have left.
+    pub promised: u64,
+}
+
+/// The limit that a write would exceed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Excess {
+    Keys(u64),
+    Bytes(u64),
+}
+
+/// Returns the limit of bytes that holds for a write, if it fits. That of a clean-up is higher, because Kubernetes updates an object
+/// several times while it deletes it.
+pub(super) fn check(
+    growth: &Growth,
+    is_terminating: impl FnOnce() -> bool,
+    space: impl FnOnce() -> Space,
+) -> Result<Option<u64>, Excess> {
+    let Growth { quota, adds, replaced_bytes, deleted_bytes, .. } = *growth;
+    if let Some(limit) =
+        quota.limits.keys.filter(|limit| adds.keys > 0 && quota.used.keys + adds.keys > *limit)
+    {
+        return Err(Excess::Keys(limit));
+    }
+    let Some(limit) = quota.limits.bytes else { return Ok(None) };
+    let (needed, is_update) = (quota.used.bytes + adds.bytes, adds.keys == 0);
+    let mut reserve = if is_update { limit / RESERVE_PART } else { 0 };
+    if is_update && needed > limit + reserve {
+        let for_clean_up = match is_terminating() {
+            true => u64::MAX,
+            // An encrypted object does not show that. So each deleted key also pays for updates of about its size.
+            false if deleted_bytes > 0 && adds.bytes <= 2 * replaced_bytes => reserve + deleted_bytes,
+            false => return Err(Excess::Bytes(limit)),
+        };
+        // A clean-up must not raise NOSPACE for others. If more is promised than the store has, no promise can be kept.
+        let Space { free, promised } = space();
+        let free_at_limit = free.saturating_add(quota.used.bytes.saturating_sub(limit));
+        reserve = for_clean_up.min(free_at_limit.checked_sub(promised).unwrap_or(free_at_limit) / 2);
+    }
+    if needed <= limit + reserve { Ok(Some(limit + reserve)) } else { Err(Excess::Bytes(limit)) }
+}
+
+/// Whether a write is Kubernetes' update of an object that has a `metadata.deletionTimestamp`.
+pub(super) fn is_terminating(command: &Command) -> bool {
+    /// The numbers of the fields `raw`, `metadata` and `deletionTimestamp`.
+    const IN_PROTOBUF: [u64; 3] = [2, 1, 9];
+    const IN_JSON: &[u8] = br#""deletionTimestamp":""#;
+    let Command::Txn(txn) = command else { return false };
+    let [Op::Put(put)] = &txn.success[..] else { return false };
+    match put.value.strip_prefix(b"k8s\0") {
+        Some(envelope) => IN_PROTOBUF.into_iter().try_fold(envelope, field_of).is_some(),
+        None => put.value.windows(IN_JSON.len()).any(|text| text == IN_JSON),
+    }
+}
+
+fn field_of(mut message: &[u8], number: u64) -> Option<&[u8]> {
+    loop {
+        if let (found, Field::Bytes(field)) = take_field(&mut message)?
+            && found == number
+        {
+            return Some(field);
+        }
+    }
+}
+
+/// Whether a write fits into this member's share of what is left of a quota, beside what it has `in_flight`. A write that
+/// `has_turn` may exceed the share if it is alone.
+///
+/// A member does not know the other voters' writes in flight, which were admitted when more was left. So each other voter counts
+/// twice. With equal shares, three members that write in turns would exceed the quota by a third.
+pub(super) fn fits_share(
+    Growth { quota, adds, .. }: &Growth,
+    in_flight: Amount,
+    voters: u64,
+    has_turn: bool,
+) -> bool {
+    // A member that replays its log may know no voter yet.
+    let shares = 2 * voters.max(1) - 1;
+    let fits = |limit: Option<u64>, used, in_flight, adds| {
+        adds == 0
+            || has_turn && in_flight == 0
+            || limit.is_none_or(|limit| in_flight + adds <= limit.saturating_sub(used) / shares)
+    };
+    fits(quota.limits.keys, quota.used.keys, in_flight.keys, adds.keys)
+        && fits(quota.limits.bytes, quota.used.bytes, in_flight.bytes, adds.bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn growth(used: u64, adds: Amount) -> Growth {
+        let mut growth = Growth { adds, ..Growth::default() };
+        (growth.quota.limits.bytes, growth.quota.used.bytes) = (Some(1_000), used);
+        growth
+    }
+
+    #[test]
+    fn only_a_clean_up_exceeds_the_reserve_and_it_leaves_what_is_promised() {
+        // The store has 9,000 bytes.
+        let most_used = |keys, replaced_bytes, is_terminating, promised| {
+            let at = |used| Growth {
+                replaced_bytes,
+                deleted_bytes: 700,
+                ..growth(used, Amount { keys, bytes: 1 })
+            };
+            let fits = |used: &u64| {
+                check(&at(*used), || is_terminating, || Space { free: 9_000 - used, promised }).is_ok()
+            };
+            (0..9_000).take_while(fits).count()
+        };
+        assert_eq!(
+            [most_used(1, 1, true, 0), most_used(0, 0, false, 0), most_used(0, 1, false, 0)],
+            [1_000, 1_025, 1_725]
+        );
+        assert_eq!([0, 7_000, 99_000].map(|promised| most_used(0, 0, true, promised)), [5_000, 1_500, 5_000]);
+    }
+
+    #[test]
+    fn a_terminating_object_is_recognized_in_protobuf_and_in_json() {
+        let update = |value: &'static [u8]| {
+            let success =
+                vec![Op::Put(crate::mvcc::PutRequest { value: value.into(), ..Default::default() })];
+            is_terminating(&Command::Txn(crate::mvcc::TxnRequest { success, ..Default::default() }))
+        };
+        assert!(
+            update(b"k8s\0\x0a\0\x12\x04\x0a\x02\x4a\0") && !update(b"k8s\0\x0a\0\x12\x04\x0a\x02\x42\0")
+        );
+        assert!(
+            update(br#"{"metadata":{"deletionTimestamp":"2027"}}"#)
+                && !update(br#"{"deletionTimestamp":null}"#)
+        );
+    }
+
+    #[test]
+    fn members_that_fill_their_shares_in_turns_stay_near_the_quota() {
+        for voters in [1, 3, 5] {
+            let mut batches = vec![0; voters - 1];
+            for _ in 0..100 {
+                let seen = growth(
+                    batches[..batches.len() - (voters - 1)].iter().sum(),
+                    Amount { keys: 1, bytes: 1 },
+                );
+                batches.push(
+                    (0..)
+                        .take_while(|bytes| {
+                            fits_share(&seen, Amount { keys: 0, bytes: *bytes }, voters as u64, false)
+                        })
+                        .count() as u64,
+                );
+            }
+            let total: u64 = batches.iter().sum();
+            assert!((1_000..=1_050).contains(&total), "{voters} voters write {total}");
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! Counts what this member's writes in flight may add under each quota.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bytes::Bytes;
+use tokio::sync::Notify;
+
+use super::quota_rules::{Excess, fits_share};
+use crate::{
+    mvcc::{Amount, Growth, QUOTAS_MAX},
+    sync::{Mutex, lock},
+};
+
+/// This member's writes in flight under the prefixes with quotas.
+#[derive(Default)]
+pub(super) struct QuotaWrites {
+    by_prefix: Mutex<BTreeMap<Bytes, InFlight>>,
+    pub released: Notify,
+}
+
+#[derive(Default)]
+struct InFlight {
+    adds: Amount,
+    /// How many writes of each size there are. A put with `ignore_value` may come to keep the largest.
+    sizes: BTreeMap<u64, usize>,
+    /// The writes that exceed the member's share wait for this in order.
+    turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// Counts a write as in flight, until it is dropped.
+pub(super) struct Reservation {
+    writes: Arc<QuotaWrites>,
+    /// For each prefix: what the write may add, and its key in [`InFlight::sizes`].
+    parts: Vec<(Bytes, Amount, u64)>,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        let mut by_prefix = lock(&self.writes.by_prefix);
+        for (prefix, adds, size) in &self.parts {
+            let Some(InFlight { adds: all, sizes, .. }) = by_prefix.get_mut(prefix) else { continue };
+            *all = Amount { keys: all.keys - adds.keys, bytes: all.bytes - adds.bytes };
+            if *sizes.entry(*size).and_modify(|count| *count -= 1).or_default() == 0 {
+                sizes.remove(size);
+            }
+        }
+        self.writes.released.notify_waiters();
+    }
+}
+
+/// Why a write can't be proposed now.
+pub(super) enum Obstacle {
+    /// It needs its turn under a prefix.
+    Share(Arc<tokio::sync::Mutex<()>>),
+    Full(Bytes, Box<Growth>, Excess),
+}
+
+impl QuotaWrites {
+    /// Counts a write as in flight under all its quotas, or under none.
+    pub fn reserve(
+        self: &Arc<Self>,
+        growths: impl FnOnce() -> BTreeMap<Bytes, Growth>,
+        check: impl Fn(&Bytes, &Growth) -> Result<Option<u64>, Excess>,
+        voters: u64,
+        has_turn: bool,
+    ) -> Result<Option<Reservation>, Obstacle> {
+        // Locked first, so that each other write is counted as used or as in flight.
+        let mut by_prefix = lock(&self.by_prefix);
+        if by_prefix.len() > QUOTAS_MAX {
+            // Some of these quotas were removed.
+            by_prefix.retain(|_, in_flight| !in_flight.sizes.is_empty());
+        }
+        let mut parts = Vec::new();
+        for (prefix, mut growth) in growths() {
+            growth.quota.limits.bytes = check(&prefix, &growth)
+                .map_err(|excess| Obstacle::Full(prefix.clone(), Box::new(growth), excess))?;
+            let (in_flight, size) = (by_prefix.entry(prefix.clone()).or_default(), growth.adds.bytes);
+            let largest = in_flight.sizes.keys().next_back().copied().unwrap_or(0);
+            growth.adds.bytes = size.max(growth.kept_values * largest);
+            if !fits_share(&growth, in_flight.adds, voters, has_turn) {
+                return Err(Obstacle::Share(in_flight.turn.clone()));
+            }
+            parts.push((prefix, growth.adds, size));
+        }
+        for (prefix, adds, size) in &parts {
+            let in_flight = by_prefix.entry(prefix.clone()).or_default();
+            in_flight.adds += *adds;
+            *in_flight.sizes.entry(*size).or_default() += 1;
+        }
+        Ok((!parts.is_empty()).then(|| Reservation { writes: self.clone(), parts }))
+    }
+}
