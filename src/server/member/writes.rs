@@ -39,9 +39,9 @@ use crate::{
 /// A larger entry is not kept while its write waits, but encoded again.
 const KEPT_ENTRY_BYTES_MAX: usize = 8 << 10;
 
-/// A write leaves the window after this time if no entry was applied meanwhile, and else after so many times as long.
+/// A write leaves the window after this time for each voter, up to so many, since all voters' writes share the log.
 const SLOT_TIME: Duration = Duration::from_millis(30);
-const SLOT_TIMES_MAX: usize = 5;
+const SLOT_VOTERS_MAX: usize = 3;
 
 /// A write that takes longer to apply keeps its slot for a quarter of its latency more, up to [`PAUSE_MAX`]. A renewal needs the apply
 /// workers of its member and of the leader. It then waits for one such write, and not for one at each step.
@@ -244,13 +244,8 @@ impl<R: Runtime> Handle<R> {
 
     /// Completes when a write that is proposed now has to leave the window.
     async fn slot_expiry(&self) {
-        for _ in 0..SLOT_TIMES_MAX {
-            let applied = self.applied();
-            self.sleep(SLOT_TIME).await;
-            if self.applied() == applied {
-                break;
-            }
-        }
+        let voters = self.view().roster.voters().count().clamp(1, SLOT_VOTERS_MAX);
+        self.sleep(SLOT_TIME * voters as u32).await;
         // While the apply worker is behind, more writes would only lengthen its queue.
         let _ = self.look(|_| ()).await;
     }

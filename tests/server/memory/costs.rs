@@ -56,8 +56,8 @@ async fn long_range_ends_and_names_count_as_values_do() {
     let proposed = async {
         let pending = async || metric(leader.url(), "etcd_server_proposals_pending").await;
         until("all are proposed", async || pending().await >= Some(60.0)).await;
-        // Two fit into the window, and leave it after 30 ms, since they only wait.
-        assert!(begun.elapsed().as_millis() >= 800, "they did not wait for the window");
+        // Two fit into the window, and leave it after 60 ms, since they only wait.
+        assert!(begun.elapsed().as_millis() >= 1_500, "they did not wait for the window");
     };
     tokio::select! { _ = join_all((0..60).map(heavy)) => panic!("writes have ended without a quorum"), () = proposed => {} }
     cluster[1].signal(Signal::CONT);
