@@ -66,6 +66,10 @@ fn each_check_passes_on_the_wire() {
             ("endpoint/closed-watch", &[17]),
             ("endpoint/failed-lock", &[13]),
             ("endpoint/paused-leader", &[23]),
+            ("endpoint/lost-write", &[20, 34]),
+            ("overload/flood", &[14, 50]),
+            ("overload/slow-disk", &[9, 37]),
+            ("overload/frozen-reader", &[36]),
             ("endpoint/graceful-stop", &[19, 33, 55, 62]),
         ],
     );

@@ -39,7 +39,7 @@ impl Upload {
 
     /// Reserves `bytes` if that takes no waiting.
     pub fn try_reserve(&mut self, bytes: usize) -> bool {
-        self.permit = self.budget.uploads.try_acquire(&self.connection, bytes);
+        self.permit = self.budget.try_upload(&self.connection, bytes);
         self.permit.is_some()
     }
 

@@ -1,13 +1,20 @@
 //! Decides whether a write fits the quota of a prefix. Pure.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
 use crate::{
     auth::codec::{Field, take_field},
-    mvcc::{Amount, Growth, Op},
+    mvcc::{Amount, Growth, Op, Quota},
     state::Command,
 };
 
 /// Updates of existing keys may exceed the limit of bytes by this part.
 const RESERVE_PART: u64 = 40;
+
+/// A clean-up may exceed it by so many times the limit. To delete a Pod takes up to six updates.
+const CLEAN_UP_TIMES: u64 = 7;
 
 /// The space in the store beside one prefix.
 #[derive(Clone, Copy)]
@@ -15,6 +22,16 @@ pub(super) struct Space {
     pub free: u64,
     /// What the quotas of other prefixes have left.
     pub promised: u64,
+}
+
+/// What the quotas beside `prefix` have left. One that is nested in another counts with that.
+pub(super) fn promised_beside(prefix: &[u8], quotas: &BTreeMap<Bytes, Quota>) -> u64 {
+    let others = quotas.iter().filter(|(other, _)| !other.starts_with(prefix) && !prefix.starts_with(other));
+    let mut unused: Vec<_> = others
+        .filter_map(|(other, quota)| Some((other, quota.limits.bytes?.saturating_sub(quota.used.bytes))))
+        .collect();
+    unused.dedup_by(|(nested, _), (outer, _)| nested.starts_with(outer));
+    unused.into_iter().map(|(_, bytes)| bytes).fold(0, u64::saturating_add)
 }
 
 /// The limit that a write would exceed.
@@ -50,7 +67,9 @@ pub(super) fn check(
         // A clean-up must not raise NOSPACE for others. If more is promised than the store has, no promise can be kept.
         let Space { free, promised } = space();
         let free_at_limit = free.saturating_add(quota.used.bytes.saturating_sub(limit));
-        reserve = for_clean_up.min(free_at_limit.checked_sub(promised).unwrap_or(free_at_limit) / 2);
+        reserve = for_clean_up
+            .min(limit.saturating_mul(CLEAN_UP_TIMES))
+            .min(free_at_limit.checked_sub(promised).unwrap_or(free_at_limit) / 2);
     }
     if needed <= limit + reserve { Ok(Some(limit + reserve)) } else { Err(Excess::Bytes(limit)) }
 }
@@ -111,8 +130,15 @@ mod tests {
     }
 
     #[test]
+    fn nested_quotas_are_promised_once() {
+        let quotas = ["", "a/", "a/x/", "b/", "b/x/", "b/y/", "c/"]
+            .map(|prefix| (prefix.into(), growth(100, Amount::default()).quota));
+        assert_eq!(promised_beside(b"a/", &quotas.into()), 2 * 900);
+    }
+
+    #[test]
     fn only_a_clean_up_exceeds_the_reserve_and_it_leaves_what_is_promised() {
-        // The store has 9,000 bytes.
+        // The store has 29,000 bytes.
         let most_used = |keys, replaced_bytes, is_terminating, promised| {
             let at = |used| Growth {
                 replaced_bytes,
@@ -120,7 +146,7 @@ mod tests {
                 ..growth(used, Amount { keys, bytes: 1 })
             };
             let fits = |used: &u64| {
-                check(&at(*used), || is_terminating, || Space { free: 9_000 - used, promised }).is_ok()
+                check(&at(*used), || is_terminating, || Space { free: 29_000 - used, promised }).is_ok()
             };
             (0..9_000).take_while(fits).count()
         };
@@ -128,7 +154,10 @@ mod tests {
             [most_used(1, 1, true, 0), most_used(0, 0, false, 0), most_used(0, 1, false, 0)],
             [1_000, 1_025, 1_725]
         );
-        assert_eq!([0, 7_000, 99_000].map(|promised| most_used(0, 0, true, promised)), [5_000, 1_500, 5_000]);
+        assert_eq!(
+            [0, 27_000, 99_000].map(|promised| most_used(0, 0, true, promised)),
+            [8_000, 1_500, 8_000]
+        );
     }
 
     #[test]

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::{
     context::Handle,
-    quota_rules::{Excess, Space, check, is_terminating},
+    quota_rules::{Excess, Space, check, is_terminating, promised_beside},
     quota_writes::{Obstacle, Reservation},
     write_window::Admitted,
 };
@@ -54,8 +54,8 @@ impl<R: Runtime> Handle<R> {
             // The slot comes first, because a write may grow while it waits: an update may become a creation.
             let mut admitted = admit().await?;
             let released = self.shared.quota_writes.released.notified();
-            let is_compacting = has_caught_up
-                && *self.shared.facts.compacted.borrow() < self.shared.state().store().compacted();
+            let finished = *self.shared.facts.compacted.borrow();
+            let is_compacting = finished < self.shared.state().store().compacted();
             let obstacle = match self.reserve(&write.command, turn.is_some()) {
                 Ok(reservation) => {
                     admitted.quotas = reservation;
@@ -106,13 +106,9 @@ impl<R: Runtime> Handle<R> {
     }
 
     fn space_beside(&self, prefix: &[u8]) -> Space {
-        let quotas = self.shared.state().store().quotas();
-        let others =
-            quotas.iter().filter(|(other, _)| !other.starts_with(prefix) && !prefix.starts_with(other));
-        let unused = others.filter_map(|(_, quota)| quota.limits.bytes?.checked_sub(quota.used.bytes));
         Space {
             free: self.limits().quota_bytes_max.saturating_sub(self.db_size()),
-            promised: unused.fold(0, u64::saturating_add),
+            promised: promised_beside(prefix, &self.shared.state().store().quotas()),
         }
     }
 

@@ -24,6 +24,9 @@ pub(super) const KEY_COST: usize = 64;
 const PUT_COST: usize = 4 * KEY_COST;
 const READ_COST: usize = 128 * KEY_COST;
 
+/// What an expensive branch costs that would not run now. It may yet run, so only eight such writes fit into the window.
+const UNTAKEN_BRANCH_COST: usize = 180 << 10;
+
 /// The price of the keys and stored values that a command would visit now.
 pub(super) fn of_visits(store: &Store<impl Tables>, command: &Command) -> usize {
     match command {
@@ -46,27 +49,20 @@ fn of_txn(store: &Store<impl Tables>, txn: &TxnRequest) -> usize {
     let of_op = |op: &Op| match op {
         Op::Put(put) => of_put(store, put),
         Op::Txn(nested) => of_txn(store, nested),
-        Op::Delete(_) | Op::Range(_) | Op::Missing => 0,
+        Op::Delete(delete) => keys_in(store, &delete.range) * KEY_COST,
+        Op::Range(_) | Op::Missing => 0,
     };
-    let of_deletion =
-        |op: &Op| if let Op::Delete(delete) = op { keys_in(store, &delete.range) * KEY_COST } else { 0 };
     let of_compare = |Compare { target, range, .. }: &Compare| match target {
         CompareTarget::Value(_) if range.end == RangeEnd::Single => store.size_now(&range.start),
         CompareTarget::Value(_) => keys_in(store, range) * READ_COST,
         _ => keys_in(store, range) * KEY_COST,
     };
-    let branches = [&txn.success, &txn.failure];
-    let others = branches.iter().map(|ops| ops.iter().map(of_op).sum()).fold(0, usize::max);
-    let [success, failure] = branches.map(|ops| ops.iter().map(of_deletion).sum::<usize>());
+    let [success, failure] = [&txn.success, &txn.failure].map(|ops| ops.iter().map(of_op).sum::<usize>());
     let compares = txn.compare.iter().map(of_compare).sum::<usize>();
-    // A guarded deletion of many keys mostly does not run. So cheap compares are evaluated for it. If they change before the
-    // write is applied, the harm is limited: a key can be deleted only once.
     let decide = || store.txn_readonly(&TxnRequest { compare: txn.compare.clone(), ..TxnRequest::default() });
     compares
-        + others
-        + match (compares < READ_COST && success.abs_diff(failure) > READ_COST).then(decide) {
-            Some(Ok(decided)) if decided.succeeded => success,
-            Some(Ok(_)) => failure,
+        + match (compares < READ_COST && success.max(failure) > UNTAKEN_BRANCH_COST).then(decide) {
+            Some(Ok(decided)) => UNTAKEN_BRANCH_COST.max(if decided.succeeded { success } else { failure }),
             _ => success.max(failure),
         }
 }
@@ -117,6 +113,18 @@ impl ApplyTimes {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_expensive_branch_that_would_not_run_is_neither_free_nor_paid_in_full() {
+        let store =
+            Store::open(crate::storage::MemBackend::new(), Default::default()).expect("empty tables open");
+        let puts = || vec![Op::Put(PutRequest::default()); 5_000];
+        let cost = |success, failure| of_txn(&store, &TxnRequest { compare: Vec::new(), success, failure });
+        assert_eq!(
+            [cost(puts(), Vec::new()), cost(Vec::new(), puts())],
+            [5_000 * PUT_COST, UNTAKEN_BRANCH_COST]
+        );
+    }
 
     #[test]
     fn each_slow_request_of_this_member_gets_its_own_time() {

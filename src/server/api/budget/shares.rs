@@ -41,6 +41,8 @@ pub(crate) trait Scheduler: Debug + Send + Sync {
 #[derive(Debug)]
 pub(crate) struct Budget {
     pub uploads: Arc<Pool>,
+    /// For one request of each connection that has nothing of `uploads`, which two clients on slow links may hold for long.
+    newcomers: Arc<Pool>,
     /// Bytes of requests that can't wait for `uploads`. It has what the other pools leave free.
     overflow: Arc<Pool>,
     /// Decompressed requests, and decoded transactions with many operations. They wait for it after `uploads`.
@@ -57,6 +59,7 @@ impl Budget {
     pub fn new(bytes_max: usize, scheduler: Arc<dyn Scheduler>) -> Arc<Self> {
         Arc::new(Self {
             uploads: Pool::shared_by(2, Resource::Uploads, bytes_max / 3),
+            newcomers: Pool::new(Resource::Uploads, bytes_max / 32),
             overflow: Pool::new(Resource::Uploads, bytes_max / 3),
             operations: Pool::shared_by(2, Resource::Operations, bytes_max / 8),
             plans: Pool::shared_by(2, Resource::Plans, bytes_max / 3),
@@ -70,10 +73,26 @@ impl Budget {
 
     /// The bytes that are reserved now, besides the connections' allowances.
     pub fn used(&self) -> usize {
-        [&self.uploads, &self.overflow, &self.operations, &self.plans, &self.buffers, &self.renewals]
-            .into_iter()
-            .map(|pool| pool.used())
-            .sum()
+        [
+            &self.uploads,
+            &self.newcomers,
+            &self.overflow,
+            &self.operations,
+            &self.plans,
+            &self.buffers,
+            &self.renewals,
+        ]
+        .into_iter()
+        .map(|pool| pool.used())
+        .sum()
+    }
+
+    /// Memory for the body of a request, if that takes no waiting.
+    pub fn try_upload(&self, connection: &Connection, bytes: usize) -> Option<Permit> {
+        let fits = |used, capacity| self.uploads.held_by(connection) == 0 && used + bytes <= capacity;
+        self.uploads
+            .try_acquire(connection, bytes)
+            .or_else(|| self.newcomers.acquire_if(connection, bytes, fits))
     }
 
     /// Memory for up to `count` renewals, and for how many. If it is short, that is only as many as the connection's allowance holds,
@@ -145,11 +164,10 @@ mod tests {
     }
 
     #[test]
-    fn an_upload_passes_a_client_that_holds_all_that_it_may() {
-        let (budget, heavy, light) =
-            (Budget::new(96 << 20, Arc::new(NoTime)), Connection::default(), Connection::default());
-        let held: Vec<_> = std::iter::from_fn(|| budget.uploads.try_acquire(&heavy, 1 << 20)).collect();
-        let more = [(); 2].map(|()| budget.uploads.try_acquire(&light, 1 << 20));
-        assert_eq!((held.len(), more.map(|permit| permit.is_some())), (16, [true, true]));
+    fn it_takes_two_clients_to_hold_all_uploads_and_one_request_of_a_third_passes() {
+        let budget = Budget::new(96 << 20, Arc::new(NoTime));
+        let held = <[Connection; 3]>::default()
+            .map(|client| Vec::from_iter(std::iter::from_fn(|| budget.try_upload(&client, 1 << 20))));
+        assert_eq!(held.each_ref().map(Vec::len), [16, 16, 1]);
     }
 }
