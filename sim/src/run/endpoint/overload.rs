@@ -135,7 +135,9 @@ impl<H: Host> Check<'_, H> {
 
     /// One frozen reader costs others nothing, and stays connected. Of several that hold all buffers, one is disconnected.
     async fn frozen_readers_delay_no_other(&self, member: Address) -> Option<()> {
-        self.has_shipped_limits().filter(|()| !self.world.knobs.auth)?;
+        let knobs = &self.world.knobs;
+        let takes_value = knobs.request_bytes_max > VALUE_BYTES && knobs.quota_bytes == 0;
+        self.has_shipped_limits().filter(|()| takes_value && !knobs.auth)?;
         self.put(member, "overload/large", &"v".repeat(VALUE_BYTES)).await?;
         let (host, process, handle) =
             (self.world.host.clone(), self.world.process(member)?, self.world.handle(member)?);
