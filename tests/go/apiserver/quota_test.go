@@ -119,6 +119,11 @@ func TestAllPodsCanBeDeletedAtAFullQuota(t *testing.T) {
 			if err := c.send("DELETE", path, ""); err != nil || number%2 == 0 {
 				return err
 			}
+			// A kubelet learns of the deletion from the API server's cache, on which updates are based, too.
+			// A consistent list waits for that cache.
+			if err := c.send("GET", pods+"?labelSelector=none", ""); err != nil {
+				return err
+			}
 			// What the kubelet does once the containers have stopped.
 			if err := c.send("PATCH", path+"/status", `{"status": {"phase": "Succeeded"}}`); err != nil {
 				return err
