@@ -22,6 +22,10 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct Api<M>(pub(crate) Destination<M>);
 
+// Release 0.4 had these.
+impl<M: std::panic::UnwindSafe> std::panic::UnwindSafe for Api<M> {}
+impl<M: std::panic::RefUnwindSafe> std::panic::RefUnwindSafe for Api<M> {}
+
 /// Sends a request over a network, and waits for the head of its response.
 pub type SendRequest = Arc<
     dyn Fn(http::Request<Body>) -> BoxFuture<'static, Result<http::Response<Body>, Status>> + Send + Sync,

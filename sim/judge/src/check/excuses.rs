@@ -60,7 +60,6 @@ excuses! {
     ForeseenStart: "a member that removes itself takes the list from a peer, which shows a start before it is committed",
     RemovedId: "as in etcd, the URLs and the wall clock's second make an id, so a removed member may have had it",
     EndedProcess: "the member stopped during the call, so only the history judges the response",
-    RelayedCall: "another member may have served the call, so its own member's state does not judge the response",
     UnwitnessedV2: "the v2 store has no rows, and its witness did not reach the response's index",
 
     // Members and their disks.
@@ -107,7 +106,6 @@ excuses! {
     OrphanedAlarm: "a member that is removed, lost or forced to be alone can't withdraw its CORRUPT alarm, so the operator disarms it",
     DamagedAtEnd: "a damaged member that nobody could repair or replace need not serve",
     ImpatientClient: "the client left before the call was due",
-    BehindItsRelay: "a member that has lost its relay target may lack what it has acknowledged, or have a write in doubt",
     RestartedInCall: "the liveness phase restarted the member during the call",
     EntryInSnapshot: "as in etcd, a proposal gets no response if its entry arrives in a snapshot",
     LaggingTransferee: "as in etcd, a leadership transfer is given up if its target takes an election timeout to catch up",
@@ -153,6 +151,10 @@ excuses! {
     NoRevival: "members are removed to bootstrap again only if all serve one history, and a sound one can stay",
     UnreachedPeers: "a member that is forced in error begins a second cluster unless it reaches its peers",
     NoFaultsForPods: "pods that have all lost their volumes bootstrap anew unless a peer reaches them",
+
+    // The relay. New excuses come last, so that the released ones keep their numbers.
+    RelayedCall: "another member may have served the call, so its own member's state does not judge the response",
+    BehindItsRelay: "a member that has lost its relay target may lack what it has acknowledged, or have a write in doubt",
 }
 
 thread_local! {
