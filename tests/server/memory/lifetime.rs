@@ -9,7 +9,6 @@ use support::{
     cluster::Cluster,
     process::utl,
     server::{Member, Server},
-    wait::until,
 };
 
 use super::{
@@ -18,6 +17,9 @@ use super::{
 };
 
 const VALUES: usize = 10 * BUDGET / MB;
+
+/// Each try waits up to 30 s. An unoptimized member needs minutes to read so much.
+const TRIES_MAX: usize = 30;
 
 fn limited(member: Member) -> Member {
     small(member).prefix(["sh", "-c", &format!(r#"ulimit -d {}; exec "$0" "$@""#, (8 * BUDGET) >> 10)])
@@ -35,8 +37,15 @@ fn segments(member: &Member) -> BTreeSet<PathBuf> {
 /// Waits until a member that was just spawned has all values.
 async fn comes_up(what: &str, server: &Server) {
     let count = async || server.ctl().line("get a/ --prefix --count-only -w fields").run().await.out;
-    let mut is_whole =
-        Box::pin(until(what, async || count().await.contains(&format!(r#""Count" : {VALUES}"#))));
+    let mut is_whole = Box::pin(async {
+        for _ in 0..TRIES_MAX {
+            if count().await.contains(&format!(r#""Count" : {VALUES}"#)) {
+                return;
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        panic!("{what} has not ended: {}", server.log());
+    });
     let mut peak = 0;
     while tokio::time::timeout(Duration::from_millis(5), &mut is_whole).await.is_err() {
         assert!(server.status().is_none(), "{what} has ended the member: {}", server.log());
