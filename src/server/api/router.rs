@@ -1,5 +1,4 @@
 //! The entrance of all gRPC requests. It creates a request's context, finds its method, and records how the request has ended.
-#![allow(clippy::disallowed_types, reason = "under madsim, tokio's Instant is std's on a simulated clock")]
 
 use std::{
     convert::Infallible,
@@ -11,13 +10,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use tokio::time::Instant;
 use tonic::{
     Code, Status,
     body::Body,
     codegen::{Body as HttpBody, Service, StdError},
 };
-use tracing::Level;
 
 use super::{
     Connection, LocalMember, PerConnection, RequestContext, Services,
@@ -27,18 +24,15 @@ use super::{
     meter::{Counting, Intake, Metered},
     methods::Method,
     observe::{
-        accounts::{Account, Accounts, Slow, Tab},
-        request_log::log_stats,
-        request_summary,
+        accounts::{Account, Accounts, Tab},
         spans::{self, Spans},
-        stages::Stage,
-        tap::{Polled, Tap},
+        stopwatch::Stopwatch,
         usage::RequestUsage,
     },
     receive::RequestBody,
     upload::Upload,
 };
-use crate::wire::grpc::{COMPRESSION, split_path};
+use crate::wire::grpc::COMPRESSION;
 
 /// Decides where a call is served. This is the one point at which the relay meets the handlers.
 pub(crate) trait Interceptor: Send + Sync {
@@ -128,7 +122,8 @@ impl GrpcRouter {
         // hang, and would push the requests that an operator looks for out of the list.
         let is_timed = method.is_some_and(|method| method.intake == Intake::InTurn && !method.is_own());
         let expected = if is_timed { self.services.member.limits().slow_request } else { Duration::MAX };
-        Answer { inner, client, tab, traced, uri, started: self.services.instant(micros), expected }
+        let stopwatch = Stopwatch { uri, started: self.services.instant(micros), expected };
+        Answer { inner, client, tab, traced, stopwatch }
     }
 
     fn dispatch(
@@ -188,44 +183,6 @@ impl<B: HttpBody<Data = Bytes, Error: Into<StdError>> + Send + 'static> Service<
     }
 }
 
-/// A request with a larger response is timed until that has been sent.
-const LONG_RESPONSE_BYTES: u64 = 1 << 20;
-
-/// Times a request until its response has been sent.
-struct LongResponse {
-    client: Client,
-    tab: Tab,
-    uri: http::Uri,
-    first_bytes: Bytes,
-    started: Instant,
-    expected: Duration,
-}
-
-impl Tap for LongResponse {
-    fn poll_frame(&mut self, poll: impl FnOnce() -> Polled) -> Polled {
-        let micros = || self.client.member().micros();
-        self.client.usage().begin(Stage::Read, micros());
-        let frame = ready!(poll());
-        self.client.usage().begin(Stage::Answer, micros());
-        Poll::Ready(frame)
-    }
-}
-
-impl Drop for LongResponse {
-    fn drop(&mut self) {
-        let (path, took) = (self.uri.path(), self.client.services().now() - self.started);
-        log_stats(path, self.client.context(), &self.first_bytes, took, self.expected, Code::Ok);
-        if took > self.expected {
-            self.tab.was_slow(slow(path, &self.first_bytes, Code::Ok));
-        }
-    }
-}
-
-fn slow(path: &str, first_bytes: &Bytes, code: Code) -> Slow {
-    let (service, method) = split_path(path);
-    Slow::new(method, &request_summary::content(service, method, first_bytes).unwrap_or_default(), code)
-}
-
 /// A handler's response, or tonic's own error with etcd's text.
 pub struct Answer {
     inner: Responding,
@@ -233,10 +190,7 @@ pub struct Answer {
     /// None once the request is in the accounts.
     tab: Option<Tab>,
     traced: Option<Box<spans::Request>>,
-    uri: http::Uri,
-    started: Instant,
-    /// If it takes longer, the log says so.
-    expected: Duration,
+    stopwatch: Stopwatch,
 }
 
 impl Future for Answer {
@@ -248,7 +202,7 @@ impl Future for Answer {
         let mut status = Status::from_header_map(response.headers());
         if let Some(status) = &mut status
             && let Some(expected) = error::for_client(status, self.client.context())
-            && Method::find(self.uri.path()).is_some_and(|method| method.streaming == "unary")
+            && Method::find(self.stopwatch.uri.path()).is_some_and(|method| method.streaming == "unary")
         {
             response.headers_mut().insert(Status::GRPC_STATUS, (expected.code() as i32).into());
             *status = expected;
@@ -256,28 +210,12 @@ impl Future for Answer {
         if let Some(traced) = self.traced.take() {
             response = traced.end_with(response);
         }
-        let (ended, code) = (self.client.services().now(), status.as_ref().map_or(Code::Ok, Status::code));
-        let took = ended - self.started;
-        if code == Code::Ok
-            && self.has_long_response()
-            && let Some(tab) = self.tab.clone()
-        {
-            self.client.usage().awaits(Stage::Answer);
-            // A copy, so that the request's buffer is freed.
-            let first_bytes = Bytes::copy_from_slice(&self.client.context().first_bytes());
-            let expected = std::mem::replace(&mut self.expected, Duration::MAX);
-            let (client, uri, started) = (self.client.clone(), self.uri.clone(), self.started);
-            response = response
-                .map(|body| LongResponse { client, tab, uri, first_bytes, started, expected }.wrap(body));
-        } else if took > self.expected || tracing::enabled!(Level::DEBUG) {
-            let context = self.client.context();
-            log_stats(self.uri.path(), context, &context.first_bytes(), took, self.expected, code);
-        }
-        let uncounted = self.settle(ended, code);
+        let uncounted =
+            self.settle(status.as_ref().map_or(Code::Ok, Status::code), Some(response.body_mut()));
         if let Some(status) = status {
             // A generated server of tonic names no method that it lacks.
             if status.code() == Code::Unimplemented && status.message().is_empty() {
-                response = error::unknown_method(self.uri.path()).into_http();
+                response = error::unknown_method(self.stopwatch.uri.path()).into_http();
             }
             let message_bytes_max = self.client.member().limits().message_bytes_max();
             if let Some((code, text)) = error::reworded(status.code(), status.message(), message_bytes_max) {
@@ -296,28 +234,17 @@ impl Drop for Answer {
         if self.tab.is_some() {
             // The call is dropped first, because the relay then looks at what the request holds.
             self.inner = Box::pin(std::future::pending());
-            self.settle(self.client.services().now(), Code::Cancelled);
+            self.settle(Code::Cancelled, None);
         }
     }
 }
 
 impl Answer {
-    /// Whether the response has keys that may be read only while it is sent: it is large, or a stream.
-    fn has_long_response(&self) -> bool {
-        let is_stream = || Method::find(self.uri.path()).is_some_and(|method| method.streaming != "unary");
-        let usage = self.client.usage();
-        self.expected != Duration::MAX
-            && usage.subject.is_some()
-            && (usage.sent > LONG_RESPONSE_BYTES || usage.sent == 0 && is_stream())
-    }
-
     /// Puts the request into the accounts, and releases what it holds. Returns its tab if the bytes of the response are not known yet.
-    fn settle(&mut self, ended: Instant, code: Code) -> Option<Tab> {
-        let (tab, context) = (self.tab.take()?, self.client.context());
-        if ended - self.started > self.expected {
-            tab.was_slow(slow(self.uri.path(), &context.first_bytes(), code));
-        }
-        context.release();
+    fn settle(&mut self, code: Code, response: Option<&mut Body>) -> Option<Tab> {
+        let (tab, ended) = (self.tab.take()?, self.client.services().now());
+        self.stopwatch.responded(&tab, ended, code, response);
+        self.client.context().release();
         tab.answered(ended, code)
     }
 }

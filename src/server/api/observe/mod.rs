@@ -13,6 +13,7 @@ pub(super) mod request_summary;
 pub(super) mod spans;
 pub(super) mod stage;
 pub(super) mod stages;
+pub(super) mod stopwatch;
 pub(super) mod tally;
 pub(super) mod tap;
 pub(super) mod timer;

@@ -78,7 +78,7 @@ impl Account {
 #[derive(Clone)]
 pub(in crate::server::api) struct Tab {
     account: Arc<Account>,
-    client: Client,
+    pub client: Client,
 }
 
 impl Tab {

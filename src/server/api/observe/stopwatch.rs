@@ -1,0 +1,107 @@
+//! Times a request, and reports a slow one to the log and to the accounts.
+#![allow(clippy::disallowed_types, reason = "under madsim, tokio's Instant is std's on a simulated clock")]
+
+use std::{
+    task::{Poll, ready},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use tokio::time::Instant;
+use tonic::{Code, Status, body::Body};
+use tracing::Level;
+
+use super::{
+    accounts::{Slow, Tab},
+    request_log::log_stats,
+    request_summary,
+    stage::Stage,
+    tap::{Polled, Tap},
+};
+use crate::{server::api::methods::Method, wire::grpc::split_path};
+
+/// A request with a larger response is timed until that has been sent.
+const LONG_RESPONSE_BYTES: u64 = 1 << 20;
+
+/// When a request arrived, and how long it may take.
+#[derive(Clone)]
+pub(in crate::server::api) struct Stopwatch {
+    pub uri: http::Uri,
+    pub started: Instant,
+    /// A request that takes longer is slow.
+    pub expected: Duration,
+}
+
+impl Stopwatch {
+    /// The handler has ended. That ends the request, unless its `response` is long.
+    pub fn responded(&self, tab: &Tab, now: Instant, code: Code, response: Option<&mut Body>) {
+        let context = tab.client.context();
+        match response.filter(|_| code == Code::Ok && self.has_long_response(tab)) {
+            Some(body) => {
+                tab.client.usage().awaits(Stage::Answer);
+                // A copy, so that the request's buffer is freed.
+                let first_bytes = Bytes::copy_from_slice(&context.first_bytes());
+                let long =
+                    LongResponse { stopwatch: self.clone(), tab: tab.clone(), first_bytes, code: None };
+                *body = long.wrap(std::mem::take(body));
+            }
+            None => self.stop(tab, now, code, || context.first_bytes()),
+        }
+    }
+
+    /// Whether the response has keys that may be read only while it is sent: it is large, or a stream.
+    fn has_long_response(&self, tab: &Tab) -> bool {
+        let is_stream = || Method::find(self.uri.path()).is_some_and(|method| method.streaming != "unary");
+        let usage = tab.client.usage();
+        self.expected != Duration::MAX
+            && usage.subject.is_some()
+            && (usage.sent > LONG_RESPONSE_BYTES || usage.sent == 0 && is_stream())
+    }
+
+    fn stop(&self, tab: &Tab, now: Instant, code: Code, first_bytes: impl FnOnce() -> Bytes) {
+        let took = now - self.started;
+        if took <= self.expected && !tracing::enabled!(Level::DEBUG) {
+            return;
+        }
+        let (path, first_bytes) = (self.uri.path(), first_bytes());
+        log_stats(path, tab.client.context(), &first_bytes, took, self.expected, code);
+        if took > self.expected {
+            let (service, method) = split_path(path);
+            let content = request_summary::content(service, method, &first_bytes).unwrap_or_default();
+            tab.was_slow(Slow::new(method, &content, code));
+        }
+    }
+}
+
+/// Stops a stopwatch when a response has been sent or broken off.
+struct LongResponse {
+    stopwatch: Stopwatch,
+    tab: Tab,
+    first_bytes: Bytes,
+    /// The status with which the response has ended.
+    code: Option<Code>,
+}
+
+impl Tap for LongResponse {
+    fn poll_frame(&mut self, poll: impl FnOnce() -> Polled) -> Polled {
+        let client = &self.tab.client;
+        client.usage().begin(Stage::Read, client.member().micros());
+        let frame = ready!(poll());
+        client.usage().begin(Stage::Answer, client.member().micros());
+        self.code = self.code.or(match &frame {
+            Some(Ok(frame)) => {
+                frame.trailers_ref().and_then(Status::from_header_map).map(|status| status.code())
+            }
+            Some(Err(status)) => Some(status.code()),
+            None => Some(Code::Ok),
+        });
+        Poll::Ready(frame)
+    }
+}
+
+impl Drop for LongResponse {
+    fn drop(&mut self) {
+        let (now, code) = (self.tab.client.services().now(), self.code.unwrap_or(Code::Cancelled));
+        self.stopwatch.stop(&self.tab, now, code, || self.first_bytes.clone());
+    }
+}
