@@ -217,7 +217,7 @@ impl Part {
     fn owns(self, name: &str) -> bool {
         match self {
             Self::Wal => name.trim_end_matches(".broken").ends_with(".wal"),
-            Self::Snap => [SnapDb::NAME, SnapDb::ASIDE].contains(&name) || name.contains(".snap"),
+            Self::Snap => name == SnapDb::NAME || name.starts_with(SnapDb::ASIDE) || name.contains(".snap"),
             Self::Member => name.starts_with("kontiki"),
         }
     }

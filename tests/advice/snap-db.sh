@@ -89,6 +89,17 @@ test_stopped_member_has_no_older_backup() {
     is_refreshed || { is_placeholder && has_text m1.log 'would have delayed the stop'; }
 }
 
+test_failed_last_backup_leaves_no_older_one() {
+    small_disk data1/member/snap 400m
+    start_cluster 1
+    eventually is_current_after $((EPOCHSECONDS + 1))
+    # No further file can be created beside the backup.
+    mount -o "remount,nr_inodes=$(find data1/member/snap | wc -l)" data1/member/snap
+    etcdctl put later write
+    stop 1
+    is_placeholder
+}
+
 test_default_backup_yields_its_space() {
     small_disk data1 200m
     start_cluster 1 --wal-dir wal
@@ -137,8 +148,10 @@ test_other_files_in_its_place() {
     stop 1
 
     cp saved.db "$db"
-    cp saved.db "$db.etcd"
+    cp away.db "$db.etcd"
     start_cluster 1 --snap-db-interval 1s
     eventually is_refreshed
+    cmp away.db "$db.etcd"
+    cmp saved.db "$db.etcd.2"
     serves_all 1
 }

@@ -122,8 +122,12 @@ impl<R: Runtime> Refresher<R> {
     /// Called after a clean stop. By default, it leaves a backup with all data, or else the placeholder.
     pub async fn close(&self) {
         self.is_stopping.store(true, Relaxed);
-        if let Ok(mut file) = tokio::time::timeout(CANCEL_MAX, self.file.clone().lock_owned()).await
-            && file.mode == Mode::Paced
+        let Ok(mut file) = tokio::time::timeout(CANCEL_MAX, self.file.clone().lock_owned()).await else {
+            return tracing::warn!(
+                "member/snap/db may be out of date: its refresh did not end before the stop"
+            );
+        };
+        if file.mode == Mode::Paced
             && let Ok(Err(error)) = tokio::task::spawn_blocking(move || file.refresh_at_stop()).await
         {
             tracing::info!(%error, "member/snap/db was not refreshed at the stop");
@@ -274,6 +278,10 @@ impl<R: Runtime> DbFile<R> {
                 // `Plan::of_store` is faster, but takes memory for each revision.
                 let written = Plan::new(view).and_then(|plan| self.write(plan, facts.reserve_bytes(), sleep));
                 self.cpu = cpu().saturating_sub(before);
+                // If the backend is damaged, the older backup may be the only good copy.
+                if facts.is_last && matches!(written, Err(Fault::Io { .. } | Fault::Refused(_))) {
+                    self.discard("the last backup has failed")?;
+                }
                 written
             }
         }
@@ -371,16 +379,20 @@ impl<R: Runtime> DbFile<R> {
         Fault::io(format!("write to {}", self.paths.snap.display()), error)
     }
 
-    /// Keeps a database that etcd's tools or an operator have put here under another name, in place of an earlier one.
+    /// Keeps a database that etcd's tools or an operator have put here under a name that is free.
     fn move_etcds_aside(&self) -> io::Result<()> {
         // Unlike `SnapDb::of`, this fails if the process is out of file descriptors.
         if SnapDb::of_file(&self.disk.open(&self.path, OpenMode::Read)?) != SnapDb::Etcd {
             return Ok(());
         }
-        let [path, aside] = [SnapDb::NAME, SnapDb::ASIDE].map(|name| self.paths.snap.join(name));
-        self.disk.rename(&path, &aside)?;
+        let (mut aside, mut number) = (self.paths.snap.join(SnapDb::ASIDE), 1);
+        while self.disk.exists(&aside)? {
+            number += 1;
+            aside.set_file_name(format!("{}.{number}", SnapDb::ASIDE));
+        }
+        self.disk.rename(&self.path, &aside)?;
         tracing::warn!(
-            from = %path.display(), to = %aside.display(),
+            from = %self.path.display(), to = %aside.display(),
             "moved a database of etcd aside, to make room for the backup; this member does not use it"
         );
         self.disk.sync_dir(&self.paths.snap)

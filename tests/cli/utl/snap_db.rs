@@ -108,7 +108,8 @@ fn a_database_of_etcd_is_kept_and_a_damaged_backup_is_replaced() {
     let server = Server::start(&kontiki(), &data, &[FLAG]);
     server.ctl(&["put", "key", "value"]);
     refreshed(&server);
-    assert!(fs::read(&aside).expect("it was moved") == etcds);
+    assert!(fs::read(aside.with_extension("etcd.2")).expect("it was moved") == etcds);
+    assert_eq!(fs::read(&aside).expect("it was kept"), b"an earlier one");
     server.stop();
 
     let mut bytes = fs::read(db(&data)).expect("it is there");
