@@ -166,7 +166,7 @@ impl<H: Host> Forced<'_, H> {
         if Excuse::NoForcedCopy.applies(new.is_unadmitted(COPY)) {
             return Ok(());
         }
-        let log = self.log()?;
+        let log = self.log(None)?;
         let (me, start, index) = (log.identity.node, log.start.last, state::position(&applied)?.last.index);
         let roster = if index >= start.index {
             Roster::load(&applied)?
@@ -205,8 +205,8 @@ impl<H: Host> Forced<'_, H> {
         Ok(())
     }
 
-    fn log(&self) -> Result<Recovered, Fault> {
-        wal::read(&self.new.disk(COPY).unwrap_or_default(), &Paths::new(DATA.as_ref(), None).wal, None)
+    fn log(&self, start: Option<LogId>) -> Result<Recovered, Fault> {
+        wal::read(&self.new.disk(COPY).unwrap_or_default(), &Paths::new(DATA.as_ref(), None).wal, start)
     }
 
     /// Starts the copy, and waits until its aftershocks are over.
@@ -242,7 +242,7 @@ impl<H: Host> Forced<'_, H> {
         (self.count)("force-new-cluster: refused as no member");
         let words = self.new.last_words(COPY).unwrap_or_default();
         demand(words.contains("is not a voting member"), || format!("it is no member, and says: {words}"))?;
-        demand(self.log()?.entries == before.entries, || "it refuses, and has changed its log".into())
+        demand(self.log(None)?.entries == before.entries, || "it refuses, and has changed its log".into())
     }
 
     /// It commits a write by itself, lists nobody else, and turns away the members that it had `before`.
@@ -264,8 +264,7 @@ impl<H: Host> Forced<'_, H> {
         applied: Option<MemBackend>,
     ) -> Result<(), Fault> {
         // The copy may have made a checkpoint for the size of its entries. So the log is read from where it began.
-        let (disk, paths) = (self.new.disk(COPY).unwrap_or_default(), Paths::new(DATA.as_ref(), None));
-        let mut entries = wal::read(&disk, &paths.wal, Some(start))?.entries;
+        let mut entries = self.log(Some(start))?.entries;
         let lost = kept.iter().zip(0..).find(|(entry, at)| entries.get(*at) != Some(entry));
         demand(lost.is_none(), || format!("its log has lost {lost:?}"))?;
         let (Some(tables), Some(found)) = (applied, self.new.copy_of_tables(COPY)) else { return Ok(()) };
