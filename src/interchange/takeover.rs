@@ -23,7 +23,7 @@ use super::handover::{Handed, take_over};
 use crate::{
     error::Fault,
     storage::{
-        Backend, Disk, Paths, SnapDb,
+        Backend, BackendState, Disk, Paths, SnapDb,
         placement::{copy_file, move_entries},
         wal::END_MARK,
     },
@@ -68,10 +68,10 @@ pub struct Takeover<D> {
 }
 
 impl<D: Disk> Takeover<D> {
-    /// Whether the directory is etcd's, still or again. No member may run on it in this process.
+    /// Whether the directory is known to be etcd's, still or again. No member may run on it in this process.
     pub fn is_due(disk: &D, paths: &Paths) -> bool {
         SnapDb::is_etcds(disk, paths)
-            && (!disk.exists(&paths.backend).unwrap_or(false) || SnapDb::supersedes_backend(disk, paths))
+            && BackendState::of(disk, paths).is_ok_and(|state| state != BackendState::Current)
     }
 
     /// Removes what a takeover of `from` has left that was killed.

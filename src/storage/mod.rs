@@ -43,7 +43,7 @@ pub use paths::Paths;
 #[cfg(not(any(madsim, fuzzing)))]
 pub use rocks::{RocksBackend, RocksOptions};
 pub(crate) use sha256::Sha256;
-pub(crate) use snap_db::SnapDb;
+pub(crate) use snap_db::{BackendState, SnapDb};
 pub use staged_file::StagedFile;
 pub use sync_option::{SyncOption, SyncOptionFile};
 

@@ -4,7 +4,7 @@
 //! rewrites one of these pages. So once etcd or `etcdutl` has written to the file, it counts as etcd's.
 //! The placeholder has the same marks, so that release 0.4 does not take it for etcd's either.
 
-use std::io;
+use std::{io, path::Path};
 
 use super::{Disk, DiskFile, OpenMode, Paths, StagedFile, wal};
 use crate::error::Fault;
@@ -36,7 +36,7 @@ pub(crate) enum SnapDb {
 
 impl SnapDb {
     pub const NAME: &str = "db";
-    /// The name that etcd's database gets when a backup takes its place.
+    /// The name that etcd's database gets when a backup takes its place. Further ones get a number, too.
     pub const ASIDE: &str = "db.etcd";
 
     pub fn of(disk: &impl Disk, paths: &Paths) -> io::Result<Self> {
@@ -91,12 +91,6 @@ impl SnapDb {
         matches!(Self::of(disk, paths), Ok(Self::Etcd))
     }
 
-    /// Whether it is etcd's database, and the WAL belongs to it and no longer continues Kontiki's backend. That happens when a
-    /// rollback copies etcd's files back. No member may run on the directory in this process.
-    pub fn supersedes_backend(disk: &impl Disk, paths: &Paths) -> bool {
-        Self::is_etcds(disk, paths) && wal::is_replaced_by_etcd(disk, paths).unwrap_or(false)
-    }
-
     /// Marks the first pages of a backup.
     pub fn mark(opening: &mut [u8]) {
         for end in META_ENDS {
@@ -117,10 +111,31 @@ impl SnapDb {
     }
 }
 
+/// Whether a data directory has a backend of Kontiki that can be used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum BackendState {
+    Missing,
+    Current,
+    /// The WAL belongs to etcd's database at `member/snap/db`, and no longer continues the backend. That happens when a
+    /// rollback copies etcd's files back.
+    Superseded,
+}
+
+impl BackendState {
+    /// No member may run on the directory in this process.
+    pub fn of(disk: &impl Disk, paths: &Paths) -> Result<Self, Fault> {
+        let fault = |path: &Path, error| Fault::io(format!("stat {}", path.display()), error);
+        if !disk.exists(&paths.backend).map_err(|error| fault(&paths.backend, error))? {
+            return Ok(Self::Missing);
+        }
+        let db = SnapDb::of(disk, paths).map_err(|error| fault(&paths.snap.join(SnapDb::NAME), error))?;
+        let is_superseded = db == SnapDb::Etcd && wal::is_replaced_by_etcd(disk, paths)?;
+        Ok(if is_superseded { Self::Superseded } else { Self::Current })
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
     use crate::storage::MemDisk;
 

@@ -35,7 +35,7 @@ use super::{
 use crate::{
     error::{Advice, Fault},
     go,
-    storage::{OsDisk, Paths, SnapDb},
+    storage::{BackendState, OsDisk, Paths},
 };
 
 /// Runs a line, without the program's name; returns the exit code.
@@ -148,7 +148,8 @@ fn wal_dir(flags: &Flags, data: &Path) -> Option<PathBuf> {
 fn member_paths(flags: &Flags, data: &Path) -> Result<Paths, Fault> {
     let paths = Paths::new(data, wal_dir(flags, data).as_deref());
     paths.check_links(&OsDisk)?;
-    if paths.backend.is_dir() && SnapDb::supersedes_backend(&OsDisk, &paths) {
+    // A command reports a file that it can't read in its own words, and `salvage` does without it.
+    if matches!(BackendState::of(&OsDisk, &paths), Ok(BackendState::Superseded)) {
         let data = data.display();
         return Err(Fault::Refused(format!(
             "etcd has run on {data} after Kontiki, so member/kontiki is out of date. Stop etcd, and run `kontiki utl import` \

@@ -26,7 +26,8 @@ use crate::{
     server::settings::MemberOptions,
     state::{AlarmKind, Machine, MachineOptions},
     storage::{
-        Backend, Disk, OpenMode, Paths, SnapDb, index_file, snapshot_body, snapshot_dir, snapshot_file,
+        Backend, BackendState, Disk, OpenMode, Paths, SnapDb, index_file, snapshot_body, snapshot_dir,
+        snapshot_file,
         wal::{self, StoredLog, Wal, WalOptions},
     },
     types::{ClusterId, Index, NodeId, Term},
@@ -182,7 +183,7 @@ fn look(disk: &impl Disk, paths: &Paths) -> Result<Contents, Fault> {
         .map_err(|e| Fault::io(format!("stat {}", paths.snap.join("db").display()), e))?;
     Ok(Contents {
         log: wal::exists(disk, &paths.wal)?,
-        backend: has(&paths.backend)? && !(db == SnapDb::Etcd && SnapDb::supersedes_backend(disk, paths)),
+        backend: BackendState::of(disk, paths)? == BackendState::Current,
         etcd: db == SnapDb::Etcd,
         backup: db == SnapDb::Backup,
         bootstrapping: has(&paths.founding)?,

@@ -22,7 +22,7 @@ use crate::{
         settings::{Config, Extensions},
         startup::{Phase, Startup},
     },
-    storage::{OsDisk, Paths, RocksBackend, RocksOptions, SnapDb},
+    storage::{BackendState, OsDisk, Paths, RocksBackend, RocksOptions, SnapDb},
 };
 
 /// Refuses to join a cluster that has members of etcd 3.4.
@@ -146,7 +146,7 @@ impl Locked {
 /// Makes sure that etcd does not run on the directory, until the result is dropped.
 fn lock(paths: &Paths) -> Result<File, Fault> {
     let (data, database) = (paths.data.display(), paths.snap.join("db"));
-    let is_kontikis = paths.backend.exists() && !Takeover::is_due(&OsDisk, paths);
+    let is_kontikis = BackendState::of(&OsDisk, paths)? == BackendState::Current;
     if is_kontikis || matches!(SnapDb::of(&OsDisk, paths), Ok(SnapDb::Placeholder)) {
         return Err(Fault::Refused(format!("{data} is a data directory of Kontiki already")));
     }

@@ -22,7 +22,7 @@ use rustix::{
 
 use crate::{
     go,
-    interchange::{self, Inspection, Takeover, takeover::databases},
+    interchange::{self, Inspection, takeover::databases},
     server::{
         backup::store,
         member::jwt,
@@ -33,7 +33,7 @@ use crate::{
         settings::{Config, Extensions, JOURNAL, TlsFiles, V2Deprecation},
     },
     state::AlarmKind,
-    storage::{Disk as _, OsDisk, Paths, SnapDb, wal::WalOptions},
+    storage::{BackendState, Disk as _, OsDisk, Paths, SnapDb, wal::WalOptions},
 };
 
 /// How long a peer may take to report its version.
@@ -65,7 +65,7 @@ pub(crate) async fn check(config: &Config, extensions: &Extensions, meter: &Mete
     }
     let database = paths.snap.join("db");
     match fs::metadata(&database) {
-        _ if paths.backend.exists() && !Takeover::is_due(&OsDisk, &paths) => {}
+        _ if matches!(BackendState::of(&OsDisk, &paths), Ok(BackendState::Current)) => {}
         _ if matches!(SnapDb::of(&OsDisk, &paths), Ok(SnapDb::Placeholder)) => report.problems.push(format!(
             "{} is not a data directory of etcd: {} is Kontiki's placeholder",
             paths.data.display(),

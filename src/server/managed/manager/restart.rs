@@ -17,7 +17,7 @@ use crate::{
         managed::request::Request,
         member::{Foreseen, stored},
     },
-    storage::{SnapDb, wal},
+    storage::{BackendState, wal},
     types::{Index, NodeId},
 };
 
@@ -110,7 +110,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
 
     /// None if the directory is etcd's, too.
     fn read_backend(&self) -> Result<Option<R::Backend>, Fault> {
-        if SnapDb::supersedes_backend(&self.files.disk, &self.files.paths) {
+        if BackendState::of(&self.files.disk, &self.files.paths)? == BackendState::Superseded {
             return Ok(None);
         }
         self.runtime.read_backend(&self.files.paths.backend)
