@@ -51,18 +51,25 @@ impl TlsFiles {
 
     /// Checks these options against each other.
     pub fn check(&self) -> Result<(), TlsError> {
-        let Self { cert, key, client_cert, client_key, allowed_names, allowed_hosts, .. } = self;
-        if cert.is_empty() != key.is_empty() {
-            return Err(TlsError::Pair { key: key.clone(), cert: cert.clone() });
-        }
-        if client_cert.is_empty() != client_key.is_empty() {
-            return Err(TlsError::ClientPair { key: client_key.clone(), cert: client_cert.clone() });
-        }
+        self.check_key_pairs()?;
+        let Self { allowed_names, allowed_hosts, .. } = self;
         if !allowed_names.is_empty() && !allowed_hosts.is_empty() {
             return Err(TlsError::NamesAndHosts {
                 names: go_list(allowed_names),
                 hosts: go_list(allowed_hosts),
             });
+        }
+        Ok(())
+    }
+
+    /// Checks that each certificate is given together with its key.
+    fn check_key_pairs(&self) -> Result<(), TlsError> {
+        let Self { cert, key, client_cert, client_key, .. } = self;
+        if cert.is_empty() != key.is_empty() {
+            return Err(TlsError::Pair { key: key.clone(), cert: cert.clone() });
+        }
+        if client_cert.is_empty() != client_key.is_empty() {
+            return Err(TlsError::ClientPair { key: client_key.clone(), cert: client_cert.clone() });
         }
         Ok(())
     }
@@ -174,6 +181,16 @@ impl TlsRules {
 
     /// Checks that such connections can be made.
     pub fn check(&self) -> Result<(), TlsError> {
+        self.check_as_etcd()?;
+        let ours = self.known_suites().iter().any(|name| name.contains("_WITH_"));
+        if !self.cipher_suites.is_empty() && !ours {
+            return Err(TlsError::NoSuite(self.cipher_suites.join(",")));
+        }
+        Ok(())
+    }
+
+    /// Checks that etcd would accept these versions and cipher suites. Kontiki may still lack the suites.
+    fn check_as_etcd(&self) -> Result<(), TlsError> {
         let (min, _) = self.versions()?;
         if min == TlsVersion::V13 && !self.cipher_suites.is_empty() {
             return Err(TlsError::SuitesOf13);
@@ -181,10 +198,6 @@ impl TlsRules {
         let exists = |name: &str| OLD_NAMES.contains(&name) || SUITES.iter().any(|(suite, _)| *suite == name);
         if let Some(unknown) = self.cipher_suites.iter().find(|name| !exists(name)) {
             return Err(TlsError::Suite(unknown.clone()));
-        }
-        let ours = self.known_suites().iter().any(|name| name.contains("_WITH_"));
-        if !self.cipher_suites.is_empty() && !ours {
-            return Err(TlsError::NoSuite(self.cipher_suites.join(",")));
         }
         Ok(())
     }
@@ -236,19 +249,13 @@ pub(super) struct Asked<'a> {
 /// Checks them against each other.
 pub(super) fn check(asked: &Asked<'_>) -> Result<(), TlsError> {
     let Asked { client_tls, peer_tls, tls, .. } = asked;
-    // Without a certificate, etcd starts despite the two errors that are passed over here.
-    match tls.check() {
-        Err(TlsError::NoSuite(_)) if !client_tls.is_given() && !peer_tls.is_given() => {}
-        checked => checked?,
-    }
+    // As in etcd, options that only a listener with a certificate would use don't stop a member without one.
+    if client_tls.is_given() || peer_tls.is_given() { tls.check() } else { tls.check_as_etcd() }?;
     if (client_tls.auto || peer_tls.auto) && tls.self_signed_years == 0 {
         return Err(TlsError::Validity);
     }
     // Peers are dialled with these files, too.
-    match peer_tls.check() {
-        Err(TlsError::NamesAndHosts { .. }) if !peer_tls.is_given() => {}
-        checked => checked?,
-    }
+    if peer_tls.is_given() { peer_tls.check() } else { peer_tls.check_key_pairs() }?;
     let secure = |urls: &'_ [Url]| urls.iter().find(|url| url.scheme().is_tls()).cloned();
     if let Some(url) = secure(asked.listen_peer).filter(|_| !peer_tls.is_given()) {
         return Err(TlsError::PeerCertificate(url.address().into()));
