@@ -27,7 +27,7 @@ use crate::{
         progress::{Counted, Meter},
         settings::Config,
     },
-    storage::{DiskFile as _, OsDisk, OsFile, RocksBackend, SnapDb},
+    storage::{DiskFile as _, OsDisk, OsFile, RocksBackend, RocksOptions, SnapDb},
     table::{Table, Tables as _},
     types::Revision,
 };
@@ -121,7 +121,7 @@ pub fn restore(flags: &Flags) -> Outcome {
     warn_of_alarms(&database)?;
     let step = meter.step("writing the data directory", database.size());
     interchange::make_member(&OsDisk, &member, &database, |dir| {
-        RocksBackend::open(dir, &Default::default())
+        RocksBackend::open(dir, &RocksOptions::for_loading(database.size()))
     })?;
     drop(step);
     let cluster = member.founders.initial_cluster_id().to_string();

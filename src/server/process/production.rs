@@ -85,11 +85,13 @@ impl Production {
     }
 
     pub(super) fn rocks_options(&self) -> RocksOptions {
-        // Larger memtables make nothing faster, and take longer to flush.
+        // Larger memtables make nothing faster, and take longer to flush. Smaller ones make too many files.
         const WRITE_BUFFER_MAX: usize = 64 << 20;
+        const WRITE_BUFFER_MIN: usize = 2 << 20;
         RocksOptions {
             block_cache_max: self.memory.share(Part::BlockCache),
-            write_buffer_max: WRITE_BUFFER_MAX.min(self.memory.share(Part::Memtables) / 3),
+            write_buffer_max: (self.memory.share(Part::Memtables) / 6)
+                .clamp(WRITE_BUFFER_MIN, WRITE_BUFFER_MAX),
             open_files_max: table_files_max(),
             ..RocksOptions::default()
         }

@@ -6,7 +6,10 @@
 
 use std::{sync::Arc, thread};
 
-use super::{Inner, RocksBackend, usage::Deletions};
+use super::{
+    Inner, RocksBackend,
+    usage::{Deletions, Reclaimable},
+};
 use crate::{
     error::Fault,
     storage::{Backend as _, Disk as _, Done, OsDisk},
@@ -33,11 +36,8 @@ impl RocksBackend {
     /// once.
     pub(crate) fn reclaim(&self, compacted: Revision) -> Result<(), Fault> {
         let end = SubRevision { main: compacted.next(), sub: 0 }.to_key(false);
-        if !self.is_rewrite_due(&end)? {
-            return Ok(());
-        }
         let mut waiting = self.inner.waiting_for_defragmentation();
-        if waiting.is_none() {
+        if waiting.is_none() && self.is_rewrite_due(&end)? {
             self.check_room()?;
             self.start_thread(Some(end))?;
             *waiting = Some(Vec::new());
@@ -48,15 +48,23 @@ impl RocksBackend {
     /// Whether the files with deleted revisions, which are all before the key `end`, should be rewritten now.
     fn is_rewrite_due(&self, end: &[u8]) -> Result<bool, Fault> {
         let (usage, database) = (self.inner.usage()?, self.inner.database());
-        let (deleted, Deletions { first_key, sequence, is_overdue }) =
-            (usage.deleted(), usage.deletions().clone());
-        if deleted < DELETED_MIN || database.has_view_before(sequence) {
-            return Ok(false);
+        let (bytes, mut deletions) = (usage.deleted(), usage.deletions());
+        let sequence = deletions.sequence;
+        if deletions.due.is_none()
+            && bytes >= DELETED_MIN
+            && deletions.weighed.replace(sequence) != Some(sequence)
+        {
+            let start = deletions.first_key.as_deref();
+            let files = database.files_of(Table::Rev)?;
+            let untouched = files
+                .filter(|file| file.end_key.as_deref() < start || file.start_key.as_deref() >= Some(end));
+            // The sizes of the files are compressed, so they give only the share of all rows that a rewrite reads.
+            let share = 1.0
+                - untouched.map(|file| file.size as f64).sum::<f64>() / database.allocated()?.max(1) as f64;
+            let is_worth_it = 2.0 * bytes as f64 >= share * (usage.bytes() + bytes) as f64;
+            deletions.due = is_worth_it.then_some(Reclaimable { sequence, bytes });
         }
-        // The sizes of the files are compressed, so they give only the share of all rows that a rewrite reads.
-        let untouched = database.revision_bytes_outside(&first_key.unwrap_or_default(), end)?;
-        let share = 1.0 - untouched as f64 / database.allocated()?.max(1) as f64;
-        Ok(is_overdue || 2.0 * deleted as f64 >= share * (usage.bytes() + deleted) as f64)
+        Ok(deletions.due.is_some_and(|due| !database.has_view_before(due.sequence)))
     }
 
     /// Refuses a rewrite that may fill the disk, which would stop the member.
@@ -113,9 +121,16 @@ impl Inner {
 
     fn rewrite_revisions(&self, end: &[u8]) {
         let Some(usage) = &self.usage else { return };
-        let (deleted, deletions) = (usage.deleted(), std::mem::take(&mut *usage.deletions()));
-        self.database().compact(Table::Rev, deletions.first_key.as_deref(), Some(end));
-        usage.freed(deleted);
+        let (mut freed, mut deletions) = (usage.deleted(), usage.deletions());
+        let (start, due) = (deletions.first_key.clone(), deletions.due.take());
+        if self.database().has_view_before(deletions.sequence) {
+            freed = due.map_or(0, |due| due.bytes);
+        } else {
+            *deletions = Deletions::default();
+        }
+        drop(deletions);
+        self.database().compact(Table::Rev, start.as_deref(), Some(end));
+        usage.freed(freed);
     }
 
     /// It does not wait for views. The rows that they keep are left to [`RocksBackend::reclaim`].
@@ -123,7 +138,8 @@ impl Inner {
         let Some(usage) = &self.usage else { return };
         let (mut freed, mut deletions) = (usage.deleted(), usage.deletions());
         if self.database().has_view_before(deletions.sequence) {
-            (freed, deletions.is_overdue) = (0, true);
+            deletions.due =
+                Some(Reclaimable { sequence: deletions.sequence, bytes: std::mem::take(&mut freed) });
         } else {
             *deletions = Deletions::default();
         }
@@ -218,6 +234,23 @@ mod tests {
         assert!(backend.is_rewrite_due(&key(32))?);
         backend.inner.rewrite_revisions(&key(32));
         assert_eq!(stored_rows(&backend), 15);
+        Ok(())
+    }
+
+    #[test]
+    fn overlapping_views_do_not_put_a_rewrite_off() -> Result<(), Fault> {
+        let (_dir, backend) = filled()?;
+        let older = backend.snapshot()?;
+        delete(&backend, 0..20)?;
+        assert!(!backend.is_rewrite_due(&key(32))?);
+        let newer = backend.snapshot()?;
+        delete(&backend, 20..30)?;
+        for (view, rows) in [(older, 12), (newer, 2)] {
+            drop(view);
+            assert!(backend.is_rewrite_due(&key(32))?);
+            backend.inner.rewrite_revisions(&key(32));
+            assert_eq!(stored_rows(&backend), rows);
+        }
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use rocksdb::{
     BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor,
     CompactOptions, DBCompressionType, DBRawIterator, DBWithThreadMode, DEFAULT_COLUMN_FAMILY_NAME,
-    ErrorKind, FlushOptions, LogLevel, Options, ReadOptions, SingleThreaded, WaitForCompactOptions,
+    ErrorKind, FlushOptions, LiveFile, LogLevel, Options, ReadOptions, SingleThreaded, WaitForCompactOptions,
     WriteBatch, WriteOptions,
     properties::{self, PropName},
 };
@@ -44,6 +44,19 @@ impl Default for RocksOptions {
             background_jobs_max: 2,
             open_files_max: 512,
         }
+    }
+}
+
+impl RocksOptions {
+    /// Options with which about so many `bytes` are written to a new database in little memory. Each memtable becomes a file, so
+    /// larger data get larger memtables.
+    ///
+    /// `SstFileWriter` would need no memtable. But through RocksDB's C API its files don't name their table, which a salvage needs.
+    #[cfg(feature = "cli")]
+    pub(crate) fn for_loading(bytes: u64) -> Self {
+        const FILES: u64 = 256;
+        let usual = Self::default();
+        Self { write_buffer_max: ((bytes / FILES) as usize).clamp(2 << 20, usual.write_buffer_max), ..usual }
     }
 }
 
@@ -218,14 +231,10 @@ impl Database {
         Ok(self.sum(properties::LIVE_SST_FILES_SIZE)? + self.sum(properties::CUR_SIZE_ALL_MEM_TABLES)?)
     }
 
-    /// The bytes of the files of revisions that have no key from `start` on and before `end`.
-    pub fn revision_bytes_outside(&self, start: &[u8], end: &[u8]) -> Result<u64, Fault> {
-        let mut files = self.db.live_files().map_err(|error| self.fault("list", error))?;
-        files.retain(|file| {
-            file.column_family_name == Table::Rev.name()
-                && (file.end_key.as_deref() < Some(start) || file.start_key.as_deref() >= Some(end))
-        });
-        Ok(files.iter().map(|file| file.size as u64).sum())
+    /// The files that hold a table's rows.
+    pub fn files_of(&self, table: Table) -> Result<impl Iterator<Item = LiveFile>, Fault> {
+        let files = self.db.live_files().map_err(|error| self.fault("list", error))?;
+        Ok(files.into_iter().filter(move |file| file.column_family_name == table.name()))
     }
 
     /// Whether a view is open that was taken before the write with this `sequence` number.
@@ -323,12 +332,17 @@ fn family_options(table: Table, options: &RocksOptions, cache: &Cache) -> Option
         Table::Rev => {
             family.set_write_buffer_size(options.write_buffer_max);
             family.set_max_write_buffer_number(3);
-            family.set_target_file_size_base(2 * options.write_buffer_max as u64);
-            family.set_max_bytes_for_level_base(8 * options.write_buffer_max as u64);
+            family.set_target_file_size_base(4 * options.write_buffer_max as u64);
+            family.set_max_bytes_for_level_base(16 * options.write_buffer_max as u64);
+            // A file with deletions has all of the next level rewritten when it leaves level 0. Other files are only moved.
+            family.set_level_zero_file_num_compaction_trigger(8);
             // Deletions that reach the last level have its files rewritten. With a large level above it, many go there together.
             family.set_max_bytes_for_level_multiplier(3.0);
             // The key index asks only for revisions that exist, so the last level needs no filter.
             family.set_optimize_filters_for_hits(true);
+            // Most reads are of older rows. With a filter, they don't search the memtables first.
+            family.set_memtable_whole_key_filtering(true);
+            family.set_memtable_prefix_bloom_ratio(0.005);
         }
         Table::Alarm
         | Table::Auth

@@ -1,9 +1,11 @@
 //! Long reads on several threads. RocksDB reads, checks and decompresses one block after the other, and a disk serves
 //! several reads in the time of one.
+#![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "RocksDB is not simulated")]
 
 use std::{
     sync::{LazyLock, mpsc},
     thread::{self, Scope},
+    time::{Duration, Instant},
 };
 
 use rocksdb::ReadOptions;
@@ -21,8 +23,11 @@ static THREADS: LazyLock<usize> =
 /// RocksDB reads so many keys together.
 const GROUP_KEYS: usize = 32;
 
-/// Another thread is worth starting for so many keys.
-const THREAD_KEYS_MIN: usize = 2 * GROUP_KEYS;
+/// Another thread is worth starting for so many groups.
+const THREAD_GROUPS_MIN: usize = 2;
+
+/// A group that takes longer has waited for the disk. While the system has the files cached, more threads would only take more CPU.
+const CACHED_GROUP_MAX: Duration = Duration::from_millis(1);
 
 impl Database {
     /// As [`Tables::get_sorted`](crate::table::Tables::get_sorted).
@@ -35,10 +40,23 @@ impl Database {
     ) -> Result<(), Fault> {
         let groups: Vec<_> = keys.chunks(GROUP_KEYS).collect();
         let read =
-            |keys: &&[Vec<u8>]| self.db.batched_multi_get_cf_opt(self.family(table), *keys, true, options);
+            &|keys: &&[Vec<u8>]| self.db.batched_multi_get_cf_opt(self.family(table), *keys, true, options);
+        let mut unread = &groups[..];
         thread::scope(|scope| {
-            let threads = THREADS.min(keys.len() / THREAD_KEYS_MIN);
-            for (key, value) in keys.iter().zip(in_turns(scope, threads, &groups, &read).flatten()) {
+            let mut shared = None;
+            let values = std::iter::from_fn(|| {
+                let Some(group) = unread.split_off_first() else {
+                    return shared.as_mut().and_then(Iterator::next);
+                };
+                let began = Instant::now();
+                let values = read(group);
+                if began.elapsed() > CACHED_GROUP_MAX {
+                    let threads = THREADS.min(unread.len() / THREAD_GROUPS_MIN);
+                    shared = Some(in_turns(scope, threads, std::mem::take(&mut unread), read));
+                }
+                Some(values)
+            });
+            for (key, value) in keys.iter().zip(values.flatten()) {
                 if let Some(value) = value.map_err(|error| self.fault("read", error))?
                     && row(key, &value)? == Scan::Stop
                 {
@@ -51,8 +69,7 @@ impl Database {
 
     /// Reads all rows of a table, and so checks each of its blocks.
     pub fn read_through(&self, table: Table) -> Result<(), Fault> {
-        let files = self.db.live_files().map_err(|error| self.fault("list", error))?;
-        let files = files.into_iter().filter(|file| file.column_family_name == table.name());
+        let files = self.files_of(table)?;
         let mut starts: Vec<Vec<u8>> = files.filter_map(|file| file.start_key).chain([Vec::new()]).collect();
         starts.sort();
         let ends = starts.iter().skip(1).map(|end| Some(&end[..])).chain([None]);

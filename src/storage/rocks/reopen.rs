@@ -32,9 +32,7 @@ impl RocksBackend {
         for table in Table::ALL.into_iter().filter(|table| *table != Table::Rev) {
             again.scan(table, b"", None, ReadOptions::default(), &mut |_, _| Ok(Scan::Continue))?;
         }
-        let files = again.db.live_files().map_err(|error| again.fault("list", error))?;
-        let files = files.into_iter().filter(|file| file.column_family_name == Table::Rev.name());
-        for first in files.filter_map(|file| file.start_key) {
+        for first in again.files_of(Table::Rev)?.filter_map(|file| file.start_key) {
             // With a bound, the read does not go on through deleted rows.
             let end = [&first[..], &[0]].concat();
             again.scan(Table::Rev, &first, Some(&end), ReadOptions::default(), &mut |_, _| Ok(Scan::Stop))?;

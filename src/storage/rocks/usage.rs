@@ -93,8 +93,17 @@ pub(super) struct Deletions {
     pub first_key: Option<Bytes>,
     /// RocksDB's sequence number after the newest deletion. Older views keep deleted rows in the files.
     pub sequence: u64,
-    /// Whether such a view has kept a defragmentation from freeing their space.
-    pub is_overdue: bool,
+    /// The `sequence` at which it was last decided whether a rewrite is worth its cost.
+    pub weighed: Option<u64>,
+    /// Set once it is. Later deletions don't change it, so overlapping views can't put the rewrite off for ever.
+    pub due: Option<Reclaimable>,
+}
+
+/// A rewrite frees so many `bytes` once no view is older than `sequence`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reclaimable {
+    pub sequence: u64,
+    pub bytes: u64,
 }
 
 /// The count of a database that is open for writing. All writes go through it.
